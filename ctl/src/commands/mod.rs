@@ -15,6 +15,7 @@ pub(crate) mod operator;
 pub(crate) mod plan;
 mod plan_nodes;
 pub(crate) mod release;
+mod risk;
 pub(crate) mod rollback;
 pub(crate) mod rollout;
 mod rollout_text;

@@ -1,8 +1,9 @@
 //! `relupctl rollback`, and the helper for other rollouts that start without a review of their plan.
 
 use super::confirm::agrees;
+use super::risk;
 use super::rollout::{self, Override};
-use super::skip::{self, SkipArgs};
+use super::skip::SkipArgs;
 use super::{plan, plan_nodes};
 use crate::connection::{Session, answer, present};
 use crate::exit::Exit;
@@ -88,12 +89,9 @@ pub(super) async fn start_with_consent(
     notes(&plan).iter().for_each(|note| session.format.hint(note));
     if !risks.is_empty() {
         if yes || !io::stdin().is_terminal() {
-            return Err(skip::refusal(&risks, "nothing was changed"));
+            return Err(risk::refusal(&risks, "nothing was changed"));
         }
-        ensure!(
-            agrees(format!("{}Continue? [y/N] ", skip::warnings(&risks))).await?,
-            "cancelled; nothing was changed"
-        );
+        ensure!(agrees(risk::question(&risks)).await?, "cancelled; nothing was changed");
     }
     let limit = if watch { Duration::MAX } else { session.timeout.unwrap_or(START_TIMEOUT) };
     let started = timeout(limit, rollout::start(session, plan.id, watch, exception)).await;

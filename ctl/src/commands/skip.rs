@@ -1,5 +1,6 @@
-//! Leaves nodes out of a deploy, restart or rollback, and gets the operator's consent for what that risks.
+//! Leaves nodes out of a deploy, restart or rollback, and says what that risks.
 
+use super::risk::Risk;
 use crate::connection::{Session, answer, present};
 use clap::Args;
 use relupd_core::format::Change;
@@ -14,25 +15,6 @@ pub(crate) struct SkipArgs {
     /// With a node left out, continue even if that restarts the app's last healthy instance
     #[arg(long)]
     allow_downtime: bool,
-}
-
-/// Something that the operator has to agree to, at a prompt or with flags.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Risk {
-    what: String,
-    flags: String,
-}
-
-impl Risk {
-    pub(super) fn of_quarantine(release: &v1::Release) -> Option<Self> {
-        (!release.quarantined.is_empty()).then(|| Self {
-            what: format!(
-                "this build is quarantined, because an earlier rollout of it failed: {}",
-                release.quarantined
-            ),
-            flags: "--retry".to_owned(),
-        })
-    }
 }
 
 impl SkipArgs {
@@ -107,21 +89,10 @@ fn dead_hosts(names: &[String]) -> Option<Risk> {
     })
 }
 
-/// The warnings that precede a prompt, one per line.
-pub(super) fn warnings(risks: &[Risk]) -> String {
-    risks.iter().map(|risk| format!("warning: {}\n", risk.what)).collect()
-}
-
-/// The error where nobody can be asked. `consequence` says what did not happen.
-pub(super) fn refusal(risks: &[Risk], consequence: &str) -> anyhow::Error {
-    let what = Vec::from_iter(risks.iter().map(|risk| risk.what.as_str())).join("; ");
-    let flags = Vec::from_iter(risks.iter().map(|risk| risk.flags.as_str())).join(" ");
-    anyhow::anyhow!("{consequence}: {what}; hint: to continue anyway, run the same command with `{flags}`")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::commands::risk::refusal;
 
     /// A plan whose only step is on the last healthy instance.
     fn plan(method: v1::Method, method_unknown: bool) -> v1::Plan {

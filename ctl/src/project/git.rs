@@ -2,7 +2,9 @@
 
 use anyhow::{Context as _, bail};
 use relupd_proto::api::v1;
-use std::path::Path;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 #[derive(Clone, Copy, Debug)]
@@ -21,11 +23,29 @@ impl Git<'_> {
     pub(crate) fn command(self, arguments: &[&str]) -> Command {
         let mut command = Command::new("git");
         command.current_dir(self.0).args(arguments).stdin(Stdio::null());
+        // A git hook that runs relupctl passes these on, and they would apply to every repository.
+        for variable in ["GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE"] {
+            command.env_remove(variable);
+        }
         command
     }
 
     pub(crate) fn run(self, arguments: &[&str]) -> anyhow::Result<String> {
         output(&mut self.command(arguments))
+    }
+
+    /// Runs `git ls-files` with these options. The paths are relative to this directory.
+    pub(crate) fn files(self, options: &[&str]) -> anyhow::Result<Vec<PathBuf>> {
+        let listed = raw_output(self.command(&["ls-files", "-z"]).args(options))?;
+        let paths = listed.split(|byte| *byte == 0).filter(|path| !path.is_empty());
+        Ok(paths.map(|path| OsStr::from_bytes(path).into()).collect())
+    }
+
+    /// Whether the file is in a repository that does not ignore it.
+    pub(crate) fn would_commit(file: &Path) -> bool {
+        let Ok(file) = file.canonicalize() else { return false };
+        let mut check = Git(file.parent().unwrap_or(&file)).command(&["check-ignore", "-q", "--"]);
+        file.is_file() && check.arg(&file).output().is_ok_and(|ran| ran.status.code() == Some(1))
     }
 
     /// Fails without git, a repository or a commit.
@@ -34,8 +54,15 @@ impl Git<'_> {
         let mut fields = line.splitn(3, '\0').map(str::to_owned);
         let [id, author, subject] = [(); 3].map(|()| fields.next().unwrap_or_default());
         // The build directory counts as ignored even if the project has not said so.
-        let changes =
-            self.run(&["status", "--porcelain", "--untracked-files=normal", "--", ":/", ":(exclude)_build"])?;
+        let changes = self.run(&[
+            "status",
+            "--porcelain",
+            "--untracked-files=normal",
+            "--ignore-submodules=none",
+            "--",
+            ":/",
+            ":(exclude)_build",
+        ])?;
         Ok(v1::Commit { id, subject, author, dirty: !changes.is_empty() })
     }
 
@@ -58,6 +85,10 @@ impl Git<'_> {
 }
 
 pub(crate) fn output(command: &mut Command) -> anyhow::Result<String> {
+    Ok(String::from_utf8_lossy(&raw_output(command)?).trim_end().to_owned())
+}
+
+fn raw_output(command: &mut Command) -> anyhow::Result<Vec<u8>> {
     let ran = command.output().context("cannot run git")?;
     if !ran.status.success() {
         match String::from_utf8_lossy(&ran.stderr).trim().trim_start_matches("fatal: ") {
@@ -65,5 +96,5 @@ pub(crate) fn output(command: &mut Command) -> anyhow::Result<String> {
             reason => bail!("{reason}"),
         }
     }
-    Ok(String::from_utf8_lossy(&ran.stdout).trim_end().to_owned())
+    Ok(ran.stdout)
 }

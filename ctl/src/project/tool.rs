@@ -2,6 +2,7 @@
 
 use anyhow::Context as _;
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 /// Where deploys build, within the project.
@@ -35,13 +36,15 @@ impl Tool {
 
     /// The project that contains a directory. For an application of an umbrella, that is the umbrella.
     pub(crate) fn around(directory: &Path) -> anyhow::Result<(Self, PathBuf)> {
+        let own = || own_ancestors(directory);
         let project = |directory: &Path| Some((Self::of(directory)?, directory.to_owned()));
-        let nearest = directory.ancestors().find_map(project);
+        let nearest = own().find_map(project);
         let nearest = nearest.with_context(|| {
             format!("there is no mix.exs or rebar.config in {} or above", directory.display())
         })?;
         let apps = nearest.1.parent().filter(|parent| parent.ends_with("apps"));
-        Ok(apps.and_then(Path::parent).and_then(project).unwrap_or(nearest))
+        let umbrella = apps.and_then(Path::parent).filter(|umbrella| own().any(|one| one == *umbrella));
+        Ok(umbrella.and_then(project).unwrap_or(nearest))
     }
 
     /// The release's directory is emptied first, because both tools leave the files of earlier builds in it.
@@ -50,22 +53,49 @@ impl Tool {
         let lines = match self {
             Self::Mix => mix_lines(project, release, &output),
             Self::Rebar3 => vec![
-                format!("rm -rf {output}"),
+                if_backdated("rebar3 as prod clean"),
                 format!("rebar3 as prod release --relname {release} --output-dir \"$PWD/{WORK}/rel\""),
             ],
         };
-        Recipe { script: lines.join("\n"), output }
+        let [before, after] = [
+            format!("rm -rf {output}; mkdir -p {WORK}; touch {WORK}/began"),
+            format!("mv {WORK}/began {WORK}/built"),
+        ];
+        Recipe { script: format!("{before}\n{}\n{after}", lines.join("\n")), output }
     }
+}
+
+/// A directory and those above it, as far as they are this user's to trust. Anybody can leave a project in a shared
+/// directory such as `/tmp`, and its code would run as this user.
+pub(super) fn own_ancestors(directory: &Path) -> impl Iterator<Item = &Path> {
+    let is_shared =
+        |path: &Path| path.metadata().is_ok_and(|found| found.permissions().mode() & 0o1002 == 0o1002);
+    directory.ancestors().take_while(move |one| *one == directory || !is_shared(one))
+}
+
+/// Runs a command if a source file was replaced since the last build by one with an older date, as `mv`, `cp -p` and
+/// `rsync` can do. Both tools go by that date, and would keep the earlier module.
+fn if_backdated(command: &str) -> String {
+    let files =
+        format!("find lib src include config apps -type f -cnewer {WORK}/built ! -newer {WORK}/built");
+    format!("[ -z \"$({files} 2>/dev/null)\" ] || {command}")
 }
 
 fn mix_lines(project: &Path, release: &str, output: &str) -> Vec<String> {
     let says = |file: &Path, text: &str| code_of(&project.join(file)).contains(text);
     let mut lines = vec!["export MIX_ENV=prod".to_owned()];
     if project.join("mix.lock").exists() {
-        lines.push("mix deps.get --only prod --check-locked".to_owned());
+        // Elixir ignores the option before 1.15, and rewrites the lock.
+        lines.push(format!(
+            "cp mix.lock {WORK}/mix.lock; mix deps.get --only prod --check-locked
+             cmp -s mix.lock {WORK}/mix.lock || {{
+                 cp {WORK}/mix.lock mix.lock; echo 'mix.lock is out of date: run mix deps.get, and commit it' >&2; exit 1
+             }}"
+        ));
     } else {
         lines.push("mix deps.get --only prod".to_owned());
     }
+    lines.push(if_backdated("mix compile --force"));
     let apps = fs::read_dir(project.join("apps"))
         .into_iter()
         .flatten()
@@ -91,8 +121,6 @@ fn mix_lines(project: &Path, release: &str, output: &str) -> Vec<String> {
     {
         lines.push("mix do compile + phx.digest".to_owned());
     }
-    // The cookie stays, so that the nodes of an Erlang cluster still connect during a rolling restart.
-    lines.push(format!("rm -rf {output}/bin {output}/lib {output}/erts-* {output}/releases/*/"));
     // A project that lists no releases has only one, which cannot be named.
     let name = if says(Path::new("mix.exs"), "releases:") { release } else { "" };
     lines.push(format!("mix release {name} --overwrite --path {output}"));
@@ -124,9 +152,22 @@ mod tests {
         let (tool, root) = Tool::around(&web).unwrap();
         let script = tool.recipe(&root, "shop").script;
         assert!(
-            script.contains("mix compile\n(cd 'apps/it'\\''s web' && mix assets.deploy)\nrm "),
+            script.contains("mix compile\n(cd 'apps/it'\\''s web' && mix assets.deploy)\nmix release "),
             "{script}"
         );
-        assert!(script.ends_with("mix release shop --overwrite --path _build/relupd/rel/shop"));
+        assert!(script.contains("mix release shop --overwrite --path _build/relupd/rel/shop"));
+    }
+
+    #[test]
+    fn a_project_in_a_shared_directory_above_is_not_found() {
+        let shared = tempfile::tempdir().unwrap();
+        let own = shared.path().join("apps/own");
+        fs::create_dir_all(&own).unwrap();
+        fs::write(shared.path().join("mix.exs"), "").unwrap();
+        assert_eq!(Tool::around(&own).unwrap().1, shared.path());
+        fs::set_permissions(shared.path(), fs::Permissions::from_mode(0o1777)).unwrap();
+        assert!(Tool::around(&own).is_err());
+        fs::write(own.join("rebar.config"), "").unwrap();
+        assert_eq!(Tool::around(&own).unwrap(), (Tool::Rebar3, own));
     }
 }

@@ -2,23 +2,30 @@
 //! changes.
 
 mod build;
+mod cookie;
+mod deployed;
+mod ignored;
+mod output;
 mod remote;
 mod secrets;
+mod step;
 mod text;
 mod upload;
 mod version;
 
 use super::confirm::agrees;
 use super::release::push::Offer;
+use super::risk::{self, Risk};
 use super::scope::Scope;
-use super::skip::{self, Risk, SkipArgs};
+use super::skip::SkipArgs;
 use super::{plan, rollout};
 use crate::connection::{Session, TargetArgs, answer, present};
 use crate::exit::Exit;
 use crate::project::Selected;
 use crate::project::git::Git;
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use clap::Args;
+use deployed::Deployed;
 use relupd_core::format::Change;
 use relupd_core::spec::{AppSpec, DriverKind, ExplicitRefusals, MethodPolicy};
 use relupd_core::state::rejection::Rejection;
@@ -53,11 +60,16 @@ pub(crate) struct DeployArgs {
     /// Deploy the release even if it is quarantined, and lift the quarantine
     #[arg(long)]
     retry: bool,
+    /// Continue even if somebody else deploys or rolls back while this command runs
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     skip: SkipArgs,
     #[command(flatten)]
     exception: rollout::Override,
 }
+
+const NOTHING: &str = "nothing was deployed";
 
 enum Next {
     Start { plan: String, changes_spec: bool },
@@ -113,52 +125,111 @@ async fn prepare(
     session: &Session,
 ) -> anyhow::Result<Next> {
     let (spec, project) = (&selected.spec, scope.project()?);
-    let app = idle_app(session, spec).await?;
-    // The cluster would refuse it too, but only after the build.
-    let is_exempt = args.dry_run || args.exception.reason.is_some();
-    if let Some(freeze) = app.as_ref().and_then(|app| app.freeze.clone()).filter(|_| !is_exempt) {
-        bail!("{}", Rejection::Frozen { app: spec.name.clone(), reason: freeze.reason });
-    }
-    // A window may open during the build.
-    if let Some(app) =
-        app.as_ref().filter(|app| !app.restriction.is_empty() && args.exception.reason.is_none())
-    {
-        session.format.hint(&format!("warning: {}", app.restriction));
-    }
-    let mut as_written = spec.clone();
-    as_written.upgrade.explicit = ExplicitRefusals::in_text(&selected.text);
-    if let Some(risk) =
-        args.skip.foreseen_risk(session, &as_written).await?.filter(|_| args.yes && !args.dry_run)
-    {
-        return Err(skip::refusal(&[risk], "nothing was deployed"));
-    }
+    let caller = deployer(session).await?;
+    let at_start = Deployed::read(session, &spec.name).await?;
+    refuse_early(args, selected, at_start.app.as_ref(), session).await?;
     secrets::require(session, spec, &scope.global.target).await?;
     let offer = match (&args.release, &args.from) {
         (Some(file), _) => Offer::of_file(file.clone()).await?,
         (_, Some(environment)) => running_in(environment, scope).await?,
         (None, None) => build::run(project, selected, session).await?,
     };
-    let deployed = app.as_ref().and_then(|app| app.commit.as_ref());
-    let ancestry = deployed.zip(offer.commit.as_ref()).and_then(|(deployed, next)| {
-        text::ancestry(deployed, Git(project.directory()).ancestry(&deployed.id, &next.id))
-    });
-    let release = upload::push(session, spec, app.as_ref(), offer, args.retry).await?;
+
+    let deployed = Deployed::read(session, &spec.name).await?;
+    let overtaken = deployed.change_since(&at_start).filter(|_| !args.force);
+    if let Some(risk) = overtaken.clone().filter(|_| args.yes && !args.dry_run) {
+        return Err(risk::refusal(&[risk], NOTHING));
+    }
+    let (app, git) = (deployed.app.as_ref(), Git(project.directory()));
+    let missing_work = offer.commit.as_ref().and_then(|next| deployed.missing_work(git, next, &caller));
+    let origin = cookie::Origin::of(&offer, project.directory());
+    let release = upload::push(session, spec, app, offer, origin, args.retry).await?;
     let quarantine = Risk::of_quarantine(&release).filter(|_| !args.retry);
     if let Some(risk) = quarantine.clone().filter(|_| args.yes || args.dry_run) {
-        return Err(skip::refusal(&[risk], "nothing was deployed"));
+        return Err(risk::refusal(&[risk], NOTHING));
     }
-    let may_be_hot = spec.driver == DriverKind::Erlang
-        && !args.restart
-        && (args.hot || spec.upgrade.method != MethodPolicy::Restart);
-    if let Some(app) = app.as_ref().filter(|_| may_be_hot) {
+
+    let has_new_cookie = cookie::changes(session, spec, app, &release).await?;
+    let method = method(args, spec, has_new_cookie)?;
+    if let Some(app) = app.filter(|_| may_be_hot(spec, method)) {
         upload::derive_relups(session, app, &release, project.directory()).await?;
     }
-    let (created, incomplete) = plan::create(request(args, selected, &release), session).await?;
-    let risks = created.plan.as_ref().map(|plan| args.skip.risks(plan, &created.unconfirmed_skips));
-    let warnings = created.unheeded.into_iter().chain(ancestry).chain(incomplete).collect();
+    let (created, incomplete) = plan::create(request(args, selected, &release, method), session).await?;
+    let skips = created.plan.as_ref().map(|plan| args.skip.risks(plan, &created.unconfirmed_skips));
+    let cookie = cookie::warning(spec, has_new_cookie, &created.changed_keys);
+    let warnings = created.unheeded.into_iter().chain(cookie).chain(missing_work).chain(incomplete).collect();
     let preview = Preview { release, plan: created.plan, changed_keys: created.changed_keys, warnings };
-    session.format.print_next(&preview, |preview| text::preview(preview, app.as_ref(), session.verbose))?;
-    decide(args, preview, &Vec::from_iter(quarantine.into_iter().chain(risks.into_iter().flatten()))).await
+    session.format.print_next(&preview, |preview| text::preview(preview, app, session.verbose))?;
+    let risks = Vec::from_iter(overtaken.into_iter().chain(quarantine).chain(skips.into_iter().flatten()));
+    let next = decide(args, preview, &risks).await?;
+
+    // The cluster refuses a plan if the app has changed since the plan was made. This covers the time before that, and a
+    // spec that is applied without a plan.
+    if !matches!(next, Next::End(_))
+        && !args.force
+        && let Some(risk) = Deployed::read(session, &spec.name).await?.change_since(&deployed)
+    {
+        return Err(risk::refusal(&[risk], NOTHING));
+    }
+    Ok(next)
+}
+
+/// The caller's name. Fails if this cluster takes no deploy from them.
+async fn deployer(session: &Session) -> anyhow::Result<String> {
+    let status = answer(session.cluster().get_status(v1::GetStatusRequest::default()).await)?;
+    let needs = Change::Deploys.since();
+    ensure!(
+        present(status.cluster)?.format >= needs.0.into(),
+        "deploy needs format {needs}; hint: upgrade relupd on every host, then run `relupctl cluster raise-format`"
+    );
+    let caller = answer(session.operators().get_caller(v1::GetCallerRequest {}).await)?;
+    if caller.role() == v1::Role::Viewer {
+        // The cluster's own refusal has the code that scripts expect, and a request without a release reads nothing.
+        answer(session.releases().get_manifest(v1::GetManifestRequest::default()).await)?;
+    }
+    Ok(caller.name)
+}
+
+/// Stops for what the cluster would refuse too, but only after the build.
+async fn refuse_early(
+    args: &DeployArgs,
+    Selected { spec, text, .. }: &Selected,
+    app: Option<&v1::App>,
+    session: &Session,
+) -> anyhow::Result<()> {
+    if let Some(app) = app.filter(|_| args.exception.reason.is_none()) {
+        if let Some(freeze) = app.freeze.clone().filter(|_| !args.dry_run) {
+            bail!("{}", Rejection::Frozen { app: spec.name.clone(), reason: freeze.reason });
+        }
+        // A window may open during the build.
+        if !app.restriction.is_empty() {
+            session.format.hint(&format!("warning: {}", app.restriction));
+        }
+    }
+    let mut as_written = spec.clone();
+    as_written.upgrade.explicit = ExplicitRefusals::in_text(text);
+    match args.skip.foreseen_risk(session, &as_written).await? {
+        Some(risk) if args.yes && !args.dry_run => Err(risk::refusal(&[risk], NOTHING)),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// The method that replaces the spec's for this rollout.
+fn method(args: &DeployArgs, spec: &AppSpec, has_new_cookie: bool) -> anyhow::Result<v1::Method> {
+    let refusal = |remedy| anyhow!("a new cookie needs a restart, so {NOTHING}; hint: {remedy}");
+    match (args, has_new_cookie) {
+        (DeployArgs { restart: true, .. }, _) => Ok(v1::Method::Restart),
+        (DeployArgs { hot: true, .. }, true) => Err(refusal("remove --hot")),
+        (DeployArgs { hot: true, .. }, false) => Ok(v1::Method::Hot),
+        (_, true) if spec.upgrade.method == MethodPolicy::Hot => Err(refusal("add --restart")),
+        (_, true) => Ok(v1::Method::Restart),
+        (_, false) => Ok(v1::Method::Unspecified),
+    }
+}
+
+fn may_be_hot(spec: &AppSpec, method: v1::Method) -> bool {
+    let follows_spec = method == v1::Method::Unspecified && spec.upgrade.method != MethodPolicy::Restart;
+    spec.driver == DriverKind::Erlang && (method == v1::Method::Hot || follows_spec)
 }
 
 fn restarts(step: &v1::PlanStep) -> bool {
@@ -167,6 +238,11 @@ fn restarts(step: &v1::PlanStep) -> bool {
 
 async fn decide(args: &DeployArgs, preview: Preview, risks: &[Risk]) -> anyhow::Result<Next> {
     let next = match preview.plan {
+        Some(plan) if plan::would_be_refused(&plan) && args.hot => {
+            bail!(
+                "the checks refuse this deploy; nothing was deployed; hint: remove --hot to allow a restart"
+            )
+        }
         Some(plan) if plan::would_be_refused(&plan) => {
             bail!("the checks refuse this deploy; nothing was deployed")
         }
@@ -180,21 +256,18 @@ async fn decide(args: &DeployArgs, preview: Preview, risks: &[Risk]) -> anyhow::
         None => Next::ApplySpec,
     };
     if args.yes && !risks.is_empty() {
-        return Err(skip::refusal(risks, "nothing was deployed"));
+        return Err(risk::refusal(risks, NOTHING));
     }
-    ensure!(
-        args.yes || agrees(format!("{}Continue? [y/N] ", skip::warnings(risks))).await?,
-        "cancelled; nothing was deployed"
-    );
+    ensure!(args.yes || agrees(risk::question(risks)).await?, "cancelled; nothing was deployed");
     Ok(next)
 }
 
-fn request(args: &DeployArgs, selected: &Selected, release: &v1::Release) -> v1::CreatePlanRequest {
-    let method = match args {
-        DeployArgs { hot: true, .. } => v1::Method::Hot,
-        DeployArgs { restart: true, .. } => v1::Method::Restart,
-        DeployArgs { .. } => v1::Method::Unspecified,
-    };
+fn request(
+    args: &DeployArgs,
+    selected: &Selected,
+    release: &v1::Release,
+    method: v1::Method,
+) -> v1::CreatePlanRequest {
     let (app, version, spec) =
         (selected.spec.name.to_string(), release.version.clone(), selected.text.clone());
     args.skip.added_to(v1::CreatePlanRequest {
@@ -208,25 +281,6 @@ fn request(args: &DeployArgs, selected: &Selected, release: &v1::Release) -> v1:
     })
 }
 
-/// Fails before the build if the cluster cannot take a deploy now. `None` before the first one.
-async fn idle_app(session: &Session, spec: &AppSpec) -> anyhow::Result<Option<v1::App>> {
-    let apps = answer(session.apps().list_apps(v1::ListAppsRequest {}).await)?.apps;
-    let status = answer(session.cluster().get_status(v1::GetStatusRequest::default()).await)?;
-    let needs = Change::Deploys.since();
-    ensure!(
-        present(status.cluster)?.format >= needs.0.into(),
-        "deploy needs format {needs}; hint: upgrade relupd on every host, then run `relupctl cluster raise-format`"
-    );
-    let app = apps.into_iter().find(|app| app.name == spec.name.as_str());
-    if let Some(v1::App { name, rollout, .. }) = app.as_ref().filter(|app| !app.rollout.is_empty()) {
-        bail!(
-            "rollout {rollout} of {name} is in progress; hint: wait for it with `relupctl rollout watch {rollout}`, \
-             or stop it with `relupctl rollout abort {rollout}`"
-        );
-    }
-    Ok(app)
-}
-
 /// The release that another environment is committed to.
 async fn running_in(environment: &str, scope: &Scope) -> anyhow::Result<Offer> {
     let (project, global) = (scope.project()?, &scope.global);
@@ -234,7 +288,8 @@ async fn running_in(environment: &str, scope: &Scope) -> anyhow::Result<Offer> {
     let found = async {
         let target = TargetArgs::default().resolve_context(&project.context(environment)?)?;
         let session = Session::open(target, global.output, global.verbose, global.timeout).await?;
-        let app = idle_app(&session, &project.select(Some(environment))?.spec).await?;
+        deployer(&session).await?;
+        let app = Deployed::read(&session, &project.select(Some(environment))?.spec.name).await?.app;
         let app = app.filter(|app| !app.current.is_empty()).context("nothing has been deployed there")?;
         Offer::of_cluster(session, app).await
     };

@@ -3,7 +3,6 @@
 use crate::commands::{plan, plan_nodes};
 use crate::human;
 use crate::output::with_hints;
-use crate::project::git::Ancestry;
 use relupd_core::spec::{AppSpec, Probe};
 use relupd_proto::api::v1;
 use serde::Serialize;
@@ -91,19 +90,6 @@ fn headline(plan: &v1::Plan) -> String {
         _ => format!("Upgrade from {from} on {nodes}{}", plan::methods(plan)),
     };
     format!("{what}{}{}", plan::pace(plan), plan::verdict(plan))
-}
-
-pub(super) fn ancestry(deployed: &v1::Commit, ancestry: Ancestry) -> Option<String> {
-    let deployed = human::commit(deployed);
-    match ancestry {
-        Ancestry::Ancestor => None,
-        Ancestry::Unrelated => Some(format!(
-            "the deployed commit is not an ancestor of this one, so this may undo it: {deployed}"
-        )),
-        Ancestry::Unknown => Some(format!(
-            "this checkout lacks the history to tell whether it includes the deployed commit: {deployed}; hint: fetch all of it"
-        )),
-    }
 }
 
 /// How to reach and stop the local cluster.

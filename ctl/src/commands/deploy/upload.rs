@@ -1,16 +1,17 @@
 //! Gets a build and its relups into the cluster.
 
+use super::cookie::{self, Origin};
 use super::version::{Build, Choice, choose, retire};
-use crate::commands::release::push::{Offer, available_manifest};
+use crate::commands::release::push::{Offer, available_manifest, fetch_files};
 use crate::commands::release::relup::derive_one;
-use crate::commands::skip::{self, Risk};
+use crate::commands::risk::{self, Risk};
 use crate::connection::{Session, answer};
 use crate::human;
 use anyhow::{Context as _, ensure};
 use relupd_core::spec::AppSpec;
 use relupd_proto::api::v1;
 use relupd_release::Manifest;
-use relupd_release::manifest::{EntryKind, ManifestEntry};
+use relupd_release::manifest::{COOKIE, EntryKind, ManifestEntry};
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -24,6 +25,7 @@ pub(super) async fn push(
     spec: &AppSpec,
     app: Option<&v1::App>,
     mut offer: Offer,
+    cookie_origin: Origin,
     retry: bool,
 ) -> anyhow::Result<v1::Release> {
     let name = offer.manifest.name().to_string();
@@ -42,6 +44,9 @@ pub(super) async fn push(
             None => retire(&mut catalog, current),
         }
     }
+    if let Some(base) = &base {
+        offer.manifest = cookie::carried_over(cookie_origin, base, &offer.manifest)?;
+    }
     let (built_as, content) = (offer.manifest.built_as(), offer.manifest.content().to_string());
     let build = Build {
         version: offer.manifest.version().as_str(),
@@ -51,13 +56,21 @@ pub(super) async fn push(
     };
     while let Choice::Known(release) = choose(&catalog, current, build) {
         let release = release.clone();
-        if release.version == current || available_manifest(session, &name, &release.version).await?.is_some()
-        {
-            break;
+        let known = match release.version == current {
+            true => base.clone(),
+            false => available_manifest(session, &name, &release.version).await?,
+        };
+        // The digest of the content leaves the cookie out. While nothing is deployed, any generated one will do.
+        if let Some(known) = known {
+            let built =
+                cookie::carried_over(cookie_origin, base.as_ref().unwrap_or(&known), &offer.manifest)?;
+            if cookie::digest(&built) == cookie::digest(&known) {
+                break;
+            }
         }
         // The build is about to get a new version, which no quarantine covers.
         if let Some(risk) = Risk::of_quarantine(&release).filter(|_| !retry) {
-            return Err(skip::refusal(&[risk], "nothing was deployed"));
+            return Err(risk::refusal(&[risk], "nothing was deployed"));
         }
         retire(&mut catalog, &release.version);
     }
@@ -75,7 +88,14 @@ pub(super) async fn push(
         Choice::New(version) => version,
     };
     offer.manifest = offer.manifest.with_version(&version.parse()?)?;
-    let missing = offer.missing(session, base.as_ref(), false).await?;
+    let mut missing = offer.missing(session, base.as_ref(), false).await?;
+    // A cookie that was carried over is not in the build, so it has to come from another node.
+    if let Some(base) = &base
+        && cookie::digest(base).is_some_and(|cookie| missing.digests.contains(&cookie))
+    {
+        fetch_files(session, base).await?;
+        missing = offer.missing(session, Some(base), false).await?;
+    }
     let files = match &base {
         Some(base) => format!("{} changed", human::count(changed_files(base, &offer.manifest), "file")),
         None => human::count(offer.manifest.file_count(), "file"),
@@ -90,8 +110,9 @@ fn changed_files(before: &Manifest, after: &Manifest) -> usize {
         let EntryKind::File { digest, .. } = entry.kind else { return None };
         Some((entry.path.file_name(), digest))
     }
-    let [before, after] =
-        [before, after].map(|manifest| BTreeSet::from_iter(manifest.significant().filter_map(identity)));
+    let [before, after] = [before, after].map(|manifest| {
+        BTreeSet::from_iter(manifest.significant().chain(manifest.entry(COOKIE)).filter_map(identity))
+    });
     before.symmetric_difference(&after).map(|(name, _)| name).collect::<BTreeSet<_>>().len()
 }
 

@@ -1,9 +1,9 @@
-//! Collects what a release's manifest does not show: its platform, where it was built, and the field names of its records.
+//! Collects what a release's manifest does not show: its platform, its cookie, where it was built, and the field names of its records.
 
 use relupd_proto::api::v1;
 use relupd_release::archive::Sink;
 use relupd_release::derive::{BuildInfo, is_platform};
-use relupd_release::manifest::{MemberPath, Mode};
+use relupd_release::manifest::{COOKIE, MemberPath, Mode};
 use relupd_release::platform::Platform;
 use std::fs;
 use std::io::{self, Read};
@@ -16,7 +16,8 @@ pub(super) struct Collector {
     /// The `lib` directory of each build profile.
     libraries: Vec<PathBuf>,
     info: BuildInfo,
-    platform: Option<Platform>,
+    pub(super) platform: Option<Platform>,
+    pub(super) cookie: Option<Vec<u8>>,
 }
 
 impl Collector {
@@ -30,18 +31,16 @@ impl Collector {
             libraries: profiles.map(|profile| profile.path().join("lib")).collect(),
             info: BuildInfo { directory, ..BuildInfo::default() },
             platform: None,
+            cookie: None,
         }
     }
 
-    pub(super) fn finish(self) -> (v1::BuildInfo, Option<Platform>) {
+    pub(super) fn finish(self) -> v1::BuildInfo {
         let definition = |(name, fields)| v1::RecordDefinition { name, fields };
         let modules = self.info.records.into_iter().map(|(module, records)| {
             (module, v1::ModuleRecords { records: records.into_iter().map(definition).collect() })
         });
-        (
-            v1::BuildInfo { directory: self.info.directory.unwrap_or_default(), modules: modules.collect() },
-            self.platform,
-        )
+        v1::BuildInfo { directory: self.info.directory.unwrap_or_default(), modules: modules.collect() }
     }
 }
 
@@ -51,6 +50,8 @@ impl Sink for Collector {
             let mut program = Vec::new();
             content.read_to_end(&mut program)?;
             self.platform = Platform::of(&program);
+        } else if path.as_str() == COOKIE {
+            content.read_to_end(self.cookie.insert(Vec::new()))?;
         }
         let ["lib", library, "ebin", file] = *path.as_str().split('/').collect::<Vec<_>>() else {
             return Ok(());

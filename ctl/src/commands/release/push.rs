@@ -11,7 +11,7 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use relupd_proto::api::v1;
 use relupd_release::Digest;
 use relupd_release::archive::{self, Archive, ArchiveError, Limits, Sink};
-use relupd_release::manifest::{EntryKind, MAX_PUSHED_FILE, Manifest, MemberPath, Mode};
+use relupd_release::manifest::{COOKIE, EntryKind, MAX_PUSHED_FILE, Manifest, MemberPath, Mode};
 use relupd_release::platform::Platform;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -36,6 +36,8 @@ pub(crate) struct Offer {
     pub(crate) commit: Option<v1::Commit>,
     /// If set, the cluster must be able to run it.
     pub(crate) platform: Option<Platform>,
+    /// The content of `releases/COOKIE`.
+    pub(crate) cookie: Option<Vec<u8>>,
     build: v1::BuildInfo,
     files: Files,
 }
@@ -47,7 +49,7 @@ enum Files {
 
 /// The files that the daemon lacks.
 pub(crate) struct Missing {
-    digests: BTreeSet<Digest>,
+    pub(crate) digests: BTreeSet<Digest>,
     pub(crate) bytes: u64,
     request: v1::CommitPushRequest,
 }
@@ -61,8 +63,15 @@ impl Offer {
             let limits = Limits { member_size: MAX_PUSHED_FILE, ..Limits::default() };
             let Archive { manifest, .. } = archive::read(source.open()?, limits, &mut found)
                 .with_context(|| format!("cannot push {}", source.name()))?;
-            let (build, platform) = found.finish();
-            Ok(Self { manifest, commit: None, platform, build, files: Files::Archive(source) })
+            let (platform, cookie) = (found.platform.take(), found.cookie.take());
+            Ok(Self {
+                manifest,
+                commit: None,
+                platform,
+                cookie,
+                build: found.finish(),
+                files: Files::Archive(source),
+            })
         })
         .await?
     }
@@ -73,15 +82,23 @@ impl Offer {
         let request = v1::GetManifestRequest { name, version, to_copy: true, if_available: false };
         let found = get_manifest(&session, request).await?;
         let (manifest, build) = (Manifest::parse(&found.manifest)?, found.build.unwrap_or_default());
-        let runtime = manifest.entries().iter().find_map(|entry| match entry.kind {
-            EntryKind::File { digest, .. } if Platform::is_shown_by(entry.path.as_str()) => Some(digest),
-            _ => None,
-        });
-        let platform = match runtime {
-            Some(digest) => Platform::of(&read_file(&session, digest).await?),
-            None => None,
+        let read = async |is_it: fn(&str) -> bool| {
+            let found = manifest.entries().iter().find(|entry| is_it(entry.path.as_str()));
+            match found.map(|entry| &entry.kind) {
+                Some(EntryKind::File { digest, .. }) => read_file(&session, *digest).await.map(Some),
+                Some(EntryKind::Symlink { .. } | EntryKind::Directory) | None => Ok(None),
+            }
         };
-        Ok(Self { manifest, commit: app.commit, platform, build, files: Files::Cluster(Box::new(session)) })
+        let platform = read(Platform::is_shown_by).await?.and_then(|runtime| Platform::of(&runtime));
+        let cookie = read(|path| path == COOKIE).await?;
+        Ok(Self {
+            manifest,
+            commit: app.commit,
+            platform,
+            cookie,
+            build,
+            files: Files::Cluster(Box::new(session)),
+        })
     }
 
     /// `base` is a release of the cluster that is probably similar.
@@ -159,6 +176,13 @@ pub(crate) async fn available_manifest(
     Ok(Some(Manifest::parse(&found.manifest)?))
 }
 
+/// Makes the connected node get the files of a release in the catalog.
+pub(crate) async fn fetch_files(session: &Session, release: &Manifest) -> anyhow::Result<()> {
+    let (name, version) = (release.name().to_string(), release.version().to_string());
+    let request = v1::GetManifestRequest { name, version, to_copy: true, if_available: false };
+    get_manifest(session, request).await.map(drop)
+}
+
 async fn get_manifest(
     session: &Session,
     request: v1::GetManifestRequest,
@@ -166,7 +190,7 @@ async fn get_manifest(
     Ok(answer(session.releases().max_decoding_message_size(MAX_ANSWER).get_manifest(request).await)?)
 }
 
-async fn read_file(session: &Session, digest: Digest) -> anyhow::Result<Vec<u8>> {
+pub(crate) async fn read_file(session: &Session, digest: Digest) -> anyhow::Result<Vec<u8>> {
     let mut client = session.releases().max_decoding_message_size(2 * MAX_PUSHED_FILE as usize);
     Ok(answer(client.read_file(v1::ReadFileRequest { digest: digest.to_string() }).await)?.content)
 }

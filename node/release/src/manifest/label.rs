@@ -1,7 +1,7 @@
 //! Gives a build another version without changing any of its files. The manifest has the new version, and one more entry:
 //! the link `releases/NEW` to the directory of the version that it was built as.
 
-use super::{EntryKind, LinkTarget, Manifest, ManifestEntry, ManifestError, MemberPath};
+use super::{COOKIE, EntryKind, LinkTarget, Manifest, ManifestEntry, ManifestError, MemberPath};
 use crate::ids::{Digest, ReleaseVersion};
 
 impl Manifest {
@@ -39,8 +39,7 @@ impl Manifest {
     /// The entries that say which source was built. `mix release` generates a cookie, and Phoenix's asset manifest lists
     /// other files along with the time of the build.
     pub fn significant(&self) -> impl Iterator<Item = &ManifestEntry> {
-        let is_noise =
-            |path: &str| path == "releases/COOKIE" || path.ends_with("/priv/static/cache_manifest.json");
+        let is_noise = |path: &str| path == COOKIE || path.ends_with("/priv/static/cache_manifest.json");
         self.shipped().filter(move |entry| !is_noise(entry.path.as_str()))
     }
 

@@ -34,6 +34,9 @@ pub const MAX_TOTAL_SIZE: u64 = 8 << 30;
 /// The largest file that a push can upload, in bytes. The daemon holds it in memory until it is complete.
 pub const MAX_PUSHED_FILE: u64 = 256 << 20;
 
+/// Where `mix release` puts the cookie.
+pub const COOKIE: &str = "releases/COOKIE";
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
     name: ReleaseName,

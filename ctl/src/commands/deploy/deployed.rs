@@ -1,0 +1,123 @@
+//! Reads what is deployed, and tells whether a deploy would undo somebody else's.
+
+use crate::commands::risk::Risk;
+use crate::connection::{Session, answer};
+use crate::human;
+use crate::project::git::{Ancestry, Git};
+use anyhow::bail;
+use relupd_core::ids::AppName;
+use relupd_proto::api::v1;
+
+/// An app at one moment. A build or a prompt can take minutes, so a deploy reads it again after each.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Deployed {
+    /// `None` before the first deploy.
+    pub(super) app: Option<v1::App>,
+    /// The revision that the app is committed to.
+    revision: Option<v1::PastPair>,
+}
+
+impl Deployed {
+    /// Fails while a rollout is in progress.
+    pub(super) async fn read(session: &Session, name: &AppName) -> anyhow::Result<Self> {
+        let request = v1::GetAppRequest { name: name.to_string() };
+        let v1::GetAppResponse { app, history } = match answer(session.apps().get_app(request).await) {
+            Err(error) if error.has_code("not-found") => return Ok(Self::default()),
+            found => found?,
+        };
+        if let Some(v1::App { rollout, .. }) = app.as_ref().filter(|app| !app.rollout.is_empty()) {
+            bail!(
+                "rollout {rollout} of {name} is in progress; hint: wait for it with `relupctl rollout watch {rollout}`, \
+                 or stop it with `relupctl rollout abort {rollout}`"
+            );
+        }
+        Ok(Self { app, revision: history.into_iter().next() })
+    }
+
+    /// What another command has deployed, rolled back or applied since `earlier`. A restart or a catch-up is no change.
+    pub(super) fn change_since(&self, earlier: &Self) -> Option<Risk> {
+        let id = |one: &v1::PastPair| (one.version.clone(), one.settings.clone(), one.rollout.clone());
+        let change = match (&self.app, &earlier.app, &self.revision) {
+            (None, None, _) => return None,
+            (None, Some(app), _) => format!("{} was removed", app.name),
+            (Some(app), _, Some(revision)) if earlier.revision.as_ref().map(id) != Some(id(revision)) => {
+                let v1::PastPair { by, version, rollout, commit, .. } = revision;
+                let commit = commit.as_ref().map(|commit| format!(", {}", human::commit(commit)));
+                format!(
+                    "{by} changed {} to {version} (rollout {rollout}{})",
+                    app.name,
+                    commit.unwrap_or_default()
+                )
+            }
+            (Some(app), Some(before), _) if app.spec == before.spec => return None,
+            (Some(app), _, _) => format!("the spec of {} was changed", app.name),
+        };
+        Some(Risk {
+            what: format!("{change} after this command began, and this deploy may undo that"),
+            flags: "--force".to_owned(),
+        })
+    }
+
+    /// Warns if `next` may lack something that is deployed. `caller` is the operator who deploys it.
+    pub(super) fn missing_work(&self, git: Git<'_>, next: &v1::Commit, caller: &str) -> Option<String> {
+        let deployed = self.app.as_ref()?.commit.as_ref()?;
+        let colleague = self.revision.as_ref().map(|revision| &revision.by).filter(|by| *by != caller);
+        let shown = human::commit(deployed);
+        match git.ancestry(&deployed.id, &next.id) {
+            Ancestry::Ancestor => colleague.filter(|by| deployed.dirty && !by.is_empty()).map(|by| {
+                format!("{by} deployed changes that were not committed, so this may undo them: {shown}")
+            }),
+            Ancestry::Unrelated => Some(format!(
+                "the deployed commit is not an ancestor of this one, so this may undo it: {shown}"
+            )),
+            Ancestry::Unknown => Some(format!(
+                "this checkout lacks the history to tell whether it includes the deployed commit: {shown}; hint: fetch all of it"
+            )),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn deployed(version: &str, rollout: &str, spec: &str) -> Deployed {
+        let revision = v1::PastPair {
+            version: version.to_owned(),
+            rollout: rollout.to_owned(),
+            by: "ci".to_owned(),
+            ..Default::default()
+        };
+        let app = v1::App { name: "shop".to_owned(), spec: spec.to_owned(), ..Default::default() };
+        Deployed { app: Some(app), revision: Some(revision) }
+    }
+
+    #[test]
+    fn a_deploy_a_rollback_a_new_spec_and_a_removal_are_changes() {
+        let (none, before) = (Deployed::default(), deployed("1", "r1", "a"));
+        for (earlier, now, expected) in [
+            (&before, deployed("2", "r2", "a"), "ci changed shop to 2 (rollout r2)"),
+            (&before, deployed("1", "r3", "a"), "ci changed shop to 1 (rollout r3)"),
+            (&before, deployed("1", "r1", "b"), "the spec of shop was changed"),
+            (&before, none.clone(), "shop was removed"),
+            (&none, before.clone(), "ci changed shop to 1"),
+        ] {
+            let what = now.change_since(earlier).unwrap().what;
+            assert!(what.starts_with(expected), "{what}");
+        }
+        assert_eq!(none.change_since(&none), None);
+        let mut restarted = before.clone();
+        restarted.app.as_mut().unwrap().basis += 1;
+        assert_eq!(restarted.change_since(&before), None);
+    }
+
+    #[test]
+    fn uncommitted_changes_of_a_colleague_are_pointed_out() {
+        let commit = v1::Commit { id: "9f2c1ab".to_owned(), dirty: true, ..Default::default() };
+        let mut now = deployed("1", "r1", "a");
+        now.app.as_mut().unwrap().commit = Some(commit.clone());
+        let warning = |caller| now.missing_work(Git("/".as_ref()), &commit, caller);
+        assert!(warning("laptop").unwrap().starts_with("ci deployed changes that were not committed"));
+        assert_eq!(warning("ci"), None);
+    }
+}

@@ -1,0 +1,130 @@
+//! Runs both scripts as a build host would, in a directory of their own. The end-to-end tests add ssh.
+
+use super::*;
+use std::process::Command;
+
+struct Machines(tempfile::TempDir);
+
+impl Machines {
+    /// A checkout, and a host whose own git would convert line endings.
+    fn new() -> Self {
+        let machines = Self(tempfile::tempdir().unwrap());
+        machines.shell(
+            ".",
+            "mkdir laptop host; git init -q laptop; git config --global core.autocrlf true
+             git config --global user.name Developer; git config --global user.email developer@example.com
+             git config --global protocol.file.allow always",
+        );
+        machines
+    }
+
+    fn command(&self, directory: &str, script: &str) -> Command {
+        let mut command = Command::new("sh");
+        command.args(["-ec", script]).current_dir(self.0.path().join(directory)).env("HOME", self.0.path());
+        command.env_remove("XDG_CONFIG_HOME").env_remove("GIT_CONFIG_GLOBAL");
+        command
+    }
+
+    fn shell(&self, directory: &str, script: &str) -> String {
+        let ran = self.command(directory, script).output().unwrap();
+        assert!(ran.status.success(), "{script}: {}", String::from_utf8_lossy(&ran.stderr));
+        String::from_utf8_lossy(&ran.stdout).into_owned()
+    }
+
+    /// Builds the checkout on the host. Returns the number of bytes that were sent.
+    fn build(&self, checkout: &str) -> u64 {
+        let has = self.shell("host", &with_arguments(HAS, &["cache/shop", "sha1"]));
+        let snapshot = Snapshot::take(&self.0.path().join(checkout), "sha1").unwrap();
+        let run = with_arguments(BUILD, &["cache/shop", "", "_build/*.tgz", ""]);
+        let input = bundle(&snapshot, &has, &run, "mkdir -p _build; touch _build/$$.tgz").unwrap();
+        let sent = input.metadata().unwrap().len();
+        let ran = self.command("host", RUN_ARCHIVE).stdin(input).output().unwrap();
+        assert!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
+        sent
+    }
+
+    /// How the host's copy differs from the checkout.
+    fn differences(&self, checkout: &str) -> String {
+        self.shell(
+            ".",
+            &format!("diff -rq --no-dereference -x .git -x _build {checkout} host/cache/shop || true"),
+        )
+    }
+}
+
+#[test]
+fn the_host_gets_the_bytes_on_disk_whatever_git_would_store() {
+    let machines = Machines::new();
+    machines
+        .shell(".", "git init -q library; cd library; echo committed >code; git add .; git commit -qm Begin");
+    machines.shell(
+        "laptop",
+        r#"git config filter.large.clean 'echo pointer'; git config filter.large.required true
+           printf '%s\n' '*.bin filter=large' '*.bat eol=crlf' '*.txt text' '*.c ident' '*.ini working-tree-encoding=UTF-16LE' >.gitattributes
+           head -c 200000 /dev/urandom >model.bin; printf 'a\nb\n' >run.bat; printf 'a\r\nb\r\n' >notes.txt
+           echo '$Id$' >nif.c; printf 'a\0' >old.ini; echo one >assumed; ln -s notes.txt link; mkdir moved; touch moved/file
+           printf '#!/bin/sh\n' >tool; chmod +x tool; touch "$(printf 'odd "\\\n\351')"
+           git submodule -q add ../library vendor; git add .; git commit -qm Begin
+           git update-index --assume-unchanged assumed; echo two >assumed; echo edited >vendor/code
+           git init -q nested; echo new >nested/file; mv moved elsewhere; ln -s elsewhere moved"#,
+    );
+    assert!(machines.build("laptop") > 200_000);
+    assert_eq!(machines.differences("laptop"), "");
+    machines.shell("host/cache/shop", "./tool; echo changed by a build >notes.txt; touch leftover");
+
+    machines.shell(
+        "laptop",
+        "git config filter.large.clean cat; rm run.bat nested/file; echo nested >.gitignore; rm -r nested",
+    );
+    assert!(machines.build("laptop") < 50_000, "only changes are sent");
+    assert_eq!(machines.differences("laptop"), "");
+}
+
+#[test]
+fn untracked_secrets_stay_on_the_laptop_and_the_copy_is_private() {
+    let machines = Machines::new();
+    machines.shell(
+        "laptop",
+        "mkdir config; touch .env.example config/app.exs; echo key >.gitignore; git add .; git commit -qm Begin
+         echo hunter2 | tee .env.production config/.envrc key",
+    );
+    // This is what relupctl 0.3.0 left.
+    machines.shell(
+        "host",
+        "git init -q cache/shop; cd cache/shop; echo hunter2 >.env.production; git add .; git reset -q",
+    );
+    machines.build("laptop");
+    let expected = "Only in laptop: .env.production\nOnly in laptop/config: .envrc\nOnly in laptop: key\n";
+    assert_eq!(machines.differences("laptop"), expected);
+    for repository in ["laptop", "host/cache/shop"] {
+        assert!(
+            !machines
+                .shell(repository, "git cat-file --batch-all-objects --batch | tr -d '\\0'")
+                .contains("hunter2")
+        );
+    }
+    assert_eq!(machines.shell("host", "stat -c %a cache cache/shop"), "700\n700\n");
+}
+
+#[test]
+fn the_build_sees_the_history_and_tags_of_the_checkout() {
+    let machines = Machines::new();
+    machines.shell(
+        "laptop",
+        "for n in 1 2 3; do echo $n >file; git add .; git commit -qm $n; git tag -a -m $n v$n; done
+         git config uploadpack.allowFilter true; url=file://$PWD; cd ..
+         git clone -q --depth 1 --branch v2 $url shallow; git clone -q --filter=blob:none $url partial",
+    );
+    let history = "git describe; git rev-list --count HEAD; git tag";
+    for (checkout, change) in [
+        ("partial", "true"),
+        ("shallow", "true"),
+        ("shallow", "git fetch -q --unshallow"),
+        ("laptop", "git tag -d v3; git commit -q --allow-empty -m 4"),
+    ] {
+        machines.shell(checkout, change);
+        machines.build(checkout);
+        assert_eq!(machines.shell("host/cache/shop", history), machines.shell(checkout, history), "{change}");
+        assert_eq!(machines.differences(checkout), "");
+    }
+}

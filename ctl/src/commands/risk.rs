@@ -1,0 +1,35 @@
+//! What an operator has to agree to, at a prompt or with flags.
+
+use relupd_proto::api::v1;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Risk {
+    pub(super) what: String,
+    /// The flags that accept it.
+    pub(super) flags: String,
+}
+
+impl Risk {
+    pub(super) fn of_quarantine(release: &v1::Release) -> Option<Self> {
+        (!release.quarantined.is_empty()).then(|| Self {
+            what: format!(
+                "this build is quarantined, because an earlier rollout of it failed: {}",
+                release.quarantined
+            ),
+            flags: "--retry".to_owned(),
+        })
+    }
+}
+
+/// Lists the risks, one per line, and asks.
+pub(super) fn question(risks: &[Risk]) -> String {
+    let warnings = String::from_iter(risks.iter().map(|risk| format!("warning: {}\n", risk.what)));
+    format!("{warnings}Continue? [y/N] ")
+}
+
+/// The error where nobody can be asked. `consequence` says what did not happen.
+pub(super) fn refusal(risks: &[Risk], consequence: &str) -> anyhow::Error {
+    let what = Vec::from_iter(risks.iter().map(|risk| risk.what.as_str())).join("; ");
+    let flags = Vec::from_iter(risks.iter().map(|risk| risk.flags.as_str())).join(" ");
+    anyhow::anyhow!("{consequence}: {what}; hint: to continue anyway, run the same command with `{flags}`")
+}
