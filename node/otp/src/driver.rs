@@ -22,13 +22,14 @@ use relupd_host::driver::backend::{
 };
 use relupd_host::driver::start::{Direction, clear_stopped, mark_stopped, prepare_run_directory, retire};
 use relupd_host::driver::{Backend, Driver, Steps};
+use relupd_host::files::blocking;
 use relupd_host::redact::Redactor;
 use relupd_host::service::slots::{CurrentSlot, SlotsFile};
 use relupd_host::service::{Service, ServiceState};
 use relupd_host::settings::app::AppSettings;
 use relupd_host::settings::start::{SETTINGS, StartSettings};
 use relupd_host::variables::LIBRARY_PATH;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ffi::OsStr;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -224,6 +225,15 @@ impl Installer for ErlangDriver {
             Method::Hot => self.install_hot(transition).await,
             Method::Restart | Method::Overlap | Method::First => self.install_by_restart(transition).await,
         }
+    }
+
+    async fn link_writable(
+        &self,
+        version: &ReleaseVersion,
+        also: BTreeSet<String>,
+    ) -> Result<(), DriverError> {
+        let (layout, version, placement) = (self.layout.clone(), version.clone(), self.whole_placement());
+        blocking("link the writable paths", move || placement.relink(&layout, &version, also)).await
     }
 
     async fn verify(&self, transition: &Transition) -> Result<Option<Measured>, DriverError> {

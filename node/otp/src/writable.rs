@@ -5,7 +5,7 @@
 use crate::layout::{Layout, ReleaseTree};
 use relupd_core::ids::ReleaseVersion;
 use relupd_host::driver::removal::SHIPPED;
-use relupd_host::files::{AtPath, PathError, ensure_directory, exists, read_optional};
+use relupd_host::files::{AtPath, PathError, ensure_directory, exists, read_optional, sync_tree};
 use relupd_sys::durable;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -28,7 +28,56 @@ fn all_matches(tree: &Path, patterns: &BTreeSet<String>) -> Result<BTreeSet<Path
     for pattern in patterns {
         paths.extend(find_matches(tree, pattern)?);
     }
+    // A link covers everything below it.
+    let is_covered = |path: &Path| path.ancestors().skip(1).any(|parent| paths.contains(parent));
+    Ok(paths.iter().filter(|path| !is_covered(path)).cloned().collect())
+}
+
+/// A release's own links are relative.
+fn is_shared(path: &Path) -> bool {
+    fs::read_link(path).is_ok_and(|target| target.is_absolute())
+}
+
+/// Makes these paths the only links in a placed tree, and returns them. The app's data is kept. The list names every
+/// path before it is moved, so the next call finishes an interrupted one.
+pub(super) fn relink(
+    tree: &Path,
+    release: &Path,
+    patterns: &BTreeSet<String>,
+    home: &Path,
+) -> Result<Vec<PathBuf>, PathError> {
+    let (listed, wanted) = (linked_paths(release)?, all_matches(tree, patterns)?);
+    let is_linked = |path: &PathBuf| {
+        fs::read_link(tree.join(path)).is_ok_and(|target| target == home.join(SHARED).join(unversioned(path)))
+    };
+    if listed.iter().eq(&wanted) && listed.iter().all(is_linked) {
+        return Ok(listed);
+    }
+    for path in listed.iter().chain(&wanted) {
+        restore_shipped(tree, path)?;
+    }
+    sync_tree(tree)?;
+    write_list(release, &Vec::from_iter(all_matches(tree, patterns)?))?;
+    let paths = link_to_shared(tree, patterns, home)?;
+    sync_tree(tree)?;
     Ok(paths)
+}
+
+/// Replaces a link with the content that the release shipped there, if any.
+fn restore_shipped(tree: &Path, path: &Path) -> Result<(), PathError> {
+    let (here, shipped) = (tree.join(path), tree.join(SHIPPED));
+    let kept = shipped.join(unversioned(path));
+    if is_shared(&here) {
+        fs::remove_file(&here).at(&here)?;
+    }
+    if fs::symlink_metadata(&kept).is_ok() && fs::symlink_metadata(&here).is_err() {
+        fs::rename(&kept, &here).at(&kept)?;
+    }
+    // Empty directories would be in the way if one of them becomes writable itself.
+    for directory in kept.ancestors().skip(1).take_while(|directory| directory.starts_with(&shipped)) {
+        let _in_use = fs::remove_dir(directory);
+    }
+    Ok(())
 }
 
 /// Replaces these paths with links in a tree that is about to be placed. Returns the paths.
@@ -68,7 +117,11 @@ pub(super) fn shipped_path(tree: &Path, path: &Path) -> PathBuf {
 pub(super) fn write_list(release: &Path, paths: &[PathBuf]) -> Result<(), PathError> {
     let text: String = paths.iter().map(|path| format!("{}\n", path.display())).collect();
     let list = release.join(LIST);
-    if text.is_empty() { Ok(()) } else { durable::replace(&list, text.as_bytes(), 0o644).at(&list) }
+    if text.is_empty() && !exists(&list)? {
+        Ok(())
+    } else {
+        durable::replace(&list, text.as_bytes(), 0o644).at(&list)
+    }
 }
 
 /// The paths of a placed release that are links.
@@ -85,7 +138,8 @@ fn find_matches(tree: &Path, pattern: &str) -> Result<Vec<PathBuf>, PathError> {
     while let Some(part) = parts.next() {
         let is_last = parts.peek().is_none();
         let mut next = Vec::new();
-        for path in found {
+        // What is below a link belongs to the app.
+        for path in found.into_iter().filter(|path| !is_shared(&tree.join(path))) {
             if !part.contains('*') {
                 let path = path.join(part);
                 if is_last || exists(&tree.join(&path))? {
@@ -274,6 +328,41 @@ mod tests {
         fs::write(host.0.path().join("releases/start_erl.data"), "13.1 1").unwrap();
         host.start("2", &[("poll", "never")]);
         assert_eq!(host.seen("2"), files(&[("poll", "today")]));
+    }
+
+    #[test]
+    fn a_placed_release_follows_changes_of_the_writable_paths() {
+        let host = Host::new();
+        host.start("1", &[("table", "2024a"), ("poll", "never")]);
+        let (tree, release) = (host.0.path().join("versions/1"), host.0.path().join("releases/1"));
+        let private = tree.join("lib/tz-1/priv");
+        let change_to = |patterns: &[&str]| {
+            let patterns: BTreeSet<String> = patterns.iter().map(|pattern| (*pattern).to_owned()).collect();
+            let paths = relink(&tree, &release, &patterns, host.0.path()).unwrap();
+            assert_eq!(linked_paths(&release).unwrap(), paths);
+            host.update_shared("1");
+            paths
+        };
+        fs::write(private.join("poll"), "today").unwrap();
+
+        assert!(change_to(&[]).is_empty());
+        assert!(!private.is_symlink() && !tree.join("data").is_symlink());
+        assert_eq!(host.seen("1"), files(&[("table", "2024a"), ("poll", "never")]));
+
+        let written = files(&[("table", "2024a"), ("poll", "today")]);
+        for (patterns, link) in [
+            (&["lib/tz-*/priv/poll"][..], "lib/tz-1/priv/poll"),
+            (&["lib/tz-*/priv", "lib/tz-*/priv/poll"][..], "lib/tz-1/priv"),
+            (&["lib/tz-*/priv/p*"][..], "lib/tz-1/priv/poll"),
+        ] {
+            assert_eq!(change_to(patterns), [PathBuf::from(link)]);
+            assert_eq!(host.seen("1"), written, "{patterns:?}");
+        }
+
+        // The daemon stopped after it had moved the shipped file, and before it made the link.
+        fs::remove_file(private.join("poll")).unwrap();
+        assert_eq!(change_to(&["lib/tz-*/priv/p*"]), [PathBuf::from("lib/tz-1/priv/poll")]);
+        assert_eq!(host.seen("1"), written);
     }
 
     #[test]

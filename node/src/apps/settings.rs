@@ -188,6 +188,12 @@ impl SettingsSource for LocalSettings {
         spec.map(|spec| self.node.start_settings(&spec, settings)).transpose()
     }
 
+    fn writable_paths(&self, settings: SettingsId) -> BTreeSet<String> {
+        let state = self.node.cluster.state();
+        let deployed = state.apps.get(&self.spec.name).and_then(|app| app.settings.get(&settings));
+        deployed.map(|spec| spec.paths.writable.clone()).unwrap_or_default()
+    }
+
     fn runs_with(&self, settings: SettingsId) {
         self.health.judge_by((settings, self.slot()), || {
             self.monitor(&self.numbered(settings).unwrap_or_else(|| self.spec.clone()))

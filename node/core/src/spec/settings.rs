@@ -1,7 +1,7 @@
 //! The settings in a spec: the values that a VM gets at startup, and its health checks. The rest of a spec is policy,
 //! which takes effect as soon as it is applied.
 
-use super::app::{AppSpec, ServiceKind};
+use super::app::{AppSpec, DriverKind, ServiceKind};
 use super::distribution::Distribution;
 use super::template::secrets_in;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,6 +34,13 @@ impl AppSpec {
     #[must_use]
     pub fn starts_like(&self, other: &Self) -> bool {
         self.changed_settings(other).is_empty()
+    }
+
+    /// The key `paths.writable`, if it differs. The cluster stores it as policy, but a node changes the links in a
+    /// release only when it installs or restarts it, because a running VM may have files open there.
+    #[must_use]
+    pub fn changed_paths(&self, other: &Self) -> Option<String> {
+        (self.driver == DriverKind::Erlang && self.paths != other.paths).then(|| "paths.writable".to_owned())
     }
 
     /// The secrets that the environment uses, with their versions in these settings.

@@ -216,6 +216,16 @@ pub trait Installer: Send + Sync {
     /// Installs `to` as a trial: it runs, but a reboot returns to `from`.
     async fn install(&self, transition: &Transition) -> Result<(), DriverError>;
 
+    /// Links the spec's writable paths and those in `also` in a placed version, and no others. The version may have been
+    /// placed under another spec, by a plan or an earlier rollout.
+    async fn link_writable(
+        &self,
+        _version: &ReleaseVersion,
+        _also: BTreeSet<String>,
+    ) -> Result<(), DriverError> {
+        Ok(())
+    }
+
     /// Verifies that `to` runs completely. Returns the installation's cost, if it was measured.
     async fn verify(&self, transition: &Transition) -> Result<Option<Measured>, DriverError>;
 
@@ -285,6 +295,11 @@ pub trait Overlap: Send + Sync {
 pub trait SettingsSource: Send + Sync {
     /// Returns `None` in format 1, where settings have no numbers, and an error if they do not work on this host.
     fn start_settings(&self, settings: SettingsId) -> Result<Option<StartSettings>, DriverError>;
+
+    /// The `paths.writable` that these settings were deployed with.
+    fn writable_paths(&self, _settings: SettingsId) -> BTreeSet<String> {
+        BTreeSet::new()
+    }
 
     /// Called when the app runs with these settings, so that their health checks apply.
     fn runs_with(&self, _settings: SettingsId) {}

@@ -79,12 +79,14 @@ impl Steps {
         // Needed for a hot upgrade too: settings without a number can only be saved while the app still runs with them.
         self.prepare(to.settings).await?;
         if transition.changes_version() {
+            self.installer.link_writable(&to.version, BTreeSet::new()).await?;
             self.write_trial(Some(to)).await?;
             self.installer.install(transition).await
         } else if *method == Method::Hot {
             self.write_trial(Some(to)).await
         } else {
             self.process.stop().await?;
+            self.installer.link_writable(&to.version, BTreeSet::new()).await?;
             self.write_trial(Some(to)).await?;
             self.process.start().await
         }
@@ -188,6 +190,14 @@ impl Steps {
         } else {
             // Stop first: on some hosts only the pointers record what the app was started with.
             self.process.stop().await?;
+            // The trial ran in the same directory, and may have failed for lack of a path that it removed.
+            let paths = self.source.writable_paths(from.settings);
+            if let Err(error) = self.installer.link_writable(&from.version, paths).await {
+                tracing::warn!(
+                    error = relupd_core::chain(&error),
+                    "cannot restore the writable paths; rolling back anyway"
+                );
+            }
             self.point_at(from).await?;
             self.write_trial(None).await?;
             self.installer.restore(transition, strategy).await?;

@@ -112,6 +112,30 @@ impl WholePlacement {
         Ok(linked_paths)
     }
 
+    /// Makes the app's writable paths and those in `also` the only links of a placed release.
+    pub(crate) fn relink(
+        &self,
+        layout: &Layout,
+        version: &ReleaseVersion,
+        also: BTreeSet<String>,
+    ) -> Result<(), PathError> {
+        let (tree, view) = (layout.tree(version), layout.release(version));
+        // The installation reports a release that is not placed.
+        if !tree.is_whole(layout) || !exists(tree.root())? || !exists(&view)? {
+            return Ok(());
+        }
+        let patterns: BTreeSet<String> = also.into_iter().chain(self.writable.iter().cloned()).collect();
+        let paths = writable::relink(tree.root(), &view, &patterns, &self.home)?;
+        // The start script's tree has a link for each entry at the top of the release.
+        let scripts = script_tree(&view);
+        for path in paths.iter().filter(|path| path.iter().count() == 1) {
+            if scripts.is_dir() && !scripts.join(path).is_symlink() {
+                link(&tree.root().join(path), &scripts.join(path))?;
+            }
+        }
+        Ok(())
+    }
+
     /// Places the release. If it is already registered, only adds missing files: the rest may be in use, and the
     /// `release-intact` check reports modified ones.
     pub(super) fn place(

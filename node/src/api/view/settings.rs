@@ -47,13 +47,15 @@ pub(crate) fn changes(state: &ClusterState, app: &App, before: Option<&AppSpec>)
     let same_health = AppSpec { health: runs.health.clone(), ..spec.clone() };
     let leaving = node_names(state, &state.misplaced(app));
     let policy = before.map(|before| keys(differences(&before.with_settings_of(spec), spec)));
-    let is_listed = |key: &String| leaving.is_empty() || !key.starts_with(PLACEMENT);
+    let paths = spec.changed_paths(runs);
+    let is_listed =
+        |key: &String| (leaving.is_empty() || !key.starts_with(PLACEMENT)) && Some(key) != paths.as_ref();
     let policy: Vec<String> = policy.into_iter().flatten().filter(is_listed).collect();
     let placement = if leaving.is_empty() { Vec::new() } else { vec![PLACEMENT.to_owned()] };
     let of_unit = before.map(|before| spec.changed_in_unit(before)).unwrap_or_default();
     let changes = [
         (v1::Effect::Setup, of_unit, Vec::new()),
-        (v1::Effect::Restart, spec.changed_settings(runs), Vec::new()),
+        (v1::Effect::Restart, spec.changed_settings(runs).into_iter().chain(paths).collect(), Vec::new()),
         (v1::Effect::OncePassed, keys(differences(&same_health, spec)), Vec::new()),
         (v1::Effect::Leave, placement, leaving),
         (v1::Effect::AtOnce, policy, Vec::new()),
