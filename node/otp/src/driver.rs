@@ -27,8 +27,7 @@ use relupd_host::redact::Redactor;
 use relupd_host::service::slots::{CurrentSlot, SlotsFile};
 use relupd_host::service::{Service, ServiceState};
 use relupd_host::settings::app::AppSettings;
-use relupd_host::settings::start::{SETTINGS, StartSettings};
-use relupd_host::variables::LIBRARY_PATH;
+use relupd_host::settings::start::{Environment, SETTINGS, StartSettings};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ffi::OsStr;
 use std::net::IpAddr;
@@ -121,15 +120,15 @@ impl Backend for ErlangDriver {
 #[async_trait]
 impl Preflight for ErlangDriver {
     async fn preflight(&self, transition: &Transition) -> Result<Vec<Check>, DriverError> {
-        self.preflight_with(transition, self.settings.environment.get(LIBRARY_PATH).map(String::as_str)).await
+        self.preflight_with(transition, &self.settings.environment).await
     }
 
     async fn preflight_with(
         &self,
         transition: &Transition,
-        library_path: Option<&str>,
+        environment: &Environment,
     ) -> Result<Vec<Check>, DriverError> {
-        self.preflight_checks(transition, library_path).await
+        self.preflight_checks(transition, environment).await
     }
 
     async fn dry_run(&self, planned: &PlannedTransition) -> Result<Vec<PlannedCheck>, DriverError> {

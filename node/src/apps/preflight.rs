@@ -11,9 +11,9 @@ use relupd_core::format::Change;
 use relupd_core::ids::{PlanId, SettingsId};
 use relupd_core::spec::AppSpec;
 use relupd_core::state::ClusterState;
+use relupd_core::state::app::App;
 use relupd_host::driver::backend::{FinishedChecks, NextStart, PlannedTransition};
 use relupd_host::driver::checks;
-use relupd_host::variables::LIBRARY_PATH;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -45,6 +45,15 @@ impl LocalResponder {
         state.supposing(proposal).map(Arc::new).map_err(|rejection| rejection.to_string())
     }
 
+    /// Whether nothing is installed here, and the open driver would place and check the release in the wrong way.
+    fn starts_over(&self, proposed: &App) -> bool {
+        let (state, me) = (self.node.cluster.state(), self.node.cluster.me());
+        state.apps.get(proposed.name()).is_some_and(|applied| {
+            applied.instances.get(&me).is_none_or(|instance| instance.is_empty())
+                && !installs_alike(&applied.spec, &proposed.spec)
+        })
+    }
+
     /// For an app that this node does not have yet. Opening its driver would create files.
     fn setup_checks(&self, spec: &AppSpec) -> Vec<PlannedCheck> {
         let outlook = match self.node.resolve_to_open(spec) {
@@ -71,7 +80,7 @@ impl Responder for LocalResponder {
         let app =
             app.ok_or_else(|| format!("app {} is not known here yet; hint: plan again", question.app))?;
         let driver = self.open.get(&question.app);
-        if driver.is_none() && question.proposed_in.is_some() {
+        if question.proposed_in.is_some() && (driver.is_none() || self.starts_over(app)) {
             return Ok(self.setup_checks(&app.spec));
         }
         let driver = driver.ok_or_else(|| {
@@ -87,12 +96,9 @@ impl Responder for LocalResponder {
         let description = question.description.clone();
         // The size of an unknown release is taken as 0, so the check only reports the free space.
         let size = state.release(&question.to.name, &question.to.version).map_or(0, |record| record.size);
-        let (hot, finished) = (Some((*app.spec.upgrade.hot).clone()), finished.clone());
-        let library_path = self.node.resolve(&app.spec_with(to)).ok();
-        let library_path = library_path.and_then(|mut resolved| resolved.environment.remove(LIBRARY_PATH));
-        let manifest = question.to.manifest;
-        let planned =
-            PlannedTransition { transition, manifest, description, size, library_path, hot, finished };
+        let spec = self.node.resolve(&app.spec_with(to)).ok().map(Arc::new);
+        let (manifest, finished) = (question.to.manifest, finished.clone());
+        let planned = PlannedTransition { transition, manifest, description, size, spec, finished };
         let cannot_check = |error: DriverError| format!("cannot run the checks: {}", chain(&error));
         let check = async || driver.checks.dry_run(&planned).await.map_err(cannot_check);
         let mut found = check().await?;
@@ -120,13 +126,22 @@ impl Responder for LocalResponder {
                 .start_settings_in(&state, &app.spec_with(to), to)
                 .ok()
                 .filter(|_| state.format.has(Change::Revisions));
-            let next = NextStart { transition: &planned.transition, settings, may_overlap };
+            let brings_tls = question.proposed_in.is_some() && app.spec.distribution.mode.has_tls();
+            let own = state.app_peers(app).find(|(node, ..)| *node == self.node.cluster.me());
+            let node_name = own.filter(|_| brings_tls).map(|(_, _, identity)| identity.name.clone());
+            let next = NextStart { transition: &planned.transition, settings, may_overlap, node_name };
             found.extend(
                 driver.start_checks(&next).await.map_err(cannot_check)?.into_iter().map(PlannedCheck::from),
             );
         }
         Ok(found.into_iter().map(|found| with_policy(&app.spec, found)).collect())
     }
+}
+
+/// Whether both specs put a release in the same place, for the same user and service manager.
+fn installs_alike(one: &AppSpec, other: &AppSpec) -> bool {
+    (&one.root, &one.release, &one.driver, &one.service, &one.user)
+        == (&other.root, &other.release, &other.driver, &other.service, &other.user)
 }
 
 /// Whether this is the `release-present` check, and the release is not on this node.

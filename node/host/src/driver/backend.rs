@@ -5,7 +5,7 @@
 
 use super::removal::{PlacedReleases, Removal};
 use crate::settings::pointers::Pointers;
-use crate::settings::start::StartSettings;
+use crate::settings::start::{Environment, StartSettings};
 use async_trait::async_trait;
 use relupd_core::agent::action::RootFate;
 use relupd_core::driver::{
@@ -14,7 +14,7 @@ use relupd_core::driver::{
 };
 use relupd_core::ids::{ReleaseVersion, SettingsId};
 use relupd_core::slots::OldInstance;
-use relupd_core::spec::HotPolicy;
+use relupd_core::spec::ResolvedSpec;
 use relupd_release::Digest;
 use relupd_release::manifest::Manifest;
 use relupd_release::verify::Difference;
@@ -44,10 +44,8 @@ pub struct PlannedTransition {
     pub description: Option<Arc<Description>>,
     /// Bytes needed to place the target.
     pub size: u64,
-    /// The `LD_LIBRARY_PATH` of the target's settings.
-    pub library_path: Option<String>,
-    /// The policy that the rollout will use, if it may differ from the driver's.
-    pub hot: Option<HotPolicy>,
+    /// The spec that the rollout will use. With `None`, the checks use the one that the driver was opened with.
+    pub spec: Option<Arc<ResolvedSpec>>,
     pub finished: FinishedChecks,
 }
 
@@ -81,6 +79,8 @@ pub struct NextStart<'a> {
     /// `None` in format 1, where settings have no numbers.
     pub settings: Option<StartSettings>,
     pub may_overlap: bool,
+    /// Slot a's name under TLS distribution, if a plan brings its spec: the host gets its peer list only afterwards.
+    pub node_name: Option<String>,
 }
 
 /// Returns whether a plan or a rollout still needs a version.
@@ -145,12 +145,12 @@ pub trait Preflight: Send + Sync {
     /// Checks a transition whose target is placed.
     async fn preflight(&self, transition: &Transition) -> Result<Vec<Check>, DriverError>;
 
-    /// The same for a target with this `LD_LIBRARY_PATH`. A driver stays open when only the settings change, so the
+    /// The same for a target with this environment. A driver stays open when only the settings change, so the
     /// spec that it was opened with may have another.
     async fn preflight_with(
         &self,
         transition: &Transition,
-        _library_path: Option<&str>,
+        _environment: &Environment,
     ) -> Result<Vec<Check>, DriverError> {
         self.preflight(transition).await
     }

@@ -123,7 +123,7 @@ impl Driver {
         let settings = self.steps.source.start_settings(transition.to.settings);
         let mut checks = match &settings {
             _ if transition.keeps_vm_as_is() => Vec::new(),
-            Ok(Some(settings)) => self.checks.preflight_with(transition, settings.library_path()).await?,
+            Ok(Some(settings)) => self.checks.preflight_with(transition, &settings.environment).await?,
             Ok(None) | Err(_) => self.checks.preflight(transition).await?,
         };
         // The start script was tried with the running VM's variables, and the new ones may be what it lacks.
@@ -146,7 +146,9 @@ impl Driver {
         if may_overlap {
             checks.extend(self.checks.overlap_checks().await?.into_iter().map(Check::from));
         }
-        checks.extend(self.start_checks(&NextStart { transition, settings, may_overlap }).await?);
+        checks.extend(
+            self.start_checks(&NextStart { transition, settings, may_overlap, node_name: None }).await?,
+        );
         Ok(checks)
     }
 

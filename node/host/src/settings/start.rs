@@ -1,6 +1,5 @@
 //! What an app is started with.
 
-use crate::variables::LIBRARY_PATH;
 use jiff::Timestamp;
 use relupd_core::ids::SettingsId;
 use relupd_core::spec::Network;
@@ -28,11 +27,6 @@ pub struct StartSettings {
 }
 
 impl StartSettings {
-    #[must_use]
-    pub fn library_path(&self) -> Option<&str> {
-        self.environment.get(LIBRARY_PATH).map(String::as_str)
-    }
-
     /// The environment as it is stored or executed, without the secrets.
     #[must_use]
     pub fn encoded_environment(&self) -> Environment {

@@ -11,6 +11,7 @@ use relupd_core::chain;
 use relupd_core::driver::{Check, CheckResult, DriverError};
 use relupd_core::ids::{Digest, ReleaseVersion};
 use relupd_core::slots::Slot;
+use relupd_core::spec::DistributionMode;
 use relupd_host::driver::backend::NextStart;
 use relupd_host::driver::checks::{check, failed};
 use relupd_host::driver::start::foreign_vm;
@@ -109,22 +110,31 @@ impl ErlangDriver {
             .job(job, SCRIPT_TIMEOUT)
             .await
             .map_err(|error| format!("the start script failed: {error}"))?;
-        Identity::read(&output).ok_or_else(|| "the start script did not start a VM".to_owned())
+        let identity =
+            Identity::read(&output).ok_or_else(|| "the start script did not start a VM".to_owned())?;
+        Ok(match &next.node_name {
+            Some(name) => Identity { name: self.link.slot().node_name(name), ..identity },
+            None => identity,
+        })
     }
 
     /// The other slot has a different node name by design, so the next start is tried in the current slot.
     async fn identify_job(&self, next: &NextStart<'_>) -> Result<Job, DriverError> {
         let (mut environment, mut of_host) = (self.settings.environment.clone(), Vec::<OsString>::new());
+        let mut network = next.settings.as_ref().map(|settings| settings.network.clone()).unwrap_or_default();
+        if next.node_name.is_some() {
+            // With TLS, the script would read the name from a peer list that may not exist yet.
+            network.distribution = DistributionMode::Off;
+        }
         if let Some(settings) = &next.settings {
-            environment =
-                settings.encoded_environment().into_iter().chain(settings.secrets.clone()).collect();
+            environment = network.encode_into(settings.environment.clone());
+            environment.extend(settings.secrets.clone());
             environment.extend(self.service.own_variables().await?);
             match self.start_settings.host_variables(settings.host).await? {
                 Some(variables) => environment.extend(variables),
                 None => of_host.extend(HostArgs::of(settings.host)),
             }
         }
-        let network = next.settings.as_ref().map(|settings| settings.network.clone()).unwrap_or_default();
         if let Some(listening) = network.listening.filter(|_| self.link.slot() == Slot::B) {
             environment
                 .extend(listening.of_b.into_iter().chain([(SLOT_VARIABLE.to_owned(), Slot::B.to_string())]));

@@ -54,7 +54,7 @@ impl ErlangDriver {
         found.extend(dry_run_position(&sources, transition));
         found.push(unknown(checks::LIBRARIES));
         found.push(self.dry_run_permissions(planned, &registered).await?);
-        if !self.settings.required_hardening.is_empty() {
+        if !self.required_hardening(Some(planned)).is_empty() {
             found.push(unknown(checks::HARDENED));
         }
         found.push(unknown(checks::SMOKE_BOOT));
@@ -82,9 +82,9 @@ impl ErlangDriver {
         sources: &Sources,
         planned: &PlannedTransition,
     ) -> Result<Vec<PlannedCheck>, DriverError> {
-        let PlannedTransition { transition, library_path, .. } = planned;
-        let checks =
-            self.checks_of(sources, transition, library_path.as_deref(), CheckedFor::Plan(planned)).await?;
+        let PlannedTransition { transition, spec, .. } = planned;
+        let environment = spec.as_deref().map_or(&self.settings.environment, |spec| &spec.environment);
+        let checks = self.checks_of(sources, transition, environment, CheckedFor::Plan(planned)).await?;
         let position = dry_run_position(sources, transition);
         let is_of_these = |check: &PlannedCheck| position.iter().any(|found| found.name == check.name);
         let mut found: Vec<_> = checks.into_iter().filter(|check| !is_of_these(check)).collect();

@@ -9,18 +9,23 @@ use relupd_core::chain;
 use relupd_core::driver::{Check, CheckResult, DriverError, Transition};
 use relupd_host::driver::checks::{self, check, failed};
 use relupd_host::files::blocking;
+use relupd_host::settings::start::Environment;
 
 impl ErlangDriver {
-    /// Checks the running VM, and predicts the next one from the target's files.
-    pub(super) async fn exposure_checks(&self, transition: &Transition) -> Result<Vec<Check>, DriverError> {
+    /// Checks the running VM, and predicts the next one from the target's files and its environment, `next`.
+    pub(super) async fn exposure_checks(
+        &self,
+        transition: &Transition,
+        next: &Environment,
+    ) -> Result<Vec<Check>, DriverError> {
         let (layout, to, environment) =
             (self.layout.clone(), transition.to.version.clone(), self.settings.environment.clone());
-        let from = transition.old_version().cloned();
+        let (from, next) = (transition.old_version().cloned(), next.clone());
         let (opened, opens, identity) = blocking(WHAT, move || {
-            let opens = |version| start_files::opens_distribution(&layout, version, &environment);
             Ok((
-                from.as_ref().is_some_and(opens),
-                opens(&to),
+                from.as_ref()
+                    .is_some_and(|from| start_files::opens_distribution(&layout, from, &environment)),
+                start_files::opens_distribution(&layout, &to, &next),
                 OwnAppIdentity::read(&layout.peer_list(), layout.slots().current()).ok(),
             ))
         })

@@ -20,6 +20,7 @@ use relupd_core::ids::ReleaseVersion;
 use relupd_host::driver::backend::PlannedTransition;
 use relupd_host::driver::checks::{self, check, check_current_version, failed, not_hot};
 use relupd_host::files::blocking;
+use relupd_host::settings::start::Environment;
 use relupd_host::variables::LIBRARY_PATH;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -50,10 +51,10 @@ impl ErlangDriver {
     pub(super) async fn preflight_checks(
         &self,
         transition: &Transition,
-        library_path: Option<&str>,
+        environment: &Environment,
     ) -> Result<Vec<Check>, DriverError> {
         let sources = self.sources().await?;
-        let checks = self.checks_of(&sources, transition, library_path, CheckedFor::Rollout).await?;
+        let checks = self.checks_of(&sources, transition, environment, CheckedFor::Rollout).await?;
         Ok(checks.into_iter().map(Check::from).collect())
     }
 
@@ -61,7 +62,7 @@ impl ErlangDriver {
         &self,
         sources: &Sources,
         transition: &Transition,
-        library_path: Option<&str>,
+        environment: &Environment,
         purpose: CheckedFor<'_>,
     ) -> Result<Vec<PlannedCheck>, DriverError> {
         let registered = registered_releases(sources);
@@ -94,7 +95,7 @@ impl ErlangDriver {
         let mut derived = None;
         if let Some(from) = hot_from {
             let is_running = matches!(sources.process, VmState::Answers(_));
-            let policy = purpose.plan().and_then(|planned| planned.hot.as_ref());
+            let policy = purpose.plan().and_then(|planned| planned.spec.as_deref()).map(|spec| &spec.hot);
             derived = self.check_derived([from, &transition.to.version], is_running, policy).await?;
         }
         // The checks that follow start helper VMs, which can take minutes on a busy host.
@@ -104,11 +105,14 @@ impl ErlangDriver {
         }
         if let Some(entry) = registered.entry(&transition.to.version) {
             let runs = transition.old_version().and_then(|from| Some((registered.entry(from)?, from)));
-            checks.extend(self.host_checks((entry, &transition.to.version), runs, library_path).await?);
+            let required = self.required_hardening(purpose.plan()).clone();
+            checks.extend(
+                self.host_checks((entry, &transition.to.version), runs, environment, required).await?,
+            );
         }
         let attempt = self.start_attempt(sources, transition, purpose).await?;
         checks.extend(self.check_start(&attempt, transition).await);
-        checks.extend(self.exposure_checks(transition).await?);
+        checks.extend(self.exposure_checks(transition, environment).await?);
         checks.extend(self.check_new_vm_name(transition.old_version()).await?);
         if let Some(from) = hot_from {
             let pair = [from, &transition.to.version];
@@ -209,16 +213,23 @@ impl ErlangDriver {
         Ok(check(&checks::boot_files_name(version), result))
     }
 
+    /// The driver is opened with a plan's spec only when its rollout starts.
+    fn required_hardening<'a>(&'a self, planned: Option<&'a PlannedTransition>) -> &'a BTreeSet<String> {
+        let spec = planned.and_then(|planned| planned.spec.as_deref());
+        spec.map_or(&self.settings.required_hardening, |spec| &spec.required_hardening)
+    }
+
     /// Checks the target against this host. `runs` is the currently running version.
     async fn host_checks(
         &self,
         (entry, version): (&RegisteredRelease, &ReleaseVersion),
         runs: Option<(&RegisteredRelease, &ReleaseVersion)>,
-        library_path: Option<&str>,
+        environment: &Environment,
+        required: BTreeSet<String>,
     ) -> Result<Vec<Check>, DriverError> {
         let (layout, owned, user) = (self.layout.clone(), entry.clone(), self.settings.user.clone());
-        let (placed, required) = (version.clone(), self.settings.required_hardening.clone());
-        let search = library_path.unwrap_or_default().to_owned();
+        let placed = version.clone();
+        let search = environment.get(LIBRARY_PATH).cloned().unwrap_or_default();
         let mut checks = blocking(WHAT, move || {
             let tree = layout.tree(&placed);
             let native = host_checks::native_code(&tree, &owned)?;
@@ -239,7 +250,7 @@ impl ErlangDriver {
         let loads = |check: &Check| !matches!(check.result, CheckResult::Failed { .. });
         if checks.iter().all(|check| check.key() != "P7" || loads(check)) {
             checks
-                .push(check(checks::SMOKE_BOOT, self.smoke_boot((entry, version), runs, library_path).await));
+                .push(check(checks::SMOKE_BOOT, self.smoke_boot((entry, version), runs, environment).await));
         }
         Ok(checks)
     }
@@ -250,15 +261,15 @@ impl ErlangDriver {
         &self,
         (entry, version): (&RegisteredRelease, &ReleaseVersion),
         runs: Option<(&RegisteredRelease, &ReleaseVersion)>,
-        library_path: Option<&str>,
+        environment: &Environment,
     ) -> CheckResult {
-        let booted = self.smoke_boot_of(entry, version, library_path).await;
+        let booted = self.smoke_boot_of(entry, version, environment).await;
         let CheckResult::Failed { reason, remedy } = booted else { return booted };
         if self.settings.user.is_none() || is_root() {
             return CheckResult::Failed { reason, remedy };
         }
         if let Some((entry, version)) = runs {
-            let control = self.smoke_boot_of(entry, version, library_path).await;
+            let control = self.smoke_boot_of(entry, version, environment).await;
             if control == CheckResult::Passed {
                 return CheckResult::Failed { reason, remedy };
             }
@@ -270,10 +281,11 @@ impl ErlangDriver {
         &self,
         entry: &RegisteredRelease,
         version: &ReleaseVersion,
-        library_path: Option<&str>,
+        environment: &Environment,
     ) -> CheckResult {
         let (mut helper, release) = (self.helper(entry, version), self.layout.release(version));
-        helper.environment.insert(LIBRARY_PATH.into(), library_path.unwrap_or_default().into());
+        helper.environment = os_strings(environment);
+        helper.environment.entry(LIBRARY_PATH.into()).or_default();
         host_checks::smoke_boot(&*self.service, &helper, &release).await
     }
 

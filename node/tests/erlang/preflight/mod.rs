@@ -307,8 +307,7 @@ fn up(manifest: &str, description: Option<Description>) -> PlannedTransition {
         manifest,
         description: description.map(Arc::new),
         size: 0,
-        library_path: None,
-        hot: None,
+        spec: None,
         finished: Default::default(),
     }
 }

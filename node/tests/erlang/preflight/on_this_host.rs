@@ -3,7 +3,8 @@
 use super::{failure, has_remedy, reason_of};
 use crate::support::{Host, transition};
 use relupd_core::driver::{CheckResult, Method, Outlook, Transition};
-use relupd_core::ids::Digest;
+use relupd_core::ids::{Digest, NodeId};
+use relupd_core::spec::{self, NodeVariables};
 use relupd_host::driver::backend::{PlannedTransition, Preflight as _};
 use relupd_host::driver::start::AppUser;
 use std::collections::BTreeSet;
@@ -11,6 +12,7 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::Arc;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn missing_host_libraries_are_reported_before_anything_runs() {
@@ -121,6 +123,34 @@ async fn required_hardening_that_a_program_lacks_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_plan_requires_the_hardening_of_its_own_spec() {
+    let address = [127, 0, 0, 1].into();
+    let node =
+        NodeVariables { id: NodeId::from_parts(0, 0), name: "n1".to_owned(), address, labels: [].into() };
+    for (applied, proposed) in [(false, true), (true, false)] {
+        let required = |is_set: bool| BTreeSet::from_iter(is_set.then(|| "immediate-binding".to_owned()));
+        let host = Host::with(|settings| settings.required_hardening = required(applied));
+        host.place("0.1.0").await;
+        let mut spec = spec::parse("name = 'shop'\nroot = '/opt/shop'").unwrap();
+        spec.upgrade.preflight.require_hardening = required(proposed);
+        let planned = PlannedTransition {
+            transition: Transition { from: None, ..transition("0.1.0", "0.1.0", Method::First) },
+            manifest: Digest::of(b"0.1.0"),
+            description: None,
+            size: 0,
+            spec: Some(Arc::new(spec::resolve(&spec, &node).unwrap())),
+            finished: Default::default(),
+        };
+        let checks = host.driver.dry_run(&planned).await.unwrap();
+        let refuses = checks.iter().any(|found| {
+            found.name.starts_with("P15")
+                && matches!(found.outlook, Outlook::Known(CheckResult::Failed { .. }))
+        });
+        assert_eq!(refuses, proposed, "{checks:#?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn native_code_for_another_architecture_passes_if_there_is_also_a_build_for_this_one() {
     let host = Host::new();
     host.place("0.1.0").await;
@@ -178,8 +208,7 @@ mod needs_mounts {
                 manifest,
                 description: None,
                 size,
-                library_path: None,
-                hot: None,
+                spec: None,
                 finished: Default::default(),
             };
             let planned_checks = host.driver.dry_run(&planned).await.unwrap();
