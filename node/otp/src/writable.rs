@@ -24,7 +24,7 @@ pub(super) fn find_links(tree: &Path, patterns: &BTreeSet<String>) -> Result<Vec
 }
 
 fn all_matches(tree: &Path, patterns: &BTreeSet<String>) -> Result<BTreeSet<PathBuf>, PathError> {
-    let mut paths = BTreeSet::new();
+    let mut paths: BTreeSet<PathBuf> = BTreeSet::new();
     for pattern in patterns {
         paths.extend(find_matches(tree, pattern)?);
     }

@@ -79,14 +79,14 @@ impl Steps {
         // Needed for a hot upgrade too: settings without a number can only be saved while the app still runs with them.
         self.prepare(to.settings).await?;
         if transition.changes_version() {
-            self.installer.link_writable(&to.version, BTreeSet::new()).await?;
+            self.installer.link_writable(&to.version, self.source.writable_paths(to.settings)).await?;
             self.write_trial(Some(to)).await?;
             self.installer.install(transition).await
         } else if *method == Method::Hot {
             self.write_trial(Some(to)).await
         } else {
             self.process.stop().await?;
-            self.installer.link_writable(&to.version, BTreeSet::new()).await?;
+            self.installer.link_writable(&to.version, self.source.writable_paths(to.settings)).await?;
             self.write_trial(Some(to)).await?;
             self.process.start().await
         }

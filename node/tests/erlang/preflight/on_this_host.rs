@@ -124,7 +124,7 @@ async fn required_hardening_that_a_program_lacks_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_plan_requires_the_hardening_of_its_own_spec() {
-    let address = [127, 0, 0, 1].into();
+    let address = std::net::Ipv4Addr::LOCALHOST.into();
     let node =
         NodeVariables { id: NodeId::from_parts(0, 0), name: "n1".to_owned(), address, labels: [].into() };
     for (applied, proposed) in [(false, true), (true, false)] {
