@@ -36,7 +36,7 @@ pub fn last_lines(output: &str) -> Option<String> {
     let is_useful = |line: &&str| {
         !["", "done", root, WRAPPER].contains(line) && !NOISE.iter().any(|noise| line.starts_with(noise))
     };
-    let lines: Vec<&str> = output.lines().map(str::trim).filter(is_useful).collect();
+    let lines: Vec<&str> = output.lines().map(str::trim).map(after_dump_notice).filter(is_useful).collect();
     let slogan = lines.iter().copied().rfind(|line| is_slogan(line));
     // Elixir's message can land in the middle of the line about the crash dump, which then ends with a lone "done".
     let has_crashed = slogan.is_some()
@@ -57,6 +57,12 @@ pub fn last_lines(output: &str) -> Option<String> {
         chosen.remove(if starts_with_cause { chosen.len() - 1 } else { 0 });
     }
     (!chosen.is_empty()).then(|| chosen.join(SEPARATOR))
+}
+
+/// The runtime system ends the line about the crash dump only when the dump is written, so other output can land in it.
+fn after_dump_notice(line: &str) -> &str {
+    let rest = line.strip_prefix(NOISE[0]).and_then(|rest| rest.split_once("..."));
+    rest.map_or(line, |(_, rest)| rest.strip_prefix("done").unwrap_or(rest).trim())
 }
 
 fn last<'a>(lines: &'a [&'a str], count: usize) -> &'a [&'a str] {
@@ -148,6 +154,22 @@ mod tests {
         );
         let last = last_lines(&output).unwrap();
         assert!(last.starts_with("** (System.EnvError) no PORT | "), "{last}");
+    }
+
+    #[test]
+    fn an_error_on_the_same_line_as_the_crash_dump_is_kept() {
+        let trace = "    (stdlib 4.2) erl_eval.erl:282: :erl_eval.expr/6\n".repeat(8);
+        for notice in ["x.dump...", "x.dump...done"] {
+            let output = format!(
+                "Crash dump is being written to: {notice}** (RuntimeError) no vault\n{trace}\ndone\n"
+            );
+            let last = last_lines(&output).unwrap();
+            assert!(last.starts_with("** (RuntimeError) no vault | (stdlib"), "{last}");
+        }
+        assert_eq!(
+            last_lines("Crash dump is being written to: x.dump...no vault\ndone").unwrap(),
+            "no vault"
+        );
     }
 
     #[test]
