@@ -7,7 +7,7 @@
 
 use crate::driver::ErlangDriver;
 use crate::launcher::erlexec::SCRIPT_VARIABLES;
-use crate::launcher::render::{ONLY_AT_BOOT, STARTS, VM_START_FAILED};
+use crate::launcher::render::{NOT_STORABLE, ONLY_AT_BOOT, STARTS, VM_START_FAILED};
 use crate::launcher::script::{SITE_FILES, given_as};
 use crate::layout::{Layout, SHIPPED, boot_stem};
 use crate::link::LinkError;
@@ -253,6 +253,12 @@ impl StartAttempt {
         Self { incomplete: Some(reason), starts: StartOutcome::Unknown }
     }
 
+    /// Why the configuration providers failed. The test start skips them, so it succeeds all the same.
+    pub(super) fn provider_failure(&self) -> Option<&str> {
+        let reason = self.incomplete.as_deref().filter(|_| self.starts == StartOutcome::Starts);
+        reason.filter(|reason| !reason.starts_with(NOT_STORABLE))
+    }
+
     /// Parses the output of `relupd render --try`.
     fn read(output: &str) -> Self {
         let after = |mark: &str| output.lines().find_map(|line| line.strip_prefix(mark)).map(str::to_owned);
@@ -335,6 +341,14 @@ mod tests {
         };
         assert_eq!(both, expected);
         assert_eq!(read(String::new()), StartAttempt { incomplete: None, starts: StartOutcome::Unknown });
+    }
+
+    #[test]
+    fn a_value_that_no_file_can_hold_is_no_failure_of_a_provider() {
+        let after = |reason: &str| StartAttempt::read(&format!("{ONLY_AT_BOOT}{reason}\n{STARTS}\n"));
+        assert_eq!(after("RuntimeError").provider_failure(), Some("RuntimeError"));
+        assert_eq!(after(NOT_STORABLE).provider_failure(), None);
+        assert_eq!(StartAttempt::unknown("no VM".to_owned()).provider_failure(), None);
     }
 
     #[test]

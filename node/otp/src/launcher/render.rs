@@ -130,6 +130,9 @@ pub(crate) const ONLY_AT_BOOT: &str = "only at boot: ";
 pub(crate) const STARTS: &str = "the VM starts";
 pub(crate) const VM_START_FAILED: &str = "the VM does not start: ";
 
+/// Begins the reason if the providers succeeded, but only a boot can use their result.
+pub(crate) const NOT_STORABLE: &str = "cannot write a fun, pid, port or reference to a file";
+
 /// Reports a configuration that only a boot can use, instead of failing.
 fn report_only_at_boot(completed: Result<Vec<u8>, LaunchError>) -> Result<(), LaunchError> {
     match completed {
@@ -191,8 +194,7 @@ fn completed(
     command.args(entries.flatten().map(|entry| entry.path().join("ebin")));
     let printed = printed_by(command)?;
     if let Some((_, keys)) = printed.rsplit_once(NO_FILE) {
-        let reason =
-            format!("cannot write a fun, pid, port or reference to a file (found in {})", paths(keys));
+        let reason = format!("{NOT_STORABLE} (found in {})", paths(keys));
         return Err(LaunchError::OnlyAtBoot { reason });
     }
     // Providers may also print output. The configuration follows the marker.

@@ -112,6 +112,7 @@ impl ErlangDriver {
         }
         let attempt = self.start_attempt(sources, transition, purpose).await?;
         checks.extend(self.check_start(&attempt, transition).await);
+        checks.extend(check_providers(&attempt, transition));
         checks.extend(self.exposure_checks(transition, environment).await?);
         checks.extend(self.check_new_vm_name(transition.old_version()).await?);
         if let Some(from) = hot_from {
@@ -132,16 +133,17 @@ impl ErlangDriver {
     }
 
     /// Tries to start the target, if the app is running. A release's scripts may have side effects, so a plan runs them
-    /// only if there is no other way to check a hot upgrade.
+    /// only if there is no other way to check the configuration, and the running VM has the target's variables.
     async fn start_attempt(
         &self,
         sources: &Sources,
         transition: &Transition,
         purpose: CheckedFor<'_>,
     ) -> Result<StartAttempt, DriverError> {
+        let is_telling = transition.method == Method::Hot
+            || (!transition.changes_settings() && matches!(sources.process, VmState::Answers(_)));
         let is_needed = purpose.plan().is_none()
-            || (transition.method == Method::Hot
-                && self.is_completed_at_boot(WHAT, &transition.to.version).await?);
+            || (is_telling && self.is_completed_at_boot(WHAT, &transition.to.version).await?);
         Ok(match sources.process {
             VmState::Answers(_) | VmState::Silent { .. } if is_needed => {
                 self.try_start(&transition.to.version).await
@@ -430,6 +432,18 @@ impl ErlangDriver {
         let reason = format!("processes running old code would be killed: {}", lingering.join("; "));
         Ok(check(checks::OLD_CODE, not_hot(reason, remedy)))
     }
+}
+
+/// `configuration`, for a restart. It only warns, because the providers ran beside the app and with the running VM's
+/// variables. With new settings their failure says nothing: those may bring the variable that was missing.
+fn check_providers(attempt: &StartAttempt, transition: &Transition) -> Option<Check> {
+    let is_telling = transition.method != Method::Hot && !transition.changes_settings();
+    let (failure, to) = (attempt.provider_failure().filter(|_| is_telling)?, &transition.to.version);
+    let reason = format!(
+        "{to} will probably fail to boot, because its runtime configuration cannot be evaluated: {failure}; hint: fix \
+         config/runtime.exs or the app's environment"
+    );
+    Some(check(&checks::completed_name(to), CheckResult::Warning { reason }))
 }
 
 fn os_strings(environment: &BTreeMap<String, String>) -> BTreeMap<OsString, OsString> {
