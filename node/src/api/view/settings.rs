@@ -2,6 +2,7 @@
 //! only values from specs.
 
 use super::{node_name, node_names, optional, time};
+use relupd_core::check_names;
 use relupd_core::format::{Change, FactOrText, Format};
 use relupd_core::ids::SettingsId;
 use relupd_core::spec::{AppSpec, ServiceKind, to_toml};
@@ -89,7 +90,7 @@ pub(crate) fn changed_keys(applied: &AppSpec, proposed: &AppSpec) -> Vec<String>
     if was.already_unhealthy == is.already_unhealthy
         && was.chosen_for_unhealthy() != is.chosen_for_unhealthy()
     {
-        keys.push("upgrade.already_sick".to_owned());
+        keys.push("upgrade.already_unhealthy".to_owned());
     }
     if was.unreachable == is.unreachable && was.chosen_for_unreachable() != is.chosen_for_unreachable() {
         keys.push("upgrade.unreachable".to_owned());
@@ -127,6 +128,14 @@ fn values(spec: &AppSpec) -> BTreeMap<String, String> {
     values
 }
 
+/// A printed spec keeps the older spelling of these keys, which every version can parse.
+fn as_documented(key: String) -> String {
+    if let Some(number) = key.strip_prefix("upgrade.checks.") {
+        return format!("upgrade.checks.{}", check_names::name(number));
+    }
+    if key == "upgrade.already_sick" { "upgrade.already_unhealthy".to_owned() } else { key }
+}
+
 fn add_values(section: &str, table: &Table, values: &mut BTreeMap<String, String>) {
     for (key, value) in table {
         let key = format!("{section}{key}");
@@ -139,7 +148,7 @@ fn add_values(section: &str, table: &Table, values: &mut BTreeMap<String, String
                 }
             }
             value => {
-                values.insert(key, value.to_string());
+                values.insert(as_documented(key), value.to_string());
             }
         }
     }
@@ -360,5 +369,17 @@ mod tests {
         assert_eq!(because("2.0.0", settings()), v1::PlanGoal::Version);
         assert_eq!(because("1.0.0", settings()), v1::PlanGoal::Settings);
         assert_eq!(because("1.0.0", Because::Ordered), v1::PlanGoal::Restart);
+    }
+
+    #[test]
+    fn changed_keys_are_named_as_users_write_them() {
+        let spec = |more: &str| {
+            relupd_core::spec::parse(&format!("name = 'shop'\nroot = '/opt/shop'\n{more}")).unwrap()
+        };
+        let proposed = spec("[upgrade]\nalready_unhealthy = 'skip'\nchecks.native-libraries = 'warn'");
+        assert_eq!(
+            changed_keys(&spec(""), &proposed),
+            ["upgrade.already_unhealthy", "upgrade.checks.native-libraries"]
+        );
     }
 }
