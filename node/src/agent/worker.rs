@@ -206,7 +206,14 @@ impl Worker {
             differs: self.differs.borrow_and_update().clone(),
             now,
         };
-        self.context.report_problem(&self.app, Trouble::Health(health_failure(&snapshot.health)));
+        let instance =
+            snapshot.state.apps.get(&self.app).and_then(|app| app.instances.get(&self.context.node()));
+        let is_installed = instance.is_some_and(|instance| {
+            instance.settled.is_some()
+                || instance.observed.as_ref().is_some_and(|seen| seen.permanent.is_some())
+        });
+        self.context
+            .report_problem(&self.app, Trouble::Health(health_failure(&snapshot.health, is_installed)));
         let order = self.work.core().order(&snapshot.state);
         let generation = order.map(|order| order.generation);
         if std::mem::replace(&mut self.generation, generation) != generation {
@@ -286,8 +293,10 @@ impl Worker {
     }
 }
 
-fn health_failure(health: &Health) -> Option<String> {
+/// Until the app is installed, no VM is expected to run. A rollout reports a first start that fails.
+fn health_failure(health: &Health, is_installed: bool) -> Option<String> {
     match &health.verdict {
+        Verdict::Unhealthy { .. } if !is_installed && health.boot_nonce.is_none() => None,
         Verdict::Unhealthy { check, reason } => Some(format!("health check {check} failed: {reason}")),
         Verdict::Unknown | Verdict::Healthy { .. } => None,
     }
@@ -371,5 +380,20 @@ fn node_step(app: &AppName, node: NodeId, order: Option<&Assignment>) -> Span {
             tracing::info_span!("node_step", %rollout, %app, %node, %generation)
         }
         None => tracing::info_span!("node_step", %app, %node),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_vm_is_a_problem_only_once_the_app_is_installed() {
+        let verdict = Verdict::Unhealthy { check: "vm".to_owned(), reason: "down".to_owned() };
+        let down = Health { boot_nonce: None, judged_at: monotonic(), failing_since: None, verdict };
+        assert_eq!(health_failure(&down, false), None);
+        assert_eq!(health_failure(&down, true).as_deref(), Some("health check vm failed: down"));
+        let running = Health { boot_nonce: Some(BootNonce("1".to_owned())), ..down };
+        assert!(health_failure(&running, false).is_some());
     }
 }
