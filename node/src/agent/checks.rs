@@ -10,6 +10,7 @@ use relupd_core::chain;
 use relupd_core::driver::{Check, CheckResult, DriverError, Method, Transition};
 use relupd_core::state::purpose::Purpose;
 use relupd_core::state::release::ReleaseId;
+use relupd_host::driver::checks::for_app;
 use relupd_release::derive::Omissions;
 use relupd_release::diff::{Rebuilt, ReleaseDiff};
 use relupd_release::verify::{Difference, DifferenceKind};
@@ -46,7 +47,8 @@ impl ActionExecutor {
         let state = self.context.state().borrow().clone();
         let rollout = state.apps.get(&self.app).and_then(|app| state.rollout(app.rollout?).ok());
         let purpose = rollout.map_or(Purpose::Roll, |rollout| rollout.plan.purpose.clone());
-        Ok(checks.into_iter().map(|check| check.counted(&purpose, state.format)).collect())
+        let named = |Check { name, result }| Check { name, result: for_app(result, &self.app) };
+        Ok(checks.into_iter().map(named).map(|check| check.counted(&purpose, state.format)).collect())
     }
 }
 

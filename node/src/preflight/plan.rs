@@ -16,7 +16,7 @@ use relupd_core::state::app::App;
 use relupd_core::state::release::{ReleaseId, RevisionId};
 use relupd_core::state::rollout::{Because, Plan, PlanStep};
 use relupd_host::driver::backend::Description;
-use relupd_host::driver::checks::WOULD_INSTALL;
+use relupd_host::driver::checks::{WOULD_INSTALL, for_app};
 use relupd_release::relup::Relup;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -167,11 +167,11 @@ async fn describe(releases: &NodeReleases, release: &ReleaseId) -> Option<Descri
     None
 }
 
-/// Applies the app's `[upgrade.checks]` policy to a check.
+/// Applies the app's `[upgrade.checks]` policy to a check, and names the app in its hints.
 pub(crate) fn with_policy(spec: &AppSpec, found: PlannedCheck) -> PlannedCheck {
     match found {
         PlannedCheck { name, outlook: Outlook::Known(result) } => {
-            apply_check_policy(spec, &Check { name, result }).into()
+            apply_check_policy(spec, &Check { name, result: for_app(result, &spec.name) }).into()
         }
         other @ PlannedCheck {
             outlook: Outlook::Passes { .. } | Outlook::Unknown { .. } | Outlook::Coming,

@@ -1,7 +1,7 @@
 //! The check titles and results that both drivers share. The first word of a title is the check's key.
 
 use relupd_core::driver::{Check, CheckResult, Condition, Method, Observation, Transition};
-use relupd_core::ids::ReleaseVersion;
+use relupd_core::ids::{AppName, ReleaseVersion};
 use relupd_core::words::seen;
 
 pub fn check(name: &str, result: CheckResult) -> Check {
@@ -14,6 +14,27 @@ pub fn failed(reason: impl Into<String>, remedy: &str) -> CheckResult {
 
 pub fn not_hot(reason: impl Into<String>, remedy: &str) -> CheckResult {
     CheckResult::NotHot { reason: reason.into(), remedy: remedy.to_owned() }
+}
+
+/// Puts the app's name in place of `APP` in a result's commands. Most checks are decided without knowing it.
+pub fn for_app(result: CheckResult, app: &AppName) -> CheckResult {
+    let fill = |text: &str| {
+        let command = |part: &str| match part.starts_with("relupctl ") {
+            true => part
+                .split(' ')
+                .map(|word| if word == "APP" { app.as_str() } else { word })
+                .collect::<Vec<_>>()
+                .join(" "),
+            false => part.to_owned(),
+        };
+        text.split('`').map(command).collect::<Vec<_>>().join("`")
+    };
+    match result {
+        CheckResult::Passed => CheckResult::Passed,
+        CheckResult::Warning { reason } => CheckResult::Warning { reason: fill(&reason) },
+        CheckResult::NotHot { reason, remedy } => not_hot(fill(&reason), &fill(&remedy)),
+        CheckResult::Failed { reason, remedy } => failed(fill(&reason), &fill(&remedy)),
+    }
 }
 
 /// The version, or "nothing", for messages.
@@ -88,4 +109,18 @@ pub fn boot_files_name(version: &ReleaseVersion) -> String {
 
 pub fn completed_name(version: &ReleaseVersion) -> String {
     format!("P5 configuration of {version} can be completed as at boot")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commands_name_the_app_and_other_text_stays() {
+        let found =
+            not_hot("APP is not set", "run `relupctl app show APP`, or `relupctl app diff APP --verbose`");
+        let expected =
+            not_hot("APP is not set", "run `relupctl app show shop`, or `relupctl app diff shop --verbose`");
+        assert_eq!(for_app(found, &"shop".parse().unwrap()), expected);
+    }
 }
