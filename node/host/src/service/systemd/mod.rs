@@ -2,7 +2,10 @@
 //! privileged setup writes units. The settings in [`Launch`] are therefore ignored: the daemon only starts, stops and
 //! queries units.
 
+pub mod bus;
 pub mod jobs;
+
+pub use bus::{ManagerProxy, SystemBus};
 
 use super::job::{Job, JobError};
 use super::logs::journal;
@@ -12,22 +15,20 @@ use super::slots::{APP_UNITS, SECOND_UNITS, second_unit, slot_of};
 use super::{Launch, Service, ServiceState};
 use crate::redact::Redactor;
 use async_trait::async_trait;
+use bus::{AllPropertiesProxy, JobRemovedStream, ServiceUnitProxy, is_broken, is_subscribed};
 use futures::StreamExt;
 use relupd_core::driver::ServiceError;
 use relupd_core::ids::AppName;
 use relupd_core::slots::Slot;
 use relupd_sys::program;
 use rustix::process::Signal;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::future::Future;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::UnixListener;
-use tokio::sync::Mutex;
 use zbus::proxy::CacheProperties;
-use zbus::{Connection, OwnedObjectPath, OwnedVariant, proxy};
+use zbus::{Connection, OwnedObjectPath};
 
 /// Passes text to `relupd mask`, because any user can read command-line arguments.
 pub const TEXT_VARIABLE: &str = "RELUPD_TEXT";
@@ -42,46 +43,6 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// How long to wait after SIGKILL.
 const KILL_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// `None` before the first job.
-type Listening = Arc<Mutex<Option<UnixListener>>>;
-
-/// The system bus. Connects on first use, and clones share the connection until it breaks.
-#[derive(Clone, Debug, Default)]
-pub struct SystemBus {
-    connection: Arc<Mutex<Option<Connection>>>,
-    /// The sockets that the job units connect to, by app.
-    jobs: Arc<Mutex<BTreeMap<AppName, Listening>>>,
-}
-
-impl SystemBus {
-    async fn connection(&self) -> zbus::Result<Connection> {
-        let mut current = self.connection.lock().await;
-        if let Some(connection) = &*current {
-            return Ok(connection.clone());
-        }
-        Ok(current.insert(Connection::system().await?).clone())
-    }
-
-    /// Drops a broken connection, usually after a restart of the bus. The next call reconnects.
-    async fn forget(&self) {
-        *self.connection.lock().await = None;
-    }
-}
-
-/// Whether the connection itself can no longer be used.
-fn is_broken(error: &zbus::Error) -> bool {
-    match error {
-        zbus::Error::InputOutput(_) => true,
-        zbus::Error::FDO(error) => matches!(**error, zbus::fdo::Error::Disconnected(_)),
-        _ => false,
-    }
-}
-
-/// Whether systemd reports that this connection is already subscribed to its signals.
-fn is_subscribed(error: &zbus::Error) -> bool {
-    matches!(error, zbus::Error::MethodError(name, _, _) if name.as_str() == "org.freedesktop.systemd1.AlreadySubscribed")
-}
 
 #[derive(Clone, Debug)]
 pub struct SystemdService {
@@ -394,42 +355,6 @@ impl UnitSnapshot {
     }
 }
 
-// The parts of systemd's D-Bus interface that relupd uses (org.freedesktop.systemd1(5)).
-
-#[proxy(
-    interface = "org.freedesktop.systemd1.Manager",
-    default_service = "org.freedesktop.systemd1",
-    default_path = "/org/freedesktop/systemd1"
-)]
-pub trait Manager {
-    fn subscribe(&self) -> zbus::Result<()>;
-    fn load_unit(&self, name: &str) -> zbus::Result<OwnedObjectPath>;
-    fn start_unit(&self, name: &str, mode: &str) -> zbus::Result<OwnedObjectPath>;
-    fn restart_unit(&self, name: &str, mode: &str) -> zbus::Result<OwnedObjectPath>;
-    fn stop_unit(&self, name: &str, mode: &str) -> zbus::Result<OwnedObjectPath>;
-    fn kill_unit(&self, name: &str, whom: &str, signal: i32) -> zbus::Result<()>;
-    fn reset_failed_unit(&self, name: &str) -> zbus::Result<()>;
-    #[zbus(signal)]
-    fn job_removed(&self, id: u32, job: OwnedObjectPath, unit: String, result: String) -> zbus::Result<()>;
-}
-
-#[proxy(interface = "org.freedesktop.DBus.Properties", default_service = "org.freedesktop.systemd1")]
-pub(crate) trait AllProperties {
-    /// An empty name selects all interfaces.
-    fn get_all(&self, interface: &str) -> zbus::Result<HashMap<String, OwnedVariant>>;
-}
-
-#[proxy(interface = "org.freedesktop.systemd1.Service", default_service = "org.freedesktop.systemd1")]
-pub(crate) trait ServiceUnit {
-    #[zbus(property, name = "MainPID")]
-    fn main_pid(&self) -> zbus::Result<u32>;
-    #[zbus(property)]
-    fn ambient_capabilities(&self) -> zbus::Result<u64>;
-    /// As `NAME=value`. Excludes variables from environment files.
-    #[zbus(property)]
-    fn environment(&self) -> zbus::Result<Vec<String>>;
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -484,13 +409,5 @@ mod tests {
             let error = judge_job("x.service", result).expect_err("not done").to_string();
             assert!(error.contains(result) && error.contains("systemctl status x.service"), "{error}");
         }
-    }
-
-    #[test]
-    fn only_a_broken_connection_causes_a_reconnect() {
-        let io = std::io::Error::from(std::io::ErrorKind::BrokenPipe);
-        assert!(is_broken(&zbus::Error::from(io)));
-        assert!(is_broken(&zbus::Error::from(zbus::fdo::Error::Disconnected(String::new()))));
-        assert!(!is_broken(&zbus::Error::from(zbus::fdo::Error::AccessDenied(String::new()))));
     }
 }
