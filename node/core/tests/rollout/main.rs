@@ -22,6 +22,7 @@ mod restores;
 mod rotation;
 mod script;
 mod settings;
+mod spec_keys;
 mod tasks;
 mod turns;
 mod world;

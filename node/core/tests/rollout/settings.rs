@@ -97,6 +97,25 @@ fn new_settings_restart_every_node_with_the_version_that_it_has() {
 }
 
 #[test]
+fn new_writable_paths_restart_the_app_until_a_rollout_has_deployed_them() {
+    let mut spec = with_port("{{app.port}}");
+    let address = "0.0.0.0:80".to_owned();
+    spec.listen = Some(Box::new(Listen { address, by: ListenBy::Socket, ports: [4001, 4002] }));
+    spec.upgrade.overlap = Some(Box::new(Overlap { drain: Duration::from_secs(5) }));
+    let mut world = World::settled(1, spec.clone());
+    spec.paths.writable.insert("data".to_owned());
+    world.apply(Command::ApplyApp { spec }).unwrap();
+    // Two instances of one release would share the directory whose links change.
+    for (goal, method) in [(Goal::Settings, Method::Restart), (to("0.2.0"), Method::Overlap)] {
+        let planned = draft(&world, &goal).unwrap();
+        assert_eq!(nodes_and_reasons(&planned), [(node(1), method, changed("paths.writable"))]);
+    }
+    complete(&mut world, &Goal::Settings);
+    assert_eq!(draft(&world, &Goal::Settings), nothing_to_do("0.1.0"));
+    assert_eq!(draft(&world, &to("0.2.0")).unwrap().steps[0].method, Method::Hot);
+}
+
+#[test]
 fn version_and_settings_are_deployed_and_rolled_back_together() {
     let mut world = World::settled(3, with_port("80"));
     apply_port(&mut world, "81");
