@@ -178,13 +178,15 @@ impl Metrics {
         }
     }
 
-    /// Counts each app's instances by health, excluding those stopped on drained nodes. `is_reachable` returns whether
-    /// a node's last report is still current.
+    /// Counts each app's instances by health, excluding those that are not meant to run: of a stopped or removed
+    /// app, leaving their node, or stopped by a drain. `is_reachable` returns whether a node's last report is current.
     pub fn count_instances(&self, state: &ClusterState, is_reachable: impl Fn(NodeId) -> bool) {
         // Drop the series of removed apps.
         self.instances.clear();
         for app in state.apps.values() {
-            let is_due = |node: NodeId| !state.present(node).is_ok_and(NodeRecord::stops_apps);
+            let is_due = |node: NodeId| {
+                app.running && !app.ends_on(node) && !state.present(node).is_ok_and(NodeRecord::stops_apps)
+            };
             let due = app.instances.iter().filter(|(node, _)| is_due(**node));
             let healths = due.map(|(node, one)| one.healthy.filter(|_| is_reachable(*node)));
             let healths: Vec<Option<bool>> = healths.collect();
@@ -279,6 +281,24 @@ async fn show(State(metrics): State<Metrics>) -> ([(axum::http::HeaderName, &'st
 #[cfg(test)]
 mod tests {
     use super::*;
+    use relupd_core::samples;
+    use relupd_core::state::rollout::{Phase, Step};
+
+    #[test]
+    fn only_an_instance_that_is_meant_to_run_counts_as_failed() {
+        for (running, leaves, failed) in [(true, false, 1), (false, false, 0), (true, true, 0)] {
+            let mut state = samples::cluster_with(samples::rollout(Phase::Completed, [Step::Committed]));
+            let app = state.apps.get_mut(&samples::app()).expect("the app");
+            app.running = running;
+            for instance in app.instances.values_mut().map(Arc::make_mut) {
+                (instance.healthy, instance.leaves) = (Some(false), leaves);
+            }
+            let metrics = Metrics::new();
+            metrics.count_instances(&state, |_| true);
+            let line = format!("relupd_app_instances{{app=\"shop\",health=\"failed\"}} {failed}");
+            assert!(metrics.encode().contains(&line), "{line} not in\n{}", metrics.encode());
+        }
+    }
 
     #[test]
     fn recorded_values_are_exported() {
