@@ -11,7 +11,8 @@ use relupd_host::driver::start::AppUser;
 use relupd_host::files::{AtPath, PathError};
 use relupd_host::service::Service;
 use relupd_host::service::job::JobError;
-use relupd_release::elf::{ElfFile, Finding, HostLibraries, Machine, read_binary};
+use relupd_release::elf::{Finding, HostLibraries, Machine};
+use relupd_release::native::{NativeCode, NativeFile, obstacles};
 use std::collections::BTreeSet;
 use std::fs::{self, Metadata};
 use std::io;
@@ -27,24 +28,16 @@ const SMOKE_BOOT_TIMEOUT: Duration = Duration::from_secs(90);
 
 const MAX_LISTED: usize = 5;
 
-/// A program or shared object of a placed release.
-pub(super) struct NativeFile {
-    /// The directory name of the application that ships it; `None` for the runtime system.
-    application: Option<String>,
-    path: PathBuf,
-    file: ElfFile,
-}
-
 /// The programs of the runtime system and the shared objects of the applications.
 pub(super) fn native_code(
     tree: &ReleaseTree,
     entry: &RegisteredRelease,
 ) -> Result<Vec<NativeFile>, PathError> {
-    let mut found = Vec::new();
-    collect(&tree.runtime(&entry.erts).join("bin"), None, &mut found)?;
+    let (own, mut found) = (own_machine(), Vec::new());
+    collect(&tree.runtime(&entry.erts).join("bin"), None, own, &mut found)?;
     for directory in entry.directories() {
         let private = Path::new("lib").join(&directory).join("priv");
-        collect(&writable::shipped_path(tree.root(), &private), Some(&directory), &mut found)?;
+        collect(&writable::shipped_path(tree.root(), &private), Some(&directory), own, &mut found)?;
     }
     Ok(found)
 }
@@ -52,6 +45,7 @@ pub(super) fn native_code(
 fn collect(
     directory: &Path,
     application: Option<&str>,
+    own: Option<Machine>,
     found: &mut Vec<NativeFile>,
 ) -> Result<(), PathError> {
     let entries = match fs::read_dir(directory) {
@@ -63,46 +57,26 @@ fn collect(
         let path = entry.path();
         let kind = entry.file_type().at(&path)?;
         if kind.is_dir() {
-            collect(&path, application, found)?;
+            collect(&path, application, own, found)?;
         } else if kind.is_file()
-            && let Some(content) = read_binary(&path).at(&path)?
-            && let Ok(file) = ElfFile::parse(&content)
+            && let Some(code) = NativeCode::read(&path, own).at(&path)?
         {
-            found.push(NativeFile { application: application.map(str::to_owned), path, file });
+            found.push(NativeFile { application: application.map(str::to_owned), path, code });
         }
     }
     Ok(())
 }
 
-/// `native-libraries`: every required library and symbol version exists for this host's architecture. An application
-/// may ship code for several architectures, or device firmware, so foreign code matters only if there is none for this
-/// one.
+/// `native-libraries`: the native code was built for this host, which has every library and symbol version it needs.
 pub(super) fn libraries(root: &Path, native: &[NativeFile], search: &str) -> CheckResult {
-    let own = own_machine();
-    let is_own = |native: &NativeFile| own.is_none_or(|own| own == native.file.machine);
-    let served: BTreeSet<&str> = native
-        .iter()
-        .filter(|native| is_own(native))
-        .filter_map(|native| native.application.as_deref())
-        .collect();
     let mut host = HostLibraries::of_this_host().with_search_path(search);
-    let (mut unmet, mut foreign) = (Vec::new(), Vec::new());
-    for native in native {
-        let NativeFile { application, path, file } = native;
-        let name = path.strip_prefix(root).unwrap_or(path).display();
-        match application.as_deref() {
-            _ if is_own(native) => {
-                unmet.extend(host.unmet(path, file).into_iter().map(|what| format!("{name}: {what}")));
-            }
-            None => unmet.push(format!("{name} was built for another architecture")),
-            Some(application) if served.contains(application) => {}
-            Some(_) => foreign
-                .push(format!("{name} is for another architecture, and there is no build for this one")),
-        }
-    }
-    match (listed(&unmet), listed(&foreign)) {
+    let found = obstacles(root, native, own_machine(), &mut host);
+    match (listed(&found.failures), listed(&found.warnings)) {
         (None, None) => CheckResult::Passed,
         (None, Some(reason)) => CheckResult::Warning { reason },
+        (Some(reason), _) if native.iter().any(|file| file.code == NativeCode::Corrupt) => {
+            failed(reason, "rebuild the release from a clean directory, and install any missing libraries")
+        }
         (Some(reason), _) => failed(
             reason,
             "install the missing libraries, name their directory in LD_LIBRARY_PATH under [environment], or build the release on the oldest system it must run on",
@@ -115,10 +89,20 @@ fn own_machine() -> Option<Machine> {
 }
 
 /// `hardening`: native files have the hardening that the app's policy requires. A feature that does not apply to a
-/// file, or cannot be detected in it, passes.
+/// file, or cannot be detected in it, passes. A file that cannot be parsed does not.
 pub(super) fn hardening(root: &Path, native: &[NativeFile], required: &BTreeSet<String>) -> CheckResult {
     let mut unhardened = Vec::new();
-    for NativeFile { path, file, application: _ } in native {
+    for NativeFile { path, code, application: _ } in native {
+        let name = path.strip_prefix(root).unwrap_or(path).display();
+        let file = match code {
+            NativeCode::Elf(file) => file,
+            // This host cannot load these, and `native-libraries` reports them.
+            NativeCode::Foreign(_) | NativeCode::Unknown => continue,
+            NativeCode::Corrupt | NativeCode::TooLarge => {
+                unhardened.push(format!("{name} is corrupt or too large, so its hardening is unknown"));
+                continue;
+            }
+        };
         let missing: Vec<&str> = file
             .hardening
             .findings()
@@ -127,7 +111,6 @@ pub(super) fn hardening(root: &Path, native: &[NativeFile], required: &BTreeSet<
             .map(|(feature, _)| feature)
             .collect();
         if !missing.is_empty() {
-            let name = path.strip_prefix(root).unwrap_or(path).display();
             unhardened.push(format!("{name} lacks {}", missing.join(", ")));
         }
     }
@@ -264,5 +247,32 @@ pub(super) async fn smoke_boot(service: &dyn Service, helper: &Helper, release: 
             format!("the runtime system does not run on this host: {}", relupd_core::chain(&error)),
             "check the error, and build the release on the oldest system it must run on",
         ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_nif_for_macos_is_a_warning_and_a_truncated_one_fails_both_checks() {
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path();
+        let native = |content: &[u8]| {
+            fs::write(root.join("nif.so"), content).unwrap();
+            let mut found = Vec::new();
+            collect(root, Some("shop-1"), own_machine(), &mut found).unwrap();
+            found
+        };
+        let result = libraries(root, &native(b"\xcf\xfa\xed\xfe"), "");
+        assert!(matches!(&result, CheckResult::Warning { reason } if reason.contains("macOS")), "{result:?}");
+        let truncated = native(b"\x7fELF\x02\x01");
+        let required = BTreeSet::from(["pie".to_owned()]);
+        for result in [libraries(root, &truncated, ""), hardening(root, &truncated, &required)] {
+            assert!(
+                matches!(&result, CheckResult::Failed { reason, .. } if reason.contains("corrupt")),
+                "{result:?}"
+            );
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! Release handling shared by the daemon and the CLI: archive validation, the manifest, and the Erlang files that
 //! describe a release (`.rel`, `relup`, `RELEASES`, `start_erl.data`). Uses neither async nor the network. Only
-//! `verify`, `archive::UnpackInto` and the parts of `elf` that inspect the host access the disk.
+//! `verify`, `native`, `archive::UnpackInto` and the parts of `elf` that inspect the host access the disk.
 
 pub mod appup;
 pub mod archive;
@@ -12,6 +12,7 @@ pub mod fit;
 pub mod ids;
 pub mod info;
 pub mod manifest;
+pub mod native;
 mod noise;
 pub mod order;
 pub mod package;

@@ -173,7 +173,9 @@ fn logic_differs(
     let [Some(before), Some(after)] = entries else { return Ok(true) };
     let logic =
         |entry| program.files.content(entry).map(|content| Beam::parse(&content).ok().map(|beam| beam.logic));
-    Ok(logic(before)? != logic(after)?)
+    // If it cannot be parsed, any change in it counts.
+    let old = logic(before)?;
+    Ok(old.is_none() || old != logic(after)?)
 }
 
 /// What differs in the files that configure a boot, such as `shop pool_size changed`. Never includes a value.

@@ -183,7 +183,9 @@ impl Rebuilt {
                 rebuilt.native.insert(path.to_owned());
             } else if path.ends_with(".beam") {
                 let logic = |content: &[u8]| Beam::parse(content).ok().map(|beam| beam.logic);
-                if logic(&content) != logic(&read(before)?) {
+                // If it cannot be parsed, any change in it counts.
+                let new = logic(&content);
+                if new.is_none() || new != logic(&read(before)?) {
                     rebuilt.code.extend(path.split('/').nth(1).map(str::to_owned));
                 }
             }

@@ -7,6 +7,7 @@ pub use hardening::{Finding, HARDENING_CHECKS, Hardening};
 
 use goblin::elf::Elf;
 use goblin::elf::header::{EI_CLASS, ELFCLASS64};
+use goblin::elf::program_header::PT_LOAD;
 use goblin::elf::section_header::SHN_UNDEF;
 use goblin::elf::symver::VER_FLG_WEAK;
 use serde::{Deserialize, Serialize};
@@ -73,6 +74,11 @@ pub fn is_elf(content: &[u8]) -> bool {
 impl ElfFile {
     pub fn parse(content: &[u8]) -> Result<Self, ElfError> {
         let elf = Elf::parse(content).map_err(ElfError)?;
+        // A truncated file without section headers parses, and then crashes the process that maps it.
+        let mut loaded = elf.program_headers.iter().filter(|one| one.p_type == PT_LOAD && one.p_filesz > 0);
+        if loaded.any(|one| one.p_offset.saturating_add(one.p_filesz) > content.len() as u64) {
+            return Err(ElfError(goblin::error::Error::Malformed("a segment is truncated".to_owned())));
+        }
         Ok(Self {
             machine: Machine { number: elf.header.e_machine, is_64: elf.is_64 },
             interpreter: elf.interpreter.map(str::to_owned),
@@ -180,6 +186,13 @@ impl HostLibraries {
             }
         }
         unmet.into_iter().collect()
+    }
+
+    /// Whether the binary at `path` needs a C library that this host does not have, such as musl or Android's.
+    pub fn lacks_c_library(&mut self, path: &Path, file: &ElfFile) -> bool {
+        let search = search_path(path, file);
+        let is_c_library = |name: &&String| name.starts_with("libc.so") || name.starts_with("libc.musl");
+        file.needed.iter().filter(is_c_library).any(|name| self.find(name, file.machine, &search).is_none())
     }
 
     fn find(&mut self, name: &str, machine: Machine, search: &[PathBuf]) -> Option<&ElfFile> {
