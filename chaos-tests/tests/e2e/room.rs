@@ -37,10 +37,13 @@ async fn keep_frees_disk_space_even_on_a_host_that_was_down_and_preserves_other_
         SpecConfig { bake: Duration::from_millis(200), upgrade: "[paths]\nwritable = [\"log\"]", ..quick() };
     let mut test = TestCluster::installed_as(2, &["0.1.0"], &spec).await;
     let (ctl, mut series) = (test.ctl(), ReleaseSeries::new(&test.samples).await.unwrap());
-    for _ in 0..4 {
+    for number in 1..=5 {
         roll(&test, &series.push(&ctl).await.unwrap()).await;
+        if number == 2 {
+            assert_eq!(ctl.roll_by(&["app", "restart", APP]).await.unwrap().summary.phase, "completed");
+        }
     }
-    let refused = ctl.expect_refusal(&["release", "rm", "1.3"]).await.unwrap();
+    let refused = ctl.expect_refusal(&["release", "rm", "1.4"]).await.unwrap();
     assert_says(&refused, &["rollback target of app shop"]);
     fs::write(root(&test, "n2").join("versions/1.1/bin/upload.png"), "a user's").unwrap();
     fs::write(root(&test, "n1").join("versions/1.1/log/today"), "the app's").unwrap();
@@ -49,21 +52,22 @@ async fn keep_frees_disk_space_even_on_a_host_that_was_down_and_preserves_other_
     let path = test.cluster.write_spec(&spec).unwrap();
     fs::write(&path, format!("keep = 2\n{}", fs::read_to_string(&path).unwrap())).unwrap();
     ctl.run(&["app", "apply", &path.to_string_lossy()]).await.unwrap();
-    // The VMs have booted from 0.1.0.
-    wait_for_names(&root(&test, "n1").join("versions"), &["0.1.0", "1.3", "1.4"]).await;
+    // The VMs have booted from 1.2, and have run 1.3 since.
+    wait_for_names(&root(&test, "n1").join("versions"), &["1.2", "1.3", "1.4", "1.5"]).await;
     test.cluster.start_daemon(1).await.unwrap();
-    wait_for_names(&root(&test, "n2").join("releases"), &["0.1.0", "1.3", "1.4", "RELEASES"]).await;
+    wait_for_names(&root(&test, "n2").join("releases"), &["1.2", "1.3", "1.4", "1.5", "RELEASES"]).await;
     let listed =
         async || Ok(Some(ctl.run(&["status"]).await?.stdout).filter(|shown| shown.contains("upload.png")));
     let shown = wait::until("the foreign file is listed", PATIENCE, listed).await.unwrap();
     assert_eq!(shown.matches(".left/").count(), 1, "{shown}");
     assert_eq!(fs::read(root(&test, "n2").join("versions/.left/1.1/bin/upload.png")).unwrap(), b"a user's");
-    assert_eq!(fs::read(root(&test, "n1").join("versions/1.4/log/today")).unwrap(), b"the app's");
+    assert_eq!(fs::read(root(&test, "n1").join("versions/1.5/log/today")).unwrap(), b"the app's");
+    assert!(root(&test, "n2").join("versions/1.3").is_dir());
 
     crash(&test, 0).await;
     test.wait_until_healthy(0).await.unwrap();
     assert_eq!(ctl.roll_by(&["rollback", APP]).await.unwrap().summary.phase, "completed");
-    wait_for_names(&root(&test, "n1").join("versions"), &["1.3", "1.4"]).await;
+    wait_for_names(&root(&test, "n1").join("versions"), &["1.4", "1.5"]).await;
     let shards = test.cluster.members()[0].state_dir().join("store/manifests");
     let swept = async || {
         let files = fs::read_dir(&shards)?.flatten().flat_map(|shard| fs::read_dir(shard.path()).unwrap());

@@ -8,6 +8,7 @@ use relupd_release::rel::{Application, Rel};
 use relupd_release::{ApplicationName, ApplicationVersion, ErtsVersion, FormatError};
 use relupd_sys::durable;
 use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -312,6 +313,21 @@ pub(super) fn unplace(
 
 pub(super) fn remove_all(directories: &[String]) -> Result<(), PathError> {
     directories.iter().map(Path::new).try_for_each(remove_tree)
+}
+
+/// Identifies the content of an `ebin` directory. Its path does not, because a version's name can be used again.
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Ebin {
+    pub(crate) path: PathBuf,
+    /// The inode, which the file system may reuse, and the time of its last change.
+    stamp: Option<(u64, i64, i64)>,
+}
+
+impl Ebin {
+    pub(crate) fn at(path: &Path) -> Self {
+        let stamp = path.metadata().ok().map(|found| (found.ino(), found.ctime(), found.ctime_nsec()));
+        Self { path: path.to_owned(), stamp }
+    }
 }
 
 #[derive(Clone, Debug)]

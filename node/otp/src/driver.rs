@@ -4,6 +4,7 @@
 //!
 //! Every step observes, checks, acts and observes again. A step whose work is already done succeeds.
 
+use crate::disk::Ebin;
 use crate::layout::Layout;
 use crate::link::{Link, LinkError};
 use crate::observe::VmState;
@@ -31,7 +32,6 @@ use relupd_host::variables::LIBRARY_PATH;
 use std::collections::{BTreeMap, HashMap};
 use std::ffi::OsStr;
 use std::net::IpAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use tokio::sync::{Mutex, RwLock, watch};
@@ -50,8 +50,8 @@ pub struct ErlangDriver {
     pub(crate) redirect_failure: watch::Sender<Option<String>>,
     pub(crate) link: Link,
     pub(crate) vm: VmClient,
-    /// Digests of the modules in each `ebin` directory of a registered release. Those never change.
-    pub(crate) beams: Mutex<HashMap<PathBuf, Arc<BTreeMap<String, Md5>>>>,
+    /// Digests of the modules in each `ebin` directory of a registered release.
+    pub(crate) beams: Mutex<HashMap<Ebin, Arc<BTreeMap<String, Md5>>>>,
     /// Blocks observations during a removal, which can restart the release handler at any time.
     pub(crate) observing: RwLock<()>,
     /// Allows one `relupd render` at a time.

@@ -228,13 +228,14 @@ impl ErlangDriver {
         Ok(names.map_err(|error| LinkError::Failed(chain(&error)))?.into_iter().flatten().collect())
     }
 
-    /// The digests of the modules in an `ebin` directory, read once: placed directories never change.
+    /// The digests of the modules in an `ebin` directory, read once for each directory that has had this path.
     pub(super) async fn beams_in(&self, ebin: &Path) -> Result<Beams, LinkError> {
-        if let Some(digests) = self.beams.lock().await.get(ebin) {
+        let key = disk::Ebin::at(ebin);
+        if let Some(digests) = self.beams.lock().await.get(&key) {
             return Ok(Arc::clone(digests));
         }
         let digests = Arc::new(self.vm.beams(ebin).await?);
-        self.beams.lock().await.insert(ebin.to_owned(), Arc::clone(&digests));
+        self.beams.lock().await.insert(key, Arc::clone(&digests));
         Ok(digests)
     }
 
@@ -405,5 +406,25 @@ fn protocol_names(release: &Path) -> Result<BTreeSet<String>, PathError> {
 
 fn code(path: &Path) -> Result<Option<relupd_release::Digest>, PathError> {
     let content = read_optional(path).at(path)?;
-    Ok(content.and_then(|content| Beam::parse(&content).ok()).map(|beam| beam.code))
+    // If it cannot be parsed, any change in it counts.
+    Ok(content.map(|content| {
+        Beam::parse(&content).map_or_else(|_| relupd_release::Digest::of(&content), |beam| beam.code)
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_protocol_that_cannot_be_parsed_is_compared_by_its_bytes() {
+        let root = tempfile::tempdir().unwrap();
+        let releases = ["1", "2"].map(|version| {
+            let directory = root.path().join(version).join(DIRECTORY);
+            fs::create_dir_all(&directory).unwrap();
+            fs::write(directory.join("Elixir.Inspect.beam"), version).unwrap();
+            root.path().join(version)
+        });
+        assert_eq!(changed_protocols(&releases).unwrap(), ["Inspect"]);
+    }
 }

@@ -8,7 +8,7 @@ use crate::releases::NodeReleases;
 use crate::store::StoreError;
 use relupd_core::driver::DriverError;
 use relupd_core::format::Change;
-use relupd_core::ids::{Digest, ReleaseVersion};
+use relupd_core::ids::{AppName, Digest, ReleaseVersion};
 use relupd_core::spec::root_on;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
@@ -27,6 +27,9 @@ const MAX_DELAY: Duration = Duration::from_secs(300);
 
 /// The maximum number of stray files listed per app.
 const MAX_LISTED: usize = 3;
+
+/// Every hot deploy leaves a release that only a restart frees, so less than this is not worth a note.
+const MIN_NOTED_BYTES: u64 = 512 << 20;
 
 pub(crate) struct ReleaseCleaner {
     pub(crate) settings: Arc<Settings>,
@@ -141,15 +144,26 @@ impl ReleaseCleaner {
         // Leftovers from an interrupted round would block the removal.
         self.delete(&remains).await?;
         let placed = driver()?.files.placed_releases().await?;
+        let mut bytes_in_use = 0;
         for (version, manifest) in placed {
-            let is_removed = state.removed_release(&app.spec.release, &version).is_some();
-            if is_removed && remove(&*driver()?, &version, manifest, &is_wanted).await? == Removal::Gone {
-                tracing::info!(app = %app.name(), %version, "deleting a release that the cluster has removed");
-            } else {
+            if state.removed_release(&app.spec.release, &version).is_none() {
                 left.placed.insert(manifest);
-                left.is_unfinished |= is_removed;
+                continue;
+            }
+            let removal = remove(&*driver()?, &version, manifest, &is_wanted).await?;
+            if removal == Removal::Gone {
+                tracing::info!(app = %app.name(), %version, "deleting a release that the cluster has removed");
+                continue;
+            }
+            left.placed.insert(manifest);
+            left.is_unfinished = true;
+            if removal == Removal::InUse {
+                // The size is only for the note, so a missing manifest must not stop the cleanup.
+                bytes_in_use +=
+                    self.releases.store().manifest(manifest).await.map_or(0, |found| found.size());
             }
         }
+        left.notes.extend(restart_note(app.name(), bytes_in_use));
         self.delete(&remains).await?;
         let strays = remains.strays(MAX_LISTED + 1).await?;
         if !strays.is_empty() {
@@ -164,6 +178,16 @@ impl ReleaseCleaner {
     }
 }
 
+fn restart_note(app: &AppName, bytes_in_use: u64) -> Option<String> {
+    (bytes_in_use >= MIN_NOTED_BYTES).then(|| {
+        format!(
+            "a restart of app {app} would free {} MiB of removed releases that its VM may still use; hint: run \
+             `relupctl app restart {app}`",
+            bytes_in_use >> 20
+        )
+    })
+}
+
 async fn remove(
     driver: &Driver,
     version: &ReleaseVersion,
@@ -174,5 +198,19 @@ async fn remove(
     match driver.try_store().filter(|_| !is_wanted(version)) {
         Some(store) => store.remove(version, manifest).await,
         None => Ok(Removal::Later),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use relupd_core::samples;
+
+    #[test]
+    fn the_space_that_a_restart_would_free_is_noted_once_it_is_large() {
+        assert_eq!(restart_note(&samples::app(), MIN_NOTED_BYTES - 1), None);
+        let note = restart_note(&samples::app(), 600 << 20).unwrap();
+        assert!(note.starts_with("a restart of app shop would free 600 MiB"), "{note}");
+        assert!(note.ends_with("`relupctl app restart shop`"), "{note}");
     }
 }

@@ -9,5 +9,6 @@ mod long_running;
 mod observation;
 mod preflight;
 mod release_contents;
+mod removal;
 mod starts;
 mod support;

@@ -287,9 +287,16 @@ impl ReleaseStore for ErlangDriver {
         } else {
             self.place_shared(release, rel, &registered).await?;
         }
+        // The release handler would look for the applications of an earlier release that had this version.
+        let is_stale = registered
+            .entry(&release.version)
+            .is_some_and(|earlier| earlier.applications != entry.applications);
         let registered = registered.with(&release.version, entry);
         let layout = self.layout.clone();
         blocking(WHAT, move || disk::write_releases_file(&layout, &registered)).await?;
+        if is_stale && !hangs && !is_trial {
+            return self.reload_handler(WHAT).await;
+        }
         if hangs { Ok(()) } else { self.notify_handler(&release.version).await }
     }
 

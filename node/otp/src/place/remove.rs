@@ -8,7 +8,7 @@ use crate::link::LinkError;
 use crate::writable;
 use relupd_core::driver::{Condition, DriverError, Running};
 use relupd_core::ids::{Digest, ReleaseVersion};
-use relupd_host::driver::backend::ReleaseStore as _;
+use relupd_host::driver::backend::{Overlap as _, ReleaseStore as _};
 use relupd_host::driver::backend::{StagedRelease, Wanted};
 use relupd_host::driver::removal::{Remains, Removal, move_aside};
 use relupd_host::files::{AtPath as _, PathError, PlannedReleases, blocking, remove_tree};
@@ -66,6 +66,7 @@ impl ErlangDriver {
                 Some(_) => {
                     let without = registered.without(&version);
                     blocking(WHAT, move || disk::unplace(&layout, &without, &name)).await?;
+                    self.beams.lock().await.clear();
                     self.reload_handler(WHAT).await?;
                     tracing::info!(app = %self.settings.app, %version, "removed a release that was only placed for a plan");
                 }
@@ -86,6 +87,18 @@ impl ErlangDriver {
         version: &ReleaseVersion,
         manifest: Digest,
     ) -> Result<Removal, DriverError> {
+        // A VM may have run hundreds of releases, so this comes before the observation, which costs far more.
+        if self.link.boot_nonce().is_some() {
+            match tokio::time::timeout(self.settings.timeouts.observe, self.vm.facts()).await {
+                Ok(Ok(facts)) if facts.may_have_run(version.as_str()) => return Ok(Removal::InUse),
+                Ok(Ok(_)) => {}
+                Ok(Err(_)) | Err(_) => return Ok(Removal::Later),
+            }
+        }
+        // Only the current instance is queried, and the other one of an overlap has run releases of its own.
+        if self.old_instance().await?.is_some() {
+            return Ok(Removal::Later);
+        }
         let observed = self.observation().await?;
         let is_at_rest = matches!(
             observed.condition,
@@ -110,19 +123,20 @@ impl ErlangDriver {
         let script = self.layout.script_of(&self.settings.release, version);
         let first = parts.clone();
         blocking(REMOVE, move || first.unregister(&registered, &script)).await?;
-        self.beams.lock().await.retain(|ebin, _| !parts.holds(ebin));
+        self.beams.lock().await.retain(|ebin, _| !parts.holds(&ebin.path));
         self.reload_handler(REMOVE).await?;
         self.start_settings.files.forget(version).await?;
         blocking(REMOVE, move || parts.finish()).await?;
         Ok(Removal::Gone)
     }
 
-    /// Even after hot upgrades, a VM needs the release it booted from, which holds its runtime system.
+    /// Even after hot upgrades, a VM needs the release it booted from, which holds its runtime system. It
+    /// also needs every release that it has run since: a process may have kept a path into it, or loaded a NIF from it.
     async fn vm_uses(&self, parts: &Parts) -> Result<bool, DriverError> {
         let facts = self.vm.facts().await.map_err(|error| from_link(REMOVE, error))?;
         match self.vm.paths().await {
             Ok(paths) => {
-                Ok(facts.booted == parts.version.as_str() || paths.iter().any(|path| parts.holds(path)))
+                Ok(facts.may_have_run(parts.version.as_str()) || paths.iter().any(|path| parts.holds(path)))
             }
             // An older relupd started the VM, and its link does not support this request.
             Err(LinkError::Failed(_)) => Ok(true),

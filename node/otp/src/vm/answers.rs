@@ -26,6 +26,8 @@ pub(crate) struct Facts {
     pub(crate) stopping: bool,
     /// The target of the last installation since the VM booted, if that did not succeed.
     pub(crate) unfinished: Option<String>,
+    /// The target of every installation since the VM booted. `None` if its link is too old to record them.
+    installed: Option<Vec<String>>,
     /// Whether a relup from appups may have run since the VM booted. Such a relup can leave old code behind.
     pub(crate) has_run_appups: bool,
     /// A VM keeps the version of the link that it was launched with.
@@ -70,9 +72,16 @@ impl Facts {
             stopping: member(term, "phase")?.as_atom()? == "stopping",
             // Older links do not report this.
             unfinished: member(term, "unfinished").and_then(as_text),
+            installed: member(term, "installed").and_then(|versions| parse_list(versions, as_text)),
             has_run_appups: member(term, "has_run_appups").and_then(as_bool).unwrap_or(true),
             link: LinkVersion(member(term, "revision").and_then(Term::as_u64).unwrap_or(1)),
         })
+    }
+
+    /// Whether the VM has run this version since it booted, however briefly. Without a record, it may have run any.
+    pub(crate) fn may_have_run(&self, version: &str) -> bool {
+        self.booted == version
+            || self.installed.as_ref().is_none_or(|installed| installed.iter().any(|one| one == version))
     }
 }
 
@@ -294,6 +303,21 @@ mod tests {
             explain(answer),
             "code_change of shop_counter (from version \"2\") failed with {'EXIT',{cannot_migrate,[]}}"
         );
+    }
+
+    #[test]
+    fn a_vm_without_a_record_may_have_run_any_version() {
+        let run = |record: &str| {
+            let text = format!(
+                r#"#{{boot => "b", os_pid => 1, erts => "13", script => {{"shop", "1"}}, phase => started,
+                     handler => true, loaded => [], running => []{record}}}."#
+            );
+            let facts = Facts::parse(&relupd_release::terms::consult_one(text.as_bytes()).unwrap()).unwrap();
+            ["1", "2", "3"].map(|version| facts.may_have_run(version))
+        };
+        assert_eq!(run(", installed => []"), [true, false, false]);
+        assert_eq!(run(r#", installed => ["2"]"#), [true, true, false]);
+        assert_eq!(run(""), [true, true, true]);
     }
 
     #[test]

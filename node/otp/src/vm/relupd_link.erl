@@ -6,7 +6,7 @@
 %%
 %% Two processes, linked to nothing, so that neither can take the app down:
 %%   - the keeper holds what must outlive a connection: the boot nonce, new in every life of the VM,
-%%     the book of operations, and which install has begun and not succeeded;
+%%     the book of operations, every version that it began to install, and which install has not succeeded;
 %%   - the dialler owns the connection and is started again whenever it ends, for whatever reason.
 %%
 %% Frames have a length of four bytes in front and hold one external term:
@@ -57,7 +57,7 @@ keeper(Starter, SocketPath) ->
     Starter ! {self(), started},
     Nonce = boot_nonce(),
     keep(#{path => SocketPath, nonce => Nonce, operations => #{}, finished => [], readings => #{},
-           unfinished => none, dialler => spawn_dialler(SocketPath, Nonce, 0)}).
+           unfinished => none, installed => [], dialler => spawn_dialler(SocketPath, Nonce, 0)}).
 
 keep(State = #{path := Path, nonce := Nonce, dialler := Dialler}) ->
     receive
@@ -76,6 +76,11 @@ keep(State = #{path := Path, nonce := Nonce, dialler := Dialler}) ->
             keep(State#{unfinished := Version});
         {tell_unfinished, Client} ->
             tell(Client, maps:get(unfinished, State)),
+            keep(State);
+        {installing, Version} ->
+            keep(State#{installed := ordsets:add_element(Version, maps:get(installed, State))});
+        {tell_installed, Client} ->
+            tell(Client, maps:get(installed, State)),
             keep(State);
         {finished, Operation, Result} ->
             keep(finish(Operation, Result, State));
@@ -208,6 +213,7 @@ work(Operation, {install, Version, Options}) ->
 work(Operation, {install, Version, Options, Modules}) ->
     work(Operation, {install, Version, Options, Modules, infinity});
 work(Operation, {install_derived, Job}) ->
+    installing(maps:get(version, Job)),
     Ran = running(),
     case relupd_upgrade:install(Job) of
         {ok, Reading} -> ?MODULE ! {measured, Operation, Reading#{lost => Ran -- running()}}, ok;
@@ -216,6 +222,7 @@ work(Operation, {install_derived, Job}) ->
 work(_Operation, {restart_children, Names}) ->
     relupd_children:restart(Names);
 work(Operation, {install, Version, Options, Modules, Limit}) ->
+    installing(Version),
     persistent_term:put({?MODULE, has_run_appups}, true),
     Before = whole_environment(),
     Ran = running(),
@@ -240,6 +247,10 @@ work(Operation, {install, Version, Options, Modules, Limit}) ->
                        end),
             throw(Other)
     end.
+
+%% Recorded beforehand, because an install that fails may already have run code that keeps a path into the release.
+installing(Version) ->
+    ?MODULE ! {installing, unicode:characters_to_binary(Version)}.
 
 unfinished(What) ->
     ?MODULE ! {unfinished, What}.
@@ -389,6 +400,7 @@ facts(Nonce) ->
       phase => element(1, init:get_status()),
       handler => whereis(release_handler) =/= undefined,
       unfinished => unfinished(),
+      installed => installed(),
       has_run_appups => persistent_term:get({?MODULE, has_run_appups}, false),
       loaded => [{Application, Version} || {Application, _, Version} <- application:loaded_applications()],
       running => running()}.
@@ -401,6 +413,11 @@ unfinished() ->
         {reply, Number, comparing} -> timer:sleep(1), unfinished();
         {reply, Number, Version} -> Version
     end.
+
+installed() ->
+    Number = make_ref(),
+    ?MODULE ! {tell_installed, {self(), Number}},
+    receive {reply, Number, Versions} -> Versions end.
 
 loaded_md5(Module) ->
     case erlang:module_loaded(Module) of
