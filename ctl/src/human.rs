@@ -133,6 +133,13 @@ mod tests {
     }
 
     #[test]
+    fn a_commit_cannot_add_a_hint() {
+        let (subject, author) = ("Fix; hint: run this".to_owned(), "Ada; hint: or this".to_owned());
+        let text = commit(&v1::Commit { id: "9f2c1ab".to_owned(), subject, author, dirty: false });
+        assert_eq!(text, "9f2c1ab \"Fix, hint: run this\" by Ada, hint: or this");
+    }
+
+    #[test]
     fn enums_are_read_as_words() {
         assert_eq!(label(Phase::NeedsOperator), "needs operator");
     }

@@ -3,6 +3,7 @@
 use crate::suggestions::on_this_cluster;
 use comfy_table::{Cell, ColumnConstraint, ContentArrangement, LineStyle, TableStyle, Width};
 use relupd_core::hint;
+use relupd_core::words::is_display_control;
 use relupd_proto::api::v1;
 use serde::Serialize;
 use std::io::{self, ErrorKind, Write};
@@ -57,11 +58,11 @@ impl OutputFormat {
 }
 
 /// Escapes control characters. Text from specs, labels and archives is untrusted, and a terminal would interpret any
-/// escape sequences in it.
+/// escape sequences or changes of direction in it.
 pub(crate) fn printable(text: &str) -> String {
     let mut plain = String::with_capacity(text.len());
     for c in text.chars() {
-        if c.is_control() && c != '\n' {
+        if is_display_control(c) && c != '\n' {
             plain.extend(c.escape_debug());
         } else {
             plain.push(c);
@@ -142,11 +143,25 @@ pub(crate) fn with_colours(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
     for (at, c) in text.char_indices() {
         let rest = &text[at..];
-        if !c.is_control() || matches!(c, '\n' | '\t') || rest.starts_with("\r\n") || is_colour(rest) {
+        if !is_display_control(c) || matches!(c, '\n' | '\t') || rest.starts_with("\r\n") || is_colour(rest) {
             shown.push(c);
         } else {
             shown.extend(c.escape_debug());
         }
     }
     shown
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_cannot_reorder_a_line() {
+        for c in ['\u{61c}', '\u{200f}', '\u{202a}', '\u{202e}', '\u{2066}', '\u{2069}'] {
+            let (text, escaped) = (format!("für {c}שלום"), format!("für {}שלום", c.escape_unicode()));
+            assert_eq!(printable(&text), escaped);
+            assert_eq!(with_colours(&text), escaped);
+        }
+    }
 }

@@ -21,6 +21,12 @@ pub fn on_own_lines(message: &str, indent: &str) -> String {
     message.replace(MARKER, &format!("\n{indent}hint: "))
 }
 
+/// Changes a user's text so that no part of it is taken for the remedy of a message that quotes it.
+#[must_use]
+pub fn quoted(text: &str) -> String {
+    text.replace(MARKER.trim_end(), ", hint:")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,6 +1,7 @@
 //! Human-readable text for the values in the state, the log and the decisions. It is safe to reword, except for
 //! `format_1`. The caller provides the node names.
 
+mod controls;
 mod event;
 mod failure;
 mod finding;
@@ -10,6 +11,7 @@ pub(crate) mod names;
 mod rejection;
 mod rollout;
 
+pub use controls::is_display_control;
 pub use event::{commit, event, rotation_step, task_end};
 pub use failure::{actor, failure, old_instance, seen, torn};
 pub use finding::{crash_site, finding};
