@@ -1,20 +1,34 @@
 //! Evaluates deploy windows with this host's time zone rules.
 
 use jiff::Timestamp;
-use jiff::tz::TimeZone;
+use jiff::tz::{self, TimeZone, TimeZoneDatabase};
 use relupd_core::spec::Window;
 use relupd_core::state::app::App;
 
-pub(crate) fn zone(window: &Window) -> Result<TimeZone, String> {
+fn zone(window: &Window, zones: &TimeZoneDatabase) -> Result<TimeZone, String> {
     let name = &window.zone;
-    TimeZone::get(name).map_err(|_| format!("unknown time zone {name:?}; hint: use a name such as Europe/Berlin, and install tzdata on every host"))
+    if ["UTC", "Etc/UTC"].iter().any(|utc| utc.eq_ignore_ascii_case(name)) {
+        return Ok(TimeZone::UTC);
+    }
+    zones.get(name).map_err(|_| format!("unknown time zone {name:?}; hint: use a name such as Europe/Berlin, and install tzdata on every host"))
+}
+
+/// Checks the windows of a new spec. An ambiguous one passes if the app already has it, so that its deploys keep working.
+pub(crate) fn check(windows: &[Window], applied: &[Window]) -> Result<(), String> {
+    for window in windows {
+        zone(window, tz::db())?;
+        if !applied.contains(window) {
+            window.check_unambiguous()?;
+        }
+    }
+    Ok(())
 }
 
 /// Why no window is open; `None` if one is, or if there are none.
 pub(crate) fn closed(windows: &[Window], now: Timestamp) -> Option<String> {
     let mut reasons = Vec::new();
     for window in windows {
-        match zone(window).map(|zone| zone.to_datetime(now)) {
+        match zone(window, tz::db()).map(|zone| zone.to_datetime(now)) {
             Ok(local) if window.is_open(local) => return None,
             Ok(local) => reasons.push(format!("{} (now {})", window.text, local.strftime("%a %H:%M"))),
             Err(problem) => reasons.push(problem),
@@ -34,6 +48,21 @@ pub(crate) fn restriction(app: &App, now: Timestamp) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn utc_needs_no_tzdata() {
+        let is_known = |name: &str| {
+            zone(&format!("Mon 09:00-16:00 {name}").parse().unwrap(), &TimeZoneDatabase::none()).is_ok()
+        };
+        assert_eq!(["UTC", "utc", "Etc/UTC", "Europe/Berlin"].map(is_known), [true, true, true, false]);
+    }
+
+    #[test]
+    fn an_ambiguous_window_is_refused_unless_the_app_already_has_it() {
+        let windows: [Window; 1] = ["Mon-Fri 9:00-5:00 UTC".parse().unwrap()];
+        assert!(check(&windows, &[]).unwrap_err().contains("ambiguous"));
+        assert_eq!(check(&windows, &windows), Ok(()));
+    }
 
     #[test]
     fn a_window_follows_daylight_saving_time_and_an_unknown_zone_is_closed() {

@@ -192,8 +192,8 @@ pub(crate) fn spec(state: &ClusterState, text: &str) -> Result<relupd_core::spec
     if state.format.has(relupd_core::format::Change::FailingFirst) {
         spec.upgrade.explicit = relupd_core::spec::ExplicitRefusals::in_text(text);
     }
-    for window in spec.upgrade.window.iter() {
-        crate::window::zone(window).map_err(|problem| invalid(format!("upgrade.window: {problem}")))?;
-    }
+    let applied = state.apps.get(&spec.name).map(|app| app.spec.upgrade.window.as_slice());
+    crate::window::check(&spec.upgrade.window, applied.unwrap_or_default())
+        .map_err(|problem| invalid(format!("upgrade.window: {problem}")))?;
     Ok(spec)
 }

@@ -32,6 +32,24 @@ impl Window {
             (self.days[day] && minute >= self.from) || (self.days[(day + 6) % 7] && minute < self.until)
         }
     }
+
+    /// Refuses `9:00-5:00`, which lasts overnight but was probably meant to end in the afternoon. Parsing accepts it,
+    /// because clusters have stored such windows.
+    pub fn check_unambiguous(&self) -> Result<(), String> {
+        let times = self.text.rsplit(' ').nth(1).and_then(|times| times.split_once('-'));
+        let Some((from, until)) = times else { return Ok(()) };
+        let fits_12_hours = until.len() == "5:00".len() && self.until >= 60 && self.from < 13 * 60;
+        if self.from < self.until || !fits_12_hours {
+            return Ok(());
+        }
+        Err(format!(
+            "{:?} is ambiguous: times use the 24-hour clock; hint: write {from}-{}:{:02} to end in the afternoon, \
+             or {from}-0{until} to end on the next morning",
+            self.text,
+            self.until / 60 + 12,
+            self.until % 60
+        ))
+    }
 }
 
 impl FromStr for Window {
@@ -93,6 +111,20 @@ mod tests {
             let local = date(2026, 6, day).at(hour, minute, 0, 0);
             assert_eq!(window.parse::<Window>().unwrap().is_open(local), is_open, "{window} at {local}");
         }
+    }
+
+    #[test]
+    fn only_times_that_read_like_a_12_hour_clock_are_ambiguous() {
+        let check =
+            |times: &str| format!("Mon-Fri {times} UTC").parse::<Window>().unwrap().check_unambiguous();
+        for times in ["9:00-5:00", "09:00-5:30", "12:30-1:00"] {
+            assert!(check(times).is_err(), "{times}");
+        }
+        for times in ["22:00-06:00", "13:00-2:00", "9:00-05:00", "9:00-17:00", "1:00-5:00", "9:00-0:30"] {
+            assert_eq!(check(times), Ok(()), "{times}");
+        }
+        let problem = check("9:00-5:30").unwrap_err();
+        assert!(problem.contains("9:00-17:30") && problem.contains("9:00-05:30"), "{problem}");
     }
 
     #[test]
