@@ -36,7 +36,7 @@ pub fn due(webhook: &Webhook, now: Timestamp) -> Due {
     if is_complete { Due::NewMessage } else { Due::Nothing }
 }
 
-/// `retry_after` is the response's header: seconds, or a date.
+/// `retry_after` is the response's header: seconds, which may have a fraction, or a date.
 #[must_use]
 pub fn failure(
     earlier: Option<&DeliveryFailure>,
@@ -48,7 +48,9 @@ pub fn failure(
     let backoff = SignedDuration::from_secs(1 << attempts.min(16)).min(LONGEST_BACKOFF);
     let asked = retry_after.map(str::trim).and_then(|text| {
         let date = || Some(DateTimeParser::new().parse_timestamp(text).ok()?.duration_since(now));
-        text.parse().ok().map(SignedDuration::from_secs).or_else(date)
+        let seconds = text.parse::<f64>().ok().filter(|seconds| seconds.is_finite());
+        let seconds = seconds.map(|seconds| seconds.ceil().clamp(0.0, LONGEST_RETRY_AFTER.as_secs_f64()));
+        seconds.map(SignedDuration::from_secs_f64).or_else(date)
     });
     let wait = backoff.max(asked.unwrap_or_default().min(LONGEST_RETRY_AFTER));
     DeliveryFailure { reason, attempts, retry_at: now.saturating_add(wait).unwrap_or(now) }
@@ -68,5 +70,6 @@ mod tests {
         assert_eq!([0, 1, 5, u32::MAX].map(|attempts| wait(attempts, None)), [2, 4, 64, 600]);
         let headers = ["90", "Thu, 01 Jan 1970 00:05:00 GMT", "0", "-5", "soon", "9223372036854775807"];
         assert_eq!(headers.map(|header| wait(0, Some(header))), [90, 300, 2, 2, 2, 86_400]);
+        assert_eq!(["90.5", "NaN", "1e300"].map(|header| wait(0, Some(header))), [91, 2, 86_400]);
     }
 }
