@@ -114,11 +114,21 @@ async fn a_failing_webhook_is_shown_and_its_url_never_is() {
         &shown,
         &["redirects are not followed", "webhook ops is failing", "next attempt in ", " min"],
     );
+    // The first message stays as it is, so this test shares the next message with the one below.
+    let (tested, _) = tokio::join!(ctl.expect_refusal(&["notify", "test", "ops"]), async {
+        next(&mut requests).await.respond(401)
+    });
+    assert_says(&tested.unwrap(), &["401"]);
     let accept = async {
         loop {
             let request = next(&mut requests).await;
             assert_eq!(request.path, "/secret-path");
-            assert_eq!(request.respond(200)["text"], "test of webhook ops");
+            // This receiver takes only one event at a time, so the two tests must arrive separately.
+            let status = if request.body.matches("test of").count() > 1 { 413 } else { 200 };
+            assert_says(
+                request.respond(status)["text"].as_str().unwrap(),
+                &["test of webhook ops", "(ops, cluster "],
+            );
         }
     };
     tokio::select! {

@@ -4,10 +4,11 @@ pub(crate) mod receiver;
 
 use crate::cluster::Cluster;
 use crate::cluster::signer::CertificateSigner;
-use receiver::{Receiver, Refusal};
+use receiver::Receiver;
 use relupd_core::chain;
 use relupd_core::notify::alerts::{self, Debounce, HostReport};
-use relupd_core::notify::message;
+use relupd_core::notify::message::Outgoing;
+use relupd_core::notify::progress::{Post, PostFailure, Progress};
 use relupd_core::notify::schedule::{self, Due};
 use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
@@ -15,7 +16,7 @@ use relupd_core::state::command::Command;
 use relupd_core::state::webhook::{Delivery, Webhook};
 use relupd_net::membership::{GossipPeer, GossipView};
 use relupd_sys::clock::wall;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -43,19 +44,23 @@ impl Notifier {
 
     async fn lead(&self) {
         let (mut debounce, mut deliveries, mut busy) = (Debounce::default(), JoinSet::new(), BTreeSet::new());
+        let mut paused: BTreeMap<String, Progress> = BTreeMap::new();
         while self.cluster.leadership().borrow().is_self {
             // Before the state is read, so that it includes what these tasks have reported.
             while let Some(ended) = deliveries.try_join_next() {
-                let Ok(name) = ended else { return };
+                let Ok((name, progress)) = ended else { return };
                 busy.remove(&name);
+                paused.insert(name, progress);
             }
             let (state, now) = (self.cluster.state(), wall());
             if state.webhooks.is_empty() {
                 return;
             }
+            paused.retain(|name, _| state.webhooks.contains_key(name));
             for (name, webhook) in &state.webhooks {
                 if schedule::due(webhook, now) != Due::Nothing && busy.insert(name.clone()) {
-                    deliveries.spawn(self.clone().deliver(name.clone()));
+                    let progress = paused.remove(name).unwrap_or_default();
+                    deliveries.spawn(self.clone().deliver(name.clone(), progress));
                 }
             }
             let reachable = self.gossip.borrow().alive().map(|(node, peer)| (*node, report(peer))).collect();
@@ -67,41 +72,54 @@ impl Notifier {
         }
     }
 
-    /// Does whatever is due, and returns the name.
-    async fn deliver(self, name: String) -> String {
+    /// Does whatever is due, and returns its arguments for the next time.
+    async fn deliver(self, name: String, mut progress: Progress) -> (String, Progress) {
         loop {
             let state = self.cluster.state();
-            let Some(webhook) = state.webhooks.get(&name) else { return name };
+            let Some(webhook) = state.webhooks.get(&name) else { break };
             let delivery = match (schedule::due(webhook, wall()), webhook.message) {
                 (Due::NewMessage, _) => Delivery::Begun,
-                (Due::Attempt, Some(sending)) => match self.attempt(&state, &name, webhook).await {
-                    Ok(()) => Delivery::Accepted { through: sending.through },
-                    Err(Refusal { reason, retry_after }) => {
-                        tracing::warn!(webhook = name, reason, "cannot deliver a notification");
-                        let failure = schedule::failure(
-                            webhook.failure.as_ref(),
-                            reason,
-                            retry_after.as_deref(),
-                            wall(),
+                (Due::Attempt, Some(sending)) => {
+                    let (message, through) = (Outgoing::new(&state, &name, webhook), sending.through);
+                    if let Some(post) = progress.next_post(&message) {
+                        let result = self.attempt(&state, &name, webhook, post).await;
+                        let Some(failure) = progress.record(&message, result, wall()) else { continue };
+                        tracing::warn!(
+                            webhook = name,
+                            reason = failure.reason,
+                            "cannot deliver a notification"
                         );
-                        Delivery::Failed { through: sending.through, failure }
+                        Delivery::Failed { through, failure }
+                    } else {
+                        Delivery::Accepted { through }
                     }
-                },
-                (Due::Nothing | Due::Attempt, _) => return name,
+                }
+                (Due::Nothing | Due::Attempt, _) => break,
             };
             if !self.propose(Command::ReportDelivery { name: name.clone(), delivery }).await {
                 // Otherwise a cluster that cannot commit would repeat the message without a pause.
                 tokio::time::sleep(receiver::TIMEOUT).await;
-                return name;
+                break;
             }
         }
+        (name, progress)
     }
 
-    async fn attempt(&self, state: &ClusterState, name: &str, webhook: &Webhook) -> Result<(), Refusal> {
+    async fn attempt(
+        &self,
+        state: &ClusterState,
+        name: &str,
+        webhook: &Webhook,
+        post: Post,
+    ) -> Result<(), PostFailure> {
         let sealing = self.signer.shared_sealing(state).map_err(|error| chain(&error))?;
         let receiver = Receiver::open(&webhook.settings.sealed, &sealing)
             .ok_or_else(|| "cannot decrypt its URL".to_owned())?;
-        receiver.post(&message::id(state, name, webhook), message::body(state, name, webhook), wall()).await
+        receiver.post(&post.id, post.body, wall()).await?;
+        if let Some(event) = post.drops {
+            tracing::warn!(webhook = name, event, "dropped an event that the receiver refuses");
+        }
+        Ok(())
     }
 
     async fn propose(&self, command: Command) -> bool {

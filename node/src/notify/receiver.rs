@@ -3,6 +3,7 @@
 use crate::health::probe::innermost;
 use data_encoding::BASE64;
 use jiff::Timestamp;
+use relupd_core::notify::progress::PostFailure;
 use relupd_net::identity::{SealError, SealingSecret, random};
 use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
 use reqwest::redirect::Policy;
@@ -16,18 +17,6 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct Receiver {
     url: Url,
     key: [u8; 32],
-}
-
-pub(super) struct Refusal {
-    /// Has neither the URL nor the response's body, which may repeat it.
-    pub(super) reason: String,
-    pub(super) retry_after: Option<String>,
-}
-
-impl From<String> for Refusal {
-    fn from(reason: String) -> Self {
-        Self { reason, retry_after: None }
-    }
 }
 
 impl Receiver {
@@ -52,7 +41,7 @@ impl Receiver {
         Some(Self { url: str::from_utf8(url).ok()?.parse().ok()?, key: *key })
     }
 
-    pub(super) async fn post(&self, id: &str, body: String, now: Timestamp) -> Result<(), Refusal> {
+    pub(super) async fn post(&self, id: &str, body: String, now: Timestamp) -> Result<(), PostFailure> {
         let failed =
             |error: reqwest::Error| format!("the request failed: {}", innermost(&error.without_url()));
         let client = Client::builder()
@@ -78,6 +67,7 @@ impl Receiver {
         let redirect = if status.is_redirection() { ", but redirects are not followed" } else { "" };
         let retry_after =
             response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()).map(str::to_owned);
-        Err(Refusal { reason: format!("the receiver responded with {status}{redirect}"), retry_after })
+        let reason = format!("the receiver responded with {status}{redirect}");
+        Err(PostFailure { reason, status: Some(status.as_u16()), retry_after })
     }
 }

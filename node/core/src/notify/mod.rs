@@ -2,4 +2,5 @@
 
 pub mod alerts;
 pub mod message;
+pub mod progress;
 pub mod schedule;

@@ -56,6 +56,13 @@ pub fn failure(
     DeliveryFailure { reason, attempts, retry_at: now.saturating_add(wait).unwrap_or(now) }
 }
 
+/// The receiver responded with 410, which asks the sender to stop. One attempt a day finds out if that was a mistake.
+#[must_use]
+pub fn gone(earlier: Option<&DeliveryFailure>, reason: String, now: Timestamp) -> DeliveryFailure {
+    let retry_at = now.saturating_add(LONGEST_RETRY_AFTER).unwrap_or(now);
+    DeliveryFailure { retry_at, ..failure(earlier, reason, None, now) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

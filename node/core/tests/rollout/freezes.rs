@@ -2,11 +2,12 @@
 
 use super::world::{World, app, node, spec};
 use relupd_core::format::Format;
-use relupd_core::notify::message;
+use relupd_core::notify::message::Outgoing;
+use relupd_core::notify::progress::Progress;
 use relupd_core::state::alert::Alert;
 use relupd_core::state::command::{Applied, Command};
 use relupd_core::state::rejection::Rejection;
-use relupd_core::state::webhook::{Delivery, MAX_PENDING, Topic, WebhookSettings};
+use relupd_core::state::webhook::{Delivery, Topic, WebhookSettings};
 use relupd_core::words;
 
 fn freeze(reason: Option<&str>) -> Command {
@@ -56,7 +57,11 @@ fn a_message_keeps_its_id_and_its_events_until_it_is_accepted() {
         world.apply(command).unwrap();
     }
     let report = |delivery| Command::ReportDelivery { name: "all".into(), delivery };
-    let body = |world: &World| message::body(&world.state, "all", &world.state.webhooks["all"]);
+    let body = |world: &World| {
+        Progress::default()
+            .next_post(&Outgoing::new(&world.state, "all", &world.state.webhooks["all"]))
+            .unwrap()
+    };
     let rollout = world.start("0.2.0");
     world.apply(report(Delivery::Begun)).unwrap();
     let (first, through) = (body(&world), world.state.webhooks["all"].message.unwrap().through);
@@ -74,17 +79,4 @@ fn a_message_keeps_its_id_and_its_events_until_it_is_accepted() {
     };
     assert_eq!(pending("all"), [Topic::RolloutCompleted, Topic::HostLost]);
     assert_eq!((pending("other"), pending("ends")), (vec![Topic::HostLost], vec![Topic::RolloutCompleted]));
-}
-
-#[test]
-fn a_flood_is_one_message_that_counts_what_it_lacks() {
-    let mut world = World::settled(1, spec());
-    world.apply(webhook("all", &[], &[])).unwrap();
-    let alerts = (0..MAX_PENDING + 7).map(|number| Alert::OperatorCertificate { name: number.to_string() });
-    world.apply(Command::SetAlerts { alerts: alerts.collect() }).unwrap();
-    world.apply(Command::ReportDelivery { name: "all".into(), delivery: Delivery::Begun }).unwrap();
-    let mut webhook = (*world.state.webhooks["all"]).clone();
-    assert!(message::body(&world.state, "all", &webhook).contains("\"dropped\":7"));
-    webhook.settings.is_chat = true;
-    assert!(message::body(&world.state, "all", &webhook).contains("and 497 more"));
 }

@@ -7,6 +7,7 @@
 mod applying;
 mod bad_input;
 mod bookkeeping;
+mod deliveries;
 mod derived;
 mod drains;
 mod freezes;
