@@ -7,8 +7,8 @@ use crate::cluster::signer::CertificateSigner;
 use receiver::Receiver;
 use relupd_core::chain;
 use relupd_core::notify::alerts::{self, Debounce, HostReport};
-use relupd_core::notify::message::Outgoing;
-use relupd_core::notify::progress::{Post, PostFailure, Progress};
+use relupd_core::notify::message::WebhookMessage;
+use relupd_core::notify::progress::{DeliveryProgress, Post, PostFailure};
 use relupd_core::notify::schedule::{self, Due};
 use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
@@ -44,7 +44,7 @@ impl Notifier {
 
     async fn lead(&self) {
         let (mut debounce, mut deliveries, mut busy) = (Debounce::default(), JoinSet::new(), BTreeSet::new());
-        let mut paused: BTreeMap<String, Progress> = BTreeMap::new();
+        let mut paused: BTreeMap<String, DeliveryProgress> = BTreeMap::new();
         while self.cluster.leadership().borrow().is_self {
             // Before the state is read, so that it includes what these tasks have reported.
             while let Some(ended) = deliveries.try_join_next() {
@@ -73,14 +73,14 @@ impl Notifier {
     }
 
     /// Does whatever is due, and returns its arguments for the next time.
-    async fn deliver(self, name: String, mut progress: Progress) -> (String, Progress) {
+    async fn deliver(self, name: String, mut progress: DeliveryProgress) -> (String, DeliveryProgress) {
         loop {
             let state = self.cluster.state();
             let Some(webhook) = state.webhooks.get(&name) else { break };
             let delivery = match (schedule::due(webhook, wall()), webhook.message) {
                 (Due::NewMessage, _) => Delivery::Begun,
                 (Due::Attempt, Some(sending)) => {
-                    let (message, through) = (Outgoing::new(&state, &name, webhook), sending.through);
+                    let (message, through) = (WebhookMessage::new(&state, &name, webhook), sending.through);
                     if let Some(post) = progress.next_post(&message) {
                         let result = self.attempt(&state, &name, webhook, post).await;
                         let Some(failure) = progress.record(&message, result, wall()) else { continue };

@@ -38,7 +38,7 @@ pub(super) enum Form {
 }
 
 /// The message that a webhook is delivering.
-pub struct Outgoing<'a> {
+pub struct WebhookMessage<'a> {
     state: &'a ClusterState,
     name: &'a str,
     pub(super) webhook: &'a Webhook,
@@ -48,7 +48,7 @@ pub struct Outgoing<'a> {
     omitted: u64,
 }
 
-impl<'a> Outgoing<'a> {
+impl<'a> WebhookMessage<'a> {
     #[must_use]
     pub fn new(state: &'a ClusterState, name: &'a str, webhook: &'a Webhook) -> Self {
         let mut events: Vec<&Event> = webhook.sending().collect();

@@ -5,7 +5,7 @@
 //!
 //! The state records only whole messages. A new leader starts the message again, and repeats its parts with the same IDs.
 
-use super::message::{Form, Outgoing, Part};
+use super::message::{Form, Part, WebhookMessage};
 use super::schedule;
 use crate::state::event::Event;
 use crate::state::webhook::{DeliveryFailure, Topic};
@@ -40,7 +40,7 @@ impl From<String> for PostFailure {
 
 /// How far the leader has come with one webhook's message.
 #[derive(Debug, Default)]
-pub struct Progress {
+pub struct DeliveryProgress {
     /// The message's ID, and whether it is for a chat, which has other parts.
     message: (String, bool),
     /// Those that were not accepted yet. The last is next.
@@ -51,9 +51,9 @@ pub struct Progress {
     has_advanced: bool,
 }
 
-impl Progress {
+impl DeliveryProgress {
     /// `None` once the receiver has accepted all of the message.
-    pub fn next_post(&mut self, message: &Outgoing<'_>) -> Option<Post> {
+    pub fn next_post(&mut self, message: &WebhookMessage<'_>) -> Option<Post> {
         let current = (message.id(&message.whole()), message.webhook.settings.is_chat);
         if self.message != current {
             *self = Self { message: current, parts: vec![message.whole()], ..Self::default() };
@@ -71,7 +71,7 @@ impl Progress {
     /// Takes the result of the last post. Returns the failure to record, or `None` to continue at once.
     pub fn record(
         &mut self,
-        message: &Outgoing<'_>,
+        message: &WebhookMessage<'_>,
         result: Result<(), PostFailure>,
         now: Timestamp,
     ) -> Option<DeliveryFailure> {
@@ -103,7 +103,7 @@ impl Progress {
     }
 
     /// Replaces the next part with something smaller, if there is anything.
-    fn shrink(&mut self, message: &Outgoing<'_>) -> bool {
+    fn shrink(&mut self, message: &WebhookMessage<'_>) -> bool {
         let smaller = self.parts.last().map(|part| message.smaller(part)).unwrap_or_default();
         if smaller.is_empty() {
             return false;
@@ -114,7 +114,7 @@ impl Progress {
     }
 
     /// The receiver may be repaired before the next attempt, and must then get everything.
-    fn undo_shrinking(&mut self, message: &Outgoing<'_>) {
+    fn undo_shrinking(&mut self, message: &WebhookMessage<'_>) {
         match self.parts.last_mut() {
             Some(next) if next.events.start > 0 => next.form = Form::Full,
             _ => self.parts = vec![message.whole()],

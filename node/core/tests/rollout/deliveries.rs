@@ -3,8 +3,8 @@
 use super::world::{World, node, spec};
 use jiff::Timestamp;
 use relupd_core::format::{FactOrText, Format};
-use relupd_core::notify::message::Outgoing;
-use relupd_core::notify::progress::{Post, PostFailure, Progress};
+use relupd_core::notify::message::WebhookMessage;
+use relupd_core::notify::progress::{DeliveryProgress, Post, PostFailure};
 use relupd_core::state::alert::Alert;
 use relupd_core::state::command::Command;
 use relupd_core::state::event::{Ending, EventDetail};
@@ -18,7 +18,7 @@ const NAME: &str = "production";
 
 struct Leader {
     world: World,
-    progress: Progress,
+    progress: DeliveryProgress,
     accepted: Vec<Post>,
 }
 
@@ -27,7 +27,7 @@ impl Leader {
         let settings =
             WebhookSettings { sealed: Vec::new(), is_chat, apps: BTreeSet::new(), topics: BTreeSet::new() };
         world.apply(Command::SetWebhook { name: NAME.into(), settings: Some(settings) }).unwrap();
-        Self { world, progress: Progress::default(), accepted: Vec::new() }
+        Self { world, progress: DeliveryProgress::default(), accepted: Vec::new() }
     }
 
     /// Has an event for each name, in the format of 0.3.0.
@@ -47,7 +47,7 @@ impl Leader {
         self.report(Delivery::Begun);
         let state = self.world.state.clone();
         let through = state.webhooks[NAME].message.unwrap().through;
-        let message = Outgoing::new(&state, NAME, &state.webhooks[NAME]);
+        let message = WebhookMessage::new(&state, NAME, &state.webhooks[NAME]);
         while let Some(post) = self.progress.next_post(&message) {
             let result = match respond(&post) {
                 200 => {
@@ -139,7 +139,7 @@ fn a_new_leader_repeats_the_same_parts() {
     });
     let before = std::mem::take(&mut leader.accepted);
     assert!(failed.is_some() && !before.is_empty());
-    leader.progress = Progress::default();
+    leader.progress = DeliveryProgress::default();
     leader.deliver(limit(1_000, 413));
     assert!(leader.accepted.starts_with(&before));
 }
@@ -225,7 +225,8 @@ fn a_chat_message_has_the_whole_reason_for_a_refusal_and_names_the_cluster() {
     Arc::make_mut(&mut webhook.pending[0]).what =
         FactOrText::Fact(EventDetail::Ended { outcome: Ending::Refused });
     webhook.message = Some(Message { through: webhook.pending[0].number, dropped: 0 });
-    let body = Progress::default().next_post(&Outgoing::new(state, NAME, &webhook)).unwrap().body;
+    let body =
+        DeliveryProgress::default().next_post(&WebhookMessage::new(state, NAME, &webhook)).unwrap().body;
     let end = format!("{reason} (and 1 more)\\n(production, cluster {})", state.cluster);
     assert!(body.contains("to 0.2.0 was refused: ") && body.contains(&end), "{body}");
 }

@@ -2,8 +2,8 @@
 
 use super::world::{World, app, node, spec};
 use relupd_core::format::Format;
-use relupd_core::notify::message::Outgoing;
-use relupd_core::notify::progress::Progress;
+use relupd_core::notify::message::WebhookMessage;
+use relupd_core::notify::progress::DeliveryProgress;
 use relupd_core::state::alert::Alert;
 use relupd_core::state::command::{Applied, Command};
 use relupd_core::state::rejection::Rejection;
@@ -58,8 +58,8 @@ fn a_message_keeps_its_id_and_its_events_until_it_is_accepted() {
     }
     let report = |delivery| Command::ReportDelivery { name: "all".into(), delivery };
     let body = |world: &World| {
-        Progress::default()
-            .next_post(&Outgoing::new(&world.state, "all", &world.state.webhooks["all"]))
+        DeliveryProgress::default()
+            .next_post(&WebhookMessage::new(&world.state, "all", &world.state.webhooks["all"]))
             .unwrap()
     };
     let rollout = world.start("0.2.0");
