@@ -128,7 +128,10 @@ impl<'a> WebhookMessage<'a> {
         let line = |event: &Event| match part.form {
             Form::Full | Form::Cut(_) => chat_line(&self.text(event, part.form)),
             Form::Dropped => {
-                format!("dropped event {}, which this chat refused; see relupctl events", event.number)
+                format!(
+                    "dropped the event of {}, which this chat refused; see relupctl events",
+                    event.at.strftime("%F %TZ")
+                )
             }
         };
         let mut lines: Vec<String> = self.events_of(part).iter().copied().map(line).collect();

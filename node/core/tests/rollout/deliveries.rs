@@ -166,7 +166,7 @@ fn an_event_that_is_always_refused_is_dropped_and_named() {
 
     let mut leader = Leader::with_alerts(true, names(3));
     leader.deliver(respond);
-    assert!(leader.chat().contains(&format!("dropped event {number},")), "{}", leader.chat());
+    assert!(leader.chat().contains("dropped the event of 1970-01-01 00:00:00Z"), "{}", leader.chat());
 }
 
 #[test]
