@@ -1,12 +1,15 @@
 # Copy this into .gitlab-ci.yml. docs/guides/ci.md explains the variables; give SSH_KEY the type File.
 deploy:
-  # The release must be built on a system that is no newer than your hosts.
-  image: elixir:1.18
+  # The release must be built on a system that is no newer than your hosts, so the tag names one: Debian 12.
+  image: hexpm/elixir:1.18.4-erlang-27.3.4-debian-bookworm-20250520-slim
   rules:
     - if: $CI_COMMIT_BRANCH == $CI_DEFAULT_BRANCH
   resource_group: deploy
   variables:
     GIT_DEPTH: "0"
+  before_script:
+    - apt-get update && apt-get install -y --no-install-recommends build-essential ca-certificates curl git openssh-client
+    - mix local.hex --force && mix local.rebar --force
   script:
     - |
       mkdir -p ~/tools
