@@ -14,7 +14,10 @@ without_hosts=" test-slow sim changes crash-matrix fuzz sim-bugs "
 out=target/test-all
 
 if [[ ${1:-} == -h || ${1:-} == --help ]]; then
-    echo "usage: $0 [SUITE ...]; the suites are: ${all[*]}"
+    echo "usage: $0 [--list | SUITE ...]; the suites are: ${all[*]}"
+    exit
+elif [[ ${1:-} == --list ]]; then
+    echo "${all[*]}"
     exit
 fi
 for suite in "$@"; do

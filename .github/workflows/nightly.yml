@@ -12,7 +12,27 @@ permissions:
   contents: read
 
 jobs:
+  suites:
+    runs-on: ubuntu-latest
+    timeout-minutes: 5
+    outputs:
+      names: ${{ steps.list.outputs.names }}
+    steps:
+      - uses: actions/checkout@v4
+      - id: list
+        env:
+          SUITES: ${{ inputs.suites }}
+        run: |
+          names=$(jq -cn --arg names "${SUITES:-$(deploy/test-all.sh --list)}" '[$names | scan("[a-z0-9-]+")] | unique')
+          echo "names=$names" >>"$GITHUB_OUTPUT"
+
+  # Together the suites take longer than the six hours that a job may run, so each has its own.
   test-all:
+    needs: suites
+    strategy:
+      fail-fast: false
+      matrix:
+        suite: ${{ fromJSON(needs.suites.outputs.names) }}
     runs-on: ubuntu-latest
     timeout-minutes: 360
     container:
@@ -27,11 +47,11 @@ jobs:
       - uses: ./.github/actions/prepare
       - run: make test-all
         env:
-          SUITES: ${{ inputs.suites }}
+          SUITES: ${{ matrix.suite }}
       - if: ${{ !cancelled() }}
-        run: cat target/test-all/results.md >>"$GITHUB_STEP_SUMMARY"
+        run: grep -vF '| not run |' target/test-all/results.md >>"$GITHUB_STEP_SUMMARY"
       - uses: actions/upload-artifact@v4
         if: always()
         with:
-          name: test-all
+          name: test-all-${{ matrix.suite }}
           path: target/test-all
