@@ -52,15 +52,43 @@ impl Guard {
 
     /// The host rules out DNS rebinding, and the origin requests from other pages.
     pub(super) fn is_from_own_page(&self, method: &Method, headers: &HeaderMap) -> bool {
+        let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
+        // Browsers leave out the default port.
+        let (name, port) = host.split_once(':').unwrap_or((host, "80"));
+        let is_own_host = (name == "localhost" || name == self.address.ip().to_string())
+            && port == self.address.port().to_string();
         let is_own_origin = match headers.get(ORIGIN) {
-            Some(origin) => *origin == format!("http://{}", self.address),
+            Some(origin) => *origin == format!("http://{host}"),
             None => method == Method::GET,
         };
-        is_own_origin && headers.get(HOST).is_some_and(|host| *host == self.address.to_string())
+        is_own_host && is_own_origin
     }
 
     pub(super) fn has_session(&self, headers: &HeaderMap) -> bool {
         let given = headers.get(AUTHORIZATION).and_then(|value| value.as_bytes().strip_prefix(b"Bearer "));
         given.is_some_and(|given| Digest::of(given) == Digest::of(self.session.as_bytes()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_page_works_as_localhost_and_under_no_other_name() {
+        let guard = Guard::new("127.0.0.1:4100".parse().unwrap());
+        for (host, origin, expected) in [
+            ("127.0.0.1:4100", "http://127.0.0.1:4100", true),
+            ("localhost:4100", "http://localhost:4100", true),
+            ("localhost:4100", "http://localhost:4000", false),
+            ("127.0.0.1:4100", "http://localhost:4100", false),
+            ("localhost:4000", "http://localhost:4000", false),
+            ("localhost.example:4100", "http://localhost.example:4100", false),
+        ] {
+            let mut headers = HeaderMap::new();
+            headers.insert(HOST, host.parse().unwrap());
+            headers.insert(ORIGIN, origin.parse().unwrap());
+            assert_eq!(guard.is_from_own_page(&Method::POST, &headers), expected, "{host} from {origin}");
+        }
     }
 }
