@@ -72,6 +72,7 @@ impl Local {
                 "build.host",
                 "upgrade.gates",
                 "upgrade.promote",
+                "upgrade.window",
             ];
             paths.into_iter().for_each(|path| remove(&mut spec, path));
             let own = toml! {
@@ -219,6 +220,7 @@ mod tests {
     fn a_local_spec_has_nothing_of_the_real_hosts() {
         let project = project(
             "root = '/opt/shop'\nuser = 'shop'\nnodes.labels.role = 'web'\nservice.kind = 'systemd'\nbuild.host = 'ci'\n\
+             upgrade.window = ['Sun 03:00-04:00 UTC']\n\
              hooks.before_stop = ['/bin/balancer']\n[env.production]\nenvironment.A = '1'\n[env.local]\nupgrade.bake = '7s'",
         );
         let Selected { spec, build, .. } =
@@ -232,6 +234,7 @@ mod tests {
                 && spec.environment.is_empty()
                 && spec.programs.hooks.before_stop.is_empty()
         );
+        assert!(spec.upgrade.window.is_empty());
         assert_eq!(spec.upgrade.bake.as_secs(), 7);
     }
 }
