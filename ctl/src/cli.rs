@@ -238,7 +238,7 @@ impl Cli {
             ErrorKind::MissingRequiredArgument => Self::with_app_of_project().ok_or(error),
             _ => Err(error),
         });
-        parsed.unwrap_or_else(|error| error.exit())
+        parsed.unwrap_or_else(|error| crate::exit::with_usage_error(&error))
     }
 
     fn parse_with(mut definition: clap::Command) -> Result<Self, clap::Error> {

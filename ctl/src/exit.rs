@@ -1,5 +1,6 @@
 //! Exit codes and error formatting.
 
+use crate::private_keys;
 use relupd_proto::api::v1::Phase;
 use serde::Serialize;
 use std::error::Error as _;
@@ -150,7 +151,17 @@ pub(crate) fn text(error: &anyhow::Error) -> String {
             links.push(link);
         }
     }
-    relupd_core::hint::join(links, ": ")
+    private_keys::masked(&relupd_core::hint::join(links, ": "))
+}
+
+/// Prints clap's error or help, and exits. clap quotes the argument that it rejects.
+pub(crate) fn with_usage_error(error: &clap::Error) -> ! {
+    let text = error.to_string();
+    if !private_keys::is_in(&text) {
+        error.exit();
+    }
+    eprint!("{}", private_keys::masked(&text));
+    std::process::exit(error.exit_code())
 }
 
 /// Formats an error as JSON.

@@ -16,6 +16,9 @@ use std::path::{Path, PathBuf};
 /// Holds an encoded identity. There is no flag for it, because other users can read a command's arguments.
 pub(crate) const VARIABLE: &str = "RELUPCTL_IDENTITY_DATA";
 
+/// Holds the encoded identity for the cluster that `deploy --from` reads.
+pub(crate) const FROM_VARIABLE: &str = "RELUPCTL_FROM_IDENTITY_DATA";
+
 /// Lets people and secret scanners recognize an encoded identity.
 const PREFIX: &str = "relupd-identity-";
 
@@ -118,19 +121,23 @@ impl Identity {
         Ok(())
     }
 
+    pub(crate) fn is_of_same_cluster(&self, other: &Self) -> bool {
+        self.issued.profile.server_name == other.issued.profile.server_name
+    }
+
     /// One line, in characters that CI systems can mask.
     pub(crate) fn encode(&self) -> anyhow::Result<String> {
         Ok(format!("{PREFIX}{}", BASE64URL_NOPAD.encode(&serde_json::to_vec(self)?)))
     }
 
     /// Ignores line breaks. The error never quotes the text.
-    pub(crate) fn decode(text: &str) -> anyhow::Result<Self> {
+    pub(crate) fn decode(variable: &str, text: &str) -> anyhow::Result<Self> {
         let hint = "set it to the output of `relupctl operator add NAME --role operator --print`";
         let text: String = text.split_whitespace().collect();
-        ensure!(!text.is_empty(), "{VARIABLE} is empty; hint: {hint}");
+        ensure!(!text.is_empty(), "{variable} is empty; hint: {hint}");
         let json = text.strip_prefix(PREFIX).and_then(|rest| BASE64URL_NOPAD.decode(rest.as_bytes()).ok());
         json.and_then(|json| serde_json::from_slice(&json).ok())
-            .with_context(|| format!("{VARIABLE} does not hold a complete identity; hint: {hint}"))
+            .with_context(|| format!("{variable} does not hold a complete identity; hint: {hint}"))
     }
 }
 
@@ -232,10 +239,11 @@ mod tests {
         let issued = Issued { certificate: "c\n".into(), authority: "d\n".into(), profile };
         let line =
             Identity { key: "secret".into(), issued: issued.clone(), directory: None }.encode().unwrap();
-        let wrapped = Identity::decode(&format!(" {}\r\n{}\n", &line[..30], &line[30..])).unwrap();
+        let wrapped = Identity::decode(VARIABLE, &format!(" {}\r\n{}\n", &line[..30], &line[30..])).unwrap();
         assert_eq!((&*wrapped.key, wrapped.issued), ("secret", issued));
+        assert_eq!(crate::private_keys::masked(&line), "[private key]");
         for damaged in ["", &line[..line.len() - 4], &line[1..], &format!("{line}…")] {
-            let error = format!("{:#}", Identity::decode(damaged).err().unwrap());
+            let error = format!("{:#}", Identity::decode(VARIABLE, damaged).err().unwrap());
             assert!(error.starts_with(VARIABLE) && !error.contains(&line[20..28]), "{error}");
         }
     }

@@ -11,6 +11,7 @@ mod human;
 mod identity;
 mod local;
 mod output;
+mod private_keys;
 mod project;
 mod ssh;
 mod suggestions;
@@ -22,7 +23,6 @@ use std::process::ExitCode;
 fn main() -> ExitCode {
     let cli = Cli::from_command_line();
     let format = cli.global.output;
-    suggestions::stay_on(cli.global.target.options());
     match run(cli) {
         Ok(exit) => exit.into(),
         Err(error) if output::is_broken_pipe(&error) => ExitCode::SUCCESS,
@@ -36,7 +36,9 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(cli: Cli) -> anyhow::Result<exit::Exit> {
+fn run(mut cli: Cli) -> anyhow::Result<exit::Exit> {
+    cli.global.target = cli.global.target.with_variables(|name| std::env::var_os(name))?;
+    suggestions::stay_on(cli.global.target.options());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let result = runtime.block_on(commands::run(cli));
     // A blocked read of a terminal or a pipe must not keep the process alive.

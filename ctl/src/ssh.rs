@@ -1,5 +1,6 @@
 //! Runs the system's `ssh`, so that the user's configuration, agent, jump hosts and host key checks apply.
 
+use crate::identity::{FROM_VARIABLE, VARIABLE};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::io::{self, IsTerminal as _};
@@ -19,7 +20,7 @@ impl FromStr for Host {
     fn from_str(text: &str) -> Result<Self, String> {
         let text = text.trim();
         if text.is_empty() {
-            return Err("the host is empty, as it is if RELUPCTL_SSH is set to nothing".to_owned());
+            return Err("the host is empty".to_owned());
         }
         let url = text.strip_prefix("ssh://");
         let is_name = |name: &str, others: &str| {
@@ -86,9 +87,30 @@ impl Host {
         }
         // Settings for interactive logins would garble the data.
         command.args(["-T", "-oRemoteCommand=none", "-oClearAllForwardings=yes", "-oPermitLocalCommand=no"]);
-        command.args(options).args(["--", &self.0]).env_remove(crate::identity::VARIABLE).kill_on_drop(true);
+        command.args(options);
+        // A master that does not persist ends with relupctl, and cuts the user's other sessions. One that exists is
+        // still used. A caller with a ControlPath of its own shares nothing with the user.
+        if !options.iter().any(|option| option.contains("ControlPath")) && !persists(&self.settings()) {
+            command.arg("-oControlMaster=no");
+        }
+        command.args(["--", &self.0]).env_remove(VARIABLE).env_remove(FROM_VARIABLE).kill_on_drop(true);
         command
     }
+
+    /// The user's configuration for this host, which ssh prints without connecting. Empty if that fails.
+    fn settings(&self) -> String {
+        let mut command = std::process::Command::new("ssh");
+        command.args(["-G", "-T", "--", &self.0]).env_remove(VARIABLE).env_remove(FROM_VARIABLE);
+        command
+            .output()
+            .map(|output| String::from_utf8_lossy(&output.stdout).into_owned())
+            .unwrap_or_default()
+    }
+}
+
+fn persists(settings: &str) -> bool {
+    let mut pairs = settings.lines().filter_map(|line| line.split_once(' '));
+    pairs.any(|(key, value)| key.eq_ignore_ascii_case("controlpersist") && value != "no")
 }
 
 /// Whether somebody is at the terminal who could answer the prompt that this failure calls for.

@@ -27,13 +27,14 @@ mod watch;
 pub(crate) mod web;
 
 use crate::cli::{Cli, Command};
+use crate::connection::Target;
 use crate::exit::Exit;
 use crate::project::Project;
 use crate::{human, output};
 use anyhow::{Context as _, bail};
 use clap::CommandFactory as _;
 use scope::{Global, Scope};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 pub(crate) async fn run(cli: Cli) -> anyhow::Result<Exit> {
     let Cli { global, command } = cli;
@@ -51,6 +52,10 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<Exit> {
 
 /// Runs a command, connecting to a daemon only if the command needs one.
 async fn dispatch(command: Command, global: Global) -> anyhow::Result<Exit> {
+    // Only `setup` takes the name of a context that does not exist yet.
+    if !matches!(command, Command::Setup(_)) {
+        global.target.require_known_context()?;
+    }
     let scope = Scope::new(global, changes_the_cluster(&command), named_project(&command)?)?;
     match command {
         Command::Init(args) => init::run(&args, scope.global.output),
@@ -73,7 +78,12 @@ async fn dispatch(command: Command, global: Global) -> anyhow::Result<Exit> {
         Command::Events(args) => status::run_events(args, &scope.connect().await?).await,
         Command::Audit { app } => audit::run(app.unwrap_or_default(), &scope.connect().await?).await,
         Command::Upgrade(command) => {
-            upgrade::run(command, scope.global.target.resolve(), scope.global.output)
+            // With --local there is no identity, and the cluster need not run.
+            let target = match scope.global.target.local {
+                true => Ok(Target::Socket(PathBuf::new())),
+                false => scope.target().await,
+            };
+            upgrade::run(command, target, scope.global.output)
         }
         Command::Completion { shell } => completion(shell),
         Command::Manual { directory } => manual(&directory),

@@ -1,5 +1,6 @@
 //! Decides which project, environment and cluster a command works on.
 
+use crate::connection::contexts::Contexts;
 use crate::connection::{Session, Target, TargetArgs};
 use crate::local::Local;
 use crate::output::OutputFormat;
@@ -35,6 +36,9 @@ impl Scope {
     pub(super) fn new(global: Global, is_change: bool, given: Option<Project>) -> anyhow::Result<Self> {
         let is_needed = is_change || global.target.local || global.target.env.is_some();
         let project = if given.is_none() && is_needed { Project::find()? } else { given };
+        if let Some(project) = &project {
+            project.check_environments()?;
+        }
         if let Some(project) =
             project.as_ref().filter(|_| is_change && global.target.env.is_none() && !global.target.local)
         {
@@ -67,11 +71,28 @@ impl Scope {
         Session::open(self.target().await?, *output, *verbose, *timeout).await
     }
 
+    /// Connects to the cluster of the environment that `deploy --from` names.
+    pub(super) async fn connect_to_source(&self, environment: &str) -> anyhow::Result<Session> {
+        let Global { output, verbose, timeout, target } = &self.global;
+        let project = self.project()?;
+        let context = project.context(environment)?;
+        let own = target.env.as_deref().map(|own| project.context(own)).transpose()?;
+        if own.as_ref() == Some(&context) {
+            return self.connect().await;
+        }
+        let source = Target::of_source(&context, &Contexts::read()?, |name| std::env::var_os(name))?;
+        Session::open(source, *output, *verbose, *timeout).await
+    }
+
     pub(super) async fn target(&self) -> anyhow::Result<Target> {
         let target = &self.global.target;
         match &target.env {
             _ if target.local => self.local().await,
-            Some(environment) => target.clone().resolve_context(&self.project()?.context(environment)?),
+            Some(environment) => {
+                let project = self.project()?;
+                let all = project.environments().into_iter().filter_map(|name| project.context(name).ok());
+                target.clone().resolve_context(&project.context(environment)?, &Vec::from_iter(all))
+            }
             None => target.clone().resolve(),
         }
     }

@@ -4,7 +4,7 @@ use super::remote::Remote;
 use crate::files;
 use crate::identity::{self, Identity};
 use crate::ssh::Host;
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::env;
@@ -53,11 +53,23 @@ impl Contexts {
         self.contexts.contains_key(name)
     }
 
-    pub(crate) fn remote(&self, name: &str) -> anyhow::Result<Remote> {
-        let Some(entry) = self.contexts.get(name) else {
+    pub(super) fn require(&self, name: &str) -> anyhow::Result<()> {
+        self.entry(name).map(drop)
+    }
+
+    fn entry(&self, name: &str) -> anyhow::Result<&Entry> {
+        self.contexts.get(name).with_context(|| {
             let known = if self.contexts.is_empty() { "none".to_owned() } else { self.names().join(", ") };
-            bail!("context {name:?} not found in {} (available: {known})", path().display());
-        };
+            format!(
+                "context {name:?} not found in {} (available: {known}); hint: to create it, run \
+                 `relupctl setup HOST...` with the cluster's hosts",
+                path().display()
+            )
+        })
+    }
+
+    pub(crate) fn remote(&self, name: &str) -> anyhow::Result<Remote> {
+        let entry = self.entry(name)?;
         let identity = Identity::read(&locate(&entry.identity))?;
         let addresses = if entry.addresses.is_empty() {
             identity.issued.profile.addresses.clone()
@@ -146,12 +158,17 @@ fn store(identity: &Identity) -> anyhow::Result<String> {
     Ok(relative)
 }
 
-/// Resolves `~`, and paths that are relative to the working directory or to the contexts file.
+/// Resolves `~`, and paths that are relative to the contexts file. A context means the same in every working directory.
 fn locate(identity: &Path) -> PathBuf {
-    if let (Ok(below), Some(home)) = (identity.strip_prefix("~"), env::var_os("HOME")) {
-        return Path::new(&home).join(below);
+    if let (Ok(below), Some(home)) = (identity.strip_prefix("~"), absolute("HOME")) {
+        return home.join(below);
     }
-    if identity.exists() { identity.to_owned() } else { directory().join(identity) }
+    directory().join(identity)
+}
+
+/// The XDG specification says to ignore an empty or relative path, which would depend on the working directory.
+fn absolute(variable: &str) -> Option<PathBuf> {
+    env::var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute())
 }
 
 pub(crate) fn path() -> PathBuf {
@@ -159,9 +176,9 @@ pub(crate) fn path() -> PathBuf {
 }
 
 fn directory() -> PathBuf {
-    let in_home = || env::var_os("HOME").map(|home| Path::new(&home).join(".config"));
+    let in_home = || absolute("HOME").map(|home| home.join(".config"));
     // Without a home directory there are no contexts, but the socket still works.
-    let config = env::var_os("XDG_CONFIG_HOME").map(PathBuf::from).or_else(in_home);
+    let config = absolute("XDG_CONFIG_HOME").or_else(in_home);
     config.unwrap_or_else(|| "/nonexistent".into()).join("relupctl")
 }
 

@@ -74,6 +74,11 @@ impl Route<'_> {
 }
 
 impl Remote {
+    /// Connects directly to the nodes that the identity lists.
+    pub(super) fn of(identity: Identity) -> Self {
+        Self { addresses: identity.issued.profile.addresses.clone(), identity, ssh: Vec::new() }
+    }
+
     /// With a fingerprint, nodes are verified by that CA instead of the identity's.
     pub(super) async fn connect(&self, fingerprint: Option<Digest>) -> anyhow::Result<Channel> {
         ensure!(

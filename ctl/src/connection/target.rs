@@ -2,11 +2,12 @@
 
 use super::contexts::Contexts;
 use super::remote::Remote;
-use crate::files;
 use crate::identity::{self, Identity};
 use crate::project::tool::quoted;
 use crate::ssh::Host;
-use anyhow::{bail, ensure};
+use crate::{files, private_keys};
+use anyhow::{Context as _, anyhow, bail, ensure};
+use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
@@ -22,28 +23,33 @@ pub(crate) enum Target {
     Remote(Box<Remote>),
 }
 
+// The variables are read by `with_variables`, because clap's result does not show whether a value came from a flag.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Connection")]
 pub(crate) struct TargetArgs {
-    /// Socket of the local daemon [default: /run/relupd/relupd.sock]
-    #[arg(long, global = true, value_name = "PATH", env = "RELUPCTL_SOCKET", hide_env_values = true)]
+    /// Socket of the local daemon [default: /run/relupd/relupd.sock] [env: RELUPCTL_SOCKET]
+    #[arg(long, global = true, value_name = "PATH")]
     socket: Option<PathBuf>,
-    /// Use this context from ~/.config/relupctl/contexts.toml
-    #[arg(long, global = true, value_name = "NAME", env = "RELUPCTL_CONTEXT", hide_env_values = true)]
+    /// Use this context from ~/.config/relupctl/contexts.toml [env: RELUPCTL_CONTEXT]
+    #[arg(long, global = true, value_name = "NAME")]
     pub(crate) context: Option<String>,
     /// Connect to this node instead of those in the identity's operator.toml; requires --identity
     #[arg(long, global = true, value_name = "HOST:PORT")]
     address: Option<String>,
-    /// Identity directory, as created by `relupctl operator add`
-    #[arg(long, global = true, value_name = "DIR", env = "RELUPCTL_IDENTITY", hide_env_values = true)]
+    /// Identity directory, as created by `relupctl operator add` [env: RELUPCTL_IDENTITY]
+    #[arg(long, global = true, value_name = "DIR")]
     identity: Option<PathBuf>,
     /// Only the variable's presence is kept here, because this struct is `Debug`.
-    #[arg(skip = std::env::var_os(identity::VARIABLE).is_some())]
+    #[arg(skip)]
     has_identity_data: bool,
-    /// Reach the nodes through these ssh hosts, instead of those in the context
+    /// Whether the socket, the context and the identity come from variables. They never mix with flags.
+    #[arg(skip)]
+    is_inherited: bool,
+    /// Reach the nodes through these ssh hosts, instead of those in the context [env: RELUPCTL_SSH]
     #[arg(long, global = true, value_name = "HOST,...", value_delimiter = ',')]
-    #[arg(env = "RELUPCTL_SSH", hide_env_values = true)]
     pub(crate) ssh: Vec<Host>,
+    #[arg(skip)]
+    is_ssh_inherited: bool,
     /// Use this environment from relupd.app.toml, and its context
     #[arg(long, global = true, value_name = "NAME")]
     pub(crate) env: Option<String>,
@@ -53,39 +59,107 @@ pub(crate) struct TargetArgs {
 }
 
 impl TargetArgs {
-    /// The options that take another command to the same cluster, quoted for a shell. A path or host that comes from a
-    /// variable is left out, because the next command inherits it.
+    /// Adds the variables that no flag overrides. A flag that names a cluster overrides every variable that names one.
+    pub(crate) fn with_variables(mut self, read: impl Fn(&str) -> Option<OsString>) -> anyhow::Result<Self> {
+        self.check_flags()?;
+        if self.local {
+            return Ok(self);
+        }
+        if self.ssh.is_empty() && self.socket.is_none() {
+            self.ssh = ssh_hosts("RELUPCTL_SSH", &read)?;
+            self.is_ssh_inherited = true;
+        }
+        if self.socket.is_some() || self.context.is_some() || self.identity.is_some() {
+            return Ok(self);
+        }
+        self.is_inherited = true;
+        self.context = variable("RELUPCTL_CONTEXT", &read)?.map(|name| name.to_string_lossy().into_owned());
+        self.identity = variable("RELUPCTL_IDENTITY", &read)?.map(PathBuf::from);
+        self.has_identity_data = read(identity::VARIABLE).is_some();
+        if self.env.is_none() && self.context.is_none() && !self.has_identity() {
+            self.socket = variable("RELUPCTL_SOCKET", &read)?.map(PathBuf::from);
+        }
+        Ok(self)
+    }
+
+    /// Refuses flags of which one would have to be ignored.
+    fn check_flags(&self) -> anyhow::Result<()> {
+        let flags = self.flags();
+        for (name, value) in &flags {
+            refuse_key(name, value)?;
+        }
+        let has_socket = self.socket.is_some();
+        let Some(alone) = self.local.then_some("--local").or(has_socket.then_some("--socket")) else {
+            return Ok(());
+        };
+        match flags.iter().find(|(name, _)| *name != alone) {
+            Some((other, _)) => bail!("{alone} cannot be used with {other}; hint: drop one of them"),
+            None => Ok(()),
+        }
+    }
+
+    /// Each option with its value. A path or host from a variable is left out, because the next command inherits it.
+    fn flags(&self) -> Vec<(&'static str, String)> {
+        let path = |path: Option<&PathBuf>| {
+            path.filter(|_| !self.is_inherited).map(|path| path.display().to_string())
+        };
+        let hosts = Vec::from_iter(self.ssh.iter().map(Host::to_string)).join(",");
+        // As a flag, an inherited context would override the identity that was inherited with it.
+        let is_context_alone = self.env.is_none() && !self.has_identity();
+        let all = [
+            ("--env", self.env.clone()),
+            ("--context", self.context.clone().filter(|_| !self.is_inherited || is_context_alone)),
+            ("--socket", path(self.socket.as_ref())),
+            ("--identity", path(self.identity.as_ref())),
+            ("--address", self.address.clone()),
+            ("--ssh", Some(hosts).filter(|hosts| !hosts.is_empty() && !self.is_ssh_inherited)),
+        ];
+        all.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+    }
+
+    /// The options that take another command to the same cluster, quoted for a shell.
     pub(crate) fn options(&self) -> Vec<String> {
         if self.local {
             return vec!["--local".to_owned()];
         }
-        let given = |variable: &str, value: Option<String>| {
-            value.filter(|value| std::env::var(variable).ok().as_ref() != Some(value))
-        };
-        let text = |path: &PathBuf| path.display().to_string();
-        let hosts = Vec::from_iter(self.ssh.iter().map(Host::to_string)).join(",");
-        let options = [
-            ("--env", self.env.clone()),
-            ("--context", self.context.clone().filter(|_| self.env.is_none() && !self.has_identity())),
-            ("--socket", given("RELUPCTL_SOCKET", self.socket.as_ref().map(text))),
-            ("--identity", given("RELUPCTL_IDENTITY", self.identity.as_ref().map(text))),
-            ("--address", self.address.clone()),
-            ("--ssh", given("RELUPCTL_SSH", Some(hosts).filter(|hosts| !hosts.is_empty()))),
-        ];
-        options
-            .into_iter()
-            .filter_map(|(name, value)| Some(format!("{name} {}", shell_word(value?))))
-            .collect()
+        self.flags().into_iter().map(|(name, value)| format!("{name} {}", shell_word(value))).collect()
     }
 
-    /// The cluster of an environment. An identity is used only if this machine has no such context, as in CI, so that
-    /// a variable left in a shell cannot send one environment's spec to another's cluster.
-    pub(crate) fn resolve_context(self, context: &str) -> anyhow::Result<Target> {
+    /// Fails if `--context` names none of this user's contexts.
+    pub(crate) fn require_known_context(&self) -> anyhow::Result<()> {
+        match self.context.as_deref().filter(|_| !self.is_inherited) {
+            Some(name) => Contexts::read()?.require(name),
+            None => Ok(()),
+        }
+    }
+
+    /// The cluster of an environment. An identity from a variable is used only if this machine has no such context, as
+    /// in CI, so that a variable left in a shell cannot send one environment's spec to another's cluster. `others` are
+    /// the contexts of the project's environments.
+    pub(crate) fn resolve_context(mut self, context: &str, others: &[String]) -> anyhow::Result<Target> {
         self.expect_context(context)?;
-        if self.has_identity() && !Contexts::read()?.contains(context) {
+        let contexts = Contexts::read()?;
+        if contexts.contains(context) || !self.has_identity() {
+            if self.is_inherited {
+                self.identity = None;
+                self.has_identity_data = false;
+            }
+            self.context = Some(context.to_owned());
             return self.resolve();
         }
-        Self { context: Some(context.to_owned()), ssh: self.ssh, ..Self::default() }.resolve()
+        self.context = None;
+        let target = self.resolve()?;
+        if let Target::Remote(own) = &target
+            && let Some(other) = others.iter().find(|other| {
+                contexts.remote(other).is_ok_and(|other| other.identity.is_of_same_cluster(&own.identity))
+            })
+        {
+            bail!(
+                "there is no context {context:?}, and the identity is for {other:?}, the context of another \
+                 environment; hint: drop --identity, or unset RELUPCTL_IDENTITY and RELUPCTL_IDENTITY_DATA"
+            );
+        }
+        Ok(target)
     }
 
     /// Fails if the user named another context than an environment's.
@@ -96,7 +170,7 @@ impl TargetArgs {
         Ok(())
     }
 
-    /// In order of precedence: an identity, `--context`, `--socket`, the default context, the default socket.
+    /// Without an identity, a context or a socket, this is the default context, or else the default socket.
     pub(crate) fn resolve(self) -> anyhow::Result<Target> {
         let Some(mut remote) = self.remote()? else {
             ensure!(
@@ -113,9 +187,22 @@ impl TargetArgs {
 
     fn remote(&self) -> anyhow::Result<Option<Remote>> {
         if let Some(identity) = self.read_identity()? {
-            let known = || identity.issued.profile.addresses.clone();
-            let addresses = self.address.clone().map_or_else(known, |address| vec![address]);
-            return Ok(Some(Remote { identity, addresses, ssh: Vec::new() }));
+            let mut remote = match &self.context {
+                None => Remote::of(identity),
+                Some(name) => {
+                    let named = Contexts::read()?.remote(name)?;
+                    ensure!(
+                        named.identity.is_of_same_cluster(&identity),
+                        "the identity is for another cluster than context {name:?}; hint: name only one of them, with \
+                         --identity or --context"
+                    );
+                    Remote { identity, ..named }
+                }
+            };
+            if let Some(address) = &self.address {
+                remote.addresses = vec![address.clone()];
+            }
+            return Ok(Some(remote));
         }
         if self.address.is_some() {
             bail!("a remote node only accepts operators; hint: use --address with --identity DIR");
@@ -149,11 +236,61 @@ impl TargetArgs {
     fn read_identity(&self) -> anyhow::Result<Option<Identity>> {
         match (&self.identity, std::env::var_os(identity::VARIABLE).filter(|_| self.has_identity_data)) {
             (Some(directory), _) => Identity::read(directory).map(Some),
-            (None, encoded) => {
-                encoded.map(|encoded| Identity::decode(&encoded.to_string_lossy())).transpose()
-            }
+            (None, encoded) => encoded
+                .map(|encoded| Identity::decode(identity::VARIABLE, &encoded.to_string_lossy()))
+                .transpose(),
         }
     }
+}
+
+impl Target {
+    /// The cluster that `deploy --from` reads, if it is not the one being deployed to. The command's own identity and ssh
+    /// hosts are for that one, so CI gives these in variables of their own.
+    pub(crate) fn of_source(
+        context: &str,
+        contexts: &Contexts,
+        read: impl Fn(&str) -> Option<OsString>,
+    ) -> anyhow::Result<Self> {
+        if contexts.contains(context) {
+            return Ok(Self::Remote(Box::new(contexts.remote(context)?)));
+        }
+        let encoded = read(identity::FROM_VARIABLE).with_context(|| {
+            format!(
+                "there is no context {context:?}; hint: set up that environment on this machine; in CI, set {} to an \
+                 identity for its cluster",
+                identity::FROM_VARIABLE
+            )
+        })?;
+        let identity = Identity::decode(identity::FROM_VARIABLE, &encoded.to_string_lossy())?;
+        let ssh = ssh_hosts("RELUPCTL_FROM_SSH", &read)?;
+        Ok(Self::Remote(Box::new(Remote { ssh, ..Remote::of(identity) })))
+    }
+}
+
+/// An empty variable is an error: it is usually a secret that CI did not provide, and the default is another cluster.
+fn variable(name: &str, read: &impl Fn(&str) -> Option<OsString>) -> anyhow::Result<Option<OsString>> {
+    let Some(value) = read(name) else { return Ok(None) };
+    ensure!(
+        !value.to_string_lossy().trim().is_empty(),
+        "{name} is empty; hint: give it a value, or unset it"
+    );
+    refuse_key(name, &value.to_string_lossy())?;
+    Ok(Some(value))
+}
+
+fn ssh_hosts(name: &str, read: &impl Fn(&str) -> Option<OsString>) -> anyhow::Result<Vec<Host>> {
+    let Some(hosts) = variable(name, read)? else { return Ok(Vec::new()) };
+    let parse = |host: &str| host.parse::<Host>().map_err(|problem| anyhow!("{name}: {problem}"));
+    hosts.to_string_lossy().split(',').map(parse).collect()
+}
+
+fn refuse_key(name: &str, value: &str) -> anyhow::Result<()> {
+    ensure!(
+        !private_keys::is_in(value),
+        "{name} holds a private key; hint: put the line of an identity in {}, or pass its directory to --identity",
+        identity::VARIABLE
+    );
+    Ok(())
 }
 
 fn shell_word(text: String) -> String {
@@ -164,6 +301,60 @@ fn shell_word(text: String) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::identity::{Issued, Profile};
+
+    fn with(flags: TargetArgs, variables: &[(&str, &str)]) -> anyhow::Result<TargetArgs> {
+        flags.with_variables(|name| {
+            variables.iter().find(|(known, _)| *known == name).map(|(_, value)| OsString::from(*value))
+        })
+    }
+
+    #[test]
+    fn a_flag_beats_every_variable_that_names_a_cluster() {
+        let none = TargetArgs::default;
+        let names = ["RELUPCTL_SOCKET", "RELUPCTL_CONTEXT", "RELUPCTL_IDENTITY", identity::VARIABLE];
+        for (flags, expected) in [
+            (TargetArgs { socket: Some("a".into()), ..none() }, "--socket a"),
+            (TargetArgs { context: Some("a".to_owned()), ..none() }, "--context a"),
+            (TargetArgs { identity: Some("a".into()), ..none() }, "--identity a"),
+            (TargetArgs { local: true, ..none() }, "--local"),
+        ] {
+            for value in ["a", "b", ""] {
+                let chosen = with(flags.clone(), &names.map(|name| (name, value))).unwrap();
+                assert_eq!(chosen.options(), [expected]);
+                assert_eq!(
+                    (&chosen.socket, &chosen.context, &chosen.identity, chosen.has_identity_data),
+                    (&flags.socket, &flags.context, &flags.identity, false)
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn an_empty_variable_does_not_select_the_default_cluster() {
+        for name in ["RELUPCTL_SOCKET", "RELUPCTL_CONTEXT", "RELUPCTL_IDENTITY", "RELUPCTL_SSH"] {
+            let error = with(TargetArgs::default(), &[(name, "")]).unwrap_err().to_string();
+            assert!(error.starts_with(&format!("{name} is empty")), "{error}");
+        }
+    }
+
+    #[test]
+    fn ci_reads_the_source_of_a_promotion_with_variables_of_its_own() {
+        let profile = Profile { name: "ci".into(), server_name: "a".into(), addresses: vec!["b:1".into()] };
+        let issued = Issued { certificate: String::new(), authority: String::new(), profile };
+        let line = Identity { key: String::new(), issued, directory: None }.encode().unwrap();
+        let source = |variable: &str| {
+            Target::of_source("staging", &Contexts::default(), |name| match name {
+                "RELUPCTL_FROM_SSH" => Some("stage".into()),
+                _ => (name == variable).then(|| OsString::from(&line)),
+            })
+        };
+        let Ok(Target::Remote(remote)) = source(identity::FROM_VARIABLE) else { panic!("no remote") };
+        assert_eq!(remote.addresses, ["b:1"]);
+        assert_eq!(remote.ssh, ["stage".parse::<Host>().unwrap()]);
+        let error = source(identity::VARIABLE).err().unwrap().to_string();
+        assert!(error.contains(identity::FROM_VARIABLE), "{error}");
+    }
 
     #[test]
     fn every_option_that_chose_the_cluster_is_repeated() {

@@ -6,6 +6,7 @@ pub(crate) mod tool;
 use crate::files;
 use anyhow::{Context as _, bail, ensure};
 use relupd_core::spec::{self, AppSpec};
+use relupd_core::toml_reader::Problem;
 use serde::Deserialize;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -108,6 +109,36 @@ impl Project {
         }
     }
 
+    /// Fails on an unknown key in any environment, which may be a misspelt `context`. Invalid values, and the rest of the
+    /// spec, only stop the commands that use them.
+    pub(crate) fn check_environments(&self) -> anyhow::Result<()> {
+        let path = self.path.display();
+        ensure!(
+            !self.table.contains_key("context"),
+            "{path}: context: only an environment has one; hint: move it to a section such as [env.production]"
+        );
+        let names = self.environments().into_iter().chain([LOCAL]);
+        for (name, mut section) in names.filter_map(|name| Some((name, self.section(name)?))) {
+            if name != LOCAL {
+                section.remove("context");
+            }
+            if let Some(Err(error)) = section.get("build").map(|build| build.clone().try_into::<Build>()) {
+                bail!("{path}: env.{name}.build: {}", error.to_string().trim_end());
+            }
+            let shared = unknown_keys(self.table.clone())?;
+            let all = unknown_keys(merged(self.table.clone(), section))?;
+            if let Some(Problem { key, message, .. }) =
+                all.iter().find(|problem| shared.iter().all(|other| other.key != problem.key))
+            {
+                bail!(
+                    "{path}: env.{name}.{key}: {message}; hint: an environment takes a context, [build] and the \
+                     keys of a spec"
+                );
+            }
+        }
+        Ok(())
+    }
+
     fn overrides(&self, environment: &str) -> anyhow::Result<Table> {
         let (known, path) = (self.environments(), self.path.display());
         ensure!(environment != LOCAL, "[env.{LOCAL}] is for the cluster on this machine; hint: use --local");
@@ -180,6 +211,15 @@ impl Build {
     }
 }
 
+fn unknown_keys(mut table: Table) -> anyhow::Result<Vec<Problem>> {
+    table.remove("env");
+    table.remove("build");
+    let mut problems =
+        spec::parse(&toml::to_string(&table)?).err().map(|errors| errors.problems).unwrap_or_default();
+    problems.retain(|problem| problem.message.starts_with("unknown key"));
+    Ok(problems)
+}
+
 /// Tables are merged key by key. Anything else, including a list, is replaced.
 pub(crate) fn merged(mut base: Table, overrides: Table) -> Table {
     for (key, value) in overrides {
@@ -214,6 +254,21 @@ pub(crate) mod tests {
             ["staging", "production"].map(|name| project.context(name).unwrap()),
             ["test", "production"]
         );
+    }
+
+    #[test]
+    fn a_misspelt_key_in_any_environment_is_found_without_selecting_it() {
+        for (text, expected) in [
+            ("[env.a]\n[env.b]\ncontxt = 'prod'", "env.b.contxt: unknown key"),
+            ("[env.a.upgrade]\ncontext = 'prod'", "env.a.upgrade.context: unknown key"),
+            ("[env.a]\nbuild.hots = 'a'", "env.a.build: unknown field `hots`"),
+            ("[env.local]\nkep = 1", "env.local.kep: unknown key"),
+            ("context = 'prod'", "only an environment has one"),
+        ] {
+            let error = project(text).check_environments().unwrap_err().to_string();
+            assert!(error.contains(expected), "{text}: {error}");
+        }
+        project("kep = 1\n[env.a]\ncontext = 'b'\nkeep = 0\nbuild.host = 'c'").check_environments().unwrap();
     }
 
     #[test]

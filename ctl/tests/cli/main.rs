@@ -5,4 +5,5 @@ mod answers;
 mod daemon;
 mod exit_codes;
 mod settings;
+mod target;
 mod tour;

@@ -13,7 +13,7 @@ use super::release::push::Offer;
 use super::scope::Scope;
 use super::skip::{self, Risk, SkipArgs};
 use super::{plan, rollout};
-use crate::connection::{Session, TargetArgs, answer, present};
+use crate::connection::{Session, answer, present};
 use crate::exit::Exit;
 use crate::project::Selected;
 use crate::project::git::Git;
@@ -232,8 +232,7 @@ async fn running_in(environment: &str, scope: &Scope) -> anyhow::Result<Offer> {
     let (project, global) = (scope.project()?, &scope.global);
     ensure!(global.target.env.as_deref() != Some(environment), "--from and --env name the same environment");
     let found = async {
-        let target = TargetArgs::default().resolve_context(&project.context(environment)?)?;
-        let session = Session::open(target, global.output, global.verbose, global.timeout).await?;
+        let session = scope.connect_to_source(environment).await?;
         let app = idle_app(&session, &project.select(Some(environment))?.spec).await?;
         let app = app.filter(|app| !app.current.is_empty()).context("nothing has been deployed there")?;
         Offer::of_cluster(session, app).await
