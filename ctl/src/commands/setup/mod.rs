@@ -8,6 +8,7 @@ mod facts;
 mod network;
 mod package;
 mod plan;
+pub(super) mod posix;
 mod probe;
 mod shell;
 mod survey;

@@ -1,8 +1,8 @@
 //! Runs scripts as root on a host. They share one ssh connection, so the user is asked for a passphrase at most once.
 
+use super::posix;
 use crate::commands::hidden::hidden_line;
 use crate::connection::DEFAULT_SOCKET;
-use crate::project::tool::quoted;
 use crate::ssh::{self, Host, Prompts};
 use anyhow::{Context as _, bail, ensure};
 use std::fs::Permissions;
@@ -113,11 +113,10 @@ impl Shell {
         };
         // The NUL sets the output apart from whatever the user's shell prints when it starts.
         let script = format!("printf '\\0'; export LC_ALL=C.UTF-8 PATH=\"$PATH:/usr/sbin:/sbin\"\n{script}");
-        let words: Vec<String> = [&*script, "sh"].iter().chain(arguments).map(|word| quoted(word)).collect();
         let shared = ["-oControlMaster=auto", "-oControlPersist=300", &self.control_path()];
         let options = [&shared[..], &[prompts.connect_timeout(), "-oServerAliveInterval=10"]].concat();
         let mut command = self.host.command(prompts, &options);
-        command.arg(format!("{sudo}sh -ec {}", words.join(" ")));
+        command.arg(format!("{sudo}{}", posix::command(&script, arguments)));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command.spawn().context(ssh::MISSING)
     }
