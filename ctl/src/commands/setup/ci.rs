@@ -8,6 +8,7 @@ use std::path::Path;
 
 pub(super) const USER: &str = "relupd-tunnel";
 
+const ACCOUNT: &str = include_str!("scripts/tunnel-account.sh");
 const RELOAD: &str = include_str!("scripts/reload-sshd.sh");
 
 /// Returns the keys without their comments.
@@ -47,14 +48,9 @@ fn is_public_key(kind: &str, mut key: &[u8]) -> bool {
 }
 
 pub(super) async fn allow(shell: &Shell, keys: &str, addresses: &[String]) -> anyhow::Result<()> {
-    let script = include_str!("scripts/tunnel-account.sh");
-    shell.run(script, &[&addresses.join(" ")], keys.as_bytes()).await.with_context(|| {
-        format!(
-            "cannot create the account {USER}; hint: /etc/ssh/sshd_config must include sshd_config.d/*.conf, \
-             before any Match block that applies to this account"
-        )
-    })?;
-    shell.run(RELOAD, &[], &[]).await.map(drop).context("cannot reload sshd")
+    let (addresses, bytes) = (addresses.join(" "), keys.len().to_string());
+    let allowed = shell.run(ACCOUNT, &[&addresses, &bytes, RELOAD], keys.as_bytes()).await;
+    allowed.map(drop).with_context(|| format!("cannot set the keys of {USER}"))
 }
 
 #[cfg(test)]
@@ -77,6 +73,70 @@ mod tests {
             &key.replacen("ed25519", "rsa", 1),
         ] {
             assert!(keys(bad).is_err(), "{bad}");
+        }
+    }
+
+    /// Like sshd 10.5, it prints names in mixed case, and needs whatever a Match block may test. `$FIRST` is a setting
+    /// that an earlier block makes for the ports that match `$PORTS`.
+    const HOST: &str = r#"
+        id() { :; }
+        sync() { :; }
+        ip() { echo '2: eth0 inet 10.0.0.7/24 scope global'; }
+        sshd() {
+            case $3 in *laddr=1*,lport=2*) ;; *) return 255;; esac
+            printf 'ListenAddress [::]:22\nListenAddress 0.0.0.0:2222\n'
+            grep -qs Match "$rules" || return 0
+            eval "$DURING"
+            { case $3 in *lport=$PORTS,*) echo "$FIRST";; esac; cat "$rules"; } | awk '!seen[$1]++ { $1 = $1; print }'
+        }"#;
+
+    /// Returns whether the script succeeded, and the contents of all files afterwards.
+    fn replace(earlier: bool, input: &str, reload: &str, variables: &[(&str, &str)]) -> (bool, Vec<String>) {
+        use std::fs;
+
+        let etc = tempfile::tempdir().unwrap();
+        let files = ["relupd/tunnel-keys", "ssh/sshd_config.d/50-relupd-tunnel.conf"]
+            .map(|file| etc.path().join(file));
+        for file in &files {
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            if earlier {
+                fs::write(file, "earlier").unwrap();
+            }
+        }
+        fs::write(etc.path().join("input"), input).unwrap();
+        let script = format!("{HOST}\n{}", ACCOUNT.replace("/etc/", &format!("{}/", etc.path().display())));
+        let mut sh = std::process::Command::new("sh");
+        sh.args(["-ec", &script, "sh", "10.0.0.7:7400", "8", reload]).envs(variables.iter().copied());
+        sh.env_remove("SSH_CONNECTION").stdin(fs::File::open(etc.path().join("input")).unwrap());
+        let succeeded = sh.output().unwrap().status.success();
+        let left = files.iter().flat_map(|file| fs::read_dir(file.parent().unwrap()).unwrap());
+        (succeeded, left.map(|entry| fs::read_to_string(entry.unwrap().path()).unwrap()).collect())
+    }
+
+    #[test]
+    fn the_keys_are_replaced_if_sshd_applies_the_rules_on_one_port_and_forwards_nothing_on_the_other() {
+        for first in ["", "AllowTcpForwarding no", "DisableForwarding yes"] {
+            let (succeeded, files) = replace(true, "one\ntwo\n", "", &[("PORTS", "2222"), ("FIRST", first)]);
+            assert!(succeeded && files.len() == 2, "{first}: {files:?}");
+            assert_eq!(files[0], "one\ntwo\n");
+            assert!(files[1].contains("PermitOpen 10.0.0.7:7400"));
+        }
+    }
+
+    #[test]
+    fn any_failure_leaves_the_earlier_keys_and_rules() {
+        let whole = "one\ntwo\n";
+        for (input, reload, variables) in [
+            ("one\n", "", vec![]),
+            (whole, "exit 1", vec![]),
+            (whole, "", vec![("DURING", "return 255")]),
+            (whole, "", vec![("DURING", "kill -TERM $$")]),
+            (whole, "", vec![("PORTS", "2222"), ("FIRST", "PermitOpen any")]),
+            (whole, "", vec![("PORTS", "*"), ("FIRST", "AllowTcpForwarding no")]),
+        ] {
+            let earlier = vec!["earlier".to_owned(); 2];
+            assert_eq!(replace(true, input, reload, &variables), (false, earlier), "{variables:?}");
+            assert_eq!(replace(false, input, reload, &variables), (false, Vec::new()), "{variables:?}");
         }
     }
 
