@@ -6,8 +6,8 @@ use std::sync::OnceLock;
 const OPENING: &str = "`relupctl ";
 
 /// These commands do not connect to a cluster, or choose it themselves.
-const WITHOUT_CLUSTER: [&str; 6] =
-    ["--help", "app setup", "init", "local ", "upgrade new-key", "upgrade trust"];
+const WITHOUT_CLUSTER: [&str; 7] =
+    ["--help", "app setup", "init", "local ", "upgrade new-key", "upgrade trust", "upgrade untrust"];
 
 /// After a command, these words say that it is for another host, where the user's options mean nothing.
 const ELSEWHERE: [&str; 3] = [" on ", " there", " in that cluster"];

@@ -25,7 +25,25 @@ pub(super) async fn run(app: String, session: &Session) -> anyhow::Result<Exit> 
         format!("{sockets}\n\n{holders}{}{verdict}", findings_text(&audit.hosts))
     })?;
     session.format.hint_unanswered(&audit.unanswered);
+    // The findings stand without this note, so a failure to get it does not fail the audit.
+    if let Ok(upgrade) = answer(session.upgrades().get_upgrade(v1::GetUpgradeRequest::default()).await) {
+        upgrade_keys_note(&upgrade.nodes).inspect(|note| session.format.hint(note));
+    }
     Ok(exit)
+}
+
+/// Hosts report only digests, so this cannot say whose keys they are.
+fn upgrade_keys_note(nodes: &[v1::NodeUpgrade]) -> Option<String> {
+    let trusting = nodes.iter().filter(|node| !node.trusted.is_empty());
+    let hosts: Vec<String> =
+        trusting.map(|node| format!("{} ({})", node.name, human::count(node.trusted.len(), "key"))).collect();
+    (!hosts.is_empty()).then(|| {
+        format!(
+            "note: these hosts install relupd packages as root if a trusted key signs them, even that of a revoked \
+             operator: {}; hint: to withdraw a key, run `relupctl upgrade untrust NAME` on each host as root",
+            hosts.join(", ")
+        )
+    })
 }
 
 fn sockets_text(hosts: &[v1::HostAudit]) -> String {
@@ -85,4 +103,21 @@ fn findings_text(hosts: &[v1::HostAudit]) -> String {
         text += &format!("  hint: {}\n\n", one_line(remedy));
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hosts_that_trust_upgrade_keys_are_named() {
+        let node = |name: &str, keys: usize| v1::NodeUpgrade {
+            name: name.to_owned(),
+            trusted: vec![String::new(); keys],
+            ..Default::default()
+        };
+        assert_eq!(upgrade_keys_note(&[node("a", 0)]), None);
+        let note = upgrade_keys_note(&[node("a", 0), node("b", 2)]).unwrap();
+        assert!(note.contains("operator: b (2 keys); hint: "), "{note}");
+    }
 }

@@ -33,9 +33,13 @@ pub(crate) enum Command {
         #[arg(long, conflicts_with = "out")]
         print: bool,
     },
-    /// Add an admin for the certificate request on stdin; `relupctl setup` runs this on a host
+    /// Add an operator for the certificate request on stdin; `relupctl setup` runs this on a host
     #[command(hide = true)]
-    Sign { name: String },
+    Sign {
+        name: String,
+        #[arg(long, value_enum, default_value = "admin")]
+        role: RoleArg,
+    },
     /// List operators and when their certificates expire
     ///
     /// A certificate is renewed when it is used in the last third of its life, unless its identity is read-only.
@@ -55,7 +59,8 @@ pub(crate) enum Command {
     /// Revoke an operator's certificate
     ///
     /// Use this when an operator leaves or loses their key. The certificate is rejected immediately, and its open
-    /// connections are closed.
+    /// connections are closed. If hosts trust the operator's key for relupd packages, also run
+    /// `relupctl upgrade untrust NAME` on each of them as root.
     #[command(after_long_help = "Example:\n  relupctl operator revoke ada")]
     Revoke {
         /// Name of the operator
@@ -82,6 +87,16 @@ pub(crate) struct RightArgs {
     right: String,
 }
 
+impl RoleArg {
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Viewer => "viewer",
+            Self::Operator => "operator",
+            Self::Admin => "admin",
+        }
+    }
+}
+
 impl From<RoleArg> for v1::Role {
     fn from(role: RoleArg) -> Self {
         match role {
@@ -102,9 +117,9 @@ pub(crate) async fn run(command: Command, session: &Session) -> anyhow::Result<E
                 .hint(&format!("this line contains a private key; store it as the secret {VARIABLE}"));
         }
         Command::Add { name, role, out, print: false } => add(session, name, role, out).await?,
-        Command::Sign { name } => {
+        Command::Sign { name, role } => {
             let request = read_at_most(io::stdin(), MAX_TEXT_MIB)?;
-            let added = sign(session, name, RoleArg::Admin, request).await?;
+            let added = sign(session, name, role, request).await?;
             output::line(&serde_json::to_string(&Issued::from(&added))?)?;
         }
         Command::List => {
@@ -119,6 +134,12 @@ pub(crate) async fn run(command: Command, session: &Session) -> anyhow::Result<E
             let request = v1::RevokeOperatorRequest { name: name.clone() };
             let revoked = answer(session.operators().revoke_operator(request).await)?;
             session.format.print(&revoked, |_| format!("operator {name} revoked"))?;
+            // Only root decides what a host trusts, so the cluster cannot withdraw the key.
+            session.format.hint(&format!(
+                "hosts that trust this operator's key still install packages that it signs, as root; hint: run \
+                 `relupctl upgrade untrust {}` on each of them as root; `relupctl audit` lists the hosts that trust a key",
+                name.replace('.', "-")
+            ));
         }
     }
     Ok(Exit::Done)

@@ -8,8 +8,9 @@ use crate::output::{self, OutputFormat};
 use anyhow::{Context as _, bail, ensure};
 use clap::{Args, Subcommand};
 use rcgen::{KeyPair, PKCS_ED25519, PublicKeyData as _, SigningKey as _};
-use relupd_release::Digest;
+use relupd_release::{Digest, saved};
 use serde::Serialize;
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{ErrorKind, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
@@ -47,6 +48,18 @@ pub(crate) enum Command {
         /// Name of the key on this host [default: the file name]
         #[arg(long)]
         name: Option<String>,
+        /// Directory of trusted keys; must match `upgrade.keys` in relupd.toml
+        #[arg(long, value_name = "DIR", default_value = KEYS)]
+        keys: PathBuf,
+    },
+    /// Stop trusting a package signing key on this host
+    ///
+    /// Run this as root on each host when an operator leaves or a key leaks. It also removes copies of the key that have
+    /// other names. It does not need a running daemon.
+    #[command(after_long_help = "Example:\n  relupctl upgrade untrust ada")]
+    Untrust {
+        /// Name of the key on this host; `relupctl setup` uses the operator's name, with - for each dot
+        name: String,
         /// Directory of trusted keys; must match `upgrade.keys` in relupd.toml
         #[arg(long, value_name = "DIR", default_value = KEYS)]
         keys: PathBuf,
@@ -112,6 +125,12 @@ pub(crate) fn run(
             ));
         }
         Command::Trust { file, name, keys } => trust(&file, name, &keys, format)?,
+        Command::Untrust { name, keys } => {
+            let removed = untrust(&name, &keys)?;
+            format.print(&serde_json::json!({ "removed": removed }), |_| {
+                format!("this host no longer trusts relupd packages signed with {}", removed.join(" or "))
+            })?;
+        }
     }
     Ok(Exit::Done)
 }
@@ -124,11 +143,12 @@ struct TrustedKey {
 
 const PEM_BEGIN: &str = "-----BEGIN PUBLIC KEY-----";
 const PEM_END: &str = "-----END PUBLIC KEY-----";
+const ED25519: &str = "MCowBQYDK2VwAyEA";
 
 /// An Ed25519 public key is one line of PEM: a fixed 12-byte prefix, then the 32-byte key.
 fn is_ed25519(line: &str) -> bool {
     let is_base64 = |b: u8| b.is_ascii_alphanumeric() || b"+/=".contains(&b);
-    line.len() == 60 && line.starts_with("MCowBQYDK2VwAyEA") && line.bytes().all(is_base64)
+    line.len() == 60 && line.starts_with(ED25519) && line.bytes().all(is_base64)
 }
 
 fn trust(file: &Path, name: Option<String>, keys: &Path, format: OutputFormat) -> anyhow::Result<()> {
@@ -176,6 +196,46 @@ fn trust(file: &Path, name: Option<String>, keys: &Path, format: OutputFormat) -
     format.print(&TrustedKey { file: path, changed }, trusted_text)
 }
 
+/// Returns the names under which the key was trusted.
+fn untrust(name: &str, keys: &Path) -> anyhow::Result<Vec<String>> {
+    let entries = match fs::read_dir(keys) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        entries => entries.and_then(Iterator::collect::<Result<Vec<_>, _>>),
+    };
+    let mut trusted = BTreeMap::new();
+    for entry in entries.with_context(|| format!("cannot read {}", keys.display()))? {
+        let (file, path) = (entry.file_name(), entry.path());
+        if let Some(stem) = file.to_string_lossy().strip_suffix(".pem") {
+            let bytes = fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
+            // The daemon accepts a key however its file was saved, so a copy may differ in all but the key.
+            let text = saved::text(&bytes).map(|text| text.split_whitespace().collect::<String>());
+            let key =
+                text.ok().and_then(|text| Some(text.split_once(ED25519)?.1.split('-').next()?.to_owned()));
+            trusted.insert(stem.to_owned(), (key, path));
+        }
+    }
+    let Some((key, _)) = trusted.get(name) else {
+        ensure!(!trusted.is_empty(), "this host trusts no key in {}", keys.display());
+        let names = Vec::from_iter(trusted.keys().map(String::as_str)).join(", ");
+        bail!(
+            "this host trusts no key named {name:?}; hint: if the key has another name, pass one of {names}"
+        );
+    };
+    let mut copies: Vec<_> = trusted
+        .iter()
+        .filter(|(other, (found, _))| *other == name || (key.is_some() && found == key))
+        .collect();
+    // After an interruption, the name must still find the remaining copies.
+    copies.sort_by_key(|(other, _)| *other == name);
+    for (_, (_, path)) in &copies {
+        fs::remove_file(path).with_context(|| {
+            format!("cannot remove {}; hint: run this command as root on the host", path.display())
+        })?;
+    }
+    File::open(keys)?.sync_all()?;
+    Ok(copies.into_iter().map(|(name, _)| name.clone()).collect())
+}
+
 fn trusted_text(key: &TrustedKey) -> String {
     let already = if key.changed { "" } else { " already" };
     format!("this host{already} trusts relupd packages signed with {}", key.file.display())
@@ -184,6 +244,21 @@ fn trusted_text(key: &TrustedKey) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn untrusting_a_key_removes_its_copies_and_no_other_key() {
+        let keys = tempfile::tempdir().unwrap();
+        let [ada, bob] = [(); 2].map(|()| KeyPair::generate_for(&PKCS_ED25519).unwrap().public_key_pem());
+        let copy = format!("her laptop\n{}", ada.replace('\n', "\r\n"));
+        for (file, pem) in [("ada.pem", ada), ("laptop.pem", copy), ("bob.pem", bob)] {
+            fs::write(keys.path().join(file), pem).unwrap();
+        }
+        assert_eq!(untrust("ada", keys.path()).unwrap(), ["laptop", "ada"]);
+        for unknown in ["ada", "./bob"] {
+            let error = untrust(unknown, keys.path()).unwrap_err().to_string();
+            assert!(error.ends_with("pass one of bob"), "{error}");
+        }
+    }
 
     #[test]
     fn the_output_names_the_trusted_key() {
