@@ -12,6 +12,9 @@ use serde::Serialize;
 use std::collections::BTreeSet;
 use std::path::Path;
 
+/// Debian gives lower IDs to system accounts.
+const FIRST_LOGIN_UID: u32 = 1000;
+
 #[derive(Debug, Serialize)]
 struct Report {
     changed: bool,
@@ -21,7 +24,13 @@ struct Report {
 pub(crate) fn run(args: SetupArgs, format: OutputFormat) -> anyhow::Result<Exit> {
     host::ensure_root()?;
     if !args.all {
-        return set_up(&Setup::check(args, host::user_of_unit)?, format);
+        let has_default_user = args.user.is_none() && args.unit.is_none();
+        let setup = Setup::check(args, host::user_of_unit)?;
+        if has_default_user {
+            let earlier = host::recover(&setup.app).ok().map(|earlier| earlier.user);
+            refuse_login_account(&setup.app, host::uid_of(&setup.user)?, earlier.as_deref())?;
+        }
+        return set_up(&setup, format);
     }
     let mut failed = Vec::new();
     for app in host::apps()? {
@@ -31,6 +40,16 @@ pub(crate) fn run(args: SetupArgs, format: OutputFormat) -> anyhow::Result<Exit>
     }
     ensure!(failed.is_empty(), "setup failed for some apps: {}", failed.join("; "));
     Ok(Exit::Done)
+}
+
+/// A person's account may have the app's name by chance, and may use sudo. `earlier` is the app's user so far.
+fn refuse_login_account(app: &str, uid: Option<u32>, earlier: Option<&str>) -> anyhow::Result<()> {
+    ensure!(
+        earlier == Some(app) || uid.is_none_or(|uid| uid < FIRST_LOGIN_UID),
+        "app {app} would run as the login account {app}, with its files and rights; hint: pass --user with a new name, \
+         or `--user {app}` if you want that account"
+    );
+    Ok(())
 }
 
 /// Does not enable the unit: the operator may have disabled it on purpose.
@@ -254,6 +273,15 @@ mod tests {
         let adopted = SetupArgs { unit: Some("web.service".to_owned()), ..args("shop") };
         let error = Setup::check(adopted, |_| Ok(None)).unwrap_err().to_string();
         assert!(error.contains("--user"), "{error}");
+    }
+
+    #[test]
+    fn a_login_account_is_not_taken_by_default_but_is_kept() {
+        assert!(refuse_login_account("shop", Some(1000), None).is_err());
+        assert!(refuse_login_account("shop", Some(1000), Some("www")).is_err());
+        for (uid, earlier) in [(None, None), (Some(999), None), (Some(1000), Some("shop"))] {
+            refuse_login_account("shop", uid, earlier).unwrap();
+        }
     }
 
     #[test]

@@ -217,7 +217,7 @@ pub(super) fn ensure_user(setup: &Setup) -> anyhow::Result<bool> {
     Ok(true)
 }
 
-fn uid_of(user: &str) -> anyhow::Result<Option<u32>> {
+pub(super) fn uid_of(user: &str) -> anyhow::Result<Option<u32>> {
     Ok(ids_of(user)?.map(|(uid, _)| uid))
 }
 
