@@ -2,6 +2,7 @@
 
 use super::plan::{Node, free_name};
 use super::shell::Shell;
+use crate::commands::operator::RoleArg;
 use crate::connection::contexts::{self, Contexts, Update};
 use crate::connection::{Remote, Session, Target, answer, present};
 use crate::identity::{self, Identity};
@@ -70,14 +71,22 @@ impl Access {
     pub(super) async fn create_identity(
         &mut self,
         name: &str,
+        role: RoleArg,
         member: &Node,
         shell: &Shell,
     ) -> anyhow::Result<()> {
         contexts::ensure_writable()?;
         let (key, request) = identity::new_key()?;
-        let signed = shell.relupctl(&["operator", "sign", name], &request).await.with_context(|| {
+        // relupd 0.3.0 signs only for admins, and does not know the option.
+        let (arguments, version) = match role {
+            RoleArg::Admin => (vec!["operator", "sign", name], "0.3.0"),
+            RoleArg::Viewer | RoleArg::Operator => {
+                (vec!["operator", "sign", name, "--role", role.name()], "0.4.0")
+            }
+        };
+        let signed = shell.relupctl(&arguments, &request).await.with_context(|| {
             format!(
-                "cannot create your identity on {}; hint: it needs relupd 0.3.0 or newer, and a quorum",
+                "cannot create your identity on {}; hint: it needs relupd {version} or newer, and a quorum",
                 member.host
             )
         })?;

@@ -3,6 +3,9 @@
 use super::facts::AppFacts;
 use relupd_core::spec::{AppSpec, DriverKind, HostSetup, ListenBy, ServiceKind};
 
+/// Debian gives lower IDs to system accounts.
+const FIRST_LOGIN_UID: u32 = 1000;
+
 /// The arguments of `relupctl app setup`, or `None` if the host is ready. An earlier setup keeps its choices.
 pub(super) fn arguments(spec: &AppSpec, host: &AppFacts) -> Option<Vec<String>> {
     let by_socket = spec.listen.as_ref().filter(|listen| listen.by == ListenBy::Socket);
@@ -28,6 +31,28 @@ pub(super) fn arguments(spec: &AppSpec, host: &AppFacts) -> Option<Vec<String>> 
         arguments.extend(spec.arguments.iter().cloned());
     }
     Some(arguments)
+}
+
+/// Whether setup can prepare the app unasked. Another unit may not exist yet, and a root outside /opt
+/// needs an edit of relupd.toml.
+pub(super) fn is_usual(spec: &AppSpec) -> bool {
+    spec.service == ServiceKind::Systemd { unit: format!("relupd-app@{}.service", spec.name) }
+        && (spec.follows_setup() || (spec.root.starts_with("/opt/") && !spec.root.contains('{')))
+}
+
+/// Why the app must not get the user of its own name on this host.
+pub(super) fn login_account(spec: &AppSpec, host: &AppFacts) -> Option<String> {
+    let names_user = arguments(spec, host)?
+        .iter()
+        .take_while(|word| *word != "--")
+        .any(|word| word.starts_with("--user=") || word.starts_with("--unit="));
+    let name = spec.name.as_str();
+    (!names_user && host.namesake.is_some_and(|uid| uid >= FIRST_LOGIN_UID)).then(|| {
+        format!(
+            "app {name} would run as the login account {name}, with its files and rights; hint: set `user` in the \
+             spec to a new name, or to {name:?} if you want that account"
+        )
+    })
 }
 
 /// A redirect changes the host's firewall, so the user runs that command.
@@ -59,7 +84,7 @@ mod tests {
         assert_eq!(line(own, &new).unwrap(), "app setup shop --root=/opt/web --user=www --unit=web.service");
         let setup =
             HostSetup { root: "/opt/a".into(), user: "a".into(), unit: "relupd-app@shop.service".into() };
-        let prepared = AppFacts { is_prepared: true, setup: Some(setup), has_low_ports: false };
+        let prepared = AppFacts { is_prepared: true, setup: Some(setup), ..AppFacts::default() };
         assert_eq!(line("", &prepared), None);
         assert_eq!(
             line(LISTEN, &prepared).unwrap(),

@@ -6,6 +6,7 @@ use super::facts::Status;
 use super::package::Package;
 use super::plan::{Failure, Node, Plan};
 use super::shell::Shell;
+use crate::commands::operator::RoleArg;
 use crate::exit;
 use crate::output::OutputFormat;
 use crate::ssh::Host;
@@ -24,6 +25,8 @@ pub(super) struct Work {
     pub(super) package: Option<Package>,
     /// The name of the identity to create.
     pub(super) operator: Option<String>,
+    /// The role that the user asked for.
+    pub(super) role: Option<RoleArg>,
     pub(super) ci_keys: Option<String>,
     pub(super) trusts_upgrade_key: bool,
     pub(super) format: OutputFormat,
@@ -31,10 +34,15 @@ pub(super) struct Work {
 
 impl Work {
     pub(super) fn changes_anything(&self) -> bool {
-        self.plan.nodes.iter().any(|node| node.installs || node.joins || node.app_setup.is_some())
-            || self.operator.is_some()
+        self.plan.nodes.iter().any(|node| {
+            node.installs || node.joins || node.app_setup.is_some() || !node.other_app_setups.is_empty()
+        }) || self.operator.is_some()
             || self.ci_keys.is_some()
             || self.trusts_upgrade_key
+    }
+
+    pub(super) fn new_role(&self) -> RoleArg {
+        self.role.unwrap_or(RoleArg::Admin)
     }
 
     /// The plan, for `--output json`.
@@ -45,6 +53,8 @@ impl Work {
             "nodes": self.plan.nodes,
             "package": self.package.as_ref().map(|package| package.path.display().to_string()),
             "new_operator": self.operator,
+            "new_operator_role": self.operator.as_ref().map(|_| self.new_role().name()),
+            "unplaced": self.plan.unplaced,
             "ci_key": self.ci_keys.is_some(),
             "trust_upgrade_key": self.trusts_upgrade_key,
             "failures": failures,
@@ -69,7 +79,7 @@ impl Work {
         }
         // With the context saved, a run after an interruption cannot create a second cluster.
         if let Some(name) = &self.operator {
-            access.create_identity(name, &first, self.shell(&first)).await?;
+            access.create_identity(name, self.new_role(), &first, self.shell(&first)).await?;
         }
         let members = on_each(started, 1, failures, async |node| self.join(node, &first).await).await;
         let status = self.shell(&first).relupctl(&["--output=json", "cluster", "status"], &[]).await;
@@ -97,10 +107,18 @@ impl Work {
                 .shell(node)
                 .run(include_str!("scripts/install.sh"), &[&bytes.len().to_string()], bytes)
                 .await;
-            installed.context(
+            let missing = installed.context(
                 "cannot install the package; hint: check its free space, and that apt-get works there",
             )?;
             self.report(node, &format!("installed relupd {version}"));
+            if !missing.trim().is_empty() {
+                self.format.hint(&format!(
+                    "warning: {}: cannot install {}; hint: deploy windows need tzdata, and HTTPS needs ca-certificates, \
+                     so install them there with apt-get",
+                    node.host,
+                    missing.trim()
+                ));
+            }
         }
         if node.joins {
             let status =
@@ -145,6 +163,11 @@ impl Work {
             trusted.context("cannot trust your key for upgrades")?;
             self.report(node, "trusts your key for upgrades of relupd");
         }
+        for (app, arguments) in &node.other_app_setups {
+            let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+            shell.relupctl(&arguments, &[]).await.with_context(|| format!("cannot prepare app {app}"))?;
+            self.report(node, &format!("prepared the user and unit of {app}"));
+        }
         Ok(())
     }
 
@@ -173,4 +196,28 @@ async fn on_each(
         }
     }
     succeeded
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::{Command, Stdio};
+
+    /// apt installs relupd's package, and others only if there is a mirror.
+    const HOST: &str = r#"
+        apt_get() { case $* in *.deb) ;; *) [ -n "$MIRROR" ] && echo "$*" >>installed;; esac; }
+        dpkg() { grep -qs "$2" installed && echo 'Status: install ok installed'; }"#;
+
+    #[test]
+    fn time_zones_and_public_cas_are_installed_or_reported_missing() {
+        for (mirror, missing) in [("yes", ""), ("", "ca-certificates tzdata ")] {
+            let host = tempfile::tempdir().unwrap();
+            let script =
+                format!("{HOST}\n{}", include_str!("scripts/install.sh").replace("apt-get", "apt_get"));
+            let mut sh = Command::new("sh");
+            sh.args(["-ec", &script, "sh", "0"]).current_dir(host.path()).env("MIRROR", mirror);
+            let output = sh.stdin(Stdio::null()).output().unwrap();
+            assert!(output.status.success(), "{output:?}");
+            assert_eq!(String::from_utf8_lossy(&output.stdout), missing);
+        }
+    }
 }

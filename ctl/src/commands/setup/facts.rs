@@ -4,7 +4,7 @@ use crate::human;
 use anyhow::{Context as _, bail, ensure};
 use ipnet::IpNet;
 use jiff::Timestamp;
-use relupd_core::spec::HostSetup;
+use relupd_core::spec::{self, AppSpec, HostSetup};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -34,6 +34,10 @@ pub(super) struct Facts {
     pub(super) status: Option<Status>,
     /// The cluster's operators; `None` if the host cannot list them.
     pub(super) operators: Option<Vec<String>>,
+    /// The cluster's apps; `None` if the host cannot list them.
+    pub(super) apps: Option<Vec<AppSpec>>,
+    /// The names of the apps that `relupctl app setup` has run for.
+    pub(super) prepared_apps: Vec<String>,
     pub(super) app: AppFacts,
 }
 
@@ -49,6 +53,7 @@ pub(super) struct Address {
 pub(super) struct Configured {
     pub(super) name: String,
     pub(super) listen: SocketAddr,
+    pub(super) labels: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -56,6 +61,8 @@ pub(super) struct AppFacts {
     pub(super) is_prepared: bool,
     pub(super) setup: Option<HostSetup>,
     pub(super) has_low_ports: bool,
+    /// The ID of an existing user with the app's name.
+    pub(super) namesake: Option<u32>,
 }
 
 /// The part of `relupctl cluster status --output json` that matters here.
@@ -74,6 +81,8 @@ pub(super) struct Node {
     pub(super) id: String,
     pub(super) name: String,
     pub(super) address: SocketAddr,
+    #[serde(default)]
+    pub(super) labels: BTreeMap<String, String>,
     raft_role: String,
 }
 
@@ -109,7 +118,14 @@ impl Facts {
             configured,
             status,
             operators: operators.map(|all| all.into_iter().map(|operator| operator.name).collect()),
+            apps: apps(fact("apps")),
+            prepared_apps: fact("tmpfiles")
+                .lines()
+                .filter_map(|file| file.strip_prefix("relupd-app-")?.strip_suffix(".conf"))
+                .map(str::to_owned)
+                .collect(),
             app: AppFacts {
+                namesake: fact("app-namesake").parse().ok(),
                 is_prepared: optional("app-prepared").is_some(),
                 setup: toml::from_str(fact("app-setup")).ok(),
                 has_low_ports: optional("app-low-ports").is_some(),
@@ -132,10 +148,14 @@ impl Facts {
             && self.cluster().is_some_and(|status| !status.leader.is_empty())
     }
 
-    /// The name and address that the host already has, which setup never changes.
+    /// The name, address and labels that the host already has, which setup never changes.
     pub(super) fn fixed(&self) -> Option<Configured> {
         self.node()
-            .map(|node| Configured { name: node.name.clone(), listen: node.address })
+            .map(|node| Configured {
+                name: node.name.clone(),
+                listen: node.address,
+                labels: node.labels.clone(),
+            })
             .or_else(|| self.configured.clone())
     }
 }
@@ -143,6 +163,18 @@ impl Facts {
 #[derive(Deserialize)]
 struct Named {
     name: String,
+}
+
+/// Leaves out the apps that are being removed, and specs that only a newer relupctl can read.
+fn apps(json: &str) -> Option<Vec<AppSpec>> {
+    #[derive(Deserialize)]
+    struct App {
+        spec: String,
+        #[serde(default)]
+        being_removed: bool,
+    }
+    let all: Vec<App> = serde_json::from_str(json).ok()?;
+    Some(all.iter().filter(|app| !app.being_removed).filter_map(|app| spec::parse(&app.spec).ok()).collect())
 }
 
 fn check_system(system: &str, architecture: &str, systemd: Option<&str>) -> anyhow::Result<()> {
@@ -216,7 +248,12 @@ fn configured(text: &str, hostname: &str, addresses: &[Address]) -> anyhow::Resu
     let address = listen.parse().ok().or_else(of_interface);
     let name = table.get("node").and_then(|node| node.get("name")?.as_str()).unwrap_or(hostname);
     let listen = address.with_context(|| format!("`listen` names no address of this host: {listen:?}"))?;
-    Ok(Configured { name: name.to_owned(), listen })
+    let labels = table.get("node").and_then(|node| node.get("labels")?.as_table());
+    let labels = labels
+        .into_iter()
+        .flatten()
+        .filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned())));
+    Ok(Configured { name: name.to_owned(), listen, labels: labels.collect() })
 }
 
 #[cfg(test)]
@@ -226,7 +263,11 @@ impl Facts {
         let mut facts = Self { hostname: "web".into(), architecture: "amd64".into(), ..Self::default() };
         for (name, value) in text.split(' ').filter_map(|word| word.split_once('=')) {
             if name == "listen" {
-                facts.configured = Some(Configured { name: "web".into(), listen: value.parse().unwrap() });
+                facts.configured = Some(Configured {
+                    name: "web".into(),
+                    listen: value.parse().unwrap(),
+                    labels: BTreeMap::new(),
+                });
             } else {
                 let (interface, net) = (name.to_owned(), value.parse().unwrap());
                 facts.addresses.push(Address { is_outward: interface == "eth0", interface, net });
@@ -262,6 +303,22 @@ mod tests {
         assert_eq!(facts.fixed().unwrap().listen.to_string(), "10.0.0.7:7500");
         assert_eq!(Vec::from_iter(facts.addresses.iter().map(|address| address.is_outward)), [true, false]);
         assert_eq!(facts.package, None);
+    }
+
+    #[test]
+    fn apps_labels_and_accounts_are_read() {
+        let apps = r#"[{"spec":"name = 'blog'"}, {"spec":"name = 'old'","being_removed":true}]"#;
+        let facts = inspect(&[
+            ("apps", apps),
+            ("tmpfiles", "other.conf\nrelupd-app-blog.conf"),
+            ("app-namesake", "1001"),
+            ("configuration", "listen = 'eth1:7500'\nnode.labels.role = 'web'"),
+        ])
+        .unwrap();
+        assert_eq!(facts.fixed().unwrap().labels["role"], "web");
+        assert_eq!(facts.apps.unwrap(), [spec::parse("name = 'blog'").unwrap()]);
+        assert_eq!(facts.prepared_apps, ["blog"]);
+        assert_eq!(facts.app.namesake, Some(1001));
     }
 
     #[test]

@@ -15,6 +15,7 @@ mod survey;
 mod text;
 
 use super::confirm::confirmed;
+use super::operator::RoleArg;
 use super::scope::Scope;
 use crate::exit::{self, Exit};
 use crate::human;
@@ -51,6 +52,9 @@ pub(crate) struct SetupArgs {
     /// Let your identity sign packages for `relupctl cluster upgrade`, which the hosts install as root
     #[arg(long)]
     trust_upgrade_key: bool,
+    /// Role of your identity, if setup creates one [default: admin]
+    #[arg(long, value_enum)]
+    role: Option<RoleArg>,
     /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
@@ -103,7 +107,7 @@ async fn set_up(args: &SetupArgs, scope: &Scope, unshown: &mut Vec<Failure>) -> 
     let left_out = std::mem::take(unshown);
     let is_named = |failure: &&Failure| args.hosts.contains(&failure.host);
     if args.dry_run {
-        return Ok(if left_out.iter().any(|failure| is_named(&failure)) {
+        return Ok(if work.plan.unplaced.is_some() || left_out.iter().any(|failure| is_named(&failure)) {
             Exit::Incomplete
         } else {
             Exit::Done
@@ -118,12 +122,15 @@ async fn set_up(args: &SetupArgs, scope: &Scope, unshown: &mut Vec<Failure>) -> 
     let cluster = work.run(&mut access, unshown).await?;
     let ready = work.plan.nodes.len() - unshown.len();
     let failures: Vec<&Failure> = left_out.iter().filter(is_named).chain(unshown.iter()).collect();
-    let result = json!({ "cluster": cluster, "context": access.context, "ready": ready, "changed": work.changes_anything(), "failures": failures });
+    let result = json!({ "cluster": cluster, "context": access.context, "ready": ready, "changed": work.changes_anything(), "failures": failures, "unplaced": work.plan.unplaced });
     format.print_next(&result, |_| {
         let unchanged = if work.changes_anything() { "" } else { "nothing to do; " };
-        format!("{unchanged}{} ready in context {}", human::count(ready, "host"), access.context)
+        let but = if work.plan.unplaced.is_some() { ", but none for this app" } else { "" };
+        format!("{unchanged}{} ready in context {}{but}", human::count(ready, "host"), access.context)
     })?;
-    if failures.is_empty() {
+    if let Some(problem) = &work.plan.unplaced {
+        format.hint(&format!("error: {problem}"));
+    } else if failures.is_empty() {
         spec.inspect(|_| format.hint("next: `relupctl deploy`"));
         return Ok(Exit::Done);
     }
@@ -189,7 +196,16 @@ async fn prepare(
     let installs = plan.nodes.iter().any(|node| node.installs);
     let package = installs.then(|| Package::choose(given, &plan.architecture)).transpose()?;
     let operator = access.new_operator(plan.nodes.iter().find_map(|node| node.facts.operators.as_deref()));
-    Ok(Work { plan, shells, package, operator, ci_keys, trusts_upgrade_key: args.trust_upgrade_key, format })
+    Ok(Work {
+        plan,
+        shells,
+        package,
+        operator,
+        role: args.role,
+        ci_keys,
+        trusts_upgrade_key: args.trust_upgrade_key,
+        format,
+    })
 }
 
 /// A host that only the context names may be a jump host, or gone for good, so it does not fail the command.

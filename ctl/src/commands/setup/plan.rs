@@ -1,7 +1,7 @@
 //! Decides which cluster the hosts form, and what each of them needs.
 
 use super::app;
-use super::facts::{Facts, Status};
+use super::facts::{AppFacts, Facts, Status};
 use super::network::{self, Network};
 use crate::ssh::Host;
 use anyhow::{bail, ensure};
@@ -35,6 +35,9 @@ pub(super) struct Plan {
     pub(super) nodes: Vec<Node>,
     pub(super) network: IpNet,
     pub(super) architecture: String,
+    pub(super) notes: Vec<String>,
+    /// Why a deploy of the project's app would find no node.
+    pub(super) unplaced: Option<String>,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -46,6 +49,9 @@ pub(super) struct Node {
     pub(super) joins: bool,
     /// The arguments of `relupctl app setup`.
     pub(super) app_setup: Option<Vec<String>>,
+    /// The same for the cluster's other apps, by name.
+    pub(super) other_app_setups: BTreeMap<String, Vec<String>>,
+    pub(super) labels: BTreeMap<String, String>,
     #[serde(skip)]
     pub(super) configuration: String,
     #[serde(skip)]
@@ -82,6 +88,8 @@ pub(super) fn make(
     });
     hosts.sort_by_key(|(_, facts)| (facts.cluster().is_none(), !facts.is_working_voter()));
     let architecture = architecture(&hosts)?;
+    let apps =
+        hosts.iter().find_map(|(_, facts)| facts.cluster().and(facts.apps.clone())).unwrap_or_default();
     let is_alone = request.named.len() == 1 && hosts.len() == 1;
     let all: Vec<_> = hosts.iter().map(|(host, facts)| (host, facts)).collect();
     let Network { net, addresses } = network::choose(&all, request.network, is_alone)?;
@@ -89,15 +97,21 @@ pub(super) fn make(
     let mut taken: BTreeSet<String> =
         members.chain(all.iter().filter_map(|(_, facts)| Some(facts.fixed()?.name))).collect();
     let nodes = hosts.into_iter().zip(addresses).map(|((host, facts), ip)| {
-        let (name, address) = match facts.fixed() {
-            Some(fixed) => (fixed.name, fixed.listen),
-            None => (free_name(&node_name(&facts.hostname), &mut taken), SocketAddr::new(ip, PORT)),
+        let (name, address, labels) = match facts.fixed() {
+            Some(fixed) => (fixed.name, fixed.listen, fixed.labels),
+            None => (
+                free_name(&node_name(&facts.hostname), &mut taken),
+                SocketAddr::new(ip, PORT),
+                request.spec.map(|spec| spec.placement.clone()).unwrap_or_default(),
+            ),
         };
         Node {
-            configuration: configuration(&name, address, request.spec.map(|spec| &spec.placement)),
+            configuration: configuration(&name, address, Some(&labels)),
             installs: facts.package.is_none(),
             joins: facts.cluster().is_none(),
             app_setup: request.spec.and_then(|spec| app::arguments(spec, &facts.app)),
+            other_app_setups: BTreeMap::new(),
+            labels,
             host,
             name,
             address,
@@ -107,10 +121,72 @@ pub(super) fn make(
     let mut nodes: Vec<Node> = nodes.collect();
     nodes.retain(|node| {
         let why = cluster.as_ref().and_then(|cluster| predecessor(cluster, node));
+        let why = why.or_else(|| app::login_account(request.spec?, &node.facts.app));
         failures.extend(why.clone().map(|error| Failure { host: node.host.clone(), error }));
         why.is_none()
     });
-    Ok(Plan { nodes, cluster, network: net, architecture })
+    let others = apps.iter().filter(|other| request.spec.is_none_or(|spec| spec.name != other.name));
+    let mut notes = add_other_apps(&mut nodes, &Vec::from_iter(others));
+    let mut unplaced = None;
+    if let Some(spec) = request.spec {
+        let members = cluster.iter().flat_map(|cluster| &cluster.nodes).map(|node| &node.labels);
+        if members.chain(nodes.iter().map(|node| &node.labels)).any(|labels| selects(spec, labels)) {
+            let left_out = nodes
+                .iter()
+                .filter(|node| request.named.contains(&node.host) && !selects(spec, &node.labels));
+            notes.extend(left_out.map(|node| lacks_labels(spec, &node.host.to_string())));
+        } else {
+            unplaced = Some(lacks_labels(spec, "any node"));
+        }
+    }
+    Ok(Plan { nodes, cluster, network: net, architecture, notes, unplaced })
+}
+
+fn selects(spec: &AppSpec, labels: &BTreeMap<String, String>) -> bool {
+    spec.placement.iter().all(|(key, value)| labels.get(key) == Some(value))
+}
+
+/// Setup never edits an existing relupd.toml: another label can move any app of the cluster.
+fn lacks_labels(spec: &AppSpec, place: &str) -> String {
+    let labels: Vec<String> =
+        spec.placement.iter().map(|(key, value)| format!("{key:?} = {value:?}")).collect();
+    format!(
+        "app {} will not run on {place}, because it needs the labels {{ {} }}; hint: on each host that should run it, add \
+         them to `node.labels` in /etc/relupd/relupd.toml, and run `systemctl restart relupd`",
+        spec.name,
+        labels.join(", ")
+    )
+}
+
+/// Adds to each node the apps that were never prepared there. Returns a note for each that setup cannot prepare.
+fn add_other_apps(nodes: &mut [Node], apps: &[&AppSpec]) -> Vec<String> {
+    let mut notes = Vec::new();
+    for spec in apps {
+        let (name, mut hosts) = (spec.name.to_string(), Vec::new());
+        for node in nodes.iter_mut() {
+            if !selects(spec, &node.labels) || node.facts.prepared_apps.contains(&name) {
+                continue;
+            }
+            hosts.push(node.host.to_string());
+            if let Some(arguments) =
+                app::arguments(spec, &AppFacts::default()).filter(|_| app::is_usual(spec))
+            {
+                node.other_app_setups.insert(name.clone(), arguments);
+            }
+        }
+        if hosts.is_empty() {
+            continue;
+        }
+        if app::is_usual(spec) {
+            notes.extend(app::redirect_note(spec));
+        } else {
+            notes.push(format!(
+                "app {name} has its own root or service, so it is not prepared on {}; hint: run `relupctl setup` in its project",
+                hosts.join(", ")
+            ));
+        }
+    }
+    notes
 }
 
 fn cluster_of(request: &Request<'_>, hosts: &[(Host, Facts)]) -> anyhow::Result<Option<Status>> {
@@ -259,6 +335,52 @@ mod tests {
         let nodes = &mut member.1.status.as_mut().unwrap().nodes;
         nodes.extend(host(2, "A").1.status.unwrap().nodes);
         assert_eq!(planned("h2", Some("a"), vec![member, reinstalled]), "h1=web !h2");
+    }
+
+    fn plan_for(spec: &str, hosts: Vec<(Host, Facts)>) -> (Plan, Vec<Failure>) {
+        let named: Vec<Host> = hosts.iter().map(|(host, _)| host.clone()).collect();
+        let (spec, mut failures) = (project(spec).select(None).unwrap().spec, Vec::new());
+        let request =
+            Request { named: &named, context: "prod", cluster: None, network: None, spec: Some(&spec) };
+        (make(&request, hosts, &mut failures).unwrap(), failures)
+    }
+
+    #[test]
+    fn a_new_host_is_prepared_for_every_app_that_selects_it() {
+        let specs = [
+            "name = 'shop'",
+            "name = 'blog'",
+            "name = 'jobs'\nnodes.labels.role = 'worker'",
+            "name = 'old'\nroot = '/srv/old'",
+        ];
+        let mut member = host(1, "A");
+        member.1.apps = Some(specs.iter().map(|text| relupd_core::spec::parse(text).unwrap()).collect());
+        member.1.prepared_apps = vec!["blog".to_owned(), "old".to_owned()];
+        let (plan, _) = plan_for("", vec![member, host(2, "")]);
+        assert!(plan.nodes[0].other_app_setups.is_empty());
+        let setups = plan.nodes[1].other_app_setups.values().map(|words| words.join(" "));
+        assert_eq!(Vec::from_iter(setups), ["app setup blog"]);
+        assert!(matches!(&plan.notes[..], [note] if note.starts_with("app old ") && note.contains("on h2;")));
+    }
+
+    #[test]
+    fn hosts_that_lack_the_labels_of_the_spec_are_reported() {
+        let spec = "nodes.labels.role = 'worker'";
+        let unplaced = plan_for(spec, vec![host(1, "A")]).0.unplaced.unwrap();
+        assert!(unplaced.contains(r#"{ "role" = "worker" }"#), "{unplaced}");
+        let (plan, _) = plan_for(spec, vec![host(1, "A"), host(2, "")]);
+        assert_eq!(plan.unplaced, None);
+        assert!(matches!(&plan.notes[..], [note] if note.contains("will not run on h1")));
+    }
+
+    #[test]
+    fn a_login_account_becomes_the_apps_user_only_if_the_spec_names_it() {
+        for (spec, uid, refused) in [("", 1000, 1), ("", 999, 0), ("user = 'shop'", 1000, 0)] {
+            let mut second = host(2, "");
+            second.1.app.namesake = Some(uid);
+            let (plan, failures) = plan_for(spec, vec![host(1, ""), second]);
+            assert_eq!((plan.nodes.len(), failures.len()), (2 - refused, refused), "{spec} {uid}");
+        }
     }
 
     #[test]

@@ -31,7 +31,7 @@ pub(super) fn plan(work: &Work, context: &str, spec: Option<&AppSpec>) -> String
     };
     let also = [
         work.package.as_ref().map(|package| format!("The package is {}.", package.path.display())),
-        work.operator.as_ref().map(|name| format!("You will be the operator {name:?}, with the admin role, through {}.", contexts::path().display())),
+        work.operator.as_ref().map(|name| format!("You will be the operator {name:?}, with the {} role, through {}.", work.new_role().name(), contexts::path().display())),
         work.ci_keys.as_ref().map(|_| {
             format!("sshd will let the CI key log in as {}, only to forward to the API. It replaces earlier keys.", ci::USER)
         }),
@@ -48,14 +48,18 @@ fn steps(node: &Node, is_first: bool, spec: Option<&AppSpec>) -> String {
         node.joins.then(|| if is_first { "create cluster" } else { "join" }.to_owned()),
         node.app_setup.as_ref().and(spec).map(|spec| format!("prepare {}", spec.name)),
     ];
-    let steps: Vec<String> = steps.into_iter().flatten().collect();
+    let others = node.other_app_setups.keys().map(|app| format!("prepare {app}"));
+    let steps: Vec<String> = steps.into_iter().flatten().chain(others).collect();
     if steps.is_empty() { "none".to_owned() } else { steps.join(", ") }
 }
 
 fn notes(work: &Work, spec: Option<&AppSpec>) -> Vec<String> {
     let nodes = &work.plan.nodes;
     let new = || nodes.iter().filter(|node| node.joins).map(|node| node.address.ip());
-    let mut notes = Vec::new();
+    let mut notes: Vec<String> = work.plan.unplaced.iter().chain(&work.plan.notes).cloned().collect();
+    if work.role.is_some() && work.operator.is_none() {
+        notes.push("you already have an identity, so --role changes nothing".to_owned());
+    }
     if new().any(|ip| ip.is_loopback()) {
         notes.push("this host has no private network, so relupd will listen on loopback; hint: to add hosts later, pass --network now".to_owned());
     }
@@ -81,7 +85,7 @@ fn notes(work: &Work, spec: Option<&AppSpec>) -> Vec<String> {
     }
     match spec {
         Some(spec) => notes.extend(app::redirect_note(spec)),
-        None => notes.push("there is no spec here, so no app is prepared; hint: run `relupctl init` in your project, then `relupctl setup` again".to_owned()),
+        None => notes.push("there is no spec here, so no new app is prepared; hint: run `relupctl init` in your project, then `relupctl setup` again".to_owned()),
     }
     notes
 }

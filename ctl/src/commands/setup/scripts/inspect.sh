@@ -36,6 +36,9 @@ fact configuration cat /etc/relupd/relupd.toml
 fact identity ls /var/lib/relupd/identity.json
 fact status ctl cluster status
 fact operators ctl operator list
+fact apps ctl app list
+fact tmpfiles ls /etc/tmpfiles.d
+fact app-namesake id -u "$1"
 fact app-prepared prepared "$1"
 fact app-setup cat "/etc/relupd/apps/$1.setup"
 fact app-low-ports ls "/etc/systemd/system/relupd-run@$1.service.d/20-listen.conf"
