@@ -15,7 +15,7 @@ fn root(test: &TestCluster) -> String {
 }
 
 /// A checkout with a spec, and the app's address on the first node.
-async fn hello(test: &TestCluster) -> (Checkout, SocketAddr) {
+pub(crate) async fn hello(test: &TestCluster) -> (Checkout, SocketAddr) {
     let mut checkout =
         Checkout::of_hello(&test.path().join("developer"), test.ctl().program()).await.unwrap();
     checkout.socket = test.ctl().socket().to_owned();
@@ -25,7 +25,7 @@ async fn hello(test: &TestCluster) -> (Checkout, SocketAddr) {
     (checkout, test.cluster.apps_at(port)[0].1)
 }
 
-async fn says(checkout: &Checkout, code: i32, arguments: &str, parts: &[&str]) {
+pub(crate) async fn says(checkout: &Checkout, code: i32, arguments: &str, parts: &[&str]) {
     assert_says(&checkout.expect(code, arguments).await.unwrap(), parts);
 }
 
@@ -48,6 +48,17 @@ async fn a_checkout_goes_through_a_day_of_deploys() {
     checkout.edit(SPEC, "PORT =", "A = \"{{secret.A}}\", B = \"{{secret.B}}\", PORT =").unwrap();
     says(&checkout, 1, "deploy --yes", &["these secrets of hello are not set: A, B"]).await;
     assert!(!checkout.directory.join("_build").exists());
+    checkout.write(".env", "A=real\nB=$(op read op://shop/B)\n").unwrap();
+    says(&checkout, 1, "app secret import .env", &["line 2: B is a command", "app secret import hello -"])
+        .await;
+    checkout.write(".env", "A=ecto://$USER@db\n").unwrap();
+    says(
+        &checkout,
+        0,
+        "app secret import .env",
+        &["would read A on line 1 differently", "git does not ignore .env"],
+    )
+    .await;
     checkout.write(".env", "export A='p$ss word' # comment\r\nB=\"one\ntwo\"\nC=\n").unwrap();
     says(&checkout, 1, "app secret import helo .env", &["this project's app is hello"]).await;
     says(&checkout, 0, "app secret import .env", &["secret B set for app hello", "skipped C"]).await;
@@ -217,7 +228,8 @@ const BUILD_HOST: &str = r#"
     echo "builder $(cat ~/key.pub)" >~/known_hosts
     [ "$(id -u)" != 0 ] || mkdir -p /run/sshd
     printf '%s\n' "ProxyCommand $(PATH=$PATH:/usr/sbin command -v sshd) -i -f $HOME/sshd_config" "IdentityFile $HOME/key" \
-        "UserKnownHostsFile $HOME/known_hosts" 'BatchMode yes' >~/ssh_config
+        "UserKnownHostsFile $HOME/known_hosts" 'BatchMode yes' 'RequestTTY force' 'RemoteCommand tmux' >~/ssh_config
+    git config --global core.sshCommand false; git config --global push.gpgSign true
     printf '#!/bin/sh\nexec %s -F %s "$@"\n' "$(command -v ssh)" ~/ssh_config >~/bin/ssh; chmod +x ~/bin/ssh
 "#;
 
@@ -252,6 +264,9 @@ async fn a_new_rebar3_project_with_versions_from_git_is_built_on_another_host() 
     let there = checkout.shell("ls ~/builder/.cache/relupctl/*").await.unwrap();
     assert!(there.contains("_build") && !there.contains("secret") && !there.contains("gone"), "{there}");
     assert!(!checkout.directory.join("_build/prod").exists());
+
+    checkout.shell("sed -i '1i ProxyCommand wc -c' ~/ssh_config").await.unwrap();
+    says(&checkout, 1, "deploy --yes --timeout 2s", &["the build host builder did not answer in 2s"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

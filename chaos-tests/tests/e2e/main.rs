@@ -42,6 +42,7 @@ mod room;
 mod rotation;
 mod secrets;
 mod settings;
+mod shipping;
 mod support;
 mod tasks;
 mod upgrades;

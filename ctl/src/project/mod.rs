@@ -8,7 +8,6 @@ use anyhow::{Context as _, bail, ensure};
 use relupd_core::spec::{self, AppSpec};
 use relupd_core::toml_reader::Problem;
 use serde::Deserialize;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 
@@ -47,11 +46,7 @@ impl Project {
     /// Searches the current directory and those above it, up to the root of the repository.
     pub(crate) fn find() -> anyhow::Result<Option<Self>> {
         let Ok(here) = std::env::current_dir() else { return Ok(None) };
-        // Anybody could leave a file there, and its build command would run as this user.
-        let is_shared =
-            |path: &Path| path.metadata().is_ok_and(|found| found.permissions().mode() & 0o1002 == 0o1002);
-        for directory in here.ancestors().take_while(|directory| *directory == here || !is_shared(directory))
-        {
+        for directory in tool::own_ancestors(&here) {
             if directory.join(SPEC_FILE).is_file() {
                 return Self::read(&directory.join(SPEC_FILE)).map(Some);
             }

@@ -1,6 +1,7 @@
 //! The progress and the log of a build.
 
 use crate::connection::Session;
+use crate::identity;
 use crate::output::{OutputFormat, with_colours};
 use anyhow::{Context as _, bail};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
@@ -46,7 +47,7 @@ impl Step {
     pub(super) async fn run(&self, mut command: Command) -> anyhow::Result<()> {
         let program = command.as_std().get_program().display().to_string();
         // A build runs the code of every dependency.
-        command.env_remove(crate::identity::VARIABLE);
+        command.env_remove(identity::VARIABLE).env_remove(identity::FROM_VARIABLE);
         let status = command.stderr(self.log.try_clone()?).kill_on_drop(true).status().await;
         let status = status.with_context(|| format!("cannot run {program}"))?;
         if status.success() {

@@ -76,7 +76,7 @@ pub enum ResolveError {
     #[error("app {app}, `{field}` on node {node}: {reason}")]
     Invalid { app: AppName, field: String, node: String, reason: Unfit },
     #[error(
-        "app {app} is not set up on this host ({reason}); hint: run `relupctl app setup {app}` there as root, or set `root` in its spec"
+        "app {app} is not set up on this host ({reason}); hint: run `relupctl setup` in its project, run `relupctl app setup {app}` there as root, or set `root` in its spec"
     )]
     NotSetUp { app: AppName, reason: String },
 }
