@@ -42,7 +42,10 @@ pub(super) fn no_rollout_deploys_a_quarantined_release(
     after: &ClusterState,
 ) -> Option<Violation> {
     begun(before, after).find_map(|rollout| {
-        let known = before.quarantine.get(&rollout.plan.to.manifest)?;
+        let manifest = rollout.plan.to.manifest;
+        let is_retry =
+            rollout.plan.proposal.as_ref().is_some_and(|proposal| proposal.lifts == Some(manifest));
+        let known = before.quarantine.get(&manifest).filter(|_| !is_retry)?;
         let detail =
             format!("{} started with {}, which {}", rollout.id, rollout.plan.to, known.reason.words(failure));
         Some(broken("quarantine", detail))

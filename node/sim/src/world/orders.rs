@@ -46,7 +46,7 @@ pub(super) fn awaited_orders(state: &ClusterState) -> Vec<OperatorOrder> {
 }
 
 /// From format 13 on, half of the plans are made as `deploy`, `app restart` and `rollback` make them: they leave out
-/// the `dead` hosts, and sometimes one more.
+/// the `dead` hosts, and sometimes one more. Such a deploy retries a quarantined release.
 pub(super) fn draft_for(
     state: &ClusterState,
     app: &AppName,
@@ -54,13 +54,21 @@ pub(super) fn draft_for(
     dead: Vec<usize>,
     random: &mut Random,
 ) -> Result<Draft, Rejection> {
-    let draft = plan::draft(state, app, goal)?;
     if !state.format.has(Change::SkippedNodes) || random.chance(500) {
-        return Ok(draft);
+        return plan::draft(state, app, goal);
     }
-    let spec = state.app(app)?.spec.clone();
-    let proposal =
-        matches!(goal, Goal::Version(_)).then(|| Arc::new(Proposal { spec, method: None, lifts: None }));
+    let proposal = match goal {
+        Goal::Version(version) => {
+            let spec = state.app(app)?.spec.clone();
+            let manifest = state.release(&spec.release, version)?.id.manifest;
+            let lifts = state.quarantine.contains_key(&manifest).then_some(manifest);
+            Some(Arc::new(Proposal { spec, method: None, lifts }))
+        }
+        _ => None,
+    };
+    let supposed = proposal.as_ref().map(|proposal| state.supposing(proposal)).transpose()?;
+    let state = supposed.as_ref().unwrap_or(state);
+    let draft = plan::draft(state, app, goal)?;
     let requested = random.pick(&draft.steps).map(|step| step.node).filter(|_| random.chance(200));
     let dead = dead.into_iter().map(|host| (genesis::node_id(host), Duration::ZERO)).collect();
     Draft { proposal, ..draft }.arranged(state, &Skips { requested: requested.into_iter().collect(), dead })
