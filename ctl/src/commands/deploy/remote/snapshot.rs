@@ -50,7 +50,7 @@ impl Snapshot {
         let import = with_input(|input| write_commit(input, top, &files))?;
         git::output(snapshot.git(&["fast-import", "--quiet"]).stdin(import))?;
         snapshot.references = [
-            git.run(&["for-each-ref", "--format=%(objectname) %(refname)", "refs/tags"])?,
+            git.run(&["for-each-ref", "--format=%(objectname)%20%(refname)", "refs/tags"])?,
             format!("{} refs/relupd/head", git.run(&["rev-parse", "HEAD"])?),
             format!("{} {REFERENCE}\n", git::output(&mut snapshot.git(&["rev-parse", REFERENCE]))?),
         ]
