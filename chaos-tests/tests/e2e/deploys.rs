@@ -51,14 +51,15 @@ async fn a_checkout_goes_through_a_day_of_deploys() {
     checkout.write(".env", "A=real\nB=$(op read op://shop/B)\n").unwrap();
     says(&checkout, 1, "app secret import .env", &["line 2: B is a command", "app secret import hello -"])
         .await;
-    checkout.write(".env", "A=ecto://$USER@db\n").unwrap();
+    checkout.write(".env.production", "A=ecto://$USER@db\n").unwrap();
     says(
         &checkout,
         0,
-        "app secret import .env",
-        &["would read A on line 1 differently", "git does not ignore .env"],
+        "app secret import .env.production",
+        &["would read A on line 1 differently", "git does not ignore .env.production"],
     )
     .await;
+    checkout.shell("rm .env.production").await.unwrap();
     checkout.write(".env", "export A='p$ss word' # comment\r\nB=\"one\ntwo\"\nC=\n").unwrap();
     says(&checkout, 1, "app secret import helo .env", &["this project's app is hello"]).await;
     says(&checkout, 0, "app secret import .env", &["secret B set for app hello", "skipped C"]).await;

@@ -103,7 +103,7 @@ async fn a_deploy_stops_if_a_colleague_deploys_or_rolls_back_during_its_build() 
     checkout.commit("Welcome visitors").await.unwrap();
     for (own, meanwhile, code, expected) in [
         ("deploy --yes", "deploy --yes", 1, &[&fix, "after this command began", "`--force`"][..]),
-        ("deploy --yes", "rollback --watch", 1, &["changed hello to 1.0.0 (rollout r3"]),
+        ("deploy --yes", "rollback --watch", 1, &["rolled back to 1.0.0 (rollout r3"]),
         (
             "deploy --yes --force",
             "deploy --yes",

@@ -8,6 +8,9 @@ use anyhow::bail;
 use relupd_core::ids::AppName;
 use relupd_proto::api::v1;
 
+/// The name under which the cluster starts catch-ups.
+const CLUSTER: &str = "relupd";
+
 /// An app at one moment. A build or a prompt can take minutes, so a deploy reads it again after each.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Deployed {
@@ -15,6 +18,8 @@ pub(super) struct Deployed {
     pub(super) app: Option<v1::App>,
     /// The revision that the app is committed to.
     revision: Option<v1::PastPair>,
+    /// The newest deploy or rollback that completed. The history of revisions does not show a rollback.
+    last: Option<v1::RolloutSummary>,
 }
 
 impl Deployed {
@@ -31,26 +36,35 @@ impl Deployed {
                  or stop it with `relupctl rollout abort {rollout}`"
             );
         }
-        Ok(Self { app, revision: history.into_iter().next() })
+        let request = v1::ListRolloutsRequest { app: name.to_string() };
+        let last =
+            answer(session.rollouts().list_rollouts(request).await)?.rollouts.into_iter().find(|one| {
+                one.phase() == v1::Phase::Completed
+                    && one.goal() != v1::PlanGoal::Restart
+                    && one.started_by != CLUSTER
+            });
+        Ok(Self { app, revision: history.into_iter().next(), last })
     }
 
     /// What another command has deployed, rolled back or applied since `earlier`. A restart or a catch-up is no change.
     pub(super) fn change_since(&self, earlier: &Self) -> Option<Risk> {
-        let id = |one: &v1::PastPair| (one.version.clone(), one.settings.clone(), one.rollout.clone());
-        let change = match (&self.app, &earlier.app, &self.revision) {
+        let revision =
+            |one: &Self| one.revision.as_ref().map(|one| (one.version.clone(), one.settings.clone()));
+        let rollout =
+            self.last.as_ref().filter(|last| earlier.last.as_ref().is_none_or(|seen| seen.id != last.id));
+        let change = match (&self.app, &earlier.app, rollout) {
             (None, None, _) => return None,
             (None, Some(app), _) => format!("{} was removed", app.name),
-            (Some(app), _, Some(revision)) if earlier.revision.as_ref().map(id) != Some(id(revision)) => {
-                let v1::PastPair { by, version, rollout, commit, .. } = revision;
-                let commit = commit.as_ref().map(|commit| format!(", {}", human::commit(commit)));
-                format!(
-                    "{by} changed {} to {version} (rollout {rollout}{})",
-                    app.name,
-                    commit.unwrap_or_default()
-                )
+            (Some(app), _, Some(rollout @ v1::RolloutSummary { id, started_by, version, .. })) => {
+                let how = if rollout.goal() == v1::PlanGoal::Earlier { "rolled back to" } else { "deployed" };
+                let commit = app.commit.as_ref().map(|commit| format!(", {}", human::commit(commit)));
+                format!("{started_by} {how} {version} (rollout {id}{})", commit.unwrap_or_default())
             }
-            (Some(app), Some(before), _) if app.spec == before.spec => return None,
-            (Some(app), _, _) => format!("the spec of {} was changed", app.name),
+            (Some(app), _, None) if revision(self) != revision(earlier) => {
+                format!("{} was deployed", app.name)
+            }
+            (Some(app), Some(before), None) if app.spec == before.spec => return None,
+            (Some(app), _, None) => format!("the spec of {} was changed", app.name),
         };
         Some(Risk {
             what: format!("{change} after this command began, and this deploy may undo that"),
@@ -61,7 +75,10 @@ impl Deployed {
     /// Warns if `next` may lack something that is deployed. `caller` is the operator who deploys it.
     pub(super) fn missing_work(&self, git: Git<'_>, next: &v1::Commit, caller: &str) -> Option<String> {
         let deployed = self.app.as_ref()?.commit.as_ref()?;
-        let colleague = self.revision.as_ref().map(|revision| &revision.by).filter(|by| *by != caller);
+        // The history does not name the node of a caller on a local socket.
+        let is_caller =
+            |by: &str| by.strip_suffix("(local)").map_or(by == caller, |uid| caller.starts_with(uid));
+        let colleague = self.revision.as_ref().map(|revision| &revision.by).filter(|by| !is_caller(by));
         let shown = human::commit(deployed);
         match git.ancestry(&deployed.id, &next.id) {
             Ancestry::Ancestor => colleague.filter(|by| deployed.dirty && !by.is_empty()).map(|by| {
@@ -82,25 +99,28 @@ mod tests {
     use super::*;
 
     fn deployed(version: &str, rollout: &str, spec: &str) -> Deployed {
-        let revision = v1::PastPair {
+        let revision =
+            v1::PastPair { version: version.to_owned(), by: "ci".to_owned(), ..Default::default() };
+        let app = v1::App { name: "shop".to_owned(), spec: spec.to_owned(), ..Default::default() };
+        let last = v1::RolloutSummary {
+            id: rollout.to_owned(),
             version: version.to_owned(),
-            rollout: rollout.to_owned(),
-            by: "ci".to_owned(),
+            started_by: "ci".to_owned(),
             ..Default::default()
         };
-        let app = v1::App { name: "shop".to_owned(), spec: spec.to_owned(), ..Default::default() };
-        Deployed { app: Some(app), revision: Some(revision) }
+        Deployed { app: Some(app), revision: Some(revision), last: Some(last) }
     }
 
     #[test]
     fn a_deploy_a_rollback_a_new_spec_and_a_removal_are_changes() {
         let (none, before) = (Deployed::default(), deployed("1", "r1", "a"));
         for (earlier, now, expected) in [
-            (&before, deployed("2", "r2", "a"), "ci changed shop to 2 (rollout r2)"),
-            (&before, deployed("1", "r3", "a"), "ci changed shop to 1 (rollout r3)"),
+            (&before, deployed("2", "r2", "a"), "ci deployed 2 (rollout r2)"),
+            (&before, deployed("1", "r3", "a"), "ci deployed 1 (rollout r3)"),
+            (&before, deployed("2", "r1", "a"), "shop was deployed"),
             (&before, deployed("1", "r1", "b"), "the spec of shop was changed"),
             (&before, none.clone(), "shop was removed"),
-            (&none, before.clone(), "ci changed shop to 1"),
+            (&none, before.clone(), "ci deployed 1"),
         ] {
             let what = now.change_since(earlier).unwrap().what;
             assert!(what.starts_with(expected), "{what}");
