@@ -4,13 +4,14 @@
 
 use crate::layout::{Layout, ReleaseTree};
 use relupd_core::ids::ReleaseVersion;
-use relupd_host::driver::removal::SHIPPED;
+use relupd_host::driver::removal::{MARKER, SHIPPED};
 use relupd_host::files::{AtPath, PathError, ensure_directory, exists, read_optional, sync_tree};
 use relupd_sys::durable;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 use std::{fs, io};
 
 /// In the release handler's directory for a release: the paths that are links, one per line.
@@ -94,6 +95,13 @@ pub(super) fn link_to_shared(
             let directory = tree.join(SHIPPED).join(directory);
             ensure_directory(&directory, 0o755).at(&directory)?;
         }
+        for directory in
+            path.ancestors().skip(1).collect::<Vec<_>>().into_iter().rev().map(|above| tree.join(above))
+        {
+            if !exists(&directory)? {
+                ensure_directory(&directory, 0o755).at(&directory)?;
+            }
+        }
         if fs::symlink_metadata(&here).is_ok() {
             fs::rename(&here, &kept).at(&here)?;
         }
@@ -131,18 +139,22 @@ pub(super) fn linked_paths(release: &Path) -> Result<Vec<PathBuf>, PathError> {
     Ok(String::from_utf8_lossy(&text).lines().map(PathBuf::from).collect())
 }
 
-/// Paths in a tree, where `*` matches any part of a name. The last part need not exist: the app creates it.
+/// Paths in a tree, where `*` matches any part of a name. What follows the last `*`, or the application's directory, need
+/// not exist: the app creates it.
 fn find_matches(tree: &Path, pattern: &str) -> Result<Vec<PathBuf>, PathError> {
     let mut found = vec![PathBuf::new()];
     let mut parts = pattern.split('/').peekable();
     while let Some(part) = parts.next() {
         let is_last = parts.peek().is_none();
+        let is_literal = !parts.clone().any(|later| later.contains('*'));
         let mut next = Vec::new();
         // What is below a link belongs to the app.
         for path in found.into_iter().filter(|path| !is_shared(&tree.join(path))) {
             if !part.contains('*') {
+                let may_be_new =
+                    is_last || (is_literal && path != Path::new("lib") && path != Path::new("releases"));
                 let path = path.join(part);
-                if is_last || exists(&tree.join(&path))? {
+                if may_be_new || exists(&tree.join(&path))? {
                     next.push(path);
                 }
                 continue;
@@ -223,23 +235,44 @@ fn written_in_tree(layout: &Layout, path: &Path) -> Result<Option<PathBuf>, Path
     Ok(found.into_iter().find(|path| fs::symlink_metadata(path).is_ok_and(|found| !found.is_symlink())))
 }
 
+/// What another version has at a path.
+struct Shipped {
+    path: PathBuf,
+    /// A path may have become writable after the app wrote there. Files that are newer than this are the app's.
+    placed_at: SystemTime,
+}
+
+impl Shipped {
+    fn equals(&self, content: &[u8]) -> bool {
+        modified(&self.path).is_some_and(|at| at <= self.placed_at)
+            && fs::read(&self.path).is_ok_and(|shipped| shipped == content)
+    }
+}
+
+fn modified(path: &Path) -> Option<SystemTime> {
+    path.metadata().and_then(|found| found.modified()).ok()
+}
+
 /// The content that other versions shipped at this path.
-fn other_shipped(layout: &Layout, tree: &Path, unversioned: &Path) -> Result<Vec<PathBuf>, PathError> {
+fn other_shipped(layout: &Layout, tree: &Path, unversioned: &Path) -> Result<Vec<Shipped>, PathError> {
     let versions = layout.versions();
     let entries = match fs::read_dir(&versions) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries.at(&versions)?,
     };
     let trees = entries.flatten().map(|entry| entry.path()).filter(|path| path != tree);
-    Ok(trees.map(|tree| tree.join(SHIPPED).join(unversioned)).filter(|path| path.exists()).collect())
+    let shipped = |tree: PathBuf| {
+        let version = tree.file_name()?.to_str()?.parse().ok()?;
+        let placed_at = modified(&layout.release(&version).join(MARKER))?;
+        Some(Shipped { path: tree.join(SHIPPED).join(unversioned), placed_at })
+    };
+    Ok(trees.filter_map(shipped).filter(|one| one.path.exists()).collect())
 }
 
-fn merge(shipped: &Path, target: &Path, others: &[PathBuf]) -> Result<(), PathError> {
+fn merge(shipped: &Path, target: &Path, others: &[Shipped]) -> Result<(), PathError> {
     if !shipped.is_dir() {
         let there = read_optional(target).at(target)?;
-        let is_unchanged =
-            |there: &Vec<u8>| others.iter().any(|other| fs::read(other).is_ok_and(|other| other == *there));
-        if there.as_ref().is_none_or(is_unchanged) {
+        if there.is_none_or(|there| others.iter().any(|other| other.equals(&there))) {
             let mode = fs::metadata(shipped).at(shipped)?.permissions().mode();
             durable::replace(target, &fs::read(shipped).at(shipped)?, mode & 0o777 | 0o600).at(target)?;
         }
@@ -248,7 +281,8 @@ fn merge(shipped: &Path, target: &Path, others: &[PathBuf]) -> Result<(), PathEr
     fs::create_dir_all(target).at(target)?;
     for entry in fs::read_dir(shipped).at(shipped)? {
         let name = entry.at(shipped)?.file_name();
-        let others: Vec<PathBuf> = others.iter().map(|other| other.join(&name)).collect();
+        let others =
+            Vec::from_iter(others.iter().map(|other| Shipped { path: other.path.join(&name), ..*other }));
         merge(&shipped.join(&name), &target.join(&name), &others)?;
     }
     Ok(())
@@ -281,6 +315,7 @@ mod tests {
             let release = self.0.path().join("releases").join(version);
             fs::create_dir_all(&release).unwrap();
             write_list(&release, &paths).unwrap();
+            fs::write(release.join(MARKER), version).unwrap();
             self.update_shared(version);
         }
 
@@ -363,6 +398,37 @@ mod tests {
         fs::remove_file(private.join("poll")).unwrap();
         assert_eq!(change_to(&["lib/tz-*/priv/p*"]), [PathBuf::from("lib/tz-1/priv/poll")]);
         assert_eq!(host.seen("1"), written);
+    }
+
+    #[test]
+    fn what_the_app_wrote_in_a_release_is_not_taken_for_shipped_content() {
+        let host = Host::new();
+        host.start("1", &[("table", "2024a"), ("poll", "never")]);
+        let (tree, release) = (host.0.path().join("versions/1"), host.0.path().join("releases/1"));
+        relink(&tree, &release, &BTreeSet::new(), host.0.path()).unwrap();
+        fs::remove_dir_all(host.0.path().join(SHARED)).unwrap();
+        let poll = tree.join("lib/tz-1/priv/poll");
+        fs::write(&poll, "today").unwrap();
+        let later = modified(&release.join(MARKER)).unwrap() + std::time::Duration::from_secs(1);
+        fs::File::open(&poll).unwrap().set_modified(later).unwrap();
+
+        relink(&tree, &release, &BTreeSet::from(["lib/tz-*/priv".to_owned()]), host.0.path()).unwrap();
+        host.update_shared("1");
+        host.start("2", &[("table", "2025b"), ("poll", "never")]);
+        assert_eq!(host.seen("2"), files(&[("table", "2025b"), ("poll", "today")]));
+    }
+
+    #[test]
+    fn a_path_is_linked_although_its_parent_is_not_shipped() {
+        let host = Host::new();
+        host.start("1", &[("table", "2024a")]);
+        let (tree, release) = (host.0.path().join("versions/1"), host.0.path().join("releases/1"));
+        let patterns = ["lib/tz-*/priv/static/uploads", "lib/tz-0/priv", "var/cache/*"].map(str::to_owned);
+        let paths = relink(&tree, &release, &patterns.into(), host.0.path()).unwrap();
+        assert_eq!(paths, [PathBuf::from("lib/tz-1/priv/static/uploads")]);
+        host.update_shared("1");
+        fs::write(tree.join("lib/tz-1/priv/static/uploads/photo"), "").unwrap();
+        assert!(host.0.path().join("shared/lib/tz/priv/static/uploads/photo").exists());
     }
 
     #[test]

@@ -128,8 +128,8 @@ impl WholePlacement {
         let paths = writable::relink(tree.root(), &view, &patterns, &self.home)?;
         // The start script's tree has a link for each entry at the top of the release.
         let scripts = script_tree(&view);
-        for path in paths.iter().filter(|path| path.iter().count() == 1) {
-            if scripts.is_dir() && !scripts.join(path).is_symlink() {
+        for path in paths.iter().filter_map(|path| path.iter().next()) {
+            if scripts.is_dir() && scripts.join(path).symlink_metadata().is_err() {
                 link(&tree.root().join(path), &scripts.join(path))?;
             }
         }
@@ -148,7 +148,8 @@ impl WholePlacement {
         self.make_directories(layout)?;
         let relup = staged_relup(&release.tree, &release.version)?;
         let tree = layout.whole(&release.version);
-        let writable = if is_registered && exists(tree.root())? {
+        let is_repair = is_registered && exists(tree.root())?;
+        let writable = if is_repair {
             let view = layout.release(&release.version);
             let linked_paths = if exists(&view)? {
                 writable::linked_paths(&view)?
@@ -175,7 +176,12 @@ impl WholePlacement {
         make_handler_view(layout, &release.version, erts, relup.as_deref(), is_registered)?;
         writable::write_list(&layout.release(&release.version), &writable)?;
         let marker = layout.release(&release.version).join(MARKER);
-        durable::replace(&marker, release.manifest.to_string().as_bytes(), 0o644).at(&marker)
+        let manifest = release.manifest.to_string().into_bytes();
+        // Its date tells the shipped files from those that the app has written since, so a repair keeps it.
+        if is_repair && read_optional(&marker).at(&marker)?.as_ref() == Some(&manifest) {
+            return Ok(());
+        }
+        durable::replace(&marker, &manifest, 0o644).at(&marker)
     }
 }
 
