@@ -84,7 +84,7 @@ impl DeliveryProgress {
             });
         };
         let can_split = self.parts.last().is_some_and(|part| part.events.len() > 1);
-        let needed = status.and_then(|status| failures_before_shrinking(status, can_split));
+        let needed = failures_before_shrinking(status, can_split);
         if needed.is_some_and(|needed| self.failures >= needed) && self.shrink(message) {
             return None;
         }
@@ -124,14 +124,16 @@ impl DeliveryProgress {
 
 /// How many attempts must have failed before this status is blamed on the content; `None` if it never is. Splitting loses
 /// nothing, so it needs less evidence than cutting or dropping an event.
-const fn failures_before_shrinking(status: u16, can_split: bool) -> Option<u32> {
+const fn failures_before_shrinking(status: Option<u16>, can_split: bool) -> Option<u32> {
+    // Some servers close the connection on a large body.
+    let Some(status) = status else { return if can_split { Some(5) } else { None } };
     match status {
         413 => Some(0),
         // These are about the URL, the credentials or the time.
         401 | 404 | 405 | 407 | 408 | GONE | 425 | TOO_MANY_REQUESTS => None,
         // Usually the receiver is misconfigured or broken, but a firewall or a parser can answer so to a large body.
         403 => Some(5),
-        500 if can_split => Some(5),
+        500 | 502 => Some(if can_split { 5 } else { 8 }),
         400..=499 => Some(if can_split { 0 } else { 2 }),
         _ => None,
     }

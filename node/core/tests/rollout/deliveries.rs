@@ -109,7 +109,7 @@ fn limit(bytes: usize, status: u16) -> impl Fn(&Post) -> u16 {
 
 #[test]
 fn a_message_that_is_too_large_arrives_in_order_in_parts_with_their_own_ids() {
-    for (status, failures) in [(413, 0), (400, 0), (422, 0), (403, 5), (500, 5)] {
+    for (status, failures) in [(413, 0), (400, 0), (422, 0), (403, 5), (500, 5), (502, 5)] {
         let mut leader = Leader::with_alerts(false, names(120));
         assert_eq!(leader.deliver(limit(2_000, status)), failures, "{status}");
         assert_eq!((leader.texts(), leader.dropped()), (texts(120), 0));
@@ -146,7 +146,7 @@ fn a_new_leader_repeats_the_same_parts() {
 
 #[test]
 fn an_event_that_is_too_large_by_itself_is_cut() {
-    for (status, failures) in [(413, 0), (400, 2)] {
+    for (status, failures) in [(413, 0), (400, 2), (500, 8), (502, 8)] {
         let mut leader = Leader::with_alerts(false, ["a".to_owned(), "b".repeat(3_000), "c".to_owned()]);
         assert_eq!(leader.deliver(limit(1_000, status)), failures);
         let cut = format!("{}…", &text(&"b".repeat(3_000))[..497]);
