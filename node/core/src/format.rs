@@ -113,6 +113,8 @@ pub enum Change {
     SkippedNodes,
     /// A deploy can lift its release's quarantine when it starts.
     Retries,
+    /// Settings record the writable paths that they were deployed with, and other paths need a restart.
+    WritablePaths,
 }
 
 impl Change {
@@ -143,7 +145,7 @@ impl Change {
             | Self::Freezes
             | Self::Webhooks
             | Self::Rotation => Format::OF_0_3,
-            Self::FailingFirst | Self::SkippedNodes | Self::Retries => Format::OF_0_4,
+            Self::FailingFirst | Self::SkippedNodes | Self::Retries | Self::WritablePaths => Format::OF_0_4,
         }
     }
 }

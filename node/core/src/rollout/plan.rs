@@ -196,7 +196,7 @@ fn target<'a>(state: &'a ClusterState, app: &App, goal: &Goal) -> Result<Target<
     let runs_spec = |settings: &SettingsId| {
         !app.settings.contains_key(settings)
             || app.deployed_settings(*settings).is_some_and(|known| {
-                known.has_settings_of(&app.spec) && app.spec.changed_paths(known).is_none()
+                known.has_settings_of(&app.spec) && app.spec.changed_paths(known, state.format).is_none()
             })
     };
     let is_drifting = app.instances.values().any(|instance| !instance.differs.is_empty());
@@ -282,9 +282,9 @@ fn step_to(state: &ClusterState, app: &App, node: NodeId, target: &Target<'_>) -
         _ => choose_method(state, app, from.as_ref(), target.release),
     };
     // Both instances would run in the directory whose links change.
-    let relinks = from
-        .as_ref()
-        .is_some_and(|from| from.is_of(&target.release.id) && changed_paths(app, from, target).is_some());
+    let relinks = from.as_ref().is_some_and(|from| {
+        from.is_of(&target.release.id) && changed_paths(state, app, from, target).is_some()
+    });
     let method =
         if relinks { method } else { overlapping(app, from.as_ref(), &target.spec, (method, &because)) };
     Some(step(app, node, from, method, because))
@@ -332,7 +332,8 @@ fn changes(
         true => instance.differs.clone(),
         false => app.variables_to_restore(from.settings, target.settings),
     };
-    let of_spec = target.spec.changed_settings(known).into_iter().chain(changed_paths(app, from, target));
+    let of_spec =
+        target.spec.changed_settings(known).into_iter().chain(changed_paths(state, app, from, target));
     let names: BTreeSet<String> = of_spec.chain(of_host).collect();
     if !names.is_empty() {
         return Some((Method::Restart, Because::Settings { names: names.into_iter().collect() }));
@@ -343,9 +344,12 @@ fn changes(
 }
 
 /// Settings record the writable paths that they were deployed with, so only other settings can bring other paths.
-fn changed_paths(app: &App, from: &RevisionId, target: &Target<'_>) -> Option<String> {
+fn changed_paths(state: &ClusterState, app: &App, from: &RevisionId, target: &Target<'_>) -> Option<String> {
     let known = app.deployed_settings(from.settings)?;
-    target.spec.changed_paths(known).filter(|_| target.renews_settings || from.settings != target.settings)
+    target
+        .spec
+        .changed_paths(known, state.format)
+        .filter(|_| target.renews_settings || from.settings != target.settings)
 }
 
 fn is_free(instance: &Instance) -> bool {

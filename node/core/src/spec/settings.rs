@@ -4,6 +4,7 @@
 use super::app::{AppSpec, DriverKind, ServiceKind};
 use super::distribution::Distribution;
 use super::template::secrets_in;
+use crate::format::{Change, Format};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl AppSpec {
@@ -39,8 +40,9 @@ impl AppSpec {
     /// The key `paths.writable`, if it differs. The cluster stores it as policy, but a node changes the links in a
     /// release only when it installs or restarts it, because a running VM may have files open there.
     #[must_use]
-    pub fn changed_paths(&self, other: &Self) -> Option<String> {
-        (self.driver == DriverKind::Erlang && self.paths != other.paths).then(|| "paths.writable".to_owned())
+    pub fn changed_paths(&self, other: &Self, format: Format) -> Option<String> {
+        (format.has(Change::WritablePaths) && self.driver == DriverKind::Erlang && self.paths != other.paths)
+            .then(|| "paths.writable".to_owned())
     }
 
     /// The secrets that the environment uses, with their versions in these settings.

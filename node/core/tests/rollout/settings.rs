@@ -116,6 +116,30 @@ fn new_writable_paths_restart_the_app_until_a_rollout_has_deployed_them() {
 }
 
 #[test]
+fn a_restart_keeps_the_writable_paths_that_were_deployed() {
+    let mut spec = spec();
+    spec.paths.writable.insert("uploads".to_owned());
+    let mut world = World::settled(1, spec.clone());
+    let deployed = std::mem::take(&mut spec.paths);
+    world.apply(Command::ApplyApp { spec }).unwrap();
+    complete(&mut world, &Goal::Restart { only: None });
+    let app = &world.state.apps[&app()];
+    assert_eq!(app.settings[&app.current.as_ref().unwrap().settings].paths, deployed);
+}
+
+#[test]
+fn writable_paths_that_were_applied_in_format_12_need_no_restart() {
+    let (mut world, mut spec) = (World::in_format(Format::OF_0_3, 1, spec()), spec());
+    complete(&mut world, &to("0.1.0"));
+    spec.paths.writable.insert("uploads".to_owned());
+    world.apply(Command::ApplyApp { spec }).unwrap();
+    assert_eq!(draft(&world, &Goal::Settings), nothing_to_do("0.1.0"));
+    raise_format(&mut world, Format::OF_0_4);
+    assert_eq!(draft(&world, &Goal::Settings), nothing_to_do("0.1.0"));
+    assert_eq!(draft(&world, &to("0.2.0")).unwrap().steps[0].method, Method::Hot);
+}
+
+#[test]
 fn version_and_settings_are_deployed_and_rolled_back_together() {
     let mut world = World::settled(3, with_port("80"));
     apply_port(&mut world, "81");

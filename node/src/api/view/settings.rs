@@ -48,7 +48,7 @@ pub(crate) fn changes(state: &ClusterState, app: &App, before: Option<&AppSpec>)
     let same_health = AppSpec { health: runs.health.clone(), ..spec.clone() };
     let leaving = node_names(state, &state.misplaced(app));
     let policy = before.map(|before| keys(differences(&before.with_settings_of(spec), spec)));
-    let paths = spec.changed_paths(runs);
+    let paths = spec.changed_paths(runs, state.format);
     let is_listed =
         |key: &String| (leaving.is_empty() || !key.starts_with(PLACEMENT)) && Some(key) != paths.as_ref();
     let policy: Vec<String> = policy.into_iter().flatten().filter(is_listed).collect();

@@ -250,6 +250,9 @@ impl ClusterState {
             let removed = self.nodes.values().filter(|node| !node.is_present());
             Arc::make_mut(&mut self.authority).former_holders = removed.map(|node| node.id).collect();
         }
+        if to.has(Change::WritablePaths) && !self.format.has(Change::WritablePaths) {
+            self.init_writable_paths();
+        }
         self.format = to;
         DONE
     }

@@ -2,7 +2,7 @@
 
 use super::Context;
 use crate::driver::Observation;
-use crate::format::{Change, FactOrText};
+use crate::format::{Change, FactOrText, Format};
 use crate::ids::{ReleaseVersion, RolloutId, SettingsId};
 use crate::state::ClusterState;
 use crate::state::app::{App, HistoryEntry, HostVariables, Instance};
@@ -40,7 +40,7 @@ impl ClusterState {
     pub(super) fn keep_settings(&mut self, context: Context<'_>, plan: &Plan) {
         let app = self.apps.get_mut(&plan.app).filter(|_| self.format.has(Change::Revisions));
         if let Some(app) = app.filter(|app| !app.settings.contains_key(&plan.to.settings)) {
-            app.keep_settings(plan, context.at);
+            app.keep_settings(plan, context.at, self.format);
         }
     }
 
@@ -98,17 +98,30 @@ impl ClusterState {
             app.history = found.into_iter().collect();
         }
     }
+
+    /// Earlier formats changed the writable paths without new settings, so the applied ones count as deployed.
+    pub(super) fn init_writable_paths(&mut self) {
+        for app in self.apps.values_mut() {
+            for settings in app.settings.values_mut().filter(|settings| settings.paths != app.spec.paths) {
+                Arc::make_mut(settings).paths = app.spec.paths.clone();
+            }
+        }
+    }
 }
 
 impl App {
     /// The spec has not changed since planning, or the plan would be stale. A restart reuses the current settings,
     /// whatever has been applied since.
-    fn keep_settings(&mut self, plan: &Plan, at: Timestamp) {
+    fn keep_settings(&mut self, plan: &Plan, at: Timestamp, format: Format) {
         let is_restart = plan.steps.iter().any(|step| step.because == FactOrText::Fact(Because::Ordered));
         let current = self.current.as_ref().map(|current| current.settings);
-        let spec = current
-            .filter(|_| is_restart)
-            .map_or_else(|| self.spec.clone(), |current| self.spec_with(current));
+        let reused = current.filter(|_| is_restart);
+        let mut spec = reused.map_or_else(|| self.spec.clone(), |current| self.spec_with(current));
+        if let Some(deployed) = reused.and_then(|current| self.settings.get(&current))
+            && format.has(Change::WritablePaths)
+        {
+            spec.paths = deployed.paths.clone();
+        }
         let changed: BTreeSet<String> =
             self.instances.values().flat_map(|instance| instance.differs.clone()).collect();
         // Timestamps must increase, regardless of the hosts' clocks.
