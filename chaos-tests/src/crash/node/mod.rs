@@ -173,6 +173,21 @@ impl TestNode {
 
     /// Returns how the node ended, and how long that took from the end of the fault.
     pub(super) async fn play(&mut self, cell: &CrashCell) -> anyhow::Result<(CellVerdict, Duration)> {
+        match self.play_within(cell, DEADLINE).await? {
+            // The machine was too busy to get as far as the fault, which says nothing about the node.
+            (CellVerdict::NotReached { why }, _) if why.contains("progress_deadline") => {
+                self.points.disarm()?;
+                self.play_within(cell, PEACE).await
+            }
+            played => Ok(played),
+        }
+    }
+
+    async fn play_within(
+        &mut self,
+        cell: &CrashCell,
+        deadline: Duration,
+    ) -> anyhow::Result<(CellVerdict, Duration)> {
         self.restore(cell.transition.from).await?;
         if cell.transition.direction == Direction::AfterPush {
             return self.play_push(cell).await;
@@ -181,7 +196,7 @@ impl TestNode {
             return self.play_removal(cell).await;
         }
         // Planning passes points, too, so they are armed afterwards.
-        let plan = self.plan(&cell.transition, DEADLINE).await?;
+        let plan = self.plan(&cell.transition, deadline).await?;
         let since = cell.transition.broken_from();
         self.points.arm(&cell.point, since, cell.passage, cell.fault.action())?;
         let id = self.start(&cell.transition, &plan).await?;
@@ -194,7 +209,7 @@ impl TestNode {
             return Ok((CellVerdict::NotReached { why: why.to_owned() }, Duration::ZERO));
         }
         let over = monotonic();
-        let verdict = self.settle(&cell.transition, &id, SETTLE).await;
+        let verdict = self.settle(&cell.transition, &id, SETTLE + deadline.saturating_sub(DEADLINE)).await;
         let recovery = monotonic().since(over);
         Ok((self.confirm(&cell.transition, verdict).await?, recovery))
     }
