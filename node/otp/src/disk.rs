@@ -10,6 +10,7 @@ use relupd_sys::durable;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct RegisteredReleases {
@@ -319,13 +320,14 @@ pub(super) fn remove_all(directories: &[String]) -> Result<(), PathError> {
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Ebin {
     pub(crate) path: PathBuf,
-    /// The inode, which the file system may reuse, and the time of its last change.
-    stamp: Option<(u64, i64, i64)>,
+    /// The inode, which the file system may reuse, and when it was created. A file that is lost or damaged later must not
+    /// change the digests, which say what the release should have.
+    stamp: Option<(u64, Option<SystemTime>)>,
 }
 
 impl Ebin {
     pub(crate) fn at(path: &Path) -> Self {
-        let stamp = path.metadata().ok().map(|found| (found.ino(), found.ctime(), found.ctime_nsec()));
+        let stamp = path.metadata().ok().map(|found| (found.ino(), found.created().ok()));
         Self { path: path.to_owned(), stamp }
     }
 }
