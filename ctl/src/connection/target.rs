@@ -65,7 +65,7 @@ impl TargetArgs {
         if self.local {
             return Ok(self);
         }
-        if self.ssh.is_empty() && self.socket.is_none() {
+        if self.ssh.is_empty() && !self.is_socket_alone() {
             self.ssh = ssh_hosts("RELUPCTL_SSH", &read)?;
             self.is_ssh_inherited = true;
         }
@@ -82,18 +82,14 @@ impl TargetArgs {
         Ok(self)
     }
 
-    /// Refuses flags of which one would have to be ignored.
+    /// `--socket` may come with any other flag and then has no effect, because wrappers always pass it.
     fn check_flags(&self) -> anyhow::Result<()> {
         let flags = self.flags();
         for (name, value) in &flags {
             refuse_key(name, value)?;
         }
-        let has_socket = self.socket.is_some();
-        let Some(alone) = self.local.then_some("--local").or(has_socket.then_some("--socket")) else {
-            return Ok(());
-        };
-        match flags.iter().find(|(name, _)| *name != alone) {
-            Some((other, _)) => bail!("{alone} cannot be used with {other}; hint: drop one of them"),
+        match flags.first().filter(|_| self.local) {
+            Some((other, _)) => bail!("--local cannot be used with {other}; hint: drop one of them"),
             None => Ok(()),
         }
     }
@@ -226,7 +222,11 @@ impl TargetArgs {
 
     /// Whether a command would pass over the contexts.
     pub(crate) const fn overrides_contexts(&self) -> bool {
-        self.has_identity() || self.socket.is_some() && self.context.is_none() && self.env.is_none()
+        self.has_identity() || self.is_socket_alone()
+    }
+
+    const fn is_socket_alone(&self) -> bool {
+        self.socket.is_some() && self.context.is_none() && self.env.is_none() && !self.has_identity()
     }
 
     const fn has_identity(&self) -> bool {

@@ -101,7 +101,7 @@ fn two_choices_must_name_the_same_cluster() {
         "status",
         "another cluster",
     );
-    laptop.refuses(&[], "--context staging --socket a status", "--socket cannot be used with --context");
+    laptop.uses(&[], "--socket a --identity ada", "ada");
     laptop.refuses(&[], "--local --context staging status", "--local cannot be used with --context");
 }
 
