@@ -62,6 +62,14 @@ async fn the_cookie_changes_only_if_the_project_changes_it() {
             "environment = { RELEASE_DISTRIBUTION = \"none\",",
         )
         .unwrap();
+    // Without the variable, mix generates one.
+    checkout
+        .edit(
+            "mix.exs",
+            "app: :hello,",
+            "app: :hello, releases: [hello: [cookie: System.get_env(\"COOKIE\")]],",
+        )
+        .unwrap();
     checkout.commit("Leave distribution to the release").await.unwrap();
     says(&checkout, 0, "deploy --yes", &["is completed"]).await;
     let generated = deployed(&test, "releases/COOKIE").await.unwrap();
@@ -73,13 +81,19 @@ async fn the_cookie_changes_only_if_the_project_changes_it() {
 
     // It has the form of a generated one.
     let own = format!("{}====", "A".repeat(52));
-    colleague
-        .edit("mix.exs", "app: :hello,", &format!("app: :hello, releases: [hello: [cookie: {own:?}]],"))
-        .unwrap();
+    colleague.edit("mix.exs", "System.get_env(\"COOKIE\")", &format!("{own:?}")).unwrap();
     says(&colleague, 1, "deploy --yes --hot", &["1 file changed", "a new cookie needs a restart"]).await;
     says(&colleague, 0, "deploy --yes", &["by restart", "the cookie changes, so every VM restarts"]).await;
     assert_eq!(deployed(&test, "releases/COOKIE").await.unwrap(), own);
-    says(&colleague, 0, "deploy --yes", &["Nothing to do"]).await;
+    colleague.edit(SPEC, "upgrade.bake", "keep = 5\nupgrade.bake").unwrap();
+    says(&colleague, 0, "deploy --yes", &["already uploaded", "spec applied"]).await;
+    says(
+        &checkout,
+        0,
+        "deploy --dry-run",
+        &["undoes changes to the spec that were made after the deployed commit: keep"],
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

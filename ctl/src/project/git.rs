@@ -48,6 +48,12 @@ impl Git<'_> {
         file.is_file() && check.arg(&file).output().is_ok_and(|ran| ran.status.code() == Some(1))
     }
 
+    /// The content of a file of this directory in a commit. The ID comes from a cluster, and must not be read as an option.
+    pub(crate) fn show(self, id: &str, file: &str) -> Option<String> {
+        let is_id = !id.is_empty() && id.chars().all(|c| c.is_ascii_hexdigit());
+        is_id.then(|| self.run(&["cat-file", "blob", &format!("{id}:./{file}")]).ok())?
+    }
+
     /// Fails without git, a repository or a commit.
     pub(crate) fn head(self) -> anyhow::Result<v1::Commit> {
         let line = self.run(&["-c", "log.showSignature=false", "log", "-1", "--format=%H%x00%an%x00%s"])?;

@@ -72,6 +72,12 @@ impl Project {
         Ok(Self { table: table.with_context(|| format!("cannot parse {}", path.display()))?, path, text })
     }
 
+    /// The spec as it was in a commit, if the checkout has that.
+    pub(crate) fn at_commit(&self, id: &str) -> Option<Self> {
+        let text = git::Git(self.directory()).show(id, self.path.file_name()?.to_str()?)?;
+        Self::parse(self.path.clone(), text).ok()
+    }
+
     pub(crate) fn directory(&self) -> &Path {
         self.path.parent().unwrap_or(Path::new("/"))
     }

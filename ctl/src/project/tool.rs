@@ -8,6 +8,9 @@ use std::path::{Path, PathBuf};
 /// Where deploys build, within the project.
 pub(crate) const WORK: &str = "_build/relupd";
 
+/// Begins a cookie that the project did not choose.
+pub(crate) const COOKIE_PREFIX: &str = "relupctl";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Tool {
     Mix,
@@ -73,11 +76,12 @@ pub(super) fn own_ancestors(directory: &Path) -> impl Iterator<Item = &Path> {
     directory.ancestors().take_while(move |one| *one == directory || !is_shared(one))
 }
 
-/// Runs a command if a source file was replaced since the last build by one with an older date, as `mv`, `cp -p` and
+/// Runs a command if a source file or directory was replaced since the last build by one with an older date, as `mv`, `cp -p` and
 /// `rsync` can do. Both tools go by that date, and would keep the earlier module.
 fn if_backdated(command: &str) -> String {
-    let files =
-        format!("find lib src include config apps -type f -cnewer {WORK}/built ! -newer {WORK}/built");
+    let files = format!(
+        "find lib src include config apps _checkouts/*/src -cnewer {WORK}/built ! -newer {WORK}/built"
+    );
     format!("[ -z \"$({files} 2>/dev/null)\" ] || {command}")
 }
 
@@ -121,9 +125,14 @@ fn mix_lines(project: &Path, release: &str, output: &str) -> Vec<String> {
     {
         lines.push("mix do compile + phx.digest".to_owned());
     }
+    // mix keeps a cookie that it finds, unless the project sets one. Older versions ask before they replace it.
+    lines.push(format!(
+        "mkdir -p {output}/releases
+         {{ printf {COOKIE_PREFIX}; head -c 34 /dev/urandom | base64 | tr +/ _- | tr -d '\\n'; }} >{output}/releases/COOKIE"
+    ));
     // A project that lists no releases has only one, which cannot be named.
     let name = if says(Path::new("mix.exs"), "releases:") { release } else { "" };
-    lines.push(format!("mix release {name} --overwrite --path {output}"));
+    lines.push(format!("printf 'y\\ny\\ny\\n' | mix release {name} --overwrite --path {output}"));
     lines
 }
 
@@ -152,7 +161,7 @@ mod tests {
         let (tool, root) = Tool::around(&web).unwrap();
         let script = tool.recipe(&root, "shop").script;
         assert!(
-            script.contains("mix compile\n(cd 'apps/it'\\''s web' && mix assets.deploy)\nmix release "),
+            script.contains("mix compile\n(cd 'apps/it'\\''s web' && mix assets.deploy)\nmkdir "),
             "{script}"
         );
         assert!(script.contains("mix release shop --overwrite --path _build/relupd/rel/shop"));

@@ -94,7 +94,9 @@ fn assignment(text: &str, number: usize) -> anyhow::Result<(&str, Variable, &str
 fn is_encoded_data(name: &str, value: &str) -> bool {
     let has = |kind: fn(&u8) -> bool| name.as_bytes().iter().any(kind);
     matches!(value.trim(), "" | "=")
-        && name.len() >= 20
+        && name.len() >= 32
+        && (name.len() + 1 + value.trim().len()).is_multiple_of(4)
+        && !name.contains('_')
         && has(u8::is_ascii_lowercase)
         && has(u8::is_ascii_uppercase)
         && has(u8::is_ascii_digit)
@@ -159,7 +161,7 @@ mod tests {
             "B='hun'ter2'",
             "hunter2+/==",
             "B=“hunter2”",
-            "MC4CAQAwBQYDK2VwBCIEIhunter2=",
+            "MC4CAQAwBQYDK2VwBCIEIMC4CAQAwBQYDK2Vhunter2=",
         ] {
             let error = format!("{:#}", parse(&format!("A=\"1\n2\"\n{text}")).unwrap_err());
             assert!(error.starts_with("line 3: ") && !error.contains("ter2"), "{error}");

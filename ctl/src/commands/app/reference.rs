@@ -24,6 +24,7 @@ const SCHEMES: [&str; 18] = [
 
 /// What a value stands for as a whole, if it is not the secret itself. `written` includes its quotes.
 pub(super) fn stands_for(written: &str) -> Option<&'static str> {
+    let written = written.trim_end_matches(';');
     let text = written.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or(written);
     let is_name = |name: &str| {
         name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
@@ -48,9 +49,12 @@ pub(super) fn stands_for(written: &str) -> Option<&'static str> {
 
 /// Whether the bracket that opens the text closes at its end. One that a comment has cut off counts too.
 fn is_enclosed(text: &str, open: char, close: char) -> bool {
-    let mut depth = 0;
+    let (mut depth, mut is_quoted) = (0, false);
     let closing = text.char_indices().find(|(_, c)| {
-        depth += i32::from(*c == open) - i32::from(*c == close);
+        is_quoted ^= *c == '\'';
+        if !is_quoted {
+            depth += i32::from(*c == open) - i32::from(*c == close);
+        }
         depth == 0
     });
     text.starts_with(open) && closing.map_or(text.contains(' '), |(at, _)| at + 1 == text.len())
@@ -107,6 +111,7 @@ mod tests {
                     r#""$(op read "op://Production/shop/KEY")" # why"#,
                     "$(kamal secrets extract KEY $(cat all))",
                     "$(grep ' #' file)",
+                    "$(cat key | tr -d ')');",
                     "`cat key`",
                     "<%= ENV['KEY'] %>",
                 ],

@@ -2,7 +2,7 @@
 
 use super::output::Before;
 use super::step::Step;
-use super::{ignored, remote};
+use super::{assets, ignored, remote};
 use crate::commands::release::push::Offer;
 use crate::connection::Session;
 use crate::project::git::Git;
@@ -59,6 +59,7 @@ pub(super) async fn run(
         session.format.hint(&format!("note: no commit is recorded for this release: {error}"));
     }
     let mut offer = Offer::of_file(output.clone()).await?;
+    offer.manifest = assets::without_deleted(&offer.manifest, &offer.asset_lists)?;
     if build.host.is_none()
         && let Some(note) =
             ignored::note(&directory, &output, &offer.manifest, only_one.metadata()?.modified()?)

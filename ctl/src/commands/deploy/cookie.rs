@@ -3,7 +3,8 @@
 
 use crate::commands::release::push::{Offer, available_manifest, fetch_files, read_file};
 use crate::connection::Session;
-use crate::project::tool::{Tool, code_of};
+use crate::project::git::Git;
+use crate::project::tool::{COOKIE_PREFIX, Tool, code_of};
 use relupd_core::spec::{AppSpec, DistributionMode};
 use relupd_proto::api::v1;
 use relupd_release::Digest;
@@ -24,19 +25,33 @@ const VARIABLES: [&str; 2] = ["RELEASE_COOKIE", "RELX_COOKIE"];
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
     Generated,
+    /// It looks generated, and there is no project to ask.
+    Unknown,
     Project,
 }
 
 impl Origin {
-    /// A project often pins a cookie that was once generated, so its form alone does not tell.
-    pub(super) fn of(offer: &Offer, directory: &Path) -> Self {
-        let project = Tool::around(directory).map_or_else(|_| directory.to_owned(), |(_, project)| project);
+    /// A project often pins a cookie that was once generated, so its form alone does not tell. A project that has stopped
+    /// setting one since the `deployed` commit has changed it too.
+    pub(super) fn of(offer: &Offer, directory: &Path, deployed: Option<&v1::Commit>) -> Self {
+        let Some(cookie) = offer.cookie.as_deref().filter(|cookie| looks_generated(cookie)) else {
+            return Self::Project;
+        };
+        let is_from_recipe = cookie.starts_with(COOKIE_PREFIX.as_bytes());
+        let Ok((_, project)) = Tool::around(directory) else {
+            return if is_from_recipe { Self::Generated } else { Self::Unknown };
+        };
         let is_set = sets_cookie(&code_of(&project.join("mix.exs")))
             || project.join("rel/overlays").join(COOKIE).exists();
-        if !is_set && offer.cookie.as_deref().is_some_and(looks_generated) {
-            Self::Generated
-        } else {
-            Self::Project
+        let was_set = || {
+            deployed
+                .and_then(|commit| Git(&project).show(&commit.id, "mix.exs"))
+                .is_some_and(|code| sets_cookie(&code))
+        };
+        match is_set {
+            true if is_from_recipe => Self::Generated,
+            false if !was_set() => Self::Generated,
+            true | false => Self::Project,
         }
     }
 }
@@ -45,7 +60,9 @@ fn sets_cookie(mix_exs: &str) -> bool {
     mix_exs.match_indices("cookie:").any(|(at, _)| {
         let is_key = !mix_exs[..at].ends_with(|c: char| c.is_alphanumeric() || c == '_');
         let value = mix_exs[at..].split(',').next().unwrap_or_default();
-        is_key && !value.contains("rand_bytes")
+        let is_comment =
+            mix_exs[..at].rsplit('\n').next().is_some_and(|line| line.trim_start().starts_with('#'));
+        is_key && !is_comment && !value.contains("rand_bytes")
     })
 }
 
@@ -67,10 +84,10 @@ fn file_digest(manifest: &Manifest, path: &str) -> Option<Digest> {
     }
 }
 
-/// The build with the cookie of `earlier`, if both were generated. A project that stops setting a cookie gets a new one.
+/// The build with the cookie of `earlier`, if both were generated.
 pub(super) fn carried_over(origin: Origin, earlier: &Manifest, build: &Manifest) -> anyhow::Result<Manifest> {
     let kept =
-        earlier.entry(COOKIE).filter(|kept| origin == Origin::Generated && kept.size() == GENERATED_LENGTH);
+        earlier.entry(COOKIE).filter(|kept| origin != Origin::Project && kept.size() == GENERATED_LENGTH);
     let entries =
         build.entries().iter().map(|entry| kept.filter(|kept| kept.path == entry.path).unwrap_or(entry));
     Ok(Manifest::new(build.name().clone(), build.version().clone(), entries.cloned().collect())?)

@@ -28,8 +28,7 @@ pub(super) fn note(project: &Path, output: &Path, release: &Manifest, began: Sys
             && fs::read(path)
                 .is_ok_and(|content| shipped.contains(&(name, found.len(), Digest::of(&content))))
     };
-    let mut pending =
-        Git(project).files(&["--others", "--ignored", "--exclude-standard", "--directory"]).ok()?;
+    let mut pending = ignored_paths(project);
     let mut files = BTreeSet::new();
     while let Some(relative) = pending.pop() {
         let path = project.join(&relative);
@@ -50,6 +49,20 @@ pub(super) fn note(project: &Path, output: &Path, release: &Manifest, began: Sys
         }
     }
     text(&files)
+}
+
+/// Files and whole directories, including those in submodules.
+fn ignored_paths(repository: &Path) -> Vec<PathBuf> {
+    let list = |options| Git(repository).files(options).unwrap_or_default();
+    let mut paths = list(&["--others", "--ignored", "--exclude-standard", "--directory"]);
+    for submodule in list(&["--cached"])
+        .into_iter()
+        .filter(|path| !repository.join(path).is_symlink() && repository.join(path).join(".git").exists())
+    {
+        paths
+            .extend(ignored_paths(&repository.join(&submodule)).into_iter().map(|path| submodule.join(path)));
+    }
+    paths
 }
 
 /// What a build makes, even if it had no need to make it again this time.

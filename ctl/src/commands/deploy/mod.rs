@@ -1,12 +1,14 @@
 //! `relupctl deploy`: builds, pushes, plans, asks and rolls out. Until the rollout starts, only the catalog of releases
 //! changes.
 
+mod assets;
 mod build;
 mod cookie;
 mod deployed;
 mod ignored;
 mod output;
 mod remote;
+mod reverts;
 mod secrets;
 mod step;
 mod text;
@@ -142,7 +144,8 @@ async fn prepare(
     }
     let (app, git) = (deployed.app.as_ref(), Git(project.directory()));
     let missing_work = offer.commit.as_ref().and_then(|next| deployed.missing_work(git, next, &caller));
-    let origin = cookie::Origin::of(&offer, project.directory());
+    let commit = app.and_then(|app| app.commit.as_ref());
+    let origin = cookie::Origin::of(&offer, project.directory(), commit);
     let release = upload::push(session, spec, app, offer, origin, args.retry).await?;
     let quarantine = Risk::of_quarantine(&release).filter(|_| !args.retry);
     if let Some(risk) = quarantine.clone().filter(|_| args.yes || args.dry_run) {
@@ -157,7 +160,15 @@ async fn prepare(
     let (created, incomplete) = plan::create(request(args, selected, &release, method), session).await?;
     let skips = created.plan.as_ref().map(|plan| args.skip.risks(plan, &created.unconfirmed_skips));
     let cookie = cookie::warning(spec, has_new_cookie, &created.changed_keys);
-    let warnings = created.unheeded.into_iter().chain(cookie).chain(missing_work).chain(incomplete).collect();
+    let target = &scope.global.target;
+    let reverts = commit.filter(|_| !target.local).and_then(|commit| {
+        reverts::warning(project, target.env.as_deref(), selected, commit, &created.changed_keys)
+    });
+    let warnings = created
+        .unheeded
+        .into_iter()
+        .chain([cookie, missing_work, reverts, incomplete].into_iter().flatten())
+        .collect();
     let preview = Preview { release, plan: created.plan, changed_keys: created.changed_keys, warnings };
     session.format.print_next(&preview, |preview| text::preview(preview, app, session.verbose))?;
     let risks = Vec::from_iter(overtaken.into_iter().chain(quarantine).chain(skips.into_iter().flatten()));

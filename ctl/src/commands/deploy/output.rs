@@ -98,6 +98,9 @@ mod tests {
         let next = "mkdir out/releases/2; touch out/releases/2/shop.rel";
         assert_eq!(output(&earlier, &format!("{next}; : relup"), "out").await, "old.pem\nreleases\n");
         assert!(output(&earlier, "touch out/log; : relup", "out").await.contains("from an earlier build"));
+        let used = format!("{earlier}; mkdir out/Mnesia.shop");
+        let finds_data = format!("ls -d {WORK}/previous/used.*/out/Mnesia.shop; {RELEASE}");
+        assert_eq!(output(&used, &finds_data, "out").await, "releases\n");
         let tracked = format!("{earlier}; git init -q; git add out/old.pem");
         assert_eq!(output(&tracked, next, "out").await, "old.pem\nreleases\n");
     }

@@ -19,22 +19,29 @@ fingerprint() {
     { stat -L -c '%i %z' -- "$@" || stat -L -f '%i %Fc' -- "$@" || true; } 2>/dev/null | cksum
 }
 
-# Only a release that holds none of the project's own files may be moved.
+# Only a release within the project may be moved, and only if it holds none of the project's own files.
 is_disposable() {
     [ -f "$1/releases/start_erl.data" ] && [ ! -e "$1/.git" ] || return 1
-    case $(pwd -P)/ in "$(cd -- "$1" && pwd -P)"/*) return 1 ;; esac
+    case $(cd -- "$1" && pwd -P) in "$(pwd -P)"/*) ;; *) return 1 ;; esac
     [ -z "$(cd -- "$1" && git ls-files 2>/dev/null)" ]
 }
 
+has_run() {
+    for written in "$1/tmp" "$1/log" "$1/var" "$1"/Mnesia.*; do
+        [ ! -e "$written" ] || return 0
+    done
+    return 1
+}
+
 before() {
-    number=0
     for match in $pattern; do
         match=${match%/}
-        # Build tools leave the files of earlier builds in a release directory. It may hold data, so it is not deleted yet.
+        # Build tools leave the files of earlier builds in a release directory.
         if [ -n "$1" ] && [ ! -L "$match" ] && is_disposable "$match"; then
-            [ "$number" != 0 ] || { rm -rf "$1" && mkdir -p "$1"; }
-            number=$((number + 1))
-            mv -- "$match" "$1/$number"
+            mkdir -p "$1"
+            rm -rf "$1/last"
+            # One that has run may hold data, so no later build deletes it.
+            if has_run "$match"; then mv -- "$match" "$(mktemp -d "$1/used.XXXXXX")"; else mv -- "$match" "$1/last"; fi
         elif [ -e "$match" ]; then
             printf '%s %s\n' "$(fingerprint "$match")" "$match"
         fi
@@ -46,7 +53,7 @@ is_newer() {
 }
 
 after() {
-    newest='' tied='' stale=''
+    newest='' tied='' stale='' moved=''
     for match in $pattern; do
         match=${match%/}
         [ -e "$match" ] || continue
@@ -61,7 +68,8 @@ after() {
     [ -z "$tied" ] || fail "the build wrote both $newest and $tied; hint: make \`archive\` in [build] match only one"
     [ -n "$newest" ] || [ -z "$stale" ] ||
         fail "$stale is from an earlier build; hint: check that \`command\` in [build] succeeds and always writes it"
-    [ -n "$newest" ] || fail "the build did not write $pattern; hint: check \`archive\` in [build]"
+    [ ! -d _build/relupd/previous ] || moved=' (earlier releases are in _build/relupd/previous)'
+    [ -n "$newest" ] || fail "the build did not write $pattern$moved; hint: check \`command\` and \`archive\` in [build]"
     printf %s "$newest"
 }
 

@@ -45,7 +45,13 @@ pub(super) async fn push(
         }
     }
     if let Some(base) = &base {
+        let own = cookie::digest(&offer.manifest);
         offer.manifest = cookie::carried_over(cookie_origin, base, &offer.manifest)?;
+        if cookie_origin == Origin::Unknown && own != cookie::digest(&offer.manifest) {
+            session.format.hint(
+                "note: the release's cookie looks generated, so the deployed one stays; to change it, deploy from the project",
+            );
+        }
     }
     let (built_as, content) = (offer.manifest.built_as(), offer.manifest.content().to_string());
     let build = Build {

@@ -1,10 +1,11 @@
-//! Collects what a release's manifest does not show: its platform, its cookie, where it was built, and the field names of its records.
+//! Collects what a release's manifest does not show: its platform, cookie and assets, where it was built, and the field names of its records.
 
 use relupd_proto::api::v1;
 use relupd_release::archive::Sink;
 use relupd_release::derive::{BuildInfo, is_platform};
 use relupd_release::manifest::{COOKIE, MemberPath, Mode};
 use relupd_release::platform::Platform;
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -18,6 +19,7 @@ pub(super) struct Collector {
     info: BuildInfo,
     pub(super) platform: Option<Platform>,
     pub(super) cookie: Option<Vec<u8>>,
+    pub(super) asset_lists: BTreeMap<String, Vec<u8>>,
 }
 
 impl Collector {
@@ -32,6 +34,7 @@ impl Collector {
             info: BuildInfo { directory, ..BuildInfo::default() },
             platform: None,
             cookie: None,
+            asset_lists: BTreeMap::new(),
         }
     }
 
@@ -52,6 +55,8 @@ impl Sink for Collector {
             self.platform = Platform::of(&program);
         } else if path.as_str() == COOKIE {
             content.read_to_end(self.cookie.insert(Vec::new()))?;
+        } else if let Some(directory) = path.as_str().strip_suffix("/cache_manifest.json") {
+            content.read_to_end(self.asset_lists.entry(directory.to_owned()).or_default())?;
         }
         let ["lib", library, "ebin", file] = *path.as_str().split('/').collect::<Vec<_>>() else {
             return Ok(());

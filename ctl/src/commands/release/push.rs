@@ -38,6 +38,8 @@ pub(crate) struct Offer {
     pub(crate) platform: Option<Platform>,
     /// The content of `releases/COOKIE`.
     pub(crate) cookie: Option<Vec<u8>>,
+    /// The content of each of Phoenix's `cache_manifest.json`, by directory. Empty for a release in another cluster.
+    pub(crate) asset_lists: BTreeMap<String, Vec<u8>>,
     build: v1::BuildInfo,
     files: Files,
 }
@@ -69,6 +71,7 @@ impl Offer {
                 commit: None,
                 platform,
                 cookie,
+                asset_lists: std::mem::take(&mut found.asset_lists),
                 build: found.finish(),
                 files: Files::Archive(source),
             })
@@ -96,6 +99,7 @@ impl Offer {
             commit: app.commit,
             platform,
             cookie,
+            asset_lists: BTreeMap::new(),
             build,
             files: Files::Cluster(Box::new(session)),
         })

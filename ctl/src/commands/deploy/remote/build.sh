@@ -12,7 +12,10 @@ plain_git() {
 umask 022
 cd "$1"
 exec 9>.git/relupd.lock
-flock 9
+flock -n 9 || {
+    echo 'an earlier build of this project still runs on this host; deploy again when it has ended' >&2
+    exit 1
+}
 plain_git index-pack --stdin <"$sent/pack" >/dev/null
 rm -f .git/shallow
 [ ! -s "$sent/shallow" ] || cp "$sent/shallow" .git/shallow

@@ -1,0 +1,51 @@
+//! Notices that a deploy reverts somebody's change to the spec. A deploy that changes only the spec records no commit, so
+//! the ancestry of the deployed commit does not show it.
+
+use crate::project::{Project, Selected};
+use relupd_proto::api::v1;
+use toml::{Table, Value};
+
+/// `changed_keys` differ between the cluster's spec and `selected`. If this checkout has not changed one of them since the
+/// deployed commit, something that it lacks has.
+pub(super) fn warning(
+    project: &Project,
+    environment: Option<&str>,
+    selected: &Selected,
+    deployed: &v1::Commit,
+    changed_keys: &[String],
+) -> Option<String> {
+    let then = project.at_commit(&deployed.id)?.select(environment).ok()?;
+    let keys = unchanged(changed_keys, &then.text.parse().ok()?, &selected.text.parse().ok()?);
+    (!keys.is_empty()).then(|| {
+        format!(
+            "this undoes changes to the spec that were made after the deployed commit: {}",
+            keys.join(", ")
+        )
+    })
+}
+
+fn unchanged<'k>(keys: &'k [String], then: &Table, now: &Table) -> Vec<&'k str> {
+    keys.iter().map(String::as_str).filter(|key| value(then, key) == value(now, key)).collect()
+}
+
+/// For a key within a list, the whole list.
+fn value<'t>(table: &'t Table, key: &str) -> Option<&'t Value> {
+    let (first, rest) = key.split_once('.').unwrap_or((key, ""));
+    match table.get(first.split('[').next()?)? {
+        Value::Table(inner) if !rest.is_empty() => value(inner, rest),
+        found => Some(found),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_that_this_checkout_did_not_change_was_changed_elsewhere() {
+        let then = "keep = 3\nenvironment.A = '1'\nhealth.check = [{ tcp = 'a' }]".parse().unwrap();
+        let now = "keep = 3\nenvironment.A = '2'\nhealth.check = [{ tcp = 'b' }]".parse().unwrap();
+        let keys = ["keep", "environment.A", "environment.B", "health.check[1].tcp"].map(str::to_owned);
+        assert_eq!(unchanged(&keys, &then, &now), ["keep", "environment.B"]);
+    }
+}
