@@ -58,7 +58,10 @@ file "$deploy/systemd/relupd-run@.service" usr/lib/systemd/system/relupd-run@.se
 file "$deploy/systemd/relupd.sysusers" usr/lib/sysusers.d/relupd.conf
 file "$deploy/systemd/relupd.tmpfiles" usr/lib/tmpfiles.d/relupd.conf
 file "$deploy/systemd/50-relupd.rules" usr/share/polkit-1/rules.d/50-relupd.rules
-file "$here/needrestart.conf" etc/needrestart/conf.d/relupd.conf
+# A link, because dpkg keeps a conffile after a downgrade, and released versions then cannot upgrade again.
+file "$here/needrestart.conf" usr/share/relupd/needrestart.conf
+install -d "$root/etc/needrestart/conf.d"
+ln -s /usr/share/relupd/needrestart.conf "$root/etc/needrestart/conf.d/relupd.conf"
 install -d "$root/etc/relupd/apps"
 # What the daemon says of itself, and what relupctl compares: two packages of one program are two versions.
 printf 'version %s\narchitecture %s\n' "$version" "$arch" >"$work/package"
@@ -95,7 +98,6 @@ file "$here/lintian-overrides" usr/share/lintian/overrides/relupd
 
 install -d "$root/DEBIAN"
 for script in postinst prerm postrm; do install -m 755 "$here/$script" "$root/DEBIAN/$script"; done
-find "$root/etc" -type f -printf '/etc/%P\n' | LC_ALL=C sort >"$root/DEBIAN/conffiles"
 mkdir "$work/debian"
 printf 'Source: relupd\n\nPackage: relupd\nArchitecture: any\n' >"$work/debian/control"
 shlibs=$(cd "$work" && dpkg-shlibdeps -O -e "$root/usr/bin/relupd" -e "$root/usr/bin/relupctl" 2>/dev/null |
@@ -104,8 +106,7 @@ size=$(du -sk --apparent-size --exclude=DEBIAN "$root" | cut -f1)
 sed -e "s/@VERSION@/$version/" -e "s/@ARCH@/$arch/" -e "s/@SIZE@/$size/" -e "s/@SHLIBS@/$shlibs/" \
     -e "s/@FORMAT@/$format/" \
     "$here/control.in" >"$root/DEBIAN/control"
-(cd "$root" && find . -type f ! -path './DEBIAN/*' ! -path './etc/*' -printf '%P\n' | LC_ALL=C sort |
-    xargs md5sum >DEBIAN/md5sums)
+(cd "$root" && find . -type f ! -path './DEBIAN/*' -printf '%P\n' | LC_ALL=C sort | xargs md5sum >DEBIAN/md5sums)
 find "$root" -newermt "@$SOURCE_DATE_EPOCH" -exec touch --no-dereference --date="@$SOURCE_DATE_EPOCH" {} +
 
 package=$out/relupd_${version}_$arch.deb

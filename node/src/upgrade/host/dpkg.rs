@@ -111,12 +111,8 @@ const FIELDS: [&str; 12] = [
 /// Minimal installations omit these files, and nothing needs them.
 const DISPENSABLE: [&str; 2] = ["/usr/share/doc/", "/usr/share/man/"];
 
-/// The package's files here are conffiles, which an administrator may edit or delete.
-const CONFIGURATION: &str = "/etc/";
-
 /// Builds a package from the installed files, so that a rollback needs no saved package and restores exactly what ran
-/// here. This works because relupd's package has no diversions, and root owns all of its files. Conffiles are left out:
-/// dpkg then keeps them as they are, and still knows whether they were edited.
+/// here. This works because relupd's package has no configuration files or diversions, and root owns all of its files.
 fn repack(to: &Path) -> Result<(), DpkgError> {
     verify()?;
     let tree = to.with_extension("tree");
@@ -154,8 +150,7 @@ fn verify() -> Result<(), DpkgError> {
 /// A line is either `missing PATH`, or nine flags for the attributes that differ, followed by the path.
 fn is_harmless(line: &str) -> bool {
     let path = line.find(" /").map_or("", |at| &line[at + 1..]);
-    path.starts_with(CONFIGURATION)
-        || (line.starts_with("missing") && DISPENSABLE.iter().any(|place| path.starts_with(place)))
+    line.starts_with("missing") && DISPENSABLE.iter().any(|place| path.starts_with(place))
 }
 
 fn files(tree: &Path) -> io::Result<()> {
@@ -171,8 +166,6 @@ fn files(tree: &Path) -> io::Result<()> {
         if found.is_dir() {
             fs::create_dir_all(&copy)?;
             fs::set_permissions(&copy, found.permissions())?;
-        } else if path.starts_with(CONFIGURATION) {
-            continue;
         } else if found.is_symlink() {
             symlink(fs::read_link(path)?, &copy)?;
         } else {
@@ -233,11 +226,5 @@ mod tests {
         assert!(!is_harmless("missing     /usr/bin/relupd"));
         assert!(!is_harmless("??5??????   /usr/bin/relupd"));
         assert!(!is_harmless("??5??????   /usr/share/doc/relupd/copyright"));
-    }
-
-    #[test]
-    fn an_edited_or_deleted_conffile_does_not_prevent_an_upgrade() {
-        assert!(is_harmless("??5?????? c /etc/needrestart/conf.d/relupd.conf"));
-        assert!(is_harmless("missing   c /etc/needrestart/conf.d/relupd.conf"));
     }
 }
