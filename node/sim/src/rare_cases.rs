@@ -8,7 +8,9 @@ use crate::random::Random;
 use relupd_core::format::Format;
 use relupd_core::ids::AppName;
 use relupd_core::rollout::plan::Goal;
-use relupd_core::spec::{AppSpec, MethodPolicy, OnFailure, Orphan, Permanent, Promote, UpgradePolicy};
+use relupd_core::spec::{
+    AlreadyUnhealthy, AppSpec, MethodPolicy, OnFailure, Orphan, Permanent, Promote, UpgradePolicy,
+};
 use relupd_core::state::rollout::AbortMode;
 use std::time::Duration;
 
@@ -56,6 +58,8 @@ enum Kind {
     AbortedDuringLedgerWrite,
     /// A node cannot record its installation in the ledger.
     LedgerWriteFails,
+    /// One node's app is down when a deploy could upgrade a working node along with it.
+    FailingBesideWorking,
 }
 
 /// Steps in which a node may be running a trial, which it rolls back if it loses contact.
@@ -108,6 +112,7 @@ impl RareCase {
             760..=789 => Kind::AbortedDuringLedgerWrite,
             790..=819 => Kind::LedgerWriteFails,
             820..=879 => Kind::DiesUnseen(RolloutMoment::Installing),
+            880..=939 => Kind::FailingBesideWorking,
             _ => return None,
         };
         Some(Self { kind, random })
@@ -119,7 +124,7 @@ impl RareCase {
             // The remaining voters must be a majority, and no release may fail earlier.
             (shape.voters, shape.odds) = (5, ReleaseOdds::NONE);
         }
-        if self.kind == Kind::NeedsRestartLate {
+        if matches!(self.kind, Kind::NeedsRestartLate | Kind::FailingBesideWorking) {
             shape.format = Format::NEWEST;
         }
         for app in &mut shape.apps {
@@ -154,6 +159,11 @@ impl RareCase {
             }
             Kind::DiesUnseen(RolloutMoment::Installing) => app.upgrade.method = MethodPolicy::Hot,
             Kind::DiesUnseen(_) | Kind::RollbackIsInterrupted => app.upgrade.method = MethodPolicy::Restart,
+            Kind::FailingBesideWorking => {
+                hurry(&mut app.upgrade);
+                (app.upgrade.canary, app.upgrade.method) = (0, MethodPolicy::Restart);
+                app.upgrade.already_unhealthy = AlreadyUnhealthy::Refuse;
+            }
             Kind::BakeIsShort => {
                 let second = Duration::from_secs(1);
                 (app.health.interval, app.health.healthy_after, app.upgrade.bake) = (second, 10, 2 * second);
@@ -199,6 +209,11 @@ impl RareCase {
                 let dies = host_faults(&apps, &HostFault::CannotBoot)
                     .chain(host_faults(&apps, &HostFault::VmKilled));
                 self.trigger(RolloutMoment::Committing, 500, dies.collect())
+            }
+            Kind::FailingBesideWorking => {
+                let dies = host_faults(&apps, &HostFault::CannotBoot)
+                    .chain(host_faults(&apps, &HostFault::VmKilled));
+                self.trigger(RolloutMoment::Preparing, 500, dies.collect())
             }
             Kind::LateReport => {
                 let by = Duration::from_millis(self.random.between(1_000, 3_000));
