@@ -253,7 +253,7 @@ impl StartAttempt {
         Self { incomplete: Some(reason), starts: StartOutcome::Unknown }
     }
 
-    /// Why the configuration providers failed. The test start skips them, so it succeeds all the same.
+    /// Why the configuration providers failed. The test start skips them, so it succeeds anyway.
     pub(super) fn provider_failure(&self) -> Option<&str> {
         let reason = self.incomplete.as_deref().filter(|_| self.starts == StartOutcome::Starts);
         reason.filter(|reason| !reason.starts_with(NOT_STORABLE))

@@ -109,7 +109,7 @@ impl NativeFile {
     }
 }
 
-/// What stands in the way of running a release's native code, one sentence each.
+/// Why a release's native code cannot run, one sentence each.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Obstacles {
     /// The code cannot run on this host.

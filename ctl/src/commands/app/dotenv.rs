@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 #[derive(Debug)]
 pub(super) struct Variable {
     pub(super) value: String,
-    /// The value as it stands in the file, with its quotes.
+    /// The value as written in the file, with its quotes.
     pub(super) written: String,
     pub(super) line: usize,
 }

@@ -1,5 +1,5 @@
 //! Leaves the copies of a deleted static file out of a release. `mix phx.digest` writes compressed and digested copies into
-//! the project, and never deletes them, so Phoenix would go on serving the file.
+//! the project, and never deletes them, so Phoenix would keep serving the file.
 
 use relupd_release::manifest::Manifest;
 use serde::Deserialize;
