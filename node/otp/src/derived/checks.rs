@@ -1,6 +1,7 @@
 //! Asks the VM whether it can be upgraded hot.
 
 use crate::driver::{ErlangDriver, from_link};
+use crate::link::LinkError;
 use crate::settings::ErlangSettings;
 use crate::vm::LinkVersion;
 use relupd_core::chain;
@@ -10,7 +11,10 @@ use relupd_core::spec::HotPolicy;
 use relupd_host::driver::checks::{self, check, not_hot};
 use relupd_release::ApplicationName;
 use relupd_release::beam::source_name;
-use relupd_release::derive::{Changes, Policy, Upgrade, Verdict, is_platform, unconverted_state};
+use relupd_release::derive::{
+    Changes, Observation, Policy, Upgrade, Verdict, is_platform, unconverted_state,
+};
+use std::collections::BTreeSet;
 
 const WHAT: &str = "inspect the VM";
 
@@ -34,6 +38,18 @@ impl ErlangDriver {
         self.verdict_under(changes, &self.policy()).await
     }
 
+    /// The log line lets a verdict be reproduced without the VM. It holds names and counts, and no values.
+    async fn inspect(
+        &self,
+        changes: &Changes,
+        children: &BTreeSet<String>,
+    ) -> Result<Observation, LinkError> {
+        let seen = self.vm.observe(changes, children).await?;
+        let observation = serde_json::json!(seen);
+        tracing::debug!(target: "relupd::observation", app = %self.settings.app, %observation, "inspected the VM");
+        Ok(seen)
+    }
+
     fn policy(&self) -> HotPolicy {
         let ErlangSettings { safe_modules, restart_children, .. } = self.settings.clone();
         HotPolicy { safe_modules, restart_children, ..HotPolicy::default() }
@@ -44,7 +60,7 @@ impl ErlangDriver {
         if self.vm.facts().await.map_err(|error| from_link(WHAT, error))?.link < LinkVersion::DERIVES {
             return Ok(Verdict::Restart(vec![OLD_LINK.to_owned()]));
         }
-        Ok(match self.vm.observe(changes, &hot.restart_children).await {
+        Ok(match self.inspect(changes, &hot.restart_children).await {
             Ok(seen) => Verdict::of(changes, Some(&seen), policy),
             Err(error) => Verdict::Restart(vec![format!("cannot inspect the VM: {error}")]),
         })
@@ -111,7 +127,7 @@ impl ErlangDriver {
             Ok(changes) => changes,
             Err(error) => return unknown(chain(&*error)),
         };
-        let seen = match self.vm.observe(&changes, &self.settings.restart_children).await {
+        let seen = match self.inspect(&changes, &self.settings.restart_children).await {
             Ok(seen) => seen,
             Err(error) => return unknown(error.to_string()),
         };

@@ -1,9 +1,11 @@
 //! What a VM holds that bears on a set of changes.
 
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Leaves out the processes that the upgrade replaces anyway: listed children, and LiveViews that remount.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Observation {
     /// The number of processes that each module started, or that are registered under its name.
     pub processes: BTreeMap<String, u64>,
@@ -28,7 +30,7 @@ pub struct Observation {
 }
 
 /// Where a value is stored.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Holder {
     /// The state of generic servers with this callback module.
     State(String),
@@ -39,7 +41,7 @@ pub enum Holder {
     PersistentTerm,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldShape {
     /// An index into the changed shapes.
     pub shape: usize,
@@ -48,7 +50,7 @@ pub struct HeldShape {
 }
 
 /// A fun of a changed module. Funs of the form `fun M:F/A` always call the current code, and are not listed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldFun {
     pub module: String,
     pub name: String,
