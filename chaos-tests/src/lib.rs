@@ -15,6 +15,8 @@ pub mod compare;
 pub mod crash;
 pub mod crowd;
 pub mod ctl;
+#[path = "../../node/sim/src/figures.rs"]
+mod figures;
 pub mod history;
 pub mod hosts;
 pub mod http;

@@ -7,6 +7,7 @@ pub mod clock;
 pub mod coverage;
 pub mod daemon;
 pub mod disk;
+pub mod figures;
 pub mod genesis;
 pub mod host;
 pub mod intervention;

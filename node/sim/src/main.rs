@@ -4,7 +4,8 @@
 use anyhow::Context as _;
 use clap::Parser;
 use relupd_core::format::Format;
-use relupd_sim::report::{Figure, SimReport, bug_figures, thousand_node_figures};
+use relupd_sim::figures::{Figure, RunReport};
+use relupd_sim::report::{bug_figures, note_coverage, thousand_node_figures};
 use relupd_sim::run::{Case, RunSummary, run, run_seeds, shrink};
 use relupd_sys::clock::monotonic;
 use std::fmt::{self, Display, Formatter};
@@ -181,52 +182,41 @@ fn many(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     if arguments.table {
         println!("{}", summary.coverage.table());
     }
-    let mut figures = figures(&summary, took, arguments.threads);
+    let mut report = RunReport::default();
+    report.extend(figures(&summary, took, arguments.threads));
     // Only the full report needs these figures; `make sim-bugs` itself fails if a bug is not caught.
     if arguments.measure {
-        figures.extend(bug_figures(&arguments.patches, &arguments.bugs));
+        report.extend(bug_figures(&arguments.patches, &arguments.bugs));
     }
     if arguments.nodes > 0 {
-        figures.extend(thousand_node_figures(arguments.nodes));
+        report.extend(thousand_node_figures(arguments.nodes));
     }
-    for figure @ Figure { name, value, unit, bound, ok } in &figures {
-        let bound = bound.as_deref().unwrap_or("reported");
-        let mark = match (ok, figure.is_speed()) {
-            (true, _) => "",
-            (false, true) => " MISSED",
-            (false, false) => " NOT MET",
-        };
-        println!("{name} {value:.1} {unit} ({bound}){mark}");
-    }
-    let report = SimReport::new(&summary, figures);
-    for name in &report.never_reached {
+    println!("{}", report.table());
+    for name in summary.coverage.never_reached() {
         println!("never reached: {name}");
     }
-    for name in &report.unknown_changes {
+    for name in summary.coverage.unknown_changes() {
         println!("unlisted transition: {name}");
     }
     if let Some(path) = &arguments.report {
-        write(path, &report)?;
+        note_coverage(&mut report, &summary);
+        report.write(path)?;
     }
-    let complete = report.never_reached.is_empty()
-        && report.unknown_changes.is_empty()
-        && report.figures.iter().all(|figure| figure.ok || figure.is_speed() && !arguments.measure);
-    let sound = summary.broken.is_empty() && (complete || summary.seeds < FULL_COVERAGE_SEEDS);
+    let sound = summary.broken.is_empty()
+        && (report.passes(arguments.measure) || summary.seeds < FULL_COVERAGE_SEEDS);
     Ok(if sound { ExitCode::SUCCESS } else { ExitCode::from(3) })
 }
 
 fn figures(summary: &RunSummary, took: Duration, threads: usize) -> Vec<Figure> {
     let seeds = summary.seeds as f64;
+    let rate = seeds / took.as_secs_f64();
     vec![
-        Figure::at_least("seeds_run", seeds, "seeds", FULL_COVERAGE_SEEDS as f64),
-        Figure::at_most("invariant_violations", summary.broken.len() as f64, "seeds", 0.0),
-        Figure::at_least(
-            "seeds_per_second",
-            seeds / took.as_secs_f64(),
-            "1/s",
-            SEEDS_PER_CORE * threads as f64,
-        ),
-        Figure::reported("events_per_seed", summary.events as f64 / seeds.max(1.0), "events"),
+        Figure::at_least("seeds_run", summary.seeds, FULL_COVERAGE_SEEDS),
+        Figure::exactly("invariant_violations", summary.broken.len() as u64, 0),
+        Figure::exactly("never_reached", summary.coverage.never_reached().len() as u64, 0),
+        Figure::exactly("unlisted_transitions", summary.coverage.unknown_changes().len() as u64, 0),
+        Figure::at_least_per_second("seeds_per_second", rate, SEEDS_PER_CORE * threads as f64),
+        Figure::measured("events_per_seed", summary.events as f64 / seeds.max(1.0), "events"),
     ]
 }
 
@@ -239,12 +229,4 @@ fn print_broken(summary: &RunSummary) {
 /// The program name as invoked, so that printed commands can be pasted.
 fn program() -> String {
     std::env::args().next().unwrap_or_else(|| "relupd-sim".to_owned())
-}
-
-fn write(path: &Path, report: &SimReport) -> anyhow::Result<()> {
-    if let Some(folder) = path.parent() {
-        std::fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
-    }
-    let text = serde_json::to_string_pretty(report)?;
-    std::fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))
 }

@@ -2,6 +2,7 @@
 //! `node/sim/bugs`, and one rollout over a thousand nodes.
 
 use crate::coverage::Named as _;
+use crate::figures::{Figure, RunReport};
 use crate::genesis::{self, Shape, VERSIONS};
 use crate::host::ReleaseOdds;
 use crate::intervention::{Intervention, OperatorOrder};
@@ -16,61 +17,21 @@ use relupd_core::spec::{AlreadyUnhealthy, Permanent, Promote};
 use relupd_core::state::rollout::Phase;
 use relupd_raft::Options;
 use relupd_sys::clock::monotonic;
-use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
-#[derive(Debug, Serialize)]
-pub struct SimReport {
-    pub figures: Vec<Figure>,
-    /// Group, name, and how often it was reached.
-    pub reached: BTreeMap<&'static str, BTreeMap<&'static str, u64>>,
-    pub never_reached: Vec<String>,
-    pub unknown_changes: Vec<String>,
-    /// For each seed that broke a promise, the command that replays it.
-    pub broken: Vec<String>,
-}
-
-#[derive(Debug, Serialize)]
-pub struct Figure {
-    pub name: &'static str,
-    pub value: f64,
-    pub unit: &'static str,
-    /// `None` if the figure is only reported.
-    pub bound: Option<String>,
-    pub ok: bool,
-}
-
-impl Figure {
-    pub fn at_least(name: &'static str, value: f64, unit: &'static str, least: f64) -> Self {
-        Self { name, value, unit, bound: Some(format!(">= {least}")), ok: value >= least }
+/// Notes how often each name was reached, what was not, and the command that replays each seed that broke a promise.
+pub fn note_coverage(report: &mut RunReport, summary: &RunSummary) {
+    for (group, counts) in summary.coverage.figures() {
+        let counts = Vec::from_iter(counts.iter().map(|(name, count)| format!("{name} {count}")));
+        report.note(format!("reached {group}: {}", counts.join(", ")));
     }
-
-    pub fn at_most(name: &'static str, value: f64, unit: &'static str, most: f64) -> Self {
-        Self { name, value, unit, bound: Some(format!("<= {most}")), ok: value <= most }
-    }
-
-    pub fn reported(name: &'static str, value: f64, unit: &'static str) -> Self {
-        Self { name, value, unit, bound: None, ok: true }
-    }
-
-    /// Whether it depends on the machine.
-    pub fn is_speed(&self) -> bool {
-        matches!(self.unit, "s" | "us" | "1/s")
-    }
-}
-
-impl SimReport {
-    pub fn new(summary: &RunSummary, figures: Vec<Figure>) -> Self {
-        Self {
-            figures,
-            reached: summary.coverage.figures(),
-            never_reached: summary.coverage.never_reached(),
-            unknown_changes: summary.coverage.unknown_changes().iter().cloned().collect(),
-            broken: summary.broken.keys().map(|seed| format!("relupd-sim --seed {seed}")).collect(),
-        }
-    }
+    report.failures("never reached", &summary.coverage.never_reached());
+    report
+        .failures("unlisted transition", &Vec::from_iter(summary.coverage.unknown_changes().iter().cloned()));
+    let replays = Vec::from_iter(summary.broken.keys().map(|seed| format!("relupd-sim --seed {seed}")));
+    report.failures("broken", &replays);
 }
 
 /// Counts the deliberate bugs that were caught. `results` comes from `bugs/run.sh`: name, promise and seed of
@@ -93,10 +54,10 @@ fn count_bugs(names: &BTreeSet<String>, results: &str) -> Vec<Figure> {
     });
     let promises: BTreeMap<&str, &str> = lines.collect();
     let is_caught = |name: &&String| promises.get(name.as_str()).is_some_and(|promise| *promise != "-");
-    let (caught, total) = (names.iter().filter(is_caught).count() as f64, names.len() as f64);
+    let (caught, total) = (names.iter().filter(is_caught).count() as u64, names.len() as u64);
     vec![
-        Figure::at_least("deliberate_bugs_caught", caught, "bugs", total),
-        Figure::at_least("deliberate_bugs_total", total, "bugs", 30.0),
+        Figure::at_least("deliberate_bugs_caught", caught, total),
+        Figure::at_least("deliberate_bugs_total", total, 30),
     ]
 }
 
@@ -135,13 +96,13 @@ pub fn thousand_node_figures(hosts: usize) -> Vec<Figure> {
     let bytes = world.raft_bytes.unwrap_or_default() as f64;
     vec![
         Figure::at_most("thousand_node_rollout_s", wall.as_secs_f64(), "s", 60.0),
-        Figure::at_least("thousand_node_completed", f64::from(phase == Some(Phase::Completed)), "", 1.0),
-        Figure::at_most("thousand_node_violations", f64::from(u8::from(broken.is_some())), "", 0.0),
-        Figure::reported("thousand_node_virtual_s", world.now.as_secs_f64(), "s"),
-        Figure::reported("thousand_node_raft_bytes_per_node", bytes / hosts as f64, "bytes"),
-        Figure::reported("thousand_node_leader_cpu_s", world.leader_time.as_secs_f64(), "s"),
-        Figure::reported("state_bytes_at_1000_nodes", state.encode().len() as f64, "bytes"),
-        Figure::reported("apply_us_p99_at_1000_nodes", micros(applies.quantile(990)), "us"),
+        Figure::exactly("thousand_node_completed", u64::from(phase == Some(Phase::Completed)), 1),
+        Figure::exactly("thousand_node_violations", u64::from(broken.is_some()), 0),
+        Figure::measured("thousand_node_virtual_s", world.now.as_secs_f64(), "s"),
+        Figure::measured("thousand_node_raft_bytes_per_node", bytes / hosts as f64, "bytes"),
+        Figure::measured("thousand_node_leader_cpu_s", world.leader_time.as_secs_f64(), "s"),
+        Figure::measured("state_bytes_at_1000_nodes", state.encode().len() as f64, "bytes"),
+        Figure::measured("apply_us_p99_at_1000_nodes", micros(applies.quantile(990)), "us"),
         Figure::at_most("step_us_p99_at_1000_nodes", micros(world.wall_times.quantile(990)), "us", 5000.0),
     ]
 }
@@ -203,20 +164,27 @@ fn one_rollout() -> Schedule {
 mod tests {
     use super::*;
 
+    /// The bugs that were caught, all bugs, and whether that passes.
+    fn counts(figures: Vec<Figure>) -> (f64, f64, bool) {
+        let mut report = RunReport::default();
+        report.extend(figures);
+        let value = |name| report.value(name).unwrap();
+        (value("deliberate_bugs_caught"), value("deliberate_bugs_total"), report.observed())
+    }
+
     #[test]
     fn a_bug_that_survives_or_was_never_run_counts_as_not_caught() {
         let names = ["bake-is-skipped", "hidden", "new"].map(str::to_owned).into();
         let results = "bake-is-skipped\tS6\tseed 1\nhidden\t-\tsurvives 300 seeds\ndeleted\tS1\tseed 1\n";
-        let figures = count_bugs(&names, results);
-        assert_eq!(figures.iter().map(|figure| figure.value).collect::<Vec<_>>(), [1.0, 3.0]);
-        assert!(!figures[0].ok);
+        assert_eq!(counts(count_bugs(&names, results)), (1.0, 3.0, false));
     }
 
     #[test]
     fn without_results_nothing_is_caught() {
         let figures =
             bug_figures(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/bugs")), Path::new("nowhere"));
-        assert!(figures[1].ok, "{:?}", figures[1]);
-        assert!(!figures[0].ok, "{:?}", figures[0]);
+        let (caught, total, passes) = counts(figures);
+        assert!(total >= 30.0, "only {total} patches were found");
+        assert_eq!((caught, passes), (0.0, false));
     }
 }
