@@ -25,12 +25,12 @@ demo:
 	@./deploy/setup.sh demo
 	@echo "compiling relupd, relupctl and the demo: about five minutes the first time"
 	nice -n 19 ./deploy/samples.sh guestbook & \
-		$(CARGO) build --workspace --all-features --bin relupd --bin relupctl --bin chaos-demo && wait $$!
-	./target/debug/chaos-demo --directory target/demo $(if $(KEEP),--keep)
+		$(CARGO) build --workspace --all-features --bin relupd --bin relupctl --bin chaos && wait $$!
+	./target/debug/chaos demo --directory target/demo $(if $(KEEP),--keep)
 
 # Stops the cluster that `make demo KEEP=1` left running.
 clean-demo:
-	./target/debug/chaos-demo --directory target/demo --stop
+	./target/debug/chaos demo --directory target/demo --stop
 
 # Every change must pass this.
 test: setup
@@ -53,12 +53,12 @@ lint:
 debug:
 	$(CARGO) build --workspace --all-features
 
-# The test and benchmark binaries. Always the same set of packages, so that cargo compiles each library once.
+# `chaos` and the programs that it starts. Always the same set of packages, so that cargo compiles each library once.
 harness:
 	$(CARGO) build --release -p relupd -p relupctl -p chaos-tests
 
 bench: setup harness programs
-	./target/release/chaos-bench --directory target/bench --programs target/dist
+	./target/release/chaos bench $(MEASURE) --directory target/bench --programs target/dist
 
 # Runs the daemon's code in the seeded simulator, and writes target/sim/report.json. Freed memory is not returned to
 # the OS, because a thousand nodes keep reusing the same pages.
@@ -77,7 +77,7 @@ sim-bugs:
 
 # The packaged programs and the test harness. Only a run that measures needs an optimised harness.
 HARNESS = ./target/$(if $(MEASURE),release,debug)
-HOSTS = $(HARNESS)/chaos-hosts --programs target/dist
+HOSTS = $(HARNESS)/chaos hosts --programs target/dist
 hosts: programs $(if $(MEASURE),harness,debug)
 
 # The binaries in the package.
@@ -102,7 +102,7 @@ chaos: setup hosts
 upgrade: setup hosts
 	mkdir -p target/chaos
 	for version in $(or $(RELEASED),$$(./deploy/released.sh)); do \
-		released=$$(./deploy/released.sh $$version programs) && $(HARNESS)/chaos-hosts $(MEASURE) --programs $$released \
+		released=$$(./deploy/released.sh $$version programs) && $(HARNESS)/chaos hosts $(MEASURE) --programs $$released \
 			--hosts 4 --report target/chaos/upgrade-$$version.json upgrade --to target/dist || exit 1; \
 	done
 
@@ -116,12 +116,12 @@ rehearsals: hosts
 # Runs ordinary releases through every kind of rollout on a real systemd host, under load. Needs root. OTP=27 or OTP=29
 # builds and runs them on the Debian release with that OTP. To select releases: make zoo RELEASES="mnesia umlauts"
 zoo: setup hosts
-	$(HARNESS)/chaos-zoo --programs target/dist --report target/zoo/report.json $(if $(OTP),--otp $(OTP)) $(RELEASES)
+	$(HARNESS)/chaos zoo --programs target/dist --report target/zoo/report.json $(if $(OTP),--otp $(OTP)) $(RELEASES)
 
 # Deploys ordinary changes with derived relups and compares each result with a fresh boot, on this machine's OTP and
 # on the newest one. To select changes: make changes CHANGES="tax-rate struct-field"
 NEWEST_OTP = target/tools/conda/elixir
-DIFFERENTIAL = $(HARNESS)/chaos-changes --programs target/dist $(MEASURE)
+DIFFERENTIAL = $(HARNESS)/chaos changes --programs target/dist $(MEASURE)
 changes: setup hosts
 	./deploy/setup.sh newest-otp
 	$(DIFFERENTIAL) $(CHANGES)
@@ -143,7 +143,7 @@ overlap: setup hosts
 # To select parts: make compare ONLY="hot commits"
 compare: setup programs harness
 	./deploy/setup.sh compare
-	./target/release/chaos-compare --programs target/dist $(addprefix --only ,$(ONLY))
+	./target/release/chaos compare $(MEASURE) --programs target/dist $(addprefix --only ,$(ONLY))
 
 # Runs random faults and commands, drawn from a seed, on real systemd hosts. Set SEED to repeat a walk.
 MINUTES ?= 10
@@ -158,7 +158,7 @@ LAYOUTS ?= whole shared mixed
 CELLS ?= 160
 crash-matrix: setup debug
 	ended=0; for layout in $(LAYOUTS); do \
-		./target/debug/chaos-crash $(MEASURE) --layout $$layout --directory target/crash-matrix/$$layout \
+		./target/debug/chaos crash $(MEASURE) --layout $$layout --directory target/crash-matrix/$$layout \
 			$(if $(CELLS),--cells $(CELLS),--hangs 100) || ended=1; \
 	done; exit $$ended
 

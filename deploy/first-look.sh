@@ -30,7 +30,7 @@ cd "$work/relupd"
 # The heading after the first hot rollout.
 while IFS= read -r line; do
     printf '%s\n' "$line"
-    case $line in *'4. 0.3.0 fails its health checks'*) seen="$SECONDS $(($(cpu_s) - cpu))" ;; esac
+    case $line in *'0.3.0 fails its health checks'*) seen="$SECONDS $(($(cpu_s) - cpu))" ;; esac
 done < <(make demo 2>&1)
 wait $!
 demo=$SECONDS

@@ -24,7 +24,7 @@ samples=$!
 wait "$samples"
 
 # See chaos-tests/src/needs.rs.
-unmet=$(./target/debug/chaos-hosts check)
+unmet=$(./target/debug/chaos hosts check)
 filter="all()"
 while read -r module why; do
     [ -n "$module" ] || continue

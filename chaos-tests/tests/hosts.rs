@@ -5,8 +5,8 @@
 mod needs_hosts {
     use std::process::Command;
 
-    fn run(program: &str, arguments: &[&str]) {
-        let output = Command::new(program).args(arguments).output().unwrap();
+    fn run(arguments: &[&str]) {
+        let output = Command::new(env!("CARGO_BIN_EXE_chaos")).args(arguments).output().unwrap();
         let stdout = String::from_utf8_lossy(&output.stdout);
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{stdout}\n{stderr}");
@@ -14,28 +14,28 @@ mod needs_hosts {
 
     #[test]
     fn a_cluster_installed_from_the_package_hot_upgrades_an_app() {
-        run(env!("CARGO_BIN_EXE_chaos-hosts"), &["--hosts", "3", "smoke"]);
+        run(&["hosts", "--hosts", "3", "smoke"]);
     }
 
     #[test]
     #[ignore = "slow: make test-all runs it"]
     fn host_variables_hooks_crashes_and_drains_work_under_systemd() {
-        run(env!("CARGO_BIN_EXE_chaos-hosts"), &["--hosts", "3", "smoke", "--full"]);
+        run(&["hosts", "--hosts", "3", "smoke", "--full"]);
     }
 
     #[test]
     fn bare_hosts_are_set_up_and_reached_over_ssh() {
-        run(env!("CARGO_BIN_EXE_chaos-hosts"), &["--hosts", "5", "setup"]);
+        run(&["hosts", "--hosts", "5", "setup"]);
     }
 
     #[test]
     fn adoption_low_ports_and_crashes_at_boot_work_under_systemd() {
-        run(env!("CARGO_BIN_EXE_chaos-hosts"), &["--hosts", "2", "takeover"]);
+        run(&["hosts", "--hosts", "2", "takeover"]);
     }
 
     /// `make zoo` runs the others.
     #[test]
     fn an_ordinary_release_is_deployed_unmodified() {
-        run(env!("CARGO_BIN_EXE_chaos-zoo"), &["plain_mix"]);
+        run(&["zoo", "plain_mix"]);
     }
 }

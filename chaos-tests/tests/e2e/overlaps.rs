@@ -1,4 +1,4 @@
-//! Overlaps, for apps that the daemon starts itself. `chaos-hosts overlap` covers systemd and redirects.
+//! Overlaps, for apps that the daemon starts itself. `chaos hosts overlap` covers systemd and redirects.
 
 use crate::distribution::cluster;
 use crate::support::{TestCluster, assert_says, quick};

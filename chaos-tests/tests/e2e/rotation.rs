@@ -1,4 +1,4 @@
-//! Rotations of the CA, and renewals of operators' certificates. `chaos-hosts rotation` adds VMs, faults and clocks.
+//! Rotations of the CA, and renewals of operators' certificates. `chaos hosts rotation` adds VMs, faults and clocks.
 
 use crate::support::{TestCluster, assert_says};
 use chaos_tests::cluster::APP;

@@ -100,7 +100,7 @@ pub async fn play(
                 show.say(&format!("  ✗ {what}"));
                 let size = walk.hosts.all().len();
                 show.say(&format!(
-                    "    replay: chaos-hosts --hosts {size} walk --seed {} --leg {number} --from {from}",
+                    "    replay: chaos hosts --hosts {size} walk --seed {} --leg {number} --from {from}",
                     options.seed
                 ));
                 show.block(&leg.to_string());

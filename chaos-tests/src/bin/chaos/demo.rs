@@ -1,17 +1,17 @@
-//! Demonstrates relupd on one machine: three daemons, a real release under load, and several failures. Exits with 0
+//! Demonstrates relupd on one machine: three daemons, a real release under load, and several failures. Passes
 //! only if everything that is promised was observed.
 
+use crate::common::{self, Options};
 use anyhow::{Context as _, bail};
-use chaos_tests::artifacts::{Binaries, Samples};
+use chaos_tests::artifacts::Samples;
 use chaos_tests::cluster::{self, LocalCluster, SpecConfig};
 use chaos_tests::report::{RunReport, Show};
 use chaos_tests::scenes::{self, SceneContext};
-use clap::Parser;
+use clap::Args;
 use std::fs::{self, DirEntry};
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 use std::time::Duration;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::runtime::Builder;
 
 /// Pushed in this order. The first is installed first.
 const VERSIONS: [&str; 5] = ["0.1.0", "0.2.0", "0.3.0", "0.3.1", "0.4.0"];
@@ -19,9 +19,8 @@ const VERSIONS: [&str; 5] = ["0.1.0", "0.2.0", "0.3.0", "0.3.1", "0.4.0"];
 /// Marks the directory as the demo's own.
 const MARKER: &str = "made-by-chaos-demo";
 
-#[derive(Debug, Parser)]
-#[command(name = "chaos-demo", about = "Demonstrates relupd on this machine, and checks what it promises")]
-struct Arguments {
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
     /// Directory for all files; files of an earlier run there are removed
     #[arg(long, value_name = "DIR", default_value = "target/demo")]
     directory: PathBuf,
@@ -31,48 +30,21 @@ struct Arguments {
     /// Stop what an earlier run has left running, then exit
     #[arg(long, conflicts_with = "keep")]
     stop: bool,
-    /// Directory of relupd and relupctl [default: this program's directory]
-    #[arg(long, value_name = "DIR")]
-    bin_dir: Option<PathBuf>,
 }
 
-#[tokio::main]
-async fn main() -> ExitCode {
-    let arguments = Arguments::parse();
-    let ended = tokio::select! {
-        ended = run(&arguments) => ended,
-        signal = interrupted() => signal.and_then(|()| bail!("interrupted; all child processes were stopped")),
-    };
-    match ended {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::FAILURE,
-        Err(error) => {
-            eprintln!("\nthe demo failed: {error:#}\nlogs are below {}", arguments.directory.display());
-            ExitCode::FAILURE
-        }
-    }
+pub(crate) fn main(options: &Options, arguments: &Arguments) -> anyhow::Result<bool> {
+    common::until_interrupted(&mut Builder::new_multi_thread(), run(options, arguments))
+        .with_context(|| format!("the demo failed (logs are below {})", arguments.directory.display()))
 }
 
-async fn interrupted() -> anyhow::Result<()> {
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-    tokio::select! {
-        _ = interrupt.recv() => {}
-        _ = terminate.recv() => {}
-    }
-    Ok(())
-}
-
-async fn run(arguments: &Arguments) -> anyhow::Result<bool> {
+async fn run(options: &Options, arguments: &Arguments) -> anyhow::Result<bool> {
     let show = Show::Stdout;
     let directory = std::path::absolute(&arguments.directory)?;
     if arguments.stop {
         cluster::clean_up(&directory);
         return Ok(true);
     }
-    let binaries = match &arguments.bin_dir {
-        Some(directory) => Binaries::in_directory(directory)?,
-        None => Binaries::of_this_build()?,
-    };
+    let binaries = options.binaries()?;
     remove_earlier_run(&directory)?;
     show.heading("1. One command deploys an edit, and the app keeps its state and its connections");
     scenes::deploy_one_line(&directory.join("developer"), &binaries.relupctl, show)
@@ -91,7 +63,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<bool> {
     played?;
     show.heading("Summary");
     show.block(&report.table());
-    let observed = report.observed();
+    let observed = report.passes(options.measure);
     show.say(&format!(
         "\n{}; figures: {}",
         if observed { "everything promised was observed" } else { "NOT everything promised was observed" },
@@ -139,7 +111,7 @@ fn remove_earlier_run(directory: &Path) -> anyhow::Result<()> {
             directory.display()
         );
     }
-    fs::write(&marker, "made by chaos-demo, which removes everything here when it runs again\n")?;
+    fs::write(&marker, "made by `chaos demo`, which removes everything here when it runs again\n")?;
     cluster::clean_up(directory);
     for entry in entries.iter().filter(|entry| entry.file_name() != MARKER) {
         let path = entry.path();

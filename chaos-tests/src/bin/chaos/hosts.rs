@@ -1,6 +1,7 @@
 //! Boots real systemd hosts in namespaces of their own, plays a scene on them, and removes them.
 
-use anyhow::{Context as _, bail};
+use crate::common::{self, Options};
+use anyhow::bail;
 use chaos_tests::artifacts::{Binaries, ElixirSamples, Samples, choirs};
 use chaos_tests::hosts::cells::Cell;
 use chaos_tests::hosts::chaos::{self, ChaosOptions};
@@ -8,26 +9,21 @@ use chaos_tests::hosts::faults::HostFault;
 use chaos_tests::hosts::host::Disks;
 use chaos_tests::hosts::image::{Image, Suite, build_root};
 use chaos_tests::hosts::incidents::{self, Incident};
-use chaos_tests::hosts::sandbox::{self, Sandbox};
+use chaos_tests::hosts::sandbox;
 use chaos_tests::hosts::walk::{self, WalkOptions};
 use chaos_tests::hosts::{
-    ContainerHosts, ansible, audit, distribution, install, moves, overlap, recovery, rotation, servicing,
-    setup, smoke, upgrade,
+    ContainerHosts, ansible, audit, distribution, moves, overlap, recovery, rotation, servicing, setup,
+    smoke, upgrade,
 };
 use chaos_tests::needs;
 use chaos_tests::report::{RunReport, Show};
-use clap::{Parser, Subcommand};
+use clap::{Args, Subcommand};
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 use std::time::Duration;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::runtime::Builder;
 
-/// Images and runs are kept here.
-const HOSTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/hosts");
-
-#[derive(Debug, Parser)]
-#[command(about = "Boots real systemd hosts and plays a scene on them; needs root")]
-struct Arguments {
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
     #[command(subcommand)]
     scene: Scene,
     /// Number of hosts
@@ -36,15 +32,9 @@ struct Arguments {
     /// Keep the run's files if it fails
     #[arg(long, global = true)]
     keep: bool,
-    /// Also fail if a target for time, memory or CPU is missed; needs an idle machine
-    #[arg(long, global = true)]
-    measure: bool,
     /// Write the figures to this file
     #[arg(long, global = true, value_name = "FILE")]
     report: Option<PathBuf>,
-    /// Directory of relupd and relupctl [default: this program's directory]
-    #[arg(long, global = true, value_name = "DIRECTORY")]
-    programs: Option<PathBuf>,
 }
 
 #[derive(Clone, Debug, Subcommand)]
@@ -147,44 +137,34 @@ impl Arguments {
 
     /// The zoo has the same systems to build with.
     async fn choirs(&self) -> anyhow::Result<PathBuf> {
-        let zoo = Path::new(HOSTS).with_file_name("zoo");
-        std::fs::create_dir_all(&zoo)?;
-        choirs(self.suite()?.map(|suite| build_root(suite, &zoo)).transpose()?.as_deref()).await
+        let zoo = Path::new(common::ZOO);
+        std::fs::create_dir_all(zoo)?;
+        choirs(self.suite()?.map(|suite| build_root(suite, zoo)).transpose()?.as_deref()).await
     }
 }
 
-fn main() -> anyhow::Result<ExitCode> {
-    let arguments = Arguments::parse();
+pub(crate) fn main(options: &Options, arguments: &Arguments) -> anyhow::Result<bool> {
     if matches!(arguments.scene, Scene::Check) {
         for (module, why) in needs::unmet() {
             Show::Stdout.say(&format!("{module} {}", why.replace('\n', " ")));
         }
-        return Ok(ExitCode::SUCCESS);
+        return Ok(true);
     }
     if !sandbox::is_inside() {
-        prepare(&arguments)?;
+        prepare(arguments)?;
         match sandbox::enter()? {}
     }
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    runtime.block_on(async {
-        let (mut term, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-        tokio::select! {
-            ended = run(&arguments) => ended,
-            _ = term.recv() => bail!("interrupted"),
-            _ = interrupt.recv() => bail!("interrupted"),
-        }
-    })
+    common::until_interrupted(Builder::new_multi_thread().worker_threads(2), run(options, arguments))
 }
 
 /// Needs the machine's own network, so it runs before the sandbox is entered.
 fn prepare(arguments: &Arguments) -> anyhow::Result<()> {
-    let for_ansible = || ansible::missing().filter(|_| matches!(arguments.scene, Scene::Ansible));
-    if let Some(why) = sandbox::missing().or_else(for_ansible) {
+    common::require_hosts()?;
+    if let Some(why) = ansible::missing().filter(|_| matches!(arguments.scene, Scene::Ansible)) {
         bail!("{why}");
     }
-    std::fs::create_dir_all(HOSTS)?;
-    Image::ensure(arguments.suite()?.unwrap_or(Suite::Bookworm), Path::new(HOSTS))?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    common::image(arguments.suite()?)?;
+    let runtime = Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         Samples::shared().await?;
         arguments.choirs().await?;
@@ -192,18 +172,9 @@ fn prepare(arguments: &Arguments) -> anyhow::Result<()> {
     })
 }
 
-async fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
-    let directory = Path::new(HOSTS);
-    let binaries = match &arguments.programs {
-        Some(directory) => Binaries::in_directory(directory)?,
-        None => Binaries::of_this_build()?,
-    };
-    let samples = Samples::shared().await?;
-    let sandbox = Sandbox::new(directory)?;
-    let package = install::build_package(&binaries, sandbox.directory())?;
-    let image = Image::ensure(arguments.suite()?.unwrap_or(Suite::Bookworm), directory)?;
-    let mut hosts =
-        ContainerHosts::boot(sandbox, &image, &package, binaries, arguments.hosts, Disks::Small).await?;
+async fn run(options: &Options, arguments: &Arguments) -> anyhow::Result<bool> {
+    let (image, samples) = (common::image(arguments.suite()?)?, Samples::shared().await?);
+    let mut hosts = common::boot(options, &image, arguments.hosts, Disks::Small).await?;
     let played = play(arguments, &mut hosts, &image, &samples).await;
     if let Err(error) = &played {
         // Also before the logs: the output may be truncated.
@@ -214,13 +185,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         }
     }
     hosts.end()?;
-    let report = played?;
-    Show::Stdout.say(&report.table());
-    if let Some(path) = &arguments.report {
-        report.clone().write_into(path).context("cannot write the report")?;
-    }
-    let good = if arguments.measure { report.within_bounds() } else { report.observed() };
-    Ok(if good { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    options.conclude(played?, arguments.report.as_deref())
 }
 
 async fn play(

@@ -1,0 +1,75 @@
+//! Measures relupd against its bounds.
+
+use crate::common::{self, Options};
+use chaos_tests::artifacts::Binaries;
+use chaos_tests::bench::{Benchmarks, FIGURES};
+use chaos_tests::cluster;
+use chaos_tests::report::{RunReport, machine};
+use clap::Args;
+use std::fs;
+use std::path::{Path, PathBuf};
+use tokio::runtime::Builder;
+
+/// Removed before a run. The sample app stays, since building it takes long.
+const CLUSTERS: [&str; 14] = [
+    "aging",
+    "idle",
+    "fake",
+    "real",
+    "driver",
+    "cuts",
+    "looks",
+    "websockets",
+    "mix",
+    "large",
+    "crowd",
+    "canary",
+    "deploy",
+    "web",
+];
+
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
+    /// Directory for all files; clusters of an earlier run there are removed
+    #[arg(long, value_name = "DIR", default_value = "target/bench")]
+    directory: PathBuf,
+    /// Measure only this figure; may be repeated
+    #[arg(long, value_name = "NAME", value_parser = FIGURES)]
+    only: Vec<String>,
+}
+
+pub(crate) fn main(options: &Options, arguments: &Arguments) -> anyhow::Result<bool> {
+    common::until_interrupted(&mut Builder::new_multi_thread(), run(options, arguments))
+}
+
+async fn run(options: &Options, arguments: &Arguments) -> anyhow::Result<bool> {
+    let directory = std::path::absolute(&arguments.directory)?;
+    let (binaries, programs) = (Binaries::of_this_build()?, options.binaries()?);
+    remove_earlier_run(&directory)?;
+    let bench = Benchmarks { directory: directory.clone(), binaries, programs, only: arguments.only.clone() };
+    let mut report = RunReport::default();
+    report.note(machine());
+    let failed = bench.run(&mut report).await;
+    report.write(&directory.join("report.json"))?;
+    common::print_with_notes(&report);
+    for error in &failed {
+        eprintln!("not measured: {error:#}; logs are below {}", directory.display());
+    }
+    Ok(failed.is_empty() && report.passes(options.measure))
+}
+
+/// Stops the daemons of an earlier run and removes its files.
+fn remove_earlier_run(directory: &Path) -> anyhow::Result<()> {
+    for name in CLUSTERS {
+        let cluster = directory.join(name);
+        cluster::clean_up(&cluster);
+        // The canary benchmark runs several clusters side by side.
+        fs::read_dir(&cluster)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .for_each(|inner| cluster::clean_up(&inner.path()));
+        common::remove_if_exists(&cluster)?;
+    }
+    Ok(fs::create_dir_all(directory)?)
+}

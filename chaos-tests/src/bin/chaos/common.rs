@@ -1,0 +1,100 @@
+//! What the subcommands share: options, signals, reporting, and booting hosts.
+
+use anyhow::{Context as _, bail};
+use chaos_tests::artifacts::Binaries;
+use chaos_tests::hosts::host::Disks;
+use chaos_tests::hosts::image::{Image, Suite};
+use chaos_tests::hosts::sandbox::{self, Sandbox};
+use chaos_tests::hosts::{ContainerHosts, install};
+use chaos_tests::report::{RunReport, Show};
+use clap::Args;
+use std::fs;
+use std::path::{Path, PathBuf};
+use tokio::runtime::Builder;
+use tokio::signal::unix::{SignalKind, signal};
+
+/// Images and runs are kept here.
+const HOSTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/hosts");
+
+/// Releases are built here, and the systems that build them are kept here.
+pub(crate) const ZOO: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/zoo");
+
+#[derive(Debug, Args)]
+pub(crate) struct Options {
+    /// Directory of relupd and relupctl [default: this program's directory]
+    #[arg(long, global = true, value_name = "DIR")]
+    programs: Option<PathBuf>,
+    /// Also fail if a target for time, memory or CPU is missed; needs an idle machine
+    #[arg(long, global = true)]
+    pub(crate) measure: bool,
+}
+
+impl Options {
+    pub(crate) fn binaries(&self) -> anyhow::Result<Binaries> {
+        self.programs.as_deref().map_or_else(Binaries::of_this_build, Binaries::in_directory)
+    }
+
+    /// Prints the figures and merges them into the report at `path`. Returns whether the run passes.
+    pub(crate) fn conclude(&self, report: RunReport, path: Option<&Path>) -> anyhow::Result<bool> {
+        Show::Stdout.say(&report.table());
+        let passes = report.passes(self.measure);
+        if let Some(path) = path {
+            report.write_into(path)?;
+        }
+        Ok(passes)
+    }
+}
+
+pub(crate) fn print_with_notes(report: &RunReport) {
+    Show::Stdout.say(&format!("\n{}\n\n{}", report.table(), report.notes().join("\n")));
+}
+
+/// Runs `work` to its end, or until SIGINT or SIGTERM. Dropping it stops the processes that it started.
+pub(crate) fn until_interrupted(
+    runtime: &mut Builder,
+    work: impl Future<Output = anyhow::Result<bool>>,
+) -> anyhow::Result<bool> {
+    let work = Box::pin(work);
+    runtime.enable_all().build()?.block_on(async {
+        let (mut interrupt, mut terminate) =
+            (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+        tokio::select! {
+            passed = work => passed,
+            _ = interrupt.recv() => bail!("interrupted"),
+            _ = terminate.recv() => bail!("interrupted"),
+        }
+    })
+}
+
+pub(crate) fn remove_if_exists(directory: &Path) -> anyhow::Result<()> {
+    if directory.exists() {
+        fs::remove_dir_all(directory).with_context(|| format!("cannot remove {}", directory.display()))?;
+    }
+    Ok(())
+}
+
+/// Fails if this machine cannot boot hosts.
+pub(crate) fn require_hosts() -> anyhow::Result<()> {
+    if let Some(why) = sandbox::missing() {
+        bail!("{why}");
+    }
+    Ok(fs::create_dir_all(HOSTS)?)
+}
+
+/// Building the image needs the machine's own network, so the first call must precede `sandbox::enter`.
+pub(crate) fn image(suite: Option<Suite>) -> anyhow::Result<Image> {
+    Image::ensure(suite.unwrap_or(Suite::Bookworm), Path::new(HOSTS))
+}
+
+/// Packages the programs, and boots hosts that do not have the package yet. Works only inside the sandbox.
+pub(crate) async fn boot(
+    options: &Options,
+    image: &Image,
+    size: u8,
+    disks: Disks,
+) -> anyhow::Result<ContainerHosts> {
+    let binaries = options.binaries()?;
+    let sandbox = Sandbox::new(Path::new(HOSTS))?;
+    let package = install::build_package(&binaries, sandbox.directory())?;
+    ContainerHosts::boot(sandbox, image, &package, binaries, size, disks).await
+}

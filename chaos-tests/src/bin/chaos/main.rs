@@ -1,0 +1,80 @@
+//! Runs the demo, the long suites and the benchmarks. Exits with 0 only if the run passes.
+
+mod bench;
+mod changes;
+mod common;
+mod compare;
+mod crash;
+mod demo;
+mod hosts;
+mod zoo;
+
+use clap::{Parser, Subcommand};
+use common::Options;
+use std::process::ExitCode;
+
+#[derive(Debug, Parser)]
+#[command(name = "chaos", about = "Tests and measures relupd with real daemons, releases and hosts")]
+struct Cli {
+    #[command(subcommand)]
+    command: Command,
+    #[command(flatten)]
+    options: Options,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Measure relupd on this machine; --programs applies only to the idle daemons
+    Bench(bench::Arguments),
+    /// Deploy ordinary changes with derived relups, and compare each result with a fresh boot
+    Changes(changes::Arguments),
+    /// Measure relupd against Ansible, a script, etcd and serf; hosts need root
+    Compare(compare::Arguments),
+    /// Break a node at every point of an upgrade; needs programs that were built with the feature relupd/testing
+    Crash(crash::Arguments),
+    /// Demonstrate relupd on this machine, and check what it promises
+    Demo(demo::Arguments),
+    /// Boot real systemd hosts and play a scene on them; needs root
+    Hosts(hosts::Arguments),
+    /// Roll out ordinary releases on a real systemd host; needs root
+    Zoo(zoo::Arguments),
+}
+
+fn main() -> ExitCode {
+    let Cli { command, options } = Cli::parse();
+    let passed = match &command {
+        Command::Bench(arguments) => bench::main(&options, arguments),
+        Command::Changes(arguments) => changes::main(&options, arguments),
+        Command::Compare(arguments) => compare::main(&options, arguments),
+        Command::Crash(arguments) => crash::main(&options, arguments),
+        Command::Demo(arguments) => demo::main(&options, arguments),
+        Command::Hosts(arguments) => hosts::main(&options, arguments),
+        Command::Zoo(arguments) => zoo::main(&options, arguments),
+    };
+    match passed {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
+        Err(error) => {
+            eprintln!("chaos: {error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_common_options_are_accepted_before_and_after_a_subcommand() {
+        for line in [
+            "chaos --measure crash --cells 20",
+            "chaos hosts --programs dist --measure --hosts 5 chaos --full",
+            "chaos hosts walk --seed 7 --hosts 3 --measure",
+            // `compare` runs itself again, with the last flag added.
+            "chaos compare --measure --only hot --on-hosts hot",
+        ] {
+            assert!(Cli::try_parse_from(line.split(' ')).unwrap().options.measure, "{line}");
+        }
+    }
+}
