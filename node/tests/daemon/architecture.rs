@@ -23,6 +23,8 @@ const FORBIDDEN: &[&str] = &[
     "clock::wall",
     "rand::",
     "std::env",
+    // A grouped import would hide the paths above.
+    "std::{",
 ];
 
 fn rust_files(path: &Path, found: &mut Vec<PathBuf>) {
@@ -38,6 +40,49 @@ fn rust_files(path: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
+/// Blanks the inline test modules, and keeps the line numbers. Other items with `#[cfg(test)]` stay.
+fn without_tests(source: &str) -> String {
+    let (mut code, mut previous, mut in_tests) = (String::new(), "", false);
+    for line in source.lines() {
+        let opens_module = line.ends_with(" {") && line.split(' ').take(2).any(|word| word == "mod");
+        in_tests |= previous == "#[cfg(test)]" && opens_module;
+        code.push_str(if in_tests { "" } else { line });
+        code.push('\n');
+        // rustfmt indents all other closing braces of the module.
+        in_tests &= line != "}";
+        previous = line;
+    }
+    code
+}
+
+/// The forbidden words in a file's product code, with their line numbers.
+fn impurities(source: &str) -> Vec<(usize, &'static str)> {
+    let code = without_tests(source);
+    let mut found = Vec::new();
+    for (number, line) in (1..).zip(code.lines()).filter(|(_, line)| !line.trim_start().starts_with("//")) {
+        found.extend(FORBIDDEN.iter().filter(|word| line.contains(**word)).map(|word| (number, *word)));
+    }
+    found
+}
+
+#[test]
+fn an_impurity_is_found_anywhere_outside_of_tests() {
+    let lines = [
+        "#[cfg(test)]",
+        "mod tests;",
+        "use std::fs;",
+        "#[cfg(test)]",
+        "pub(super) mod more_tests {",
+        "    async fn wait() {",
+        "    }",
+        "    use std::thread;",
+        "}",
+        "// This does not use std::process.",
+        "use std::{env, fmt};",
+    ];
+    assert_eq!(impurities(&lines.join("\n")), [(3, "std::fs"), (11, "std::{")]);
+}
+
 #[test]
 fn modules_that_decide_are_pure() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
@@ -49,14 +94,8 @@ fn modules_that_decide_are_pure() {
     assert!(files.len() > 15, "the pure modules have moved: {files:?}");
     let mut impure = Vec::new();
     for file in files {
-        let text = fs::read_to_string(&file).unwrap();
-        let code = text.split("#[cfg(test)]").next().unwrap();
-        for (number, line) in
-            code.lines().enumerate().filter(|(_, line)| !line.trim_start().starts_with("//"))
-        {
-            for word in FORBIDDEN.iter().filter(|word| line.contains(**word)) {
-                impure.push(format!("{}:{}: {word}", file.display(), number + 1));
-            }
+        for (line, word) in impurities(&fs::read_to_string(&file).unwrap()) {
+            impure.push(format!("{}:{line}: {word}", file.display()));
         }
     }
     assert!(impure.is_empty(), "{}", impure.join("\n"));
@@ -90,8 +129,7 @@ fn modules(package: &str) -> BTreeMap<Module, String> {
         let path = file.strip_prefix(&root).unwrap().with_extension("");
         let names = path.iter().map(|name| name.to_str().unwrap().to_owned());
         let module: Module = names.filter(|name| !["mod", "lib", "main"].contains(&name.as_str())).collect();
-        let code =
-            fs::read_to_string(file).unwrap().split("#[cfg(test)]\nmod tests {").next().unwrap().to_owned();
+        let code = without_tests(&fs::read_to_string(file).unwrap());
         let is_binary = file.ends_with("main.rs") && root.join("lib.rs").exists();
         (!is_binary && !module.iter().any(|name| name == "tests")).then_some((module, code))
     };
