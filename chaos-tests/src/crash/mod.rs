@@ -1,10 +1,11 @@
 //! The crash matrix: one node with the real daemon, driver and VM goes to another version or other settings, and
 //! something breaks at a point on the way. Afterwards the node must be entirely on the revision that the cluster
-//! decided, or report what it needs. Witnesses are the files below the release root, the app and the kernel.
+//! decided, without an operator. Witnesses are the files below the release root, the app and the kernel.
 
 mod cell;
 mod disk;
 mod evidence;
+mod figures;
 mod node;
 mod points;
 
@@ -17,16 +18,13 @@ pub use disk::unmount;
 pub use points::FailPoints;
 
 use crate::artifacts::Binaries;
-use crate::report::{Figure, RunReport, Show};
+use crate::report::{RunReport, Show};
 use anyhow::Context as _;
 use node::TestNode;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-
-/// From the end of a fault.
-const RECOVERY_BOUND: Duration = Duration::from_secs(10);
 
 /// At most this many passages of a point are broken.
 const FEW: usize = 4;
@@ -160,30 +158,7 @@ impl Matrix {
 
     #[must_use]
     pub fn report(&self) -> RunReport {
-        let count =
-            |is: fn(&CellVerdict) -> bool| self.outcomes.iter().filter(|one| is(&one.verdict)).count() as u64;
-        let ok = count(|verdict| matches!(verdict, CellVerdict::Ok { .. }));
-        let needs_operator = count(|verdict| matches!(verdict, CellVerdict::NeedsOperator { .. }));
-        let wrong = count(|verdict| matches!(verdict, CellVerdict::Wrong { .. }));
-        let not_reached = count(|verdict| matches!(verdict, CellVerdict::NotReached { .. }));
-        let mut report = RunReport::default();
-        // 400 cells over the three layouts.
-        report.push(Figure::at_least("cells_total", ok + needs_operator + wrong, 134));
-        report.push(Figure::some("cells_ok", ok));
-        report.push(Figure::counted("cells_needs_operator", needs_operator));
-        report.push(Figure::exactly("cells_wrong", wrong, 0));
-        report.push(Figure::counted("cells_not_reached", not_reached));
-        for (name, hang, quantile) in [
-            ("node_recovery_p50_s", false, 0.5),
-            ("node_recovery_p99_s", false, 0.99),
-            ("node_recovery_max_s", false, 1.0),
-            ("hang_recovery_max_s", true, 1.0),
-        ] {
-            if let Some(value) = self.recovery(hang, quantile) {
-                let bound = if name == "node_recovery_p99_s" { Some(RECOVERY_BOUND) } else { None };
-                report.push(Figure::seconds(name, value, bound));
-            }
-        }
+        let mut report = figures::report(&self.outcomes);
         if !self.node.is_mounted() {
             let left_out =
                 CrashFault::ALL.iter().filter(|fault| fault.needs_mount()).map(|fault| fault.name());
@@ -193,30 +168,7 @@ impl Matrix {
                 left_out.join(", ")
             ));
         }
-        let wrong = self.outcomes.iter().filter_map(|outcome| match &outcome.verdict {
-            CellVerdict::Wrong { why } => Some(format!("{}: {why}", outcome.cell)),
-            CellVerdict::Ok { .. } | CellVerdict::NeedsOperator { .. } | CellVerdict::NotReached { .. } => {
-                None
-            }
-        });
-        report.failures("wrong", &wrong.collect::<Vec<_>>());
         report
-    }
-
-    fn recovery(&self, hang: bool, quantile: f64) -> Option<Duration> {
-        let settled = |one: &&CellOutcome| {
-            matches!(one.verdict, CellVerdict::Ok { .. } | CellVerdict::NeedsOperator { .. })
-        };
-        let mut times: Vec<Duration> = self
-            .outcomes
-            .iter()
-            .filter(|one| one.hang == hang)
-            .filter(settled)
-            .map(|one| one.recovery)
-            .collect();
-        times.sort();
-        let rank = (times.len() as f64 * quantile).ceil() as usize;
-        times.get(rank.max(1) - 1).copied()
     }
 
     fn write(&self) -> anyhow::Result<()> {
