@@ -79,10 +79,13 @@ lint_dependencies() {
     "$CARGO" deny --all-features check licenses bans sources
 }
 
-# The database is a git repository, which a machine behind a package mirror cannot reach. That is no failure, even in CI.
+# The database is on GitHub, which not every machine can reach. With REQUIRE_ADVISORIES=true that is a failure.
 lint_advisories() {
     if GIT_TERMINAL_PROMPT=0 timeout 60 git ls-remote "$advisories" HEAD >/dev/null 2>target/advisories.log; then
         "$CARGO" deny --all-features check advisories
+    elif [ "${REQUIRE_ADVISORIES:-}" = true ]; then
+        echo "cannot reach $advisories: $(cat target/advisories.log)" >&2
+        return 1
     else
         unreachable_advisories=true
     fi

@@ -25,6 +25,8 @@ jobs:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/prepare
       - run: .ci/run
+        env:
+          REQUIRE_ADVISORIES: "true"
       - uses: actions/upload-artifact@v4
         if: ${{ !cancelled() }}
         with:
