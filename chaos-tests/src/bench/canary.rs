@@ -2,87 +2,32 @@
 
 use super::{Benchmarks, Timings};
 use crate::canary::alone::Alone;
+use crate::canary::cases::{self, Outcomes, SORTS, Sort, harmless_traffic};
+use crate::canary::recordings::Recordings;
 use crate::canary::releases::{BASE, BROKEN, HARMLESS, Releases};
-use crate::canary::replay::{Recording, Upgrade};
+use crate::canary::replay::Replay;
 use crate::canary::stage::Stage;
-use crate::canary::traffic::{CRASHES, Request, SLOW, STATUS, Traffic};
+use crate::canary::traffic::{Request, Traffic};
 use crate::cluster::APP;
 use crate::http::{KeptAlive, PATIENCE};
 use crate::report::{Figure, RunReport};
 use anyhow::{Context as _, ensure};
 use futures::future::try_join_all;
 use relupd_core::gates::LEAST_IN_CHANGED_CODE;
-use relupd_core::{spec, words};
 use relupd_sys::clock::monotonic;
 use std::time::Duration;
 use tokio::time::sleep;
 
-pub(super) const CAUGHT: &str = "canary_regressions_caught_percent";
-pub(super) const FALSE: &str = "canary_false_rollbacks";
+pub(super) use crate::canary::cases::{CAUGHT, FALSE};
+
 pub(super) const HALT: &str = "canary_crash_to_halt_ms";
 pub(super) const THROUGHPUT: &str = "collector_throughput_ratio";
 
-/// Regressions of one sort, and the gate that should catch them.
-struct Sort {
-    figure: &'static str,
-    gate: &'static str,
-    steps: &'static [&'static str],
-    spec: &'static str,
-    /// Crashes are responses with a 500 too, and would hide a few more of those.
-    is_noisy: bool,
-}
-
-const SORTS: [Sort; 3] = [
-    Sort { figure: CAUGHT, gate: "crashes", steps: &CRASHES, spec: "", is_noisy: true },
-    Sort {
-        figure: "canary_5xx_caught_percent",
-        gate: "http_5xx",
-        steps: &[STATUS],
-        spec: "upgrade.gates.http_5xx = \"fail\"",
-        is_noisy: false,
-    },
-    Sort {
-        figure: "canary_latency_caught_percent",
-        gate: "latency",
-        steps: &[SLOW],
-        spec: "upgrade.gates.latency = \"fail\"",
-        is_noisy: true,
-    },
-];
-
-/// The shares of the requests that regressions hit, in turn. Their number is prime to that of the kinds.
-const SHARES: [f64; 5] = [0.02, 0.05, 0.02, 0.1, 0.5];
-
-const REPLAYED_REGRESSIONS: usize = 100;
-const REPLAYED_HARMLESS: usize = 200;
 const REAL: usize = 12;
 const HALTS: usize = 20;
 
 /// How long the old release runs under traffic before the first real rollout.
 const BASELINE: Duration = Duration::from_secs(120);
-
-/// For each rollout, what went wrong.
-type Outcomes = Vec<Option<String>>;
-
-impl Sort {
-    fn traffic(&self, number: usize) -> Traffic {
-        let checkout = Some((self.steps[number % self.steps.len()], SHARES[number % SHARES.len()]));
-        Traffic { is_noisy: self.is_noisy, checkout, ..Traffic::default() }
-    }
-}
-
-/// The traffic of a harmless rollout at this time after its start.
-fn weather(number: usize, since: Option<Duration>) -> Traffic {
-    let outage = 3 + number * 7 % 70;
-    let second = since.map(|since| since.as_secs() as usize);
-    Traffic {
-        is_noisy: true,
-        is_uneven: number % 5 != 4,
-        checkout: None,
-        has_outage: number % 3 != 2 && second.is_some_and(|second| (outage..outage + 20).contains(&second)),
-        has_stranger: number % 7 < 2 && second.is_some_and(|second| second >= 5),
-    }
-}
 
 pub(super) async fn measure(bench: &Benchmarks, report: &mut RunReport) -> anyhow::Result<()> {
     let directory = bench.directory.join("canary");
@@ -93,7 +38,11 @@ pub(super) async fn measure(bench: &Benchmarks, report: &mut RunReport) -> anyho
     if !bench.wants(&[CAUGHT, FALSE, HALT]) {
         return Ok(());
     }
-    let (replayed_regressions, replayed_harmless) = replay(releases).await?;
+    let (recordings, replay) = (Recordings::record(releases).await?, Replay::full(rand::random()));
+    report.note(format!("canary replay: {replay:?}"));
+    let replayed_regressions =
+        SORTS.iter().map(|sort| replay.regressions(&recordings, sort)).collect::<Result<Vec<_>, _>>()?;
+    let replayed_harmless = replay.harmless(&recordings)?;
     let stage = async |name: &str, nodes, versions: &[&str]| {
         Stage::set_up(&directory.join(name), bench.binaries.clone(), nodes, (releases, versions)).await
     };
@@ -106,60 +55,24 @@ pub(super) async fn measure(bench: &Benchmarks, report: &mut RunReport) -> anyho
     }));
     let (real_regressions, real_harmless) = tokio::try_join!(Box::pin(regressions), Box::pin(harmless))?;
     for ((sort, (real, _)), replayed) in SORTS.iter().zip(&real_regressions).zip(&replayed_regressions) {
-        let (all, missed) = (real.len() + replayed.len(), note(report, sort.figure, real, replayed));
-        report.push(Figure::at_least(sort.figure, (100 * (all - missed) / all) as u64, 98));
+        let all = note(report, sort.figure, real, replayed);
+        report.push(sort.caught(&all));
     }
-    let wrong = note(report, FALSE, &real_harmless.concat(), &replayed_harmless);
-    report.push(Figure::exactly(FALSE, wrong as u64, 0));
+    let all = note(report, FALSE, &real_harmless.concat(), &replayed_harmless);
+    report.push(cases::false_rollbacks(&all));
     let (_, stage) = real_regressions.into_iter().next().context("no stage")?;
     halts(&stage, report).await
 }
 
-/// Returns the number of rollouts that went wrong.
-fn note(report: &mut RunReport, figure: &str, real: &Outcomes, replayed: &Outcomes) -> usize {
+/// Notes the rollouts that went wrong, and returns all outcomes.
+fn note(report: &mut RunReport, figure: &str, real: &Outcomes, replayed: &Outcomes) -> Outcomes {
     let wrong = |all: &Outcomes| Vec::from_iter(all.iter().flatten().cloned());
     let (counts, wrong) = ([real.len(), replayed.len()], [wrong(real), wrong(replayed)]);
     report.note(format!(
         "{figure}: {} real rollouts, wrong: {:?}; {} replayed, wrong: {:?}",
         counts[0], wrong[0], counts[1], wrong[1]
     ));
-    wrong.concat().len()
-}
-
-async fn replay(releases: &Releases) -> anyhow::Result<(Vec<Outcomes>, Outcomes)> {
-    let steps = [&CRASHES[..], &[STATUS, SLOW]].concat();
-    let mut chain = vec![Recording::of(releases, BASE, &steps).await?];
-    for version in HARMLESS {
-        chain.push(Recording::of(releases, version, &[]).await?);
-    }
-    let broken = Recording::of(releases, BROKEN, &steps).await?;
-    let spec = |lines| spec::parse(&format!("name = \"shop\"\nroot = \"/opt/shop\"\n{lines}"));
-    let (upgrade, mut regressions) = (Upgrade::new(releases, &chain[0], &broken)?, Vec::new());
-    for sort in &SORTS {
-        let spec = spec(sort.spec)?;
-        let play = |number| {
-            let (traffic, seed) = (sort.traffic(number), rand::random());
-            let failed = upgrade.play(&spec, 3, &|_| traffic, seed);
-            let is_caught = failed
-                .as_ref()
-                .is_some_and(|failed| failed.touched == 1 && failed.finding.gate() == sort.gate);
-            (!is_caught).then(|| format!("{:?}, seed {seed}", traffic.checkout))
-        };
-        regressions.push((0..REPLAYED_REGRESSIONS).map(play).collect());
-    }
-    let upgrades = chain.windows(2).map(|pair| Upgrade::new(releases, &pair[0], &pair[1]));
-    let (upgrades, spec) = (upgrades.collect::<Result<Vec<_>, _>>()?, spec("")?);
-    let play = |number: usize| {
-        let (nodes, seed) = (if number.is_multiple_of(4) { 1 } else { 3 }, rand::random());
-        let failed = upgrades[number / 4 % upgrades.len()].play(
-            &spec,
-            nodes,
-            &|since| weather(number, since),
-            seed,
-        )?;
-        Some(format!("rollout {number}, seed {seed}: {}", words::finding(&failed.finding)))
-    };
-    Ok((regressions, (0..REPLAYED_HARMLESS).map(play).collect()))
+    real.iter().chain(replayed).cloned().collect()
 }
 
 /// Every other rollout is by restart.
@@ -193,14 +106,14 @@ async fn regressions(stage: &Stage, sort: &Sort) -> anyhow::Result<Outcomes> {
 }
 
 async fn harmless(stage: &Stage, first: usize) -> anyhow::Result<Outcomes> {
-    stage.traffic.send_replace(weather(first, None));
+    stage.traffic.send_replace(harmless_traffic(first, None));
     sleep(BASELINE).await;
     let mut outcomes = Vec::new();
     for (number, version) in (first..).zip(HARMLESS) {
         apply(stage, "", number + first / HARMLESS.len()).await?;
         let (id, began) = (stage.ctl.start(&stage.ctl.plan(APP, version).await?).await?, monotonic());
         let ended = loop {
-            stage.traffic.send_replace(weather(number, Some(monotonic().since(began))));
+            stage.traffic.send_replace(harmless_traffic(number, Some(monotonic().since(began))));
             sleep(Duration::from_secs(2)).await;
             let rollout = stage.ctl.rollout(&id).await?.summary;
             if rollout.is_over() {

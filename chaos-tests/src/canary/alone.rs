@@ -46,9 +46,13 @@ impl Alone {
 
     /// Also starts the collector, and attaches its hooks.
     pub async fn sample(&self) -> anyhow::Result<Sample> {
+        decode(&self.encoded_sample().await?)
+    }
+
+    /// In the external term format, as the daemon receives it.
+    pub(super) async fn encoded_sample(&self) -> anyhow::Result<Vec<u8>> {
         let bytes = self.control(&format!("sample/{}", PLATFORM.join(","))).await?;
-        let bytes: Vec<u8> = bytes.split(',').map(str::parse).collect::<Result<_, _>>()?;
-        collector::parse(&external::decode(&bytes)?, str::to_owned).context("cannot parse the sample")
+        Ok(bytes.split(',').map(str::parse).collect::<Result<Vec<u8>, _>>()?)
     }
 
     /// Runs a command of `Shop.Collector`.
@@ -57,4 +61,8 @@ impl Alone {
         ensure!(response.status == 200, "{command} failed: {response:?}");
         Ok(response.body)
     }
+}
+
+pub(super) fn decode(sample: &[u8]) -> anyhow::Result<Sample> {
+    collector::parse(&external::decode(sample)?, str::to_owned).context("cannot parse the sample")
 }

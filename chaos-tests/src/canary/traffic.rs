@@ -2,7 +2,8 @@
 
 use crate::http;
 use rand::Rng as _;
-use rand::rngs::StdRng;
+use rand::rngs::SmallRng;
+use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -34,7 +35,7 @@ const PER_SECOND: f64 = 20.0;
 /// Under uneven load, each node's rate changes this often.
 const SHIFT: Duration = Duration::from_secs(15);
 
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Request {
     /// `*` for a request that the server rejects.
     path: String,
@@ -96,14 +97,14 @@ pub struct Traffic {
 /// The clients of one node.
 #[derive(Debug)]
 pub(super) struct Clients {
-    random: StdRng,
+    random: SmallRng,
     is_first: bool,
     /// The factor on the usual rate, and until when it applies.
     load: (f64, Duration),
 }
 
 impl Clients {
-    pub(super) const fn new(random: StdRng, is_first: bool) -> Self {
+    pub(super) const fn new(random: SmallRng, is_first: bool) -> Self {
         Self { random, is_first, load: (1.0, Duration::ZERO) }
     }
 

@@ -1,13 +1,17 @@
-//! The gates, with real VMs and a real Prometheus. `make bench` measures how often they are right.
+//! The gates, with real VMs and a real Prometheus, and with recorded signals.
 
 use crate::support::assert_says;
 use chaos_tests::artifacts::Binaries;
 use chaos_tests::canary::alone::Alone;
+use chaos_tests::canary::cases::{SORTS, false_rollbacks};
+use chaos_tests::canary::recordings::Recordings;
 use chaos_tests::canary::releases::{BASE, BROKEN, HARMLESS, Releases};
+use chaos_tests::canary::replay::Replay;
 use chaos_tests::canary::stage::{NO_BAKE, Stage};
 use chaos_tests::canary::traffic::{CRASHES, Request, Traffic};
 use chaos_tests::cluster::{APP, free_port};
 use chaos_tests::ctl::RolloutJson;
+use chaos_tests::report::RunReport;
 use chaos_tests::{http, wait};
 use relupd_core::gates::{Cause, Sample};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -60,6 +64,25 @@ async fn crash_of(vm: &Alone, request: &Request) -> Sample {
     request.send(vm.address).await.unwrap();
     let crashed = async || Ok(Some(vm.sample().await?).filter(|sample| !sample.signatures.is_empty()));
     wait::closely(&format!("{request:?} crashes"), PATIENCE, crashed).await.unwrap()
+}
+
+/// After a change to the collector or to the app, `UPDATE_RECORDINGS=1` records the signals again.
+#[tokio::test(flavor = "multi_thread")]
+async fn replayed_regressions_are_caught_and_harmless_changes_are_not_rolled_back() {
+    if std::env::var_os("UPDATE_RECORDINGS").is_some() {
+        let (_directory, releases) = releases(HARMLESS.len()).await;
+        Recordings::record(&releases).await.unwrap().save().unwrap();
+    }
+    let recordings = Recordings::load().unwrap();
+    let mut report = RunReport::default();
+    let mut wrong = Replay::QUICK.harmless(&recordings).unwrap();
+    report.push(false_rollbacks(&wrong));
+    for sort in &SORTS {
+        let outcomes = Replay::QUICK.regressions(&recordings, sort).unwrap();
+        report.push(sort.caught(&outcomes));
+        wrong.extend(outcomes);
+    }
+    assert!(report.within_bounds(), "{}\n{:#?}", report.table(), Vec::from_iter(wrong.iter().flatten()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
