@@ -271,7 +271,7 @@ fn open_driver(bench: &Benchmarks, directory: &Path) -> anyhow::Result<ErlangDri
         may_leave_children: false,
         safe_modules: Default::default(),
         restart_children: Default::default(),
-        analyses: None,
+        comparisons: None,
         variables: None,
         hooks: None,
     };

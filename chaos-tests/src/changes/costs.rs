@@ -10,7 +10,7 @@ use anyhow::{Context as _, ensure};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use relupd_release::Digest;
-use relupd_release::derive::{Appups, BuildInfo, DerivedRelup, Release};
+use relupd_release::compare::{Appups, BuildInfo, DerivedRelup, Release};
 use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry, Mode};
 use relupd_sys::clock::monotonic;
 use std::collections::HashMap;

@@ -22,9 +22,8 @@ async fn answered_plan(ctl: &Ctl, version: &str, nodes: Range<usize>) -> PlanJso
         let passed = |node: usize, key| {
             plan.steps[node].preflight_check(key).is_some_and(|check| check.result == "passed")
         };
-        // P2 depends on the release's description, P9 on the running VM.
-        let known = |node: usize| ["P2", "P9"].iter().all(|key| passed(node, key));
-        Ok(nodes.clone().all(known).then_some(plan))
+        // This check depends on the running VM.
+        Ok(nodes.clone().all(|node| passed(node, "P9")).then_some(plan))
     };
     wait::until("nodes respond in time", Duration::from_secs(120), answered).await.unwrap()
 }
@@ -52,11 +51,11 @@ async fn a_plan_shows_what_is_wrong_with_a_node_before_anything_is_touched() {
     assert_eq!(result, "failed");
     assert_says(reason, &[&libraries.to_string_lossy(), "is writable by its group or by other users"]);
     assert_says(&plan.steps[1].preflight_check("P8").unwrap().remedy, &["chmod go-w"]);
-    for key in ["P2", "P3b", "P6", "P9", "P11", "P12", "P13"] {
+    for key in ["P6", "P9", "P13"] {
         assert_eq!(check_result(&plan, 1, key).0, "passed", "{plan:?}");
     }
     // A release is not placed on a node with a failed check, so checks of its code stay unknown there.
-    for key in ["P1", "P3", "P4", "P7", "P10", "P14"] {
+    for key in ["P1", "P2", "P3", "P4", "P7", "P10", "P12", "P14"] {
         let (result, reason) = check_result(&plan, 1, key);
         assert_eq!(result, "unknown", "{plan:?}");
         assert_says(reason, &["the release is not on this node"]);

@@ -85,7 +85,7 @@ async fn a_hot_upgrade_that_does_not_start_a_new_child_is_rolled_back_unless_all
     // The child's id is computed when the supervisor starts, so the files only show that a child may be
     // missing.
     assert_eq!(check.result, "warning", "{check:?}");
-    assert_says(&check.reason, &["needs a restart", "children of shop_sup"]);
+    assert_says(&check.reason, &["children of shop_sup may differ", "relupctl app restart shop"]);
 
     let ended = ctl.roll(APP, "0.4.0").await.unwrap();
     assert_eq!(ended.summary.phase, "reverted", "{}", ended.summary.reason);

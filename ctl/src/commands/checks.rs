@@ -1,8 +1,8 @@
 //! Lists the results of preflight checks.
 
 use crate::human;
-use crate::output::with_hints;
-use relupd_core::check_names;
+use crate::output::{one_line, with_hints};
+use relupd_core::checks::CheckName;
 use relupd_proto::api::v1;
 use std::collections::BTreeMap;
 
@@ -17,7 +17,8 @@ pub(super) fn checks_text<'a>(
     for result in [Failed, NotHot, Unspecified, Warning] {
         for (node, checks) in &nodes {
             for check in checks.iter().filter(|check| check.result() == result) {
-                let mut text = format!("{}: {}", check_names::label(&check.name), human::label(result));
+                let mut text =
+                    format!("{}: {}", CheckName::from(check.name.as_str()).label(), human::label(result));
                 let details = [("", &check.reason), ("hint: ", &check.remedy)];
                 for (label, detail) in details.into_iter().filter(|(_, detail)| !detail.is_empty()) {
                     text += &format!("\n  {label}{}", with_hints(detail));
@@ -43,17 +44,37 @@ pub(super) fn checks_text<'a>(
     found.text()
 }
 
-/// Groups check keys (`P3`) by reason.
+/// Groups the names of checks by reason.
 fn keys_by_reason<'a>(checks: impl Iterator<Item = &'a v1::Check>) -> BTreeMap<&'a str, Vec<&'a str>> {
     let mut reasons: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for check in checks {
-        let key = check_names::name(check.name.split(' ').next().unwrap_or(&check.name));
+        let key = CheckName::from(check.name.as_str()).id.map_or(check.name.as_str(), |id| id.name());
         let keys = reasons.entry(&check.reason).or_default();
         if !keys.contains(&key) {
             keys.push(key);
         }
     }
     reasons
+}
+
+/// What changed, how it is reached, and what would make the upgrade hot.
+pub(super) fn reason_text(reason: &v1::RestartReason) -> String {
+    let details = [
+        ("reached by", reason.call_path.join(" -> ")),
+        ("held by", reason.holders.join(", ")),
+        ("to make it hot", reason.remedy.clone()),
+    ];
+    let lines = details
+        .iter()
+        .filter(|(_, text)| !text.is_empty())
+        .map(|(label, text)| format!("\n  {label}: {}", one_line(text)));
+    one_line(&reason.description) + &lines.collect::<String>()
+}
+
+/// Lists every reason for a restart; `None` if there is none.
+pub(super) fn reasons_text(reasons: &[v1::RestartReason]) -> Option<String> {
+    let lines = reasons.iter().map(|reason| format!("\n- {}", reason_text(reason)));
+    (!reasons.is_empty()).then(|| format!("reasons for a restart:{}", lines.collect::<String>()))
 }
 
 /// Messages in insertion order, each with the nodes it applies to.

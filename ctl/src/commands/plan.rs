@@ -1,6 +1,6 @@
 //! `relupctl plan`.
 
-use super::checks::{Grouped, checks_text};
+use super::checks::{Grouped, checks_text, reason_text};
 use super::plan_nodes;
 use crate::connection::{Session, answer, present};
 use crate::exit::Exit;
@@ -8,7 +8,7 @@ use crate::human;
 use crate::output::table;
 use anyhow::{Context as _, bail};
 use clap::Args;
-use relupd_core::driver::Check;
+use relupd_core::checks::CheckName;
 use relupd_proto::api::v1;
 use std::pin::pin;
 use std::time::Duration;
@@ -147,6 +147,7 @@ fn plan_text(plan: &v1::Plan, verbose: bool) -> String {
 pub(super) fn details(plan: &v1::Plan, verbose: bool) -> Vec<String> {
     let mut parts = plan_nodes::failing_and_skipped(plan);
     if !plan.steps.is_empty() {
+        parts.extend(methods_text(&plan.steps, verbose));
         parts.extend(reasons_text(&plan.steps, verbose));
         parts.extend(tasks(plan));
         if !plan.leaving.is_empty() {
@@ -158,8 +159,10 @@ pub(super) fn details(plan: &v1::Plan, verbose: bool) -> Vec<String> {
     }
     parts.extend(passed_over(plan));
     // A verdict is not repeated as a check.
-    let is_listed =
-        |check: &&v1::Check| check.name != Check::DERIVED || check.result() == v1::CheckResult::Unknown;
+    let is_listed = |check: &&v1::Check| {
+        CheckName::from(check.name.as_str()) != CheckName::DERIVED
+            || check.result() == v1::CheckResult::Unknown
+    };
     let listed: Vec<Vec<_>> = plan
         .steps
         .iter()
@@ -367,7 +370,7 @@ pub(super) fn node_name(name: &str, is_canary: bool) -> String {
 }
 
 /// Why nodes need a restart; with `--verbose`, the reason for every node's method.
-fn reasons_text(steps: &[v1::PlanStep], verbose: bool) -> Option<String> {
+fn methods_text(steps: &[v1::PlanStep], verbose: bool) -> Option<String> {
     let restarts = |step: &v1::PlanStep| matches!(step.method(), v1::Method::Restart | v1::Method::Overlap);
     let mut reasons = Grouped::default();
     let known = steps.iter().filter(|step| !step.method_unknown);
@@ -382,6 +385,20 @@ fn reasons_text(steps: &[v1::PlanStep], verbose: bool) -> Option<String> {
         reasons.add(format!("overlap{}", figures.collect::<String>()), &step.node_name);
     }
     reasons.text()
+}
+
+/// With `--verbose`, every reason that rules out a hot upgrade. Otherwise, how to see what a verdict leaves out.
+fn reasons_text(steps: &[v1::PlanStep], verbose: bool) -> Option<String> {
+    if !verbose {
+        let has_more = steps.iter().any(|step| !step.verdict.is_empty() && !step.reasons.is_empty());
+        return has_more
+            .then(|| "add --verbose to see every reason, and what would make the upgrade hot".to_owned());
+    }
+    let mut reasons = Grouped::default();
+    for step in steps {
+        step.reasons.iter().for_each(|reason| reasons.add(reason_text(reason), &step.node_name));
+    }
+    reasons.text().map(|text| format!("reasons for a restart:\n{text}"))
 }
 
 /// The checks that the node ran for this plan, as opposed to those of an earlier rollout.

@@ -143,17 +143,17 @@ numbered_id!(
 
 impl Default for SettingsId {
     fn default() -> Self {
-        Self::FOUND
+        Self::UNNUMBERED
     }
 }
 
 impl SettingsId {
     /// The settings that an app was started with before format 11.
-    pub const FOUND: Self = Self(0);
+    pub const UNNUMBERED: Self = Self(0);
 
     #[must_use]
-    pub fn is_found(&self) -> bool {
-        *self == Self::FOUND
+    pub fn is_unnumbered(&self) -> bool {
+        *self == Self::UNNUMBERED
     }
 }
 

@@ -2,7 +2,7 @@
 //! clock, does I/O or spawns a task. The daemon passes in observations and carries out the decisions.
 
 pub mod agent;
-pub mod check_names;
+pub mod checks;
 pub mod clock;
 pub mod driver;
 pub mod format;

@@ -55,7 +55,7 @@ pub fn release(text: &str) -> ReleaseId {
 
 /// The release with settings that predate format 11.
 pub fn revision(text: &str) -> RevisionId {
-    release(text).with(SettingsId::FOUND)
+    release(text).with(SettingsId::UNNUMBERED)
 }
 
 /// A release in the catalog, with relups from and to the `hot` versions.

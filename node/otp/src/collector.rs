@@ -5,7 +5,7 @@ use crate::vm::answers::atoms;
 use crate::vm::member;
 use relupd_core::gates::{Cause, Crashes, Rates, Sample, Signature};
 use relupd_release::beam::FunctionId;
-use relupd_release::derive::PLATFORM;
+use relupd_release::compare::PLATFORM;
 use relupd_release::terms::Term;
 use std::time::Duration;
 

@@ -172,7 +172,7 @@ impl Process for ErlangDriver {
             Err(error) => return Err(from_link("query the settings", error)),
         };
         let started = started.and_then(|settings| settings.to_str()?.parse().ok());
-        Ok(started.unwrap_or(SettingsId::FOUND))
+        Ok(started.unwrap_or(SettingsId::UNNUMBERED))
     }
 
     /// Under TLS distribution a VM listens on the address that its host had when it started.

@@ -1,19 +1,19 @@
 //! Reads the state of the disk, the process and the VM, and matches the loaded modules to registered versions.
 
 use crate::disk::{self, DiskState, RegisteredReleases, ReleasesFile};
-use crate::driver::{ErlangDriver, from_link};
+use crate::driver::ErlangDriver;
 use crate::link::LinkError;
 use crate::observe::{Sources, VmState, VmView, classify};
-use crate::relup_checks::{self, ReleasePair, UsableRelup};
+use crate::relup::{self, RelupProblem};
 use crate::vm::{HandlerStatus, LoadedModule, Md5};
 use relupd_core::chain;
 use relupd_core::driver::{DriverError, Observation};
 use relupd_core::ids::ReleaseVersion;
 use relupd_host::driver::start::foreign_vm;
-use relupd_host::files::{AtPath, PathError, blocking, read_optional};
+use relupd_host::files::{AtPath, PathError, blocking};
 use relupd_host::service::ServiceState;
-use relupd_release::beam::Beam;
-use relupd_release::derive::Upgrade;
+use relupd_release::compare::Upgrade;
+use relupd_release::relup::Scripts;
 use relupd_release::{ApplicationName, ApplicationVersion};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -239,7 +239,7 @@ impl ErlangDriver {
         Ok(digests)
     }
 
-    /// Modules with old code after a hot upgrade between these versions: those that differ or that the relup reloads.
+    /// The modules that have old code after a hot upgrade between these versions.
     pub(super) async fn replaced_modules(
         &self,
         what: &'static str,
@@ -250,9 +250,20 @@ impl ErlangDriver {
             let loaded = changes.loads.into_iter().map(|load| load.module);
             return Ok(loaded.chain(changes.removes).chain(changes.by_appup).collect());
         }
-        let changed = self.changed_modules(what, from, to).await?;
-        let relup = self.relup_between(what, from, to).await?;
-        Ok(relup.map(|relup| relup.replaced()).unwrap_or_default().into_iter().chain(changed).collect())
+        let unusable = |problem: RelupProblem| DriverError::Failed { what, reason: problem.to_string() };
+        Ok(self.placed_relup(what, [from, to]).await?.map_err(unusable)?.replaced())
+    }
+
+    /// The upgrade between these versions, if a relup was derived for them.
+    pub(crate) async fn derived(
+        &self,
+        from: &ReleaseVersion,
+        to: &ReleaseVersion,
+    ) -> Result<Option<Upgrade>, DriverError> {
+        let Some(comparisons) = &self.settings.comparisons else { return Ok(None) };
+        let unreadable =
+            |why| DriverError::NeedsRestart { reason: format!("cannot read the derived relup: {why}") };
+        comparisons.derived([from, to]).await.map_err(|error| unreadable(chain(&*error)))
     }
 
     /// The relup that the releases contain, unless a derived one takes its place.
@@ -261,58 +272,22 @@ impl ErlangDriver {
         what: &'static str,
         from: &ReleaseVersion,
         to: &ReleaseVersion,
-    ) -> Result<Option<UsableRelup>, DriverError> {
+    ) -> Result<Option<Scripts>, DriverError> {
         if self.derived(from, to).await?.is_some() {
             return Ok(None);
         }
-        let sides = ReleasePair::placed(self.registered(what).await?, from, to);
-        let layout = self.layout.clone();
-        Ok(blocking(what, move || relup_checks::read(&layout, &sides)).await?.ok())
+        Ok(self.placed_relup(what, [from, to]).await?.ok())
     }
 
-    /// Modules that differ between these versions.
-    pub(super) async fn changed_modules(
+    pub(super) async fn placed_relup(
         &self,
         what: &'static str,
-        from: &ReleaseVersion,
-        to: &ReleaseVersion,
-    ) -> Result<BTreeSet<String>, DriverError> {
-        let registered = self.registered(what).await?;
-        let mut changed = BTreeSet::new();
-        for (application, versions) in changed_between(&registered, from, to) {
-            let mut sides = Vec::new();
-            for (release, version) in [from, to].into_iter().zip(versions) {
-                sides.push(match version {
-                    Some(version) => {
-                        let ebin = self.layout.tree(release).ebin(&application, &version);
-                        self.beams_in(&ebin).await.map_err(|error| from_link(what, error))?
-                    }
-                    None => Beams::default(),
-                });
-            }
-            if let [from, to] = sides.as_slice() {
-                let names: BTreeSet<_> = from.keys().chain(to.keys()).collect();
-                changed.extend(names.into_iter().filter(|name| from.get(*name) != to.get(*name)).cloned());
-            }
-        }
-        Ok(changed)
+        versions: [&ReleaseVersion; 2],
+    ) -> Result<Result<Scripts, RelupProblem>, DriverError> {
+        let (layout, registered, versions) =
+            (self.layout.clone(), self.registered(what).await?, versions.map(Clone::clone));
+        blocking(what, move || relup::read(&layout, &registered, versions.each_ref())).await
     }
-}
-
-/// Applications whose version differs between the releases, with both versions.
-fn changed_between(
-    registered: &RegisteredReleases,
-    from: &ReleaseVersion,
-    to: &ReleaseVersion,
-) -> Vec<(ApplicationName, [Option<ApplicationVersion>; 2])> {
-    let side = |version| registered.entry(version).map(|entry| &entry.applications);
-    let (from, to) = (side(from), side(to));
-    let names: BTreeSet<_> = from.iter().chain(to.iter()).flat_map(|side| side.keys()).collect();
-    names
-        .into_iter()
-        .map(|name| (name.clone(), [from, to].map(|side| side.and_then(|side| side.get(name)).cloned())))
-        .filter(|(_, [from, to])| from != to)
-        .collect()
 }
 
 /// Applications that are not present with the same version in every registered release.
@@ -375,23 +350,9 @@ fn match_code(
     Code { versions, detail: mismatches.join(", ") }
 }
 
-const DIRECTORY: &str = "consolidated";
-
-/// Elixir's consolidated protocols that differ between the releases.
-pub(super) fn changed_protocols([from, to]: &[PathBuf; 2]) -> Result<Vec<String>, PathError> {
-    let mut changed = Vec::new();
-    for name in protocol_names(from)?.union(&protocol_names(to)?) {
-        let [before, after] = [from, to].map(|release| release.join(DIRECTORY).join(format!("{name}.beam")));
-        if code(&before)? != code(&after)? {
-            changed.push(name.trim_start_matches("Elixir.").to_owned());
-        }
-    }
-    Ok(changed)
-}
-
 /// The modules of a release's consolidated protocols.
 fn protocol_names(release: &Path) -> Result<BTreeSet<String>, PathError> {
-    let directory = release.join(DIRECTORY);
+    let directory = release.join("consolidated");
     let entries = match fs::read_dir(&directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeSet::new()),
         entries => entries.at(&directory)?,
@@ -402,29 +363,4 @@ fn protocol_names(release: &Path) -> Result<BTreeSet<String>, PathError> {
         names.extend(name.strip_suffix(".beam").map(str::to_owned));
     }
     Ok(names)
-}
-
-fn code(path: &Path) -> Result<Option<relupd_release::Digest>, PathError> {
-    let content = read_optional(path).at(path)?;
-    // If it cannot be parsed, any change in it counts.
-    Ok(content.map(|content| {
-        Beam::parse(&content).map_or_else(|_| relupd_release::Digest::of(&content), |beam| beam.code)
-    }))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_protocol_that_cannot_be_parsed_is_compared_by_its_bytes() {
-        let root = tempfile::tempdir().unwrap();
-        let releases = ["1", "2"].map(|version| {
-            let directory = root.path().join(version).join(DIRECTORY);
-            fs::create_dir_all(&directory).unwrap();
-            fs::write(directory.join("Elixir.Inspect.beam"), version).unwrap();
-            root.path().join(version)
-        });
-        assert_eq!(changed_protocols(&releases).unwrap(), ["Inspect"]);
-    }
 }

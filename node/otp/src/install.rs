@@ -5,7 +5,6 @@ use crate::disk;
 use crate::driver::{ErlangDriver, from_link};
 use crate::layout::Layout;
 use crate::link::LinkError;
-use crate::relup_checks::{self, ReleasePair};
 use crate::settings::ErlangSettings;
 use crate::vm::explain;
 use relupd_core::driver::{
@@ -74,10 +73,7 @@ impl ErlangDriver {
         from: &ReleaseVersion,
         to: &ReleaseVersion,
     ) -> Result<(), DriverError> {
-        let pair = ReleasePair::placed(self.registered(what).await?, from, to);
-        let layout = self.layout.clone();
-        let read = blocking(what, move || relup_checks::read(&layout, &pair)).await?;
-        let reason = match read {
+        let reason = match self.placed_relup(what, [from, to]).await? {
             Err(problem) => problem.to_string(),
             Ok(_) => match self.vm.check_install(to.as_str()).await {
                 Ok(named) if named == from.as_str() || named == to.as_str() => return Ok(()),

@@ -4,6 +4,7 @@
 use crate::driver::ErlangDriver;
 use crate::vm::member;
 use backon::{ConstantBuilder, Retryable as _};
+use relupd_core::checks::CheckName;
 use relupd_core::driver::{Check, CheckResult, DriverError};
 use relupd_core::slots::Slot;
 use relupd_core::state::app_cluster::AppCredentials;
@@ -123,7 +124,7 @@ impl ErlangDriver {
             |error| failed(format!("{}: {error}", path.display()), remedy),
             |_| CheckResult::Passed,
         );
-        check("P21 the VM has its certificate", result)
+        check(CheckName::CERTIFICATE, result)
     }
 
     pub fn has_peer_list(&self, content: &[u8]) -> bool {

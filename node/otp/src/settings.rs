@@ -1,6 +1,6 @@
 //! The settings that an app's driver is opened with.
 
-use crate::derived::analyses::Analyses;
+use crate::comparisons::Comparisons;
 use relupd_core::ids::{AppName, ReleaseName};
 use relupd_host::driver::hooks::AppHooks;
 use relupd_host::driver::start::AppUser;
@@ -40,8 +40,8 @@ pub struct ErlangSettings {
     pub safe_modules: BTreeSet<String>,
     /// The children to restart after each hot upgrade (`upgrade.restart_children`).
     pub restart_children: BTreeSet<String>,
-    /// `None` if the driver runs without a cluster, and therefore without derived relups.
-    pub analyses: Option<Arc<dyn Analyses>>,
+    /// `None` if the driver runs without a cluster, and therefore cannot compare releases.
+    pub comparisons: Option<Arc<dyn Comparisons>>,
     /// The app's host variables; `None` if systemd adds them.
     pub variables: Option<HostVariables>,
     pub hooks: Option<Arc<AppHooks>>,

@@ -2,7 +2,7 @@
 //! relupd only validates them and drafts missing ones.
 
 use crate::beam::Interface;
-use crate::diff::{ChangeKind, ModuleChange};
+use crate::compare::{ChangeKind, ModuleChange};
 use crate::ids::ApplicationVersion;
 use crate::terms::{FormatError, Term, TermReader};
 use std::collections::BTreeSet;
@@ -78,8 +78,12 @@ fn callees_first<'m>(modules: &[&'m ModuleChange]) -> Vec<&'m ModuleChange> {
         if has_callees_listed {
             ordered.push(module);
         } else if seen.insert(&module.module) {
-            let callees: BTreeSet<_> =
-                module.interface.iter().flat_map(|one| one.imports()).map(|(module, ..)| module).collect();
+            let callees: BTreeSet<_> = module
+                .interface()
+                .into_iter()
+                .flat_map(|one| one.imports())
+                .map(|(module, ..)| module)
+                .collect();
             stack.push((module, true));
             stack.extend(
                 modules.iter().filter(|one| callees.contains(one.module.as_str())).map(|one| (*one, false)),
@@ -97,7 +101,7 @@ fn instruction(module: &ModuleChange, direction: ChangeKind) -> String {
             format!("{{add_module, {name}}}")
         }
         (ChangeKind::Added | ChangeKind::Removed, _) => format!("{{delete_module, {name}}}"),
-        (ChangeKind::Changed, _) => changed(&name, module.interface.as_ref()),
+        (ChangeKind::Changed, _) => changed(&name, module.interface()),
     }
 }
 

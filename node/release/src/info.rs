@@ -148,7 +148,8 @@ fn check_parts(manifest: &Manifest, rel: &Rel) -> Result<(), ReleaseError> {
     }
 }
 
-pub(crate) fn relup(
+/// The release's relup, if it has a usable one. `read` is as for [`ReleaseInfo::extract`].
+pub fn relup(
     manifest: &Manifest,
     read: &mut impl FnMut(&ManifestEntry) -> io::Result<Vec<u8>>,
 ) -> Result<Option<Relup>, ReleaseError> {

@@ -5,8 +5,7 @@
 pub mod appup;
 pub mod archive;
 pub mod beam;
-pub mod derive;
-pub mod diff;
+pub mod compare;
 pub mod elf;
 pub mod fit;
 pub mod ids;

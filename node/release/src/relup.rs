@@ -30,6 +30,58 @@ pub struct RelupScript {
     pub instructions: Vec<Instruction>,
 }
 
+/// The script for an upgrade or a downgrade, and the script that reverses it, if any.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Scripts {
+    pub forward: RelupScript,
+    pub back: Option<RelupScript>,
+    pub is_upgrade: bool,
+}
+
+impl Scripts {
+    /// OTP first looks for an upgrade in the target's relup, then for a downgrade in the running version's relup
+    /// (release_handler(3), `install_release`), so both directions come from the same file.
+    #[must_use]
+    pub fn between([from, to]: [&ReleaseVersion; 2], [current, target]: [Option<&Relup>; 2]) -> Option<Self> {
+        let up = target.and_then(|relup| Some((relup.up_from(from)?, relup.down_to(from), true)));
+        let down = current.and_then(|relup| Some((relup.down_to(to)?, relup.up_from(to), false)));
+        up.or(down).map(|(forward, back, is_upgrade)| Self {
+            forward: forward.clone(),
+            back: back.cloned(),
+            is_upgrade,
+        })
+    }
+
+    fn instructions(&self) -> impl Iterator<Item = &Instruction> {
+        self.back.iter().chain([&self.forward]).flat_map(|script| &script.instructions)
+    }
+
+    /// The modules whose code is replaced in either direction.
+    #[must_use]
+    pub fn replaced(&self) -> BTreeSet<String> {
+        self.instructions().filter_map(Instruction::replaced_module).map(str::to_owned).collect()
+    }
+
+    /// The modules whose processes OTP suspends or stops in either direction, searching the whole VM for them.
+    #[must_use]
+    pub fn suspended(&self) -> BTreeSet<String> {
+        let modules = self.instructions().flat_map(|instruction| match instruction {
+            Instruction::Suspend(suspends) => suspends.iter().map(|one| one.module.clone()).collect(),
+            Instruction::Stop(modules) => modules.clone(),
+            _ => Vec::new(),
+        });
+        modules.collect()
+    }
+
+    /// Whether the release handler's check has side effects: it runs the instructions before the point of no return.
+    #[must_use]
+    pub fn acts_when_checked(&self) -> bool {
+        let instructions = self.forward.instructions.iter();
+        let mut before = instructions.take_while(|one| !matches!(one, Instruction::PointOfNoReturn));
+        before.any(|one| !matches!(one, Instruction::LoadObjectCode { .. }))
+    }
+}
+
 impl Relup {
     /// Parses `{Vsn, [{From,Descr,Instructions}], [{To,Descr,Instructions}]}`. An unknown instruction is not an
     /// error: see [`Instruction::Unknown`].
@@ -83,16 +135,22 @@ impl RelupScript {
         self.instructions.iter().filter_map(Instruction::replaced_module).collect()
     }
 
-    /// The modules whose processes it suspends.
+    /// The names of the instructions that apply to a module, except `load_object_code`, which only reads the code.
     #[must_use]
-    pub fn suspended_modules(&self) -> BTreeSet<&str> {
-        let mut modules = BTreeSet::new();
-        for instruction in &self.instructions {
-            if let Instruction::Suspend(suspends) = instruction {
-                modules.extend(suspends.iter().map(|suspend| suspend.module.as_str()));
-            }
-        }
-        modules
+    pub fn instructions_for(&self, module: &str) -> Vec<String> {
+        let has = |modules: &[String]| modules.iter().any(|one| one == module);
+        let name = |instruction: &Instruction| match instruction {
+            Instruction::Load { module: one, .. } => (one == module).then_some("load"),
+            Instruction::Remove { module: one, .. } => (one == module).then_some("remove"),
+            Instruction::Purge(modules) => has(modules).then_some("purge"),
+            Instruction::Suspend(all) => all.iter().any(|one| one.module == module).then_some("suspend"),
+            Instruction::Resume(modules) => has(modules).then_some("resume"),
+            Instruction::CodeChange { modules, .. } => has(modules).then_some("code_change"),
+            Instruction::Stop(modules) => has(modules).then_some("stop"),
+            Instruction::Start(modules) => has(modules).then_some("start"),
+            _ => None,
+        };
+        self.instructions.iter().filter_map(name).map(str::to_owned).collect()
     }
 
     /// The modules whose processes it has convert their state.

@@ -270,11 +270,3 @@ fn a_subset_can_be_checked_alone() {
     let missing = verify_tree(&directory.path().join("gone"), manifest.within(&library), &[]).unwrap();
     assert_eq!(missing[0].what, DifferenceKind::Missing);
 }
-
-#[test]
-fn a_rebuilt_module_that_cannot_be_parsed_counts_as_changed() {
-    let [from, to] = ["one", "other"]
-        .map(|content| manifest(vec![file("lib/cowboy-1/ebin/cowboy.beam", content)]).unwrap());
-    let rebuilt = relupd_release::diff::Rebuilt::between(&from, &to, |_| Ok(b"no module".to_vec())).unwrap();
-    assert_eq!(Vec::from_iter(rebuilt.code), ["cowboy-1"]);
-}

@@ -8,6 +8,7 @@ use crate::random::Random;
 use bytes::Bytes;
 use jiff::Timestamp;
 use raft::eraftpb::{ConfState, HardState, Snapshot};
+use relupd_core::checks::CheckPolicy;
 use relupd_core::driver::{Condition, Observation, Running};
 use relupd_core::format::{Change, Format};
 use relupd_core::ids::{
@@ -355,16 +356,19 @@ pub fn record(app: &AppSpec, of: &ReleaseVersion) -> ReleaseRecord {
 
 /// Settles the app as if a first rollout had ended long ago.
 fn settle(state: &mut ClusterState, spec: &AppSpec, hosts: usize) {
-    let first = release_of(spec, &version(VERSIONS[0])).with(SettingsId::FOUND);
+    let first = release_of(spec, &version(VERSIONS[0])).with(SettingsId::UNNUMBERED);
     let knows_revisions = state.format.has(Change::Revisions);
     let Some(app) = state.apps.get_mut(&spec.name) else { return };
     app.current = Some(first.clone());
     if knows_revisions {
         // As if the format had been raised since.
-        app.settings.insert(SettingsId::FOUND, Arc::new(spec.clone()));
-        let variables =
-            HostVariables { since: Timestamp::UNIX_EPOCH, by: SettingsId::FOUND, changed: BTreeSet::new() };
-        app.variables.insert(SettingsId::FOUND, variables);
+        app.settings.insert(SettingsId::UNNUMBERED, Arc::new(spec.clone()));
+        let variables = HostVariables {
+            since: Timestamp::UNIX_EPOCH,
+            by: SettingsId::UNNUMBERED,
+            changed: BTreeSet::new(),
+        };
+        app.variables.insert(SettingsId::UNNUMBERED, variables);
         app.history = vec![HistoryEntry {
             revision: first.clone(),
             rollout: None,

@@ -1,22 +1,20 @@
-//! Preflight checks that compare files. `release-intact` verifies that the files of both versions are complete and
-//! unmodified. `library-versions`, `relup-children` and `application-restarts` find what a hot upgrade would miss or
-//! lose: libraries rebuilt under the same version, processes that no instruction starts or stops, and process state.
+//! Runs the preflight checks of a rollout, and adds `release-intact`, which verifies that the files of both versions are
+//! complete and unmodified.
 //!
 //! `release-intact` reads every file, which may take longer than the interval at which the agent observes the app. If
 //! the attempt is cancelled, the check keeps running and the next attempt waits for it.
 
 use super::executor::{ActionExecutor, DamageResult};
 use relupd_core::chain;
-use relupd_core::driver::{Check, CheckResult, DriverError, Method, Transition};
+use relupd_core::checks::CheckName;
+use relupd_core::driver::{Check, CheckResult, DriverError, Transition};
 use relupd_core::state::purpose::Purpose;
 use relupd_core::state::release::ReleaseId;
 use relupd_host::driver::checks::for_app;
-use relupd_release::derive::Omissions;
-use relupd_release::diff::{Rebuilt, ReleaseDiff};
 use relupd_release::verify::{Difference, DifferenceKind};
 use std::sync::Arc;
 
-/// The maximum number of files or libraries listed in a reason.
+/// The maximum number of files listed in a reason.
 const MAX_LISTED: usize = 5;
 
 const OLD_FILES_REMEDY: &str = "restore these files from the release archive, because a rollback needs them; if the \
@@ -31,10 +29,6 @@ impl ActionExecutor {
         let mut checks = Vec::new();
         let from = transition.from.as_ref().and_then(|from| self.in_catalog(&from.version));
         let to = self.in_catalog(&transition.to.version);
-        let compared = match (&from, &to, transition.method) {
-            (Some(from), Some(to), Method::Hot) => self.context.compared(from, to).await,
-            _ => Vec::new(),
-        };
         // A restart or a settings change keeps the same release.
         let from = from.filter(|from| Some(from) != to.as_ref());
         for (release, remedy) in [(from, OLD_FILES_REMEDY), (to, NEW_FILES_REMEDY)] {
@@ -43,12 +37,15 @@ impl ActionExecutor {
             }
         }
         checks.extend(self.driver.preflight(transition).await?);
-        checks.extend(compared);
         let state = self.context.state().borrow().clone();
         let rollout = state.apps.get(&self.app).and_then(|app| state.rollout(app.rollout?).ok());
         let purpose = rollout.map_or(Purpose::Roll, |rollout| rollout.plan.purpose.clone());
         let named = |Check { name, result }| Check { name, result: for_app(result, &self.app) };
-        Ok(checks.into_iter().map(named).map(|check| check.counted(&purpose, state.format)).collect())
+        Ok(checks
+            .into_iter()
+            .map(named)
+            .map(|check| check.with_effective_severity(&purpose, state.format))
+            .collect())
     }
 }
 
@@ -118,127 +115,5 @@ fn files_check(release: &ReleaseId, found: &DamageResult, remedy: &str) -> Check
         Ok(found) => failed(join_differences(found), remedy),
         Err(error) => failed(chain(error), "check the disk and the file permissions"),
     };
-    Check { name: format!("P1b files of {} are unmodified", release.version), result }
-}
-
-pub const LIBRARIES: &str = "P4b libraries with the same version have the same code";
-pub const PROCESSES: &str = "P4c the relup starts and stops the changed children";
-pub const COMPLETE: &str = "P4 the relup applies every change of code";
-const CONFIGURATION: &str = "P5 the configuration is unchanged";
-const STATE: &str = "P4d the relup does not restart an application";
-
-/// The checks that compare two releases.
-pub const COMPARISONS: [&str; 3] = [LIBRARIES, PROCESSES, STATE];
-
-/// The `library-versions` check.
-#[must_use]
-pub fn libraries_check(rebuilt: &Rebuilt) -> Check {
-    let result = if !rebuilt.native.is_empty() {
-        CheckResult::NotHot {
-            reason: format!("native code was rebuilt: {}", join_names(rebuilt.native.iter())),
-            remedy: "upgrade by restart to load it".to_owned(),
-        }
-    } else if rebuilt.code.is_empty() {
-        CheckResult::Passed
-    } else {
-        let libraries = join_names(rebuilt.code.iter());
-        let reason = format!("{libraries}: same version but different code; it loads at the next restart");
-        CheckResult::Warning { reason }
-    };
-    Check { name: LIBRARIES.to_owned(), result }
-}
-
-/// The `relup-children` and `application-restarts` checks. They are omitted if they find nothing, because the files
-/// alone cannot prove that they pass.
-#[must_use]
-pub fn process_checks(diff: &ReleaseDiff, may_refuse: bool) -> Vec<Check> {
-    let (waiting, restarted) = (diff.pending_changes(), diff.restarted_applications());
-    let is_certain = waiting.iter().any(|one| one.is_certain);
-    let changes = waiting.iter().filter(|one| one.is_certain == is_certain).map(|one| one.what.as_str());
-    let changes = changes.collect::<Vec<_>>().join("; ");
-    let started = (!waiting.is_empty()).then(|| Check {
-        name: PROCESSES.to_owned(),
-        result: if is_certain && may_refuse {
-            let remedy = "upgrade by restart, or start and stop them with `apply` in the appup; if it already does, set \
-                          `relup-children = \"warn\"` in [upgrade.checks]";
-            CheckResult::NotHot { reason: format!("needs a restart: {changes}"), remedy: remedy.to_owned() }
-        } else {
-            CheckResult::Warning { reason: format!("needs a restart: {changes}") }
-        },
-    });
-    let kept = (!restarted.is_empty()).then(|| Check {
-        name: STATE.to_owned(),
-        result: CheckResult::NotHot {
-            reason: format!("the relup restarts {}, which loses process state", restarted.join(", ")),
-            remedy: "migrate the state in the appup instead".to_owned(),
-        },
-    });
-    started.into_iter().chain(kept).collect()
-}
-
-/// What a relup from appups leaves out, for the `relup-modules` and `configuration` checks. They are omitted if they find
-/// nothing.
-#[must_use]
-pub fn omission_checks(omissions: &Omissions, may_refuse: bool, has_booted: bool) -> Vec<Check> {
-    let code = (!omissions.restart.is_empty()).then(|| {
-        let reason = join_names(omissions.restart.iter());
-        let remedy =
-            "use `relupctl release relup --derive --from OLD --to NEW`, or raise the application's version and fix its appup"
-                .to_owned();
-        let result =
-            if may_refuse { CheckResult::NotHot { reason, remedy } } else { CheckResult::Warning { reason } };
-        Check { name: COMPLETE.to_owned(), result }
-    });
-    let configuration = (!omissions.configuration.is_empty() && !has_booted).then(|| {
-        let reason = format!(
-            "{}; a hot upgrade applies this only where it is read again, and this release has never been booted; hint: \
-             run `relupctl app restart APP` afterwards",
-            join_names(omissions.configuration.iter())
-        );
-        Check { name: CONFIGURATION.to_owned(), result: CheckResult::Warning { reason } }
-    });
-    code.into_iter().chain(configuration).collect()
-}
-
-pub const STARTUP: &str = "P4 the relup applies changes to start-up code";
-
-/// Only a warning, because the author of an appup may know that the difference does not matter.
-#[must_use]
-pub fn startup_check(missed: &[String]) -> Option<Check> {
-    let reason = format!("{}; hint: run `relupctl app restart APP` afterwards", join_names(missed.iter()));
-    (!missed.is_empty()).then(|| Check { name: STARTUP.to_owned(), result: CheckResult::Warning { reason } })
-}
-
-/// A check for releases that could not be compared.
-#[must_use]
-pub fn unknown_check(name: &str, reason: &str) -> Check {
-    let reason = format!("cannot compare the releases: {reason}");
-    Check { name: name.to_owned(), result: CheckResult::Warning { reason } }
-}
-
-fn join_names<'a>(all: impl ExactSizeIterator<Item = &'a String>) -> String {
-    let more = all.len().saturating_sub(MAX_LISTED);
-    let first: Vec<&str> = all.take(MAX_LISTED).map(String::as_str).collect();
-    let first = first.join(", ");
-    if more == 0 { first } else { format!("{first} and {more} more") }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn rebuilt_code_is_a_warning_and_rebuilt_native_code_needs_a_restart() {
-        let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
-        assert_eq!(libraries_check(&Rebuilt::default()).result, CheckResult::Passed);
-        let code = Rebuilt { code: names(&["stdlib-4.2"]), ..Rebuilt::default() };
-        let CheckResult::Warning { reason } = libraries_check(&code).result else { panic!() };
-        assert_eq!(reason, "stdlib-4.2: same version but different code; it loads at the next restart");
-        let many = names(&["a", "b", "c", "d", "e", "f", "g"]);
-        let CheckResult::NotHot { reason, .. } = libraries_check(&Rebuilt { native: many, ..code }).result
-        else {
-            panic!()
-        };
-        assert_eq!(reason, "native code was rebuilt: a, b, c, d, e and 2 more");
-    }
+    Check { name: CheckName::unmodified(&release.version), result }
 }

@@ -4,7 +4,6 @@ use crate::health::Health;
 use crate::telemetry::Metrics;
 use async_trait::async_trait;
 use relupd_core::agent::{ContextError, Trouble};
-use relupd_core::driver::Check;
 use relupd_core::gates::{Activity, Judgement};
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::spec::AppSpec;
@@ -56,11 +55,6 @@ pub trait AgentContext: Send + Sync + 'static {
     /// The manifest of a release, if this host has it.
     async fn manifest(&self, _release: &ReleaseId) -> Option<Arc<Manifest>> {
         None
-    }
-
-    /// Compares the files of two releases to find the changes that a hot upgrade would not apply.
-    async fn compared(&self, _from: &ReleaseId, _to: &ReleaseId) -> Vec<Check> {
-        Vec::new()
     }
 
     /// The time since this node's last contact with a leader that had confirmed its quorum.

@@ -340,7 +340,7 @@ async fn decline(context: &dyn AgentContext, app: &AppName, why: String, decline
     let generation = to_prepare(&context.state().borrow(), app, context);
     let Some(generation) = generation.filter(|generation| Some(*generation) != *declined) else { return };
     let check = Check {
-        name: "this node can manage the app".to_owned(),
+        name: "this node can manage the app".into(),
         result: CheckResult::Failed {
             reason: why,
             remedy: "fix this on the node or in the app's spec, then plan again".to_owned(),

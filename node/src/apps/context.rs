@@ -18,7 +18,6 @@ use crate::releases::NodeReleases;
 use crate::telemetry::Metrics;
 use async_trait::async_trait;
 use relupd_core::chain;
-use relupd_core::driver::Check;
 use relupd_core::format::Change;
 use relupd_core::gates::Activity;
 use relupd_core::ids::{AppName, NodeId, SettingsId};
@@ -34,7 +33,7 @@ use relupd_host::service::systemd::SystemBus;
 use relupd_host::tasks::TaskHost;
 use relupd_otp::app_vm::AppVm;
 use relupd_otp::overlap::keeper::keep_redirect;
-use relupd_release::derive::{Changes, Verdict};
+use relupd_release::compare::{Changes, UpgradeVerdict};
 use relupd_release::manifest::Manifest;
 use relupd_sys::clock::{Monotonic, monotonic};
 use std::collections::BTreeMap;
@@ -215,8 +214,8 @@ impl HostContext {
         &self,
         app: &AppName,
         changes: &Changes,
-    ) -> Result<Verdict, Box<dyn Error + Send + Sync>> {
-        Ok(self.open.erlang(app).ok_or("the app has no VM on this node")?.verdict(changes).await?)
+    ) -> Result<UpgradeVerdict, Box<dyn Error + Send + Sync>> {
+        Ok(self.open.erlang(app).ok_or("the app has no VM on this node")?.verdict(changes, None).await?)
     }
 
     /// Waits briefly until the cluster knows which of the app's host variables have changed.
@@ -237,7 +236,7 @@ impl HostContext {
         let order = instance.and_then(|instance| instance.assignment.as_ref());
         let forward = order.filter(|order| !matches!(order.order, Order::Prepare | Order::Revert));
         let revision = forward.map(|order| &order.to).or_else(|| instance?.settled.as_ref());
-        revision.map_or(SettingsId::FOUND, |revision| revision.settings)
+        revision.map_or(SettingsId::UNNUMBERED, |revision| revision.settings)
     }
 }
 
@@ -275,10 +274,6 @@ impl AgentContext for HostContext {
 
     async fn manifest(&self, release: &ReleaseId) -> Option<Arc<Manifest>> {
         self.releases.store().manifest(release.manifest).await.ok().map(Arc::new)
-    }
-
-    async fn compared(&self, from: &ReleaseId, to: &ReleaseId) -> Vec<Check> {
-        Box::pin(self.releases.compared(from, to)).await
     }
 
     fn contact_age(&self, now: Monotonic) -> Duration {

@@ -2,7 +2,7 @@
 
 use crate::config::Settings;
 use crate::releases::NodeReleases;
-use crate::releases::derive::ReleaseAnalyses;
+use crate::releases::compare::AppComparisons;
 use relupd_core::spec::{DriverKind, Hooks, HotPolicy, ResolvedSpec, ServiceKind};
 use relupd_host::driver::Backend;
 use relupd_host::driver::hooks::AppHooks;
@@ -116,7 +116,7 @@ impl Drivers {
             may_leave_children: app.may_leave_children,
             safe_modules: app.hot.safe_modules.clone(),
             restart_children: app.hot.restart_children.clone(),
-            analyses: Some(Arc::new(ReleaseAnalyses {
+            comparisons: Some(Arc::new(AppComparisons {
                 releases: Arc::clone(&self.releases),
                 name: app.release.clone(),
             })),

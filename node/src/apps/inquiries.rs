@@ -47,7 +47,8 @@ impl AppHost for HostContext {
                 answer.console = Some(self.vm(app)?.console(asked.handle, step).await?);
             }
             Inquiry::Verdict(changes) => {
-                answer.verdict = self.verdict(app, &serde_json::from_slice(&changes)?).await?.to_string();
+                let verdict = self.verdict(app, &serde_json::from_slice(&changes)?).await?;
+                (answer.verdict, answer.data) = (verdict.to_string(), serde_json::to_vec(&verdict)?);
             }
             Inquiry::Errors(_) => {
                 self.vm(app)?;

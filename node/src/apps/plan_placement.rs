@@ -5,7 +5,7 @@ use crate::cluster::Cluster;
 use crate::releases::{NodeReleases, StageError};
 use jiff::SignedDuration;
 use relupd_core::chain;
-use relupd_core::driver::{CheckResult, DriverError, Outlook};
+use relupd_core::driver::{CheckResult, CheckStatus, DriverError};
 use relupd_core::ids::{AppName, ReleaseVersion};
 use relupd_core::state::ClusterState;
 use relupd_core::state::release::ReleaseId;
@@ -26,7 +26,7 @@ const CLEAN_UP_INTERVAL: Duration = Duration::from_secs(60);
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 
 /// The result of placing a release, or `None` while that is in progress.
-type Placing = watch::Receiver<Option<Result<(), Outlook>>>;
+type Placing = watch::Receiver<Option<Result<(), CheckStatus>>>;
 
 /// Releases that are placed on this node for plans, before any rollout. Cheap to clone.
 #[derive(Clone)]
@@ -50,10 +50,10 @@ impl PlanPlacement {
         app: &AppName,
         release: &ReleaseId,
         patience: Duration,
-    ) -> Result<(), Outlook> {
+    ) -> Result<(), CheckStatus> {
         let mut placing = self.placing(app, release).await;
         match timeout(patience, placing.wait_for(Option::is_some)).await {
-            Err(_) => Err(Outlook::Coming),
+            Err(_) => Err(CheckStatus::Fetching),
             Ok(Ok(ended)) => ended.clone().unwrap_or(Ok(())),
             Ok(Err(_)) => Err(unknown("the daemon panicked while placing the release; see its log")),
         }
@@ -83,7 +83,7 @@ impl PlanPlacement {
             .is_some_and(|(_, placing)| placing.borrow().is_none() && placing.has_changed().is_ok())
     }
 
-    async fn fetch_and_place(self, app: AppName, release: ReleaseId) -> Result<(), Outlook> {
+    async fn fetch_and_place(self, app: AppName, release: ReleaseId) -> Result<(), CheckStatus> {
         let driver = || self.open.get(&app).ok_or_else(|| unknown("the app is no longer open on this node"));
         let cannot_fetch =
             |error: StageError| unknown(&format!("cannot fetch the release: {}", chain(&error)));
@@ -143,17 +143,19 @@ impl PlanPlacement {
     }
 }
 
-fn unknown(reason: &str) -> Outlook {
-    Outlook::Unknown { reason: reason.to_owned() }
+fn unknown(reason: &str) -> CheckStatus {
+    CheckStatus::Unknown { reason: reason.to_owned() }
 }
 
 /// Errors that a rollout would also hit are reported as failed checks.
-fn not_placed(error: DriverError) -> Outlook {
+fn not_placed(error: DriverError) -> CheckStatus {
     match error {
-        DriverError::Refused { reason, remedy, .. } => Outlook::Known(CheckResult::Failed { reason, remedy }),
+        DriverError::Refused { reason, remedy, .. } => {
+            CheckStatus::Known(CheckResult::Failed { reason, remedy })
+        }
         DriverError::Io { .. } => {
             let remedy = "fix this on the node, then plan again".to_owned();
-            Outlook::Known(CheckResult::Failed { reason: chain(&error), remedy })
+            CheckStatus::Known(CheckResult::Failed { reason: chain(&error), remedy })
         }
         temporary => unknown(&chain(&temporary)),
     }

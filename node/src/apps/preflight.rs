@@ -6,14 +6,16 @@ use super::settings::NodeSettings;
 use crate::preflight::{PreflightAnswer, PreflightQuestion, Responder, with_policy};
 use async_trait::async_trait;
 use relupd_core::chain;
-use relupd_core::driver::{CheckResult, DriverError, Method, Outlook, PlannedCheck, Revision, Transition};
+use relupd_core::checks::{CheckId, CheckName};
+use relupd_core::driver::{
+    CheckResult, CheckStatus, DriverError, Method, PlannedCheck, Revision, Transition,
+};
 use relupd_core::format::Change;
 use relupd_core::ids::{PlanId, SettingsId};
 use relupd_core::spec::AppSpec;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
 use relupd_host::driver::backend::{FinishedChecks, NextStart, PlannedTransition};
-use relupd_host::driver::checks;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -56,19 +58,18 @@ impl LocalResponder {
 
     /// For an app that this node does not have yet. Opening its driver would create files.
     fn setup_checks(&self, spec: &AppSpec) -> Vec<PlannedCheck> {
-        let outlook = match self.node.resolve_to_open(spec) {
-            Ok(_) => Outlook::Known(CheckResult::Passed),
+        let status = match self.node.resolve_to_open(spec) {
+            Ok(_) => CheckStatus::Known(CheckResult::Passed),
             Err(error) => {
                 let (reason, remedy) = error.split_once("; hint: ").unwrap_or((&error, ""));
-                Outlook::Known(CheckResult::Failed { reason: reason.to_owned(), remedy: remedy.to_owned() })
+                CheckStatus::Known(CheckResult::Failed {
+                    reason: reason.to_owned(),
+                    remedy: remedy.to_owned(),
+                })
             }
         };
-        let later = Outlook::Unknown {
-            reason: "the app is new here, so the rollout runs the other checks".to_owned(),
-        };
-        [(checks::SET_UP, outlook), (checks::PLACED, later)]
-            .map(|(name, outlook)| PlannedCheck { name: name.to_owned(), outlook })
-            .into()
+        let later = "the app is new here, so the rollout runs the other checks";
+        vec![PlannedCheck::new(CheckName::SET_UP, status), PlannedCheck::unknown(CheckName::PLACED, later)]
     }
 }
 
@@ -86,19 +87,18 @@ impl Responder for LocalResponder {
         let driver = driver.ok_or_else(|| {
             format!("cannot manage app {0}; hint: see `relupctl app show {0}` for the reason", question.app)
         })?;
-        let [from, to] = question.settings.unwrap_or([SettingsId::FOUND; 2]);
+        let [from, to] = question.settings.unwrap_or([SettingsId::UNNUMBERED; 2]);
         let transition = Transition {
             from: question.from.clone().map(|version| Revision { version, settings: from }),
             to: Revision { version: question.to.version.clone(), settings: to },
             method: question.method,
             operation: "plan".to_owned(),
         };
-        let description = question.description.clone();
         // The size of an unknown release is taken as 0, so the check only reports the free space.
         let size = state.release(&question.to.name, &question.to.version).map_or(0, |record| record.size);
         let spec = self.node.resolve(&app.spec_with(to)).ok().map(Arc::new);
         let (manifest, finished) = (question.to.manifest, finished.clone());
-        let planned = PlannedTransition { transition, manifest, description, size, spec, finished };
+        let planned = PlannedTransition { transition, manifest, size, spec, finished };
         let cannot_check = |error: DriverError| format!("cannot run the checks: {}", chain(&error));
         let check = async || driver.checks.dry_run(&planned).await.map_err(cannot_check);
         let mut found = check().await?;
@@ -109,7 +109,7 @@ impl Responder for LocalResponder {
         if is_known && state.format.has(Change::WholeReleases) && is_worth_placing(&found) {
             match self.placement.place(&question.app, &question.to, PLACEMENT_TIMEOUT).await {
                 Ok(()) => found = check().await?,
-                Err(outlook) => report_missing(&mut found, &outlook),
+                Err(status) => report_missing(&mut found, &status),
             }
         }
         planned.finished.set(found.clone());
@@ -146,19 +146,19 @@ fn installs_alike(one: &AppSpec, other: &AppSpec) -> bool {
 
 /// Whether this is the `release-present` check, and the release is not on this node.
 fn is_missing(found: &PlannedCheck) -> bool {
-    found.name.starts_with("P1 ") && matches!(found.outlook, Outlook::Unknown { .. })
+    found.name.id == Some(CheckId::ReleasePresent) && matches!(found.status, CheckStatus::Unknown { .. })
 }
 
 fn is_placed(found: &PlannedCheck) -> bool {
-    found.name.starts_with("P1 ") && found.outlook == Outlook::Known(CheckResult::Passed)
+    found.name.id == Some(CheckId::ReleasePresent) && found.status == CheckStatus::Known(CheckResult::Passed)
 }
 
 /// Whether placing the release would allow more checks: it is missing, and no check (such as disk space) has failed.
 fn is_worth_placing(found: &[PlannedCheck]) -> bool {
-    let fails = |found: &PlannedCheck| matches!(found.outlook, Outlook::Known(CheckResult::Failed { .. }));
+    let fails = |found: &PlannedCheck| matches!(found.status, CheckStatus::Known(CheckResult::Failed { .. }));
     found.iter().any(is_missing) && !found.iter().any(fails)
 }
 
-fn report_missing(found: &mut [PlannedCheck], outlook: &Outlook) {
-    found.iter_mut().filter(|found| is_missing(found)).for_each(|found| found.outlook = outlook.clone());
+fn report_missing(found: &mut [PlannedCheck], status: &CheckStatus) {
+    found.iter_mut().filter(|found| is_missing(found)).for_each(|found| found.status = status.clone());
 }

@@ -64,7 +64,7 @@ impl NodeSettings {
             .get(&spec.name)
             .into_iter()
             .flat_map(|app| app.settings.keys().map(|id| (app.spec_with(*id), *id)));
-        for (spec, settings) in earlier.chain([(spec.clone(), SettingsId::FOUND)]) {
+        for (spec, settings) in earlier.chain([(spec.clone(), SettingsId::UNNUMBERED)]) {
             // Secrets that this node cannot decrypt have not reached its apps either.
             let _unopened = self.start_settings(&spec, settings);
         }

@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use relupd_core::driver::{Method, PlannedCheck};
 use relupd_core::ids::{AppName, NodeId, PlanId, ReleaseVersion, SettingsId};
 use relupd_core::state::release::ReleaseId;
-use relupd_host::driver::backend::{Description, FinishedChecks};
+use relupd_host::driver::backend::FinishedChecks;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,8 +26,8 @@ pub struct PreflightQuestion {
     pub method: Method,
     /// The node's current and target settings. `None` in requests from relupd 0.2.0.
     pub settings: Option<[SettingsId; 2]>,
-    /// The `.rel` file and the relup of `to`, if the requesting node has them.
-    pub description: Option<Arc<Description>>,
+    /// Whether the checks come with every reason for a restart. relupd 0.3.0 could not read such a long reply.
+    pub lists_reasons: bool,
     /// The plan, if it brings its own spec.
     pub proposed_in: Option<PlanId>,
 }

@@ -59,7 +59,11 @@ impl PreflightServer {
     }
 
     async fn answer(&self, question: &PreflightQuestion) -> PreflightAnswer {
-        self.runs.answer(question, PATIENCE).await
+        let mut checks = self.runs.answer(question, PATIENCE).await?;
+        if !question.lists_reasons {
+            checks.iter_mut().for_each(|check| check.reasons.clear());
+        }
+        Ok(checks)
     }
 
     async fn serve(&self, mut exchange: Exchange) -> Result<(), StreamError> {
@@ -97,10 +101,9 @@ impl Handler for PreflightServer {
 mod tests {
     use super::*;
     use crate::preflight::ask::ask_all;
-    use relupd_core::driver::{CheckResult, Method, Outlook, PlannedCheck};
+    use relupd_core::driver::{CheckResult, CheckStatus, Method, PlannedCheck};
     use relupd_core::ids::{Digest, SettingsId};
     use relupd_core::state::release::ReleaseId;
-    use relupd_host::driver::backend::Description;
     use std::collections::BTreeMap;
 
     fn question(method: Method) -> PreflightQuestion {
@@ -110,16 +113,13 @@ mod tests {
             manifest: Digest::of(b"manifest"),
         };
         let from = (method != Method::First).then(|| "0.1.0".parse().unwrap());
-        let relup = (method == Method::Hot).then(|| b"a relup".to_vec());
-        let description = (method != Method::First)
-            .then(|| Arc::new(Description { rel: b"a description".to_vec(), relup }));
         PreflightQuestion {
             app: "shop".parse().unwrap(),
             to,
             from,
             method,
             settings: Some([SettingsId(1), SettingsId(2)]),
-            description,
+            lists_reasons: method == Method::Hot,
             proposed_in: (method == Method::Hot).then_some(relupd_core::ids::PlanId(7)),
         }
     }
@@ -130,15 +130,15 @@ mod tests {
 
     fn found() -> Vec<PlannedCheck> {
         let (reason, remedy) = ("a reason".to_owned(), "a remedy".to_owned());
-        let outlooks = [
-            Outlook::Known(CheckResult::Passed),
-            Outlook::Known(CheckResult::NotHot { reason: reason.clone(), remedy: remedy.clone() }),
-            Outlook::Known(CheckResult::Warning { reason: reason.clone() }),
-            Outlook::Known(CheckResult::Failed { reason: reason.clone(), remedy }),
-            Outlook::Unknown { reason },
-            Outlook::Coming,
+        let statuses = [
+            CheckStatus::Known(CheckResult::Passed),
+            CheckStatus::Known(CheckResult::NotHot { reason: reason.clone(), remedy: remedy.clone() }),
+            CheckStatus::Known(CheckResult::Warning { reason: reason.clone() }),
+            CheckStatus::Known(CheckResult::Failed { reason: reason.clone(), remedy }),
+            CheckStatus::Unknown { reason },
+            CheckStatus::Fetching,
         ];
-        outlooks.into_iter().map(|outlook| PlannedCheck { name: "P1 a check".to_owned(), outlook }).collect()
+        statuses.into_iter().map(|status| PlannedCheck::new("P1 a check".into(), status)).collect()
     }
 
     #[test]

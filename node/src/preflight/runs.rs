@@ -2,7 +2,7 @@
 //! the next one continues from there, so that a slow host gets to the end.
 
 use super::ask::{NoAnswer, PreflightAnswer, PreflightQuestion, Responder};
-use relupd_core::driver::{Outlook, PlannedCheck};
+use relupd_core::driver::{CheckStatus, PlannedCheck};
 use relupd_host::driver::backend::FinishedChecks;
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,7 +52,7 @@ impl Runs {
             self.close(&run).await;
             return answer;
         }
-        let remaining = PlannedCheck { name: REMAINING.to_owned(), outlook: Outlook::Coming };
+        let remaining = PlannedCheck::new(REMAINING.into(), CheckStatus::Fetching);
         Ok(run.finished.get().into_iter().chain([remaining]).collect())
     }
 
@@ -120,7 +120,7 @@ mod tests {
     }
 
     fn passed(name: &str) -> PlannedCheck {
-        PlannedCheck { name: name.to_owned(), outlook: Outlook::Known(CheckResult::Passed) }
+        PlannedCheck::new(name.into(), CheckStatus::Known(CheckResult::Passed))
     }
 
     #[async_trait]
@@ -141,7 +141,7 @@ mod tests {
             from: None,
             method: Method::First,
             settings: None,
-            description: None,
+            lists_reasons: true,
             proposed_in: None,
         }
     }
@@ -152,7 +152,7 @@ mod tests {
         let runs = Runs::new(slow.clone());
         runs.answer(&question(), BRIEFLY).await.unwrap();
         slow.started.notified().await;
-        let remaining = PlannedCheck { name: REMAINING.to_owned(), outlook: Outlook::Coming };
+        let remaining = PlannedCheck::new(REMAINING.into(), CheckStatus::Fetching);
         assert_eq!(runs.answer(&question(), BRIEFLY).await, Ok(vec![passed("quick"), remaining]));
         slow.release.notify_one();
         assert_eq!(runs.answer(&question(), UNTIL_DONE).await, Ok(vec![passed("quick"), passed("slow")]));

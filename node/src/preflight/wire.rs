@@ -2,26 +2,21 @@
 
 use super::ask::{NoAnswer, PreflightAnswer, PreflightQuestion};
 use prost::Message;
-use relupd_core::driver::{CheckResult, Method, Outlook, PlannedCheck};
+use relupd_core::driver::{CheckResult, CheckStatus, Method, PlannedCheck};
 use relupd_core::ids::{Digest, PlanId, SettingsId};
 use relupd_core::state::release::ReleaseId;
-use relupd_host::driver::backend::Description;
 use relupd_proto::peer::v1::{
     PreflightCheck, PreflightChecks, PreflightMethod, PreflightReply, PreflightRequest, PreflightResult,
-    ReleaseDescription, preflight_reply::Outcome,
+    preflight_reply::Outcome,
 };
 use std::fmt::Display;
 use std::str::FromStr;
-use std::sync::Arc;
 
-/// A relup for thousands of modules is a few hundred kilobytes. Longer descriptions are not sent.
-pub(super) const LONGEST_DESCRIPTION: usize = 1 << 20;
+/// Daemons up to 0.3.0 add a relup of up to a megabyte.
+pub(super) const LONGEST_REQUEST: usize = (1 << 20) + (4 << 10);
 
-/// The rest of a request is only names and a digest.
-pub(super) const LONGEST_REQUEST: usize = LONGEST_DESCRIPTION + (4 << 10);
-
-/// Two dozen checks with short reasons.
-pub(super) const LONGEST_REPLY: usize = 256 << 10;
+/// Two dozen checks, with thousands of reasons for a restart.
+pub(super) const LONGEST_REPLY: usize = 16 << 20;
 
 pub(super) fn request(question: &PreflightQuestion) -> Vec<u8> {
     let method = match question.method {
@@ -40,10 +35,7 @@ pub(super) fn request(question: &PreflightQuestion) -> Vec<u8> {
         from_settings: question.settings.map(|[from, _]| from.0).unwrap_or_default(),
         to_settings: question.settings.map(|[_, to]| to.0),
         proposed_in: question.proposed_in.map(|plan| plan.0),
-        description: question.description.as_ref().map(|described| ReleaseDescription {
-            rel: described.rel.clone(),
-            relup: described.relup.clone(),
-        }),
+        lists_reasons: question.lists_reasons,
     }
     .encode_to_vec()
 }
@@ -63,9 +55,6 @@ pub(super) fn question(request: &[u8]) -> Result<PreflightQuestion, NoAnswer> {
     let from = if request.from.is_empty() { None } else { Some(parse(&request.from)?) };
     let to = ReleaseId { name: parse(&request.release)?, version: parse(&request.version)?, manifest };
     let app = parse(&request.app)?;
-    let description = request
-        .description
-        .map(|described| Arc::new(Description { rel: described.rel, relup: described.relup }));
     let settings = request.to_settings.map(|to| [request.from_settings, to].map(SettingsId));
     Ok(PreflightQuestion {
         app,
@@ -73,7 +62,7 @@ pub(super) fn question(request: &[u8]) -> Result<PreflightQuestion, NoAnswer> {
         from,
         method,
         settings,
-        description,
+        lists_reasons: request.lists_reasons,
         proposed_in: request.proposed_in.map(PlanId),
     })
 }
@@ -89,7 +78,7 @@ pub(super) fn reply(answer: PreflightAnswer) -> Vec<u8> {
 pub(super) fn answer(reply: &[u8]) -> PreflightAnswer {
     let reply = PreflightReply::decode(reply).map_err(|error| unreadable(&error))?;
     match reply.outcome {
-        Some(Outcome::Checks(found)) => found.checks.into_iter().map(planned_checks).collect(),
+        Some(Outcome::Checks(found)) => found.checks.into_iter().map(decoded).collect(),
         Some(Outcome::Refused(reason)) => Err(NoAnswer(reason)),
         None => Err(unreadable(&"it is empty")),
     }
@@ -98,34 +87,42 @@ pub(super) fn answer(reply: &[u8]) -> PreflightAnswer {
 /// For daemons that do not know the field `coming`.
 const COMING: &str = "not known yet: this node is still fetching the release";
 
-fn check(planned_checks: PlannedCheck) -> PreflightCheck {
-    let coming = planned_checks.outlook == Outlook::Coming;
-    let (result, reason, remedy) = match planned_checks.outlook {
-        Outlook::Known(CheckResult::Passed) => (PreflightResult::Passed, String::new(), String::new()),
-        Outlook::Known(CheckResult::NotHot { reason, remedy }) => (PreflightResult::NotHot, reason, remedy),
-        Outlook::Known(CheckResult::Warning { reason }) => (PreflightResult::Warning, reason, String::new()),
-        Outlook::Known(CheckResult::Failed { reason, remedy }) => (PreflightResult::Failed, reason, remedy),
-        Outlook::Passes { note } => (PreflightResult::Passed, note, String::new()),
-        Outlook::Unknown { reason } => (PreflightResult::Unknown, reason, String::new()),
-        Outlook::Coming => (PreflightResult::Unknown, COMING.to_owned(), String::new()),
+fn check(planned: PlannedCheck) -> PreflightCheck {
+    let coming = planned.status == CheckStatus::Fetching;
+    let (result, reason, remedy) = match planned.status {
+        CheckStatus::Known(CheckResult::Passed) => (PreflightResult::Passed, String::new(), String::new()),
+        CheckStatus::Known(CheckResult::NotHot { reason, remedy }) => {
+            (PreflightResult::NotHot, reason, remedy)
+        }
+        CheckStatus::Known(CheckResult::Warning { reason }) => {
+            (PreflightResult::Warning, reason, String::new())
+        }
+        CheckStatus::Known(CheckResult::Failed { reason, remedy }) => {
+            (PreflightResult::Failed, reason, remedy)
+        }
+        CheckStatus::Passes { note } => (PreflightResult::Passed, note, String::new()),
+        CheckStatus::Unknown { reason } => (PreflightResult::Unknown, reason, String::new()),
+        CheckStatus::Fetching => (PreflightResult::Unknown, COMING.to_owned(), String::new()),
     };
-    PreflightCheck { name: planned_checks.name, result: result.into(), reason, remedy, coming }
+    let reasons = planned.reasons.iter().filter_map(|reason| serde_json::to_string(reason).ok()).collect();
+    PreflightCheck { name: planned.name.into(), result: result.into(), reason, remedy, coming, reasons }
 }
 
-fn planned_checks(check: PreflightCheck) -> Result<PlannedCheck, NoAnswer> {
+fn decoded(check: PreflightCheck) -> Result<PlannedCheck, NoAnswer> {
     let result = check.result();
-    let PreflightCheck { name, reason, remedy, coming, .. } = check;
-    let outlook = match result {
-        PreflightResult::Passed if !reason.is_empty() => Outlook::Passes { note: reason },
-        PreflightResult::Passed => Outlook::Known(CheckResult::Passed),
-        PreflightResult::NotHot => Outlook::Known(CheckResult::NotHot { reason, remedy }),
-        PreflightResult::Warning => Outlook::Known(CheckResult::Warning { reason }),
-        PreflightResult::Failed => Outlook::Known(CheckResult::Failed { reason, remedy }),
-        PreflightResult::Unknown if coming => Outlook::Coming,
-        PreflightResult::Unknown => Outlook::Unknown { reason },
+    let PreflightCheck { name, reason, remedy, coming, reasons, .. } = check;
+    let status = match result {
+        PreflightResult::Passed if !reason.is_empty() => CheckStatus::Passes { note: reason },
+        PreflightResult::Passed => CheckStatus::Known(CheckResult::Passed),
+        PreflightResult::NotHot => CheckStatus::Known(CheckResult::NotHot { reason, remedy }),
+        PreflightResult::Warning => CheckStatus::Known(CheckResult::Warning { reason }),
+        PreflightResult::Failed => CheckStatus::Known(CheckResult::Failed { reason, remedy }),
+        PreflightResult::Unknown if coming => CheckStatus::Fetching,
+        PreflightResult::Unknown => CheckStatus::Unknown { reason },
         PreflightResult::Unspecified => return Err(unreadable(&"unknown check result")),
     };
-    Ok(PlannedCheck { name, outlook })
+    let reasons = reasons.iter().map(|reason| serde_json::from_str(reason)).collect::<Result<_, _>>();
+    Ok(PlannedCheck { name: name.into(), status, reasons: reasons.map_err(|error| unreadable(&error))? })
 }
 
 fn parse<T: FromStr<Err: Display>>(text: &str) -> Result<T, NoAnswer> {

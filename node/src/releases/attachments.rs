@@ -8,7 +8,7 @@ use bytes::Bytes;
 use relupd_core::chain;
 use relupd_core::ids::Digest;
 use relupd_core::state::release::ReleaseId;
-use relupd_release::derive::BuildInfo;
+use relupd_release::compare::BuildInfo;
 use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry, Mode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -3,27 +3,23 @@
 
 mod attachments;
 pub(crate) mod availability;
-pub(crate) mod derive;
+pub(crate) mod compare;
 mod push;
 pub(crate) mod relup;
 
-use crate::agent::checks;
 use crate::cluster::Cluster;
 use crate::config::Settings;
 use crate::store::fetch::{FetchError, fetch, fetch_file, fetch_some};
 use crate::store::{Store, StoreError, StorePeers};
 use bytes::Bytes;
 use relupd_core::chain;
-use relupd_core::driver::Check;
-use relupd_core::format::Change;
 use relupd_core::ids::{Digest, NodeId};
 use relupd_core::state::rejection::Rejection;
 use relupd_core::state::release::Attachments;
 use relupd_core::state::release::{ReleaseId, ReleaseRecord};
-use relupd_host::driver::backend::{Description, StagedRelease};
+use relupd_host::driver::backend::StagedRelease;
 use relupd_host::service::systemd::SystemBus;
 use relupd_release::Contents;
-use relupd_release::diff::{Rebuilt, ReleaseDiff, Side};
 use relupd_release::info::{ReleaseError, ReleaseInfo};
 use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry};
 use relupd_sys::clock::{Monotonic, wall};
@@ -34,7 +30,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::{Mutex, Semaphore};
-use tokio::task::JoinError;
 
 /// Disk space reserved for the raft log, snapshots and app logs.
 const LEFT_FREE: u64 = 64 << 20;
@@ -42,20 +37,13 @@ const LEFT_FREE: u64 = 64 << 20;
 /// Reads the content of an entry's file.
 type ReadEntry = dyn FnMut(&ManifestEntry) -> std::io::Result<Vec<u8>>;
 
-/// An error fetching, reading or staging a release on this node.
+/// An error fetching or staging a release on this node.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StageError {
     #[error(transparent)]
     Fetch(#[from] FetchError),
     #[error(transparent)]
     Store(#[from] StoreError),
-    #[error(transparent)]
-    Read(#[from] std::io::Error),
-    #[error("{release} has no {path}")]
-    NoRel { release: ReleaseId, path: String },
-    /// The comparison panicked. It parses files that operators supply, so the caller continues.
-    #[error("cannot compare the releases")]
-    Ended(#[from] JoinError),
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -156,29 +144,6 @@ impl NodeReleases {
         self.inspect(manifest, |manifest, read| Contents::read(manifest, read)).await
     }
 
-    /// Compares two releases, fetching the files that it needs from other nodes.
-    pub(crate) async fn diff(&self, from: &ReleaseId, to: &ReleaseId) -> Result<ReleaseDiff, RequestError> {
-        let (from, to) = self.read_to_compare(from, to).await?;
-        let mut read = self.reader();
-        self.inspect(to, move |to, read_to| {
-            let mut from = Side::open(&from, &mut read)?;
-            ReleaseDiff::between(&mut from, &mut Side::open(to, read_to)?)
-        })
-        .await
-    }
-
-    async fn read_to_compare(
-        &self,
-        from: &ReleaseId,
-        to: &ReleaseId,
-    ) -> Result<(Manifest, Manifest), FetchError> {
-        let none = |_: &ManifestEntry| false;
-        let before = self.partly_fetched(from, none).await?.contents();
-        let after = self.partly_fetched(to, none).await?.contents();
-        let from = self.partly_fetched(from, |entry| ReleaseDiff::needs_file(entry, &after)).await?;
-        Ok((from, self.partly_fetched(to, |entry| ReleaseDiff::needs_file(entry, &before)).await?))
-    }
-
     /// Returns a function that reads files, fetching missing ones. It must be called on a blocking thread.
     fn reader(&self) -> impl FnMut(&ManifestEntry) -> std::io::Result<Vec<u8>> + Send + 'static {
         let (store, peers, others) = (self.store.clone(), Arc::clone(&self.peers), self.others());
@@ -220,67 +185,6 @@ impl NodeReleases {
         wanted: impl Fn(&ManifestEntry) -> bool + Sync,
     ) -> Result<Manifest, FetchError> {
         fetch_some(&self.store, &*self.peers, &self.others(), release.manifest, wanted).await
-    }
-
-    /// The `.rel` file and the relup of a release. Nothing else of it is fetched.
-    pub(crate) async fn describe(&self, release: &ReleaseId) -> Result<Description, StageError> {
-        let wanted = |entry: &ManifestEntry| {
-            let path = &entry.path;
-            path.as_str().starts_with("releases/")
-                && (path.file_name() == "relup" || path.file_name().ends_with(".rel"))
-        };
-        let manifest = self.partly_fetched(release, wanted).await?;
-        // A release with another version than it was built as has no usable relup.
-        let (rel, relup) = (manifest.rel_path(), format!("releases/{}/relup", release.version));
-        let described = self.content_of(&manifest, &rel).await?;
-        let described = described.ok_or_else(|| StageError::NoRel { release: release.clone(), path: rel })?;
-        let relup = self.content_of(&manifest, &relup).await?.map(Vec::from);
-        Ok(Description { rel: described.into(), relup })
-    }
-
-    /// Libraries that have the same version in both releases and different content.
-    async fn rebuilt(&self, from: &ReleaseId, to: &ReleaseId) -> Result<Rebuilt, StageError> {
-        let none = |_: &ManifestEntry| false;
-        let before = self.partly_fetched(from, none).await?;
-        let after = self.partly_fetched(to, none).await?;
-        self.partly_fetched(from, |entry| Rebuilt::needs_file(entry, &after)).await?;
-        self.partly_fetched(to, |entry| Rebuilt::needs_file(entry, &before)).await?;
-        let read = self.reader();
-        Ok(tokio::task::spawn_blocking(move || Rebuilt::between(&before, &after, read)).await??)
-    }
-
-    /// The checks that find what the releases' own relup would not apply. A derived relup has a check of its own.
-    pub(crate) async fn compared(&self, from: &ReleaseId, to: &ReleaseId) -> Vec<Check> {
-        let state = self.cluster.state();
-        if state.derived_relup(&to.name, &from.version, &to.version).is_some() {
-            return Vec::new();
-        }
-        let (rebuilt, diff) = tokio::join!(self.rebuilt(from, to), self.diff(from, to));
-        let mut checks = Vec::new();
-        match rebuilt {
-            Ok(rebuilt) => checks.push(checks::libraries_check(&rebuilt)),
-            Err(error) => checks.push(checks::unknown_check(checks::LIBRARIES, &chain(&error))),
-        }
-        let diff = match diff {
-            Ok(diff) => diff,
-            Err(error) => {
-                return [checks, vec![checks::unknown_check(checks::PROCESSES, &chain(&error))]].concat();
-            }
-        };
-        checks.extend(checks::process_checks(&diff, state.format.has(Change::WholeUpgrades)));
-        let Some(script) = diff.script else { return checks };
-        match self.missed_until_boot(from, to, script.clone()).await {
-            Ok(missed) => checks.extend(checks::startup_check(&missed)),
-            Err(error) => checks.push(checks::unknown_check(checks::STARTUP, &chain(&error))),
-        }
-        match self.omissions(from, to, script).await {
-            Ok(omissions) => {
-                let may_refuse = state.format.has(Change::DerivedRelups);
-                checks.extend(checks::omission_checks(&omissions, may_refuse, state.has_booted(to)));
-            }
-            Err(error) => checks.push(checks::unknown_check(checks::COMPLETE, &chain(&error))),
-        }
-        checks
     }
 
     /// Checks that a release fits on the disk before it is fetched for a plan, leaving a reserve for the daemon.

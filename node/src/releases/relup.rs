@@ -12,7 +12,7 @@ use relupd_core::state::release::{MadeFrom, ReleaseId, ReleaseRecord};
 use relupd_host::service::systemd::SystemdService;
 use relupd_host::service::{Service as _, job};
 use relupd_otp::helper::Helper;
-use relupd_release::diff::{ChangeKind, ReleaseDiff};
+use relupd_release::compare::{ChangeKind, ReleaseDiff};
 use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry, Mode};
 use relupd_release::relup::{Instruction, Relup, RelupScript};
 use relupd_release::terms::{Term, consult_one, to_file};
@@ -313,7 +313,7 @@ fn missing_appups(diff: &ReleaseDiff, target: &Manifest, appups: &AppupFiles) ->
     let missing = diff.applications.iter().filter_map(|change| {
         let (from, to) = (change.from.as_ref()?, change.to.as_ref()?);
         let path = format!("lib/{0}-{to}/ebin/{0}.appup", change.name);
-        if change.change() != ChangeKind::Changed
+        if change.change != ChangeKind::Changed
             || appups.contains_key(&change.name)
             || target.entry(&path).is_some()
         {

@@ -90,7 +90,7 @@ fn make_relup(release: &str, from: &Path, to: &Path) {
 fn assert_only_the_cookie_is_open(checks: &[Check]) {
     for check in checks.iter().filter(|check| check.result != CheckResult::Passed) {
         let is_cookie = matches!(&check.result, CheckResult::Failed { reason, .. } if reason.to_lowercase().contains("cookie"));
-        assert!(check.key() == "P16" && is_cookie, "{check:#?}");
+        assert!(check.name.key() == "P16" && is_cookie, "{check:#?}");
     }
 }
 
@@ -150,9 +150,11 @@ async fn a_mix_release_with_sasl_and_a_relup_is_hot_and_keeps_its_runtime_config
     ] {
         fs::write(&runtime, text).unwrap();
         let checks = host.driver.preflight(&up).await.unwrap();
-        let failed =
-            checks.iter().find(|check| check.result != CheckResult::Passed && check.key() != "P16").unwrap();
-        assert_eq!(failed.key(), key, "{failed:?}");
+        let failed = checks
+            .iter()
+            .find(|check| check.result != CheckResult::Passed && check.name.key() != "P16")
+            .unwrap();
+        assert_eq!(failed.name.key(), key, "{failed:?}");
         let (CheckResult::Failed { reason, .. } | CheckResult::NotHot { reason, .. }) = &failed.result else {
             panic!("{failed:?}")
         };
@@ -163,7 +165,7 @@ async fn a_mix_release_with_sasl_and_a_relup_is_hot_and_keeps_its_runtime_config
     fs::write(&runtime, "import Config\nraise \"the vault is sealed\"").unwrap();
     let checks = host.driver.preflight(&transition("0.1.0", "0.2.0", Method::Restart)).await.unwrap();
     let warns = checks.iter().any(|check| {
-        check.key() == "P5"
+        check.name.key() == "P5"
             && matches!(&check.result, CheckResult::Warning { reason } if reason.contains("RuntimeError"))
     });
     assert!(warns, "{checks:#?}");
@@ -176,8 +178,8 @@ async fn a_mix_release_with_sasl_and_a_relup_is_hot_and_keeps_its_runtime_config
     fs::copy(consolidated.join("Elixir.Inspect.beam"), &protocol).unwrap();
     let checks = host.driver.preflight(&up).await.unwrap();
     let failed =
-        checks.iter().find(|check| check.result != CheckResult::Passed && check.key() != "P16").unwrap();
-    assert_eq!(failed.key(), "P4");
+        checks.iter().find(|check| check.result != CheckResult::Passed && check.name.key() != "P16").unwrap();
+    assert_eq!(failed.name.key(), "P4");
     assert!(matches!(&failed.result, CheckResult::NotHot { reason, .. } if reason.contains("String.Chars")));
     fs::write(&protocol, original).unwrap();
 

@@ -75,7 +75,7 @@ async fn half_env_of_an_install_that_failed_early_is_seen_and_restarted() {
     assert_eq!(host.info()["greeting"], "hello from 0.2.0");
     assert_eq!(observed.version(), Some(&vsn("0.1.0")));
     let checks = host.driver.preflight(&transition("0.1.0", "0.2.0", Method::Hot)).await.unwrap();
-    let half = checks.iter().find(|check| check.key() == "P13").unwrap();
+    let half = checks.iter().find(|check| check.name.key() == "P13").unwrap();
     assert!(
         matches!(&half.result, CheckResult::Failed { reason, .. } if reason.contains("shop")),
         "{half:?}"

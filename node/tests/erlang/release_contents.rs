@@ -2,10 +2,13 @@
 
 use crate::support::archive;
 use relupd_release::archive::{Archive, Limits, Sink, read};
-use relupd_release::diff::{ChangeKind, Children, ReleaseDiff, Side};
+use relupd_release::compare::{
+    BuildInfo, Cause, ChangeKind, Changes, Children, ReadEntry, Release, ReleaseDiff,
+};
 use relupd_release::elf::Finding;
-use relupd_release::info::BinaryKind;
+use relupd_release::info::{BinaryKind, relup};
 use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry, MemberPath, Mode};
+use relupd_release::relup::Scripts;
 use relupd_release::{Contents, Digest};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -41,28 +44,87 @@ fn contents(version: &str) -> Contents {
     Contents::read(&archive.manifest, |entry: &ManifestEntry| files.get(entry)).unwrap()
 }
 
-fn diff(from: &str, to: &str) -> ReleaseDiff {
-    let ((from, from_files), (to, to_files)) = (open(from), open(to));
-    let mut from = Side::open(&from.manifest, |entry: &ManifestEntry| from_files.get(entry)).unwrap();
-    let mut to = Side::open(&to.manifest, |entry: &ManifestEntry| to_files.get(entry)).unwrap();
-    ReleaseDiff::between(&mut from, &mut to).unwrap()
+fn release(version: &str) -> (Manifest, Files) {
+    let (archive, files) = open(version);
+    (archive.manifest, files)
+}
+
+fn compare<T>(pair: &[(Manifest, Files); 2], work: impl FnOnce([Release<'_>; 2], ReadEntry<'_>) -> T) -> T {
+    let mut read = |entry: &ManifestEntry| {
+        let (_, files) =
+            pair.iter().find(|(manifest, _)| manifest.entry(entry.path.as_str()) == Some(entry)).unwrap();
+        files.get(entry)
+    };
+    let build = BuildInfo::default();
+    work(pair.each_ref().map(|(manifest, _)| Release { manifest, build: &build }), &mut read)
+}
+
+fn diff(pair: &[(Manifest, Files); 2]) -> ReleaseDiff {
+    compare(pair, |releases, read| ReleaseDiff::between(releases, read).unwrap())
+}
+
+fn scripts(pair: &[(Manifest, Files); 2]) -> Option<Scripts> {
+    let relups = pair
+        .each_ref()
+        .map(|(manifest, files)| relup(manifest, &mut |entry: &ManifestEntry| files.get(entry)).unwrap());
+    Scripts::between(
+        pair.each_ref().map(|(manifest, _)| manifest.version()),
+        relups.each_ref().map(Option::as_ref),
+    )
+}
+
+fn shipped(pair: &[(Manifest, Files); 2]) -> Changes {
+    compare(pair, |releases, read| Changes::shipped(releases, &scripts(pair).unwrap(), read).unwrap())
 }
 
 #[test]
 fn a_diff_shows_what_the_relup_does_about_each_module() {
-    let up = diff("0.1.0", "0.2.0");
-    let applications: Vec<_> = up.applications.iter().map(|one| (one.name.as_str(), one.change())).collect();
+    let pair = ["0.1.0", "0.2.0"].map(release);
+    let (up, script) = (diff(&pair), scripts(&pair).unwrap().forward);
+    let applications: Vec<_> = up.applications.iter().map(|one| (one.name.as_str(), one.change)).collect();
     assert_eq!(applications, [("shop", ChangeKind::Changed)]);
-    let module = |name: &str| up.modules.iter().find(|one| one.module == name).unwrap();
-    let counter = module("shop_counter");
-    assert_eq!(counter.change, ChangeKind::Changed);
-    assert_eq!(counter.relup, ["suspend", "load", "code_change", "resume"]);
-    assert!(up.modules.iter().all(|one| !one.relup.is_empty()), "{:#?}", up.modules);
-    assert_eq!(up.not_applied, ["shop greeting: takes effect only where it is read again"]);
+    assert_eq!(
+        up.modules.iter().find(|one| one.module == "shop_counter").unwrap().change,
+        ChangeKind::Changed
+    );
+    assert_eq!(script.instructions_for("shop_counter"), ["suspend", "load", "code_change", "resume"]);
+    let Changes { restart, warnings, .. } = shipped(&pair);
+    assert_eq!(
+        (restart, warnings),
+        (vec![], vec![Cause::Configuration { change: "shop greeting changed".to_owned() }.into()])
+    );
 
-    let down = diff("0.2.0", "0.1.0");
-    assert_eq!(down.modules.len(), up.modules.len());
-    assert!(down.script.is_some(), "the relup of the newer version can downgrade");
+    let [older, newer] = pair;
+    let back = [newer, older];
+    assert_eq!(diff(&back).modules.len(), up.modules.len());
+    assert!(!scripts(&back).unwrap().is_upgrade, "the relup of the newer version can downgrade");
+    assert_eq!(scripts(&["0.2.0", "0.4.0"].map(release)), None);
+}
+
+#[test]
+fn a_library_that_was_rebuilt_warns_and_a_rebuilt_program_of_erts_needs_a_restart() {
+    let (manifest, files) = release("0.2.0");
+    let find =
+        |end: &str| manifest.entries().iter().find(|entry| entry.path.as_str().ends_with(end)).unwrap();
+    // A module that cannot be parsed counts as changed.
+    let changes = shipped(&[
+        release("0.1.0"),
+        with("0.2.0", find("/ebin/lists.beam").path.as_str(), b"no module".to_vec()),
+    ]);
+    let is_stdlib =
+        |cause: &Cause| matches!(cause, Cause::Rebuilt { library } if library.starts_with("stdlib-"));
+    assert!(
+        changes.restart.is_empty() && changes.warnings.iter().any(|one| is_stdlib(&one.cause)),
+        "{changes:?}"
+    );
+
+    let program = find("/bin/erl_child_setup");
+    let rebuilt = [files.get(program).unwrap(), vec![0]].concat();
+    let changes = shipped(&[release("0.1.0"), with("0.2.0", program.path.as_str(), rebuilt)]);
+    assert!(
+        matches!(&changes.restart[..], [one] if matches!(one.cause, Cause::ErtsRebuilt { .. })),
+        "{changes:?}"
+    );
 }
 
 /// A release with this file replaced or added.
@@ -103,7 +165,7 @@ fn supervisor(children: &str) -> Vec<u8> {
 
 #[test]
 fn a_diff_names_parameters_that_change_and_supervisors_whose_children_do() {
-    let up = diff("0.1.0", "0.2.0");
+    let up = diff(&["0.1.0", "0.2.0"].map(release));
     let parameters: Vec<_> = up.configuration.iter().map(|one| (&*one.application, &*one.key)).collect();
     assert_eq!(parameters, [("shop", "greeting")]);
     assert!(up.supervisors.iter().all(|one| one.children != Children::SameInit), "{:?}", up.supervisors);
@@ -112,38 +174,31 @@ fn a_diff_names_parameters_that_change_and_supervisors_whose_children_do() {
         "#{id => shop_counter, start => {shop_counter, start_link, []}}",
         "#{id => audit, start => {audit, start_link, []}}",
     );
-    let (from, from_files) = with("0.1.0", "lib/shop-0.1.0/ebin/shop_sup.beam", supervisor(one));
-    let (to, to_files) =
-        with("0.2.0", "lib/shop-0.2.0/ebin/shop_sup.beam", supervisor(&format!("{one}, {two}")));
-    let mut from = Side::open(&from, |entry: &ManifestEntry| from_files.get(entry)).unwrap();
-    let mut to = Side::open(&to, |entry: &ManifestEntry| to_files.get(entry)).unwrap();
-    let diff = ReleaseDiff::between(&mut from, &mut to).unwrap();
+    let pair = [
+        with("0.1.0", "lib/shop-0.1.0/ebin/shop_sup.beam", supervisor(one)),
+        with("0.2.0", "lib/shop-0.2.0/ebin/shop_sup.beam", supervisor(&format!("{one}, {two}"))),
+    ];
+    let diff = diff(&pair);
     let [changed] = diff.supervisors.as_slice() else { panic!("{:?}", diff.supervisors) };
     assert_eq!(changed.module, "shop_sup");
     let (added, removed) = (["audit".to_owned()].into(), [].into());
     assert_eq!(changed.children, Children::Change { added, removed });
     // OTP starts no process because a child specification has changed.
-    assert!(diff.not_applied.iter().any(|what| what.contains("shop_sup")), "{:?}", diff.not_applied);
+    let reasons = shipped(&pair).restart;
+    assert!(
+        reasons.iter().any(|one| one.description.starts_with("children of shop_sup (+audit)")),
+        "{reasons:?}"
+    );
 }
 
 #[test]
 fn a_diff_names_what_each_host_evaluates_for_itself() {
     let evaluated = |content: [&str; 2]| {
-        let (from, from_files) = with("0.1.0", "releases/0.1.0/runtime.exs", content[0].into());
-        let (to, to_files) = with("0.2.0", "releases/0.2.0/runtime.exs", content[1].into());
-        let mut from = Side::open(&from, |entry: &ManifestEntry| from_files.get(entry)).unwrap();
-        let mut to = Side::open(&to, |entry: &ManifestEntry| to_files.get(entry)).unwrap();
-        ReleaseDiff::between(&mut from, &mut to).unwrap().evaluated
+        let from = with("0.1.0", "releases/0.1.0/runtime.exs", content[0].into());
+        diff(&[from, with("0.2.0", "releases/0.2.0/runtime.exs", content[1].into())]).evaluated
     };
     assert_eq!(evaluated(["config :shop, a: 1", "config :shop, a: 2"]), ["runtime.exs"]);
     assert_eq!(evaluated(["config :shop, a: 1"; 2]), [""; 0]);
-}
-
-#[test]
-fn a_diff_without_a_relup_reports_that_nothing_is_applied() {
-    let diff = diff("0.2.0", "0.4.0");
-    assert_eq!(diff.script, None);
-    assert!(diff.not_applied[0].contains("no relup from 0.2.0 to 0.4.0"), "{:?}", diff.not_applied);
 }
 
 #[test]

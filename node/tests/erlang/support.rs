@@ -1,6 +1,7 @@
 //! A host for one VM of the sample app: real releases, the real driver, and a service that starts the app as a child
 //! of the test.
 
+use crate::placed_releases::PlacedReleases;
 use async_trait::async_trait;
 use relupd_core::driver::{Drained, Liveness, Method, Purge, Transition};
 use relupd_core::ids::{Digest, ReleaseVersion};
@@ -300,7 +301,7 @@ fn settings(directory: &Path, port: u16) -> ErlangSettings {
         may_leave_children: false,
         safe_modules: Default::default(),
         restart_children: Default::default(),
-        analyses: None,
+        comparisons: Some(Arc::new(PlacedReleases { root: directory.join("root") })),
         variables: None,
         hooks: None,
     }

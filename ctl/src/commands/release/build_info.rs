@@ -2,7 +2,7 @@
 
 use relupd_proto::api::v1;
 use relupd_release::archive::Sink;
-use relupd_release::derive::{BuildInfo, is_platform};
+use relupd_release::compare::{BuildInfo, is_platform};
 use relupd_release::manifest::{COOKIE, MemberPath, Mode};
 use relupd_release::platform::Platform;
 use std::collections::BTreeMap;

@@ -2,6 +2,7 @@
 //! changed applications. rebar3 and mix omit appups they do not know about, so relupctl also searches the current
 //! project.
 
+use crate::commands::checks::reasons_text;
 use crate::connection::{Session, answer};
 use crate::exit::Exit;
 use crate::files::{self, MAX_TEXT_MIB};
@@ -74,7 +75,9 @@ async fn derive(session: &Session, args: RelupArgs, appups: Vec<Appup>) -> anyho
         let request = v1::DeriveRelupRequest { name, from, to, appups: appups.clone(), skip_verdict: false };
         all.push(derive_one(session, request, Path::new("")).await?);
     }
-    session.format.print(&all, |all| all.iter().map(derived_text).collect::<Vec<_>>().join("\n\n"))?;
+    session.format.print(&all, |all| {
+        all.iter().map(|one| derived_text(one, session.verbose)).collect::<Vec<_>>().join("\n\n")
+    })?;
     Ok(Exit::Done)
 }
 
@@ -107,13 +110,18 @@ fn covers(appup: &Appup, application: &v1::ApplicationChange) -> bool {
     appup::may_cover(&appup.content, &application.from, application.from != application.to)
 }
 
-fn derived_text(derived: &v1::DeriveRelupResponse) -> String {
+fn derived_text(derived: &v1::DeriveRelupResponse, verbose: bool) -> String {
     let v1::Release { name, version, .. } = derived.release.clone().unwrap_or_default();
     let appups = match derived.by_appup.as_slice() {
         [] => String::new(),
         some => format!(", with the appup of {}", some.join(", ")),
     };
-    format!("{}\nderived a relup for {name} between {} and {version}{appups}", derived.verdict, derived.from)
+    let reasons =
+        reasons_text(&derived.reasons).filter(|_| verbose).map(|text| text + "\n").unwrap_or_default();
+    format!(
+        "{}\n{reasons}derived a relup for {name} between {} and {version}{appups}",
+        derived.verdict, derived.from
+    )
 }
 
 fn announce(found: Vec<FoundAppup>, format: OutputFormat) -> impl Iterator<Item = Appup> {

@@ -1,5 +1,6 @@
 //! `relupctl release show` and `relupctl release diff`.
 
+use crate::commands::checks::reasons_text;
 use crate::connection::{Session, answer, present};
 use crate::human;
 use crate::output::{fields, table};
@@ -141,6 +142,7 @@ fn diff_text(diff: &v1::ReleaseDiff) -> String {
         }
     };
     let mut parts = vec![format!("{verdict}\n{name} {from} -> {to}: {relup}").trim_start().to_owned()];
+    parts.extend(reasons_text(&diff.reasons));
     if !diff.erts_to.is_empty() {
         parts.push(format!("ERTS {} -> {}", diff.erts_from, diff.erts_to));
     }

@@ -188,7 +188,7 @@ impl Core {
             Err(error @ (DriverError::Refused { .. } | DriverError::Failed { .. })) => {
                 let remedy = "check the daemon log on this node, then plan again".to_owned();
                 let result = CheckResult::Failed { reason: chain(&error), remedy };
-                self.memory.checks = Some(vec![Check { name: "preflight".to_owned(), result }]);
+                self.memory.checks = Some(vec![Check { name: "preflight".into(), result }]);
             }
             Err(error) => {
                 self.warn("preflight was interrupted; retrying", &chain(&error), now);

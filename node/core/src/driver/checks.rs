@@ -1,56 +1,33 @@
 //! Preflight checks: the results that a node finds before it acts, and the results that a plan predicts.
 
-use crate::format::{Change, Format};
-use crate::spec::DATA_CHECKS;
+use crate::checks::{CheckId, CheckName};
+use crate::format::Format;
 use crate::state::purpose::Purpose;
+use relupd_release::compare::Reason;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Check {
-    /// The title. Its first word is the key, such as `P3`.
-    pub name: String,
+    pub name: CheckName,
     pub result: CheckResult,
 }
 
 impl Check {
-    pub const CLOSED: &str = "P16 distribution is closed to strangers";
-    pub const KEEPS_NAME: &str = "P17 the VM keeps its node name";
-    pub const MEMORY: &str = "P18 memory for a second life";
-    pub const SECOND_INSTANCE: &str = "P19 a port and a name for a second life";
-
-    pub const SHARES_NO_FILES: &str = "P20 no data files are open for writing";
-
-    /// Its reason is the verdict on a derived relup.
-    pub const DERIVED: &str = "P24 the VM can be upgraded hot";
-    /// Whether the check applies only to an overlap.
+    /// Turns a failure into a warning if the format predates the check. The checks that protect the app's data on disk
+    /// also never refuse a rollback.
     #[must_use]
-    pub fn is_about_overlap(name: &str) -> bool {
-        [Self::MEMORY, Self::SECOND_INSTANCE, Self::SHARES_NO_FILES].contains(&name)
-    }
-
-    /// Downgrades a failed data check to a warning during a rollback, or if the format predates data checks.
-    #[must_use]
-    pub fn counted(self, purpose: &Purpose, format: Format) -> Self {
-        let may_refuse = *purpose != Purpose::Return && format.has(Change::DataChecks);
-        match &self.result {
-            CheckResult::Failed { reason, .. } if !may_refuse && DATA_CHECKS.contains(&self.key()) => {
-                Self { result: CheckResult::Warning { reason: reason.clone() }, ..self }
-            }
-            _ => self,
-        }
-    }
-
-    /// The key that policies use, e.g. `P3`.
-    #[must_use]
-    pub fn key(&self) -> &str {
-        self.name.split(' ').next().unwrap_or(&self.name)
+    pub fn with_effective_severity(self, purpose: &Purpose, format: Format) -> Self {
+        let protects_data = matches!(self.name.id, Some(CheckId::NodeName | CheckId::DataFiles));
+        let may_refuse = self.name.may_refuse(format) && !(protects_data && *purpose == Purpose::Rollback);
+        if may_refuse { self } else { Self { result: self.result.into_warning(), ..self } }
     }
 
     /// The form stored with the rollout: a passed check keeps only its key.
     #[must_use]
     pub fn in_brief(&self) -> Self {
-        let name = if self.result == CheckResult::Passed { self.key() } else { &self.name };
-        Self { name: name.to_owned(), result: self.result.clone() }
+        let name =
+            if self.result == CheckResult::Passed { self.name.key().into() } else { self.name.clone() };
+        Self { name, result: self.result.clone() }
     }
 }
 
@@ -74,6 +51,13 @@ pub enum CheckResult {
 }
 
 impl CheckResult {
+    pub(crate) fn into_warning(self) -> Self {
+        match self {
+            Self::NotHot { reason, .. } | Self::Failed { reason, .. } => Self::Warning { reason },
+            Self::Passed | Self::Warning { .. } => self,
+        }
+    }
+
     /// Truncates the reason and the remedy to `longest` characters.
     #[must_use]
     pub fn bounded(self, longest: usize) -> Self {
@@ -93,13 +77,34 @@ impl CheckResult {
 /// A check of a planned transition, possibly before the node has the release. Never part of the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlannedCheck {
-    pub name: String,
-    pub outlook: Outlook,
+    pub name: CheckName,
+    pub status: CheckStatus,
+    /// Every reason for a restart that the check found. Its result names only the first few.
+    pub reasons: Vec<Reason>,
+}
+
+impl PlannedCheck {
+    #[must_use]
+    pub const fn new(name: CheckName, status: CheckStatus) -> Self {
+        Self { name, status, reasons: Vec::new() }
+    }
+
+    #[must_use]
+    pub fn unknown(name: CheckName, reason: &str) -> Self {
+        Self::new(name, CheckStatus::Unknown { reason: reason.to_owned() })
+    }
+
+    /// Changes the result, if it is known.
+    #[must_use]
+    pub fn map(self, change: impl FnOnce(Check) -> Check) -> Self {
+        let CheckStatus::Known(result) = self.status else { return self };
+        Self { reasons: self.reasons, ..change(Check { name: self.name, result }).into() }
+    }
 }
 
 /// The expected result of a check before the release is on the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outlook {
+pub enum CheckStatus {
     /// The result is already known.
     Known(CheckResult),
     /// The check passes, and the plan shows the figures in `note`.
@@ -107,22 +112,22 @@ pub enum Outlook {
     /// The result cannot be predicted.
     Unknown { reason: String },
     /// The node is still fetching the release.
-    Coming,
+    Fetching,
 }
 
 impl From<Check> for PlannedCheck {
     fn from(check: Check) -> Self {
-        Self { name: check.name, outlook: Outlook::Known(check.result) }
+        Self::new(check.name, CheckStatus::Known(check.result))
     }
 }
 
 impl From<PlannedCheck> for Check {
-    fn from(PlannedCheck { name, outlook }: PlannedCheck) -> Self {
-        let result = match outlook {
-            Outlook::Known(result) => result,
-            Outlook::Passes { .. } => CheckResult::Passed,
-            Outlook::Unknown { reason } => CheckResult::Warning { reason },
-            Outlook::Coming => CheckResult::Warning { reason: "still fetching the release".to_owned() },
+    fn from(PlannedCheck { name, status, .. }: PlannedCheck) -> Self {
+        let result = match status {
+            CheckStatus::Known(result) => result,
+            CheckStatus::Passes { .. } => CheckResult::Passed,
+            CheckStatus::Unknown { reason } => CheckResult::Warning { reason },
+            CheckStatus::Fetching => CheckResult::Warning { reason: "still fetching the release".to_owned() },
         };
         Self { name, result }
     }
@@ -134,25 +139,25 @@ mod tests {
 
     #[test]
     fn a_passed_check_keeps_only_its_key() {
-        let check = |result| Check { name: "P3 relup leads there".to_owned(), result };
+        let check = |result| Check { name: "P3 relup leads there".into(), result };
         let passed = check(CheckResult::Passed).in_brief();
-        assert_eq!(passed, Check { name: "P3".to_owned(), result: CheckResult::Passed });
+        assert_eq!(passed, Check { name: "P3".into(), result: CheckResult::Passed });
         let warned = check(CheckResult::Warning { reason: "it is long".to_owned() });
         assert_eq!(warned.in_brief(), warned);
     }
 
     #[test]
     fn a_data_check_refuses_from_format_12_on_but_never_a_rollback() {
-        let refuses = |name: &str, purpose, format| {
+        let refuses = |name: &CheckName, purpose, format| {
             let result = CheckResult::Failed { reason: String::new(), remedy: String::new() };
-            let check = Check { name: name.to_owned(), result };
-            check.clone().counted(purpose, format) == check
+            let check = Check { name: name.clone(), result };
+            check.clone().with_effective_severity(purpose, format) == check
         };
-        for name in [Check::KEEPS_NAME, Check::SHARES_NO_FILES] {
+        for name in &[CheckName::KEEPS_NAME, CheckName::SHARES_NO_FILES] {
             assert!(refuses(name, &Purpose::Roll, Format::OF_0_3));
-            assert!(!refuses(name, &Purpose::Return, Format::OF_0_3));
+            assert!(!refuses(name, &Purpose::Rollback, Format::OF_0_3));
             assert!(!refuses(name, &Purpose::Roll, Format::OF_0_2));
         }
-        assert!(refuses(Check::MEMORY, &Purpose::Return, Format::OF_0_2));
+        assert!(refuses(&CheckName::MEMORY, &Purpose::Rollback, Format::OF_0_2));
     }
 }

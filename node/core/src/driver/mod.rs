@@ -4,7 +4,7 @@ mod checks;
 mod error;
 pub(crate) mod revision;
 
-pub use checks::{Check, CheckResult, Outlook, PlannedCheck};
+pub use checks::{Check, CheckResult, CheckStatus, PlannedCheck};
 pub use error::{DriverError, ServiceError};
 
 use crate::ids::{BootNonce, ReleaseVersion};

@@ -17,14 +17,14 @@ const BEFORE_SETTINGS: char = '@';
 
 impl From<ReleaseVersion> for Revision {
     fn from(version: ReleaseVersion) -> Self {
-        Self { version, settings: SettingsId::FOUND }
+        Self { version, settings: SettingsId::UNNUMBERED }
     }
 }
 
 impl From<Revision> for String {
     fn from(revision: Revision) -> Self {
         let Revision { version, settings } = revision;
-        if settings == SettingsId::FOUND {
+        if settings == SettingsId::UNNUMBERED {
             version.into()
         } else {
             format!("{version}{BEFORE_SETTINGS}{settings}")
@@ -42,7 +42,7 @@ impl TryFrom<String> for Revision {
     fn try_from(text: String) -> Result<Self, Self::Error> {
         let (version, settings) = match text.split_once(BEFORE_SETTINGS) {
             Some((version, settings)) => (version, settings.parse().ok()),
-            None => (text.as_str(), Some(SettingsId::FOUND)),
+            None => (text.as_str(), Some(SettingsId::UNNUMBERED)),
         };
         match (version.parse(), settings) {
             (Ok(version), Some(settings)) => Ok(Self { version, settings }),
@@ -54,7 +54,7 @@ impl TryFrom<String> for Revision {
 impl fmt::Display for Revision {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.settings {
-            SettingsId::FOUND => self.version.fmt(f),
+            SettingsId::UNNUMBERED => self.version.fmt(f),
             settings => write!(f, "{} with settings {settings}", self.version),
         }
     }

@@ -1,6 +1,6 @@
 //! The ID and the body of a webhook's message, and of the parts into which a large one is split.
 
-use crate::check_names::label;
+use crate::checks::CheckName;
 use crate::state::ClusterState;
 use crate::state::event::Event;
 use crate::state::purpose::Purpose;
@@ -229,13 +229,13 @@ fn refusals(state: &ClusterState, reasons: &[Refusal]) -> String {
     let [first, others @ ..] = reasons else { return String::new() };
     let node = first.node.map(|node| format!("{}: ", state.of(node))).unwrap_or_default();
     let more = if others.is_empty() { String::new() } else { format!(" (and {} more)", others.len()) };
-    format!(": {node}{}: {}{more}", label(&first.check), words::refusal(first))
+    format!(": {node}{}: {}{more}", CheckName::from(first.check.as_str()).label(), words::refusal(first))
 }
 
 fn kind(rollout: &Rollout) -> &'static str {
     match rollout.plan.purpose {
         Purpose::Roll => "rollout",
-        Purpose::Return => "rollback",
+        Purpose::Rollback => "rollback",
         Purpose::CatchUp => "catch-up",
     }
 }

@@ -1,5 +1,6 @@
 //! Chooses a node's upgrade method (hot if there is a relup, otherwise restart) and its rollback strategies.
 
+use crate::checks::CheckId;
 use crate::driver::{Method, RollbackStrategy};
 use crate::format::FactOrText;
 use crate::ids::SettingsId;
@@ -25,7 +26,9 @@ pub(super) fn choose_method(
         (MethodPolicy::Auto | MethodPolicy::Hot, Ok(because)) => (Method::Hot, because),
         (MethodPolicy::Auto, Err(because)) => (Method::Restart, because),
         // Preflight fails for the same reason. The plan shows the method that the policy requires.
-        (MethodPolicy::Hot, Err(because)) => (Method::Hot, Because::Insists { against: Box::new(because) }),
+        (MethodPolicy::Hot, Err(because)) => {
+            (Method::Hot, Because::HotRequired { against: Box::new(because) })
+        }
     }
 }
 
@@ -58,7 +61,7 @@ fn hot_reason(
     if state.derived_relup(&from.name, here, there).is_some() {
         return Ok(Because::Derived { from: here.clone(), to: there.clone() });
     }
-    let one_way = if app.spec.upgrade.preflight.checks.contains_key("P3b") {
+    let one_way = if app.spec.upgrade.preflight.checks.contains_key(CheckId::RelupDown.number()) {
         RelupBack::Accepted
     } else {
         RelupBack::Missing
@@ -128,7 +131,7 @@ pub(super) fn refuse_against_tls(
         return Err(Rejection::NoSsl { version: to.id.version.clone() });
     }
     for step in steps {
-        if let FactOrText::Fact(Because::Insists { against }) = &step.because
+        if let FactOrText::Fact(Because::HotRequired { against }) = &step.because
             && let Because::CarriesTls { library } = &**against
         {
             return Err(Rejection::TlsNeedsRestart { library: library.clone() });

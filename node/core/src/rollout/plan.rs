@@ -117,7 +117,7 @@ pub fn draft(state: &ClusterState, name: &AppName, goal: &Goal) -> Result<Draft,
         basis: app.basis,
         to: target.release.id.with(target.settings),
         steps,
-        purpose: if *goal == Goal::Earlier { Purpose::Return } else { Purpose::Roll },
+        purpose: if *goal == Goal::Earlier { Purpose::Rollback } else { Purpose::Roll },
         renews_settings: target.renews_settings,
         leaving,
         runs_tasks,
@@ -202,7 +202,7 @@ fn target<'a>(state: &'a ClusterState, app: &App, goal: &Goal) -> Result<Target<
     let is_drifting = app.instances.values().any(|instance| !instance.differs.is_empty());
     let known = app.current.as_ref().map(|revision| revision.settings).filter(runs_spec);
     let kept = known.filter(|_| !is_drifting && !matches!(goal, Goal::Restart { .. }));
-    let settings = kept.unwrap_or(SettingsId::FOUND);
+    let settings = kept.unwrap_or(SettingsId::UNNUMBERED);
     let renews_settings = knows_revisions && kept.is_none();
     let unset = app.unset_secrets();
     let applies_spec = renews_settings && !matches!(goal, Goal::Restart { .. });

@@ -82,11 +82,11 @@ fn readiness(view: &View<'_>, node: NodeId, progress: &NodeProgress) -> Readines
                     CheckResult::Passed | CheckResult::Warning { .. } => None,
                     CheckResult::NotHot { reason, remedy } => {
                         let not_hot = NotReady::NotHot { reason: reason.clone(), remedy: remedy.clone() };
-                        Some(refusal(Some(node), &check.name, not_hot))
+                        Some(refusal(Some(node), &check.name.to_string(), not_hot))
                     }
                     CheckResult::Failed { reason, remedy } => Some(Refusal {
                         node: Some(node),
-                        check: check.name.clone(),
+                        check: check.name.to_string(),
                         reason: FactOrText::Text(reason.clone()),
                         remedy: remedy.clone(),
                     }),

@@ -31,8 +31,8 @@ pub use write::{to_toml, to_toml_in};
 
 pub use app::{AppSpec, DriverKind, HealthCheck, HealthPolicy, Paths, Probe, ServiceKind};
 pub use upgrade::{
-    AlreadyUnhealthy, CheckPolicy, DATA_CHECKS, ExplicitRefusals, HotPolicy, MethodPolicy, OldCode,
-    OnFailure, Orphan, Permanent, PreflightPolicy, Promote, SOFT_CHECKS, Unreachable, UpgradePolicy,
+    AlreadyUnhealthy, ExplicitRefusals, HotPolicy, MethodPolicy, OldCode, OnFailure, Orphan, Permanent,
+    PreflightPolicy, Promote, Unreachable, UpgradePolicy,
 };
 
 #[cfg(test)]

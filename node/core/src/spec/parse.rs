@@ -11,11 +11,11 @@ use super::overlap::check_together;
 use super::programs::programs;
 use super::template::{self, check_text};
 use super::upgrade::{
-    AlreadyUnhealthy, CheckPolicy, ExplicitRefusals, HotPolicy, MethodPolicy, OldCode, OnFailure, Orphan,
-    Permanent, PreflightPolicy, Promote, SOFT_CHECKS, Unreachable, UpgradePolicy,
+    AlreadyUnhealthy, ExplicitRefusals, HotPolicy, MethodPolicy, OldCode, OnFailure, Orphan, Permanent,
+    PreflightPolicy, Promote, Unreachable, UpgradePolicy,
 };
 use super::window::Window;
-use crate::check_names;
+use crate::checks::{CheckId, CheckPolicy};
 use crate::ids::{AppName, ReleaseName};
 use crate::toml_reader::{self, NOT_NEGATIVE, POSITIVE, Problem, Section};
 use relupd_release::elf::HARDENING_CHECKS;
@@ -436,14 +436,11 @@ fn atoms(section: &mut Section<'_, '_>, key: &'static str) -> BTreeSet<String> {
 fn check_policies(upgrade: &mut Section<'_, '_>) -> BTreeMap<String, CheckPolicy> {
     let mut policies = BTreeMap::new();
     for (key, word) in upgrade.string_map("checks") {
-        let number = check_names::number(&key);
-        if !SOFT_CHECKS.contains(&number) {
-            let known = SOFT_CHECKS.map(check_names::name).join(", ");
-            let why = if check_names::name(number) == number {
-                "is not a known check"
-            } else {
-                "is not configurable"
-            };
+        let id = CheckId::parse(&key);
+        if id.and_then(CheckId::default_policy).is_none() {
+            let configurable = CheckId::ALL.iter().filter(|id| id.default_policy().is_some());
+            let known = Vec::from_iter(configurable.map(|id| id.name())).join(", ");
+            let why = if id.is_none() { "is not a known check" } else { "is not configurable" };
             upgrade.reject("checks", format_args!("{key} {why}; use one of {known}"));
         }
         let policy = match word.as_str() {
@@ -454,13 +451,14 @@ fn check_policies(upgrade: &mut Section<'_, '_>) -> BTreeMap<String, CheckPolicy
                 continue;
             }
         };
+        let Some((name, number)) = id.map(|id| (id.name(), id.number())) else { continue };
         if policies.insert(number.to_owned(), policy).is_some() {
-            let name = check_names::name(number);
             upgrade
                 .reject("checks", format_args!("{name} and {number} are the same check; remove one of them"));
         }
     }
-    policies.retain(|number, policy| *policy != CheckPolicy::by_default(number));
+    policies
+        .retain(|number, policy| Some(*policy) != CheckId::parse(number).and_then(CheckId::default_policy));
     policies
 }
 

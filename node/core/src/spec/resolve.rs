@@ -7,7 +7,8 @@ use super::distribution::{DistributionMode, MODE_VARIABLE};
 use super::listen::{Listening, names_port, with_port};
 use super::programs::{Hooks, Programs, Task};
 use super::template::{Addresses, NodeVariables, TemplateError, expand, expand_with, secrets_in};
-use super::upgrade::{CheckPolicy, HotPolicy};
+use super::upgrade::HotPolicy;
+use crate::checks::{CheckName, CheckPolicy};
 use crate::ids::{AppName, ReleaseName};
 use crate::slots::Slot;
 use crate::state::node::NodeRecord;
@@ -113,7 +114,7 @@ pub fn resolve_for(slot: Slot, spec: &AppSpec, node: &NodeVariables) -> Result<R
         network,
         stop_grace: spec.stop_grace,
         health: HealthPolicy { checks, ..spec.health.clone() },
-        may_leave_children: spec.upgrade.preflight.of("P4c") == CheckPolicy::Warn,
+        may_leave_children: spec.upgrade.preflight.of(&CheckName::CHILDREN) == CheckPolicy::Warn,
         required_hardening: spec.upgrade.preflight.require_hardening.clone(),
         hot: (*spec.upgrade.hot).clone(),
         writable: spec.paths.writable.clone(),

@@ -1,4 +1,5 @@
 use super::*;
+use crate::checks::CheckPolicy;
 use crate::ids::NodeId;
 use crate::toml_reader::Problem;
 use std::collections::BTreeMap;

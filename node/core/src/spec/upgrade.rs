@@ -3,6 +3,8 @@
 use super::gates::Gates;
 use super::listen::Overlap;
 use super::window::Window;
+use crate::checks::{CheckId, CheckName, CheckPolicy};
+use crate::format::Format;
 use relupd_release::saved;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -138,45 +140,25 @@ pub enum OldCode {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PreflightPolicy {
-    /// Policies that differ from a check's default, by the check's key.
+    /// Policies that differ from a check's default, by the check's number.
     pub checks: BTreeMap<String, CheckPolicy>,
     /// The hardening that programs and NIFs must have, named as in `relupctl release show`.
     pub require_hardening: BTreeSet<String>,
 }
 
-/// What to do when a preflight check fails.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum CheckPolicy {
-    /// Only show a warning.
-    Warn,
-    /// Upgrade the node by restart or refuse the rollout, depending on the check.
-    Refuse,
-}
-
 impl PreflightPolicy {
     #[must_use]
-    pub fn of(&self, check: &str) -> CheckPolicy {
-        self.checks.get(check).copied().unwrap_or_else(|| CheckPolicy::by_default(check))
+    pub fn of(&self, check: &CheckName) -> CheckPolicy {
+        let set = self.checks.get(check.key()).copied();
+        set.or_else(|| check.id?.default_policy()).unwrap_or(CheckPolicy::Refuse)
+    }
+
+    /// The first format that knows every check that this policy names.
+    pub(crate) fn format(&self) -> Format {
+        let named = self.checks.keys().filter_map(|number| CheckId::parse(number));
+        named.map(CheckId::format).max().unwrap_or(Format::FIRST)
     }
 }
-
-impl CheckPolicy {
-    /// `restart_application` in an appup is deliberate (P4d), and distribution that P16 finds open was already open.
-    #[must_use]
-    pub fn by_default(check: &str) -> Self {
-        if ["P4d", "P16"].contains(&check) { Self::Warn } else { Self::Refuse }
-    }
-}
-
-/// Checks that a policy may turn into warnings. If any other fails, the upgrade cannot succeed.
-pub const SOFT_CHECKS: [&str; 16] = [
-    "P1b", "P3b", "P4", "P4c", "P4d", "P7", "P7b", "P8", "P11", "P12", "P14", "P15", "P16", "P17", "P18",
-    "P20",
-];
-
-/// Checks that protect the app's data on disk. They never refuse a rollback.
-pub const DATA_CHECKS: [&str; 2] = ["P17", "P20"];
 
 /// How nodes are upgraded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,7 +7,7 @@ use super::rejection::Rejection;
 use crate::format::{Change, DecodeError, Format};
 use crate::ids::{CommandId, Digest};
 use crate::spec::template::reads_the_same_in_format_1;
-use crate::spec::{AppSpec, DATA_CHECKS, HealthCheck, Probe, Programs, is_https};
+use crate::spec::{AppSpec, HealthCheck, Probe, Programs, is_https};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -117,9 +117,6 @@ impl Command {
     }
 }
 
-/// Keys of `[upgrade.checks]` that 0.1.0 does not know.
-const CHECKS_OF_FORMAT_11: [&str; 4] = ["P4c", "P4d", "P16", "P18"];
-
 impl AppSpec {
     /// Whether format 11 supports every key and value of this spec.
     fn fits_format_11(&self) -> bool {
@@ -133,19 +130,18 @@ impl AppSpec {
             && self.upgrade.window.is_empty()
             && self.upgrade.hot.safe_modules.is_empty()
             && self.upgrade.hot.restart_children.is_empty()
-            && !DATA_CHECKS.iter().any(|check| self.upgrade.preflight.checks.contains_key(*check))
+            && self.upgrade.preflight.format() <= Format::OF_0_2
     }
 
     /// Whether format 1 supports every key and value of this spec.
     fn fits_format_1(&self) -> bool {
-        let checks = &self.upgrade.preflight.checks;
         self.listen.is_none()
             && self.distribution.is_default()
             && self.keep.is_none()
             && *self.programs == Programs::default()
             && self.paths.writable.is_empty()
             && self.templates().all(|text| reads_the_same_in_format_1(text))
-            && !CHECKS_OF_FORMAT_11.iter().any(|check| checks.contains_key(*check))
+            && self.upgrade.preflight.format() == Format::FIRST
     }
 }
 

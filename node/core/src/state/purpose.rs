@@ -9,5 +9,6 @@ pub enum Purpose {
     /// The cluster moves one node to the app's committed release.
     CatchUp,
     /// An operator rolls back to an earlier revision, so unhealthy nodes are expected. Since format 11.
-    Return,
+    #[serde(rename = "Return")]
+    Rollback,
 }

@@ -30,7 +30,7 @@ pub struct RevisionId {
     pub version: ReleaseVersion,
     pub manifest: Digest,
     /// Stored since format 11.
-    #[serde(default, skip_serializing_if = "SettingsId::is_found")]
+    #[serde(default, skip_serializing_if = "SettingsId::is_unnumbered")]
     pub settings: SettingsId,
 }
 

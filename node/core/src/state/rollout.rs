@@ -125,7 +125,8 @@ pub enum Because {
     /// The app was started on this node outside relupd.
     Adopted,
     /// The policy requires `hot` despite this reason; preflight refuses the rollout.
-    Insists {
+    #[serde(rename = "Insists")]
+    HotRequired {
         against: Box<Because>,
     },
 }

@@ -22,7 +22,7 @@ impl RolloutKind {
     pub fn of(purpose: &Purpose, brings_spec: bool, steps: &[PlanStep]) -> Self {
         let restarts = steps.first().is_some_and(|step| step.because == FactOrText::Fact(Because::Ordered));
         match purpose {
-            Purpose::Return => Self::Rollback,
+            Purpose::Rollback => Self::Rollback,
             Purpose::CatchUp => Self::CatchUp,
             Purpose::Roll if brings_spec => Self::Deploy,
             Purpose::Roll if restarts && steps.len() == 1 => Self::RestartOne,

@@ -194,7 +194,7 @@ fn because(why: &Because) -> String {
             format!("the relup of {from} leads down to {to}{}", and(back, ", but not up again"))
         }
         Because::NoRelup { from, to } => format!("no relup leads from {from} to {to}"),
-        Because::Insists { against } => format!("the app's policy is hot, although {}", because(against)),
+        Because::HotRequired { against } => format!("the app's policy is hot, although {}", because(against)),
         Because::CarriesTls { .. }
         | Because::Derived { .. }
         | Because::Settings { .. }

@@ -274,7 +274,7 @@ pub fn because(because: &Because) -> String {
         Because::Settings { names } => format!("changed: {}", names.join(", ")),
         Because::Adopted => "the app is not managed by relupd yet".to_owned(),
         Because::Ordered => "a restart was requested".to_owned(),
-        Because::Insists { against } => {
+        Because::HotRequired { against } => {
             format!("only a hot upgrade is allowed, but {}", self::because(against))
         }
     }

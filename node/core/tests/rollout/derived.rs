@@ -8,7 +8,7 @@ use relupd_core::state::Outcome;
 use relupd_core::state::command::Command;
 use relupd_core::state::rejection::Rejection;
 use relupd_core::state::release::Attachment;
-use relupd_release::derive::Direction;
+use relupd_release::compare::Direction;
 
 fn derive(world: &mut World, from: &str, to: &str, content: &str) -> Outcome {
     let attachment = Attachment::Relup { from: release(from), content: Digest::of(content.as_bytes()) };

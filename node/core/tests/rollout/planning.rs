@@ -3,10 +3,11 @@
 use super::world::{
     World, app, first_revision, methods, node, observation, release, revision, spec, version,
 };
+use relupd_core::checks::CheckPolicy;
 use relupd_core::driver::{Method, RollbackStrategy};
 use relupd_core::ids::{Digest, Generation, PlanId, RolloutId};
 use relupd_core::samples::{admission, pushed};
-use relupd_core::spec::{CheckPolicy, MethodPolicy};
+use relupd_core::spec::MethodPolicy;
 use relupd_core::state::app::{Assignment, Instance, Order};
 use relupd_core::state::command::Command;
 use relupd_core::state::release::RevisionId;

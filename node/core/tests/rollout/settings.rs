@@ -367,7 +367,7 @@ fn what_runs_when_the_format_is_raised_is_the_first_revision() {
     complete(&mut world, &Goal::Settings);
     assert_eq!(settled(&world), ["0.1.0 at port 81"; 2]);
     complete(&mut world, &Goal::Earlier);
-    assert!(settled_revisions(&world).iter().all(|revision| revision.settings == SettingsId::FOUND));
+    assert!(settled_revisions(&world).iter().all(|revision| revision.settings == SettingsId::UNNUMBERED));
     assert_eq!(settled(&world), ["0.1.0 at port 80"; 2]);
 }
 
@@ -392,7 +392,7 @@ fn settings_that_an_earlier_app_left_on_the_nodes_are_replaced_by_a_restart() {
     let planned = |world: &World| -> Vec<Method> {
         draft(world, &to("0.2.0")).unwrap().steps.iter().map(|step| step.method).collect()
     };
-    for left in [SettingsId::FOUND, SettingsId(40)] {
+    for left in [SettingsId::UNNUMBERED, SettingsId(40)] {
         let mut world = inheriting(left);
         assert_eq!(planned(&world), [Method::Restart; 2]);
 

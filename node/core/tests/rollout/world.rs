@@ -111,7 +111,7 @@ impl World {
         }
         let settings = match versions.first() {
             Some(Some(first)) if format.has(Change::Revisions) => world.install(first),
-            _ => SettingsId::FOUND,
+            _ => SettingsId::UNNUMBERED,
         };
         let settled =
             |version: &Option<ReleaseVersion>| version.as_ref().map(|at| release(at.as_str()).with(settings));

@@ -41,7 +41,6 @@ pub struct PlannedTransition {
     pub transition: Transition,
     /// The digest of the target's manifest.
     pub manifest: Digest,
-    pub description: Option<Arc<Description>>,
     /// Bytes needed to place the target.
     pub size: u64,
     /// The spec that the rollout will use. With `None`, the checks use the one that the driver was opened with.
@@ -62,15 +61,6 @@ impl FinishedChecks {
     pub fn get(&self) -> Vec<PlannedCheck> {
         self.0.borrow().clone()
     }
-}
-
-/// The files that describe a release and how to upgrade to it, without its code.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Description {
-    /// `releases/VSN/NAME.rel`.
-    pub rel: Vec<u8>,
-    /// `releases/VSN/relup`.
-    pub relup: Option<Vec<u8>>,
 }
 
 /// How the app will start after a transition.

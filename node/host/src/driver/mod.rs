@@ -13,8 +13,9 @@ mod steps;
 pub use steps::Steps;
 
 use backend::{NextStart, Preflight, Process, ReleaseFiles, ReleaseStore, SettingsSource};
-use checks::{STARTS, check, failed};
+use checks::{check, failed};
 use hooks::{AppHooks, Occasion, StepGuard};
+use relupd_core::checks::CheckName;
 use relupd_core::driver::{
     Check, CheckResult, Condition, DriverError, Liveness, Measured, Method, Observation, Running, Transition,
 };
@@ -24,8 +25,6 @@ use std::ops::Deref;
 use std::sync::Arc;
 use tokio::sync::{Mutex, MutexGuard, watch};
 use tokio_util::sync::DropGuard;
-
-const VARIABLES: &str = "P22 host variables can be read";
 
 /// The steps that install, start, stop or remove something are reachable only through a [`Locked`] reference.
 pub struct Driver {
@@ -127,14 +126,16 @@ impl Driver {
             Ok(None) | Err(_) => self.checks.preflight(transition).await?,
         };
         // The start script was tried with the running VM's variables, and the new ones may be what it lacks.
-        for check in checks.iter_mut().filter(|check| transition.changes_settings() && check.name == STARTS) {
+        for check in
+            checks.iter_mut().filter(|check| transition.changes_settings() && check.name == CheckName::STARTS)
+        {
             if let CheckResult::Failed { reason, .. } = &check.result {
                 check.result = CheckResult::Warning { reason: reason.clone() };
             }
         }
-        if let Some(error) = settings.as_ref().err().filter(|_| !transition.to.settings.is_found()) {
+        if let Some(error) = settings.as_ref().err().filter(|_| !transition.to.settings.is_unnumbered()) {
             let result = failed(error.to_string(), "correct the app's spec, then plan again");
-            checks.push(check("settings work on this node", result));
+            checks.push(check("settings work on this node".into(), result));
         }
         let settings = settings.ok().flatten();
         if let Some(settings) = &settings {
@@ -161,7 +162,7 @@ impl Driver {
         let problems =
             self.variable_problems().await.unwrap_or_else(|error| vec![format!("unknown: {error}")]);
         if !problems.is_empty() {
-            checks.push(check(VARIABLES, CheckResult::Warning { reason: problems.join("; ") }));
+            checks.push(check(CheckName::VARIABLES, CheckResult::Warning { reason: problems.join("; ") }));
         }
         Ok(checks)
     }

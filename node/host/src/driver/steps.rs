@@ -324,7 +324,7 @@ impl Steps {
     }
 
     fn has_numbered_settings(&self) -> bool {
-        !matches!(self.source.start_settings(SettingsId::FOUND), Ok(None))
+        !matches!(self.source.start_settings(SettingsId::UNNUMBERED), Ok(None))
     }
 
     /// Format 1 ignores the file, which a newer cluster may have left on this host.
@@ -333,7 +333,11 @@ impl Steps {
     }
 
     async fn started_with(&self) -> Result<SettingsId, DriverError> {
-        if self.has_numbered_settings() { self.process.started_with().await } else { Ok(SettingsId::FOUND) }
+        if self.has_numbered_settings() {
+            self.process.started_with().await
+        } else {
+            Ok(SettingsId::UNNUMBERED)
+        }
     }
 
     /// Writes even unchanged pointers, because an earlier write may not have reached the disk. Format 1 has no file.

@@ -115,7 +115,7 @@ pub fn changed_variables(args: &ChangedArgs) -> Result<BTreeSet<String>, LaunchE
         return Err(unread(io::ErrorKind::NotFound.into()));
     }
     let kept = kept(&state_directory(&args.app));
-    if started.get(SETTINGS).is_some_and(|settings| *settings != SettingsId::FOUND.to_string()) {
+    if started.get(SETTINGS).is_some_and(|settings| *settings != SettingsId::UNNUMBERED.to_string()) {
         return changed_since(&kept, args.host_since, &written).map_err(unreadable);
     }
     // Only the process shows what the app had before settings were numbered, and a rollback needs that.

@@ -149,11 +149,11 @@ impl Process for RestartDriver {
         let environment = service::process::variables_of(pid).unwrap_or_default();
         if environment.contains_key(VERSION) {
             let settings = environment.get(SETTINGS).and_then(|settings| settings.parse().ok());
-            return Ok(settings.unwrap_or(SettingsId::FOUND));
+            return Ok(settings.unwrap_or(SettingsId::UNNUMBERED));
         }
         let (pointers, observed) = (self.start_settings.pointers().await?, self.observation().await?);
         let started = observed.version().map(|version| pointers.start_of(pointers.next_start(version)));
-        Ok(started.unwrap_or(SettingsId::FOUND))
+        Ok(started.unwrap_or(SettingsId::UNNUMBERED))
     }
 
     async fn former_address(&self, _current: IpAddr) -> Result<Option<IpAddr>, DriverError> {

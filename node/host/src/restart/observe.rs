@@ -10,9 +10,9 @@ use crate::driver::removal::marker;
 use crate::files::{AtPath, PathError, blocking};
 use crate::service::foreign;
 use async_trait::async_trait;
+use relupd_core::checks::CheckName;
 use relupd_core::driver::{
-    Check, CheckResult, Condition, DriverError, Method, Observation, Outlook, PlannedCheck, Running,
-    Transition,
+    Check, CheckResult, Condition, DriverError, Method, Observation, PlannedCheck, Running, Transition,
 };
 use relupd_core::ids::{BootNonce, ReleaseVersion};
 use std::io;
@@ -69,22 +69,19 @@ impl Preflight for RestartDriver {
         // The version to roll back to must be complete before the upgrade starts.
         for version in transition.old_version().into_iter().chain([&transition.to.version]) {
             let (layout, program) = (self.layout.clone(), self.settings.command.clone());
-            let name = placed_name(version);
+            let name = CheckName::program_placed(version);
             let version = version.clone();
             let result = blocking("preflight", move || usable(&layout, &version, &program)).await?;
-            checks.push(check(&name, result));
+            checks.push(check(name, result));
         }
         let observed = self.observation().await?;
-        checks.push(check(
-            "P6 the node runs the version that the plan starts from",
-            check_current_version(&observed, transition),
-        ));
+        checks.push(check(CheckName::RUNS_SOURCE, check_current_version(&observed, transition)));
         if transition.method == Method::Hot {
             let result = not_hot(
                 "the `restart` driver does not support hot upgrades",
                 "set `upgrade.method` to \"auto\" or \"restart\"",
             );
-            checks.push(check("P3 relup can upgrade and downgrade", result));
+            checks.push(check(CheckName::RELUP_BOTH_WAYS, result));
         }
         Ok(checks)
     }
@@ -92,13 +89,13 @@ impl Preflight for RestartDriver {
     async fn dry_run(&self, planned: &PlannedTransition) -> Result<Vec<PlannedCheck>, DriverError> {
         let PlannedTransition { transition, manifest, .. } = planned;
         let is_here = self.is_placed(&transition.to.version, manifest).await?;
-        let target = placed_name(&transition.to.version);
+        let target = CheckName::program_placed(&transition.to.version);
         let dry_run = |check: Check| {
             if is_here || check.name != target {
                 return check.into();
             }
             let reason = "not known yet: the release is not on this node";
-            PlannedCheck { name: check.name, outlook: Outlook::Unknown { reason: reason.to_owned() } }
+            PlannedCheck::unknown(check.name, reason)
         };
         Ok(self.preflight(transition).await?.into_iter().map(dry_run).collect())
     }
@@ -142,10 +139,6 @@ fn classify(disk: Disk, process: AppProcess) -> Observation {
         (_, condition) => condition,
     };
     Observation { permanent: permanent.map(Into::into), running, condition, old_instance: None }
-}
-
-fn placed_name(version: &ReleaseVersion) -> String {
-    format!("P1 {version} is placed and contains its program")
 }
 
 fn usable(

@@ -88,7 +88,7 @@ impl AppSettings {
             launch.arguments.truncate(begin + 1);
             launch.arguments.extend(next.arguments);
         }
-        if !next.id.is_found() {
+        if !next.id.is_unnumbered() {
             launch.environment.insert(SETTINGS.to_owned(), next.id.to_string());
             return Ok(launch);
         }
@@ -104,8 +104,8 @@ impl AppSettings {
     }
 
     /// Whether a start with `next` would overwrite the only record of settings without a number.
-    async fn replaces_found(&self, next: &StartSettings) -> Result<bool, DriverError> {
-        if self.host.is_none() || next.id.is_found() {
+    async fn replaces_unnumbered(&self, next: &StartSettings) -> Result<bool, DriverError> {
+        if self.host.is_none() || next.id.is_unnumbered() {
             return Ok(false);
         }
         let last = self.service.last_launch(&self.planned.instance).await?;
@@ -193,7 +193,7 @@ impl SettingsStore for AppSettings {
     }
 
     async fn prepare(&self, mut settings: StartSettings, process: &dyn Process) -> Result<(), DriverError> {
-        if self.replaces_found(&settings).await?
+        if self.replaces_unnumbered(&settings).await?
             && let Some(version) = started_version(&process.observe().await?)
         {
             self.service.save_previous(version, &self.planned).await?;
@@ -254,7 +254,7 @@ impl SettingsStore for AppSettings {
 /// The cluster knows the time of settings that predate format 11. Without one, this is a new app whose release was
 /// unpacked here by hand.
 fn is_from_format_1(settings: &StartSettings) -> bool {
-    settings.id.is_found() && settings.host.since != Timestamp::UNIX_EPOCH
+    settings.id.is_unnumbered() && settings.host.since != Timestamp::UNIX_EPOCH
 }
 
 /// The version of the running process, even if it does not respond.

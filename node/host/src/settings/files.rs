@@ -156,9 +156,11 @@ impl SettingsFiles {
             let Stored { pointers: _, mut boots, with_secrets } = files.read()?;
             let booted =
                 pointers.permanent.values().chain(pointers.trial.iter().map(|trial| &trial.settings));
-            let needed: Vec<SettingsId> =
-                booted.chain([&SettingsId::FOUND]).map(|settings| pointers.start_of(*settings)).collect();
-            boots.retain(|settings, _| settings.is_found() || needed.contains(settings));
+            let needed: Vec<SettingsId> = booted
+                .chain([&SettingsId::UNNUMBERED])
+                .map(|settings| pointers.start_of(*settings))
+                .collect();
+            boots.retain(|settings, _| settings.is_unnumbered() || needed.contains(settings));
             files.write(&Stored { pointers, boots, with_secrets })
         })
         .await

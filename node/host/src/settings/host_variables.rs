@@ -65,7 +65,7 @@ impl HostVariables {
         started: Option<Environment>,
     ) -> Result<BTreeSet<String>, DriverError> {
         let (host, since, of_spec) = (self.clone(), spec.host.since, spec.encoded_environment());
-        let is_found = spec.id.is_found();
+        let is_found = spec.id.is_unnumbered();
         blocking(READING, move || {
             let now = host.now()?.variables();
             Ok(if is_found {

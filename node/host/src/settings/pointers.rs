@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pointers {
-    /// The settings that each version boots with; [`SettingsId::FOUND`] if it has no entry.
+    /// The settings that each version boots with; [`SettingsId::UNNUMBERED`] if it has no entry.
     pub permanent: BTreeMap<ReleaseVersion, SettingsId>,
     /// Maps settings that a hot upgrade deployed to those that the VM was started with.
     pub started_as: BTreeMap<SettingsId, SettingsId>,
@@ -32,7 +32,7 @@ impl Pointers {
     }
 
     pub(crate) fn boots_with(&self, version: &ReleaseVersion) -> SettingsId {
-        self.permanent.get(version).copied().unwrap_or(SettingsId::FOUND)
+        self.permanent.get(version).copied().unwrap_or(SettingsId::UNNUMBERED)
     }
 
     pub(crate) fn revision(&self, version: &ReleaseVersion) -> Revision {
@@ -51,13 +51,13 @@ impl Pointers {
     pub fn with_permanent(&self, revision: &Revision) -> Self {
         let mut pointers = self.clone();
         match revision.settings {
-            SettingsId::FOUND => pointers.permanent.remove(&revision.version),
+            SettingsId::UNNUMBERED => pointers.permanent.remove(&revision.version),
             settings => pointers.permanent.insert(revision.version.clone(), settings),
         };
         let trial = self.trial.as_ref().map(|trial| trial.settings);
         let booted: Vec<SettingsId> = pointers.permanent.values().copied().chain(trial).collect();
         // A rollback may return to the settings that this host was found with, even if they got a number later.
-        pointers.started_as.retain(|settings, _| settings.is_found() || booted.contains(settings));
+        pointers.started_as.retain(|settings, _| settings.is_unnumbered() || booted.contains(settings));
         pointers
     }
 

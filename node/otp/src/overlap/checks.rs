@@ -6,7 +6,8 @@ use crate::launcher::distribution::LOOPBACK;
 use crate::launcher::managed::ADDRESS_FLAG;
 use crate::peer_list::OwnAppIdentity;
 use relupd_core::chain;
-use relupd_core::driver::{Check, CheckResult, DriverError, Outlook, PlannedCheck};
+use relupd_core::checks::CheckName;
+use relupd_core::driver::{Check, CheckResult, CheckStatus, DriverError, PlannedCheck};
 use relupd_core::ids::AppName;
 use relupd_core::slots::Slot;
 use relupd_core::spec::{ListenBy, Listening};
@@ -16,8 +17,6 @@ use socket2::{Domain, Socket, Type};
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
-
-const REDIRECT: &str = "P19 root has set up the redirect";
 
 impl ErlangDriver {
     /// Returns no checks if the app is not running, because there is nothing to overlap.
@@ -34,12 +33,12 @@ impl ErlangDriver {
             .or_else(|| lacks_name(&line.split('\0').collect::<Vec<_>>(), *slot.of(&listening.ports)))
             .or_else(|| self.taken_identity(&line, slot));
         let used = kilobytes(&format!("/proc/{pid}/status"), "VmRSS:");
-        let outlook = match used.zip(kilobytes("/proc/meminfo", "MemAvailable:")) {
+        let status = match used.zip(kilobytes("/proc/meminfo", "MemAvailable:")) {
             Some((used, free)) => headroom(used, free),
-            None => Outlook::Unknown { reason: "cannot read memory usage from /proc".to_owned() },
+            None => CheckStatus::Unknown { reason: "cannot read memory usage from /proc".to_owned() },
         };
-        let second = check(Check::SECOND_INSTANCE, lacking.unwrap_or(CheckResult::Passed));
-        Ok(vec![PlannedCheck { name: Check::MEMORY.to_owned(), outlook }, second.into()])
+        let second = check(CheckName::SECOND_INSTANCE, lacking.unwrap_or(CheckResult::Passed));
+        Ok(vec![PlannedCheck::new(CheckName::MEMORY, status), second.into()])
     }
 
     /// With TLS, the second instance uses the second port of the app's Erlang cluster.
@@ -56,7 +55,7 @@ impl ErlangDriver {
     pub(crate) fn check_redirect(&self, next: &Listening) -> Option<Check> {
         let app = &self.settings.app;
         let permit = Permit::all(app).map_err(|error| chain(&error));
-        (next.by == ListenBy::Redirect).then(|| check(REDIRECT, permits(app, permit, next)))
+        (next.by == ListenBy::Redirect).then(|| check(CheckName::REDIRECT, permits(app, permit, next)))
     }
 }
 
@@ -110,14 +109,14 @@ fn lacks_name(arguments: &[&str], port: u16) -> Option<CheckResult> {
 }
 
 /// Sizes are in kB. Assumes that the new VM grows as large as the old one, and slightly larger while it boots.
-fn headroom(used: u64, free: u64) -> Outlook {
+fn headroom(used: u64, free: u64) -> CheckStatus {
     let needed = used + used / 15;
     let note = format!("needs {} on top of the {} in use; {} free", size(needed), size(used), size(free));
     if needed <= free {
-        return Outlook::Passes { note };
+        return CheckStatus::Passes { note };
     }
     let remedy = "free some memory, or set `restart = \"stop\"`; if a new VM needs less, set `memory = \"warn\"` in [upgrade.checks]";
-    Outlook::Known(failed(format!("a second instance {note}"), remedy))
+    CheckStatus::Known(failed(format!("a second instance {note}"), remedy))
 }
 
 fn size(kilobytes: u64) -> String {
@@ -149,8 +148,8 @@ mod tests {
     #[test]
     fn a_second_instance_needs_slightly_more_memory_than_the_first() {
         let note = "needs 309 MB on top of the 290 MB in use; 1.9 GB free".to_owned();
-        assert_eq!(headroom(283_300, 1_900_000), Outlook::Passes { note });
-        assert!(matches!(headroom(283_300, 290_000), Outlook::Known(CheckResult::Failed { .. })));
+        assert_eq!(headroom(283_300, 1_900_000), CheckStatus::Passes { note });
+        assert!(matches!(headroom(283_300, 290_000), CheckStatus::Known(CheckResult::Failed { .. })));
     }
 
     #[test]

@@ -8,6 +8,7 @@ use crate::launcher::inspect::Holdings;
 use crate::launcher::rehearsal::ScriptArgs;
 use crate::layout::Layout;
 use relupd_core::chain;
+use relupd_core::checks::CheckName;
 use relupd_core::driver::{Check, CheckResult, DriverError};
 use relupd_core::ids::{Digest, ReleaseVersion};
 use relupd_core::slots::Slot;
@@ -26,8 +27,6 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::Path;
 use std::time::Duration;
-
-const KEEPS_VARIABLES: &str = "P23 the adopted VM keeps its variables";
 
 /// Both are long, because a busy host must not turn a check off.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -63,14 +62,14 @@ impl ErlangDriver {
         let files = held.as_ref().map(|held| &held.data_files[..]).map_err(String::as_str);
         let mut checks = Vec::new();
         if next.may_overlap {
-            checks.push(check(Check::SHARES_NO_FILES, shared_files(files)));
+            checks.push(check(CheckName::SHARES_NO_FILES, shared_files(files)));
         }
         if !may_differ {
             return Ok(checks);
         }
         let identity = match self.identify(next).await {
             Ok(identity) => identity,
-            Err(why) => return Ok([checks, vec![check(Check::KEEPS_NAME, unknown(&why))]].concat()),
+            Err(why) => return Ok([checks, vec![check(CheckName::KEEPS_NAME, unknown(&why))]].concat()),
         };
         // A VM that has just exited has no arguments.
         let arguments = pid.map(process::arguments).filter(|words| words.len() > 1);
@@ -78,13 +77,13 @@ impl ErlangDriver {
         // An adopted unit keeps its own working directory.
         let moves = held.as_ref().ok().filter(|_| state == ServiceState::Stopped);
         let left = moves.and_then(|held| left_behind(held, &self.settings.home));
-        checks.push(check(Check::KEEPS_NAME, left.unwrap_or(name)));
+        checks.push(check(CheckName::KEEPS_NAME, left.unwrap_or(name)));
         if let Some(found) = foreign {
             let results = match &held {
                 Ok(held) => kept_variables(&held.variables, &identity),
                 Err(_) => vec![unreadable(&found)],
             };
-            checks.extend(results.into_iter().map(|result| check(KEEPS_VARIABLES, result)));
+            checks.extend(results.into_iter().map(|result| check(CheckName::KEEPS_VARIABLES, result)));
         }
         Ok(checks)
     }

@@ -1,23 +1,18 @@
 //! Preflight checks for a transition that is planned but not yet prepared. Host checks run as usual. Checks of the
-//! target need its description; without it they are unknown, which is neither a pass nor a failure.
+//! target need its files; without them they are unknown, which is neither a pass nor a failure.
 
+use super::hot::OF_SHIPPED_RELUP;
 use super::{CheckedFor, WHAT, check_position, registered_releases};
-use crate::disk::{RegisteredRelease, RegisteredReleases};
+use crate::disk::RegisteredReleases;
 use crate::driver::ErlangDriver;
 use crate::host_checks;
 use crate::observe::{Sources, VmState, classify};
-use crate::relup_checks::{self, ReleasePair, UnplacedRelease};
-use relupd_core::driver::{
-    Check, CheckResult, Condition, DriverError, Method, Outlook, PlannedCheck, Transition,
-};
-use relupd_core::ids::ReleaseVersion;
-use relupd_host::driver::backend::{Description, PlannedTransition};
-use relupd_host::driver::checks::{self, check};
-use relupd_host::files::{AtPath as _, blocking, exists};
+use relupd_core::checks::{CheckName, verdict};
+use relupd_core::driver::{Condition, DriverError, Method, PlannedCheck, Transition};
+use relupd_host::driver::backend::PlannedTransition;
+use relupd_host::driver::checks::check;
+use relupd_host::files::{blocking, exists};
 use relupd_host::service::ServiceState;
-use relupd_release::rel::Rel;
-use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::time::Duration;
 
 const RECONNECTS_WITHIN: Duration = Duration::from_secs(2);
@@ -46,31 +41,26 @@ impl ErlangDriver {
             return self.dry_run_placed(&sources, planned).await;
         }
         let registered = registered_releases(&sources);
-        let mut found = vec![unknown(checks::PLACED)];
+        let mut found = vec![unknown(CheckName::PLACED)];
         if let Some(from) = transition.old_version() {
             found.push(self.check_boot(from).await?.into());
         }
-        found.push(unknown(&checks::boot_files_name(&transition.to.version)));
+        found.push(unknown(CheckName::boot_files(&transition.to.version)));
         found.extend(dry_run_position(&sources, transition));
-        found.push(unknown(checks::LIBRARIES));
+        found.push(unknown(CheckName::LIBRARIES));
         found.push(self.dry_run_permissions(planned, &registered).await?);
         if !self.required_hardening(Some(planned)).is_empty() {
-            found.push(unknown(checks::HARDENED));
+            found.push(unknown(CheckName::HARDENED));
         }
-        found.push(unknown(checks::SMOKE_BOOT));
+        found.push(unknown(CheckName::SMOKE_BOOT));
         found.extend(self.check_new_vm_name(transition.old_version()).await?.map(PlannedCheck::from));
         if let (Method::Hot, Some(from)) = (transition.method, transition.old_version()) {
             if !matches!(self.derived(from, &transition.to.version).await, Ok(None)) {
-                found.push(unknown(Check::DERIVED));
+                found.push(unknown(CheckName::DERIVED));
                 return Ok(found);
             }
-            let described = planned.description.as_deref();
-            let pair = described
-                .and_then(|described| self.pair(&registered, from, &transition.to.version, described));
-            found.extend(match pair.zip(registered.entry(from)) {
-                Some((pair, from)) => self.dry_run_hot_by_description(&sources, pair, from).await?,
-                None => self.dry_run_hot_without_description(&sources).await?,
-            });
+            found.push(self.check_handler(&sources).await?.into());
+            add_missing_hot_checks(&mut found, NOT_HERE);
         }
         Ok(found)
     }
@@ -89,104 +79,11 @@ impl ErlangDriver {
         let is_of_these = |check: &PlannedCheck| position.iter().any(|found| found.name == check.name);
         let mut found: Vec<_> = checks.into_iter().filter(|check| !is_of_these(check)).collect();
         found.extend(position);
-        let is_derived = found.iter().any(|check| check.name == Check::DERIVED);
+        let is_derived = found.iter().any(|check| check.name == CheckName::DERIVED);
         if transition.method == Method::Hot && transition.from.is_some() && !is_derived {
-            for name in checks::HOT {
-                if !found.iter().any(|known| known.name == name) {
-                    found.push(unknown_because(name, LEFT_FOR_LATER));
-                }
-            }
+            add_missing_hot_checks(&mut found, LEFT_FOR_LATER);
         }
         Ok(found)
-    }
-
-    /// Pairs the running release with a target that is known only from its description.
-    fn pair(
-        &self,
-        registered: &RegisteredReleases,
-        from: &ReleaseVersion,
-        to: &ReleaseVersion,
-        described: &Description,
-    ) -> Option<ReleasePair> {
-        let rel = Rel::parse(&described.rel).ok()?;
-        let is_it = rel.name == self.settings.release;
-        is_it.then(|| ReleasePair {
-            unplaced: Some(UnplacedRelease { relup: described.relup.clone() }),
-            ..ReleasePair::placed(registered.with(to, RegisteredRelease::unpacked(&rel)), from, to)
-        })
-    }
-
-    /// The checks that need the relup and the running VM, but not the target's code.
-    async fn dry_run_hot_by_description(
-        &self,
-        sources: &Sources,
-        pair: ReleasePair,
-        from: &RegisteredRelease,
-    ) -> Result<Vec<PlannedCheck>, DriverError> {
-        let mut found: Vec<PlannedCheck> = vec![check(checks::SAME_ERTS, pair.same_erts()).into()];
-        let from_version = pair.from.clone();
-        let layout = self.layout.clone();
-        let read = blocking(WHAT, move || relup_checks::read(&layout, &pair)).await?;
-        let [there, back] = relup_checks::relup_results(&read);
-        found.push(match there {
-            // Only the release's files show whether every module that the relup loads exists.
-            CheckResult::Passed => unknown(checks::RELUP_UP),
-            fault => check(checks::RELUP_UP, fault).into(),
-        });
-        if read.is_ok() {
-            found.push(check(checks::RELUP_DOWN, back).into());
-        }
-        found.push(unknown(checks::NATIVE));
-        found.push(unknown(checks::RELUP_COVERS));
-        found.push(check(checks::HANDLER, self.release_handler(sources).await?).into());
-        found.push(unknown(checks::WOULD_INSTALL));
-        match (&read, &sources.process) {
-            (Ok(relup), VmState::Answers(_)) => {
-                // Other modules have no processes or old code here. Skip them: the VM never frees their atoms.
-                let known = self.modules_of(from, &from_version).await?;
-                let known = |names: BTreeSet<String>| names.intersection(&known).cloned().collect();
-                found.push(self.check_processes_answer(&known(relup.suspended())).await?.into());
-                found.push(self.check_old_code(&known(relup.replaced())).await?.into());
-            }
-            (Err(_), _) | (Ok(_), VmState::None | VmState::Silent { .. } | VmState::Foreign { .. }) => {
-                found.extend([checks::SUSPENDABLE, checks::OLD_CODE].map(unknown));
-            }
-        }
-        Ok(found)
-    }
-
-    async fn modules_of(
-        &self,
-        release: &RegisteredRelease,
-        version: &ReleaseVersion,
-    ) -> Result<BTreeSet<String>, DriverError> {
-        let libraries = self.layout.tree(version).libraries();
-        let directories: Vec<_> =
-            release.directories().map(|name| libraries.join(name).join("ebin")).collect();
-        blocking(WHAT, move || {
-            let mut modules = BTreeSet::new();
-            for directory in directories.iter().filter(|directory| directory.is_dir()) {
-                for file in std::fs::read_dir(directory).at(directory)? {
-                    let file = PathBuf::from(file.at(directory)?.file_name());
-                    if file.extension().is_some_and(|extension| extension == "beam") {
-                        modules.extend(file.file_stem().map(|name| name.to_string_lossy().into_owned()));
-                    }
-                }
-            }
-            Ok(modules)
-        })
-        .await
-    }
-
-    async fn dry_run_hot_without_description(
-        &self,
-        sources: &Sources,
-    ) -> Result<Vec<PlannedCheck>, DriverError> {
-        let of_both =
-            [checks::SAME_ERTS, checks::RELUP_UP, checks::RELUP_DOWN, checks::NATIVE, checks::RELUP_COVERS];
-        let handler = check(checks::HANDLER, self.release_handler(sources).await?).into();
-        let of_relup = [checks::WOULD_INSTALL, checks::SUSPENDABLE, checks::OLD_CODE];
-        Ok(of_both.map(unknown).into_iter().chain([handler]).chain(of_relup.map(unknown)).collect())
     }
 
     /// `permissions`, for the files already placed and the disk space that the target needs.
@@ -210,11 +107,11 @@ impl ErlangDriver {
         })
         .await?;
         Ok(match result {
-            Some(result) => Check { name: checks::PERMISSIONS.to_owned(), result }.into(),
+            Some(result) => check(CheckName::PERMISSIONS, result).into(),
             None => {
                 let root = self.layout.root().display();
                 let reason = format!("{root} does not exist yet; the rollout will create it");
-                PlannedCheck { name: checks::PERMISSIONS.to_owned(), outlook: Outlook::Unknown { reason } }
+                PlannedCheck::unknown(CheckName::PERMISSIONS, &reason)
             }
         })
     }
@@ -223,17 +120,21 @@ impl ErlangDriver {
 /// `current-version` and `clean-state`. Both are unknown if the running version is, since a rollout would check again.
 fn dry_run_position(sources: &Sources, transition: &Transition) -> Vec<PlannedCheck> {
     match classify(sources).condition {
-        Condition::Unknown { reason } => {
-            [checks::POINTERS_AGREE, checks::CLEAN_STATE].map(|name| unknown_because(name, &reason)).into()
-        }
+        Condition::Unknown { reason } => [CheckName::POINTERS_AGREE, CheckName::CLEAN_STATE]
+            .map(|name| PlannedCheck::unknown(name, &reason))
+            .into(),
         _ => check_position(sources, transition).into_iter().map(PlannedCheck::from).collect(),
     }
 }
 
-fn unknown(name: &str) -> PlannedCheck {
-    unknown_because(name, NOT_HERE)
+fn add_missing_hot_checks(found: &mut Vec<PlannedCheck>, reason: &str) {
+    for name in OF_SHIPPED_RELUP.into_iter().chain(verdict::ALWAYS_LISTED) {
+        if found.iter().all(|known| known.name != name) {
+            found.push(PlannedCheck::unknown(name, reason));
+        }
+    }
 }
 
-fn unknown_because(name: &str, reason: &str) -> PlannedCheck {
-    PlannedCheck { name: name.to_owned(), outlook: Outlook::Unknown { reason: reason.to_owned() } }
+fn unknown(name: CheckName) -> PlannedCheck {
+    PlannedCheck::unknown(name, NOT_HERE)
 }

@@ -6,8 +6,9 @@ use crate::driver::ErlangDriver;
 use crate::peer_list::OwnAppIdentity;
 use crate::start_files;
 use relupd_core::chain;
+use relupd_core::checks::CheckName;
 use relupd_core::driver::{Check, CheckResult, DriverError, Transition};
-use relupd_host::driver::checks::{self, check, failed};
+use relupd_host::driver::checks::{check, failed};
 use relupd_host::files::blocking;
 use relupd_host::settings::start::Environment;
 
@@ -55,8 +56,8 @@ impl ErlangDriver {
             ),
             result => result,
         };
-        let private = private.map(|result| check(checks::PRIVATE, result));
-        Ok([check(Check::CLOSED, closed)].into_iter().chain(private).collect())
+        let private = private.map(|result| check(CheckName::PRIVATE, result));
+        Ok([check(CheckName::CLOSED, closed)].into_iter().chain(private).collect())
     }
 }
 

@@ -2,9 +2,10 @@
 
 use crate::driver::ErlangDriver;
 use crate::settings::ErlangSettings;
+use relupd_core::checks::CheckName;
 use relupd_core::driver::{Check, CheckResult, DriverError};
 use relupd_core::spec::{ListenBy, Listening};
-use relupd_host::driver::checks::{SET_UP, check, failed};
+use relupd_host::driver::checks::{check, failed};
 use relupd_host::settings::start::StartSettings;
 use std::path::Path;
 
@@ -23,7 +24,7 @@ impl ErlangDriver {
             return Ok(None);
         }
         if self.service.may_use_low_ports(next.user.as_deref()).await? {
-            return Ok(Some(check(SET_UP, CheckResult::Passed)));
+            return Ok(Some(check(CheckName::SET_UP, CheckResult::Passed)));
         }
         // The daemon holds the host variables only for a child process.
         let remedy = match self.settings.variables {
@@ -33,7 +34,7 @@ impl ErlangDriver {
             Some(_) => format!("use a port from {first} in `listen.address`, or run the app under systemd"),
         };
         let reason = format!("the app's user may not listen on {address}, because the port is below {first}");
-        Ok(Some(check(SET_UP, failed(reason, &remedy))))
+        Ok(Some(check(CheckName::SET_UP, failed(reason, &remedy))))
     }
 }
 

@@ -3,32 +3,29 @@
 mod data;
 mod dry_run;
 mod exposure;
+mod hot;
 mod listen;
 
 use crate::configuration::{StartAttempt, StartOutcome, check_boot_files, check_vm_args};
 use crate::disk::{RegisteredRelease, RegisteredReleases, ReleasesFile};
-use crate::driver::{ErlangDriver, from_link};
-use crate::gather::changed_protocols;
+use crate::driver::ErlangDriver;
 use crate::helper::Helper;
 use crate::observe::{Sources, VmState, classify};
-use crate::relup_checks::{self, ReleasePair};
 use crate::{host_checks, start_files};
+use relupd_core::checks::CheckName;
 use relupd_core::driver::{
     Check, CheckResult, Condition, DriverError, Method, Observation, PlannedCheck, Transition,
 };
 use relupd_core::ids::ReleaseVersion;
 use relupd_host::driver::backend::PlannedTransition;
-use relupd_host::driver::checks::{self, check, check_current_version, failed, not_hot};
+use relupd_host::driver::checks::{check, check_current_version, failed, not_hot};
 use relupd_host::files::blocking;
 use relupd_host::settings::start::Environment;
 use relupd_host::variables::LIBRARY_PATH;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
-use std::time::Duration;
 
 const WHAT: &str = "preflight";
-
-const LINK_TOO_OLD: &str = "the VM was started by an older relupd and cannot be queried safely; hint: restart the app to enable this check";
 
 #[derive(Clone, Copy, Debug)]
 enum CheckedFor<'a> {
@@ -89,19 +86,24 @@ impl ErlangDriver {
                 false => check_vm_args(&layout.release(&target)),
             });
         let arguments = arguments.await?;
-        checks.push(check(checks::ARGUMENTS, arguments));
+        checks.push(check(CheckName::ARGUMENTS, arguments));
         checks.extend(check_position(sources, transition));
         let hot_from = transition.old_version().filter(|_| transition.method == Method::Hot);
-        let mut derived = None;
+        let mut hot = Vec::new();
         if let Some(from) = hot_from {
-            let is_running = matches!(sources.process, VmState::Answers(_));
-            let policy = purpose.plan().and_then(|planned| planned.spec.as_deref()).map(|spec| &spec.hot);
-            derived = self.check_derived([from, &transition.to.version], is_running, policy).await?;
+            let policy = purpose.plan().map(|planned| planned.spec.as_deref().map(|spec| &spec.hot));
+            hot = self.hot_checks(sources, [from, &transition.to.version], policy).await?;
         }
+        let with_hot = |others: &[Check]| {
+            let others = others.iter().cloned().map(PlannedCheck::from);
+            // A derived relup's verdict explains more than any other check, so it comes first.
+            let (verdict, hot): (Vec<_>, _) =
+                hot.iter().cloned().partition(|one| one.name == CheckName::DERIVED);
+            verdict.into_iter().chain(others).chain(hot).collect()
+        };
         // The checks that follow start helper VMs, which can take minutes on a busy host.
         if let Some(planned) = purpose.plan() {
-            let others = checks.iter().cloned().map(PlannedCheck::from);
-            planned.finished.set(derived.iter().cloned().chain(others).collect());
+            planned.finished.set(with_hot(&checks));
         }
         if let Some(entry) = registered.entry(&transition.to.version) {
             let runs = transition.old_version().and_then(|from| Some((registered.entry(from)?, from)));
@@ -115,21 +117,12 @@ impl ErlangDriver {
         checks.extend(check_providers(&attempt, transition));
         checks.extend(self.exposure_checks(transition, environment).await?);
         checks.extend(self.check_new_vm_name(transition.old_version()).await?);
-        if let Some(from) = hot_from {
-            let pair = [from, &transition.to.version];
-            match derived {
-                Some(_) => checks.push(check(checks::HANDLER, self.release_handler(sources).await?)),
-                None => checks.extend(self.hot_checks(sources, &registered, pair, purpose).await?),
-            }
-            // Without a VM to take the environment from, `release-handler` reports the problem.
-            if matches!(sources.process, VmState::Answers(_)) {
-                checks.extend(
-                    self.check_completed_configuration([from, &transition.to.version], attempt).await?,
-                );
-                checks.push(check(checks::ONE_CONFIGURATION, self.check_one_configuration().await?));
-            }
+        // Without a VM to take the environment from, `release-handler` reports the problem.
+        if let (Some(from), VmState::Answers(_)) = (hot_from, &sources.process) {
+            checks.extend(self.check_completed_configuration([from, &transition.to.version], attempt).await?);
+            checks.push(check(CheckName::ONE_CONFIGURATION, self.check_one_configuration().await?));
         }
-        Ok(derived.into_iter().chain(checks.into_iter().map(PlannedCheck::from)).collect())
+        Ok(with_hot(&checks))
     }
 
     /// Tries to start the target, if the app is running. A release's scripts may have side effects, so a plan runs them
@@ -168,7 +161,7 @@ impl ErlangDriver {
             ),
             StartOutcome::Fails(_) | StartOutcome::Unknown => CheckResult::Warning { reason },
         };
-        Some(check(checks::STARTS, result))
+        Some(check(CheckName::STARTS, result))
     }
 
     /// `configuration`: a configuration that is completed at boot can be rendered to a file.
@@ -193,7 +186,7 @@ impl ErlangDriver {
                     "fix config/runtime.exs or the app's environment",
                 ),
             };
-            checks.push(check(&checks::completed_name(version), result));
+            checks.push(check(CheckName::completed(version), result));
         }
         Ok(checks)
     }
@@ -205,14 +198,15 @@ impl ErlangDriver {
         let gets_name = blocking(WHAT, move || start_files::gets_new_name(&layout, &name, &from)).await?;
         let reason = "the VM has no node name yet and gets one from its release at the next start; it is then \
                       reachable only from this host, unless the release or [environment] sets an address";
-        Ok(gets_name.then(|| check(checks::NEW_VM_NAME, CheckResult::Warning { reason: reason.to_owned() })))
+        Ok(gets_name
+            .then(|| check(CheckName::NEW_VM_NAME, CheckResult::Warning { reason: reason.to_owned() })))
     }
 
     /// `configuration`: the version has its boot files and a readable configuration.
     async fn check_boot(&self, version: &ReleaseVersion) -> Result<Check, DriverError> {
         let (layout, of) = (self.layout.clone(), version.clone());
         let result = blocking(WHAT, move || check_boot_files(&layout, &of)).await?;
-        Ok(check(&checks::boot_files_name(version), result))
+        Ok(check(CheckName::boot_files(version), result))
     }
 
     /// The driver is opened with a plan's spec only when its rollout starts.
@@ -238,21 +232,23 @@ impl ErlangDriver {
             let permissions =
                 host_checks::permissions_and_space(&layout, Some((&owned, &placed)), user.as_ref(), 0)?;
             let mut checks = vec![
-                check(checks::LIBRARIES, host_checks::libraries(tree.root(), &native, &search)),
-                check(checks::PERMISSIONS, permissions),
+                check(CheckName::LIBRARIES, host_checks::libraries(tree.root(), &native, &search)),
+                check(CheckName::PERMISSIONS, permissions),
             ];
             if !required.is_empty() {
                 let result = host_checks::hardening(tree.root(), &native, &required);
-                checks.push(check(checks::HARDENED, result));
+                checks.push(check(CheckName::HARDENED, result));
             }
             Ok(checks)
         })
         .await?;
         // If a library is missing, booting would only repeat the failure with the loader's message.
         let loads = |check: &Check| !matches!(check.result, CheckResult::Failed { .. });
-        if checks.iter().all(|check| check.key() != "P7" || loads(check)) {
-            checks
-                .push(check(checks::SMOKE_BOOT, self.smoke_boot((entry, version), runs, environment).await));
+        if checks.iter().all(|check| check.name != CheckName::LIBRARIES || loads(check)) {
+            checks.push(check(
+                CheckName::SMOKE_BOOT,
+                self.smoke_boot((entry, version), runs, environment).await,
+            ));
         }
         Ok(checks)
     }
@@ -315,122 +311,16 @@ impl ErlangDriver {
         let remedy = "plan again; a rollout places missing files while it prepares";
         let Some(entry) = registered.entry(version).cloned() else {
             return Ok(check(
-                checks::PLACED,
+                CheckName::PLACED,
                 failed(format!("{version} is not registered in RELEASES"), remedy),
             ));
         };
         let (layout, version) = (self.layout.clone(), version.clone());
         let missing = blocking(WHAT, move || crate::place::missing(&layout, &version, &entry)).await?;
         Ok(match missing {
-            None => check(checks::PLACED, CheckResult::Passed),
-            Some(path) => check(checks::PLACED, failed(format!("{} is missing", path.display()), remedy)),
+            None => check(CheckName::PLACED, CheckResult::Passed),
+            Some(path) => check(CheckName::PLACED, failed(format!("{} is missing", path.display()), remedy)),
         })
-    }
-
-    async fn hot_checks(
-        &self,
-        sources: &Sources,
-        registered: &RegisteredReleases,
-        [from, to]: [&ReleaseVersion; 2],
-        purpose: CheckedFor<'_>,
-    ) -> Result<Vec<Check>, DriverError> {
-        let pair = ReleasePair::placed(registered.clone(), from, to);
-        let layout = self.layout.clone();
-        let mut checks = vec![check(checks::SAME_ERTS, pair.same_erts())];
-        let releases = [from, to].map(|version| self.layout.release(version));
-        let protocols = blocking(WHAT, move || changed_protocols(&releases)).await?;
-        let (read, native) = blocking(WHAT, move || {
-            let read = relup_checks::read(&layout, &pair)?;
-            let native = match (&read, pair.entries()) {
-                (Ok(relup), Some((from, to))) => {
-                    let releases = [(layout.tree(&pair.from), from), (layout.tree(&pair.to), to)];
-                    Some(relup_checks::check_native_modules(&releases, &relup.replaced())?)
-                }
-                (Err(_), _) | (_, None) => None,
-            };
-            Ok((read, native))
-        })
-        .await?;
-        let [there, back] = relup_checks::relup_results(&read);
-        checks.push(check(checks::RELUP_UP, there));
-        checks.extend(native.map(|native| check(checks::NATIVE, native)));
-        checks.push(check(checks::RELUP_DOWN, back));
-        let handler = self.release_handler(sources).await?;
-        let Ok(relup) = read else {
-            checks.push(check(checks::HANDLER, handler));
-            return Ok(checks);
-        };
-        if !protocols.is_empty() {
-            let reason =
-                format!("a relup cannot load the changed consolidated protocols: {}", protocols.join(", "));
-            let remedy = "upgrade by restart, or leave the protocol implementations unchanged";
-            checks.push(check(checks::PROTOCOLS, not_hot(reason, remedy)));
-        }
-        // Only the VM can compare modules. Without one, `release-handler` already rules out a hot upgrade.
-        if matches!(sources.process, VmState::Answers(_)) {
-            let changed = self.changed_modules(WHAT, from, to).await?;
-            checks.push(check(checks::RELUP_COVERS, relup.covers(&changed)));
-            checks.extend(self.check_written([from, to]).await?);
-        }
-        let has_handler = handler == CheckResult::Passed;
-        checks.push(check(checks::HANDLER, handler));
-        if !has_handler {
-            return Ok(checks);
-        }
-        if purpose.plan().is_none() || !relup.acts_when_checked() {
-            let agrees = match self.expect_relup(WHAT, from, to).await {
-                Ok(()) => CheckResult::Passed,
-                Err(DriverError::Refused { reason, remedy, .. }) => not_hot(reason, &remedy),
-                Err(error) => return Err(error),
-            };
-            checks.push(check(checks::WOULD_INSTALL, agrees));
-        }
-        checks.push(self.check_processes_answer(&relup.suspended()).await?);
-        checks.push(self.check_old_code(&relup.replaced()).await?);
-        Ok(checks)
-    }
-
-    /// `release-handler`: the running VM has a release handler.
-    async fn release_handler(&self, sources: &Sources) -> Result<CheckResult, DriverError> {
-        let facts = match &sources.process {
-            VmState::Answers(_) => self.vm.facts().await.map_err(|error| from_link(WHAT, error))?,
-            VmState::None | VmState::Silent { .. } | VmState::Foreign { .. } => {
-                let reason = "the app is not running or not responding";
-                return Ok(not_hot(reason, "run `relupctl app show APP` for details"));
-            }
-        };
-        if facts.handler {
-            return Ok(CheckResult::Passed);
-        }
-        let reason = "the VM has no release handler because the release does not include sasl";
-        Ok(not_hot(reason, "add sasl to the release's applications, or upgrade by restart"))
-    }
-
-    /// `suspendable-processes`: the processes that OTP will suspend are responsive.
-    async fn check_processes_answer(&self, suspended: &BTreeSet<String>) -> Result<Check, DriverError> {
-        let limit = self.settings.timeouts.answer;
-        let unfit = self.vm.unsuspendable(suspended.iter().map(String::as_str), limit).await;
-        let result = match unfit.map_err(|error| from_link(WHAT, error))? {
-            Some(unfit) if unfit.is_empty() => CheckResult::Passed,
-            Some(unfit) => {
-                let unfit: Vec<String> = unfit.iter().map(ToString::to_string).collect();
-                let reason = format!("OTP cannot suspend the app's processes: {}", unfit.join("; "));
-                not_hot(reason, "find out what is blocking these processes, or upgrade by restart")
-            }
-            None => CheckResult::Warning { reason: LINK_TOO_OLD.to_owned() },
-        };
-        Ok(check(checks::SUSPENDABLE, result))
-    }
-
-    /// `old-code`: no process runs code that the installation would purge.
-    async fn check_old_code(&self, replaced: &BTreeSet<String>) -> Result<Check, DriverError> {
-        let lingering = self.wait_for_old_code(replaced, Duration::ZERO).await?.processes;
-        if lingering.is_empty() {
-            return Ok(check(checks::OLD_CODE, CheckResult::Passed));
-        }
-        let remedy = "wait for them to exit or leave the old code, or stop them, then plan again";
-        let reason = format!("processes running old code would be killed: {}", lingering.join("; "));
-        Ok(check(checks::OLD_CODE, not_hot(reason, remedy)))
     }
 }
 
@@ -443,7 +333,7 @@ fn check_providers(attempt: &StartAttempt, transition: &Transition) -> Option<Ch
         "{to} will probably fail to boot, because its runtime configuration cannot be evaluated: {failure}; hint: fix \
          config/runtime.exs or the app's environment"
     );
-    Some(check(&checks::completed_name(to), CheckResult::Warning { reason }))
+    Some(check(CheckName::completed(to), CheckResult::Warning { reason }))
 }
 
 fn os_strings(environment: &BTreeMap<String, String>) -> BTreeMap<OsString, OsString> {
@@ -466,13 +356,13 @@ fn check_position(sources: &Sources, transition: &Transition) -> Vec<Check> {
     let observed = classify(sources);
     let half = half_installed(&observed);
     let agree = (half == CheckResult::Passed)
-        .then(|| check(checks::POINTERS_AGREE, check_current_version(&observed, transition)));
+        .then(|| check(CheckName::POINTERS_AGREE, check_current_version(&observed, transition)));
     let waits = observed.process_to_stop().map(|pid| {
         let reason =
             format!("process {pid} belongs to another user, so the rollout will wait for you to stop it");
-        check(checks::CAN_BE_STOPPED, CheckResult::Warning { reason })
+        check(CheckName::CAN_BE_STOPPED, CheckResult::Warning { reason })
     });
-    agree.into_iter().chain([check(checks::CLEAN_STATE, half)]).chain(waits).collect()
+    agree.into_iter().chain([check(CheckName::CLEAN_STATE, half)]).chain(waits).collect()
 }
 
 /// `clean-state`: no earlier step left a trial or a half-finished installation.

@@ -2,7 +2,7 @@
 //! once, no matter how often it is requested.
 
 pub(crate) mod answers;
-pub(crate) mod observation;
+pub(crate) mod inspection;
 
 pub(super) use answers::{
     Facts, HandlerStatus, Installed, LinkVersion, LoadedModule, Md5, ProcessesInOldCode, as_text, explain,
@@ -16,7 +16,7 @@ use answers::{
     parse_list,
 };
 use relupd_core::spec::{LISTEN_VARIABLE, Listening, SOCKET_DESCRIPTOR};
-use relupd_release::derive::{Changes, Observation};
+use relupd_release::compare::{Changes, Inspection};
 use relupd_release::terms::Term;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
@@ -236,14 +236,14 @@ impl VmClient {
     }
 
     /// What the VM holds that bears on these changes. `children` are to be restarted after the upgrade.
-    pub(super) async fn observe(
+    pub(super) async fn inspect(
         &self,
         changes: &Changes,
         children: &BTreeSet<String>,
-    ) -> Result<Observation, LinkError> {
-        let request = Term::Tuple(vec![Term::atom("observe"), observation::request(changes, children)]);
+    ) -> Result<Inspection, LinkError> {
+        let request = Term::Tuple(vec![Term::atom("observe"), inspection::request(changes, children)]);
         let answer = self.link.request(request, INSPECT_TIMEOUT).await?;
-        observation::parse(&answer).ok_or_else(|| malformed("observe", &answer))
+        inspection::parse(&answer).ok_or_else(|| malformed("observe", &answer))
     }
 
     /// Runs a job of `relupd_upgrade`.
@@ -266,7 +266,7 @@ impl VmClient {
         children: &BTreeSet<String>,
         limit: Duration,
     ) -> Result<Vec<String>, LinkError> {
-        let work = Term::Tuple(vec![Term::atom("restart_children"), observation::binaries(children)]);
+        let work = Term::Tuple(vec![Term::atom("restart_children"), inspection::binaries(children)]);
         let answer = self.run(operation, work, limit).await?;
         let message = |text: &Term| Some(self.link.redactor.mask(&as_text(text)?));
         parse_list(&answer, message).ok_or_else(|| malformed("restart_children", &answer))

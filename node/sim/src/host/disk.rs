@@ -120,7 +120,7 @@ impl Disk {
     /// The revision that the host boots when there is no trial.
     pub(super) fn permanent(&self) -> Option<Revision> {
         let version = self.pointer.whole()?.clone();
-        let settings = self.settings.permanent.get(&version).copied().unwrap_or(SettingsId::FOUND);
+        let settings = self.settings.permanent.get(&version).copied().unwrap_or(SettingsId::UNNUMBERED);
         Some(Revision { version, settings })
     }
 

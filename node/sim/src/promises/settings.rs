@@ -18,7 +18,7 @@ impl KnownSettings {
     pub(super) fn note(&mut self, state: &ClusterState) {
         for (_, known) in self.0.iter_mut().filter(|(name, _)| !state.apps.contains_key(*name)) {
             // A later app with the same name may have different initial settings.
-            known.remove(&SettingsId::FOUND);
+            known.remove(&SettingsId::UNNUMBERED);
         }
         for (name, app) in state.apps.iter().filter(|(_, app)| !app.settings.is_empty()) {
             let known = self.0.entry(name.clone()).or_default();

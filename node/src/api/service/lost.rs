@@ -56,7 +56,7 @@ fn remedy(state: &ClusterState, draft: &Draft) -> String {
 /// The revision to build again. A rollback may lead to the release that the running one was rebuilt from, and deploying
 /// that source would change nothing.
 fn wanted<'a>(state: &'a ClusterState, draft: &'a Draft) -> Option<&'a RevisionId> {
-    if draft.purpose != Purpose::Return {
+    if draft.purpose != Purpose::Rollback {
         return Some(&draft.to);
     }
     let app = state.apps.get(&draft.app)?;

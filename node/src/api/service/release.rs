@@ -318,9 +318,7 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
         let request = request.into_inner();
         let state = self.context.fresh_state().await?;
         let [from, to] = resolve::two_releases(&state, &request.name, [&request.from, &request.to])?;
-        let diff = self.context.member()?.releases.diff(&from.id, &to.id).await;
-        let diff = diff.map_err(|error| self.context.status(error))?;
-        let diff = Box::pin(verdicts::judged_diff(&self.context, &state, [&from.id, &to.id], &diff)).await?;
+        let diff = Box::pin(verdicts::judged_diff(&self.context, &state, [&from.id, &to.id])).await?;
         Ok(Response::new(v1::DiffReleasesResponse { diff: Some(diff) }))
     }
 }

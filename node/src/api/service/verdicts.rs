@@ -4,19 +4,20 @@ use crate::api::context::ApiContext;
 use crate::api::error::invalid;
 use crate::api::{resolve, view};
 use crate::inquiry::Inquiry;
+use crate::releases::RequestError;
 use crate::releases::relup::AppupFiles;
-use relupd_core::driver::{Check, CheckResult};
+use relupd_core::checks::verdict::under_policy;
 use relupd_core::format::Change;
-use relupd_core::ids::{AppName, NodeId};
-use relupd_core::spec::CheckPolicy;
+use relupd_core::ids::NodeId;
+use relupd_core::spec::PreflightPolicy;
 use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
+use relupd_core::state::app::App;
 use relupd_core::state::command::Command;
 use relupd_core::state::rejection::Rejection;
 use relupd_core::state::release::{Attachment, ReleaseId};
 use relupd_proto::api::v1;
-use relupd_release::derive::{Appups, Changes, Policy, Verdict};
-use relupd_release::diff::ReleaseDiff;
+use relupd_release::compare::{Appups, Changes, UpgradeVerdict};
 use std::collections::BTreeSet;
 use tonic::Status;
 
@@ -46,14 +47,15 @@ pub(super) async fn derive_relup(
     let changes = derived.relup.up.changes;
     let state = context.local_state()?;
     let record = resolve::release(&state, to.id.name.as_str(), to.id.version.as_str())?;
+    let (verdict, reasons) = match request.skip_verdict {
+        true => Default::default(),
+        false => verdict(context, &state, &from.id, &changes).await?,
+    };
     Ok(v1::DeriveRelupResponse {
         release: Some(view::release::release(&state, record)),
         from: from.id.version.to_string(),
-        verdict: if request.skip_verdict {
-            String::new()
-        } else {
-            verdict(context, &state, &from.id, &changes).await?
-        },
+        verdict,
+        reasons,
         by_appup: derived.by_appup.iter().map(ToString::to_string).collect(),
         derived: view::release::derived_applications(&changes, [from, to]),
     })
@@ -64,67 +66,70 @@ pub(super) async fn judged_diff(
     context: &ApiContext,
     state: &ClusterState,
     [from, to]: [&ReleaseId; 2],
-    compared: &ReleaseDiff,
 ) -> Result<v1::ReleaseDiff, Status> {
-    let (releases, mut diff) = (&context.member()?.releases, view::release::diff(&to.name, compared));
-    if let Some(upgrade) = releases.derived(from, to).await.map_err(|error| context.status(error))? {
+    let (releases, status) = (&context.member()?.releases, |error: RequestError| context.status(error));
+    let mut diff = view::release::diff(&to.name, &releases.diff(from, to).await.map_err(status)?);
+    let changes = if let Some(upgrade) = releases.derived(from, to).await.map_err(status)? {
         view::release::show_derived(&mut diff, &upgrade.changes);
-        diff.verdict = verdict(context, state, from, &upgrade.changes).await?;
-    } else if compared.script.is_some() {
-        diff.verdict = of_own_relup(compared, &Box::pin(releases.compared(from, to)).await);
-    } else if state.format.has(Change::DerivedRelups) {
-        let derived =
-            releases.derive_with(from, to, Appups::default()).await.map_err(|error| context.status(error))?;
-        diff.verdict = verdict(context, state, from, &derived.relup.up.changes).await?;
-    }
+        upgrade.changes
+    } else if let Some(scripts) = releases.scripts(from, to).await.map_err(status)? {
+        let changes = releases.shipped(from, to, scripts.clone()).await.map_err(status)?;
+        view::release::show_shipped(&mut diff, &scripts.forward, &changes);
+        changes
+    } else {
+        let v1::ReleaseDiff { from: old, to: new, .. } = &diff;
+        let derive = format!("relupctl release relup --derive --from {old} --to {new}");
+        diff.not_applied =
+            vec![format!("everything: no relup from {old} to {new}; create one with `{derive}`")];
+        if !state.format.has(Change::DerivedRelups) {
+            return Ok(diff);
+        }
+        releases.derive_with(from, to, Appups::default()).await.map_err(status)?.relup.up.changes
+    };
+    (diff.verdict, diff.reasons) = verdict(context, state, from, &changes).await?;
     Ok(diff)
 }
 
-/// The verdict of the first VM that runs `from`. Without one, the files alone decide.
+/// The verdict of the first VM that runs `from`, and its reasons. Without such a VM, the files alone decide.
 async fn verdict(
     context: &ApiContext,
     state: &ClusterState,
     from: &ReleaseId,
     changes: &Changes,
-) -> Result<String, Status> {
-    if let Some((app, node)) = running(state, from)
+) -> Result<(String, Vec<v1::RestartReason>), Status> {
+    let running = running(state, from);
+    let any = state.apps.values().find(|app| app.spec.release == from.name);
+    let policy = running.map(|(app, _)| app).or(any).map(|app| &app.spec.upgrade);
+    let mut verdict =
+        UpgradeVerdict::of(changes, None, policy.map_or(&BTreeSet::new(), |policy| &policy.hot.safe_modules));
+    if let Some((app, node)) = running
         && let Ok(question) = serde_json::to_vec(changes)
-        && let Ok(answer) = context.member()?.inquiries.ask(node, app, Inquiry::Verdict(question)).await
+        && let Ok(answer) =
+            context.member()?.inquiries.ask(node, app.name(), Inquiry::Verdict(question)).await
     {
-        return Ok(answer.verdict);
+        match serde_json::from_slice(&answer.data) {
+            Ok(inspected) => verdict = inspected,
+            // relupd 0.3.0 sends only the line, and takes any relup for a derived one.
+            Err(_) if !changes.is_shipped => return Ok((answer.verdict, Vec::new())),
+            Err(_) => {}
+        }
     }
-    let none = BTreeSet::new();
-    let app = state.apps.values().find(|app| app.spec.release == from.name);
-    let safe_modules = app.map_or(&none, |app| &app.spec.upgrade.hot.safe_modules);
-    Ok(Verdict::of(changes, None, Policy { safe_modules }).to_string())
+    let verdict = under_policy(
+        verdict,
+        policy.map_or(&PreflightPolicy::default(), |policy| &policy.preflight),
+        state.format,
+    );
+    Ok((verdict.to_string(), view::release::restart_reasons(&verdict)))
 }
 
 /// An instance that runs the release.
-fn running<'s>(state: &'s ClusterState, release: &ReleaseId) -> Option<(&'s AppName, NodeId)> {
+fn running<'s>(state: &'s ClusterState, release: &ReleaseId) -> Option<(&'s App, NodeId)> {
     state.apps.values().filter(|app| app.spec.release == release.name).find_map(|app| {
         let (node, _) = app.instances.iter().find(|(node, instance)| {
             let seen = instance.observed.as_ref().and_then(|seen| seen.version());
             let version = seen.or_else(|| instance.settled.as_ref().map(|settled| &settled.version));
             version == Some(&release.version) && state.present(**node).is_ok()
         })?;
-        Some((app.name(), *node))
+        Some((app, *node))
     })
-}
-
-fn of_own_relup(diff: &ReleaseDiff, checks: &[Check]) -> String {
-    let not_hot = checks.iter().filter(|check| CheckPolicy::by_default(check.key()) == CheckPolicy::Refuse);
-    let not_hot = not_hot.filter_map(|check| match &check.result {
-        CheckResult::NotHot { reason, .. } => Some(reason.as_str()),
-        CheckResult::Passed | CheckResult::Warning { .. } | CheckResult::Failed { .. } => None,
-    });
-    match diff.restart.iter().map(String::as_str).chain(not_hot).next() {
-        Some(reason) => format!("restart: {reason}"),
-        None => format!(
-            "hot: {} by the release's own relup; not inspected: the VM",
-            match diff.modules.len() {
-                1 => "1 module".to_owned(),
-                several => format!("{several} modules"),
-            }
-        ),
-    }
 }

@@ -2,7 +2,8 @@
 
 use super::{node_name, node_names, settings, time};
 use crate::preflight::{PreflightAnswer, expected_method, is_hot_confirmed};
-use relupd_core::driver::{Check, CheckResult, Method, Outlook, PlannedCheck, RollbackStrategy};
+use relupd_core::checks::{CheckId, CheckName};
+use relupd_core::driver::{Check, CheckResult, CheckStatus, Method, PlannedCheck, RollbackStrategy};
 use relupd_core::ids::{NodeId, ReleaseVersion, RolloutId};
 use relupd_core::rollout::method::rollback;
 use relupd_core::rollout::plan::drained;
@@ -14,6 +15,7 @@ use relupd_core::state::release::RevisionId;
 use relupd_core::state::rollout::{Plan, PlanStep, Rollout};
 use relupd_core::words;
 use relupd_proto::api::v1;
+use relupd_release::compare::{Cause, Reason};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -38,7 +40,8 @@ pub(crate) fn plan(
         let verdict = answer.iter().flatten().find_map(verdict).unwrap_or_default();
         let keeps_code = one.from.as_ref().is_some_and(|from| from.is_of(&plan.to.release()));
         let method_unknown = shown.method() == v1::Method::Hot && !keeps_code && !is_hot_confirmed(answer);
-        v1::PlanStep { preflight: Some(preflight(answer)), verdict, method_unknown, ..shown }
+        let reasons = answer.iter().flatten().flat_map(restart_reasons).collect();
+        v1::PlanStep { preflight: Some(preflight(answer)), verdict, reasons, method_unknown, ..shown }
     };
     let steps = (1..).zip(plan.steps.iter().filter(|step| step.skip.is_none())).map(step).collect();
     let skipped = plan.steps.iter().filter_map(|step| {
@@ -51,7 +54,7 @@ pub(crate) fn plan(
     });
     let app = state.apps.get(&plan.app);
     let policy = app.map(|app| &app.spec.upgrade);
-    let returning = app.filter(|_| plan.purpose == Purpose::Return);
+    let returning = app.filter(|_| plan.purpose == Purpose::Rollback);
     let passed_over = returning.and_then(|app| settings::passed_over(state, app, &plan.to));
     v1::Plan {
         id: plan.id.to_string(),
@@ -64,7 +67,7 @@ pub(crate) fn plan(
         made_at: Some(time(plan.made_at)),
         basis: plan.basis,
         catch_up: match plan.purpose {
-            Purpose::Roll | Purpose::Return => false,
+            Purpose::Roll | Purpose::Rollback => false,
             Purpose::CatchUp => true,
         },
         max_in_flight: policy.map(|policy| policy.max_in_flight).unwrap_or_default(),
@@ -86,11 +89,34 @@ pub(crate) fn plan(
 }
 
 fn verdict(check: &PlannedCheck) -> Option<String> {
-    match &check.outlook {
-        _ if check.name != Check::DERIVED => None,
-        Outlook::Passes { note } => Some(format!("hot: {note}")),
-        Outlook::Known(CheckResult::NotHot { reason, .. }) => Some(format!("restart: {reason}")),
-        Outlook::Known(_) | Outlook::Unknown { .. } | Outlook::Coming => None,
+    match &check.status {
+        _ if check.name != CheckName::DERIVED => None,
+        CheckStatus::Passes { note } => Some(format!("hot: {note}")),
+        CheckStatus::Known(CheckResult::NotHot { reason, .. }) => Some(format!("restart: {reason}")),
+        CheckStatus::Known(_) | CheckStatus::Unknown { .. } | CheckStatus::Fetching => None,
+    }
+}
+
+/// Why this check rules out a hot upgrade, if it does.
+fn restart_reasons(check: &PlannedCheck) -> Vec<v1::RestartReason> {
+    let CheckStatus::Known(CheckResult::NotHot { reason, remedy }) = &check.status else { return Vec::new() };
+    if check.reasons.is_empty() {
+        let only = Reason { module: None, description: reason.clone(), cause: Cause::Unknown };
+        return vec![v1::RestartReason { remedy: remedy.clone(), ..restart_reason(&check.name, &only) }];
+    }
+    check.reasons.iter().map(|reason| restart_reason(&check.name, reason)).collect()
+}
+
+pub(crate) fn restart_reason(
+    check: &CheckName,
+    Reason { description, cause, .. }: &Reason,
+) -> v1::RestartReason {
+    v1::RestartReason {
+        check: check.id.map(CheckId::name).unwrap_or_default().to_owned(),
+        description: description.clone(),
+        call_path: cause.call_path().to_vec(),
+        holders: cause.holders(),
+        remedy: cause.remedy().unwrap_or_default(),
     }
 }
 
@@ -99,8 +125,8 @@ fn show_expected_method(shown: &mut v1::PlanStep, app: &App, expected: Method, c
     if shown.method() == method(expected) {
         return;
     }
-    let not_hot = checks.iter().find_map(|found| match &found.outlook {
-        Outlook::Known(CheckResult::NotHot { reason, .. }) => Some(reason.clone()),
+    let not_hot = checks.iter().find_map(|found| match &found.status {
+        CheckStatus::Known(CheckResult::NotHot { reason, .. }) => Some(reason.clone()),
         _ => None,
     });
     shown.because = not_hot
@@ -129,6 +155,7 @@ fn plan_step(state: &ClusterState, plan: &Plan, order: u32, step: &PlanStep) -> 
         checked_by: checked.map(|(rollout, _)| rollout.to_string()).unwrap_or_default(),
         preflight: None,
         verdict: String::new(),
+        reasons: Vec::new(),
         failing: failing(state, plan, step.node).into(),
         method_unknown: false,
     }
@@ -180,7 +207,7 @@ fn preflight(answer: &PreflightAnswer) -> v1::Preflight {
         Ok(found) => v1::Preflight {
             checks: found.iter().map(planned_checks).collect(),
             no_answer: String::new(),
-            coming: found.iter().any(|found| found.outlook == Outlook::Coming),
+            coming: found.iter().any(|found| found.status == CheckStatus::Fetching),
         },
         Err(reason) => v1::Preflight { checks: Vec::new(), no_answer: reason.to_string(), coming: false },
     }
@@ -188,16 +215,16 @@ fn preflight(answer: &PreflightAnswer) -> v1::Preflight {
 
 fn planned_checks(found: &PlannedCheck) -> v1::Check {
     let unknown = |reason: &str| v1::Check {
-        name: found.name.clone(),
+        name: found.name.to_string(),
         result: v1::CheckResult::Unknown.into(),
         reason: reason.to_owned(),
         remedy: String::new(),
     };
-    match &found.outlook {
-        Outlook::Known(result) => check(&Check { name: found.name.clone(), result: result.clone() }),
-        Outlook::Passes { note } => v1::Check { result: v1::CheckResult::Passed.into(), ..unknown(note) },
-        Outlook::Unknown { reason } => unknown(reason),
-        Outlook::Coming => unknown("this node is still fetching or checking the release"),
+    match &found.status {
+        CheckStatus::Known(result) => check(&Check { name: found.name.clone(), result: result.clone() }),
+        CheckStatus::Passes { note } => v1::Check { result: v1::CheckResult::Passed.into(), ..unknown(note) },
+        CheckStatus::Unknown { reason } => unknown(reason),
+        CheckStatus::Fetching => unknown("this node is still fetching or checking the release"),
     }
 }
 
@@ -209,7 +236,7 @@ pub(super) fn check(check: &Check) -> v1::Check {
         CheckResult::Failed { reason, remedy } => (v1::CheckResult::Failed, reason.as_str(), remedy.as_str()),
     };
     v1::Check {
-        name: check.name.clone(),
+        name: check.name.to_string(),
         result: result.into(),
         reason: reason.to_owned(),
         remedy: remedy.to_owned(),

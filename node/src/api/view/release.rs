@@ -1,17 +1,18 @@
 //! Releases (records, contents and diffs) and quarantines.
 
+use super::plan::restart_reason;
 use super::{optional, time};
 use crate::releases::relup::MissingAppup;
+use relupd_core::checks::verdict::failed_check;
 use relupd_core::ids::{Digest, ReleaseName};
 use relupd_core::state::release::Commit;
 use relupd_core::state::release::ReleaseRecord;
 use relupd_core::state::{ClusterState, Quarantine};
 use relupd_core::words;
 use relupd_proto::api::v1;
-use relupd_release::derive::BuildInfo;
-use relupd_release::derive::Changes;
-use relupd_release::diff::{
-    ApplicationChange, ChangeKind, Children, KeyChange, ModuleChange, ReleaseDiff, SupervisorChange,
+use relupd_release::compare::{
+    ApplicationChange, BuildInfo, Cause, ChangeKind, Changes, Children, KeyChange, ModuleChange, ReleaseDiff,
+    SupervisorChange, UpgradeVerdict,
 };
 use relupd_release::info::{Binary, BinaryKind, Configuration};
 use relupd_release::relup::{Relup, RelupScript};
@@ -139,7 +140,6 @@ const fn kind(kind: BinaryKind) -> v1::BinaryKind {
 }
 
 pub(crate) fn diff(name: &ReleaseName, diff: &ReleaseDiff) -> v1::ReleaseDiff {
-    let script = diff.script.iter().flat_map(|script| &script.instructions);
     v1::ReleaseDiff {
         name: name.to_string(),
         from: diff.from.to_string(),
@@ -150,17 +150,31 @@ pub(crate) fn diff(name: &ReleaseName, diff: &ReleaseDiff) -> v1::ReleaseDiff {
         modules: diff.modules.iter().map(module).collect(),
         configuration: diff.configuration.iter().map(key).collect(),
         supervisors: diff.supervisors.iter().map(supervisor).collect(),
-        instructions: script.map(ToString::to_string).collect(),
-        not_applied: diff.not_applied.clone(),
-        verdict: String::new(),
-        derived: false,
-        evaluated: diff.evaluated.iter().copied().map(str::to_owned).collect(),
+        evaluated: diff.evaluated.clone(),
+        ..v1::ReleaseDiff::default()
     }
 }
 
-/// Shows the instructions of a derived relup in place of those of the releases' own.
+/// Shows the instructions of the releases' own relup, and what they leave out.
+pub(crate) fn show_shipped(shown: &mut v1::ReleaseDiff, script: &RelupScript, changes: &Changes) {
+    shown.instructions = script.instructions.iter().map(ToString::to_string).collect();
+    shown.modules.iter_mut().for_each(|one| one.relup = script.instructions_for(&one.module));
+    let left_out = changes.restart.iter().chain(&changes.warnings).filter_map(|reason| match &reason.cause {
+        Cause::Irreversible { .. } | Cause::NativeModule { .. } | Cause::RestartsApplication { .. } => None,
+        Cause::Configuration { change } => {
+            Some(format!("{change}, and takes effect only where it is read again"))
+        }
+        _ => Some(reason.description.clone()),
+    });
+    shown.not_applied = left_out.collect();
+}
+
+pub(crate) fn restart_reasons(verdict: &UpgradeVerdict) -> Vec<v1::RestartReason> {
+    verdict.reasons.iter().map(|reason| restart_reason(&failed_check(verdict, reason), reason)).collect()
+}
+
 pub(crate) fn show_derived(shown: &mut v1::ReleaseDiff, changes: &Changes) {
-    (shown.derived, shown.not_applied, shown.instructions) = (true, Vec::new(), Vec::new());
+    shown.derived = true;
     for one in &mut shown.modules {
         let words = [
             ("load", changes.loads.iter().any(|load| load.module == one.module)),
@@ -199,7 +213,7 @@ const fn change(change: ChangeKind) -> v1::Change {
 fn application(one: &ApplicationChange) -> v1::ApplicationChange {
     v1::ApplicationChange {
         name: one.name.to_string(),
-        change: change(one.change()).into(),
+        change: change(one.change).into(),
         from: optional(one.from.as_ref()),
         to: optional(one.to.as_ref()),
     }
@@ -210,7 +224,7 @@ fn module(one: &ModuleChange) -> v1::ModuleChange {
         application: one.application.to_string(),
         module: one.module.clone(),
         change: change(one.change).into(),
-        relup: one.relup.clone(),
+        relup: Vec::new(),
     }
 }
 

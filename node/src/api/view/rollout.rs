@@ -3,7 +3,7 @@
 use super::gates;
 use super::plan::{check, method, version_or_nothing};
 use super::{node_name, node_names, optional, optional_node_name, settings, time};
-use relupd_core::check_names::label;
+use relupd_core::checks::CheckName;
 use relupd_core::driver::{Check, CheckResult, Measured};
 use relupd_core::ids::NodeId;
 use relupd_core::spec::{AppSpec, root_on};
@@ -129,7 +129,7 @@ fn reason(state: &ClusterState, phase: &Phase) -> String {
 
 fn refusal_text(state: &ClusterState, refusal: &Refusal) -> String {
     let at = refusal.node.map(|node| format!("{}: ", node_name(state, node))).unwrap_or_default();
-    format!("{at}{}: {}", label(&refusal.check), words::refusal(refusal))
+    format!("{at}{}: {}", CheckName::from(refusal.check.as_str()).label(), words::refusal(refusal))
 }
 
 fn remedies(state: &ClusterState, rollout: &Rollout) -> Vec<v1::Remedy> {
@@ -151,7 +151,7 @@ fn refusal_remedy(state: &ClusterState, rollout: &Rollout, refusal: &Refusal) ->
     v1::Remedy {
         node_id: optional(refusal.node.as_ref()),
         node_name: optional_node_name(state, refusal.node),
-        reason: format!("{}: {}", label(&refusal.check), words::refusal(refusal)),
+        reason: format!("{}: {}", CheckName::from(refusal.check.as_str()).label(), words::refusal(refusal)),
         remedy: words::refusal_remedy(refusal, rollout, state),
     }
 }
@@ -260,7 +260,7 @@ fn not_passed(checks: &[Check]) -> String {
             CheckResult::Failed { reason, remedy } => ("", reason, remedy.as_str()),
         };
         let marker = if remedy.is_empty() { "" } else { "; hint: " };
-        Some(format!("{}: {kind}{reason}{marker}{remedy}", label(&check.name)))
+        Some(format!("{}: {kind}{reason}{marker}{remedy}", check.name.label()))
     };
     hint::join(checks.iter().filter_map(text), "; ")
 }

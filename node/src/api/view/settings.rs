@@ -2,7 +2,7 @@
 //! only values from specs.
 
 use super::{node_name, node_names, optional, time};
-use relupd_core::check_names;
+use relupd_core::checks::CheckId;
 use relupd_core::format::{Change, FactOrText, Format};
 use relupd_core::ids::SettingsId;
 use relupd_core::spec::{AppSpec, ServiceKind, to_toml};
@@ -130,8 +130,8 @@ fn values(spec: &AppSpec) -> BTreeMap<String, String> {
 
 /// A printed spec keeps the older spelling of these keys, which every version can parse.
 fn as_documented(key: String) -> String {
-    if let Some(number) = key.strip_prefix("upgrade.checks.") {
-        return format!("upgrade.checks.{}", check_names::name(number));
+    if let Some(id) = key.strip_prefix("upgrade.checks.").and_then(CheckId::parse) {
+        return format!("upgrade.checks.{}", id.name());
     }
     if key == "upgrade.already_sick" { "upgrade.already_unhealthy".to_owned() } else { key }
 }
@@ -224,7 +224,7 @@ pub(crate) fn goal(plan: &Plan) -> v1::PlanGoal {
     let has = |is_meant: fn(&Because) -> bool| {
         plan.steps.iter().any(|step| matches!(&step.because, FactOrText::Fact(because) if is_meant(because)))
     };
-    if plan.purpose == Purpose::Return {
+    if plan.purpose == Purpose::Rollback {
         v1::PlanGoal::Earlier
     } else if has(|because| matches!(because, Because::Ordered)) {
         v1::PlanGoal::Restart

@@ -16,7 +16,7 @@ use relupd::releases::NodeReleases;
 use relupd::telemetry::Metrics;
 use relupd::upgrade::Upgrades;
 use relupd::upgrade::peers::UpgradeClient;
-use relupd_core::driver::{CheckResult, Outlook, PlannedCheck};
+use relupd_core::driver::{CheckResult, CheckStatus, PlannedCheck};
 use relupd_core::format::Format;
 use relupd_core::ids::{AppName, ClusterId, NodeId, RaftId, RolloutId};
 use relupd_core::state::actor::Actor;
@@ -146,9 +146,8 @@ impl PreflightPeers for FirstNode {
         if asked != node(1) {
             return Err(NoAnswer("no response within 2s".to_owned()));
         }
-        let known =
-            PlannedCheck { name: "P8 space".to_owned(), outlook: Outlook::Known(CheckResult::Passed) };
-        Ok(vec![known, PlannedCheck { name: "P1 placed".to_owned(), outlook: Outlook::Coming }])
+        let known = PlannedCheck::new("P8 space".into(), CheckStatus::Known(CheckResult::Passed));
+        Ok(vec![known, PlannedCheck::new("P1 placed".into(), CheckStatus::Fetching)])
     }
 }
 

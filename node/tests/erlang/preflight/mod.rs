@@ -3,23 +3,19 @@
 mod on_this_host;
 
 use crate::support::{Host, transition};
-use relupd_core::driver::{Check, CheckResult, Liveness, Method, Outlook, PlannedCheck};
+use relupd_core::driver::{Check, CheckResult, CheckStatus, Liveness, Method, PlannedCheck};
 use relupd_core::ids::Digest;
-use relupd_host::driver::backend::{
-    Description, Installer as _, PlannedTransition, Preflight as _, Process as _,
-};
+use relupd_host::driver::backend::{Installer as _, PlannedTransition, Preflight as _, Process as _};
 use rustix::process::Signal;
 use std::fs;
 use std::process::Command;
-use std::sync::Arc;
 
 /// The first check that did not pass, and whether an upgrade by restart is still possible.
 fn failure(checks: &[Check]) -> Option<(&str, bool)> {
-    let number = |check: &'_ Check| check.name.find(' ').unwrap_or(check.name.len());
     checks.iter().find_map(|check| match &check.result {
         CheckResult::Passed | CheckResult::Warning { .. } => None,
-        CheckResult::NotHot { .. } => Some((&check.name[..number(check)], true)),
-        CheckResult::Failed { .. } => Some((&check.name[..number(check)], false)),
+        CheckResult::NotHot { .. } => Some((check.name.key(), true)),
+        CheckResult::Failed { .. } => Some((check.name.key(), false)),
     })
 }
 
@@ -38,10 +34,11 @@ fn has_remedy(checks: &[Check]) -> bool {
 }
 
 fn reason_of<'c>(checks: &'c [Check], key: &str) -> &'c str {
-    let reason = checks.iter().filter(|check| check.key() == key).find_map(|check| match &check.result {
-        CheckResult::NotHot { reason, .. } | CheckResult::Failed { reason, .. } => Some(reason.as_str()),
-        CheckResult::Passed | CheckResult::Warning { .. } => None,
-    });
+    let reason =
+        checks.iter().filter(|check| check.name.key() == key).find_map(|check| match &check.result {
+            CheckResult::NotHot { reason, .. } | CheckResult::Failed { reason, .. } => Some(reason.as_str()),
+            CheckResult::Passed | CheckResult::Warning { .. } => None,
+        });
     reason.unwrap_or_else(|| panic!("{key} passed: {checks:#?}"))
 }
 
@@ -52,11 +49,10 @@ async fn an_intact_release_passes_every_check_and_nothing_changes() {
     host.place("0.2.0").await;
     let checks = host.driver.preflight(&transition("0.1.0", "0.2.0", Method::Hot)).await.unwrap();
     assert_eq!(failure(&checks), None, "{checks:#?}");
-    for check in [
-        "P1 ", "P2 ", "P3 ", "P3b ", "P4 ", "P5 ", "P6 ", "P7 ", "P8 ", "P9 ", "P10 ", "P11 ", "P12 ",
-        "P13 ", "P14 ",
-    ] {
-        assert!(checks.iter().any(|found| found.name.starts_with(check)), "{check} in {checks:#?}");
+    for check in
+        ["P1", "P2", "P3", "P3b", "P4", "P5", "P6", "P7", "P8", "P9", "P10", "P11", "P12", "P13", "P14"]
+    {
+        assert!(checks.iter().any(|found| found.name.key() == check), "{check} in {checks:#?}");
     }
     assert_eq!((host.info(), host.driver.observe().await.unwrap()), before);
 }
@@ -166,7 +162,7 @@ async fn a_release_that_could_not_be_booted_as_it_is_configured_is_refused() {
     }
     // In this layout the configuration is as open as in the archive.
     let mut checks = host.driver.preflight(&up).await.unwrap();
-    checks.retain(|check| check.key() != "P16");
+    checks.retain(|check| check.name.key() != "P16");
     assert_eq!(failure(&checks), None);
 }
 
@@ -249,12 +245,13 @@ async fn another_runtime_system_prevents_a_hot_upgrade() {
     let erts = fs::read_dir(&tree).unwrap().map(|entry| entry.unwrap().file_name());
     let erts = erts.map(|name| name.into_string().unwrap()).find(|name| name.starts_with("erts-")).unwrap();
     let version = erts.strip_prefix("erts-").unwrap().to_owned();
-    std::os::unix::fs::symlink(tree.join(&erts), tree.join("erts-99.0")).unwrap();
-    let newer = |releases_file: String| {
-        let (before, after) = releases_file.split_once("\"0.2.0\"").unwrap();
-        format!("{before}\"0.2.0\"{}", after.replacen(&version, "99.0", 1))
-    };
-    let reason = edited(&host, "releases/RELEASES", newer, "P2").await;
+    let reason = edited(
+        &host,
+        "versions/0.2.0/releases/0.2.0/shop.rel",
+        |rel| rel.replacen(&version, "99.0", 1),
+        "P2",
+    )
+    .await;
     assert!(reason.contains("99.0") && reason.contains(&version), "{reason}");
 }
 
@@ -299,98 +296,52 @@ async fn a_refusal_by_the_release_handler_is_quoted() {
 }
 
 /// A planned upgrade from 0.1.0 to the 0.2.0 with this manifest.
-fn up(manifest: &str, description: Option<Description>) -> PlannedTransition {
+fn up(manifest: &str) -> PlannedTransition {
     let transition = transition("0.1.0", "0.2.0", Method::Hot);
     let manifest = Digest::of(manifest.as_bytes());
-    PlannedTransition {
-        transition,
-        manifest,
-        description: description.map(Arc::new),
-        size: 0,
-        spec: None,
-        finished: Default::default(),
-    }
+    PlannedTransition { transition, manifest, size: 0, spec: None, finished: Default::default() }
 }
 
 /// Repeats the request until the VM answers in time, which may take several attempts on a busy machine.
 async fn planned_checks(host: &Host, planned: &PlannedTransition) -> Vec<PlannedCheck> {
     loop {
         let found = host.driver.dry_run(planned).await.unwrap();
-        if !found.iter().any(|found| format!("{:?}", found.outlook).contains("did not answer within 5s")) {
+        if !found.iter().any(|found| format!("{:?}", found.status).contains("did not answer within 5s")) {
             return found;
         }
     }
 }
 
-fn keys(planned_checks: &[PlannedCheck], which: impl Fn(&Outlook) -> bool) -> Vec<&str> {
-    let found = planned_checks.iter().filter(|found| which(&found.outlook));
-    found.map(|found| found.name.split(' ').next().unwrap()).collect()
+fn keys(planned_checks: &[PlannedCheck], which: impl Fn(&CheckStatus) -> bool) -> Vec<&str> {
+    let found = planned_checks.iter().filter(|found| which(&found.status));
+    found.map(|found| found.name.key()).collect()
 }
 
 fn unknown(planned_checks: &[PlannedCheck]) -> Vec<&str> {
-    keys(planned_checks, |outlook| matches!(outlook, Outlook::Unknown { .. }))
+    keys(planned_checks, |status| matches!(status, CheckStatus::Unknown { .. }))
 }
 
 fn unmet(planned_checks: &[PlannedCheck]) -> Vec<&str> {
-    keys(planned_checks, |outlook| {
-        !matches!(outlook, Outlook::Unknown { .. } | Outlook::Known(CheckResult::Passed))
+    keys(planned_checks, |status| {
+        !matches!(status, CheckStatus::Unknown { .. } | CheckStatus::Known(CheckResult::Passed))
     })
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dry_run_checks_what_it_can_before_the_release_is_placed() {
     let host = Host::running("0.1.0").await;
-    let nothing_here = ["P1", "P5", "P7", "P14", "P2", "P3", "P3b", "P7b", "P4", "P10", "P11", "P12"];
-    let before = planned_checks(&host, &up("0.2.0", None)).await;
+    let nothing_here = ["P1", "P5", "P7", "P14", "P3", "P10", "P11", "P12", "P2", "P3b", "P7b", "P4", "P4b"];
+    let before = planned_checks(&host, &up("0.2.0")).await;
     assert_eq!((unknown(&before), unmet(&before)), (nothing_here.to_vec(), vec![]));
     host.place("0.2.0").await;
-    let placed = planned_checks(&host, &up("0.2.0", None)).await;
+    let placed = planned_checks(&host, &up("0.2.0")).await;
     assert_eq!((unknown(&placed), unmet(&placed)), (vec![], vec![]));
     // The same version with another manifest is another release.
-    assert_eq!(unknown(&planned_checks(&host, &up("another", None)).await), nothing_here);
+    assert_eq!(unknown(&planned_checks(&host, &up("another")).await), nothing_here);
 
     host.driver.stop().await.unwrap();
-    let down = planned_checks(&host, &up("another", None)).await;
+    let down = planned_checks(&host, &up("another")).await;
     assert!(unmet(&down).contains(&"P9"), "{down:#?}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn with_its_description_a_release_that_is_not_placed_is_checked_against_the_running_vm() {
-    let host = Host::running("0.1.0").await;
-    let release = host.stage("0.2.0").tree.join("releases/0.2.0");
-    let rel = fs::read(release.join("shop.rel")).unwrap();
-    let relup = fs::read_to_string(release.join("relup")).unwrap();
-    let described = |relup: Option<&str>| {
-        let relup = relup.map(|relup| relup.as_bytes().to_vec());
-        up("0.2.0", Some(Description { rel: rel.clone(), relup }))
-    };
-    let of_its_code = ["P1", "P5", "P7", "P14", "P3", "P7b", "P4", "P10"];
-    let intact = planned_checks(&host, &described(Some(&relup))).await;
-    assert_eq!((unknown(&intact), unmet(&intact)), (of_its_code.to_vec(), vec![]));
-
-    for (edited, expected) in [
-        (None, "P3"),
-        (Some(relup.replace("point_of_no_return", "restart_new_emulator")), "P3"),
-        (Some(without_rollback(&relup)), "P3b"),
-    ] {
-        let found = planned_checks(&host, &described(edited.as_deref())).await;
-        assert_eq!(unmet(&found), [expected], "{found:#?}");
-    }
-    // Such processes are found before the release is fetched.
-    host.get("/freeze").unwrap();
-    assert_eq!(unmet(&planned_checks(&host, &described(Some(&relup))).await), ["P11"]);
-    host.get("/thaw").unwrap();
-    for page in ["/linger", "/reload"] {
-        host.get(page).unwrap();
-    }
-    let lingers = planned_checks(&host, &described(Some(&relup))).await;
-    assert_eq!(unmet(&lingers), ["P12"], "{lingers:#?}");
-    assert!(!host.root().join("releases/0.2.0").exists());
-
-    // The description of another release is ignored.
-    let other =
-        Description { rel: b"{release, {\"shop\",\"0.9.0\"}, {erts,\"13\"}, []}.".to_vec(), relup: None };
-    assert!(unknown(&planned_checks(&host, &up("0.2.0", Some(other))).await).contains(&"P12"));
 }
 
 /// OTP's own check carries out the instructions before the relup's point of no return. This one works only once.
@@ -401,7 +352,7 @@ async fn planning_carries_out_no_part_of_a_relup() {
     let relup = host.root().join("releases/0.2.0/relup");
     let acts = "{apply,{ets,new,[works_once,[named_table]]}},\n    point_of_no_return";
     fs::write(&relup, fs::read_to_string(&relup).unwrap().replace("point_of_no_return", acts)).unwrap();
-    let up = up("0.2.0", None);
+    let up = up("0.2.0");
     for _ in 0..2 {
         let found = planned_checks(&host, &up).await;
         assert_eq!((unknown(&found), unmet(&found)), (vec!["P10"], vec![]));
@@ -415,25 +366,21 @@ async fn a_vm_that_hangs_affects_only_the_checks_that_need_it() {
     let host = Host::running("0.1.0").await;
     host.place("0.2.0").await;
     host.signal(Signal::STOP).await;
-    let found = host.driver.dry_run(&up("0.2.0", None)).await.unwrap();
+    let found = host.driver.dry_run(&up("0.2.0")).await.unwrap();
     host.signal(Signal::CONT).await;
     assert_eq!(unmet(&found), ["P9"], "{found:#?}");
-    assert_eq!(unknown(&found), ["P6", "P13", "P4", "P10", "P11", "P12"], "{found:#?}");
+    assert_eq!(unknown(&found), ["P6", "P13", "P10", "P11", "P12"], "{found:#?}");
 }
 
-/// The VM keeps every atom that it receives, and cannot decode one of more than 255 characters.
+/// A VM cannot decode an atom of more than 255 characters.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_vm_is_queried_about_its_own_modules_only() {
+async fn a_relup_with_an_impossible_module_name_does_not_harm_the_vm() {
     let host = Host::running("0.1.0").await;
-    let release = host.stage("0.2.0").tree.join("releases/0.2.0");
-    let rel = fs::read(release.join("shop.rel")).unwrap();
-    let relup = fs::read_to_string(release.join("relup")).unwrap();
-    for (length, expected) in [(255, vec![]), (300, vec!["P3"])] {
-        let long = format!("point_of_no_return,\n    {{suspend,[{}]}}", "a".repeat(length));
-        let relup = Some(relup.replace("point_of_no_return", &long).into_bytes());
-        let found = planned_checks(&host, &up("0.2.0", Some(Description { rel: rel.clone(), relup }))).await;
-        assert_eq!(unmet(&found), expected, "{found:#?}");
-    }
+    host.place("0.2.0").await;
+    let relup = host.root().join("releases/0.2.0/relup");
+    let long = format!("point_of_no_return,\n    {{suspend,[{}]}}", "a".repeat(300));
+    fs::write(&relup, fs::read_to_string(&relup).unwrap().replace("point_of_no_return", &long)).unwrap();
+    assert_eq!(unmet(&planned_checks(&host, &up("0.2.0")).await), ["P3"]);
     let liveness = host.driver.liveness().borrow().clone();
     assert!(matches!(liveness, Liveness::Up { .. }), "{liveness:?}");
 }

@@ -2,7 +2,7 @@
 
 use super::{failure, has_remedy, reason_of};
 use crate::support::{Host, transition};
-use relupd_core::driver::{CheckResult, Method, Outlook, Transition};
+use relupd_core::driver::{CheckResult, CheckStatus, Method, Transition};
 use relupd_core::ids::{Digest, NodeId};
 use relupd_core::spec::{self, NodeVariables};
 use relupd_host::driver::backend::{PlannedTransition, Preflight as _};
@@ -136,15 +136,14 @@ async fn a_plan_requires_the_hardening_of_its_own_spec() {
         let planned = PlannedTransition {
             transition: Transition { from: None, ..transition("0.1.0", "0.1.0", Method::First) },
             manifest: Digest::of(b"0.1.0"),
-            description: None,
             size: 0,
             spec: Some(Arc::new(spec::resolve(&spec, &node).unwrap())),
             finished: Default::default(),
         };
         let checks = host.driver.dry_run(&planned).await.unwrap();
         let refuses = checks.iter().any(|found| {
-            found.name.starts_with("P15")
-                && matches!(found.outlook, Outlook::Known(CheckResult::Failed { .. }))
+            found.name.key() == "P15"
+                && matches!(found.status, CheckStatus::Known(CheckResult::Failed { .. }))
         });
         assert_eq!(refuses, proposed, "{checks:#?}");
     }
@@ -168,10 +167,10 @@ async fn native_code_for_another_architecture_passes_if_there_is_also_a_build_fo
     fs::write(library.join("riscv/shop_nif.so"), &foreign).unwrap();
     let checks = host.driver.preflight(&first).await.unwrap();
     assert_eq!(failure(&checks), None, "it may be firmware: {checks:#?}");
-    let warned = checks.iter().find(|check| check.key() == "P7").unwrap();
+    let warned = checks.iter().find(|check| check.name.key() == "P7").unwrap();
     let CheckResult::Warning { reason } = &warned.result else { panic!("{warned:?}") };
     assert!(reason.contains("lib/shop-0.1.0/priv/riscv/shop_nif.so"), "{reason}");
-    assert!(checks.iter().any(|check| check.key() == "P14"), "{checks:#?}");
+    assert!(checks.iter().any(|check| check.name.key() == "P14"), "{checks:#?}");
 
     fs::write(library.join("shop_nif.so"), &own).unwrap();
     let checks = host.driver.preflight(&first).await.unwrap();
@@ -203,21 +202,15 @@ mod needs_mounts {
         let other = Transition { from: None, ..transition("0.2.0", "0.2.0", Method::First) };
         let space = async |size| {
             let (transition, manifest) = (other.clone(), Digest::of(b"0.2.0"));
-            let planned = PlannedTransition {
-                transition,
-                manifest,
-                description: None,
-                size,
-                spec: None,
-                finished: Default::default(),
-            };
+            let planned =
+                PlannedTransition { transition, manifest, size, spec: None, finished: Default::default() };
             let planned_checks = host.driver.dry_run(&planned).await.unwrap();
-            planned_checks.into_iter().find(|found| found.name.starts_with("P8")).unwrap().outlook
+            planned_checks.into_iter().find(|found| found.name.key() == "P8").unwrap().status
         };
-        assert!(matches!(space(0).await, Outlook::Known(CheckResult::Failed { .. })));
+        assert!(matches!(space(0).await, CheckStatus::Known(CheckResult::Failed { .. })));
         // The release's size matters, too: there is enough space for the running app, but not for another release.
         disk.resize("256m");
-        assert_eq!(space(0).await, Outlook::Known(CheckResult::Passed));
-        assert!(matches!(space(256 << 20).await, Outlook::Known(CheckResult::Failed { .. })));
+        assert_eq!(space(0).await, CheckStatus::Known(CheckResult::Passed));
+        assert!(matches!(space(256 << 20).await, CheckStatus::Known(CheckResult::Failed { .. })));
     }
 }

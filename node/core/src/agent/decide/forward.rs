@@ -8,13 +8,14 @@ use super::input::{
 use super::overlap;
 use crate::agent::action::{Action, Attempt, Effect, WaitingFor};
 use crate::agent::ledger::{Trial, TrialProgress};
+use crate::checks::{CheckName, CheckPolicy};
 use crate::clock::Monotonic;
 use crate::driver::{Check, CheckResult, Condition, Liveness, Method, Observation, Purge, Running};
 use crate::format::FactOrText;
 use crate::health::Verdict;
 use crate::ids::BootNonce;
 use crate::rollout::method::restart_method;
-use crate::spec::{AppSpec, CheckPolicy, MethodPolicy, OldCode};
+use crate::spec::{AppSpec, MethodPolicy, OldCode};
 use crate::state::app::Order;
 use crate::state::command::Report;
 use crate::state::failing::Failing;
@@ -42,7 +43,7 @@ pub(super) fn prepare(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> 
     if let Some(reason) = &input.memory.place_failed {
         let remedy = "fix the problem in the release root, then plan again".to_owned();
         let result = CheckResult::Failed { reason: reason.clone(), remedy };
-        let checks = vec![Check { name: "placed".to_owned(), result }];
+        let checks = vec![Check { name: "placed".into(), result }];
         return Some(order.report(Report::PrepareFailed { checks }));
     }
     // Reported only once, even if the reason changes.
@@ -80,7 +81,7 @@ fn report_of(input: &Input<'_>, order: &Ordered<'_>, checks: &[Check]) -> Report
         (method, _) => Some(method),
     };
     // A node with a planned hot upgrade also ran the overlap checks, in case it has to fall back.
-    checks.retain(|check| method == Some(Method::Overlap) || !Check::is_about_overlap(&check.name));
+    checks.retain(|check| method == Some(Method::Overlap) || !check.name.is_about_overlap());
     let failed = checks.iter().any(|check| matches!(check.result, CheckResult::Failed { .. }));
     match method {
         Some(method) if !failed => Report::Prepared { method, checks },
@@ -110,13 +111,11 @@ const LONGEST_REASON: usize = 400;
 #[must_use]
 pub fn apply_check_policy(spec: &AppSpec, check: &Check) -> Check {
     // A node checks the running VM, and does not know the mode that the rollout will apply.
-    let is_moot = check.name == Check::CLOSED && spec.distribution.mode.is_closed();
-    let result = match (&check.result, spec.upgrade.preflight.of(check.key())) {
+    let is_moot = check.name == CheckName::CLOSED && spec.distribution.mode.is_closed();
+    let result = match spec.upgrade.preflight.of(&check.name) {
         _ if is_moot => CheckResult::Passed,
-        (CheckResult::NotHot { reason, .. } | CheckResult::Failed { reason, .. }, CheckPolicy::Warn) => {
-            CheckResult::Warning { reason: reason.clone() }
-        }
-        (result, CheckPolicy::Warn | CheckPolicy::Refuse) => result.clone(),
+        CheckPolicy::Warn => check.result.clone().into_warning(),
+        CheckPolicy::Refuse => check.result.clone(),
     };
     Check { name: check.name.clone(), result: result.bounded(LONGEST_REASON) }
 }
@@ -125,7 +124,7 @@ pub fn apply_check_policy(spec: &AppSpec, check: &Check) -> Check {
 fn check_start(order: &Ordered<'_>, seen: &Observation) -> Option<Check> {
     let failed = |name: &str, reason: String, remedy: &str| {
         let result = CheckResult::Failed { reason, remedy: remedy.to_owned() };
-        Some(Check { name: name.to_owned(), result })
+        Some(Check { name: name.into(), result })
     };
     if let Some(reason) = words::torn(&seen.condition).filter(|_| seen.condition.is_contradictory()) {
         return failed("consistency", reason, "run `relupctl node repair NODE --app APP`, then plan again");
@@ -247,7 +246,7 @@ fn switch_to_restart(input: &Input<'_>, order: &Ordered<'_>, reason: &str) -> Ac
     });
     let result =
         CheckResult::NotHot { reason: reason.to_owned(), remedy: String::new() }.bounded(LONGEST_REASON);
-    let report = Report::NeedsRestart { method, check: Check { name: Check::DERIVED.to_owned(), result } };
+    let report = Report::NeedsRestart { method, check: Check { name: CheckName::DERIVED, result } };
     match failure {
         Some(failure) => refuse(&failure),
         None if order.said(&report) => wait(WaitingFor::Order),

@@ -62,7 +62,8 @@ impl ClusterState {
             Some(app) if app.spec == *spec => return Ok(None),
             Some(app) => {
                 if let Some(field) = locked_field(app, spec)? {
-                    let (app, when) = (name.clone(), self.told(SpecLock::Installed, first::spec_lock));
+                    let (app, when) =
+                        (name.clone(), self.fact_or_text(SpecLock::Installed, first::spec_lock));
                     return Err(Rejection::SpecConflict { app, field: field.to_owned(), when });
                 }
                 if self.format.has(Change::Revisions) {

@@ -30,14 +30,14 @@ impl ClusterState {
                     instance.catch_up_failed = Some(to);
                 }
             }
-            Purpose::Roll | Purpose::Return
+            Purpose::Roll | Purpose::Rollback
                 if self.format.has(Change::Blame) && !self.is_to_blame(&rollout, *node, failure) => {}
-            Purpose::Roll | Purpose::Return => {
+            Purpose::Roll | Purpose::Rollback => {
                 let quarantine = Quarantine {
                     name: to.name.clone(),
                     version: to.version.clone(),
                     rollout: id,
-                    reason: self.told(failure.clone(), first::failure),
+                    reason: self.fact_or_text(failure.clone(), first::failure),
                     since: rollout.started_at,
                 };
                 self.quarantine.insert(to.manifest, quarantine);
@@ -79,7 +79,7 @@ impl ClusterState {
         let taken =
             |revision: &RevisionId| self.apps.get(&rollout.plan.app)?.variables.get(&revision.settings);
         let since = |revision: &RevisionId| taken(revision).map(|variables| variables.since);
-        let is_new = rollout.plan.purpose != Purpose::Return
+        let is_new = rollout.plan.purpose != Purpose::Rollback
             && taken(&rollout.plan.to).is_some_and(|variables| !variables.changed.is_empty())
             && since(&rollout.plan.to) != rollout.previous.as_ref().and_then(since);
         is_hot(&node, rollout) || (!is_new && self.rollouts.values().any(proves))

@@ -34,7 +34,7 @@ impl ClusterState {
     /// The proposer has verified the secret. This checks that the token is unexpired and unused.
     pub(super) fn admit_node(&mut self, context: Context<'_>, token: TokenId, node: &Admission) -> Outcome {
         let reject = |state: &Self, reason: BadToken| {
-            Err(Rejection::Token { token, reason: state.told(reason, first::bad_token) })
+            Err(Rejection::Token { token, reason: state.fact_or_text(reason, first::bad_token) })
         };
         let Some(record) = self.authority.tokens.get(&token) else {
             return reject(self, BadToken::Unknown);

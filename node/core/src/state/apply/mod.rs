@@ -140,7 +140,7 @@ impl ClusterState {
                 to: if *renews_settings { self.with_next_settings(to) } else { to.clone() },
                 steps: steps.clone(),
                 purpose: purpose.clone(),
-                made_by: self.told(context.actor.clone(), first::actor),
+                made_by: self.fact_or_text(context.actor.clone(), first::actor),
                 made_at: context.at,
                 leaving: leaving.clone(),
                 runs_tasks: *runs_tasks,
@@ -187,7 +187,7 @@ impl ClusterState {
     }
 
     /// The fact or, in format 1, its text.
-    fn told<F>(&self, fact: F, sentence: impl FnOnce(&F) -> String) -> FactOrText<F> {
+    fn fact_or_text<F>(&self, fact: F, sentence: impl FnOnce(&F) -> String) -> FactOrText<F> {
         if self.format.has(Change::Facts) {
             FactOrText::Fact(fact)
         } else {
@@ -196,7 +196,7 @@ impl ClusterState {
     }
 
     fn add_event(&mut self, context: Context<'_>, about: About<'_>, what: EventDetail) {
-        let what = self.told(what, |what| first::event(&about, what));
+        let what = self.fact_or_text(what, |what| first::event(&about, what));
         let event = Event {
             number: self.next.event,
             at: context.at,

@@ -64,7 +64,7 @@ impl ClusterState {
             paused: None,
             promoted: false,
             elapsed: Elapsed::default(),
-            started_by: self.told(context.actor.clone(), first::actor),
+            started_by: self.fact_or_text(context.actor.clone(), first::actor),
             started_at: context.at,
             ended_at: None,
             tasks: Vec::new(),
@@ -90,7 +90,7 @@ impl ClusterState {
     }
 
     pub(super) fn pause(&mut self, context: Context<'_>, id: RolloutId) -> Outcome {
-        let by = self.told(context.actor.clone(), first::actor);
+        let by = self.fact_or_text(context.actor.clone(), first::actor);
         let rollout = self.running_rollout(id, RolloutAction::Pause)?;
         if !rollout.goes_forward() {
             return Err(wrong_phase(rollout, RolloutAction::Pause));
@@ -143,7 +143,7 @@ impl ClusterState {
             return DONE;
         }
         let app = rollout.plan.app.clone();
-        let by = self.told(context.actor.clone(), first::actor);
+        let by = self.fact_or_text(context.actor.clone(), first::actor);
         let reason = HaltReason::Aborted { by, how: mode };
         self.halt(id, &reason);
         self.add_event(context, About::rollout(&app, id), EventDetail::Aborted { mode });
@@ -152,7 +152,7 @@ impl ClusterState {
 
     /// A removed node leaves all rollouts, and the cluster ignores what it runs.
     pub(super) fn leave_rollouts(&mut self, node: NodeId) {
-        let reason = self.told(LeftOut::Removed, first::left_out);
+        let reason = self.fact_or_text(LeftOut::Removed, first::left_out);
         let active = self.rollouts.values_mut().filter(|rollout| rollout.needs_leader());
         for rollout in active.map(Arc::make_mut) {
             if let Some(progress) = rollout.nodes.get_mut(&node).map(Arc::make_mut) {

@@ -46,7 +46,7 @@ impl ClusterState {
             return Err(Rejection::StaleGeneration { node, reported: generation, newest });
         };
         let id = assignment.rollout;
-        let another_vm = self.told(Cause::AnotherVm, first::another_vm);
+        let another_vm = self.fact_or_text(Cause::AnotherVm, first::another_vm);
         let rollout = self.rollout_mut(id)?;
         let ended = rollout.phase.is_terminal();
         let progress = rollout.nodes.get_mut(&node).map(Arc::make_mut).ok_or(Rejection::NoSuchNode(node))?;
@@ -180,7 +180,7 @@ fn take_report(
             if assignment.method == Method::Hot =>
         {
             progress.method = *method;
-            progress.checks.retain(|known| known.key() != check.key());
+            progress.checks.retain(|known| known.name.key() != check.name.key());
             progress.checks.push(check.clone());
             (step.clone(), Effect::Switches(*method))
         }

@@ -52,7 +52,7 @@ impl ClusterState {
         let Some(app) = self.apps.get_mut(&rollout.plan.app) else { return };
         let revision = rollout.plan.to.clone();
         if rollout.plan.purpose != Purpose::CatchUp && app.current.as_ref() == Some(&revision) {
-            let returns = rollout.plan.purpose == Purpose::Return;
+            let returns = rollout.plan.purpose == Purpose::Rollback;
             let by = Some(rollout.started_by.clone());
             if self.format.has(Change::Secrets) && !app.committed.contains(&revision.version) {
                 Arc::make_mut(&mut app.committed).push(revision.version.clone());
@@ -88,9 +88,9 @@ impl ClusterState {
     pub(super) fn begin_history(&mut self, context: Context<'_>) {
         for app in self.apps.values_mut() {
             let variables =
-                HostVariables { since: context.at, by: SettingsId::FOUND, changed: BTreeSet::new() };
-            app.settings.insert(SettingsId::FOUND, Arc::new(app.spec.clone()));
-            app.variables.insert(SettingsId::FOUND, variables);
+                HostVariables { since: context.at, by: SettingsId::UNNUMBERED, changed: BTreeSet::new() };
+            app.settings.insert(SettingsId::UNNUMBERED, Arc::new(app.spec.clone()));
+            app.variables.insert(SettingsId::UNNUMBERED, variables);
             let running = app.rollout.and_then(|id| self.rollouts.get(&id));
             let revision = running.map_or_else(|| app.current.clone(), |rollout| rollout.previous.clone());
             let found =

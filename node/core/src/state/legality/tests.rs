@@ -40,7 +40,7 @@ fn reverted() -> Step {
 }
 
 fn check(name: &str) -> Check {
-    Check { name: name.to_owned(), result: CheckResult::Passed }
+    Check { name: name.into(), result: CheckResult::Passed }
 }
 
 /// The phases in which the decision is allowed, with a node at this step.

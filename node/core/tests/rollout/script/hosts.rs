@@ -46,7 +46,7 @@ pub enum Fault {
 impl Host {
     pub fn on(revision: Option<Revision>) -> Self {
         Self {
-            started_with: revision.as_ref().map_or(SettingsId::FOUND, |revision| revision.settings),
+            started_with: revision.as_ref().map_or(SettingsId::UNNUMBERED, |revision| revision.settings),
             permanent: revision.clone(),
             running: revision,
             healthy: Some(true),
@@ -81,7 +81,8 @@ impl Host {
     /// A new VM starts with the settings of the running revision.
     fn boot(&mut self) {
         self.running.take_if(|running| self.down_on.as_ref() == Some(&running.version));
-        self.started_with = self.running.as_ref().map_or(SettingsId::FOUND, |revision| revision.settings);
+        self.started_with =
+            self.running.as_ref().map_or(SettingsId::UNNUMBERED, |revision| revision.settings);
     }
 
     fn receive_settings(&mut self, app: &App) {
@@ -144,7 +145,7 @@ impl Host {
                 Some(reason) => {
                     let result =
                         CheckResult::Failed { reason, remedy: "put it right, then plan again".to_owned() };
-                    Report::PrepareFailed { checks: vec![Check { name: "placed".to_owned(), result }] }
+                    Report::PrepareFailed { checks: vec![Check { name: "placed".into(), result }] }
                 }
             }),
             _ if ended && !matches!(assignment.order, Order::Commit | Order::Revert) => None,

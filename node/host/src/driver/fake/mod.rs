@@ -110,7 +110,7 @@ fn fake_check(fault: Option<Fault>) -> Check {
         Some(Fault::Check(result)) => result,
         Some(_) | None => CheckResult::Passed,
     };
-    Check { name: "fake".to_owned(), result }
+    Check { name: "fake".into(), result }
 }
 
 async fn hang(inner: MutexGuard<'_, Inner>) -> Result<(), DriverError> {

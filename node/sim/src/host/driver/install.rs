@@ -48,7 +48,7 @@ impl Driver {
 }
 
 fn check(name: &str, result: CheckResult) -> Check {
-    Check { name: name.to_owned(), result }
+    Check { name: name.into(), result }
 }
 
 fn not_hot(reason: &str) -> CheckResult {

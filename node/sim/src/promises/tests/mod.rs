@@ -141,7 +141,7 @@ fn truth(permanent: &str, runs: &str) -> Truth {
             nonce: boot(),
             code: Some(version(runs)),
             environment: version(runs),
-            settings: SettingsId::FOUND,
+            settings: SettingsId::UNNUMBERED,
             handler_permanent: Some(version(permanent)),
             changing: false,
             unmigrated: false,

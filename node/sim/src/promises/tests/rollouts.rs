@@ -238,7 +238,7 @@ fn s2_a_rollback_a_restart_of_one_node_and_a_first_installation_may_include_a_do
         over(before, after, &down(1)).contains("S2")
     };
     assert!(begins(|_| {}));
-    assert!(!begins(|plan| plan.purpose = Purpose::Return));
+    assert!(!begins(|plan| plan.purpose = Purpose::Rollback));
     assert!(!begins(|plan| plan.steps[0].from = None));
     assert!(!begins(|plan| {
         plan.steps.truncate(1);

@@ -46,7 +46,7 @@ fn a_gate_fails_a_node_until_the_commit_is_decided() {
 #[test]
 fn only_a_new_revision_is_judged_and_only_in_format_12() {
     let changes: [fn(&mut Case); 4] = [
-        |case| Arc::make_mut(&mut case.rollout.plan).purpose = Purpose::Return,
+        |case| Arc::make_mut(&mut case.rollout.plan).purpose = Purpose::Rollback,
         |case| Arc::make_mut(&mut case.rollout.plan).purpose = Purpose::CatchUp,
         |case| case.app.committed = vec![version("0.2.0"), version("0.1.0")].into(),
         |case| case.judgement.as_mut().unwrap().rollout = RolloutId(7),

@@ -12,7 +12,7 @@ use crate::state::rollout::Step;
 
 #[test]
 fn prepare_places_checks_and_reports_the_remaining_method() {
-    let check = |result: CheckResult| vec![Check { name: "P3".to_owned(), result }];
+    let check = |result: CheckResult| vec![Check { name: "P3".into(), result }];
     let not_hot = || CheckResult::NotHot { reason: "no relup".to_owned(), remedy: String::new() };
     let failed = || CheckResult::Failed { reason: "torn".to_owned(), remedy: "build it again".to_owned() };
     let mut case = Case::ordered(Order::Prepare);
@@ -36,9 +36,9 @@ fn prepare_places_checks_and_reports_the_remaining_method() {
     }
     // Only the check that the policy names becomes a warning.
     for (key, result) in [("P3", None), ("P7", Some(Method::Hot))] {
-        let warn = (key.to_owned(), crate::spec::CheckPolicy::Warn);
+        let warn = (key.to_owned(), crate::checks::CheckPolicy::Warn);
         case.rollout.spec.upgrade.preflight.checks = [warn].into();
-        case.memory.checks = Some(vec![Check { name: "P7 libraries".to_owned(), result: failed() }]);
+        case.memory.checks = Some(vec![Check { name: "P7 libraries".into(), result: failed() }]);
         let Action::Attempt(Attempt::Report { report, .. }) = case.decide() else { panic!() };
         match (report, result) {
             (Report::Prepared { method, checks }, Some(expected)) => {

@@ -1,7 +1,7 @@
 //! The modules of a release, parsed on demand and only as far as needed.
 
 use super::build::BuildInfo;
-use crate::beam::{self, BeamError, Bodies, Calls, FunctionId, Interface, Records, Symbols};
+use crate::beam::{self, Beam, BeamError, Bodies, Calls, FunctionId, Interface, Records, Symbols};
 use crate::ids::{ApplicationName, Digest};
 use crate::info::{ReleaseError, ReleaseInfo, content};
 use crate::manifest::{EntryKind, Manifest, ManifestEntry};
@@ -63,6 +63,23 @@ pub fn is_platform(application: &str) -> bool {
     PLATFORM.contains(&application)
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ChangeKind {
+    Added,
+    Removed,
+    Changed,
+}
+
+impl ChangeKind {
+    pub(super) fn between<T>([before, after]: [Option<T>; 2]) -> Self {
+        match (before, after) {
+            (None, _) => Self::Added,
+            (Some(_), None) => Self::Removed,
+            (Some(_), Some(_)) => Self::Changed,
+        }
+    }
+}
+
 /// One of the two releases to compare.
 #[derive(Clone, Copy, Debug)]
 pub struct Release<'r> {
@@ -71,7 +88,7 @@ pub struct Release<'r> {
 }
 
 /// Returns an entry's content, verified against its manifest.
-pub(super) type ReadEntry<'r> = &'r mut dyn FnMut(&ManifestEntry) -> io::Result<Vec<u8>>;
+pub type ReadEntry<'r> = &'r mut dyn FnMut(&ManifestEntry) -> io::Result<Vec<u8>>;
 
 type Cache<T> = RefCell<FxHashMap<Digest, Option<Rc<T>>>>;
 
@@ -99,6 +116,21 @@ impl<'r> Files<'r> {
     pub(super) fn content(&self, entry: &ManifestEntry) -> Result<Vec<u8>, ReleaseError> {
         (self.read.borrow_mut())(entry)
             .map_err(|source| ReleaseError::Content { path: entry.path.to_string(), source })
+    }
+
+    /// `None` if there is no such module, or if it cannot be parsed.
+    pub(super) fn beam(&self, entry: Option<&ManifestEntry>) -> Result<Option<Beam>, ReleaseError> {
+        Ok(entry.map(|entry| self.content(entry)).transpose()?.and_then(|content| Beam::parse(&content).ok()))
+    }
+}
+
+/// Whether both releases have a file with the same content, or neither has it. Permissions are ignored.
+pub(super) fn same(entries: [Option<&ManifestEntry>; 2]) -> bool {
+    match entries.map(|entry| entry.map(|entry| &entry.kind)) {
+        [Some(EntryKind::File { digest, .. }), Some(EntryKind::File { digest: other, .. })] => {
+            digest == other
+        }
+        [one, other] => one == other,
     }
 }
 
@@ -156,6 +188,18 @@ impl<'p, 'r> Program<'p, 'r> {
     /// A file in the release's own directory, `releases/VSN`.
     pub(super) fn own_file(&self, name: &str) -> Result<Option<Vec<u8>>, ReleaseError> {
         self.file(&self.manifest.own_path(name))
+    }
+
+    /// The file of a module in any application, including those of OTP and Elixir.
+    pub(super) fn library_file(&self, module: &str) -> Option<(&ApplicationName, &'p ManifestEntry)> {
+        let mut applications = self.info.applications.iter();
+        applications
+            .find_map(|one| Some((&one.name, self.manifest.entry(&format!("lib/{one}/ebin/{module}.beam"))?)))
+    }
+
+    /// That file, if it can be parsed.
+    pub(super) fn beam(&self, module: &str) -> Result<Option<Beam>, ReleaseError> {
+        self.files.beam(self.library_file(module).map(|(_, entry)| entry))
     }
 
     pub(super) fn interface(&self, module: &str) -> Result<Option<Rc<Interface>>, ReleaseError> {

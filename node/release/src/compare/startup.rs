@@ -4,6 +4,7 @@ use super::environment::PrivateFile;
 use super::graph::{Graph, Root};
 use super::modules::ChangedModule;
 use super::program::Program;
+use super::reason::Cause;
 use crate::beam::{Bodies, FunctionId, source_name};
 use crate::info::ReleaseError;
 use serde::{Deserialize, Serialize};
@@ -23,6 +24,16 @@ pub struct StartupChange {
     pub runs_at_boot: bool,
     /// Whether restarting the process applies the change.
     pub is_restartable: bool,
+    /// The calls that lead from the start-up code to the change.
+    #[serde(default)]
+    pub path: Vec<String>,
+}
+
+impl StartupChange {
+    pub(super) fn to_cause(&self) -> Cause {
+        let Self { module, cause: changed, description: change, is_restartable, path, .. } = self.clone();
+        Cause::Startup { change, module, changed, is_restartable, path }
+    }
 }
 
 #[derive(Default)]
@@ -63,8 +74,8 @@ impl Startup {
                 && converted.contains(&function.module);
             // Its processes cannot be counted, so assume that it has some.
             let is_hosted = graph.interfaces.get(function.module.as_str()).is_some_and(|one| one.is_hosted());
-            for cause in
-                ancestors.changed_below([symbol]).into_iter().filter(counts).filter(|_| !is_converted)
+            for (cause, path) in
+                ancestors.paths_from(symbol).into_iter().filter(|(cause, _)| counts(cause) && !is_converted)
             {
                 if root == Root::Mount {
                     startup.remounts.insert(function.module.clone());
@@ -76,6 +87,10 @@ impl Startup {
                     description: describe(&causes[cause], cause, function, root),
                     runs_at_boot: root == Root::Boot || started.contains(&function.module) || is_hosted,
                     is_restartable: root >= Root::Supervisor,
+                    path: path
+                        .iter()
+                        .map(|one| program.files.symbols.borrow().id(*one).to_string())
+                        .collect(),
                 });
             }
         }
@@ -149,6 +164,7 @@ fn removed_state(graph: &Graph<'_, '_, '_>, module: &ChangedModule<'_>) -> Optio
         description: format!("the state function {state} was removed"),
         runs_at_boot: false,
         is_restartable: true,
+        path: Vec::new(),
     })
 }
 

@@ -1,9 +1,9 @@
-//! The request for an observation of the VM (`relupd_inspect`), and its response.
+//! The request for an inspection of the VM (`relupd_inspect`), and its response.
 
 use super::answers::{as_text, atoms};
 use relupd_release::beam::source_name;
-use relupd_release::derive::{
-    Changes, HeldFun, HeldShape, Holder, Observation, PLATFORM, Shape, ShapeChange,
+use relupd_release::compare::{
+    Changes, HeldFun, HeldShape, Holder, Inspection, PLATFORM, Shape, ShapeChange,
 };
 use relupd_release::terms::Term;
 use std::collections::BTreeSet;
@@ -69,8 +69,8 @@ pub(crate) fn shapes(changes: &Changes, is_wanted: impl Fn(&ShapeChange) -> bool
 }
 
 /// The response is a list of findings, each with a count.
-pub(super) fn parse(answer: &Term) -> Option<Observation> {
-    let mut seen = Observation::default();
+pub(super) fn parse(answer: &Term) -> Option<Inspection> {
+    let mut seen = Inspection::default();
     for entry in answer.as_list()? {
         let [finding, count] = entry.as_tuple()? else { return None };
         let (kind, details) = finding.as_tuple()?.split_first()?;
@@ -80,7 +80,7 @@ pub(super) fn parse(answer: &Term) -> Option<Observation> {
     Some(seen)
 }
 
-fn add(seen: &mut Observation, kind: &str, details: &[Term], count: u64) -> Option<()> {
+fn add(seen: &mut Inspection, kind: &str, details: &[Term], count: u64) -> Option<()> {
     let name = |term: &Term| term.as_atom().map(str::to_owned);
     match (kind, details) {
         ("process", [module]) => seen.processes.extend([(name(module)?, count)]),

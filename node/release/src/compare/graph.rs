@@ -6,7 +6,8 @@ use crate::beam::{BySymbol, Calls, FunctionId, Interface, Symbol, reachable};
 use crate::info::{ReleaseError, elixir_providers};
 use crate::terms::consult_one;
 use rustc_hash::{FxHashMap, FxHashSet};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::iter::successors;
 use std::rc::Rc;
 
 /// A module that exports one of these is the callback module of a process.
@@ -60,6 +61,22 @@ impl<'c> Ancestors<'c> {
             .filter(|(symbol, _)| reached.contains(symbol))
             .map(|(_, function)| *function)
             .collect()
+    }
+
+    /// The changed functions that a root reaches, each with a shortest call path from the root.
+    pub(super) fn paths_from(&self, root: Symbol) -> BTreeMap<&'c FunctionId, Vec<Symbol>> {
+        let (mut callers, mut next) = (FxHashMap::from_iter([(root, None)]), VecDeque::from([root]));
+        while let Some(caller) = next.pop_front() {
+            for &callee in self.callees.get(caller) {
+                callers.entry(callee).or_insert_with(|| {
+                    next.push_back(callee);
+                    Some(caller)
+                });
+            }
+        }
+        let path = |to| Vec::from_iter(successors(Some(to), |one| callers[one])).into_iter().rev().collect();
+        let reached = self.changed.iter().filter(|(symbol, _)| callers.contains_key(symbol));
+        reached.map(|&(symbol, function)| (function, path(symbol))).collect()
     }
 }
 

@@ -3,13 +3,13 @@
 use crate::driver::{ErlangDriver, from_link};
 use crate::layout::Layout;
 use crate::link::LinkError;
-use crate::vm::observation::{binaries, boolean, map, names, shapes, system_loops};
+use crate::vm::inspection::{binaries, boolean, map, names, shapes, system_loops};
 use crate::vm::{Installed, install_options, millis};
 use relupd_core::driver::DriverError;
 use relupd_core::ids::ReleaseVersion;
 use relupd_host::files::{AtPath as _, PathError, blocking, ensure_directory, remove_tree};
 use relupd_release::ApplicationName;
-use relupd_release::derive::{Load, Upgrade, Verdict};
+use relupd_release::compare::{Load, Upgrade};
 use relupd_release::terms::{Term, external, to_file};
 use relupd_sys::durable;
 use std::collections::BTreeSet;
@@ -26,10 +26,11 @@ impl ErlangDriver {
     ) -> Result<(), DriverError> {
         let mut kept = BTreeSet::new();
         if !self.vm.has_begun(operation).await.map_err(|error| from_link(what, error))? {
-            kept = match self.verdict(&upgrade.changes).await? {
-                Verdict::Hot(hot) => hot.kept,
-                restart => return Err(DriverError::NeedsRestart { reason: restart.details() }),
-            };
+            let verdict = self.verdict(&upgrade.changes, None).await?;
+            if !verdict.is_hot() {
+                return Err(DriverError::NeedsRestart { reason: verdict.details() });
+            }
+            kept = verdict.kept;
             let corrupt = || DriverError::NeedsRestart { reason: "the derived relup is corrupt".to_owned() };
             let (layout, pair, script) =
                 (self.layout.clone(), [from, to].map(Clone::clone), upgrade.script().ok_or_else(corrupt)?);

@@ -1,8 +1,7 @@
 //! A derived relup: the changes in both directions, and the instructions from appups.
 
-use super::changes::{ByAppup, Changes, Reason};
+use super::changes::{ByAppup, Changes};
 use super::program::{Files, Program, ReadEntry, Release};
-use crate::diff::{ReleaseDiff, Side};
 use crate::ids::ApplicationName;
 use crate::info::ReleaseError;
 use crate::relup::{Instruction, RelupScript};
@@ -77,9 +76,7 @@ impl Upgrade {
             instructions: instructions.iter().map(Instruction::from_term).collect(),
         };
         let by_appup = ByAppup { applications: &appups.applications, script: &script };
-        let mut changes = Changes::between([from, to], is_downgrade, by_appup)?;
-        let restart = missed_by_appups([from, to], by_appup)?;
-        changes.restart.extend(restart.into_iter().map(|description| Reason { module: None, description }));
+        let changes = Changes::derived([from, to], is_downgrade, by_appup)?;
         // A release lists an application after those that it depends on. Callees are upgraded before their callers, and
         // downgraded after them. A conversion has to precede the point of no return, so that it can be undone.
         let last = |has: &dyn Fn(&ApplicationName) -> bool| {
@@ -112,23 +109,4 @@ fn merged(instructions: &[Term], loads_first: bool) -> Term {
     let load = [step("load")];
     let (early, late): (&[Term], &[Term]) = if loads_first { (&load, &[]) } else { (&[], &load) };
     Term::List([before, early, std::slice::from_ref(&point), after, late, &[step("finish")]].concat())
-}
-
-/// An appup has to start and stop its application's children, as in any other relup.
-fn missed_by_appups(
-    [from, to]: [&Program<'_, '_>; 2],
-    appups: ByAppup<'_>,
-) -> Result<Vec<String>, ReleaseError> {
-    if appups.applications.is_empty() {
-        return Ok(Vec::new());
-    }
-    if appups.script.restarts_emulator() {
-        return Ok(vec!["an appup restarts the emulator".to_owned()]);
-    }
-    let read = |entry: &_| from.files.content(entry).map_err(std::io::Error::other);
-    let mut diff =
-        ReleaseDiff::between(&mut Side::open(from.manifest, read)?, &mut Side::open(to.manifest, read)?)?;
-    diff.script = Some(appups.script.clone());
-    diff.supervisors.retain(|one| appups.applications.contains(&one.application));
-    Ok(diff.pending_changes().into_iter().map(|change| change.what).collect())
 }

@@ -1,22 +1,21 @@
-//! Derives relups from the releases in the cluster, and checks the relups that releases contain.
+//! Compares the releases in the cluster: derives relups from them, and judges the relups that they ship.
 
 use super::relup::{AppupFiles, check_appups};
 use super::{NodeReleases, ReadEntry, RequestError};
 use async_trait::async_trait;
 use relupd_core::format::Change;
 use relupd_core::ids::{ReleaseName, ReleaseVersion};
+use relupd_core::state::rejection::Rejection;
 use relupd_core::state::release::ReleaseId;
-use relupd_otp::derived::analyses::{Analyses, AnalysisError};
+use relupd_otp::comparisons::{ComparisonError, Comparisons};
 use relupd_release::ApplicationName;
-use relupd_release::derive::{
-    Appups, Changes, DerivedRelup, Omissions, Release, Upgrade, changed_modules, is_platform,
-    missed_until_boot,
+use relupd_release::compare::{
+    Appups, Cause, Changes, DerivedRelup, Release, ReleaseDiff, Upgrade, changed_modules, is_platform,
 };
-use relupd_release::diff::ReleaseDiff;
-use relupd_release::info::{ReleaseError, ReleaseInfo};
-use relupd_release::manifest::{Manifest, ManifestEntry};
+use relupd_release::info::{self, ReleaseError, ReleaseInfo};
+use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry};
 use relupd_release::rel::Application;
-use relupd_release::relup::RelupScript;
+use relupd_release::relup::Scripts;
 use relupd_release::terms::{Term, consult_one};
 use std::collections::BTreeSet;
 use std::fmt;
@@ -82,10 +81,7 @@ impl NodeReleases {
         to: &ReleaseId,
         appups: Appups,
     ) -> Result<Derivation, RequestError> {
-        // Following calls needs the unchanged modules too.
-        for release in [from, to] {
-            self.partly_fetched(release, is_own_module).await?;
-        }
+        self.fetch_own_modules([from, to]).await?;
         let by_appup = appups.applications.clone();
         let relup =
             self.compare(from, to, move |pair, read| DerivedRelup::between(pair, &appups, read)).await?;
@@ -137,27 +133,49 @@ impl NodeReleases {
         Ok(Some(self.attachment::<DerivedRelup>(to, manifest).await?.into_upgrade(direction)))
     }
 
-    /// What a script of the releases' own relup leaves out.
-    pub(crate) async fn omissions(
+    /// The scripts of the releases' own relup, if it leads from one to the other.
+    pub(crate) async fn scripts(
         &self,
         from: &ReleaseId,
         to: &ReleaseId,
-        script: RelupScript,
-    ) -> Result<Omissions, RequestError> {
-        self.compare(from, to, move |pair, read| Omissions::of(pair, &script, read)).await
+    ) -> Result<Option<Scripts>, RequestError> {
+        let relup = async |release| {
+            self.inspect(self.partly_fetched(release, |_| false).await?, |manifest, mut read| {
+                info::relup(manifest, &mut read)
+            })
+            .await
+        };
+        let (current, target) = (relup(from).await?, relup(to).await?);
+        Ok(Scripts::between([&from.version, &to.version], [current.as_ref(), target.as_ref()]))
     }
 
-    /// What such a script leaves until the next boot.
-    pub(crate) async fn missed_until_boot(
+    /// What these scripts leave out.
+    pub(crate) async fn shipped(
         &self,
         from: &ReleaseId,
         to: &ReleaseId,
-        script: RelupScript,
-    ) -> Result<Vec<String>, RequestError> {
-        for release in [from, to] {
+        scripts: Scripts,
+    ) -> Result<Changes, RequestError> {
+        self.fetch_own_modules([from, to]).await?;
+        let mut changes =
+            self.compare(from, to, move |pair, read| Changes::shipped(pair, &scripts, read)).await?;
+        // Daemons of 0.2.0 do not inspect a VM, and every node has to decide alike.
+        if !self.cluster.state().format.has(Change::DerivedRelups) {
+            changes.shapes.clear();
+        }
+        Ok(changes)
+    }
+
+    pub(crate) async fn diff(&self, from: &ReleaseId, to: &ReleaseId) -> Result<ReleaseDiff, RequestError> {
+        self.compare(from, to, |pair, read| ReleaseDiff::between(pair, read)).await
+    }
+
+    /// Following calls needs the unchanged modules too.
+    async fn fetch_own_modules(&self, releases: [&ReleaseId; 2]) -> Result<(), RequestError> {
+        for release in releases {
             self.partly_fetched(release, is_own_module).await?;
         }
-        self.compare(from, to, move |pair, read| missed_until_boot(pair, &script, read)).await
+        Ok(())
     }
 
     pub(crate) async fn changed_modules(
@@ -175,7 +193,18 @@ impl NodeReleases {
         work: impl FnOnce([Release<'_>; 2], &mut ReadEntry) -> Result<T, ReleaseError> + Send + 'static,
     ) -> Result<T, RequestError> {
         let builds = [self.build_info(from).await, self.build_info(to).await];
-        let (source, target) = self.read_to_compare(from, to).await?;
+        let (source, target) =
+            (self.partly_fetched(from, |_| false).await?, self.partly_fetched(to, |_| false).await?);
+        // Any other file is fetched when it is read, but one at a time.
+        for (release, others) in [(from, target.contents()), (to, source.contents())] {
+            let is_needed = |entry: &ManifestEntry| {
+                let is_new =
+                    matches!(&entry.kind, EntryKind::File { digest, .. } if !others.contains_key(digest));
+                entry.path.as_str().starts_with("releases/")
+                    || (is_new && entry.path.as_str().ends_with(".beam"))
+            };
+            self.partly_fetched(release, is_needed).await?;
+        }
         self.inspect(target, move |target: &Manifest, read| {
             work(
                 [
@@ -209,44 +238,43 @@ fn parse_appups(printed: &str) -> Option<Appups> {
     })
 }
 
-/// Gives an app's driver access to the analyses of its releases.
-pub(crate) struct ReleaseAnalyses {
+/// Gives an app's driver access to the comparisons of its releases.
+pub(crate) struct AppComparisons {
     pub(crate) releases: Arc<NodeReleases>,
     pub(crate) name: ReleaseName,
 }
 
-impl ReleaseAnalyses {
-    /// `None` if one of them is not in the catalog, or if the cluster does not derive relups yet.
-    fn pair(&self, from: &ReleaseVersion, to: &ReleaseVersion) -> Option<[ReleaseId; 2]> {
+impl AppComparisons {
+    fn ids(&self, [from, to]: [&ReleaseVersion; 2]) -> Result<[ReleaseId; 2], Rejection> {
         let state = self.releases.cluster.state();
-        let id = |version| Some(state.release(&self.name, version).ok()?.id.clone());
-        Some([id(from)?, id(to)?]).filter(|_| state.format.has(Change::DerivedRelups))
+        Ok([state.release(&self.name, from)?.id.clone(), state.release(&self.name, to)?.id.clone()])
     }
 }
 
-impl fmt::Debug for ReleaseAnalyses {
+impl fmt::Debug for AppComparisons {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ReleaseAnalyses").field("name", &self.name).finish_non_exhaustive()
+        f.debug_struct("AppComparisons").field("name", &self.name).finish_non_exhaustive()
     }
 }
 
 #[async_trait]
-impl Analyses for ReleaseAnalyses {
-    async fn derived(
-        &self,
-        from: &ReleaseVersion,
-        to: &ReleaseVersion,
-    ) -> Result<Option<Upgrade>, AnalysisError> {
-        let Some([from, to]) = self.pair(from, to) else { return Ok(None) };
+impl Comparisons for AppComparisons {
+    async fn derived(&self, versions: [&ReleaseVersion; 2]) -> Result<Option<Upgrade>, ComparisonError> {
+        let Ok([from, to]) = self.ids(versions) else { return Ok(None) };
         Ok(self.releases.derived(&from, &to).await?)
     }
 
-    async fn shapes(&self, from: &ReleaseVersion, to: &ReleaseVersion) -> Result<Changes, AnalysisError> {
-        let Some([from, to]) = self.pair(from, to) else { return Ok(Changes::default()) };
-        let ReleaseDiff { script: Some(script), .. } = self.releases.diff(&from, &to).await? else {
-            return Ok(Changes::default());
-        };
-        let Omissions { shapes, conversions, .. } = self.releases.omissions(&from, &to, script).await?;
-        Ok(Changes { shapes, conversions, ..Changes::default() })
+    async fn shipped(
+        &self,
+        versions: [&ReleaseVersion; 2],
+        scripts: &Scripts,
+    ) -> Result<Changes, ComparisonError> {
+        let [from, to] = self.ids(versions)?;
+        let mut changes = self.releases.shipped(&from, &to, scripts.clone()).await?;
+        // The warning is about a configuration that no VM has started with yet.
+        if self.releases.cluster.state().has_booted(&to) {
+            changes.warnings.retain(|warning| !matches!(warning.cause, Cause::Configuration { .. }));
+        }
+        Ok(changes)
     }
 }

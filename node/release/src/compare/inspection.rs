@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Leaves out the processes that the upgrade replaces anyway: listed children, and LiveViews that remount.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Observation {
+pub struct Inspection {
     /// The number of processes that each module started, or that are registered under its name.
     pub processes: BTreeMap<String, u64>,
     /// The modules with a process that their `code_change` does not reach, because it is not a plain generic server.

@@ -1,24 +1,75 @@
 //! Compares everything but the modules: the runtime, the applications, the configuration and the private files.
 
-use super::program::{Program, is_platform};
-use crate::beam::{Beam, source_name};
-use crate::diff::side::same;
-use crate::diff::{ChangeKind, compare_parameters};
+use super::program::{ChangeKind, Program, is_platform, same};
+use super::reason::Cause;
+use crate::beam::source_name;
 use crate::elf::is_elf;
-use crate::ids::Digest;
+use crate::ids::{ApplicationName, ApplicationVersion, Digest};
 use crate::info::{ReleaseError, elixir_providers};
 use crate::manifest::{EntryKind, ManifestEntry};
 use crate::noise::Noise;
 use crate::rel::Application;
 use crate::terms::{Term, consult_one};
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 /// Files in the release's own directory that only a boot reads, each with the character that starts a comment.
-const READ_AT_BOOT: [(&str, char); 5] =
-    [("vm.args", '#'), ("vm.args.src", '#'), ("env.sh", '#'), ("runtime.exs", '#'), ("sys.config.src", '%')];
+const READ_AT_BOOT: [(&str, char); 6] = [
+    ("vm.args", '#'),
+    ("vm.args.src", '#'),
+    ("remote.vm.args", '#'),
+    ("env.sh", '#'),
+    ("runtime.exs", '#'),
+    ("sys.config.src", '%'),
+];
 
 /// The keys of an `.app` file that determine what a boot starts.
 const START_KEYS: [&str; 3] = ["mod", "start_phases", "included_applications"];
+
+/// An application that was added or removed, or whose version changed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ApplicationChange {
+    pub name: ApplicationName,
+    pub from: Option<ApplicationVersion>,
+    pub to: Option<ApplicationVersion>,
+    pub change: ChangeKind,
+    /// Whether the release starts it rather than just loading it.
+    pub is_started: bool,
+}
+
+/// A changed parameter. Values are compared but never shown, since they may be secret.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyChange {
+    pub application: String,
+    pub key: String,
+    pub change: ChangeKind,
+}
+
+/// A difference in the files that configure a boot.
+pub(super) enum ConfigurationChange {
+    Key(KeyChange),
+    Providers,
+    Includes,
+    File(String),
+}
+
+impl fmt::Display for ConfigurationChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Key(KeyChange { application, key, change }) => {
+                let verb = match change {
+                    ChangeKind::Added => "was added",
+                    ChangeKind::Removed => "was removed",
+                    ChangeKind::Changed => "changed",
+                };
+                write!(f, "{application} {} {verb}", source_name(key.trim_matches('\'')))
+            }
+            Self::Providers => f.write_str("providers changed"),
+            Self::Includes => f.write_str("includes other files"),
+            Self::File(name) => write!(f, "{name} changed"),
+        }
+    }
+}
 
 /// A file in an application's `priv` directory that was added, removed or changed.
 pub(super) struct PrivateFile {
@@ -37,7 +88,7 @@ impl PrivateFile {
 #[derive(Default)]
 pub(super) struct Environment {
     /// Why only a restart applies the new release.
-    pub(super) restart: Vec<String>,
+    pub(super) restart: Vec<Cause>,
     pub(super) files: Vec<PrivateFile>,
 }
 
@@ -45,37 +96,30 @@ impl Environment {
     pub(super) fn compare<'r>(from: &Program<'_, 'r>, to: &Program<'_, 'r>) -> Result<Self, ReleaseError> {
         let mut found = Self::default();
         if from.info.erts != to.info.erts {
-            found.restart.push(format!("ERTS changes from {} to {}", from.info.erts, to.info.erts));
+            found
+                .restart
+                .push(Cause::Erts { from: from.info.erts.to_string(), to: to.info.erts.to_string() });
             return Ok(found);
         }
-        if !from.info.has_sasl {
-            found.restart.push("the release does not include sasl".to_owned());
+        found.restart.extend((!from.info.has_sasl).then_some(Cause::NoSasl));
+        if is_erts_rebuilt(from, to)? {
+            found.restart.push(Cause::ErtsRebuilt { version: to.info.erts.to_string() });
         }
-        let runtime = format!("erts-{}/bin/beam.smp", to.info.erts);
-        if !same(from.manifest.entry(&runtime), to.manifest.entry(&runtime)) {
-            found.restart.push(format!("ERTS {} was rebuilt", to.info.erts));
-        }
-        let mut applications: BTreeMap<_, [Option<&Application>; 2]> = BTreeMap::new();
-        for (side, program) in [from, to].into_iter().enumerate() {
-            for application in &program.info.applications {
-                applications.entry(&application.name).or_default()[side] = Some(application);
-            }
-        }
-        for (name, sides) in applications {
+        for (name, sides) in by_name([from, to]) {
             match sides {
                 [Some(before), Some(after)] => found.compare_application((from, before), (to, after))?,
-                [None, _] => found.restart.push(format!("application {name} was added")),
-                [_, None] => found.restart.push(format!("application {name} was removed")),
+                [before, _] => found
+                    .restart
+                    .push(Cause::Application { name: name.to_string(), is_added: before.is_none() }),
             }
         }
         let (before, after) = (start_types(from)?, start_types(to)?);
         let differing = before.iter().filter(|(name, old)| after.get(*name).is_some_and(|new| new != *old));
+        found.restart.extend(differing.map(|(name, _)| Cause::StartType { name: name.clone() }));
+        let configuration = changed_configuration(from, to)?;
         found
             .restart
-            .extend(differing.map(|(name, _)| format!("the start type of application {name} changed")));
-        found
-            .restart
-            .extend(changed_configuration(from, to)?.iter().map(|what| format!("configuration {what}")));
+            .extend(configuration.iter().map(|change| Cause::Configuration { change: change.to_string() }));
         Ok(found)
     }
 
@@ -84,45 +128,103 @@ impl Environment {
         (from, before): (&Program<'_, '_>, &Application),
         (to, after): (&Program<'_, '_>, &Application),
     ) -> Result<(), ReleaseError> {
-        let name = &after.name;
-        if is_platform(name.as_str()) && before.version != after.version {
-            self.restart.push(format!("{name} changes from {} to {}", before.version, after.version));
+        let (name, has_new_version) = (after.name.as_str(), before.version != after.version);
+        if is_platform(name) && has_new_version {
+            let (from, to) = (before.version.to_string(), after.version.to_string());
+            self.restart.push(Cause::Platform { name: name.to_owned(), from, to });
             return Ok(());
         }
         let directories = [before, after].map(|application| format!("lib/{application}/"));
         let old: BTreeMap<_, _> = from.manifest.below(&directories[0]).collect();
         let new: BTreeMap<_, _> = to.manifest.below(&directories[1]).collect();
+        let mut is_rebuilt = false;
         for &path in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
             let entries = [old.get(path).copied(), new.get(path).copied()];
-            if same(entries[0], entries[1])
-                || entries.iter().flatten().any(|one| one.kind == EntryKind::Directory)
-            {
+            if same(entries) || entries.iter().flatten().any(|one| one.kind == EntryKind::Directory) {
                 continue;
             }
             if let Some(path) = path.strip_prefix("priv/") {
                 match is_native(to, path, entries)? {
-                    true => self.restart.push(format!("native code priv/{path} of {name} changed")),
+                    true => self.restart.push(Cause::NativeCode {
+                        name: name.to_owned(),
+                        path: path.to_owned(),
+                        has_new_version,
+                    }),
                     false => {
                         self.files.push(PrivateFile { application: before.clone(), path: path.to_owned() })
                     }
                 }
-            } else if is_platform(name.as_str()) && path.ends_with(".beam") && logic_differs(to, entries)? {
-                self.restart.push(format!("{after} was rebuilt with different code"));
-                return Ok(());
+            } else if !is_rebuilt
+                && is_platform(name)
+                && path.ends_with(".beam")
+                && logic_differs(to, entries)?
+            {
+                is_rebuilt = true;
+                self.restart.push(Cause::Rebuilt { library: after.to_string() });
             }
         }
         let (old, new) = (resource(from, before)?, resource(to, after)?);
         let differs = |key: &&str| old.get(key) != new.get(key);
-        self.restart
-            .extend(START_KEYS.into_iter().filter(differs).map(|key| format!("{key} in {name}.app changed")));
+        self.restart.extend(
+            START_KEYS
+                .into_iter()
+                .filter(differs)
+                .map(|key| Cause::StartKey { name: name.to_owned(), key: key.to_owned() }),
+        );
         let defaults = |resource: &Term| {
             let defaults = resource.get("env").cloned().unwrap_or(Term::List(Vec::new()));
-            Term::List(vec![Term::Tuple(vec![Term::atom(name.as_str()), defaults])])
+            Term::List(vec![Term::Tuple(vec![Term::atom(name), defaults])])
         };
         let keys = changed_keys(&defaults(&old), &defaults(&new));
-        self.restart.extend(keys.iter().map(|key| format!("configuration {key} in {name}.app")));
+        self.restart
+            .extend(keys.iter().map(|key| Cause::Default { name: name.to_owned(), change: key.to_string() }));
         Ok(())
     }
+}
+
+fn by_name<'p>(
+    pair: [&'p Program<'_, '_>; 2],
+) -> BTreeMap<&'p ApplicationName, [Option<&'p Application>; 2]> {
+    let mut applications = BTreeMap::<_, [_; 2]>::new();
+    for (side, program) in pair.into_iter().enumerate() {
+        for application in &program.info.applications {
+            applications.entry(&application.name).or_default()[side] = Some(application);
+        }
+    }
+    applications
+}
+
+pub(super) fn applications<'r>(from: &Program<'_, 'r>, to: &Program<'_, 'r>) -> Vec<ApplicationChange> {
+    let changes = by_name([from, to]).into_iter().map(|(name, sides)| ApplicationChange {
+        name: name.clone(),
+        from: sides[0].map(|one| one.version.clone()),
+        to: sides[1].map(|one| one.version.clone()),
+        change: ChangeKind::between(sides),
+        is_started: from.info.permanent.contains(name) || to.info.permanent.contains(name),
+    });
+    changes.filter(|change| change.from != change.to).collect()
+}
+
+/// The scripts beside its programs are ignored, because they contain paths from the build machine.
+fn is_erts_rebuilt(from: &Program<'_, '_>, to: &Program<'_, '_>) -> Result<bool, ReleaseError> {
+    let directory = format!("erts-{}/bin/", to.info.erts);
+    let emulator = format!("{directory}beam.smp");
+    let mut is_rebuilt = !same([from.manifest.entry(&emulator), to.manifest.entry(&emulator)]);
+    for (_, entry) in to.manifest.below(&directory) {
+        is_rebuilt =
+            is_rebuilt || is_changed_binary(to, [from.manifest.entry(entry.path.as_str()), Some(entry)])?;
+    }
+    Ok(is_rebuilt)
+}
+
+fn is_changed_binary(
+    program: &Program<'_, '_>,
+    entries: [Option<&ManifestEntry>; 2],
+) -> Result<bool, ReleaseError> {
+    let [Some(_), Some(after @ ManifestEntry { kind: EntryKind::File { .. }, .. })] = entries else {
+        return Ok(false);
+    };
+    Ok(!same(entries) && is_elf(&program.files.content(after)?))
 }
 
 fn start_types(program: &Program<'_, '_>) -> Result<BTreeMap<String, String>, ReleaseError> {
@@ -161,7 +263,7 @@ fn is_native(
         Some(entry) => {
             program.files.content(entry).map(|content| is_elf(&content) || content.starts_with(b"#!"))
         }
-        None => Ok(false),
+        None => is_changed_binary(program, entries),
     }
 }
 
@@ -170,41 +272,37 @@ fn logic_differs(
     program: &Program<'_, '_>,
     entries: [Option<&ManifestEntry>; 2],
 ) -> Result<bool, ReleaseError> {
-    let [Some(before), Some(after)] = entries else { return Ok(true) };
-    let logic =
-        |entry| program.files.content(entry).map(|content| Beam::parse(&content).ok().map(|beam| beam.logic));
-    // If it cannot be parsed, any change in it counts.
-    let old = logic(before)?;
-    Ok(old.is_none() || old != logic(after)?)
+    let logic = |entry| program.files.beam(entry).map(|beam| beam.map(|beam| beam.logic));
+    // If it is missing or cannot be parsed, any change in it counts.
+    Ok(logic(entries[0])?.zip(logic(entries[1])?).is_none_or(|(before, after)| before != after))
 }
 
-/// What differs in the files that configure a boot, such as `shop pool_size changed`. Never includes a value.
 pub(super) fn changed_configuration(
     from: &Program<'_, '_>,
     to: &Program<'_, '_>,
-) -> Result<Vec<String>, ReleaseError> {
+) -> Result<Vec<ConfigurationChange>, ReleaseError> {
     let mut changed = Vec::new();
     let (before, after) = (from.own_file("sys.config")?, to.own_file("sys.config")?);
     match (before.as_deref().map(consult_one), after.as_deref().map(consult_one)) {
         (Some(Ok(old)), Some(Ok(new))) => {
             changed.extend(changed_keys(&without_noise(from, &old), &without_noise(to, &new)));
-            if elixir_providers(&old) != elixir_providers(&new) {
-                changed.push("providers changed".to_owned());
-            }
             changed.extend(
-                (included_files(&old) != included_files(&new)).then(|| "includes other files".to_owned()),
+                (elixir_providers(&old) != elixir_providers(&new)).then_some(ConfigurationChange::Providers),
+            );
+            changed.extend(
+                (included_files(&old) != included_files(&new)).then_some(ConfigurationChange::Includes),
             );
         }
-        _ => changed.extend((before != after).then(|| "sys.config changed".to_owned())),
+        _ => changed.extend((before != after).then(|| ConfigurationChange::File("sys.config".to_owned()))),
     }
     for (name, comment) in READ_AT_BOOT {
         if significant(from.own_file(name)?, comment) != significant(to.own_file(name)?, comment) {
-            changed.push(format!("{name} changed"));
+            changed.push(ConfigurationChange::File(name.to_owned()));
         }
     }
     let (before, after) = (named_files(from)?, named_files(to)?);
     let differing = before.iter().filter(|(name, old)| after.get(*name).is_some_and(|new| new != *old));
-    changed.extend(differing.map(|(name, _)| format!("{name} changed")));
+    changed.extend(differing.map(|(name, _)| ConfigurationChange::File((*name).to_owned())));
     Ok(changed)
 }
 
@@ -251,17 +349,28 @@ fn without_noise(program: &Program<'_, '_>, configuration: &Term) -> Term {
     Term::List(configuration.as_list().unwrap_or_default().iter().map(entry).collect())
 }
 
-fn changed_keys(before: &Term, after: &Term) -> Vec<String> {
-    let changes = compare_parameters(Some(before), Some(after)).into_iter();
-    let described = changes.map(|one| {
-        let verb = match one.change {
-            ChangeKind::Added => "was added",
-            ChangeKind::Removed => "was removed",
-            ChangeKind::Changed => "changed",
-        };
-        format!("{} {} {verb}", one.application, source_name(one.key.trim_matches('\'')))
+fn changed_keys(before: &Term, after: &Term) -> Vec<ConfigurationChange> {
+    let mut values = BTreeMap::<_, [_; 2]>::new();
+    for (side, configuration) in [before, after].into_iter().enumerate() {
+        for entry in configuration.as_list().unwrap_or_default() {
+            let Some([application, parameters]) = entry.as_tuple() else { continue };
+            for parameter in parameters.as_list().unwrap_or_default() {
+                if let (Some(application), Some([key, value])) = (application.as_atom(), parameter.as_tuple())
+                {
+                    values.entry((application, key.to_string())).or_default()[side] = Some(value);
+                }
+            }
+        }
+    }
+    // Mix writes the release's version into this key, so it differs between any two releases.
+    values.remove(&("elixir", "config_provider_init".to_owned()));
+    let changed = values.into_iter().filter(|(_, [before, after])| before != after);
+    let changes = changed.map(|((application, key), sides)| KeyChange {
+        application: application.to_owned(),
+        key,
+        change: ChangeKind::between(sides),
     });
-    described.collect()
+    changes.map(ConfigurationChange::Key).collect()
 }
 
 /// The lines of a file, without blank lines and comment lines.

@@ -1,10 +1,11 @@
 //! Finds the modules and functions that differ between two releases.
 
-use super::program::{Files, Program, ReadEntry, Release};
-use crate::beam::{self, Bodies, FunctionId};
+use super::program::{ChangeKind, Files, Program, ReadEntry, Release, same};
+use crate::beam::{self, Beam, Bodies, FunctionId, Interface};
 use crate::ids::ApplicationName;
 use crate::info::ReleaseError;
-use std::collections::BTreeSet;
+use crate::manifest::ManifestEntry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 /// A module that was added or removed, or whose code differs.
@@ -36,13 +37,8 @@ pub(super) fn changed<'p>(
     let mut changed = Vec::new();
     for &name in from.modules.keys().chain(to.modules.keys()).collect::<BTreeSet<_>>() {
         let (before, after) = (from.modules.get(name), to.modules.get(name));
-        if let Some((before, after)) = before.zip(after) {
-            let code = |entry| from.files.content(entry).map(|content| beam::code_digest(&content).ok());
-            if before.digest == after.digest
-                || code(before.entry)?.zip(code(after.entry)?).is_some_and(|(a, b)| a == b)
-            {
-                continue;
-            }
+        if !code_differs(from.files, [before, after].map(|file| file.map(|file| file.entry)))? {
+            continue;
         }
         changed.push(ChangedModule {
             name,
@@ -54,6 +50,59 @@ pub(super) fn changed<'p>(
         });
     }
     Ok(changed)
+}
+
+/// A changed module as its application has it, even if a consolidated protocol takes its place.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ModuleChange {
+    pub application: ApplicationName,
+    pub module: String,
+    pub change: ChangeKind,
+    /// Both versions, as far as they exist and can be parsed.
+    pub(super) beams: [Option<Beam>; 2],
+}
+
+impl ModuleChange {
+    /// From the second release if the module exists there.
+    pub(crate) fn interface(&self) -> Option<&Interface> {
+        self.beams.iter().flatten().next_back().map(|beam| &beam.interface)
+    }
+}
+
+/// The changed modules of the wanted applications, which may be those of OTP and Elixir.
+pub(super) fn in_libraries(
+    pair: [&Program<'_, '_>; 2],
+    is_wanted: impl Fn(&ApplicationName) -> bool,
+) -> Result<Vec<ModuleChange>, ReleaseError> {
+    let (files, mut modules) = (pair[0].files, BTreeMap::<_, [_; 2]>::new());
+    for (side, program) in pair.into_iter().enumerate() {
+        for application in program.info.applications.iter().filter(|one| is_wanted(&one.name)) {
+            for (name, entry) in program.manifest.below(&format!("lib/{application}/ebin/")) {
+                if let Some(module) = name.strip_suffix(".beam") {
+                    modules.entry((&application.name, module)).or_default()[side] = Some(entry);
+                }
+            }
+        }
+    }
+    let mut changed = Vec::new();
+    for ((application, module), entries) in modules {
+        if code_differs(files, entries)? {
+            changed.push(ModuleChange {
+                application: application.clone(),
+                module: module.to_owned(),
+                change: ChangeKind::between(entries),
+                beams: [files.beam(entries[0])?, files.beam(entries[1])?],
+            });
+        }
+    }
+    Ok(changed)
+}
+
+/// If a module cannot be parsed, any change in it counts.
+fn code_differs(files: &Files<'_>, entries: [Option<&ManifestEntry>; 2]) -> Result<bool, ReleaseError> {
+    let [Some(before), Some(after)] = entries else { return Ok(true) };
+    let code = |entry| files.content(entry).map(|content| beam::code_digest(&content).ok());
+    Ok(!same(entries) && code(before)?.zip(code(after)?).is_none_or(|(before, after)| before != after))
 }
 
 impl ChangedModule<'_> {

@@ -1,12 +1,14 @@
 //! What the files of two releases show about a hot upgrade in one direction.
 
-use super::environment::{Environment, PrivateFile};
+use super::children;
+use super::environment::{Environment, PrivateFile, applications};
 use super::graph::Graph;
 use super::modules::{self, ChangedModule, Conversion};
 use super::program::Program;
+use super::reason::{Cause, Reason};
+use super::script::{converted_by, left_out, left_unstarted};
 use super::shapes::{Shape, ShapeChange, Shapes};
 use super::startup::{Startup, StartupChange};
-use super::written::{Omissions, converted_by, left_unstarted};
 use crate::beam::{FunctionId, source_name};
 use crate::ids::ApplicationName;
 use crate::info::ReleaseError;
@@ -19,6 +21,12 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Changes {
     /// Why it needs a restart, whatever the VM holds.
     pub restart: Vec<Reason>,
+    /// Whether these are for the relup that the releases ship. Derived relups are stored, and never have these two fields.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_shipped: bool,
+    /// What a shipped relup leaves until the next boot.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<Reason>,
     pub loads: Vec<Load>,
     pub removes: BTreeSet<String>,
     /// The modules that appups load or remove instead.
@@ -36,13 +44,6 @@ pub struct Changes {
     /// The functions in which a process that is not a generic server waits for system messages.
     pub system_loops: BTreeSet<FunctionId>,
     pub has_new_assets: bool,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Reason {
-    /// Listing this module in `safe_modules` overrides the reason.
-    pub module: Option<String>,
-    pub description: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,14 +70,15 @@ pub(super) struct ByAppup<'a> {
 }
 
 impl Changes {
-    pub(super) fn between(
+    /// The changes for a derived relup.
+    pub(super) fn derived(
         [from, to]: [&Program<'_, '_>; 2],
         is_downgrade: bool,
         appups: ByAppup<'_>,
     ) -> Result<Self, ReleaseError> {
         let environment = Environment::compare(from, to)?;
         let mut changes = Self::default();
-        environment.restart.into_iter().for_each(|description| changes.refuse(None, description));
+        changes.refuse(environment.restart);
         if from.info.erts != to.info.erts {
             return Ok(changes);
         }
@@ -86,9 +88,7 @@ impl Changes {
         };
         let (written, derived): (Vec<_>, Vec<_>) = modules.iter().partition(has_appup);
         changes.by_appup = appups.script.replaced_modules().into_iter().map(str::to_owned).collect();
-        for description in Omissions::of_modules([from, to], &written, appups.script)?.restart {
-            changes.refuse(None, description);
-        }
+        changes.refuse(left_out(appups.script, [from, to], &written)?);
         for module in &derived {
             changes.add_module([from, to], module)?;
             changes.add_conversion(if is_downgrade { from } else { to }, module, is_downgrade)?;
@@ -109,14 +109,20 @@ impl Changes {
         for application in to.info.applications.iter().filter(|one| touched.contains(&one.name)) {
             changes.applications.insert(application.name.clone(), format!("lib/{application}"));
         }
-        for module in from.files.unreadable() {
-            changes.refuse(None, format!("cannot read the code of {}", source_name(&module)));
+        changes.refuse(from.files.unreadable().into_iter().map(|module| Cause::Unreadable { module }));
+        // An appup has to start and stop its application's children, as in any other relup.
+        if appups.script.restarts_emulator() {
+            changes.refuse([Cause::RestartsEmulator]);
+        } else if !appups.applications.is_empty() {
+            let modules = modules::in_libraries([from, to], |name| appups.applications.contains(name))?;
+            let supervisors = children::supervisors([from, to], &modules);
+            changes.refuse(children::pending(appups.script, &applications(from, to), &supervisors));
         }
         Ok(changes)
     }
 
-    fn refuse(&mut self, module: Option<&str>, description: String) {
-        self.restart.push(Reason { module: module.map(str::to_owned), description });
+    fn refuse(&mut self, causes: impl IntoIterator<Item = Cause>) {
+        self.restart.extend(causes.into_iter().map(Reason::from));
     }
 
     fn add_module(
@@ -124,15 +130,13 @@ impl Changes {
         [from, to]: [&Program<'_, '_>; 2],
         module: &ChangedModule<'_>,
     ) -> Result<(), ReleaseError> {
-        let name = source_name(module.name);
         let loads_nif = [from.interface(module.name)?, to.interface(module.name)?]
             .iter()
             .flatten()
             .any(|one| one.loads_nif());
         let has_on_load = loads_nif || module.before.has_on_load || module.after.has_on_load;
         if has_on_load && !module.is_rebuilt() {
-            let what = if loads_nif { "loads native code" } else { "has an on_load function" };
-            self.refuse(None, format!("{name} changed, and it {what}"));
+            self.refuse([Cause::OnLoad { module: module.name.to_owned(), loads_nif }]);
         }
         let path = |program: &Program<'_, '_>| {
             program.modules.get(module.name).map(|file| file.entry.path.to_string())
@@ -165,11 +169,7 @@ impl Changes {
         match (modules::conversion(module, newer)?, is_downgrade) {
             (None, _) => {}
             (Some(_), _) if is_hosted => {
-                let description = format!(
-                    "code_change of {} changed, but it runs in another module's process",
-                    source_name(module.name)
-                );
-                self.refuse(Some(module.name), description);
+                self.refuse([Cause::HostedConversion { module: module.name.to_owned() }])
             }
             (Some(Conversion::Up), true) => self.startup.push(StartupChange {
                 module: module.name.to_owned(),
@@ -180,6 +180,7 @@ impl Changes {
                 ),
                 runs_at_boot: false,
                 is_restartable: true,
+                path: Vec::new(),
             }),
             (Some(_), _) => {
                 self.conversions.insert(module.name.to_owned());
@@ -189,10 +190,7 @@ impl Changes {
     }
 
     fn add_shapes(&mut self, shapes: Shapes, graph: &Graph<'_, '_, '_>) {
-        for module in shapes.unknown {
-            let description = format!("{module} changed and uses records, but their field names are unknown");
-            self.refuse(Some(&module), description);
-        }
+        self.refuse(shapes.unknown.into_iter().map(|module| Cause::UnknownRecords { module }));
         for change in &shapes.changes {
             if let Shape::Struct { module, .. } = &change.shape {
                 let users = graph.interfaces.iter().filter(|(_, interface)| interface.mentions(module));

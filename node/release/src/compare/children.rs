@@ -2,10 +2,12 @@
 //! specification without starting or stopping any children, and does not rerun an application's `start/2`. Only
 //! explicit instructions in the relup start and stop processes.
 
-use super::modules::ComparedModule;
-use super::side::{ApplicationChange, ChangeKind};
-use super::summary::{Children, ReleaseDiff, SupervisorChange};
+use super::environment::ApplicationChange;
+use super::modules::ModuleChange;
+use super::program::{ChangeKind, Program};
+use super::reason::Cause;
 use crate::beam::{Beam, Function};
+use crate::ids::ApplicationName;
 use crate::relup::RelupScript;
 use crate::terms::Term;
 use std::collections::BTreeSet;
@@ -16,28 +18,47 @@ const STARTS: [&str; 3] = ["start", "ensure_started", "ensure_all_started"];
 /// Modules whose functions start and stop applications.
 const APPLICATIONS: [&str; 2] = ["application", "Elixir.Application"];
 
-/// A change that takes effect only with the next restart.
+/// A changed supervisor or application callback module.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PendingChange {
-    /// A one-sentence description.
-    pub what: String,
-    /// Whether the processes certainly differ. Changed code may still start the same children.
-    pub is_certain: bool,
+pub struct SupervisorChange {
+    pub application: ApplicationName,
+    pub module: String,
+    /// Whether it is an application callback module rather than a supervisor.
+    pub is_application: bool,
+    pub children: Children,
 }
 
-pub(super) fn pending_changes(diff: &ReleaseDiff, script: &RelupScript) -> Vec<PendingChange> {
-    let applications = diff.applications.iter().filter_map(|change| pending_application(change, script));
-    let stay = diff
-        .supervisors
+/// What is known about the processes that such a module starts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Children {
+    /// The function that starts them has changed. The sets hold the ids or modules that appear in only one version.
+    /// If both are empty, something else in the function changed.
+    Change { added: BTreeSet<String>, removed: BTreeSet<String> },
+    /// The function that starts them is unchanged, though functions it calls in other modules may have changed.
+    SameInit,
+    /// The module was compiled by an unknown OTP version.
+    Undetermined,
+}
+
+/// The applications and children that the script neither starts nor stops.
+pub(super) fn pending(
+    script: &RelupScript,
+    applications: &[ApplicationChange],
+    supervisors: &[SupervisorChange],
+) -> Vec<Cause> {
+    let applications = applications.iter().filter_map(|change| pending_application(change, script));
+    let stay = supervisors
         .iter()
         .filter(|one| !script.handles_children() && !is_restarted(one.application.as_str(), script));
     applications.chain(stay.filter_map(pending_children)).collect()
 }
 
 /// The applications that the script stops and starts again.
-pub(super) fn restarted<'d>(diff: &'d ReleaseDiff, script: &RelupScript) -> Vec<&'d str> {
-    let stay = diff.applications.iter().filter(|change| change.change() == ChangeKind::Changed);
-    stay.map(|change| change.name.as_str()).filter(|name| is_restarted(name, script)).collect()
+pub(super) fn restarted(script: &RelupScript, applications: &[ApplicationChange]) -> Vec<Cause> {
+    let restarted = applications
+        .iter()
+        .filter(|one| one.change == ChangeKind::Changed && is_restarted(one.name.as_str(), script));
+    restarted.map(|one| Cause::RestartsApplication { name: one.name.to_string() }).collect()
 }
 
 fn is_restarted(application: &str, script: &RelupScript) -> bool {
@@ -52,25 +73,25 @@ fn applies(script: &RelupScript, functions: &[&str], application: &str) -> bool 
     })
 }
 
-fn pending_application(change: &ApplicationChange, script: &RelupScript) -> Option<PendingChange> {
+fn pending_application(change: &ApplicationChange, script: &RelupScript) -> Option<Cause> {
     let name = change.name.as_str();
-    let verb = match change.change() {
+    let verb = match change.change {
         ChangeKind::Added if !applies(script, &STARTS, name) => "start",
         ChangeKind::Removed if !applies(script, &["stop"], name) => "stop",
         ChangeKind::Added | ChangeKind::Removed | ChangeKind::Changed => return None,
     };
     let what = format!("application {name}: the relup does not {verb} it");
-    change.is_started.then_some(PendingChange { what, is_certain: true })
+    change.is_started.then_some(Cause::Processes { change: what, is_certain: true })
 }
 
-fn pending_children(of: &SupervisorChange) -> Option<PendingChange> {
+fn pending_children(of: &SupervisorChange) -> Option<Cause> {
     let module = &of.module;
     let (subject, function) = match of.is_application {
         true => (format!("processes started by {module}"), "start/2"),
         false => (format!("children of {module}"), "init/1"),
     };
     let perhaps =
-        |why: &str| PendingChange { what: format!("{subject} may differ: {why}"), is_certain: false };
+        |why: &str| Cause::Processes { change: format!("{subject} may differ: {why}"), is_certain: false };
     Some(match &of.children {
         Children::SameInit => return None,
         Children::Undetermined => perhaps("compiled by an unsupported OTP version"),
@@ -83,7 +104,7 @@ fn pending_children(of: &SupervisorChange) -> Option<PendingChange> {
                 false => "OTP updates the child specs but does not start or stop children",
             };
             let what = format!("{subject} ({}): {why}", named(added, removed));
-            PendingChange { what, is_certain: true }
+            Cause::Processes { change: what, is_certain: true }
         }
     })
 }
@@ -93,22 +114,31 @@ fn named(added: &BTreeSet<String>, removed: &BTreeSet<String>) -> String {
     all.collect::<Vec<_>>().join(", ")
 }
 
-/// Lists the changed supervisors. `can_be_child` returns whether a name is a module that a supervisor can start.
-pub(super) fn changed_supervisors(
-    modules: &[ComparedModule],
-    mut can_be_child: impl FnMut(&str) -> bool,
-) -> Vec<SupervisorChange> {
-    let mut change = |compared: &ComparedModule| {
-        let (from, to) = (compared.from.as_ref()?, compared.to.as_ref()?);
+pub(super) fn supervisors(pair: [&Program<'_, '_>; 2], modules: &[ModuleChange]) -> Vec<SupervisorChange> {
+    let change = |module: &ModuleChange| {
+        let [Some(from), Some(to)] = &module.beams else { return None };
         let is_supervisor = from.interface.is_supervisor() || to.interface.is_supervisor();
         (is_supervisor || to.interface.is_application()).then(|| SupervisorChange {
-            application: compared.change.application.clone(),
-            module: compared.change.module.clone(),
+            application: module.application.clone(),
+            module: module.module.clone(),
             is_application: !is_supervisor,
-            children: compare_children(from, to, &mut can_be_child),
+            children: compare_children(from, to, &mut |name| can_be_child(pair, name)),
         })
     };
-    modules.iter().filter_map(&mut change).collect()
+    modules.iter().filter_map(change).collect()
+}
+
+/// Whether an atom in a supervisor's code is a child's module. Not every module name is: `supervisor` is also a child
+/// type, and `shop` may be the application whose parameter is read. Returns false for an unreadable module.
+fn can_be_child(pair: [&Program<'_, '_>; 2], name: &str) -> bool {
+    let [before, after] =
+        pair.map(|program| program.library_file(name).map(|(application, _)| application.as_str()));
+    let is_other =
+        matches!(after.or(before), Some("kernel" | "stdlib")) || (before.is_some() && after == Some(name));
+    !is_other
+        && pair.iter().any(|one| {
+            one.beam(name).is_ok_and(|beam| beam.is_some_and(|beam| beam.interface.can_be_child()))
+        })
 }
 
 fn compare_children(from: &Beam, to: &Beam, can_be_child: &mut impl FnMut(&str) -> bool) -> Children {
@@ -149,26 +179,16 @@ mod tests {
         Instruction::Apply { module: module.to_owned(), function: function.to_owned(), arguments }
     }
 
-    fn upgrade(supervisors: &[SupervisorChange], applications: &[ApplicationChange]) -> ReleaseDiff {
-        ReleaseDiff {
-            from: "1".parse().unwrap(),
-            to: "2".parse().unwrap(),
-            erts: None,
-            applications: applications.to_vec(),
-            modules: Vec::new(),
-            configuration: Vec::new(),
-            evaluated: Vec::new(),
-            supervisors: supervisors.to_vec(),
-            script: None,
-            not_applied: Vec::new(),
-            restart: None,
-        }
+    type Changed = (Vec<SupervisorChange>, Vec<ApplicationChange>);
+
+    fn upgrade(supervisors: &[SupervisorChange], applications: &[ApplicationChange]) -> Changed {
+        (supervisors.to_vec(), applications.to_vec())
     }
 
-    fn after(diff: &ReleaseDiff, instructions: Vec<Instruction>) -> Vec<PendingChange> {
+    fn after((supervisors, applications): &Changed, instructions: Vec<Instruction>) -> Vec<Cause> {
         let script =
             RelupScript { other: "1".parse().unwrap(), description: Term::List(Vec::new()), instructions };
-        pending_changes(diff, &script)
+        pending(&script, applications, supervisors)
     }
 
     #[test]
@@ -183,7 +203,7 @@ mod tests {
         let diff = upgrade(std::slice::from_ref(&change), &[]);
         let [pending] = after(&diff, vec![]).try_into().unwrap();
         assert!(
-            pending.is_certain && pending.what.starts_with("children of shop_sup (+cart): "),
+            matches!(&pending, Cause::Processes { change, is_certain: true } if change.starts_with("children of shop_sup (+cart): ")),
             "{pending:?}"
         );
         for module in ["supervisor", "Elixir.Supervisor", "Elixir.DynamicSupervisor"] {
@@ -195,7 +215,7 @@ mod tests {
 
         let children = Children::Change { added: BTreeSet::new(), removed: BTreeSet::new() };
         let perhaps = after(&upgrade(&[SupervisorChange { children, ..change }], &[]), vec![]);
-        assert!(matches!(perhaps.as_slice(), [PendingChange { is_certain: false, .. }]), "{perhaps:?}");
+        assert!(matches!(perhaps.as_slice(), [Cause::Processes { is_certain: false, .. }]), "{perhaps:?}");
     }
 
     #[test]
@@ -204,6 +224,7 @@ mod tests {
             name: "cart".parse().unwrap(),
             from: None,
             to: Some("1.0".parse().unwrap()),
+            change: ChangeKind::Added,
             is_started,
         };
         assert_eq!(after(&upgrade(&[], &[change(true)]), vec![]).len(), 1);

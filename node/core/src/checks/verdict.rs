@@ -1,0 +1,148 @@
+//! Turns the verdict on an upgrade into the results of checks, to which the app's policy then applies.
+
+use super::id::CheckPolicy;
+use super::name::CheckName;
+use crate::driver::{CheckResult, CheckStatus, PlannedCheck};
+use crate::format::Format;
+use crate::spec::PreflightPolicy;
+use relupd_release::compare::{Cause, Reason, UpgradeVerdict, first_few};
+
+/// The checks of a shipped relup that are listed even if they pass. The files cannot prove that the others do.
+pub const ALWAYS_LISTED: [CheckName; 5] = [
+    CheckName::SAME_ERTS,
+    CheckName::RELUP_DOWN,
+    CheckName::NATIVE,
+    CheckName::RELUP_COVERS,
+    CheckName::SAME_LIBRARIES,
+];
+
+/// The check that a reason against a shipped relup fails.
+const fn check_of(cause: &Cause) -> CheckName {
+    match cause {
+        Cause::Erts { .. } => CheckName::SAME_ERTS,
+        Cause::Irreversible { .. } => CheckName::RELUP_DOWN,
+        Cause::NativeModule { .. } => CheckName::NATIVE,
+        Cause::Protocols { .. } => CheckName::PROTOCOLS,
+        Cause::Omitted { .. } => CheckName::RELUP_COVERS,
+        Cause::NotLoaded { .. } | Cause::NoCodeChange { .. } => CheckName::RELUP_COMPLETE,
+        Cause::Startup { .. } | Cause::Assets => CheckName::STARTUP,
+        Cause::Shape { .. } | Cause::NotInspected { .. } => CheckName::STATE_CONVERTED,
+        Cause::Leftover { .. } | Cause::OlderVm => CheckName::NO_LEFTOVERS,
+        Cause::ErtsRebuilt { .. } | Cause::Rebuilt { .. } | Cause::NativeCode { .. } => {
+            CheckName::SAME_LIBRARIES
+        }
+        Cause::Processes { .. } => CheckName::CHILDREN,
+        Cause::RestartsApplication { .. } => CheckName::KEEPS_STATE,
+        Cause::Configuration { .. } => CheckName::SAME_CONFIGURATION,
+        // No policy can relax this check.
+        _ => CheckName::RELUP_UP,
+    }
+}
+
+/// The check that this reason of the verdict fails.
+#[must_use]
+pub const fn failed_check(verdict: &UpgradeVerdict, reason: &Reason) -> CheckName {
+    if verdict.is_shipped { check_of(&reason.cause) } else { CheckName::DERIVED }
+}
+
+#[must_use]
+pub fn checks(verdict: &UpgradeVerdict) -> Vec<PlannedCheck> {
+    if !verdict.is_shipped {
+        let status = match verdict.is_hot() {
+            true => CheckStatus::Passes { note: verdict.details() },
+            false => {
+                CheckStatus::Known(CheckResult::NotHot { reason: verdict.details(), remedy: String::new() })
+            }
+        };
+        return vec![PlannedCheck { name: CheckName::DERIVED, status, reasons: verdict.reasons.clone() }];
+    }
+    let mut names = Vec::from(ALWAYS_LISTED);
+    for name in verdict.reasons.iter().chain(&verdict.warnings).map(|reason| check_of(&reason.cause)) {
+        if !names.contains(&name) {
+            names.push(name);
+        }
+    }
+    let check = |name: CheckName| {
+        let of =
+            |all: &[Reason]| Vec::from_iter(all.iter().filter(|one| check_of(&one.cause) == name).cloned());
+        let (reasons, warnings) = (of(&verdict.reasons), of(&verdict.warnings));
+        PlannedCheck { status: CheckStatus::Known(result(&reasons, &warnings)), name, reasons }
+    };
+    names.into_iter().map(check).collect()
+}
+
+fn result(reasons: &[Reason], warnings: &[Reason]) -> CheckResult {
+    let line = |all: &[Reason]| first_few(all.iter().map(|reason| &reason.description), "; ");
+    let Some(Reason { cause, .. }) = reasons.first() else {
+        let reason = format!(
+            "{}; a hot upgrade may not apply this; hint: run `relupctl app restart APP` afterwards",
+            line(warnings)
+        );
+        return if warnings.is_empty() { CheckResult::Passed } else { CheckResult::Warning { reason } };
+    };
+    let (reason, remedy) = (line(reasons), cause.remedy().unwrap_or_else(|| "upgrade by restart".to_owned()));
+    match cause {
+        // An irreversible upgrade is an oversight, so the check fails. An irreversible downgrade uses a restart.
+        Cause::Irreversible { is_upgrade: true } => CheckResult::Failed { reason, remedy },
+        _ => CheckResult::NotHot { reason, remedy },
+    }
+}
+
+/// Turns the reasons into warnings whose checks would only warn on a node.
+#[must_use]
+pub fn under_policy(mut verdict: UpgradeVerdict, policy: &PreflightPolicy, format: Format) -> UpgradeVerdict {
+    let refuses = |reason: &Reason| {
+        let name = failed_check(&verdict, reason);
+        policy.of(&name) == CheckPolicy::Refuse && name.may_refuse(format)
+    };
+    let (reasons, relaxed): (_, Vec<_>) = verdict.reasons.iter().cloned().partition(refuses);
+    verdict.reasons = reasons;
+    verdict.warnings.extend(relaxed);
+    verdict
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use relupd_release::compare::Changes;
+    use std::collections::BTreeSet;
+
+    fn shipped(causes: impl IntoIterator<Item = Cause>) -> UpgradeVerdict {
+        let restart = causes.into_iter().map(Reason::from).collect();
+        UpgradeVerdict::of(
+            &Changes { is_shipped: true, restart, ..Changes::default() },
+            None,
+            &BTreeSet::new(),
+        )
+    }
+
+    #[test]
+    fn a_check_names_a_few_of_its_reasons_and_carries_all() {
+        let omitted = |module: &str| Cause::Omitted { module: module.to_owned(), is_rollback: false };
+        let found = checks(&shipped(["a", "b", "c", "d", "e"].map(omitted)));
+        let unmet =
+            Vec::from_iter(found.iter().filter(|one| one.status != CheckStatus::Known(CheckResult::Passed)));
+        let [PlannedCheck { name, status: CheckStatus::Known(CheckResult::NotHot { reason, .. }), reasons }] =
+            unmet[..]
+        else {
+            panic!("{found:?}")
+        };
+        assert_eq!((name, reasons.len()), (&CheckName::RELUP_COVERS, 5));
+        assert!(reason.ends_with("; and 2 more"), "{reason}");
+    }
+
+    #[test]
+    fn the_policy_and_the_format_decide_whether_a_reason_only_warns() {
+        let is_hot = |cause: Cause, relaxed: &[&str], format| {
+            let checks = relaxed.iter().map(|number| ((*number).to_owned(), CheckPolicy::Warn)).collect();
+            under_policy(shipped([cause]), &PreflightPolicy { checks, ..PreflightPolicy::default() }, format)
+                .is_hot()
+        };
+        let not_loaded = || Cause::NotLoaded { module: "cart".to_owned() };
+        assert!(!is_hot(not_loaded(), &[], Format::OF_0_3));
+        assert!(is_hot(not_loaded(), &["P4"], Format::OF_0_3));
+        assert!(is_hot(not_loaded(), &[], Format::OF_0_2));
+        assert!(is_hot(Cause::RestartsApplication { name: "shop".to_owned() }, &[], Format::OF_0_3));
+        assert!(!is_hot(Cause::NotCompared { error: String::new() }, &["P4"], Format::FIRST));
+    }
+}

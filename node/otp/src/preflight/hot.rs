@@ -1,0 +1,225 @@
+//! The checks of a hot upgrade. `relupd_release::compare` decides; this module inspects the VM for it, and asks OTP
+//! whether it could run a shipped relup now.
+
+use super::WHAT;
+use crate::driver::{ErlangDriver, from_link};
+use crate::observe::{Sources, VmState};
+use crate::vm::LinkVersion;
+use relupd_core::chain;
+use relupd_core::checks::{CheckName, verdict};
+use relupd_core::driver::{Check, CheckResult, DriverError, PlannedCheck};
+use relupd_core::ids::ReleaseVersion;
+use relupd_core::spec::HotPolicy;
+use relupd_host::driver::checks::{check, not_hot};
+use relupd_release::ApplicationName;
+use relupd_release::compare::{Cause, Changes, UpgradeVerdict, is_platform};
+use relupd_release::relup::Scripts;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+const LINK_TOO_OLD: &str = "the VM was started by an older relupd and cannot be queried safely; hint: restart the app to enable this check";
+
+const NO_RELUP: &str =
+    "run `relupctl release relup --derive --from OLD --to NEW`, or fix the appup and rebuild the release";
+
+/// The checks of a shipped relup besides those of its verdict.
+pub(super) const OF_SHIPPED_RELUP: [CheckName; 5] = [
+    CheckName::RELUP_UP,
+    CheckName::HANDLER,
+    CheckName::WOULD_INSTALL,
+    CheckName::SUSPENDABLE,
+    CheckName::OLD_CODE,
+];
+
+impl ErlangDriver {
+    /// Inspects the VM, and judges the changes by it. The new release does not have to be on this node.
+    pub async fn verdict(
+        &self,
+        changes: &Changes,
+        hot: Option<&HotPolicy>,
+    ) -> Result<UpgradeVerdict, DriverError> {
+        let own = (&self.settings.safe_modules, &self.settings.restart_children);
+        let (safe_modules, children) = hot.map_or(own, |hot| (&hot.safe_modules, &hot.restart_children));
+        let is_older =
+            self.vm.facts().await.map_err(|error| from_link(WHAT, error))?.link < LinkVersion::DERIVES;
+        if is_older && !(changes.is_shipped && children.is_empty()) {
+            return Ok(UpgradeVerdict::without_vm(changes, Cause::OlderVm, safe_modules));
+        }
+        // For a shipped relup, nothing but a changed shape depends on the VM.
+        if is_older || (changes.is_shipped && changes.shapes.is_empty()) {
+            return Ok(UpgradeVerdict::of(changes, None, safe_modules));
+        }
+        Ok(match self.vm.inspect(changes, children).await {
+            Ok(seen) => {
+                // This lets a verdict be reproduced without the VM. It holds names and counts, and no values.
+                let inspection = serde_json::json!(seen);
+                tracing::debug!(target: "relupd::inspection", app = %self.settings.app, %inspection, "inspected the VM");
+                UpgradeVerdict::of(changes, Some(&seen), safe_modules)
+            }
+            Err(error) => UpgradeVerdict::without_vm(
+                changes,
+                Cause::NotInspected { error: error.to_string() },
+                safe_modules,
+            ),
+        })
+    }
+
+    /// `planned` is the policy of a plan's spec, and `None` for a rollout. A plan's checks must not change anything.
+    pub(super) async fn hot_checks(
+        &self,
+        sources: &Sources,
+        versions @ [from, to]: [&ReleaseVersion; 2],
+        planned: Option<Option<&HotPolicy>>,
+    ) -> Result<Vec<PlannedCheck>, DriverError> {
+        let (hot, handler) = (planned.flatten(), self.check_handler(sources).await?);
+        let derived = match self.derived(from, to).await {
+            Ok(None) => None,
+            Ok(Some(upgrade)) => Some(self.verdict_from(sources, versions, &upgrade.changes, hot).await?),
+            Err(DriverError::NeedsRestart { reason: error }) => Some(UpgradeVerdict::without_vm(
+                &Changes::default(),
+                Cause::NotCompared { error },
+                &BTreeSet::new(),
+            )),
+            Err(error) => return Err(error),
+        };
+        if let Some(verdict) = derived {
+            return Ok([verdict::checks(&verdict), vec![handler.into()]].concat());
+        }
+        let (scripts, changes) = match self.shipped(versions).await? {
+            Ok(shipped) => shipped,
+            Err(result) => return Ok(vec![check(CheckName::RELUP_UP, result).into(), handler.into()]),
+        };
+        let mut checks = vec![check(CheckName::RELUP_UP, CheckResult::Passed).into()];
+        checks.extend(verdict::checks(&self.verdict_from(sources, versions, &changes, hot).await?));
+        let has_handler = handler.result == CheckResult::Passed;
+        checks.push(handler.into());
+        if has_handler && (planned.is_none() || !scripts.acts_when_checked()) {
+            let agrees = match self.expect_relup(WHAT, from, to).await {
+                Ok(()) => CheckResult::Passed,
+                Err(DriverError::Refused { reason, remedy, .. }) => not_hot(reason, &remedy),
+                Err(error) => return Err(error),
+            };
+            checks.push(check(CheckName::WOULD_INSTALL, agrees).into());
+        }
+        if has_handler {
+            checks.push(self.check_processes_answer(&scripts.suspended()).await?.into());
+            checks.push(self.check_old_code(&scripts.replaced()).await?.into());
+        }
+        Ok(checks)
+    }
+
+    /// The placed relup and what it leaves out, or else the result of `relup`.
+    async fn shipped(
+        &self,
+        versions: [&ReleaseVersion; 2],
+    ) -> Result<Result<(Scripts, Changes), CheckResult>, DriverError> {
+        let scripts = match self.placed_relup(WHAT, versions).await? {
+            Ok(scripts) => scripts,
+            Err(problem) => return Ok(Err(not_hot(problem.to_string(), NO_RELUP))),
+        };
+        let changes = match &self.settings.comparisons {
+            Some(comparisons) => {
+                comparisons.shipped(versions, &scripts).await.map_err(|error| chain(&*error))
+            }
+            None => Err("the driver runs without a cluster".to_owned()),
+        };
+        let unknown =
+            |error| not_hot(format!("cannot compare the releases: {error}"), "fix that, and plan again");
+        Ok(changes.map(|changes| (scripts, changes)).map_err(unknown))
+    }
+
+    /// The verdict for a VM that should run the first of these versions.
+    async fn verdict_from(
+        &self,
+        sources: &Sources,
+        versions: [&ReleaseVersion; 2],
+        changes: &Changes,
+        hot: Option<&HotPolicy>,
+    ) -> Result<UpgradeVerdict, DriverError> {
+        if !matches!(sources.process, VmState::Answers(_)) {
+            let safe_modules = hot.map_or(&self.settings.safe_modules, |hot| &hot.safe_modules);
+            return Ok(match changes.is_shipped {
+                // `release-handler` reports it.
+                true => UpgradeVerdict::of(changes, None, safe_modules),
+                false => UpgradeVerdict::without_vm(changes, Cause::NotRunning, safe_modules),
+            });
+        }
+        let mut verdict = self.verdict(changes, hot).await?;
+        let leftover = self.leftover(versions, changes.is_shipped).await?;
+        verdict.reasons.splice(..0, leftover.map(|module| Cause::Leftover { module }.into()));
+        Ok(verdict)
+    }
+
+    /// A module that an earlier relup did not load, so that it differs from the running release's file. After a shipped
+    /// relup, only the applications with a new version are verified, and such a module would fail the new release.
+    async fn leftover(
+        &self,
+        [running, to]: [&ReleaseVersion; 2],
+        is_shipped: bool,
+    ) -> Result<Option<String>, DriverError> {
+        let link = |error| from_link(WHAT, error);
+        let registered = self.registered(WHAT).await?;
+        let (Some(entry), true) =
+            (registered.entry(running), self.vm.facts().await.map_err(link)?.has_run_appups)
+        else {
+            return Ok(None);
+        };
+        let next = |name: &ApplicationName| registered.entry(to)?.applications.get(name);
+        let protocols = self.consolidated_protocols(&registered).await.map_err(link)?;
+        for (name, version) in &entry.applications {
+            if is_platform(name.as_str()) || (is_shipped && next(name) == Some(version)) {
+                continue;
+            }
+            let shipped =
+                self.beams_in(&self.layout.tree(running).ebin(name, version)).await.map_err(link)?;
+            let modules = shipped.keys().filter(|module| !protocols.contains(*module));
+            let loaded = self.vm.loaded(modules.map(String::as_str)).await.map_err(link)?;
+            if let Some(module) =
+                loaded.into_iter().find(|one| one.md5.is_some_and(|md5| Some(&md5) != shipped.get(&one.name)))
+            {
+                return Ok(Some(module.name));
+            }
+        }
+        Ok(None)
+    }
+
+    /// `release-handler`: the running VM has a release handler.
+    pub(super) async fn check_handler(&self, sources: &Sources) -> Result<Check, DriverError> {
+        let result = if !matches!(sources.process, VmState::Answers(_)) {
+            not_hot("the app is not running or not responding", "run `relupctl app show APP` for details")
+        } else if self.vm.facts().await.map_err(|error| from_link(WHAT, error))?.handler {
+            CheckResult::Passed
+        } else {
+            let reason = "the VM has no release handler because the release does not include sasl";
+            not_hot(reason, "add sasl to the release's applications, or upgrade by restart")
+        };
+        Ok(check(CheckName::HANDLER, result))
+    }
+
+    /// `suspendable-processes`: the processes that OTP will suspend are responsive.
+    async fn check_processes_answer(&self, suspended: &BTreeSet<String>) -> Result<Check, DriverError> {
+        let limit = self.settings.timeouts.answer;
+        let unfit = self.vm.unsuspendable(suspended.iter().map(String::as_str), limit).await;
+        let result = match unfit.map_err(|error| from_link(WHAT, error))? {
+            Some(unfit) if unfit.is_empty() => CheckResult::Passed,
+            Some(unfit) => {
+                let unfit: Vec<String> = unfit.iter().map(ToString::to_string).collect();
+                let reason = format!("OTP cannot suspend the app's processes: {}", unfit.join("; "));
+                not_hot(reason, "find out what is blocking these processes, or upgrade by restart")
+            }
+            None => CheckResult::Warning { reason: LINK_TOO_OLD.to_owned() },
+        };
+        Ok(check(CheckName::SUSPENDABLE, result))
+    }
+
+    /// `old-code`: no process runs code that the installation would purge.
+    async fn check_old_code(&self, replaced: &BTreeSet<String>) -> Result<Check, DriverError> {
+        let lingering = self.wait_for_old_code(replaced, Duration::ZERO).await?.processes;
+        if lingering.is_empty() {
+            return Ok(check(CheckName::OLD_CODE, CheckResult::Passed));
+        }
+        let remedy = "wait for them to exit or leave the old code, or stop them, then plan again";
+        let reason = format!("processes running old code would be killed: {}", lingering.join("; "));
+        Ok(check(CheckName::OLD_CODE, not_hot(reason, remedy)))
+    }
+}

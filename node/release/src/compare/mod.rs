@@ -1,0 +1,36 @@
+//! Compares two releases, and decides whether a hot upgrade between them is safe.
+//!
+//! [`Changes`] holds what the files show, for a relup that is derived from them or for the one that they ship. Some
+//! changes matter only if the VM has a certain process or value, so [`UpgradeVerdict`] combines them with one
+//! [`Inspection`] of the VM. Nothing here accesses a disk or a VM.
+
+mod build;
+mod changes;
+mod children;
+mod derived;
+mod diff;
+mod environment;
+mod graph;
+mod inspection;
+mod modules;
+mod program;
+mod reason;
+mod script;
+mod shapes;
+mod shipped;
+mod startup;
+mod verdict;
+
+pub use build::BuildInfo;
+pub use changes::{Changes, Load};
+pub use children::{Children, SupervisorChange};
+pub use derived::{Appups, DerivedRelup, Direction, Upgrade};
+pub use diff::ReleaseDiff;
+pub use environment::{ApplicationChange, KeyChange};
+pub use inspection::{HeldFun, HeldShape, Holder, Inspection};
+pub use modules::{ModuleChange, changed_modules};
+pub use program::{ChangeKind, PLATFORM, ReadEntry, Release, is_platform};
+pub use reason::{Cause, Reason};
+pub use shapes::{Shape, ShapeChange};
+pub use startup::StartupChange;
+pub use verdict::{UpgradeVerdict, first_few};

@@ -1,0 +1,242 @@
+//! Why an upgrade needs a restart, and what would make it hot.
+
+use super::inspection::Holder;
+use crate::beam::source_name;
+use serde::{Deserialize, Serialize};
+
+/// Stored with derived relups and sent between daemons. relupd 0.3.0 knows only the first two fields.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reason {
+    /// Listing this module in `safe_modules` overrides the reason.
+    pub module: Option<String>,
+    pub description: String,
+    #[serde(default)]
+    pub cause: Cause,
+}
+
+impl From<Cause> for Reason {
+    fn from(cause: Cause) -> Self {
+        let module = match &cause {
+            Cause::HostedConversion { module } | Cause::UnknownRecords { module } => Some(module.clone()),
+            _ => None,
+        };
+        Self { module, description: cause.to_string(), cause }
+    }
+}
+
+/// The facts of a reason. Modules are named as in the VM.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[serde(tag = "kind", rename_all = "kebab-case")]
+pub enum Cause {
+    // What the files show, apart from modules.
+    #[error("ERTS changes from {from} to {to}")]
+    Erts { from: String, to: String },
+    #[error("ERTS {version} was rebuilt")]
+    ErtsRebuilt { version: String },
+    #[error("the release does not include sasl")]
+    NoSasl,
+    #[error("application {name} was {}", if *.is_added { "added" } else { "removed" })]
+    Application { name: String, is_added: bool },
+    #[error("the start type of application {name} changed")]
+    StartType { name: String },
+    #[error("{key} in {name}.app changed")]
+    StartKey { name: String, key: String },
+    #[error("{name} changes from {from} to {to}")]
+    Platform { name: String, from: String, to: String },
+    #[error("{library} was rebuilt with different code")]
+    Rebuilt { library: String },
+    #[error("native code priv/{path} of {name} changed")]
+    NativeCode { name: String, path: String, has_new_version: bool },
+    #[error("configuration {change}")]
+    Configuration { change: String },
+    #[error("configuration {change} in {name}.app")]
+    Default { name: String, change: String },
+    #[error("the asset manifest changed, and it is only read at start")]
+    Assets,
+
+    // What changed modules show.
+    #[error("{} changed, and it {}", source_name(.module), if *.loads_nif { "loads native code" } else { "has an on_load function" })]
+    OnLoad { module: String, loads_nif: bool },
+    #[error("code_change of {} changed, but it runs in another module's process", source_name(.module))]
+    HostedConversion { module: String },
+    #[error("{module} changed and uses records, but their field names are unknown")]
+    UnknownRecords { module: String },
+    #[error("cannot read the code of {}", source_name(.module))]
+    Unreadable { module: String },
+    /// `path` leads from the function that runs at the start of `module` to the one that changed in `changed`.
+    #[error("{change}")]
+    Startup { change: String, module: String, changed: String, is_restartable: bool, path: Vec<String> },
+
+    // What instructions from appups leave out.
+    #[error("the relup restarts the emulator")]
+    RestartsEmulator,
+    #[error("the relup cannot be reversed, so a rollback would need a restart")]
+    Irreversible { is_upgrade: bool },
+    #[error("the relup's {} script omits {module}, leaving old code loaded", if *.is_rollback { "rollback" } else { "forward" })]
+    Omitted { module: String, is_rollback: bool },
+    #[error("{} changed, but the relup does not load it", source_name(.module))]
+    NotLoaded { module: String },
+    #[error("the relup updates {}, which has no code_change", source_name(.module))]
+    NoCodeChange { module: String },
+    #[error("the relup replaces {}, which loads native code", source_name(.module))]
+    NativeModule { module: String },
+    #[error("a relup cannot load the changed consolidated protocols: {}", .names.join(", "))]
+    Protocols { names: Vec<String> },
+    /// Changed code may still start the same processes, in which case the difference is not certain.
+    #[error("{change}")]
+    Processes { change: String, is_certain: bool },
+    #[error("the relup restarts {name}, which loses process state")]
+    RestartsApplication { name: String },
+
+    // What the VM shows.
+    #[error("{change}, and {}", held(.holders, "one").unwrap_or_else(|| not_inspected(.skipped.as_deref())))]
+    Shape { change: String, modules: Vec<String>, holders: Vec<(Holder, u64)>, skipped: Option<String> },
+    #[error("code_change of {} changed, but its process is not a generic server", source_name(.module))]
+    Unconvertible { module: String },
+    #[error("{} in {}, which changed", count(*.processes, "process loops", "processes loop"), source_name(.module))]
+    Loop { module: String, processes: u64 },
+    #[error("a process still runs an earlier version of {}", source_name(.module))]
+    OldCode { module: String },
+    #[error("{}", held_fun(.module, *.is_purged, .holders))]
+    Fun { module: String, is_purged: bool, holders: Vec<(Holder, u64)> },
+    #[error("an earlier hot upgrade left old code of {} in the VM", source_name(.module))]
+    Leftover { module: String },
+    #[error("the VM was started by an older relupd")]
+    OlderVm,
+    #[error("the app is not running or not responding")]
+    NotRunning,
+    #[error("cannot inspect the VM: {error}")]
+    NotInspected { error: String },
+
+    #[error("{error}")]
+    NotCompared { error: String },
+    /// The reason comes from another version of relupd, and only its description is known.
+    #[default]
+    #[serde(other)]
+    #[error("unknown")]
+    Unknown,
+}
+
+impl Cause {
+    /// The functions from the one that runs at start to the one that changed.
+    #[must_use]
+    pub fn call_path(&self) -> &[String] {
+        if let Self::Startup { path, .. } = self { path } else { &[] }
+    }
+
+    /// Everything that holds the outdated value.
+    #[must_use]
+    pub fn holders(&self) -> Vec<String> {
+        let (Self::Shape { holders, .. } | Self::Fun { holders, .. }) = self else { return Vec::new() };
+        holders.iter().map(|(holder, number)| holder_name(holder, *number)).collect()
+    }
+
+    /// What would make the upgrade hot, if anything would.
+    #[must_use]
+    pub fn remedy(&self) -> Option<String> {
+        let safe = |modules: &[&String]| {
+            let names = Vec::from_iter(modules.iter().map(|module| source_name(module))).join(" and ");
+            format!("if the change is harmless there, add {names} to `safe_modules` in [upgrade]")
+        };
+        let child = |module| {
+            format!("add the child that runs {} to `restart_children` in [upgrade]", source_name(module))
+        };
+        Some(match self {
+            Self::Erts { .. } | Self::ErtsRebuilt { .. } | Self::Platform { .. } | Self::Rebuilt { .. } => {
+                "build both releases with the same installation of Erlang and Elixir".to_owned()
+            }
+            Self::NoSasl => "add sasl to the release's applications; deploys after that one can be hot".to_owned(),
+            Self::HostedConversion { module } | Self::Unconvertible { module } => {
+                format!("write an appup that converts the state of {}", source_name(module))
+            }
+            Self::UnknownRecords { .. } => "push both releases from the directory where they were built".to_owned(),
+            Self::Startup { module, changed, is_restartable: true, .. } => format!("{}; or, {}", child(module), safe(&[changed])),
+            Self::Startup { changed, .. } => safe(&[changed]),
+            Self::Irreversible { .. } => "add downgrade instructions to the appups and regenerate the relup, set \
+                `method = \"restart\"`, or set `relup-down = \"warn\"` in [upgrade.checks]".to_owned(),
+            Self::RestartsEmulator => "remove the restart instruction from the appup".to_owned(),
+            Self::Omitted { .. } => "add the module to the appup, and regenerate the relup".to_owned(),
+            Self::NotLoaded { .. } | Self::Protocols { .. } => "derive a relup with `relupctl release relup --derive --from OLD --to NEW`; \
+                an appup, if there is one, must load every changed module of its application".to_owned(),
+            Self::NoCodeChange { .. } => "add code_change to the module, or use `load_module` in the appup".to_owned(),
+            Self::NativeModule { .. } => "leave this module unchanged and out of the appup".to_owned(),
+            Self::Processes { .. } => "start and stop the processes with `apply` in the appup; if a shipped relup already does, set \
+                `relup-children = \"warn\"` in [upgrade.checks]".to_owned(),
+            Self::RestartsApplication { .. } => "migrate the state in the appup instead".to_owned(),
+            Self::Shape { holders, skipped: None, .. } if holders.is_empty() => return None,
+            Self::Shape { holders, modules, .. } => {
+                let owner = |(holder, _): &'_ (Holder, u64)| match holder {
+                    Holder::State(module) => Some(source_name(module).to_owned()),
+                    Holder::Process | Holder::Table(_) | Holder::PersistentTerm => None,
+                };
+                match holders.iter().map(owner).collect::<Option<Vec<_>>>().filter(|owners| !owners.is_empty()) {
+                    Some(owners) => format!("convert the state in code_change of {}; an appup must also `update` it", owners.join(" and ")),
+                    None => safe(&Vec::from_iter(modules)),
+                }
+            }
+            Self::Loop { module, .. } => format!("make the loop a generic server, or {}", child(module)),
+            Self::OldCode { .. } => "wait until that process exits, or stop it".to_owned(),
+            Self::Fun { .. } => "store the fun as `fun M:F/A` or `&M.f/1`, which always calls the current code".to_owned(),
+            Self::Leftover { .. } | Self::OlderVm => "restart the app once; deploys after that can be hot".to_owned(),
+            Self::NotInspected { .. } | Self::NotCompared { .. } => "fix that, and plan again".to_owned(),
+            Self::Application { .. }
+            | Self::StartType { .. }
+            | Self::StartKey { .. }
+            | Self::NativeCode { .. }
+            | Self::Configuration { .. }
+            | Self::Default { .. }
+            | Self::Assets
+            | Self::OnLoad { .. }
+            | Self::Unreadable { .. }
+            | Self::NotRunning
+            | Self::Unknown => return None,
+        })
+    }
+}
+
+fn holder_name(holder: &Holder, number: u64) -> String {
+    let processes = count(number, "process", "processes");
+    match holder {
+        Holder::State(module) => format!("the state of {processes} of {}", source_name(module)),
+        Holder::Process => format!("the state or dictionary of {processes}"),
+        Holder::Table(name) => format!("ETS table {}", source_name(name)),
+        Holder::PersistentTerm => "a persistent term".to_owned(),
+    }
+}
+
+/// `212 processes hold WHAT`, or else the first other holder. `None` if there is no holder.
+fn held(holders: &[(Holder, u64)], what: &str) -> Option<String> {
+    let in_processes =
+        holders.iter().filter(|(holder, _)| matches!(holder, Holder::State(_) | Holder::Process));
+    match in_processes.map(|(_, number)| number).sum::<u64>() {
+        0 => holders.first().map(|(holder, number)| format!("{} holds {what}", holder_name(holder, *number))),
+        some => Some(format!("{} {what}", count(some, "process holds", "processes hold"))),
+    }
+}
+
+fn held_fun(module: &str, is_purged: bool, holders: &[(Holder, u64)]) -> String {
+    let fate = if is_purged { "that would be purged" } else { "whose code changed" };
+    held(holders, &format!("a fun of {} {fate}", source_name(module))).unwrap_or_default()
+}
+
+fn not_inspected(skipped: Option<&str>) -> String {
+    skipped.map_or_else(|| "the VM may hold one".to_owned(), |what| format!("{what} could not be inspected"))
+}
+
+pub(super) fn count(number: u64, one: &str, several: &str) -> String {
+    format!("{number} {}", if number == 1 { one } else { several })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reason_from_another_version_keeps_its_description() {
+        for cause in ["", r#", "cause": {"kind": "from-a-later-version", "facts": [1]}"#] {
+            let stored = format!(r#"{{"module": null, "description": "ERTS 13 was rebuilt"{cause}}}"#);
+            let reason: Reason = serde_json::from_str(&stored).unwrap();
+            assert_eq!((reason.description.as_str(), reason.cause), ("ERTS 13 was rebuilt", Cause::Unknown));
+        }
+    }
+}
