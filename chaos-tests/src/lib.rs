@@ -28,6 +28,7 @@ pub mod overlap;
 pub mod report;
 pub mod scenes;
 pub mod variables;
+pub mod verdicts;
 pub mod wait;
 pub mod witness;
 pub mod zoo;

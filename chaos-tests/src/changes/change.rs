@@ -1,6 +1,7 @@
 //! The changes in `chaos-tests/changes`, each with the verdict that it should get.
 
 use anyhow::{Context as _, ensure};
+use relupd_release::Digest;
 use serde::Deserialize;
 use std::fs;
 use std::path::Path;
@@ -101,6 +102,18 @@ impl Change {
         }
         all.retain(|change| names.is_empty() || names.contains(&change.name));
         Ok(all)
+    }
+
+    #[must_use]
+    pub fn step_name(&self, index: usize) -> String {
+        if self.steps.len() == 1 { self.name.clone() } else { format!("{}, step {}", self.name, index + 1) }
+    }
+
+    /// Changes with anything that a step's releases are built from, apart from the project.
+    #[must_use]
+    pub fn definition(&self, index: usize) -> Digest {
+        let edits = Vec::from_iter(self.steps[..=index].iter().map(|step| (&step.edits, &step.after)));
+        Digest::of(format!("{:?}", (edits, &self.upgrade, self.elsewhere, self.without_build)).as_bytes())
     }
 }
 

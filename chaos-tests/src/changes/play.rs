@@ -5,6 +5,8 @@ use super::probes::{Probes, Reference, Requests};
 use super::stage::{BASE, Stage, completed};
 use crate::cluster::APP;
 use crate::ctl::RolloutJson;
+use crate::verdicts::{Source, inspections_in, is_recording};
+use relupd_release::compare::Inspection;
 
 /// What happened to one change. Whether a VM was restarted is known from the app, not from relupd.
 #[derive(Debug, Default)]
@@ -26,9 +28,11 @@ impl Stage {
         self.prepare(change).await?;
         let mut played = Played { was_hot: true, ..Played::default() };
         let (mut version, mut reference) = (BASE.to_owned(), self.base.clone());
-        for step in &change.steps {
+        for (index, step) in change.steps.iter().enumerate() {
             let next = self.push(change, step, &version).await?;
             let plan = self.ctl.plan(APP, &next).await?;
+            let before_upgrade = self.inspections()?.pop();
+            self.record(change, index, [&version, &next], [before_upgrade.clone(), None]).await?;
             let (rollout, outcome) = self.under_load(self.ctl.carry_out(&plan), &mut played).await?;
             let planned = &plan.steps[0];
             let verdict = if planned.verdict.is_empty() { &planned.because } else { &planned.verdict };
@@ -55,9 +59,12 @@ impl Stage {
                 self.load().await?;
             }
             if step.back.is_some() {
+                let earlier = self.inspections()?.len();
                 let (rollback, back) =
                     self.under_load(self.ctl.roll_by(&["rollback", APP]), &mut played).await?;
                 completed(&rollback)?;
+                let before_rollback = self.inspections()?.into_iter().nth(earlier);
+                self.record(change, index, [&version, &next], [before_upgrade, before_rollback]).await?;
                 played.expect("the rollback", step.back, back);
                 self.compare("after the rollback", &reference, back == Outcome::Hot, step, &mut played)
                     .await?;
@@ -65,6 +72,27 @@ impl Stage {
             (version, reference) = (next, fresh);
         }
         Ok(played)
+    }
+
+    fn inspections(&self) -> anyhow::Result<Vec<Inspection>> {
+        inspections_in(&self.cluster.members()[0].log())
+    }
+
+    async fn record(
+        &self,
+        change: &Change,
+        index: usize,
+        versions: [&str; 2],
+        seen: [Option<Inspection>; 2],
+    ) -> anyhow::Result<()> {
+        // One OTP version is recorded: the installed one.
+        if !is_recording() || self.toolchain.prefix.is_some() {
+            return Ok(());
+        }
+        let source =
+            Source::find(&self.ctl, self.cluster.members()[0].state_dir().join("store"), APP, versions)
+                .await?;
+        source.record(change.language, &change.step_name(index), change.definition(index), seen)
     }
 
     async fn under_load(

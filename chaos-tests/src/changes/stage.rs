@@ -6,7 +6,7 @@ use super::project::{Project, Toolchain, copy};
 use crate::artifacts::Binaries;
 use crate::cluster::{APP, LocalCluster};
 use crate::ctl::{Ctl, RolloutJson};
-use crate::http;
+use crate::{http, verdicts};
 use anyhow::ensure;
 use std::fs;
 use std::net::SocketAddr;
@@ -19,14 +19,14 @@ pub struct Stage {
     pub app: SocketAddr,
     pub(super) base: Reference,
     pub(super) project: Project,
-    toolchain: Toolchain,
+    pub(super) toolchain: Toolchain,
     directory: PathBuf,
     /// The versions that were pushed for the last change.
     pushed: Vec<String>,
     builds: u32,
     /// The last VM that was loaded.
     used_vm: String,
-    _cluster: LocalCluster,
+    pub(super) cluster: LocalCluster,
 }
 
 impl Stage {
@@ -37,6 +37,7 @@ impl Stage {
         language: &str,
     ) -> anyhow::Result<Self> {
         let mut cluster = LocalCluster::prepare(directory, binaries, 1)?;
+        cluster.set_environment("RELUPD_LOG", verdicts::LOG_LEVEL);
         cluster.form().await?;
         let directory = cluster.directory().to_owned();
         let mut project = Project::copied(toolchain, language, directory.join("project")).await?;
@@ -52,7 +53,7 @@ impl Stage {
             pushed: Vec::new(),
             builds: 0,
             used_vm: String::new(),
-            _cluster: cluster,
+            cluster,
         };
         stage.apply_spec("").await?;
         stage.ctl.run(&["release", "push", &stage.project.release().to_string_lossy()]).await?;

@@ -10,6 +10,7 @@ mod release_test;
 use crate::hosts::host::ContainerHost;
 use crate::hosts::{ContainerHosts, network};
 use crate::report::{Figure, RunReport, Show};
+use crate::verdicts::{LOG_LEVEL, is_recording};
 use builder::ReleaseBuilder;
 use clients::HealthServer;
 use futures::StreamExt as _;
@@ -40,6 +41,13 @@ pub async fn play(
     show: Show,
 ) -> anyhow::Result<RunReport> {
     hosts.form().await?;
+    if is_recording() {
+        let (host, settings) = (&hosts.all()[0], format!("[Service]\nEnvironment=RELUPD_LOG={LOG_LEVEL}\n"));
+        host.run(&["mkdir", "-p", "/etc/systemd/system/relupd.service.d"]).await?;
+        host.write("/etc/systemd/system/relupd.service.d/log.conf", &settings)?;
+        host.run(&["sh", "-c", "sync && systemctl daemon-reload && systemctl restart relupd"]).await?;
+        hosts.wait_until_settled().await?;
+    }
     let health_server = HealthServer::start((network::harness_address(), HEALTH_SERVER_PORT).into()).await?;
     let mut setup = ZooSetup {
         builder,

@@ -1,6 +1,7 @@
 //! The description of a release of the zoo: what is special about it, and how relupd must handle it.
 
 use anyhow::{Context as _, bail, ensure};
+use relupd_release::Digest;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::fs;
@@ -141,6 +142,14 @@ impl ZooRelease {
     #[must_use]
     pub fn newer(&self) -> &str {
         &self.versions[1]
+    }
+
+    /// Changes with anything that its releases are built from, apart from the base sources.
+    #[must_use]
+    pub fn definition(&self) -> Digest {
+        Digest::of(
+            format!("{:?}", (&self.versions, &self.both, &self.newer, self.relup, &self.repack)).as_bytes(),
+        )
     }
 
     /// Command of its own script that starts it in the foreground, if there is one.

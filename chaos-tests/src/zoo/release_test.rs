@@ -6,6 +6,7 @@ use super::own_start;
 use super::release::{ExpectedMethod, Language, RelupSource, ZooRelease};
 use crate::ctl::{Ctl, RolloutJson};
 use crate::hosts::host::ContainerHost;
+use crate::verdicts::{Source, is_recording};
 use crate::{http, wait};
 use anyhow::{Context as _, bail, ensure};
 use serde::Deserialize;
@@ -211,6 +212,28 @@ bake = "1s"
         serde_json::from_str(&answer.body).with_context(|| format!("unexpected answer: {answer:?}"))
     }
 
+    async fn record(&self) -> anyhow::Result<()> {
+        let (release, store) = (self.release, self.host.path("/var/lib/relupd/store")?);
+        let source =
+            Source::find(&self.setup.ctl, store, self.name(), [release.older(), release.newer()]).await?;
+        let of_app = format!("F_APP={}", self.name());
+        let logged = [
+            "journalctl",
+            "--all",
+            "--output=cat",
+            "--output-fields=F_INSPECTION",
+            "--priority=7..7",
+            &of_app,
+        ];
+        let seen = self.host.run(&logged).await?.lines().next_back().map(serde_json::from_str).transpose()?;
+        Source { has_packages: !release.debian.is_empty(), ..source }.record(
+            "zoo",
+            self.name(),
+            release.definition(),
+            [seen, None],
+        )
+    }
+
     /// Runs everything that must not change the app: a plan, queries, and the release's own commands.
     async fn run_read_only_commands(&self) -> anyhow::Result<()> {
         let newer = self.release.newer();
@@ -220,6 +243,9 @@ bake = "1s"
             Ok((!output.contains("not checked:")).then_some(output))
         })
         .await?;
+        if is_recording() {
+            self.record().await?;
+        }
         self.expect_output(&output)?;
         ensure!(!output.contains(": unknown"), "the plan has unknown checks: {output}");
         self.setup.ctl.run(&["app", "show", self.name()]).await?;

@@ -46,4 +46,5 @@ mod shipping;
 mod support;
 mod tasks;
 mod upgrades;
+mod verdicts;
 mod web;

@@ -217,7 +217,7 @@ fn unknown_keys(mut table: Table) -> anyhow::Result<Vec<Problem>> {
     table.remove("build");
     let mut problems =
         spec::parse(&toml::to_string(&table)?).err().map(|errors| errors.problems).unwrap_or_default();
-    problems.retain(|problem| problem.message.starts_with("unknown key"));
+    problems.retain(|problem| problem.is_unknown_key);
     Ok(problems)
 }
 

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Paths below `node` that hold pure code.
-const PURE: &[&str] = &["core/src", "raft/src/voters/mod.rs"];
+const PURE: &[&str] = &["core/src", "release/src/compare", "raft/src/voters/mod.rs"];
 
 /// Forbidden in them, outside of tests.
 const FORBIDDEN: &[&str] = &[

@@ -12,6 +12,8 @@ pub struct Problem {
     pub key: String,
     /// What is wrong, and what is allowed.
     pub message: String,
+    /// Whether the key itself is wrong, and not its value.
+    pub is_unknown_key: bool,
 }
 
 impl fmt::Display for Problem {
@@ -39,8 +41,12 @@ impl<'t> Problems<'t> {
     }
 
     pub(super) fn add(&self, span: Option<Range<usize>>, key: &str, message: String) {
+        self.push(span, key, message, false);
+    }
+
+    pub(super) fn push(&self, span: Option<Range<usize>>, key: &str, message: String, is_unknown_key: bool) {
         let line = span.map(|span| line_of(self.text, span.start));
-        self.list.borrow_mut().push(Problem { line, key: key.to_owned(), message });
+        self.list.borrow_mut().push(Problem { line, key: key.to_owned(), message, is_unknown_key });
     }
 
     /// Missing keys have no line and come first.

@@ -268,7 +268,7 @@ impl<'t, 'p> Section<'t, 'p> {
                 Some(known) => format!("unknown key; did you mean `{known}`?"),
                 None => format!("unknown key; expected one of: {}", self.known_keys.join(", ")),
             };
-            self.problems.add(Some(entry.key.clone()), &self.path_of(key), message);
+            self.problems.push(Some(entry.key.clone()), &self.path_of(key), message, true);
         }
     }
 
