@@ -10,7 +10,7 @@ use relupd_host::restart::layout::RestartLayout;
 use relupd_host::service::foreign;
 use relupd_host::service::systemd::TEXT_VARIABLE;
 use relupd_otp::launcher::{ask, boot, dumps, erlexec, evaluate, identity, inspect, leftovers, render};
-use relupd_otp::layout::Layout;
+use relupd_otp::root::layout::Layout;
 use std::convert::Infallible;
 use std::error::Error;
 use std::ffi::OsString;

@@ -12,9 +12,7 @@ use crate::{wait, witness};
 use anyhow::{Context as _, ensure};
 use relupd_core::driver::{Method, Transition};
 use relupd_core::ids::{Digest, ReleaseVersion};
-use relupd_host::driver::backend::{
-    Installer as _, Preflight as _, Process as _, ReleaseStore as _, StagedRelease,
-};
+use relupd_host::driver::backend::{Installer as _, Process as _, StagedRelease};
 use relupd_host::service::child::ChildService;
 use relupd_otp::driver::ErlangDriver;
 use relupd_otp::settings::{ErlangSettings, Timeouts};
@@ -210,7 +208,7 @@ struct HostTimings {
 
 async fn time_host(bench: &Benchmarks, releases: &Samples, directory: &Path) -> anyhow::Result<HostTimings> {
     let driver = open_driver(bench, directory)?;
-    driver.place(&stage_release(releases, directory, OLD).await?).await?;
+    driver.store.place(&stage_release(releases, directory, OLD).await?).await?;
     let old = transition(None, OLD, Method::First)?;
     driver.install(&old).await?;
     driver.verify(&old).await?;
@@ -218,9 +216,9 @@ async fn time_host(bench: &Benchmarks, releases: &Samples, directory: &Path) -> 
 
     let up = transition(Some(OLD), NEW, Method::Hot)?;
     let began = monotonic();
-    driver.place(&stage_release(releases, directory, NEW).await?).await?;
+    driver.store.place(&stage_release(releases, directory, NEW).await?).await?;
     let placed = monotonic();
-    driver.preflight(&up).await?;
+    driver.checks.preflight(&up).await?;
     let checked = monotonic();
     driver.install(&up).await?;
     driver.verify(&up).await?;
@@ -231,7 +229,7 @@ async fn time_host(bench: &Benchmarks, releases: &Samples, directory: &Path) -> 
     let down = transition(Some(NEW), OLD, Method::Hot)?;
     let turned = monotonic();
     ensure!(
-        driver.is_placed(&down.to.version, &Digest::of(OLD.as_bytes())).await?,
+        driver.store.is_placed(&down.to.version, &Digest::of(OLD.as_bytes())).await?,
         "{OLD} is no longer on the host"
     );
     driver.install(&down).await?;

@@ -4,64 +4,84 @@
 //!
 //! Every step observes, checks, acts and observes again. A step whose work is already done succeeds.
 
-use crate::disk::Ebin;
-use crate::layout::Layout;
-use crate::link::{Link, LinkError};
-use crate::observe::VmState;
+use crate::configuration::Renderer;
+use crate::error::{Result, from_link};
+use crate::install::commit::Committer;
+use crate::install::hot::HotInstaller;
+use crate::install::restart::install_by_restart;
+use crate::install::roll_back::Restorer;
+use crate::install::verify::Verifier;
+use crate::instance::AppInstance;
+use crate::instance::slots::SlotRecord;
+use crate::link::Link;
+use crate::observe::classify::VmState;
+use crate::observe::digests::ModuleDigests;
+use crate::observe::observer::Observer;
+use crate::overlap::steering::Steering;
+use crate::overlap::steps::OverlapSteps;
+use crate::preflight::checker::Checker;
+use crate::preflight::data::DataChecks;
+use crate::preflight::host::HostChecks;
+use crate::preflight::hot::HotChecks;
+use crate::preflight::overlap::OverlapChecks;
+use crate::preflight::start::StartChecks;
+use crate::queries::app_vm::AppVm;
+use crate::relup::Relups;
+use crate::root::layout::Layout;
+use crate::root::release_root::ReleaseRoot;
 use crate::settings::ErlangSettings;
-use crate::vm::{Md5, VmClient, explain};
+use crate::store::Placer;
+use crate::vm::VmClient;
 use async_trait::async_trait;
 use relupd_core::agent::action::RootFate;
 use relupd_core::driver::{
-    Check, Drained, DriverError, Liveness, Measured, Method, Observation, PlannedCheck, Purge,
-    RollbackStrategy, Transition,
+    Drained, DriverError, Liveness, Measured, Method, Observation, Purge, RollbackStrategy, Transition,
 };
 use relupd_core::ids::{ReleaseVersion, SettingsId};
 use relupd_core::slots::Slot;
-use relupd_host::driver::backend::{
-    Installer, NextStart, PlannedTransition, Preflight, Process, SettingsSource,
-};
-use relupd_host::driver::start::{Direction, clear_stopped, mark_stopped, prepare_run_directory, retire};
+use relupd_host::driver::backend::{Installer, Preflight, Process, ReleaseStore, SettingsSource};
+use relupd_host::driver::start::{clear_stopped, mark_stopped, prepare_run_directory, retire};
 use relupd_host::driver::{Backend, Driver, Steps};
 use relupd_host::files::blocking;
 use relupd_host::redact::Redactor;
-use relupd_host::service::slots::{CurrentSlot, SlotsFile};
-use relupd_host::service::{Service, ServiceState};
+use relupd_host::service::Service;
+use relupd_host::service::slots::CurrentSlot;
 use relupd_host::settings::app::AppSettings;
-use relupd_host::settings::start::{Environment, SETTINGS, StartSettings};
-use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::ffi::OsStr;
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use tokio::sync::{Mutex, RwLock, watch};
+use tokio::sync::watch;
+
+/// Builds a part from clones of the parts in braces. The fields after them are its own state, which starts out empty.
+macro_rules! part {
+    ($part:ident { $($shared:ident),* $(,)? } $(, $own:ident)*) => {
+        Arc::new($part { $($shared: $shared.clone(),)* $($own: Default::default(),)* })
+    };
+}
 
 pub struct ErlangDriver {
-    pub(crate) settings: ErlangSettings,
-    pub(crate) layout: Layout,
-    pub(crate) start_settings: Arc<AppSettings>,
-    /// Refers to the current slot, as `link` and `vm` do.
-    pub(crate) service: Arc<dyn Service>,
-    pub(crate) both: Arc<dyn Service>,
-    pub(crate) record: SlotsFile,
-    /// The slot that the kernel was last configured to send new connections to, if known.
-    pub(crate) steered: Mutex<Option<Slot>>,
-    /// The error from the last redirect step (which runs as root), if it failed.
-    pub(crate) redirect_failure: watch::Sender<Option<String>>,
-    pub(crate) link: Link,
-    pub(crate) vm: VmClient,
-    /// Digests of the modules in each `ebin` directory of a registered release.
-    pub(crate) beams: Mutex<HashMap<Ebin, Arc<BTreeMap<String, Md5>>>>,
-    /// Blocks observations during a removal, which can restart the release handler at any time.
-    pub(crate) observing: RwLock<()>,
-    /// Allows one `relupd render` at a time.
-    pub(crate) rendering: Mutex<()>,
-    pub(crate) has_staged: AtomicBool,
+    settings: Arc<ErlangSettings>,
+    vm: VmClient,
+    service: Arc<dyn Service>,
+    start_settings: Arc<AppSettings>,
+    pub app_vm: AppVm,
+    pub root: Arc<ReleaseRoot>,
+    observer: Arc<Observer>,
+    instance: Arc<AppInstance>,
+    pub store: Arc<dyn ReleaseStore>,
+    pub steering: Arc<Steering>,
+    overlap: Arc<OverlapSteps>,
+    pub checks: Arc<dyn Preflight>,
+    hot: Arc<HotInstaller>,
+    verifier: Arc<Verifier>,
+    committer: Arc<Committer>,
+    restorer: Arc<Restorer>,
+    pub hot_checks: Arc<HotChecks>,
 }
 
 impl ErlangDriver {
     /// Opens the link's socket. If the app's VM is running, it connects within a second.
-    pub fn open(settings: ErlangSettings, both: Arc<dyn Service>) -> Result<Self, DriverError> {
+    pub fn open(settings: ErlangSettings, both: Arc<dyn Service>) -> Result<Self> {
         let layout = Layout::new(&settings.root, &settings.run_directory, &settings.app);
         let record = layout.slots();
         let service = CurrentSlot::of(Arc::clone(&both), record.clone(), &settings.app);
@@ -74,185 +94,167 @@ impl ErlangDriver {
         let mut link = link.map_err(|error| from_link("open the link", error))?;
         link.redactor = Redactor::of(settings.app.as_str());
         link.follow(record.current());
-        let vm = VmClient::new(link.clone());
+        let (vm, settings) = (VmClient::new(link), Arc::new(settings));
         let (launch, variables) = (settings.launch(), settings.variables.clone());
-        Ok(Self {
-            start_settings: Arc::new(AppSettings::new(launch, layout.run(), service.clone(), variables)),
+        let start_settings = Arc::new(AppSettings::new(launch, layout.run(), service.clone(), variables));
+        // Each part uses only those above it.
+        let root = part!(ReleaseRoot { settings, layout }, has_staged);
+        let digests = part!(ModuleDigests { vm, root }, beams);
+        let observer = part!(Observer { settings, vm, service, root, digests }, observing);
+        let relups = part!(Relups { settings, vm, root });
+        let renderer = part!(Renderer { settings, vm, service, root }, rendering);
+        let slots = part!(SlotRecord { settings, vm, both, record });
+        let instance = part!(AppInstance { settings, vm, service, start_settings, root, observer, slots });
+        let store = part!(Placer { settings, vm, start_settings, root, digests, observer, slots });
+        let steering = part!(Steering { settings, vm, both, root, slots }, steered, redirect_failure);
+        let app_vm = AppVm::new(&settings, &vm.link, service.clone(), &steering);
+        let overlap = part!(OverlapSteps { settings, vm, both, root, slots, steering });
+        let hot_checks = part!(HotChecks { settings, vm, root, digests, relups });
+        let host = part!(HostChecks { settings, service, root });
+        let start = part!(StartChecks { vm, app_vm, renderer });
+        let data = part!(DataChecks { settings, vm, service, start_settings, app_vm, root, renderer });
+        let second_slot = part!(OverlapChecks { settings, vm, service, root, slots });
+        let checks = part!(Checker {
             settings,
-            layout,
-            service,
-            both,
-            record,
-            steered: Mutex::new(None),
-            redirect_failure: watch::Sender::new(None),
-            link,
             vm,
-            beams: Mutex::new(HashMap::new()),
-            observing: RwLock::new(()),
-            rendering: Mutex::new(()),
-            has_staged: AtomicBool::new(false),
+            service,
+            app_vm,
+            root,
+            observer,
+            relups,
+            hot_checks,
+            host,
+            start,
+            data,
+            second_slot
+        });
+        let hot =
+            part!(HotInstaller { settings, vm, root, observer, relups, renderer, instance, hot_checks });
+        let verifier = part!(Verifier { settings, vm, root, observer, relups });
+        let committer = part!(Committer { settings, vm, root, observer, relups, renderer });
+        let restorer =
+            part!(Restorer { settings, vm, root, digests, observer, relups, instance, hot, committer });
+        Ok(Self {
+            settings,
+            vm,
+            service,
+            start_settings,
+            app_vm,
+            root,
+            observer,
+            instance,
+            store,
+            steering,
+            overlap,
+            checks,
+            hot,
+            verifier,
+            committer,
+            restorer,
+            hot_checks,
         })
-    }
-
-    pub(crate) fn instance(&self) -> &str {
-        self.settings.app.as_str()
-    }
-}
-
-pub(crate) fn from_link(what: &'static str, error: LinkError) -> DriverError {
-    match error {
-        LinkError::Absent | LinkError::Gone => DriverError::VmGone { what },
-        LinkError::TimedOut(after) => DriverError::TimedOut { what, after },
-        LinkError::Listen { path, source } => DriverError::Io { what, path, source },
-        LinkError::Failed(answer) => DriverError::Failed { what, reason: explain(&answer) },
-        LinkError::Malformed { .. } => DriverError::Failed { what, reason: error.to_string() },
     }
 }
 
 impl Backend for ErlangDriver {
     fn into_driver(self: Arc<Self>, source: Arc<dyn SettingsSource>) -> Driver {
         let steps = Steps::new(self.clone(), self.start_settings.clone(), source);
-        let (steps, hooks) = (Steps { overlap: Some(self.clone()), ..steps }, self.settings.hooks.clone());
-        Driver::new(self, steps, hooks)
-    }
-}
-
-#[async_trait]
-impl Preflight for ErlangDriver {
-    async fn preflight(&self, transition: &Transition) -> Result<Vec<Check>, DriverError> {
-        self.preflight_with(transition, &self.settings.environment).await
-    }
-
-    async fn preflight_with(
-        &self,
-        transition: &Transition,
-        environment: &Environment,
-    ) -> Result<Vec<Check>, DriverError> {
-        self.preflight_checks(transition, environment).await
-    }
-
-    async fn dry_run(&self, planned: &PlannedTransition) -> Result<Vec<PlannedCheck>, DriverError> {
-        let _observing = self.observing.read().await;
-        self.planned_checks(planned).await
-    }
-
-    async fn settings_checks(&self, StartSettings { network, .. }: &StartSettings) -> Vec<Check> {
-        if network.distribution.has_tls() { vec![self.check_peer_list().await] } else { Vec::new() }
-    }
-
-    async fn address_check(&self, settings: &StartSettings) -> Result<Option<Check>, DriverError> {
-        self.check_address(settings).await
-    }
-
-    async fn overlap_checks(&self) -> Result<Vec<PlannedCheck>, DriverError> {
-        self.second_instance_checks().await
-    }
-
-    async fn data_checks(&self, next: &NextStart<'_>) -> Result<Vec<Check>, DriverError> {
-        self.check_data(next).await
+        let (steps, hooks) =
+            (Steps { overlap: Some(self.overlap.clone()), ..steps }, self.settings.hooks.clone());
+        Driver::new(self.root.clone(), self.checks.clone(), self.store.clone(), steps, hooks)
     }
 }
 
 #[async_trait]
 impl Process for ErlangDriver {
-    async fn observe(&self) -> Result<Observation, DriverError> {
-        let _observing = self.observing.read().await;
-        self.observation().await
+    async fn observe(&self) -> Result<Observation> {
+        let _observing = self.observer.observing.read().await;
+        self.observer.observation().await
     }
 
     fn liveness(&self) -> watch::Receiver<Liveness> {
-        self.link.liveness()
-    }
-
-    async fn started_with(&self) -> Result<SettingsId, DriverError> {
-        let started = match self.vm.process_environment().await {
-            Ok(environment) => environment.get(OsStr::new(SETTINGS)).cloned(),
-            // The link of a VM that an older relupd started may not support this request.
-            Err(LinkError::Failed(_)) => None,
-            Err(error) => return Err(from_link("query the settings", error)),
-        };
-        let started = started.and_then(|settings| settings.to_str()?.parse().ok());
-        Ok(started.unwrap_or(SettingsId::UNNUMBERED))
+        self.vm.link.liveness()
     }
 
     /// Under TLS distribution a VM listens on the address that its host had when it started.
-    async fn former_address(&self, current: IpAddr) -> Result<Option<IpAddr>, DriverError> {
-        let bound = self.app_vm().tls_address().await?.filter(|bound| *bound != current);
-        Ok(self.service.former_address(self.instance()).await?.or(bound))
+    async fn former_address(&self, current: IpAddr) -> Result<Option<IpAddr>> {
+        let bound = self.app_vm.tls_address().await?.filter(|bound| *bound != current);
+        Ok(self.service.former_address(self.settings.app.as_str()).await?.or(bound))
     }
 
-    async fn start(&self) -> Result<(), DriverError> {
-        if self.service.state(self.instance()).await? == ServiceState::Stopped {
-            self.forget_trial()?;
-        }
-        let observed = self.observation().await?;
-        self.boot("start", observed.permanent_version(), Direction::Forward).await.map(drop)
+    async fn started_with(&self) -> Result<SettingsId> {
+        self.instance.started_with().await
     }
 
-    async fn stop(&self) -> Result<(), DriverError> {
-        self.end_foreign("stop").await?;
-        self.halt().await
+    async fn start(&self) -> Result<()> {
+        self.instance.start().await
     }
 
-    async fn mark_stopped(&self, is_stopped: bool) -> Result<(), DriverError> {
-        let (root, app) = (self.layout.root(), &self.settings.app);
+    async fn stop(&self) -> Result<()> {
+        self.instance.end_foreign("stop").await?;
+        self.instance.halt().await
+    }
+
+    async fn mark_stopped(&self, is_stopped: bool) -> Result<()> {
+        let (root, app) = (self.root.layout.root(), &self.settings.app);
         if is_stopped { mark_stopped(root, app).await } else { clear_stopped(root, app).await }
     }
 
-    async fn retire(&self, root: RootFate) -> Result<(), DriverError> {
+    async fn retire(&self, root: RootFate) -> Result<()> {
         if root == RootFate::Purged
-            && let VmState::Foreign { description, .. } = self.sources().await?.process
+            && let VmState::Foreign { description, .. } = self.observer.raw_state().await?.process
         {
             let remedy = "stop that process; the app's files are then purged".to_owned();
             return Err(DriverError::Refused { what: "purge", reason: description, remedy });
         }
-        self.halt().await?;
+        self.instance.halt().await?;
         // Another app may need the address.
-        if let Err(error) = self.redirect_to(None).await {
+        if let Err(error) = self.steering.redirect_to(None).await {
             tracing::warn!(app = %self.settings.app, error = relupd_core::chain(&error), "cannot remove the app's redirect");
         }
-        retire(self.layout.root(), &self.settings.app, root).await?;
-        self.delete_secrets(root).await
+        retire(self.root.layout.root(), &self.settings.app, root).await?;
+        if root == RootFate::Kept {
+            self.root.delete_secrets().await?;
+        }
+        self.start_settings.delete_secrets(root).await
     }
 }
 
 #[async_trait]
 impl Installer for ErlangDriver {
-    async fn install(&self, transition: &Transition) -> Result<(), DriverError> {
-        self.take_off_plan_list(&transition.to.version).await?;
+    async fn install(&self, transition: &Transition) -> Result<()> {
+        self.root.take_off_plan_list(&transition.to.version).await?;
         match transition.method {
-            Method::Hot => self.install_hot(transition).await,
-            Method::Restart | Method::Overlap | Method::First => self.install_by_restart(transition).await,
+            Method::Hot => self.hot.install_hot(transition).await,
+            Method::Restart | Method::Overlap | Method::First => {
+                install_by_restart(&self.instance, transition).await
+            }
         }
     }
 
-    async fn link_writable(
-        &self,
-        version: &ReleaseVersion,
-        also: BTreeSet<String>,
-    ) -> Result<(), DriverError> {
-        let (layout, version, placement) = (self.layout.clone(), version.clone(), self.whole_placement());
+    async fn link_writable(&self, version: &ReleaseVersion, also: BTreeSet<String>) -> Result<()> {
+        let (layout, version, placement) = (self.root.layout.clone(), version.clone(), self.root.placement());
         blocking("link the writable paths", move || placement.relink(&layout, &version, also)).await
     }
 
-    async fn verify(&self, transition: &Transition) -> Result<Option<Measured>, DriverError> {
-        self.verify_installed(transition).await
+    async fn verify(&self, transition: &Transition) -> Result<Option<Measured>> {
+        self.verifier.verify_installed(transition).await
     }
 
-    async fn drain(&self, transition: &Transition, purge: Purge) -> Result<Drained, DriverError> {
-        self.drain_old_code(transition, purge).await
+    async fn drain(&self, transition: &Transition, purge: Purge) -> Result<Drained> {
+        self.committer.drain_old_code(transition, purge).await
     }
 
-    async fn commit(&self, transition: &Transition) -> Result<(), DriverError> {
-        self.make_permanent(&transition.to.version).await?;
+    async fn commit(&self, transition: &Transition) -> Result<()> {
+        self.committer.make_permanent(&transition.to.version).await?;
         self.start_settings.committed().await
     }
 
-    async fn restore(&self, transition: &Transition, strategy: RollbackStrategy) -> Result<(), DriverError> {
-        self.try_strategy(transition, strategy).await
+    async fn restore(&self, transition: &Transition, strategy: RollbackStrategy) -> Result<()> {
+        self.restorer.try_strategy(transition, strategy).await
     }
 
-    async fn repair(&self, decided: Option<&ReleaseVersion>) -> Result<(), DriverError> {
-        self.repair_towards(decided).await
+    async fn repair(&self, decided: Option<&ReleaseVersion>) -> Result<()> {
+        self.restorer.repair_towards(decided).await
     }
 }

@@ -1,6 +1,6 @@
 //! The settings that an app's driver is opened with.
 
-use crate::comparisons::Comparisons;
+use crate::relup::comparisons::Comparisons;
 use relupd_core::ids::{AppName, ReleaseName};
 use relupd_host::driver::hooks::AppHooks;
 use relupd_host::driver::start::AppUser;
@@ -48,6 +48,11 @@ pub struct ErlangSettings {
 }
 
 impl ErlangSettings {
+    /// The user that jobs run as, if different from the daemon's.
+    pub(crate) fn jobs_user(&self) -> Option<(u32, u32)> {
+        self.user.as_ref().filter(|_| rustix::process::geteuid().is_root()).map(|user| (user.uid, user.gid))
+    }
+
     pub fn launch(&self) -> Launch {
         let launch = Launch::of(&self.app, &self.relupd, &self.root, &self.run_directory);
         let user = self.user.as_ref().map(|user| user.name.clone());

@@ -1,8 +1,8 @@
 //! Runs the driver's own parsers and `classify` on a simulated host, so the simulator tests the real logic, not a copy.
 
-use crate::disk::{DiskState, RegisteredReleases, ReleasesFile, ScriptFile};
-use crate::layout::PointerFile;
-use crate::observe::{self, Sources, VmState, VmView};
+use crate::observe::classify::{self, RawState, VmState, VmView};
+use crate::root::disk::{DiskState, RegisteredReleases, ReleasesFile, ScriptFile};
+use crate::root::layout::PointerFile;
 use relupd_core::driver::Observation;
 use relupd_core::ids::{BootNonce, ReleaseName, ReleaseVersion};
 use relupd_release::pointer::{self, StartErl};
@@ -30,7 +30,7 @@ pub enum Process {
     Answers(Vm),
 }
 
-/// A VM's responses. See `observe::VmView` for the fields.
+/// A VM's responses. See `VmView` for the fields.
 #[derive(Clone, Debug)]
 pub struct Vm {
     pub boot_nonce: BootNonce,
@@ -64,7 +64,7 @@ pub fn classify(ParsedFiles(disk): ParsedFiles, process: Process) -> Observation
         Process::Silent { reason } => VmState::Silent { reason },
         Process::Answers(vm) => VmState::Answers(Box::new(view(&disk, vm))),
     };
-    observe::classify(&Sources { disk, process })
+    classify::classify(&RawState { disk, process })
 }
 
 /// The driver compares modules only with those of registered releases.

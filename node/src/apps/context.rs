@@ -31,8 +31,8 @@ use relupd_host::driver::backend::{SettingsSource, StagedRelease};
 use relupd_host::service::process;
 use relupd_host::service::systemd::SystemBus;
 use relupd_host::tasks::TaskHost;
-use relupd_otp::app_vm::AppVm;
 use relupd_otp::overlap::keeper::keep_redirect;
+use relupd_otp::queries::app_vm::AppVm;
 use relupd_release::compare::{Changes, UpgradeVerdict};
 use relupd_release::manifest::Manifest;
 use relupd_sys::clock::{Monotonic, monotonic};
@@ -108,7 +108,7 @@ impl HostContext {
             spec: spec.clone(),
             has_numbers: self.cluster.state().format.has(Change::Revisions),
             liveness: backend.liveness(),
-            vm: erlang.as_ref().map(|erlang| Arc::new(erlang.app_vm())),
+            vm: erlang.as_ref().map(|erlang| Arc::new(erlang.app_vm.clone())),
             metrics: self.metrics.clone(),
             health: RunningHealth::default(),
             variables: VariablesWatch::default(),
@@ -140,13 +140,14 @@ impl HostContext {
             (watch::channel(Activity::Unknown), watch::channel(None));
         let monitor = self.open_monitor(&app.name, local.vm.clone());
         tokio::spawn(open.clone().run_until_cancelled_owned(monitor.run(activities, judged)));
-        let erlang = erlang.as_ref().map(Arc::downgrade);
         if let Some(erlang) = &erlang {
-            let redirect = keep_redirect(app.name.clone(), erlang.clone(), backend.liveness());
+            let redirect =
+                keep_redirect(app.name.clone(), Arc::downgrade(&erlang.steering), backend.liveness());
             tokio::spawn(open.clone().run_until_cancelled_owned(redirect));
-            let peer_list = keep_peer_list(self.node.clone(), app.name.clone(), erlang.clone());
+            let peer_list = keep_peer_list(self.node.clone(), app.name.clone(), Arc::downgrade(erlang));
             tokio::spawn(open.clone().run_until_cancelled_owned(peer_list));
         }
+        let erlang = erlang.as_ref().map(Arc::downgrade);
         let driver = Arc::new(backend.into_driver(local.clone()).with_workers(open.drop_guard()));
         self.open.insert(app.name, OpenApp { driver: Arc::downgrade(&driver), erlang });
         // Start from the reported value: any change to it makes the app's plans stale.
@@ -194,7 +195,7 @@ impl HostContext {
         app: &AppName,
     ) -> Result<(), relupd_core::driver::DriverError> {
         match self.open.erlang(app) {
-            Some(erlang) if erlang.has_redirect() => erlang.force_steer().await,
+            Some(erlang) if erlang.steering.has_redirect() => erlang.steering.force_steer().await,
             _ => Ok(()),
         }
     }
@@ -206,7 +207,8 @@ impl HostContext {
             .open
             .erlang(app)
             .ok_or("the app does not use `driver = \"erlang\"`, so it has no VM to query")?
-            .app_vm())
+            .app_vm
+            .clone())
     }
 
     /// Judges these changes by the app's VM on this host.
@@ -215,7 +217,8 @@ impl HostContext {
         app: &AppName,
         changes: &Changes,
     ) -> Result<UpgradeVerdict, Box<dyn Error + Send + Sync>> {
-        Ok(self.open.erlang(app).ok_or("the app has no VM on this node")?.verdict(changes, None).await?)
+        let erlang = self.open.erlang(app).ok_or("the app has no VM on this node")?;
+        Ok(erlang.hot_checks.verdict(changes, None).await?)
     }
 
     /// Waits briefly until the cluster knows which of the app's host variables have changed.

@@ -8,7 +8,7 @@ use relupd_core::state::actor::Actor;
 use relupd_core::state::command::Command;
 use relupd_core::state::incident::Incident;
 use relupd_host::tasks::TaskHost;
-use relupd_otp::dumps;
+use relupd_otp::queries::dumps;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::sync::watch;

@@ -9,7 +9,7 @@ use relupd_core::state::ClusterState;
 use relupd_core::state::rotation::Rotation;
 use relupd_net::identity::identity_number;
 use relupd_otp::driver::ErlangDriver;
-use relupd_otp::peer_list::{AppPeerList, PeerListEntry};
+use relupd_otp::root::peer_list::{AppPeerList, PeerListEntry};
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::sync::Weak;
@@ -58,7 +58,9 @@ pub(crate) fn written(
         let content = secrets.map(|secrets| peer_list.encode(secrets.key(), &secrets.cookie()));
         Some((
             app.clone(),
-            content.zip(open.erlang(app)).is_some_and(|(content, erlang)| erlang.has_peer_list(&content)),
+            content
+                .zip(open.erlang(app))
+                .is_some_and(|(content, erlang)| erlang.root.has_peer_list(&content)),
         ))
     };
     installed.filter_map(|app| check(app.name())).collect()
@@ -71,7 +73,7 @@ async fn write(
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
     let secrets = node.secrets.open_credentials(&peer_list.credentials)?;
     if let Some(erlang) = driver.upgrade() {
-        erlang.keep_peer_list(peer_list.encode(secrets.key(), &secrets.cookie())).await?;
+        erlang.root.keep_peer_list(peer_list.encode(secrets.key(), &secrets.cookie())).await?;
     }
     Ok(())
 }

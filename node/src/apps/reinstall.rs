@@ -15,8 +15,8 @@ use relupd_host::driver::start::is_retired;
 use relupd_host::files::{AtPath as _, PathError, remove_if_present};
 use relupd_host::restart::layout::RestartLayout;
 use relupd_host::service::foreign;
-use relupd_otp::layout::Layout;
-use relupd_otp::retire::uninstall;
+use relupd_otp::root::layout::Layout;
+use relupd_otp::root::retire::uninstall;
 use std::path::{Path, PathBuf};
 
 /// Does nothing unless the release root is that of a removed app, and a rollout expects it to be empty. If it is

@@ -17,7 +17,7 @@ use relupd_host::driver::backend::SettingsSource;
 use relupd_host::redact::Redactor;
 use relupd_host::service::programs::ProgramRunner;
 use relupd_host::settings::start::{HostSnapshot, StartSettings};
-use relupd_otp::app_vm::AppVm;
+use relupd_otp::queries::app_vm::AppVm;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::SystemTime;

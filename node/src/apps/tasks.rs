@@ -13,7 +13,7 @@ use relupd_core::state::task::{Printed, TaskEnd, TaskReport, TaskRun};
 use relupd_host::launcher::task::TaskSnapshot;
 use relupd_host::settings::start::StartSettings;
 use relupd_host::tasks::TaskHost;
-use relupd_otp::start_files::task_command;
+use relupd_otp::configuration::start_files::task_command;
 use relupd_sys::clock::{Monotonic, monotonic};
 use relupd_sys::durable::{self, blocking};
 use relupd_sys::fail_point;

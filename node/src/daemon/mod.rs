@@ -26,7 +26,7 @@ pub use error::DaemonError;
 use member::{RunningMember, StartError, keep_metrics};
 use relupd_net::identity::{IdentityDirectory, Stored};
 use relupd_net::transport::{Binding, api_server_config};
-use relupd_otp::layout::CONSOLE_SOCKET;
+use relupd_otp::root::layout::CONSOLE_SOCKET;
 use sd_notify::NotifyState;
 use std::net::IpAddr;
 use std::os::unix::fs::DirBuilderExt as _;

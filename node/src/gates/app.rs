@@ -12,7 +12,7 @@ use relupd_core::gates::{Activity, History, Judgement, Monitor, PeerBaseline, Su
 use relupd_core::ids::AppName;
 use relupd_core::spec::{GateAction, PrometheusCheck};
 use relupd_net::peers::Peers;
-use relupd_otp::app_vm::AppVm;
+use relupd_otp::queries::app_vm::AppVm;
 use relupd_proto::api::v1;
 use relupd_sys::clock::{monotonic, wall};
 use std::future::pending;

@@ -7,7 +7,7 @@ use relupd_core::format::Change;
 use relupd_core::ids::{ReleaseName, ReleaseVersion};
 use relupd_core::state::rejection::Rejection;
 use relupd_core::state::release::ReleaseId;
-use relupd_otp::comparisons::{ComparisonError, Comparisons};
+use relupd_otp::relup::comparisons::{ComparisonError, Comparisons};
 use relupd_release::ApplicationName;
 use relupd_release::compare::{
     Appups, Cause, Changes, DerivedRelup, Release, ReleaseDiff, Upgrade, changed_modules, is_platform,

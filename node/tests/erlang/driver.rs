@@ -3,7 +3,7 @@
 use crate::support::{Host, Load, transition, vsn};
 use relupd_core::driver::{CheckResult, Condition, DriverError, Liveness, Method, RollbackStrategy, Running};
 use relupd_core::slots::Slot;
-use relupd_host::driver::backend::{Installer as _, Preflight as _, Process as _};
+use relupd_host::driver::backend::{Installer as _, Process as _};
 use relupd_otp::link::{Link, LinkError};
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
@@ -254,7 +254,7 @@ async fn a_planned_downgrade_is_hot_and_can_be_rolled_back_hot() {
     host.driver.commit(&up).await.unwrap();
 
     let down = transition("0.2.0", "0.1.0", Method::Hot);
-    let checks = host.driver.preflight(&down).await.unwrap();
+    let checks = host.driver.checks.preflight(&down).await.unwrap();
     assert!(checks.iter().all(|check| check.result == CheckResult::Passed), "{checks:#?}");
     host.driver.install(&down).await.unwrap();
     host.driver.verify(&down).await.unwrap();

@@ -3,9 +3,7 @@
 use crate::support::{Host, transition, vsn};
 use relupd_core::driver::{Check, CheckResult, Condition, Method, RollbackStrategy, Transition};
 use relupd_core::ids::Digest;
-use relupd_host::driver::backend::{
-    Installer as _, Preflight as _, Process as _, ReleaseStore as _, StagedRelease,
-};
+use relupd_host::driver::backend::{Installer as _, Process as _, StagedRelease};
 use relupd_release::archive::{Discard, Limits, read};
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt as _;
@@ -43,7 +41,7 @@ fn unpack(host: &Host, archive: &Path, version: &str) -> PathBuf {
 async fn place(host: &Host, tree: PathBuf, version: &str) {
     let staged =
         StagedRelease { version: vsn(version), manifest: Digest::of(version.as_bytes()), tree, whole: true };
-    host.driver.place(&staged).await.unwrap();
+    host.driver.store.place(&staged).await.unwrap();
 }
 
 async fn install_first(host: &Host, version: &str) {
@@ -104,10 +102,10 @@ async fn a_plain_mix_release_is_upgraded_by_restart() {
     assert_eq!(answer(&host), (1, "0.1.0".to_owned(), "hello from 0.1.0 to tests".to_owned()));
 
     place(&host, to, "0.2.0").await;
-    let hot = host.driver.preflight(&transition("0.1.0", "0.2.0", Method::Hot)).await.unwrap();
+    let hot = host.driver.checks.preflight(&transition("0.1.0", "0.2.0", Method::Hot)).await.unwrap();
     assert!(hot.iter().any(|check| matches!(check.result, CheckResult::NotHot { .. })), "{hot:#?}");
     let restart = transition("0.1.0", "0.2.0", Method::Restart);
-    let checks = host.driver.preflight(&restart).await.unwrap();
+    let checks = host.driver.checks.preflight(&restart).await.unwrap();
     assert_only_the_cookie_is_open(&checks);
 
     host.driver.install(&restart).await.unwrap();
@@ -136,7 +134,7 @@ async fn a_mix_release_with_sasl_and_a_relup_is_hot_and_keeps_its_runtime_config
 
     place(&host, to, "0.2.0").await;
     let up = transition("0.1.0", "0.2.0", Method::Hot);
-    let checks = host.driver.preflight(&up).await.unwrap();
+    let checks = host.driver.checks.preflight(&up).await.unwrap();
     assert_only_the_cookie_is_open(&checks);
 
     // If a configuration provider fails, nothing is installed. Its message may hold secrets, so it is not repeated.
@@ -149,7 +147,7 @@ async fn a_mix_release_with_sasl_and_a_relup_is_hot_and_keeps_its_runtime_config
         ("import Config\n\nconfig :greeter, name: “sealed”", "P14", "runtime.exs, line 3: "),
     ] {
         fs::write(&runtime, text).unwrap();
-        let checks = host.driver.preflight(&up).await.unwrap();
+        let checks = host.driver.checks.preflight(&up).await.unwrap();
         let failed = checks
             .iter()
             .find(|check| check.result != CheckResult::Passed && check.name.key() != "P16")
@@ -163,7 +161,7 @@ async fn a_mix_release_with_sasl_and_a_relup_is_hot_and_keeps_its_runtime_config
     host.driver.install(&up).await.unwrap_err();
     // A restart would run the same provider.
     fs::write(&runtime, "import Config\nraise \"the vault is sealed\"").unwrap();
-    let checks = host.driver.preflight(&transition("0.1.0", "0.2.0", Method::Restart)).await.unwrap();
+    let checks = host.driver.checks.preflight(&transition("0.1.0", "0.2.0", Method::Restart)).await.unwrap();
     let warns = checks.iter().any(|check| {
         check.name.key() == "P5"
             && matches!(&check.result, CheckResult::Warning { reason } if reason.contains("RuntimeError"))
@@ -176,7 +174,7 @@ async fn a_mix_release_with_sasl_and_a_relup_is_hot_and_keeps_its_runtime_config
     let protocol = consolidated.join("Elixir.String.Chars.beam");
     let original = fs::read(&protocol).unwrap();
     fs::copy(consolidated.join("Elixir.Inspect.beam"), &protocol).unwrap();
-    let checks = host.driver.preflight(&up).await.unwrap();
+    let checks = host.driver.checks.preflight(&up).await.unwrap();
     let failed =
         checks.iter().find(|check| check.result != CheckResult::Passed && check.name.key() != "P16").unwrap();
     assert_eq!(failed.name.key(), "P4");
@@ -238,7 +236,7 @@ async fn an_umbrella_upgrades_hot_if_each_of_its_applications_has_an_appup() {
     place(&host, to, "0.2.0").await;
 
     let up = transition("0.1.0", "0.2.0", Method::Hot);
-    let checks = host.driver.preflight(&up).await.unwrap();
+    let checks = host.driver.checks.preflight(&up).await.unwrap();
     assert_only_the_cookie_is_open(&checks);
     host.driver.install(&up).await.unwrap();
     host.driver.verify(&up).await.unwrap();
@@ -267,7 +265,7 @@ async fn the_layout_of_distillery_boots_by_the_name_of_the_release() {
         for file in ["vm.args", "../start_erl.data"] {
             assert!(release.join(file).exists(), "{file} is in that layout");
         }
-        host.driver.place(&staged).await.unwrap();
+        host.driver.store.place(&staged).await.unwrap();
         if version == "0.1.0" {
             install_first(&host, version).await;
         }
@@ -280,7 +278,7 @@ async fn the_layout_of_distillery_boots_by_the_name_of_the_release() {
 /// Upgrades from 0.1.0 to 0.2.0, commits, and rolls back.
 async fn upgrade_by_restart(host: &Host) {
     let up = transition("0.1.0", "0.2.0", Method::Restart);
-    let checks = host.driver.preflight(&up).await.unwrap();
+    let checks = host.driver.checks.preflight(&up).await.unwrap();
     assert_only_the_cookie_is_open(&checks);
     host.driver.install(&up).await.unwrap();
     host.driver.verify(&up).await.unwrap();

@@ -5,9 +5,7 @@ use crate::support::{Host, get, transition, vsn};
 use relupd_core::driver::{
     CheckResult, Condition, DriverError, Liveness, Method, RollbackStrategy, Transition,
 };
-use relupd_host::driver::backend::{
-    Installer as _, Preflight as _, Process as _, ReleaseStore as _, StagedRelease,
-};
+use relupd_host::driver::backend::{Installer as _, Process as _, StagedRelease};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -52,7 +50,7 @@ async fn a_library_with_the_same_version_and_other_bytes_is_accepted() {
     let host = Host::running("0.1.0").await;
     let staged = host.stage("0.2.0");
     built_elsewhere(&staged);
-    host.driver.place(&staged).await.unwrap();
+    host.driver.store.place(&staged).await.unwrap();
     let up = transition("0.1.0", "0.2.0", Method::Hot);
     host.driver.install(&up).await.unwrap();
     host.driver.verify(&up).await.unwrap();
@@ -129,13 +127,13 @@ async fn mnesia_and_sqlite_keep_every_row_across_upgrade_rollback_and_restart() 
     };
     // The first release shares its libraries, the next one gets a directory of its own.
     host.whole = false;
-    host.driver.place(&host.stage_from(&archive("1.0.0"), "1.0.0")).await.unwrap();
+    host.driver.store.place(&host.stage_from(&archive("1.0.0"), "1.0.0")).await.unwrap();
     let first = Transition { from: None, ..transition("1.0.0", "1.0.0", Method::First) };
     host.driver.install(&first).await.unwrap();
     host.driver.commit(&first).await.unwrap();
     one_more(&host);
     host.whole = true;
-    host.driver.place(&host.stage_from(&archive("1.1.0"), "1.1.0")).await.unwrap();
+    host.driver.store.place(&host.stage_from(&archive("1.1.0"), "1.1.0")).await.unwrap();
     for method in [Method::Hot, Method::Restart] {
         let operation = format!("test/{method}");
         let up = Transition { operation, ..transition("1.0.0", "1.1.0", method) };
@@ -157,9 +155,9 @@ async fn a_registered_library_is_never_replaced_by_another_of_its_name() {
     let stdlib = std::fs::read_dir(staged.tree.join("lib")).unwrap().map(|entry| entry.unwrap().path());
     let stdlib = stdlib.into_iter().find(|path| path.to_string_lossy().contains("stdlib-")).unwrap();
     std::fs::write(stdlib.join("ebin/lists.beam"), "another").unwrap();
-    let error = host.driver.place(&staged).await.unwrap_err();
+    let error = host.driver.store.place(&staged).await.unwrap_err();
     assert!(matches!(&error, DriverError::Refused { reason, .. } if reason.contains("stdlib-")), "{error}");
-    assert!(!host.driver.is_placed(&staged.version, &staged.manifest).await.unwrap());
+    assert!(!host.driver.store.is_placed(&staged.version, &staged.manifest).await.unwrap());
     host.driver.repair(Some(&vsn("0.1.0"))).await.unwrap();
     assert_eq!(host.driver.observe().await.unwrap().condition, Condition::Clean);
 }
@@ -176,12 +174,12 @@ async fn variables_that_relx_replaces_are_replaced_for_a_hot_upgrade() {
         let config = staged.tree.join(format!("releases/{version}/sys.config"));
         let text = fs::read_to_string(&config).unwrap();
         fs::write(&config, text.replace(&format!("\"hello from {version}\""), "${GREETING}")).unwrap();
-        host.driver.place(&staged).await.unwrap();
+        host.driver.store.place(&staged).await.unwrap();
     }
     host.first("0.1.0").await;
     assert_eq!(host.info()["greeting"], "hello, all");
     let up = transition("0.1.0", "0.2.0", Method::Hot);
-    let checks = host.driver.preflight(&up).await.unwrap();
+    let checks = host.driver.checks.preflight(&up).await.unwrap();
     assert!(checks.iter().all(|check| check.result == CheckResult::Passed), "{checks:#?}");
     host.driver.install(&up).await.unwrap();
     host.driver.verify(&up).await.unwrap();

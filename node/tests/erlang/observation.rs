@@ -5,9 +5,7 @@ use relupd_core::driver::{
     CheckResult, Condition, DriverError, Method, Observation, RollbackStrategy, Running, Transition,
 };
 use relupd_core::ids::Digest;
-use relupd_host::driver::backend::{
-    Installer as _, Preflight as _, Process as _, ReleaseStore as _, StagedRelease,
-};
+use relupd_host::driver::backend::{Installer as _, Process as _, StagedRelease};
 use rustix::process::Signal;
 use std::fs;
 use std::path::PathBuf;
@@ -74,7 +72,7 @@ async fn half_env_of_an_install_that_failed_early_is_seen_and_restarted() {
     assert_eq!(host.info()["version"], "0.1.0");
     assert_eq!(host.info()["greeting"], "hello from 0.2.0");
     assert_eq!(observed.version(), Some(&vsn("0.1.0")));
-    let checks = host.driver.preflight(&transition("0.1.0", "0.2.0", Method::Hot)).await.unwrap();
+    let checks = host.driver.checks.preflight(&transition("0.1.0", "0.2.0", Method::Hot)).await.unwrap();
     let half = checks.iter().find(|check| check.name.key() == "P13").unwrap();
     assert!(
         matches!(&half.result, CheckResult::Failed { reason, .. } if reason.contains("shop")),
@@ -115,7 +113,7 @@ async fn half_env_is_also_fixed_by_a_rollback() {
 async fn half_env_is_seen_where_a_release_changes_the_configuration_alone() {
     let host = Host::running("0.1.0").await;
     let staged = reconfigured(&host);
-    host.driver.place(&staged).await.unwrap();
+    host.driver.store.place(&staged).await.unwrap();
     let up = transition("0.1.0", "0.1.1", Method::Hot);
     assert!(matches!(host.driver.install(&up).await.unwrap_err(), DriverError::Failed { .. }));
     assert_eq!((&host.info()["version"], &host.info()["greeting"]), (&"0.1.0".into(), &"anew".into()));

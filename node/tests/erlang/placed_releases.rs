@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use relupd_core::ids::{Digest, ReleaseVersion};
-use relupd_otp::comparisons::{ComparisonError, Comparisons};
+use relupd_otp::relup::comparisons::{ComparisonError, Comparisons};
 use relupd_release::compare::{BuildInfo, Changes, Release, Upgrade};
 use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry, Mode};
 use relupd_release::relup::Scripts;

@@ -3,13 +3,13 @@
 use crate::support::{Host, transition, vsn};
 use relupd_core::driver::{Method, RollbackStrategy};
 use relupd_core::ids::Digest;
-use relupd_host::driver::backend::{Installer as _, Process as _, ReleaseStore as _, StagedRelease, Wanted};
+use relupd_host::driver::backend::{Installer as _, Process as _, StagedRelease, Wanted};
 use relupd_host::driver::removal::Removal;
 use std::fs;
 use std::sync::Arc;
 
 async fn remove(host: &Host, version: &str) -> Removal {
-    host.driver.remove(&vsn(version), Digest::of(version.as_bytes())).await.unwrap()
+    host.driver.store.remove(&vsn(version), Digest::of(version.as_bytes())).await.unwrap()
 }
 
 /// Another build with the version 0.2.0.
@@ -49,11 +49,11 @@ async fn a_version_that_is_used_again_is_judged_by_its_own_modules() {
     let (earlier, module) = (earlier_build(&host), "ebin/shop_counter.beam");
     let old = host.tree("0.1.0").join("lib/shop-0.1.0").join(module);
     fs::write(earlier.tree.join("lib/shop-0.2.0").join(module), fs::read(old).unwrap()).unwrap();
-    host.driver.place_for_plan(&earlier).await.unwrap();
+    host.driver.store.place_for_plan(&earlier).await.unwrap();
     // An observation reads the modules of every placed release.
     host.driver.observe().await.unwrap();
     let nothing: Wanted = Arc::new(|_| false);
-    host.driver.remove_unplanned(&nothing).await.unwrap();
+    host.driver.store.remove_unplanned(&nothing).await.unwrap();
     assert!(!host.tree("0.2.0").exists());
     upgrade(&host).await;
 }
@@ -67,6 +67,6 @@ async fn a_version_that_is_used_again_is_installed_with_its_own_applications() {
     let rel = fs::read_to_string(&path).unwrap();
     assert!(rel.contains("{shop,\"0.2.0\"}"), "{rel}");
     fs::write(&path, rel.replace("{shop,\"0.2.0\"}", "{shop,\"0.1.9\"}")).unwrap();
-    host.driver.place(&earlier).await.unwrap();
+    host.driver.store.place(&earlier).await.unwrap();
     upgrade(&host).await;
 }

@@ -5,7 +5,7 @@ use crate::elixir::samples;
 use crate::support::{Host, archive, get, transition, vsn};
 use relupd_core::driver::{Method, Transition};
 use relupd_core::ids::Digest;
-use relupd_host::driver::backend::{Installer as _, Process as _, ReleaseStore as _, StagedRelease};
+use relupd_host::driver::backend::{Installer as _, Process as _, StagedRelease};
 use relupd_host::service::{Service as _, ServiceState};
 use relupd_otp::launcher::proc::StartedVm;
 use std::collections::BTreeSet;
@@ -168,7 +168,7 @@ async fn compare(name: &str, command: &str, unpack: &Path, change: Trait) {
         tree: placed,
         whole: true,
     };
-    host.driver.place(&staged).await.unwrap();
+    host.driver.store.place(&staged).await.unwrap();
     let first = Transition { from: None, ..transition("0.1.0", "0.1.0", Method::First) };
     host.driver.install(&first).await.unwrap();
     host.driver.verify(&first).await.unwrap();

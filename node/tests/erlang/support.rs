@@ -5,7 +5,7 @@ use crate::placed_releases::PlacedReleases;
 use async_trait::async_trait;
 use relupd_core::driver::{Drained, Liveness, Method, Purge, Transition};
 use relupd_core::ids::{Digest, ReleaseVersion};
-use relupd_host::driver::backend::{Installer as _, Process as _, ReleaseStore as _, StagedRelease};
+use relupd_host::driver::backend::{Installer as _, Process as _, StagedRelease};
 use relupd_host::driver::start::AppUser;
 use relupd_host::service::{Launch, Service, ServiceError, ServiceState};
 use relupd_otp::driver::ErlangDriver;
@@ -193,8 +193,8 @@ impl Host {
 
     pub(crate) async fn place(&self, version: &str) {
         let staged = self.stage(version);
-        self.driver.place(&staged).await.unwrap();
-        assert!(self.driver.is_placed(&staged.version, &staged.manifest).await.unwrap());
+        self.driver.store.place(&staged).await.unwrap();
+        assert!(self.driver.store.is_placed(&staged.version, &staged.manifest).await.unwrap());
     }
 
     /// Unpacks a release as the store would. The digest of the version stands for that of the manifest.

@@ -58,12 +58,14 @@ impl<T: ?Sized> Deref for Locked<'_, T> {
 }
 
 impl Driver {
-    pub fn new<B>(backend: Arc<B>, steps: Steps, hooks: Option<Arc<AppHooks>>) -> Self
-    where
-        B: ReleaseFiles + ReleaseStore + Preflight + 'static,
-    {
-        let (files, checks) = (backend.clone(), backend.clone());
-        Self { files, checks, store: backend, steps, hooks, lock: Mutex::new(()), _workers: None }
+    pub fn new(
+        files: Arc<dyn ReleaseFiles>,
+        checks: Arc<dyn Preflight>,
+        store: Arc<dyn ReleaseStore>,
+        steps: Steps,
+        hooks: Option<Arc<AppHooks>>,
+    ) -> Self {
+        Self { files, checks, store, steps, hooks, lock: Mutex::new(()), _workers: None }
     }
 
     /// Cancels the app's background workers when the driver is dropped.

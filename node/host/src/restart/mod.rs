@@ -114,7 +114,7 @@ impl Backend for RestartDriver {
     fn into_driver(self: Arc<Self>, source: Arc<dyn SettingsSource>) -> Driver {
         let (steps, hooks) =
             (Steps::new(self.clone(), self.start_settings.clone(), source), self.settings.hooks.clone());
-        Driver::new(self, steps, hooks)
+        Driver::new(self.clone(), self.clone(), self, steps, hooks)
     }
 }
 

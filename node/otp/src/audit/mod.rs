@@ -1,4 +1,4 @@
-//! Finds security exposures in and around an app's VM. Facts come from the kernel and the VM, never from the
+//! Finds security exposures in and around an app's VM. VmDescription come from the kernel and the VM, never from the
 //! configuration. Evaluating them has no side effects.
 
 pub mod data_files;

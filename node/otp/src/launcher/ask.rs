@@ -9,7 +9,7 @@ use super::by_link;
 use super::erlexec::{PRIVATE, RESOLVER, SCRIPT_VARIABLES};
 use super::managed::ADDRESS_FLAG;
 use super::script::{SITE_FILES, ScriptKind, given_as};
-use crate::layout::{Layout, PointerFile, read_pointer};
+use crate::root::layout::{Layout, PointerFile, read_pointer};
 use relupd_core::ids::{AppName, ReleaseName, ReleaseVersion};
 use relupd_host::launcher::error::{LaunchError, io_error};
 use relupd_host::launcher::exec::execute;
@@ -81,7 +81,7 @@ pub fn ask(
         _ => {}
     }
     let tree = layout.tree(&version);
-    let script = match tree.is_whole(layout) {
+    let script = match tree.is_standalone(layout) {
         true => tree.root().join("bin").join(name.as_str()),
         false => layout.script_of(name, &version),
     };

@@ -7,7 +7,7 @@ use super::modules::LinkCode;
 use super::rehearsal::update_shared_files;
 use super::script::{ErlexecTask, Handover, StartScript};
 use super::{dumps, managed, slot};
-use crate::layout::{Layout, boot_stem, read_pointer};
+use crate::root::layout::{Layout, boot_stem, read_pointer};
 use relupd_core::ids::AppName;
 use relupd_host::driver::pointer::choose_version;
 use relupd_host::launcher::environment::start_with_settings;
@@ -27,7 +27,7 @@ pub fn launch(layout: &Layout, app: &AppName) -> Result<Infallible, LaunchError>
     start_with_settings(app, &SettingsFiles::new(layout.root(), layout.run()), &pointer.release)?;
     slot::start_with_own_port()?;
     let home = Home::find(layout.root(), app)?;
-    if !layout.tree(&pointer.release).is_whole(layout) {
+    if !layout.tree(&pointer.release).is_standalone(layout) {
         return launch_without_script(layout, &pointer, &home);
     }
     update_shared_files(layout, &pointer.release, &home)?;
@@ -49,11 +49,11 @@ fn launch_without_script(
 ) -> Result<Infallible, LaunchError> {
     let link = LinkCode::prepare();
     let mut link = link.map_err(|source| io_error("prepare", Path::new("the link's modules"), source))?;
-    let is_whole = layout.tree(&pointer.release).is_whole(layout);
-    let directory = if is_whole { home.directory() } else { layout.root() };
+    let is_standalone = layout.tree(&pointer.release).is_standalone(layout);
+    let directory = if is_standalone { home.directory() } else { layout.root() };
     let mut command = direct_command(layout, pointer, directory, &mut link)?;
     dumps::direct(&mut command, &home.private());
-    if is_whole {
+    if is_standalone {
         command.current_dir(home.directory()).env("HOME", home.variable());
     }
     let _inherited = slot::open_socket(&layout.slots())?;
@@ -89,7 +89,7 @@ fn direct_command(
         .env("RELEASE_VM_ARGS", &vm_args)
         .env("RELEASE_MODE", "embedded");
     // The release handler must use the root's RELEASES file, so an inherited RELDIR is never kept.
-    match tree.is_whole(layout) {
+    match tree.is_standalone(layout) {
         true => command.env("RELDIR", layout.releases()),
         false => command.env_remove("RELDIR"),
     };

@@ -1,6 +1,6 @@
 //! Translates start script commands into `relupctl` commands, for a VM that the script cannot reach.
 
-use crate::layout::{CONSOLE_SOCKET, Layout};
+use crate::root::layout::{CONSOLE_SOCKET, Layout};
 use relupd_core::ids::AppName;
 use relupd_host::launcher::error::{LaunchError, io_error};
 use std::env;

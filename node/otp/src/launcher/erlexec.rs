@@ -7,7 +7,7 @@ use super::modules::LinkCode;
 use super::render::{self, try_vm};
 use super::script::{ErlexecTask, HANDOVER, Handover, PROGRAM_VARIABLE, TEMPORARY_NAME};
 use super::{dumps, evaluate, identity, managed, slot};
-use crate::layout::Layout;
+use crate::root::layout::Layout;
 use relupd_host::launcher::error::{LaunchError, io_error};
 use relupd_host::launcher::exec::execute;
 use relupd_host::service::slots::SlotsFile;

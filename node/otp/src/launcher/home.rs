@@ -1,6 +1,6 @@
 //! The app's working directory and private files.
 
-use crate::layout::Layout;
+use crate::root::layout::Layout;
 use relupd_core::ids::AppName;
 use relupd_host::launcher::error::{LaunchError, io_error};
 use relupd_host::service::{STATE_DIRECTORIES, user};

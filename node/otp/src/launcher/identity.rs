@@ -6,7 +6,7 @@ use super::rehearsal::ScriptArgs;
 use super::render::{all_arguments, print_result};
 use super::script::ErlexecTask;
 use super::{managed, slot};
-use crate::peer_list::OwnAppIdentity;
+use crate::root::peer_list::OwnAppIdentity;
 use relupd_core::ids::Digest;
 use relupd_host::launcher::error::{LaunchError, io_error};
 use relupd_host::launcher::exec::{execute, this_program};

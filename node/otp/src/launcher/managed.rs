@@ -4,7 +4,7 @@ use super::arguments::{VmArguments, file_of, of_variable};
 use super::modules::LinkCode;
 use super::script::ErlexecTask;
 use super::slot;
-use crate::peer_list::OwnAppIdentity;
+use crate::root::peer_list::OwnAppIdentity;
 use relupd_core::spec::{DistributionMode, MODE_VARIABLE};
 use relupd_host::launcher::error::{LaunchError, io_error};
 use std::env;

@@ -2,8 +2,8 @@
 
 use super::home::Home;
 use super::script::{ErlexecTask, Handover, StartScript};
-use crate::layout::{Layout, START_ERL, read_pointer};
-use crate::writable;
+use crate::root::layout::{Layout, START_ERL, read_pointer};
+use crate::root::writable::merge::update_shared;
 use relupd_core::ids::{AppName, ReleaseVersion};
 use relupd_host::files::PathError;
 use relupd_host::launcher::error::{LaunchError, io_error};
@@ -18,7 +18,7 @@ pub(super) fn run_script(
     home: &Home,
     task: ErlexecTask,
 ) -> Result<(), LaunchError> {
-    if !layout.tree(version).is_whole(layout) {
+    if !layout.tree(version).is_standalone(layout) {
         return Ok(());
     }
     let Some(script) = StartScript::find(layout, version)? else { return Ok(()) };
@@ -51,7 +51,7 @@ pub(crate) fn update_shared_files(
     home: &Home,
 ) -> Result<(), LaunchError> {
     home.prune_removed(layout);
-    writable::update_shared(layout, version, home.data())
+    update_shared(layout, version, home.data())
         .map_err(|PathError { path, source }| io_error("update", &path, source))
 }
 

@@ -6,7 +6,7 @@ use super::arguments::{self, VmArguments, file_of};
 use super::home::Home;
 use super::script::ErlexecTask;
 use crate::helper::{HelperOutput, Stderr, clean_boot, run_vm};
-use crate::layout::Layout;
+use crate::root::layout::Layout;
 use relupd_core::ids::{AppName, ReleaseVersion};
 use relupd_host::launcher::error::{LaunchError, io_error};
 use relupd_release::fit::is_configuration;
@@ -115,7 +115,7 @@ pub fn render(
     ] {
         command.env(name, value);
     }
-    let mode = if tree.is_whole(layout) { Mode::Booted } else { Mode::AsShipped };
+    let mode = if tree.is_standalone(layout) { Mode::Booted } else { Mode::AsShipped };
     let completed = completed(config, tree.root(), &release, command, mode);
     home.make_private("render")?;
     match task {

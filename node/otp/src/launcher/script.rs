@@ -2,7 +2,7 @@
 
 use super::home::{Home, OF_SLOT_B};
 use super::slot;
-use crate::layout::{Layout, script_tree};
+use crate::root::layout::{Layout, script_tree};
 use relupd_core::ids::ReleaseVersion;
 use relupd_host::launcher::error::{LaunchError, io_error};
 use relupd_host::launcher::exec::{set_default, set_defaults};

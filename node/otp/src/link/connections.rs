@@ -20,7 +20,7 @@ pub enum LinkError {
     #[error("the VM did not answer within {0:?}")]
     TimedOut(Duration),
     #[error("the VM returned an error: {0}")]
-    Failed(String),
+    Failed(String, FailureKind),
     #[error("unexpected response from the VM to {request}: {answer}")]
     Malformed { request: &'static str, answer: String },
     #[error("cannot listen on {path}")]
@@ -31,21 +31,51 @@ pub enum LinkError {
     },
 }
 
-pub(crate) struct Request {
+/// What an error from the VM means. Callers decide by this, and only display the text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FailureKind {
+    /// A process stayed suspended past `max_suspend`, or a `code_change` timed out in OTP.
+    Stuck,
+    /// The console session no longer exists.
+    SessionEnded,
+    /// An older relupd started the VM, and its link does not know the request.
+    UnknownRequest,
+    Other,
+}
+
+impl LinkError {
+    /// The VM prints its errors to a bounded depth, with pids and funs, so they cannot be parsed back into terms.
+    pub(super) fn from_vm(printed: String) -> Self {
+        let kind = match printed.as_str() {
+            "ended" => FailureKind::SessionEnded,
+            text if text.contains("{still_suspended,") => FailureKind::Stuck,
+            text if text.contains("{timeout,{sys,change_code") => FailureKind::Stuck,
+            text if text.contains("function_clause") => FailureKind::UnknownRequest,
+            _ => FailureKind::Other,
+        };
+        Self::Failed(printed, kind)
+    }
+
+    pub(crate) const fn other(reason: String) -> Self {
+        Self::Failed(reason, FailureKind::Other)
+    }
+}
+
+pub(crate) struct VmRequest {
     pub(crate) term: Term,
     pub(crate) answer: oneshot::Sender<Result<Term, LinkError>>,
 }
 
 #[derive(Clone)]
-pub(crate) struct Connection {
+pub(crate) struct VmConnection {
     pub boot_nonce: BootNonce,
-    pub requests: mpsc::Sender<Request>,
+    pub requests: mpsc::Sender<VmRequest>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Vms {
     pub(super) current: Slot,
-    pub(super) each: [(Option<Connection>, Liveness); 2],
+    pub(super) each: [(Option<VmConnection>, Liveness); 2],
 }
 
 /// Holds the [`Vms`], and publishes the current VM's liveness whenever it changes.
@@ -65,9 +95,9 @@ impl VmRegistry {
     }
 }
 
-impl std::fmt::Debug for Connection {
+impl std::fmt::Debug for VmConnection {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Connection").field("boot_nonce", &self.boot_nonce).finish_non_exhaustive()
+        f.debug_struct("VmConnection").field("boot_nonce", &self.boot_nonce).finish_non_exhaustive()
     }
 }
 

@@ -4,8 +4,8 @@
 mod connections;
 mod socket;
 
-pub use connections::LinkError;
-use connections::{Connection, Request, VmRegistry, Vms, name_of};
+pub use connections::{FailureKind, LinkError};
+use connections::{VmConnection, VmRegistry, VmRequest, Vms, name_of};
 use relupd_core::driver::Liveness;
 use relupd_core::ids::BootNonce;
 use relupd_core::slots::Slot;
@@ -74,7 +74,7 @@ impl Link {
         self.pinned.unwrap_or_else(|| self.board.vms.borrow().current)
     }
 
-    fn connection<'v>(&self, vms: &'v Vms) -> Option<&'v Connection> {
+    fn connection<'v>(&self, vms: &'v Vms) -> Option<&'v VmConnection> {
         self.pinned.unwrap_or(vms.current).of(&vms.each).0.as_ref()
     }
 
@@ -140,14 +140,14 @@ impl Link {
         let connection = self.connection(&self.board.vms.borrow()).cloned().ok_or(LinkError::Absent)?;
         let (answer, answered) = oneshot::channel();
         let asked = async {
-            connection.requests.send(Request { term, answer }).await.map_err(|_| LinkError::Gone)?;
+            connection.requests.send(VmRequest { term, answer }).await.map_err(|_| LinkError::Gone)?;
             answered.await.map_err(|_| LinkError::Gone)?
         };
         let answer = timeout(limit, asked).await.map_err(|_| LinkError::TimedOut(limit))?;
         fail_point::step("answered", &name).await;
         // A crash reason may contain the entire state of a process.
         answer.map_err(|error| match error {
-            LinkError::Failed(reason) => LinkError::Failed(self.redactor.mask(&reason)),
+            LinkError::Failed(reason, kind) => LinkError::Failed(self.redactor.mask(&reason), kind),
             error => error,
         })
     }

@@ -1,7 +1,7 @@
 //! The link's socket: accepts the app's VM, and carries requests and answers in frames.
 
-use super::connections::{Connection, LinkError, Request, VmRegistry, name_of};
-use crate::vm::answers::{Facts, as_text, tagged};
+use super::connections::{LinkError, VmConnection, VmRegistry, VmRequest, name_of};
+use crate::vm::answers::{VmDescription, as_text, tagged};
 use bytes::Bytes;
 use futures::{SinkExt, StreamExt};
 use relupd_core::driver::Liveness;
@@ -114,7 +114,7 @@ impl Acceptor {
 
         self.refused.send_replace(None);
         let (requests, received) = mpsc::channel(16);
-        let connection = Connection { boot_nonce: facts.boot_nonce.clone(), requests: requests.clone() };
+        let connection = VmConnection { boot_nonce: facts.boot_nonce.clone(), requests: requests.clone() };
         let (slot, boot_nonce) = (self.slot, facts.boot_nonce);
         info!(%boot_nonce, os_pid = facts.os_pid, life = %slot, "link: VM connected");
         let up = Liveness::Up { boot_nonce: boot_nonce.clone() };
@@ -123,7 +123,7 @@ impl Acceptor {
         let end = exchange(frames, received).await;
 
         // A newer connection may have taken over while this one was closing.
-        let mine = |connection: &Connection| connection.requests.same_channel(&requests);
+        let mine = |connection: &VmConnection| connection.requests.same_channel(&requests);
         self.board.change(|vms| {
             let vm = &mut vms.each[slot as usize];
             if vm.0.as_ref().is_some_and(mine) {
@@ -139,11 +139,11 @@ fn decode(frame: &[u8]) -> Option<Term> {
     external::decode(frame).inspect_err(|reason| debug!(%reason, "link: cannot decode a frame")).ok()
 }
 
-fn hello(frame: &[u8]) -> Option<Facts> {
+fn hello(frame: &[u8]) -> Option<VmDescription> {
     let term = decode(frame)?;
     match term.as_tuple()? {
         [tag, protocol, facts] if tag.as_atom() == Some("hello") && protocol.as_u64() == Some(PROTOCOL) => {
-            Facts::parse(facts)
+            VmDescription::parse(facts)
         }
         _ => None,
     }
@@ -185,7 +185,7 @@ struct PendingRequest {
 /// Exchanges requests and responses until the connection closes. Dropping the pending requests notifies their callers.
 async fn exchange(
     mut frames: Framed<UnixStream, LengthDelimitedCodec>,
-    mut requests: mpsc::Receiver<Request>,
+    mut requests: mpsc::Receiver<VmRequest>,
 ) -> End {
     let mut pending: HashMap<u64, PendingRequest> = HashMap::new();
     let mut next = 0_i32;
@@ -208,7 +208,7 @@ async fn exchange(
                 None => return End::ByVm("end of file"),
             },
             request = requests.recv() => {
-                let Some(Request { term, answer }) = request else { return End::ByDaemon("link closed") };
+                let Some(VmRequest { term, answer }) = request else { return End::ByDaemon("link closed") };
                 next = next.wrapping_add(1) & i32::MAX;
                 let name = name_of(&term);
                 let numbered = Term::Tuple(vec![Term::atom("request"), Term::Integer(next.into()), term]);
@@ -237,7 +237,7 @@ fn reply(frame: &[u8]) -> Option<(u64, Result<Term, LinkError>)> {
     }
     let answer = match (tagged(result, "ok"), tagged(result, "error")) {
         (Some(answer), _) => Ok(answer.clone()),
-        (None, Some(reason)) => Err(LinkError::Failed(as_text(reason)?)),
+        (None, Some(reason)) => Err(LinkError::from_vm(as_text(reason)?)),
         (None, None) => return None,
     };
     Some((number.as_u64()?, answer))
@@ -267,6 +267,23 @@ mod tests {
             assert!(matches!(answer, Err(LinkError::Malformed { .. })));
         }
         assert!(reply(b"\x83\x6c\xff\xff\xff\xff\x6a").is_none());
+    }
+
+    #[test]
+    fn an_error_is_classified_when_it_arrives() {
+        use crate::link::FailureKind::{Other, SessionEnded, Stuck, UnknownRequest};
+        for (printed, expected) in [
+            ("{still_suspended,code_change,{<0.9.0>,...}}", Stuck),
+            ("{error,{code_change_failed,<0.9.0>,shop,1,{timeout,{sys,change_code,[...]}}}}", Stuck),
+            ("ended", SessionEnded),
+            ("{error,function_clause}", UnknownRequest),
+            ("{error,suspended}", Other),
+        ] {
+            let error = Term::Tuple(vec![Term::atom("error"), Term::Binary(printed.into())]);
+            let frame = external::encode(&Term::Tuple(vec![Term::atom("reply"), Term::Integer(1), error]));
+            let (_, answer) = reply(&frame).unwrap();
+            assert!(matches!(answer, Err(LinkError::Failed(_, kind)) if kind == expected), "{printed}");
+        }
     }
 
     #[test]

@@ -6,8 +6,11 @@
 
 use super::redirect;
 use super::redirect::permit::Permit;
-use crate::driver::{ErlangDriver, from_link};
+use crate::error::{Result, from_link};
+use crate::instance::slots::SlotRecord;
 use crate::link::LinkError;
+use crate::root::release_root::ReleaseRoot;
+use crate::settings::ErlangSettings;
 use crate::vm::VmClient;
 use nix::libc;
 use nix::sys::socket::{setsockopt, sockopt::AttachReusePortCbpf};
@@ -16,7 +19,7 @@ use relupd_core::driver::DriverError;
 use relupd_core::slots::Slot;
 use relupd_core::spec::{ListenBy, Listening};
 use relupd_host::files::{AtPath as _, blocking};
-use relupd_host::service::ServiceState;
+use relupd_host::service::{Service, ServiceState};
 use relupd_sys::durable;
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 use std::fs::{self, Permissions};
@@ -27,28 +30,39 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
+use tokio::sync::{Mutex, watch};
 
 const WHAT: &str = "steer connections";
 
 /// For a local connection.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-impl ErlangDriver {
-    pub(super) fn vm_of(&self, slot: Slot) -> VmClient {
-        VmClient::new(self.link.of(slot))
-    }
+pub struct Steering {
+    pub(crate) settings: Arc<ErlangSettings>,
+    pub(crate) vm: VmClient,
+    /// The service manager of both slots.
+    pub(crate) both: Arc<dyn Service>,
+    pub(crate) root: Arc<ReleaseRoot>,
+    pub(crate) slots: Arc<SlotRecord>,
+    /// The slot that the kernel was last configured to send new connections to, if known.
+    pub(crate) steered: Mutex<Option<Slot>>,
+    /// The error from the last redirect step (which runs as root), if it failed.
+    pub(crate) redirect_failure: watch::Sender<Option<String>>,
+}
 
+impl Steering {
     /// Does nothing if this daemon has already steered traffic to the serving slot.
-    pub(super) async fn steer(&self) -> Result<(), DriverError> {
+    pub(crate) async fn steer(&self) -> Result<()> {
         let mut steered = self.steered.lock().await;
-        let slot = self.slots().await?.serving();
+        let slot = self.slots.read().await?.serving();
         if *steered == Some(slot) {
             return Ok(());
         }
         *steered = None;
-        let (vm, link_error) = (self.vm_of(slot), |error| from_link(WHAT, error));
+        let (vm, link_error) = (self.vm.of(slot), |error| from_link(WHAT, error));
         match vm.listening().await.map_err(link_error)? {
             Some(Listening { by: ListenBy::Socket, address, .. }) => {
                 self.redirect_to(None).await?;
@@ -67,7 +81,7 @@ impl ErlangDriver {
     }
 
     /// Steers unconditionally, because the VM or the kernel's rules may have changed.
-    pub async fn force_steer(&self) -> Result<(), DriverError> {
+    pub async fn force_steer(&self) -> Result<()> {
         *self.steered.lock().await = None;
         self.steer().await
     }
@@ -81,10 +95,10 @@ impl ErlangDriver {
 
     /// Whether the last attempt failed, or the serving instance accepts connections on its own port while the app's
     /// address refuses them. Reloading a firewall usually removes all rules.
-    pub async fn has_lost_redirect(&self) -> bool {
+    pub(crate) async fn has_lost_redirect(&self) -> bool {
         let Some(slot) = *self.steered.lock().await else { return true };
         let Ok(Some(Listening { by: ListenBy::Redirect, address, ports, .. })) =
-            self.vm_of(slot).listening().await
+            self.vm.of(slot).listening().await
         else {
             return false;
         };
@@ -99,7 +113,7 @@ impl ErlangDriver {
         !opens(address.port()).await && opens(*slot.of(&ports)).await
     }
 
-    pub(crate) async fn redirect_to(&self, to: Option<(Permit, Slot)>) -> Result<(), DriverError> {
+    pub(crate) async fn redirect_to(&self, to: Option<(Permit, Slot)>) -> Result<()> {
         if to.is_none() && !self.has_redirect() {
             return Ok(());
         }
@@ -124,19 +138,19 @@ impl ErlangDriver {
             };
             blocking(WHAT, write).await?;
         }
-        Ok(self.both.redirect(self.instance()).await?)
+        Ok(self.both.redirect(self.settings.app.as_str()).await?)
     }
 
     /// The kernel numbers the sockets of an address from 0, in the order in which they started listening.
-    async fn prefer_socket(&self, vm: &VmClient, slot: Slot, address: SocketAddr) -> Result<(), DriverError> {
-        let is_younger = match (self.state_of(slot).await?, self.state_of(slot.other()).await?) {
+    async fn prefer_socket(&self, vm: &VmClient, slot: Slot, address: SocketAddr) -> Result<()> {
+        let is_younger = match (self.slots.state_of(slot).await?, self.slots.state_of(slot.other()).await?) {
             (
                 ServiceState::Running { start_time: own, .. },
                 ServiceState::Running { start_time: other, .. },
             ) => own > other,
             (ServiceState::Stopped, _) | (_, ServiceState::Stopped) => false,
         };
-        let path = self.layout.lending();
+        let path = self.root.layout.lending();
         let io = |source| DriverError::Io { what: WHAT, path: path.clone(), source };
         let inbox = open_inbox(&path).map_err(io)?;
         vm.serve(Some(&path)).await.map_err(|error: LinkError| from_link(WHAT, error))?;

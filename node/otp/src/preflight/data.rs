@@ -1,15 +1,21 @@
 //! `node-name`, `data-files` and `adopted-variables`: the next VM keeps the running VM's data and variables.
 
 use super::WHAT;
+use super::files::check_peer_list;
 use crate::audit::data_files::{DataFile, DataKind};
-use crate::driver::ErlangDriver;
+use crate::configuration::Renderer;
+use crate::error::Result;
 use crate::launcher::identity::{Identity, node_name};
 use crate::launcher::inspect::Holdings;
 use crate::launcher::rehearsal::ScriptArgs;
-use crate::layout::Layout;
+use crate::queries::app_vm::AppVm;
+use crate::root::layout::Layout;
+use crate::root::release_root::ReleaseRoot;
+use crate::settings::ErlangSettings;
+use crate::vm::VmClient;
 use relupd_core::chain;
 use relupd_core::checks::CheckName;
-use relupd_core::driver::{Check, CheckResult, DriverError};
+use relupd_core::driver::{Check, CheckResult};
 use relupd_core::ids::{Digest, ReleaseVersion};
 use relupd_core::slots::Slot;
 use relupd_core::spec::DistributionMode;
@@ -21,11 +27,13 @@ use relupd_host::launcher::task::HostArgs;
 use relupd_host::service::foreign::ForeignProcess;
 use relupd_host::service::job::Job;
 use relupd_host::service::slots::SLOT_VARIABLE;
-use relupd_host::service::{ServiceState, process, user};
+use relupd_host::service::{Service, ServiceState, process, user};
+use relupd_host::settings::app::AppSettings;
 use relupd_host::variables::is_ordinary;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Both are long, because a busy host must not turn a check off.
@@ -41,16 +49,27 @@ const MAX_LEN: usize = 350;
 /// The release files that can set the VM's node name.
 const NAMING_FILES: [&str; 3] = ["vm.args", "vm.args.src", "env.sh"];
 
-impl ErlangDriver {
-    pub(crate) async fn check_data(&self, next: &NextStart<'_>) -> Result<Vec<Check>, DriverError> {
+pub(crate) struct DataChecks {
+    pub(crate) settings: Arc<ErlangSettings>,
+    pub(crate) vm: VmClient,
+    pub(crate) service: Arc<dyn Service>,
+    pub(crate) start_settings: Arc<AppSettings>,
+    pub(crate) app_vm: AppVm,
+    pub(crate) root: Arc<ReleaseRoot>,
+    pub(crate) renderer: Arc<Renderer>,
+}
+
+impl DataChecks {
+    pub(crate) async fn run(&self, next: &NextStart<'_>) -> Result<Vec<Check>> {
         let Some(from) = next.transition.old_version() else { return Ok(Vec::new()) };
-        let state = self.service.state(self.instance()).await?;
-        let foreign = foreign_vm(self.layout.root(), &state).await?;
+        let state = self.service.state(self.settings.app.as_str()).await?;
+        let foreign = foreign_vm(self.root.layout.root(), &state).await?;
         let pid = match state {
             ServiceState::Running { pid, .. } => Some(pid),
             ServiceState::Stopped => foreign.as_ref().map(|found| found.identity.pid),
         };
-        let (layout, versions) = (self.layout.clone(), [from.clone(), next.transition.to.version.clone()]);
+        let (layout, versions) =
+            (self.root.layout.clone(), [from.clone(), next.transition.to.version.clone()]);
         // A start script may have side effects, so run it only if its result can differ.
         let may_differ = next.transition.changes_settings()
             || foreign.is_some()
@@ -93,7 +112,7 @@ impl ErlangDriver {
         if let Ok(Ok(held)) = blocking(WHAT, move || Ok(Holdings::of(pid))).await {
             return Ok(held);
         }
-        match self.app_vm().inspect(pid, INSPECT_TIMEOUT).await {
+        match self.app_vm.inspect(pid, INSPECT_TIMEOUT).await {
             Ok(facts) => Ok(facts.holdings),
             // A VM that has exited in the meantime holds nothing.
             Err(_) if process::arguments(pid).len() <= 1 => Ok(Holdings::default()),
@@ -103,7 +122,7 @@ impl ErlangDriver {
 
     async fn identify(&self, next: &NextStart<'_>) -> Result<Identity, String> {
         let job = self.identify_job(next).await.map_err(|error| chain(&error))?;
-        let _lock = self.rendering.lock().await;
+        let _lock = self.renderer.rendering.lock().await;
         let output = self
             .service
             .job(job, SCRIPT_TIMEOUT)
@@ -112,13 +131,13 @@ impl ErlangDriver {
         let identity =
             Identity::read(&output).ok_or_else(|| "the start script did not start a VM".to_owned())?;
         Ok(match &next.node_name {
-            Some(name) => Identity { name: self.link.slot().node_name(name), ..identity },
+            Some(name) => Identity { name: self.vm.link.slot().node_name(name), ..identity },
             None => identity,
         })
     }
 
     /// The other slot has a different node name by design, so the next start is tried in the current slot.
-    async fn identify_job(&self, next: &NextStart<'_>) -> Result<Job, DriverError> {
+    async fn identify_job(&self, next: &NextStart<'_>) -> Result<Job> {
         let (mut environment, mut of_host) = (self.settings.environment.clone(), Vec::<OsString>::new());
         let mut network = next.settings.as_ref().map(|settings| settings.network.clone()).unwrap_or_default();
         if next.node_name.is_some() {
@@ -134,13 +153,13 @@ impl ErlangDriver {
                 None => of_host.extend(HostArgs::of(settings.host)),
             }
         }
-        if let Some(listening) = network.listening.filter(|_| self.link.slot() == Slot::B) {
+        if let Some(listening) = network.listening.filter(|_| self.vm.link.slot() == Slot::B) {
             environment
                 .extend(listening.of_b.into_iter().chain([(SLOT_VARIABLE.to_owned(), Slot::B.to_string())]));
         }
         if network.distribution.has_tls() {
             // Waits for a peer list that has not arrived yet.
-            self.check_peer_list().await;
+            check_peer_list(&self.root).await;
         }
         let script = ScriptArgs {
             app: self.settings.app.clone(),
@@ -154,7 +173,7 @@ impl ErlangDriver {
             reads_variables: !of_host.is_empty(),
             arguments: ["identify".into()].into_iter().chain(script.words()).chain(of_host).collect(),
             environment: environment.into_iter().map(|(name, value)| (name.into(), value.into())).collect(),
-            user: self.jobs_user(),
+            user: self.settings.jobs_user(),
             ..Job::default()
         })
     }
@@ -163,7 +182,10 @@ impl ErlangDriver {
 fn name_may_differ(layout: &Layout, versions: &[ReleaseVersion; 2]) -> bool {
     let [from, to] = versions.each_ref().map(|version| {
         let tree = layout.tree(version);
-        (tree.is_whole(layout), NAMING_FILES.map(|name| std::fs::read(tree.release(version).join(name)).ok()))
+        (
+            tree.is_standalone(layout),
+            NAMING_FILES.map(|name| std::fs::read(tree.release(version).join(name)).ok()),
+        )
     });
     from != to
 }
@@ -267,11 +289,9 @@ fn kept_variables(had: &BTreeMap<String, Digest>, next: &Identity) -> Vec<CheckR
         .collect();
     let mut reasons: Vec<String> = Vec::new();
     for (what, names) in [("dropped", dropped), ("changed", changed), ("added", added)] {
+        let first = reasons.len();
         for name in names {
-            match reasons
-                .last_mut()
-                .filter(|last| last.starts_with(what) && last.len() + name.len() < MAX_LEN)
-            {
+            match reasons[first..].last_mut().filter(|last| last.len() + name.len() < MAX_LEN) {
                 Some(last) => last.extend([", ", name]),
                 None => reasons.push(format!("{what}: {name}")),
             }

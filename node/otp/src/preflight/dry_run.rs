@@ -1,14 +1,17 @@
 //! Preflight checks for a transition that is planned but not yet prepared. Host checks run as usual. Checks of the
 //! target need its files; without them they are unknown, which is neither a pass nor a failure.
 
+use super::checker::Checker;
+use super::files::{check_boot, check_new_vm_name};
+use super::host::permissions_and_space;
 use super::hot::OF_SHIPPED_RELUP;
-use super::{CheckedFor, WHAT, check_position, registered_releases};
-use crate::disk::RegisteredReleases;
-use crate::driver::ErlangDriver;
-use crate::host_checks;
-use crate::observe::{Sources, VmState, classify};
+use super::state::{check_position, registered_releases};
+use super::{CheckedFor, WHAT};
+use crate::error::Result;
+use crate::observe::classify::{RawState, VmState, classify};
+use crate::root::disk::RegisteredReleases;
 use relupd_core::checks::{CheckName, verdict};
-use relupd_core::driver::{Condition, DriverError, Method, PlannedCheck, Transition};
+use relupd_core::driver::{Condition, Method, PlannedCheck, Transition};
 use relupd_host::driver::backend::PlannedTransition;
 use relupd_host::driver::checks::check;
 use relupd_host::files::{blocking, exists};
@@ -22,44 +25,41 @@ const LEFT_FOR_LATER: &str =
 
 const NOT_HERE: &str = "not known yet: the release is not on this node";
 
-impl ErlangDriver {
-    pub(crate) async fn planned_checks(
-        &self,
-        planned: &PlannedTransition,
-    ) -> Result<Vec<PlannedCheck>, DriverError> {
+impl Checker {
+    pub(crate) async fn planned_checks(&self, planned: &PlannedTransition) -> Result<Vec<PlannedCheck>> {
         let transition = &planned.transition;
         // A new spec opens a new link, and the VM needs a moment to reconnect.
-        if self.service.state(self.instance()).await? != ServiceState::Stopped {
-            let _or_unknown = self.link.connected(None, RECONNECTS_WITHIN).await;
+        if self.service.state(self.settings.app.as_str()).await? != ServiceState::Stopped {
+            let _or_unknown = self.vm.link.connected(None, RECONNECTS_WITHIN).await;
         }
-        // This comes first, because the release may be placed while `sources` waits for a slow VM.
-        let is_placed = self.placed(&transition.to.version, &planned.manifest).await?;
-        let sources = self.sources().await?;
-        let is_known = !matches!(sources.process, VmState::Answers(_))
-            || self.handler_knows(&transition.to.version).await?;
+        // This comes first, because the release may be placed while `raw_state` waits for a slow VM.
+        let is_placed = self.root.placed(&transition.to.version, &planned.manifest).await?;
+        let raw = self.observer.raw_state().await?;
+        let is_known = !matches!(raw.process, VmState::Answers(_))
+            || self.observer.handler_knows(&transition.to.version).await?;
         if is_known && is_placed {
-            return self.dry_run_placed(&sources, planned).await;
+            return self.dry_run_placed(&raw, planned).await;
         }
-        let registered = registered_releases(&sources);
+        let registered = registered_releases(&raw);
         let mut found = vec![unknown(CheckName::PLACED)];
         if let Some(from) = transition.old_version() {
-            found.push(self.check_boot(from).await?.into());
+            found.push(check_boot(&self.root, from).await?.into());
         }
         found.push(unknown(CheckName::boot_files(&transition.to.version)));
-        found.extend(dry_run_position(&sources, transition));
+        found.extend(dry_run_position(&raw, transition));
         found.push(unknown(CheckName::LIBRARIES));
         found.push(self.dry_run_permissions(planned, &registered).await?);
-        if !self.required_hardening(Some(planned)).is_empty() {
+        if !self.required_hardening(CheckedFor::Plan(planned)).is_empty() {
             found.push(unknown(CheckName::HARDENED));
         }
         found.push(unknown(CheckName::SMOKE_BOOT));
-        found.extend(self.check_new_vm_name(transition.old_version()).await?.map(PlannedCheck::from));
+        found.extend(check_new_vm_name(&self.root, transition.old_version()).await?.map(PlannedCheck::from));
         if let (Method::Hot, Some(from)) = (transition.method, transition.old_version()) {
-            if !matches!(self.derived(from, &transition.to.version).await, Ok(None)) {
+            if !matches!(self.relups.derived(from, &transition.to.version).await, Ok(None)) {
                 found.push(unknown(CheckName::DERIVED));
                 return Ok(found);
             }
-            found.push(self.check_handler(&sources).await?.into());
+            found.push(self.hot_checks.check_handler(&raw).await?.into());
             add_missing_hot_checks(&mut found, NOT_HERE);
         }
         Ok(found)
@@ -67,15 +67,11 @@ impl ErlangDriver {
 
     /// Runs all checks except those that have side effects in the VM or depend on a failing check. The rollout runs
     /// those while it prepares.
-    async fn dry_run_placed(
-        &self,
-        sources: &Sources,
-        planned: &PlannedTransition,
-    ) -> Result<Vec<PlannedCheck>, DriverError> {
+    async fn dry_run_placed(&self, raw: &RawState, planned: &PlannedTransition) -> Result<Vec<PlannedCheck>> {
         let PlannedTransition { transition, spec, .. } = planned;
         let environment = spec.as_deref().map_or(&self.settings.environment, |spec| &spec.environment);
-        let checks = self.checks_of(sources, transition, environment, CheckedFor::Plan(planned)).await?;
-        let position = dry_run_position(sources, transition);
+        let checks = self.checks_of(raw, transition, environment, CheckedFor::Plan(planned)).await?;
+        let position = dry_run_position(raw, transition);
         let is_of_these = |check: &PlannedCheck| position.iter().any(|found| found.name == check.name);
         let mut found: Vec<_> = checks.into_iter().filter(|check| !is_of_these(check)).collect();
         found.extend(position);
@@ -91,8 +87,8 @@ impl ErlangDriver {
         &self,
         planned: &PlannedTransition,
         registered: &RegisteredReleases,
-    ) -> Result<PlannedCheck, DriverError> {
-        let (layout, user, incoming) = (self.layout.clone(), self.settings.user.clone(), planned.size);
+    ) -> Result<PlannedCheck> {
+        let (layout, user, incoming) = (self.root.layout.clone(), self.settings.user.clone(), planned.size);
         let from = planned
             .transition
             .old_version()
@@ -103,13 +99,13 @@ impl ErlangDriver {
                 return Ok(None);
             }
             let placed = from.as_ref().map(|(entry, version)| (entry, version));
-            host_checks::permissions_and_space(&layout, placed, user.as_ref(), incoming).map(Some)
+            permissions_and_space(&layout, placed, user.as_ref(), incoming).map(Some)
         })
         .await?;
         Ok(match result {
             Some(result) => check(CheckName::PERMISSIONS, result).into(),
             None => {
-                let root = self.layout.root().display();
+                let root = self.root.layout.root().display();
                 let reason = format!("{root} does not exist yet; the rollout will create it");
                 PlannedCheck::unknown(CheckName::PERMISSIONS, &reason)
             }
@@ -118,12 +114,12 @@ impl ErlangDriver {
 }
 
 /// `current-version` and `clean-state`. Both are unknown if the running version is, since a rollout would check again.
-fn dry_run_position(sources: &Sources, transition: &Transition) -> Vec<PlannedCheck> {
-    match classify(sources).condition {
+fn dry_run_position(raw: &RawState, transition: &Transition) -> Vec<PlannedCheck> {
+    match classify(raw).condition {
         Condition::Unknown { reason } => [CheckName::POINTERS_AGREE, CheckName::CLEAN_STATE]
             .map(|name| PlannedCheck::unknown(name, &reason))
             .into(),
-        _ => check_position(sources, transition).into_iter().map(PlannedCheck::from).collect(),
+        _ => check_position(raw, transition).into_iter().map(PlannedCheck::from).collect(),
     }
 }
 

@@ -2,63 +2,63 @@
 
 use super::WHAT;
 use crate::audit::{CLOSE_DISTRIBUTION, Exposure, open_epmd};
-use crate::driver::ErlangDriver;
-use crate::peer_list::OwnAppIdentity;
-use crate::start_files;
+use crate::configuration::start_files;
+use crate::error::Result;
+use crate::queries::app_vm::AppVm;
+use crate::root::peer_list::OwnAppIdentity;
+use crate::root::release_root::ReleaseRoot;
 use relupd_core::chain;
 use relupd_core::checks::CheckName;
-use relupd_core::driver::{Check, CheckResult, DriverError, Transition};
+use relupd_core::driver::{Check, CheckResult, Transition};
 use relupd_host::driver::checks::{check, failed};
 use relupd_host::files::blocking;
 use relupd_host::settings::start::Environment;
 
-impl ErlangDriver {
-    /// Checks the running VM, and predicts the next one from the target's files and its environment, `next`.
-    pub(super) async fn exposure_checks(
-        &self,
-        transition: &Transition,
-        next: &Environment,
-    ) -> Result<Vec<Check>, DriverError> {
-        let (layout, to, environment) =
-            (self.layout.clone(), transition.to.version.clone(), self.settings.environment.clone());
-        let (from, next) = (transition.old_version().cloned(), next.clone());
-        let (opened, opens, identity) = blocking(WHAT, move || {
-            Ok((
-                from.as_ref()
-                    .is_some_and(|from| start_files::opens_distribution(&layout, from, &environment)),
-                start_files::opens_distribution(&layout, &to, &next),
-                OwnAppIdentity::read(&layout.peer_list(), layout.slots().current()).ok(),
-            ))
-        })
-        .await?;
-        let unknown = |why: &str| CheckResult::Warning { reason: format!("cannot be checked: {why}") };
-        let (closed, private) = match self.app_vm().facts().await {
-            Ok(Some(facts)) => {
-                let mut open = facts.open_distribution();
-                let uses_epmd =
-                    facts.distribution.as_ref().map_or(facts.process.is_named, |dist| !dist.plain.is_empty());
-                open.extend(open_epmd(&facts.process.epmd).filter(|_| uses_epmd));
-                let problem =
-                    facts.distribution.as_ref().err().filter(|_| open.is_empty() && facts.process.is_named);
-                (
-                    problem.map_or_else(|| result_of(&open), |why| unknown(why)),
-                    Some(result_of(&facts.open_files())),
-                )
-            }
-            Ok(None) => (CheckResult::Passed, None),
-            Err(error) => (unknown(&chain(&error)), None),
-        };
-        let closed = match closed {
-            // If the running VM is closed although its files also open it, the host's variables override them.
-            CheckResult::Passed if opens && (private.is_none() || !opened || identity.is_some()) => failed(
-                format!("{} starts distribution on all addresses without TLS", transition.to.version),
-                CLOSE_DISTRIBUTION,
-            ),
-            result => result,
-        };
-        let private = private.map(|result| check(CheckName::PRIVATE, result));
-        Ok([check(CheckName::CLOSED, closed)].into_iter().chain(private).collect())
-    }
+/// Checks the running VM, and predicts the next one from the target's files and its environment, `next`.
+pub(crate) async fn exposure_checks(
+    root: &ReleaseRoot,
+    app_vm: &AppVm,
+    transition: &Transition,
+    next: &Environment,
+) -> Result<Vec<Check>> {
+    let (layout, to, environment) =
+        (root.layout.clone(), transition.to.version.clone(), root.settings.environment.clone());
+    let (from, next) = (transition.old_version().cloned(), next.clone());
+    let (opened, opens, identity) = blocking(WHAT, move || {
+        Ok((
+            from.as_ref().is_some_and(|from| start_files::opens_distribution(&layout, from, &environment)),
+            start_files::opens_distribution(&layout, &to, &next),
+            OwnAppIdentity::read(&layout.peer_list(), layout.slots().current()).ok(),
+        ))
+    })
+    .await?;
+    let unknown = |why: &str| CheckResult::Warning { reason: format!("cannot be checked: {why}") };
+    let (closed, private) = match app_vm.facts().await {
+        Ok(Some(facts)) => {
+            let mut open = facts.open_distribution();
+            let uses_epmd =
+                facts.distribution.as_ref().map_or(facts.process.is_named, |dist| !dist.plain.is_empty());
+            open.extend(open_epmd(&facts.process.epmd).filter(|_| uses_epmd));
+            let problem =
+                facts.distribution.as_ref().err().filter(|_| open.is_empty() && facts.process.is_named);
+            (
+                problem.map_or_else(|| result_of(&open), |why| unknown(why)),
+                Some(result_of(&facts.open_files())),
+            )
+        }
+        Ok(None) => (CheckResult::Passed, None),
+        Err(error) => (unknown(&chain(&error)), None),
+    };
+    let closed = match closed {
+        // If the running VM is closed although its files also open it, the host's variables override them.
+        CheckResult::Passed if opens && (private.is_none() || !opened || identity.is_some()) => failed(
+            format!("{} starts distribution on all addresses without TLS", transition.to.version),
+            CLOSE_DISTRIBUTION,
+        ),
+        result => result,
+    };
+    let private = private.map(|result| check(CheckName::PRIVATE, result));
+    Ok([check(CheckName::CLOSED, closed)].into_iter().chain(private).collect())
 }
 
 fn result_of(open: &[Exposure]) -> CheckResult {

@@ -1,10 +1,14 @@
 //! The checks of a hot upgrade. `relupd_release::compare` decides; this module inspects the VM for it, and asks OTP
 //! whether it could run a shipped relup now.
 
-use super::WHAT;
-use crate::driver::{ErlangDriver, from_link};
-use crate::observe::{Sources, VmState};
-use crate::vm::LinkVersion;
+use super::{CheckedFor, WHAT};
+use crate::error::{Result, from_link};
+use crate::observe::classify::{RawState, VmState};
+use crate::observe::digests::ModuleDigests;
+use crate::relup::Relups;
+use crate::root::release_root::ReleaseRoot;
+use crate::settings::ErlangSettings;
+use crate::vm::{LinkVersion, VmClient};
 use relupd_core::chain;
 use relupd_core::checks::{CheckName, verdict};
 use relupd_core::driver::{Check, CheckResult, DriverError, PlannedCheck};
@@ -15,6 +19,7 @@ use relupd_release::ApplicationName;
 use relupd_release::compare::{Cause, Changes, UpgradeVerdict, is_platform};
 use relupd_release::relup::Scripts;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 const LINK_TOO_OLD: &str = "the VM was started by an older relupd and cannot be queried safely; hint: restart the app to enable this check";
@@ -23,7 +28,7 @@ const NO_RELUP: &str =
     "run `relupctl release relup --derive --from OLD --to NEW`, or fix the appup and rebuild the release";
 
 /// The checks of a shipped relup besides those of its verdict.
-pub(super) const OF_SHIPPED_RELUP: [CheckName; 5] = [
+pub(crate) const OF_SHIPPED_RELUP: [CheckName; 5] = [
     CheckName::RELUP_UP,
     CheckName::HANDLER,
     CheckName::WOULD_INSTALL,
@@ -31,13 +36,17 @@ pub(super) const OF_SHIPPED_RELUP: [CheckName; 5] = [
     CheckName::OLD_CODE,
 ];
 
-impl ErlangDriver {
+pub struct HotChecks {
+    pub(crate) settings: Arc<ErlangSettings>,
+    pub(crate) vm: VmClient,
+    pub(crate) root: Arc<ReleaseRoot>,
+    pub(crate) digests: Arc<ModuleDigests>,
+    pub(crate) relups: Arc<Relups>,
+}
+
+impl HotChecks {
     /// Inspects the VM, and judges the changes by it. The new release does not have to be on this node.
-    pub async fn verdict(
-        &self,
-        changes: &Changes,
-        hot: Option<&HotPolicy>,
-    ) -> Result<UpgradeVerdict, DriverError> {
+    pub async fn verdict(&self, changes: &Changes, hot: Option<&HotPolicy>) -> Result<UpgradeVerdict> {
         let own = (&self.settings.safe_modules, &self.settings.restart_children);
         let (safe_modules, children) = hot.map_or(own, |hot| (&hot.safe_modules, &hot.restart_children));
         let is_older =
@@ -64,17 +73,16 @@ impl ErlangDriver {
         })
     }
 
-    /// `planned` is the policy of a plan's spec, and `None` for a rollout. A plan's checks must not change anything.
-    pub(super) async fn hot_checks(
+    pub(crate) async fn run(
         &self,
-        sources: &Sources,
+        raw: &RawState,
         versions @ [from, to]: [&ReleaseVersion; 2],
-        planned: Option<Option<&HotPolicy>>,
-    ) -> Result<Vec<PlannedCheck>, DriverError> {
-        let (hot, handler) = (planned.flatten(), self.check_handler(sources).await?);
-        let derived = match self.derived(from, to).await {
+        purpose: CheckedFor<'_>,
+    ) -> Result<Vec<PlannedCheck>> {
+        let (hot, handler) = (purpose.spec().map(|spec| &spec.hot), self.check_handler(raw).await?);
+        let derived = match self.relups.derived(from, to).await {
             Ok(None) => None,
-            Ok(Some(upgrade)) => Some(self.verdict_from(sources, versions, &upgrade.changes, hot).await?),
+            Ok(Some(upgrade)) => Some(self.verdict_from(raw, versions, &upgrade.changes, hot).await?),
             Err(DriverError::NeedsRestart { reason: error }) => Some(UpgradeVerdict::without_vm(
                 &Changes::default(),
                 Cause::NotCompared { error },
@@ -90,11 +98,11 @@ impl ErlangDriver {
             Err(result) => return Ok(vec![check(CheckName::RELUP_UP, result).into(), handler.into()]),
         };
         let mut checks = vec![check(CheckName::RELUP_UP, CheckResult::Passed).into()];
-        checks.extend(verdict::checks(&self.verdict_from(sources, versions, &changes, hot).await?));
+        checks.extend(verdict::checks(&self.verdict_from(raw, versions, &changes, hot).await?));
         let has_handler = handler.result == CheckResult::Passed;
         checks.push(handler.into());
-        if has_handler && (planned.is_none() || !scripts.acts_when_checked()) {
-            let agrees = match self.expect_relup(WHAT, from, to).await {
+        if has_handler && (purpose.plan().is_none() || !scripts.acts_when_checked()) {
+            let agrees = match self.relups.expect_relup(WHAT, from, to).await {
                 Ok(()) => CheckResult::Passed,
                 Err(DriverError::Refused { reason, remedy, .. }) => not_hot(reason, &remedy),
                 Err(error) => return Err(error),
@@ -112,8 +120,8 @@ impl ErlangDriver {
     async fn shipped(
         &self,
         versions: [&ReleaseVersion; 2],
-    ) -> Result<Result<(Scripts, Changes), CheckResult>, DriverError> {
-        let scripts = match self.placed_relup(WHAT, versions).await? {
+    ) -> Result<Result<(Scripts, Changes), CheckResult>> {
+        let scripts = match self.relups.placed_relup(WHAT, versions).await? {
             Ok(scripts) => scripts,
             Err(problem) => return Ok(Err(not_hot(problem.to_string(), NO_RELUP))),
         };
@@ -131,12 +139,12 @@ impl ErlangDriver {
     /// The verdict for a VM that should run the first of these versions.
     async fn verdict_from(
         &self,
-        sources: &Sources,
+        raw: &RawState,
         versions: [&ReleaseVersion; 2],
         changes: &Changes,
         hot: Option<&HotPolicy>,
-    ) -> Result<UpgradeVerdict, DriverError> {
-        if !matches!(sources.process, VmState::Answers(_)) {
+    ) -> Result<UpgradeVerdict> {
+        if !matches!(raw.process, VmState::Answers(_)) {
             let safe_modules = hot.map_or(&self.settings.safe_modules, |hot| &hot.safe_modules);
             return Ok(match changes.is_shipped {
                 // `release-handler` reports it.
@@ -156,22 +164,25 @@ impl ErlangDriver {
         &self,
         [running, to]: [&ReleaseVersion; 2],
         is_shipped: bool,
-    ) -> Result<Option<String>, DriverError> {
+    ) -> Result<Option<String>> {
         let link = |error| from_link(WHAT, error);
-        let registered = self.registered(WHAT).await?;
+        let registered = self.root.registered(WHAT).await?;
         let (Some(entry), true) =
             (registered.entry(running), self.vm.facts().await.map_err(link)?.has_run_appups)
         else {
             return Ok(None);
         };
         let next = |name: &ApplicationName| registered.entry(to)?.applications.get(name);
-        let protocols = self.consolidated_protocols(&registered).await.map_err(link)?;
+        let protocols = self.digests.consolidated_protocols(&registered).await.map_err(link)?;
         for (name, version) in &entry.applications {
             if is_platform(name.as_str()) || (is_shipped && next(name) == Some(version)) {
                 continue;
             }
-            let shipped =
-                self.beams_in(&self.layout.tree(running).ebin(name, version)).await.map_err(link)?;
+            let shipped = self
+                .digests
+                .beams_in(&self.root.layout.tree(running).ebin(name, version))
+                .await
+                .map_err(link)?;
             let modules = shipped.keys().filter(|module| !protocols.contains(*module));
             let loaded = self.vm.loaded(modules.map(String::as_str)).await.map_err(link)?;
             if let Some(module) =
@@ -184,8 +195,8 @@ impl ErlangDriver {
     }
 
     /// `release-handler`: the running VM has a release handler.
-    pub(super) async fn check_handler(&self, sources: &Sources) -> Result<Check, DriverError> {
-        let result = if !matches!(sources.process, VmState::Answers(_)) {
+    pub(crate) async fn check_handler(&self, raw: &RawState) -> Result<Check> {
+        let result = if !matches!(raw.process, VmState::Answers(_)) {
             not_hot("the app is not running or not responding", "run `relupctl app show APP` for details")
         } else if self.vm.facts().await.map_err(|error| from_link(WHAT, error))?.handler {
             CheckResult::Passed
@@ -197,7 +208,7 @@ impl ErlangDriver {
     }
 
     /// `suspendable-processes`: the processes that OTP will suspend are responsive.
-    async fn check_processes_answer(&self, suspended: &BTreeSet<String>) -> Result<Check, DriverError> {
+    async fn check_processes_answer(&self, suspended: &BTreeSet<String>) -> Result<Check> {
         let limit = self.settings.timeouts.answer;
         let unfit = self.vm.unsuspendable(suspended.iter().map(String::as_str), limit).await;
         let result = match unfit.map_err(|error| from_link(WHAT, error))? {
@@ -213,13 +224,13 @@ impl ErlangDriver {
     }
 
     /// `old-code`: no process runs code that the installation would purge.
-    async fn check_old_code(&self, replaced: &BTreeSet<String>) -> Result<Check, DriverError> {
-        let lingering = self.wait_for_old_code(replaced, Duration::ZERO).await?.processes;
-        if lingering.is_empty() {
+    async fn check_old_code(&self, replaced: &BTreeSet<String>) -> Result<Check> {
+        let in_old_code = self.vm.wait_for_old_code(replaced, Duration::ZERO).await?.processes;
+        if in_old_code.is_empty() {
             return Ok(check(CheckName::OLD_CODE, CheckResult::Passed));
         }
         let remedy = "wait for them to exit or leave the old code, or stop them, then plan again";
-        let reason = format!("processes running old code would be killed: {}", lingering.join("; "));
+        let reason = format!("processes running old code would be killed: {}", in_old_code.join("; "));
         Ok(check(CheckName::OLD_CODE, not_hot(reason, remedy)))
     }
 }

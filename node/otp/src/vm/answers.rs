@@ -11,7 +11,7 @@ pub(crate) type Md5 = [u8; 16];
 
 /// The VM's description of itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Facts {
+pub(crate) struct VmDescription {
     pub boot_nonce: BootNonce,
     pub(crate) os_pid: u32,
     /// The version of the boot script that the VM was booted with.
@@ -49,7 +49,7 @@ impl LinkVersion {
     pub(crate) const DERIVES: Self = Self(4);
 }
 
-impl Facts {
+impl VmDescription {
     pub(crate) fn parse(term: &Term) -> Option<Self> {
         let booted = match member(term, "script")?.as_tuple()? {
             [_name, version] => as_text(version)?,
@@ -187,13 +187,15 @@ impl InstallRecord {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Unsuspendable {
     pub process: String,
-    pub(crate) why: String,
+    why: String,
+    /// Whether it stays suspended until it is explicitly resumed. The other reasons may be temporary.
+    pub(crate) is_suspended: bool,
 }
 
 impl Unsuspendable {
-    /// Whether it stays suspended until it is explicitly resumed. The other reasons may be temporary.
-    pub(crate) fn is_suspended(&self) -> bool {
-        self.why == "is suspended"
+    /// `why` is one of the two fixed values of `relupd_processes:unfit/1`.
+    pub(super) fn new(process: String, why: String) -> Self {
+        Self { process, is_suspended: why == "is suspended", why }
     }
 }
 
@@ -312,7 +314,8 @@ mod tests {
                 r#"#{{boot => "b", os_pid => 1, erts => "13", script => {{"shop", "1"}}, phase => started,
                      handler => true, loaded => [], running => []{record}}}."#
             );
-            let facts = Facts::parse(&relupd_release::terms::consult_one(text.as_bytes()).unwrap()).unwrap();
+            let facts =
+                VmDescription::parse(&relupd_release::terms::consult_one(text.as_bytes()).unwrap()).unwrap();
             ["1", "2", "3"].map(|version| facts.may_have_run(version))
         };
         assert_eq!(run(", installed => []"), [true, false, false]);

@@ -3,10 +3,11 @@
 
 pub(crate) mod answers;
 pub(crate) mod inspection;
+pub(crate) mod old_code;
 
 pub(super) use answers::{
-    Facts, HandlerStatus, Installed, LinkVersion, LoadedModule, Md5, ProcessesInOldCode, as_text, explain,
-    member,
+    HandlerStatus, Installed, LinkVersion, LoadedModule, Md5, ProcessesInOldCode, VmDescription, as_text,
+    explain, member,
 };
 
 use crate::link::{Link, LinkError};
@@ -15,6 +16,7 @@ use answers::{
     HandlerRelease, InstallRecord, Unsuspendable, atoms, environment_fault, handler_release, loaded_module,
     parse_list,
 };
+use relupd_core::slots::Slot;
 use relupd_core::spec::{LISTEN_VARIABLE, Listening, SOCKET_DESCRIPTOR};
 use relupd_release::compare::{Changes, Inspection};
 use relupd_release::terms::Term;
@@ -38,7 +40,7 @@ const MAX_LISTED: usize = 10;
 
 #[derive(Clone, Debug)]
 pub(crate) struct VmClient {
-    link: Link,
+    pub(crate) link: Link,
 }
 
 impl VmClient {
@@ -46,9 +48,14 @@ impl VmClient {
         Self { link }
     }
 
-    pub(super) async fn facts(&self) -> Result<Facts, LinkError> {
+    /// A client for the VM in this slot, regardless of which is current.
+    pub(super) fn of(&self, slot: Slot) -> Self {
+        Self::new(self.link.of(slot))
+    }
+
+    pub(super) async fn facts(&self) -> Result<VmDescription, LinkError> {
         let answer = self.query(Term::atom("facts")).await?;
-        Facts::parse(&answer).ok_or_else(|| malformed("facts", &answer))
+        VmDescription::parse(&answer).ok_or_else(|| malformed("facts", &answer))
     }
 
     pub(super) async fn releases(&self) -> Result<Vec<HandlerRelease>, LinkError> {
@@ -84,7 +91,7 @@ impl VmClient {
                 _ => None,
             })
             .collect::<Option<_>>()
-            .ok_or_else(|| LinkError::Failed(format!("cannot read a module in {}: {answer}", ebin.display())))
+            .ok_or_else(|| LinkError::other(format!("cannot read a module in {}: {answer}", ebin.display())))
     }
 
     /// Processes of these modules that OTP could not suspend, with the reason. `None` if this VM's link is too old to
@@ -105,7 +112,7 @@ impl VmClient {
         let answer = self.link.request(request, 3 * limit + QUERY_TIMEOUT).await?;
         let parsed = match answer.as_tuple() {
             Some([_asked, unsuspendable]) => parse_list(unsuspendable, |pair| match pair.as_tuple()? {
-                [process, why] => Some(Unsuspendable { process: as_text(process)?, why: as_text(why)? }),
+                [process, why] => Some(Unsuspendable::new(as_text(process)?, as_text(why)?)),
                 _ => None,
             }),
             _ => None,
@@ -143,7 +150,7 @@ impl VmClient {
 
     /// Processes that run old code of these modules. The next load would kill them. The VM checks every process for
     /// every module, so each request covers only a few modules.
-    pub(super) async fn lingering(
+    pub(super) async fn in_old_code(
         &self,
         modules: &BTreeSet<String>,
     ) -> Result<ProcessesInOldCode, LinkError> {
@@ -291,7 +298,7 @@ impl VmClient {
                 InstallRecord::parse(&answer).map(Some).ok_or_else(|| malformed("measured", &answer))
             }
             // Older links do not support this request.
-            Err(LinkError::Failed(_)) => Ok(None),
+            Err(LinkError::Failed(..)) => Ok(None),
             Err(error) => Err(error),
         }
     }
@@ -314,7 +321,7 @@ impl VmClient {
     pub(super) async fn listening(&self) -> Result<Option<Listening>, LinkError> {
         let environment = match self.process_environment().await {
             // Older links may not support this request.
-            Err(LinkError::Failed(_)) => return Ok(None),
+            Err(LinkError::Failed(..)) => return Ok(None),
             answer => answer?,
         };
         Ok(environment.get(OsStr::new(LISTEN_VARIABLE)).and_then(|text| Listening::parse(text.to_str()?)))

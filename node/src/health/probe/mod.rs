@@ -6,7 +6,7 @@ use relupd_core::slots::Slot;
 use relupd_core::spec::{HealthCheck, ListenBy, Listening, Probe, SOCKET_VARIABLE, is_https};
 use relupd_host::service::job::JobError;
 use relupd_host::service::programs::ProgramRunner;
-use relupd_otp::app_vm::AppVm;
+use relupd_otp::queries::app_vm::AppVm;
 use relupd_release::saved::misleading;
 use reqwest::header::{HeaderMap, HeaderName, LOCATION};
 use reqwest::{Client, StatusCode};

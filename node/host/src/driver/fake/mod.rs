@@ -131,7 +131,7 @@ fn switch_to(host: &FakeHost, inner: &mut Inner, hot: bool, to: &ReleaseVersion)
 
 impl Backend for FakeDriver {
     fn into_driver(self: Arc<Self>, source: Arc<dyn SettingsSource>) -> Driver {
-        Driver::new(self.clone(), Steps::new(self.clone(), self, source), None)
+        Driver::new(self.clone(), self.clone(), self.clone(), Steps::new(self.clone(), self, source), None)
     }
 }
 

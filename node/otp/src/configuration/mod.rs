@@ -1,0 +1,297 @@
+//! Renders a release's configuration, and tries to start a VM with it.
+//!
+//! Some configurations are completed at boot (`config/runtime.exs`, `sys.config.src`). A hot upgrade reads only the
+//! file and would lose those values, so `relupd render` completes the configuration beforehand, as the app's user and
+//! with the app's environment. It writes a file that only that user can read, and the release handler gets a link to
+//! it. `relupd render` also updates the files that all versions share (`root/writable`).
+
+pub mod start_files;
+
+use crate::error::Result;
+use crate::helper::controls_the_vm;
+use crate::launcher::erlexec::SCRIPT_VARIABLES;
+use crate::launcher::render::{NOT_STORABLE, ONLY_AT_BOOT, STARTS, VM_START_FAILED};
+use crate::launcher::script::{SITE_FILES, given_as};
+use crate::link::LinkError;
+use crate::root::layout::{Layout, SHIPPED};
+use crate::root::release_root::ReleaseRoot;
+use crate::root::writable;
+use crate::settings::ErlangSettings;
+use crate::vm::VmClient;
+use relupd_core::chain;
+use relupd_core::driver::DriverError;
+use relupd_core::ids::ReleaseVersion;
+use relupd_host::files::{AtPath as _, PathError, blocking, exists, read_optional};
+use relupd_host::service::Service;
+use relupd_host::service::job::{Job, JobError};
+use relupd_host::variables::START_VARIABLES;
+use relupd_release::fit::has_variables;
+use relupd_release::info::provider_init;
+use relupd_release::terms::consult_one;
+use relupd_sys::durable;
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Mutex;
+
+/// Longer than `relupd render` waits for the configuration providers and then for a VM.
+const RENDER_TIMEOUT: Duration = Duration::from_secs(240);
+
+#[derive(Debug, thiserror::Error)]
+enum RenderError {
+    #[error(transparent)]
+    Environment(#[from] LinkError),
+    #[error("cannot evaluate the runtime configuration of {version}: {why}")]
+    Script { version: ReleaseVersion, why: String },
+}
+
+pub(crate) struct Renderer {
+    pub(crate) settings: Arc<ErlangSettings>,
+    pub(crate) vm: VmClient,
+    pub(crate) service: Arc<dyn Service>,
+    pub(crate) root: Arc<ReleaseRoot>,
+    /// Allows one `relupd render` at a time.
+    pub(crate) rendering: Mutex<()>,
+}
+
+impl Renderer {
+    /// Renders the configuration of each version that completes it at boot.
+    pub(crate) async fn render_configurations(
+        &self,
+        what: &'static str,
+        versions: [&ReleaseVersion; 2],
+    ) -> Result<()> {
+        for version in versions {
+            let is_completed = self.is_completed_at_boot(what, version).await?;
+            let (layout, of) = (self.root.layout.clone(), version.clone());
+            let linked_paths = blocking(what, move || writable::linked_paths(&layout.release(&of))).await?;
+            if !is_completed && linked_paths.is_empty() {
+                continue;
+            }
+            let completed = self.render(version).await.map_err(|error| DriverError::Refused {
+                what,
+                reason: error.to_string(),
+                remedy: "fix config/runtime.exs or the app's environment, or upgrade by restart".to_owned(),
+            })?;
+            if is_completed {
+                let (layout, version) = (self.root.layout.clone(), version.clone());
+                blocking(what, move || link_configuration(&layout, &version, &completed)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the release handler's configuration is a link to a rendered one.
+    pub(crate) fn is_rendered(&self, version: &ReleaseVersion) -> bool {
+        let config = self.root.layout.release(version).join("sys.config");
+        std::fs::read_link(config).is_ok_and(|target| target.is_absolute())
+    }
+
+    pub(crate) async fn is_completed_at_boot(
+        &self,
+        what: &'static str,
+        version: &ReleaseVersion,
+    ) -> Result<bool> {
+        // A link must not outlive the settings that it was rendered with.
+        if self.is_rendered(version) || self.has_site_configuration(version).await {
+            return Ok(true);
+        }
+        let (layout, version) = (self.root.layout.clone(), version.clone());
+        blocking(what, move || {
+            let shipped = layout.shipped_config(&version);
+            let shipped = read_optional(&shipped).at(&shipped)?.unwrap_or_default();
+            let template = layout.release(&version).join("sys.config.src");
+            if start_files::completes_configuration(&layout, &version)
+                && (has_variables(&shipped) || exists(&template)?)
+            {
+                return Ok(true);
+            }
+            Ok(consult_one(&shipped).is_ok_and(|configuration| provider_init(&configuration).is_some()))
+        })
+        .await
+    }
+
+    /// Whether the start script uses a different file than the release handler would.
+    async fn has_site_configuration(&self, version: &ReleaseVersion) -> bool {
+        let tree = self.root.layout.tree(version);
+        let environment = self.environment_of_next_start().await.unwrap_or_default();
+        let is_named = SITE_FILES.iter().any(|name| environment.contains_key(OsStr::new(name)));
+        tree.is_standalone(&self.root.layout) && (is_named || tree.root().join("sys.config").exists())
+    }
+
+    /// Returns the path of the rendered file.
+    async fn render(&self, version: &ReleaseVersion) -> Result<PathBuf, RenderError> {
+        let environment = self.environment_of_next_start().await?;
+        let rendered = self.run_render(version, RenderMode::Keep, environment).await;
+        let rendered = rendered.map_err(|error| {
+            let why = match error {
+                JobError::Ended { output, .. } => output,
+                error => chain(&error),
+            };
+            RenderError::Script { version: version.clone(), why }
+        })?;
+        Ok(PathBuf::from(rendered.lines().last().unwrap_or_default()))
+    }
+
+    async fn run_render(
+        &self,
+        version: &ReleaseVersion,
+        mode: RenderMode,
+        environment: BTreeMap<OsString, OsString>,
+    ) -> Result<String, JobError> {
+        let text = |text: &str| OsString::from(text);
+        let mut arguments = vec![
+            text("render"),
+            text(self.settings.app.as_str()),
+            text("--root"),
+            self.settings.root.clone().into(),
+            text("--run-directory"),
+            self.settings.run_directory.clone().into(),
+            text("--release"),
+            text(version.as_str()),
+        ];
+        arguments.extend((mode == RenderMode::Try).then(|| text("--try")));
+        let job = Job {
+            program: self.settings.relupd.clone(),
+            arguments,
+            environment: environment.into_iter().collect(),
+            user: self.settings.jobs_user(),
+            ..Job::default()
+        };
+        // Each run starts with an empty directory for the scripts' output.
+        let _lock = self.rendering.lock().await;
+        self.service.job(job, RENDER_TIMEOUT).await
+    }
+
+    /// The environment of the app's next start: the running VM's, without the variables that its start script set.
+    async fn environment_of_next_start(&self) -> Result<BTreeMap<OsString, OsString>, LinkError> {
+        let mut environment = self.vm.process_environment().await?;
+        let given =
+            SITE_FILES.map(|name| Some((name.into(), environment.remove(OsStr::new(&given_as(name)))?)));
+        let own = environment.remove(OsStr::new(SCRIPT_VARIABLES)).unwrap_or_default();
+        for name in own.as_bytes().split(|byte| *byte == b' ') {
+            environment.remove(OsStr::from_bytes(name));
+        }
+        environment
+            .retain(|name, _| !controls_the_vm(name) && !START_VARIABLES.iter().any(|own| name == *own));
+        environment.extend(given.into_iter().flatten());
+        environment.insert("RELEASE_NAME".into(), self.settings.release.as_str().into());
+        Ok(environment)
+    }
+
+    pub(crate) async fn try_start(&self, version: &ReleaseVersion) -> StartAttempt {
+        let environment = match self.environment_of_next_start().await {
+            Ok(environment) => environment,
+            Err(error) => return StartAttempt::unknown(error.to_string()),
+        };
+        match self.run_render(version, RenderMode::Try, environment).await {
+            Ok(output) => StartAttempt::read(&output),
+            Err(JobError::Ended { status, output }) => {
+                // Output of the release's scripts may come before relupd's own message.
+                let own = output.rsplit_once("relupd: ").map(|(_, own)| own.to_owned());
+                let reason = own.unwrap_or_else(|| format!("its start script did not start a VM ({status})"));
+                StartAttempt { starts: StartOutcome::Fails(reason.clone()), ..StartAttempt::unknown(reason) }
+            }
+            Err(error) => StartAttempt::unknown(chain(&error)),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum RenderMode {
+    Keep,
+    Try,
+}
+
+/// Links the release handler's configuration to the rendered one. A format 1 release has its shipped configuration at
+/// that path, so a copy is kept next to the link.
+fn link_configuration(layout: &Layout, version: &ReleaseVersion, completed: &Path) -> Result<(), PathError> {
+    let release = layout.release(version);
+    let (path, kept) = (release.join("sys.config"), release.join(SHIPPED));
+    if !layout.tree(version).is_standalone(layout)
+        && !exists(&kept)?
+        && let Some(shipped) = read_optional(&path).at(&path)?
+    {
+        durable::replace(&kept, &shipped, 0o644).at(&kept)?;
+    }
+    durable::link(&path, completed).at(&path)
+}
+
+/// The result of test-starting a version next to the running one, without starting the app itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct StartAttempt {
+    /// Why the configuration cannot be rendered to a file in the running VM's environment.
+    pub(crate) incomplete: Option<String>,
+    /// The providers succeeded, but returned a value that no file can hold.
+    is_unstorable: bool,
+    pub(crate) starts: StartOutcome,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum StartOutcome {
+    Starts,
+    Fails(String),
+    /// No start could be attempted.
+    Unknown,
+}
+
+impl StartAttempt {
+    pub(crate) fn unknown(reason: String) -> Self {
+        Self { incomplete: Some(reason), is_unstorable: false, starts: StartOutcome::Unknown }
+    }
+
+    /// Why the configuration providers failed. The test start skips them, so it succeeds anyway.
+    pub(crate) fn provider_failure(&self) -> Option<&str> {
+        let reason = self.incomplete.as_deref().filter(|_| self.starts == StartOutcome::Starts);
+        reason.filter(|_| !self.is_unstorable)
+    }
+
+    /// Parses the output of `relupd render --try`.
+    fn read(output: &str) -> Self {
+        let after = |mark: &str| output.lines().find_map(|line| line.strip_prefix(mark)).map(str::to_owned);
+        let starts = match (after(VM_START_FAILED), after(STARTS)) {
+            (Some(reason), _) => StartOutcome::Fails(reason),
+            (None, Some(_)) => StartOutcome::Starts,
+            (None, None) => StartOutcome::Unknown,
+        };
+        let incomplete = after(ONLY_AT_BOOT);
+        let is_unstorable = incomplete.as_ref().is_some_and(|reason| reason.starts_with(NOT_STORABLE));
+        Self { incomplete, is_unstorable, starts }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_result_is_separated_from_script_output() {
+        let read = |output: String| StartAttempt::read(&output);
+        assert_eq!(
+            read(format!("Exec: x\n{STARTS}\n")),
+            StartAttempt { incomplete: None, is_unstorable: false, starts: StartOutcome::Starts }
+        );
+        let both = read(format!("{ONLY_AT_BOOT}a fun\nmore\n{VM_START_FAILED}a flag\n"));
+        let expected = StartAttempt {
+            incomplete: Some("a fun".to_owned()),
+            is_unstorable: false,
+            starts: StartOutcome::Fails("a flag".to_owned()),
+        };
+        assert_eq!(both, expected);
+        assert_eq!(
+            read(String::new()),
+            StartAttempt { incomplete: None, is_unstorable: false, starts: StartOutcome::Unknown }
+        );
+    }
+
+    #[test]
+    fn a_value_that_no_file_can_hold_is_no_failure_of_a_provider() {
+        let after = |reason: &str| StartAttempt::read(&format!("{ONLY_AT_BOOT}{reason}\n{STARTS}\n"));
+        assert_eq!(after("RuntimeError").provider_failure(), Some("RuntimeError"));
+        assert_eq!(after(NOT_STORABLE).provider_failure(), None);
+        assert_eq!(StartAttempt::unknown("no VM".to_owned()).provider_failure(), None);
+    }
+}

@@ -1,0 +1,103 @@
+//! Determines from a release's script and arguments how its VM would start, without running anything.
+
+use crate::launcher::arguments::{self, Comments};
+use crate::launcher::distribution::INTERFACE;
+use crate::launcher::managed;
+use crate::launcher::rehearsal::ScriptArgs;
+use crate::launcher::script::{ScriptKind, StartScript};
+use crate::root::layout::Layout;
+use relupd_core::driver::DriverError;
+use relupd_core::ids::{ReleaseName, ReleaseVersion};
+use relupd_host::files::{AtPath as _, PathError, blocking, read_optional};
+use relupd_host::tasks::TaskHost;
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fs;
+use std::path::PathBuf;
+
+/// The command line of a task, whose program is relative to the release.
+pub async fn task_command(
+    host: &TaskHost,
+    version: &ReleaseVersion,
+    run: &[String],
+) -> Result<Vec<OsString>, DriverError> {
+    let Some((program, arguments)) = run.split_first() else {
+        return Err(DriverError::Failed { what: "run a task", reason: "no program given".to_owned() });
+    };
+    let program = host.root.join("versions").join(version.as_str()).join(program);
+    let path = program.clone();
+    let is_relx = move || {
+        Ok(fs::read_to_string(&path).is_ok_and(|text| ScriptKind::of(&text) == Some(ScriptKind::Relx)))
+    };
+    match arguments.split_first() {
+        // relx's `eval` calls into the running node, which has the old release.
+        Some((first, words)) if first == "eval" && blocking("read a start script", is_relx).await? => {
+            let script = ScriptArgs {
+                app: host.app.clone(),
+                root: host.root.clone(),
+                run_directory: host.run_directory.clone(),
+                release: version.clone(),
+                home: host.home.clone(),
+            };
+            let evaluate = [host.relupd.clone().into(), "evaluate".into()];
+            Ok(evaluate
+                .into_iter()
+                .chain(script.words())
+                .chain(["--".into(), words.join(" ").into()])
+                .collect())
+        }
+        _ => Ok([program.into()].into_iter().chain(arguments.iter().map(OsString::from)).collect()),
+    }
+}
+
+/// Whether the release's start script completes files that end in `.src`.
+pub(crate) fn completes_configuration(layout: &Layout, version: &ReleaseVersion) -> bool {
+    layout.tree(version).is_standalone(layout)
+        && StartScript::find(layout, version)
+            .is_ok_and(|script| script.is_some_and(|script| script.completes_configuration()))
+}
+
+/// Whether a format 1 release, which relupd starts without a name, has a script that would name its VM.
+pub(crate) fn gets_new_name(
+    layout: &Layout,
+    name: &ReleaseName,
+    version: &ReleaseVersion,
+) -> Result<bool, PathError> {
+    if layout.tree(version).is_standalone(layout) {
+        return Ok(false);
+    }
+    let read = |path: PathBuf| read_optional(&path).at(&path).map(Option::unwrap_or_default);
+    let script = read(layout.script_of(name, version))?;
+    let own = arguments::words(&read(layout.release(version).join("vm.args"))?, Comments::Skipped);
+    let has_name = ["-name", "-sname"].iter().any(|flag| arguments::value(&own, flag).is_some());
+    Ok(ScriptKind::of(&String::from_utf8_lossy(&script)) == Some(ScriptKind::Mix) && !has_name)
+}
+
+/// Whether a release's own files, with the app's variables, start plain distribution on all addresses.
+pub(crate) fn opens_distribution(
+    layout: &Layout,
+    version: &ReleaseVersion,
+    environment: &BTreeMap<String, String>,
+) -> bool {
+    let own = layout.tree(version).release(version);
+    let read = |name: &str| {
+        ["", ".src"].map(|end| fs::read(own.join(format!("{name}{end}"))).unwrap_or_default()).join(&b'\n')
+    };
+    let variable = |name: &str| environment.get(name).map(String::as_str);
+    let mut words = arguments::words(&read("vm.args"), Comments::Skipped);
+    words.extend(
+        managed::FLAG_VARIABLES
+            .iter()
+            .flat_map(|name| arguments::of_variable(variable(name).map(Into::into))),
+    );
+    let has = |part: &str| words.iter().any(|word| word.to_string_lossy().contains(part));
+    let is_remote =
+        |node: &str| node.contains('@') && !node.contains("@127.") && !node.ends_with("@localhost");
+    let is_named = match variable("RELEASE_DISTRIBUTION") {
+        Some("none") => false,
+        Some("name") if variable("RELEASE_NODE").is_some_and(is_remote) => true,
+        Some(_) | None => words.iter().any(|word| word == "-name" || word == "-sname"),
+    };
+    let is_bound = has(INTERFACE) || String::from_utf8_lossy(&read("sys.config")).contains(INTERFACE);
+    is_named && !is_bound && !has("_tls") && !has("-dist_listen")
+}

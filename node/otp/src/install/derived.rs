@@ -1,0 +1,135 @@
+//! Installs a derived relup in the running VM.
+
+use super::hot::HotInstaller;
+use crate::error::{Result, from_link};
+use crate::link::LinkError;
+use crate::root::layout::Layout;
+use crate::vm::inspection::{binaries, boolean, map, names, shapes, system_loops};
+use crate::vm::{Installed, install_options, millis};
+use relupd_core::driver::DriverError;
+use relupd_core::ids::ReleaseVersion;
+use relupd_host::files::{AtPath as _, PathError, blocking, ensure_directory, remove_tree};
+use relupd_release::ApplicationName;
+use relupd_release::compare::{Load, Upgrade};
+use relupd_release::terms::{Term, external, to_file};
+use relupd_sys::durable;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+impl HotInstaller {
+    /// Asks the VM again first, because funs and loops come and go. A repeated call attaches to the same operation.
+    pub(crate) async fn install_derived(
+        &self,
+        what: &'static str,
+        operation: &str,
+        [from, to]: [&ReleaseVersion; 2],
+        upgrade: &Upgrade,
+    ) -> Result<()> {
+        let mut kept = BTreeSet::new();
+        if !self.vm.has_begun(operation).await.map_err(|error| from_link(what, error))? {
+            let verdict = self.hot_checks.verdict(&upgrade.changes, None).await?;
+            if !verdict.is_hot() {
+                return Err(DriverError::NeedsRestart { reason: verdict.details() });
+            }
+            kept = verdict.kept;
+            let corrupt = || DriverError::NeedsRestart { reason: "the derived relup is corrupt".to_owned() };
+            let (layout, pair, script) = (
+                self.root.layout.clone(),
+                [from, to].map(Clone::clone),
+                upgrade.script().ok_or_else(corrupt)?,
+            );
+            blocking(what, move || write_relup(&layout, &pair, script)).await?;
+        }
+        let job = self.job([from, to], upgrade, &kept);
+        match self.vm.install_derived(operation, job, self.settings.timeouts.install).await {
+            Ok(Installed::Done) => Ok(()),
+            Ok(Installed::NeedsRestart(reason)) => Err(DriverError::NeedsRestart { reason }),
+            Ok(Installed::Failed(reason)) => Err(DriverError::Failed { what, reason }),
+            Ok(Installed::Stuck(reason)) => {
+                let reason = format!("{reason}, {}", self.instance.abandon(what).await);
+                Err(if upgrade.is_downgrade {
+                    DriverError::NeedsRestart { reason }
+                } else {
+                    DriverError::Failed { what, reason }
+                })
+            }
+            Err(error @ (LinkError::Failed(..) | LinkError::Gone)) => {
+                Err(self.after_failed_install(what, error).await)
+            }
+            Err(error) => Err(from_link(what, error)),
+        }
+    }
+
+    /// The argument of `relupd_upgrade:install/1`.
+    fn job(&self, [from, to]: [&ReleaseVersion; 2], upgrade: &Upgrade, kept: &BTreeSet<String>) -> Term {
+        let (changes, timeouts) = (&upgrade.changes, &self.settings.timeouts);
+        let (old, new) = (self.root.layout.tree(from), self.root.layout.tree(to));
+        let (kept, loads): (Vec<&Load>, _) =
+            changes.loads.iter().partition(|load| kept.contains(&load.module));
+        let file = |load: &Load| vec![Term::atom(&load.module), path(&new.root().join(&load.path))];
+        let previous = |load: &Load| {
+            load.previous.as_ref().map_or(Term::atom("none"), |file| path(&old.root().join(file)))
+        };
+        let ebin = |(name, directory): (&ApplicationName, &String)| {
+            vec![Term::atom(name.as_str()), path(&new.root().join(directory).join("ebin"))]
+        };
+        let both = |of: &dyn Fn(&ReleaseVersion) -> PathBuf| Term::List(vec![path(&of(from)), path(&of(to))]);
+        let timeout = timeouts.abandon.unwrap_or(timeouts.code_change);
+        Term::Map(map([
+            ("version", Term::string(to.as_str())),
+            ("options", install_options(timeouts.code_change, timeout)),
+            ("directory", path(&self.root.layout.derived())),
+            ("loads", tuples(loads.iter().map(|load| [file(load), vec![previous(load)]].concat()))),
+            ("kept", tuples(kept.into_iter().map(file))),
+            ("removes", names(&changes.removes)),
+            ("by_appup", names(&changes.by_appup)),
+            ("paths", tuples(changes.applications.iter().map(ebin))),
+            ("conversions", names(changes.conversions.difference(&changes.by_appup))),
+            ("shapes", shapes(changes, |change| change.is_verifiable)),
+            ("loops", system_loops(changes)),
+            ("remounts", names(&changes.remounts)),
+            ("has_new_assets", boolean(changes.has_new_assets)),
+            ("is_downgrade", boolean(upgrade.is_downgrade)),
+            ("timeout", millis(timeout)),
+            (
+                "configurations",
+                both(&|version| self.root.layout.config(version).with_added_extension("config")),
+            ),
+            (
+                "protocols",
+                both(&|version| self.root.layout.tree(version).release(version).join("consolidated")),
+            ),
+            ("children", binaries(&self.settings.restart_children)),
+        ]))
+    }
+}
+
+fn path(path: &Path) -> Term {
+    Term::string(&path.to_string_lossy())
+}
+
+fn tuples(all: impl Iterator<Item = Vec<Term>>) -> Term {
+    Term::List(all.map(Term::Tuple).collect())
+}
+
+/// Writes what the release handler reads for this one installation. `relupd_upgrade.erl` explains the empty boot file.
+fn write_relup(layout: &Layout, [from, to]: &[ReleaseVersion; 2], script: Term) -> Result<(), PathError> {
+    let (nothing, directory) = (|| Term::List(Vec::new()), layout.derived().join(to.as_str()));
+    remove_tree(&layout.derived())?;
+    for directory in [&layout.derived(), &directory] {
+        ensure_directory(directory, 0o755).at(directory)?;
+    }
+    let up = Term::Tuple(vec![Term::string(from.as_str()), nothing(), script]);
+    let relup = to_file(&[Term::Tuple(vec![Term::string(to.as_str()), Term::List(vec![up]), nothing()])]);
+    let boot = external::encode(&Term::Tuple(vec![
+        Term::atom("script"),
+        Term::Tuple(vec![nothing(), nothing()]),
+        nothing(),
+    ]));
+    for (name, content) in [("relup", relup.into_bytes()), ("start.boot", boot)] {
+        durable::replace(&directory.join(name), &content, 0o644).at(&directory)?;
+    }
+    // The handler passes the configuration on, for applications that are loaded later.
+    let configuration = layout.config(to).with_added_extension("config");
+    durable::link(&directory.join("sys.config"), &configuration).at(&directory)
+}

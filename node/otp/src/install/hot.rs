@@ -1,0 +1,186 @@
+//! Installs a version as a trial in the running VM.
+
+use crate::configuration::Renderer;
+use crate::error::{Result, from_link};
+use crate::instance::AppInstance;
+use crate::link::{FailureKind, LinkError};
+use crate::observe::observer::Observer;
+use crate::preflight::files::check_boot_files;
+use crate::preflight::hot::HotChecks;
+use crate::relup::Relups;
+use crate::root::release_root::ReleaseRoot;
+use crate::settings::ErlangSettings;
+use crate::vm::{VmClient, explain};
+use relupd_core::driver::{CheckResult, Condition, DriverError, Liveness, Observation, Transition};
+use relupd_core::ids::ReleaseVersion;
+use relupd_core::words::seen;
+use relupd_host::files::blocking;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How many times, and at what interval, to check for a VM restart after a failed installation.
+const RESTART_POLLS: u32 = 10;
+const RESTART_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(crate) struct HotInstaller {
+    pub(crate) settings: Arc<ErlangSettings>,
+    pub(crate) vm: VmClient,
+    pub(crate) root: Arc<ReleaseRoot>,
+    pub(crate) observer: Arc<Observer>,
+    pub(crate) relups: Arc<Relups>,
+    pub(crate) renderer: Arc<Renderer>,
+    pub(crate) instance: Arc<AppInstance>,
+    pub(crate) hot_checks: Arc<HotChecks>,
+}
+
+impl HotInstaller {
+    /// Installs by relup in the running VM. A repeated call attaches to the operation that has the same id.
+    pub(crate) async fn install_hot(&self, transition: &Transition) -> Result<()> {
+        const WHAT: &str = "hot upgrade";
+        let from = transition.old_version().ok_or_else(|| DriverError::Refused {
+            what: WHAT,
+            reason: "there is no version to upgrade from".to_owned(),
+            remedy: "use the method `first`".to_owned(),
+        })?;
+        // If the operation has already started, just wait: the release handler does not respond until it finishes.
+        let begun = self.vm.has_begun(&transition.operation).await.map_err(|error| from_link(WHAT, error))?;
+        if !begun {
+            let observed = self.observer.answered_observation(WHAT).await?;
+            if observed.is_whole() && observed.version() == Some(&transition.to.version) {
+                return Ok(());
+            }
+            expect(WHAT, &observed, from, &transition.operation)?;
+            self.instance.save_launch(from).await?;
+            if self.relups.derived(from, &transition.to.version).await?.is_none() {
+                self.relups.expect_relup(WHAT, from, &transition.to.version).await?;
+            }
+            self.renderer.render_configurations(WHAT, [from, &transition.to.version]).await?;
+            self.expect_configuration(WHAT, &transition.to.version).await?;
+            self.expect_suspendable(WHAT, from, &transition.to.version).await?;
+        }
+        self.install_relup(WHAT, &transition.operation, [from, &transition.to.version]).await?;
+        let after = self.observer.answered_observation(WHAT).await?;
+        if after.version() == Some(&transition.to.version) && after.is_whole() {
+            return Ok(());
+        }
+        Err(DriverError::Failed {
+            what: WHAT,
+            reason: format!("expected {}, but {}", transition.to.version, seen(&after)),
+        })
+    }
+
+    /// Applies one relup, up or down. If the response is lost or invalid, the caller must observe the result.
+    pub(crate) async fn install_relup(
+        &self,
+        what: &'static str,
+        operation: &str,
+        [from, to]: [&ReleaseVersion; 2],
+    ) -> Result<()> {
+        if let Some(upgrade) = self.relups.derived(from, to).await? {
+            return self.install_derived(what, operation, [from, to], &upgrade).await;
+        }
+        let replaced = self
+            .relups
+            .relup_between(what, from, to)
+            .await?
+            .map(|relup| relup.replaced())
+            .unwrap_or_default();
+        let timeouts = self.settings.timeouts;
+        let installing = self.vm.install(operation, to.as_str(), &replaced, &timeouts);
+        let installed = installing.await;
+        match installed {
+            // The version in the response depends on the direction, so rely on the next observation instead.
+            Ok(_) => self.restart_children(what, operation).await,
+            Err(LinkError::Failed(answer, FailureKind::Stuck)) if timeouts.abandon.is_some() => {
+                let then = self.instance.abandon(what).await;
+                let reason =
+                    format!("processes stayed suspended past `max_suspend`, {then}: {}", explain(&answer));
+                Err(DriverError::Failed { what, reason })
+            }
+            Err(error @ (LinkError::Failed(..) | LinkError::Gone)) => {
+                Err(self.after_failed_install(what, error).await)
+            }
+            Err(error) => Err(from_link(what, error)),
+        }
+    }
+
+    /// A derived relup does this itself.
+    async fn restart_children(&self, what: &'static str, operation: &str) -> Result<()> {
+        let ErlangSettings { restart_children: children, timeouts, .. } = &*self.settings;
+        if children.is_empty() {
+            return Ok(());
+        }
+        let failures =
+            self.vm.restart_children(&format!("{operation}/children"), children, timeouts.install).await;
+        match failures.map_err(|error| from_link(what, error))?.into_iter().next() {
+            Some(reason) => Err(DriverError::Failed { what, reason }),
+            None => Ok(()),
+        }
+    }
+
+    /// After a crash past the point of no return, OTP responds first and then restarts the VM. Waits for that restart,
+    /// so that the next observation finds a VM.
+    pub(crate) async fn after_failed_install(&self, what: &'static str, error: LinkError) -> DriverError {
+        let mut liveness = self.vm.link.liveness();
+        let gone = async move {
+            liveness.wait_for(|liveness| !matches!(liveness, Liveness::Up { .. })).await.is_ok()
+        };
+        tokio::pin!(gone);
+        for _ in 0..RESTART_POLLS {
+            if tokio::time::timeout(RESTART_POLL_INTERVAL, &mut gone).await.is_ok() {
+                // The next observation shows whether it came back.
+                let _ = self.instance.wait_until_connected(what).await;
+                break;
+            }
+            // A VM takes as long to stop as its applications do.
+            if self.vm.facts().await.is_ok_and(|facts| facts.stopping) {
+                let _ = tokio::time::timeout(self.settings.timeouts.start, &mut gone).await;
+                let _ = self.instance.wait_until_connected(what).await;
+                break;
+            }
+        }
+        from_link(what, error)
+    }
+
+    /// Refuses an unreadable configuration, which OTP would treat as empty.
+    async fn expect_configuration(&self, what: &'static str, version: &ReleaseVersion) -> Result<()> {
+        let (layout, version) = (self.root.layout.clone(), version.clone());
+        match blocking(what, move || check_boot_files(&layout, &version)).await? {
+            CheckResult::Failed { reason, remedy } => Err(DriverError::Refused { what, reason, remedy }),
+            CheckResult::Passed | CheckResult::NotHot { .. } | CheckResult::Warning { .. } => Ok(()),
+        }
+    }
+
+    /// With `max_suspend`, checks that every process suspends in time, since a slow one keeps the others suspended.
+    async fn expect_suspendable(
+        &self,
+        what: &'static str,
+        from: &ReleaseVersion,
+        to: &ReleaseVersion,
+    ) -> Result<()> {
+        let Some(limit) = self.settings.timeouts.suspend else { return Ok(()) };
+        let relup = self.relups.relup_between(what, from, to).await?;
+        let suspended = relup.map(|relup| relup.suspended()).unwrap_or_default();
+        let late = self.vm.unsuspendable(suspended.iter().map(String::as_str), limit).await;
+        match late.map_err(|error| from_link(what, error))?.unwrap_or_default().first() {
+            None => Ok(()),
+            Some(late) => Err(DriverError::Refused {
+                what,
+                reason: format!("{late} within {limit:?}, which would keep other processes suspended"),
+                remedy: "find out what is blocking it, or raise `max_suspend`".to_owned(),
+            }),
+        }
+    }
+}
+
+fn expect(what: &'static str, observed: &Observation, from: &ReleaseVersion, operation: &str) -> Result<()> {
+    let clean = matches!(observed.condition, Condition::Clean | Condition::Debris { .. });
+    if clean && observed.version() == Some(from) {
+        return Ok(());
+    }
+    Err(DriverError::Refused {
+        what,
+        reason: format!("{operation} starts from {from}, but {}", seen(observed)),
+        remedy: "repair the node, or create a new plan".to_owned(),
+    })
+}

@@ -1,0 +1,8 @@
+//! Changes which version runs and boots.
+
+pub(crate) mod commit;
+mod derived;
+pub(crate) mod hot;
+pub(crate) mod restart;
+pub(crate) mod roll_back;
+pub(crate) mod verify;

@@ -1,0 +1,213 @@
+//! Starts and stops the app's VM through the service manager.
+
+pub(crate) mod slots;
+
+use crate::error::{Result, from_link};
+use crate::link::LinkError;
+use crate::observe::classify::VmState;
+use crate::observe::observer::Observer;
+use crate::root::release_root::ReleaseRoot;
+use crate::settings::ErlangSettings;
+use crate::vm::VmClient;
+use relupd_core::driver::DriverError;
+use relupd_core::ids::{BootNonce, ReleaseVersion, SettingsId};
+use relupd_host::driver::start::{Direction, clear_stopped, foreign_vm, prepare_run_directory};
+use relupd_host::files::{AtPath as _, blocking};
+use relupd_host::service::foreign::{self, ForeignProcess};
+use relupd_host::service::{Launch, PreviousLaunch, Service, ServiceState};
+use relupd_host::settings::app::AppSettings;
+use relupd_host::settings::start::SETTINGS;
+use relupd_host::variables::START_VARIABLES;
+use slots::SlotRecord;
+use std::ffi::OsStr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(crate) struct AppInstance {
+    pub(crate) settings: Arc<ErlangSettings>,
+    pub(crate) vm: VmClient,
+    pub(crate) service: Arc<dyn Service>,
+    pub(crate) start_settings: Arc<AppSettings>,
+    pub(crate) root: Arc<ReleaseRoot>,
+    pub(crate) observer: Arc<Observer>,
+    pub(crate) slots: Arc<SlotRecord>,
+}
+
+impl AppInstance {
+    pub(crate) async fn started_with(&self) -> Result<SettingsId> {
+        let started = match self.vm.process_environment().await {
+            Ok(environment) => environment.get(OsStr::new(SETTINGS)).cloned(),
+            // The link of a VM that an older relupd started may not support this request.
+            Err(LinkError::Failed(..)) => None,
+            Err(error) => return Err(from_link("query the settings", error)),
+        };
+        let started = started.and_then(|settings| settings.to_str()?.parse().ok());
+        Ok(started.unwrap_or(SettingsId::UNNUMBERED))
+    }
+
+    pub(crate) async fn start(&self) -> Result<()> {
+        if self.service.state(self.settings.app.as_str()).await? == ServiceState::Stopped {
+            self.root.forget_trial()?;
+        }
+        let observed = self.observer.observation().await?;
+        self.boot("start", observed.permanent_version(), Direction::Forward).await.map(drop)
+    }
+
+    /// Kills a VM whose installation is stuck, and starts the permanent version. A graceful stop would wait for the
+    /// hung processes, and so would a hook that calls them. Returns the end of a sentence that says how that went.
+    pub(crate) async fn abandon(&self, what: &'static str) -> String {
+        tracing::warn!(app = %self.settings.app, "a hot upgrade is stuck; restarting the app");
+        let restarted = async {
+            self.service.stop(self.settings.app.as_str(), Duration::ZERO).await?;
+            self.vm.link.no_process();
+            self.vm.link.disconnected().await;
+            let permanent =
+                self.root.read_disk().await?.permanent.target().map(|pointer| pointer.release.clone());
+            self.boot(what, permanent.as_ref(), Direction::Back).await
+        };
+        restarted.await.map_or_else(
+            |error| format!("and the app could not be restarted: {error}"),
+            |_| "so the app was restarted".to_owned(),
+        )
+    }
+
+    /// Saves how the running version was started, unless its settings have a number by which to find that again.
+    pub(crate) async fn save_launch(&self, version: &ReleaseVersion) -> Result<()> {
+        if !self.start_settings.are_numbered().await {
+            self.service.save_previous(version, &self.start_settings.planned).await?;
+        }
+        Ok(())
+    }
+
+    /// Starts the app's process and waits for its VM to connect.
+    pub(crate) async fn boot(
+        &self,
+        what: &'static str,
+        version: Option<&ReleaseVersion>,
+        direction: Direction,
+    ) -> Result<BootNonce> {
+        let state = self.service.state(self.settings.app.as_str()).await?;
+        if let Some(found) = foreign_vm(self.root.layout.root(), &state).await? {
+            let remedy = format!(
+                "{}; if it was restarted, disable whatever starts it",
+                found.remedy(self.settings.app.as_str())
+            );
+            return Err(DriverError::Refused { what, reason: found.reason(self.root.layout.root()), remedy });
+        }
+        if !self.start_settings.listens().await {
+            self.slots.return_to_slot_a().await?;
+        }
+        if let Some(found) = self.unmanaged_vm().await? {
+            let reason = format!(
+                "process {} is already running from {}",
+                found.identity.pid,
+                self.root.layout.root().display()
+            );
+            let remedy = format!("run `relupctl app restart {}` to replace it", self.settings.app.as_str());
+            return Err(DriverError::Refused { what, reason, remedy });
+        }
+        let mut launch = self.start_settings.launch(version, direction).await?;
+        if self.start_settings.are_numbered().await && !launch.environment.contains_key(SETTINGS) {
+            // An environment captured from a VM includes version-specific variables that its start script set.
+            launch.environment.retain(|name, _| {
+                let is_own = self.settings.environment.contains_key(name);
+                is_own || !START_VARIABLES.contains(&name.as_str())
+            });
+        }
+        let planned = self.settings.user.as_ref();
+        self.vm.link.admit(prepare_run_directory(self.root.layout.run(), planned, launch.user.as_deref())?);
+        clear_stopped(self.root.layout.root(), &self.settings.app).await?;
+        if let Some(hooks) = &self.settings.hooks {
+            hooks.runs(version);
+            hooks.mark_pending().await?;
+        }
+        self.service.start(&launch).await?;
+        self.wait_until_connected(what).await
+    }
+
+    /// Waits for a VM that is booting, or restarting within its OS process.
+    pub(crate) async fn wait_until_connected(&self, what: &'static str) -> Result<BootNonce> {
+        let limit = self.settings.timeouts.start;
+        let waiting = self.vm.link.connected(None, limit);
+        tokio::pin!(waiting);
+        // Report a VM that exits during boot immediately instead of after the timeout.
+        let mut poll = tokio::time::interval(Duration::from_millis(100));
+        loop {
+            tokio::select! {
+                connected = &mut waiting => return connected.map_err(|error| from_link(what, error)),
+                _ = poll.tick() => {
+                    if self.service.state(self.settings.app.as_str()).await? == ServiceState::Stopped {
+                        let output = self.service.last_output(self.settings.app.as_str()).await;
+                        let reason = format!("the VM exited during boot: {output}");
+                        return Err(DriverError::Failed { what, reason });
+                    }
+                }
+            }
+        }
+    }
+
+    /// Stops a VM that relupd did not start, and saves its environment for a rollback.
+    pub(crate) async fn end_foreign(&self, what: &'static str) -> Result<()> {
+        if self.vm.link.boot_nonce().is_some() {
+            return Ok(());
+        }
+        let raw = self.observer.raw_state().await?;
+        let VmState::Foreign { found, .. } = raw.process else { return Ok(()) };
+        if let (Some(pointer), Ok(mut environment)) = (raw.disk.permanent.target(), found.environment()) {
+            environment.retain(|name, _| !START_VARIABLES.contains(&name.as_str()));
+            let (version, instead_of) = (pointer.release.clone(), self.start_settings.planned.clone());
+            let launch = Launch { environment, ..instead_of.clone() };
+            self.service.save_found(PreviousLaunch { version, launch, instead_of, addresses: None }).await?;
+        }
+        if self.service.state(self.settings.app.as_str()).await? != ServiceState::Stopped {
+            // It is an adopted unit, which `halt` stops.
+            return Ok(());
+        }
+        self.stop_process(what, &found).await
+    }
+
+    /// Stops the app and waits for the link to disconnect.
+    pub(crate) async fn halt(&self) -> Result<()> {
+        if let Some(hooks) = &self.settings.hooks {
+            hooks.before_stop(&*self.service, self.settings.app.as_str()).await?;
+        }
+        self.service.stop(self.settings.app.as_str(), self.settings.stop_grace).await?;
+        if let Some(found) = self.unmanaged_vm().await? {
+            self.stop_process("stop", &found).await?;
+        }
+        self.vm.link.no_process();
+        self.vm.link.disconnected().await;
+        Ok(())
+    }
+
+    /// A VM that relupd started in the current slot, but that the service manager does not know. It may run in
+    /// another unit, or as the child of an earlier daemon.
+    async fn unmanaged_vm(&self) -> Result<Option<ForeignProcess>> {
+        let find = async || {
+            let (root, socket) =
+                (self.root.layout.root().to_owned(), self.root.layout.socket(self.slots.record.current()));
+            blocking("look for the app's VM", move || {
+                foreign::find_linked(&root, &socket).at(Path::new("/proc"))
+            })
+            .await
+        };
+        // systemd restarts a crashed app by itself, so the same VM must be there before and after its answer.
+        let Some(found) = find().await? else { return Ok(None) };
+        if self.service.state(self.settings.app.as_str()).await? != ServiceState::Stopped {
+            return Ok(None);
+        }
+        Ok(find().await?.filter(|still| still.identity == found.identity))
+    }
+
+    async fn stop_process(&self, what: &'static str, found: &ForeignProcess) -> Result<()> {
+        foreign::stop(found, self.settings.stop_grace).await.map_err(|error| DriverError::Refused {
+            what,
+            reason: relupd_core::chain(&error),
+            remedy: format!(
+                "run `kill {}` as root on this node, and disable whatever starts it",
+                found.identity.pid
+            ),
+        })
+    }
+}

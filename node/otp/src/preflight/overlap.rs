@@ -1,0 +1,154 @@
+//! The `memory` and `second-slot` checks: whether there is memory, a port and a name for a second instance.
+
+use crate::error::{Result, from_link};
+use crate::instance::slots::SlotRecord;
+use crate::launcher::distribution::LOOPBACK;
+use crate::launcher::managed::ADDRESS_FLAG;
+use crate::root::peer_list::OwnAppIdentity;
+use crate::root::release_root::ReleaseRoot;
+use crate::settings::ErlangSettings;
+use crate::vm::VmClient;
+use relupd_core::checks::CheckName;
+use relupd_core::driver::{CheckResult, CheckStatus, PlannedCheck};
+use relupd_core::slots::Slot;
+use relupd_host::driver::checks::{check, failed};
+use relupd_host::service::{Service, ServiceState};
+use socket2::{Domain, Socket, Type};
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+
+pub(crate) struct OverlapChecks {
+    pub(crate) settings: Arc<ErlangSettings>,
+    pub(crate) vm: VmClient,
+    pub(crate) service: Arc<dyn Service>,
+    pub(crate) root: Arc<ReleaseRoot>,
+    pub(crate) slots: Arc<SlotRecord>,
+}
+
+impl OverlapChecks {
+    /// Returns no checks if the app is not running, because there is nothing to overlap.
+    pub(crate) async fn run(&self) -> Result<Vec<PlannedCheck>> {
+        let ServiceState::Running { pid, .. } = self.service.state(self.settings.app.as_str()).await? else {
+            return Ok(Vec::new());
+        };
+        let listening = self.vm.listening().await.map_err(|error| from_link("preflight", error))?;
+        let Some(listening) = listening else { return Ok(Vec::new()) };
+        let slot = self.slots.read().await?.current;
+        let line = String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default())
+            .into_owned();
+        let lacking = taken_port(listening.address.ip(), *slot.other().of(&listening.ports))
+            .or_else(|| lacks_name(&line.split('\0').collect::<Vec<_>>(), *slot.of(&listening.ports)))
+            .or_else(|| self.taken_identity(&line, slot));
+        let used = kilobytes(&format!("/proc/{pid}/status"), "VmRSS:");
+        let status = match used.zip(kilobytes("/proc/meminfo", "MemAvailable:")) {
+            Some((used, free)) => headroom(used, free),
+            None => CheckStatus::Unknown { reason: "cannot read memory usage from /proc".to_owned() },
+        };
+        let second = check(CheckName::SECOND_INSTANCE, lacking.unwrap_or(CheckResult::Passed));
+        Ok(vec![PlannedCheck::new(CheckName::MEMORY, status), second.into()])
+    }
+
+    /// With TLS, the second instance uses the second port of the app's Erlang cluster.
+    fn taken_identity(&self, line: &str, slot: Slot) -> Option<CheckResult> {
+        let identity = line
+            .contains(ADDRESS_FLAG)
+            .then(|| OwnAppIdentity::read(&self.root.layout.peer_list(), slot.other()))?
+            .ok()?;
+        taken_port(identity.address, identity.port)
+    }
+}
+
+/// Checks the port on the app's address. If the app listens on all addresses, a listener on any of them conflicts.
+fn taken_port(address: IpAddr, port: u16) -> Option<CheckResult> {
+    let is_taken_at = |address: IpAddr| {
+        probe((address, port).into()).is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
+    };
+    let is_taken =
+        is_taken_at(address) || (address.is_unspecified() && is_taken_at(Ipv6Addr::UNSPECIFIED.into()));
+    let remedy = format!("stop the listener (see `ss -tlpn sport = {port}`), or use other ports");
+    is_taken.then(|| failed(format!("port {port} for the second instance is in use"), &remedy))
+}
+
+/// Binds without listening, which conflicts only with a listener. A probe that listened would itself hold the port
+/// against another check or a booting instance, also in any child that the daemon forks meanwhile.
+fn probe(address: SocketAddr) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+    socket.set_reuse_address(true)?;
+    socket.bind(&address.into())?;
+    Ok(socket)
+}
+
+/// relupd names the second instance if it named the first, or if no other host knows the name. Any other name was
+/// chosen by the operator, and peers may depend on it.
+fn lacks_name(arguments: &[&str], port: u16) -> Option<CheckResult> {
+    let name = arguments.iter().skip_while(|word| !["-name", "-sname"].contains(word)).nth(1)?;
+    let is_ours = arguments.contains(&ADDRESS_FLAG) || arguments.contains(&LOOPBACK);
+    (!is_ours && !name.contains(&port.to_string())).then(|| {
+        failed(
+            format!("the VM is named {name}, and a second instance cannot use the same name"),
+            "set `mode = \"tls\"` or `\"off\"` in [distribution], or include {{app.port}} in the name; roll that out once \
+             with `restart = \"stop\"`",
+        )
+    })
+}
+
+/// Sizes are in kB. Assumes that the new VM grows as large as the old one, and slightly larger while it boots.
+fn headroom(used: u64, free: u64) -> CheckStatus {
+    let needed = used + used / 15;
+    let note = format!("needs {} on top of the {} in use; {} free", size(needed), size(used), size(free));
+    if needed <= free {
+        return CheckStatus::Passes { note };
+    }
+    let remedy = "free some memory, or set `restart = \"stop\"`; if a new VM needs less, set `memory = \"warn\"` in [upgrade.checks]";
+    CheckStatus::Known(failed(format!("a second instance {note}"), remedy))
+}
+
+fn size(kilobytes: u64) -> String {
+    match kilobytes * 1024 / 1_000_000 {
+        megabytes @ ..1000 => format!("{megabytes} MB"),
+        megabytes => format!("{}.{} GB", megabytes / 1000, megabytes % 1000 / 100),
+    }
+}
+
+fn kilobytes(file: &str, key: &str) -> Option<u64> {
+    let text = String::from_utf8_lossy(&fs::read(file).ok()?).into_owned();
+    text.lines().find_map(|line| line.strip_prefix(key)?.trim().strip_suffix(" kB")?.parse().ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::TcpListener;
+
+    #[test]
+    fn a_port_is_taken_by_a_listener_and_not_by_another_check() {
+        let other_check = probe("127.0.0.1:0".parse().unwrap()).unwrap();
+        let address = other_check.local_addr().unwrap().as_socket().unwrap();
+        assert_eq!(taken_port(address.ip(), address.port()), None);
+        let _instance = TcpListener::bind(address).unwrap();
+        assert!(taken_port(address.ip(), address.port()).is_some());
+    }
+
+    #[test]
+    fn a_second_instance_needs_slightly_more_memory_than_the_first() {
+        let note = "needs 309 MB on top of the 290 MB in use; 1.9 GB free".to_owned();
+        assert_eq!(headroom(283_300, 1_900_000), CheckStatus::Passes { note });
+        assert!(matches!(headroom(283_300, 290_000), CheckStatus::Known(CheckResult::Failed { .. })));
+    }
+
+    #[test]
+    fn a_name_that_other_hosts_know_is_not_changed() {
+        let lacks = |line: &str| lacks_name(&line.split(' ').collect::<Vec<_>>(), 8081).is_some();
+        assert!(lacks("beam -name shop@10.0.0.1") && lacks("beam -sname shop"));
+        for line in [
+            "beam -noshell",
+            "beam -name shop_8081@10.0.0.1",
+            "beam -sname shop -kernel inet_dist_use_interface {127,0,0,1}",
+            "beam -name shop@10.0.0.1 -relupd_address 10.0.0.1",
+        ] {
+            assert!(!lacks(line), "{line}");
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! Checks that the target's start script can start a VM, and that its configuration can be rendered.
+
+use super::{CheckedFor, WHAT};
+use crate::configuration::{Renderer, StartAttempt, StartOutcome};
+use crate::error::Result;
+use crate::launcher::erlexec::SCRIPT_VARIABLES;
+use crate::launcher::script::given_as;
+use crate::observe::classify::{RawState, VmState};
+use crate::queries::app_vm::AppVm;
+use crate::vm::VmClient;
+use relupd_core::checks::CheckName;
+use relupd_core::driver::{Check, CheckResult, Method, Transition};
+use relupd_core::ids::ReleaseVersion;
+use relupd_host::driver::checks::{check, failed, not_hot};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt as _;
+use std::sync::Arc;
+
+pub(crate) struct StartChecks {
+    pub(crate) vm: VmClient,
+    pub(crate) app_vm: AppVm,
+    pub(crate) renderer: Arc<Renderer>,
+}
+
+impl StartChecks {
+    /// Tries to start the target, if the app is running. A release's scripts may have side effects, so a plan runs them
+    /// only if there is no other way to check the configuration, and the running VM has the target's variables.
+    pub(crate) async fn start_attempt(
+        &self,
+        raw: &RawState,
+        transition: &Transition,
+        purpose: CheckedFor<'_>,
+    ) -> Result<StartAttempt> {
+        let is_telling = transition.method == Method::Hot
+            || (!transition.changes_settings() && matches!(raw.process, VmState::Answers(_)));
+        let is_needed = purpose.plan().is_none()
+            || (is_telling && self.renderer.is_completed_at_boot(WHAT, &transition.to.version).await?);
+        Ok(match raw.process {
+            VmState::Answers(_) | VmState::Silent { .. } if is_needed => {
+                self.renderer.try_start(&transition.to.version).await
+            }
+            _ => StartAttempt::unknown("no start was attempted".to_owned()),
+        })
+    }
+
+    /// `boot`: the target's start script can start a VM. If the running version fails the same test, the result says
+    /// nothing about the target.
+    pub(crate) async fn check_start(&self, attempt: &StartAttempt, transition: &Transition) -> Option<Check> {
+        let StartOutcome::Fails(reason) = &attempt.starts else { return None };
+        let reason = format!("{} would not start: {reason}", transition.to.version);
+        let control = match transition.old_version() {
+            Some(from) => self.renderer.try_start(from).await.starts,
+            None => StartOutcome::Unknown,
+        };
+        let result = match control {
+            StartOutcome::Starts => failed(
+                reason,
+                "fix the release and push it as a new version, or with --replace if this version has never run",
+            ),
+            StartOutcome::Fails(_) | StartOutcome::Unknown => CheckResult::Warning { reason },
+        };
+        Some(check(CheckName::STARTS, result))
+    }
+
+    /// `configuration`: a configuration that is completed at boot can be rendered to a file.
+    pub(crate) async fn check_completed_configuration(
+        &self,
+        [from, to]: [&ReleaseVersion; 2],
+        of_target: StartAttempt,
+    ) -> Result<Vec<Check>> {
+        let mut checks = Vec::new();
+        for (version, known) in [(from, None), (to, Some(of_target))] {
+            if !self.renderer.is_completed_at_boot(WHAT, version).await? {
+                continue;
+            }
+            let attempt = match known {
+                Some(attempt) => attempt,
+                None => self.renderer.try_start(version).await,
+            };
+            let result = match attempt.incomplete {
+                None => CheckResult::Passed,
+                Some(reason) => not_hot(
+                    format!("cannot evaluate the runtime configuration of {version}: {reason}"),
+                    "fix config/runtime.exs or the app's environment",
+                ),
+            };
+            checks.push(check(CheckName::completed(version), result));
+        }
+        Ok(checks)
+    }
+
+    /// `configuration`: a hot upgrade reads one file, and resets every parameter that came from any other.
+    pub(crate) async fn check_one_configuration(&self) -> Result<CheckResult> {
+        if self.vm.process_environment().await.is_ok_and(|environment| has_lost_site_file(&environment)) {
+            return Ok(not_hot(
+                "the VM was started by relupd 0.2.0, which did not record the value of RELEASE_SYS_CONFIG",
+                "run `relupctl app restart APP` once",
+            ));
+        }
+        let arguments = self.app_vm.arguments().await?;
+        let own = arguments.iter().take_while(|word| *word != "-extra");
+        let mut is_file = false;
+        let files = own.filter(|word| {
+            let is_flag = word.as_bytes().starts_with(b"-") || word.as_bytes().starts_with(b"+");
+            is_file = *word == "-config" || (is_file && !is_flag);
+            is_file && !is_flag
+        });
+        Ok(match files.map(|file| file.to_string_lossy()).collect::<BTreeSet<_>>() {
+            files if files.len() > 1 => not_hot(
+                format!(
+                    "the VM has several configuration files, but a hot upgrade keeps only one: {}",
+                    Vec::from_iter(files).join(", ")
+                ),
+                "include the other files from sys.config instead of passing them with `-config`",
+            ),
+            _ => CheckResult::Passed,
+        })
+    }
+}
+
+/// `configuration`, for a restart. It only warns, because the providers ran beside the app and with the running VM's
+/// variables. With new settings their failure says nothing: those may bring the variable that was missing.
+pub(crate) fn check_providers(attempt: &StartAttempt, transition: &Transition) -> Option<Check> {
+    let is_telling = transition.method != Method::Hot && !transition.changes_settings();
+    let (failure, to) = (attempt.provider_failure().filter(|_| is_telling)?, &transition.to.version);
+    let reason = format!(
+        "{to} will probably fail to boot, because its runtime configuration cannot be evaluated: {failure}; hint: fix \
+         config/runtime.exs or the app's environment"
+    );
+    Some(check(CheckName::completed(to), CheckResult::Warning { reason }))
+}
+
+/// Whether the VM was given `RELEASE_SYS_CONFIG`, but the value was not saved before Mix's script overwrote it.
+fn has_lost_site_file(environment: &BTreeMap<OsString, OsString>) -> bool {
+    const NAME: &str = "RELEASE_SYS_CONFIG";
+    let own = environment.get(OsStr::new(SCRIPT_VARIABLES)).map(|names| names.to_string_lossy());
+    let set_by_script = |name| own.as_ref().is_some_and(|own| own.split(' ').any(|set| set == name));
+    let is_mix = set_by_script("RELEASE_COMMAND");
+    is_mix && !set_by_script(NAME) && !environment.contains_key(OsStr::new(&given_as(NAME)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_site_file_is_lost_only_if_it_was_given_and_not_recorded() {
+        let is_lost = |set_by_script: &str, more: &str| {
+            let variables =
+                [("RELEASE_SYS_CONFIG", "/tmp/copy"), (SCRIPT_VARIABLES, set_by_script), (more, "/etc/site")];
+            has_lost_site_file(
+                &variables.into_iter().map(|(name, value)| (name.into(), value.into())).collect(),
+            )
+        };
+        assert!(is_lost("RELEASE_COMMAND", "OTHER"));
+        assert!(!is_lost("RELEASE_COMMAND", "RELUPD_GIVEN_RELEASE_SYS_CONFIG"));
+        assert!(!is_lost("RELEASE_COMMAND RELEASE_SYS_CONFIG", "OTHER"));
+        assert!(!is_lost("RELEASE_VSN", "OTHER"), "a relx VM gets the variable in a hot upgrade");
+    }
+}

@@ -1,0 +1,228 @@
+//! Queries an app's VM on behalf of operators. Queries are not driver steps, so they never wait for one.
+
+use super::collector;
+use crate::audit::{CookieStrength, DistributionFacts, VmFacts};
+use crate::error::Result;
+use crate::launcher::inspect::ProcessFacts;
+use crate::launcher::managed::ADDRESS_FLAG;
+use crate::link::{FailureKind, Link, LinkError};
+use crate::overlap::steering::Steering;
+use crate::settings::ErlangSettings;
+use crate::vm::{VmClient, member};
+use jiff::Timestamp;
+use relupd_core::chain;
+use relupd_core::driver::DriverError;
+use relupd_core::gates::Sample;
+use relupd_core::ids::AppName;
+use relupd_core::slots::Slot;
+use relupd_host::service::job::Job;
+use relupd_host::service::{Service, ServiceState, process};
+use relupd_release::terms::Term;
+use std::ffi::OsString;
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A handle that does not keep the app's driver open.
+#[derive(Clone)]
+pub struct AppVm {
+    app: AppName,
+    root: PathBuf,
+    relupd: PathBuf,
+    user: Option<(u32, u32)>,
+    link: Link,
+    service: Arc<dyn Service>,
+    redirect_failure: watch::Receiver<Option<String>>,
+}
+
+/// A VM's connections to other Erlang nodes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Connections {
+    /// `None` without distribution.
+    pub name: Option<String>,
+    /// Node names, each with whether the connection uses TLS.
+    pub peers: Vec<(String, bool)>,
+    /// Nodes whose connection was lost and reestablished within the last hour, without either VM restarting.
+    pub reconnects: Vec<(String, u32)>,
+    /// When the certificate that it presents expires.
+    pub until: Option<Timestamp>,
+}
+
+impl AppVm {
+    pub(crate) fn new(
+        settings: &ErlangSettings,
+        link: &Link,
+        service: Arc<dyn Service>,
+        steering: &Steering,
+    ) -> Self {
+        let (app, root, relupd) = (settings.app.clone(), settings.root.clone(), settings.relupd.clone());
+        let redirect_failure = steering.redirect_failure.subscribe();
+        Self {
+            app,
+            root,
+            relupd,
+            user: settings.jobs_user(),
+            link: link.borrowed(),
+            service,
+            redirect_failure,
+        }
+    }
+
+    /// The last redirect error, which may keep clients from reaching the VM.
+    #[must_use]
+    pub fn redirect_failure(&self) -> Option<String> {
+        self.redirect_failure.borrow().clone()
+    }
+
+    #[must_use]
+    pub fn uid(&self) -> u32 {
+        self.link.uid()
+    }
+
+    #[must_use]
+    pub fn slot(&self) -> Slot {
+        self.link.slot()
+    }
+
+    /// What happened in the VM since the last sample, or why that is unknown.
+    pub async fn sample(&self) -> Result<Sample, String> {
+        collector::sample(&self.link).await
+    }
+
+    /// Whether something in the VM listens on this port.
+    pub async fn listens(&self, port: u16) -> Result<bool> {
+        VmClient::new(self.link.clone()).listens(port).await.map_err(|error| failed(error.to_string()))
+    }
+
+    pub async fn connections(&self) -> Result<Connections> {
+        self.ask(Term::atom("connections"), TIMEOUT, |answer| {
+            let peer = |peer: &Term| match peer.as_tuple()? {
+                [name, protocol] => Some((name.as_atom()?.to_owned(), protocol.as_atom()? == "tls")),
+                _ => None,
+            };
+            let until = member(answer, "until")?.as_u64().and_then(|second| second.try_into().ok());
+            let reconnect = |pair: &Term| match pair.as_tuple()? {
+                [name, times] => Some((name.as_atom()?.to_owned(), times.as_u64()?.try_into().ok()?)),
+                _ => None,
+            };
+            // Older links do not count reconnects.
+            let reconnects = member(answer, "reconnects").and_then(Term::as_list).unwrap_or_default();
+            Some(Connections {
+                reconnects: reconnects.iter().filter_map(reconnect).collect(),
+                name: member(answer, "node")?
+                    .as_atom()
+                    .filter(|name| *name != "nonode@nohost")
+                    .map(str::to_owned),
+                peers: member(answer, "peers")?.as_list()?.iter().map(peer).collect::<Option<_>>()?,
+                until: until.and_then(|second| Timestamp::from_second(second).ok()),
+            })
+        })
+        .await
+    }
+
+    /// The address that relupd configured the VM to listen on. Available even before the VM reconnects to a new daemon.
+    pub async fn tls_address(&self) -> Result<Option<IpAddr>> {
+        Ok(self.argument(&[ADDRESS_FLAG]).await?.and_then(|address| address.parse().ok()))
+    }
+
+    /// The value of one of these flags, if the VM was started with one.
+    pub(crate) async fn argument(&self, flags: &[&str]) -> Result<Option<String>> {
+        let mut words =
+            self.arguments().await?.into_iter().skip_while(|word| flags.iter().all(|flag| word != flag));
+        Ok(words.nth(1).map(|word| word.to_string_lossy().into_owned()))
+    }
+
+    /// The VM's command line; empty if it is not running.
+    pub(crate) async fn arguments(&self) -> Result<Vec<OsString>> {
+        Ok(self.pid().await?.map(process::arguments).unwrap_or_default())
+    }
+
+    /// Reads a process's facts from `/proc`, as the app's user.
+    pub(crate) async fn inspect(&self, pid: u32, limit: Duration) -> Result<ProcessFacts> {
+        let job = Job {
+            program: self.relupd.clone(),
+            arguments: vec![
+                "inspect".into(),
+                self.app.as_str().into(),
+                self.root.clone().into(),
+                pid.to_string().into(),
+            ],
+            user: self.user,
+            // `app setup` retires the job unit in the same way when the app gets a capability that the unit lacks.
+            reads_variables: true,
+            ..Job::default()
+        };
+        let output = self.service.job(job, limit).await.map_err(|error| failed(chain(&error)))?;
+        serde_json::from_str(&output).map_err(|error| failed(error.to_string()))
+    }
+
+    /// The facts that an audit evaluates. `None` if the VM is not running.
+    pub async fn facts(&self) -> Result<Option<VmFacts>> {
+        let Some(pid) = self.pid().await? else { return Ok(None) };
+        let (process, distribution) = tokio::join!(self.inspect(pid, TIMEOUT), self.distribution());
+        Ok(Some(VmFacts { process: process?, distribution: distribution.map_err(|error| chain(&error)) }))
+    }
+
+    async fn distribution(&self) -> Result<DistributionFacts> {
+        self.ask(Term::atom("exposure"), TIMEOUT, |answer| {
+            let ports = |key| {
+                member(answer, key)?
+                    .as_list()?
+                    .iter()
+                    .map(|port| port.as_tuple()?.first()?.as_u64()?.try_into().ok())
+                    .collect::<Option<_>>()
+            };
+            Some(DistributionFacts {
+                plain: ports("plain")?,
+                tls: ports("tls")?,
+                verifies: member(answer, "verifies")?.as_atom()? == "true",
+                cookie: match member(answer, "cookie")?.as_atom()? {
+                    "template" => CookieStrength::Template,
+                    "short" => CookieStrength::Short,
+                    _ => CookieStrength::Strong,
+                },
+            })
+        })
+        .await
+    }
+
+    async fn pid(&self) -> Result<Option<u32>> {
+        Ok(match self.service.state(self.app.as_str()).await? {
+            ServiceState::Running { pid, .. } => Some(pid),
+            ServiceState::Stopped => None,
+        })
+    }
+
+    /// Errors never quote the response.
+    pub(crate) async fn ask<T>(
+        &self,
+        request: Term,
+        limit: Duration,
+        parse: impl FnOnce(&Term) -> Option<T>,
+    ) -> Result<T> {
+        // A VM needs up to a second to reconnect to a new daemon, or to the driver for a new spec.
+        if self.link.boot_nonce().is_none() && self.pid().await?.is_some() {
+            let _or_absent = self.link.connected(None, TIMEOUT).await;
+        }
+        match self.link.request(request, limit).await {
+            Ok(answer) => parse(&answer).ok_or_else(|| failed("cannot parse the response".to_owned())),
+            Err(LinkError::Absent) => Err(failed(format!("{} is not running or still booting", self.app))),
+            Err(LinkError::Failed(_, FailureKind::SessionEnded)) => {
+                Err(failed("the shell exited or the VM restarted".to_owned()))
+            }
+            Err(LinkError::Failed(_, FailureKind::UnknownRequest)) => Err(failed(format!(
+                "it was started by an older relupd; hint: run `relupctl app restart {}`",
+                self.app
+            ))),
+            Err(error) => Err(failed(error.to_string())),
+        }
+    }
+}
+
+fn failed(reason: String) -> DriverError {
+    DriverError::Failed { what: "querying the VM", reason }
+}
