@@ -99,15 +99,10 @@ impl TransportInner {
     async fn accept_peer(&self, incoming: Incoming) -> Result<Option<Service>, ConnectionError> {
         let quic = incoming.accept()?.await?;
         let Some(protocol) = protocol_of(&quic) else { return Ok(None) };
-        let handler = match protocol {
-            Protocol::Gossip => self.handlers.gossip.get(),
-            Protocol::Raft => self.handlers.raft.get(),
-            Protocol::Store => self.handlers.store.get(),
-            Protocol::Preflight => self.handlers.preflight.get(),
-            Protocol::Upgrade => self.handlers.upgrade.get(),
-            Protocol::Apps => self.handlers.apps.get(),
-            Protocol::Join => return Ok(self.accept_joiner(quic).await),
-        };
+        if protocol == Protocol::Join {
+            return Ok(self.accept_joiner(quic).await);
+        }
+        let handler = self.handlers.get(protocol);
         let (peer, node, validity) = match self.require_node(&quic) {
             Ok(accepted) => accepted,
             Err(code) => return Ok(self.refuse(&quic, protocol, code).await),

@@ -6,6 +6,7 @@ use super::join::JoinHandler;
 use super::protocol::Protocol;
 use async_trait::async_trait;
 use relupd_core::ids::NodeId;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -23,12 +24,8 @@ pub trait Handler: Send + Sync + 'static {
 }
 
 pub(super) struct Handlers {
-    pub(super) gossip: OnceLock<Arc<dyn Handler>>,
-    pub(super) raft: OnceLock<Arc<dyn Handler>>,
-    pub(super) store: OnceLock<Arc<dyn Handler>>,
-    pub(super) preflight: OnceLock<Arc<dyn Handler>>,
-    pub(super) upgrade: OnceLock<Arc<dyn Handler>>,
-    pub(super) apps: OnceLock<Arc<dyn Handler>>,
+    /// Has a place for every protocol but [`Protocol::Join`].
+    peers: BTreeMap<Protocol, OnceLock<Arc<dyn Handler>>>,
     pub(super) join: OnceLock<Arc<dyn JoinHandler>>,
     pub(super) joiners: Arc<Semaphore>,
     /// Peers that were refused. Nodes connect from their listen address.
@@ -41,13 +38,9 @@ pub(super) struct Handlers {
 
 impl Handlers {
     pub(super) fn new() -> Self {
+        let of_peers = Protocol::ALL.into_iter().filter(|protocol| *protocol != Protocol::Join);
         Self {
-            gossip: OnceLock::new(),
-            raft: OnceLock::new(),
-            store: OnceLock::new(),
-            preflight: OnceLock::new(),
-            upgrade: OnceLock::new(),
-            apps: OnceLock::new(),
+            peers: of_peers.map(|protocol| (protocol, OnceLock::new())).collect(),
             join: OnceLock::new(),
             joiners: Arc::new(Semaphore::new(JOINERS)),
             refused: Mutex::new(FailureLog::new(Duration::ZERO)),
@@ -56,18 +49,14 @@ impl Handlers {
         }
     }
 
+    pub(super) fn get(&self, protocol: Protocol) -> Option<&Arc<dyn Handler>> {
+        self.peers.get(&protocol)?.get()
+    }
+
     pub(super) fn register(&self, protocol: Protocol, handler: Arc<dyn Handler>) {
-        let place = match protocol {
-            Protocol::Gossip => &self.gossip,
-            Protocol::Raft => &self.raft,
-            Protocol::Store => &self.store,
-            Protocol::Preflight => &self.preflight,
-            Protocol::Upgrade => &self.upgrade,
-            Protocol::Apps => &self.apps,
-            Protocol::Join => {
-                tracing::error!("the join protocol needs a join handler");
-                return;
-            }
+        let Some(place) = self.peers.get(&protocol) else {
+            tracing::error!("the join protocol needs a join handler");
+            return;
         };
         if place.set(handler).is_err() {
             tracing::error!(%protocol, "ignored a second handler");
