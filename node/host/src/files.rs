@@ -47,11 +47,7 @@ pub fn exists(path: &Path) -> Result<bool, PathError> {
 }
 
 pub fn read_optional(path: &Path) -> io::Result<Option<Vec<u8>>> {
-    match fs::read(path) {
-        Ok(bytes) => Ok(Some(bytes)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error),
-    }
+    durable::if_found(fs::read(path))
 }
 
 /// Durably removes a file or a link. Unlike [`durable::remove`], it needs no access to a directory that lacks the file.

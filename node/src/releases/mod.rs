@@ -23,6 +23,7 @@ use relupd_release::Contents;
 use relupd_release::info::{ReleaseError, ReleaseInfo};
 use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry};
 use relupd_sys::clock::{Monotonic, wall};
+use relupd_sys::durable;
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::os::unix::fs::MetadataExt as _;
@@ -100,10 +101,8 @@ impl NodeReleases {
     ) -> Result<Self, StoreError> {
         let store = Store::open(settings.state_dir.join("store")).await?;
         let staging = settings.state_dir.join("staging");
-        match tokio::fs::remove_dir_all(&staging).await {
-            Ok(()) => {}
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-            Err(source) => return Err(StoreError::Io { what: "clear", path: staging, source }),
+        if let Err(source) = durable::if_found(tokio::fs::remove_dir_all(&staging).await) {
+            return Err(StoreError::Io { what: "clear", path: staging, source });
         }
         Ok(Self {
             store,

@@ -65,9 +65,9 @@ impl PackageOrder {
     ) -> io::Result<()> {
         fs::create_dir_all(directory)?;
         // A crash must not leave an order with a missing or different package.
-        remove(&directory.join(ORDER))?;
+        durable::remove_if_exists(&directory.join(ORDER))?;
         let path = directory.join(PACKAGE);
-        remove(&path)?;
+        durable::remove_if_exists(&path)?;
         package(&path)?;
         durable::sync_directory(directory)?;
         let text = serde_json::to_vec(self).map_err(io::Error::other)?;
@@ -96,7 +96,7 @@ impl PackageOrder {
         let unread = |source| StagedError::Read { path: path.clone(), source };
         let unwritten = |source| StagedError::Write { path: to.to_owned(), source };
         let mut from = open(&path).map_err(unread)?;
-        remove(to).map_err(unwritten)?;
+        durable::remove_if_exists(to).map_err(unwritten)?;
         let mut copy =
             File::options().write(true).create_new(true).mode(0o600).open(to).map_err(unwritten)?;
         let (mut hasher, mut size, mut chunk) = (blake3::Hasher::new(), 0, vec![0; 1 << 16]);
@@ -107,7 +107,7 @@ impl PackageOrder {
             }
             size += length as u64;
             if size > MAX_PACKAGE {
-                remove(to).map_err(unwritten)?;
+                durable::remove_if_exists(to).map_err(unwritten)?;
                 return Err(StagedError::TooLarge(path));
             }
             hasher.update(&chunk[..length]);
@@ -126,13 +126,6 @@ fn open(path: &Path) -> io::Result<File> {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
     }
     Ok(file)
-}
-
-fn remove(path: &Path) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        Ok(()) | Err(_) => Ok(()),
-    }
 }
 
 const FILE: &str = "progress.json";
@@ -257,11 +250,11 @@ mod tests {
         let refused = PackageOrder::find(root.path()).expect_err("a link");
         assert!(!relupd_core::chain(&refused).contains("$6$"), "{refused}");
         PackageOrder::take_package(root.path(), &root.path().join("copy")).expect_err("a link");
-        remove(&root.path().join(ORDER)).unwrap();
+        durable::remove_if_exists(&root.path().join(ORDER)).unwrap();
         fs::write(root.path().join(ORDER), "root:$6$secret").unwrap();
         let refused = PackageOrder::find(root.path()).expect_err("no order");
         assert!(!relupd_core::chain(&refused).contains("$6$"), "{refused}");
-        remove(&root.path().join(PACKAGE)).unwrap();
+        durable::remove_if_exists(&root.path().join(PACKAGE)).unwrap();
         let fifo = root.path().join(PACKAGE);
         assert!(std::process::Command::new("mkfifo").arg(&fifo).status().unwrap().success());
         PackageOrder::take_package(root.path(), &root.path().join("copy"))

@@ -319,11 +319,7 @@ fn inspect(files: &Files, from: u64) -> Result<TaskSnapshot, PathError> {
 }
 
 fn opened(path: &Path) -> Result<Option<File>, PathError> {
-    match File::open(path) {
-        Ok(file) => Ok(Some(file)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(PathError { path: path.to_owned(), source }),
-    }
+    durable::if_found(File::open(path)).map_err(|source| PathError { path: path.to_owned(), source })
 }
 
 fn is_locked(path: &Path) -> Result<bool, PathError> {

@@ -9,7 +9,7 @@ use super::user;
 use futures::future::join_all;
 use relupd_core::driver::CANNOT_STOP;
 use relupd_core::ids::ReleaseVersion;
-use relupd_sys::durable::blocking;
+use relupd_sys::durable::{self, blocking};
 use rustix::process::{Pid, Signal, test_kill_process};
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -153,10 +153,7 @@ pub(super) struct Root {
 impl Root {
     /// Returns `None` if there is no such directory.
     pub(super) fn open(root: &Path) -> io::Result<Option<Self>> {
-        let resolved = match fs::canonicalize(root) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            resolved => resolved?,
-        };
+        let Some(resolved) = durable::if_found(fs::canonicalize(root))? else { return Ok(None) };
         let found = fs::metadata(&resolved)?;
         Ok(Some(Self { given: root.to_owned(), resolved, directory: (found.dev(), found.ino()) }))
     }

@@ -13,7 +13,6 @@ use relupd_sys::durable;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::{self};
 use std::path::{Path, PathBuf};
 
 /// The number of sets of variables that a host keeps for each app.
@@ -107,11 +106,7 @@ impl Variables {
 
 /// `None` if there is no such file.
 pub(crate) fn read_file(path: &Path) -> Result<Option<Vec<u8>>, PathError> {
-    match File::open(path).and_then(|file| saved::read_at_most(file, MAX_BYTES >> 20)) {
-        Ok(bytes) => Ok(Some(bytes)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error).at(path),
-    }
+    durable::if_found(File::open(path).and_then(|file| saved::read_at_most(file, MAX_BYTES >> 20))).at(path)
 }
 
 /// Lists invalid lines, and lines for which the running app has a value that relupd 0.2.0 misread.

@@ -8,6 +8,7 @@ use relupd_host::launcher::environment::redactor_of_host;
 use relupd_host::launcher::error::{LaunchError, io_error};
 use relupd_host::launcher::exec::{print, set_default};
 use relupd_host::launcher::task::PRIVATE;
+use relupd_sys::durable;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -86,10 +87,7 @@ fn least_useful(dumps: &[CrashDump]) -> usize {
 
 /// Oldest first.
 fn list(directory: &Path) -> io::Result<Vec<(PathBuf, CrashDump)>> {
-    let entries = match fs::read_dir(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries?,
-    };
+    let Some(entries) = durable::if_found(fs::read_dir(directory))? else { return Ok(Vec::new()) };
     let paths = entries.flatten().map(|entry| entry.path());
     let mut dumps: Vec<_> = paths.filter_map(|path| describe(&path).map(|dump| (path, dump))).collect();
     dumps.sort_by(|(_, one), (_, other)| one.name.cmp(&other.name));

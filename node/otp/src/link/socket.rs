@@ -7,6 +7,7 @@ use futures::{SinkExt, StreamExt};
 use relupd_core::driver::Liveness;
 use relupd_core::slots::Slot;
 use relupd_release::terms::{Term, external};
+use relupd_sys::durable;
 use relupd_sys::fail_point;
 use std::collections::HashMap;
 use std::io;
@@ -35,10 +36,7 @@ pub(super) fn bind(path: &Path) -> io::Result<UnixListener> {
         let reason = format!("path exceeds {MAX_SOCKET_PATH} bytes; hint: use a shorter run directory");
         return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
     }
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        Ok(()) | Err(_) => {}
-    }
+    durable::remove_if_exists(path)?;
     let listener = UnixListener::bind(path)?;
     // The directory's permissions decide who can reach the socket. SO_PEERCRED decides who is accepted.
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o666))?;

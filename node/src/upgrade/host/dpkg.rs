@@ -1,8 +1,9 @@
 //! Runs dpkg as an administrator would, but with a fixed environment.
 
 use relupd_release::package::NAME;
+use relupd_sys::durable;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
@@ -159,10 +160,7 @@ fn files(tree: &Path) -> io::Result<()> {
     for path in list.lines().map(Path::new).filter(|path| path.is_absolute()) {
         let Ok(inside) = path.strip_prefix("/") else { continue };
         let copy = tree.join(inside);
-        let found = match fs::symlink_metadata(path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => continue,
-            found => found?,
-        };
+        let Some(found) = durable::if_found(fs::symlink_metadata(path))? else { continue };
         if found.is_dir() {
             fs::create_dir_all(&copy)?;
             fs::set_permissions(&copy, found.permissions())?;
@@ -198,10 +196,7 @@ fn control(tree: &Path) -> Result<(), DpkgError> {
 }
 
 fn remove(tree: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(tree) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-        Ok(()) | Err(_) => Ok(()),
-    }
+    durable::if_found(fs::remove_dir_all(tree)).map(drop)
 }
 
 pub(crate) trait PackageManager {
