@@ -75,15 +75,16 @@ pub fn sync_tree(tree: &Path) -> Result<(), PathError> {
     rustix::fs::syncfs(&file).map_err(io::Error::from).at(tree)
 }
 
+/// The entries of a directory. One that does not exist has none.
+pub fn entries(directory: &Path) -> Result<Vec<fs::DirEntry>, PathError> {
+    let listing = durable::if_found(fs::read_dir(directory)).at(directory)?;
+    listing.into_iter().flatten().map(|entry| entry.at(directory)).collect()
+}
+
 /// The sorted names of a directory's subdirectories, except for relupd's hidden ones.
 pub fn directories(path: &Path) -> Result<Vec<String>, PathError> {
-    let entries = match fs::read_dir(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries.at(path)?,
-    };
     let mut names = Vec::new();
-    for entry in entries {
-        let entry = entry.at(path)?;
+    for entry in entries(path)? {
         let name = entry.file_name().to_string_lossy().into_owned();
         if !name.starts_with('.') && entry.file_type().at(path)?.is_dir() {
             names.push(name);

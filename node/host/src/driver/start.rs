@@ -3,7 +3,7 @@
 //! A rollback starts the previous version with the environment, user and arguments that it actually ran with, because
 //! the current spec was written for the version that failed.
 
-use crate::files::{AtPath as _, PathError, blocking, ensure_directory, remove_if_present};
+use crate::files::{AtPath as _, PathError, blocking, ensure_directory, entries, remove_if_present};
 use crate::service::foreign::{self, ForeignProcess};
 use crate::service::user::{self, UserError};
 use crate::service::{Launch, PreviousLaunch, Service, ServiceState};
@@ -186,12 +186,7 @@ pub async fn retire(root: &Path, app: &AppName, fate: RootFate) -> Result<(), Dr
 
 /// Empties a directory. The release root and its `versions` are kept, because root created them.
 fn empty(directory: &Path, kept: &[&Path]) -> Result<(), PathError> {
-    let entries = match std::fs::read_dir(directory) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-        entries => entries.at(directory)?,
-    };
-    for entry in entries {
-        let entry = entry.at(directory)?;
+    for entry in entries(directory)? {
         let path = entry.path();
         if kept.contains(&path.as_path()) {
             continue;

@@ -3,10 +3,9 @@
 use super::environment::{SECRETS_FILE, VARIABLES_FILE};
 use super::error::{LaunchError, io_error};
 use super::task::{PRIVATE, TASKS};
-use crate::files::{AtPath as _, PathError};
+use crate::files::{AtPath as _, PathError, entries};
 use relupd_sys::durable::sync_directory;
 use std::fs;
-use std::io::ErrorKind;
 use std::path::Path;
 
 /// Deletes the saved secrets and host variables, the rendered configuration and the crash dumps in an app's working
@@ -23,12 +22,7 @@ pub fn delete_secrets(home: &Path) -> Result<(), LaunchError> {
 
 /// Does not follow links, which may point to the app's data.
 fn delete_in(directory: &Path, is_chosen: impl Fn(&str) -> bool) -> Result<(), PathError> {
-    let entries = match fs::read_dir(directory) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        entries => entries.at(directory)?,
-    };
-    for entry in entries {
-        let entry = entry.at(directory)?;
+    for entry in entries(directory)? {
         if is_chosen(&entry.file_name().to_string_lossy()) {
             let path = entry.path();
             let is_directory = entry.file_type().at(&path)?.is_dir();

@@ -6,12 +6,11 @@ use crate::root::release_root::ReleaseRoot;
 use crate::vm::{LoadedModule, Md5, VmClient};
 use relupd_core::chain;
 use relupd_core::ids::ReleaseVersion;
-use relupd_host::files::{AtPath as _, PathError, blocking};
+use relupd_host::files::{PathError, blocking, entries};
 use relupd_release::{ApplicationName, ApplicationVersion};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::{fs, io};
 use tokio::sync::Mutex;
 
 /// The modules in one directory, by name.
@@ -185,14 +184,9 @@ fn match_code(
 
 /// The modules of a release's consolidated protocols.
 fn protocol_names(release: &Path) -> Result<BTreeSet<String>, PathError> {
-    let directory = release.join("consolidated");
-    let entries = match fs::read_dir(&directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeSet::new()),
-        entries => entries.at(&directory)?,
-    };
     let mut names = BTreeSet::new();
-    for entry in entries {
-        let name = entry.at(&directory)?.file_name().to_string_lossy().into_owned();
+    for entry in entries(&release.join("consolidated"))? {
+        let name = entry.file_name().to_string_lossy().into_owned();
         names.extend(name.strip_suffix(".beam").map(str::to_owned));
     }
     Ok(names)

@@ -13,7 +13,7 @@ use relupd_core::driver::{Check, CheckResult};
 use relupd_core::ids::ReleaseVersion;
 use relupd_host::driver::checks::{check, failed, not_hot};
 use relupd_host::driver::start::AppUser;
-use relupd_host::files::{AtPath as _, PathError, blocking};
+use relupd_host::files::{AtPath as _, PathError, blocking, entries};
 use relupd_host::service::Service;
 use relupd_host::service::job::JobError;
 use relupd_host::settings::start::Environment;
@@ -137,12 +137,7 @@ fn collect(
     own: Option<Machine>,
     found: &mut Vec<NativeFile>,
 ) -> Result<(), PathError> {
-    let entries = match fs::read_dir(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        entries => entries.at(directory)?,
-    };
-    for entry in entries {
-        let entry = entry.at(directory)?;
+    for entry in entries(directory)? {
         let path = entry.path();
         let kind = entry.file_type().at(&path)?;
         if kind.is_dir() {
