@@ -5,10 +5,11 @@ use super::files::{Files, require_space, sync_folder};
 use super::key::{StoreError, StoreKey};
 use relupd_core::ids::Digest;
 use relupd_release::manifest::{EntryKind, Manifest, Mode};
+use relupd_sys::durable::if_found;
 use relupd_sys::fail_point;
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions, Permissions};
-use std::io::{self, Read as _, Write as _};
+use std::io::{Read as _, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
@@ -111,12 +112,7 @@ fn create_folder(path: &Path) -> Result<(), StoreError> {
 }
 
 fn remove_tree(path: &Path) -> Result<(), StoreError> {
-    match fs::remove_dir_all(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(StoreError::io("remove the old tree", path, 0)(error))
-        }
-        Ok(()) | Err(_) => Ok(()),
-    }
+    if_found(fs::remove_dir_all(path)).map(drop).map_err(StoreError::io("remove the old tree", path, 0))
 }
 
 fn partial(into: &Path) -> PathBuf {

@@ -276,12 +276,11 @@ impl HostUpgrade<'_> {
         self.record(&progress)?;
         for name in [INCOMING, PROGRAM] {
             let path = self.directories.keep.join(name);
-            match fs::remove_file(&path) {
-                Err(source) if source.kind() != io::ErrorKind::NotFound => {
-                    return Err(HostError::Keep { what: "remove", path, source });
-                }
-                Ok(()) | Err(_) => {}
-            }
+            durable::remove_if_exists(&path).map_err(|source| HostError::Keep {
+                what: "remove",
+                path,
+                source,
+            })?;
         }
         Ok(progress)
     }
