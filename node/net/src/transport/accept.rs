@@ -110,7 +110,7 @@ impl TransportInner {
         let Some(handler) = handler.cloned() else {
             return Ok(self.refuse(&quic, protocol, CloseCode::NotServed).await);
         };
-        let connection = Connection::new(quic.clone(), node, peer, protocol, Arc::clone(&self.credentials));
+        let connection = Connection::new(quic.clone(), node, peer, Arc::clone(&self.credentials));
         self.tasks.spawn(connection.guard(validity));
         send_hello(&quic, &self.credentials).await?;
         let address = quic.remote_address();

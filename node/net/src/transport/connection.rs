@@ -3,7 +3,6 @@
 
 use super::credentials::Credentials;
 use super::error::{CloseCode, StreamError};
-use super::protocol::Protocol;
 use crate::identity::{CertificateDigests, PeerIdentity, Validity};
 use bytes::Bytes;
 use quinn::{ReadExactError, RecvStream, SendStream};
@@ -23,7 +22,6 @@ struct Inner {
     node: NodeId,
     peer: PeerIdentity,
     digests: Option<CertificateDigests>,
-    protocol: Protocol,
     credentials: Arc<Credentials>,
 }
 
@@ -38,11 +36,10 @@ impl Connection {
         quic: quinn::Connection,
         node: NodeId,
         peer: PeerIdentity,
-        protocol: Protocol,
         credentials: Arc<Credentials>,
     ) -> Self {
         let digests = peer_certificate(&quic).and_then(|der| CertificateDigests::of(&der).ok());
-        Self(Arc::new(Inner { quic, node, peer, digests, protocol, credentials }))
+        Self(Arc::new(Inner { quic, node, peer, digests, credentials }))
     }
 
     /// The remote node, according to its certificate. Check any sender that a message claims against this.
@@ -55,11 +52,6 @@ impl Connection {
     #[must_use]
     pub fn peer(&self) -> &PeerIdentity {
         &self.0.peer
-    }
-
-    #[must_use]
-    pub fn protocol(&self) -> Protocol {
-        self.0.protocol
     }
 
     #[must_use]

@@ -88,7 +88,7 @@ impl TransportInner {
             .credentials
             .verify_peer(&certificate)
             .map_err(|refusal| ConnectError::NotTrusted { node, address, reason: refusal.to_string() })?;
-        let connection = Connection::new(quic.clone(), node, peer, protocol, Arc::clone(&self.credentials));
+        let connection = Connection::new(quic.clone(), node, peer, Arc::clone(&self.credentials));
         self.tasks.spawn(connection.guard(validity));
         await_hello(&quic).await.map_err(|source| {
             // Trust this only from an authenticated node. Before the handshake, any host could claim it.
