@@ -137,8 +137,6 @@ pub enum WaitingFor {
     Recovery,
     /// The end of the bake.
     Bake,
-    /// Contact with a leader, or the deadline for rolling back without one.
-    Contact,
     /// Nothing to do: the app is in its decided state.
     Nothing,
 }
