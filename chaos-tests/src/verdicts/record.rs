@@ -12,14 +12,10 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
 
 /// Makes a daemon log its inspections.
 pub const LOG_LEVEL: &str = "info,relupd::inspection=debug";
-
-/// Stages record at the same time, and each rewrites its suite's file.
-static SAVING: Mutex<()> = Mutex::new(());
 
 #[must_use]
 pub fn is_recording() -> bool {
@@ -95,7 +91,9 @@ impl Source {
                 entry.path.as_str().starts_with("releases/") || entry.path.as_str().ends_with(".app");
             differs || is_required || digest(entry).is_some_and(|digest| kept.contains(&digest))
         })?;
-        let _saving = SAVING.lock().unwrap_or_else(PoisonError::into_inner);
+        // Stages record at the same time, and each rewrites its suite's file.
+        let directory = fs::File::open(path(suite).with_file_name(""))?;
+        directory.lock()?;
         let mut recorded =
             if path(suite).exists() { RecordedSuite::load(suite)? } else { RecordedSuite::default() };
         for digest in kept {
