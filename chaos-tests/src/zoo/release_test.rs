@@ -217,14 +217,7 @@ bake = "1s"
         let source =
             Source::find(&self.setup.ctl, store, self.name(), [release.older(), release.newer()]).await?;
         let of_app = format!("F_APP={}", self.name());
-        let logged = [
-            "journalctl",
-            "--all",
-            "--output=cat",
-            "--output-fields=F_INSPECTION",
-            "--priority=7..7",
-            &of_app,
-        ];
+        let logged = ["journalctl", "--all", "--output=cat", "--output-fields=F_INSPECTION", &of_app];
         let seen = self.host.run(&logged).await?.lines().next_back().map(serde_json::from_str).transpose()?;
         Source { has_packages: !release.debian.is_empty(), ..source }.record(
             "zoo",

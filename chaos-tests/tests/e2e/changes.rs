@@ -80,4 +80,12 @@ async fn a_relup_from_appups_is_not_hot_if_it_leaves_changed_code_or_state_behin
             "record #cart of shop_cart gained",
         ],
     );
+    // Both ask the VM, and say who holds the record.
+    for command in [["plan", APP, &version, "--verbose"], ["release", "diff", BASE, &version]] {
+        let shown = stage.ctl.run(&command).await.unwrap().stdout;
+        assert_says(
+            &shown,
+            &["held by: the state of 1 process of shop_cart", "to make it hot: convert the state"],
+        );
+    }
 }

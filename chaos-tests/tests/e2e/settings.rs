@@ -168,3 +168,15 @@ async fn an_app_leaves_a_node_is_renamed_and_is_removed() {
     assert_eq!(list(&root), [root.join("versions")], "root has set up this directory, so it stays");
     assert!(list(&root.join("versions")).is_empty());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_health_checks_are_planned_and_rolled_out_without_a_restart() {
+    let test = TestCluster::installed(1, &["0.1.0"]).await;
+    let (ctl, (_, app)) = (test.ctl(), test.cluster.apps().remove(0));
+    let before = AppSnapshot::take(app).await.unwrap();
+    test.apply(&SpecConfig { probe_timeout: Duration::from_secs(17), ..quick() }).await;
+    let plan = ctl.plan_settings(APP).await.unwrap();
+    assert_eq!(plan.steps[0].method, "hot", "{plan:?}");
+    assert_phase(&ctl.carry_out(&plan).await.unwrap(), "completed");
+    assert!(AppSnapshot::take(app).await.unwrap().is_same_vm(&before));
+}

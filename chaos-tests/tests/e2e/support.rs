@@ -178,5 +178,5 @@ pub(crate) fn assert_says(output: &str, parts: &[&str]) {
 /// Whether a check has passed. Each version of the sample has its own greeting, which a hot upgrade may warn of.
 pub(crate) fn is_as_expected(check: &CheckJson) -> bool {
     check.result == "passed"
-        || (check.result == "warning" && check.reason.starts_with("shop greeting changed;"))
+        || (check.result == "warning" && check.reason.starts_with("configuration shop greeting changed;"))
 }

@@ -62,7 +62,11 @@ fn verdicts_on_changes(language: &str) -> String {
             let relup = recorded.derived(&mut |entry| suite.read(entry)).unwrap();
             let [before_upgrade, before_rollback] = recorded.inspections.each_ref().map(Option::as_ref);
             let up = verdict(&relup.up.changes, before_upgrade, &change.upgrade);
-            assert_eq!(up.is_hot(), step.verdict != Outcome::Restart, "{name}: {up}");
+            // Either method can fail.
+            assert!(
+                step.verdict == Outcome::Fails || up.is_hot() == (step.verdict == Outcome::Hot),
+                "{name}: {up}"
+            );
             text += &describe(&name, &up);
             if before_rollback.is_some() {
                 text += &describe(
@@ -94,6 +98,8 @@ fn every_shipped_relup_of_the_zoo_keeps_its_verdict() {
         let name = &release.name;
         let recorded = recording(&suite, name, release.definition(), &format!("zoo RELEASES={name}"));
         let changes = recorded.shipped(&mut |entry| suite.read(entry)).unwrap();
+        let needs_vm = changes.as_ref().is_some_and(|changes| !changes.shapes.is_empty());
+        assert!(!needs_vm || recorded.inspections[0].is_some(), "{name} was recorded without its VM");
         let verdict =
             changes.map(|changes| verdict(&changes, recorded.inspections[0].as_ref(), &release.spec));
         // OTP's own checks of the running VM may still rule out an upgrade that this verdict allows.

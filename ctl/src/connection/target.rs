@@ -69,7 +69,7 @@ impl TargetArgs {
             self.ssh = ssh_hosts("RELUPCTL_SSH", &read)?;
             self.is_ssh_inherited = true;
         }
-        if self.socket.is_some() || self.context.is_some() || self.identity.is_some() {
+        if self.is_socket_alone() || self.context.is_some() || self.identity.is_some() {
             return Ok(self);
         }
         self.is_inherited = true;

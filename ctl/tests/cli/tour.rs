@@ -380,6 +380,30 @@ async fn a_plan_lists_the_checks_that_did_not_pass() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_verbose_plan_lists_every_reason_for_a_restart() {
+    let reason =
+        |description: &str| v1::RestartReason { description: description.to_owned(), ..Default::default() };
+    let at_start = v1::RestartReason {
+        call_path: vec!["shop_cache:init/1".to_owned(), "shop_prices:rates/0".to_owned()],
+        remedy: "add the child that runs shop_cache to `restart_children` in [upgrade]".to_owned(),
+        ..reason("shop_prices:rates/0 changed, and shop_cache:init/1 only uses it at start")
+    };
+    let held = v1::RestartReason {
+        holders: vec!["ETS table carts\n  to make it hot: a table's name stays text".to_owned()],
+        ..reason("record #cart of shop_cart gained coupon, and ETS table carts holds one")
+    };
+    let restarts = |number, reasons: Vec<v1::RestartReason>| v1::PlanStep {
+        method: v1::Method::Restart.into(),
+        verdict: format!("restart: {}", at_start.description),
+        because: at_start.description.clone(),
+        reasons,
+        ..step(number, passed())
+    };
+    let steps = vec![restarts(1, vec![at_start.clone()]), restarts(2, vec![at_start.clone(), held])];
+    snapshot(&plan(steps).listen(), "plan_reasons", "plan shop 0.2.0 --verbose").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_plan_shows_why_a_node_restarts() {
     let restarts = v1::PlanStep {
         from: "0.0.9".to_owned(),

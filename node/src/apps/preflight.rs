@@ -8,13 +8,14 @@ use async_trait::async_trait;
 use relupd_core::chain;
 use relupd_core::checks::{CheckId, CheckName};
 use relupd_core::driver::{
-    CheckResult, CheckStatus, DriverError, Method, PlannedCheck, Revision, Transition,
+    Check, CheckResult, CheckStatus, DriverError, Method, PlannedCheck, Revision, Transition,
 };
 use relupd_core::format::Change;
 use relupd_core::ids::{PlanId, SettingsId};
 use relupd_core::spec::AppSpec;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
+use relupd_core::state::purpose::Purpose;
 use relupd_host::driver::backend::{FinishedChecks, NextStart, PlannedTransition};
 use std::sync::Arc;
 use std::time::Duration;
@@ -134,7 +135,9 @@ impl Responder for LocalResponder {
                 driver.start_checks(&next).await.map_err(cannot_check)?.into_iter().map(PlannedCheck::from),
             );
         }
-        Ok(found.into_iter().map(|found| with_policy(&app.spec, found)).collect())
+        // An older node that plans does not know which of these checks the format relaxes.
+        let in_format = |check: Check| check.with_effective_severity(&Purpose::Roll, state.format);
+        Ok(found.into_iter().map(|found| with_policy(&app.spec, found).map(in_format)).collect())
     }
 }
 

@@ -32,8 +32,14 @@ pub(super) enum Origin {
 
 impl Origin {
     /// A project often pins a cookie that was once generated, so its form alone does not tell. A project that has stopped
-    /// setting one since the `deployed` commit has changed it too.
-    pub(super) fn of(offer: &Offer, directory: &Path, deployed: Option<&v1::Commit>) -> Self {
+    /// setting one since the `deployed` commit has changed it too. `has_own_recipe` is whether relupctl chose the build's
+    /// commands, which write a cookie that only the project replaces.
+    pub(super) fn of(
+        offer: &Offer,
+        directory: &Path,
+        deployed: Option<&v1::Commit>,
+        has_own_recipe: bool,
+    ) -> Self {
         let Some(cookie) = offer.cookie.as_deref().filter(|cookie| looks_generated(cookie)) else {
             return Self::Project;
         };
@@ -41,8 +47,12 @@ impl Origin {
         let Ok((_, project)) = Tool::around(directory) else {
             return if is_from_recipe { Self::Generated } else { Self::Unknown };
         };
-        let is_set = sets_cookie(&code_of(&project.join("mix.exs")))
-            || project.join("rel/overlays").join(COOKIE).exists();
+        let code = code_of(&project.join("mix.exs"));
+        let is_replaced = has_own_recipe && !is_from_recipe && !code.contains("rand_bytes");
+        if is_replaced || code.contains(&*String::from_utf8_lossy(cookie)) {
+            return Self::Project;
+        }
+        let is_set = sets_cookie(&code) || project.join("rel/overlays").join(COOKIE).exists();
         let was_set = || {
             deployed
                 .and_then(|commit| Git(&project).show(&commit.id, "mix.exs"))

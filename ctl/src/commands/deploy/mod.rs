@@ -145,7 +145,8 @@ async fn prepare(
     let (app, git) = (deployed.app.as_ref(), Git(project.directory()));
     let missing_work = offer.commit.as_ref().and_then(|next| deployed.missing_work(git, next, &caller));
     let commit = app.and_then(|app| app.commit.as_ref());
-    let origin = cookie::Origin::of(&offer, project.directory(), commit);
+    let has_own_recipe = args.release.is_none() && args.from.is_none() && selected.build.command.is_none();
+    let origin = cookie::Origin::of(&offer, project.directory(), commit, has_own_recipe);
     let release = upload::push(session, spec, app, offer, origin, args.retry).await?;
     let quarantine = Risk::of_quarantine(&release).filter(|_| !args.retry);
     if let Some(risk) = quarantine.clone().filter(|_| args.yes || args.dry_run) {

@@ -91,6 +91,23 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn later_builds_delete_only_a_release_directory_that_nothing_has_written_to() {
+        let project = tempfile::tempdir().unwrap();
+        let recipe = Recipe { script: RELEASE.to_owned(), output: "out".to_owned() };
+        let run = async |script: &str| {
+            Command::new("sh").args(["-ec", script]).current_dir(&project).output().await.unwrap()
+        };
+        for afterwards in ["mkdir out/data; touch -t 209901010000 out/data/shop.db", "true", "true", "true"] {
+            let before = Before::record(project.path(), &recipe).await.unwrap();
+            assert!(run(RELEASE).await.status.success());
+            before.written_since().await.unwrap();
+            assert!(run(afterwards).await.status.success());
+        }
+        let kept = run(&format!("cd {WORK}/previous; ls | wc -l; ls used.*/out/data")).await;
+        assert_eq!(String::from_utf8(kept.stdout).unwrap().trim_start(), "2\nshop.db\n");
+    }
+
+    #[tokio::test]
     async fn a_release_directory_starts_empty_unless_the_build_or_the_project_needs_it() {
         let earlier = format!("{RELEASE}; touch out/old.pem");
         assert_eq!(output(&earlier, RELEASE, "out/").await, "releases\n");

@@ -7,6 +7,8 @@ set -eu
 pattern=$2
 # A pattern can contain spaces.
 IFS=
+# Names the last release directory that a build wrote.
+built=$PWD/_build/relupd/built
 
 fail() {
     echo "$1" >&2
@@ -26,11 +28,9 @@ is_disposable() {
     [ -z "$(cd -- "$1" && git ls-files 2>/dev/null)" ]
 }
 
-has_run() {
-    for written in "$1/tmp" "$1/log" "$1/var" "$1"/Mnesia.*; do
-        [ ! -e "$written" ] || return 0
-    done
-    return 1
+# Whether the last build wrote this directory, and nothing has written to it since.
+is_unused() {
+    [ "$(cat "$built" 2>/dev/null)" = "$1" ] && [ -z "$(cd -- "$1" && find . -newer "$built")" ]
 }
 
 before() {
@@ -39,9 +39,13 @@ before() {
         # Build tools leave the files of earlier builds in a release directory.
         if [ -n "$1" ] && [ ! -L "$match" ] && is_disposable "$match"; then
             mkdir -p "$1"
-            rm -rf "$1/last"
-            # One that has run may hold data, so no later build deletes it.
-            if has_run "$match"; then mv -- "$match" "$(mktemp -d "$1/used.XXXXXX")"; else mv -- "$match" "$1/last"; fi
+            if is_unused "$match"; then
+                rm -rf "$1/last"
+                mv -- "$match" "$1/last"
+            else
+                # It may hold data, so no later build deletes it.
+                mv -- "$match" "$(mktemp -d "$1/used.XXXXXX")"
+            fi
         elif [ -e "$match" ]; then
             printf '%s %s\n' "$(fingerprint "$match")" "$match"
         fi
@@ -70,6 +74,10 @@ after() {
         fail "$stale is from an earlier build; hint: check that \`command\` in [build] succeeds and always writes it"
     [ ! -d _build/relupd/previous ] || moved=' (earlier releases are in _build/relupd/previous)'
     [ -n "$newest" ] || fail "the build did not write $pattern$moved; hint: check \`command\` and \`archive\` in [build]"
+    if is_disposable "$newest"; then
+        mkdir -p "${built%/*}"
+        printf %s "$newest" >"$built"
+    fi
     printf %s "$newest"
 }
 

@@ -215,6 +215,12 @@ impl Transition {
     pub fn keeps_vm_as_is(&self) -> bool {
         self.method == Method::Hot && !self.changes_version()
     }
+
+    /// The version that a relup upgrades from, if one is run.
+    #[must_use]
+    pub fn hot_from(&self) -> Option<&ReleaseVersion> {
+        self.old_version().filter(|_| self.method == Method::Hot && self.changes_version())
+    }
 }
 
 /// How one node rolls back. The least disruptive strategy is tried first.

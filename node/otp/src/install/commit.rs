@@ -9,7 +9,7 @@ use crate::root::release_root::ReleaseRoot;
 use crate::settings::ErlangSettings;
 use crate::vm::VmClient;
 use crate::vm::old_code::DRAIN;
-use relupd_core::driver::{Condition, Drained, DriverError, Method, Purge, Transition};
+use relupd_core::driver::{Condition, Drained, DriverError, Purge, Transition};
 use relupd_core::ids::ReleaseVersion;
 use relupd_core::words::seen;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ impl Committer {
     pub(crate) async fn drain_old_code(&self, transition: &Transition, purge: Purge) -> Result<Drained> {
         let nonce = || self.vm.link.boot_nonce().ok_or(DriverError::VmGone { what: DRAIN });
         let before = nonce()?;
-        if let (Method::Hot, Some(from)) = (transition.method, transition.old_version()) {
+        if let Some(from) = transition.hot_from() {
             let modules = self.relups.replaced_modules(DRAIN, from, &transition.to.version).await?;
             let in_old_code = self.vm.wait_for_old_code(&modules, self.settings.timeouts.drain).await?;
             match purge {

@@ -21,7 +21,7 @@ use crate::settings::ErlangSettings;
 use crate::vm::VmClient;
 use async_trait::async_trait;
 use relupd_core::checks::CheckName;
-use relupd_core::driver::{Check, CheckResult, Method, PlannedCheck, Transition};
+use relupd_core::driver::{Check, CheckResult, PlannedCheck, Transition};
 use relupd_host::driver::backend::{NextStart, PlannedTransition, Preflight};
 use relupd_host::driver::checks::check;
 use relupd_host::files::blocking;
@@ -79,7 +79,7 @@ impl Checker {
         let arguments = arguments.await?;
         checks.push(check(CheckName::ARGUMENTS, arguments));
         checks.extend(check_position(raw, transition));
-        let hot_from = transition.old_version().filter(|_| transition.method == Method::Hot);
+        let hot_from = transition.hot_from();
         let mut hot = Vec::new();
         if let Some(from) = hot_from {
             hot = self.hot_checks.run(raw, [from, &transition.to.version], purpose).await?;

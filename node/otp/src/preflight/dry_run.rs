@@ -11,7 +11,7 @@ use crate::error::Result;
 use crate::observe::classify::{RawState, VmState, classify};
 use crate::root::disk::RegisteredReleases;
 use relupd_core::checks::{CheckName, verdict};
-use relupd_core::driver::{Condition, Method, PlannedCheck, Transition};
+use relupd_core::driver::{Condition, PlannedCheck, Transition};
 use relupd_host::driver::backend::PlannedTransition;
 use relupd_host::driver::checks::check;
 use relupd_host::files::{blocking, exists};
@@ -54,7 +54,7 @@ impl Checker {
         }
         found.push(unknown(CheckName::SMOKE_BOOT));
         found.extend(check_new_vm_name(&self.root, transition.old_version()).await?.map(PlannedCheck::from));
-        if let (Method::Hot, Some(from)) = (transition.method, transition.old_version()) {
+        if let Some(from) = transition.hot_from() {
             if !matches!(self.relups.derived(from, &transition.to.version).await, Ok(None)) {
                 found.push(unknown(CheckName::DERIVED));
                 return Ok(found);
@@ -76,7 +76,7 @@ impl Checker {
         let mut found: Vec<_> = checks.into_iter().filter(|check| !is_of_these(check)).collect();
         found.extend(position);
         let is_derived = found.iter().any(|check| check.name == CheckName::DERIVED);
-        if transition.method == Method::Hot && transition.from.is_some() && !is_derived {
+        if transition.hot_from().is_some() && !is_derived {
             add_missing_hot_checks(&mut found, LEFT_FOR_LATER);
         }
         Ok(found)

@@ -36,8 +36,7 @@ impl Relups {
             let loaded = changes.loads.into_iter().map(|load| load.module);
             return Ok(loaded.chain(changes.removes).chain(changes.by_appup).collect());
         }
-        let unusable = |problem: RelupProblem| DriverError::Failed { what, reason: problem.to_string() };
-        Ok(self.placed_relup(what, [from, to]).await?.map_err(unusable)?.replaced())
+        Ok(self.placed_relup(what, [from, to]).await?.map(|scripts| scripts.replaced()).unwrap_or_default())
     }
 
     /// The upgrade between these versions, if a relup was derived for them.

@@ -9,7 +9,7 @@ use super::reason::{Cause, Reason};
 use super::script::{converted_by, left_out, left_unstarted};
 use super::shapes::{Shape, ShapeChange, Shapes};
 use super::startup::{Startup, StartupChange};
-use crate::beam::{FunctionId, source_name};
+use crate::beam::FunctionId;
 use crate::ids::ApplicationName;
 use crate::info::ReleaseError;
 use crate::relup::RelupScript;
@@ -174,13 +174,11 @@ impl Changes {
             (Some(Conversion::Up), true) => self.startup.push(StartupChange {
                 module: module.name.to_owned(),
                 cause: module.name.to_owned(),
-                description: format!(
-                    "code_change of {} has no clause for a downgrade",
-                    source_name(module.name)
-                ),
+                description: Cause::NoDowngrade { module: module.name.to_owned() }.to_string(),
                 runs_at_boot: false,
                 is_restartable: true,
                 path: Vec::new(),
+                lacks_downgrade: true,
             }),
             (Some(_), _) => {
                 self.conversions.insert(module.name.to_owned());

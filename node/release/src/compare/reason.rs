@@ -66,6 +66,8 @@ pub enum Cause {
     /// `path` leads from the function that runs at the start of `module` to the one that changed in `changed`.
     #[error("{change}")]
     Startup { change: String, module: String, changed: String, is_restartable: bool, path: Vec<String> },
+    #[error("code_change of {} has no clause for a downgrade", source_name(.module))]
+    NoDowngrade { module: String },
 
     // What instructions from appups leave out.
     #[error("the relup restarts the emulator")]
@@ -150,15 +152,19 @@ impl Cause {
                 format!("write an appup that converts the state of {}", source_name(module))
             }
             Self::UnknownRecords { .. } => "push both releases from the directory where they were built".to_owned(),
-            Self::Startup { module, changed, is_restartable: true, .. } => format!("{}; or, {}", child(module), safe(&[changed])),
-            Self::Startup { changed, .. } => safe(&[changed]),
-            Self::Irreversible { .. } => "add downgrade instructions to the appups and regenerate the relup, set \
+            Self::Startup { module, changed, is_restartable: true, .. } => {
+                format!("{}, unless it is the top supervisor; or, {}", child(module), safe(&[changed]))
+            }
+            Self::Startup { changed, .. } => format!("apply the change with an appup; or, {}", safe(&[changed])),
+            Self::NoDowngrade { .. } => "give code_change a clause for `{down, _}` in the newer release".to_owned(),
+            Self::Irreversible { is_upgrade: true } => "add downgrade instructions to the appups and regenerate the relup, set \
                 `method = \"restart\"`, or set `relup-down = \"warn\"` in [upgrade.checks]".to_owned(),
+            Self::Irreversible { is_upgrade: false } => "add upgrade instructions to the appups, and regenerate the relup".to_owned(),
             Self::RestartsEmulator => "remove the restart instruction from the appup".to_owned(),
             Self::Omitted { .. } => "add the module to the appup, and regenerate the relup".to_owned(),
-            Self::NotLoaded { .. } | Self::Protocols { .. } => "derive a relup with `relupctl release relup --derive --from OLD --to NEW`; \
-                an appup, if there is one, must load every changed module of its application".to_owned(),
-            Self::NoCodeChange { .. } => "add code_change to the module, or use `load_module` in the appup".to_owned(),
+            Self::NotLoaded { .. } => "raise the application's version and add the module to its appup, or use a derived relup without one".to_owned(),
+            Self::Protocols { .. } => "use `relupctl release relup --derive --from OLD --to NEW`".to_owned(),
+            Self::NoCodeChange { .. } => "add code_change to the module, or have the appup only load it".to_owned(),
             Self::NativeModule { .. } => "leave this module unchanged and out of the appup".to_owned(),
             Self::Processes { .. } => "start and stop the processes with `apply` in the appup; if a shipped relup already does, set \
                 `relup-children = \"warn\"` in [upgrade.checks]".to_owned(),
@@ -174,9 +180,9 @@ impl Cause {
                     None => safe(&Vec::from_iter(modules)),
                 }
             }
-            Self::Loop { module, .. } => format!("make the loop a generic server, or {}", child(module)),
+            Self::Loop { module, .. } => format!("{}, or make the loop a generic server for later deploys", child(module)),
             Self::OldCode { .. } => "wait until that process exits, or stop it".to_owned(),
-            Self::Fun { .. } => "store the fun as `fun M:F/A` or `&M.f/1`, which always calls the current code".to_owned(),
+            Self::Fun { .. } => "store the fun as `fun M:F/A` or `&M.f/1`, which always calls the current code; later deploys can then be hot".to_owned(),
             Self::Leftover { .. } | Self::OlderVm => "restart the app once; deploys after that can be hot".to_owned(),
             Self::NotInspected { .. } | Self::NotCompared { .. } => "fix that, and plan again".to_owned(),
             Self::Application { .. }

@@ -27,12 +27,19 @@ pub struct StartupChange {
     /// The calls that lead from the start-up code to the change.
     #[serde(default)]
     pub path: Vec<String>,
+    /// Whether the process misses a conversion for a downgrade, and not start-up code.
+    #[serde(default)]
+    pub lacks_downgrade: bool,
 }
 
 impl StartupChange {
     pub(super) fn to_cause(&self) -> Cause {
         let Self { module, cause: changed, description: change, is_restartable, path, .. } = self.clone();
-        Cause::Startup { change, module, changed, is_restartable, path }
+        if self.lacks_downgrade {
+            Cause::NoDowngrade { module }
+        } else {
+            Cause::Startup { change, module, changed, is_restartable, path }
+        }
     }
 }
 
@@ -87,6 +94,7 @@ impl Startup {
                     description: describe(&causes[cause], cause, function, root),
                     runs_at_boot: root == Root::Boot || started.contains(&function.module) || is_hosted,
                     is_restartable: root >= Root::Supervisor,
+                    lacks_downgrade: false,
                     path: path
                         .iter()
                         .map(|one| program.files.symbols.borrow().id(*one).to_string())
@@ -165,6 +173,7 @@ fn removed_state(graph: &Graph<'_, '_, '_>, module: &ChangedModule<'_>) -> Optio
         runs_at_boot: false,
         is_restartable: true,
         path: Vec::new(),
+        lacks_downgrade: false,
     })
 }
 

@@ -1,8 +1,9 @@
 //! Plans.
 
+use super::release::restart_reason;
 use super::{node_name, node_names, settings, time};
 use crate::preflight::{PreflightAnswer, expected_method, is_hot_confirmed};
-use relupd_core::checks::{CheckId, CheckName};
+use relupd_core::checks::CheckName;
 use relupd_core::driver::{Check, CheckResult, CheckStatus, Method, PlannedCheck, RollbackStrategy};
 use relupd_core::ids::{NodeId, ReleaseVersion, RolloutId};
 use relupd_core::rollout::method::rollback;
@@ -105,19 +106,6 @@ fn restart_reasons(check: &PlannedCheck) -> Vec<v1::RestartReason> {
         return vec![v1::RestartReason { remedy: remedy.clone(), ..restart_reason(&check.name, &only) }];
     }
     check.reasons.iter().map(|reason| restart_reason(&check.name, reason)).collect()
-}
-
-pub(crate) fn restart_reason(
-    check: &CheckName,
-    Reason { description, cause, .. }: &Reason,
-) -> v1::RestartReason {
-    v1::RestartReason {
-        check: check.id.map(CheckId::name).unwrap_or_default().to_owned(),
-        description: description.clone(),
-        call_path: cause.call_path().to_vec(),
-        holders: cause.holders(),
-        remedy: cause.remedy().unwrap_or_default(),
-    }
 }
 
 /// The plan is based on the catalog, but the node's checks may already show that it will use another method.

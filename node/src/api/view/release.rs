@@ -1,9 +1,9 @@
 //! Releases (records, contents and diffs) and quarantines.
 
-use super::plan::restart_reason;
 use super::{optional, time};
 use crate::releases::relup::MissingAppup;
 use relupd_core::checks::verdict::failed_check;
+use relupd_core::checks::{CheckId, CheckName};
 use relupd_core::ids::{Digest, ReleaseName};
 use relupd_core::state::release::Commit;
 use relupd_core::state::release::ReleaseRecord;
@@ -11,8 +11,8 @@ use relupd_core::state::{ClusterState, Quarantine};
 use relupd_core::words;
 use relupd_proto::api::v1;
 use relupd_release::compare::{
-    ApplicationChange, BuildInfo, Cause, ChangeKind, Changes, Children, KeyChange, ModuleChange, ReleaseDiff,
-    SupervisorChange, UpgradeVerdict,
+    ApplicationChange, BuildInfo, Cause, ChangeKind, Changes, Children, KeyChange, ModuleChange, Reason,
+    ReleaseDiff, SupervisorChange, UpgradeVerdict,
 };
 use relupd_release::info::{Binary, BinaryKind, Configuration};
 use relupd_release::relup::{Relup, RelupScript};
@@ -171,6 +171,19 @@ pub(crate) fn show_shipped(shown: &mut v1::ReleaseDiff, script: &RelupScript, ch
 
 pub(crate) fn restart_reasons(verdict: &UpgradeVerdict) -> Vec<v1::RestartReason> {
     verdict.reasons.iter().map(|reason| restart_reason(&failed_check(verdict, reason), reason)).collect()
+}
+
+pub(super) fn restart_reason(
+    check: &CheckName,
+    Reason { description, cause, .. }: &Reason,
+) -> v1::RestartReason {
+    v1::RestartReason {
+        check: check.id.map(CheckId::name).unwrap_or_default().to_owned(),
+        description: description.clone(),
+        call_path: cause.call_path().to_vec(),
+        holders: cause.holders(),
+        remedy: cause.remedy().unwrap_or_default(),
+    }
 }
 
 pub(crate) fn show_derived(shown: &mut v1::ReleaseDiff, changes: &Changes) {

@@ -20,12 +20,12 @@ pub(crate) fn update_shared(layout: &Layout, version: &ReleaseVersion, home: &Pa
             (tree.root().join(SHIPPED).join(&unversioned), home.join(SHARED).join(&unversioned));
         let parent = target.parent().unwrap_or(home);
         fs::create_dir_all(parent).at(parent)?;
-        if !exists(&target)?
-            && let Some(written) = written_in_tree(layout, &path)?
-        {
-            merge(&written, &target, &[])?;
+        let mut others = other_shipped(layout, tree.root(), &unversioned)?;
+        if let Some((written, placed_at)) = written_in_tree(layout, &path)? {
+            carry_over(&written, &target, placed_at)?;
+            // What the app has not changed there is that version's shipped content.
+            others.extend(placed_at.map(|placed_at| Shipped { path: written, placed_at }));
         }
-        let others = other_shipped(layout, tree.root(), &unversioned)?;
         match exists(&shipped)? {
             true => merge(&shipped, &target, &others)?,
             false => fs::create_dir_all(&target).at(&target)?,
@@ -34,8 +34,9 @@ pub(crate) fn update_shared(layout: &Layout, version: &ReleaseVersion, home: &Pa
     Ok(())
 }
 
-/// Finds the files that the permanent version wrote in its own tree before the path was declared writable.
-fn written_in_tree(layout: &Layout, path: &Path) -> Result<Option<PathBuf>, PathError> {
+/// Finds the files that the permanent version wrote in its own tree before the path was declared writable, and the time
+/// when relupd placed that version, if it did.
+fn written_in_tree(layout: &Layout, path: &Path) -> Result<Option<(PathBuf, Option<SystemTime>)>, PathError> {
     let permanent = layout.read_permanent().at(&layout.current())?;
     let Some(pointer) = permanent.target() else { return Ok(None) };
     let tree: ReleaseTree = layout.tree(&pointer.release);
@@ -47,7 +48,29 @@ fn written_in_tree(layout: &Layout, path: &Path) -> Result<Option<PathBuf>, Path
         *application = format!("{name}-*");
     }
     let found = find_matches(tree.root(), &parts.join("/"))?.into_iter().map(|path| tree.root().join(path));
-    Ok(found.into_iter().find(|path| fs::symlink_metadata(path).is_ok_and(|found| !found.is_symlink())))
+    let written =
+        found.into_iter().find(|path| fs::symlink_metadata(path).is_ok_and(|found| !found.is_symlink()));
+    Ok(written.map(|path| (path, modified(&layout.release(&pointer.release).join(MARKER)))))
+}
+
+/// Copies the files that the target lacks, and those that the app has written since they were last copied, as it does after
+/// a rollback.
+fn carry_over(written: &Path, target: &Path, placed_at: Option<SystemTime>) -> Result<(), PathError> {
+    if !written.is_dir() {
+        let is_newer = placed_at.is_some() && modified(written) > placed_at.max(modified(target));
+        return if is_newer || !exists(target)? { copy(written, target) } else { Ok(()) };
+    }
+    fs::create_dir_all(target).at(target)?;
+    for entry in fs::read_dir(written).at(written)? {
+        let name = entry.at(written)?.file_name();
+        carry_over(&written.join(&name), &target.join(&name), placed_at)?;
+    }
+    Ok(())
+}
+
+fn copy(from: &Path, to: &Path) -> Result<(), PathError> {
+    let mode = fs::metadata(from).at(from)?.permissions().mode();
+    durable::replace(to, &fs::read(from).at(from)?, mode & 0o777 | 0o600).at(to)
 }
 
 /// What another version has at a path.
@@ -88,8 +111,7 @@ fn merge(shipped: &Path, target: &Path, others: &[Shipped]) -> Result<(), PathEr
     if !shipped.is_dir() {
         let there = read_optional(target).at(target)?;
         if there.is_none_or(|there| others.iter().any(|other| other.equals(&there))) {
-            let mode = fs::metadata(shipped).at(shipped)?.permissions().mode();
-            durable::replace(target, &fs::read(shipped).at(shipped)?, mode & 0o777 | 0o600).at(target)?;
+            copy(shipped, target)?;
         }
         return Ok(());
     }
@@ -179,6 +201,32 @@ mod tests {
         fs::write(host.0.path().join("releases/start_erl.data"), "13.1 1").unwrap();
         host.start("2", &[("poll", "never")]);
         assert_eq!(host.seen("2"), files(&[("poll", "today")]));
+    }
+
+    #[test]
+    fn a_version_that_brings_the_writable_path_gets_its_own_files_and_all_that_the_app_wrote() {
+        let host = Host::new();
+        host.start("1", &[("table", "2024a"), ("poll", "never")]);
+        let (tree, release) = (host.0.path().join("versions/1"), host.0.path().join("releases/1"));
+        relink(&tree, &release, &BTreeSet::new(), host.0.path()).unwrap();
+        fs::remove_dir_all(host.0.path().join(SHARED)).unwrap();
+        fs::write(host.0.path().join("releases/start_erl.data"), "13.1 1").unwrap();
+        let write = |name: &str, content: &str, after_seconds| {
+            let path = tree.join("lib/tz-1/priv").join(name);
+            fs::write(&path, content).unwrap();
+            let later =
+                modified(&release.join(MARKER)).unwrap() + std::time::Duration::from_secs(after_seconds);
+            fs::File::open(&path).unwrap().set_modified(later).unwrap();
+        };
+        write("poll", "today", 1);
+        host.start("2", &[("table", "2025b"), ("poll", "never")]);
+        assert_eq!(host.seen("2"), files(&[("table", "2025b"), ("poll", "today")]));
+
+        // The deploy is rolled back, and the old version keeps writing in its own tree.
+        write("poll", "tomorrow", 3600);
+        write("upload", "photo", 3600);
+        host.update_shared("2");
+        assert_eq!(host.seen("2"), files(&[("table", "2025b"), ("poll", "tomorrow"), ("upload", "photo")]));
     }
 
     #[test]
