@@ -1,6 +1,7 @@
 //! Exit codes and error formatting.
 
-use crate::private_keys;
+use crate::{error, private_keys};
+use relupd_core::{Message, message};
 use relupd_proto::api::v1::Phase;
 use serde::Serialize;
 use std::error::Error as _;
@@ -69,12 +70,13 @@ pub(crate) const CERTIFICATE_REFUSED: &str = "certificate-refused";
 const ALERT: &str = "received fatal alert: ";
 
 /// An error returned by a daemon, or a broken connection to it.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 #[error("{message}")]
+#[diagnostic(forward(message))]
 pub(crate) struct ServerError {
     /// `None` if no daemon responded.
     code: Option<String>,
-    message: String,
+    message: Message,
 }
 
 impl ServerError {
@@ -98,21 +100,24 @@ impl From<Status> for ServerError {
     fn from(status: Status) -> Self {
         let code = status.metadata().get(CODE_KEY).and_then(|code| code.to_str().ok()).map(str::to_owned);
         if code.is_some() {
-            return Self { code, message: status.message().to_owned() };
+            return Self { code, message: Message::from_line(status.message()) };
         }
         if let Some(alert) = alert(&status) {
             return Self { code: Some(CERTIFICATE_REFUSED.to_owned()), message: refusal(&alert) };
         }
         let message = match status.code() {
             // With TLS 1.3, a client only learns after the handshake that its certificate was rejected.
-            tonic::Code::Cancelled => "the daemon closed the connection: it is stopping, or your certificate is \
-                                       revoked or expired; hint: ask an admin to check `relupctl operator list`"
-                .to_owned(),
+            tonic::Code::Cancelled => message!(
+                "the daemon closed the connection: it is stopping, or your certificate is revoked or expired";
+                hint: "ask an admin to check `relupctl operator list`"
+            ),
             tonic::Code::Unimplemented => {
-                "the daemon does not support this command; hint: upgrade relupd, or use another node".to_owned()
+                message!(
+                    "the daemon does not support this command"; hint: "upgrade relupd, or use another node"
+                )
             }
             // The connection broke, or something that is not relupd answered.
-            code => format!("no response from the daemon ({code}): {}", status.message()),
+            code => message!("no response from the daemon ({code}): {}", status.message()),
         };
         Self { code, message }
     }
@@ -124,34 +129,36 @@ fn alert(status: &Status) -> Option<String> {
     chain.map(ToString::to_string).find_map(|text| Some(text.split_once(ALERT)?.1.trim().to_owned()))
 }
 
-fn refusal(alert: &str) -> String {
+fn refusal(alert: &str) -> Message {
     let why = match alert {
         "CertificateRevoked" => {
-            "it is revoked; hint: ask an admin to run `relupctl operator add NAME --role ROLE`"
+            message!("it is revoked"; hint: "ask an admin to run `relupctl operator add NAME --role ROLE`")
         }
         "CertificateExpired" => {
-            "it is expired or not yet valid by the daemon's clock; hint: an admin can replace it with \
-             `relupctl operator revoke NAME` and `relupctl operator add NAME --role ROLE`"
+            message!(
+                "it is expired or not yet valid by the daemon's clock";
+                hint: "an admin can replace it with `relupctl operator revoke NAME` and `relupctl operator \
+                 add NAME --role ROLE`"
+            )
         }
         "UnknownCA" | "HandshakeFailure" | "BadCertificate" | "DecryptError" => {
-            "it was not issued by this cluster, or its CA was retired; hint: select another with --identity or --context, or \
-             copy the renewed identity again"
+            message!(
+                "it was not issued by this cluster, or its CA was retired";
+                hint: "select another with --identity or --context, or copy the renewed identity again"
+            )
         }
-        other => return format!("the daemon aborted the TLS handshake: {other}"),
+        other => return message!("the daemon aborted the TLS handshake: {other}"),
     };
-    format!("the daemon rejected your certificate: {why}")
+    why.context("the daemon rejected your certificate")
 }
 
-/// Formats an error as text: the outermost message first, then each cause once.
-pub(crate) fn text(error: &anyhow::Error) -> String {
-    let mut links: Vec<String> = Vec::new();
-    for link in error.chain().map(ToString::to_string) {
-        // Some libraries repeat their source in their own text.
-        if !links.last().is_some_and(|before| before.contains(&link)) {
-            links.push(link);
-        }
-    }
-    private_keys::masked(&relupd_core::hint::join(links, ": "))
+/// Describes an error without the private keys that it quotes.
+pub(crate) fn message(error: &anyhow::Error) -> Message {
+    let quoting = error::describe(error);
+    quoting
+        .hints()
+        .map(private_keys::masked)
+        .fold(private_keys::masked(&quoting.text).into(), Message::with_hint)
 }
 
 /// Prints clap's error or help, and exits. clap quotes the argument that it rejects.
@@ -174,17 +181,19 @@ pub(crate) fn json(error: &anyhow::Error) -> String {
     struct Body<'a> {
         code: &'a str,
         message: String,
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        hints: Vec<&'a str>,
     }
     let code = error.chain().find_map(|link| link.downcast_ref::<ServerError>());
     let code = code.and_then(|error| error.code.as_deref()).unwrap_or("error");
-    let printed = Printed { error: Body { code, message: text(error) } };
-    serde_json::to_string(&printed).unwrap_or_else(|_| text(error))
+    let message = message(error);
+    let printed = Printed { error: Body { code, message: message.line(), hints: message.hints().collect() } };
+    serde_json::to_string(&printed).unwrap_or_else(|_| message.line())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use anyhow::anyhow;
 
     #[test]
     fn codes_are_as_documented() {
@@ -200,12 +209,6 @@ mod tests {
     }
 
     #[test]
-    fn a_source_that_is_repeated_by_its_wrapper_is_printed_once() {
-        let error = anyhow!("disk full").context("cannot write: disk full").context("push");
-        assert_eq!(text(&error), "push: cannot write: disk full");
-    }
-
-    #[test]
     fn a_rejected_certificate_is_not_a_lost_connection() {
         let broken =
             |alert: &str| Status::from_error(Box::new(std::io::Error::other(format!("{ALERT}{alert}"))));
@@ -217,7 +220,7 @@ mod tests {
         ] {
             assert!(!ServerError::is_transient(&broken(alert)), "{alert}");
             let error = ServerError::from(broken(alert));
-            assert!(!error.is_lost() && error.to_string().contains(remedy), "{alert}: {error}");
+            assert!(!error.is_lost() && error.message.line().contains(remedy), "{alert}: {error}");
         }
         let reset = Status::unknown("reset");
         assert!(ServerError::is_transient(&reset) && ServerError::from(reset).is_lost());
@@ -229,5 +232,13 @@ mod tests {
         status.metadata_mut().insert(CODE_KEY, "rejected".parse().unwrap());
         let error = anyhow::Error::new(ServerError::from(status));
         assert_eq!(json(&error), r#"{"error":{"code":"rejected","message":"plan p1 is stale"}}"#);
+    }
+
+    #[test]
+    fn json_has_the_hints_in_the_message_and_in_a_field() {
+        assert_eq!(
+            json(&message!("no app {:?}", "a; hint: b"; hint: "apply it").into()),
+            r#"{"error":{"code":"error","message":"no app \"a, hint: b\"; hint: apply it","hints":["apply it"]}}"#
+        );
     }
 }

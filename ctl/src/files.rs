@@ -1,6 +1,6 @@
 //! Reads user-written files, whatever their encoding and line endings.
 
-use anyhow::Context as _;
+use crate::error::Context as _;
 use relupd_release::saved;
 use relupd_release::saved::read_at_most;
 use std::fs::File;

@@ -1,10 +1,11 @@
 //! An operator's identity: private key, certificate, cluster CA and node addresses. It is a directory that only its
 //! owner can read or, for CI, one line in an environment variable.
 
+use crate::error::Context as _;
 use crate::files::{read_text, replace};
-use anyhow::{Context as _, bail, ensure};
 use data_encoding::BASE64URL_NOPAD;
 use rcgen::{CertificateParams, DistinguishedName, KeyPair, PKCS_ED25519};
+use relupd_core::{bail, ensure, message};
 use relupd_proto::api::v1::AddOperatorResponse;
 use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
@@ -134,10 +135,10 @@ impl Identity {
     pub(crate) fn decode(variable: &str, text: &str) -> anyhow::Result<Self> {
         let hint = "set it to the output of `relupctl operator add NAME --role operator --print`";
         let text: String = text.split_whitespace().collect();
-        ensure!(!text.is_empty(), "{variable} is empty; hint: {hint}");
+        ensure!(!text.is_empty(), "{variable} is empty"; hint: "{hint}");
         let json = text.strip_prefix(PREFIX).and_then(|rest| BASE64URL_NOPAD.decode(rest.as_bytes()).ok());
         json.and_then(|json| serde_json::from_slice(&json).ok())
-            .with_context(|| format!("{variable} does not hold a complete identity; hint: {hint}"))
+            .with_context(|| message!("{variable} does not hold a complete identity"; hint: "{hint}"))
     }
 }
 
@@ -153,9 +154,9 @@ pub(crate) fn new_key() -> anyhow::Result<(KeyPair, Vec<u8>)> {
 
 /// Creates the identity directory. Call this before anything is signed, to be sure that it is writable.
 pub(crate) fn create_directory(directory: &Path) -> anyhow::Result<()> {
-    DirBuilder::new().mode(0o700).create(directory).with_context(|| {
-        format!("cannot create {}; hint: choose another path with --out", directory.display())
-    })
+    DirBuilder::new().mode(0o700).create(directory).with_context(
+        || message!("cannot create {}", directory.display(); hint: "choose another path with --out"),
+    )
 }
 
 fn write_new(directory: &Path, name: &str, content: &str) -> anyhow::Result<()> {
@@ -179,7 +180,7 @@ fn read_profile(directory: &Path) -> anyhow::Result<Profile> {
 pub(crate) fn check_addresses(addresses: &[String], file: &Path) -> anyhow::Result<Vec<String>> {
     let addresses: Vec<String> = addresses.iter().map(|address| address.trim().to_owned()).collect();
     if let Some(address) = addresses.iter().find(|address| !address.contains(':')) {
-        bail!("{address:?} in {} has no port; hint: add one, e.g. \"{address}:7400\"", file.display());
+        bail!("{address:?} in {} has no port", file.display(); hint: "add one, e.g. \"{address}:7400\"");
     }
     Ok(addresses)
 }
@@ -196,16 +197,19 @@ fn read_pem(directory: &Path, name: &str, kind: &str) -> anyhow::Result<String> 
     let blocks: Option<String> = blocks.collect();
     blocks.filter(|blocks| !blocks.is_empty()).with_context(|| {
         let path = directory.join(name);
-        format!(
-            "{} is incomplete; hint: copy it again, or ask an admin to run `relupctl operator add NAME --role ROLE`",
-            path.display()
+        message!(
+            "{} is incomplete", path.display();
+            hint: "copy it again, or ask an admin to run `relupctl operator add NAME --role ROLE`"
         )
     })
 }
 
 fn read_part(directory: &Path, name: &str) -> anyhow::Result<String> {
     read_text(&directory.join(name)).with_context(|| {
-        format!("cannot load identity {}; hint: an admin can create one with `relupctl operator add NAME --role ROLE`", directory.display())
+        message!(
+            "cannot load identity {}", directory.display();
+            hint: "an admin can create one with `relupctl operator add NAME --role ROLE`"
+        )
     })
 }
 

@@ -1,10 +1,11 @@
 //! The private one-node cluster of `--local`: a daemon of the user's own for each project, on loopback.
 
 use crate::connection::{Session, Target, answer};
+use crate::error::Context as _;
 use crate::output::OutputFormat;
 use crate::project::tool::Tool;
 use crate::project::{Project, Selected, merged};
-use anyhow::{Context as _, bail, ensure};
+use relupd_core::{bail, ensure, message};
 use relupd_proto::api::v1;
 use relupd_release::Digest;
 use rustix::process::Pid;
@@ -96,7 +97,7 @@ impl Local {
                 .create(directory)
                 .with_context(|| format!("cannot create {}", directory.display()))?;
             let is_own = fs::symlink_metadata(directory)?.uid() == rustix::process::geteuid().as_raw();
-            ensure!(is_own, "{} belongs to another user; hint: have it removed", directory.display());
+            ensure!(is_own, "{} belongs to another user", directory.display(); hint: "have it removed");
         }
         let is_started = self.daemon().await.is_none();
         if is_started {
@@ -108,7 +109,7 @@ impl Local {
             Ok(_) | Err(_) => {}
         }
         if is_started {
-            format.hint(&format!("started a local cluster in {}", self.directory.display()));
+            format.note(format!("started a local cluster in {}", self.directory.display()));
             for v1::App { name, .. } in answer(session.apps().list_apps(v1::ListAppsRequest {}).await)?
                 .apps
                 .into_iter()
@@ -165,7 +166,7 @@ fn all_directory() -> anyhow::Result<PathBuf> {
     let variable = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     let state = variable("XDG_STATE_HOME").or_else(|| Some(variable("HOME")?.join(".local/state")));
     Ok(state
-        .context("cannot place the local cluster; hint: set HOME or XDG_STATE_HOME")?
+        .context(message!("cannot place the local cluster"; hint: "set HOME or XDG_STATE_HOME"))?
         .join("relupctl/local"))
 }
 
@@ -178,15 +179,15 @@ fn program() -> anyhow::Result<PathBuf> {
     let beside = std::env::current_exe().map(|own| own.with_file_name("relupd")).ok();
     let path = std::env::var_os("PATH").unwrap_or_default();
     let on_path = std::env::split_paths(&path).map(|directory| directory.join("relupd"));
-    beside.into_iter().chain(on_path).find(|path| path.is_absolute() && path.is_file()).context(
-        "--local needs the relupd program, which is neither next to relupctl nor on the PATH; \
-         hint: install relupd's Debian package, or run `cargo install` for both relupd and relupctl",
-    )
+    beside.into_iter().chain(on_path).find(|path| path.is_absolute() && path.is_file()).context(message!(
+        "--local needs the relupd program, which is neither next to relupctl nor on the PATH";
+        hint: "install relupd's Debian package, or run `cargo install` for both relupd and relupctl"
+    ))
 }
 
 #[cfg(not(target_os = "linux"))]
 fn program() -> anyhow::Result<PathBuf> {
-    bail!("--local needs Linux; hint: use a Linux VM, or a host from `relupctl setup`")
+    bail!("--local needs Linux"; hint: "use a Linux VM, or a host from `relupctl setup`")
 }
 
 /// Whether the process runs. Unlike a signal, this does not count a zombie.

@@ -3,6 +3,7 @@
 mod cli;
 mod commands;
 mod connection;
+mod error;
 mod exit;
 mod files;
 #[cfg(test)]
@@ -28,7 +29,7 @@ fn main() -> ExitCode {
         Err(error) if output::is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
             match format {
-                OutputFormat::Table => format.hint(&format!("error: {}", exit::text(&error))),
+                OutputFormat::Table => format.note(exit::message(&error).context("error")),
                 OutputFormat::Json => eprintln!("{}", exit::json(&error)),
             }
             ExitCode::FAILURE

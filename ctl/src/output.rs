@@ -2,7 +2,7 @@
 
 use crate::suggestions::on_this_cluster;
 use comfy_table::{Cell, ColumnConstraint, ContentArrangement, LineStyle, TableStyle, Width};
-use relupd_core::hint;
+use relupd_core::Message;
 use relupd_core::words::is_display_control;
 use relupd_proto::api::v1;
 use serde::Serialize;
@@ -38,18 +38,20 @@ impl OutputFormat {
         if self == Self::Json { line(&serde_json::to_string(answer)?) } else { self.print(answer, render) }
     }
 
-    pub(crate) fn hint_unanswered(self, nodes: &[v1::Unanswered]) {
-        nodes
-            .iter()
-            .for_each(|node| self.hint(&format!("no response from {}: {}", node.node_name, node.reason)));
+    pub(crate) fn note_unanswered(self, nodes: &[v1::Unanswered]) {
+        nodes.iter().for_each(|node| {
+            self.note(
+                Message::from_line(&node.reason).context(format!("no response from {}", node.node_name)),
+            )
+        });
     }
 
     /// Prints a note or a next step to stderr, unless the output is JSON.
-    pub(crate) fn hint(self, text: &str) {
-        self.progress(&hint::on_own_lines(&on_this_cluster(text), ""));
+    pub(crate) fn note(self, note: impl Into<Message>) {
+        self.progress(&on_this_cluster(&note.into().lines("")));
     }
 
-    /// Like [`Self::hint`], but leaves the text as it is.
+    /// Like [`Self::note`], but leaves the text as it is.
     pub(crate) fn progress(self, text: &str) {
         if self == Self::Table {
             eprintln!("{}", printable(text));
@@ -72,8 +74,8 @@ pub(crate) fn printable(text: &str) -> String {
 }
 
 /// A daemon's message as part of a result: its hints go on indented lines below it.
-pub(crate) fn with_hints(message: &str) -> String {
-    hint::on_own_lines(&on_this_cluster(message), "  ")
+pub(crate) fn with_hints(line: &str) -> String {
+    on_this_cluster(&Message::from_line(line).lines("  "))
 }
 
 /// Like [`printable`], but also escapes newlines.

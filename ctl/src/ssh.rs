@@ -1,13 +1,16 @@
 //! Runs the system's `ssh`, so that the user's configuration, agent, jump hosts and host key checks apply.
 
 use crate::identity::{FROM_VARIABLE, VARIABLE};
+use relupd_core::{Message, message};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::io::{self, IsTerminal as _};
 use std::str::FromStr;
 use tokio::process::Command;
 
-pub(crate) const MISSING: &str = "cannot run ssh; hint: install the OpenSSH client";
+pub(crate) fn missing() -> Message {
+    message!("cannot run ssh"; hint: "install the OpenSSH client")
+}
 
 /// An ssh destination that can never be read as an option, or by a shell that a `ProxyCommand` starts.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

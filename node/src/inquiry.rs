@@ -4,13 +4,12 @@
 use async_trait::async_trait;
 use futures::{StreamExt as _, stream};
 use prost::Message as _;
-use relupd_core::chain;
 use relupd_core::ids::{AppName, NodeId};
+use relupd_core::{AnyError, Message, chain, message};
 use relupd_net::peers::{PeerError, Peers, answer_each};
 use relupd_net::transport::{Connection, Exchange, Handler, Protocol};
 pub use relupd_proto::peer::v1::app_question::Inquiry;
 use relupd_proto::peer::v1::{AppAnswer, AppQuestion};
-use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(25);
 /// The number of nodes queried concurrently.
 pub(crate) const AT_ONCE: usize = 32;
 
-pub type HostError = Box<dyn Error + Send + Sync>;
+pub type HostError = AnyError;
 
 /// Answers queries about the apps on this host.
 #[async_trait]
@@ -31,15 +30,17 @@ pub trait AppHost: Send + Sync {
     async fn audit(&self, app: Option<&AppName>) -> Result<AppAnswer, HostError>;
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum InquiryError {
     #[error(transparent)]
+    #[diagnostic(transparent)]
     Peer(#[from] PeerError),
     #[error("cannot decode the response; the node may run a different version of relupd")]
     Unreadable,
     /// The error message from the host.
     #[error("{0}")]
-    Refused(String),
+    #[diagnostic(forward(0))]
+    Refused(Message),
 }
 
 /// Queries this host and others. Cheap to clone.
@@ -71,7 +72,11 @@ impl Inquiries {
         } else {
             ask_peer(&self.peers, node, &question).await?
         };
-        if answer.refused.is_empty() { Ok(answer) } else { Err(InquiryError::Refused(answer.refused)) }
+        if answer.refused.is_empty() {
+            Ok(answer)
+        } else {
+            Err(InquiryError::Refused(Message::from_line(&answer.refused)))
+        }
     }
 
     /// Returns the responses in request order. `app` may be `None` only for an audit.
@@ -91,7 +96,10 @@ impl Inquiries {
         let answer = match (question.app.parse(), question.inquiry) {
             (Ok(app), Some(inquiry)) => self.host.answer(&app, inquiry).await,
             (Err(_), Some(Inquiry::Audit(_))) => self.host.audit(None).await,
-            _ => Err("this daemon does not support the request; hint: upgrade relupd on that node".into()),
+            _ => Err(message!(
+                "this daemon does not support the request"; hint: "upgrade relupd on that node"
+            )
+            .into()),
         };
         answer.unwrap_or_else(|error| AppAnswer { refused: chain(&*error), ..AppAnswer::default() })
     }

@@ -2,6 +2,7 @@
 //! `relupd-otp`. Units and scripts on hosts call these commands, so they must never change.
 
 use relupd_core::ids::AppName;
+use relupd_core::{AnyError, causes, message};
 use relupd_host::driver::start::is_marked_stopped;
 use relupd_host::launcher::error::{LaunchError, io_error};
 use relupd_host::launcher::exec::print;
@@ -12,7 +13,6 @@ use relupd_host::service::systemd::TEXT_VARIABLE;
 use relupd_otp::launcher::{ask, boot, dumps, erlexec, evaluate, identity, inspect, leftovers, render};
 use relupd_otp::root::layout::Layout;
 use std::convert::Infallible;
-use std::error::Error;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
@@ -102,17 +102,19 @@ pub struct LaunchArgs {
 }
 
 impl Command {
-    pub fn run(self) -> Result<(), Box<dyn Error>> {
+    pub fn run(self) -> Result<(), AnyError> {
         match self {
             Self::Launch(args) => match launch(&args)? {},
-            Self::RunJobs { app, run_directory } => jobs::run_jobs(&app, &run_directory)?,
-            Self::EndLeftovers => leftovers::end_leftovers()?,
+            Self::RunJobs { app, run_directory } => {
+                jobs::run_jobs(&app, &run_directory).map_err(|error| causes(&error))?
+            }
+            Self::EndLeftovers => leftovers::end_leftovers().map_err(|error| causes(&error))?,
             Self::Erlexec { arguments } => erlexec::erlexec(arguments)?,
             Self::Render(args) => render::render(&args)?,
             Self::Ask(args) => ask::ask(&args)?,
             Self::Evaluate(args) => evaluate::evaluate(&args)?,
             Self::Identify(args) => identity::identify(&args)?,
-            Self::Inspect(args) => inspect::inspect(&args)?,
+            Self::Inspect(args) => inspect::inspect(&args).map_err(|error| causes(&error))?,
             Self::Libraries(args) => libraries::print_libraries(&args)?,
             Self::Postmortem(args) => dumps::postmortem(&args)?,
             Self::ChangedVariables(args) => {
@@ -149,7 +151,7 @@ fn launch(
         return program::launch(&RestartLayout::new(&root, &run, app), app, program, arguments);
     }
     if let Ok(Some(found)) = foreign::find(&root, None) {
-        let reason = format!("{}; hint: {}", found.reason(&root), found.remedy(app.as_str()));
+        let reason = message!("{}", found.reason(&root); hint: "{}", found.remedy(app.as_str()));
         return Err(LaunchError::AlreadyRunning { reason });
     }
     boot::launch(&Layout::new(&root, &run, app), app)

@@ -4,7 +4,7 @@ use clap::{CommandFactory as _, Parser as _};
 use relupd::cli::{Arguments, Command};
 use relupd::config::{self, ConfigError, Overrides};
 use relupd::{daemon, telemetry, upgrade};
-use relupd_core::hint;
+use relupd_core::{AnyError, Message, causes};
 use relupd_host::launcher::error::LaunchError;
 use relupd_otp::overlap::redirect;
 use std::error::Error;
@@ -28,10 +28,10 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // The daemon and the journal take an error as one line.
-            let text = relupd_core::chain(&*error);
+            let message = Message::of(&*error);
             eprintln!(
                 "relupd: {}",
-                if io::stderr().is_terminal() { hint::on_own_lines(&text, "") } else { text }
+                if io::stderr().is_terminal() { message.lines("") } else { message.line() }
             );
             exit_code(&*error)
         }
@@ -55,12 +55,12 @@ fn exit_code(error: &(dyn Error + 'static)) -> ExitCode {
     if is_configuration { ExitCode::from(EX_CONFIG) } else { ExitCode::FAILURE }
 }
 
-fn write_manual(directory: &Path) -> Result<(), Box<dyn Error>> {
+fn write_manual(directory: &Path) -> Result<(), AnyError> {
     let command = Arguments::command().disable_help_subcommand(true);
-    Ok(clap_mangen::generate_to(command, directory)?)
+    Ok(clap_mangen::generate_to(command, directory).map_err(|error| causes(&error))?)
 }
 
-fn install_package(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
+fn install_package(arguments: &Arguments) -> Result<(), AnyError> {
     let overrides = Overrides { state_dir: arguments.state_dir.clone(), run_dir: arguments.run_dir.clone() };
     let settings = config::load(&arguments.config, &overrides)?;
     Ok(upgrade::host::run(&settings)?)
@@ -69,16 +69,18 @@ fn install_package(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
 /// The grace period for file operations when the daemon exits. A working disk needs less.
 const FILES_TIMEOUT: Duration = Duration::from_secs(5);
 
-fn run_daemon(arguments: Arguments) -> Result<(), Box<dyn Error>> {
+fn run_daemon(arguments: Arguments) -> Result<(), AnyError> {
     let overrides = Overrides { state_dir: arguments.state_dir, run_dir: arguments.run_dir };
     let settings = config::load(&arguments.config, &overrides)?;
     telemetry::init_logging(&settings.log)?;
     // One thread is enough for a few messages a second. More would only add wakeups, as would even a single worker
     // thread. Consensus has its own thread, and slow work runs on blocking threads.
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|error| causes(&error))?;
     let ended = runtime.block_on(async {
         let stop = CancellationToken::new();
-        let (mut term, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+        let listen = |kind| signal(kind).map_err(|error| causes(&error));
+        let (mut term, mut interrupt) = (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
         let stopping = stop.clone();
         tokio::spawn(async move {
             tokio::select! {

@@ -3,6 +3,7 @@
 use crate::cluster::Cluster;
 use crate::releases::NodeReleases;
 use crate::releases::availability::Availability;
+use relupd_core::chain;
 use relupd_core::ids::NodeId;
 use relupd_core::rollout::UNREACHABLE_AFTER;
 use relupd_core::rollout::reconciler::{Next, Reconciler, Waits};
@@ -112,7 +113,7 @@ async fn propose(cluster: &Cluster, command: Command) -> Option<Outcome> {
             Some(outcome)
         }
         Err(error) => {
-            tracing::warn!(%error, "cannot commit a rollout decision");
+            tracing::warn!(error = chain(&error), "cannot commit a rollout decision");
             None
         }
     }

@@ -4,17 +4,20 @@ use jiff::Timestamp;
 use jiff::tz::{self, TimeZone, TimeZoneDatabase};
 use relupd_core::spec::Window;
 use relupd_core::state::app::App;
+use relupd_core::{Message, message};
 
-fn zone(window: &Window, zones: &TimeZoneDatabase) -> Result<TimeZone, String> {
+fn zone(window: &Window, zones: &TimeZoneDatabase) -> Result<TimeZone, Message> {
     let name = &window.zone;
     if ["UTC", "Etc/UTC"].iter().any(|utc| utc.eq_ignore_ascii_case(name)) {
         return Ok(TimeZone::UTC);
     }
-    zones.get(name).map_err(|_| format!("unknown time zone {name:?}; hint: use a name such as Europe/Berlin, and install tzdata on every host"))
+    zones.get(name).map_err(|_| message!(
+        "unknown time zone {name:?}"; hint: "use a name such as Europe/Berlin, and install tzdata on every host"
+    ))
 }
 
 /// Checks the windows of a new spec. An ambiguous one passes if the app already has it, so that its deploys keep working.
-pub(crate) fn check(windows: &[Window], applied: &[Window]) -> Result<(), String> {
+pub(crate) fn check(windows: &[Window], applied: &[Window]) -> Result<(), Message> {
     for window in windows {
         zone(window, tz::db())?;
         if !applied.contains(window) {
@@ -30,11 +33,11 @@ pub(crate) fn closed(windows: &[Window], now: Timestamp) -> Option<String> {
     for window in windows {
         match zone(window, tz::db()).map(|zone| zone.to_datetime(now)) {
             Ok(local) if window.is_open(local) => return None,
-            Ok(local) => reasons.push(format!("{} (now {})", window.text, local.strftime("%a %H:%M"))),
+            Ok(local) => reasons.push(message!("{} (now {})", window.text, local.strftime("%a %H:%M"))),
             Err(problem) => reasons.push(problem),
         }
     }
-    (!reasons.is_empty()).then(|| relupd_core::hint::join(reasons, ", "))
+    (!reasons.is_empty()).then(|| Message::join(reasons, ", ").line())
 }
 
 /// Why a rollout of the app would need an override now; empty if it would not. Only advice: the cluster decides at the start.
@@ -60,7 +63,7 @@ mod tests {
     #[test]
     fn an_ambiguous_window_is_refused_unless_the_app_already_has_it() {
         let windows: [Window; 1] = ["Mon-Fri 9:00-5:00 UTC".parse().unwrap()];
-        assert!(check(&windows, &[]).unwrap_err().contains("ambiguous"));
+        assert!(check(&windows, &[]).unwrap_err().text.contains("ambiguous"));
         assert_eq!(check(&windows, &windows), Ok(()));
     }
 

@@ -4,6 +4,7 @@ use crate::connection::{Session, answer};
 use crate::exit::Exit;
 use crate::human;
 use crate::output::{one_line, table};
+use relupd_core::{Message, message};
 use relupd_proto::api::v1::{self, FindingKind};
 use std::collections::BTreeMap;
 
@@ -24,24 +25,24 @@ pub(super) async fn run(app: String, session: &Session) -> anyhow::Result<Exit> 
         let (sockets, holders) = (sockets_text(&audit.hosts), holders_text(&audit.ca_key_holders));
         format!("{sockets}\n\n{holders}{}{verdict}", findings_text(&audit.hosts))
     })?;
-    session.format.hint_unanswered(&audit.unanswered);
+    session.format.note_unanswered(&audit.unanswered);
     // The findings stand without this note, so a failure to get it does not fail the audit.
     if let Ok(upgrade) = answer(session.upgrades().get_upgrade(v1::GetUpgradeRequest::default()).await) {
-        upgrade_keys_note(&upgrade.nodes).inspect(|note| session.format.hint(note));
+        upgrade_keys_note(&upgrade.nodes).into_iter().for_each(|note| session.format.note(note));
     }
     Ok(exit)
 }
 
 /// Hosts report only digests, so this cannot say whose keys they are.
-fn upgrade_keys_note(nodes: &[v1::NodeUpgrade]) -> Option<String> {
+fn upgrade_keys_note(nodes: &[v1::NodeUpgrade]) -> Option<Message> {
     let trusting = nodes.iter().filter(|node| !node.trusted.is_empty());
     let hosts: Vec<String> =
         trusting.map(|node| format!("{} ({})", node.name, human::count(node.trusted.len(), "key"))).collect();
     (!hosts.is_empty()).then(|| {
-        format!(
-            "note: these hosts install relupd packages as root if a trusted key signs them, even that of a revoked \
-             operator: {}; hint: to withdraw a key, run `relupctl upgrade untrust NAME` on each host as root",
-            hosts.join(", ")
+        message!(
+            "note: these hosts install relupd packages as root if a trusted key signs them, even that of a \
+             revoked operator: {}", hosts.join(", ");
+            hint: "to withdraw a key, run `relupctl upgrade untrust NAME` on each host as root"
         )
     })
 }
@@ -117,7 +118,7 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(upgrade_keys_note(&[node("a", 0)]), None);
-        let note = upgrade_keys_note(&[node("a", 0), node("b", 2)]).unwrap();
+        let note = upgrade_keys_note(&[node("a", 0), node("b", 2)]).unwrap().line();
         assert!(note.contains("operator: b (2 keys); hint: "), "{note}");
     }
 }

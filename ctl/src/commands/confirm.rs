@@ -2,8 +2,7 @@
 
 use crate::exit::ServerError;
 use crate::output::printable;
-use anyhow::bail;
-use relupd_core::hint;
+use relupd_core::{Message, bail};
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 
 /// The daemon's error code for a change that would leave too few voters.
@@ -19,7 +18,7 @@ pub(super) async fn confirm_quorum_loss<T>(
         Err(error)
             if may_ask
                 && error.has_code(COSTS_QUORUM)
-                && confirmed(&format!("{error}\n{what} anyway? [y/N] "))? =>
+                && confirmed(&format!("{}\n{what} anyway? [y/N] ", Message::of(&error).lines("")))? =>
         {
             Ok(call(true).await?)
         }
@@ -29,9 +28,9 @@ pub(super) async fn confirm_quorum_loss<T>(
 
 pub(super) fn confirmed(question: &str) -> anyhow::Result<bool> {
     if !io::stdin().is_terminal() {
-        bail!("cannot ask for confirmation: stdin is not a terminal; hint: pass --yes to proceed");
+        bail!("cannot ask for confirmation: stdin is not a terminal"; hint: "pass --yes to proceed");
     }
-    eprint!("{}", printable(&hint::on_own_lines(question, "")));
+    eprint!("{}", printable(question));
     io::stderr().flush()?;
     let mut line = String::new();
     io::stdin().lock().read_line(&mut line)?;

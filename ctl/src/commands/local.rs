@@ -1,11 +1,11 @@
 //! `relupctl local`.
 
 use crate::connection::{Session, Target, answer};
+use crate::error::Context as _;
 use crate::exit::Exit;
 use crate::local::{Local, POLL, is_running};
 use crate::output::OutputFormat;
 use crate::project::Project;
-use anyhow::Context as _;
 use clap::Subcommand;
 use relupd_proto::api::v1;
 use rustix::process::{Pid, Signal, kill_process};

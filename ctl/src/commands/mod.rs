@@ -29,11 +29,12 @@ pub(crate) mod web;
 
 use crate::cli::{Cli, Command};
 use crate::connection::Target;
+use crate::error::Context as _;
 use crate::exit::Exit;
 use crate::project::Project;
 use crate::{human, output};
-use anyhow::{Context as _, bail};
 use clap::CommandFactory as _;
+use relupd_core::bail;
 use scope::{Global, Scope};
 use std::path::{Path, PathBuf};
 
@@ -45,8 +46,8 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<Exit> {
     match tokio::time::timeout(limit, work).await {
         Ok(result) => result,
         Err(_) => bail!(
-            "timed out after {}, but the request may still succeed; hint: check `relupctl status`, or raise --timeout",
-            human::span(limit)
+            "timed out after {}, but the request may still succeed", human::span(limit);
+            hint: "check `relupctl status`, or raise --timeout"
         ),
     }
 }

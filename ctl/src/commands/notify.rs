@@ -72,7 +72,7 @@ pub(super) async fn run(command: Command, session: &Session) -> anyhow::Result<E
                 true => format!("webhook {name} set"),
                 false => format!("webhook {name} set; its signing secret is {}", set.signing_secret),
             })?;
-            format.hint(&format!("try it with `relupctl notify test {name}`"));
+            format.note(format!("try it with `relupctl notify test {name}`"));
         }
         Command::List => {
             let list = answer(client.list_webhooks(v1::ListWebhooksRequest {}).await)?;

@@ -8,6 +8,7 @@ use crate::identity::{self, Identity, Issued, VARIABLE};
 use crate::output::{self, table};
 use clap::{Subcommand, ValueEnum};
 use jiff::Timestamp;
+use relupd_core::message;
 use relupd_proto::api::v1;
 use relupd_release::saved::read_at_most;
 use std::path::PathBuf;
@@ -114,7 +115,7 @@ pub(crate) async fn run(command: Command, session: &Session) -> anyhow::Result<E
             session.format.print(&serde_json::json!({ "identity_data": line }), |_| line.clone())?;
             session
                 .format
-                .hint(&format!("this line contains a private key; store it as the secret {VARIABLE}"));
+                .note(format!("this line contains a private key; store it as the secret {VARIABLE}"));
         }
         Command::Add { name, role, out, print: false } => add(session, name, role, out).await?,
         Command::Sign { name, role } => {
@@ -135,10 +136,10 @@ pub(crate) async fn run(command: Command, session: &Session) -> anyhow::Result<E
             let revoked = answer(session.operators().revoke_operator(request).await)?;
             session.format.print(&revoked, |_| format!("operator {name} revoked"))?;
             // Only root decides what a host trusts, so the cluster cannot withdraw the key.
-            session.format.hint(&format!(
-                "hosts that trust this operator's key still install packages that it signs, as root; hint: run \
-                 `relupctl upgrade untrust {}` on each of them as root; `relupctl audit` lists the hosts that trust a key",
-                name.replace('.', "-")
+            session.format.note(message!(
+                "hosts that trust this operator's key still install packages that it signs, as root";
+                hint: "run `relupctl upgrade untrust {}` on each of them as root; `relupctl audit` lists \
+                 the hosts that trust a key", name.replace('.', "-")
             ));
         }
     }
@@ -172,7 +173,7 @@ async fn add(session: &Session, name: String, role: RoleArg, out: Option<PathBuf
         let role = human::label(operator.role());
         format!("operator {} added as {role}; identity saved in {}", operator.name, directory.display())
     })?;
-    session.format.hint(&format!(
+    session.format.note(format!(
         "the directory contains a private key, so keep it secret; try it with `relupctl --identity {} status`",
         directory.display()
     ));

@@ -3,12 +3,13 @@
 use super::checks::{Grouped, checks_text, reason_text};
 use super::plan_nodes;
 use crate::connection::{Session, answer, present};
+use crate::error::Context as _;
 use crate::exit::Exit;
 use crate::human;
 use crate::output::table;
-use anyhow::{Context as _, bail};
 use clap::Args;
 use relupd_core::checks::CheckName;
+use relupd_core::{Message, bail, message};
 use relupd_proto::api::v1;
 use std::pin::pin;
 use std::time::Duration;
@@ -48,7 +49,7 @@ pub(super) async fn show(
     let (created, incomplete) = create(request, session).await?;
     let plan = present(created.plan)?;
     session.format.print(&plan, |plan| plan_text(plan, session.verbose))?;
-    session.format.hint(&incomplete.unwrap_or_else(|| next_command(&plan, command)));
+    session.format.note(incomplete.unwrap_or_else(|| next_command(&plan, command)));
     Ok(Exit::Done)
 }
 
@@ -56,22 +57,22 @@ pub(super) async fn show(
 pub(super) async fn create(
     request: v1::CreatePlanRequest,
     session: &Session,
-) -> anyhow::Result<(v1::CreatePlanResponse, Option<String>)> {
+) -> anyhow::Result<(v1::CreatePlanResponse, Option<Message>)> {
     let timeout = session.timeout.unwrap_or(DEFAULT_TIMEOUT);
     let (mut time_is_up, mut client) = (pin!(sleep(timeout)), session.plans());
     let mut created = tokio::select! {
         created = client.create_plan(request) => answer(created)?,
         () = &mut time_is_up => bail!(
-            "planning timed out after {}; hint: check `relupctl status`, or raise --timeout",
-            human::span(timeout)
+            "planning timed out after {}", human::span(timeout);
+            hint: "check `relupctl status`, or raise --timeout"
         ),
     };
     let Some(plan) = &mut created.plan else { return Ok((created, None)) };
     let incomplete = tokio::select! {
-        completed = complete(session, plan) => completed.err().map(|error| format!("some checks did not complete: {error:#}")),
-        () = time_is_up => Some(format!(
-            "some checks did not complete within {}; the rollout runs them again\nhint: to wait for them, raise --timeout",
-            human::span(timeout)
+        completed = complete(session, plan) => completed.err().map(|error| crate::exit::message(&error).context("some checks did not complete")),
+        () = time_is_up => Some(message!(
+            "some checks did not complete within {}; the rollout runs them again", human::span(timeout);
+            hint: "to wait for them, raise --timeout"
         )),
     };
     Ok((created, incomplete))
@@ -96,15 +97,16 @@ async fn complete(session: &Session, plan: &mut v1::Plan) -> anyhow::Result<()> 
             let nodes = reported.join(", ");
             session
                 .format
-                .hint(&format!("waiting for {nodes} to fetch and check {} {}", plan.release, plan.version));
+                .note(format!("waiting for {nodes} to fetch and check {} {}", plan.release, plan.version));
         }
         sleep(POLL_INTERVAL).await;
         let request = v1::GetPlanRequest { id: plan.id.clone(), ask: ids.clone() };
         let polled = present(answer(session.plans().get_plan(request).await)?.plan)?;
         for (step, now) in plan.steps.iter_mut().zip(polled.steps) {
             if ids.contains(&step.node_id) {
-                let found =
-                    now.preflight.as_ref().context("the app changed during planning; hint: plan again")?;
+                let found = now.preflight.as_ref().context(message!(
+                    "the app changed during planning"; hint: "plan again"
+                ))?;
                 match &mut step.preflight {
                     // The checks that had finished still hold.
                     Some(earlier) if !found.no_answer.is_empty() => earlier.coming = false,
@@ -119,16 +121,14 @@ pub(super) fn would_be_refused(plan: &v1::Plan) -> bool {
     plan.steps.iter().any(|step| has(step, v1::CheckResult::Failed) || cannot_be_hot(step))
 }
 
-fn next_command(plan: &v1::Plan, command: &str) -> String {
+fn next_command(plan: &v1::Plan, command: &str) -> Message {
     if would_be_refused(plan) {
-        format!("no changes made\nhint: fix the failed checks, then run `{command}` again")
+        message!("no changes made"; hint: "fix the failed checks, then run `{command}` again")
     } else if !plan.restriction.is_empty() {
-        let v1::Plan { restriction, id, .. } = plan;
-        format!(
-            "no changes made; {restriction}; hint: wait, or run `relupctl rollout start {id} --override REASON`"
-        )
+        Message::join(["no changes made".into(), Message::from_line(&plan.restriction)], "; ")
+            .with_hint(format!("wait, or run `relupctl rollout start {} --override REASON`", plan.id))
     } else {
-        format!("no changes made yet; start the rollout with `relupctl rollout start {} --watch`", plan.id)
+        message!("no changes made yet; start the rollout with `relupctl rollout start {} --watch`", plan.id)
     }
 }
 
@@ -390,7 +390,10 @@ fn methods_text(steps: &[v1::PlanStep], verbose: bool) -> Option<String> {
 /// With `--verbose`, every reason that rules out a hot upgrade. Otherwise, how to see what a verdict leaves out.
 fn reasons_text(steps: &[v1::PlanStep], verbose: bool) -> Option<String> {
     if !verbose {
-        let has_more = steps.iter().any(|step| !step.verdict.is_empty() && !step.reasons.is_empty());
+        let mut judged = steps.iter().filter(|step| !step.verdict.is_empty());
+        let has_more = judged.any(|step| {
+            step.reasons.len() > 1 || step.reasons.iter().any(|reason| !reason.remedy.is_empty())
+        });
         return has_more
             .then(|| "add --verbose to see every reason, and what would make the upgrade hot".to_owned());
     }

@@ -1,10 +1,11 @@
 //! What an operator has to agree to, at a prompt or with flags.
 
+use relupd_core::Message;
 use relupd_proto::api::v1;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Risk {
-    pub(super) what: String,
+    pub(super) what: Message,
     /// The flags that accept it.
     pub(super) flags: String,
 }
@@ -12,10 +13,8 @@ pub(super) struct Risk {
 impl Risk {
     pub(super) fn of_quarantine(release: &v1::Release) -> Option<Self> {
         (!release.quarantined.is_empty()).then(|| Self {
-            what: format!(
-                "this build is quarantined, because an earlier rollout of it failed: {}",
-                release.quarantined
-            ),
+            what: Message::from_line(&release.quarantined)
+                .context("this build is quarantined, because an earlier rollout of it failed"),
             flags: "--retry".to_owned(),
         })
     }
@@ -23,13 +22,15 @@ impl Risk {
 
 /// Lists the risks, one per line, and asks.
 pub(super) fn question(risks: &[Risk]) -> String {
-    let warnings = String::from_iter(risks.iter().map(|risk| format!("warning: {}\n", risk.what)));
+    let warnings = String::from_iter(risks.iter().map(|risk| format!("warning: {}\n", risk.what.lines(""))));
     format!("{warnings}Continue? [y/N] ")
 }
 
 /// The error where nobody can be asked. `consequence` says what did not happen.
 pub(super) fn refusal(risks: &[Risk], consequence: &str) -> anyhow::Error {
-    let what = Vec::from_iter(risks.iter().map(|risk| risk.what.as_str())).join("; ");
+    let what = Message::join(risks.iter().map(|risk| risk.what.clone()), "; ");
     let flags = Vec::from_iter(risks.iter().map(|risk| risk.flags.as_str())).join(" ");
-    anyhow::anyhow!("{consequence}: {what}; hint: to continue anyway, run the same command with `{flags}`")
+    what.context(consequence)
+        .with_hint(format!("to continue anyway, run the same command with `{flags}`"))
+        .into()
 }

@@ -6,9 +6,10 @@ use super::rollout::{self, Override};
 use super::skip::SkipArgs;
 use super::{plan, plan_nodes};
 use crate::connection::{Session, answer, present};
+use crate::error::Context as _;
 use crate::exit::Exit;
-use anyhow::{Context as _, ensure};
 use clap::Args;
+use relupd_core::{Message, ensure, message};
 use relupd_proto::api::v1;
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
@@ -86,7 +87,7 @@ pub(super) async fn start_with_consent(
     // A dead host that misses a rollback runs what it ran before, so there is nothing to agree to.
     let is_rollback = plan.goal() == v1::PlanGoal::Earlier;
     let risks = skip.risks(&plan, if is_rollback { &[] } else { &created.unconfirmed_skips });
-    notes(&plan).iter().for_each(|note| session.format.hint(note));
+    notes(&plan).iter().for_each(|note| session.format.note(Message::from_line(note)));
     if !risks.is_empty() {
         if yes || !io::stdin().is_terminal() {
             return Err(risk::refusal(&risks, "nothing was changed"));
@@ -95,9 +96,9 @@ pub(super) async fn start_with_consent(
     }
     let limit = if watch { Duration::MAX } else { session.timeout.unwrap_or(START_TIMEOUT) };
     let started = timeout(limit, rollout::start(session, plan.id, watch, exception)).await;
-    started
-        .ok()
-        .context("starting the rollout timed out; hint: see whether it runs with `relupctl rollout list`")?
+    started.ok().context(message!(
+        "starting the rollout timed out"; hint: "see whether it runs with `relupctl rollout list`"
+    ))?
 }
 
 fn notes(plan: &v1::Plan) -> Vec<String> {

@@ -148,7 +148,7 @@ pub(crate) async fn run(command: Command, session: Session) -> anyhow::Result<Ex
             let request = v1::PauseRolloutRequest { rollout: rollout.unwrap_or_default() };
             let paused = answer(client.pause_rollout(request).await)?.rollout;
             let id = print_change(&session, paused, "is paused: nodes in progress will still finish")?;
-            session.format.hint(&format!("resume it with `relupctl rollout resume {id}`"));
+            session.format.note(format!("resume it with `relupctl rollout resume {id}`"));
         }
         Command::Resume(Selector { rollout }) => {
             let request = v1::ResumeRolloutRequest { rollout: rollout.unwrap_or_default() };
@@ -179,7 +179,7 @@ pub(crate) async fn run(command: Command, session: Session) -> anyhow::Result<Ex
                 "aborted: changed nodes will roll back"
             };
             let id = print_change(&session, aborted, what)?;
-            session.format.hint(&format!("check the nodes with `relupctl rollout show {id}`"));
+            session.format.note(format!("check the nodes with `relupctl rollout show {id}`"));
         }
         Command::List { app } => {
             let request = v1::ListRolloutsRequest { app: app.unwrap_or_default() };
@@ -209,13 +209,13 @@ pub(super) async fn start(
     let started = present(answer(session.rollouts().start_rollout(request).await)?.rollout)?;
     let v1::RolloutSummary { id, app, version, .. } = summary(&started)?.clone();
     if app == plan_id {
-        session.format.hint(&format!("starting the newest plan for {app}, which deploys {version}"));
+        session.format.note(format!("starting the newest plan for {app}, which deploys {version}"));
     }
     if watch {
         return watch::run(session, id).await;
     }
     session.format.print(&started, |_| format!("rollout {id} started"))?;
-    session.format.hint(&format!("watch it with `relupctl rollout watch {id}`"));
+    session.format.note(format!("watch it with `relupctl rollout watch {id}`"));
     Ok(Exit::Done)
 }
 

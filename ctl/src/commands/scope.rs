@@ -5,8 +5,8 @@ use crate::connection::{Session, Target, TargetArgs};
 use crate::local::Local;
 use crate::output::OutputFormat;
 use crate::project::{Project, Selected};
-use anyhow::{bail, ensure};
 use clap::Args;
+use relupd_core::{bail, ensure};
 use std::time::Duration;
 
 #[derive(Debug, Args)]
@@ -45,8 +45,8 @@ impl Scope {
             let known = project.environments().join(", ");
             ensure!(
                 known.is_empty(),
-                "{} has environments; hint: choose one with --env: {known}",
-                project.path.display()
+                "{} has environments", project.path.display();
+                hint: "choose one with --env: {known}"
             );
         }
         Ok(Self { global, project, is_change })
@@ -103,7 +103,7 @@ impl Scope {
         if self.is_change && (self.project.is_some() || local.directory.exists()) {
             local.start(self.global.output).await?;
         } else if local.daemon().await.is_none() {
-            bail!("the local cluster is not running; hint: start it with `relupctl deploy --local`");
+            bail!("the local cluster is not running"; hint: "start it with `relupctl deploy --local`");
         }
         Ok(Target::Socket(local.socket()))
     }

@@ -5,6 +5,7 @@ use crate::connection::{Session, answer, present};
 use clap::Args;
 use relupd_core::format::Change;
 use relupd_core::spec::AppSpec;
+use relupd_core::{ensure, message};
 use relupd_proto::api::v1;
 
 #[derive(Clone, Debug, Default, Args)]
@@ -29,7 +30,7 @@ impl SkipArgs {
             |node: &String| plan.steps.iter().any(|step| step.node_name == *node && goes_down(step));
         let has_downtime = !plan.last_healthy.is_empty() && plan.last_healthy.iter().all(is_lost);
         let downtime = (has_downtime && !self.allow_downtime).then(|| Risk {
-            what: format!(
+            what: message!(
                 "{} has no healthy instance besides {}, so a restart there takes it down",
                 plan.app,
                 plan.last_healthy.join(" and ")
@@ -50,10 +51,10 @@ impl SkipArgs {
         let cluster = present(status.cluster)?;
         let needs = Change::SkippedNodes.since();
         if cluster.format < needs.0.into() {
-            anyhow::ensure!(
+            ensure!(
                 self.nodes.is_empty(),
-                "--skip-node needs format {needs}; hint: upgrade relupd on every host, then run \
-                 `relupctl cluster raise-format`"
+                "--skip-node needs format {needs}";
+                hint: "upgrade relupd on every host, then run `relupctl cluster raise-format`"
             );
             return Ok(None);
         }
@@ -80,7 +81,7 @@ fn dead_hosts(names: &[String]) -> Option<Risk> {
         [..] => "are",
     };
     Some(Risk {
-        what: format!(
+        what: message!(
             "{} {is} unreachable; a host that is only cut off keeps serving the old revision until it returns, even \
              against a migrated database",
             names.join(" and ")

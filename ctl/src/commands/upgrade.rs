@@ -2,12 +2,13 @@
 //! which keys that host trusts; the cluster cannot.
 
 use crate::connection::Target;
+use crate::error::Context as _;
 use crate::exit::Exit;
 use crate::files;
 use crate::output::{self, OutputFormat};
-use anyhow::{Context as _, bail, ensure};
 use clap::{Args, Subcommand};
 use rcgen::{KeyPair, PKCS_ED25519, PublicKeyData as _, SigningKey as _};
+use relupd_core::{bail, ensure, message};
 use relupd_release::{Digest, saved};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -82,7 +83,8 @@ impl Signer {
             (Some(path), _) => files::read_text(path)?,
             (None, Target::Remote(remote)) => remote.identity.key.clone(),
             (None, Target::Socket(_)) => bail!(
-                "no signing key; hint: pass --identity DIR, or --key FILE (create one with `relupctl upgrade new-key FILE`)"
+                "no signing key";
+                hint: "pass --identity DIR, or --key FILE (create one with `relupctl upgrade new-key FILE`)"
             ),
         };
         let key = KeyPair::from_pem(&pem).context("cannot load the signing key")?;
@@ -119,7 +121,7 @@ pub(crate) fn run(
             let mut opened = opened.with_context(|| format!("cannot create {}", file.display()))?;
             opened.write_all(key.serialize_pem().as_bytes())?;
             opened.sync_all()?;
-            format.hint(&format!(
+            format.note(format!(
                 "keep {0} secret; print its public key with `relupctl upgrade key --key {0}`",
                 file.display()
             ));
@@ -154,22 +156,24 @@ fn is_ed25519(line: &str) -> bool {
 fn trust(file: &Path, name: Option<String>, keys: &Path, format: OutputFormat) -> anyhow::Result<()> {
     ensure!(
         rustix::process::geteuid().is_root(),
-        "only root can trust a signing key; hint: run this command as root on the host"
+        "only root can trust a signing key";
+        hint: "run this command as root on the host"
     );
     let text = files::read_text(file)?;
     let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     let pem = format!("{}\n", lines.join("\n"));
     ensure!(
         matches!(lines[..], [PEM_BEGIN, key, PEM_END] if is_ed25519(key)),
-        "{} is not an Ed25519 public key; hint: use the output of `relupctl upgrade key`",
-        file.display()
+        "{} is not an Ed25519 public key", file.display();
+        hint: "use the output of `relupctl upgrade key`"
     );
     let stem = || file.file_stem().map(|stem| stem.to_string_lossy().into_owned());
     let name = name.or_else(stem).unwrap_or_default();
     let is_plain = |b: u8| b.is_ascii_alphanumeric() || b"-_".contains(&b);
     ensure!(
         !name.is_empty() && name.len() <= 64 && name.bytes().all(is_plain),
-        "invalid key name {name:?}; hint: pass a --name of up to 64 letters, digits, - and _"
+        "invalid key name {name:?}";
+        hint: "pass a --name of up to 64 letters, digits, - and _"
     );
     let mut builder = DirBuilder::new();
     builder
@@ -218,7 +222,7 @@ fn untrust(name: &str, keys: &Path) -> anyhow::Result<Vec<String>> {
         ensure!(!trusted.is_empty(), "this host trusts no key in {}", keys.display());
         let names = Vec::from_iter(trusted.keys().map(String::as_str)).join(", ");
         bail!(
-            "this host trusts no key named {name:?}; hint: if the key has another name, pass one of {names}"
+            "this host trusts no key named {name:?}"; hint: "if the key has another name, pass one of {names}"
         );
     };
     let mut copies: Vec<_> = trusted
@@ -228,9 +232,9 @@ fn untrust(name: &str, keys: &Path) -> anyhow::Result<Vec<String>> {
     // After an interruption, the name must still find the remaining copies.
     copies.sort_by_key(|(other, _)| *other == name);
     for (_, (_, path)) in &copies {
-        fs::remove_file(path).with_context(|| {
-            format!("cannot remove {}; hint: run this command as root on the host", path.display())
-        })?;
+        fs::remove_file(path).with_context(
+            || message!("cannot remove {}", path.display(); hint: "run this command as root on the host"),
+        )?;
     }
     File::open(keys)?.sync_all()?;
     Ok(copies.into_iter().map(|(name, _)| name.clone()).collect())

@@ -1,10 +1,11 @@
 //! `~/.config/relupctl/contexts.toml`: the clusters that this user knows by name.
 
 use super::remote::Remote;
+use crate::error::Context as _;
 use crate::files;
 use crate::identity::{self, Identity};
 use crate::ssh::Host;
-use anyhow::Context as _;
+use relupd_core::message;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::env;
@@ -60,10 +61,9 @@ impl Contexts {
     fn entry(&self, name: &str) -> anyhow::Result<&Entry> {
         self.contexts.get(name).with_context(|| {
             let known = if self.contexts.is_empty() { "none".to_owned() } else { self.names().join(", ") };
-            format!(
-                "context {name:?} not found in {} (available: {known}); hint: to create it, run \
-                 `relupctl setup HOST...` with the cluster's hosts",
-                path().display()
+            message!(
+                "context {name:?} not found in {} (available: {known})", path().display();
+                hint: "to create it, run `relupctl setup HOST...` with the cluster's hosts"
             )
         })
     }
@@ -95,7 +95,7 @@ pub(crate) fn ensure_writable() -> anyhow::Result<()> {
     let identities = directory().join("identities");
     let created = DirBuilder::new().recursive(true).mode(0o700).create(&identities);
     created.and_then(|()| tempfile::tempfile_in(&identities)).map(drop).with_context(|| {
-        format!("cannot write to {}; hint: check its owner, or set XDG_CONFIG_HOME", identities.display())
+        message!("cannot write to {}", identities.display(); hint: "check its owner, or set XDG_CONFIG_HOME")
     })
 }
 

@@ -10,11 +10,12 @@ mod tunnel;
 pub(crate) use remote::Remote;
 pub(crate) use target::{DEFAULT_SOCKET, Target, TargetArgs};
 
+use crate::error::Context as _;
 use crate::exit::ServerError;
 use crate::identity::Identity;
 use crate::output::OutputFormat;
-use anyhow::{Context as _, bail};
 use hyper_util::rt::TokioIo;
+use relupd_core::{bail, message};
 use relupd_proto::api::v1;
 use std::io::ErrorKind;
 use std::path::Path;
@@ -43,7 +44,7 @@ async fn connect_socket(path: &Path) -> anyhow::Result<Channel> {
             }
             _ => "specify another socket with --socket",
         };
-        bail!("cannot connect to relupd at {}: {error}; hint: {remedy}", path.display());
+        bail!("cannot connect to relupd at {}: {error}", path.display(); hint: "{remedy}");
     }
     let path = path.to_owned();
     let connector = service_fn(move |_: Uri| {
@@ -76,7 +77,7 @@ impl Session {
         let channel = target.connect().await?;
         let mut session = Self { target, channel, format, verbose, timeout };
         if let Some(warning) = session.refresh_identity().await? {
-            format.hint(&warning);
+            format.note(warning);
         }
         Ok(session)
     }
@@ -147,5 +148,7 @@ pub(crate) fn answer<T>(result: Result<Response<T>, Status>) -> Result<T, Server
 
 /// Unwraps a response field that every daemon sets.
 pub(crate) fn present<T>(part: Option<T>) -> anyhow::Result<T> {
-    part.context("incomplete response from the daemon; hint: check that relupctl and relupd versions match")
+    part.context(message!(
+        "incomplete response from the daemon"; hint: "check that relupctl and relupd versions match"
+    ))
 }

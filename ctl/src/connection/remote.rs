@@ -3,14 +3,16 @@
 
 use super::fingerprint::ByFingerprint;
 use super::tunnel::{self, Tunnel};
+use crate::error::Context as _;
 use crate::exit;
 use crate::identity::Identity;
 use crate::ssh::{self, Host, Prompts};
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::anyhow;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use hyper_util::rt::TokioIo;
 use relupd_core::ids::Digest;
+use relupd_core::{bail, ensure};
 use std::collections::BTreeSet;
 use std::future::ready;
 use std::sync::Arc;
@@ -83,7 +85,8 @@ impl Remote {
     pub(super) async fn connect(&self, fingerprint: Option<Digest>) -> anyhow::Result<Channel> {
         ensure!(
             !self.addresses.is_empty(),
-            "no node addresses are configured; hint: specify one with --address HOST:PORT"
+            "no node addresses are configured";
+            hint: "specify one with --address HOST:PORT"
         );
         let mut failures = match self.race(fingerprint).await {
             Ok(channel) => return Ok(channel),
@@ -94,7 +97,7 @@ impl Remote {
         for (route, failure) in failures.iter_mut().filter(|(_, failure)| ssh::can_ask(failure)) {
             match self.open(*route, Prompts::Allowed, fingerprint).await {
                 Ok(channel) => return Ok(channel),
-                Err(error) => *failure = exit::text(&error),
+                Err(error) => *failure = exit::message(&error).text,
             }
         }
         let hint = match self.ssh.first() {
@@ -112,7 +115,7 @@ impl Remote {
         };
         let failures: Vec<String> =
             failures.iter().map(|(route, failure)| format!("{}: {failure}", route.name())).collect();
-        bail!("cannot connect to any node ({}); hint: {hint}", failures.join("; "))
+        bail!("cannot connect to any node ({})", failures.join("; "); hint: "{hint}")
     }
 
     async fn race(&self, fingerprint: Option<Digest>) -> Result<Channel, Vec<(Route<'_>, String)>> {
@@ -131,7 +134,7 @@ impl Remote {
                 None => {}
                 Some(None) => return Err(failures),
                 Some(Some((_, Ok(channel)))) => return Ok(channel),
-                Some(Some((route, Err(error)))) => failures.push((route, exit::text(&error))),
+                Some(Some((route, Err(error)))) => failures.push((route, exit::message(&error).text)),
             }
         }
     }
@@ -155,7 +158,7 @@ impl Remote {
             if prompts == Prompts::Never { endpoint.connect_timeout(TUNNEL_TIMEOUT) } else { endpoint };
         endpoint.connect_with_connector(connector).await.map_err(|error| {
             // A certificate error is not in ssh's output, which may be just a banner.
-            let own = exit::text(&error.into());
+            let own = exit::message(&error.into()).text;
             anyhow!(tunnel::failure(&log).filter(|_| !own.contains("certificate")).unwrap_or(own))
         })
     }

@@ -3,8 +3,8 @@
 use super::{Remote, Session, Target, answer};
 use crate::exit::{self, ServerError};
 use crate::human;
-use anyhow::{bail, ensure};
 use relupd_core::ids::Digest;
+use relupd_core::{Message, bail, ensure, message};
 use relupd_proto::api::v1::authority_service_client::AuthorityServiceClient;
 use relupd_proto::api::v1::{self, Renewal};
 
@@ -13,7 +13,7 @@ const REQUESTS: usize = 3;
 
 impl Session {
     /// Never fails the user's command, because the present certificate still works. Returns a warning instead.
-    pub(crate) async fn refresh_identity(&mut self) -> Result<Option<String>, ServerError> {
+    pub(crate) async fn refresh_identity(&mut self) -> Result<Option<Message>, ServerError> {
         let mut operators = self.operators();
         let Target::Remote(remote) = &mut self.target else { return Ok(None) };
         let caller = match answer(operators.get_caller(v1::GetCallerRequest {}).await) {
@@ -38,8 +38,10 @@ impl Session {
                 (1..count(&remote.identity.issued.authority)).contains(&count(&caller.authorities));
             let problem =
                 problem.or_else(|| trusts_more.then(|| "your identity still trusts a retired CA".to_owned()));
-            let hint = "hint: ask an admin for a new one from `relupctl operator add NAME --role ROLE`";
-            return Ok(problem.map(|problem| format!("warning: {problem}, and it is read-only; {hint}")));
+            let hint = "ask an admin for a new one from `relupctl operator add NAME --role ROLE`";
+            return Ok(
+                problem.map(|problem| message!("warning: {problem}, and it is read-only"; hint: "{hint}"))
+            );
         }
         let mut refreshed = remote.identity.update(&caller.authorities, "");
         if refreshed.is_ok() && caller.renewal() != Renewal::Unspecified {
@@ -47,10 +49,10 @@ impl Session {
             // The channel would redial with the old files.
             let _or_as_before = self.reconnect().await;
         }
-        let failure = refreshed.err().map(|error| exit::text(&error));
+        let failure = refreshed.err().map(|error| exit::message(&error));
         Ok(problem
             .zip(failure)
-            .map(|(problem, failure)| format!("warning: {problem}, and cannot be renewed: {failure}")))
+            .map(|(problem, failure)| failure.context(format!("warning: {problem}, and cannot be renewed"))))
     }
 }
 
@@ -59,7 +61,8 @@ impl Remote {
     pub(crate) async fn renew(&mut self, fingerprint: Option<Digest>) -> anyhow::Result<()> {
         ensure!(
             self.identity.is_writable(),
-            "the identity is read-only; hint: ask an admin for a new one from `relupctl operator add NAME --role ROLE`"
+            "the identity is read-only";
+            hint: "ask an admin for a new one from `relupctl operator add NAME --role ROLE`"
         );
         let mut addresses = self.addresses.clone();
         for _ in 0..REQUESTS {
@@ -74,6 +77,6 @@ impl Remote {
                 _ => {}
             }
         }
-        bail!("the cluster did not confirm the new certificate; hint: try again")
+        bail!("the cluster did not confirm the new certificate"; hint: "try again")
     }
 }

@@ -2,11 +2,13 @@
 
 use super::contexts::Contexts;
 use super::remote::Remote;
+use crate::error::Context as _;
 use crate::identity::{self, Identity};
 use crate::project::tool::quoted;
 use crate::ssh::Host;
 use crate::{files, private_keys};
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::anyhow;
+use relupd_core::{bail, ensure, message};
 use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -89,7 +91,7 @@ impl TargetArgs {
             refuse_key(name, value)?;
         }
         match flags.first().filter(|_| self.local) {
-            Some((other, _)) => bail!("--local cannot be used with {other}; hint: drop one of them"),
+            Some((other, _)) => bail!("--local cannot be used with {other}"; hint: "drop one of them"),
             None => Ok(()),
         }
     }
@@ -152,7 +154,8 @@ impl TargetArgs {
         {
             bail!(
                 "there is no context {context:?}, and the identity is for {other:?}, the context of another \
-                 environment; hint: drop --identity, or unset RELUPCTL_IDENTITY and RELUPCTL_IDENTITY_DATA"
+                 environment";
+                hint: "drop --identity, or unset RELUPCTL_IDENTITY and RELUPCTL_IDENTITY_DATA"
             );
         }
         Ok(target)
@@ -171,7 +174,8 @@ impl TargetArgs {
         let Some(mut remote) = self.remote()? else {
             ensure!(
                 self.ssh.is_empty(),
-                "a remote node only accepts operators; hint: use --ssh with an identity"
+                "a remote node only accepts operators";
+                hint: "use --ssh with an identity"
             );
             return Ok(Target::Socket(self.socket.unwrap_or_else(|| DEFAULT_SOCKET.into())));
         };
@@ -189,8 +193,8 @@ impl TargetArgs {
                     let named = Contexts::read()?.remote(name)?;
                     ensure!(
                         named.identity.is_of_same_cluster(&identity),
-                        "the identity is for another cluster than context {name:?}; hint: name only one of them, with \
-                         --identity or --context"
+                        "the identity is for another cluster than context {name:?}";
+                        hint: "name only one of them, with --identity or --context"
                     );
                     Remote { identity, ..named }
                 }
@@ -201,7 +205,7 @@ impl TargetArgs {
             return Ok(Some(remote));
         }
         if self.address.is_some() {
-            bail!("a remote node only accepts operators; hint: use --address with --identity DIR");
+            bail!("a remote node only accepts operators"; hint: "use --address with --identity DIR");
         }
         if self.context.is_none() && self.socket.is_some() {
             return Ok(None);
@@ -255,9 +259,9 @@ impl Target {
             return Ok(Self::Remote(Box::new(contexts.remote(context)?)));
         }
         let encoded = read(identity::FROM_VARIABLE).with_context(|| {
-            format!(
-                "there is no context {context:?}; hint: set up that environment on this machine; in CI, set {} to an \
-                 identity for its cluster",
+            message!(
+                "there is no context {context:?}";
+                hint: "set up that environment on this machine; in CI, set {} to an identity for its cluster",
                 identity::FROM_VARIABLE
             )
         })?;
@@ -272,7 +276,8 @@ fn variable(name: &str, read: &impl Fn(&str) -> Option<OsString>) -> anyhow::Res
     let Some(value) = read(name) else { return Ok(None) };
     ensure!(
         !value.to_string_lossy().trim().is_empty(),
-        "{name} is empty; hint: give it a value, or unset it"
+        "{name} is empty";
+        hint: "give it a value, or unset it"
     );
     refuse_key(name, &value.to_string_lossy())?;
     Ok(Some(value))
@@ -287,8 +292,8 @@ fn ssh_hosts(name: &str, read: &impl Fn(&str) -> Option<OsString>) -> anyhow::Re
 fn refuse_key(name: &str, value: &str) -> anyhow::Result<()> {
     ensure!(
         !private_keys::is_in(value),
-        "{name} holds a private key; hint: put the line of an identity in {}, or pass its directory to --identity",
-        identity::VARIABLE
+        "{name} holds a private key";
+        hint: "put the line of an identity in {}, or pass its directory to --identity", identity::VARIABLE
     );
     Ok(())
 }

@@ -28,7 +28,7 @@ impl Tunnel {
             .stdout(Stdio::piped())
             .stderr(log.try_clone()?)
             .spawn()
-            .map_err(|_| io::Error::other(ssh::MISSING))?;
+            .map_err(|_| io::Error::other(ssh::missing()))?;
         let (output, input) = ssh.stdout.take().zip(ssh.stdin.take()).ok_or(io::ErrorKind::BrokenPipe)?;
         Ok(Self { output, input, ssh, has_connected: false })
     }

@@ -1,6 +1,7 @@
 //! Asks git about a checkout.
 
-use anyhow::{Context as _, bail};
+use crate::error::Context as _;
+use relupd_core::bail;
 use relupd_proto::api::v1;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;

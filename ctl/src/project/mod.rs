@@ -3,10 +3,11 @@
 pub(crate) mod git;
 pub(crate) mod tool;
 
+use crate::error::Context as _;
 use crate::files;
-use anyhow::{Context as _, bail, ensure};
 use relupd_core::spec::{self, AppSpec};
 use relupd_core::toml_reader::Problem;
+use relupd_core::{bail, ensure, message};
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
 use toml::{Table, Value};
@@ -59,7 +60,7 @@ impl Project {
 
     pub(crate) fn require(found: Option<&Self>) -> anyhow::Result<&Self> {
         found.with_context(|| {
-            format!("there is no {SPEC_FILE} here; hint: run `relupctl init` in a mix or rebar3 project")
+            message!("there is no {SPEC_FILE} here"; hint: "run `relupctl init` in a mix or rebar3 project")
         })
     }
 
@@ -116,7 +117,8 @@ impl Project {
         let path = self.path.display();
         ensure!(
             !self.table.contains_key("context"),
-            "{path}: context: only an environment has one; hint: move it to a section such as [env.production]"
+            "{path}: context: only an environment has one";
+            hint: "move it to a section such as [env.production]"
         );
         let names = self.environments().into_iter().chain([LOCAL]);
         for (name, mut section) in names.filter_map(|name| Some((name, self.section(name)?))) {
@@ -132,8 +134,8 @@ impl Project {
                 all.iter().find(|problem| shared.iter().all(|other| other.key != problem.key))
             {
                 bail!(
-                    "{path}: env.{name}.{key}: {message}; hint: an environment takes a context, [build] and the \
-                     keys of a spec"
+                    "{path}: env.{name}.{key}: {message}";
+                    hint: "an environment takes a context, [build] and the keys of a spec"
                 );
             }
         }
@@ -142,11 +144,11 @@ impl Project {
 
     fn overrides(&self, environment: &str) -> anyhow::Result<Table> {
         let (known, path) = (self.environments(), self.path.display());
-        ensure!(environment != LOCAL, "[env.{LOCAL}] is for the cluster on this machine; hint: use --local");
-        ensure!(!known.is_empty(), "{path} has no environments; hint: add [env.{environment}] to it");
-        self.section(environment).with_context(|| {
-            format!("{path} has no [env.{environment}]; hint: choose from {}", known.join(", "))
-        })
+        ensure!(environment != LOCAL, "[env.{LOCAL}] is for the cluster on this machine"; hint: "use --local");
+        ensure!(!known.is_empty(), "{path} has no environments"; hint: "add [env.{environment}] to it");
+        self.section(environment).with_context(
+            || message!("{path} has no [env.{environment}]"; hint: "choose from {}", known.join(", ")),
+        )
     }
 
     fn section(&self, environment: &str) -> Option<Table> {
@@ -170,7 +172,8 @@ impl Project {
                 |all: Value| all.as_table().is_some_and(|all| all.values().all(Value::is_table));
             ensure!(
                 table.remove("env").is_none_or(is_sections),
-                "env: expected sections such as [env.staging]; hint: put variables in [environment]"
+                "env: expected sections such as [env.staging]";
+                hint: "put variables in [environment]"
             );
             let build =
                 table.remove("build").map(Build::of).transpose().context("[build]")?.unwrap_or_default();
@@ -193,13 +196,15 @@ impl Build {
             section.try_into().map_err(|error| anyhow::anyhow!("{}", error.to_string().trim_end()))?;
         ensure!(
             build.command.is_some() == build.archive.is_some(),
-            "`command` and `archive` go together; hint: set `archive` to the file or directory that `command` writes"
+            "`command` and `archive` go together";
+            hint: "set `archive` to the file or directory that `command` writes"
         );
         if let Some(host) = &build.host {
             let is_plain = |c: char| c.is_ascii_alphanumeric() || "@._-".contains(c);
             ensure!(
                 host.starts_with(|c: char| c.is_ascii_alphanumeric()) && host.chars().all(is_plain),
-                "host: {host:?} is not HOST or USER@HOST; hint: set a port or other options in ~/.ssh/config"
+                "host: {host:?} is not HOST or USER@HOST";
+                hint: "set a port or other options in ~/.ssh/config"
             );
             let is_inside =
                 |path: &String| !path.starts_with('/') && !path.split('/').any(|part| part == "..");

@@ -1,6 +1,6 @@
 //! The build tools, and the shell commands with which each makes a release.
 
-use anyhow::Context as _;
+use crate::error::Context as _;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};

@@ -211,15 +211,17 @@ impl<'de, F: Deserialize<'de>> Visitor<'de> for Reader<F> {
     }
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum DecodeError {
     /// Written by a newer daemon.
-    #[error("{what} has format {found}, this daemon supports up to {reads}; hint: install the newer relupd")]
+    #[error("{what} has format {found}, this daemon supports up to {reads}")]
+    #[diagnostic(help("install the newer relupd"))]
     NewerFormat { what: &'static str, found: Format, reads: Format },
-    #[error(
-        "{what} has format {found}, which only development builds of relupd 0.2.0 wrote; hint: with relupd 0.2.0, run \
-         `relupctl cluster raise-format` and `relupctl cluster backup FILE`, then restore that backup"
-    )]
+    #[error("{what} has format {found}, which only development builds of relupd 0.2.0 wrote")]
+    #[diagnostic(help(
+        "with relupd 0.2.0, run `relupctl cluster raise-format` and `relupctl cluster \
+         backup FILE`, then restore that backup"
+    ))]
     UnreleasedFormat { what: &'static str, found: Format },
     #[error("{what} is damaged")]
     Damaged {

@@ -7,7 +7,7 @@ use ulid::Ulid;
 
 pub use relupd_release::{Digest, ReleaseName, ReleaseVersion};
 
-#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic, PartialEq, Eq)]
 #[error("not {what}: {text:?} (expected {expected})")]
 pub struct InvalidId {
     what: &'static str,

@@ -38,7 +38,7 @@ pub async fn blocking<T: Send + 'static>(
     match tokio::task::spawn_blocking(work).await {
         Ok(Ok(value)) => Ok(value),
         Ok(Err(PathError { path, source })) => Err(DriverError::Io { what, path, source }),
-        Err(ended) => Err(DriverError::Failed { what, reason: ended.to_string() }),
+        Err(ended) => Err(DriverError::Failed { what, reason: ended.to_string().into() }),
     }
 }
 

@@ -9,7 +9,7 @@ use crate::service::Service;
 use crate::service::job::{Job, JobError};
 use crate::settings::host_variables::{HostVariables, with};
 use crate::settings::start::{Environment, HostSnapshot, StartSettings};
-use relupd_core::chain;
+use relupd_core::Message;
 use relupd_core::driver::DriverError;
 use relupd_core::ids::{AppName, CommandId};
 use std::ffi::OsString;
@@ -73,7 +73,7 @@ impl TaskHost {
         let own = vec!["--from".into(), from.to_string().into()];
         let output = self.send(self.job("look-at-task", id, own, Environment::new())).await?;
         let mut report: TaskSnapshot =
-            serde_json::from_str(&output).map_err(|error| failed(error.to_string()))?;
+            serde_json::from_str(&output).map_err(|error| failed(error.to_string().into()))?;
         let redactor = Redactor::of(self.app.as_str());
         redactor.add_variables(&self.variables(settings.host).await?);
         report.printed.text = redactor.mask(&report.printed.text);
@@ -129,15 +129,15 @@ impl TaskHost {
     async fn send(&self, job: Job) -> Result<String, DriverError> {
         self.service.job(job, JOB_TIMEOUT).await.map_err(|error| match error {
             // The program is relupd itself, so its output explains the error.
-            JobError::Ended { output, .. } => failed(output),
+            JobError::Ended { output, .. } => failed(Message::from_line(&output)),
             JobError::TimedOut { .. } | JobError::Lost(_) => {
                 DriverError::TimedOut { what: "run a task", after: JOB_TIMEOUT }
             }
-            error => failed(chain(&error)),
+            error => failed(Message::of(&error)),
         })
     }
 }
 
-fn failed(reason: String) -> DriverError {
+fn failed(reason: Message) -> DriverError {
     DriverError::Failed { what: "run a task", reason }
 }

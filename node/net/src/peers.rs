@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 /// Why another daemon did not reply.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum PeerError {
     /// The node never joined the cluster, or was removed.
     #[error("it is not a node of this cluster")]
@@ -18,6 +18,7 @@ pub enum PeerError {
     #[error(transparent)]
     Connect(#[from] ConnectError),
     #[error(transparent)]
+    #[diagnostic(transparent)]
     Stream(#[from] StreamError),
 }
 

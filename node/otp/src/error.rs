@@ -11,7 +11,7 @@ pub(crate) fn from_link(what: &'static str, error: LinkError) -> DriverError {
         LinkError::Absent | LinkError::Gone => DriverError::VmGone { what },
         LinkError::TimedOut(after) => DriverError::TimedOut { what, after },
         LinkError::Listen { path, source } => DriverError::Io { what, path, source },
-        LinkError::Failed(answer, _) => DriverError::Failed { what, reason: explain(&answer) },
-        LinkError::Malformed { .. } => DriverError::Failed { what, reason: error.to_string() },
+        LinkError::Failed(answer, _) => DriverError::Failed { what, reason: explain(&answer).into() },
+        LinkError::Malformed { .. } => DriverError::Failed { what, reason: error.to_string().into() },
     }
 }

@@ -3,6 +3,7 @@
 use crate::observe::classify::{self, RawState, VmState, VmView};
 use crate::root::disk::{DiskState, RegisteredReleases, ReleasesFile, ScriptFile};
 use crate::root::layout::PointerFile;
+use relupd_core::chain;
 use relupd_core::driver::Observation;
 use relupd_core::ids::{BootNonce, ReleaseName, ReleaseVersion};
 use relupd_release::pointer::{self, StartErl};
@@ -92,7 +93,7 @@ fn pointer_file(bytes: Option<&[u8]>) -> PointerFile {
     match bytes.map(StartErl::parse) {
         None => PointerFile::Absent,
         Some(Ok(target)) => PointerFile::Points(target),
-        Some(Err(error)) => PointerFile::Torn { reason: error.to_string() },
+        Some(Err(error)) => PointerFile::Torn { reason: chain(&error) },
     }
 }
 
@@ -100,7 +101,7 @@ fn read_releases_file(name: &ReleaseName, bytes: Option<&[u8]>) -> ReleasesFile 
     match bytes.map(|bytes| RegisteredReleases::parse(bytes, name)) {
         None => ReleasesFile::Absent,
         Some(Ok(registered)) => ReleasesFile::Read(registered),
-        Some(Err(error)) => ReleasesFile::Torn { reason: error.to_string() },
+        Some(Err(error)) => ReleasesFile::Torn { reason: chain(&error) },
     }
 }
 
@@ -108,6 +109,6 @@ fn script_file(bytes: Option<&[u8]>) -> ScriptFile {
     match bytes.map(pointer::script_version) {
         None | Some(Ok(None)) => ScriptFile::Follows,
         Some(Ok(Some(version))) => ScriptFile::Names(version),
-        Some(Err(error)) => ScriptFile::Torn { reason: error.to_string() },
+        Some(Err(error)) => ScriptFile::Torn { reason: chain(&error) },
     }
 }

@@ -5,7 +5,7 @@ use relupd_core::ids::{ClusterId, NodeId, RaftId};
 use std::path::PathBuf;
 use std::time::Duration;
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum MemberStartError {
     #[error("cannot restore the stored state: it is corrupt or was written by another relupd version")]
     Restore(#[source] MachineError),
@@ -17,13 +17,16 @@ pub enum MemberStartError {
 
 /// Why a member stopped unexpectedly. The daemon must exit too, because this node might otherwise break its promises to
 /// the other members.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum MemberError {
     #[error("the consensus member stopped because its state file failed")]
+    #[diagnostic(forward(0))]
     Storage(#[from] StorageError),
-    #[error("cannot restore the leader's snapshot; hint: check if the leader runs a newer relupd")]
+    #[error("cannot restore the leader's snapshot")]
+    #[diagnostic(help("check if the leader runs a newer relupd"))]
     Restore(#[source] MachineError),
-    #[error("cannot apply log entry {index}; hint: check if the leader runs a newer relupd")]
+    #[error("cannot apply log entry {index}")]
+    #[diagnostic(help("check if the leader runs a newer relupd"))]
     Apply {
         index: u64,
         #[source]
@@ -33,48 +36,52 @@ pub enum MemberError {
     Entry { index: u64, reason: String },
     #[error("raft stopped with an error")]
     Raft(#[source] raft::Error),
-    #[error("the consensus member panicked; hint: see the daemon's log for details")]
+    #[error("the consensus member panicked")]
+    #[diagnostic(help("see the daemon's log for details"))]
     Panicked,
 }
 
 /// Why a proposal has no outcome.
-#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic, PartialEq, Eq)]
 pub enum ProposeError {
     /// No leader accepted it. It was not applied and never will be.
-    #[error("no quorum: no leader accepted the proposal within {}, so nothing was changed; hint: run `relupctl cluster status` to see which voters are reachable", humantime::format_duration(*after))]
+    #[error("no quorum: no leader accepted the proposal within {}, so nothing was changed", humantime::format_duration(*after))]
+    #[diagnostic(help("run `relupctl cluster status` to see which voters are reachable"))]
     NoQuorum { after: Duration },
     /// A leader may have accepted it before contact was lost. Retrying is safe, because entries carry ids.
-    #[error(
-        "outcome unknown: contact with the leader was lost, and the command may or may not take effect; hint: check \
-         the current state, or retry the command"
-    )]
+    #[error("outcome unknown: contact with the leader was lost, and the command may or may not take effect")]
+    #[diagnostic(help("check the current state, or retry the command"))]
     Unknown,
     #[error("the proposal was refused: {reason}")]
     Refused { reason: String },
-    #[error("this daemon is shutting down; hint: send the command to another node")]
+    #[error("this daemon is shutting down")]
+    #[diagnostic(help("send the command to another node"))]
     Stopped,
 }
 
-#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic, PartialEq, Eq)]
 pub enum ReadError {
-    #[error("no quorum: no leader confirmed the read within {}; hint: run `relupctl cluster status` to see which voters are reachable", humantime::format_duration(*after))]
+    #[error("no quorum: no leader confirmed the read within {}", humantime::format_duration(*after))]
+    #[diagnostic(help("run `relupctl cluster status` to see which voters are reachable"))]
     NoQuorum { after: Duration },
-    #[error("this daemon is shutting down; hint: try another node")]
+    #[error("this daemon is shutting down")]
+    #[diagnostic(help("try another node"))]
     Stopped,
 }
 
-#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic, PartialEq, Eq)]
 pub enum TransferError {
     #[error("cannot transfer leadership to raft id {to}: {reason}")]
     Refused { to: RaftId, reason: String },
     #[error("raft id {to} did not take over within {}, so the leader is unchanged", humantime::format_duration(*after))]
     NotTakenOver { to: RaftId, after: Duration },
-    #[error("this daemon is shutting down; hint: try another node")]
+    #[error("this daemon is shutting down")]
+    #[diagnostic(help("try another node"))]
     Stopped,
 }
 
 /// Why a raft message was not accepted.
-#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic, PartialEq, Eq)]
 pub enum ReceiveError {
     #[error("raft id {from} sent a malformed raft message: {reason}")]
     Malformed { from: RaftId, reason: String },
@@ -91,7 +98,7 @@ pub enum ReceiveError {
 }
 
 /// Why a forwarded request got no reply.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum ForwardError {
     /// It never left this node, so it had no effect.
     #[error("cannot reach raft id {to}: {reason}")]
@@ -102,52 +109,51 @@ pub enum ForwardError {
 }
 
 /// The state file cannot be used. After such an error, nothing more may be acknowledged.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum StorageError {
-    #[error(
-        "cannot open the state file {path}; hint: check that no other relupd is using it, and that this user owns it"
-    )]
+    #[error("cannot open the state file {path}")]
+    #[diagnostic(help("check that no other relupd is using it, and that this user owns it"))]
     Open {
         path: PathBuf,
         #[source]
         source: Box<redb::DatabaseError>,
     },
     #[error(
-        "the state file {path} belongs to node {node} of cluster {cluster}, but this is node {this_node} of cluster \
-         {this_cluster}; hint: point state_dir at this node's own directory, or move this one aside and join again"
+        "the state file {path} belongs to node {node} of cluster {cluster}, but this is node \
+         {this_node} of cluster {this_cluster}"
     )]
+    #[diagnostic(help(
+        "point state_dir at this node's own directory, or move this one aside and join again"
+    ))]
     Foreign { path: PathBuf, cluster: ClusterId, node: NodeId, this_cluster: ClusterId, this_node: NodeId },
-    #[error(
-        "the state file {path} is empty; hint: run `relupctl cluster init` or `relupctl cluster join TOKEN`"
-    )]
+    #[error("the state file {path} is empty")]
+    #[diagnostic(help("run `relupctl cluster init` or `relupctl cluster join TOKEN`"))]
     Empty { path: PathBuf },
-    #[error(
-        "the state file {path} is already in use by node {node} of cluster {cluster}; hint: move it aside to start over"
-    )]
+    #[error("the state file {path} is already in use by node {node} of cluster {cluster}")]
+    #[diagnostic(help("move it aside to start over"))]
     InUse { path: PathBuf, cluster: ClusterId, node: NodeId },
-    #[error(
-        "the state file {path} has format {found}, this relupd supports {known}; hint: use the version that wrote it"
-    )]
+    #[error("the state file {path} has format {found}, this relupd supports {known}")]
+    #[diagnostic(help("use the version that wrote it"))]
     Format { path: PathBuf, found: u32, known: u32 },
-    #[error(
-        "the state file {path} is corrupt: {what}; hint: move it aside and rejoin this node under a new raft id"
-    )]
+    #[error("the state file {path} is corrupt: {what}")]
+    #[diagnostic(help("move it aside and rejoin this node under a new raft id"))]
     Damaged { path: PathBuf, what: String },
-    #[error("cannot read the state file {path}; hint: check the disk")]
+    #[error("cannot read the state file {path}")]
+    #[diagnostic(help("check the disk"))]
     Read {
         path: PathBuf,
         #[source]
         source: Box<redb::Error>,
     },
-    #[error("cannot write the state file {path}; hint: check for a full or failing disk, then start relupd")]
+    #[error("cannot write the state file {path}")]
+    #[diagnostic(help("check for a full or failing disk, then start relupd"))]
     Write {
         path: PathBuf,
         #[source]
         source: Box<redb::Error>,
     },
-    #[error(
-        "cannot remove the state file {path} left by an interrupted attempt; hint: remove it manually and try again"
-    )]
+    #[error("cannot remove the state file {path} left by an interrupted attempt")]
+    #[diagnostic(help("remove it manually and try again"))]
     Remove {
         path: PathBuf,
         #[source]

@@ -88,7 +88,7 @@ pub struct MembershipChange {
     pub basis: Option<RaftMembership>,
 }
 
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error, miette::Diagnostic)]
 pub(super) enum InvalidChange {
     #[error("the change is empty")]
     Empty,

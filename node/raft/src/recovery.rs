@@ -16,12 +16,14 @@ use std::path::Path;
 const INDEX_GAP: u64 = 1_000_000;
 
 /// Why a state file cannot be used for recovery.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum RecoveryError {
     #[error("cannot use the state file")]
+    #[diagnostic(forward(0))]
     Storage(#[from] StorageError),
     /// The leader's first snapshot has not arrived yet.
-    #[error("this node has no cluster data yet; hint: recover on a node that joined earlier")]
+    #[error("this node has no cluster data yet")]
+    #[diagnostic(help("recover on a node that joined earlier"))]
     Empty,
     #[error("cannot restore the stored state: it is corrupt or was written by another relupd version")]
     Restore(#[source] MachineError),

@@ -76,7 +76,7 @@ pub(super) fn refusal<S: StateMachine>(peer: NodeId, request: &Bytes) -> Option<
     S::admit(peer, &entry).err().map(|error| error.to_string())
 }
 
-#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic, PartialEq, Eq)]
 #[error("this version of relupd cannot decode the request")]
 pub(super) struct DecodeError;
 

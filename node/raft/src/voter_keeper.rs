@@ -6,6 +6,7 @@ use crate::machine::StateMachine;
 use crate::membership::MembershipChange;
 use crate::status::MemberStatus;
 use crate::voters::{RaftNode, VoterDecision, VoterInput, VoterSettings, VoterWait, decide};
+use relupd_core::chain;
 use relupd_core::ids::RaftId;
 use relupd_net::transport::FailureLog;
 use relupd_sys::clock::{Monotonic, monotonic};
@@ -89,8 +90,8 @@ pub async fn keep_voters<S: StateMachine>(
         let nodes = nodes(&views.borrow_and_update());
         let action = keeper.next_action(&handle.status().borrow(), nodes, monotonic());
         if let Err(error) = carry_out(&handle, action).await {
-            if failures.failed((), &error.to_string(), monotonic()) {
-                tracing::warn!("{error}");
+            if failures.failed((), &chain(&error), monotonic()) {
+                tracing::warn!("{}", chain(&error));
             }
         } else {
             failures.recovered(&());
@@ -106,11 +107,13 @@ pub async fn keep_voters<S: StateMachine>(
 }
 
 /// The action had no effect, and will be reconsidered.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 enum ActionError {
     #[error("cannot change the voters ({change}): {error}")]
+    #[diagnostic(forward(error))]
     Change { change: MembershipChange, error: ProposeError },
     #[error("cannot hand over leadership: {0}")]
+    #[diagnostic(forward(0))]
     Transfer(TransferError),
 }
 

@@ -35,11 +35,13 @@ pub fn may_cover(content: &[u8], from: &str, accepts_patterns: bool) -> bool {
     })
 }
 
-#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic, PartialEq, Eq)]
 pub enum AppupError {
     #[error(transparent)]
+    #[diagnostic(transparent)]
     Format(#[from] FormatError),
-    #[error("the appup is for version {found}, but the release has {expected}; hint: fix its first element")]
+    #[error("the appup is for version {found}, but the release has {expected}")]
+    #[diagnostic(help("fix its first element"))]
     Version { found: String, expected: ApplicationVersion },
 }
 

@@ -13,7 +13,7 @@ pub const OLDEST_OTP: u32 = 25;
 const PROGRAMS: [&str; 3] = ["erlexec", "beam.smp", "erl_child_setup"];
 
 /// Why a release cannot start on any host. Callers add the hint.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum UnbootableRelease {
     #[error("it was built without include_erts, and relupd does not use the host's ERTS")]
     NoRuntimeSystem,

@@ -10,7 +10,7 @@ use std::str::FromStr;
 #[serde(into = "String", try_from = "String")]
 pub struct Digest([u8; 32]);
 
-#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic, PartialEq, Eq)]
 #[error("not a digest: {0:?} (expected 64 lower-case hex digits)")]
 pub struct InvalidDigest(String);
 
@@ -86,7 +86,7 @@ impl TryFrom<String> for Digest {
 /// (`bin/NAME-VSN`, `releases/VSN/NAME.rel`).
 const MAX_LEN: usize = 100;
 
-#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic, PartialEq, Eq)]
 #[error(
     "not a valid {what}: {text:?} (expected 1 to {MAX_LEN} of A-Z a-z 0-9 . _ + ~ -, not starting with '.' or '-')"
 )]

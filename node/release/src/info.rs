@@ -48,7 +48,7 @@ pub enum Configuration {
 }
 
 /// The files do not form a usable release.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum ReleaseError {
     #[error("cannot read {path} in the release")]
     Content {
@@ -57,21 +57,23 @@ pub enum ReleaseError {
         source: io::Error,
     },
     #[error("{path} in the release is malformed")]
+    #[diagnostic(forward(source))]
     Format {
         path: String,
         #[source]
         source: FormatError,
     },
-    #[error("{path} is missing; hint: rebuild the release")]
+    #[error("{path} is missing")]
+    #[diagnostic(help("rebuild the release"))]
     Missing { path: String },
-    #[error("{path} describes {found} instead; hint: rebuild the release in a clean directory")]
+    #[error("{path} describes {found} instead")]
+    #[diagnostic(help("rebuild the release in a clean directory"))]
     Describes { path: String, found: String },
-    #[error(
-        "application {application} is missing: there is no {path}; \
-         hint: build the release with include_erts and without system_libs or dev_mode settings"
-    )]
+    #[error("application {application} is missing: there is no {path}")]
+    #[diagnostic(help("build the release with include_erts and without system_libs or dev_mode settings"))]
     MissingApplication { application: Application, path: String },
-    #[error("there is no boot file in releases/{version}; hint: rebuild the release")]
+    #[error("there is no boot file in releases/{version}")]
+    #[diagnostic(help("rebuild the release"))]
     NoBootFile { version: ReleaseVersion },
 }
 

@@ -33,16 +33,18 @@ pub struct PackageInfo {
 }
 
 /// The file is not a relupd package.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum PackageError {
     #[error("cannot read the package")]
     Read(#[from] io::Error),
     #[error("not a Debian package: {0}")]
     NotAPackage(&'static str),
+    #[error("not a Debian package: it is truncated")]
+    #[diagnostic(help("download it again"))]
+    Truncated,
     /// Compressed differently from relupd's own packages.
-    #[error(
-        "the package's control archive is {0:?}, not control.tar.gz; hint: build the package with deploy/debian/build.sh"
-    )]
+    #[error("the package's control archive is {0:?}, not control.tar.gz")]
+    #[diagnostic(help("build the package with deploy/debian/build.sh"))]
     Packing(String),
     #[error("the package's control file has no valid {0} field")]
     Field(&'static str),
@@ -51,7 +53,7 @@ pub enum PackageError {
 /// Reads the control file of a package. Continues to the end of the package to detect an incomplete download.
 pub fn read(mut file: impl Read) -> Result<PackageInfo, PackageError> {
     let mut magic = [0; MAGIC.len()];
-    file.read_exact(&mut magic).map_err(|error| on_eof(error, TRUNCATED))?;
+    file.read_exact(&mut magic).map_err(on_eof)?;
     if &magic != MAGIC {
         return Err(PackageError::NotAPackage("it is not an ar archive"));
     }
@@ -67,19 +69,17 @@ pub fn read(mut file: impl Read) -> Result<PackageInfo, PackageError> {
         has_data |= name.starts_with("data.tar");
         io::copy(&mut content, &mut io::sink())?;
         if content.limit() > 0 {
-            return Err(PackageError::NotAPackage(TRUNCATED));
+            return Err(PackageError::Truncated);
         }
         // Members start at even offsets.
         io::copy(&mut file.by_ref().take(size % 2), &mut io::sink())?;
     }
     match found {
         Some(found) if has_data => Ok(found),
-        Some(_) => Err(PackageError::NotAPackage(TRUNCATED)),
+        Some(_) => Err(PackageError::Truncated),
         None => Err(PackageError::NotAPackage("it has no control archive")),
     }
 }
-
-const TRUNCATED: &str = "it is truncated; hint: download it again";
 
 /// The next member's name and size; `None` at the end.
 fn member(file: &mut impl Read) -> Result<Option<(String, u64)>, PackageError> {
@@ -92,15 +92,15 @@ fn member(file: &mut impl Read) -> Result<Option<(String, u64)>, PackageError> {
         std::str::from_utf8(&header).map_err(|_| PackageError::NotAPackage("an ar header is corrupt"))?;
     let (Some(name), Some(size)) = (text.get(..16), text.get(48..58).filter(|_| header.len() == HEADER))
     else {
-        return Err(PackageError::NotAPackage(TRUNCATED));
+        return Err(PackageError::Truncated);
     };
     let size = size.trim_end().parse().map_err(|_| PackageError::NotAPackage("an ar header is corrupt"))?;
     Ok(Some((name.trim_end().trim_end_matches('/').to_owned(), size)))
 }
 
-fn on_eof(error: io::Error, what: &'static str) -> PackageError {
+fn on_eof(error: io::Error) -> PackageError {
     match error.kind() {
-        io::ErrorKind::UnexpectedEof => PackageError::NotAPackage(what),
+        io::ErrorKind::UnexpectedEof => PackageError::Truncated,
         _ => PackageError::Read(error),
     }
 }
@@ -165,7 +165,7 @@ pub struct Statement {
     pub expires_at: i64,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, miette::Diagnostic)]
 #[error("invalid relupd package statement ({0})")]
 pub struct StatementError(&'static str);
 

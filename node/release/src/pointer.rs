@@ -182,20 +182,21 @@ fn installed(term: &Term) -> Result<InstalledApplication, FormatError> {
     })
 }
 
-#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic, PartialEq, Eq)]
 pub enum PointerError {
-    #[error(
-        "start_erl.data: expected \"ERTS-VERSION RELEASE-VERSION\", found {found:?}; hint: repair the node"
-    )]
+    #[error("start_erl.data: expected \"ERTS-VERSION RELEASE-VERSION\", found {found:?}")]
+    #[diagnostic(help("repair the node"))]
     StartErl { found: String },
-    #[error("{file} contains an invalid version; hint: repair the node")]
+    #[error("{file} contains an invalid version")]
+    #[diagnostic(help("repair the node"))]
     Version {
         file: &'static str,
         #[source]
         source: InvalidReleaseText,
     },
     /// The script sets `REL_VSN` to several versions, or to a computed one.
-    #[error("the start script does not set REL_VSN to one fixed version: {found:?}; hint: repair the node")]
+    #[error("the start script does not set REL_VSN to one fixed version: {found:?}")]
+    #[diagnostic(help("repair the node"))]
     Script { found: String },
 }
 

@@ -4,8 +4,9 @@
 use std::io::{self, ErrorKind, Read};
 
 /// The file is neither UTF-8 nor UTF-16.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("line {line}: byte 0x{byte:02x} ({:?} in Latin-1) is not valid UTF-8; hint: save the file as UTF-8", char::from(*.byte))]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, miette::Diagnostic)]
+#[error("line {line}: byte 0x{byte:02x} ({:?} in Latin-1) is not valid UTF-8", char::from(*.byte))]
+#[diagnostic(help("save the file as UTF-8"))]
 pub struct NotUtf8 {
     /// 1-based.
     pub line: usize,

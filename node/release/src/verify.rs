@@ -50,8 +50,9 @@ impl fmt::Display for Difference {
 }
 
 /// The tree could not be read, so it is unknown whether it differs.
-#[derive(Debug, thiserror::Error)]
-#[error("cannot verify {}; hint: check permissions and the disk", path.display())]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
+#[error("cannot verify {}", path.display())]
+#[diagnostic(help("check permissions and the disk"))]
 pub struct VerifyError {
     path: PathBuf,
     #[source]

@@ -53,7 +53,7 @@ impl ActionExecutor {
 /// also done for the running version, which must be complete for the next boot.
 async fn damage_after_restoring(executor: &ActionExecutor, release: &ReleaseId) -> DamageResult {
     if let Err(error) = executor.restore_if_deleted(release).await {
-        tracing::warn!(app = %executor.app, %release, %error, "cannot restore a deleted release");
+        tracing::warn!(app = %executor.app, %release, error = chain(&error), "cannot restore a deleted release");
     }
     let found = damage(executor, release).await;
     if !found.as_ref().is_ok_and(|found| only_missing(found)) {
@@ -62,7 +62,7 @@ async fn damage_after_restoring(executor: &ActionExecutor, release: &ReleaseId) 
     match executor.restore(release).await {
         Ok(()) => damage(executor, release).await,
         Err(error) => {
-            tracing::warn!(app = %executor.app, %release, %error, "cannot restore missing files");
+            tracing::warn!(app = %executor.app, %release, error = chain(&error), "cannot restore missing files");
             found
         }
     }
@@ -79,7 +79,7 @@ async fn damage(executor: &ActionExecutor, release: &ReleaseId) -> DamageResult 
     let found = check.await;
     damage_checks.remove(release);
     found.unwrap_or_else(|ended| {
-        Err(DriverError::Failed { what: "checking the release files", reason: ended.to_string() })
+        Err(DriverError::Failed { what: "checking the release files", reason: ended.to_string().into() })
     })
 }
 

@@ -5,7 +5,6 @@ use crate::telemetry::Metrics;
 use relupd_core::agent::action::{Action, Attempt, Effect};
 use relupd_core::agent::ledger::Trial;
 use relupd_core::agent::outcome::{Ended, PlaceError};
-use relupd_core::chain;
 use relupd_core::driver::{Drained, DriverError, Revision, Transition};
 use relupd_core::format::Change;
 use relupd_core::ids::{AppName, NodeId, ReleaseVersion};
@@ -15,6 +14,7 @@ use relupd_core::state::incident::Incident;
 use relupd_core::state::node::NodeRecord;
 use relupd_core::state::release::ReleaseId;
 use relupd_core::state::rollout::Stage;
+use relupd_core::{Message, chain};
 use relupd_host::driver::Driver;
 use relupd_host::driver::backend::StagedRelease;
 use relupd_host::driver::hooks::Occasion;
@@ -156,7 +156,7 @@ impl ActionExecutor {
             .is_ok_and(|placed| !placed.contains_key(&release.version))
             && let Err(error) = self.place(&release).await
         {
-            tracing::warn!(app = %self.app, %release, %error, "cannot place the release before its first start");
+            tracing::warn!(app = %self.app, %release, error = chain(&error), "cannot place the release before its first start");
         }
     }
 
@@ -165,7 +165,7 @@ impl ActionExecutor {
         if let Some(release) = decided.and_then(|decided| self.in_catalog(&decided.version)) {
             self.restore_if_deleted(&release).await.map_err(|error| DriverError::Refused {
                 what: "repair",
-                reason: format!("{release} was deleted and cannot be restored: {}", chain(&error)),
+                reason: format!("{release} was deleted and cannot be restored: {}", Message::of(&error)),
                 remedy: "fix the cause; if no node has the release, push the same build again".to_owned(),
             })?;
         }

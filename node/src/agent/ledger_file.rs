@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 const FORMAT: u16 = 1;
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum LedgerError {
     #[error("cannot {what} ledger {path} (the app was not changed)")]
     Io {
@@ -34,7 +34,7 @@ struct Stored {
     entry: LedgerEntry,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, miette::Diagnostic)]
 pub enum Unreadable {
     #[error("only {0} bytes")]
     Short(usize),

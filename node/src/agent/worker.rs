@@ -13,13 +13,13 @@ use relupd_core::agent::action::{Action, Attempt, Effect};
 use relupd_core::agent::core::{Core, Snapshot};
 use relupd_core::agent::outcome::Ended;
 use relupd_core::agent::work::{NextTask, Task, TaskResult, Work};
-use relupd_core::chain;
 use relupd_core::driver::{Check, CheckResult, Liveness, Revision};
 use relupd_core::gates::{Activity, Judgement};
 use relupd_core::ids::{AppName, BootNonce, Generation, NodeId};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::{Assignment, Order};
 use relupd_core::state::command::{Command, Report};
+use relupd_core::{AnyError, chain};
 use relupd_sys::clock::{Monotonic, monotonic};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -82,10 +82,7 @@ impl Worker {
         }
     }
 
-    fn open(
-        context: &Arc<dyn AgentContext>,
-        app: &AppName,
-    ) -> Result<Option<Self>, Box<dyn std::error::Error + Send + Sync>> {
+    fn open(context: &Arc<dyn AgentContext>, app: &AppName) -> Result<Option<Self>, AnyError> {
         let state = context.state();
         let seen = state.borrow().as_seen_by(context.node());
         let found = seen.apps.get(app).and_then(|app| {

@@ -7,6 +7,7 @@ use super::error::{Denied, from_control, internal, unavailable};
 use super::view::Observed;
 use relupd_core::format::Change;
 use relupd_core::ids::NodeId;
+use relupd_core::message;
 use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
 use relupd_core::state::command::{Applied, Command};
@@ -183,7 +184,9 @@ pub(crate) fn peer<T>(request: &Request<T>) -> Result<Peer, Status> {
     peer.ok_or_else(|| internal("the listener did not identify the caller"))
 }
 
-const STOPPING: &str = "this daemon is stopping; hint: use another node, or try again later";
+fn stopping() -> Status {
+    unavailable(message!("this daemon is stopping"; hint: "use another node, or try again later"))
+}
 
 /// The response stream of a service.
 pub(crate) type Answers<T> = ReceiverStream<Result<T, Status>>;
@@ -215,7 +218,7 @@ impl<T> Follower<T> {
         tokio::select! {
             () = self.answers.closed() => return None,
             () = self.context.stopping() => {
-                self.send_error(unavailable(STOPPING)).await;
+                self.send_error(stopping()).await;
                 return None;
             }
             changed = self.states.changed() => changed.ok()?,
@@ -231,7 +234,7 @@ impl<T> Follower<T> {
     pub(crate) async fn pause(&self, time: Duration, role: Role) -> bool {
         let admitted = tokio::select! {
             () = self.answers.closed() => return false,
-            () = self.context.stopping() => Err(unavailable(STOPPING)),
+            () = self.context.stopping() => Err(stopping()),
             () = tokio::time::sleep(time) => self.context.admit_peer(&self.peer, role),
         };
         let Err(error) = admitted else { return true };

@@ -14,9 +14,10 @@ use relupd_core::ids::{ClusterId, Digest, NodeId};
 use relupd_core::rollout::reconciler::Waits;
 use relupd_core::state::actor::Actor;
 use relupd_core::state::rejection::Rejection;
+use relupd_core::{AnyError, Message};
 use relupd_net::membership::GossipView;
 use std::collections::{BTreeMap, BTreeSet};
-use std::error::Error;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -53,12 +54,12 @@ pub trait ControlPlane: Send + Sync + 'static {
     fn member(&self) -> Option<Arc<MemberHandles>>;
 
     /// If this node was removed from its cluster, a message that explains how to rejoin.
-    fn removed(&self) -> Option<String> {
+    fn removed(&self) -> Option<Message> {
         None
     }
 
     /// Problems between this host and the others, each with its remedy.
-    async fn troubles(&self) -> Vec<String> {
+    async fn troubles(&self) -> Vec<Message> {
         Vec::new()
     }
 
@@ -93,42 +94,47 @@ pub trait ControlPlane: Send + Sync + 'static {
     async fn restore(&self, actor: Actor, backup: &[u8]) -> Result<ClusterId, ControlError>;
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum ControlError {
     #[error(transparent)]
+    #[diagnostic(transparent)]
     Rejected(#[from] Rejection),
-    #[error(
-        "this node is not part of a cluster yet; hint: run `relupctl cluster init` or `relupctl cluster join TOKEN`"
-    )]
+    #[error("this node is not part of a cluster yet")]
+    #[diagnostic(help("run `relupctl cluster init` or `relupctl cluster join TOKEN`"))]
     NotInitialized,
-    #[error(
-        "this node already belongs to cluster {0}; hint: to move it, run `relupctl node remove NODE` in that cluster, then empty the node's state directory"
-    )]
+    #[error("this node already belongs to cluster {0}")]
+    #[diagnostic(help(
+        "to move it, run `relupctl node remove NODE` in that cluster, then empty the node's \
+         state directory"
+    ))]
     AlreadyMember(ClusterId),
     /// Part of the request is invalid, such as a token, a manifest or a certificate request.
     #[error("{0}")]
-    Invalid(String),
+    #[diagnostic(forward(0))]
+    Invalid(Message),
     /// Too few voters are reachable. The command may or may not have been committed; it is safe to retry unchanged.
-    #[error(
-        "no quorum: {0}; hint: find the unreachable voters with `relupctl status`, restore them and retry"
-    )]
+    #[error("no quorum: {0}")]
+    #[diagnostic(help("find the unreachable voters with `relupctl status`, restore them and retry"))]
     NoQuorum(String),
     /// A dependency is temporarily unreachable.
     #[error("{0}")]
-    Unavailable(String),
-    #[error("no space left on {path}; hint: free disk space and rerun the command to resume")]
+    #[diagnostic(forward(0))]
+    Unavailable(Message),
+    #[error("no space left on {path}")]
+    #[diagnostic(help("free disk space and rerun the command to resume"))]
     DiskFull { path: String },
     /// A bug, or a broken host.
     #[error("cannot {what}")]
+    #[diagnostic(forward(source))]
     Internal {
         what: String,
         #[source]
-        source: Box<dyn Error + Send + Sync>,
+        source: AnyError,
     },
 }
 
 impl ControlError {
-    pub(crate) fn internal(what: &str, error: impl Error + Send + Sync + 'static) -> Self {
-        Self::Internal { what: what.to_owned(), source: Box::new(error) }
+    pub(crate) fn internal(what: &str, error: impl Into<AnyError>) -> Self {
+        Self::Internal { what: what.to_owned(), source: error.into() }
     }
 }

@@ -7,7 +7,7 @@ use crate::store::StoreError;
 use relupd_core::ids::NodeId;
 use relupd_core::state::ClusterState;
 use relupd_core::state::rejection::Rejection;
-use relupd_core::{chain, words};
+use relupd_core::{Message, words};
 use relupd_raft::{ProposeError, ReadError};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
@@ -15,54 +15,54 @@ use tonic::{Code, Status};
 /// The metadata key for the error code.
 const CODE: &str = "relupd-code";
 
-fn status(code: Code, name: &'static str, message: impl Into<String>) -> Status {
-    let mut status = Status::new(code, message);
+fn status(code: Code, name: &'static str, message: impl Into<Message>) -> Status {
+    let mut status = Status::new(code, message.into().line());
     status.metadata_mut().insert(CODE, MetadataValue::from_static(name));
     status
 }
 
-pub(crate) fn invalid(message: impl Into<String>) -> Status {
+pub(crate) fn invalid(message: impl Into<Message>) -> Status {
     status(Code::InvalidArgument, "invalid", message)
 }
 
-pub(crate) fn not_found(message: impl Into<String>) -> Status {
+pub(crate) fn not_found(message: impl Into<Message>) -> Status {
     status(Code::NotFound, "not-found", message)
 }
 
 /// The cluster's current state does not allow the request.
-pub(crate) fn refused(message: impl Into<String>) -> Status {
+pub(crate) fn refused(message: impl Into<Message>) -> Status {
     status(Code::FailedPrecondition, "rejected", message)
 }
 
 /// The request would leave too few voters for a quorum, so the caller has to force it.
-pub(crate) fn costs_quorum(message: impl Into<String>) -> Status {
+pub(crate) fn costs_quorum(message: impl Into<Message>) -> Status {
     status(Code::FailedPrecondition, "costs-quorum", message)
 }
 
 /// The same request may succeed later.
-pub(crate) fn unavailable(message: impl Into<String>) -> Status {
+pub(crate) fn unavailable(message: impl Into<Message>) -> Status {
     status(Code::Unavailable, "unavailable", message)
 }
 
 /// A bug in relupd.
-pub(crate) fn internal(message: impl Into<String>) -> Status {
+pub(crate) fn internal(message: impl Into<Message>) -> Status {
     status(Code::Internal, "internal", message)
 }
 
 impl From<Denied> for Status {
     fn from(denied: Denied) -> Self {
-        status(Code::PermissionDenied, "forbidden", denied.to_string())
+        status(Code::PermissionDenied, "forbidden", Message::of(&denied))
     }
 }
 
 /// Converts a daemon error. Errors specific to one host are prefixed with `node`; `state` supplies node names.
 pub(crate) fn from_control(error: &ControlError, node: &str, state: Option<&ClusterState>) -> Status {
-    let here = || format!("node {node}: {}", chain(error));
+    let here = || Message::of(error).context(format!("node {node}"));
     match error {
         ControlError::Rejected(rejection) => {
             let text = match state {
                 Some(state) => words::rejection(rejection, state),
-                None => rejection.to_string(),
+                None => Message::of(rejection),
             };
             match rejection {
                 Rejection::NoSuchApp(_)
@@ -78,7 +78,7 @@ pub(crate) fn from_control(error: &ControlError, node: &str, state: Option<&Clus
         }
         ControlError::NotInitialized => status(Code::FailedPrecondition, "not-initialized", here()),
         ControlError::AlreadyMember(_) => status(Code::FailedPrecondition, "already-member", here()),
-        ControlError::Invalid(reason) => invalid(reason),
+        ControlError::Invalid(reason) => invalid(reason.clone()),
         ControlError::NoQuorum(_) => status(Code::Unavailable, "no-quorum", here()),
         ControlError::Unavailable(_) => unavailable(here()),
         ControlError::DiskFull { .. } => status(Code::ResourceExhausted, "disk-full", here()),
@@ -95,7 +95,7 @@ impl From<ProposeError> for ControlError {
             ProposeError::Unknown => Self::NoQuorum(
                 "lost contact with the leader; the command may or may not take effect".to_owned(),
             ),
-            ProposeError::Refused { .. } | ProposeError::Stopped => Self::Unavailable(error.to_string()),
+            ProposeError::Refused { .. } | ProposeError::Stopped => Self::Unavailable(Message::of(&error)),
         }
     }
 }
@@ -106,14 +106,14 @@ impl From<ReadError> for ControlError {
             |after| format!("no leader confirmed the state within {}", humantime::format_duration(after));
         match error {
             ReadError::NoQuorum { after } => Self::NoQuorum(waited(after)),
-            ReadError::Stopped => Self::Unavailable(error.to_string()),
+            ReadError::Stopped => Self::Unavailable(Message::of(&error)),
         }
     }
 }
 
 impl From<IssueError> for ControlError {
     fn from(error: IssueError) -> Self {
-        Self::Unavailable(chain(&error))
+        Self::Unavailable(Message::of(&error))
     }
 }
 
@@ -128,7 +128,7 @@ impl From<RequestError> for ControlError {
             }
             RequestError::Store(
                 error @ (StoreError::Mismatch { .. } | StoreError::InvalidManifest { .. }),
-            ) => Self::Invalid(chain(&error)),
+            ) => Self::Invalid(Message::of(&error)),
             RequestError::Store(
                 error @ (StoreError::Missing(_) | StoreError::Corrupted { .. } | StoreError::Io { .. }),
             ) => Self::internal("use the release store", error),
@@ -137,35 +137,34 @@ impl From<RequestError> for ControlError {
     }
 }
 
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error, miette::Diagnostic)]
 pub(crate) enum Denied {
-    #[error(
-        "uid {0} may not use the local socket; hint: run relupctl as root or as the daemon's user, or connect remotely with --context"
-    )]
+    #[error("uid {0} may not use the local socket")]
+    #[diagnostic(help("run relupctl as root or as the daemon's user, or connect remotely with --context"))]
     Uid(u32),
-    #[error(
-        "this certificate is revoked; hint: ask an admin for a new one (`relupctl operator add NAME --role ROLE`)"
-    )]
+    #[error("this certificate is revoked")]
+    #[diagnostic(help("ask an admin for a new one (`relupctl operator add NAME --role ROLE`)"))]
     Revoked,
-    #[error(
-        "this certificate does not belong to an operator of this cluster; hint: ask an admin for one (`relupctl operator add NAME --role ROLE`)"
-    )]
+    #[error("this certificate does not belong to an operator of this cluster")]
+    #[diagnostic(help("ask an admin for one (`relupctl operator add NAME --role ROLE`)"))]
     UnknownCertificate,
-    #[error(
-        "the CA of this certificate was retired; hint: ask an admin for the new CA's fingerprint, and run `relupctl cluster rejoin --ca FINGERPRINT`"
-    )]
+    #[error("the CA of this certificate was retired")]
+    #[diagnostic(help(
+        "ask an admin for the new CA's fingerprint, and run `relupctl cluster rejoin --ca \
+         FINGERPRINT`"
+    ))]
     LockedOut,
-    #[error(
-        "this certificate belongs to node {0}; hint: an admin can create an operator with `relupctl operator add NAME --role ROLE`"
-    )]
+    #[error("this certificate belongs to node {0}")]
+    #[diagnostic(help("an admin can create an operator with `relupctl operator add NAME --role ROLE`"))]
     Node(NodeId),
-    #[error("this requires role {needed}, but operator {name} has role {role}; hint: ask an admin")]
+    #[error("this requires role {needed}, but operator {name} has role {role}")]
+    #[diagnostic(help("ask an admin"))]
     Role { name: String, role: &'static str, needed: &'static str },
-    #[error("this only works over the node's local socket; hint: run relupctl on that host")]
+    #[error("this only works over the node's local socket")]
+    #[diagnostic(help("run relupctl on that host"))]
     NotLocal,
-    #[error(
-        "operator {0} has no console access; hint: an admin can grant it with `relupctl operator allow {0} console`"
-    )]
+    #[error("operator {0} has no console access")]
+    #[diagnostic(help("an admin can grant it with `relupctl operator allow {0} console`"))]
     Console(String),
     #[error("only root and the app's user may do this, not uid {0}")]
     NotAppUser(u32),

@@ -10,6 +10,7 @@ use relupd_core::state::purpose::Purpose;
 use relupd_core::state::rejection::Rejection;
 use relupd_core::state::release::ReleaseRecord;
 use relupd_core::state::rollout::{Plan, Rollout};
+use relupd_core::{Message, message};
 use std::str::FromStr;
 use std::sync::Arc;
 use tonic::Status;
@@ -29,17 +30,17 @@ pub(crate) fn node<'s>(state: &'s ClusterState, text: &str) -> Result<&'s NodeRe
     state
         .present_nodes()
         .find(|node| Some(node.id) == id || node.name == text)
-        .ok_or_else(|| not_found(format!("node {text:?} not found; hint: see `relupctl node list`")))
+        .ok_or_else(|| not_found(message!("node {text:?} not found"; hint: "see `relupctl node list`")))
 }
 
 pub(crate) fn app<'s>(state: &'s ClusterState, text: &str) -> Result<&'s App, Status> {
     let name: AppName = parse(text)?;
-    state.apps.get(&name).ok_or_else(|| not_found(Rejection::NoSuchApp(name).to_string()))
+    state.apps.get(&name).ok_or_else(|| not_found(Message::of(&Rejection::NoSuchApp(name))))
 }
 
 pub(crate) fn plan<'s>(state: &'s ClusterState, text: &str) -> Result<&'s Plan, Status> {
     let id: PlanId = parse(text)?;
-    state.plans.get(&id).map(Arc::as_ref).ok_or_else(|| not_found(Rejection::NoSuchPlan(id).to_string()))
+    state.plans.get(&id).map(Arc::as_ref).ok_or_else(|| not_found(Message::of(&Rejection::NoSuchPlan(id))))
 }
 
 /// The newest plan that an operator created for the app with this name, unless it was already started. The plan of
@@ -54,7 +55,7 @@ pub(crate) fn newest_plan(state: &ClusterState, text: &str) -> Result<PlanId, St
         .find(|plan| plan.app == *app && plan.purpose != Purpose::CatchUp && plan.proposal.is_none());
     let newest = newest.filter(|plan| state.rollouts.values().all(|rollout| rollout.plan.id != plan.id));
     let missing =
-        || not_found(format!("app {app} has no plan to start; hint: run `relupctl plan {app} VERSION`"));
+        || not_found(message!("app {app} has no plan to start"; hint: "run `relupctl plan {app} VERSION`"));
     newest.map(|plan| plan.id).ok_or_else(missing)
 }
 
@@ -74,15 +75,14 @@ pub(crate) fn release<'s>(
         .collect();
     match found[..] {
         [release] => Ok(release),
-        [] => Err(not_found(format!(
-            "release {name}{version} not found; hint: see `relupctl release list`",
-            name = named.map(|name| format!("{name} ")).unwrap_or_default()
+        [] => Err(not_found(message!(
+            "release {}{version} not found", named.map(|name| format!("{name} ")).unwrap_or_default();
+            hint: "see `relupctl release list`"
         ))),
         _ => {
             let names: Vec<&str> = found.iter().map(|release| release.id.name.as_str()).collect();
-            Err(invalid(format!(
-                "several releases have version {version}; hint: choose one with --name ({})",
-                names.join(", ")
+            Err(invalid(message!(
+                "several releases have version {version}"; hint: "choose one with --name ({})", names.join(", ")
             )))
         }
     }
@@ -112,9 +112,9 @@ pub(crate) fn rollout<'s>(state: &'s ClusterState, text: &str) -> Result<&'s Rol
     let app = app_filter(state, text)?;
     let newest = state.rollouts.values().rev().find(|rollout| app.is_none_or(|app| rollout.plan.app == *app));
     newest.map(Arc::as_ref).ok_or_else(|| {
-        not_found(format!(
-            "no rollout{} exists yet; hint: start one with `relupctl plan APP VERSION` and `relupctl rollout start APP`",
-            of(text)
+        not_found(message!(
+            "no rollout{} exists yet", of(text);
+            hint: "start one with `relupctl plan APP VERSION` and `relupctl rollout start APP`"
         ))
     })
 }
@@ -122,14 +122,14 @@ pub(crate) fn rollout<'s>(state: &'s ClusterState, text: &str) -> Result<&'s Rol
 /// The rollout to change. A finished rollout can only be selected by id.
 pub(crate) fn rollout_to_change<'s>(state: &'s ClusterState, text: &str) -> Result<&'s Rollout, Status> {
     running_rollout(state, text)?.ok_or_else(|| {
-        not_found(format!("no rollout{} is running; hint: see `relupctl rollout list`", of(text)))
+        not_found(message!("no rollout{} is running", of(text); hint: "see `relupctl rollout list`"))
     })
 }
 
 fn running_rollout<'s>(state: &'s ClusterState, text: &str) -> Result<Option<&'s Rollout>, Status> {
     if let Ok(id) = text.parse::<RolloutId>() {
         let named = state.rollouts.get(&id).map(Arc::as_ref);
-        return named.map(Some).ok_or_else(|| not_found(Rejection::NoSuchRollout(id).to_string()));
+        return named.map(Some).ok_or_else(|| not_found(Message::of(&Rejection::NoSuchRollout(id))));
     }
     let app = app_filter(state, text)?;
     let running: Vec<&Rollout> = state
@@ -144,7 +144,7 @@ fn running_rollout<'s>(state: &'s ClusterState, text: &str) -> Result<Option<&'s
         _ => {
             let ids: Vec<String> =
                 running.iter().map(|rollout| format!("{} ({})", rollout.id, rollout.plan.app)).collect();
-            Err(invalid(format!("several rollouts are running; hint: specify one of {}", ids.join(", "))))
+            Err(invalid(message!("several rollouts are running"; hint: "specify one of {}", ids.join(", "))))
         }
     }
 }
@@ -168,8 +168,8 @@ pub(crate) fn quarantined(state: &ClusterState, text: &str) -> Result<Digest, St
         state.quarantine.keys().filter(|digest| digest.to_string().starts_with(&text)).collect();
     match found[..] {
         [digest] => Ok(*digest),
-        [] => Err(not_found(format!("{text} is not quarantined; hint: see `relupctl quarantine list`"))),
-        _ => Err(invalid(format!("several quarantined digests start with {text}; hint: use more digits"))),
+        [] => Err(not_found(message!("{text} is not quarantined"; hint: "see `relupctl quarantine list`"))),
+        _ => Err(invalid(message!("several quarantined digests start with {text}"; hint: "use more digits"))),
     }
 }
 
@@ -179,7 +179,7 @@ const MAX_REASON: usize = 500;
 pub(crate) fn reason(text: &str) -> Result<Option<String>, Status> {
     let reason = text.split_whitespace().collect::<Vec<_>>().join(" ");
     // Messages that quote the reason must not take a part of it for their remedy.
-    let reason = relupd_core::hint::on_own_lines(&reason, "").replace('\n', ", ");
+    let reason = relupd_core::message::escaped(&reason);
     if reason.len() > MAX_REASON || (reason.is_empty() && !text.is_empty()) {
         return Err(invalid(format!("the reason must have 1 to {MAX_REASON} bytes")));
     }
@@ -194,6 +194,6 @@ pub(crate) fn spec(state: &ClusterState, text: &str) -> Result<relupd_core::spec
     }
     let applied = state.apps.get(&spec.name).map(|app| app.spec.upgrade.window.as_slice());
     crate::window::check(&spec.upgrade.window, applied.unwrap_or_default())
-        .map_err(|problem| invalid(format!("upgrade.window: {problem}")))?;
+        .map_err(|problem| invalid(problem.context("upgrade.window")))?;
     Ok(spec)
 }

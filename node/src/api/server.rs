@@ -40,7 +40,7 @@ const PENDING: usize = 16;
 /// How often to ping an idle caller. Its streams are closed if it does not respond.
 const KEEPALIVE: Duration = Duration::from_secs(20);
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum ServeError {
     #[error("cannot listen on {path:?}")]
     Bind {

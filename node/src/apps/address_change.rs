@@ -3,6 +3,7 @@
 use super::open::OpenDrivers;
 use crate::cluster::Cluster;
 use jiff::Timestamp;
+use relupd_core::chain;
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::state::app::{App, Instance};
 use relupd_host::driver::hooks::Occasion;
@@ -66,7 +67,7 @@ pub(crate) async fn restart_outdated_apps(
                 }
                 Err(error) => {
                     if logged.insert(name.clone()) {
-                        tracing::warn!(app = %name, %error, "cannot restart the app, which still uses this host's previous address");
+                        tracing::warn!(app = %name, error = chain(&error), "cannot restart the app, which still uses this host's previous address");
                     }
                 }
             }

@@ -12,7 +12,7 @@ use relupd_core::ids::{AppName, Digest, ReleaseVersion};
 use relupd_core::spec::root_on;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
-use relupd_core::{chain, hint};
+use relupd_core::{Message, message};
 use relupd_host::driver::Driver;
 use relupd_host::driver::backend::Wanted;
 use relupd_host::driver::removal::{Remains, Removal};
@@ -46,16 +46,18 @@ struct Leftover {
     /// The manifests of the releases in release roots.
     placed: BTreeSet<Digest>,
     is_unfinished: bool,
-    notes: Vec<String>,
+    notes: Vec<Message>,
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 enum CleanupError {
     #[error("the app is not open")]
     Closed,
     #[error(transparent)]
+    #[diagnostic(transparent)]
     Driver(#[from] DriverError),
     #[error(transparent)]
+    #[diagnostic(transparent)]
     Store(#[from] StoreError),
 }
 
@@ -92,20 +94,19 @@ impl ReleaseCleaner {
             let cleared = self.clear_root(&state, app, &mut left).await;
             knows_all &= cleared.is_ok();
             if let Err(error @ (CleanupError::Driver(_) | CleanupError::Store(_))) = cleared {
-                left.notes.push(format!(
-                    "cannot delete removed releases of {} yet: {}",
-                    app.name(),
-                    chain(&error)
-                ));
+                left.notes.push(
+                    Message::of(&error)
+                        .context(format!("cannot delete removed releases of {} yet", app.name(),)),
+                );
             }
         }
         if !state.removed.is_empty()
             && let Err(error) = self.releases.sweep(knows_all.then_some(left.placed)).await
         {
-            left.notes.push(format!("cannot delete removed releases from the store yet: {}", chain(&error)));
+            left.notes.push(Message::of(&error).context("cannot delete removed releases from the store yet"));
         }
         let has_notes = !left.notes.is_empty();
-        self.told.send_replace(has_notes.then(|| hint::join(&left.notes, "; ")));
+        self.told.send_replace(has_notes.then(|| Message::join(left.notes, "; ").line()));
         left.is_unfinished || has_notes || !knows_all
     }
 
@@ -169,21 +170,20 @@ impl ReleaseCleaner {
         if !strays.is_empty() {
             let named: Vec<_> = strays.iter().take(MAX_LISTED).map(|path| path.to_string_lossy()).collect();
             let more = if strays.len() > MAX_LISTED { " and more" } else { "" };
-            left.notes.push(format!(
-                "removed releases contained unknown files; hint: move or delete {}{more}",
-                named.join(", ")
+            left.notes.push(message!(
+                "removed releases contained unknown files"; hint: "move or delete {}{more}", named.join(", ")
             ));
         }
         Ok(())
     }
 }
 
-fn restart_note(app: &AppName, bytes_in_use: u64) -> Option<String> {
+fn restart_note(app: &AppName, bytes_in_use: u64) -> Option<Message> {
     (bytes_in_use >= MIN_NOTED_BYTES).then(|| {
-        format!(
-            "a restart of app {app} would free {} MiB of removed releases that its VM may still use; hint: run \
-             `relupctl app restart {app}`",
-            bytes_in_use >> 20
+        message!(
+            "a restart of app {app} would free {} MiB of removed releases that its VM may still use",
+            bytes_in_use >> 20;
+            hint: "run `relupctl app restart {app}`"
         )
     })
 }
@@ -209,7 +209,7 @@ mod tests {
     #[test]
     fn the_space_that_a_restart_would_free_is_noted_once_it_is_large() {
         assert_eq!(restart_note(&samples::app(), MIN_NOTED_BYTES - 1), None);
-        let note = restart_note(&samples::app(), 600 << 20).unwrap();
+        let note = restart_note(&samples::app(), 600 << 20).unwrap().line();
         assert!(note.starts_with("a restart of app shop would free 600 MiB"), "{note}");
         assert!(note.ends_with("`relupctl app restart shop`"), "{note}");
     }

@@ -17,7 +17,6 @@ use crate::health::{RunningHealth, after_start};
 use crate::releases::NodeReleases;
 use crate::telemetry::Metrics;
 use async_trait::async_trait;
-use relupd_core::chain;
 use relupd_core::format::Change;
 use relupd_core::gates::Activity;
 use relupd_core::ids::{AppName, NodeId, SettingsId};
@@ -27,6 +26,7 @@ use relupd_core::state::app::Order;
 use relupd_core::state::command::Command;
 use relupd_core::state::release::ReleaseId;
 use relupd_core::state::{ClusterState, Outcome};
+use relupd_core::{AnyError, Message, message};
 use relupd_host::driver::backend::{SettingsSource, StagedRelease};
 use relupd_host::service::process;
 use relupd_host::service::systemd::SystemBus;
@@ -37,7 +37,6 @@ use relupd_release::compare::{Changes, UpgradeVerdict};
 use relupd_release::manifest::Manifest;
 use relupd_sys::clock::{Monotonic, monotonic};
 use std::collections::BTreeMap;
-use std::error::Error;
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -93,7 +92,7 @@ impl HostContext {
         }
     }
 
-    fn try_open(&self, spec: &AppSpec) -> Result<OpenedApp, Box<dyn Error + Send + Sync>> {
+    fn try_open(&self, spec: &AppSpec) -> Result<OpenedApp, AnyError> {
         let app = self.node.resolve_to_open(spec)?;
         // Older formats have no `may_leave_children`, and always allow it.
         let may_leave_children =
@@ -175,16 +174,13 @@ impl HostContext {
     }
 
     /// The task runner and the tasks for a rollout with this spec.
-    pub(super) fn tasks(
-        &self,
-        spec: &AppSpec,
-    ) -> Result<(TaskHost, Vec<Task>), Box<dyn Error + Send + Sync>> {
+    pub(super) fn tasks(&self, spec: &AppSpec) -> Result<(TaskHost, Vec<Task>), AnyError> {
         let app = self.node.resolve(spec)?;
         Ok((self.drivers.tasks(&app)?, app.programs.tasks))
     }
 
     /// Runs jobs as the app's user on this host.
-    pub(super) fn job_host(&self, app: &AppName) -> Result<TaskHost, Box<dyn Error + Send + Sync>> {
+    pub(super) fn job_host(&self, app: &AppName) -> Result<TaskHost, AnyError> {
         let spec = self.cluster.state().app(app)?.spec_with(self.expected_settings(app));
         self.drivers.tasks(&self.node.resolve(&spec)?)
     }
@@ -201,8 +197,10 @@ impl HostContext {
     }
 
     /// A handle for querying the app's VM.
-    pub(super) fn vm(&self, app: &AppName) -> Result<AppVm, Box<dyn Error + Send + Sync>> {
-        self.open.get(app).ok_or("this node cannot manage the app; hint: see its daemon's log")?;
+    pub(super) fn vm(&self, app: &AppName) -> Result<AppVm, AnyError> {
+        self.open
+            .get(app)
+            .ok_or(message!("this node cannot manage the app"; hint: "see its daemon's log"))?;
         Ok(self
             .open
             .erlang(app)
@@ -212,11 +210,7 @@ impl HostContext {
     }
 
     /// Judges these changes by the app's VM on this host.
-    pub(super) async fn verdict(
-        &self,
-        app: &AppName,
-        changes: &Changes,
-    ) -> Result<UpgradeVerdict, Box<dyn Error + Send + Sync>> {
+    pub(super) async fn verdict(&self, app: &AppName, changes: &Changes) -> Result<UpgradeVerdict, AnyError> {
         let erlang = self.open.erlang(app).ok_or("the app has no VM on this node")?;
         Ok(erlang.hot_checks.verdict(changes, None).await?)
     }
@@ -255,13 +249,13 @@ impl AgentContext for HostContext {
 
     async fn propose(&self, command: Command) -> Result<Outcome, ContextError> {
         let proposed = self.cluster.propose(Actor::Agent(self.cluster.me()), command).await;
-        proposed.map_err(|error| ContextError::NoQuorum { reason: error.to_string() })
+        proposed.map_err(|error| ContextError::NoQuorum { reason: Message::of(&error) })
     }
 
     async fn read_barrier(&self) -> Result<(), ContextError> {
         let asked = monotonic();
         let read = self.cluster.read_barrier().await;
-        read.map_err(|error| ContextError::NoQuorum { reason: error.to_string() })?;
+        read.map_err(|error| ContextError::NoQuorum { reason: Message::of(&error) })?;
         self.contact.proved(asked);
         Ok(())
     }
@@ -272,7 +266,7 @@ impl AgentContext for HostContext {
         directory: Option<PathBuf>,
     ) -> Result<StagedRelease, ContextError> {
         let fetched = self.releases.stage(release, directory).await;
-        fetched.map_err(|error| ContextError::Fetch { release: release.clone(), reason: chain(&error) })
+        fetched.map_err(|error| ContextError::Fetch { release: release.clone(), reason: Message::of(&error) })
     }
 
     async fn manifest(&self, release: &ReleaseId) -> Option<Arc<Manifest>> {
@@ -285,7 +279,7 @@ impl AgentContext for HostContext {
 
     fn open(&self, spec: &AppSpec) -> Result<OpenedApp, ContextError> {
         self.try_open(spec)
-            .map_err(|error| ContextError::Open { app: spec.name.clone(), reason: chain(&*error) })
+            .map_err(|error| ContextError::Open { app: spec.name.clone(), reason: Message::of(&*error) })
     }
 
     fn prompt_health(&self, app: &AppName) {

@@ -4,6 +4,7 @@ use crate::config::Settings;
 use crate::releases::NodeReleases;
 use crate::releases::compare::AppComparisons;
 use relupd_core::spec::{DriverKind, Hooks, HotPolicy, ResolvedSpec, ServiceKind};
+use relupd_core::{AnyError, causes, message};
 use relupd_host::driver::Backend;
 use relupd_host::driver::hooks::AppHooks;
 use relupd_host::driver::start::AppUser;
@@ -19,7 +20,6 @@ use relupd_host::tasks::TaskHost;
 use relupd_otp::driver::ErlangDriver;
 use relupd_otp::settings::{ErlangSettings, Timeouts};
 use relupd_sys::program::{self, is_unit};
-use std::error::Error;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +33,7 @@ const SUSPEND_GRACE: Duration = Duration::from_secs(1);
 /// The time allowed for a program to start. Its unit may have to wait for other units.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-type OpenResult<T> = Result<Arc<T>, Box<dyn Error + Send + Sync>>;
+type OpenResult<T> = Result<Arc<T>, AnyError>;
 
 pub(super) struct OpenedDriver {
     pub(super) backend: Arc<dyn Backend>,
@@ -58,7 +58,7 @@ impl Drivers {
         Self { settings, releases, bus, is_unit: is_unit() }
     }
 
-    pub(super) fn open(&self, app: &ResolvedSpec) -> Result<OpenedDriver, Box<dyn Error + Send + Sync>> {
+    pub(super) fn open(&self, app: &ResolvedSpec) -> Result<OpenedDriver, AnyError> {
         if app.driver == DriverKind::Fake {
             let ResolvedSpec { environment, root: directory, user, .. } = app.clone();
             let runner = Arc::new(ProgramContext { environment, directory, user });
@@ -81,7 +81,7 @@ impl Drivers {
         Ok(OpenedDriver { backend: erlang.clone(), erlang: Some(erlang), runner, hooks })
     }
 
-    pub(super) fn tasks(&self, app: &ResolvedSpec) -> Result<TaskHost, Box<dyn Error + Send + Sync>> {
+    pub(super) fn tasks(&self, app: &ResolvedSpec) -> Result<TaskHost, AnyError> {
         Ok(TaskHost {
             service: self.current_slot(app, &self.service(app)?),
             app: app.name.clone(),
@@ -154,13 +154,17 @@ impl Drivers {
     #[cfg(feature = "testing")]
     fn fake(&self, app: &ResolvedSpec) -> OpenResult<dyn Backend> {
         let path = self.settings.state_dir.join(format!("fake-{}.json", app.name));
-        Ok(relupd_host::driver::fake::FakeHost::at(&path)?.driver())
+        Ok(relupd_host::driver::fake::FakeHost::at(&path).map_err(|error| causes(&error))?.driver())
     }
 
     #[cfg(not(feature = "testing"))]
     fn fake(&self, app: &ResolvedSpec) -> OpenResult<dyn Backend> {
         let app = &app.name;
-        Err(format!("app {app} uses the fake driver, which is not in this build of relupd; hint: choose another driver in its spec").into())
+        Err(message!(
+            "app {app} uses the fake driver, which is not in this build of relupd";
+            hint: "choose another driver in its spec"
+        )
+        .into())
     }
 
     /// Only for child processes: systemd loads the host variables for its own units.
@@ -178,9 +182,10 @@ impl Drivers {
     fn service(&self, app: &ResolvedSpec) -> OpenResult<dyn Service> {
         match &app.service {
             // As child processes, apps would share the daemon's control group, sandbox, limits and user.
-            ServiceKind::Child if self.is_unit => Err(format!(
-                "relupd runs as a systemd unit on this node, so it cannot start app {app} as a child process; hint: set `service.kind = \"systemd\"` in its spec, and run `relupctl app setup {app}` as root on this node",
-                app = app.name
+            ServiceKind::Child if self.is_unit => Err(message!(
+                "relupd runs as a systemd unit on this node, so it cannot start app {} as a child process", app.name;
+                hint: "set `service.kind = \"systemd\"` in its spec, and run `relupctl app setup {}` as \
+                 root on this node", app.name
             )
             .into()),
             ServiceKind::Child => {

@@ -4,11 +4,11 @@ use super::context::HostContext;
 use crate::inquiry::{AppHost, HostError, Inquiry};
 use async_trait::async_trait;
 use futures::future::join_all;
-use relupd_core::chain;
 use relupd_core::gates::{Known, Signature};
 use relupd_core::ids::AppName;
 use relupd_core::spec::DriverKind;
 use relupd_core::state::app::App;
+use relupd_core::{causes, chain, message};
 use relupd_host::service::logs;
 use relupd_otp::audit;
 use relupd_otp::launcher::dumps::CrashDump;
@@ -44,12 +44,16 @@ impl AppHost for HostContext {
             Inquiry::Variables(_) => self.report_variables(app).await,
             Inquiry::Uid(_) => answer.uid = Some(self.vm(app)?.uid()),
             Inquiry::Console(asked) => {
-                let step = asked.step.ok_or("unsupported console request; hint: upgrade the daemon")?;
+                let step = asked.step.ok_or(message!(
+                    "unsupported console request"; hint: "upgrade the daemon"
+                ))?;
                 answer.console = Some(self.vm(app)?.console(asked.handle, step).await?);
             }
             Inquiry::Verdict(changes) => {
-                let verdict = self.verdict(app, &serde_json::from_slice(&changes)?).await?;
-                (answer.verdict, answer.data) = (verdict.to_string(), serde_json::to_vec(&verdict)?);
+                let changes = serde_json::from_slice(&changes).map_err(|error| causes(&error))?;
+                let verdict = self.verdict(app, &changes).await?;
+                answer.verdict = verdict.to_string();
+                answer.data = serde_json::to_vec(&verdict).map_err(|error| causes(&error))?;
             }
             Inquiry::Errors(_) => {
                 self.vm(app)?;
@@ -103,7 +107,8 @@ impl AppHost for HostContext {
         let apps: Vec<AppName> = apps.cloned().collect();
         let vms = join_all(apps.into_iter().map(inspect)).await;
         let address = own.address.ip();
-        let audit = spawn_blocking(move || audit::report::of_host(address, &vms)).await??;
+        let audit = spawn_blocking(move || audit::report::of_host(address, &vms)).await;
+        let audit = audit.map_err(|error| causes(&error))?.map_err(|error| causes(&error))?;
         Ok(AppAnswer { audit: Some(audit), ..AppAnswer::default() })
     }
 }

@@ -2,16 +2,15 @@
 
 use super::open::OpenDrivers;
 use super::settings::NodeSettings;
-use relupd_core::chain;
 use relupd_core::ids::AppName;
 use relupd_core::slots::Slot;
 use relupd_core::state::ClusterState;
 use relupd_core::state::rotation::Rotation;
+use relupd_core::{AnyError, chain};
 use relupd_net::identity::identity_number;
 use relupd_otp::driver::ErlangDriver;
 use relupd_otp::root::peer_list::{AppPeerList, PeerListEntry};
 use std::collections::BTreeMap;
-use std::error::Error;
 use std::sync::Weak;
 use std::time::Duration;
 
@@ -70,7 +69,7 @@ async fn write(
     node: &NodeSettings,
     peer_list: &AppPeerList,
     driver: &Weak<ErlangDriver>,
-) -> Result<(), Box<dyn Error + Send + Sync>> {
+) -> Result<(), AnyError> {
     let secrets = node.secrets.open_credentials(&peer_list.credentials)?;
     if let Some(erlang) = driver.upgrade() {
         erlang.root.keep_peer_list(peer_list.encode(secrets.key(), &secrets.cookie())).await?;

@@ -5,7 +5,6 @@ use super::plan_placement::PlanPlacement;
 use super::settings::NodeSettings;
 use crate::preflight::{PreflightAnswer, PreflightQuestion, Responder, with_policy};
 use async_trait::async_trait;
-use relupd_core::chain;
 use relupd_core::checks::{CheckId, CheckName};
 use relupd_core::driver::{
     Check, CheckResult, CheckStatus, DriverError, Method, PlannedCheck, Revision, Transition,
@@ -16,6 +15,7 @@ use relupd_core::spec::AppSpec;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
 use relupd_core::state::purpose::Purpose;
+use relupd_core::{Message, message};
 use relupd_host::driver::backend::{FinishedChecks, NextStart, PlannedTransition};
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +34,7 @@ pub(crate) struct LocalResponder {
 
 impl LocalResponder {
     /// The state with the plan's spec. This node may apply the plan a moment after the one that asks.
-    async fn planned_state(&self, plan: Option<PlanId>) -> Result<Arc<ClusterState>, String> {
+    async fn planned_state(&self, plan: Option<PlanId>) -> Result<Arc<ClusterState>, Message> {
         let Some(plan) = plan else { return Ok(self.node.cluster.state()) };
         let mut states = self.node.cluster.states();
         let _or_unknown =
@@ -44,8 +44,8 @@ impl LocalResponder {
         let state = self.node.cluster.state();
         let proposal = state.plans.get(&plan).and_then(|plan| plan.proposal.as_deref());
         let proposal =
-            proposal.ok_or_else(|| format!("plan {plan} is not known here yet; hint: plan again"))?;
-        state.supposing(proposal).map(Arc::new).map_err(|rejection| rejection.to_string())
+            proposal.ok_or_else(|| message!("plan {plan} is not known here yet"; hint: "plan again"))?;
+        state.supposing(proposal).map(Arc::new).map_err(|rejection| Message::of(&rejection))
     }
 
     /// Whether nothing is installed here, and the open driver would place and check the release in the wrong way.
@@ -62,11 +62,8 @@ impl LocalResponder {
         let status = match self.node.resolve_to_open(spec) {
             Ok(_) => CheckStatus::Known(CheckResult::Passed),
             Err(error) => {
-                let (reason, remedy) = error.split_once("; hint: ").unwrap_or((&error, ""));
-                CheckStatus::Known(CheckResult::Failed {
-                    reason: reason.to_owned(),
-                    remedy: remedy.to_owned(),
-                })
+                let remedy = Vec::from_iter(error.hints()).join("; ");
+                CheckStatus::Known(CheckResult::Failed { reason: error.text, remedy })
             }
         };
         let later = "the app is new here, so the rollout runs the other checks";
@@ -80,13 +77,16 @@ impl Responder for LocalResponder {
         let state = self.planned_state(question.proposed_in).await?;
         let app = state.apps.get(&question.app);
         let app =
-            app.ok_or_else(|| format!("app {} is not known here yet; hint: plan again", question.app))?;
+            app.ok_or_else(|| message!("app {} is not known here yet", question.app; hint: "plan again"))?;
         let driver = self.open.get(&question.app);
         if question.proposed_in.is_some() && (driver.is_none() || self.starts_over(app)) {
             return Ok(self.setup_checks(&app.spec));
         }
         let driver = driver.ok_or_else(|| {
-            format!("cannot manage app {0}; hint: see `relupctl app show {0}` for the reason", question.app)
+            message!(
+                "cannot manage app {0}", question.app;
+                hint: "see `relupctl app show {0}` for the reason", question.app
+            )
         })?;
         let [from, to] = question.settings.unwrap_or([SettingsId::UNNUMBERED; 2]);
         let transition = Transition {
@@ -100,7 +100,7 @@ impl Responder for LocalResponder {
         let spec = self.node.resolve(&app.spec_with(to)).ok().map(Arc::new);
         let (manifest, finished) = (question.to.manifest, finished.clone());
         let planned = PlannedTransition { transition, manifest, size, spec, finished };
-        let cannot_check = |error: DriverError| format!("cannot run the checks: {}", chain(&error));
+        let cannot_check = |error: DriverError| Message::of(&error).context("cannot run the checks");
         let check = async || driver.checks.dry_run(&planned).await.map_err(cannot_check);
         let mut found = check().await?;
         // A request may name any release, but only those known to the cluster are fetched.

@@ -2,8 +2,8 @@
 
 use jiff::Timestamp;
 use relupd_core::agent::Trouble;
-use relupd_core::hint;
 use relupd_core::ids::AppName;
+use relupd_core::{Message, message};
 use relupd_sys::clock::wall;
 use std::collections::BTreeMap;
 use tokio::sync::watch;
@@ -95,20 +95,24 @@ impl AppProblems {
 
     /// `None` if there are no problems.
     pub(crate) fn text(&self) -> Option<String> {
-        let head = |text: &String| text[..text.floor_char_boundary(MAX_QUOTED)].to_owned();
+        let head = |text: &String| Message::from_line(&text[..text.floor_char_boundary(MAX_QUOTED)]);
         let time = |at: Timestamp| at.strftime("%H:%M:%S UTC").to_string();
         let step = self.step.as_ref().map(|(failure, times)| match times {
             1 => head(failure),
-            times => hint::join([head(failure), format!("({times} times)")], " "),
+            times => Message::join([head(failure), message!("({times} times)")], " "),
         });
         let crashes = self.crashes.map(|(at, times)| match times {
-            1 => format!("crashed at {}", time(at)),
-            times => format!("crashed {times} times, last at {}", time(at)),
+            1 => message!("crashed at {}", time(at)),
+            times => message!("crashed {times} times, last at {}", time(at)),
         });
-        let retry = self.retry.map(|at| format!("retrying at {}", time(at)));
-        let output = self.last_lines.as_ref().map(|lines| format!("last output: {lines}"));
+        let retry = self.retry.map(|at| message!("retrying at {}", time(at)));
+        let output = self.last_lines.as_ref().map(|lines| message!("last output: {lines}"));
         let parts = [self.health.as_ref().map(head), crashes, step, retry, output];
-        let text = hint::join(parts.into_iter().flatten().chain(self.variables.clone()), "; ");
+        let text = Message::join(
+            parts.into_iter().flatten().chain(self.variables.iter().map(|line| Message::from_line(line))),
+            "; ",
+        )
+        .line();
         (!text.is_empty()).then_some(text)
     }
 }

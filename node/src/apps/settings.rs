@@ -5,7 +5,6 @@ use crate::config::Settings;
 use crate::health::{Listener, Monitor, MonitorTarget, RunningHealth};
 use crate::telemetry::Metrics;
 use jiff::Timestamp;
-use relupd_core::chain;
 use relupd_core::driver::{DriverError, Liveness, Observation, Running};
 use relupd_core::format::Change;
 use relupd_core::ids::SettingsId;
@@ -13,6 +12,7 @@ use relupd_core::slots::{Role, Slot};
 use relupd_core::spec::{AppSpec, HealthPolicy, ResolveError, ResolvedSpec, resolve_for, secret_variables};
 use relupd_core::state::ClusterState;
 use relupd_core::state::rejection::Rejection;
+use relupd_core::{Message, chain, message};
 use relupd_host::driver::backend::SettingsSource;
 use relupd_host::redact::Redactor;
 use relupd_host::service::programs::ProgramRunner;
@@ -37,14 +37,15 @@ impl NodeSettings {
     }
 
     /// Also checks that this node may use the release root.
-    pub(super) fn resolve_to_open(&self, spec: &AppSpec) -> Result<ResolvedSpec, String> {
-        let app = self.resolve(spec).map_err(|error| chain(&error))?;
+    pub(super) fn resolve_to_open(&self, spec: &AppSpec) -> Result<ResolvedSpec, Message> {
+        let app = self.resolve(spec).map_err(|error| Message::of(&error))?;
         if self.node.allows_root(&app.root) {
             return Ok(app);
         }
         let root = app.root.display();
-        Err(format!(
-            "release root {root} is not under any of `releases.roots` in this node's relupd.toml; hint: add it there, or choose another root"
+        Err(message!(
+            "release root {root} is not under any of `releases.roots` in this node's relupd.toml";
+            hint: "add it there, or choose another root"
         ))
     }
 
@@ -86,18 +87,18 @@ impl NodeSettings {
         settings: SettingsId,
     ) -> Result<StartSettings, DriverError> {
         let failed = |reason| DriverError::Failed { what: "resolving the app's settings", reason };
-        let app = self.resolve(spec).map_err(|error| failed(chain(&error)))?;
+        let app = self.resolve(spec).map_err(|error| failed(Message::of(&error)))?;
         let ResolvedSpec { mut environment, network, arguments, user, .. } = app;
         let unset = spec.used_secrets().into_iter().find(|(_, version)| version.is_none());
         if let Some((name, _)) = unset.filter(|_| state.format.has(Change::Secrets)) {
             let (app, names) = (spec.name.clone(), vec![name.to_owned()]);
-            return Err(failed(Rejection::SecretsNotSet { app, names }.to_string()));
+            return Err(failed(Message::of(&Rejection::SecretsNotSet { app, names })));
         }
         let known = state.apps.get(&spec.name);
         let values = known.map(|app| self.secrets.open_all(app, settings)).transpose();
-        let values = values.map_err(|error| failed(chain(&error)))?.unwrap_or_default();
+        let values = values.map_err(|error| failed(Message::of(&error)))?.unwrap_or_default();
         let node = node_variables(&self.node, state, self.cluster.me());
-        let secrets = secret_variables(spec, &node, &values).map_err(|error| failed(chain(&error)))?;
+        let secrets = secret_variables(spec, &node, &values).map_err(|error| failed(Message::of(&error)))?;
         let redactor = Redactor::of(spec.name.as_str());
         redactor.add_secrets(values);
         redactor.declare(network.encode_into(environment.clone()).iter().chain(&secrets));

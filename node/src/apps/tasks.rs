@@ -3,13 +3,13 @@
 use super::context::HostContext;
 use crate::agent::AgentContext as _;
 use relupd_core::agent::task::{TaskStep, Trace, is_wanted, next, order};
-use relupd_core::chain;
 use relupd_core::driver::DriverError;
 use relupd_core::ids::{AppName, CommandId, ReleaseVersion};
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::Command;
 use relupd_core::state::rollout::Rollout;
 use relupd_core::state::task::{Printed, TaskEnd, TaskReport, TaskRun};
+use relupd_core::{AnyError, causes, chain};
 use relupd_host::launcher::task::TaskSnapshot;
 use relupd_host::settings::start::StartSettings;
 use relupd_host::tasks::TaskHost;
@@ -18,7 +18,6 @@ use relupd_sys::clock::{Monotonic, monotonic};
 use relupd_sys::durable::{self, blocking};
 use relupd_sys::fail_point;
 use std::collections::BTreeMap;
-use std::error::Error;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +32,7 @@ const RETRY: Duration = Duration::from_secs(2);
 /// How long a started task may take to leave a trace, even across a daemon restart.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
 
-type Failure = Box<dyn Error + Send + Sync>;
+type Failure = AnyError;
 
 /// Runs until the member has stopped.
 pub(crate) async fn run_tasks(host: Arc<HostContext>) {
@@ -155,7 +154,9 @@ impl TaskWorker {
         }
         let task = tasks.prepare(self.id, task_command(tasks, version, run).await?, settings).await?;
         let (path, note) = (self.note(), self.id.to_string());
-        blocking(move || durable::replace(&path, note.as_bytes(), 0o600)).await?;
+        blocking(move || durable::replace(&path, note.as_bytes(), 0o600))
+            .await
+            .map_err(|error| causes(&error))?;
         tracing::info!(app = %self.app, %version, program = run.first(), "running a task");
         self.since = monotonic();
         fail_point::step("begin", "task").await;
@@ -164,7 +165,7 @@ impl TaskWorker {
         match begun {
             Ok(()) => Ok(()),
             Err(error @ DriverError::Failed { .. }) => {
-                self.report(Printed::default(), Some(TaskEnd::Failed { reason: error.to_string() })).await
+                self.report(Printed::default(), Some(TaskEnd::Failed { reason: chain(&error) })).await
             }
             // The next poll finds out whether the task is running.
             Err(error) => Err(error.into()),
@@ -181,7 +182,7 @@ impl TaskWorker {
         match blocking(move || std::fs::read_to_string(&path)).await {
             Ok(noted) => Ok(noted == self.id.to_string()),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
-            Err(error) => Err(error.into()),
+            Err(error) => Err(causes(&error).into()),
         }
     }
 

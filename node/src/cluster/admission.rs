@@ -7,6 +7,7 @@ use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
 use relupd_core::state::command::{Admission as NewNode, Applied, Command};
 use relupd_core::state::rotation::{Rotation, RotationStep};
+use relupd_core::{Message, message};
 use relupd_net::identity::{CertificateDigests, check_token, is_request_for, pem};
 use relupd_net::transport::join::{Admitted, JoinError, JoinHandler, JoinRequest, KnownPeer, RejoinRequest};
 use relupd_sys::clock::wall;
@@ -20,7 +21,7 @@ impl JoinHandler for CertificateSigner {
     /// Checks the token's secret. Whether the token is unused and still valid is decided when the admission
     /// is applied.
     async fn admit(&self, request: JoinRequest) -> Result<Admitted, JoinError> {
-        self.cluster.read_barrier().await.map_err(|error| JoinError::Unavailable(error.to_string()))?;
+        self.cluster.read_barrier().await.map_err(|error| JoinError::Unavailable(Message::of(&error)))?;
         let state = self.cluster.state();
         let record = state.authority.tokens.get(&request.token.id);
         check_token(state.cluster, record, &request.token, request.node, wall())?;
@@ -38,14 +39,14 @@ impl JoinHandler for CertificateSigner {
         };
         let command = Command::AdmitNode { token: request.token.id, node };
         let outcome = self.cluster.propose(Actor::Agent(self.cluster.me()), command).await;
-        let raft = match outcome.map_err(|error| JoinError::Unavailable(error.to_string()))? {
+        let raft = match outcome.map_err(|error| JoinError::Unavailable(Message::of(&error)))? {
             Ok(Applied::Admitted { raft_id }) => raft_id,
             Ok(Applied::Done | Applied::Plan(_) | Applied::Rollout(_)) => {
                 return Err(JoinError::Unavailable(
-                    "the cluster returned an unexpected result for the join".to_owned(),
+                    "the cluster returned an unexpected result for the join".into(),
                 ));
             }
-            Err(rejection) => return Err(JoinError::BadRequest(rejection.to_string())),
+            Err(rejection) => return Err(JoinError::BadRequest(Message::of(&rejection))),
         };
         Ok(admitted(&state, raft, issued.der))
     }
@@ -63,10 +64,10 @@ impl From<IssueError> for JoinError {
     fn from(error: IssueError) -> Self {
         match error {
             IssueError::NotAVoter { .. } | IssueError::Suspended | IssueError::Seal(_) => {
-                Self::Unavailable(error.to_string())
+                Self::Unavailable(Message::of(&error))
             }
             IssueError::Certificate | IssueError::Authority(_) | IssueError::Peer(_) => {
-                Self::BadRequest(error.to_string())
+                Self::BadRequest(Message::of(&error))
             }
         }
     }
@@ -74,7 +75,7 @@ impl From<IssueError> for JoinError {
 
 fn check_rejoin(state: &ClusterState, request: &RejoinRequest) -> Result<RaftId, JoinError> {
     let refuse = |why: &str| {
-        JoinError::BadRequest(format!("{why}; hint: remove the node, and join the host as a new one"))
+        JoinError::BadRequest(message!("{why}"; hint: "remove the node, and join the host as a new one"))
     };
     let (authority, node) = (&state.authority, request.node);
     // Until then this node may present a certificate from the compromised CA, which must not vouch for the new one.
@@ -85,8 +86,7 @@ fn check_rejoin(state: &ClusterState, request: &RejoinRequest) -> Result<RaftId,
     }
     let record = state.present(node).map_err(|_| {
         JoinError::BadRequest(
-            "this host is not a member; hint: empty its state directory, and join it as a new node"
-                .to_owned(),
+            message!("this host is not a member"; hint: "empty its state directory, and join it as a new node"),
         )
     })?;
     let key = record.renewed.as_deref().map_or(record.key, public_key_digest);

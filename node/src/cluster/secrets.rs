@@ -15,7 +15,7 @@ pub struct SecretKeeper {
     sealing: Keyring,
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub(crate) enum SecretError {
     #[error("secret {name} is not sealed for this node yet; a voter will seal it within seconds")]
     NotSealed { name: String },

@@ -31,9 +31,10 @@ pub(crate) struct Issued {
     pub(crate) record: Certificate,
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub(crate) enum IssueError {
-    #[error("this node is not a voter and does not hold the CA's key; hint: use one of {voters}")]
+    #[error("this node is not a voter and does not hold the CA's key")]
+    #[diagnostic(help("use one of {voters}"))]
     NotAVoter { voters: String },
     #[error("{}", Rejection::AuthoritySuspended)]
     Suspended,
@@ -42,6 +43,7 @@ pub(crate) enum IssueError {
     #[error("cannot decrypt the CA's key on this node")]
     Seal(#[from] SealError),
     #[error("cannot sign the certificate")]
+    #[diagnostic(forward(0))]
     Authority(#[from] AuthorityError),
     #[error("cannot parse the signed certificate")]
     Peer(#[from] InvalidPeer),

@@ -17,15 +17,17 @@ use std::path::{Path, PathBuf};
 
 pub const DEFAULT_PATH: &str = "/etc/relupd/relupd.toml";
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum ConfigError {
-    #[error("cannot read config {path}; hint: use --config to choose another file")]
+    #[error("cannot read config {path}")]
+    #[diagnostic(help("use --config to choose another file"))]
     Read {
         path: PathBuf,
         #[source]
         source: std::io::Error,
     },
     #[error("invalid config {path}")]
+    #[diagnostic(forward(source))]
     NoText {
         path: PathBuf,
         #[source]
@@ -33,9 +35,8 @@ pub enum ConfigError {
     },
     #[error("invalid config {path}:{}", lines(.problems))]
     Invalid { path: PathBuf, problems: Vec<Problem> },
-    #[error(
-        "invalid config {path}: {interface:?} is not an address or network interface of this host; hint: fix `listen` or `interface` (`ip address` lists the valid values)"
-    )]
+    #[error("invalid config {path}: {interface:?} is not an address or network interface of this host")]
+    #[diagnostic(help("fix `listen` or `interface` (`ip address` lists the valid values)"))]
     NoSuchInterface { path: PathBuf, interface: String },
 }
 

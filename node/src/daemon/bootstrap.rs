@@ -30,15 +30,19 @@ pub(super) const FIRST_RAFT_ID: RaftId = RaftId(1);
 pub(crate) const STATE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Why a backup was not restored.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub(crate) enum RestoreError {
     #[error(transparent)]
+    #[diagnostic(transparent)]
     Start(#[from] Box<StartError>),
     #[error("cannot write the state file")]
+    #[diagnostic(forward(0))]
     Storage(#[from] StorageError),
     #[error(transparent)]
+    #[diagnostic(transparent)]
     Request(#[from] RecoverError),
     #[error(transparent)]
+    #[diagnostic(transparent)]
     Identity(#[from] DirectoryError),
 }
 

@@ -10,9 +10,9 @@ use crate::api::control::{ControlError, ControlPlane, MemberHandles};
 use async_trait::async_trait;
 use backon::{BackoffBuilder as _, ExponentialBuilder};
 use bytes::Bytes;
-use relupd_core::chain;
 use relupd_core::ids::{ClusterId, Digest, NodeId};
 use relupd_core::state::actor::Actor;
+use relupd_core::{Message, causes, chain, message};
 use relupd_net::identity::{JoinToken, Stored};
 use relupd_net::membership::PeerLiveness;
 use relupd_sys::clock::wall;
@@ -65,20 +65,21 @@ impl ControlPlane for Control {
         self.member.borrow().as_ref().map(|member| Arc::clone(&member.handles))
     }
 
-    fn removed(&self) -> Option<String> {
+    fn removed(&self) -> Option<Message> {
         let is_removed = self.member.borrow().as_ref().is_some_and(|member| member.removed.is_cancelled());
         is_removed.then(|| troubles::removed(&self.enrollment.daemon.settings))
     }
 
-    async fn troubles(&self) -> Vec<String> {
+    async fn troubles(&self) -> Vec<Message> {
         let Ok(member) = self.running_member() else { return Vec::new() };
         troubles::find(&member, &self.enrollment.daemon.settings).await
     }
 
     async fn find_node(&self, address: SocketAddr) -> Result<NodeId, ControlError> {
         self.running_member()?.find(address).await.ok_or_else(|| {
-            ControlError::Unavailable(format!(
-                "no node of this cluster responds at {address}; hint: check `listen` on that host, and that UDP packets reach it"
+            ControlError::Unavailable(message!(
+                "no node of this cluster responds at {address}";
+                hint: "check `listen` on that host, and that UDP packets reach it"
             ))
         })
     }
@@ -105,7 +106,7 @@ impl ControlPlane for Control {
         if !has_other_ca && !rejoiner.is_out_of_time().await && has_quorum().await {
             return Ok(false);
         }
-        rejoiner.rejoin(fingerprint).await.map_err(|error| ControlError::Unavailable(chain(&error)))?;
+        rejoiner.rejoin(fingerprint).await.map_err(|error| ControlError::Unavailable(Message::of(&error)))?;
         Ok(true)
     }
 
@@ -114,7 +115,7 @@ impl ControlPlane for Control {
     }
 
     async fn join_cluster(&self, token: &str) -> Result<ClusterId, ControlError> {
-        let token = token.parse().map_err(|error| ControlError::Invalid(format!("{error}")))?;
+        let token = token.parse().map_err(|error| ControlError::Invalid(Message::of(&error)))?;
         self.enrollment.enter(Some(token)).await
     }
 
@@ -176,7 +177,7 @@ impl ControlPlane for Control {
 
 impl From<CannotRecover> for ControlError {
     fn from(reason: CannotRecover) -> Self {
-        Self::Invalid(reason.to_string())
+        Self::Invalid(reason.0)
     }
 }
 
@@ -219,7 +220,7 @@ impl Enrollment {
                 None => Err(ControlError::AlreadyMember(cluster)),
             }
         });
-        entering.await.map_err(|panic| ControlError::internal("start as a member", panic))?
+        entering.await.map_err(|panic| ControlError::internal("start as a member", causes(&panic)))?
     }
 
     async fn start(&self, token: Option<&JoinToken>) -> Result<RunningMember, StartError> {
@@ -242,7 +243,7 @@ impl Enrollment {
         self.refuse_member()?;
         let daemon = &self.daemon;
         let mut from = Backup::read(backup, &daemon.settings.node_name, &daemon.directory)
-            .map_err(|error| ControlError::Invalid(chain(&error)))?;
+            .map_err(|error| ControlError::Invalid(Message::of(&error)))?;
         recovery::check_key(&from.state, from.identity.node, &BTreeSet::new())?;
         from.forget_hosts(&actor)?;
         daemon.restore(&from, actor).map_err(|error| ControlError::internal("restore the backup", error))?;
@@ -272,7 +273,7 @@ impl Enrollment {
 
 fn not_started(error: StartError) -> ControlError {
     match error {
-        StartError::Join(_) => ControlError::Invalid(chain(&error)),
+        StartError::Join(_) => ControlError::Invalid(Message::of(&error)),
         other => ControlError::internal("start as a member", other),
     }
 }
@@ -293,7 +294,7 @@ pub(super) async fn join_with_unit_token(control: Arc<Control>, token: String, e
             Err(ControlError::AlreadyMember(_)) => return,
             // A rejected token is indistinguishable here from a cluster that is not reachable yet.
             Err(error) => {
-                let error = error.to_string();
+                let error = chain(&error);
                 if error != logged {
                     tracing::warn!(error, "cannot join yet; retrying");
                     logged = error;

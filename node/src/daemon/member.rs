@@ -34,6 +34,7 @@ use crate::upgrade::Upgrades;
 use crate::upgrade::peers::{UpgradeClient, UpgradeHandler};
 use crate::{agent, reconciler};
 use futures::future;
+use relupd_core::chain;
 use relupd_core::ids::NodeId;
 use relupd_core::rollout::reconciler::Waits;
 use relupd_core::state::ClusterState;
@@ -82,23 +83,30 @@ pub(crate) struct RunningMember {
 }
 
 /// Why this host did not start as a member.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub(crate) enum StartError {
     #[error("cannot listen")]
+    #[diagnostic(forward(0))]
     Bind(#[from] BindError),
     #[error("cannot use the state directory")]
+    #[diagnostic(forward(0))]
     Directory(#[from] DirectoryError),
     #[error("cannot use the state file")]
+    #[diagnostic(forward(0))]
     Storage(#[from] StorageError),
     #[error("cannot start consensus")]
     Consensus(#[from] relupd_raft::MemberStartError),
     #[error("cannot use the release store")]
+    #[diagnostic(forward(0))]
     Store(#[from] StoreError),
     #[error("cannot join")]
+    #[diagnostic(forward(0))]
     Join(#[from] JoinFailure),
     #[error("cannot create the cluster's certificates")]
+    #[diagnostic(forward(0))]
     Issue(#[from] IssueError),
     #[error("cannot use this host's key")]
+    #[diagnostic(forward(0))]
     Key(#[from] KeyError),
     #[error("cannot use this host's certificate")]
     Identity(#[from] InvalidMembership),
@@ -107,8 +115,10 @@ pub(crate) enum StartError {
     #[error("cannot start gossip")]
     Gossip(#[from] GossipError),
     #[error("cannot start gossip")]
+    #[diagnostic(forward(0))]
     Generation(#[from] GenerationError),
-    #[error("consensus stopped while this host was joining; hint: see the daemon's log")]
+    #[error("consensus stopped while this host was joining")]
+    #[diagnostic(help("see the daemon's log"))]
     Stopped,
 }
 
@@ -309,7 +319,7 @@ impl RunningMember {
 
 async fn watch_exit(exit: Exit, ended: CancellationToken, failed: CancellationToken) {
     if let Err(error) = exit.wait().await {
-        let error: &dyn std::error::Error = &error;
+        let error = chain(&error);
         tracing::error!(error, "consensus failed; stopping the daemon, but apps keep running");
         failed.cancel();
     }

@@ -17,6 +17,7 @@ use relupd_core::state::command::{Command, Entry};
 use relupd_core::state::node::NodeRecord;
 use relupd_core::state::rejection::Rejection;
 use relupd_core::state::secret::SecretVersion;
+use relupd_core::{Message, message};
 use relupd_net::identity::{DirectoryError, IdentityDirectory, NodeIdentity};
 use relupd_raft::{MachineError, RaftMembership, Recovery, RecoveryError, StateMachine as _};
 use relupd_sys::clock::wall;
@@ -52,26 +53,28 @@ pub(crate) struct RecoveryInput<'a> {
 }
 
 /// Why this node may not recover, with the remedy.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 #[error("{0}")]
-pub(crate) struct CannotRecover(String);
+#[diagnostic(forward(0))]
+pub(crate) struct CannotRecover(pub(crate) Message);
 
 /// Checks whether this node may become the only voter. A split brain is worse than waiting, and the other half could be
 /// an unreachable voter that was not declared lost, or a majority that has not elected a leader yet.
 pub(crate) fn check(situation: &RecoveryInput<'_>) -> Result<(), CannotRecover> {
     let RecoveryInput { me, state, membership, has_quorum, answers, lost } = *situation;
-    let refuse = |text: String| Err(CannotRecover(text));
+    let refuse = |why| Err(CannotRecover(why));
     if has_quorum {
         let remedy = "remove lost nodes with `relupctl node remove NODE`, and join new ones";
-        return refuse(format!("the cluster still has a quorum; hint: {remedy}"));
+        return refuse(message!("the cluster still has a quorum"; hint: "{remedy}"));
     }
     if lost.contains(&me) {
-        return refuse("cannot declare this node lost: the cluster recovers from it".to_owned());
+        return refuse("cannot declare this node lost: the cluster recovers from it".into());
     }
     let alive = names(state.present_nodes().filter(|node| lost.contains(&node.id) && answers(&node.id)));
     if !alive.is_empty() {
-        return refuse(format!(
-            "cannot declare {alive} lost: still reachable; hint: stop relupd there first, since a lost node must never return"
+        return refuse(message!(
+            "cannot declare {alive} lost: still reachable";
+            hint: "stop relupd there first, since a lost node must never return"
         ));
     }
     let RaftMembership { voters, outgoing, .. } = membership;
@@ -85,15 +88,14 @@ pub(crate) fn check(situation: &RecoveryInput<'_>) -> Result<(), CannotRecover> 
     };
     // During a change of voters, a leader also needs a majority of the old ones.
     if [voters, outgoing].into_iter().all(|of| of.is_empty() || 2 * left(of) > of.len()) {
-        return refuse(format!(
-            "{} of {} voters are reachable, which is a majority; hint: wait for them to elect a leader",
-            left(voters),
-            voters.len()
+        return refuse(message!(
+            "{} of {} voters are reachable, which is a majority", left(voters), voters.len();
+            hint: "wait for them to elect a leader"
         ));
     }
     if !forgotten.is_empty() {
         let remedy = "bring them back, or pass `--lost` for each one that is permanently lost";
-        return refuse(format!("unreachable voters: {forgotten}; hint: {remedy}"));
+        return refuse(message!("unreachable voters: {forgotten}"; hint: "{remedy}"));
     }
     check_key(state, me, lost)
 }
@@ -109,9 +111,10 @@ pub(crate) fn check_key(
         return Ok(());
     }
     let others = names(state.present_nodes().filter(|node| holds(&node.id) && !lost.contains(&node.id)));
-    let others =
-        if others.is_empty() { "; no other node does".to_owned() } else { format!("; hint: use {others}") };
-    Err(CannotRecover(format!("this node does not hold the CA's key{others}")))
+    Err(CannotRecover(match others.as_str() {
+        "" => "this node does not hold the CA's key; no other node does".into(),
+        _ => message!("this node does not hold the CA's key"; hint: "use {others}"),
+    }))
 }
 
 /// Checks that a backup of this node can decrypt every secret. A node gets their keys shortly after the CA's key.
@@ -122,10 +125,9 @@ pub(crate) fn check_secrets(state: &ClusterState, me: NodeId) -> Result<(), Cann
         !reads(&me, found.secret) && state.present_nodes().any(|node| reads(&node.id, found.secret))
     });
     let Some(found) = lacking else { return Ok(()) };
-    Err(CannotRecover(format!(
-        "this node cannot decrypt secret {} of app {}, so its backup would lack it; hint: take the backup on a \
-         voter, or try again in a moment if this node has just become one",
-        found.name, found.app
+    Err(CannotRecover(message!(
+        "this node cannot decrypt secret {} of app {}, so its backup would lack it", found.name, found.app;
+        hint: "take the backup on a voter, or try again in a moment if this node has just become one"
     )))
 }
 
@@ -134,7 +136,7 @@ pub(super) fn names<'a>(nodes: impl Iterator<Item = &'a NodeRecord>) -> String {
 }
 
 /// Why a requested recovery failed. It is retried at the next start.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum RecoverError {
     #[error("cannot use {path}")]
     File {
@@ -142,13 +144,15 @@ pub enum RecoverError {
         #[source]
         source: io::Error,
     },
-    #[error("{path} is corrupt; hint: remove it, and run `relupctl cluster recover` again")]
+    #[error("{path} is corrupt")]
+    #[diagnostic(help("remove it, and run `relupctl cluster recover` again"))]
     Damaged {
         path: PathBuf,
         #[source]
         source: serde_json::Error,
     },
     #[error("cannot recover from this node's state")]
+    #[diagnostic(forward(0))]
     State(#[from] RecoveryError),
     #[error("cannot remove the lost node {node}")]
     Remove {
@@ -227,21 +231,23 @@ pub(crate) struct Backup {
 const LOST_PLANS: u64 = 1000;
 
 /// Why a backup cannot be used.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub(crate) enum BackupError {
     #[error("the file is corrupt, or was not created by `relupctl cluster backup FILE`")]
     Syntax(#[source] serde_json::Error),
-    #[error("the backup has format {0}, but this relupd supports {BACKUP_FORMAT}; hint: upgrade relupd")]
+    #[error("the backup has format {0}, but this relupd supports {BACKUP_FORMAT}")]
+    #[diagnostic(help("upgrade relupd"))]
     Newer(u32),
-    #[error("the backup is corrupt: its content does not match its digest; hint: use another copy")]
+    #[error("the backup is corrupt: its content does not match its digest")]
+    #[diagnostic(help("use another copy"))]
     Damaged,
     #[error("cannot read the backup's state")]
     State(#[source] Box<dyn std::error::Error + Send + Sync>),
     #[error("cannot use the backup's identity")]
+    #[diagnostic(forward(0))]
     Identity(#[from] DirectoryError),
-    #[error(
-        "the backup is of node {found:?}, but this host is {expected:?}; hint: set `node.name = {found:?}` in relupd.toml"
-    )]
+    #[error("the backup is of node {found:?}, but this host is {expected:?}")]
+    #[diagnostic(help("set `node.name = {found:?}` in relupd.toml"))]
     OtherName { found: String, expected: String },
 }
 

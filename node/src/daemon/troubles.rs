@@ -8,6 +8,7 @@ use relupd_core::ids::NodeId;
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::Command;
 use relupd_core::state::node::NodeRecord;
+use relupd_core::{Message, message};
 use relupd_net::identity::Validity;
 use relupd_net::membership::PeerLiveness;
 use relupd_net::transport::{ConnectError, Protocol, Transport};
@@ -25,24 +26,27 @@ const TCP_TIMEOUT: Duration = Duration::from_millis(300);
 const MAX_CHECKED: usize = 8;
 
 /// The current problems.
-pub(super) async fn find(member: &RunningMember, settings: &Settings) -> Vec<String> {
+pub(super) async fn find(member: &RunningMember, settings: &Settings) -> Vec<Message> {
     let (state, me) = (member.cluster().state(), member.cluster().me());
     let Ok(own) = state.present(me) else { return Vec::new() };
     let renamed = (own.name != settings.node_name).then(|| renamed(&state, own, &settings.node_name));
     let rejoin = how_to_rejoin(settings);
     let certificate = validity_problem(member.transport.credentials().validity(), wall());
-    let outdated: Vec<String> = member
+    let outdated: Vec<Message> = member
         .outdated_apps
         .borrow()
         .iter()
         .map(|(app, former)| {
-            format!("app {app} still uses this host's previous address {former}; a restart is pending")
+            message!("app {app} still uses this host's previous address {former}; a restart is pending")
         })
         .collect();
     let dismissed = member.transport.removed_by().borrow().clone();
     let dismissals = dismissed.iter().filter_map(|node| state.present(*node).ok()).map(|node| {
         let name = &node.name;
-        format!("node {name} reports that this host was removed from the cluster, but no other node has confirmed it; hint: if it was removed, {rejoin}")
+        message!(
+            "node {name} reports that this host was removed from the cluster, but no other node has confirmed it";
+            hint: "if it was removed, {rejoin}"
+        )
     });
     let (view, peer_list) = (member.gossip_view(), member.addresses.peer_list().borrow().clone());
     let is_alive = |node: NodeId| {
@@ -61,22 +65,23 @@ pub(super) async fn find(member: &RunningMember, settings: &Settings) -> Vec<Str
     own.chain(dismissals).chain(silent.into_iter().flatten()).collect()
 }
 
-fn renamed(state: &ClusterState, node: &NodeRecord, host: &str) -> String {
+fn renamed(state: &ClusterState, node: &NodeRecord, host: &str) -> Message {
     let (name, node) = (&node.name, node.id);
     let rename = Command::RenameNode { node, name: host.to_owned() };
     let by_command = match state.refuse_newer(&rename) {
         Ok(()) => format!("rename the node with `relupctl node rename {name} {host}`, or "),
         Err(_) => String::new(),
     };
-    format!(
-        "this host was renamed to {host}, but its node is still named {name}; hint: {by_command}set `name = \"{name}\"` in `[node]` of relupd.toml"
+    message!(
+        "this host was renamed to {host}, but its node is still named {name}";
+        hint: "{by_command}set `name = \"{name}\"` in `[node]` of relupd.toml"
     )
 }
 
 /// The status of a removed node, with instructions for rejoining.
-pub(super) fn removed(settings: &Settings) -> String {
+pub(super) fn removed(settings: &Settings) -> Message {
     let rejoin = how_to_rejoin(settings);
-    format!("this host was removed from its cluster, but its apps keep running; hint: to rejoin, {rejoin}")
+    message!("this host was removed from its cluster, but its apps keep running"; hint: "to rejoin, {rejoin}")
 }
 
 fn how_to_rejoin(settings: &Settings) -> String {
@@ -87,40 +92,47 @@ fn how_to_rejoin(settings: &Settings) -> String {
 }
 
 /// Describes the problem if the certificate is not valid according to this host's clock.
-fn validity_problem(validity: Validity, now: Timestamp) -> Option<String> {
+fn validity_problem(validity: Validity, now: Timestamp) -> Option<Message> {
     if now < validity.from {
         let from = validity.from;
-        return Some(format!(
-            "this host's clock reads {now:.0}, but its certificate is not valid until {from}; hint: set the clock"
+        return Some(message!(
+            "this host's clock reads {now:.0}, but its certificate is not valid until {from}";
+            hint: "set the clock"
         ));
     }
     (now > validity.until).then(|| {
         let until = validity.until;
-        format!(
-            "this host's certificate expired at {until} (its clock reads {now:.0}); hint: if the clock is wrong, set it. Otherwise run `relupctl cluster rejoin`"
+        message!(
+            "this host's certificate expired at {until} (its clock reads {now:.0})";
+            hint: "if the clock is wrong, set it. Otherwise run `relupctl cluster rejoin`"
         )
     })
 }
 
 /// Why a host that is up is unreachable. `None` if it is down, or if there is no problem.
-async fn diagnose(transport: &Transport, node: NodeId, name: &str, address: SocketAddr) -> Option<String> {
+async fn diagnose(transport: &Transport, node: NodeId, name: &str, address: SocketAddr) -> Option<Message> {
     let (ip, port) = (address.ip(), address.port());
     timeout(TCP_TIMEOUT, TcpStream::connect(address)).await.ok()?.ok()?;
     match transport.connect(node, address, Protocol::Gossip).await {
         Ok(_) | Err(ConnectError::ShutDown) => None,
-        Err(ConnectError::Silent { .. }) => Some(format!(
-            "{name} is reachable at {ip} over TCP, but not over UDP; hint: open UDP port {port} in both directions"
+        Err(ConnectError::Silent { .. }) => Some(message!(
+            "{name} is reachable at {ip} over TCP, but not over UDP";
+            hint: "open UDP port {port} in both directions"
         )),
-        Err(ConnectError::TheirsOutOfTime { .. }) => Some(format!(
-            "the certificate of {name} is not valid according to this host's clock; hint: compare `date` on both hosts. If both are correct, run `relupctl cluster rejoin` on {name}"
+        Err(ConnectError::TheirsOutOfTime { .. }) => Some(message!(
+            "the certificate of {name} is not valid according to this host's clock";
+            hint: "compare `date` on both hosts. If both are correct, run `relupctl cluster rejoin` on {name}"
         )),
-        Err(ConnectError::OursOutOfTime { .. }) => Some(format!(
-            "this host's certificate is not valid according to the clock of {name}; hint: compare `date` on both hosts"
+        Err(ConnectError::OursOutOfTime { .. }) => Some(message!(
+            "this host's certificate is not valid according to the clock of {name}";
+            hint: "compare `date` on both hosts"
         )),
-        Err(error @ ConnectError::NotTrusted { .. }) => Some(format!(
-            "{name} is unreachable: {error}; hint: if the CA was replaced while either host was away, run `relupctl cluster rejoin --ca FINGERPRINT` on that host"
+        Err(error @ ConnectError::NotTrusted { .. }) => Some(message!(
+            "{name} is unreachable: {error}";
+            hint: "if the CA was replaced while either host was away, run `relupctl cluster rejoin --ca \
+             FINGERPRINT` on that host"
         )),
-        Err(error) => Some(format!("{name} is unreachable: {error}")),
+        Err(error) => Some(message!("{name} is unreachable: {error}")),
     }
 }
 
@@ -134,9 +146,9 @@ mod tests {
         let validity = Validity { from: at("2026-01-01T00:00:00Z"), until: at("2026-01-31T00:00:00Z") };
         let problem = |now| validity_problem(validity, at(now));
         assert_eq!(problem("2026-01-15T00:00:00Z"), None);
-        let early = problem("2021-01-01T00:00:00Z").unwrap();
+        let early = problem("2021-01-01T00:00:00Z").unwrap().line();
         assert!(early.contains("2021-01-01") && early.contains("set the clock"), "{early}");
-        let late = problem("2026-03-01T00:00:00Z").unwrap();
+        let late = problem("2026-03-01T00:00:00Z").unwrap().line();
         assert!(late.contains("2026-01-31") && late.contains("cluster rejoin"), "{late}");
     }
 }

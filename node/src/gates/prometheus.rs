@@ -1,6 +1,7 @@
 //! Runs the query of a Prometheus check.
 
 use crate::health::probe::innermost;
+use relupd_core::chain;
 use relupd_core::gates::evaluate;
 use relupd_core::spec::{NodeVariables, PrometheusCheck};
 use relupd_core::state::finding::QueryResult;
@@ -19,7 +20,7 @@ pub(super) struct Query<'c> {
 impl<'c> Query<'c> {
     /// Unlike a health check, it verifies the server's certificate, with the host's CAs.
     pub(super) fn new(check: &'c PrometheusCheck, node: &NodeVariables) -> Self {
-        let request = check.on(node).map_err(|error| error.to_string()).and_then(|(url, query)| {
+        let request = check.on(node).map_err(|error| chain(&error)).and_then(|(url, query)| {
             let client =
                 Client::builder().no_proxy().timeout(TIMEOUT).build().map_err(|error| innermost(&error))?;
             Ok((client, format!("{}/api/v1/query", url.trim_end_matches('/')), query))

@@ -3,6 +3,7 @@
 use super::probe::{Listener, PrepareCheckError, PreparedCheck};
 use crate::telemetry::Metrics;
 use futures::future::join_all;
+use relupd_core::chain;
 use relupd_core::driver::Liveness;
 use relupd_core::health::{CheckFailure, Health, Judge, Round, Verdict};
 use relupd_core::ids::{AppName, BootNonce};
@@ -144,7 +145,7 @@ impl Watcher {
             .iter()
             .zip(answers)
             .filter_map(|(check, answer)| {
-                Some(CheckFailure { check: check.name().to_owned(), reason: answer.err()?.to_string() })
+                Some(CheckFailure { check: check.name().to_owned(), reason: chain(&answer.err()?) })
             })
             .collect();
         for CheckFailure { check, reason } in &failures {

@@ -4,6 +4,7 @@ use async_trait::async_trait;
 use relupd_core::driver::{Method, PlannedCheck};
 use relupd_core::ids::{AppName, NodeId, PlanId, ReleaseVersion, SettingsId};
 use relupd_core::state::release::ReleaseId;
+use relupd_core::{Message, message};
 use relupd_host::driver::backend::FinishedChecks;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,12 +34,13 @@ pub struct PreflightQuestion {
 }
 
 /// Why a node returned no checks. It is plain text because it comes from a node that may run another version.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, miette::Diagnostic)]
 #[error("{0}")]
-pub struct NoAnswer(pub String);
+#[diagnostic(forward(0))]
+pub struct NoAnswer(pub Message);
 
-impl From<String> for NoAnswer {
-    fn from(reason: String) -> Self {
+impl From<Message> for NoAnswer {
+    fn from(reason: Message) -> Self {
         Self(reason)
     }
 }
@@ -85,7 +87,7 @@ pub async fn ask_all(
     budget: Budget,
 ) -> BTreeMap<NodeId, PreflightAnswer> {
     let out_of_time =
-        |what: &str| Err(NoAnswer(format!("{what} within the total limit of {}", text(budget.all))));
+        |what: &str| Err(NoAnswer(message!("{what} within the total limit of {}", text(budget.all))));
     let mut questions = questions.into_iter();
     let mut answers = BTreeMap::new();
     let mut asked = JoinSet::new();
@@ -96,7 +98,7 @@ pub async fn ask_all(
                 answers.insert(node, out_of_time("no response"));
                 let peers = Arc::clone(&peers);
                 asked.spawn(async move {
-                    let late = |_| Err(NoAnswer(format!("no response within {}", text(budget.each))));
+                    let late = |_| Err(NoAnswer(message!("no response within {}", text(budget.each))));
                     (node, timeout(budget.each, peers.ask(node, &question)).await.unwrap_or_else(late))
                 });
             }

@@ -4,8 +4,8 @@ use super::ask::{Budget, NoAnswer, PATIENCE, PreflightAnswer, PreflightPeers, Pr
 use super::runs::Runs;
 use super::wire;
 use async_trait::async_trait;
-use relupd_core::chain;
 use relupd_core::ids::NodeId;
+use relupd_core::{Message, chain};
 use relupd_net::peers::{PeerError, Peers, answer_each};
 use relupd_net::transport::{Connection, Exchange, Handler, Protocol, StreamError};
 use std::sync::Arc;
@@ -36,8 +36,8 @@ impl PreflightPeers for QuicPeers {
         let (question, patience) = (wire::request(question), Budget::default().each);
         let asked = self.peers.ask(node, Protocol::Preflight, &question, wire::LONGEST_REPLY, patience).await;
         let silent = |error: PeerError| match error {
-            PeerError::UnknownNode => NoAnswer(error.to_string()),
-            error => NoAnswer(format!("no response: {}", chain(&error))),
+            PeerError::UnknownNode => NoAnswer(error.to_string().into()),
+            error => NoAnswer(Message::of(&error).context("no response")),
         };
         wire::answer(&asked.map_err(silent)?)
     }
@@ -69,9 +69,7 @@ impl PreflightServer {
     async fn serve(&self, mut exchange: Exchange) -> Result<(), StreamError> {
         let read = timeout(QUESTION_TIMEOUT, exchange.read(wire::LONGEST_REQUEST)).await;
         let Ok(request) = read else {
-            return exchange
-                .reply(&wire::reply(Err(NoAnswer("timed out reading the request".to_owned()))))
-                .await;
+            return exchange.reply(&wire::reply(Err(NoAnswer("timed out reading the request".into())))).await;
         };
         let request = request?;
         let answer = match wire::question(&request) {
@@ -147,7 +145,7 @@ mod tests {
             let sent = question(method);
             assert_eq!(wire::question(&wire::request(&sent)), Ok(sent));
         }
-        for sent in [Ok(found()), Err(NoAnswer("the app is not open here".to_owned()))] {
+        for sent in [Ok(found()), Err(NoAnswer("the app is not open here".into()))] {
             assert_eq!(wire::answer(&wire::reply(sent.clone())), sent);
         }
     }
@@ -160,7 +158,7 @@ mod tests {
         let check = PreflightCheck { result: 99, ..PreflightCheck::default() };
         let outcome = Some(Outcome::Checks(PreflightChecks { checks: vec![check] }));
         let reply = prost::Message::encode_to_vec(&PreflightReply { outcome });
-        assert!(wire::answer(&reply).unwrap_err().0.contains("unknown check result"));
+        assert!(wire::answer(&reply).unwrap_err().0.text.contains("unknown check result"));
         assert!(wire::answer(b"").is_err());
         assert!(wire::question(b"\xff").is_err());
     }
@@ -173,7 +171,7 @@ mod tests {
         async fn ask(&self, asked: NodeId, _question: &PreflightQuestion) -> PreflightAnswer {
             match asked {
                 ready if ready == node(1) => Ok(found()),
-                closed if closed == node(2) => Err(NoAnswer("the app is not open here".to_owned())),
+                closed if closed == node(2) => Err(NoAnswer("the app is not open here".into())),
                 _ => std::future::pending().await,
             }
         }
@@ -193,8 +191,8 @@ mod tests {
     async fn an_unresponsive_node_times_out_without_delaying_others() {
         let answers = asked(3, short()).await;
         assert_eq!(answers[&node(1)], Ok(found()));
-        assert_eq!(answers[&node(2)], Err(NoAnswer("the app is not open here".to_owned())));
-        assert_eq!(answers[&node(3)], Err(NoAnswer("no response within 20ms".to_owned())));
+        assert_eq!(answers[&node(2)], Err(NoAnswer("the app is not open here".into())));
+        assert_eq!(answers[&node(3)], Err(NoAnswer("no response within 20ms".into())));
     }
 
     #[tokio::test]
@@ -203,13 +201,7 @@ mod tests {
         let answers = asked(500, budget).await;
         assert_eq!(answers.len(), 500);
         assert_eq!(answers[&node(1)], Ok(found()));
-        assert_eq!(
-            answers[&node(3)],
-            Err(NoAnswer("no response within the total limit of 100ms".to_owned()))
-        );
-        assert_eq!(
-            answers[&node(500)],
-            Err(NoAnswer("not queried within the total limit of 100ms".to_owned()))
-        );
+        assert_eq!(answers[&node(3)], Err(NoAnswer("no response within the total limit of 100ms".into())));
+        assert_eq!(answers[&node(500)], Err(NoAnswer("not queried within the total limit of 100ms".into())));
     }
 }

@@ -76,7 +76,7 @@ impl Runs {
         });
         tokio::select! {
             answer = &mut work => {
-                let panicked = |_| Err(NoAnswer("the daemon panicked during the checks; see its log".to_owned()));
+                let panicked = |_| Err(NoAnswer("the daemon panicked during the checks; see its log".into()));
                 run.answer.send_replace(Some(answer.unwrap_or_else(panicked)));
                 sleep(self.abandoned_after).await;
             }

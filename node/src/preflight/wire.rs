@@ -4,6 +4,7 @@ use super::ask::{NoAnswer, PreflightAnswer, PreflightQuestion};
 use prost::Message;
 use relupd_core::driver::{CheckResult, CheckStatus, Method, PlannedCheck};
 use relupd_core::ids::{Digest, PlanId, SettingsId};
+use relupd_core::message;
 use relupd_core::state::release::ReleaseId;
 use relupd_proto::peer::v1::{
     PreflightCheck, PreflightChecks, PreflightMethod, PreflightReply, PreflightRequest, PreflightResult,
@@ -70,7 +71,7 @@ pub(super) fn question(request: &[u8]) -> Result<PreflightQuestion, NoAnswer> {
 pub(super) fn reply(answer: PreflightAnswer) -> Vec<u8> {
     let outcome = match answer {
         Ok(found) => Outcome::Checks(PreflightChecks { checks: found.into_iter().map(check).collect() }),
-        Err(NoAnswer(reason)) => Outcome::Refused(reason),
+        Err(NoAnswer(reason)) => Outcome::Refused(reason.line()),
     };
     PreflightReply { outcome: Some(outcome) }.encode_to_vec()
 }
@@ -79,7 +80,7 @@ pub(super) fn answer(reply: &[u8]) -> PreflightAnswer {
     let reply = PreflightReply::decode(reply).map_err(|error| unreadable(&error))?;
     match reply.outcome {
         Some(Outcome::Checks(found)) => found.checks.into_iter().map(decoded).collect(),
-        Some(Outcome::Refused(reason)) => Err(NoAnswer(reason)),
+        Some(Outcome::Refused(reason)) => Err(NoAnswer(relupd_core::Message::from_line(&reason))),
         None => Err(unreadable(&"it is empty")),
     }
 }
@@ -130,5 +131,5 @@ fn parse<T: FromStr<Err: Display>>(text: &str) -> Result<T, NoAnswer> {
 }
 
 fn unreadable(why: &impl Display) -> NoAnswer {
-    NoAnswer(format!("cannot decode the message: {why}; check that the daemons run the same version"))
+    NoAnswer(message!("cannot decode the message: {why}; check that the daemons run the same version"))
 }

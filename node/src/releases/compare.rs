@@ -5,6 +5,7 @@ use super::{NodeReleases, ReadEntry, RequestError};
 use async_trait::async_trait;
 use relupd_core::format::Change;
 use relupd_core::ids::{ReleaseName, ReleaseVersion};
+use relupd_core::message;
 use relupd_core::state::rejection::Rejection;
 use relupd_core::state::release::ReleaseId;
 use relupd_otp::relup::comparisons::{ComparisonError, Comparisons};
@@ -110,14 +111,13 @@ impl NodeReleases {
         let (source, target) = (self.fetched(from).await?, self.fetched(to).await?);
         let printed = self.systools(TRANSLATE_APPUPS, &[source], &target, given).await?;
         let appups = parse_appups(&printed).ok_or_else(|| {
-            RequestError::Invalid("the output of systools is not a list of instructions".to_owned())
+            RequestError::Invalid("the output of systools is not a list of instructions".into())
         })?;
         match given.keys().find(|name| !appups.applications.contains(*name)) {
             None => Ok(appups),
-            Some(name) => Err(RequestError::Invalid(format!(
-                "{name}.appup does not both upgrade from and downgrade to the version of {name} in {}; hint: add both \
-                 entries, or remove the file",
-                from.version
+            Some(name) => Err(RequestError::Invalid(message!(
+                "{name}.appup does not both upgrade from and downgrade to the version of {name} in {}", from.version;
+                hint: "add both entries, or remove the file"
             ))),
         }
     }

@@ -12,11 +12,11 @@ use crate::config::Settings;
 use crate::store::fetch::{FetchError, fetch, fetch_file, fetch_some};
 use crate::store::{Store, StoreError, StorePeers};
 use bytes::Bytes;
-use relupd_core::chain;
 use relupd_core::ids::{Digest, NodeId};
 use relupd_core::state::rejection::Rejection;
 use relupd_core::state::release::Attachments;
 use relupd_core::state::release::{ReleaseId, ReleaseRecord};
+use relupd_core::{AnyError, Message, causes};
 use relupd_host::driver::backend::StagedRelease;
 use relupd_host::service::systemd::SystemBus;
 use relupd_release::Contents;
@@ -25,7 +25,7 @@ use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry};
 use relupd_sys::clock::{Monotonic, wall};
 use relupd_sys::durable;
 use std::collections::BTreeMap;
-use std::error::Error;
+
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -39,37 +39,44 @@ const LEFT_FREE: u64 = 64 << 20;
 type ReadEntry = dyn FnMut(&ManifestEntry) -> std::io::Result<Vec<u8>>;
 
 /// An error fetching or staging a release on this node.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub(crate) enum StageError {
     #[error(transparent)]
+    #[diagnostic(transparent)]
     Fetch(#[from] FetchError),
     #[error(transparent)]
+    #[diagnostic(transparent)]
     Store(#[from] StoreError),
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub(crate) enum RequestError {
     #[error(transparent)]
+    #[diagnostic(transparent)]
     Rejected(#[from] Rejection),
     #[error("{0}")]
-    Invalid(String),
+    #[diagnostic(forward(0))]
+    Invalid(Message),
     /// A dependency is temporarily unreachable.
     #[error("{0}")]
-    Unavailable(String),
+    #[diagnostic(forward(0))]
+    Unavailable(Message),
     #[error(transparent)]
+    #[diagnostic(transparent)]
     Store(#[from] StoreError),
     /// A bug, or a broken host.
     #[error("cannot {what}")]
+    #[diagnostic(forward(source))]
     Internal {
         what: String,
         #[source]
-        source: Box<dyn Error + Send + Sync>,
+        source: AnyError,
     },
 }
 
 impl From<FetchError> for RequestError {
     fn from(error: FetchError) -> Self {
-        Self::Unavailable(chain(&error))
+        Self::Unavailable(Message::of(&error))
     }
 }
 
@@ -168,9 +175,9 @@ impl NodeReleases {
         result
             .map_err(|source| RequestError::Internal {
                 what: "read the release".to_owned(),
-                source: Box::new(source),
+                source: causes(&source).into(),
             })?
-            .map_err(|error| RequestError::Invalid(chain(&error)))
+            .map_err(|error| RequestError::Invalid(Message::of(&error)))
     }
 
     async fn fetched(&self, release: &ReleaseId) -> Result<Manifest, FetchError> {
@@ -235,7 +242,7 @@ impl NodeReleases {
 }
 
 fn parse(bytes: &[u8]) -> Result<Manifest, RequestError> {
-    Manifest::parse(bytes).map_err(|error| RequestError::Invalid(chain(&error)))
+    Manifest::parse(bytes).map_err(|error| RequestError::Invalid(Message::of(&error)))
 }
 
 fn record(manifest: &Manifest, info: ReleaseInfo, who: &str) -> ReleaseRecord {

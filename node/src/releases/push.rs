@@ -4,13 +4,13 @@
 use super::{NodeReleases, RequestError, parse, record};
 use crate::store::{StoreError, StoreKey};
 use bytes::Bytes;
-use relupd_core::chain;
 use relupd_core::format::Change;
 use relupd_core::ids::Digest;
 use relupd_core::spec::DriverKind;
 use relupd_core::state::app::App;
 use relupd_core::state::rejection::Rejection;
 use relupd_core::state::release::{Origin, ReleaseId, ReleaseRecord};
+use relupd_core::{Message, message};
 use relupd_release::fit;
 use relupd_release::manifest::Manifest;
 use relupd_sys::clock::monotonic;
@@ -43,7 +43,7 @@ impl NodeReleases {
             .manifest(base)
             .await?
             .with_delta(bytes)
-            .map_err(|error| RequestError::Invalid(chain(&error)))
+            .map_err(|error| RequestError::Invalid(Message::of(&error)))
     }
 
     /// Fetches the manifest, and with `is_whole` all files.
@@ -74,8 +74,9 @@ impl NodeReleases {
         }
         fit::check_runtime_system(manifest).map_err(|unfit| {
             let release = format!("{} {}", manifest.name(), manifest.version());
-            RequestError::Invalid(format!(
-                "{release} would not start on any host: {unfit}; hint: if its app uses `driver = \"restart\"`, apply the app's spec first"
+            RequestError::Invalid(message!(
+                "{release} would not start on any host: {unfit}";
+                hint: "if its app uses `driver = \"restart\"`, apply the app's spec first"
             ))
         })
     }
@@ -90,10 +91,9 @@ impl NodeReleases {
         let missing = self.store.missing_of(manifest).await?;
         if !missing.is_empty() {
             let count = missing.len();
-            return Err(RequestError::Invalid(format!(
-                "{count} files of {} {} are missing on this node; hint: push again to resume the upload",
-                manifest.name(),
-                manifest.version()
+            return Err(RequestError::Invalid(message!(
+                "{count} files of {} {} are missing on this node", manifest.name(), manifest.version();
+                hint: "push again to resume the upload"
             )));
         }
         let info = self.info(manifest).await?;

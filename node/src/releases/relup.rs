@@ -4,11 +4,11 @@
 use super::{NodeReleases, RequestError};
 use crate::cluster::node_variables;
 use bytes::Bytes;
-use relupd_core::chain;
 use relupd_core::ids::ReleaseName;
 use relupd_core::spec::{ServiceKind, resolve};
 use relupd_core::state::app::App;
 use relupd_core::state::release::{MadeFrom, ReleaseId, ReleaseRecord};
+use relupd_core::{Message, causes, message};
 use relupd_host::service::systemd::SystemdService;
 use relupd_host::service::{Service as _, job};
 use relupd_otp::helper::Helper;
@@ -81,8 +81,9 @@ impl NodeReleases {
         }
         if let Some(labelled) = sources.iter().chain([&target]).find(|one| one.label().is_some()) {
             let (version, built_as) = (labelled.version(), labelled.built_as());
-            return Err(RequestError::Invalid(format!(
-                "{version} was built as {built_as}, so systools cannot make a relup for it; hint: add --derive, which also uses appups"
+            return Err(RequestError::Invalid(message!(
+                "{version} was built as {built_as}, so systools cannot make a relup for it";
+                hint: "add --derive, which also uses appups"
             )));
         }
         check_appups(&target, &self.info(&target).await?.applications, &appups)?;
@@ -128,8 +129,9 @@ impl NodeReleases {
             Some((resolve(&spec, &node_variables(&self.settings, &state, me)).ok()?, unit.clone()))
         });
         let (app, unit) = here.ok_or_else(|| {
-            RequestError::Unavailable(format!(
-                "no app on this node uses release {release}, and relupd never runs a release's code as its own user; hint: run the command on a node that has the app"
+            RequestError::Unavailable(message!(
+                "no app on this node uses release {release}, and relupd never runs a release's code as its own user";
+                hint: "run the command on a node that has the app"
             ))
         })?;
         let service = SystemdService::new(self.bus.clone(), unit, app.name, &self.settings.run_dir);
@@ -147,10 +149,9 @@ impl NodeReleases {
         let info = self.info(target).await?;
         let sasl = info.applications.iter().find(|application| application.name.as_str() == "sasl");
         let sasl = sasl.ok_or_else(|| {
-            RequestError::Invalid(format!(
-                "{} {} does not contain sasl, which hot upgrades need; hint: add it to the release's applications",
-                target.name(),
-                target.version()
+            RequestError::Invalid(message!(
+                "{} {} does not contain sasl, which hot upgrades need", target.name(), target.version();
+                hint: "add it to the release's applications"
             ))
         })?;
         let scratch = &workplace.scratch;
@@ -184,15 +185,13 @@ impl NodeReleases {
             None => job::run_here(job, SYSTOOLS_TIMEOUT).await,
         };
         made.map_err(|error| {
-            let why = chain(&error);
-            let hint = match nobody().is_some() && why.contains("Permission denied") {
-                true => format!(
-                    "; hint: give the user `nobody` execute permission on every directory above {}",
-                    tree.display()
-                ),
-                false => String::new(),
-            };
-            RequestError::Invalid(format!("systools cannot generate the relup: {why}{hint}"))
+            let why = Message::of(&error).context("systools cannot generate the relup");
+            let hint = format!(
+                "give the user `nobody` execute permission on every directory above {}",
+                tree.display()
+            );
+            let is_denied = nobody().is_some() && why.text.contains("Permission denied");
+            RequestError::Invalid(if is_denied { why.with_hint(hint) } else { why })
         })
     }
 
@@ -208,9 +207,9 @@ impl NodeReleases {
             |entry: &&ManifestEntry| is_wanted(entry.path.as_str(), runs) || manifest.label() == Some(entry);
         let entries: Vec<ManifestEntry> = manifest.entries().iter().filter(wanted).cloned().collect();
         let part = Manifest::new(manifest.name().clone(), manifest.version().clone(), entries)
-            .map_err(|error| RequestError::Invalid(chain(&error)))?;
+            .map_err(|error| RequestError::Invalid(Message::of(&error)))?;
         let built = self.store().materialize(Arc::new(part), tree.to_owned()).await;
-        built.map_err(|error| RequestError::Unavailable(chain(&error)))?;
+        built.map_err(|error| RequestError::Unavailable(Message::of(&error)))?;
         Ok(tree.join("releases").join(manifest.version().as_str()).join(manifest.name().as_str()))
     }
 
@@ -218,12 +217,13 @@ impl NodeReleases {
     async fn merged(&self, target: &Manifest, made: &str, versions: &[&str]) -> Result<String, RequestError> {
         let earlier = self.content_of(target, &relup_path(target)).await?;
         let text = merge(made, earlier.as_deref(), versions)
-            .ok_or_else(|| RequestError::Invalid("the output of systools is not a relup".to_owned()))?;
-        let relup = Relup::parse(text.as_bytes()).map_err(|error| RequestError::Invalid(chain(&error)))?;
+            .ok_or_else(|| RequestError::Invalid("the output of systools is not a relup".into()))?;
+        let relup =
+            Relup::parse(text.as_bytes()).map_err(|error| RequestError::Invalid(Message::of(&error)))?;
         match fault(&relup, target, versions) {
             None => Ok(text),
             Some(reason) => {
-                Err(RequestError::Invalid(format!("systools generated an unusable relup: {reason}")))
+                Err(RequestError::Invalid(message!("systools generated an unusable relup: {reason}")))
             }
         }
     }
@@ -243,10 +243,10 @@ impl NodeReleases {
         let kind = EntryKind::File { mode: Mode::from_bits(0o644), size: content.len() as u64, digest };
         self.put(digest, content).await?;
         let others = target.entries().iter().filter(|entry| entry.path.as_str() != path).cloned();
-        let path = path.parse().map_err(|error| RequestError::Invalid(chain(&error)))?;
+        let path = path.parse().map_err(|error| RequestError::Invalid(Message::of(&error)))?;
         let entries = others.chain([ManifestEntry { path, kind }]).collect();
         let manifest = Manifest::new(target.name().clone(), target.version().clone(), entries)
-            .map_err(|error| RequestError::Invalid(chain(&error)))?;
+            .map_err(|error| RequestError::Invalid(Message::of(&error)))?;
         let mut record = self.seal(&manifest, who).await?;
         record.origin.clone_from(&present.origin);
         let earlier = present.made_from.iter().flat_map(|made| made.versions.iter().cloned());
@@ -280,7 +280,7 @@ async fn make_readable(path: &Path, mode: u32) -> Result<(), RequestError> {
 fn internal(path: &Path, source: std::io::Error) -> RequestError {
     RequestError::Internal {
         what: format!("use the scratch directory {}", path.display()),
-        source: Box::new(source),
+        source: causes(&source).into(),
     }
 }
 
@@ -301,9 +301,10 @@ fn is_wanted(path: &str, runs: bool) -> bool {
 fn refuse_restart(diff: &ReleaseDiff) -> Result<(), RequestError> {
     match &diff.erts {
         None => Ok(()),
-        Some((from, to)) => Err(RequestError::Invalid(format!(
+        Some((from, to)) => Err(RequestError::Invalid(message!(
             "{} runs on ERTS {from}, {} on {to}: changing ERTS always requires a restart, even with a relup",
-            diff.from, diff.to
+            diff.from,
+            diff.to
         ))),
     }
 }
@@ -339,12 +340,12 @@ pub(super) fn check_appups(
     for (name, content) in appups {
         let Some(application) = applications.iter().find(|application| application.name == *name) else {
             let reason = format!("{} {} has no application {name}", target.name(), target.version());
-            return Err(RequestError::Invalid(format!(
-                "{name}.appup: {reason}; hint: name the file after its application"
+            return Err(RequestError::Invalid(message!(
+                "{name}.appup: {reason}"; hint: "name the file after its application"
             )));
         };
         appup::check(content, &application.version)
-            .map_err(|error| RequestError::Invalid(format!("{name}.appup: {}", chain(&error))))?;
+            .map_err(|error| RequestError::Invalid(Message::of(&error).context(format!("{name}.appup"))))?;
     }
     Ok(())
 }

@@ -205,16 +205,18 @@ fn broken(error: io::Error) -> RequestFailure {
 }
 
 /// A release could not be fetched. This does not mean that the release is bad: retry later.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum FetchError {
     #[error("no peer provided {wanted} of release manifest {}: {}", manifest.short(), Attempts(asked))]
+    #[diagnostic(help("{}", if asked.is_empty() { "start a node that has the release, or push it again" } else { "" }))]
     Unavailable { wanted: StoreKey, manifest: Digest, asked: Vec<(NodeId, PeerFailure)> },
     #[error("cannot store the fetched release")]
+    #[diagnostic(forward(0))]
     Store(#[from] StoreError),
 }
 
 /// Why cannot fetch a file from a peer.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, miette::Diagnostic)]
 pub enum PeerFailure {
     #[error("unreachable: {0}")]
     Unreachable(String),
@@ -233,8 +235,7 @@ struct Attempts<'a>(&'a [(NodeId, PeerFailure)]);
 impl fmt::Display for Attempts<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.0.is_empty() {
-            return f
-                .write_str("no peers available; hint: start a node that has the release, or push it again");
+            return f.write_str("no peers available");
         }
         for (index, (peer, failure)) in self.0.iter().enumerate() {
             let separator = if index == 0 { "" } else { ", " };

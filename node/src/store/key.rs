@@ -34,20 +34,25 @@ impl fmt::Display for StoreKey {
     }
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum StoreError {
-    #[error("not enough space for {needed} bytes in {path}; hint: free disk space there, then try again")]
+    #[error("not enough space for {needed} bytes in {path}")]
+    #[diagnostic(help("free disk space there, then try again"))]
     NoSpace { path: PathBuf, needed: u64 },
     /// The received content is not what was announced. None of it was stored.
-    #[error("{wanted} was corrupted or truncated in transit: received {found}; hint: send it again")]
+    #[error("{wanted} was corrupted or truncated in transit: received {found}")]
+    #[diagnostic(help("send it again"))]
     Mismatch { wanted: StoreKey, found: WrongContent },
-    #[error("{0} is not in the store; hint: fetch the release from a peer, or push it again")]
+    #[error("{0} is not in the store")]
+    #[diagnostic(help("fetch the release from a peer, or push it again"))]
     Missing(StoreKey),
     /// The file on disk has changed since it was written. It was removed.
-    #[error("{wanted} at {path} was corrupt and has been removed; hint: fetch it again, and check the disk")]
+    #[error("{wanted} at {path} was corrupt and has been removed")]
+    #[diagnostic(help("fetch it again, and check the disk"))]
     Corrupted { wanted: StoreKey, path: PathBuf },
     /// The content has the right digest, but is not a manifest.
     #[error("{wanted} is not valid")]
+    #[diagnostic(forward(source))]
     InvalidManifest {
         wanted: StoreKey,
         #[source]

@@ -48,13 +48,14 @@ pub struct StoreServer {
     permits: Arc<Semaphore>,
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum StoreServeError {
     #[error("a peer's request for a file was interrupted")]
     Stream(#[from] io::Error),
     #[error("the transfer to a peer stalled for {0:?}")]
     Stalled(Duration),
     #[error("cannot send {wanted} to a peer")]
+    #[diagnostic(forward(source))]
     Store {
         wanted: StoreKey,
         #[source]

@@ -255,8 +255,9 @@ fn seconds() -> Histogram {
     Histogram::new(exponential_buckets(0.001, 3.0, 13))
 }
 
-#[derive(Debug, thiserror::Error)]
-#[error("cannot listen on {address} for metrics; hint: set `metrics.listen` to a free address or \"off\"")]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
+#[error("cannot listen on {address} for metrics")]
+#[diagnostic(help("set `metrics.listen` to a free address or \"off\""))]
 pub struct MetricsError {
     address: SocketAddr,
     #[source]

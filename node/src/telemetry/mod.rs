@@ -19,17 +19,17 @@ pub const LEVEL_VARIABLE: &str = "RELUPD_LOG";
 /// Hides raft-rs's messages below warning level; relupd-raft logs what operators need. Add `raft=debug` to see them.
 const QUIET: &str = "raft=warn";
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum LoggingError {
-    #[error(
-        "{LEVEL_VARIABLE}={level:?} is not a log level; hint: use e.g. \"debug\" or \"info,relupd::agent=debug\""
-    )]
+    #[error("{LEVEL_VARIABLE}={level:?} is not a log level")]
+    #[diagnostic(help("use e.g. \"debug\" or \"info,relupd::agent=debug\""))]
     Level {
         level: String,
         #[source]
         source: ParseError,
     },
-    #[error("cannot connect to journald; hint: without systemd, set `log.format` to \"human\" or \"json\"")]
+    #[error("cannot connect to journald")]
+    #[diagnostic(help("without systemd, set `log.format` to \"human\" or \"json\""))]
     Journald(#[source] io::Error),
     #[error("cannot initialize logging")]
     Init(#[from] TryInitError),

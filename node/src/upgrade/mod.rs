@@ -58,25 +58,31 @@ pub struct DaemonReport {
 }
 
 /// Why this node rejects an order.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum OrderError {
     #[error("this node is already processing another upgrade request")]
     Busy,
     #[error("the installer is still upgrading from {from} to {to}")]
     InProgress { from: String, to: String },
     #[error(transparent)]
+    #[diagnostic(transparent)]
     Untrusted(#[from] Untrusted),
     #[error("the node has no quorum: {0}")]
+    #[diagnostic(forward(0))]
     NoQuorum(ReadError),
     #[error("cannot fetch the package")]
+    #[diagnostic(forward(0))]
     Fetch(#[source] FetchError),
     #[error(transparent)]
+    #[diagnostic(transparent)]
     Store(#[from] StoreError),
     #[error(transparent)]
+    #[diagnostic(transparent)]
     Package(#[from] PackageError),
     #[error(
-        "the package reads format {reads}, but the cluster writes format {writes}, which cannot be lowered; hint: choose a newer package"
+        "the package reads format {reads}, but the cluster writes format {writes}, which cannot be lowered"
     )]
+    #[diagnostic(help("choose a newer package"))]
     Format { reads: u16, writes: Format },
     #[error("the package is for {package}, but this host is {host}")]
     Architecture { package: String, host: String },
@@ -199,7 +205,7 @@ const UNIT: &str = "relupd-upgrade.service";
 
 const START_TIMEOUT: Duration = Duration::from_secs(25);
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum InstallerError {
     #[error("cannot start {UNIT}: {0}")]
     Unit(zbus::Error),

@@ -34,7 +34,7 @@ pub struct PackageOrder {
 }
 
 /// The order or its package is unusable. The error never quotes the file, which might be readable only by root.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum StagedError {
     /// The file is missing, or is not a regular file.
     #[error("cannot read {path}")]

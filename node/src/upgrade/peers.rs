@@ -4,8 +4,8 @@ use super::order::{PackageOrder, Progress};
 use super::{DaemonReport, Upgrades};
 use async_trait::async_trait;
 use prost::Message as _;
-use relupd_core::chain;
 use relupd_core::ids::NodeId;
+use relupd_core::{Message, chain};
 use relupd_net::peers::{PeerError, Peers, answer_each};
 use relupd_net::transport::{Connection, Exchange, Handler, Protocol};
 use relupd_proto::peer::v1;
@@ -24,9 +24,10 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 const ORDER_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Why a daemon did not reply, or rejected an order.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum UpgradeClientError {
     #[error(transparent)]
+    #[diagnostic(transparent)]
     Peer(#[from] PeerError),
     #[error("no response within {}", humantime::format_duration(*.0))]
     Timeout(Duration),
@@ -38,7 +39,8 @@ pub enum UpgradeClientError {
     Unexpected,
     /// The daemon's own message.
     #[error("{0}")]
-    Refused(String),
+    #[diagnostic(forward(0))]
+    Refused(Message),
 }
 
 /// The client side of the upgrade protocol.
@@ -66,7 +68,7 @@ impl UpgradeClient {
         let asked = Asked::Order(v1::UpgradeOrder { order, statement, signature });
         match self.ask(node, asked, ORDER_TIMEOUT).await? {
             Outcome::Taken(_) => Ok(()),
-            Outcome::Refused(reason) => Err(UpgradeClientError::Refused(reason)),
+            Outcome::Refused(reason) => Err(UpgradeClientError::Refused(Message::from_line(&reason))),
             Outcome::Report(_) => Err(UpgradeClientError::Unexpected),
         }
     }

@@ -27,20 +27,22 @@ pub struct TrustedKeys {
 }
 
 /// Why a package's signature is not accepted.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum Untrusted {
     /// No key is pinned.
-    #[error(
-        "this host has no trusted keys for relupd packages; hint: print your key with `relupctl upgrade key` on your computer, then run `relupctl upgrade trust KEY.pem` as root on the host"
-    )]
+    #[error("this host has no trusted keys for relupd packages")]
+    #[diagnostic(help(
+        "print your key with `relupctl upgrade key` on your computer, then run `relupctl \
+         upgrade trust KEY.pem` as root on the host"
+    ))]
     NoKeys,
-    #[error(
-        "no key in {directory} signed this package; hint: run `relupctl upgrade trust KEY.pem` with the signer's key as root on this host"
-    )]
+    #[error("no key in {directory} signed this package")]
+    #[diagnostic(help("run `relupctl upgrade trust KEY.pem` with the signer's key as root on this host"))]
     NoSuchKey { directory: PathBuf },
     #[error(transparent)]
     Statement(#[from] StatementError),
-    #[error("the signature is {0}; hint: check the clocks of this host and the signer, then sign again")]
+    #[error("the signature is {0}")]
+    #[diagnostic(help("check the clocks of this host and the signer, then sign again"))]
     Time(&'static str),
     #[error("cannot trust {path}: {reason}")]
     Keys { path: PathBuf, reason: String },

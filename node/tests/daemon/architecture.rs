@@ -264,3 +264,55 @@ fn every_dependency_is_used() {
     }
     assert!(unused.is_empty(), "no code uses these dependencies: {unused:?}");
 }
+
+/// The product code of every package, by file.
+fn product_sources() -> BTreeMap<PathBuf, String> {
+    let mut files = Vec::new();
+    for package in ["ctl", "node"] {
+        rust_files(&workspace().join(package), &mut files);
+    }
+    files.retain(|file| {
+        !file.iter().any(|part| ["tests", "tests.rs", "sim"].iter().any(|name| part == *name))
+    });
+    files.into_iter().map(|file| (file.clone(), without_tests(&fs::read_to_string(file).unwrap()))).collect()
+}
+
+#[test]
+fn no_text_contains_its_hint() {
+    // A log line is never decoded.
+    let log = Regex::new(r"(?s)tracing::\w+!\(.*?\);\n").unwrap();
+    let mut sources = product_sources();
+    sources.retain(|file, code| {
+        let code = log.replace_all(code, "");
+        let mut code = code.lines().filter(|line| !line.trim_start().starts_with("//"));
+        let has_hint = code.any(|line| line.split("; hint: ").skip(1).any(|after| !after.starts_with('"')));
+        has_hint && !file.ends_with("core/src/message.rs")
+    });
+    assert!(sources.is_empty(), "use `message!` or `#[diagnostic(help)]` in {:?}", sources.keys());
+}
+
+/// The variants that hold an error with hints, but would drop them.
+fn variants_that_drop_hints(code: &str) -> Vec<String> {
+    let definition =
+        Regex::new(r"(?ms)^#\[derive\([^\n]*Diagnostic.*?(?:enum|struct) (\w+)(?:[^\n{]*;|.*?^[})])")
+            .unwrap();
+    let has_hints = Regex::new(r"diagnostic\((help|forward|transparent)").unwrap();
+    let definitions: Vec<_> = definition.captures_iter(code).collect();
+    let hinted = definitions.iter().filter(|found| has_hints.is_match(&found[0]));
+    let names = Vec::from_iter(hinted.map(|found| &found[1]).chain(["AnyError", "Message", "Rejection"]));
+    let field = Regex::new(&format!(r"(\(|\] |: |Box<)({})[,)> ]", names.join("|"))).unwrap();
+    let variants = definitions.iter().flat_map(|found| found[0].split("#[error").skip(1));
+    let forwards = Regex::new(r"diagnostic\((forward|transparent)|diagnostic_source").unwrap();
+    variants
+        .filter(|variant| field.is_match(variant) && !forwards.is_match(variant))
+        .map(str::to_owned)
+        .collect()
+}
+
+#[test]
+fn every_error_passes_on_the_hints_of_its_source() {
+    let code = String::from_iter(product_sources().into_values());
+    assert_eq!(variants_that_drop_hints(&code), Vec::<String>::new());
+    let forgotten = code.replace("#[diagnostic(forward(0))]", "");
+    assert!(variants_that_drop_hints(&forgotten).len() > 20);
+}

@@ -104,7 +104,7 @@ async fn a_crash_in_code_change_ends_on_the_old_release_with_the_reason() {
     let up = transition("0.2.0", "0.3.1", Method::Hot);
     let error = host.driver.install(&up).await.unwrap_err();
     assert!(
-        matches!(&error, DriverError::Failed { reason, .. } if reason.contains("cannot_migrate")),
+        matches!(&error, DriverError::Failed { reason, .. } if reason.text.contains("cannot_migrate")),
         "{error}"
     );
 

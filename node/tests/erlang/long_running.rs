@@ -107,7 +107,10 @@ async fn a_process_that_did_not_suspend_is_named_and_fails_verification() {
     host.get("/unstall").unwrap();
     let refused = host.driver.verify(&up).await.unwrap_err();
     let DriverError::Failed { reason, .. } = &refused else { panic!("{refused:?}") };
-    assert!(reason.contains("did not suspend in time") && reason.contains("shop_counter"), "{reason}");
+    assert!(
+        reason.text.contains("did not suspend in time") && reason.text.contains("shop_counter"),
+        "{reason}"
+    );
 }
 
 /// How many busy sessions are alive.

@@ -1,6 +1,6 @@
 //! Parses `.env` files. Nothing is expanded, because passwords contain `$`. Errors never quote a value.
 
-use anyhow::{Context as _, bail, ensure};
+use relupd_core::{Message, bail, ensure, message};
 use std::collections::BTreeMap;
 
 #[derive(Debug)]
@@ -26,7 +26,7 @@ pub(super) fn parse(text: &str) -> anyhow::Result<BTreeMap<String, Variable>> {
             rest = line(rest).1;
         } else {
             let (name, variable, after) =
-                assignment(rest, number).with_context(|| format!("line {number}"))?;
+                assignment(rest, number).map_err(|error| error.context(format!("line {number}")))?;
             variables.insert(name.to_owned(), variable);
             rest = after;
         }
@@ -47,29 +47,31 @@ fn line(text: &str) -> (&str, &str) {
 }
 
 /// Returns the name, the value and the text that follows.
-fn assignment(text: &str, number: usize) -> anyhow::Result<(&str, Variable, &str)> {
-    let end = line(text).0.find('=').context(
-        "expected NAME=VALUE; hint: remove shell commands, and put a value that has several lines in quotes",
-    )?;
+fn assignment(text: &str, number: usize) -> Result<(&str, Variable, &str), Message> {
+    let end = line(text).0.find('=').ok_or_else(|| message!(
+        "expected NAME=VALUE"; hint: "remove shell commands, and put a value that has several lines in quotes"
+    ))?;
     let name = match text[..end].split_whitespace().collect::<Vec<_>>()[..] {
         [name] | ["export", name] if is_name(name) => name,
         _ => bail!(
-            "invalid name before `=`; hint: use only A-Z a-z 0-9 _, and put a value that has several lines in quotes"
+            "invalid name before `=`";
+            hint: "use only A-Z a-z 0-9 _, and put a value that has several lines in quotes"
         ),
     };
     let text = &text[end + 1..];
     ensure!(
         !is_encoded_data(name, line(text).0),
-        "expected NAME=VALUE, but this looks like part of a key; hint: put a value that has several lines in quotes"
+        "expected NAME=VALUE, but this looks like part of a key";
+        hint: "put a value that has several lines in quotes"
     );
     let start = text.trim_start_matches([' ', '\t']);
     let (value, written, after) = match start.chars().next() {
         Some(quote @ ('"' | '\'' | '`')) => {
             let (value, after) =
-                quoted(&start[1..], quote).with_context(|| format!("the quote of {name} is not closed"))?;
+                quoted(&start[1..], quote).ok_or_else(|| format!("the quote of {name} is not closed"))?;
             (value, &start[..start.len() - after.len()], after)
         }
-        Some('“' | '‘' | '„') => bail!("{name} starts with a typographic quote; hint: use \" or '"),
+        Some('“' | '‘' | '„') => bail!("{name} starts with a typographic quote"; hint: "use \" or '"),
         _ => {
             let (value, after) = line(text);
             let comment = [" #", "\t#"].iter().filter_map(|start| value.find(start)).min();
@@ -84,7 +86,8 @@ fn assignment(text: &str, number: usize) -> anyhow::Result<(&str, Variable, &str
     let is_command = !is_complete && whole.starts_with("\"$(") && whole.contains(")\"");
     ensure!(
         is_complete || is_command,
-        "text follows the closing quote of {name}; hint: use the other kind of quotes"
+        "text follows the closing quote of {name}";
+        hint: "use the other kind of quotes"
     );
     let written = if is_command { "\"$(command)\"" } else { written };
     Ok((name, Variable { value, written: written.to_owned(), line: number }, after))

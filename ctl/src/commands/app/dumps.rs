@@ -1,10 +1,11 @@
 //! `relupctl app dumps`.
 
 use crate::connection::{Session, answer};
+use crate::error::Context as _;
 use crate::human;
 use crate::output::table;
-use anyhow::{Context as _, bail};
 use clap::Args;
+use relupd_core::bail;
 use relupd_proto::api::v1;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -29,16 +30,16 @@ pub(super) async fn run(arguments: Arguments, session: &Session) -> anyhow::Resu
     let Arguments { app, node, fetch, to } = arguments;
     let request = v1::ListDumpsRequest { app: app.clone(), node: node.unwrap_or_default() };
     let list = answer(session.apps().list_dumps(request).await)?;
-    session.format.hint_unanswered(&list.unanswered);
+    session.format.note_unanswered(&list.unanswered);
     let Some(name) = fetch else { return session.format.print(&list, |list| dumps_text(&app, list)) };
     let dump = match list.dumps.iter().filter(|dump| dump.name == name).collect::<Vec<_>>()[..] {
         [dump] => dump,
-        [] => bail!("dump {name:?} not found; hint: list the dumps with `relupctl app dumps {app}`"),
-        _ => bail!("several nodes have a dump named {name}; hint: choose one with --node"),
+        [] => bail!("dump {name:?} not found"; hint: "list the dumps with `relupctl app dumps {app}`"),
+        _ => bail!("several nodes have a dump named {name}"; hint: "choose one with --node"),
     };
     let to = to.unwrap_or_else(|| format!("{app}-{}-{name}.dump", dump.node_name).replace('/', "_").into());
     if to.exists() {
-        bail!("{} already exists; hint: choose another file with --to", to.display());
+        bail!("{} already exists", to.display(); hint: "choose another file with --to");
     }
     download(session, app, dump, &to).await?;
     session.format.print(dump, |dump| format!("wrote {} ({})", to.display(), human::size(dump.size)))

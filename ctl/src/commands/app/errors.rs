@@ -5,6 +5,7 @@ use crate::human;
 use crate::output::table;
 use clap::Args;
 use jiff::Timestamp;
+use relupd_core::Message;
 use relupd_proto::api::v1;
 
 #[derive(Debug, Args)]
@@ -21,7 +22,9 @@ pub(super) async fn run(Arguments { app, node }: Arguments, session: &Session) -
     let list = answer(session.apps().list_errors(request).await)?;
     session.format.print(&list, |list| errors_text(&app, list, human::now(), session.verbose))?;
     for v1::Unanswered { node_name, reason } in &list.unanswered {
-        session.format.hint(&format!("current crashes on {node_name} are unknown: {reason}"));
+        session
+            .format
+            .note(Message::from_line(reason).context(format!("current crashes on {node_name} are unknown")));
     }
     Ok(())
 }

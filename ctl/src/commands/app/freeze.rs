@@ -1,6 +1,7 @@
 //! `relupctl app freeze` and `unfreeze`.
 
 use crate::connection::{Session, answer, present};
+use relupd_core::message;
 use relupd_proto::api::v1;
 
 /// An empty reason ends the freeze.
@@ -11,9 +12,9 @@ pub(super) async fn set(session: &Session, app: String, reason: String) -> anyho
         None => format!("app {} is not frozen", app.name),
     })?;
     if app.freeze.is_some() && !app.rollout.is_empty() {
-        session.format.hint(&format!(
-            "rollout {0} continues; hint: to stop it, run `relupctl rollout abort {0}`",
-            app.rollout
+        session.format.note(message!(
+            "rollout {0} continues", app.rollout;
+            hint: "to stop it, run `relupctl rollout abort {0}`", app.rollout
         ));
     }
     Ok(())

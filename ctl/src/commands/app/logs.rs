@@ -1,10 +1,11 @@
 //! `relupctl app logs`.
 
 use crate::connection::{Session, answer};
+use crate::error::Context as _;
 use crate::exit::ServerError;
 use crate::output::{line, printable};
-use anyhow::{Context as _, bail};
 use clap::Args;
+use relupd_core::Message;
 use relupd_proto::api::v1;
 
 #[derive(Debug, Args)]
@@ -30,11 +31,12 @@ pub(super) async fn run(arguments: Arguments, session: &Session) -> anyhow::Resu
     let (mut errors, mut has_lines) = (Vec::new(), false);
     while let Some(part) = parts.message().await.map_err(ServerError::from).context("log stream failed")? {
         if !part.notice.is_empty() {
-            session.format.hint(&format!("{}: {}", part.node_name, part.notice));
+            session.format.note(format!("{}: {}", part.node_name, part.notice));
         }
         if !part.trouble.is_empty() {
-            session.format.hint(&format!("{}: {}", part.node_name, part.trouble));
-            errors.push(format!("{}: {}", part.node_name, part.trouble));
+            let error = Message::from_line(&part.trouble).context(part.node_name);
+            session.format.note(error.clone());
+            errors.push(error);
             continue;
         }
         has_lines = true;
@@ -48,7 +50,7 @@ pub(super) async fn run(arguments: Arguments, session: &Session) -> anyhow::Resu
         }
     }
     if !has_lines && !errors.is_empty() {
-        bail!("no node returned logs: {}", errors.join("; "));
+        return Err(Message::join(errors, "; ").context("no node returned logs").into());
     }
     Ok(())
 }

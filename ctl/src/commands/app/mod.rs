@@ -19,12 +19,13 @@ use super::rollback::plan_and_start;
 use super::rollout::Override;
 use super::scope::Scope;
 use crate::connection::{Session, answer, present};
+use crate::error::Context as _;
 use crate::exit::Exit;
 use crate::output::{fields, table};
 use crate::project::LOCAL;
 use crate::{files, human};
-use anyhow::{Context as _, bail};
 use clap::Subcommand;
+use relupd_core::bail;
 use relupd_proto::api::v1;
 use serde::Serialize;
 use settings::{change_text, diff_hints, diff_text, history_text};
@@ -249,7 +250,7 @@ pub(super) async fn run(command: DaemonCommand, scope: &Scope) -> anyhow::Result
         DaemonCommand::Diff { app } => {
             let diff = answer(apps.diff_app(v1::DiffAppRequest { name: app }).await)?;
             session.format.print(&diff, diff_text)?;
-            diff_hints(&diff).iter().for_each(|hint| session.format.hint(hint));
+            diff_hints(&diff).into_iter().for_each(|hint| session.format.note(hint));
         }
         DaemonCommand::Logs(arguments) => logs::run(arguments, &session).await?,
         DaemonCommand::Errors(arguments) => errors::run(arguments, &session).await?,
@@ -321,12 +322,12 @@ async fn apply(session: &Session, scope: &Scope, file: &Path) -> anyhow::Result<
             changes.iter().map(|change| format!("\n{}", change_text(change, &app.name))).collect();
         format!("spec applied to app {} ({nodes}){changes}", app.name)
     })?;
-    unheeded.iter().for_each(|note| session.format.hint(&format!("note: {note}")));
+    unheeded.iter().for_each(|note| session.format.note(format!("note: {note}")));
     let AppliedSpec { app, .. } = applied;
     if app.current.is_empty() {
         session
             .format
-            .hint(&format!("push a release, then deploy it with `relupctl plan {} VERSION`", app.name));
+            .note(format!("push a release, then deploy it with `relupctl plan {} VERSION`", app.name));
     }
     Ok(())
 }
@@ -343,7 +344,7 @@ async fn remove(session: &Session, app: String, purge: bool, yes: bool) -> anyho
         nodes => format!("app {app} is being removed; still waiting for {}", nodes.join(", ")),
     })?;
     if !removed.remaining.is_empty() {
-        session.format.hint(&format!("check the progress with `relupctl app show {app}`"));
+        session.format.note(format!("check the progress with `relupctl app show {app}`"));
     }
     Ok(())
 }
@@ -352,7 +353,7 @@ fn print_request(session: &Session, app: &v1::App, action: &str) -> anyhow::Resu
     session.format.print(app, |app| {
         format!("{action} of app {} requested on {}", app.name, human::count(app.instances.len(), "node"))
     })?;
-    session.format.hint(&format!("check the result with `relupctl app show {}`", app.name));
+    session.format.note(format!("check the result with `relupctl app show {}`", app.name));
     Ok(())
 }
 

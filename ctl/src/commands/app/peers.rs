@@ -11,7 +11,7 @@ const MAX_NAMES: usize = 4;
 pub(super) async fn run(app: String, session: &Session) -> anyhow::Result<()> {
     let list = answer(session.apps().list_peers(v1::ListPeersRequest { app: app.clone() }).await)?;
     session.format.print(&list, |list| peers_text(&app, list))?;
-    session.format.hint_unanswered(&list.unanswered);
+    session.format.note_unanswered(&list.unanswered);
     Ok(())
 }
 

@@ -33,7 +33,7 @@ pub(super) async fn run(arguments: Arguments, session: &Session) -> anyhow::Resu
         OutputFormat::Json => output::line(&serde_json::to_string_pretty(&reply)?)?,
         OutputFormat::Table => reply.answers.iter().try_for_each(|answer| print(answer, all, quiet))?,
     }
-    session.format.hint_unanswered(&reply.unanswered);
+    session.format.note_unanswered(&reply.unanswered);
     let all_ok = reply.unanswered.is_empty() && reply.answers.iter().all(|answer| !answer.failed);
     Ok(if all_ok { Exit::Done } else { Exit::Incomplete })
 }

@@ -4,13 +4,14 @@ use super::dotenv::{self, Variable};
 use super::reference;
 use crate::commands::hidden::hidden_line;
 use crate::connection::{Session, answer, present};
+use crate::error::Context as _;
 use crate::output::table;
 use crate::project::git::Git;
 use crate::{files, human};
-use anyhow::{Context as _, bail, ensure};
 use clap::Subcommand;
 use jiff::Timestamp;
 use relupd_core::spec::check_secret;
+use relupd_core::{bail, ensure, message};
 use relupd_proto::api::v1;
 use relupd_release::saved::read_at_most;
 use serde::Serialize;
@@ -76,13 +77,13 @@ pub(super) async fn run(command: Command, session: &Session, own: Option<String>
         Command::Set { app, name, from } => {
             if from.is_some_and(|from| from != "-") {
                 bail!(
-                    "secret not set: command lines are visible to every user on this host; hint: provide the \
-                     value on stdin, and rotate the secret if you just typed its real value"
+                    "secret not set: command lines are visible to every user on this host";
+                    hint: "provide the value on stdin, and rotate the secret if you just typed its real value"
                 );
             }
             let value = value().await?;
             if value.ends_with(b" ") || value.ends_with(b"\t") {
-                session.format.hint("note: the value ends with whitespace, which is kept");
+                session.format.note("note: the value ends with whitespace, which is kept");
             }
             let request = v1::SetSecretRequest { app: app.clone(), name, value };
             let v1::SetSecretResponse { secret, unchanged } = answer(apps.set_secret(request).await)?;
@@ -91,7 +92,7 @@ pub(super) async fn run(command: Command, session: &Session, own: Option<String>
                 let how = if *unchanged { "unchanged" } else { "set" };
                 format!("secret {} {how} for app {app}", secret.name)
             })?;
-            session.format.hint(&hint(&set.secret));
+            session.format.note(hint(&set.secret));
         }
         Command::Import { app, file } => import(session, &app, &file).await?,
         Command::List { app } => {
@@ -102,7 +103,7 @@ pub(super) async fn run(command: Command, session: &Session, own: Option<String>
             let request = v1::RemoveSecretRequest { app: app.clone(), name: name.clone() };
             let removed = answer(apps.remove_secret(request).await)?;
             session.format.print(&removed, |_| format!("secret {name} removed from app {app}"))?;
-            session.format.hint("instances keep the value until the next rollout; a rollback can restore it");
+            session.format.note("instances keep the value until the next rollout; a rollback can restore it");
         }
     }
     Ok(())
@@ -117,7 +118,7 @@ async fn check_app(session: &Session, app: &str, own: Option<String>) -> anyhow:
                 own == app,
                 "no secret was set: app {app} does not exist, and this project's app is {own}"
             ),
-            None => session.format.hint(&format!("note: app {app} does not exist yet")),
+            None => session.format.note(format!("note: app {app} does not exist yet")),
         }
     }
     Ok(())
@@ -138,7 +139,7 @@ async fn import(session: &Session, app: &str, file: &Path) -> anyhow::Result<()>
     let mut all = Vec::new();
     for (name, Variable { value, written, line }) in variables {
         if reference::differs_in_shell(&written) {
-            session.format.hint(&format!(
+            session.format.note(format!(
                 "note: a shell would read {name} on line {line} differently; nothing in it is expanded or run"
             ));
         }
@@ -152,11 +153,9 @@ async fn import(session: &Session, app: &str, file: &Path) -> anyhow::Result<()>
         format!("secret {} {} for app {app}\n", secret.name, if *unchanged { "unchanged" } else { "set" })
     };
     session.format.print(&all, |all| all.iter().map(line).collect())?;
-    empty.iter().for_each(|(name, _)| session.format.hint(&format!("skipped {name}, which is empty")));
+    empty.iter().for_each(|(name, _)| session.format.note(format!("skipped {name}, which is empty")));
     if file != Path::new("-") && Git::would_commit(file) {
-        session
-            .format
-            .hint(&format!("warning: git does not ignore {}; add it to .gitignore", file.display()));
+        session.format.note(format!("warning: git does not ignore {}; add it to .gitignore", file.display()));
     }
     Ok(())
 }
@@ -169,9 +168,10 @@ fn refuse_references(app: &str, variables: &[(String, Variable)]) -> anyhow::Res
     found.sort();
     ensure!(
         found.is_empty(),
-        "{}; hint: pipe the real values in, as in `op inject -i FILE | relupctl app secret import {app} -`, or one at a \
-         time, as in `COMMAND | relupctl app secret set {app} NAME`; if this text is the secret itself, put it in single quotes",
-        Vec::from_iter(found.iter().map(|(_, text)| text.as_str())).join("; ")
+        "{}", Vec::from_iter(found.iter().map(|(_, text)| text.as_str())).join("; ");
+        hint: "pipe the real values in, as in `op inject -i FILE | relupctl app secret import {app} -`, or \
+         one at a time, as in `COMMAND | relupctl app secret set {app} NAME`; if this text is the secret \
+         itself, put it in single quotes"
     );
     Ok(())
 }
@@ -187,12 +187,13 @@ async fn value() -> anyhow::Result<Vec<u8>> {
     if io::stdin().is_terminal() {
         ensure!(
             io::stderr().is_terminal(),
-            "cannot prompt for the value: stderr is not a terminal; hint: pipe the value into the command"
+            "cannot prompt for the value: stderr is not a terminal";
+            hint: "pipe the value into the command"
         );
         let line = hidden_line("Value (one line, hidden): ").await.context("secret not set")?;
-        return line.map(Vec::from).context(
-            "secret not set: the value does not fit on one line; hint: read it from a file with `< FILE`",
-        );
+        return line.map(Vec::from).context(message!(
+            "secret not set: the value does not fit on one line"; hint: "read it from a file with `< FILE`"
+        ));
     }
     let read = read_at_most(io::stdin(), files::MAX_TEXT_MIB).context("cannot read the value from stdin")?;
     Ok(piped_value(&read).to_vec())

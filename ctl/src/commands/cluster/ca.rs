@@ -5,8 +5,8 @@ use crate::commands::confirm::confirmed;
 use crate::connection::{Remote, Session, answer, present};
 use crate::exit::{Exit, ServerError};
 use crate::output::{OutputFormat, fields};
-use anyhow::ensure;
 use relupd_core::ids::Digest;
+use relupd_core::{ensure, message};
 use relupd_proto::api::v1;
 use serde::Serialize;
 use std::time::Duration;
@@ -56,7 +56,7 @@ async fn get(session: &Session) -> anyhow::Result<v1::Authority> {
 pub(super) async fn show(session: &Session) -> anyhow::Result<()> {
     let authority = get(session).await?;
     session.format.print(&authority, text)?;
-    hints(&authority).iter().for_each(|hint| session.format.hint(hint));
+    hints(&authority).into_iter().for_each(|hint| session.format.note(hint));
     Ok(())
 }
 
@@ -80,13 +80,14 @@ pub(super) async fn rotate(args: RotateArgs, mut session: Session) -> anyhow::Re
         if let Some(replaced) = replaced.filter(|_| format == OutputFormat::Json) {
             format.print(&replaced, |_| String::new())?;
         }
-        format.hint("\nthe rotation continues; hint: follow it with `relupctl cluster rotate-ca`");
+        format
+            .note(message!("\nthe rotation continues"; hint: "follow it with `relupctl cluster rotate-ca`"));
         return followed.map(|_| Exit::InProgress);
     };
     let rotated = Rotated { authority, replaced };
     format.print(&rotated, |rotated| format!("the old CA is retired\n{}", text(&rotated.authority)))?;
-    hints(&rotated.authority).iter().for_each(|hint| format.hint(hint));
-    format.hint("next: run `relupctl cluster backup FILE` on a voter, and destroy the earlier backups");
+    hints(&rotated.authority).into_iter().for_each(|hint| format.note(hint));
+    format.note("next: run `relupctl cluster backup FILE` on a voter, and destroy the earlier backups");
     Ok(Exit::Done)
 }
 
@@ -111,19 +112,20 @@ async fn follow(session: &mut Session, skips_operators: bool) -> anyhow::Result<
                         .map_or(authority.steps.len(), |rotation| rotation.step as usize)
                 {
                     (shown, polls, reported) = (shown + 1, 0, String::new());
-                    session.format.hint(&step_text(&authority, shown));
+                    session.format.note(step_text(&authority, shown));
                 }
                 let Some(rotation) = &authority.rotation else { return Ok(authority) };
                 if skips_operators && !rotation.waiting_for_operators.is_empty() {
                     answer(session.authority().skip_operators(v1::SkipOperatorsRequest {}).await)?;
                 }
                 let lines = awaited(rotation).map(|whom| format!("waiting for {whom}")).into_iter();
-                Vec::from_iter(lines.chain(hints(&authority)).chain(warning)).join("\n")
+                Vec::from_iter(lines.chain(hints(&authority)).chain(warning.map(|warning| warning.lines(""))))
+                    .join("\n")
             }
         };
         polls += 1;
         if polls > PATIENT_POLLS && news != reported {
-            session.format.hint(&news);
+            session.format.note(news.as_str());
             reported = news;
         }
         sleep(POLL).await;
@@ -192,7 +194,7 @@ pub(super) async fn rejoin_host(session: &Session, ca: Option<Digest>) -> anyhow
         .to_owned()
     })?;
     if !rejoined.confirmed {
-        session.format.hint("hint: start relupd on the other voters, and check `relupctl status`");
+        session.format.note("hint: start relupd on the other voters, and check `relupctl status`");
     }
     Ok(if rejoined.confirmed { Exit::Done } else { Exit::InProgress })
 }

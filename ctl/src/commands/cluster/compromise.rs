@@ -3,8 +3,8 @@
 use crate::commands::confirm::confirmed;
 use crate::connection::{Session, Target, answer, present};
 use crate::human;
-use anyhow::{bail, ensure};
 use relupd_core::format::Change;
+use relupd_core::{bail, ensure};
 use relupd_proto::api::v1;
 use std::io::{self, IsTerminal as _};
 
@@ -35,32 +35,34 @@ pub(super) async fn replace(
 ) -> anyhow::Result<v1::ReplaceCaResponse> {
     ensure!(
         matches!(session.target(), Target::Socket(_)),
-        "--now cannot rely on a certificate from the old CA; hint: run it as root on a voter, without an identity or context"
+        "--now cannot rely on a certificate from the old CA";
+        hint: "run it as root on a voter, without an identity or context"
     );
     let asks = args.keep_nodes.is_empty();
     ensure!(
         !asks || (!yes && io::stdin().is_terminal()),
-        "--now must know whom to keep; hint: run it in a terminal without --yes, or pass --keep-nodes and --keep-operators"
+        "--now must know whom to keep";
+        hint: "run it in a terminal without --yes, or pass --keep-nodes and --keep-operators"
     );
     let (nodes, operators) = members(session).await?;
     for (given, all, kind) in
         [(&args.keep_nodes, &nodes, "node"), (&args.keep_operators, &operators, "operator")]
     {
         if let Some(unknown) = given.iter().find(|name| all.iter().all(|member| member.name != **name)) {
-            bail!("{kind} {unknown:?} not found; hint: see `relupctl {kind} list`");
+            bail!("{kind} {unknown:?} not found"; hint: "see `relupctl {kind} list`");
         }
     }
     let choose = |all: Vec<Member>, given: &[String]| {
         let mut kept = Vec::new();
         for Member { name, id, description, must_go } in all {
             if let Some(reason) = must_go {
-                session.format.hint(&format!("remove {description}: {reason}"));
+                session.format.note(format!("remove {description}: {reason}"));
                 continue;
             }
             let keeps =
                 if asks { confirmed(&format!("Keep {description}? [y/N] "))? } else { given.contains(&name) };
             if !asks {
-                session.format.hint(&format!("{} {description}", if keeps { "keep" } else { "remove" }));
+                session.format.note(format!("{} {description}", if keeps { "keep" } else { "remove" }));
             }
             kept.extend(keeps.then_some(id));
         }
@@ -77,7 +79,7 @@ pub(super) async fn replace(
     );
     ensure!(yes || confirmed(&question)?, "cancelled; nothing was changed");
     let replaced = answer(session.authority().replace_ca(request).await)?;
-    session.format.hint(&exposed_text(&replaced.exposed));
+    session.format.note(exposed_text(&replaced.exposed));
     Ok(replaced)
 }
 
@@ -88,14 +90,13 @@ async fn members(session: &Session) -> anyhow::Result<(Vec<Member>, Vec<Member>)
     let needs = Change::Rotation.since();
     ensure!(
         cluster.format >= needs.0.into(),
-        "this needs format {needs}; hint: run `relupctl cluster raise-format` first"
+        "this needs format {needs}";
+        hint: "run `relupctl cluster raise-format` first"
     );
     ensure!(
-        cluster
-            .nodes
-            .iter()
-            .any(|node| node.id == cluster.this_node && node.raft_role() == v1::RaftRole::Voter),
-        "this host is not a voter; hint: run the command on one. If you trust none, shut them down and run `relupctl cluster recover` first"
+        cluster.nodes.iter().any(|node| node.id == cluster.this_node && node.raft_role() == v1::RaftRole::Voter),
+        "this host is not a voter";
+        hint: "run the command on one. If you trust none, shut them down and run `relupctl cluster recover` first"
     );
     let node = |node: v1::Node| Member {
         description: format!(

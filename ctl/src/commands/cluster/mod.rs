@@ -10,13 +10,14 @@ use super::node::nodes_table;
 use super::node::remove::{RemoveArgs, remove};
 use super::scope::Scope;
 use crate::connection::{Session, Target, answer, present};
+use crate::error::Context as _;
 use crate::exit::Exit;
 use crate::output::{fields, with_hints};
 use crate::{files, human};
-use anyhow::{Context as _, bail, ensure};
 use clap::Subcommand;
 use jiff::Timestamp;
 use relupd_core::ids::Digest;
+use relupd_core::{bail, ensure};
 use relupd_proto::api::v1;
 use serde::Serialize;
 use std::fs::File;
@@ -195,7 +196,7 @@ async fn init(session: &Session) -> anyhow::Result<()> {
     })?;
     session
         .format
-        .hint("to add a host, run `relupctl cluster token` here, then `relupctl cluster join TOKEN` on it");
+        .note("to add a host, run `relupctl cluster token` here, then `relupctl cluster join TOKEN` on it");
     Ok(())
 }
 
@@ -205,7 +206,7 @@ async fn token(session: &Session, ttl: Duration) -> anyhow::Result<()> {
     // Print only the token on stdout, so that scripts can capture it.
     session.format.print(&created, |created| created.token.clone())?;
     let expires = human::ago(created.expires_at.as_ref(), human::now());
-    session.format.hint(&format!("this token is valid for one host and expires {expires}"));
+    session.format.note(format!("this token is valid for one host and expires {expires}"));
     Ok(())
 }
 
@@ -241,7 +242,7 @@ async fn recover(session: &Session, lost: Vec<String>, yes: bool) -> anyhow::Res
         [] => "this node is now the only voter".to_owned(),
         removed => format!("this node is now the only voter; removed {}", removed.join(", ")),
     })?;
-    session.format.hint(DAEMON_RESTARTS);
+    session.format.note(DAEMON_RESTARTS);
     Ok(())
 }
 
@@ -289,8 +290,8 @@ async fn restore(session: &Session, path: &Path) -> anyhow::Result<()> {
     session.format.print(&restored, |restored| {
         format!("restored cluster {} with this host as its only node", restored.cluster_id)
     })?;
-    session.format.hint(DAEMON_RESTARTS);
-    session.format.hint(
+    session.format.note(DAEMON_RESTARTS);
+    session.format.note(
         "the backup has no releases: in each app's project, run `relupctl setup HOST` with the new hosts, then `relupctl deploy`",
     );
     Ok(())

@@ -5,6 +5,7 @@
 //! remaining voters would not form a quorum.
 
 use crate::human::or_dash;
+use relupd_core::{Message, message};
 use relupd_proto::quorum::spare_voters;
 
 /// The package to install on every host.
@@ -61,7 +62,7 @@ pub(super) enum UpgradeStep {
     /// Wait for a temporary condition to clear.
     Wait { reason: String },
     /// Give up: waiting would not help.
-    Refuse { reason: String },
+    Refuse { reason: Message },
     /// Every reachable node runs the new version. `silent` lists the nodes that did not respond.
     Done { silent: Vec<String> },
 }
@@ -72,8 +73,9 @@ pub(super) fn next_step(view: &ClusterView, new: &NewRelupd) -> UpgradeStep {
     }
     if let [rollout, ..] = view.rollouts.as_slice() {
         return UpgradeStep::Refuse {
-            reason: format!(
-                "rollout {rollout} is in progress; hint: wait for it to finish, or see `relupctl rollout why {rollout}`"
+            reason: message!(
+                "rollout {rollout} is in progress";
+                hint: "wait for it to finish, or see `relupctl rollout why {rollout}`"
             ),
         };
     }
@@ -98,32 +100,36 @@ fn runs_other(node: &AskedNode, new: &NewRelupd) -> bool {
     node.daemon.as_ref().is_ok_and(|daemon| daemon.version != new.version)
 }
 
-fn reason_to_refuse(view: &ClusterView, new: &NewRelupd) -> Option<String> {
+fn reason_to_refuse(view: &ClusterView, new: &NewRelupd) -> Option<Message> {
     if new.format < view.format {
-        return Some(format!(
+        return Some(message!(
             "relupd {} is too old: it reads format {}, but the cluster uses format {}",
-            new.version, new.format, view.format
+            new.version,
+            new.format,
+            view.format
         ));
     }
     for node in view.nodes.iter().filter(|node| runs_other(node, new)) {
         let Ok(daemon) = &node.daemon else { continue };
         if daemon.architecture.is_empty() {
-            return Some(format!(
-                "relupd {} on {} was not installed from a package; hint: upgrade it manually",
-                daemon.version, node.name
+            return Some(message!(
+                "relupd {} on {} was not installed from a package", daemon.version, node.name;
+                hint: "upgrade it manually"
             ));
         }
         if daemon.architecture != new.architecture {
-            return Some(format!(
+            return Some(message!(
                 "the package is for {}, but {} is {}",
-                new.architecture, node.name, daemon.architecture
+                new.architecture,
+                node.name,
+                daemon.architecture
             ));
         }
         if !daemon.trusted.contains(&new.key) {
-            return Some(format!(
-                "{} does not trust the signing key; hint: export it with `relupctl upgrade key`, then run \
-                 `relupctl upgrade trust KEY.pem` on that host as root",
-                node.name
+            return Some(message!(
+                "{} does not trust the signing key", node.name;
+                hint: "export it with `relupctl upgrade key`, then run `relupctl upgrade trust KEY.pem` on \
+                 that host as root"
             ));
         }
     }
@@ -163,7 +169,7 @@ fn upgrade_voter(view: &ClusterView, new: &NewRelupd, next: &AskedNode) -> Upgra
             .filter_map(|node| Some(format!("{} ({})", node.name, node.daemon.as_ref().err()?)))
             .collect();
         return UpgradeStep::Refuse {
-            reason: format!(
+            reason: message!(
                 "upgrading {} would leave {} of {all} voters, but a quorum needs {needed}; unreachable: {}",
                 next.name,
                 answering - 1,
@@ -277,7 +283,7 @@ mod tests {
 
     fn refusal(view: &ClusterView) -> String {
         match next_step(view, &new_relupd()) {
-            UpgradeStep::Refuse { reason } => reason,
+            UpgradeStep::Refuse { reason } => reason.line(),
             other => panic!("{other:?}"),
         }
     }

@@ -4,10 +4,11 @@
 use super::planner::{self, AskedNode, ClusterView, InstalledRelupd, NewRelupd, UpgradeStep};
 use crate::commands::upgrade::{Signer, SignerArgs};
 use crate::connection::{Session, answer};
+use crate::error::Context as _;
 use crate::exit::Exit;
 use crate::human;
-use anyhow::{Context as _, bail, ensure};
 use clap::Args;
+use relupd_core::{Message, bail, ensure};
 use relupd_proto::api::v1;
 use relupd_release::Digest;
 use relupd_release::package::{self, PackageInfo, Statement};
@@ -71,7 +72,7 @@ pub(super) async fn run(args: UpgradeArgs, mut session: Session) -> anyhow::Resu
             report(&session, step)?;
         }
         return match steps.last() {
-            Some(UpgradeStep::Refuse { reason }) => bail!("{reason}"),
+            Some(UpgradeStep::Refuse { reason }) => Err(reason.clone().into()),
             Some(_) | None => Ok(Exit::Done),
         };
     }
@@ -124,7 +125,7 @@ impl ClusterUpgrade {
             let view = match poll(session).await {
                 Ok(view) => view,
                 Err(error) => {
-                    wait.pause(&format!("{error:#}"), self.timeout).await?;
+                    wait.pause(&crate::exit::message(&error).text, self.timeout).await?;
                     // The connected node may be restarting, so this may pick another one.
                     let _again = session.reconnect().await;
                     continue;
@@ -157,7 +158,7 @@ impl ClusterUpgrade {
                         continue;
                     }
                 }
-                UpgradeStep::Refuse { reason } => bail!("{reason}"),
+                UpgradeStep::Refuse { reason } => return Err(reason.clone().into()),
                 UpgradeStep::Done { silent } => {
                     report(session, &step)?;
                     return Ok(if silent.is_empty() { Exit::Done } else { Exit::InProgress });
@@ -204,9 +205,8 @@ impl ClusterUpgrade {
                 emit(session, "reverted", node, text)?;
                 Ok(Some(Exit::Halted))
             }
-            v1::HostUpgradePhase::Refused => {
-                bail!("{node} refused the package and is unchanged: {}", ended.reason)
-            }
+            v1::HostUpgradePhase::Refused => Err(Message::from_line(&ended.reason))
+                .context(format!("{node} refused the package and is unchanged")),
             v1::HostUpgradePhase::Failed => {
                 let text = format!("{node} needs an operator: {}", ended.reason);
                 emit(session, "failed", node, text)?;
@@ -302,7 +302,7 @@ impl Wait {
         let now = human::now();
         let since = *self.since.get_or_insert(now);
         if (now - since).get_seconds().unsigned_abs() >= timeout.as_secs() {
-            bail!("timed out after {}: {reason}; hint: rerun the command to resume", human::span(timeout));
+            bail!("timed out after {}: {reason}", human::span(timeout); hint: "rerun the command to resume");
         }
         tokio::time::sleep(POLL_INTERVAL).await;
         Ok(())

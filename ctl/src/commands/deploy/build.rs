@@ -5,10 +5,11 @@ use super::step::Step;
 use super::{assets, ignored, remote};
 use crate::commands::release::push::Offer;
 use crate::connection::Session;
+use crate::error::Context as _;
 use crate::project::git::Git;
 use crate::project::tool::{Recipe, Tool, WORK};
 use crate::project::{Project, Selected};
-use anyhow::{Context as _, bail, ensure};
+use relupd_core::{bail, ensure, message};
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
 use tokio::process::Command;
@@ -25,7 +26,9 @@ pub(super) async fn run(
         }
         _ => {
             let (tool, directory) = around.or_else(|error| Tool::around(&std::env::current_dir()?).or(Err(error))).context(
-                "nothing to build; hint: pass a release archive, or set `command` and `archive` in [build]",
+                message!(
+                    "nothing to build"; hint: "pass a release archive, or set `command` and `archive` in [build]"
+                ),
             )?;
             let recipe = tool.recipe(&directory, spec.release.as_str());
             (tool.name(), directory, recipe)
@@ -51,12 +54,13 @@ pub(super) async fn run(
         // A project's own command may commit or pull.
         ensure!(
             build.command.is_some(),
-            "another commit was checked out during the build, so nothing was deployed; hint: deploy again"
+            "another commit was checked out during the build, so nothing was deployed";
+            hint: "deploy again"
         );
         commit = Ok(after);
     }
     if let Err(error) = &commit {
-        session.format.hint(&format!("note: no commit is recorded for this release: {error}"));
+        session.format.note(format!("note: no commit is recorded for this release: {error}"));
     }
     let mut offer = Offer::of_file(output.clone()).await?;
     offer.manifest = assets::without_deleted(&offer.manifest, &offer.asset_lists)?;
@@ -64,7 +68,7 @@ pub(super) async fn run(
         && let Some(note) =
             ignored::note(&directory, &output, &offer.manifest, only_one.metadata()?.modified()?)
     {
-        session.format.hint(&note);
+        session.format.note(note);
     }
     offer.commit = commit.ok();
     Ok(offer)
@@ -86,7 +90,7 @@ fn lock(project: &Path) -> anyhow::Result<File> {
     let file = file.with_context(|| format!("cannot write to {}", work.display()))?;
     match file.try_lock() {
         Err(TryLockError::WouldBlock) => {
-            bail!("another deploy is building this project; hint: wait for it to finish")
+            bail!("another deploy is building this project"; hint: "wait for it to finish")
         }
         // Some network file systems have no locks.
         Ok(()) | Err(TryLockError::Error(_)) => Ok(file),

@@ -4,8 +4,8 @@ use crate::commands::risk::Risk;
 use crate::connection::{Session, answer};
 use crate::human;
 use crate::project::git::{Ancestry, Git};
-use anyhow::bail;
 use relupd_core::ids::AppName;
+use relupd_core::{Message, bail, message};
 use relupd_proto::api::v1;
 
 /// The name under which the cluster starts catch-ups.
@@ -32,8 +32,9 @@ impl Deployed {
         };
         if let Some(v1::App { rollout, .. }) = app.as_ref().filter(|app| !app.rollout.is_empty()) {
             bail!(
-                "rollout {rollout} of {name} is in progress; hint: wait for it with `relupctl rollout watch {rollout}`, \
-                 or stop it with `relupctl rollout abort {rollout}`"
+                "rollout {rollout} of {name} is in progress";
+                hint: "wait for it with `relupctl rollout watch {rollout}`, or stop it with `relupctl \
+                 rollout abort {rollout}`"
             );
         }
         let request = v1::ListRolloutsRequest { app: name.to_string() };
@@ -67,13 +68,13 @@ impl Deployed {
             (Some(app), _, None) => format!("the spec of {} was changed", app.name),
         };
         Some(Risk {
-            what: format!("{change} after this command began, and this deploy may undo that"),
+            what: message!("{change} after this command began, and this deploy may undo that"),
             flags: "--force".to_owned(),
         })
     }
 
     /// Warns if `next` may lack something that is deployed. `caller` is the operator who deploys it.
-    pub(super) fn missing_work(&self, git: Git<'_>, next: &v1::Commit, caller: &str) -> Option<String> {
+    pub(super) fn missing_work(&self, git: Git<'_>, next: &v1::Commit, caller: &str) -> Option<Message> {
         let deployed = self.app.as_ref()?.commit.as_ref()?;
         // The history does not name the node of a caller on a local socket.
         let is_caller =
@@ -82,13 +83,14 @@ impl Deployed {
         let shown = human::commit(deployed);
         match git.ancestry(&deployed.id, &next.id) {
             Ancestry::Ancestor => colleague.filter(|by| deployed.dirty && !by.is_empty()).map(|by| {
-                format!("{by} deployed changes that were not committed, so this may undo them: {shown}")
+                message!("{by} deployed changes that were not committed, so this may undo them: {shown}")
             }),
-            Ancestry::Unrelated => Some(format!(
+            Ancestry::Unrelated => Some(message!(
                 "the deployed commit is not an ancestor of this one, so this may undo it: {shown}"
             )),
-            Ancestry::Unknown => Some(format!(
-                "this checkout lacks the history to tell whether it includes the deployed commit: {shown}; hint: fetch all of it"
+            Ancestry::Unknown => Some(message!(
+                "this checkout lacks the history to tell whether it includes the deployed commit: {shown}";
+                hint: "fetch all of it"
             )),
         }
     }
@@ -122,7 +124,7 @@ mod tests {
             (&before, none.clone(), "shop was removed"),
             (&none, before.clone(), "ci deployed 1"),
         ] {
-            let what = now.change_since(earlier).unwrap().what;
+            let what = now.change_since(earlier).unwrap().what.text;
             assert!(what.starts_with(expected), "{what}");
         }
         assert_eq!(none.change_since(&none), None);
@@ -137,7 +139,7 @@ mod tests {
         let mut now = deployed("1", "r1", "a");
         now.app.as_mut().unwrap().commit = Some(commit.clone());
         let warning = |caller| now.missing_work(Git("/".as_ref()), &commit, caller);
-        assert!(warning("laptop").unwrap().starts_with("ci deployed changes that were not committed"));
+        assert!(warning("laptop").unwrap().text.starts_with("ci deployed changes that were not committed"));
         assert_eq!(warning("ci"), None);
     }
 }

@@ -22,10 +22,12 @@ use super::scope::Scope;
 use super::skip::SkipArgs;
 use super::{plan, rollout};
 use crate::connection::{Session, answer, present};
+use crate::error::Context as _;
 use crate::exit::Exit;
 use crate::project::Selected;
 use crate::project::git::Git;
-use anyhow::{Context as _, anyhow, bail, ensure};
+use relupd_core::{Message, bail, ensure, message};
+
 use clap::Args;
 use deployed::Deployed;
 use relupd_core::format::Change;
@@ -83,7 +85,8 @@ pub(super) async fn run(args: DeployArgs, scope: &Scope) -> anyhow::Result<Exit>
     let selected = scope.select()?;
     ensure!(
         args.yes || args.dry_run || io::stdin().is_terminal(),
-        "cannot ask for confirmation: stdin is not a terminal; hint: pass --yes to deploy, or --dry-run to see the plan"
+        "cannot ask for confirmation: stdin is not a terminal";
+        hint: "pass --yes to deploy, or --dry-run to see the plan"
     );
     let prepared = async {
         let session = scope.connect().await?;
@@ -93,7 +96,7 @@ pub(super) async fn run(args: DeployArgs, scope: &Scope) -> anyhow::Result<Exit>
         // The build tool gets the signal too, and must not be reported as failed.
         biased;
         _ = tokio::signal::ctrl_c() => {
-            scope.global.output.hint("");
+            scope.global.output.note("");
             bail!("interrupted; nothing was deployed")
         }
         prepared = Box::pin(prepared) => prepared?,
@@ -103,19 +106,19 @@ pub(super) async fn run(args: DeployArgs, scope: &Scope) -> anyhow::Result<Exit>
         Next::Start { plan, changes_spec } => {
             let exit = rollout::start(session, plan, true, args.exception.clone()).await?;
             if changes_spec && matches!(exit, Exit::Refused | Exit::Halted) {
-                format.hint("note: the cluster keeps the new spec for the next rollout; fix it or undo it, and deploy again");
+                format.note("note: the cluster keeps the new spec for the next rollout; fix it or undo it, and deploy again");
             }
             exit
         }
         Next::ApplySpec => {
             answer(session.apps().apply_app(v1::ApplyAppRequest { spec: selected.text }).await)?;
-            format.hint("spec applied");
+            format.note("spec applied");
             Exit::Done
         }
         Next::End(exit) => exit,
     };
     if scope.global.target.local {
-        format.hint(&text::local(&selected.spec, exit == Exit::Done && !args.dry_run));
+        format.note(text::local(&selected.spec, exit == Exit::Done && !args.dry_run));
     }
     Ok(exit)
 }
@@ -168,7 +171,12 @@ async fn prepare(
     let warnings = created
         .unheeded
         .into_iter()
-        .chain([cookie, missing_work, reverts, incomplete].into_iter().flatten())
+        .chain(
+            [cookie.map(Message::from), missing_work, reverts.map(Message::from), incomplete]
+                .iter()
+                .flatten()
+                .map(Message::line),
+        )
         .collect();
     let preview = Preview { release, plan: created.plan, changed_keys: created.changed_keys, warnings };
     session.format.print_next(&preview, |preview| text::preview(preview, app, session.verbose))?;
@@ -192,7 +200,8 @@ async fn deployer(session: &Session) -> anyhow::Result<String> {
     let needs = Change::Deploys.since();
     ensure!(
         present(status.cluster)?.format >= needs.0.into(),
-        "deploy needs format {needs}; hint: upgrade relupd on every host, then run `relupctl cluster raise-format`"
+        "deploy needs format {needs}";
+        hint: "upgrade relupd on every host, then run `relupctl cluster raise-format`"
     );
     let caller = answer(session.operators().get_caller(v1::GetCallerRequest {}).await)?;
     if caller.role() == v1::Role::Viewer {
@@ -211,11 +220,13 @@ async fn refuse_early(
 ) -> anyhow::Result<()> {
     if let Some(app) = app.filter(|_| args.exception.reason.is_none()) {
         if let Some(freeze) = app.freeze.clone().filter(|_| !args.dry_run) {
-            bail!("{}", Rejection::Frozen { app: spec.name.clone(), reason: freeze.reason });
+            return Err(
+                Message::of(&Rejection::Frozen { app: spec.name.clone(), reason: freeze.reason }).into()
+            );
         }
         // A window may open during the build.
         if !app.restriction.is_empty() {
-            session.format.hint(&format!("warning: {}", app.restriction));
+            session.format.note(Message::from_line(&app.restriction).context("warning"));
         }
     }
     let mut as_written = spec.clone();
@@ -228,7 +239,7 @@ async fn refuse_early(
 
 /// The method that replaces the spec's for this rollout.
 fn method(args: &DeployArgs, spec: &AppSpec, has_new_cookie: bool) -> anyhow::Result<v1::Method> {
-    let refusal = |remedy| anyhow!("a new cookie needs a restart, so {NOTHING}; hint: {remedy}");
+    let refusal = |remedy| message!("a new cookie needs a restart, so {NOTHING}"; hint: "{remedy}").into();
     match (args, has_new_cookie) {
         (DeployArgs { restart: true, .. }, _) => Ok(v1::Method::Restart),
         (DeployArgs { hot: true, .. }, true) => Err(refusal("remove --hot")),
@@ -252,7 +263,7 @@ async fn decide(args: &DeployArgs, preview: Preview, risks: &[Risk]) -> anyhow::
     let next = match preview.plan {
         Some(plan) if plan::would_be_refused(&plan) && args.hot => {
             bail!(
-                "the checks refuse this deploy; nothing was deployed; hint: remove --hot to allow a restart"
+                "the checks refuse this deploy; nothing was deployed"; hint: "remove --hot to allow a restart"
             )
         }
         Some(plan) if plan::would_be_refused(&plan) => {
@@ -260,7 +271,7 @@ async fn decide(args: &DeployArgs, preview: Preview, risks: &[Risk]) -> anyhow::
         }
         // The cluster lets new settings restart an app even with `method = "hot"`, or they could never change.
         Some(plan) if args.hot && plan.steps.iter().any(restarts) => {
-            bail!("this deploy needs a restart, so nothing was deployed; hint: remove --hot")
+            bail!("this deploy needs a restart, so nothing was deployed"; hint: "remove --hot")
         }
         None if preview.changed_keys.is_empty() => return Ok(Next::End(Exit::Done)),
         _ if args.dry_run => return Ok(Next::End(Exit::Done)),

@@ -1,7 +1,8 @@
 //! Tells the output of a build from that of earlier ones. A command can fail and still exit with 0, as before `| tee`.
 
+use crate::error::Context as _;
 use crate::project::tool::{Recipe, WORK};
-use anyhow::{Context as _, ensure};
+use relupd_core::Message;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
@@ -42,7 +43,10 @@ impl<'b> Before<'b> {
         let mut command = Command::new("sh");
         command.args(["-c", SCRIPT, "sh", step, self.pattern]).arg(argument).current_dir(self.directory);
         let ran = command.output().await.context("cannot run sh")?;
-        ensure!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr).trim());
+        anyhow::ensure!(
+            ran.status.success(),
+            Message::from_line(String::from_utf8_lossy(&ran.stderr).trim())
+        );
         Ok(OsString::from_vec(ran.stdout))
     }
 }

@@ -1,7 +1,7 @@
 //! Checks that the secrets of a spec are set, before anything is built.
 
 use crate::connection::{Session, TargetArgs, answer};
-use anyhow::bail;
+use relupd_core::bail;
 use relupd_core::spec::AppSpec;
 use relupd_proto::api::v1;
 use relupd_release::Digest;
@@ -31,8 +31,8 @@ pub(super) async fn require(session: &Session, spec: &AppSpec, target: &TargetAr
         return Ok(());
     }
     bail!(
-        "these secrets of {app} are not set: {}; hint: run `relupctl app secret import {app} FILE` with a .env file, or \
-         `relupctl app secret set {app} NAME` for each",
-        missing.join(", ")
+        "these secrets of {app} are not set: {}", missing.join(", ");
+        hint: "run `relupctl app secret import {app} FILE` with a .env file, or `relupctl app secret set \
+         {app} NAME` for each"
     )
 }

@@ -1,10 +1,11 @@
 //! The progress and the log of a build.
 
 use crate::connection::Session;
+use crate::error::Context as _;
 use crate::identity;
 use crate::output::{OutputFormat, with_colours};
-use anyhow::{Context as _, bail};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use relupd_core::bail;
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _};
 use std::os::fd::AsFd as _;
@@ -84,6 +85,6 @@ impl Step {
 
     pub(super) fn end(self) {
         self.progress.finish_and_clear();
-        self.format.hint(&format!("{} {:.1}s", self.title, self.progress.elapsed().as_secs_f64()));
+        self.format.note(format!("{} {:.1}s", self.title, self.progress.elapsed().as_secs_f64()));
     }
 }

@@ -60,9 +60,7 @@ pub(super) fn preview(
             vec!["No instance restarts; the new spec takes effect immediately".to_owned()]
         }
         (None, Some(v1::App { name, running: false, .. })) => {
-            vec![with_hints(&format!(
-                "Nothing to do, but {name} is stopped; hint: run `relupctl app start {name}`"
-            ))]
+            vec![format!("Nothing to do, but {name} is stopped\n  hint: run `relupctl app start {name}`")]
         }
         (None, _) => vec!["Nothing to do: this release and spec are deployed".to_owned()],
     };

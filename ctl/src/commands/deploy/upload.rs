@@ -6,9 +6,10 @@ use crate::commands::release::push::{Offer, available_manifest, fetch_files};
 use crate::commands::release::relup::derive_one;
 use crate::commands::risk::{self, Risk};
 use crate::connection::{Session, answer};
+use crate::error::Context as _;
 use crate::human;
-use anyhow::{Context as _, ensure};
 use relupd_core::spec::AppSpec;
+use relupd_core::{ensure, message};
 use relupd_proto::api::v1;
 use relupd_release::Manifest;
 use relupd_release::manifest::{COOKIE, EntryKind, ManifestEntry};
@@ -31,8 +32,8 @@ pub(super) async fn push(
     let name = offer.manifest.name().to_string();
     ensure!(
         name == spec.release.as_str(),
-        "the release is named {name}, but the spec expects {}; hint: set `release = \"{name}\"` in the spec",
-        spec.release
+        "the release is named {name}, but the spec expects {}", spec.release;
+        hint: "set `release = \"{name}\"` in the spec"
     );
     let (mut catalog, current) = (catalog(session, &name).await?, app.map_or("", |app| &app.current));
     let mut base = None;
@@ -48,7 +49,7 @@ pub(super) async fn push(
         let own = cookie::digest(&offer.manifest);
         offer.manifest = cookie::carried_over(cookie_origin, base, &offer.manifest)?;
         if cookie_origin == Origin::Unknown && own != cookie::digest(&offer.manifest) {
-            session.format.hint(
+            session.format.note(
                 "note: the release's cookie looks generated, so the deployed one stays; to change it, deploy from the project",
             );
         }
@@ -139,8 +140,9 @@ pub(super) async fn derive_relups(
             .iter()
             .any(|instance| [&instance.permanent, &instance.settled].contains(&&from.version));
         if runs && from.version != to.version && !covers(to, &from) && !covers(&from, to) {
-            let failed =
-                format!("cannot derive the relup from {}; hint: --restart deploys without one", from.version);
+            let failed = message!(
+                "cannot derive the relup from {}", from.version; hint: "--restart deploys without one"
+            );
             let request = v1::DeriveRelupRequest {
                 name: from.name.clone(),
                 from: from.version.clone(),
@@ -155,7 +157,7 @@ pub(super) async fn derive_relups(
                 let version = &from.version;
                 session
                     .format
-                    .hint(&format!("note: no node has the files of {version}, so there is no relup from it"));
+                    .note(format!("note: no node has the files of {version}, so there is no relup from it"));
                 continue;
             }
             derived.context(failed)?;

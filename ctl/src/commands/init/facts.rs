@@ -1,7 +1,7 @@
 //! What `init` knows about a project.
 
 use crate::project::tool::{Tool, code_of};
-use anyhow::bail;
+use relupd_core::bail;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
@@ -24,11 +24,11 @@ pub(super) fn choose_release<'r>(all: &[&'r str], wanted: Option<&str>) -> anyho
     match (all, wanted) {
         ([only], None) => Ok(only),
         (_, None) => {
-            bail!("the project has several releases; hint: choose one with --release: {}", all.join(", "))
+            bail!("the project has several releases"; hint: "choose one with --release: {}", all.join(", "))
         }
         (_, Some(wanted)) => match all.iter().find(|name| **name == wanted) {
             Some(name) => Ok(name),
-            None => bail!("the project has no release {wanted}; hint: choose from {}", all.join(", ")),
+            None => bail!("the project has no release {wanted}"; hint: "choose from {}", all.join(", ")),
         },
     }
 }

@@ -1,8 +1,9 @@
 //! Inspects a mix project. `mix.exs` is a program, so Elixir evaluates it.
 
 use super::facts::{Facts, choose_release, sources};
+use crate::error::Context as _;
 use crate::project::tool::Tool;
-use anyhow::{Context as _, ensure};
+use relupd_core::{ensure, message};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -14,7 +15,8 @@ pub(super) fn inspect(project: &Path, wanted: Option<&str>) -> anyhow::Result<Fa
         .current_dir(project)
         .env("MIX_ENV", "prod")
         .stdin(Stdio::null());
-    let ran = command.output().context("cannot run elixir to read mix.exs; hint: install Elixir")?;
+    let ran =
+        command.output().context(message!("cannot run elixir to read mix.exs"; hint: "install Elixir"))?;
     ensure!(
         ran.status.success(),
         "cannot read mix.exs:\n{}",
@@ -32,7 +34,8 @@ pub(super) fn inspect(project: &Path, wanted: Option<&str>) -> anyhow::Result<Fa
         (Vec::from_iter(facts("release").into_iter().map(|fact| fact.0)), facts("application"));
     ensure!(
         !releases.is_empty(),
-        "the umbrella defines no release; hint: add `releases: [NAME: [applications: [{}]]]` to project/0 in mix.exs",
+        "the umbrella defines no release";
+        hint: "add `releases: [NAME: [applications: [{}]]]` to project/0 in mix.exs",
         own.iter().map(|(app, _)| format!("{app}: :permanent")).collect::<Vec<_>>().join(", ")
     );
     let release = choose_release(&releases, wanted.or_else(|| facts("default").first().map(|fact| fact.0)))?;

@@ -5,13 +5,14 @@ mod facts;
 mod mix;
 mod rebar3;
 
+use crate::error::Context as _;
 use crate::exit::Exit;
 use crate::output::OutputFormat;
 use crate::project::SPEC_FILE;
 use crate::project::tool::Tool;
-use anyhow::{Context as _, ensure};
 use clap::Args;
 use draft::Draft;
+use relupd_core::{ensure, message};
 use std::fs::File;
 use std::io::Write as _;
 
@@ -24,9 +25,9 @@ pub(crate) struct InitArgs {
 
 pub(super) fn run(args: &InitArgs, format: OutputFormat) -> anyhow::Result<Exit> {
     let (tool, directory) = Tool::around(&std::env::current_dir()?)
-        .context("no project found; hint: run this in a mix or rebar3 project")?;
+        .context(message!("no project found"; hint: "run this in a mix or rebar3 project"))?;
     let path = directory.join(SPEC_FILE);
-    ensure!(!path.exists(), "{} already exists; hint: edit it, or delete it to start again", path.display());
+    ensure!(!path.exists(), "{} already exists", path.display(); hint: "edit it, or delete it to start again");
     let facts = match tool {
         Tool::Mix => mix::inspect(&directory, args.release.as_deref())?,
         Tool::Rebar3 => rebar3::inspect(&directory, args.release.as_deref())?,
@@ -45,6 +46,6 @@ pub(super) fn run(args: &InitArgs, format: OutputFormat) -> anyhow::Result<Exit>
         let wrote = format!("wrote {} for release {}", path.display(), facts.release);
         wrote + &list("the project lacks:", &draft.lacks) + &list("notes:", &draft.notes)
     })?;
-    format.hint("\nnext: try it on this machine with `relupctl deploy --local`, or prepare your hosts with `relupctl setup HOST...`");
+    format.note("\nnext: try it on this machine with `relupctl deploy --local`, or prepare your hosts with `relupctl setup HOST...`");
     Ok(Exit::Done)
 }

@@ -1,9 +1,10 @@
 //! Inspects a rebar3 project, as its profile `prod` builds it.
 
 use super::facts::{Facts, choose_release, sources};
+use crate::error::Context as _;
 use crate::files;
 use crate::project::tool::Tool;
-use anyhow::{Context as _, ensure};
+use relupd_core::ensure;
 use relupd_release::terms::{Term, consult, consult_one};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -29,7 +30,7 @@ pub(super) fn inspect(project: &Path, wanted: Option<&str>) -> anyhow::Result<Fa
         "rebar.config" => format!("{{relx, [{options}]}}"),
         _ => options.replace("}, {", "}. {"),
     };
-    ensure!(!definitions.is_empty(), "{file} defines no release; hint: add `{}.` to it", in_file(example));
+    ensure!(!definitions.is_empty(), "{file} defines no release"; hint: "add `{}.` to it", in_file(example));
     let default = relx.iter().find_map(|option| match option.as_tuple()? {
         [tag, name, ..] if tag.as_atom() == Some("default_release") => name_of(name),
         _ => None,

@@ -4,9 +4,9 @@ use crate::commands::confirm::confirm_quorum_loss;
 use crate::connection::{Session, answer, present};
 use crate::exit::Exit;
 use crate::human;
-use anyhow::bail;
 use clap::Args;
 use jiff::Timestamp;
+use relupd_core::bail;
 use relupd_proto::api::v1;
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
@@ -39,7 +39,7 @@ pub(super) async fn drain(args: DrainArgs, session: &Session) -> anyhow::Result<
     .await?;
     let node = wait_until_drained(present(drained.node)?, session).await?;
     session.format.print(&node, drained_text)?;
-    session.format.hint(&format!("return it to service with `relupctl node undrain {}`", node.name));
+    session.format.note(format!("return it to service with `relupctl node undrain {}`", node.name));
     Ok(if node.drain.is_some_and(|drain| !drain.failed_hooks.is_empty()) {
         Exit::Incomplete
     } else {
@@ -53,15 +53,14 @@ async fn wait_until_drained(mut node: v1::Node, session: &Session) -> anyhow::Re
     while let Some(drain) = node.drain.as_ref().filter(|drain| !drain.waits_for.is_empty()) {
         let waits = drain.waits_for.join(", ");
         if drain.waits_for != reported {
-            session.format.hint(&format!("waiting until {waits}"));
+            session.format.note(format!("waiting until {waits}"));
             reported.clone_from(&drain.waits_for);
         }
         let waited = (human::now() - since).get_seconds().unsigned_abs();
         if session.timeout.is_some_and(|limit| waited >= limit.as_secs()) {
             bail!(
-                "timed out while still draining: do not shut down {} until {waits}; hint: see `relupctl node show {}`",
-                node.name,
-                node.name
+                "timed out while still draining: do not shut down {} until {waits}", node.name;
+                hint: "see `relupctl node show {}`", node.name
             );
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -111,6 +110,6 @@ pub(super) async fn undrain(node: String, session: &Session) -> anyhow::Result<(
     let back = answer(session.nodes().undrain_node(v1::UndrainNodeRequest { node }).await)?;
     let node = present(back.node)?;
     session.format.print(&node, |node| format!("{} is back in service", node.name))?;
-    session.format.hint(&format!("check its progress with `relupctl node show {}`", node.name));
+    session.format.note(format!("check its progress with `relupctl node show {}`", node.name));
     Ok(())
 }

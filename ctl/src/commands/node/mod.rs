@@ -95,7 +95,7 @@ pub(crate) async fn run(command: Command, session: &Session) -> anyhow::Result<E
             let request = v1::RepairNodeRequest { node, app: app.unwrap_or_default() };
             let repaired = present(answer(session.nodes().repair_node(request).await)?.node)?;
             session.format.print(&repaired, |node| format!("repair requested on {}", node.name))?;
-            session.format.hint(&format!("check the result with `relupctl node show {}`", repaired.name));
+            session.format.note(format!("check the result with `relupctl node show {}`", repaired.name));
         }
     }
     Ok(Exit::Done)

@@ -2,7 +2,7 @@
 
 use crate::commands::confirm::{confirm_quorum_loss, confirmed};
 use crate::connection::{Session, answer};
-use anyhow::bail;
+use relupd_core::bail;
 use relupd_proto::api::v1;
 
 #[derive(Debug, clap::Args)]

@@ -7,12 +7,13 @@ mod show;
 mod source;
 
 use crate::connection::{Session, answer, present};
+use crate::error::Context as _;
 use crate::exit::Exit;
 use crate::human;
 use crate::output::table;
-use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
+use relupd_core::message;
 use relupd_proto::api::v1;
 use std::path::PathBuf;
 
@@ -161,15 +162,15 @@ async fn push(session: &Session, args: PushArgs) -> anyhow::Result<()> {
     };
     let (sent, release) = match session.timeout {
         None => pushing.await?,
-        Some(limit) => tokio::time::timeout(limit, pushing).await.with_context(|| {
-            format!("push timed out after {}; hint: rerun the command to resume", human::span(limit))
-        })??,
+        Some(limit) => tokio::time::timeout(limit, pushing).await.with_context(
+            || message!("push timed out after {}", human::span(limit); hint: "rerun the command to resume"),
+        )??,
     };
     session.format.print(&release, |release| {
         let digest = human::digest(&release.manifest, session.verbose);
         format!("pushed {} {} ({digest})", release.name, release.version)
     })?;
-    session.format.hint(&sent);
+    session.format.note(sent);
     Ok(())
 }
 

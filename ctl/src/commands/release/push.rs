@@ -4,10 +4,11 @@
 use super::build_info::Collector;
 use super::source::ReleaseSource;
 use crate::connection::{Session, answer, present};
+use crate::error::Context as _;
 use crate::human;
-use anyhow::Context as _;
 use futures::{StreamExt as _, stream};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use relupd_core::message;
 use relupd_proto::api::v1;
 use relupd_release::Digest;
 use relupd_release::archive::{self, Archive, ArchiveError, Limits, Sink};
@@ -249,7 +250,7 @@ async fn upload(session: &Session, source: ReleaseSource, outgoing: Outgoing) ->
         // The daemon stopped reading; its response has the reason.
         Ok(()) | Err(ArchiveError::Sink { .. }) => answer(uploaded).map(drop)?,
         Err(error) => {
-            return Err(error).context("the archive changed during upload; hint: push again");
+            return Err(error).context(message!("the archive changed during upload"; hint: "push again"));
         }
     }
     Ok(())

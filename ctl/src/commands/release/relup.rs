@@ -8,8 +8,8 @@ use crate::exit::Exit;
 use crate::files::{self, MAX_TEXT_MIB};
 use crate::human;
 use crate::output::OutputFormat;
-use anyhow::bail;
 use clap::Args;
+use relupd_core::{bail, message};
 use relupd_proto::api::v1::{self, Appup, MissingAppup};
 use relupd_release::appup::{self, AppupError};
 use relupd_release::{FormatError, saved};
@@ -52,18 +52,18 @@ pub(super) async fn make_relup(session: &Session, args: RelupArgs) -> anyhow::Re
     let made = make(session, request).await?;
     session.format.print(&made, |made| made_text(made, &args.from, session.verbose))?;
     if made.missing.is_empty() {
-        session.format.hint(&format!(
+        session.format.note(format!(
             "review it with `relupctl release show {}` and `relupctl release diff {} {0}`",
             args.to,
             args.from.first().map_or("OLD", String::as_str)
         ));
         return Ok(Exit::Done);
     }
-    session.format.hint(
-        "no relup was generated\nhint: save each template here as APPLICATION.appup (rebar3: \
-         src/APPLICATION.appup.src), edit it and rerun the command, or pass the files with --appup; with --derive, \
-         no appup is needed",
-    );
+    session.format.note(message!(
+        "no relup was generated";
+        hint: "save each template here as APPLICATION.appup (rebar3: src/APPLICATION.appup.src), edit \
+         it and rerun the command, or pass the files with --appup; with --derive, no appup is needed"
+    ));
     Ok(Exit::Refused)
 }
 
@@ -126,7 +126,7 @@ fn derived_text(derived: &v1::DeriveRelupResponse, verbose: bool) -> String {
 
 fn announce(found: Vec<FoundAppup>, format: OutputFormat) -> impl Iterator<Item = Appup> {
     found.into_iter().map(move |found| {
-        format.hint(&format!("using {} from this project", found.path.display()));
+        format.note(format!("using {} from this project", found.path.display()));
         found.appup
     })
 }
@@ -147,7 +147,7 @@ fn read_appup(path: &Path) -> anyhow::Result<v1::Appup> {
     let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     let application = name.strip_suffix(".appup").or_else(|| name.strip_suffix(".appup.src"));
     let Some(application) = application else {
-        bail!("invalid appup file name {}; hint: name it APPLICATION.appup", path.display());
+        bail!("invalid appup file name {}", path.display(); hint: "name it APPLICATION.appup");
     };
     let content = files::read(path, MAX_TEXT_MIB)?;
     // Accept any encoding that an editor may use. Files that declare Latin-1 are decoded by the daemon.
@@ -220,7 +220,7 @@ fn find_appup(
         let content = files::read(&path, MAX_TEXT_MIB).ok()?;
         let content = saved::text(&content).map_or(content, String::into_bytes);
         if let Some(why) = syntax_error(&content) {
-            format.hint(&format!("ignoring {}: {why}", path.display()));
+            format.note(format!("ignoring {}: {why}", path.display()));
         }
         appup::check(&content, &version).ok()?;
         Some(FoundAppup { path, appup: Appup { application: application.clone(), content } })

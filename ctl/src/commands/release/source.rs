@@ -1,8 +1,9 @@
 //! Turns a release directory into an archive, without the files that do not belong to the release.
 
-use anyhow::Context as _;
+use crate::error::Context as _;
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use relupd_core::message;
 use relupd_release::manifest::MAX_PUSHED_FILE;
 use relupd_release::pointer::StartErl;
 use relupd_release::rel::Rel;
@@ -155,7 +156,7 @@ impl Packer {
         // Opening a named pipe would block.
         if !kind.is_file() && !kind.is_symlink() {
             let what = "is not a regular file, directory or symlink";
-            return Err(io::Error::other(format!("{} {what}; hint: remove it", path.display())));
+            return Err(io::Error::other(message!("{} {what}", path.display(); hint: "remove it")));
         }
         if entry.metadata()?.len() > MAX_PUSHED_FILE {
             let limit = MAX_PUSHED_FILE >> 20;

@@ -5,10 +5,12 @@ use super::shell::Shell;
 use crate::commands::operator::RoleArg;
 use crate::connection::contexts::{self, Contexts, Update};
 use crate::connection::{Remote, Session, Target, answer, present};
+use crate::error::Context as _;
 use crate::identity::{self, Identity};
 use crate::output::OutputFormat;
 use crate::ssh::Host;
-use anyhow::{Context as _, anyhow, ensure};
+use relupd_core::{ensure, message};
+
 use relupd_proto::api::v1;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -31,17 +33,16 @@ impl Access {
         let context = named.or_else(|| contexts.default_name().map(str::to_owned));
         ensure!(
             context.is_some() || contexts.names().is_empty(),
-            "there is no default context; hint: pass --context with one of {}, or with a new name",
-            contexts.names().join(", ")
+            "there is no default context";
+            hint: "pass --context with one of {}, or with a new name", contexts.names().join(", ")
         );
         let context = context.unwrap_or_else(|| "default".to_owned());
         ensure!(!context.trim().is_empty(), "the context's name is empty");
         let remote = contexts.contains(&context).then(|| contexts.remote(&context)).transpose();
         let remote = remote.map_err(|error| {
-            anyhow!(
-                "cannot use context {context}: {}; hint: restore its identity, or delete the context from {} and \
-                 run setup with the cluster's hosts",
-                error.root_cause(),
+            message!(
+                "cannot use context {context}: {}", error.root_cause();
+                hint: "restore its identity, or delete the context from {} and run setup with the cluster's hosts",
                 contexts::path().display()
             )
         })?;
@@ -85,9 +86,9 @@ impl Access {
             }
         };
         let signed = shell.relupctl(&arguments, &request).await.with_context(|| {
-            format!(
-                "cannot create your identity on {}; hint: it needs relupd {version} or newer, and a quorum",
-                member.host
+            message!(
+                "cannot create your identity on {}", member.host;
+                hint: "it needs relupd {version} or newer, and a quorum"
             )
         })?;
         let identity =

@@ -2,6 +2,7 @@
 
 use super::facts::AppFacts;
 use relupd_core::spec::{AppSpec, DriverKind, HostSetup, ListenBy, ServiceKind};
+use relupd_core::{Message, message};
 
 /// Debian gives lower IDs to system accounts.
 const FIRST_LOGIN_UID: u32 = 1000;
@@ -41,27 +42,27 @@ pub(super) fn is_usual(spec: &AppSpec) -> bool {
 }
 
 /// Why the app must not get the user of its own name on this host.
-pub(super) fn login_account(spec: &AppSpec, host: &AppFacts) -> Option<String> {
+pub(super) fn login_account(spec: &AppSpec, host: &AppFacts) -> Option<Message> {
     let names_user = arguments(spec, host)?
         .iter()
         .take_while(|word| *word != "--")
         .any(|word| word.starts_with("--user=") || word.starts_with("--unit="));
     let name = spec.name.as_str();
     (!names_user && host.namesake.is_some_and(|uid| uid >= FIRST_LOGIN_UID)).then(|| {
-        format!(
-            "app {name} would run as the login account {name}, with its files and rights; hint: set `user` in the \
-             spec to a new name, or to {name:?} if you want that account"
+        message!(
+            "app {name} would run as the login account {name}, with its files and rights";
+            hint: "set `user` in the spec to a new name, or to {name:?} if you want that account"
         )
     })
 }
 
 /// A redirect changes the host's firewall, so the user runs that command.
-pub(super) fn redirect_note(spec: &AppSpec) -> Option<String> {
+pub(super) fn redirect_note(spec: &AppSpec) -> Option<Message> {
     let listen = spec.listen.as_ref().filter(|listen| listen.by == ListenBy::Redirect)?;
     let (name, address, [a, b]) = (&spec.name, &listen.address, listen.ports);
-    Some(format!(
-        "the spec's redirect needs firewall rules, which setup does not add; hint: run \
-         `relupctl app setup {name} --listen {address} --redirect-to {a},{b}` once on each host"
+    Some(message!(
+        "the spec's redirect needs firewall rules, which setup does not add";
+        hint: "run `relupctl app setup {name} --listen {address} --redirect-to {a},{b}` once on each host"
     ))
 }
 

@@ -7,12 +7,13 @@ use super::package::Package;
 use super::plan::{Failure, Node, Plan};
 use super::shell::Shell;
 use crate::commands::operator::RoleArg;
+use crate::error::Context as _;
 use crate::exit;
 use crate::output::OutputFormat;
 use crate::ssh::Host;
-use anyhow::{Context as _, ensure};
 use futures::{StreamExt as _, stream};
 use rcgen::KeyPair;
+use relupd_core::{ensure, message};
 use std::collections::BTreeMap;
 
 /// Uploads share the user's link.
@@ -95,7 +96,7 @@ impl Work {
         for node in missing
             .with_context(|| format!("the hosts are set up, but context {} does not work", access.context))?
         {
-            let error = "the cluster does not report it alive; hint: run `relupctl status` on it".to_owned();
+            let error = message!("the cluster does not report it alive"; hint: "run `relupctl status` on it");
             failures.push(Failure { host: node.host.clone(), error });
         }
         Ok(status.cluster_id)
@@ -107,23 +108,24 @@ impl Work {
                 .shell(node)
                 .run(include_str!("scripts/install.sh"), &[&bytes.len().to_string()], bytes)
                 .await;
-            let missing = installed.context(
-                "cannot install the package; hint: check its free space, and that apt-get works there",
-            )?;
+            let missing = installed.context(message!(
+                "cannot install the package"; hint: "check its free space, and that apt-get works there"
+            ))?;
             self.report(node, &format!("installed relupd {version}"));
             if !missing.trim().is_empty() {
-                self.format.hint(&format!(
-                    "warning: {}: cannot install {}; hint: deploy windows need tzdata, and HTTPS needs ca-certificates, \
-                     so install them there with apt-get",
-                    node.host,
-                    missing.trim()
+                self.format.note(message!(
+                    "warning: {}: cannot install {}", node.host, missing.trim();
+                    hint: "deploy windows need tzdata, and HTTPS needs ca-certificates, so install them \
+                     there with apt-get"
                 ));
             }
         }
         if node.joins {
             let status =
                 self.shell(node).run(include_str!("scripts/start.sh"), &[&node.configuration], &[]).await;
-            let status = status.context("cannot start relupd; hint: see `journalctl -u relupd` there")?;
+            let status = status.context(message!(
+                "cannot start relupd"; hint: "see `journalctl -u relupd` there"
+            ))?;
             // Its configuration may name another state directory, or a join token.
             let Status { cluster_id, .. } = serde_json::from_str(&status)?;
             ensure!(
@@ -192,7 +194,7 @@ async fn on_each(
     for (node, result) in nodes.into_iter().zip(results) {
         match result {
             Ok(()) => succeeded.push(node),
-            Err(error) => failures.push(Failure { host: node.host, error: exit::text(&error) }),
+            Err(error) => failures.push(Failure { host: node.host, error: exit::message(&error) }),
         }
     }
     succeeded

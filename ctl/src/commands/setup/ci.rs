@@ -1,9 +1,10 @@
 //! The ssh account for CI, which can only forward to the API.
 
 use super::shell::Shell;
+use crate::error::Context as _;
 use crate::files;
-use anyhow::{Context as _, ensure};
 use data_encoding::BASE64;
+use relupd_core::{ensure, message};
 use std::path::Path;
 
 pub(super) const USER: &str = "relupd-tunnel";
@@ -14,7 +15,9 @@ const RELOAD: &str = include_str!("scripts/reload-sshd.sh");
 /// Returns the keys without their comments.
 pub(super) fn read_keys(path: &Path) -> anyhow::Result<String> {
     keys(&files::read_text(path)?).with_context(|| {
-        format!("cannot use {}; hint: pass the .pub file that `ssh-keygen -t ed25519` writes", path.display())
+        message!(
+            "cannot use {}", path.display(); hint: "pass the .pub file that `ssh-keygen -t ed25519` writes"
+        )
     })
 }
 

@@ -1,10 +1,11 @@
 //! What inspecting a host finds, and whether relupd can run there.
 
+use crate::error::Context as _;
 use crate::human;
-use anyhow::{Context as _, bail, ensure};
 use ipnet::IpNet;
 use jiff::Timestamp;
 use relupd_core::spec::{self, AppSpec, HostSetup};
+use relupd_core::{bail, ensure, message};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -99,13 +100,14 @@ impl Facts {
         let hostname = fact("hostname");
         let configured =
             optional("configuration").map(|text| configured(text, hostname, &addresses)).transpose();
-        let configured =
-            configured.context("cannot use /etc/relupd/relupd.toml; hint: correct it, or delete it")?;
+        let configured = configured.context(message!(
+            "cannot use /etc/relupd/relupd.toml"; hint: "correct it, or delete it"
+        ))?;
         let status = optional("status").map(serde_json::from_str).transpose().context("unexpected status")?;
         ensure!(
             status.is_some() || optional("identity").is_none(),
-            "it has the state of a cluster, but relupd does not report its status; \
-             hint: run `systemctl start relupd` and `relupctl status` there"
+            "it has the state of a cluster, but relupd does not report its status";
+            hint: "run `systemctl start relupd` and `relupctl status` there"
         );
         let operators = serde_json::from_str::<Vec<Named>>(fact("operators")).ok();
         Ok(Self {
@@ -179,19 +181,21 @@ fn apps(json: &str) -> Option<Vec<AppSpec>> {
 
 fn check_system(system: &str, architecture: &str, systemd: Option<&str>) -> anyhow::Result<()> {
     let hint = "use Debian 12 or newer";
-    ensure!(!architecture.is_empty(), "it runs {system}, which has no Debian packages; hint: {hint}");
+    ensure!(!architecture.is_empty(), "it runs {system}, which has no Debian packages"; hint: "{hint}");
     ensure!(
         ["amd64", "arm64"].contains(&architecture),
-        "its architecture is {architecture}; hint: use amd64 or arm64"
+        "its architecture is {architecture}";
+        hint: "use amd64 or arm64"
     );
     let Some(systemd) = systemd else {
-        bail!("it runs {system} without systemd; hint: boot it with systemd")
+        bail!("it runs {system} without systemd"; hint: "boot it with systemd")
     };
     let version: u32 =
         systemd.split_whitespace().nth(1).and_then(|word| word.parse().ok()).unwrap_or_default();
     ensure!(
         version >= OLDEST_SYSTEMD,
-        "it runs {system} with systemd {version}, but relupd needs {OLDEST_SYSTEMD}; hint: {hint}"
+        "it runs {system} with systemd {version}, but relupd needs {OLDEST_SYSTEMD}";
+        hint: "{hint}"
     );
     Ok(())
 }
@@ -201,10 +205,9 @@ fn clock_offset(clock: &str, now: Timestamp) -> anyhow::Result<Duration> {
     let offset = Duration::from_secs(seconds.abs_diff(now.as_second()));
     ensure!(
         offset <= MAX_CLOCK_OFFSET,
-        "its clock is {} {} this machine's, so certificates would be refused; \
-         hint: run `timedatectl set-ntp true` on the machine that is wrong",
-        human::span(offset),
-        if seconds > now.as_second() { "ahead of" } else { "behind" }
+        "its clock is {} {} this machine's, so certificates would be refused",
+        human::span(offset), if seconds > now.as_second() { "ahead of" } else { "behind" };
+        hint: "run `timedatectl set-ntp true` on the machine that is wrong"
     );
     Ok(offset)
 }
@@ -224,8 +227,9 @@ fn addresses(json: &str, arrival: Option<IpAddr>) -> anyhow::Result<Vec<Address>
         prefixlen: u8,
         temporary: bool,
     }
-    let interfaces: Vec<Interface> =
-        serde_json::from_str(json).ok().context("cannot list its addresses; hint: install iproute2")?;
+    let interfaces: Vec<Interface> = serde_json::from_str(json).ok().context(message!(
+        "cannot list its addresses"; hint: "install iproute2"
+    ))?;
     let mut all = Vec::new();
     for Interface { ifname, addr_info } in interfaces {
         let is_outward = arrival.is_some() && addr_info.iter().any(|info| info.local == arrival);

@@ -22,7 +22,8 @@ use crate::human;
 use crate::output::OutputFormat;
 use crate::ssh::Host;
 use access::Access;
-use anyhow::{anyhow, ensure};
+use relupd_core::{ensure, message};
+
 use apply::Work;
 use clap::Args;
 use ipnet::IpNet;
@@ -69,8 +70,8 @@ pub(super) async fn run(args: SetupArgs, scope: &Scope) -> anyhow::Result<Exit> 
         // ssh may get the signal too, and its host must not be reported as failed.
         biased;
         _ = interrupts.recv() => {
-            scope.global.output.hint("");
-            Err(anyhow!("interrupted; hint: run the same command again to continue"))
+            scope.global.output.note("");
+            Err(message!("interrupted"; hint: "run the same command again to continue").into())
         }
         result = Box::pin(set_up(&args, scope, &mut failures)) => result,
     };
@@ -92,12 +93,13 @@ async fn set_up(args: &SetupArgs, scope: &Scope, unshown: &mut Vec<Failure>) -> 
     let mut access = load_access(scope)?;
     ensure!(
         !args.hosts.is_empty() || !access.ssh().is_empty(),
-        "no hosts are given, and context {} names none; hint: run `relupctl setup USER@HOST...`",
-        access.context
+        "no hosts are given, and context {} names none", access.context;
+        hint: "run `relupctl setup USER@HOST...`"
     );
     ensure!(
         args.yes || args.dry_run || io::stdin().is_terminal(),
-        "cannot ask for confirmation: stdin is not a terminal; hint: pass --yes to proceed, or --dry-run to see the plan"
+        "cannot ask for confirmation: stdin is not a terminal";
+        hint: "pass --yes to proceed, or --dry-run to see the plan"
     );
     let spec = scope.project.as_ref().map(|_| scope.select()).transpose()?.map(|selected| selected.spec);
     let work = prepare(args, scope, &access, spec.as_ref(), unshown).await?;
@@ -129,29 +131,30 @@ async fn set_up(args: &SetupArgs, scope: &Scope, unshown: &mut Vec<Failure>) -> 
         format!("{unchanged}{} ready in context {}{but}", human::count(ready, "host"), access.context)
     })?;
     if let Some(problem) = &work.plan.unplaced {
-        format.hint(&format!("error: {problem}"));
+        format.note(problem.clone().context("error"));
     } else if failures.is_empty() {
-        spec.inspect(|_| format.hint("next: `relupctl deploy`"));
+        spec.inspect(|_| format.note("next: `relupctl deploy`"));
         return Ok(Exit::Done);
     }
     // The earlier ones are repeated if progress has scrolled them away.
     let repeated = if work.changes_anything() { failures } else { unshown.iter().collect() };
-    repeated.iter().for_each(|failure| format.hint(&text::failure("error", failure)));
-    format.hint("after you fix this, run the same command again");
+    repeated.iter().for_each(|failure| format.note(text::failure("error", failure)));
+    format.note("after you fix this, run the same command again");
     Ok(Exit::Incomplete)
 }
 
 fn load_access(scope: &Scope) -> anyhow::Result<Access> {
     let target = &scope.global.target;
-    ensure!(!target.local, "--local needs no setup; hint: run `relupctl deploy --local`");
+    ensure!(!target.local, "--local needs no setup"; hint: "run `relupctl deploy --local`");
     ensure!(
         !target.overrides_contexts(),
-        "setup saves a context, but an identity or a socket is given, which later commands would use instead; \
-         hint: drop that flag, or unset RELUPCTL_IDENTITY, RELUPCTL_IDENTITY_DATA and RELUPCTL_SOCKET"
+        "setup saves a context, but an identity or a socket is given, which later commands would use instead";
+        hint: "drop that flag, or unset RELUPCTL_IDENTITY, RELUPCTL_IDENTITY_DATA and RELUPCTL_SOCKET"
     );
     ensure!(
         target.ssh.is_empty(),
-        "setup takes its hosts as arguments; hint: drop --ssh, or unset RELUPCTL_SSH"
+        "setup takes its hosts as arguments";
+        hint: "drop --ssh, or unset RELUPCTL_SSH"
     );
     let Some(environment) = &target.env else { return Access::load(target.context.clone(), false) };
     let context = scope.project()?.context(environment)?;
@@ -179,7 +182,7 @@ async fn prepare(
                 shells.insert(host.clone(), shell);
                 usable.push((host, facts));
             }
-            Err(error) => failures.push(Failure { host, error: exit::text(&error) }),
+            Err(error) => failures.push(Failure { host, error: exit::message(&error) }),
         }
     }
     let request = Request {
@@ -212,6 +215,6 @@ async fn prepare(
 fn show(args: &SetupArgs, scope: &Scope, failures: &[Failure]) {
     for failure in failures {
         let label = if args.hosts.contains(&failure.host) { "error" } else { "skipped" };
-        scope.global.output.hint(&text::failure(label, failure));
+        scope.global.output.note(text::failure(label, failure));
     }
 }

@@ -2,8 +2,8 @@
 
 use super::facts::{Address, Facts};
 use crate::ssh::Host;
-use anyhow::bail;
 use ipnet::IpNet;
+use relupd_core::bail;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -50,8 +50,8 @@ pub(super) fn choose(
     if let Some(wanted) = wanted {
         let Some(network) = on(wanted.trunc(), hosts) else {
             bail!(
-                "not every host has an address of its own in {wanted} ({}); hint: choose another --network",
-                list()
+                "not every host has an address of its own in {wanted} ({})", list();
+                hint: "choose another --network"
             )
         };
         return Ok(network);
@@ -83,18 +83,19 @@ pub(super) fn choose(
         hosts.iter().zip(&fixed).find(|(_, own)| own.is_some_and(|own| own.is_loopback()))
     {
         bail!(
-            "relupd on {host} listens on loopback, where no other host can reach it; hint: there, set `listen` in \
-             /etc/relupd/relupd.toml to an address on the shared network, and run `systemctl restart relupd`"
+            "relupd on {host} listens on loopback, where no other host can reach it";
+            hint: "there, set `listen` in /etc/relupd/relupd.toml to an address on the shared network, and \
+             run `systemctl restart relupd`"
         );
     }
     let everywhere = ["0.0.0.0/0", "::/0"].iter().filter_map(|net| on(net.parse().ok()?, hosts));
     match public.into_iter().chain(everywhere).next() {
         Some(Network { net, .. }) => bail!(
-            "the hosts share only a public network ({}); hint: connect them to a private network, or pass \
-             `--network {net}` and restrict port 7400 to these hosts with a firewall",
-            list()
+            "the hosts share only a public network ({})", list();
+            hint: "connect them to a private network, or pass `--network {net}` and restrict port 7400 to \
+             these hosts with a firewall"
         ),
-        None => bail!("the hosts share no network ({}); hint: connect them to a private network", list()),
+        None => bail!("the hosts share no network ({})", list(); hint: "connect them to a private network"),
     }
 }
 

@@ -1,7 +1,8 @@
 //! Finds the package to install.
 
+use crate::error::Context as _;
 use crate::files;
-use anyhow::{Context as _, ensure};
+use relupd_core::{ensure, message};
 use relupd_release::package;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -35,9 +36,8 @@ impl Package {
         };
         ensure!(
             package.architecture == architecture,
-            "{} is for {}, but the hosts are {architecture}; hint: pass their package with --package",
-            package.path.display(),
-            package.architecture
+            "{} is for {}, but the hosts are {architecture}", package.path.display(), package.architecture;
+            hint: "pass their package with --package"
         );
         Ok(package)
     }
@@ -58,9 +58,10 @@ fn find(directories: &[PathBuf], architecture: &str) -> anyhow::Result<PathBuf> 
     });
     let newest = fitting.max_by_key(|entry| entry.metadata().and_then(|found| found.modified()).ok());
     newest.map(|entry| entry.path()).with_context(|| {
-        format!(
-            "there is no {start}*{end} next to relupctl or in target/; hint: download it from where you got relupctl, \
-             or run `make deb` in relupd's repository on Debian for {architecture}; then pass it with --package"
+        message!(
+            "there is no {start}*{end} next to relupctl or in target/";
+            hint: "download it from where you got relupctl, or run `make deb` in relupd's repository on \
+             Debian for {architecture}; then pass it with --package"
         )
     })
 }

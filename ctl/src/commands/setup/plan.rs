@@ -4,9 +4,9 @@ use super::app;
 use super::facts::{AppFacts, Facts, Status};
 use super::network::{self, Network};
 use crate::ssh::Host;
-use anyhow::{bail, ensure};
 use ipnet::IpNet;
 use relupd_core::spec::AppSpec;
+use relupd_core::{Message, bail, ensure, message};
 use serde::Serialize;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,9 +35,9 @@ pub(super) struct Plan {
     pub(super) nodes: Vec<Node>,
     pub(super) network: IpNet,
     pub(super) architecture: String,
-    pub(super) notes: Vec<String>,
+    pub(super) notes: Vec<Message>,
     /// Why a deploy of the project's app would find no node.
-    pub(super) unplaced: Option<String>,
+    pub(super) unplaced: Option<Message>,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -62,7 +62,7 @@ pub(super) struct Node {
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Failure {
     pub(super) host: Host,
-    pub(super) error: String,
+    pub(super) error: Message,
 }
 
 /// Adds the hosts that it leaves out to `failures`. An error means that nothing can be done.
@@ -147,19 +147,18 @@ fn selects(spec: &AppSpec, labels: &BTreeMap<String, String>) -> bool {
 }
 
 /// Setup never edits an existing relupd.toml: another label can move any app of the cluster.
-fn lacks_labels(spec: &AppSpec, place: &str) -> String {
+fn lacks_labels(spec: &AppSpec, place: &str) -> Message {
     let labels: Vec<String> =
         spec.placement.iter().map(|(key, value)| format!("{key:?} = {value:?}")).collect();
-    format!(
-        "app {} will not run on {place}, because it needs the labels {{ {} }}; hint: on each host that should run it, add \
-         them to `node.labels` in /etc/relupd/relupd.toml, and run `systemctl restart relupd`",
-        spec.name,
-        labels.join(", ")
+    message!(
+        "app {} will not run on {place}, because it needs the labels {{ {} }}", spec.name, labels.join(", ");
+        hint: "on each host that should run it, add them to `node.labels` in /etc/relupd/relupd.toml, and \
+         run `systemctl restart relupd`"
     )
 }
 
 /// Adds to each node the apps that were never prepared there. Returns a note for each that setup cannot prepare.
-fn add_other_apps(nodes: &mut [Node], apps: &[&AppSpec]) -> Vec<String> {
+fn add_other_apps(nodes: &mut [Node], apps: &[&AppSpec]) -> Vec<Message> {
     let mut notes = Vec::new();
     for spec in apps {
         let (name, mut hosts) = (spec.name.to_string(), Vec::new());
@@ -180,9 +179,9 @@ fn add_other_apps(nodes: &mut [Node], apps: &[&AppSpec]) -> Vec<String> {
         if app::is_usual(spec) {
             notes.extend(app::redirect_note(spec));
         } else {
-            notes.push(format!(
-                "app {name} has its own root or service, so it is not prepared on {}; hint: run `relupctl setup` in its project",
-                hosts.join(", ")
+            notes.push(message!(
+                "app {name} has its own root or service, so it is not prepared on {}", hosts.join(", ");
+                hint: "run `relupctl setup` in its project"
             ));
         }
     }
@@ -198,42 +197,44 @@ fn cluster_of(request: &Request<'_>, hosts: &[(Host, Facts)]) -> anyhow::Result<
     if let Some(id) = request.cluster {
         let Some((_, status)) = members.find(|(_, status)| status.cluster_id.eq_ignore_ascii_case(id)) else {
             bail!(
-                "none of the hosts that respond is in the cluster of context {}; hint: to add hosts to it, also name \
-                 one of its nodes; for a separate cluster, pass --context with a new name; if the cluster is gone, \
-                 delete the context from contexts.toml",
-                request.context
+                "none of the hosts that respond is in the cluster of context {}", request.context;
+                hint: "to add hosts to it, also name one of its nodes; for a separate cluster, pass \
+                 --context with a new name; if the cluster is gone, delete the context from contexts.toml"
             );
         };
         return Ok(Some(status.clone()));
     }
     let Some((host, status)) = members.next() else { return Ok(None) };
     if let Some((other, _)) = members.find(|(_, other)| other.cluster_id != status.cluster_id) {
-        bail!("{host} and {other} are in different clusters; hint: leave one of them out");
+        bail!("{host} and {other} are in different clusters"; hint: "leave one of them out");
     }
     Ok(Some(status.clone()))
 }
 
-fn exclusion(request: &Request<'_>, cluster: Option<&Status>, host: &Host, facts: &Facts) -> Option<String> {
+fn exclusion(request: &Request<'_>, cluster: Option<&Status>, host: &Host, facts: &Facts) -> Option<Message> {
     match facts.cluster() {
         Some(own) if cluster.is_some_and(|cluster| cluster.cluster_id == own.cluster_id) => {
             let is_listed =
                 cluster.iter().flat_map(|cluster| &cluster.nodes).any(|node| node.id == own.this_node);
-            (!is_listed).then(|| "it was removed from the cluster; hint: to add it again, run `apt-get purge relupd` there first".to_owned())
+            (!is_listed).then(|| message!(
+                "it was removed from the cluster"; hint: "to add it again, run `apt-get purge relupd` there first"
+            ))
         }
-        Some(own) => Some(format!(
-            "it is in another cluster, {}; hint: leave it out, or remove it from that cluster and purge its package",
-            own.cluster_id
+        Some(own) => Some(message!(
+            "it is in another cluster, {}", own.cluster_id;
+            hint: "leave it out, or remove it from that cluster and purge its package"
         )),
         None if request.named.contains(host) => None,
-        None => Some("it is in the context, but not in the cluster; hint: to add it, name it".to_owned()),
+        None => Some(message!("it is in the context, but not in the cluster"; hint: "to add it, name it")),
     }
 }
 
 /// A reinstalled host is a new node, and the one that it was must not stay behind as a dead voter.
-fn predecessor(cluster: &Status, node: &Node) -> Option<String> {
+fn predecessor(cluster: &Status, node: &Node) -> Option<Message> {
     let name = &cluster.nodes.iter().find(|member| node.joins && member.address == node.address)?.name;
-    Some(format!(
-        "cannot join: node {name} has its address; hint: if this host was reinstalled, run `relupctl node remove {name}` first"
+    Some(message!(
+        "cannot join: node {name} has its address";
+        hint: "if this host was reinstalled, run `relupctl node remove {name}` first"
     ))
 }
 
@@ -244,9 +245,9 @@ fn architecture(hosts: &[(Host, Facts)]) -> anyhow::Result<String> {
         others.iter().find(|(_, other)| other.architecture != facts.architecture)
     {
         bail!(
-            "the hosts have mixed architectures: {first} is {}, and {other} is {}; hint: use a cluster for each",
-            facts.architecture,
-            different.architecture
+            "the hosts have mixed architectures: {first} is {}, and {other} is {}",
+            facts.architecture, different.architecture;
+            hint: "use a cluster for each"
         );
     }
     Ok(facts.architecture.clone())
@@ -360,17 +361,19 @@ mod tests {
         assert!(plan.nodes[0].other_app_setups.is_empty());
         let setups = plan.nodes[1].other_app_setups.values().map(|words| words.join(" "));
         assert_eq!(Vec::from_iter(setups), ["app setup blog"]);
-        assert!(matches!(&plan.notes[..], [note] if note.starts_with("app old ") && note.contains("on h2;")));
+        assert!(
+            matches!(&plan.notes[..], [note] if note.text.starts_with("app old ") && note.text.ends_with("on h2"))
+        );
     }
 
     #[test]
     fn hosts_that_lack_the_labels_of_the_spec_are_reported() {
         let spec = "nodes.labels.role = 'worker'";
-        let unplaced = plan_for(spec, vec![host(1, "A")]).0.unplaced.unwrap();
+        let unplaced = plan_for(spec, vec![host(1, "A")]).0.unplaced.unwrap().text;
         assert!(unplaced.contains(r#"{ "role" = "worker" }"#), "{unplaced}");
         let (plan, _) = plan_for(spec, vec![host(1, "A"), host(2, "")]);
         assert_eq!(plan.unplaced, None);
-        assert!(matches!(&plan.notes[..], [note] if note.contains("will not run on h1")));
+        assert!(matches!(&plan.notes[..], [note] if note.text.contains("will not run on h1")));
     }
 
     #[test]

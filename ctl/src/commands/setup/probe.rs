@@ -2,10 +2,11 @@
 
 use super::plan::{Failure, Node};
 use super::shell::{Shell, finish};
+use crate::error::Context as _;
 use crate::exit;
 use crate::ssh::Host;
-use anyhow::{Context as _, bail};
 use futures::future::join_all;
+use relupd_core::{Message, bail, message};
 use std::collections::BTreeMap;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Child;
@@ -30,7 +31,7 @@ pub(super) async fn run(nodes: &[Node], shells: &BTreeMap<Host, Shell>) -> Vec<F
     {
         match served {
             Ok(server) => servers.extend(server),
-            Err(error) => drop(failures.insert(index, exit::text(&error))),
+            Err(error) => drop(failures.insert(index, exit::message(&error))),
         }
     }
     let usable: Vec<usize> = (0..nodes.len()).filter(|index| !failures.contains_key(index)).collect();
@@ -43,7 +44,7 @@ pub(super) async fn run(nodes: &[Node], shells: &BTreeMap<Host, Shell>) -> Vec<F
     for (&from, reached) in usable.iter().zip(join_all(reached).await) {
         match reached {
             Ok(found) => gaps.extend(found),
-            Err(error) => drop(failures.insert(from, exit::text(&error))),
+            Err(error) => drop(failures.insert(from, exit::message(&error))),
         }
     }
     // The ports must be free again before the daemons start.
@@ -67,8 +68,8 @@ async fn serve(node: &Node, shell: &Shell) -> anyhow::Result<Option<Child>> {
             return Ok(Some(ssh));
         }
     }
-    let cause = finish(ssh, &[]).await.err().map(|error| exit::text(&error)).unwrap_or_default();
-    bail!("cannot listen on {}: {cause}; hint: stop the program that uses this port", node.address)
+    let cause = finish(ssh, &[]).await.err().map(|error| exit::message(&error).text).unwrap_or_default();
+    bail!("cannot listen on {}: {cause}", node.address; hint: "stop the program that uses this port")
 }
 
 async fn reach(nodes: &[Node], from: usize, others: Vec<usize>, shell: &Shell) -> anyhow::Result<Vec<Gap>> {
@@ -110,15 +111,11 @@ fn blame(is_new: &[bool], mut gaps: Vec<Gap>) -> Vec<(usize, Gap)> {
     }
 }
 
-fn explain(nodes: &[Node], Gap { from, to, protocol }: Gap) -> String {
+fn explain(nodes: &[Node], Gap { from, to, protocol }: Gap) -> Message {
     let (from, to) = (&nodes[from], &nodes[to]);
-    format!(
-        "cannot join: {} does not reach {} on {} over {}; hint: allow TCP and UDP port {} between the hosts in \
-         their firewalls, or choose another --network",
-        from.host,
-        to.host,
-        to.address,
-        protocol.to_uppercase(),
+    message!(
+        "cannot join: {} does not reach {} on {} over {}", from.host, to.host, to.address, protocol.to_uppercase();
+        hint: "allow TCP and UDP port {} between the hosts in their firewalls, or choose another --network",
         to.address.port()
     )
 }

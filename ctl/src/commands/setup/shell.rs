@@ -3,8 +3,9 @@
 use super::posix;
 use crate::commands::hidden::hidden_line;
 use crate::connection::DEFAULT_SOCKET;
+use crate::error::Context as _;
 use crate::ssh::{self, Host, Prompts};
-use anyhow::{Context as _, bail, ensure};
+use relupd_core::{Message, bail, ensure, message};
 use std::fs::Permissions;
 use std::io::{self, IsTerminal as _};
 use std::net::IpAddr;
@@ -54,7 +55,7 @@ impl Shell {
     /// Returns whether sudo still needs a password.
     pub(super) async fn log_in(&mut self, prompts: Prompts) -> anyhow::Result<bool> {
         let output = finish(self.spawn(prompts, LOGIN, &[])?, &[]).await.with_context(|| {
-            format!("cannot log in; hint: check that the host is up, and that `ssh {}` works", self.host)
+            message!("cannot log in"; hint: "check that the host is up, and that `ssh {}` works", self.host)
         })?;
         self.arrival = output.lines().next().and_then(|address| address.parse().ok());
         match output.lines().last().unwrap_or_default() {
@@ -64,7 +65,7 @@ impl Shell {
                 Ok(false)
             }
             "password" => Ok(true),
-            _ => bail!("cannot become root: sudo is not installed; hint: install it, or log in as root"),
+            _ => bail!("cannot become root: sudo is not installed"; hint: "install it, or log in as root"),
         }
     }
 
@@ -72,16 +73,18 @@ impl Shell {
     pub(super) async fn ask_for_password(&mut self) -> anyhow::Result<()> {
         ensure!(
             io::stdin().is_terminal(),
-            "cannot become root: sudo needs a password, but stdin is not a terminal; \
-             hint: run this in a terminal, allow sudo without a password, or log in as root"
+            "cannot become root: sudo needs a password, but stdin is not a terminal";
+            hint: "run this in a terminal, allow sudo without a password, or log in as root"
         );
         let password = hidden_line(&format!("sudo password for {}: ", self.host)).await?;
         self.privilege = Privilege::Password(password.unwrap_or_default());
         match self.run("true", &[], &[]).await {
             Err(error) if error.to_string().contains("incorrect password") => {
-                bail!("cannot become root: sudo rejected the password; hint: run this command again")
+                bail!("cannot become root: sudo rejected the password"; hint: "run this command again")
             }
-            checked => checked.map(drop).context("cannot become root; hint: allow this user to use sudo"),
+            checked => checked.map(drop).context(message!(
+                "cannot become root"; hint: "allow this user to use sudo"
+            )),
         }
     }
 
@@ -118,7 +121,7 @@ impl Shell {
         let mut command = self.host.command(prompts, &options);
         command.arg(format!("{sudo}{}", posix::command(&script, arguments)));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        command.spawn().context(ssh::MISSING)
+        command.spawn().with_context(ssh::missing)
     }
 
     fn control_path(&self) -> String {
@@ -147,7 +150,7 @@ pub(super) async fn finish(mut ssh: Child, input: &[u8]) -> anyhow::Result<Strin
     if !output.status.success() {
         let cause = ssh::last_lines(&output.stderr);
         ensure!(!cause.is_empty(), "ssh ended with {}", output.status);
-        bail!("{}", cause.trim_start_matches("error: "));
+        return Err(Message::from_line(cause.trim_start_matches("error: ")).into());
     }
     let text = String::from_utf8_lossy(&output.stdout);
     Ok(text.split_once('\0').context("the host ran another command than the one given")?.1.to_owned())

@@ -5,8 +5,9 @@ use super::plan::{Failure, Node};
 use super::{app, ci, network};
 use crate::connection::contexts;
 use crate::human;
-use crate::output::{table, with_hints};
+use crate::output::table;
 use relupd_core::spec::AppSpec;
+use relupd_core::{Message, message};
 use std::time::Duration;
 
 /// The inspection itself takes a few seconds.
@@ -37,7 +38,7 @@ pub(super) fn plan(work: &Work, context: &str, spec: Option<&AppSpec>) -> String
         }),
         work.trusts_upgrade_key.then(|| "The hosts will install relupd packages that your identity signs.".to_owned()),
     ];
-    let notes = notes(work, spec).into_iter().map(|note| format!("note: {}", with_hints(&note)));
+    let notes = notes(work, spec).into_iter().map(|note| format!("note: {}", note.lines("  ")));
     let lines: Vec<String> = also.into_iter().flatten().chain(notes).collect();
     format!("{title} on {}, {}\n\n{}\n\n{}", plan.network, plan.architecture, hosts.text(), lines.join("\n"))
 }
@@ -53,43 +54,48 @@ fn steps(node: &Node, is_first: bool, spec: Option<&AppSpec>) -> String {
     if steps.is_empty() { "none".to_owned() } else { steps.join(", ") }
 }
 
-fn notes(work: &Work, spec: Option<&AppSpec>) -> Vec<String> {
+fn notes(work: &Work, spec: Option<&AppSpec>) -> Vec<Message> {
     let nodes = &work.plan.nodes;
     let new = || nodes.iter().filter(|node| node.joins).map(|node| node.address.ip());
-    let mut notes: Vec<String> = work.plan.unplaced.iter().chain(&work.plan.notes).cloned().collect();
+    let mut notes: Vec<Message> = work.plan.unplaced.iter().chain(&work.plan.notes).cloned().collect();
     if work.role.is_some() && work.operator.is_none() {
-        notes.push("you already have an identity, so --role changes nothing".to_owned());
+        notes.push("you already have an identity, so --role changes nothing".into());
     }
     if new().any(|ip| ip.is_loopback()) {
-        notes.push("this host has no private network, so relupd will listen on loopback; hint: to add hosts later, pass --network now".to_owned());
+        notes.push(message!(
+            "this host has no private network, so relupd will listen on loopback";
+            hint: "to add hosts later, pass --network now"
+        ));
     }
     if new().any(|ip| !network::is_private(ip)) {
-        notes.push(
-            "relupd will listen on a public network; hint: restrict its port to these hosts with a firewall"
-                .to_owned(),
-        );
+        notes.push(message!(
+            "relupd will listen on a public network"; hint: "restrict its port to these hosts with a firewall"
+        ));
     }
     for Node { host, facts, .. } in nodes.iter().filter(|node| node.facts.clock_offset > NOTABLE_CLOCK_OFFSET)
     {
-        notes.push(format!(
+        notes.push(message!(
             "the clock of {host} differs from this machine's by {}",
             human::span(facts.clock_offset)
         ));
     }
     let installed = nodes.iter().find_map(|node| node.facts.package.as_ref());
     if let Some((old, new)) = installed.zip(work.package.as_ref()).filter(|(old, new)| **old != new.version) {
-        notes.push(format!(
-            "other hosts keep relupd {old}, but the package is {}; hint: upgrade them with `relupctl cluster upgrade PACKAGE`",
-            new.version
+        notes.push(message!(
+            "other hosts keep relupd {old}, but the package is {}", new.version;
+            hint: "upgrade them with `relupctl cluster upgrade PACKAGE`"
         ));
     }
     match spec {
         Some(spec) => notes.extend(app::redirect_note(spec)),
-        None => notes.push("there is no spec here, so no new app is prepared; hint: run `relupctl init` in your project, then `relupctl setup` again".to_owned()),
+        None => notes.push(message!(
+            "there is no spec here, so no new app is prepared";
+            hint: "run `relupctl init` in your project, then `relupctl setup` again"
+        )),
     }
     notes
 }
 
-pub(super) fn failure(label: &str, Failure { host, error }: &Failure) -> String {
-    format!("{label}: {host}: {error}")
+pub(super) fn failure(label: &str, Failure { host, error }: &Failure) -> Message {
+    error.clone().context(format!("{label}: {host}"))
 }

@@ -11,6 +11,7 @@ use crate::human;
 use crate::output::{self, OutputFormat};
 use lines::Lines;
 use live::Live;
+use relupd_core::message;
 use relupd_proto::api::v1;
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
@@ -44,8 +45,8 @@ pub(super) async fn run(mut session: Session, rollout: String) -> anyhow::Result
         Ended::TimedOut(limit) => format!("stopped watching after {}", human::span(limit)),
     };
     let id = watch.rollout;
-    format.hint(&format!(
-        "{why}; the rollout continues\nhint: run `relupctl rollout watch {id}` or `relupctl rollout abort {id}`"
+    format.note(message!(
+        "{why}; the rollout continues"; hint: "run `relupctl rollout watch {id}` or `relupctl rollout abort {id}`"
     ));
     Ok(Exit::InProgress)
 }

@@ -2,7 +2,7 @@
 
 use crate::commands::plan;
 use crate::connection::{Session, answer, present};
-use anyhow::{bail, ensure};
+use relupd_core::{bail, ensure};
 use relupd_proto::api::v1;
 
 /// `seen` is the version that the operator agreed to roll back to. Returns the page to show next, or nothing.

@@ -3,9 +3,9 @@
 use super::widgets::Problem;
 use crate::connection::{Session, answer};
 use crate::exit::{self, ServerError};
-use anyhow::bail;
 use askama::Template as _;
 use axum::response::sse::Event;
+use relupd_core::bail;
 use relupd_proto::api::v1;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -72,7 +72,7 @@ impl Feed {
             let html = match rendered {
                 Ok(html) => html,
                 Err(error) if error.downcast_ref().is_some_and(ServerError::is_lost) => return Err(error),
-                Err(error) => Problem { subject: id, text: exit::text(&error) }.render()?,
+                Err(error) => Problem { subject: id, text: exit::message(&error).line() }.render()?,
             };
             if shown.as_ref() != Some(&html) {
                 self.show(id, shown.insert(html)).await;

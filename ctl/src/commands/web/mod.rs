@@ -11,10 +11,11 @@ mod timeline;
 mod widgets;
 
 use crate::connection::{Session, answer};
+use crate::error::Context as _;
 use crate::exit::Exit;
-use anyhow::Context as _;
 use futures::StreamExt as _;
 use guard::Guard;
+use relupd_core::message;
 use relupd_proto::api::v1;
 use server::Server;
 use std::net::Ipv4Addr;
@@ -34,7 +35,7 @@ pub(crate) struct WebArgs {
 pub(super) async fn run(args: WebArgs, session: Session) -> anyhow::Result<Exit> {
     answer(session.operators().get_caller(v1::GetCallerRequest {}).await)?;
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, args.port.unwrap_or_default())).await;
-    let listener = listener.context("cannot listen on 127.0.0.1; hint: choose another --port")?;
+    let listener = listener.context(message!("cannot listen on 127.0.0.1"; hint: "choose another --port"))?;
     let guard = Arc::new(Guard::new(listener.local_addr()?));
     let (format, lost) = (session.format, Notify::new());
     let (replace, sessions) = watch::channel(session);
@@ -57,7 +58,7 @@ pub(super) async fn run(args: WebArgs, session: Session) -> anyhow::Result<Exit>
         loop {
             let link = guard.new_link().await;
             format.print_next(&serde_json::json!({ "link": link }), |_| link.clone())?;
-            format.hint("open this link, which works once; press Enter for another one, or Ctrl-C to stop");
+            format.note("open this link, which works once; press Enter for another one, or Ctrl-C to stop");
             if !matches!(typed.next_segment().await, Ok(Some(_))) {
                 return std::future::pending::<anyhow::Result<()>>().await;
             }

@@ -85,5 +85,5 @@ async fn act(
 ) -> Result<String, (StatusCode, String)> {
     let session = server.sessions.borrow().clone();
     let done = actions::perform(&session, &action, target, &seen).await;
-    done.map_err(|error| (StatusCode::CONFLICT, with_hints(&exit::text(&error))))
+    done.map_err(|error| (StatusCode::CONFLICT, with_hints(&exit::message(&error).line())))
 }

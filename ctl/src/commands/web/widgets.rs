@@ -3,7 +3,7 @@
 use crate::commands::node::running;
 use crate::human;
 use askama::Template;
-use relupd_core::hint;
+
 use relupd_proto::api::v1;
 use std::collections::BTreeMap;
 
@@ -111,11 +111,10 @@ pub(super) struct Message {
 }
 
 impl Message {
-    pub(super) fn new(message: &str) -> Self {
-        let lines = hint::on_own_lines(&crate::suggestions::on_this_cluster(message), "");
-        let (text, hint) = lines.split_once("\nhint: ").unwrap_or((&lines, ""));
+    pub(super) fn new(line: &str) -> Self {
+        let message = relupd_core::Message::from_line(&crate::suggestions::on_this_cluster(line));
         let parts = |text: &str| text.split_terminator('`').map(str::to_owned).collect();
-        Self { text: parts(text), hint: parts(hint) }
+        Self { text: parts(&message.text), hint: parts(&Vec::from_iter(message.hints()).join("; ")) }
     }
 }
 

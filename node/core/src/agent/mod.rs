@@ -9,19 +9,23 @@ pub mod outcome;
 pub mod task;
 pub mod work;
 
+use crate::Message;
 use crate::ids::AppName;
 use crate::state::release::ReleaseId;
 use std::time::Duration;
 
 /// The cluster or this host did not respond. This says nothing about the app, so the agent retries.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum ContextError {
     #[error("no response from a leader with a quorum: {reason}")]
-    NoQuorum { reason: String },
+    #[diagnostic(forward(reason))]
+    NoQuorum { reason: Message },
     #[error("cannot fetch release {release}: {reason}")]
-    Fetch { release: ReleaseId, reason: String },
+    #[diagnostic(forward(reason))]
+    Fetch { release: ReleaseId, reason: Message },
     #[error("cannot manage app {app} on this node: {reason}")]
-    Open { app: AppName, reason: String },
+    #[diagnostic(forward(reason))]
+    Open { app: AppName, reason: Message },
 }
 
 /// A problem with an app, which the agent reports for display to operators. `None` clears it.

@@ -50,12 +50,14 @@ impl Ended {
 }
 
 /// Why a release could not be placed.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum PlaceError {
     /// The cluster's problem, not the node's. The node retries, and reports the reason for the delay to the leader.
     #[error(transparent)]
+    #[diagnostic(transparent)]
     Fetch(ContextError),
     #[error(transparent)]
+    #[diagnostic(transparent)]
     Driver(DriverError),
 }
 

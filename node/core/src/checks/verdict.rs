@@ -4,6 +4,8 @@ use super::id::CheckPolicy;
 use super::name::CheckName;
 use crate::driver::{CheckResult, CheckStatus, PlannedCheck};
 use crate::format::Format;
+use crate::message;
+use crate::message::escaped;
 use crate::spec::PreflightPolicy;
 use relupd_release::compare::{Cause, Reason, UpgradeVerdict, first_few};
 
@@ -50,9 +52,10 @@ pub fn checks(verdict: &UpgradeVerdict) -> Vec<PlannedCheck> {
     if !verdict.is_shipped {
         let status = match verdict.is_hot() {
             true => CheckStatus::Passes { note: verdict.details() },
-            false => {
-                CheckStatus::Known(CheckResult::NotHot { reason: verdict.details(), remedy: String::new() })
-            }
+            false => CheckStatus::Known(CheckResult::NotHot {
+                reason: escaped(&verdict.details()),
+                remedy: String::new(),
+            }),
         };
         return vec![PlannedCheck { name: CheckName::DERIVED, status, reasons: verdict.reasons.clone() }];
     }
@@ -74,13 +77,15 @@ pub fn checks(verdict: &UpgradeVerdict) -> Vec<PlannedCheck> {
 fn result(reasons: &[Reason], warnings: &[Reason]) -> CheckResult {
     let line = |all: &[Reason]| first_few(all.iter().map(|reason| &reason.description), "; ");
     let Some(Reason { cause, .. }) = reasons.first() else {
-        let reason = format!(
-            "{}; a hot upgrade may not apply this; hint: run `relupctl app restart APP` afterwards",
-            line(warnings)
-        );
+        let reason = message!(
+            "{}; a hot upgrade may not apply this", line(warnings);
+            hint: "run `relupctl app restart APP` afterwards"
+        )
+        .line();
         return if warnings.is_empty() { CheckResult::Passed } else { CheckResult::Warning { reason } };
     };
-    let (reason, remedy) = (line(reasons), cause.remedy().unwrap_or_else(|| "upgrade by restart".to_owned()));
+    let (reason, remedy) =
+        (escaped(&line(reasons)), cause.remedy().unwrap_or_else(|| "upgrade by restart".to_owned()));
     match cause {
         // An irreversible upgrade is an oversight, so the check fails. An irreversible downgrade uses a restart.
         Cause::Irreversible { is_upgrade: true } => CheckResult::Failed { reason, remedy },

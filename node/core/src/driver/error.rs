@@ -1,20 +1,23 @@
 //! Errors of drivers and service managers.
 
+use crate::Message;
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// A failed driver step. After any of these, the agent observes the host again before its next decision.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum DriverError {
     /// A precondition does not hold; nothing was changed.
-    #[error("{what} refused: {reason}; hint: {remedy}")]
+    #[error("{what} refused: {reason}")]
+    #[diagnostic(help("{remedy}"))]
     Refused { what: &'static str, reason: String, remedy: String },
     /// The VM cannot be upgraded hot after all, and runs the same code as before.
     #[error("a restart is needed: {reason}")]
     NeedsRestart { reason: String },
     /// The step started and failed; the agent must observe its effect.
     #[error("{what} failed: {reason}")]
-    Failed { what: &'static str, reason: String },
+    #[diagnostic(forward(reason))]
+    Failed { what: &'static str, reason: Message },
     /// The step timed out and may still succeed.
     #[error("{what} timed out after {after:?}")]
     TimedOut { what: &'static str, after: Duration },
@@ -28,6 +31,7 @@ pub enum DriverError {
         source: std::io::Error,
     },
     #[error("service manager request failed")]
+    #[diagnostic(forward(0))]
     Service(#[from] ServiceError),
 }
 
@@ -49,14 +53,16 @@ impl DriverError {
     }
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum ServiceError {
     #[error("cannot start {instance}: {reason}")]
-    Start { instance: String, reason: String },
+    #[diagnostic(forward(reason))]
+    Start { instance: String, reason: Message },
     #[error("cannot stop {instance}: still running {after:?} after SIGKILL")]
     Stop { instance: String, after: Duration },
     #[error("service manager error for {instance}: {reason}")]
-    Manager { instance: String, reason: String },
+    #[diagnostic(forward(reason))]
+    Manager { instance: String, reason: Message },
     /// The list of started processes cannot be read or written.
     #[error("{path}")]
     Io {

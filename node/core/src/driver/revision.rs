@@ -32,7 +32,7 @@ impl From<Revision> for String {
     }
 }
 
-#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic, PartialEq, Eq)]
 #[error("invalid revision: {0:?}")]
 pub struct InvalidRevision(String);
 

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::path::{Component, Path, PathBuf};
 use url::{ParseError, Url};
 
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, miette::Diagnostic)]
 pub enum Unfit {
     #[error("{0:?} is not a valid release root; use an absolute path without `..`, e.g. \"/opt/shop\"")]
     Root(String),
@@ -186,17 +186,22 @@ pub(super) fn environment_name(name: &str) -> Result<(), Unfit> {
 }
 
 /// Why a secret cannot be set.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, miette::Diagnostic)]
 pub enum InvalidSecret {
-    #[error("{0:?} is not a valid secret name; hint: use only A-Z a-z 0-9 _, and no leading digit")]
+    #[error("{0:?} is not a valid secret name")]
+    #[diagnostic(help("use only A-Z a-z 0-9 _, and no leading digit"))]
     Name(String),
-    #[error("the value is empty; hint: check that the command that produces it succeeded")]
+    #[error("the value is empty")]
+    #[diagnostic(help("check that the command that produces it succeeded"))]
     Empty,
-    #[error("the value contains a NUL byte, which a variable cannot hold; hint: encode it, e.g. as base64")]
+    #[error("the value contains a NUL byte, which a variable cannot hold")]
+    #[diagnostic(help("encode it, e.g. as base64"))]
     Zero,
-    #[error("the value is not valid UTF-8; hint: encode it, e.g. as base64")]
+    #[error("the value is not valid UTF-8")]
+    #[diagnostic(help("encode it, e.g. as base64"))]
     NoText,
-    #[error("the value has {0} bytes, but the limit is {MAX_SECRET}; hint: put it in a file")]
+    #[error("the value has {0} bytes, but the limit is {MAX_SECRET}")]
+    #[diagnostic(help("put it in a file"))]
     TooLong(usize),
 }
 

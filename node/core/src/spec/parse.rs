@@ -15,6 +15,7 @@ use super::upgrade::{
     PreflightPolicy, Promote, Unreachable, UpgradePolicy,
 };
 use super::window::Window;
+use crate::chain;
 use crate::checks::{CheckId, CheckPolicy};
 use crate::ids::{AppName, ReleaseName};
 use crate::toml_reader::{self, NOT_NEGATIVE, POSITIVE, Problem, Section};
@@ -32,7 +33,7 @@ const MAX_NODES: u32 = 10_000;
 /// More releases than any disk holds.
 const MAX_KEEP: u32 = 10_000;
 
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, miette::Diagnostic)]
 pub struct SpecErrors {
     pub problems: Vec<Problem>,
 }
@@ -221,7 +222,7 @@ fn environment(root: &mut Section<'_, '_>) -> BTreeMap<String, String> {
             root.reject("environment", error);
         }
         if let Err(error) = template::check_variables(value) {
-            root.reject("environment", format_args!("{name}: {error}"));
+            root.reject("environment", format_args!("{name}: {}", chain(&error)));
         }
     }
     environment

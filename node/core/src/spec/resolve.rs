@@ -64,9 +64,10 @@ impl Network {
 }
 
 /// Why a spec does not work on this node.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, miette::Diagnostic)]
 pub enum ResolveError {
     #[error("app {app}, `{field}`")]
+    #[diagnostic(forward(source))]
     Template {
         app: AppName,
         field: String,
@@ -76,9 +77,11 @@ pub enum ResolveError {
     /// The string is invalid once this node's values are filled in.
     #[error("app {app}, `{field}` on node {node}: {reason}")]
     Invalid { app: AppName, field: String, node: String, reason: Unfit },
-    #[error(
-        "app {app} is not set up on this host ({reason}); hint: run `relupctl setup` in its project, run `relupctl app setup {app}` there as root, or set `root` in its spec"
-    )]
+    #[error("app {app} is not set up on this host ({reason})")]
+    #[diagnostic(help(
+        "run `relupctl setup` in its project, run `relupctl app setup {app}` there as root, \
+         or set `root` in its spec"
+    ))]
     NotSetUp { app: AppName, reason: String },
 }
 

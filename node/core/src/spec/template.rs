@@ -34,7 +34,7 @@ impl NodeVariables {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, miette::Diagnostic)]
 pub enum TemplateError {
     #[error("`{{{{` without `}}}}` in {text:?}")]
     Unclosed { text: String },
@@ -46,9 +46,10 @@ pub enum TemplateError {
         "`{{{{secret.` without a valid secret name in {text:?}; use only A-Z a-z 0-9 _, and no leading digit"
     )]
     SecretName { text: String },
-    #[error(
-        "node {node} has no label {label:?}, which the spec uses; hint: set it in the node's relupd.toml, or select only nodes that have it with `nodes.labels`"
-    )]
+    #[error("node {node} has no label {label:?}, which the spec uses")]
+    #[diagnostic(help(
+        "set it in the node's relupd.toml, or select only nodes that have it with `nodes.labels`"
+    ))]
     NoSuchLabel { node: String, label: String },
 }
 

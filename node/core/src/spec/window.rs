@@ -1,5 +1,6 @@
 //! Deploy windows: the times of the week at which rollouts may start.
 
+use crate::{Message, message};
 use jiff::civil::DateTime;
 use serde::{Deserialize, Serialize};
 use std::str::FromStr;
@@ -35,19 +36,17 @@ impl Window {
 
     /// Refuses `9:00-5:00`, which lasts overnight but was probably meant to end in the afternoon. Parsing accepts it,
     /// because clusters have stored such windows.
-    pub fn check_unambiguous(&self) -> Result<(), String> {
+    pub fn check_unambiguous(&self) -> Result<(), Message> {
         let times = self.text.rsplit(' ').nth(1).and_then(|times| times.split_once('-'));
         let Some((from, until)) = times else { return Ok(()) };
         let fits_12_hours = until.len() == "5:00".len() && self.until >= 60 && self.from < 13 * 60;
         if self.from < self.until || !fits_12_hours {
             return Ok(());
         }
-        Err(format!(
-            "{:?} is ambiguous: times use the 24-hour clock; hint: write {from}-{}:{:02} to end in the afternoon, \
-             or {from}-0{until} to end on the next morning",
-            self.text,
-            self.until / 60 + 12,
-            self.until % 60
+        Err(message!(
+            "{:?} is ambiguous: times use the 24-hour clock", self.text;
+            hint: "write {from}-{}:{:02} to end in the afternoon, or {from}-0{until} to end on the next morning",
+            self.until / 60 + 12, self.until % 60
         ))
     }
 }
@@ -123,7 +122,7 @@ mod tests {
         for times in ["22:00-06:00", "13:00-2:00", "9:00-05:00", "9:00-17:00", "1:00-5:00", "9:00-0:30"] {
             assert_eq!(check(times), Ok(()), "{times}");
         }
-        let problem = check("9:00-5:30").unwrap_err();
+        let problem = check("9:00-5:30").unwrap_err().line();
         assert!(problem.contains("9:00-17:30") && problem.contains("9:00-05:30"), "{problem}");
     }
 

@@ -109,7 +109,7 @@ pub enum Role {
     Admin,
 }
 
-#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic, PartialEq, Eq)]
 #[error("not a role: {0:?} (expected viewer, operator or admin)")]
 pub struct InvalidRole(String);
 

@@ -6,7 +6,7 @@ use super::rotation::KeyCommand;
 use crate::ids::NodeId;
 
 /// A node proposed a command that it is not allowed to.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, miette::Diagnostic)]
 pub enum ForbiddenProposal {
     #[error("node {peer} proposed a command as node {claimed}")]
     AnotherNode { peer: NodeId, claimed: NodeId },

@@ -4,7 +4,7 @@ use super::failure::failure;
 use super::names::{Names, whole_seconds};
 use super::rollout::{halt_reason, left_out};
 use crate::driver::RollbackStrategy;
-use crate::hint;
+use crate::message::escaped;
 use crate::state::alert::Alert;
 use crate::state::app::Order;
 use crate::state::command::TurnLoss;
@@ -204,7 +204,7 @@ impl Order {
 #[must_use]
 pub fn commit(Commit { id, subject, author, is_dirty }: &Commit) -> String {
     let dirty = if *is_dirty { ", with uncommitted changes" } else { "" };
-    hint::quoted(&format!("{id:.7} \"{subject}\" by {author}{dirty}"))
+    escaped(&format!("{id:.7} \"{subject}\" by {author}{dirty}"))
 }
 
 #[must_use]

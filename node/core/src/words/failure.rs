@@ -4,6 +4,7 @@ use super::finding::finding;
 use super::names::whole_seconds;
 use crate::driver::{Condition, Observation, Revision, Running};
 use crate::format::FactOrText;
+use crate::message::escaped;
 use crate::slots::{OldInstance, Role};
 use crate::state::actor::Actor;
 use crate::state::rollout::{Cause, Failure, Interruption};
@@ -34,7 +35,7 @@ pub fn failure(failure: &Failure) -> String {
         Failure::Health { check, reason } => format!("health check {check} failed: {reason}"),
         Failure::VmDied { detail } => format!("the VM died: {}", why(detail)),
         Failure::Commit { reason } => format!("could not make the release permanent: {}", why(reason)),
-        Failure::Gate { finding: found } => finding(found),
+        Failure::Gate { finding: found } => escaped(&finding(found)),
     }
 }
 
@@ -79,7 +80,11 @@ pub(super) fn cause(cause: &Cause) -> String {
              the release handler, or an older relupd started the app"
         ),
         Cause::OldCode { after, processes } => {
-            format!("old code still in use after {} by {}", whole_seconds(*after), processes.join("; "))
+            format!(
+                "old code still in use after {} by {}",
+                whole_seconds(*after),
+                escaped(&processes.join("; "))
+            )
         }
         Cause::VmEnded { boot, next, rebooted } => {
             let what = match (rebooted, next) {

@@ -37,7 +37,7 @@ macro_rules! displayed_with_ids {
     ($($type:ty => $words:path),* $(,)?) => {
         $(impl Display for $type {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(&$words(self, &Ids))
+                write!(f, "{}", $words(self, &Ids))
             }
         })*
     };

@@ -5,222 +5,229 @@ use super::names::{Ids, Names, list};
 use crate::state::rejection::{BadToken, Rejection, RolloutAction, SpecLock, Superseded};
 use crate::state::release::Need;
 use crate::state::rollout::Phase;
+use crate::{Message, message};
 use std::fmt;
 
 #[must_use]
-pub fn rejection(rejection: &Rejection, names: &dyn Names) -> String {
+pub fn rejection(rejection: &Rejection, names: &dyn Names) -> Message {
     let name = |node| names.of(node);
     match rejection {
         Rejection::NoSuchNode(node) => {
-            format!("node {} is not in this cluster; hint: see `relupctl node list`", name(*node))
+            message!("node {} is not in this cluster", name(*node); hint: "see `relupctl node list`")
         }
-        Rejection::NodeNameTaken { name } => format!(
-            "a node named {name:?} already exists; hint: choose another name (for a new host, `name` under `[node]` \
-             in relupd.toml), or, to replace that node, first run `relupctl node remove {name}` on a node of the cluster"
+        Rejection::NodeNameTaken { name } => message!(
+            "a node named {name:?} already exists";
+            hint: "choose another name (for a new host, `name` under `[node]` in relupd.toml), or, to \
+             replace that node, first run `relupctl node remove {name}` on a node of the cluster"
         ),
         Rejection::LastNode(node) => {
-            format!("cannot remove node {}: it is the last node in the cluster", name(*node))
+            message!("cannot remove node {}: it is the last node in the cluster", name(*node))
         }
-        Rejection::Token { token, reason } => format!(
-            "join token {token} cannot be used: {}; hint: create a new token with `relupctl cluster token` on a node of the \
-             cluster",
-            reason.words(bad_token)
+        Rejection::Token { token, reason } => message!(
+            "join token {token} cannot be used: {}", reason.words(bad_token);
+            hint: "create a new token with `relupctl cluster token` on a node of the cluster"
         ),
-        Rejection::Frozen { app, reason } => format!(
-            "app {app} is frozen: {reason}; hint: run `relupctl app unfreeze {app}`, or pass --override with a reason"
+        Rejection::Frozen { app, reason } => message!(
+            "app {app} is frozen: {reason}";
+            hint: "run `relupctl app unfreeze {app}`, or pass --override with a reason"
         ),
         Rejection::NoSuchWebhook(name) => {
-            format!("webhook {name:?} not found; hint: see `relupctl notify list`")
+            message!("webhook {name:?} not found"; hint: "see `relupctl notify list`")
         }
-        Rejection::KeysChanged => "the cluster's keys have changed in the meantime; hint: try again".to_owned(),
+        Rejection::KeysChanged => message!(
+            "the cluster's keys have changed in the meantime"; hint: "try again"
+        ),
         Rejection::AuthoritySuspended => {
-            "the CA is being replaced after a compromise; hint: try again when `relupctl cluster rotate-ca` has completed".to_owned()
+            message!(
+                "the CA is being replaced after a compromise";
+                hint: "try again when `relupctl cluster rotate-ca` has completed"
+            )
         }
         Rejection::OperatorExists(name) => {
-            format!("operator {name:?} already exists; hint: run `relupctl operator revoke {name}` first")
+            message!("operator {name:?} already exists"; hint: "run `relupctl operator revoke {name}` first")
         }
         Rejection::NoSuchOperator(name) => {
-            format!("operator {name:?} not found; hint: see `relupctl operator list`")
+            message!("operator {name:?} not found"; hint: "see `relupctl operator list`")
         }
-        Rejection::ReleaseDiffers { name, version, present, offered } => format!(
-            "release {name} {version} already exists with different content ({}, not {}); hint: give the new build a \
-             new version, or, if the existing one has never run, use `relupctl release push --replace FILE`",
-            present.short(),
-            offered.short()
+        Rejection::ReleaseDiffers { name, version, present, offered } => message!(
+            "release {name} {version} already exists with different content ({}, not {})",
+            present.short(), offered.short();
+            hint: "give the new build a new version, or, if the existing one has never run, use `relupctl \
+             release push --replace FILE`"
         ),
         Rejection::ReleaseInUse { version, app, node } => {
             let at = node.map(|node| format!(" on node {}", name(node))).unwrap_or_default();
-            format!(
-                "release {version} is in use by app {app}{at} and cannot be replaced; hint: use a new version number"
+            message!(
+                "release {version} is in use by app {app}{at} and cannot be replaced";
+                hint: "use a new version number"
             )
         }
         Rejection::ReleaseNeeded { version, app, need } => {
             let why = match need {
                 Need::Use { node: Some(node) } => {
-                    format!("app {app} uses it on node {}; hint: deploy another version first", name(*node))
+                    message!("app {app} uses it on node {}", name(*node); hint: "deploy another version first")
                 }
-                Need::Use { node: None } => format!("app {app} uses it; hint: deploy another version first"),
+                Need::Use { node: None } => {
+                    message!("app {app} uses it"; hint: "deploy another version first")
+                }
                 Need::Rollback => {
-                    format!("it is the rollback target of app {app}; hint: remove it after the next release")
+                    message!("it is the rollback target of app {app}"; hint: "remove it after the next release")
                 }
                 Need::Plan(plan) => {
-                    format!("plan {plan} of app {app} needs it; hint: pass `--drop-plans` to remove both")
+                    message!("plan {plan} of app {app} needs it"; hint: "pass `--drop-plans` to remove both")
                 }
             };
-            format!("cannot remove release {version}: {why}")
+            why.context(format!("cannot remove release {version}"))
         }
-        Rejection::IdentitiesInUse { app, naming, port } => format!(
-            "the Erlang cluster of {app} is using the node names {naming:?} and port {port}; hint: to change them, \
-             first roll out the app with `mode = \"off\"` in [distribution]"
+        Rejection::IdentitiesInUse { app, naming, port } => message!(
+            "the Erlang cluster of {app} is using the node names {naming:?} and port {port}";
+            hint: "to change them, first roll out the app with `mode = \"off\"` in [distribution]"
         ),
-        Rejection::PortTaken { port, app } => format!(
-            "port {port} or the next port is used by the Erlang cluster of {app}; hint: choose a different `port` in \
-             [distribution], or omit it"
+        Rejection::PortTaken { port, app } => message!(
+            "port {port} or the next port is used by the Erlang cluster of {app}";
+            hint: "choose a different `port` in [distribution], or omit it"
         ),
-        Rejection::NoSsl { version } => format!(
-            "release {version} does not include `ssl`, which TLS distribution requires; hint: add it to `applications` \
-             in the .app.src file or to `extra_applications` in mix.exs, then push a new version"
+        Rejection::NoSsl { version } => message!(
+            "release {version} does not include `ssl`, which TLS distribution requires";
+            hint: "add it to `applications` in the .app.src file or to `extra_applications` in mix.exs, \
+             then push a new version"
         ),
-        Rejection::TlsNeedsRestart { library } => format!(
-            "cannot hot upgrade {library}: the TLS connections between nodes depend on it; hint: set \
-             `method = \"auto\"` in [upgrade]"
+        Rejection::TlsNeedsRestart { library } => message!(
+            "cannot hot upgrade {library}: the TLS connections between nodes depend on it";
+            hint: "set `method = \"auto\"` in [upgrade]"
         ),
-        Rejection::RootNamesNode(app) => format!(
+        Rejection::RootNamesNode(app) => message!(
             "cannot rename a node that runs app {app}: the app's `root` contains {{{{node.name}}}}, so the node would \
              lose the app's files"
         ),
         Rejection::ReleaseRan { name, version } => {
-            format!(
-                "release {name} {version} has already run and cannot be replaced; hint: use a new version number"
+            message!(
+                "release {name} {version} has already run and cannot be replaced";
+                hint: "use a new version number"
             )
         }
         Rejection::NoSuchRelease { name, version } => {
-            format!("release {name} {version} not found; hint: push it with `relupctl release push FILE`")
+            message!("release {name} {version} not found"; hint: "push it with `relupctl release push FILE`")
         }
-        Rejection::Quarantined { version, digest, reason } => format!(
-            "release {version} is quarantined: {}; hint: to allow it again, run `relupctl quarantine lift {}`",
-            reason.words(failure),
-            digest.short()
+        Rejection::Quarantined { version, digest, reason } => message!(
+            "release {version} is quarantined: {}", reason.words(failure);
+            hint: "to allow it again, run `relupctl quarantine lift {}`", digest.short()
         ),
         Rejection::NotQuarantined(digest) => {
-            format!("{} is not quarantined; hint: see `relupctl quarantine list`", digest.short())
+            message!("{} is not quarantined", digest.short(); hint: "see `relupctl quarantine list`")
         }
         Rejection::NoSuchApp(app) => {
-            format!("app {app} not found; hint: create it with `relupctl app apply FILE`")
+            message!("app {app} not found"; hint: "create it with `relupctl app apply FILE`")
         }
-        Rejection::NoMatchingNodes { app, labels } => format!(
-            "app {app}: no node has the labels {labels:?}; hint: fix `nodes.labels` in the spec, or the labels in a \
-             node's relupd.toml"
+        Rejection::NoMatchingNodes { app, labels } => message!(
+            "app {app}: no node has the labels {labels:?}";
+            hint: "fix `nodes.labels` in the spec, or the labels in a node's relupd.toml"
         ),
         Rejection::SpecConflict { app, field, when } => {
-            format!("app {app}: `{field}` cannot be changed {}", when.words(spec_lock))
+            message!("app {app}: `{field}` cannot be changed {}", when.words(spec_lock))
         }
         Rejection::NoSuchPlan(plan) => {
-            format!("plan {plan} not found; hint: create one with `relupctl plan APP VERSION`")
+            message!("plan {plan} not found"; hint: "create one with `relupctl plan APP VERSION`")
         }
-        Rejection::StalePlan { plan, app, was: _, is: _, version } => format!(
-            "plan {plan} is stale: app {app} has changed since the plan was created; hint: deploy again, or create \
-             another plan with `relupctl plan {app} {version}`"
+        Rejection::StalePlan { plan, app, was: _, is: _, version } => message!(
+            "plan {plan} is stale: app {app} has changed since the plan was created";
+            hint: "deploy again, or create another plan with `relupctl plan {app} {version}`"
         ),
         Rejection::NothingToDo { app, version } => {
-            format!("nothing to do: app {app} already has {version} on every eligible node")
+            message!("nothing to do: app {app} already has {version} on every eligible node")
         }
         Rejection::NeverRolledOut { app } => {
-            format!("app {app} has not been deployed yet; hint: run `relupctl plan {app} VERSION`")
+            message!("app {app} has not been deployed yet"; hint: "run `relupctl plan {app} VERSION`")
         }
         Rejection::Stopped { app } => {
-            format!("app {app} is stopped; hint: run `relupctl app start {app}`")
+            message!("app {app} is stopped"; hint: "run `relupctl app start {app}`")
         }
-        Rejection::NoEarlierRevision { app } => format!(
-            "app {app} has no earlier revision to roll back to; hint: see `relupctl app show {app} --history`"
+        Rejection::NoEarlierRevision { app } => message!(
+            "app {app} has no earlier revision to roll back to"; hint: "see `relupctl app show {app} --history`"
         ),
-        Rejection::SettingsNeedRestart { app, version, names } => format!(
-            "{} requires a restart, but only a hot upgrade is allowed; hint: remove --hot or `method = \"hot\"`, \
-             or roll out the settings of {app} first, and then {version}",
-            match names.as_slice() {
-                [] => "the running settings are unknown, so applying the spec".to_owned(),
-                names => format!("changing {}", names.join(", ")),
-            }
+        Rejection::SettingsNeedRestart { app, version, names } => message!(
+            "{} requires a restart, but only a hot upgrade is allowed",
+            match names.as_slice() { [] => "the running settings are unknown, so applying the spec".to_owned(), names => format!("changing {}", names.join(", ")), };
+            hint: "remove --hot or `method = \"hot\"`, or roll out the settings of {app} first, and then {version}"
         ),
         Rejection::SecretsNotSet { app, names } => {
             let first = names.first().map_or("NAME", String::as_str);
-            format!(
-                "app {app} has no secret {}; hint: run `relupctl app secret set {app} {first}`",
-                names.join(", ")
+            message!(
+                "app {app} has no secret {}", names.join(", ");
+                hint: "run `relupctl app secret set {app} {first}`"
             )
         }
         Rejection::NoSuchSecret { app, name } => {
-            format!("app {app} has no secret {name}; hint: see `relupctl app secret list {app}`")
+            message!("app {app} has no secret {name}"; hint: "see `relupctl app secret list {app}`")
         }
-        Rejection::NoOpenTask { rollout } => format!(
-            "rollout {rollout} has no unresolved task; another operator may have resolved it; \
-             hint: see `relupctl rollout why {rollout}`"
+        Rejection::NoOpenTask { rollout } => message!(
+            "rollout {rollout} has no unresolved task; another operator may have resolved it";
+            hint: "see `relupctl rollout why {rollout}`"
         ),
         Rejection::SecretInUse { app, name } => {
-            format!("the environment of app {app} uses secret {name}; hint: apply a spec without it first")
+            message!("the environment of app {app} uses secret {name}"; hint: "apply a spec without it first")
         }
-        Rejection::RootTaken { app, node, root } => format!(
-            "app {app} already runs from {root} on node {}; hint: give this app its own `root`, or stop the other \
-             app with `relupctl app stop {app}`",
-            name(*node)
+        Rejection::RootTaken { app, node, root } => message!(
+            "app {app} already runs from {root} on node {}", name(*node);
+            hint: "give this app its own `root`, or stop the other app with `relupctl app stop {app}`"
         ),
-        Rejection::BeingRemoved { app, nodes } => format!(
-            "app {app} is still being removed from node {}; hint: wait for the node, or if it is permanently lost, run \
-             `relupctl node remove NODE`",
-            list(names, nodes)
+        Rejection::BeingRemoved { app, nodes } => message!(
+            "app {app} is still being removed from node {}", list(names, nodes);
+            hint: "wait for the node, or if it is permanently lost, run `relupctl node remove NODE`"
         ),
-        Rejection::OnTrial { app, nodes } => format!(
-            "app {app} is still on trial on node {}; hint: run `relupctl node repair NODE --app {app}` \
-             (or `relupctl node remove NODE` if the node is permanently lost), then plan again",
-            list(names, nodes)
+        Rejection::OnTrial { app, nodes } => message!(
+            "app {app} is still on trial on node {}", list(names, nodes);
+            hint: "run `relupctl node repair NODE --app {app}` (or `relupctl node remove NODE` if the node \
+             is permanently lost), then plan again"
         ),
         Rejection::PendingOrder { app, node } => {
             let node = name(*node);
-            format!(
-                "app {app} on {node} has a pending commit or rollback; hint: restore the node if it is down, or run \
-                 `relupctl node repair {node}`; to drain it now, run `relupctl node drain {node} --keep-apps`"
+            message!(
+                "app {app} on {node} has a pending commit or rollback";
+                hint: "restore the node if it is down, or run `relupctl node repair {node}`; to drain it \
+                 now, run `relupctl node drain {node} --keep-apps`"
             )
         }
         Rejection::StaleQuorumCheck => {
-            "another node was drained or removed at the same time; hint: try again".to_owned()
+            message!("another node was drained or removed at the same time"; hint: "try again")
         }
-        Rejection::Drained { app, nodes } => format!(
-            "the only nodes left to update for app {app} are drained: {}; hint: run `relupctl node undrain NODE`, and \
-             the node will catch up automatically",
-            list(names, nodes)
+        Rejection::Drained { app, nodes } => message!(
+            "the only nodes left to update for app {app} are drained: {}", list(names, nodes);
+            hint: "run `relupctl node undrain NODE`, and the node will catch up automatically"
         ),
-        Rejection::RolloutRunning { app, rollout } => format!(
-            "rollout {rollout} of app {app} is in progress; hint: follow it with `relupctl rollout watch {rollout}`, \
-             or stop it with `relupctl rollout abort {rollout}`"
+        Rejection::RolloutRunning { app, rollout } => message!(
+            "rollout {rollout} of app {app} is in progress";
+            hint: "follow it with `relupctl rollout watch {rollout}`, or stop it with `relupctl rollout \
+             abort {rollout}`"
         ),
         Rejection::NoSuchRollout(rollout) => {
-            format!("rollout {rollout} not found; hint: see `relupctl rollout list`")
+            message!("rollout {rollout} not found"; hint: "see `relupctl rollout list`")
         }
         Rejection::WrongPhase { rollout, phase, what } => {
             let is = match **phase {
                 Phase::NeedsOperator { .. } => "has ended and needs an operator".to_owned(),
                 _ => format!("is {}", phase.name()),
             };
-            format!("cannot {} rollout {rollout}: it {is}", action(*what))
+            message!("cannot {} rollout {rollout}: it {is}", action(*what))
         }
-        Rejection::Superseded(late) => format!("superseded: {}", superseded(late, names)),
+        Rejection::Superseded(late) => message!("superseded: {}", superseded(late, names)),
         Rejection::StaleGeneration { node, reported, newest: _ } => {
-            format!("node {} reported on order {reported}, which is not its latest order", name(*node))
+            message!("node {} reported on order {reported}, which is not its latest order", name(*node))
         }
-        Rejection::FormatNotRaised { needs, format } => format!(
-            "this requires format {needs}, but the cluster uses format {format}; hint: upgrade relupd on every node, \
-             then run `relupctl cluster raise-format`"
+        Rejection::FormatNotRaised { needs, format } => message!(
+            "this requires format {needs}, but the cluster uses format {format}";
+            hint: "upgrade relupd on every node, then run `relupctl cluster raise-format`"
         ),
-        Rejection::FormatUnsupported { to, nodes } => format!(
-            "node {} cannot read format {to}; hint: upgrade relupd on the node first, or remove the node",
-            list(names, nodes)
+        Rejection::FormatUnsupported { to, nodes } => message!(
+            "node {} cannot read format {to}", list(names, nodes);
+            hint: "upgrade relupd on the node first, or remove the node"
         ),
         Rejection::FormatRaised { format } => {
-            format!("nothing to do: the cluster already uses format {format}")
+            message!("nothing to do: the cluster already uses format {format}")
         }
-        Rejection::DaemonTooOld { node, reads, format } => format!(
-            "node {} supports up to format {reads}, but the cluster uses format {format}; hint: upgrade its relupd",
-            name(*node)
+        Rejection::DaemonTooOld { node, reads, format } => message!(
+            "node {} supports up to format {reads}, but the cluster uses format {format}", name(*node);
+            hint: "upgrade its relupd"
         ),
     }
 }
@@ -277,6 +284,12 @@ fn superseded(late: &Superseded, names: &dyn Names) -> String {
         Superseded::Report { order } => {
             format!("the report on the order to {} does not match the node's current step", order.verb())
         }
+    }
+}
+
+impl miette::Diagnostic for Rejection {
+    fn help(&self) -> Option<Box<dyn fmt::Display + '_>> {
+        Some(Box::new(rejection(self, &Ids).hints().next()?.to_owned()))
     }
 }
 

@@ -4,6 +4,7 @@ use super::failure::{actor, failure};
 use super::incident;
 use super::names::{Names, list, whole_seconds};
 use crate::format::FactOrText;
+use crate::message;
 use crate::rollout::Waiting;
 use crate::state::ClusterState;
 use crate::state::app::Order;
@@ -43,17 +44,18 @@ pub fn waiting(waiting: &Waiting, names: &dyn Names) -> String {
             whole_seconds(*waited),
             whole_seconds(*deadline)
         ),
-        Waiting::TaskNodeUnreachable { node, silent_for } => format!(
-            "node {} has been unreachable for {}, so the state of its task is unknown; hint: if the node is permanently \
-             lost, run `relupctl node remove {0}`",
-            names.of(*node),
-            whole_seconds(*silent_for)
-        ),
-        Waiting::TaskUnknown { rollout, node, task } => format!(
-            "the result of task {task} on {} is unknown; hint: check whether it completed, then run \
-             `relupctl rollout task {rollout} done` or `relupctl rollout task {rollout} again`",
-            names.of(*node)
-        ),
+        Waiting::TaskNodeUnreachable { node, silent_for } => message!(
+            "node {} has been unreachable for {}, so the state of its task is unknown",
+            names.of(*node), whole_seconds(*silent_for);
+            hint: "if the node is permanently lost, run `relupctl node remove {}`", names.of(*node)
+        )
+        .line(),
+        Waiting::TaskUnknown { rollout, node, task } => message!(
+            "the result of task {task} on {} is unknown", names.of(*node);
+            hint: "check whether it completed, then run `relupctl rollout task {rollout} done` or `relupctl \
+             rollout task {rollout} again`"
+        )
+        .line(),
         Waiting::EarlierTask { node, rollout } => {
             format!("node {}: a task from rollout {rollout} is still running", names.of(*node))
         }

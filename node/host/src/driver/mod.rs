@@ -15,6 +15,7 @@ pub use steps::Steps;
 use backend::{NextStart, Preflight, Process, ReleaseFiles, ReleaseStore, SettingsSource};
 use checks::{check, failed};
 use hooks::{AppHooks, Occasion, StepGuard};
+use relupd_core::chain;
 use relupd_core::checks::CheckName;
 use relupd_core::driver::{
     Check, CheckResult, Condition, DriverError, Liveness, Measured, Method, Observation, Running, Transition,
@@ -136,7 +137,7 @@ impl Driver {
             }
         }
         if let Some(error) = settings.as_ref().err().filter(|_| !transition.to.settings.is_unnumbered()) {
-            let result = failed(error.to_string(), "correct the app's spec, then plan again");
+            let result = failed(chain(error), "correct the app's spec, then plan again");
             checks.push(check("settings work on this node".into(), result));
         }
         let settings = settings.ok().flatten();
@@ -161,8 +162,10 @@ impl Driver {
         if let Some(settings) = &next.settings {
             checks.extend(self.checks.address_check(settings).await?);
         }
-        let problems =
-            self.variable_problems().await.unwrap_or_else(|error| vec![format!("unknown: {error}")]);
+        let problems = self
+            .variable_problems()
+            .await
+            .unwrap_or_else(|error| vec![format!("unknown: {}", chain(&error))]);
         if !problems.is_empty() {
             checks.push(check(CheckName::VARIABLES, CheckResult::Warning { reason: problems.join("; ") }));
         }

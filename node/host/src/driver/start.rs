@@ -10,6 +10,7 @@ use crate::service::{Launch, PreviousLaunch, Service, ServiceState};
 use relupd_core::agent::action::RootFate;
 use relupd_core::driver::DriverError;
 use relupd_core::ids::{AppName, ReleaseVersion};
+use relupd_core::{Message, message};
 use relupd_sys::durable;
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
@@ -75,7 +76,7 @@ pub fn prepare_run_directory(
         Some(name) if planned.is_none_or(|planned| planned.name != name) => {
             let failed = |error: UserError| DriverError::Failed {
                 what: "look up the app's user",
-                reason: error.to_string(),
+                reason: Message::of(&error),
             };
             Some(AppUser::lookup(name).map_err(failed)?)
         }
@@ -99,10 +100,10 @@ fn create_run_directory(path: &Path, user: Option<&AppUser>) -> Result<(), Drive
     std::os::unix::fs::chown(path, None, Some(user.gid)).map_err(|source| match source.kind() {
         std::io::ErrorKind::PermissionDenied => DriverError::Failed {
             what: "set the group of the app's run directory",
-            reason: format!(
-                "{} does not belong to the group of user {}, and only root can change that; hint: run `relupctl app setup APP` as root on this node",
-                path.display(),
-                user.name
+            reason: message!(
+                "{} does not belong to the group of user {}, and only root can change that",
+                path.display(), user.name;
+                hint: "run `relupctl app setup APP` as root on this node"
             ),
         },
         _ => io(source),

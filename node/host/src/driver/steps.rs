@@ -16,6 +16,7 @@ use relupd_core::driver::{
     Condition, DriverError, Measured, Method, Observation, Revision, RollbackStrategy, Running, Transition,
 };
 use relupd_core::ids::SettingsId;
+use relupd_core::message;
 use relupd_core::slots::OldInstance;
 use relupd_core::words::seen;
 use std::collections::BTreeSet;
@@ -135,7 +136,7 @@ impl Steps {
         if matches!(observed.condition, Condition::Unknown { .. }) {
             return Err(DriverError::VmGone { what: "verify" });
         }
-        let reason = format!("expected {revision}, but {}", seen(&observed));
+        let reason = message!("expected {revision}, but {}", seen(&observed));
         Err(DriverError::Failed { what: "verify", reason })
     }
 

@@ -2,6 +2,7 @@
 
 use crate::service::job::{self, Job, JobError};
 use crate::service::systemd::jobs::{Answer, Caller, socket};
+use relupd_core::chain;
 use relupd_core::ids::AppName;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -103,7 +104,7 @@ fn to_answer(ended: Result<String, &JobError>) -> Answer {
         Err(JobError::Ended { status, output }) => {
             Answer::Ended { status: status.clone(), output: output.clone() }
         }
-        Err(error) => Answer::NotRun { reason: error.to_string() },
+        Err(error) => Answer::NotRun { reason: chain(error) },
     }
 }
 

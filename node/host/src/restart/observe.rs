@@ -15,6 +15,7 @@ use relupd_core::driver::{
     Check, CheckResult, Condition, DriverError, Method, Observation, PlannedCheck, Running, Transition,
 };
 use relupd_core::ids::{BootNonce, ReleaseVersion};
+use relupd_core::message;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -54,8 +55,8 @@ impl RestartDriver {
             let find = move || foreign::find_program(&root, None).at(Path::new("/proc"));
             if let Some(found) = blocking("look for the app's process", find).await? {
                 let reason =
-                    format!("{}; hint: stop it, then deploy a release", found.reason(self.layout.root()));
-                process = AppProcess::Foreign { reason };
+                    message!("{}", found.reason(self.layout.root()); hint: "stop it, then deploy a release");
+                process = AppProcess::Foreign { reason: reason.line() };
             }
         }
         Ok(classify(disk, process))

@@ -13,6 +13,7 @@ use crate::service::ServiceState;
 use crate::service::process::{self, Identity};
 use relupd_core::driver::{DriverError, Liveness};
 use relupd_core::ids::{BootNonce, ReleaseVersion};
+use relupd_core::message;
 use relupd_sys::durable;
 use std::path::Path;
 use std::sync::Arc;
@@ -70,7 +71,7 @@ impl RestartDriver {
         loop {
             let ServiceState::Running { pid, start_time } = self.service.state(self.instance()).await? else {
                 let output = self.service.last_output(self.instance()).await;
-                let reason = format!("the program exited immediately: {output}");
+                let reason = message!("the program exited immediately: {output}");
                 return Err(DriverError::Failed { what, reason });
             };
             let name = process::name(pid);

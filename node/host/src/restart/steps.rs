@@ -15,6 +15,7 @@ use relupd_core::driver::{
     Transition,
 };
 use relupd_core::ids::ReleaseVersion;
+use relupd_core::message;
 use relupd_core::words::seen;
 use relupd_release::Digest;
 use relupd_sys::durable;
@@ -309,7 +310,7 @@ impl ReleaseStore for RestartDriver {
 }
 
 fn unexpected(what: &'static str, version: &ReleaseVersion, observed: &Observation) -> DriverError {
-    DriverError::Failed { what, reason: format!("expected {version}, but {}", seen(observed)) }
+    DriverError::Failed { what, reason: message!("expected {version}, but {}", seen(observed)) }
 }
 
 /// Writes the marker into the staged tree, so that both appear atomically.

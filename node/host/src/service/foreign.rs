@@ -42,7 +42,7 @@ pub struct ForeignProcess {
     pub may_be_stopped: bool,
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum StopError {
     #[error("relupd may not stop process {pid}, which belongs to another user (uid {uid})")]
     NotAllowed { pid: u32, uid: u32 },

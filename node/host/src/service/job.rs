@@ -7,6 +7,7 @@ use crate::redact::Redactor;
 use crate::variables::START_VARIABLES;
 use futures::FutureExt as _;
 use futures::future::FusedFuture as _;
+use relupd_core::Message;
 use relupd_core::ids::Digest;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,10 +65,11 @@ impl Job {
     /// Copies the environment and working directory of `app_process`.
     fn placed(self) -> Result<Self, JobError> {
         let Some(pid) = self.app_process else { return Ok(self) };
-        let not_run = |reason: String| JobError::NotRun { reason };
-        let mut environment = process::variables_of(pid).map_err(|error| not_run(error.to_string()))?;
+        let not_run = |reason: Message| JobError::NotRun { reason };
+        let mut environment =
+            process::variables_of(pid).map_err(|error| not_run(error.to_string().into()))?;
         if environment.is_empty() {
-            return Err(not_run("the app has exited".to_owned()));
+            return Err(not_run("the app has exited".into()));
         }
         environment.retain(|name, _| !START_VARIABLES.contains(&name.as_str()));
         let environment = environment.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
@@ -86,7 +88,7 @@ impl Job {
     }
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum JobError {
     #[error("{source}{}", why_not_found(program, source))]
     Start { program: PathBuf, source: io::Error },
@@ -99,7 +101,8 @@ pub enum JobError {
     Lost(io::Error),
     /// The job could not be run.
     #[error("{reason}")]
-    NotRun { reason: String },
+    #[diagnostic(forward(reason))]
+    NotRun { reason: Message },
 }
 
 /// Three different mistakes cause the same error. This explains which one applies.
@@ -140,7 +143,7 @@ pub(crate) async fn begin(job: Job) -> Result<Child, JobError> {
         return Ok(child);
     }
     let ended = output(child, &hidden).await;
-    Err(ended.err().unwrap_or_else(|| JobError::NotRun { reason: "it exited too early".to_owned() }))
+    Err(ended.err().unwrap_or_else(|| JobError::NotRun { reason: "it exited too early".into() }))
 }
 
 /// Starts a job in its own process group.
@@ -182,7 +185,7 @@ async fn output(mut child: Child, hidden: &Redactor) -> Result<String, JobError>
             // Late output is rarely useful, so missing it is not an error.
             let _late = tokio::time::timeout(OUTPUT_TIMEOUT, &mut reading).await;
         }
-        status.map_err(|error| JobError::NotRun { reason: error.to_string() })?
+        status.map_err(|error| JobError::NotRun { reason: error.to_string().into() })?
     };
     let text = String::from_utf8_lossy(&output).into_owned();
     if status.success() {

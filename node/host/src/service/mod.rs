@@ -163,7 +163,7 @@ pub trait Service: Send + Sync {
 
     /// Runs the privileged unit that redirects the app's address, as requested by a file in the run directory.
     async fn redirect(&self, instance: &str) -> Result<(), ServiceError> {
-        let reason = "redirecting a port requires systemd".to_owned();
+        let reason = "redirecting a port requires systemd".into();
         Err(ServiceError::Manager { instance: instance.to_owned(), reason })
     }
 

@@ -8,6 +8,7 @@ use crate::redact::Redactor;
 use async_trait::async_trait;
 use relupd_core::slots::Slot;
 use relupd_core::spec::Listening;
+use relupd_core::{Message, message};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt;
@@ -38,20 +39,20 @@ impl fmt::Debug for AppProgramRunner {
 
 impl AppProgramRunner {
     async fn job(&self, command: &[String]) -> Result<Job, JobError> {
-        let not_run = |reason: String| JobError::NotRun { reason };
+        let not_run = |reason: Message| JobError::NotRun { reason };
         let launched =
-            self.service.last_launch(&self.app).await.map_err(|error| not_run(error.to_string()))?;
+            self.service.last_launch(&self.app).await.map_err(|error| not_run(Message::of(&error)))?;
         if let Some(Launch { instance, mut environment, directory, user, .. }) = launched {
             let listening = Listening::of(&environment).filter(|_| slot_of(&instance) == Slot::B);
             environment.extend(listening.into_iter().flat_map(|listening| listening.of_b));
             return ProgramContext { environment, directory, user }.job(command);
         }
         // systemd started the app, so only the app's user can read its environment.
-        let state = self.service.state(&self.app).await.map_err(|error| not_run(error.to_string()))?;
+        let state = self.service.state(&self.app).await.map_err(|error| not_run(Message::of(&error)))?;
         let ServiceState::Running { pid, .. } = state else {
-            return Err(not_run(format!("{} is not running", self.app)));
+            return Err(not_run(message!("{} is not running", self.app)));
         };
-        let (program, arguments) = command.split_first().ok_or_else(|| not_run("no program".to_owned()))?;
+        let (program, arguments) = command.split_first().ok_or_else(|| not_run("no program".into()))?;
         let arguments = arguments.iter().map(OsString::from).collect();
         Ok(Job {
             program: program.into(),
@@ -92,9 +93,9 @@ impl fmt::Debug for ProgramContext {
 impl ProgramContext {
     fn job(mut self, command: &[String]) -> Result<Job, JobError> {
         self.environment.entry(LOCALE.0.to_owned()).or_insert_with(|| LOCALE.1.to_owned());
-        let not_run = |reason: String| JobError::NotRun { reason };
-        let (program, arguments) = command.split_first().ok_or_else(|| not_run("no program".to_owned()))?;
-        let user = user::to_switch_to(self.user.as_deref()).map_err(|error| not_run(error.to_string()))?;
+        let not_run = |reason: Message| JobError::NotRun { reason };
+        let (program, arguments) = command.split_first().ok_or_else(|| not_run("no program".into()))?;
+        let user = user::to_switch_to(self.user.as_deref()).map_err(|error| not_run(Message::of(&error)))?;
         Ok(Job {
             program: program.into(),
             arguments: arguments.iter().map(OsString::from).collect(),

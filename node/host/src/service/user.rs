@@ -13,13 +13,15 @@ pub(crate) struct User {
     pub gid: u32,
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum UserError {
     #[error("cannot read /etc/passwd: {0}")]
     Passwd(io::Error),
-    #[error("user {0:?} does not exist on this host; hint: create it, or correct `user` in the spec")]
+    #[error("user {0:?} does not exist on this host")]
+    #[diagnostic(help("create it, or correct `user` in the spec"))]
     Unknown(String),
-    #[error("only root can switch to user {0:?}; hint: run relupd as root, or remove `user` from the spec")]
+    #[error("only root can switch to user {0:?}")]
+    #[diagnostic(help("run relupd as root, or remove `user` from the spec"))]
     NotRoot(String),
 }
 

@@ -12,6 +12,7 @@ use crate::service::job::Job;
 use crate::service::{Launch, STATE_DIRECTORIES, Service, ServiceState, process};
 use async_trait::async_trait;
 use jiff::Timestamp;
+use relupd_core::Message;
 use relupd_core::agent::action::RootFate;
 use relupd_core::driver::{DriverError, Observation, Revision, Running};
 use relupd_core::ids::ReleaseVersion;
@@ -173,7 +174,7 @@ impl AppSettings {
 
     async fn run(&self, what: &'static str, job: Job) -> Result<Vec<String>, DriverError> {
         let output = self.service.job(job, JOB_TIMEOUT).await;
-        let output = output.map_err(|error| DriverError::Failed { what, reason: error.to_string() })?;
+        let output = output.map_err(|error| DriverError::Failed { what, reason: Message::of(&error) })?;
         Ok(output.lines().map(str::to_owned).collect())
     }
 }

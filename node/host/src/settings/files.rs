@@ -6,6 +6,7 @@ use super::start::{Environment, HostSnapshot, StartSettings};
 use crate::files::{AtPath as _, PathError, blocking, read_optional};
 use relupd_core::driver::{DriverError, Revision};
 use relupd_core::ids::{ReleaseVersion, SettingsId};
+use relupd_core::message;
 use relupd_sys::durable;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,8 +59,8 @@ impl SettingsFiles {
     fn read(&self) -> Result<Stored, PathError> {
         let broken = |path: &Path, error: serde_json::Error| PathError {
             path: path.to_owned(),
-            source: io::Error::other(format!(
-                "the file is corrupt ({error}); hint: delete it, then run `relupctl node repair NODE`"
+            source: io::Error::other(message!(
+                "the file is corrupt ({error})"; hint: "delete it, then run `relupctl node repair NODE`"
             )),
         };
         let stored = read_optional(&self.stored).at(&self.stored)?;

@@ -28,22 +28,25 @@ pub struct CertificateAuthority {
     issuer: Issuer<'static, KeyPair>,
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum AuthorityError {
     /// Occurs only if the system cannot supply random numbers.
     #[error("cannot create the cluster's CA")]
     Create(#[source] rcgen::Error),
-    #[error("the CA key is not an Ed25519 key; hint: restore it from another voter")]
+    #[error("the CA key is not an Ed25519 key")]
+    #[diagnostic(help("restore it from another voter"))]
     Key(#[source] rcgen::Error),
-    #[error("cannot parse the CA certificate; hint: restore the state from another voter")]
+    #[error("cannot parse the CA certificate")]
+    #[diagnostic(help("restore the state from another voter"))]
     Certificate(#[source] rcgen::Error),
-    #[error("the CA key does not match the CA certificate; hint: restore it from another voter")]
+    #[error("the CA key does not match the CA certificate")]
+    #[diagnostic(help("restore it from another voter"))]
     KeyMismatch,
-    #[error(
-        "the certificate signing request is malformed or not signed by its own key; hint: create a new one"
-    )]
+    #[error("the certificate signing request is malformed or not signed by its own key")]
+    #[diagnostic(help("create a new one"))]
     Request(#[source] rcgen::Error),
-    #[error("the certificate signing request is not for an Ed25519 key; hint: generate an Ed25519 key")]
+    #[error("the certificate signing request is not for an Ed25519 key")]
+    #[diagnostic(help("generate an Ed25519 key"))]
     RequestKey,
     #[error("cannot sign the certificate")]
     Sign(#[source] rcgen::Error),

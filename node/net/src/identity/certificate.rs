@@ -35,7 +35,7 @@ pub enum PeerIdentity {
 }
 
 /// Why a certificate does not identify a valid holder.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum InvalidPeer {
     #[error("the certificate is not valid X.509")]
     NotX509,
@@ -142,7 +142,7 @@ fn sole_name(certificate: &X509Certificate<'_>) -> Result<String, InvalidPeer> {
     }
 }
 
-#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic, PartialEq, Eq)]
 #[error("invalid operator name {0:?} (expected a letter, then up to 63 of a-z 0-9 . _ -)")]
 pub struct InvalidOperatorName(String);
 
@@ -190,7 +190,7 @@ const SERIAL_LENGTH: usize = 16;
 #[serde(into = "String", try_from = "String")]
 pub struct Serial([u8; SERIAL_LENGTH]);
 
-#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic, PartialEq, Eq)]
 #[error("invalid certificate serial {0:?} (expected 32 lower-case hex digits)")]
 pub struct InvalidSerial(String);
 

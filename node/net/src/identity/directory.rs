@@ -28,7 +28,7 @@ pub enum Stored {
     Member(NodeIdentity),
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum DirectoryError {
     #[error("cannot {what} {path:?}")]
     Io {
@@ -37,19 +37,17 @@ pub enum DirectoryError {
         #[source]
         source: io::Error,
     },
-    #[error(
-        "state directory {0:?} is in use by another relupd; hint: stop it, or configure a separate directory"
-    )]
+    #[error("state directory {0:?} is in use by another relupd")]
+    #[diagnostic(help("stop it, or configure a separate directory"))]
     InUse(PathBuf),
-    #[error(
-        "{path:?} has mode {mode:04o}, so other users can access it; hint: run `chmod {expected:04o} {path:?}`"
-    )]
+    #[error("{path:?} has mode {mode:04o}, so other users can access it")]
+    #[diagnostic(help("run `chmod {expected:04o} {path:?}`"))]
     Exposed { path: PathBuf, mode: u32, expected: u32 },
-    #[error(
-        "{path:?} is corrupt ({what}); hint: restore the state directory from a backup, or empty it and join as a new node"
-    )]
+    #[error("{path:?} is corrupt ({what})")]
+    #[diagnostic(help("restore the state directory from a backup, or empty it and join as a new node"))]
     Damaged { path: PathBuf, what: &'static str },
     #[error("no usable key in {path:?}")]
+    #[diagnostic(forward(source))]
     Key {
         path: PathBuf,
         #[source]
@@ -61,15 +59,16 @@ pub enum DirectoryError {
         #[source]
         source: InvalidPeer,
     },
-    #[error("{path:?} has format {found}, but this relupd reads {FORMAT}; hint: reinstall the newer relupd")]
+    #[error("{path:?} has format {found}, but this relupd reads {FORMAT}")]
+    #[diagnostic(help("reinstall the newer relupd"))]
     Newer { path: PathBuf, found: u32 },
-    #[error(
-        "state directory {path:?} belongs to node {found:?}, but this is node {expected:?}; hint: point `state_dir` to this node's own directory, or remove that node and empty the directory"
-    )]
+    #[error("state directory {path:?} belongs to node {found:?}, but this is node {expected:?}")]
+    #[diagnostic(help(
+        "point `state_dir` to this node's own directory, or remove that node and empty the directory"
+    ))]
     OtherNode { path: PathBuf, found: String, expected: String },
-    #[error(
-        "state directory {path:?} belongs to cluster {found}, not to {expected}; hint: remove the node from its cluster, then empty the directory"
-    )]
+    #[error("state directory {path:?} belongs to cluster {found}, not to {expected}")]
+    #[diagnostic(help("remove the node from its cluster, then empty the directory"))]
     OtherCluster { path: PathBuf, found: ClusterId, expected: ClusterId },
 }
 

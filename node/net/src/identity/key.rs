@@ -27,12 +27,13 @@ pub fn random<const N: usize>() -> [u8; N] {
 #[derive(Clone)]
 pub struct PrivateKey(Arc<KeyPair>);
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum KeyError {
     /// Occurs only if the system cannot supply random numbers.
     #[error("cannot generate an Ed25519 key")]
     Generate(#[source] rcgen::Error),
-    #[error("not an Ed25519 private key in PKCS #8; hint: restore the state directory or join again")]
+    #[error("not an Ed25519 private key in PKCS #8")]
+    #[diagnostic(help("restore the state directory or join again"))]
     Parse(#[source] rcgen::Error),
     #[error("cannot create a certificate signing request")]
     Request(#[source] rcgen::Error),
@@ -98,7 +99,7 @@ pub struct CaKey(Vec<u8>);
 #[derive(Clone, PartialEq, Eq)]
 pub struct SealedKey(Vec<u8>);
 
-#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic, PartialEq, Eq)]
 pub enum SealError {
     #[error(
         "cannot decrypt it with this node's sealing secret: it was sealed to another node or is corrupt; another voter can reseal it"

@@ -66,7 +66,7 @@ impl Candidate {
     }
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum InvalidMembership {
     #[error(transparent)]
     Certificate(#[from] InvalidPeer),

@@ -65,17 +65,18 @@ pub struct JoinToken {
 }
 
 /// The text is not a complete join token. This does not mean that the token is forged.
-#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic, PartialEq, Eq)]
 pub enum TokenTextError {
-    #[error(
-        "not a join token: it must start with {PREFIX:?}; hint: create one with `relupctl cluster token` on a node of the cluster"
-    )]
+    #[error("not a join token: it must start with {PREFIX:?}")]
+    #[diagnostic(help("create one with `relupctl cluster token` on a node of the cluster"))]
     Prefix,
     /// Characters are missing, added or changed.
-    #[error("the join token is corrupt (checksum mismatch); hint: copy the whole token again")]
+    #[error("the join token is corrupt (checksum mismatch)")]
+    #[diagnostic(help("copy the whole token again"))]
     Checksum,
     /// The token is complete, but was created by a newer version.
-    #[error("cannot decode the join token; hint: check whether a newer version of relupd created it")]
+    #[error("cannot decode the join token")]
+    #[diagnostic(help("check whether a newer version of relupd created it"))]
     Content,
 }
 
@@ -162,24 +163,20 @@ pub struct PresentedToken {
 }
 
 /// Why a token is rejected.
-#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic, PartialEq, Eq)]
 pub enum TokenError {
-    #[error(
-        "join token {id} belongs to cluster {theirs}, but this is cluster {ours}; hint: create one with `relupctl cluster token` on a node of the cluster"
-    )]
+    #[error("join token {id} belongs to cluster {theirs}, but this is cluster {ours}")]
+    #[diagnostic(help("create one with `relupctl cluster token` on a node of the cluster"))]
     OtherCluster { id: TokenId, theirs: ClusterId, ours: ClusterId },
     /// The cluster never issued it, or issued it with a different secret.
-    #[error(
-        "join token {id} was not issued by this cluster (forged, or its record was deleted); hint: create one with `relupctl cluster token` on a node of the cluster"
-    )]
+    #[error("join token {id} was not issued by this cluster (forged, or its record was deleted)")]
+    #[diagnostic(help("create one with `relupctl cluster token` on a node of the cluster"))]
     Forged { id: TokenId },
-    #[error(
-        "join token {id} expired at {at}; hint: create a new one with `relupctl cluster token` on a node of the cluster"
-    )]
+    #[error("join token {id} expired at {at}")]
+    #[diagnostic(help("create a new one with `relupctl cluster token` on a node of the cluster"))]
     Expired { id: TokenId, at: Timestamp },
-    #[error(
-        "join token {id} was already used by node {by}; hint: create one token per node with `relupctl cluster token` on a node of the cluster"
-    )]
+    #[error("join token {id} was already used by node {by}")]
+    #[diagnostic(help("create one token per node with `relupctl cluster token` on a node of the cluster"))]
     Used { id: TokenId, by: NodeId },
 }
 

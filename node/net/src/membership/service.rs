@@ -21,7 +21,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 /// A node with this key tolerates the long rounds of a large cluster. relupd 0.1.0 does not set it.
 const LONG_ROUNDS: &str = "gossip.long-rounds";
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 #[error("cannot start gossip on {address}")]
 pub struct GossipError {
     address: SocketAddr,

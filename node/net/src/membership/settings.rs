@@ -56,10 +56,9 @@ pub(super) fn configuration(settings: &GossipSettings) -> ChitchatConfig {
     }
 }
 
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "cannot store the gossip generation in {path}; hint: check that the state directory is writable and not full"
-)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
+#[error("cannot store the gossip generation in {path}")]
+#[diagnostic(help("check that the state directory is writable and not full"))]
 pub struct GenerationError {
     path: PathBuf,
     #[source]

@@ -26,27 +26,25 @@ pub struct Binding {
     pub interface: Option<String>,
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum BindError {
-    #[error("{0} is a wildcard address; hint: set `listen` to this host's address on the cluster's network")]
+    #[error("{0} is a wildcard address")]
+    #[diagnostic(help("set `listen` to this host's address on the cluster's network"))]
     Unspecified(SocketAddr),
-    #[error(
-        "network interface {name:?} does not exist on this host (available: {present}); hint: correct `interface`, or bring it up before relupd starts"
-    )]
+    #[error("network interface {name:?} does not exist on this host (available: {present})")]
+    #[diagnostic(help("correct `interface`, or bring it up before relupd starts"))]
     NoInterface { name: String, present: String },
-    #[error(
-        "interface {interface:?} does not have address {address} (it has: {carried}); hint: correct `listen` or `interface`"
-    )]
+    #[error("interface {interface:?} does not have address {address} (it has: {carried})")]
+    #[diagnostic(help("correct `listen` or `interface`"))]
     NotOnInterface { interface: String, address: IpAddr, carried: String },
-    #[error(
-        "no interface on this host has address {0}; hint: correct `listen`, or bring the interface up before relupd starts"
-    )]
+    #[error("no interface on this host has address {0}")]
+    #[diagnostic(help("correct `listen`, or bring the interface up before relupd starts"))]
     NotHere(IpAddr),
-    #[error("{transport} port {address} is in use by another process; hint: find it with `ss -lpn 'sport = {port}'` and stop it, or configure another port", port = address.port())]
+    #[error("{transport} port {address} is in use by another process")]
+    #[diagnostic(help("find it with `ss -lpn 'sport = {port}'` and stop it, or configure another port", port = address.port()))]
     Taken { transport: SocketKind, address: SocketAddr },
-    #[error(
-        "not permitted to {what}; hint: start relupd through its systemd unit, which grants the required capabilities"
-    )]
+    #[error("not permitted to {what}")]
+    #[diagnostic(help("start relupd through its systemd unit, which grants the required capabilities"))]
     NotPermitted {
         what: String,
         #[source]

@@ -35,7 +35,7 @@ pub(super) struct Current {
     authorities: Vec<Digest>,
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum CredentialsError {
     #[error("this node's certificate is not usable")]
     Membership(#[from] InvalidMembership),

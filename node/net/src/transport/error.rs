@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 /// Why a certificate is refused even though the CA signed it.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum PeerRefusal {
     #[error("the peer's certificate names neither a node nor an operator")]
     Unreadable(#[source] InvalidPeer),
@@ -28,7 +28,7 @@ pub enum PeerRefusal {
     NotANode(PeerIdentity),
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum ConnectError {
     #[error("node {node} at {address} did not respond within {after:?}")]
     Silent { node: NodeId, address: SocketAddr, after: Duration },
@@ -62,7 +62,7 @@ pub enum ConnectError {
     ShutDown,
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum StreamError {
     #[error("the connection to the peer was closed")]
     Connection(#[from] ConnectionError),

@@ -40,7 +40,7 @@ use tokio::sync::Mutex;
 /// Longer than `relupd render` waits for the configuration providers and then for a VM.
 const RENDER_TIMEOUT: Duration = Duration::from_secs(240);
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 enum RenderError {
     #[error(transparent)]
     Environment(#[from] LinkError),

@@ -22,7 +22,7 @@ pub async fn task_command(
     run: &[String],
 ) -> Result<Vec<OsString>, DriverError> {
     let Some((program, arguments)) = run.split_first() else {
-        return Err(DriverError::Failed { what: "run a task", reason: "no program given".to_owned() });
+        return Err(DriverError::Failed { what: "run a task", reason: "no program given".into() });
     };
     let program = host.root.join("versions").join(version.as_str()).join(program);
     let path = program.clone();

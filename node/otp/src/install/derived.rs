@@ -8,6 +8,7 @@ use crate::vm::inspection::{binaries, boolean, map, names, shapes, system_loops}
 use crate::vm::{Installed, install_options, millis};
 use relupd_core::driver::DriverError;
 use relupd_core::ids::ReleaseVersion;
+use relupd_core::message;
 use relupd_host::files::{AtPath as _, PathError, blocking, ensure_directory, remove_tree};
 use relupd_release::ApplicationName;
 use relupd_release::compare::{Load, Upgrade};
@@ -44,11 +45,11 @@ impl HotInstaller {
         match self.vm.install_derived(operation, job, self.settings.timeouts.install).await {
             Ok(Installed::Done) => Ok(()),
             Ok(Installed::NeedsRestart(reason)) => Err(DriverError::NeedsRestart { reason }),
-            Ok(Installed::Failed(reason)) => Err(DriverError::Failed { what, reason }),
+            Ok(Installed::Failed(reason)) => Err(DriverError::Failed { what, reason: reason.into() }),
             Ok(Installed::Stuck(reason)) => {
-                let reason = format!("{reason}, {}", self.instance.abandon(what).await);
+                let reason = message!("{reason}, {}", self.instance.abandon(what).await);
                 Err(if upgrade.is_downgrade {
-                    DriverError::NeedsRestart { reason }
+                    DriverError::NeedsRestart { reason: reason.line() }
                 } else {
                     DriverError::Failed { what, reason }
                 })

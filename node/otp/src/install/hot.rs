@@ -13,6 +13,7 @@ use crate::settings::ErlangSettings;
 use crate::vm::{VmClient, explain};
 use relupd_core::driver::{CheckResult, Condition, DriverError, Liveness, Observation, Transition};
 use relupd_core::ids::ReleaseVersion;
+use relupd_core::message;
 use relupd_core::words::seen;
 use relupd_host::files::blocking;
 use std::sync::Arc;
@@ -65,7 +66,7 @@ impl HotInstaller {
         }
         Err(DriverError::Failed {
             what: WHAT,
-            reason: format!("expected {}, but {}", transition.to.version, seen(&after)),
+            reason: message!("expected {}, but {}", transition.to.version, seen(&after)),
         })
     }
 
@@ -94,7 +95,7 @@ impl HotInstaller {
             Err(LinkError::Failed(answer, FailureKind::Stuck)) if timeouts.abandon.is_some() => {
                 let then = self.instance.abandon(what).await;
                 let reason =
-                    format!("processes stayed suspended past `max_suspend`, {then}: {}", explain(&answer));
+                    message!("processes stayed suspended past `max_suspend`, {then}: {}", explain(&answer));
                 Err(DriverError::Failed { what, reason })
             }
             Err(error @ (LinkError::Failed(..) | LinkError::Gone)) => {
@@ -113,7 +114,7 @@ impl HotInstaller {
         let failures =
             self.vm.restart_children(&format!("{operation}/children"), children, timeouts.install).await;
         match failures.map_err(|error| from_link(what, error))?.into_iter().next() {
-            Some(reason) => Err(DriverError::Failed { what, reason }),
+            Some(reason) => Err(DriverError::Failed { what, reason: reason.into() }),
             None => Ok(()),
         }
     }

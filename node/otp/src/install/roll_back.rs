@@ -12,6 +12,7 @@ use crate::root::disk::{self, ReleasesFile};
 use crate::root::release_root::ReleaseRoot;
 use crate::settings::ErlangSettings;
 use crate::vm::VmClient;
+use relupd_core::chain;
 use relupd_core::driver::{Condition, DriverError, Method, Observation, RollbackStrategy, Transition};
 use relupd_core::ids::ReleaseVersion;
 use relupd_core::words::seen;
@@ -122,7 +123,7 @@ impl Restorer {
             Ok::<_, DriverError>(())
         };
         if let Err(error) = cleared.await {
-            tracing::warn!(app = %self.settings.app, %error, "cannot determine which processes run old code");
+            tracing::warn!(app = %self.settings.app, error = chain(&error), "cannot determine which processes run old code");
         }
     }
 
@@ -217,7 +218,7 @@ impl Restorer {
         match self.relup_down(&transition, decided).await {
             Ok(()) => Ok(()),
             Err(error) => {
-                tracing::info!(app = %self.settings.app, %error, "cannot end the trial by relup; restarting the app");
+                tracing::info!(app = %self.settings.app, error = chain(&error), "cannot end the trial by relup; restarting the app");
                 self.restart_as("repair", decided, Direction::Back).await
             }
         }

@@ -10,6 +10,7 @@ use crate::vm::VmClient;
 use relupd_core::driver::{DriverError, Measured, Method, Transition};
 use relupd_core::ids::{ReleaseName, ReleaseVersion};
 use relupd_core::words::seen;
+use relupd_core::{Message, message};
 use relupd_host::files::{AtPath as _, ReadResult, blocking, read_optional};
 use relupd_release::FormatError;
 use relupd_release::rel::Rel;
@@ -29,10 +30,10 @@ pub(crate) struct Verifier {
 impl Verifier {
     pub(crate) async fn verify_installed(&self, transition: &Transition) -> Result<Option<Measured>> {
         const WHAT: &str = "verify";
-        let failed = |reason: String| DriverError::Failed { what: WHAT, reason };
+        let failed = |reason: Message| DriverError::Failed { what: WHAT, reason };
         let observed = self.observer.answered_observation(WHAT).await?;
         if !observed.is_whole() || observed.version() != Some(&transition.to.version) {
-            return Err(failed(format!("expected {}, but {}", transition.to.version, seen(&observed))));
+            return Err(failed(message!("expected {}, but {}", transition.to.version, seen(&observed))));
         }
         let Method::Hot = transition.method else {
             // After a restart, the app decides which applications run, and the health checks assess the result.
@@ -51,20 +52,21 @@ impl Verifier {
         let by_relup = |name: &String| lost.contains(name) || !known.contains(name);
         let missing: Vec<String> = missing.into_iter().filter(by_relup).collect();
         if !missing.is_empty() {
-            return Err(failed(format!("applications not running after the relup: {}", missing.join(", "))));
+            return Err(failed(message!("applications not running after the relup: {}", missing.join(", "))));
         }
         self.expect_answers(WHAT, transition).await?;
         let Some(reading) = reading else { return Ok(None) };
         if !reading.passed_over.is_empty() {
             let names = reading.passed_over.join("; ");
             let reason = "did not suspend in time, so they run the new code with their old state";
-            return Err(failed(format!("processes {reason}: {names}")));
+            return Err(failed(message!("processes {reason}: {names}")));
         }
         if !reading.not_started.is_empty() && !self.settings.may_leave_children {
             let names = reading.not_started.join(", ");
-            return Err(failed(format!(
-                "the relup did not start {names}; hint: start them in the appup, upgrade by restart, or set \
-                 `relup-children = \"warn\"` in [upgrade.checks]"
+            return Err(failed(message!(
+                "the relup did not start {names}";
+                hint: "start them in the appup, upgrade by restart, or set `relup-children = \"warn\"` in \
+                 [upgrade.checks]"
             )));
         }
         Ok(Some(reading.measured))
@@ -83,7 +85,7 @@ impl Verifier {
         if suspended.is_empty() {
             return Ok(());
         }
-        let reason = format!("processes were left suspended: {}", suspended.join("; "));
+        let reason = message!("processes were left suspended: {}", suspended.join("; "));
         Err(DriverError::Failed { what, reason })
     }
 
@@ -114,15 +116,16 @@ impl Verifier {
         let (layout, name, version) =
             (self.root.layout.clone(), self.settings.release.clone(), version.clone());
         let read = blocking(what, move || permanent_applications(&layout, &name, &version)).await?;
-        read.map_err(|error| DriverError::Failed { what, reason: error.to_string() })
+        read.map_err(|error| DriverError::Failed { what, reason: Message::of(&error) })
     }
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 enum RelError {
     #[error("{0} is missing")]
     Missing(PathBuf),
     #[error("{path}: {error}")]
+    #[diagnostic(forward(error))]
     Unreadable { path: PathBuf, error: FormatError },
 }
 

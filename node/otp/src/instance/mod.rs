@@ -11,6 +11,7 @@ use crate::settings::ErlangSettings;
 use crate::vm::VmClient;
 use relupd_core::driver::DriverError;
 use relupd_core::ids::{BootNonce, ReleaseVersion, SettingsId};
+use relupd_core::{chain, message};
 use relupd_host::driver::start::{Direction, clear_stopped, foreign_vm, prepare_run_directory};
 use relupd_host::files::{AtPath as _, blocking};
 use relupd_host::service::foreign::{self, ForeignProcess};
@@ -67,7 +68,7 @@ impl AppInstance {
             self.boot(what, permanent.as_ref(), Direction::Back).await
         };
         restarted.await.map_or_else(
-            |error| format!("and the app could not be restarted: {error}"),
+            |error| format!("and the app could not be restarted: {}", chain(&error)),
             |_| "so the app was restarted".to_owned(),
         )
     }
@@ -139,7 +140,7 @@ impl AppInstance {
                 _ = poll.tick() => {
                     if self.service.state(self.settings.app.as_str()).await? == ServiceState::Stopped {
                         let output = self.service.last_output(self.settings.app.as_str()).await;
-                        let reason = format!("the VM exited during boot: {output}");
+                        let reason = message!("the VM exited during boot: {output}");
                         return Err(DriverError::Failed { what, reason });
                     }
                 }

@@ -11,6 +11,7 @@ use super::managed::ADDRESS_FLAG;
 use super::script::{SITE_FILES, ScriptKind, given_as};
 use crate::root::layout::{Layout, PointerFile, read_pointer};
 use relupd_core::ids::{AppName, ReleaseName, ReleaseVersion};
+use relupd_core::message;
 use relupd_host::launcher::error::{LaunchError, io_error};
 use relupd_host::launcher::exec::execute;
 use relupd_host::variables::START_VARIABLES;
@@ -61,8 +62,8 @@ pub fn ask(
     let layout = &Layout::new(root, run_directory, app);
     let what = asked.first().and_then(|what| what.to_str()).unwrap_or_default();
     if let Some((what, instead)) = DONE_BY_RELUPD.iter().find(|(kept, _)| *kept == what) {
-        let reason = format!(
-            "`{what}` is disabled because relupd manages {app}; hint: see `relupctl {instead} --help`"
+        let reason = message!(
+            "`{what}` is disabled because relupd manages {app}"; hint: "see `relupctl {instead} --help`"
         );
         return Err(LaunchError::Ask { reason });
     }
@@ -72,7 +73,7 @@ pub fn ask(
         return print_line(&format!("{name} {version}"));
     }
     let vm = vm.ok_or_else(|| LaunchError::Ask {
-        reason: format!("{app} is not running; hint: run `relupctl app start {app}`"),
+        reason: message!("{app} is not running"; hint: "run `relupctl app start {app}`"),
     })?;
     let environment = vm.environment(app)?;
     match what {
@@ -153,7 +154,7 @@ impl RunningVm {
             pidfd_send_signal(&process, Signal::TERM)?;
             retry_on_intr(|| poll(&mut [PollFd::new(&process, PollFlags::IN)], None))
         };
-        stop().map_err(|error| LaunchError::Ask { reason: format!("cannot stop {app}: {error}") })?;
+        stop().map_err(|error| LaunchError::Ask { reason: message!("cannot stop {app}: {error}") })?;
         print_line(&format!(
             "{app} stopped and will be restarted; to keep it stopped, use `relupctl app stop {app}` or `relupctl node drain NODE`"
         ))
@@ -166,7 +167,7 @@ impl RunningVm {
     fn environment(&self, app: &AppName) -> Result<BTreeMap<OsString, OsString>, LaunchError> {
         let path = PathBuf::from(format!("/proc/{}/environ", self.pid));
         let environment = fs::read(&path).map_err(|_hidden| LaunchError::Ask {
-            reason: format!("only root and the user of {app} may run this command"),
+            reason: message!("only root and the user of {app} may run this command"),
         })?;
         Ok(environment
             .split(|byte| *byte == 0)

@@ -2,6 +2,7 @@
 
 use crate::root::layout::{CONSOLE_SOCKET, Layout};
 use relupd_core::ids::AppName;
+use relupd_core::message;
 use relupd_host::launcher::error::{LaunchError, io_error};
 use std::env;
 use std::path::Path;
@@ -44,7 +45,7 @@ pub(super) fn words(
         _ => {
             let rpc = if is_mix { "rpc EXPRESSION" } else { "ping, status, rpc MODULE FUNCTION [LIST]" };
             Err(LaunchError::Ask {
-                reason: format!(
+                reason: message!(
                     "{app} supports these commands: remote, {rpc}, eval EXPRESSION, pid, stop, version"
                 ),
             })

@@ -4,6 +4,7 @@
 use data_encoding::BASE64;
 use jiff::Timestamp;
 use relupd_core::ids::AppName;
+use relupd_core::message;
 use relupd_host::launcher::environment::redactor_of_host;
 use relupd_host::launcher::error::{LaunchError, io_error};
 use relupd_host::launcher::exec::{print, set_default};
@@ -124,7 +125,7 @@ pub fn postmortem(args: &PostmortemArgs) -> Result<(), LaunchError> {
     let output = if let Some(name) = &args.dump {
         let found = dumps.iter().find(|(_, dump)| dump.name == *name);
         let (path, _) =
-            found.ok_or_else(|| LaunchError::Ask { reason: format!("crash dump {name:?} not found") })?;
+            found.ok_or_else(|| LaunchError::Ask { reason: message!("crash dump {name:?} not found") })?;
         BASE64.encode(&read(path, args.from, PART).map_err(unread)?)
     } else {
         let redactor = redactor_of_host(&args.app);

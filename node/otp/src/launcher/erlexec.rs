@@ -8,6 +8,7 @@ use super::render::{self, try_vm};
 use super::script::{ErlexecTask, HANDOVER, Handover, PROGRAM_VARIABLE, TEMPORARY_NAME};
 use super::{dumps, evaluate, identity, managed, slot};
 use crate::root::layout::Layout;
+use relupd_core::message;
 use relupd_host::launcher::error::{LaunchError, io_error};
 use relupd_host::launcher::exec::execute;
 use relupd_host::service::slots::SlotsFile;
@@ -27,7 +28,9 @@ pub fn erlexec(given: Vec<OsString>) -> Result<(), LaunchError> {
     let handed = env::var(HANDOVER).ok();
     let handover: Option<Handover> = handed.and_then(|handed| serde_json::from_str(&handed).ok());
     let Some(handover) = handover else {
-        let source = io::Error::other("missing or invalid; hint: start the app with `relupd launch APP`");
+        let source = io::Error::other(message!(
+            "missing or invalid"; hint: "start the app with `relupd launch APP`"
+        ));
         return Err(io_error("read", Path::new(HANDOVER), source));
     };
     let given: Vec<OsString> =

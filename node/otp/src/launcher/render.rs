@@ -8,6 +8,7 @@ use super::script::ErlexecTask;
 use crate::helper::{HelperOutput, Stderr, clean_boot, run_vm};
 use crate::root::layout::Layout;
 use relupd_core::ids::{AppName, ReleaseVersion};
+use relupd_core::message;
 use relupd_host::launcher::error::{LaunchError, io_error};
 use relupd_release::fit::is_configuration;
 use relupd_release::info::provider_init;
@@ -219,7 +220,7 @@ fn printed_by(command: Command) -> Result<String, LaunchError> {
         Some(status) => {
             let after = |mark| printed.rsplit_once(mark).map(|(_, why): (&str, &str)| why.trim().to_owned());
             if let Some(reason) = after(UNREADABLE) {
-                return Err(LaunchError::Configuration { reason });
+                return Err(LaunchError::Configuration { reason: reason.into() });
             }
             // A real start may have a different environment.
             let reason = after(FAILED).unwrap_or_else(|| format!("its providers failed ({status})"));
@@ -290,7 +291,7 @@ pub(super) fn try_vm(given: Vec<OsString>, mut command: Command, home: &Path) ->
     let mut all = all_arguments(given, &mut command)?;
     let names = ["-name", "-sname"].into_iter().filter_map(|flag| all.value(flag));
     if let Some(name) = names.map(OsStr::to_string_lossy).find(|name| name.contains("${")) {
-        let reason = format!(
+        let reason = message!(
             "node name {name} contains an unexpanded variable: rename vm.args to vm.args.src, or set RELX_REPLACE_OS_VARS=true for the app"
         );
         return Err(LaunchError::Configuration { reason });

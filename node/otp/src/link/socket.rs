@@ -5,6 +5,7 @@ use crate::vm::answers::{VmDescription, as_text, tagged};
 use bytes::Bytes;
 use futures::{SinkExt, StreamExt};
 use relupd_core::driver::Liveness;
+use relupd_core::message;
 use relupd_core::slots::Slot;
 use relupd_release::terms::{Term, external};
 use relupd_sys::durable;
@@ -33,7 +34,7 @@ const MAX_SOCKET_PATH: usize = 107;
 
 pub(super) fn bind(path: &Path) -> io::Result<UnixListener> {
     if path.as_os_str().len() > MAX_SOCKET_PATH {
-        let reason = format!("path exceeds {MAX_SOCKET_PATH} bytes; hint: use a shorter run directory");
+        let reason = message!("path exceeds {MAX_SOCKET_PATH} bytes"; hint: "use a shorter run directory");
         return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
     }
     durable::remove_if_exists(path)?;

@@ -10,6 +10,7 @@ use crate::settings::ErlangSettings;
 use crate::vm::{HandlerStatus, VmClient};
 use relupd_core::driver::{Condition, DriverError, Observation};
 use relupd_core::ids::ReleaseVersion;
+use relupd_core::message;
 use relupd_core::words::seen;
 use relupd_host::driver::start::foreign_vm;
 use relupd_host::service::{Service, ServiceState};
@@ -59,7 +60,7 @@ impl Observer {
         } else {
             Err(DriverError::Failed {
                 what,
-                reason: format!("expected {version} to be running and permanent, but {}", seen(&observed)),
+                reason: message!("expected {version} to be running and permanent, but {}", seen(&observed)),
             })
         }
     }
@@ -89,7 +90,7 @@ impl Observer {
                 Some(_) => found.remedy(self.settings.app.as_str()),
                 None => "its version is unknown, so stop it and then roll out a release".to_owned(),
             };
-            let description = format!("{}; hint: {remedy}", found.reason(self.root.layout.root()));
+            let description = message!("{}", found.reason(self.root.layout.root()); hint: "{remedy}").line();
             return Ok(VmState::Foreign { found, description });
         }
         Ok(match state {

@@ -13,12 +13,12 @@ use crate::root::layout::Layout;
 use crate::root::release_root::ReleaseRoot;
 use crate::settings::ErlangSettings;
 use crate::vm::VmClient;
-use relupd_core::chain;
 use relupd_core::checks::CheckName;
 use relupd_core::driver::{Check, CheckResult};
 use relupd_core::ids::{Digest, ReleaseVersion};
 use relupd_core::slots::Slot;
 use relupd_core::spec::DistributionMode;
+use relupd_core::{chain, message};
 use relupd_host::driver::backend::NextStart;
 use relupd_host::driver::checks::{check, failed};
 use relupd_host::driver::start::foreign_vm;
@@ -127,7 +127,7 @@ impl DataChecks {
             .service
             .job(job, SCRIPT_TIMEOUT)
             .await
-            .map_err(|error| format!("the start script failed: {error}"))?;
+            .map_err(|error| format!("the start script failed: {}", chain(&error)))?;
         let identity =
             Identity::read(&output).ok_or_else(|| "the start script did not start a VM".to_owned())?;
         Ok(match &next.node_name {
@@ -197,11 +197,11 @@ fn unknown(why: &str) -> CheckResult {
 /// Only root can read a process that runs as neither the daemon's user nor the app's.
 fn unreadable(found: &ForeignProcess) -> CheckResult {
     let (pid, owner) = (found.identity.pid, user::name_of(found.uid));
-    unknown(&format!(
-        "relupd may not read the variables and files of process {pid}, which runs as {owner}; hint: as root on this \
-         node, compare `cut -z -d= -f1 /proc/{pid}/environ | xargs -0` with the spec, and look for data in \
-         `ls -l /proc/{pid}/fd`"
-    ))
+    unknown(&message!(
+        "relupd may not read the variables and files of process {pid}, which runs as {owner}";
+        hint: "as root on this node, compare `cut -z -d= -f1 /proc/{pid}/environ | xargs -0` with the spec, \
+         and look for data in `ls -l /proc/{pid}/fd`"
+    ).line())
 }
 
 fn listed(files: &[DataFile], kind: DataKind) -> Option<String> {

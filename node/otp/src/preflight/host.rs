@@ -8,6 +8,7 @@ use crate::root::layout::{Layout, ReleaseTree};
 use crate::root::release_root::ReleaseRoot;
 use crate::root::writable;
 use crate::settings::ErlangSettings;
+use relupd_core::chain;
 use relupd_core::checks::CheckName;
 use relupd_core::driver::{Check, CheckResult};
 use relupd_core::ids::ReleaseVersion;
@@ -325,7 +326,7 @@ async fn smoke_boot(service: &dyn Service, helper: &Helper, release: &Path) -> C
             "rebuild the release from a clean directory",
         ),
         Err(error @ JobError::NotRun { .. }) => {
-            CheckResult::Warning { reason: format!("cannot be checked: {error}") }
+            CheckResult::Warning { reason: format!("cannot be checked: {}", chain(&error)) }
         }
         Err(error) => failed(
             format!("the runtime system does not run on this host: {}", relupd_core::chain(&error)),

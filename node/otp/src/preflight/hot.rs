@@ -9,11 +9,11 @@ use crate::relup::Relups;
 use crate::root::release_root::ReleaseRoot;
 use crate::settings::ErlangSettings;
 use crate::vm::{LinkVersion, VmClient};
-use relupd_core::chain;
 use relupd_core::checks::{CheckName, verdict};
 use relupd_core::driver::{Check, CheckResult, DriverError, PlannedCheck};
 use relupd_core::ids::ReleaseVersion;
 use relupd_core::spec::HotPolicy;
+use relupd_core::{chain, message};
 use relupd_host::driver::checks::{check, not_hot};
 use relupd_release::ApplicationName;
 use relupd_release::compare::{Cause, Changes, UpgradeVerdict, is_platform};
@@ -21,8 +21,6 @@ use relupd_release::relup::Scripts;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-
-const LINK_TOO_OLD: &str = "the VM was started by an older relupd and cannot be queried safely; hint: restart the app to enable this check";
 
 const NO_RELUP: &str =
     "run `relupctl release relup --derive --from OLD --to NEW`, or fix the appup and rebuild the release";
@@ -123,7 +121,7 @@ impl HotChecks {
     ) -> Result<Result<(Scripts, Changes), CheckResult>> {
         let scripts = match self.relups.placed_relup(WHAT, versions).await? {
             Ok(scripts) => scripts,
-            Err(problem) => return Ok(Err(not_hot(problem.to_string(), NO_RELUP))),
+            Err(problem) => return Ok(Err(not_hot(chain(&problem), NO_RELUP))),
         };
         let changes = match &self.settings.comparisons {
             Some(comparisons) => {
@@ -218,7 +216,12 @@ impl HotChecks {
                 let reason = format!("OTP cannot suspend the app's processes: {}", unfit.join("; "));
                 not_hot(reason, "find out what is blocking these processes, or upgrade by restart")
             }
-            None => CheckResult::Warning { reason: LINK_TOO_OLD.to_owned() },
+            None => {
+                let text = "the VM was started by an older relupd and cannot be queried safely";
+                CheckResult::Warning {
+                    reason: message!("{text}"; hint: "restart the app to enable this check").line(),
+                }
+            }
         };
         Ok(check(CheckName::SUSPENDABLE, result))
     }

@@ -10,11 +10,11 @@ use crate::overlap::steering::Steering;
 use crate::settings::ErlangSettings;
 use crate::vm::{VmClient, member};
 use jiff::Timestamp;
-use relupd_core::chain;
 use relupd_core::driver::DriverError;
 use relupd_core::gates::Sample;
 use relupd_core::ids::AppName;
 use relupd_core::slots::Slot;
+use relupd_core::{Message, chain, message};
 use relupd_host::service::job::Job;
 use relupd_host::service::{Service, ServiceState, process};
 use relupd_release::terms::Term;
@@ -95,7 +95,7 @@ impl AppVm {
 
     /// Whether something in the VM listens on this port.
     pub async fn listens(&self, port: u16) -> Result<bool> {
-        VmClient::new(self.link.clone()).listens(port).await.map_err(|error| failed(error.to_string()))
+        VmClient::new(self.link.clone()).listens(port).await.map_err(|error| failed(error.to_string().into()))
     }
 
     pub async fn connections(&self) -> Result<Connections> {
@@ -156,8 +156,8 @@ impl AppVm {
             reads_variables: true,
             ..Job::default()
         };
-        let output = self.service.job(job, limit).await.map_err(|error| failed(chain(&error)))?;
-        serde_json::from_str(&output).map_err(|error| failed(error.to_string()))
+        let output = self.service.job(job, limit).await.map_err(|error| failed(Message::of(&error)))?;
+        serde_json::from_str(&output).map_err(|error| failed(error.to_string().into()))
     }
 
     /// The facts that an audit evaluates. `None` if the VM is not running.
@@ -209,20 +209,19 @@ impl AppVm {
             let _or_absent = self.link.connected(None, TIMEOUT).await;
         }
         match self.link.request(request, limit).await {
-            Ok(answer) => parse(&answer).ok_or_else(|| failed("cannot parse the response".to_owned())),
-            Err(LinkError::Absent) => Err(failed(format!("{} is not running or still booting", self.app))),
+            Ok(answer) => parse(&answer).ok_or_else(|| failed("cannot parse the response".into())),
+            Err(LinkError::Absent) => Err(failed(message!("{} is not running or still booting", self.app))),
             Err(LinkError::Failed(_, FailureKind::SessionEnded)) => {
-                Err(failed("the shell exited or the VM restarted".to_owned()))
+                Err(failed("the shell exited or the VM restarted".into()))
             }
-            Err(LinkError::Failed(_, FailureKind::UnknownRequest)) => Err(failed(format!(
-                "it was started by an older relupd; hint: run `relupctl app restart {}`",
-                self.app
+            Err(LinkError::Failed(_, FailureKind::UnknownRequest)) => Err(failed(message!(
+                "it was started by an older relupd"; hint: "run `relupctl app restart {}`", self.app
             ))),
-            Err(error) => Err(failed(error.to_string())),
+            Err(error) => Err(failed(error.to_string().into())),
         }
     }
 }
 
-fn failed(reason: String) -> DriverError {
+fn failed(reason: Message) -> DriverError {
     DriverError::Failed { what: "querying the VM", reason }
 }

@@ -2,7 +2,7 @@
 
 use crate::launcher::dumps::CrashDump;
 use data_encoding::BASE64;
-use relupd_core::chain;
+use relupd_core::Message;
 use relupd_core::driver::DriverError;
 use relupd_host::redact::Redactor;
 use relupd_host::service::job::{Job, JobError};
@@ -15,7 +15,7 @@ const JOB_TIMEOUT: Duration = Duration::from_secs(20);
 /// Oldest first.
 pub async fn list(host: &TaskHost) -> Result<Vec<CrashDump>, DriverError> {
     let mut dumps: Vec<CrashDump> =
-        serde_json::from_str(&examine(host, &[]).await?).map_err(|error| failed(error.to_string()))?;
+        serde_json::from_str(&examine(host, &[]).await?).map_err(|error| failed(error.to_string().into()))?;
     let redactor = Redactor::of(host.app.as_str());
     redactor.add_variables(
         host.service.last_launch(host.app.as_str()).await?.iter().flat_map(|launch| &launch.environment),
@@ -29,7 +29,7 @@ pub async fn list(host: &TaskHost) -> Result<Vec<CrashDump>, DriverError> {
 /// Empty at the end of the dump.
 pub async fn read_part(host: &TaskHost, name: &str, from: u64) -> Result<Vec<u8>, DriverError> {
     let encoded = examine(host, &["--", name, &from.to_string()]).await?;
-    BASE64.decode(encoded.as_bytes()).map_err(|error| failed(error.to_string()))
+    BASE64.decode(encoded.as_bytes()).map_err(|error| failed(error.to_string().into()))
 }
 
 async fn examine(host: &TaskHost, own: &[&str]) -> Result<String, DriverError> {
@@ -41,11 +41,11 @@ async fn examine(host: &TaskHost, own: &[&str]) -> Result<String, DriverError> {
         ..Job::default()
     };
     host.service.job(job, JOB_TIMEOUT).await.map_err(|error| match error {
-        JobError::Ended { output, .. } => failed(output),
-        error => failed(chain(&error)),
+        JobError::Ended { output, .. } => failed(Message::from_line(&output)),
+        error => failed(Message::of(&error)),
     })
 }
 
-fn failed(reason: String) -> DriverError {
+fn failed(reason: Message) -> DriverError {
     DriverError::Failed { what: "read the crash dumps", reason }
 }

@@ -1,13 +1,14 @@
 //! What the driver needs to know about a pair of releases, and cannot read from the release root.
 
 use async_trait::async_trait;
+use relupd_core::AnyError;
 use relupd_core::ids::ReleaseVersion;
 use relupd_release::compare::{Changes, Upgrade};
 use relupd_release::relup::Scripts;
-use std::error::Error;
+
 use std::fmt::Debug;
 
-pub type ComparisonError = Box<dyn Error + Send + Sync>;
+pub type ComparisonError = AnyError;
 
 #[async_trait]
 pub trait Comparisons: Debug + Send + Sync {

@@ -83,7 +83,7 @@ impl Relups {
         to: &ReleaseVersion,
     ) -> Result<()> {
         let reason = match self.placed_relup(what, [from, to]).await? {
-            Err(problem) => problem.to_string(),
+            Err(problem) => chain(&problem),
             Ok(_) => match self.vm.check_install(to.as_str()).await {
                 Ok(named) if named == from.as_str() || named == to.as_str() => return Ok(()),
                 Ok(other) => format!("the release handler would upgrade from {other} instead of {from}"),

@@ -10,19 +10,21 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub(crate) enum RelupProblem {
     #[error("{0} or {1} is not registered in RELEASES")]
     Unregistered(ReleaseVersion, ReleaseVersion),
     #[error("release {0} has no relup")]
     NoRelup(ReleaseVersion),
     #[error("cannot parse the relup of {of}: {error}")]
+    #[diagnostic(forward(error))]
     Unreadable { of: ReleaseVersion, error: FormatError },
     #[error("the relup of {of} covers only the opposite direction between {of} and {other}")]
     OtherWay { of: ReleaseVersion, other: ReleaseVersion },
     #[error("the relup of {of} has no entry for {other}")]
     Unknown { of: ReleaseVersion, other: ReleaseVersion },
     #[error("{0}, and {1}")]
+    #[diagnostic(forward(0))]
     Neither(Box<RelupProblem>, Box<RelupProblem>),
     #[error("the relup restarts the emulator")]
     Restarts,

@@ -1,6 +1,7 @@
 //! Reads and writes the bookkeeping files in the release root: RELEASES, the pointers, and the script in `bin/`.
 
 use crate::root::layout::{Layout, PointerFile, SCRIPT_IS_OURS, read_pointer};
+use relupd_core::chain;
 use relupd_core::ids::{ReleaseName, ReleaseVersion};
 use relupd_host::files::{AtPath, PathError, directories, read_optional, remove_tree};
 use relupd_release::pointer::{self, InstalledApplication, ReleaseStatus, Releases, ReleasesEntry, StartErl};
@@ -62,9 +63,10 @@ impl RegisteredRelease {
     }
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub(crate) enum ReleasesError {
     #[error(transparent)]
+    #[diagnostic(transparent)]
     Unreadable(#[from] FormatError),
     #[error("version {version} belongs to release {release}, not {name}")]
     OtherRelease { version: ReleaseVersion, release: ReleaseName, name: ReleaseName },
@@ -72,7 +74,7 @@ pub(crate) enum ReleasesError {
     NoErts,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, miette::Diagnostic)]
 #[error("{0} and {1}")]
 pub(crate) struct SeveralPermanent(ReleaseVersion, ReleaseVersion);
 
@@ -195,7 +197,7 @@ fn read_releases_file(layout: &Layout, name: &ReleaseName) -> Result<ReleasesFil
         None => ReleasesFile::Absent,
         Some(bytes) => match RegisteredReleases::parse(&bytes, name) {
             Ok(registered) => ReleasesFile::Read(registered),
-            Err(error) => ReleasesFile::Torn { reason: error.to_string() },
+            Err(error) => ReleasesFile::Torn { reason: chain(&error) },
         },
     })
 }
@@ -218,7 +220,7 @@ fn script_file(script: &Path, placed: Option<&Path>) -> Result<ScriptFile, PathE
         Ok(None) if placed.is_some_and(|placed| placed != bytes) => torn("is from another version"),
         Ok(None) => ScriptFile::Follows,
         Ok(Some(version)) => ScriptFile::Names(version),
-        Err(error) => ScriptFile::Torn { reason: error.to_string() },
+        Err(error) => ScriptFile::Torn { reason: chain(&error) },
     })
 }
 

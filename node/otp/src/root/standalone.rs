@@ -6,6 +6,7 @@ use super::shared::fill;
 use crate::root::layout::{INCOMING, Layout, START_ERL, boot_stem, built_as, script_tree};
 use crate::root::writable;
 use relupd_core::ids::ReleaseVersion;
+use relupd_core::message;
 use relupd_host::driver::backend::StagedRelease;
 use relupd_host::driver::removal::MARKER;
 use relupd_host::driver::start::AppUser;
@@ -91,10 +92,9 @@ impl StandalonePlacement {
             Some(user) if user.gid == group => 0o750,
             Some(user) => {
                 let versions = versions.display();
-                let why = format!(
-                    "{versions} does not belong to the group of user {}, who needs to read it; hint: run \
-                     `relupctl app setup APP` as root on this node",
-                    user.name
+                let why = message!(
+                    "{versions} does not belong to the group of user {}, who needs to read it", user.name;
+                    hint: "run `relupctl app setup APP` as root on this node"
                 );
                 return Err(PathError { path: closed, source: io::Error::other(why) });
             }

@@ -126,13 +126,14 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 /// Followers send each other nothing between elections. Keeping an idle connection alive costs more than redialing.
 const QUIET: Duration = Duration::from_secs(10);
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 enum DeliveryError {
     #[error("its address is unknown")]
     NoAddress,
     #[error(transparent)]
     Connect(#[from] ConnectError),
     #[error(transparent)]
+    #[diagnostic(transparent)]
     Stream(#[from] StreamError),
     #[error("the connection was closed: {0}")]
     Closed(String),

@@ -121,13 +121,13 @@ impl fmt::Display for VoterWait {
                 humantime::format_duration(*replace_after)
             ),
             Self::NoSubstitute { voter } => {
-                write!(f, "no learner can replace lost voter {voter}; hint: bring it back or add a node")
+                write!(f, "no learner can replace lost voter {voter} until a node is added")
             }
             Self::NoSuccessor => {
                 f.write_str("the removed node is the leader and no other node is ready to take over")
             }
             Self::NoQuorumWithout { silent } => {
-                write!(f, "no quorum without the removed node; hint: bring back or remove raft ids")?;
+                write!(f, "no quorum without the removed node, until these raft ids return or are removed:")?;
                 silent.iter().try_for_each(|id| write!(f, " {id}"))
             }
         }

@@ -6,75 +6,90 @@ use crate::manifest::{InvalidMemberPath, MAX_ENTRIES, MAX_TOTAL_SIZE, ManifestEr
 use std::io;
 
 /// The archive is not an acceptable release. None of its content is used.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum ArchiveError {
-    #[error("the archive is {found}; hint: run `{command}`")]
+    #[error("the archive is {found}")]
+    #[diagnostic(help("run `{command}`"))]
     UnsupportedCompression { found: &'static str, command: &'static str },
-    #[error("zip files do not preserve permissions; hint: archive the release with tar on the build host")]
+    #[error("zip files do not preserve permissions")]
+    #[diagnostic(help("archive the release with tar on the build host"))]
     Zip,
-    #[error("not a gzip file; hint: push the .tar.gz created by `rebar3 tar` or `mix release`")]
+    #[error("not a gzip file")]
+    #[diagnostic(help("push the .tar.gz created by `rebar3 tar` or `mix release`"))]
     NotGzip,
-    #[error(
-        "the archive was compressed twice, perhaps by a browser or web server; hint: run `zcat FILE >RELEASE.tar.gz`"
-    )]
+    #[error("the archive was compressed twice, perhaps by a browser or web server")]
+    #[diagnostic(help("run `zcat FILE >RELEASE.tar.gz`"))]
     CompressedTwice,
-    #[error("the archive is truncated; hint: copy it again or rebuild it")]
+    #[error("the archive is truncated")]
+    #[diagnostic(help("copy it again or rebuild it"))]
     Truncated,
-    #[error("the archive is corrupt ({detail}); hint: copy it again or rebuild it")]
+    #[error("the archive is corrupt ({detail})")]
+    #[diagnostic(help("copy it again or rebuild it"))]
     Damaged { detail: String },
     #[error("cannot read the archive")]
     Read(#[source] io::Error),
-    #[error("the archive has more than {limit} members; hint: remove unneeded files from the release")]
+    #[error("the archive has more than {limit} members")]
+    #[diagnostic(help("remove unneeded files from the release"))]
     TooManyMembers { limit: usize },
-    #[error("{member} is {size} bytes, over the limit of {limit}; hint: ship it outside the release")]
+    #[error("{member} is {size} bytes, over the limit of {limit}")]
+    #[diagnostic(help("ship it outside the release"))]
     MemberTooLarge { member: String, size: u64, limit: u64 },
-    #[error("the archive unpacks to more than {limit} bytes; hint: ship large data outside the release")]
+    #[error("the archive unpacks to more than {limit} bytes")]
+    #[diagnostic(help("ship large data outside the release"))]
     TooLarge { limit: u64 },
-    #[error(
-        "the archive unpacks to more than {ratio} times its size, which indicates a decompression bomb; \
-         hint: discard it and rebuild the release from source"
-    )]
+    #[error("the archive unpacks to more than {ratio} times its size, which indicates a decompression bomb")]
+    #[diagnostic(help("discard it and rebuild the release from source"))]
     Bomb { ratio: u64 },
-    #[error("the name of member {member:?} is not UTF-8; hint: rename it and rebuild the release")]
+    #[error("the name of member {member:?} is not UTF-8")]
+    #[diagnostic(help("rename it and rebuild the release"))]
     NameNotUtf8 { member: String },
-    #[error("member {member:?} cannot be unpacked safely; hint: discard the archive and rebuild it")]
+    #[error("member {member:?} cannot be unpacked safely")]
+    #[diagnostic(help("discard the archive and rebuild it"))]
     UnsafeName {
         member: String,
         #[source]
         source: InvalidMemberPath,
     },
-    #[error("member {member} appears twice with different content; hint: rebuild in a clean directory")]
+    #[error("member {member} appears twice with different content")]
+    #[diagnostic(help("rebuild in a clean directory"))]
     Duplicate { member: String },
-    #[error("{member} is under {parent}, which is not a directory; hint: rebuild in a clean directory")]
+    #[error("{member} is under {parent}, which is not a directory")]
+    #[diagnostic(help("rebuild in a clean directory"))]
     BelowNonDirectory { member: String, parent: String },
-    #[error(
-        "{member} links to {target:?}, which may be outside the release; hint: replace the link with its target"
-    )]
+    #[error("{member} links to {target:?}, which may be outside the release")]
+    #[diagnostic(help("replace the link with its target"))]
     UnsafeLink { member: String, target: String },
-    #[error(
-        "{member} is a hard link to {target:?}, which is not an earlier file in the archive; hint: rebuild it"
-    )]
+    #[error("{member} is a hard link to {target:?}, which is not an earlier file in the archive")]
+    #[diagnostic(help("rebuild it"))]
     HardLink { member: String, target: String },
-    #[error("{member} is {kind}, but only files, directories and links are allowed; hint: remove it")]
+    #[error("{member} is {kind}, but only files, directories and links are allowed")]
+    #[diagnostic(help("remove it"))]
     Special { member: String, kind: &'static str },
-    #[error("{member} has the setuid or setgid bit set (mode {mode:o}); hint: clear it with `chmod ug-s`")]
+    #[error("{member} has the setuid or setgid bit set (mode {mode:o})")]
+    #[diagnostic(help("clear it with `chmod ug-s`"))]
     Privileged { member: String, mode: u32 },
-    #[error(
-        "not a release: the archive has no releases/VERSION/NAME.rel at its top level; \
-         hint: push the archive created by `rebar3 tar`, not one of the source or a parent directory"
-    )]
+    #[error("not a release: the archive has no releases/VERSION/NAME.rel at its top level")]
+    #[diagnostic(help(
+        "push the archive created by `rebar3 tar`, not one of the source or a parent directory"
+    ))]
     NotARelease,
-    #[error("the release is inside {directory:?} in the archive; hint: unpack it and push that directory")]
+    #[error("the release is inside {directory:?} in the archive")]
+    #[diagnostic(help("unpack it and push that directory"))]
     InDirectory { directory: String },
-    #[error("the archive contains several releases ({}); hint: push each in its own archive", .candidates.join(", "))]
+    #[error("the archive contains several releases ({})", .candidates.join(", "))]
+    #[diagnostic(help("push each in its own archive"))]
     SeveralReleases { candidates: Vec<String> },
     #[error("the release in the archive is not usable")]
+    #[diagnostic(forward(0))]
     Release(#[source] ReleaseError),
-    #[error("the release in the archive cannot start on any host; hint: fix it and rebuild")]
+    #[error("the release in the archive cannot start on any host")]
+    #[diagnostic(help("fix it and rebuild"))]
     Unfit(#[source] UnbootableRelease),
     #[error("the files in the archive are not a valid release")]
+    #[diagnostic(forward(0))]
     Manifest(#[source] ManifestError),
-    #[error("cannot store {member}; hint: free disk space or check permissions, then push again")]
+    #[error("cannot store {member}")]
+    #[diagnostic(help("free disk space or check permissions, then push again"))]
     Sink {
         member: String,
         #[source]

@@ -11,8 +11,9 @@ const MAX_BYTES: u64 = 64 << 20;
 const MAX_CHUNKS: usize = 256;
 const MAX_ATOMS: u32 = 1 << 20;
 
-#[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("invalid BEAM file ({0}); hint: rebuild the release")]
+#[derive(Debug, thiserror::Error, miette::Diagnostic, PartialEq, Eq)]
+#[error("invalid BEAM file ({0})")]
+#[diagnostic(help("rebuild the release"))]
 pub struct BeamError(pub(super) &'static str);
 
 pub(crate) type Chunks<'b> = BTreeMap<[u8; 4], &'b [u8]>;

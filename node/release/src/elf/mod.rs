@@ -62,8 +62,9 @@ impl Machine {
 }
 
 /// The file cannot be parsed as ELF.
-#[derive(Debug, thiserror::Error)]
-#[error("invalid ELF file; hint: rebuild the release")]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
+#[error("invalid ELF file")]
+#[diagnostic(help("rebuild the release"))]
 pub struct ElfError(#[source] goblin::error::Error);
 
 #[must_use]

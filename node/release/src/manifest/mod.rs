@@ -310,11 +310,13 @@ impl Mode {
 }
 
 /// The manifest is invalid. None of its content is used.
-#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic, PartialEq, Eq)]
 pub enum ManifestError {
-    #[error("not a relupd manifest, or its format is too new; hint: upgrade relupd on this host")]
+    #[error("not a relupd manifest, or its format is too new")]
+    #[diagnostic(help("upgrade relupd on this host"))]
     Format,
-    #[error("cannot parse line {line} of the manifest; hint: fetch it again from another node")]
+    #[error("cannot parse line {line} of the manifest")]
+    #[diagnostic(help("fetch it again from another node"))]
     Line { line: usize },
     #[error("line {line} of the manifest has an invalid name or version")]
     Text {
@@ -340,7 +342,8 @@ pub enum ManifestError {
         #[source]
         source: InvalidDigest,
     },
-    #[error("the manifest is not in canonical form; hint: fetch it again from another node")]
+    #[error("the manifest is not in canonical form")]
+    #[diagnostic(help("fetch it again from another node"))]
     NotCanonical,
     #[error("the manifest has more than {limit} entries")]
     TooManyEntries { limit: usize },

@@ -19,7 +19,7 @@ const MAX_DEPTH: usize = 64;
 #[serde(into = "String", try_from = "String")]
 pub struct MemberPath(String);
 
-#[derive(Debug, Clone, Copy, thiserror::Error, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, thiserror::Error, miette::Diagnostic, PartialEq, Eq)]
 pub enum InvalidMemberPath {
     #[error("the path is empty")]
     Empty,
@@ -144,7 +144,7 @@ impl fmt::Debug for MemberPath {
 pub struct LinkTarget(String);
 
 /// The link may escape the release.
-#[derive(Debug, Clone, Copy, thiserror::Error, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, thiserror::Error, miette::Diagnostic, PartialEq, Eq)]
 #[error("its target is absolute, is outside the release, or cannot be resolved safely")]
 pub struct InvalidLinkTarget;
 

@@ -21,7 +21,7 @@ const MAX_DEPTH: u32 = 400;
 /// the digests of about 100,000 modules.
 const MAX_TERMS: usize = 1 << 20;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, miette::Diagnostic)]
 pub enum ExternalError {
     #[error("not in the external term format")]
     NotATerm,

@@ -16,22 +16,25 @@ use std::str::FromStr;
 pub use term::{Term, to_file};
 
 /// A file that describes a release is malformed.
-#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic, PartialEq, Eq)]
 pub enum FormatError {
-    #[error("cannot parse {file} as Erlang terms; hint: rebuild the release")]
+    #[error("cannot parse {file} as Erlang terms")]
+    #[diagnostic(help("rebuild the release"))]
     Syntax {
         file: &'static str,
         #[source]
         source: TermError,
     },
-    #[error("{file}: expected {expected}, found {found}; hint: rebuild the release")]
+    #[error("{file}: expected {expected}, found {found}")]
+    #[diagnostic(help("rebuild the release"))]
     Shape {
         file: &'static str,
         expected: &'static str,
         /// Shortened.
         found: String,
     },
-    #[error("{file} contains an invalid name or version; hint: change it and rebuild the release")]
+    #[error("{file} contains an invalid name or version")]
+    #[diagnostic(help("change it and rebuild the release"))]
     Text {
         file: &'static str,
         #[source]

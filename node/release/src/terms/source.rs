@@ -21,8 +21,9 @@ pub(super) const MAX_KEY_BYTES: usize = MAX_BYTES;
 pub(super) const END_OF_FILE: &str = "the end of the file";
 
 /// A syntax error in a file of Erlang terms. Columns count bytes.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, miette::Diagnostic)]
 #[error("line {line}, column {column}: {problem}")]
+#[diagnostic(forward(problem))]
 pub struct TermError {
     /// 1-based.
     pub line: usize,
@@ -31,7 +32,7 @@ pub struct TermError {
     pub problem: TermProblem,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, miette::Diagnostic)]
 pub enum TermProblem {
     #[error("the file is {bytes} bytes, over the limit of {limit}")]
     TooLarge { bytes: usize, limit: usize },

@@ -308,7 +308,7 @@ impl FakeContext {
         }
         // A real daemon also takes a while to give up.
         tokio::time::sleep(Duration::from_millis(20)).await;
-        Err(ContextError::NoQuorum { reason: "cut off".to_owned() })
+        Err(ContextError::NoQuorum { reason: "cut off".into() })
     }
 }
 
@@ -351,7 +351,7 @@ impl AgentContext for FakeContext {
             !*open
         });
         if refused {
-            return Err(ContextError::NoQuorum { reason: "no reads".to_owned() });
+            return Err(ContextError::NoQuorum { reason: "no reads".into() });
         }
         self.quorum().await
     }
@@ -371,7 +371,7 @@ impl AgentContext for FakeContext {
 
     fn open(&self, spec: &AppSpec) -> Result<OpenedApp, ContextError> {
         if self.shared.forbidden.borrow().contains(&self.node) {
-            return Err(ContextError::Open { app: spec.name.clone(), reason: "forbidden here".to_owned() });
+            return Err(ContextError::Open { app: spec.name.clone(), reason: "forbidden here".into() });
         }
         let (sender, health) = watch::channel(Health::UNKNOWN);
         tokio::spawn(probe(self.node, self.host.clone(), Arc::clone(&self.shared), sender));

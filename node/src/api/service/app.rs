@@ -14,6 +14,7 @@ use relupd_core::state::app::Removal;
 use relupd_core::state::command::Command;
 use relupd_core::state::node::Role;
 use relupd_core::state::rejection::Rejection;
+use relupd_core::{Message, chain, message};
 use relupd_proto::api::v1;
 use tonic::{Request, Response, Status};
 
@@ -111,7 +112,7 @@ impl v1::app_service_server::AppService for AppApi {
         let app = resolve::app(&state, name.as_str())?;
         let unset = app.unset_secrets();
         if !unset.is_empty() {
-            unheeded.push(Rejection::SecretsNotSet { app: name, names: unset }.to_string());
+            unheeded.push(chain(&Rejection::SecretsNotSet { app: name, names: unset }));
         }
         Ok(Response::new(v1::ApplyAppResponse {
             app: Some(view::node::app(&state, &observed, app)),
@@ -207,12 +208,13 @@ impl v1::app_service_server::AppService for AppApi {
         let actor = self.0.admit(&request, Role::Operator)?;
         let v1::SetSecretRequest { app, name, value } = request.into_inner();
         let app: AppName = resolve::parse(&app)?;
-        spec::check_secret(&name, &value).map_err(|error| invalid(error.to_string()))?;
+        spec::check_secret(&name, &value).map_err(|error| invalid(Message::of(&error)))?;
         let member = self.0.member()?;
         let state = self.0.fresh_state().await?;
         if !state.format.has(Change::Deploys) && !state.apps.contains_key(&app) {
-            return Err(not_found(format!(
-                "app {app} not found; hint: apply its spec first, or run `relupctl cluster raise-format` to set secrets before that"
+            return Err(not_found(message!(
+                "app {app} not found";
+                hint: "apply its spec first, or run `relupctl cluster raise-format` to set secrets before that"
             )));
         }
         let version = state.secret_versions(&app).remove(&name);

@@ -5,6 +5,7 @@ use crate::api::context::{ApiContext, peer};
 use crate::api::error::{Denied, internal, invalid, refused};
 use crate::api::{resolve, view};
 use relupd_core::ids::{Digest, NodeId};
+use relupd_core::message;
 use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
 use relupd_core::state::command::Command;
@@ -151,22 +152,23 @@ impl AuthorityApi {
             Vec::from_iter(voting().filter(|node| keep(node.id)).map(|node| node.name.as_str()))
         };
         if names(&|node| node == me).is_empty() {
-            return Err(refused(format!(
-                "this host is not a voter; hint: run the command on one of {}. If you trust none of them, shut them down and run `relupctl cluster recover` first",
-                names(&|_| true).join(", ")
+            return Err(refused(message!(
+                "this host is not a voter";
+                hint: "run the command on one of {}. If you trust none of them, shut them down and run \
+                 `relupctl cluster recover` first", names(&|_| true).join(", ")
             )));
         }
         if !pins.contains_key(&me) {
-            return Err(refused(
-                "this host is not among the nodes to keep; hint: run the command on a voter that you trust",
-            ));
+            return Err(refused(message!(
+                "this host is not among the nodes to keep"; hint: "run the command on a voter that you trust"
+            )));
         }
         let lost = names(&|node| !pins.contains_key(&node));
         if 2 * lost.len() >= voters.len() {
-            return Err(refused(format!(
-                "without {}, the cluster would have no quorum; hint: start the voters that you keep. Otherwise shut \
-                 those hosts down, and run `relupctl cluster recover` first",
-                lost.join(", ")
+            return Err(refused(message!(
+                "without {}, the cluster would have no quorum", lost.join(", ");
+                hint: "start the voters that you keep. Otherwise shut those hosts down, and run `relupctl \
+                 cluster recover` first"
             )));
         }
         Ok(())

@@ -14,6 +14,7 @@ use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
 use relupd_core::state::command::Command;
 use relupd_core::state::node::{NodeRecord, Role};
+use relupd_core::{Message, message};
 use relupd_net::identity::{JoinToken, TokenSecret, certificate_digest, random};
 use relupd_proto::api::v1;
 use relupd_sys::clock::wall;
@@ -31,8 +32,13 @@ const DEFAULT_TOKEN_TTL: Duration = Duration::from_secs(3600);
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Hosts on the same link find each other without `cluster find`.
-const NO_QUORUM: &str = "no response from a quorum yet; hint: if hosts have moved to another network, give this \
-                         host the new address of any other with `relupctl cluster find ADDRESS:PORT`";
+fn no_quorum() -> Message {
+    message!(
+        "no response from a quorum yet";
+        hint: "if hosts have moved to another network, give this host the new address of any other with \
+         `relupctl cluster find ADDRESS:PORT`"
+    )
+}
 
 pub(crate) struct ClusterApi(pub(crate) ApiContext);
 
@@ -51,8 +57,8 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
             tokio::join!(timeout(CONFIRM_TIMEOUT, self.0.read_barrier()), control.troubles());
         let unconfirmed = match confirmed {
             Ok(Ok(())) => None,
-            Ok(Err(error)) => Some(error.to_string()),
-            Err(_) => Some(NO_QUORUM.to_owned()),
+            Ok(Err(error)) => Some(Message::of(&error)),
+            Err(_) => Some(no_quorum()),
         };
         let state = self.0.state();
         let input = StatusInput {
@@ -102,7 +108,7 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         self.0.admit_local(&request)?;
         let text = request.into_inner().address;
         let address = text.parse().map_err(|_| {
-            invalid(format!("{text:?} is not an address with a port; hint: use e.g. 10.0.0.9:7400"))
+            invalid(message!("{text:?} is not an address with a port"; hint: "use e.g. 10.0.0.9:7400"))
         })?;
         let node = self.0.control().find_node(address).await.map_err(|error| self.0.status(error))?;
         let state = self.0.local_state()?;
@@ -203,18 +209,19 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
 
 /// Explains why the only voter cannot be removed: the other nodes reject a removed node immediately, so it could not
 /// hand over its vote. Removing the last node is rejected by the state machine.
-fn needs_voter(state: &ClusterState, node: &NodeRecord) -> Option<String> {
+fn needs_voter(state: &ClusterState, node: &NodeRecord) -> Option<Message> {
     let others: Vec<_> = state.present_nodes().filter(|other| other.id != node.id).collect();
     let voter = &node.name;
     match others.as_slice() {
         [] => None,
-        [other] => Some(format!(
-            "node {voter} is the only voter, so removing it would lose the quorum; hint: join a third host first, or run \
-             `systemctl disable --now relupd` on {voter}, then `relupctl cluster recover --lost {voter}` on {}",
-            other.name
+        [other] => Some(message!(
+            "node {voter} is the only voter, so removing it would lose the quorum";
+            hint: "join a third host first, or run `systemctl disable --now relupd` on {voter}, then \
+             `relupctl cluster recover --lost {voter}` on {}", other.name
         )),
-        _ => Some(format!(
-            "node {voter} is still the only voter; hint: try again once `relupctl cluster status` shows three voters"
+        _ => Some(message!(
+            "node {voter} is still the only voter";
+            hint: "try again once `relupctl cluster status` shows three voters"
         )),
     }
 }

@@ -5,9 +5,9 @@ use crate::api::context::{Answers, ApiContext, peer};
 use crate::api::error::{internal, invalid, refused, unavailable};
 use crate::inquiry::{AT_ONCE, Inquiry};
 use futures::{StreamExt as _, stream};
-use relupd_core::chain;
 use relupd_core::ids::NodeId;
 use relupd_core::words::whole_seconds;
+use relupd_core::{Message, message};
 use relupd_proto::api::v1;
 use relupd_proto::api::v1::console_request::Action;
 use relupd_proto::peer::v1::console_question::Step;
@@ -99,7 +99,8 @@ async fn evaluate_on_each(
                 Some(Ok(collected)) => collected?,
                 _ => {
                     answer.value =
-                        format!("timed out after {}; hint: increase --timeout", whole_seconds(limit))
+                        message!("timed out after {}", whole_seconds(limit); hint: "increase --timeout")
+                            .line()
                 }
             }
             Ok(answer)
@@ -219,7 +220,9 @@ impl<'a> RemoteShell<'a> {
     async fn idle_for(&self, limit: Duration) -> Status {
         let mut is_at_prompt = self.is_at_prompt.subscribe();
         while timeout(limit, is_at_prompt.changed()).await.is_ok() || !*is_at_prompt.borrow() {}
-        refused(format!("console closed after {} without input; hint: increase --idle", whole_seconds(limit)))
+        refused(message!(
+            "console closed after {} without input", whole_seconds(limit); hint: "increase --idle"
+        ))
     }
 
     async fn poll(&self) -> Result<ConsoleAnswer, Status> {
@@ -233,6 +236,6 @@ impl<'a> RemoteShell<'a> {
         let question = Inquiry::Console(ConsoleQuestion { handle: self.handle.clone(), step: Some(step) });
         let inquiries = self.visitor.context.member()?.inquiries.clone();
         let answer = Box::pin(inquiries.ask(self.node, &self.visitor.app, question)).await;
-        Ok(answer.map_err(|error| unavailable(chain(&error)))?.console.unwrap_or_default())
+        Ok(answer.map_err(|error| unavailable(Message::of(&error)))?.console.unwrap_or_default())
     }
 }

@@ -4,11 +4,11 @@ use crate::api::context::{ApiContext, Follower};
 use crate::api::error::{invalid, refused, unavailable};
 use crate::api::{resolve, view};
 use crate::inquiry::{Inquiries, Inquiry};
-use relupd_core::chain;
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
 use relupd_core::state::node::Role;
+use relupd_core::{Message, chain, message};
 use relupd_proto::api::v1;
 use relupd_proto::peer::v1::{AppAnswer, DumpQuestion, LogPart, LogQuestion, Nothing};
 use std::collections::{BTreeMap, BTreeSet};
@@ -99,7 +99,9 @@ pub(super) fn nodes_of(state: &ClusterState, app: &App, node: &str) -> Result<Ve
     if app.instances.contains_key(&node.id) {
         return Ok(vec![node.id]);
     }
-    Err(refused(format!("app {name} is not placed on {}; hint: see `relupctl app show {name}`", node.name)))
+    Err(refused(
+        message!("app {name} is not placed on {}", node.name; hint: "see `relupctl app show {name}`"),
+    ))
 }
 
 /// The responses from an app's nodes, with the node names.
@@ -207,22 +209,24 @@ pub(super) async fn expect_open_window(
         return Ok(());
     }
     let (member, name) = (context.member()?, app.name());
-    let unknown =
-        |why: &str| unavailable(format!("cannot check the deploy window of {name}: {why}; hint: try again"));
+    let unknown = |why: Message| {
+        unavailable(why.context(message!("cannot check the deploy window of {name}"; hint: "try again")))
+    };
     let leader = member.cluster.raft_status().leader;
     let leader = state
         .present_nodes()
         .find(|node| Some(node.raft_id) == leader)
-        .ok_or_else(|| unknown("there is no leader"))?;
+        .ok_or_else(|| unknown("there is no leader".into()))?;
     let answer = member.inquiries.ask(leader.id, name, Inquiry::Window(Nothing {})).await;
-    match answer.map_err(|error| unknown(&chain(&error)))?.verdict.as_str() {
+    match answer.map_err(|error| unknown(Message::of(&error)))?.verdict.as_str() {
         "" => Ok(()),
-        closed => Err(refused(relupd_core::hint::join(
+        closed => Err(refused(Message::join(
             [
-                format!(
-                    "app {name} is outside its deploy window; hint: wait for it, or pass --override with a reason"
+                message!(
+                    "app {name} is outside its deploy window";
+                    hint: "wait for it, or pass --override with a reason"
                 ),
-                closed.to_owned(),
+                Message::from_line(closed),
             ],
             ": ",
         ))),
@@ -235,7 +239,7 @@ pub(super) async fn read_dump(
 ) -> Result<v1::ReadDumpResponse, Status> {
     let v1::ReadDumpRequest { app, node, name, from } = request;
     if node.is_empty() {
-        return Err(invalid("no node given; hint: specify the node that has the dump"));
+        return Err(invalid(message!("no node given"; hint: "specify the node that has the dump")));
     }
     let mut replies = ask(context, &app, &node, Inquiry::Dump(DumpQuestion { name, from })).await?;
     let data = replies.answers.pop().map(|(_, answer)| v1::ReadDumpResponse { data: answer.data });

@@ -3,6 +3,7 @@
 use crate::api::context::ApiContext;
 use crate::api::error::refused;
 use crate::releases::availability::Availability;
+use relupd_core::message;
 use relupd_core::rollout::plan::Draft;
 use relupd_core::state::ClusterState;
 use relupd_core::state::purpose::Purpose;
@@ -23,11 +24,9 @@ pub(super) async fn refuse_lost(
     let availability = member.releases.availability(&release, |node| observed.is_silent(node)).await;
     match availability {
         Availability::Available | Availability::Unreachable => Ok(()),
-        Availability::Lost => Err(refused(format!(
-            "no node has the files of {} {} any more; hint: {}",
-            release.name,
-            release.version,
-            remedy(state, draft)
+        Availability::Lost => Err(refused(message!(
+            "no node has the files of {} {} any more", release.name, release.version;
+            hint: "{}", remedy(state, draft)
         ))),
     }
 }

@@ -10,11 +10,11 @@ use crate::preflight::NoAnswer;
 use crate::upgrade::PackageOrder;
 use futures::{StreamExt as _, stream};
 use jiff::{SignedDuration, Timestamp, Unit};
-use relupd_core::chain;
 use relupd_core::ids::NodeId;
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::Command;
 use relupd_core::state::node::{Drain, NodeRecord, Role};
+use relupd_core::{Message, message};
 use relupd_proto::api::v1;
 use relupd_sys::clock::wall;
 use std::time::Duration;
@@ -85,7 +85,7 @@ impl v1::node_service_server::NodeService for NodeApi {
         let actor = self.0.admit(&request, Role::Admin)?;
         let request = request.into_inner();
         if !is_node_name(&request.name) {
-            return Err(invalid(format!("invalid node name {:?}; hint: {NODE_NAMES}", request.name)));
+            return Err(invalid(message!("invalid node name {:?}", request.name; hint: "{NODE_NAMES}")));
         }
         let state = self.0.fresh_state().await?;
         let node = resolve::node(&state, &request.node)?.id;
@@ -180,11 +180,12 @@ impl v1::upgrade_service_server::UpgradeService for UpgradeApi {
         let order = PackageOrder { order, statement, signature };
         let member = self.0.member()?;
         let taken = if node.id == member.cluster.me() {
-            member.upgrades.take(node.id, order).await.map_err(|error| chain(&error))
+            member.upgrades.take(node.id, order).await.map_err(|error| Message::of(&error))
         } else {
-            member.upgrade_peers.order(node.id, order).await.map_err(|error| chain(&error))
+            member.upgrade_peers.order(node.id, order).await.map_err(|error| Message::of(&error))
         };
-        taken.map_err(|reason| invalid(format!("node {} rejected the package: {reason}", node.name)))?;
+        taken
+            .map_err(|reason| invalid(reason.context(format!("node {} rejected the package", node.name))))?;
         Ok(Response::new(v1::UpgradeNodeResponse {}))
     }
 
@@ -197,7 +198,7 @@ impl v1::upgrade_service_server::UpgradeService for UpgradeApi {
         let node = resolve::node(&state, &request.into_inner().node)?;
         tracing::info!(%actor, node = node.name, "transferring leadership");
         let handed = self.0.member()?.cluster.transfer_leadership(node.raft_id).await;
-        handed.map_err(|error| self.0.status(ControlError::Unavailable(error.to_string())))?;
+        handed.map_err(|error| self.0.status(ControlError::Unavailable(Message::of(&error))))?;
         Ok(Response::new(v1::HandOverResponse {}))
     }
 }
@@ -212,7 +213,7 @@ async fn upgrade_reports(member: &MemberHandles, nodes: &[NodeId]) -> UpgradeRep
             } else {
                 member.upgrade_peers.report(node).await
             };
-            (node, report.map_err(|error| NoAnswer(chain(&error))))
+            (node, report.map_err(|error| NoAnswer(Message::of(&error))))
         })
         .buffer_unordered(REPORTS_AT_ONCE)
         .collect()
@@ -223,9 +224,8 @@ async fn upgrade_reports(member: &MemberHandles, nodes: &[NodeId]) -> UpgradeRep
 fn refuse_rollouts(state: &ClusterState) -> Result<(), Status> {
     match state.rollouts.values().find(|rollout| !rollout.phase.is_terminal()) {
         None => Ok(()),
-        Some(rollout) => Err(invalid(format!(
-            "rollout {} of {} is running; hint: upgrade relupd after it finishes",
-            rollout.id, rollout.plan.app
+        Some(rollout) => Err(invalid(message!(
+            "rollout {} of {} is running", rollout.id, rollout.plan.app; hint: "upgrade relupd after it finishes"
         ))),
     }
 }

@@ -5,6 +5,7 @@ use crate::api::context::{ApiContext, peer};
 use crate::api::error::invalid;
 use crate::api::view;
 use relupd_core::format::Change;
+use relupd_core::message;
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::Command;
 use relupd_core::state::node::{OperatorRecord, Role};
@@ -108,7 +109,9 @@ impl v1::operator_service_server::OperatorService for OperatorApi {
 
 fn role(role: v1::Role) -> Result<Role, Status> {
     match role {
-        v1::Role::Unspecified => Err(invalid("no role given; hint: use viewer, operator or admin")),
+        v1::Role::Unspecified => {
+            Err(invalid(message!("no role given"; hint: "use viewer, operator or admin")))
+        }
         v1::Role::Viewer => Ok(Role::Viewer),
         v1::Role::Operator => Ok(Role::Operator),
         v1::Role::Admin => Ok(Role::Admin),

@@ -17,6 +17,7 @@ use relupd_core::state::node::Role;
 use relupd_core::state::rejection::Rejection;
 use relupd_core::state::release::RevisionId;
 use relupd_core::state::rollout::{Plan, Proposal};
+use relupd_core::{Message, message};
 use relupd_proto::api::v1;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -104,10 +105,10 @@ impl PlanApi {
             let Some(program) = task.run.first() else { continue };
             let has_it = member.releases.has_program(&to.release(), program).await;
             if !has_it.map_err(|error| self.0.status(error))? {
-                return Err(refused(format!(
-                    "release {} has no executable {program:?} for task {} of app {}; hint: fix `run` in the spec, \
-                     or add the program to the release",
-                    to.version, task.name, spec.name
+                return Err(refused(message!(
+                    "release {} has no executable {program:?} for task {} of app {}",
+                    to.version, task.name, spec.name;
+                    hint: "fix `run` in the spec, or add the program to the release"
                 )));
             }
         }
@@ -147,8 +148,8 @@ impl v1::plan_service_server::PlanService for PlanApi {
         };
         if !draft.steps.is_empty() && draft.steps.iter().all(|step| step.skip.is_some()) {
             let nodes = view::node_names(&state, draft.steps.iter().map(|step| &step.node)).join(", ");
-            return Err(refused(format!(
-                "all nodes that need a change are unreachable or skipped: {nodes}; hint: see `relupctl status`"
+            return Err(refused(message!(
+                "all nodes that need a change are unreachable or skipped: {nodes}"; hint: "see `relupctl status`"
             )));
         }
         response.unconfirmed_skips = view::node_names(&state, &draft.unconfirmed_skips(&state, &skips));
@@ -202,10 +203,10 @@ fn quarantine_to_lift(state: &ClusterState, spec: &AppSpec, version: &str) -> Re
     match state.refuse_quarantined(&release.id) {
         Ok(()) => Ok(None),
         Err(_) if state.format.has(Change::Retries) => Ok(Some(release.id.manifest)),
-        Err(quarantined) => Err(refused(format!(
-            "{quarantined}; hint: from format {}, after `relupctl cluster raise-format`, a deploy can lift it",
+        Err(quarantined) => Err(refused(Message::of(&quarantined).with_hint(format!(
+            "from format {}, after `relupctl cluster raise-format`, a deploy can lift it",
             Change::Retries.since()
-        ))),
+        )))),
     }
 }
 
@@ -230,8 +231,7 @@ fn node_of(state: &ClusterState, app: &App, text: &str) -> Result<NodeId, Status
         return Ok(node.id);
     }
     let name = app.name();
-    Err(refused(format!(
-        "app {name} is not installed on {}; hint: see `relupctl app show {name}`",
-        node.name
+    Err(refused(message!(
+        "app {name} is not installed on {}", node.name; hint: "see `relupctl app show {name}`"
     )))
 }

@@ -10,6 +10,7 @@ use crate::releases::relup::MadeRelup;
 use bytes::{Bytes, BytesMut};
 use relupd_core::format::Change;
 use relupd_core::ids::Digest;
+use relupd_core::message;
 use relupd_core::state::actor::Actor;
 use relupd_core::state::command::Command;
 use relupd_core::state::node::Role;
@@ -124,8 +125,8 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
         self.context.admit(&request, Role::Operator)?;
         let peer = peer(&request)?;
         let _permit = self.uploads.try_acquire().map_err(|_| {
-            unavailable(format!(
-                "this node is already receiving {MAX_UPLOADS} uploads; hint: push again when one finishes"
+            unavailable(message!(
+                "this node is already receiving {MAX_UPLOADS} uploads"; hint: "push again when one finishes"
             ))
         })?;
         let mut parts = request.into_inner();
@@ -331,9 +332,9 @@ async fn refuse_other_platform(platform: &[u8]) -> Result<(), Status> {
         serde_json::from_slice(platform).map_err(|error| invalid(format!("platform: {error}")))?;
     match tokio::task::spawn_blocking(move || platform.mismatch()).await.ok().flatten() {
         None => Ok(()),
-        Some(why) => Err(invalid(format!(
-            "the release would not start on the cluster: {why}; hint: build it on a system like the hosts', with `host` or \
-             `command` in [build]"
+        Some(why) => Err(invalid(message!(
+            "the release would not start on the cluster: {why}";
+            hint: "build it on a system like the hosts', with `host` or `command` in [build]"
         ))),
     }
 }
@@ -352,9 +353,9 @@ async fn next_part(
 ) -> Result<Option<v1::UploadFilesRequest>, Status> {
     match tokio::time::timeout(UPLOAD_IDLE_TIMEOUT, parts.message()).await {
         Ok(part) => part,
-        Err(_) => Err(unavailable(format!(
-            "no data received for {}; hint: push again to resume the upload",
-            humantime::format_duration(UPLOAD_IDLE_TIMEOUT)
+        Err(_) => Err(unavailable(message!(
+            "no data received for {}", humantime::format_duration(UPLOAD_IDLE_TIMEOUT);
+            hint: "push again to resume the upload"
         ))),
     }
 }
@@ -388,7 +389,7 @@ impl PartialFile {
     fn finish(&self) -> Result<(), Status> {
         match self.digest {
             None => Ok(()),
-            Some(digest) => Err(invalid(format!("file {digest} is incomplete; hint: push again"))),
+            Some(digest) => Err(invalid(message!("file {digest} is incomplete"; hint: "push again"))),
         }
     }
 }

@@ -4,6 +4,7 @@ use crate::api::context::{Answers, ApiContext, Follower, peer};
 use crate::api::error::{internal, invalid, not_found};
 use crate::api::{resolve, view};
 use relupd_core::ids::{NodeId, RolloutId};
+use relupd_core::message;
 use relupd_core::rollout::{View, Waiting, step};
 use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
@@ -264,7 +265,9 @@ fn conditions(state: &ClusterState, waiting: &[Waiting]) -> Vec<v1::Condition> {
 
 fn abort_mode(mode: v1::AbortMode) -> Result<AbortMode, Status> {
     match mode {
-        v1::AbortMode::Unspecified => Err(invalid("no abort mode given; hint: use hold or revert")),
+        v1::AbortMode::Unspecified => {
+            Err(invalid(message!("no abort mode given"; hint: "use hold or revert")))
+        }
         v1::AbortMode::Hold => Ok(AbortMode::Hold),
         v1::AbortMode::Revert => Ok(AbortMode::Revert),
     }

@@ -8,6 +8,7 @@ use crate::api::{resolve, view};
 use crate::inquiry::Inquiry;
 use relupd_core::format::Change;
 use relupd_core::ids::{AppName, NodeId};
+use relupd_core::message;
 use relupd_core::state::actor::Actor;
 use relupd_core::state::command::Command;
 use relupd_core::state::incident::Visit;
@@ -74,7 +75,7 @@ impl Visitor {
         }
         let app = app.name().clone();
         if nodes.is_empty() {
-            return Err(refused(format!("app {app} has no nodes; hint: see `relupctl app show {app}`")));
+            return Err(refused(message!("app {app} has no nodes"; hint: "see `relupctl app show {app}`")));
         } else if scope == Scope::Host && nodes != [me] {
             return Err(refused("this socket can only reach VMs on this host"));
         }

@@ -5,6 +5,7 @@ use crate::api::error::{internal, invalid, refused, unavailable};
 use crate::api::{resolve, view};
 use crate::notify::receiver::{self, Receiver};
 use relupd_core::ids::AppName;
+use relupd_core::message;
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::Command;
 use relupd_core::state::node::Role;
@@ -32,8 +33,8 @@ impl v1::webhook_service_server::WebhookService for WebhookApi {
             .ok_or_else(|| invalid("invalid URL: expected one that starts with https:// or http://"))?;
         let state = self.0.fresh_state().await?;
         if state.webhooks.len() >= MAX_WEBHOOKS && !state.webhooks.contains_key(&name) {
-            return Err(refused(format!(
-                "the cluster already has {MAX_WEBHOOKS} webhooks; hint: remove one"
+            return Err(refused(message!(
+                "the cluster already has {MAX_WEBHOOKS} webhooks"; hint: "remove one"
             )));
         }
         let sealed = |state: &ClusterState| {
@@ -97,10 +98,13 @@ impl v1::webhook_service_server::WebhookService for WebhookApi {
         .await;
         match ended.ok().and_then(Result::ok).and_then(|state| outcome(&state)) {
             Some(Ok(())) => Ok(Response::new(v1::TestWebhookResponse {})),
-            Some(Err(reason)) => Err(refused(format!(
-                "cannot deliver to webhook {name}: {reason}; hint: the cluster keeps trying; check the URL, and that the voters can reach it"
+            Some(Err(reason)) => Err(refused(message!(
+                "cannot deliver to webhook {name}: {reason}";
+                hint: "the cluster keeps trying; check the URL, and that the voters can reach it"
             ))),
-            None => Err(unavailable("the test has not been delivered yet; hint: see `relupctl notify list`")),
+            None => Err(unavailable(message!(
+                "the test has not been delivered yet"; hint: "see `relupctl notify list`"
+            ))),
         }
     }
 }
@@ -113,7 +117,7 @@ fn checked(name: String) -> Result<String, Status> {
 
 fn topic(name: &str) -> Result<Topic, Status> {
     let found = Topic::NAMES.iter().find(|(known, _)| *known == name).map(|(_, topic)| *topic);
-    found.ok_or_else(|| invalid(format!("unknown event {name:?}; hint: see `relupctl notify set --help`")))
+    found.ok_or_else(|| invalid(message!("unknown event {name:?}"; hint: "see `relupctl notify set --help`")))
 }
 
 fn listed((name, webhook): (&String, &Arc<Webhook>)) -> v1::Webhook {

@@ -9,6 +9,7 @@ use relupd_core::state::ClusterState;
 use relupd_core::state::node::OperatorRecord;
 use relupd_core::state::rotation::RotationStep;
 use relupd_core::words;
+use relupd_core::{Message, message};
 use relupd_net::identity::{certificate_digest, pem};
 use relupd_proto::api::v1;
 use std::collections::BTreeMap;
@@ -31,16 +32,19 @@ pub(crate) fn authority(state: &ClusterState) -> v1::Authority {
     }
 }
 
-pub(super) fn notes(state: &ClusterState) -> Vec<String> {
+pub(super) fn notes(state: &ClusterState) -> Vec<Message> {
     let rotating = state.authority.rotation.as_ref().map(|rotation| {
-        format!(
-            "a CA rotation is {}; hint: `relupctl cluster ca` shows what it waits for",
-            words::rotation_step(rotation.step)
+        message!(
+            "a CA rotation is {}", words::rotation_step(rotation.step);
+            hint: "`relupctl cluster ca` shows what it waits for"
         )
     });
     let absent = (state.authority.absent().next().is_some() && !state.authority.is_suspended()).then(|| {
         let v1::Authority { absent_nodes, fingerprint, .. } = authority(state);
-        format!("{} missed the replacement of the CA; hint: run `relupctl cluster rejoin --ca {fingerprint}` there", absent_nodes.join(", "))
+        message!(
+            "{} missed the replacement of the CA", absent_nodes.join(", ");
+            hint: "run `relupctl cluster rejoin --ca {fingerprint}` there"
+        )
     });
     rotating.into_iter().chain(absent).collect()
 }

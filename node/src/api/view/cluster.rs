@@ -6,6 +6,7 @@ use super::quorum::tolerance;
 use super::release::quarantines;
 use super::rollout::summary;
 use super::{Observed, node_name, optional, optional_node_name, time};
+use crate::api::control::ControlError;
 use relupd_core::ids::NodeId;
 use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
@@ -13,6 +14,7 @@ use relupd_core::state::event::Event;
 use relupd_core::state::node::{OperatorRecord, Role};
 use relupd_core::state::rollout::Rollout;
 use relupd_core::words;
+use relupd_core::{Message, message};
 use relupd_net::membership::PeerLiveness;
 use relupd_proto::api::v1;
 use std::collections::BTreeMap;
@@ -23,9 +25,9 @@ pub(crate) struct StatusInput<'a> {
     pub(crate) state: Option<&'a ClusterState>,
     pub(crate) observed: &'a Observed,
     /// Why no quorum confirmed the state; `None` if one did.
-    pub(crate) unconfirmed: Option<String>,
+    pub(crate) unconfirmed: Option<Message>,
     /// Problems between hosts, each with its remedy.
-    pub(crate) troubles: Vec<String>,
+    pub(crate) troubles: Vec<Message>,
     pub(crate) with_digest: bool,
 }
 
@@ -36,7 +38,9 @@ impl StatusInput<'_> {
 }
 
 pub(crate) fn status(input: &StatusInput<'_>) -> v1::GetStatusResponse {
-    let Some(state) = input.state else { return outside(input.me, NO_CLUSTER.to_owned()) };
+    let Some(state) = input.state else {
+        return outside(input.me, Message::of(&ControlError::NotInitialized));
+    };
     v1::GetStatusResponse {
         cluster: Some(cluster(input, state)),
         apps: state.apps.values().map(|found| app(state, input.observed, found)).collect(),
@@ -45,11 +49,10 @@ pub(crate) fn status(input: &StatusInput<'_>) -> v1::GetStatusResponse {
     }
 }
 
-const NO_CLUSTER: &str = "this node is not part of a cluster yet; hint: run `relupctl cluster init` or `relupctl cluster join TOKEN`";
-
 /// The status of a host that has not joined a cluster, or was removed from one.
-pub(crate) fn outside(me: NodeId, note: String) -> v1::GetStatusResponse {
-    let cluster = v1::ClusterStatus { this_node: me.to_string(), notes: vec![note], ..Default::default() };
+pub(crate) fn outside(me: NodeId, note: Message) -> v1::GetStatusResponse {
+    let cluster =
+        v1::ClusterStatus { this_node: me.to_string(), notes: vec![note.line()], ..Default::default() };
     v1::GetStatusResponse { cluster: Some(cluster), ..Default::default() }
 }
 
@@ -67,7 +70,7 @@ fn cluster(input: &StatusInput<'_>, state: &ClusterState) -> v1::ClusterStatus {
         as_of_index: input.applied(),
         confirmed: input.unconfirmed.is_none(),
         nodes: nodes.collect(),
-        notes: notes(input, state),
+        notes: notes(input, state).iter().map(Message::line).collect(),
         state_digest: optional(input.with_digest.then(|| state.digest()).as_ref()),
         last_command: optional(state.last_command().filter(|_| input.with_digest).as_ref()),
     }
@@ -87,15 +90,17 @@ fn rollouts(state: &ClusterState) -> Vec<&Rollout> {
         .collect()
 }
 
-fn notes(input: &StatusInput<'_>, state: &ClusterState) -> Vec<String> {
+fn notes(input: &StatusInput<'_>, state: &ClusterState) -> Vec<Message> {
     let mut notes = Vec::new();
     if let Some(reason) = &input.unconfirmed {
-        notes.push(format!(
-            "as of index {}, not confirmed by a quorum, so no changes are possible: {reason}",
-            input.applied()
-        ));
+        let index = input.applied();
+        notes.push(
+            reason.clone().context(format!(
+                "as of index {index}, not confirmed by a quorum, so no changes are possible"
+            )),
+        );
     }
-    notes.push(tolerance(input.observed, state));
+    notes.push(tolerance(input.observed, state).into());
     let members = &input.observed.gossip.members;
     let silent: Vec<String> = members
         .iter()
@@ -105,22 +110,22 @@ fn notes(input: &StatusInput<'_>, state: &ClusterState) -> Vec<String> {
         .map(|(node, _)| node_name(state, *node))
         .collect();
     if !silent.is_empty() {
-        notes.push(format!("unreachable: {}", silent.join(", ")));
+        notes.push(message!("unreachable: {}", silent.join(", ")));
     }
     notes.extend(input.troubles.iter().cloned());
     let reachable = members.iter().filter(|(node, _)| !input.observed.is_silent(**node));
     notes.extend(reachable.filter_map(|(node, member)| {
         let disk = member.disk.as_ref()?;
-        Some(format!("on {}, {disk}", node_name(state, *node)))
+        Some(message!("on {}, {disk}", node_name(state, *node)))
     }));
     for app in state.apps.values() {
         let unhealthy = app
             .instances
             .keys()
             .filter_map(|node| Some((node, input.observed.trouble(state, *node, app.name())?)));
-        notes.extend(
-            unhealthy.map(|(node, why)| format!("app {} on {}: {why}", app.name(), node_name(state, *node))),
-        );
+        notes.extend(unhealthy.map(|(node, why)| {
+            Message::from_line(&why).context(format!("app {} on {}", app.name(), node_name(state, *node)))
+        }));
     }
     notes.extend(super::authority::notes(state));
     notes.extend(super::uninstalled::notes(state));
@@ -130,16 +135,16 @@ fn notes(input: &StatusInput<'_>, state: &ClusterState) -> Vec<String> {
     notes.extend(super::libraries::notes(state, input.observed));
     notes.extend(versions(input, state));
     if let Some(next) = state.next_format() {
-        notes.push(format!(
-            "every daemon supports format {next}, but the cluster uses format {}; hint: run `relupctl cluster raise-format` once you are sure that you will not downgrade relupd",
-            state.format
+        notes.push(message!(
+            "every daemon supports format {next}, but the cluster uses format {}", state.format;
+            hint: "run `relupctl cluster raise-format` once you are sure that you will not downgrade relupd"
         ));
     }
     notes
 }
 
 /// Lists the relupd versions, if they differ between nodes.
-fn versions(input: &StatusInput<'_>, state: &ClusterState) -> Option<String> {
+fn versions(input: &StatusInput<'_>, state: &ClusterState) -> Option<Message> {
     let mut versions: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for record in state.present_nodes() {
         let member = input.observed.gossip.members.get(&record.id);
@@ -150,9 +155,9 @@ fn versions(input: &StatusInput<'_>, state: &ClusterState) -> Option<String> {
     let lines: Vec<String> =
         versions.iter().map(|(version, nodes)| format!("{version} on {}", nodes.join(", "))).collect();
     (lines.len() > 1).then(|| {
-        format!(
-            "nodes run different versions of relupd: {}; hint: run `relupctl cluster upgrade PACKAGE`",
-            lines.join("; ")
+        message!(
+            "nodes run different versions of relupd: {}", lines.join("; ");
+            hint: "run `relupctl cluster upgrade PACKAGE`"
         )
     })
 }

@@ -5,6 +5,7 @@ use relupd_core::format::Change;
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
+use relupd_core::{Message, message};
 use relupd_net::membership::Libraries;
 use relupd_proto::api::v1;
 use std::collections::BTreeSet;
@@ -26,7 +27,7 @@ pub(super) fn replaced(observed: &Observed, node: NodeId, app: &AppName) -> Opti
     }
 }
 
-pub(super) fn notes(state: &ClusterState, observed: &Observed) -> Vec<String> {
+pub(super) fn notes(state: &ClusterState, observed: &Observed) -> Vec<Message> {
     let of_app = |app: &App| {
         let nodes =
             app.instances.keys().filter_map(|node| Some((*node, reported(observed, *node, app.name())?)));
@@ -39,7 +40,7 @@ fn notes_of<'a>(
     state: &ClusterState,
     app: &App,
     reports: impl Iterator<Item = (NodeId, &'a Libraries)>,
-) -> Vec<String> {
+) -> Vec<Message> {
     let name = app.name();
     let (mut notes, mut nodes, mut files) = (Vec::new(), Vec::new(), BTreeSet::new());
     for (node, libraries) in reports {
@@ -51,9 +52,11 @@ fn notes_of<'a>(
                 files.extend(paths.iter().filter_map(|path| path.rsplit('/').next()));
             }
             Libraries::Unreadable(reason) => {
-                notes.push(format!(
-                    "cannot check whether app {name} uses replaced libraries on {node}: {reason}"
-                ));
+                notes.push(
+                    Message::from_line(reason).context(format!(
+                        "cannot check whether app {name} uses replaced libraries on {node}"
+                    )),
+                );
             }
         }
     }
@@ -66,14 +69,9 @@ fn notes_of<'a>(
     // The cluster would refuse the restart otherwise.
     let can_restart =
         state.format.has(Change::Revisions) && app.running && app.current.is_some() && app.rollout.is_none();
-    let hint = if can_restart {
-        format!("; hint: to load the new ones, run `relupctl app restart {name}`")
-    } else {
-        String::new()
-    };
-    notes.push(format!(
-        "app {name} runs on {nodes} with libraries that have been replaced: {files}{more}{hint}"
-    ));
+    let hint = can_restart.then(|| format!("to load the new ones, run `relupctl app restart {name}`"));
+    let note = message!("app {name} runs on {nodes} with libraries that have been replaced: {files}{more}");
+    notes.push(note.with_hint(hint.unwrap_or_default()));
     notes
 }
 
@@ -86,6 +84,9 @@ mod tests {
     fn notes_for(phase: Phase, libraries: &Libraries) -> Vec<String> {
         let state = samples::cluster_with(samples::rollout(phase, [Step::Committed]));
         notes_of(&state, &state.apps[&samples::app()], [(samples::node(1), libraries)].into_iter())
+            .iter()
+            .map(Message::line)
+            .collect()
     }
 
     #[test]

@@ -240,7 +240,7 @@ fn node_upgrade(
         ..Default::default()
     };
     match report {
-        Err(NoAnswer(unreachable)) => v1::NodeUpgrade { unreachable, ..base },
+        Err(NoAnswer(why)) => v1::NodeUpgrade { unreachable: why.line(), ..base },
         Ok(report) => v1::NodeUpgrade {
             version: report.version,
             architecture: report.architecture.unwrap_or_default(),

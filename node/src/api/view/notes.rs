@@ -8,9 +8,10 @@ use relupd_core::rollout::plan::is_held_back;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
 use relupd_core::state::node::Drain;
+use relupd_core::{Message, message};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(super) fn app_notes(state: &ClusterState) -> Vec<String> {
+pub(super) fn app_notes(state: &ClusterState) -> Vec<Message> {
     let foreign = state.apps.values().flat_map(|app| without_relupd(state, app));
     if !state.format.has(Change::Revisions) {
         return foreign.collect();
@@ -25,58 +26,60 @@ pub(super) fn app_notes(state: &ClusterState) -> Vec<String> {
 }
 
 /// Nodes that rollouts skip.
-pub(super) fn drain_notes(state: &ClusterState) -> Vec<String> {
+pub(super) fn drain_notes(state: &ClusterState) -> Vec<Message> {
     let drained = state.present_nodes().filter_map(|node| Some((&node.name, node.drain.as_ref()?)));
     let note = |(name, drain): (&String, &Drain)| {
         let until = drain.until.map(|until| format!(" until {until}")).unwrap_or_default();
-        format!("{name} is drained{until}, so rollouts skip it; hint: run `relupctl node undrain {name}`")
+        message!("{name} is drained{until}, so rollouts skip it"; hint: "run `relupctl node undrain {name}`")
     };
     drained.map(note).collect()
 }
 
-pub(super) fn webhook_notes(state: &ClusterState) -> impl Iterator<Item = String> {
+pub(super) fn webhook_notes(state: &ClusterState) -> impl Iterator<Item = Message> {
     state.webhooks.iter().filter_map(|(name, webhook)| {
         let (reason, waiting) = (&webhook.failure.as_ref()?.reason, webhook.pending.len());
-        Some(format!("webhook {name} is failing, with {waiting} undelivered: {reason}; hint: to retry now, run `relupctl notify test {name}`"))
+        Some(message!(
+            "webhook {name} is failing, with {waiting} undelivered: {reason}";
+            hint: "to retry now, run `relupctl notify test {name}`"
+        ))
     })
 }
 
-pub(super) fn freeze_notes(state: &ClusterState) -> impl Iterator<Item = String> {
+pub(super) fn freeze_notes(state: &ClusterState) -> impl Iterator<Item = Message> {
     state.apps.iter().filter_map(|(name, app)| {
         let freeze = app.freeze.as_ref()?;
         let by = relupd_core::words::actor(&freeze.by);
-        Some(format!(
-            "app {name} was frozen by {by}: {}; hint: run `relupctl app unfreeze {name}`",
-            freeze.reason
+        Some(message!(
+            "app {name} was frozen by {by}: {}", freeze.reason; hint: "run `relupctl app unfreeze {name}`"
         ))
     })
 }
 
 /// Nodes where the app is running but was not started by relupd. The reason includes the remedy.
-fn without_relupd(state: &ClusterState, app: &App) -> Vec<String> {
+fn without_relupd(state: &ClusterState, app: &App) -> Vec<Message> {
     let notes = app.instances.iter().filter_map(|(node, instance)| {
         let reason = instance.observed.as_ref()?.without_relupd()?;
-        Some(format!("app {} on {}: {reason}", app.name(), node_name(state, *node)))
+        Some(Message::from_line(reason).context(format!("app {} on {}", app.name(), node_name(state, *node))))
     });
     notes.collect()
 }
 
 /// Nodes that lack the app's revision, and will not get it automatically in their present state.
-fn held_back(state: &ClusterState, app: &App) -> Vec<String> {
+fn held_back(state: &ClusterState, app: &App) -> Vec<Message> {
     let Some(current) = app.current.as_ref().filter(|_| app.running) else { return Vec::new() };
     let behind = app.instances.iter().filter(|(_, instance)| !app.is_settled_on(instance, current));
     let note = |(node, _): (&NodeId, _)| {
         let (app, node, version) = (app.name(), node_name(state, *node), &current.version);
-        format!(
-            "app {app} on {node} has not caught up to {version}, because the node was skipped or failed; hint: to \
-             upgrade it now, run `relupctl node repair {node} --app {app}`"
+        message!(
+            "app {app} on {node} has not caught up to {version}, because the node was skipped or failed";
+            hint: "to upgrade it now, run `relupctl node repair {node} --app {app}`"
         )
     };
     behind.filter(|(_, instance)| is_held_back(app, instance)).map(note).collect()
 }
 
 /// Apps that would start each other's versions.
-fn shared_roots(state: &ClusterState) -> Vec<String> {
+fn shared_roots(state: &ClusterState) -> Vec<Message> {
     let mut nodes: BTreeMap<[&AppName; 2], BTreeSet<String>> = BTreeMap::new();
     for app in state.apps.values().filter(|app| app.running && app.removal.is_none()) {
         for node in app.instances.keys() {
@@ -88,28 +91,27 @@ fn shared_roots(state: &ClusterState) -> Vec<String> {
         }
     }
     let note = |([one, other], nodes): ([&AppName; 2], BTreeSet<String>)| {
-        format!(
-            "apps {one} and {other} share a release root on {}; hint: stop the misplaced one with \
-             `relupctl app stop {one}` or `relupctl app stop {other}`",
-            Vec::from_iter(nodes).join(", ")
+        message!(
+            "apps {one} and {other} share a release root on {}", Vec::from_iter(nodes).join(", ");
+            hint: "stop the misplaced one with `relupctl app stop {one}` or `relupctl app stop {other}`"
         )
     };
     nodes.into_iter().map(note).collect()
 }
 
-fn misplaced(state: &ClusterState, app: &App) -> Option<String> {
+fn misplaced(state: &ClusterState, app: &App) -> Option<Message> {
     let nodes = node_names(state, &state.misplaced(app));
     let name = app.name();
     (app.running && !nodes.is_empty()).then(|| {
-        format!(
-            "app {name} runs on {}, which its spec does not select; hint: to stop it there, run `relupctl plan {name}`",
-            nodes.join(", ")
+        message!(
+            "app {name} runs on {}, which its spec does not select", nodes.join(", ");
+            hint: "to stop it there, run `relupctl plan {name}`"
         )
     })
 }
 
 /// Nodes where a restart would give the app different variable values.
-fn outdated_values(state: &ClusterState, app: &App) -> Vec<String> {
+fn outdated_values(state: &ClusterState, app: &App) -> Vec<Message> {
     let mut nodes: BTreeMap<&BTreeSet<String>, Vec<String>> = BTreeMap::new();
     for (node, instance) in app.instances.iter().filter(|(_, instance)| !instance.differs.is_empty()) {
         nodes.entry(&instance.differs).or_default().push(node_name(state, *node));
@@ -117,23 +119,21 @@ fn outdated_values(state: &ClusterState, app: &App) -> Vec<String> {
     let name = app.name();
     let note = |(names, nodes): (&BTreeSet<String>, Vec<String>)| {
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
-        format!(
-            "app {name} runs on {} with outdated values of {}; hint: to apply the current ones, run \
-             `relupctl plan {name}`",
-            nodes.join(", "),
-            names.join(", ")
+        message!(
+            "app {name} runs on {} with outdated values of {}", nodes.join(", "), names.join(", ");
+            hint: "to apply the current ones, run `relupctl plan {name}`"
         )
     };
     nodes.into_iter().map(note).collect()
 }
 
-fn pending_settings(app: &App) -> Option<String> {
+fn pending_settings(app: &App) -> Option<Message> {
     let names = app.spec.changed_settings(running_spec(app)?);
     let name = app.name();
     (!names.is_empty()).then(|| {
-        format!(
-            "app {name} has settings that are not deployed yet: {}; hint: run `relupctl plan {name}`",
-            names.join(", ")
+        message!(
+            "app {name} has settings that are not deployed yet: {}", names.join(", ");
+            hint: "run `relupctl plan {name}`"
         )
     })
 }
@@ -161,13 +161,13 @@ mod tests {
     /// Returns the single note that this change causes, and checks that it suggests a command.
     fn note(change: impl FnOnce(&mut App)) -> String {
         let mut state = cluster();
-        assert_eq!(app_notes(&state), Vec::<String>::new());
+        assert_eq!(app_notes(&state), []);
         change(state.apps.get_mut(&samples::app()).unwrap());
         let notes = app_notes(&state);
-        assert!(notes.len() == 1 && notes[0].contains("`relupctl plan shop`"), "{notes:?}");
+        assert!(notes.len() == 1 && notes[0].line().contains("`relupctl plan shop`"), "{notes:?}");
         state.format = Format::FIRST;
-        assert_eq!(app_notes(&state), Vec::<String>::new());
-        notes.concat()
+        assert_eq!(app_notes(&state), []);
+        notes[0].line()
     }
 
     #[test]
@@ -201,8 +201,11 @@ mod tests {
         state.apps.insert(other.spec.name.clone(), other);
         let notes = app_notes(&state);
         assert_eq!(notes.len(), 1, "{notes:?}");
-        assert!(notes[0].starts_with("apps billing and shop") && notes[0].contains("on n1"), "{notes:?}");
+        assert!(
+            notes[0].text.starts_with("apps billing and shop") && notes[0].text.contains("on n1"),
+            "{notes:?}"
+        );
         state.apps.get_mut(&samples::app()).unwrap().running = false;
-        assert_eq!(app_notes(&state), Vec::<String>::new());
+        assert_eq!(app_notes(&state), []);
     }
 }

@@ -3,6 +3,7 @@
 use super::release::restart_reason;
 use super::{node_name, node_names, settings, time};
 use crate::preflight::{PreflightAnswer, expected_method, is_hot_confirmed};
+use relupd_core::chain;
 use relupd_core::checks::CheckName;
 use relupd_core::driver::{Check, CheckResult, CheckStatus, Method, PlannedCheck, RollbackStrategy};
 use relupd_core::ids::{NodeId, ReleaseVersion, RolloutId};
@@ -197,7 +198,7 @@ fn preflight(answer: &PreflightAnswer) -> v1::Preflight {
             no_answer: String::new(),
             coming: found.iter().any(|found| found.status == CheckStatus::Fetching),
         },
-        Err(reason) => v1::Preflight { checks: Vec::new(), no_answer: reason.to_string(), coming: false },
+        Err(reason) => v1::Preflight { checks: Vec::new(), no_answer: chain(reason), coming: false },
     }
 }
 

@@ -4,6 +4,7 @@ use super::{Observed, node_name, node_names};
 use relupd_core::ids::{NodeId, RaftId};
 use relupd_core::state::ClusterState;
 use relupd_core::state::node::NodeRecord;
+use relupd_core::{Message, message};
 use relupd_proto::quorum::spare_voters;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -52,19 +53,19 @@ pub(crate) fn removal_costs_quorum(
     observed: &Observed,
     state: &ClusterState,
     node: NodeId,
-) -> Option<String> {
+) -> Option<Message> {
     let sets = [Voters::of(observed, state), Voters::outgoing(observed, state)];
     sets.iter().find_map(|voters| costs_quorum(voters, observed, state, node, false))
 }
 
 /// The same for draining a node, which hands over its vote if another node can take it.
-pub(crate) fn drain_costs_quorum(observed: &Observed, state: &ClusterState, node: NodeId) -> Option<String> {
+pub(crate) fn drain_costs_quorum(observed: &Observed, state: &ClusterState, node: NodeId) -> Option<Message> {
     let voters = Voters::of(observed, state);
     let is_alone = voters.all == [node]
         && state.present_nodes().count() > 1
         && voters.substitutes(observed, state).next().is_none();
     let alone = is_alone.then(|| {
-        format!(
+        message!(
             "{} is the only voter, and no other node can replace it; no changes are possible while it is down",
             node_name(state, node)
         )
@@ -79,7 +80,7 @@ fn costs_quorum(
     state: &ClusterState,
     node: NodeId,
     hands_over: bool,
-) -> Option<String> {
+) -> Option<Message> {
     let is_drained = |voter: NodeId| state.present(voter).is_ok_and(|record| record.drain.is_some());
     let is_lost = |voter: NodeId| voters.silent.contains(&voter) || state.present(voter).is_err();
     let answering = |leaving: Option<NodeId>| {
@@ -101,12 +102,12 @@ fn costs_quorum(
         voters.all.iter().filter(|voter| **voter != node && (is_lost(**voter) || is_drained(**voter)));
     let remedy = match node_names(state, absent).join(", ") {
         none if none.is_empty() => String::new(),
-        absent => format!("; hint: restore {absent} first, or remove permanently lost nodes"),
+        absent => format!("restore {absent} first, or remove permanently lost nodes"),
     };
-    Some(format!(
-        "without {} only {after} of {all} voters would be available, but a quorum needs {}{remedy}",
+    Some(message!("without {} only {after} of {all} voters would be available, but a quorum needs {}",
         node_name(state, node),
-        all / 2 + 1
+        all / 2 + 1;
+        hint: "{remedy}"
     ))
 }
 
@@ -223,6 +224,6 @@ mod tests {
 
         assert_eq!(removal_costs_quorum(&observed(&[]), &state, samples::node(3)), None);
         let reason = removal_costs_quorum(&observed(&[1, 2, 3, 4, 5]), &state, samples::node(3)).unwrap();
-        assert!(reason.starts_with("without n3 only 2 of 5 voters would be available"), "{reason}");
+        assert!(reason.text.starts_with("without n3 only 2 of 5 voters would be available"), "{reason}");
     }
 }

@@ -12,7 +12,7 @@ use relupd_core::state::rollout::{
     NodeProgress, Phase, PlanStep, Refusal, Rollout, Stage, Step, Stranded, TriedStrategy,
 };
 use relupd_core::state::task::{TaskEnd, TaskRun};
-use relupd_core::{hint, words};
+use relupd_core::{Message, message, words};
 use relupd_host::launcher::task::log_of_task;
 use relupd_host::service::home;
 use relupd_proto::api::v1;
@@ -192,10 +192,13 @@ pub(crate) fn manual_stop(state: &ClusterState, rollout: &Rollout, node: NodeId)
     let instance = state.apps.get(&rollout.plan.app)?.instances.get(&node)?;
     let pid =
         instance.observed.as_ref()?.process_to_stop().filter(|_| is_due && !rollout.phase.is_terminal())?;
-    Some(format!(
-        "waiting for you to stop process {pid}; hint: run `kill {pid}` as root on {}, or stop and disable its unit",
-        node_name(state, node)
-    ))
+    Some(
+        message!(
+            "waiting for you to stop process {pid}";
+            hint: "run `kill {pid}` as root on {}, or stop and disable its unit", node_name(state, node)
+        )
+        .line(),
+    )
 }
 
 fn measured(measured: &Measured) -> v1::Measured {
@@ -259,10 +262,10 @@ fn not_passed(checks: &[Check]) -> String {
             CheckResult::Warning { reason } => ("warning: ", reason, ""),
             CheckResult::Failed { reason, remedy } => ("", reason, remedy.as_str()),
         };
-        let marker = if remedy.is_empty() { "" } else { "; hint: " };
-        Some(format!("{}: {kind}{reason}{marker}{remedy}", check.name.label()))
+        let name = message!("{}: {kind}", check.name.label());
+        Some(Message::join([name, Message::from_line(reason)], "").with_hint(remedy))
     };
-    hint::join(checks.iter().filter_map(text), "; ")
+    Message::join(checks.iter().filter_map(text), "; ").line()
 }
 
 fn tried_strategies(tried: &[TriedStrategy]) -> String {

@@ -2,12 +2,13 @@
 
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
+use relupd_core::{Message, message};
 
-pub(super) fn notes(state: &ClusterState) -> impl Iterator<Item = String> {
+pub(super) fn notes(state: &ClusterState) -> impl Iterator<Item = Message> {
     state.apps.values().filter_map(move |app| note(state, app))
 }
 
-pub(crate) fn note(state: &ClusterState, app: &App) -> Option<String> {
+pub(crate) fn note(state: &ClusterState, app: &App) -> Option<Message> {
     let is_idle = app.running && app.rollout.is_none() && app.removal.is_none();
     let is_missing = app.instances.values().all(|instance| instance.is_empty());
     let current = app.current.as_ref().filter(|_| is_idle && is_missing)?;
@@ -18,7 +19,7 @@ pub(crate) fn note(state: &ClusterState, app: &App) -> Option<String> {
             current.version
         ),
     };
-    Some(format!("app {} does not run, because no node has it installed; hint: {remedy}", app.name()))
+    Some(message!("app {} does not run, because no node has it installed", app.name(); hint: "{remedy}"))
 }
 
 #[cfg(test)]
@@ -32,7 +33,7 @@ mod tests {
     fn an_app_is_reported_until_one_node_has_it() {
         let completed = samples::rollout(Phase::Completed, [Step::Committed, Step::Committed]);
         let mut state = samples::cluster_with(completed);
-        let found: Vec<String> = notes(&state).collect();
+        let found: Vec<String> = notes(&state).map(|note| note.line()).collect();
         assert!(found.len() == 1 && found[0].starts_with("app shop does not run"), "{found:?}");
         let app = state.apps.get_mut(&samples::app()).unwrap();
         let instance = app.instances.get_mut(&samples::node(2)).unwrap();

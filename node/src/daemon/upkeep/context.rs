@@ -5,6 +5,7 @@ use crate::apps::open::OpenDrivers;
 use crate::apps::settings::NodeSettings;
 use crate::cluster::Cluster;
 use crate::cluster::signer::CertificateSigner;
+use relupd_core::chain;
 use relupd_core::state::actor::Actor;
 use relupd_core::state::command::Command;
 use relupd_core::state::rejection::Rejection;
@@ -35,7 +36,9 @@ impl Upkeep {
         match self.cluster.propose(Actor::Agent(self.cluster.me()), command).await? {
             // The state has changed, so the caller runs again.
             Ok(_) | Err(Rejection::KeysChanged) => {}
-            Err(rejection) => tracing::warn!(%rejection, "the cluster rejected an update from this node"),
+            Err(rejection) => {
+                tracing::warn!(rejection = chain(&rejection), "the cluster rejected an update from this node")
+            }
         }
         Ok(())
     }

@@ -15,9 +15,10 @@ pub(crate) struct OwnIdentity {
     pub(crate) keyring: Keyring,
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub(crate) enum UpdateError {
     #[error("cannot store this node's identity")]
+    #[diagnostic(forward(0))]
     Store(#[from] DirectoryError),
     #[error("cannot use this node's identity")]
     Use(#[from] CredentialsError),

@@ -13,6 +13,7 @@ pub(super) use rejoin::Rejoiner;
 
 use crate::cluster::Cluster;
 use context::{INTERVAL, RETRY};
+use relupd_core::chain;
 use relupd_core::format::Format;
 use relupd_core::ids::NodeId;
 use relupd_core::state::ClusterState;
@@ -110,7 +111,7 @@ impl Upkeep {
             if due.is_some()
                 && let Err(error) = self.propose(Command::UndrainNode { node: node.id, due }).await
             {
-                tracing::warn!(node = node.name, %error, "cannot end the node's drain");
+                tracing::warn!(node = node.name, error = chain(&error), "cannot end the node's drain");
             }
         }
     }

@@ -27,22 +27,27 @@ pub(crate) struct Rejoiner {
     pub(crate) binding: Binding,
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub(crate) enum RejoinError {
-    #[error(
-        "no voter has issued a certificate: {0}; hint: start relupd on the voters, and compare `date` on the hosts. If the CA \
-         was replaced, pass --ca with the fingerprint from `relupctl cluster ca`"
-    )]
+    #[error("no voter has issued a certificate: {0}")]
+    #[diagnostic(help(
+        "start relupd on the voters, and compare `date` on the hosts. If the CA was \
+         replaced, pass --ca with the fingerprint from `relupctl cluster ca`"
+    ))]
     NoVoter(String),
     #[error(transparent)]
+    #[diagnostic(transparent)]
     Join(JoinFailure),
     #[error(transparent)]
+    #[diagnostic(transparent)]
     Issue(#[from] IssueError),
     #[error(transparent)]
+    #[diagnostic(transparent)]
     Key(#[from] KeyError),
     #[error(transparent)]
     Certificate(#[from] InvalidMembership),
     #[error(transparent)]
+    #[diagnostic(transparent)]
     Update(#[from] UpdateError),
 }
 

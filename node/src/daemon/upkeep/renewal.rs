@@ -3,6 +3,7 @@
 use super::context::{INTERVAL, RETRY, Upkeep};
 use super::identity::{following, is_recorded};
 use crate::apps::peer_lists;
+use relupd_core::AnyError;
 use relupd_core::format::Change;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
@@ -11,7 +12,6 @@ use relupd_core::state::rotation::{KeyCommand, Rotation, RotationStep};
 use relupd_core::state::sealed::SealedItems;
 use relupd_net::identity::{CertificateDigests, NodeIdentity, PrivateKey, SealingSecret, random};
 use relupd_sys::clock::{Monotonic, monotonic, wall};
-use std::error::Error;
 use std::time::Duration;
 
 /// On a host whose clock is weeks ahead, each new certificate is due at once.
@@ -35,7 +35,7 @@ enum Need {
     Confirm(u64, RotationStep),
 }
 
-type Outcome = Result<(), Box<dyn Error + Send + Sync>>;
+type Outcome = Result<(), AnyError>;
 
 impl Upkeep {
     /// Returns when to look again.
@@ -135,7 +135,7 @@ impl Upkeep {
     }
 
     /// The key for the next certificate. Each certificate gets a new one.
-    async fn next_key(&self, must_be_new: bool) -> Result<PrivateKey, Box<dyn Error + Send + Sync>> {
+    async fn next_key(&self, must_be_new: bool) -> Result<PrivateKey, AnyError> {
         if let Some(key) = self.identity.get().await.next.keys.pop().filter(|_| !must_be_new) {
             return Ok(key);
         }

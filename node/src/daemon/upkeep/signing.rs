@@ -33,7 +33,7 @@ impl Upkeep {
                 Ok(None) => {}
                 Ok(Some(command)) => {
                     if let Err(error) = self.propose(state.fenced(command)).await {
-                        report(&duty, error.to_string());
+                        report(&duty, chain(&error));
                     }
                     return;
                 }

@@ -1,6 +1,7 @@
 //! Runs individual health checks. A failure states briefly what was requested, received and expected.
 
 use regex::Regex;
+use relupd_core::Message;
 use relupd_core::driver::DriverError;
 use relupd_core::slots::Slot;
 use relupd_core::spec::{HealthCheck, ListenBy, Listening, Probe, SOCKET_VARIABLE, is_https};
@@ -62,9 +63,10 @@ impl Listener {
     async fn ask(&self) -> Result<(), Mismatch> {
         match (self.vm.listens(self.listening.port_of_clients(self.slot)).await?, self.listening.by) {
             (true, ListenBy::Socket) => Ok(()),
-            (true, ListenBy::Redirect) => {
-                self.vm.redirect_failure().map(Mismatch::NotRedirected).map_or(Ok(()), Err)
-            }
+            (true, ListenBy::Redirect) => self
+                .vm
+                .redirect_failure()
+                .map_or(Ok(()), |why| Err(Mismatch::NotRedirected(Message::from_line(&why)))),
             (false, ListenBy::Socket) => Err(Mismatch::SocketNotTaken),
             (false, ListenBy::Redirect) => Err(Mismatch::PortNotTaken),
         }
@@ -85,7 +87,7 @@ impl From<Listener> for PreparedCheck {
 }
 
 /// The check cannot run at all.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum PrepareCheckError {
     #[error("health check {check}: `body` is not a valid regular expression")]
     Body {
@@ -102,34 +104,39 @@ pub enum PrepareCheckError {
 }
 
 /// Why a check failed.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 #[error("{subject}: {mismatch}")]
+#[diagnostic(forward(mismatch))]
 pub struct FailedCheck {
     subject: String,
     mismatch: Mismatch,
 }
 
 /// What happened instead of the expected response.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 enum Mismatch {
     #[error("no response within {}", humantime::format_duration(*.0))]
     NoAnswer(Duration),
     #[error("{0}")]
     NoConnection(io::Error),
     #[error(transparent)]
+    #[diagnostic(transparent)]
     Http(#[from] HttpError),
     #[error(transparent)]
+    #[diagnostic(transparent)]
     Exit(#[from] ExecError),
     #[error(transparent)]
+    #[diagnostic(transparent)]
     Vm(#[from] DriverError),
-    #[error(
-        "the app does not accept connections on the socket in {SOCKET_VARIABLE}; hint: pass it to the server as the `fd` option"
-    )]
+    #[error("the app does not accept connections on the socket in {SOCKET_VARIABLE}")]
+    #[diagnostic(help("pass it to the server as the `fd` option"))]
     SocketNotTaken,
-    #[error("the app does not listen on its own port; hint: pass it {{{{app.port}}}} in [environment]")]
+    #[error("the app does not listen on its own port")]
+    #[diagnostic(help("pass it {{{{app.port}}}} in [environment]"))]
     PortNotTaken,
     #[error("its address is not redirected: {0}")]
-    NotRedirected(String),
+    #[diagnostic(forward(0))]
+    NotRedirected(Message),
 }
 
 impl PreparedCheck {
@@ -238,7 +245,7 @@ fn http_client(headers: &BTreeMap<String, String>) -> Result<Client, Box<dyn Err
     Ok(client.build()?)
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 enum HttpError {
     #[error("{}", innermost(.0))]
     NoAnswer(#[from] reqwest::Error),
@@ -331,13 +338,14 @@ async fn run_program(
     }
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 enum ExecError {
     #[error("{0}, expected exit 0")]
     Silent(String),
     #[error("{status}, expected exit 0: {printed}")]
     Ended { status: String, printed: String },
     #[error(transparent)]
+    #[diagnostic(transparent)]
     NotRun(JobError),
 }
 

@@ -15,7 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const BAKE: Duration = Duration::from_secs(3);
 
 /// Why the daemon is not healthy.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, miette::Diagnostic)]
 pub(super) enum DaemonProblem {
     #[error("the daemon is not listening")]
     NotListening,

@@ -15,7 +15,7 @@ const LOCK_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) struct Dpkg;
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub(super) enum DpkgError {
     #[error("cannot run {program}")]
     Run {
@@ -27,7 +27,8 @@ pub(super) enum DpkgError {
     Failed { command: String, message: String },
     #[error("timed out waiting for another process to release the dpkg lock")]
     Locked,
-    #[error("a file of the installed package was modified ({0}); hint: reinstall the package first")]
+    #[error("a file of the installed package was modified ({0})")]
+    #[diagnostic(help("reinstall the package first"))]
     Changed(String),
     #[error("cannot repack the installed package: cannot {what}")]
     Repack {

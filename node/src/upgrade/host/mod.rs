@@ -29,12 +29,13 @@ use std::time::Duration;
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The installer failed. If it had started an upgrade, the result is in its progress file.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum HostError {
     #[error("this command installs packages and must run as root; relupd-upgrade.service starts it")]
     NotRoot,
     /// Other users can write to its directory.
     #[error("the installer's directory is not secure")]
+    #[diagnostic(forward(0))]
     Unsafe(#[from] Untrusted),
     #[error("another installer is running")]
     Busy,
@@ -46,9 +47,10 @@ pub enum HostError {
         source: io::Error,
     },
     /// The previous package could not be restored.
-    #[error(
-        "neither the new package nor the previous one works: {reason}; hint: see `journalctl -u relupd`, then restore the previous one with `dpkg --install {path}`"
-    )]
+    #[error("neither the new package nor the previous one works: {reason}")]
+    #[diagnostic(help(
+        "see `journalctl -u relupd`, then restore the previous one with `dpkg --install {}`", path.display()
+    ))]
     Stuck { reason: String, path: PathBuf },
 }
 
@@ -77,15 +79,17 @@ const INCOMING: &str = "incoming.deb";
 const PREVIOUS: &str = "previous.deb";
 
 /// Why a package was not installed on this host, or was rolled back.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 enum StepError {
     #[error(transparent)]
+    #[diagnostic(transparent)]
     Untrusted(#[from] Untrusted),
     #[error(transparent)]
     Order(#[from] StagedError),
     #[error("cannot read the package")]
     Unreadable(#[source] io::Error),
     #[error(transparent)]
+    #[diagnostic(transparent)]
     Package(#[from] PackageError),
     #[error("the package is not the one that was signed")]
     Swapped,
@@ -104,6 +108,7 @@ enum StepError {
     #[error("the host went down before the new daemon passed its health check")]
     HostDown,
     #[error(transparent)]
+    #[diagnostic(transparent)]
     Dpkg(#[from] DpkgError),
 }
 

@@ -144,7 +144,7 @@ struct FirstNode;
 impl PreflightPeers for FirstNode {
     async fn ask(&self, asked: NodeId, _: &PreflightQuestion) -> PreflightAnswer {
         if asked != node(1) {
-            return Err(NoAnswer("no response within 2s".to_owned()));
+            return Err(NoAnswer("no response within 2s".into()));
         }
         let known = PlannedCheck::new("P8 space".into(), CheckStatus::Known(CheckResult::Passed));
         Ok(vec![known, PlannedCheck::new("P1 placed".into(), CheckStatus::Fetching)])
@@ -182,7 +182,7 @@ impl ControlPlane for FakeDaemon {
 
     async fn join_cluster(&self, token: &str) -> Result<ClusterId, ControlError> {
         if token != "good" {
-            return Err(ControlError::Invalid("this is not a join token".to_owned()));
+            return Err(ControlError::Invalid("this is not a join token".into()));
         }
         self.init_cluster().await
     }
@@ -196,7 +196,7 @@ impl ControlPlane for FakeDaemon {
     }
 
     async fn restore(&self, _: Actor, _: &[u8]) -> Result<ClusterId, ControlError> {
-        Err(ControlError::Invalid("this is not a backup".to_owned()))
+        Err(ControlError::Invalid("this is not a backup".into()))
     }
 }
 

@@ -3,9 +3,10 @@
 mod terminal;
 
 use crate::connection::{Session, answer};
+use crate::error::Context as _;
 use crate::exit::ServerError;
 use crate::output::{OutputFormat, with_colours};
-use anyhow::{Context as _, ensure};
+use relupd_core::ensure;
 use relupd_proto::api::v1;
 use relupd_proto::api::v1::console_request::Action;
 use std::time::Duration;
@@ -45,7 +46,8 @@ pub(crate) struct Arguments {
 pub(super) async fn run(arguments: Arguments, session: &Session) -> anyhow::Result<()> {
     ensure!(
         session.format == OutputFormat::Table,
-        "JSON is not supported; hint: use `relupctl app rpc APP EXPRESSION`"
+        "JSON is not supported";
+        hint: "use `relupctl app rpc APP EXPRESSION`"
     );
     let Arguments { place: Place { app, node, erlang }, vi, idle } = arguments;
     let (requests, sent) = mpsc::unbounded_channel();
@@ -59,7 +61,7 @@ pub(super) async fn run(arguments: Arguments, session: &Session) -> anyhow::Resu
     }));
     let mut answers = answer(session.consoles().console(UnboundedReceiverStream::new(sent)).await)?;
     let node = answers.message().await.map_err(ServerError::from)?.unwrap_or_default().node_name;
-    session.format.hint(&format!("{app} on {node}: exit with Ctrl-D; q() and halt() stop the app"));
+    session.format.note(format!("{app} on {node}: exit with Ctrl-D; q() and halt() stop the app"));
     interact(Terminal::open(vi).context("cannot open the terminal")?, answers, send).await
 }
 
@@ -74,7 +76,7 @@ async fn interact(
     loop {
         let typed = tokio::select! {
             typed = terminal.typed() => typed?,
-            _ = interrupted.recv() => if terminal.is_real() { Typed::Interrupt } else { anyhow::bail!("interrupted") },
+            _ = interrupted.recv() => if terminal.is_real() { Typed::Interrupt } else { relupd_core::bail!("interrupted") },
             _ = terminated.recv() => Typed::End,
             _ = quit.recv() => Typed::End,
             response = answers.message() => {

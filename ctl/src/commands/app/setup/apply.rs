@@ -4,10 +4,10 @@ use super::args::SetupArgs;
 use super::host::{self, HostFile};
 use super::listen;
 use super::plan::{DAEMON_USER, Setup, Step};
+use crate::error::Context as _;
 use crate::exit::Exit;
 use crate::output::OutputFormat;
-use anyhow::Context as _;
-use anyhow::{bail, ensure};
+use relupd_core::{Message, bail, ensure, message};
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -35,10 +35,12 @@ pub(crate) fn run(args: SetupArgs, format: OutputFormat) -> anyhow::Result<Exit>
     let mut failed = Vec::new();
     for app in host::apps()? {
         if let Err(error) = host::recover(&app).and_then(|setup| set_up_again(&setup, format)) {
-            failed.push(format!("{app}: {error:#}"));
+            failed.push(crate::exit::message(&error).context(app.to_string()));
         }
     }
-    ensure!(failed.is_empty(), "setup failed for some apps: {}", failed.join("; "));
+    if !failed.is_empty() {
+        return Err(Message::join(failed, "; ").context("setup failed for some apps").into());
+    }
     Ok(Exit::Done)
 }
 
@@ -46,8 +48,8 @@ pub(crate) fn run(args: SetupArgs, format: OutputFormat) -> anyhow::Result<Exit>
 fn refuse_login_account(app: &str, uid: Option<u32>, earlier: Option<&str>) -> anyhow::Result<()> {
     ensure!(
         earlier == Some(app) || uid.is_none_or(|uid| uid < FIRST_LOGIN_UID),
-        "app {app} would run as the login account {app}, with its files and rights; hint: pass --user with a new name, \
-         or `--user {app}` if you want that account"
+        "app {app} would run as the login account {app}, with its files and rights";
+        hint: "pass --user with a new name, or `--user {app}` if you want that account"
     );
     Ok(())
 }
@@ -66,8 +68,8 @@ fn set_up(setup: &Setup, format: OutputFormat) -> anyhow::Result<Exit> {
         // The daemon would lose track of that instance.
         ensure!(
             !host::is_active(unit)?,
-            "app {app} is running in {unit}; hint: to keep that unit, add `--unit {unit}`; to change it, run \
-             `relupctl app stop {app}` first"
+            "app {app} is running in {unit}";
+            hint: "to keep that unit, add `--unit {unit}`; to change it, run `relupctl app stop {app}` first"
         );
     }
     // The earlier unit is disabled before the record forgets it.
@@ -96,9 +98,8 @@ fn refuse_root_in_use(setup: &Setup) -> anyhow::Result<()> {
             && (host::is_active(&other.unit)? || host::is_active(&format!("relupd-app-b@{app}.service"))?)
         {
             bail!(
-                "app {app} runs from {} as user {}; hint: run `relupctl app stop {app}`, or use another --root",
-                setup.root.display(),
-                other.user
+                "app {app} runs from {} as user {}", setup.root.display(), other.user;
+                hint: "run `relupctl app stop {app}`, or use another --root"
             );
         }
     }
@@ -131,9 +132,9 @@ fn report(setup: &Setup, steps: Vec<Step>, format: OutputFormat) -> anyhow::Resu
     let report = Report { changed: steps.iter().any(|step| step.changed), steps };
     format.print(&report, |report| report_text(&setup.app, report))?;
     if !setup.root.starts_with("/opt") && report.changed {
-        format.hint("add the root to `releases.roots` in relupd.toml and run `systemctl restart relupd`");
+        format.note("add the root to `releases.roots` in relupd.toml and run `systemctl restart relupd`");
     }
-    format.hint(&format!(
+    format.note(format!(
         "a spec without `root` uses this root, user and unit; set variables in its `[environment]`, secrets with \
          `relupctl app secret set APP NAME`, and host variables in {}",
         host::environment(setup).display()
@@ -166,12 +167,12 @@ impl Setup {
         let user = match (user, &unit) {
             (Some(user), _) => user,
             (None, None) => app.clone(),
-            (None, Some(unit)) => user_of(unit)?.with_context(|| {
-                format!("{unit} runs as root; hint: give the app its own user with --user")
-            })?,
+            (None, Some(unit)) => user_of(unit)?.with_context(
+                || message!("{unit} runs as root"; hint: "give the app its own user with --user"),
+            )?,
         };
         if user == "root" || user == DAEMON_USER {
-            bail!("{app} needs its own user: {user} can modify releases; hint: pass another --user");
+            bail!("{app} needs its own user: {user} can modify releases"; hint: "pass another --user");
         }
         ensure!(is_user_name(&user), "invalid user name {user:?}");
         let root = root.unwrap_or_else(|| Path::new("/opt").join(&app));
@@ -185,8 +186,8 @@ impl Setup {
         let is_of_system = system.iter().any(|system| root.starts_with(system));
         ensure!(
             is_deep && is_plain && !is_of_system && root.to_str().is_some_and(is_word),
-            "{} cannot be a release root; hint: choose a dedicated directory, such as /opt/{app}",
-            root.display()
+            "{} cannot be a release root", root.display();
+            hint: "choose a dedicated directory, such as /opt/{app}"
         );
         if let Some(unit) = &unit {
             ensure!(
@@ -199,7 +200,8 @@ impl Setup {
         for word in words {
             ensure!(
                 is_word(word),
-                "{word:?} would need quoting in a unit; hint: move it into a file in the release"
+                "{word:?} would need quoting in a unit";
+                hint: "move it into a file in the release"
             );
         }
         let unit = unit.unwrap_or_else(|| format!("relupd-app@{app}.service"));

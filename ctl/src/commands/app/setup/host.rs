@@ -2,8 +2,9 @@
 //! first and returns whether it changed anything.
 
 use super::plan::{DAEMON_USER, Setup};
-use anyhow::{Context as _, bail, ensure};
+use crate::error::Context as _;
 use relupd_core::spec::HostSetup;
+use relupd_core::{bail, ensure};
 use std::fs::{self, Permissions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
@@ -189,7 +190,8 @@ fn polkit_text(setup: &Setup) -> String {
 pub(super) fn ensure_root() -> anyhow::Result<()> {
     ensure!(
         rustix::process::geteuid().is_root(),
-        "cannot create users and units; hint: run this as root on the app's host, or use `relupctl setup`"
+        "cannot create users and units";
+        hint: "run this as root on the app's host, or use `relupctl setup`"
     );
     Ok(())
 }
@@ -205,7 +207,8 @@ pub(super) fn user_of_unit(unit: &str) -> anyhow::Result<Option<String>> {
 pub(super) fn ensure_user(setup: &Setup) -> anyhow::Result<bool> {
     ensure!(
         uid_of(DAEMON_USER)?.is_some(),
-        "user {DAEMON_USER} does not exist; hint: install the relupd package"
+        "user {DAEMON_USER} does not exist";
+        hint: "install the relupd package"
     );
     if let Some(uid) = uid_of(&setup.user)? {
         ensure!(uid != 0, "user {} is root", setup.user);

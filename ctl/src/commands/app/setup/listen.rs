@@ -3,7 +3,8 @@
 use super::args::ListenArgs;
 use super::host::{self, HostFile};
 use super::plan::{Setup, Step};
-use anyhow::{Context as _, ensure};
+use crate::error::Context as _;
+use relupd_core::ensure;
 use std::ffi::OsString;
 use std::fs;
 use std::io::{self, ErrorKind, Write as _};
@@ -20,11 +21,13 @@ impl ListenArgs {
         let Some((address, ports)) = self.listen.zip(self.redirect_to) else { return Ok(()) };
         ensure!(
             !ports.contains(&address.port()),
-            "{address} cannot be redirected to its own port; hint: choose two other ports"
+            "{address} cannot be redirected to its own port";
+            hint: "choose two other ports"
         );
         ensure!(
             Path::new("/usr/sbin/nft").exists(),
-            "a redirect requires nftables; hint: run `apt-get install nftables`"
+            "a redirect requires nftables";
+            hint: "run `apt-get install nftables`"
         );
         if !address.ip().is_loopback() && Path::new("/run/firewalld").exists() {
             eprintln!(

@@ -18,5 +18,5 @@ pub(crate) use apply::run;
 
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn run(_: SetupArgs, _: crate::output::OutputFormat) -> anyhow::Result<crate::exit::Exit> {
-    anyhow::bail!("this command runs on an app's Linux host; hint: from here, use `relupctl setup`")
+    relupd_core::bail!("this command runs on an app's Linux host"; hint: "from here, use `relupctl setup`")
 }

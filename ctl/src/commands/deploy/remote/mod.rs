@@ -6,11 +6,13 @@ mod snapshot;
 use super::output;
 use super::step::Step;
 use crate::connection::Session;
+use crate::error::Context as _;
 use crate::project::git::Git;
 use crate::project::tool::{Recipe, WORK, quoted};
 use crate::ssh::{self, Host, Prompts};
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::anyhow;
 use flate2::read::GzDecoder;
+use relupd_core::{bail, message};
 use relupd_release::Digest;
 use snapshot::{Snapshot, with_input};
 use std::collections::BTreeSet;
@@ -61,7 +63,7 @@ pub(super) async fn build(
         let link = link.display();
         session
             .format
-            .hint(&format!("note: {link} links to a file outside the checkout, which {host} does not get"));
+            .note(format!("note: {link} links to a file outside the checkout, which {host} does not get"));
     }
     let (mut command, mut archive) = (ssh_command(&host, prompts, RUN_ARCHIVE), tempfile::tempfile()?);
     command.stdin(input).stdout(archive.try_clone()?);
@@ -71,8 +73,8 @@ pub(super) async fn build(
     let _or_absent = fs::remove_dir_all(&received);
     archive.rewind()?;
     tar::Archive::new(GzDecoder::new(BufReader::new(archive))).unpack(&received).with_context(|| {
-        format!(
-            "cannot unpack the release from {host}; hint: check that its shell prints nothing when it starts"
+        message!(
+            "cannot unpack the release from {host}"; hint: "check that its shell prints nothing when it starts"
         )
     })?;
     Ok(received.join(fs::read_to_string(received.join(OUTPUT_NAME))?))
@@ -105,7 +107,7 @@ async fn connect(
     let silent = |_| anyhow!("the build host {host} did not answer in {}", humantime::format_duration(limit));
     let mut prompts = Prompts::Never;
     let mut ran =
-        tokio::time::timeout(limit, attempt(prompts)).await.map_err(silent)?.context(ssh::MISSING)?;
+        tokio::time::timeout(limit, attempt(prompts)).await.map_err(silent)?.with_context(ssh::missing)?;
     if !ran.status.success() && ssh::can_ask(&String::from_utf8_lossy(&ran.stderr)) {
         step.hide();
         prompts = Prompts::Allowed;
@@ -113,7 +115,7 @@ async fn connect(
     }
     if !ran.status.success() {
         let reason = ssh::last_lines(&ran.stderr);
-        bail!("cannot use the build host {host}: {reason}; hint: check that `ssh {host} git version` works");
+        bail!("cannot use the build host {host}: {reason}"; hint: "check that `ssh {host} git version` works");
     }
     Ok((prompts, String::from_utf8_lossy(&ran.stdout).into_owned()))
 }

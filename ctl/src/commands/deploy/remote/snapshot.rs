@@ -1,8 +1,8 @@
 //! Records a working tree as git objects, with the bytes that are on disk. `git add` would record what filters, LFS and
 //! line-ending rules make of them, and only the commit of a submodule.
 
+use crate::error::Context as _;
 use crate::project::git::{self, Git};
-use anyhow::Context as _;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Read as _, Seek as _, Write};

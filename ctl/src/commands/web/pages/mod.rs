@@ -59,7 +59,7 @@ pub(super) async fn stream(page: Page, session: Session, browser: Browser, lost:
         Err(error) = sections => {
             lost.notify_one();
             let is_silent = error.downcast_ref().is_some_and(exit::ServerError::is_lost);
-            let reason = if is_silent { "no node responds".to_owned() } else { exit::text(&error) };
+            let reason = if is_silent { "no node responds".to_owned() } else { exit::message(&error).line() };
             send(&browser, json!({ "offline": reason })).await;
         }
     }

@@ -21,6 +21,7 @@ use relupd_core::driver::{
     PlannedCheck, Purge, Revision, RollbackStrategy, Running, Transition,
 };
 use relupd_core::ids::{Digest, ReleaseVersion, SettingsId};
+use relupd_core::message;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,10 +62,10 @@ impl FakeDriver {
             }
             Some(Fault::Lie) => Ok(()),
             Some(Fault::Check(_)) => unreachable!("only a preflight has checks"),
-            Some(Fault::Fail(reason)) => Err(DriverError::Failed { what, reason }),
+            Some(Fault::Fail(reason)) => Err(DriverError::Failed { what, reason: reason.into() }),
             Some(Fault::FailAfter(reason)) => {
                 self.apply(&mut inner, step, key, effect);
-                Err(DriverError::Failed { what, reason })
+                Err(DriverError::Failed { what, reason: reason.into() })
             }
             Some(Fault::TimeOut) => {
                 self.apply(&mut inner, step, key, effect);
@@ -255,7 +256,7 @@ impl Installer for FakeDriver {
         match self.host.running().await {
             Some((version, _)) if version == transition.to.version => Ok(None),
             Some((version, _)) => {
-                Err(DriverError::Failed { what: "verify", reason: format!("{version} is running") })
+                Err(DriverError::Failed { what: "verify", reason: message!("{version} is running") })
             }
             None => Err(DriverError::VmGone { what: "verify" }),
         }

@@ -20,6 +20,7 @@ use records::{LaunchRecord, ProcessRecord, Record, Records, StartStage, contains
 use relupd_core::driver::ServiceError;
 use relupd_core::ids::ReleaseVersion;
 use relupd_core::slots::Slot;
+use relupd_core::{Message, message};
 use relupd_sys::durable::blocking;
 use relupd_sys::fail_point;
 use rustix::process::Signal;
@@ -199,8 +200,8 @@ impl ChildService {
     }
 
     fn spawn(&self, launch: &Launch, mark: &str, output: File) -> Result<Child, ServiceError> {
-        let failed = |reason: String| ServiceError::Start { instance: launch.instance.clone(), reason };
-        let errors = output.try_clone().map_err(|error| failed(error.to_string()))?;
+        let failed = |reason: Message| ServiceError::Start { instance: launch.instance.clone(), reason };
+        let errors = output.try_clone().map_err(|error| failed(error.to_string().into()))?;
         let mut command = Command::new(&launch.program);
         command
             .args(&launch.arguments)
@@ -213,13 +214,13 @@ impl ChildService {
             .stderr(errors)
             .process_group(0);
         if let Some(user) =
-            user::to_switch_to(launch.user.as_deref()).map_err(|error| failed(error.to_string()))?
+            user::to_switch_to(launch.user.as_deref()).map_err(|error| failed(Message::of(&error)))?
         {
             command.uid(user.uid).gid(user.gid);
         }
         command.spawn().map_err(|error| {
             let (program, directory) = (launch.program.display(), launch.directory.display());
-            failed(format!("{program} in {directory}: {error}"))
+            failed(message!("{program} in {directory}: {error}"))
         })
     }
 }
@@ -392,7 +393,7 @@ fn reap(instance: String, pid: u32, mut child: Child) {
 }
 
 fn exited_immediately(instance: &str) -> ServiceError {
-    ServiceError::Start { instance: instance.to_owned(), reason: "it exited immediately".to_owned() }
+    ServiceError::Start { instance: instance.to_owned(), reason: "it exited immediately".into() }
 }
 
 fn proc_error(source: io::Error) -> ServiceError {

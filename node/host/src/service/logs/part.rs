@@ -7,7 +7,7 @@ use std::time::Duration;
 /// The size of a part, in bytes.
 pub(crate) const PART: usize = 256 << 10;
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum LogError {
     #[error("cannot read {path}")]
     File {

@@ -8,6 +8,7 @@
 use super::SystemdService;
 use crate::service::STATE_DIRECTORIES;
 use crate::service::job::{Job, JobError};
+use relupd_core::{Message, message};
 use serde::{Deserialize, Serialize};
 use std::fs::Permissions;
 use std::io;
@@ -60,16 +61,15 @@ impl SystemdService {
         };
         let taken = tokio::time::timeout(ACCEPT_TIMEOUT, handing_over).await;
         let mut caller = taken.map_err(|_| JobError::NotRun {
-            reason: format!(
-                "relupd-run@{0} accepts no jobs; hint: see `journalctl -u relupd-run@{0}`",
-                self.app
+            reason: message!(
+                "relupd-run@{0} accepts no jobs", self.app; hint: "see `journalctl -u relupd-run@{0}`", self.app
             ),
         })??;
         let answer = tokio::time::timeout(limit, next(&mut caller)).await;
         match answer.map_err(|_| JobError::TimedOut { after: limit })?.map_err(JobError::Lost)? {
             Answer::Done { output } => Ok(output),
             Answer::Ended { status, output } => Err(JobError::Ended { status, output }),
-            Answer::NotRun { reason } => Err(JobError::NotRun { reason }),
+            Answer::NotRun { reason } => Err(JobError::NotRun { reason: Message::from_line(&reason) }),
             Answer::Taken => Err(failed(io::ErrorKind::InvalidData.into())),
         }
     }
@@ -97,9 +97,9 @@ impl SystemdService {
         }
         loop {
             self.start_unit(&unit).await.map_err(|error| JobError::NotRun {
-                reason: format!(
-                    "cannot start {unit} ({error}); hint: run `relupctl app setup {}` as root on this node",
-                    self.app
+                reason: message!(
+                    "cannot start {unit} ({error})";
+                    hint: "run `relupctl app setup {}` as root on this node", self.app
                 ),
             })?;
             if let Ok(called) = tokio::time::timeout(RESTART_DELAY, self.accept(listener)).await {

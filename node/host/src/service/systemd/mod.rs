@@ -19,6 +19,7 @@ use bus::{AllPropertiesProxy, JobRemovedStream, ServiceUnitProxy, is_broken, is_
 use futures::StreamExt;
 use relupd_core::driver::ServiceError;
 use relupd_core::ids::AppName;
+use relupd_core::message;
 use relupd_core::slots::Slot;
 use relupd_sys::program;
 use rustix::process::Signal;
@@ -140,7 +141,7 @@ impl SystemdService {
         tokio::time::timeout(START_TIMEOUT, self.job_result(ended, job)).await.map_err(|_| {
             ServiceError::Start {
                 instance: unit.to_owned(),
-                reason: format!("not started within {START_TIMEOUT:?}"),
+                reason: message!("not started within {START_TIMEOUT:?}"),
             }
         })?
     }
@@ -180,7 +181,7 @@ impl SystemdService {
     }
 
     fn failed(&self, what: &str, error: impl Display) -> ServiceError {
-        ServiceError::Manager { instance: self.unit.clone(), reason: format!("{what}: {error}") }
+        ServiceError::Manager { instance: self.unit.clone(), reason: message!("{what}: {error}") }
     }
 
     async fn start_app(&self) -> Result<(), ServiceError> {
@@ -311,7 +312,7 @@ fn judge_job(unit: &str, result: &str) -> Result<(), ServiceError> {
         "done" | "skipped" => Ok(()),
         other => Err(ServiceError::Manager {
             instance: unit.to_owned(),
-            reason: format!("the job's result is {other:?}; hint: see `systemctl status {unit}`"),
+            reason: message!("the job's result is {other:?}"; hint: "see `systemctl status {unit}`"),
         }),
     }
 }
@@ -344,8 +345,9 @@ impl UnitSnapshot {
                 };
                 Err(ServiceError::Manager {
                     instance: unit.to_owned(),
-                    reason: format!(
-                        "active without a main process; hint: set {keys} in its unit, and run `systemctl restart {unit}`"
+                    reason: message!(
+                        "active without a main process";
+                        hint: "set {keys} in its unit, and run `systemctl restart {unit}`"
                     ),
                 })
             }

@@ -16,6 +16,7 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use prost::Message;
 use quinn::{ConnectionError, Endpoint, EndpointConfig};
+use relupd_core::chain;
 use relupd_core::format::Format;
 use relupd_core::ids::{ClusterId, Digest};
 use relupd_proto::peer::v1::join_reply::Outcome;
@@ -57,26 +58,31 @@ pub struct Seeds {
 }
 
 /// The host did not join. Nothing has changed on it.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum JoinFailure {
     #[error("the cluster refused the request: {0}")]
-    Refused(String),
+    #[diagnostic(forward(0))]
+    Refused(relupd_core::Message),
     /// The reasons, one per seed.
-    #[error(
-        "cannot join through any of the token's seeds: {0}; hint: check the network and the daemons on those hosts, then join again. If the CA was rotated since, create a new token"
-    )]
+    #[error("cannot join through any of the token's seeds: {0}")]
+    #[diagnostic(help(
+        "check the network and the daemons on those hosts, then join again. If the CA was \
+         rotated since, create a new token"
+    ))]
     NoSeed(String),
-    #[error(
-        "the join token lists no seeds; hint: create a new one with `relupctl cluster token` on a node of the cluster"
-    )]
+    #[error("the join token lists no seeds")]
+    #[diagnostic(help("create a new one with `relupctl cluster token` on a node of the cluster"))]
     NoSeeds,
     #[error("cannot use this host's configured address")]
+    #[diagnostic(forward(0))]
     Bind(#[from] BindError),
     #[error("cannot sign with this host's key")]
+    #[diagnostic(forward(0))]
     Key(#[from] KeyError),
     #[error("the cluster's reply does not match this host")]
     Membership(#[from] InvalidMembership),
-    #[error("the cluster's reply does not contain the token's CA; hint: create a new token")]
+    #[error("the cluster's reply does not contain the token's CA")]
+    #[diagnostic(help("create a new token"))]
     OtherAuthority,
 }
 
@@ -241,7 +247,7 @@ async fn exchange(quic: &quinn::Connection, request: &proto::JoinRequest) -> Res
 fn read_reply(reply: JoinReply) -> Result<Admitted, SeedError> {
     match reply.outcome {
         Some(Outcome::Admitted(admitted)) => {
-            wire::decode_admitted(admitted).map_err(|error| SeedError::Next(error.to_string()))
+            wire::decode_admitted(admitted).map_err(|error| SeedError::Next(chain(&error)))
         }
         Some(Outcome::Refused(refused)) => match refused.reason() {
             JoinRefusal::Unavailable | JoinRefusal::Unspecified => Err(SeedError::Next(refused.message)),
@@ -249,7 +255,9 @@ fn read_reply(reply: JoinReply) -> Result<Admitted, SeedError> {
             | JoinRefusal::TokenExpired
             | JoinRefusal::TokenUsed
             | JoinRefusal::OtherCluster
-            | JoinRefusal::BadRequest => Err(SeedError::Final(JoinFailure::Refused(refused.message))),
+            | JoinRefusal::BadRequest => {
+                Err(SeedError::Final(JoinFailure::Refused(relupd_core::Message::from_line(&refused.message))))
+            }
         },
         None => Err(SeedError::Next("empty reply".to_owned())),
     }

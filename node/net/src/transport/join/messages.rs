@@ -1,6 +1,7 @@
 //! What a joining host and a node send each other.
 
 use crate::identity::{PresentedToken, SealingPublic, TokenError};
+use relupd_core::Message;
 use relupd_core::format::Format;
 use relupd_core::ids::{ClusterId, NodeId, RaftId};
 use rustls::pki_types::CertificateDer;
@@ -61,14 +62,17 @@ pub struct KnownPeer {
 }
 
 /// Why a host is not admitted.
-#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic, PartialEq, Eq)]
 pub enum JoinError {
     #[error(transparent)]
+    #[diagnostic(transparent)]
     Token(#[from] TokenError),
     /// The request is invalid; the text explains what to change.
     #[error("{0}")]
-    BadRequest(String),
+    #[diagnostic(forward(0))]
+    BadRequest(Message),
     /// No quorum or no leader. Another seed or a retry may succeed.
     #[error("{0}")]
-    Unavailable(String),
+    #[diagnostic(forward(0))]
+    Unavailable(Message),
 }

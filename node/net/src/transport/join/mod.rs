@@ -16,6 +16,7 @@ pub use messages::{Admitted, JoinError, JoinRequest, KnownPeer, RejoinRequest};
 use messages::{JOIN_TIMEOUT, MESSAGE_LIMIT};
 use prost::Message;
 use quinn::{SendStream, VarInt};
+use relupd_core::{chain, message};
 use relupd_proto::peer::v1 as proto;
 use relupd_sys::clock::monotonic;
 use std::net::{IpAddr, SocketAddr};
@@ -54,7 +55,7 @@ pub(super) async fn serve(
                 not_joined.lock().await.recovered(&address.ip());
                 tracing::info!(%address, raft = %admitted.raft, "a host has joined");
             }
-            Err(error) => log_failure(not_joined, address, &error.to_string()).await,
+            Err(error) => log_failure(not_joined, address, &chain(error)).await,
         }
         write(reply, &wire::encode_reply(outcome).encode_to_vec()).await
     };
@@ -78,7 +79,7 @@ async fn read(
     let content = read_message(&mut receive, MESSAGE_LIMIT).await?;
     let request = proto::JoinRequest::decode(content).map_err(|_| {
         JoinError::BadRequest(
-            "cannot decode the request; hint: use the same relupd version on both hosts".to_owned(),
+            message!("cannot decode the request"; hint: "use the same relupd version on both hosts"),
         )
     });
     Ok((send, request))
@@ -94,7 +95,7 @@ async fn admit(
         request => handler.admit(wire::decode_request(request)?),
     };
     tokio::time::timeout(JOIN_TIMEOUT, admission).await.unwrap_or_else(|_| {
-        Err(JoinError::Unavailable(format!(
+        Err(JoinError::Unavailable(message!(
             "the cluster did not process the request within {JOIN_TIMEOUT:?} (see `relupctl cluster status`)"
         )))
     })

@@ -4,6 +4,7 @@ use super::messages::{Admitted, JoinError, JoinRequest, KnownPeer, RejoinRequest
 use crate::identity::{PresentedToken, SealingPublic, TokenError, TokenSecret};
 use relupd_core::format::Format;
 use relupd_core::ids::RaftId;
+use relupd_core::{chain, message};
 use relupd_proto::peer::v1 as wire;
 use relupd_proto::peer::v1::join_reply::Outcome;
 use rustls::pki_types::CertificateDer;
@@ -41,7 +42,7 @@ pub(super) fn decode_request(request: wire::JoinRequest) -> Result<JoinRequest, 
         labels: request.labels.into_iter().collect(),
         signing_request: request.certificate_request,
         sealing_key: SealingPublic::from_slice(&request.sealing_key)
-            .map_err(|error| JoinError::BadRequest(error.to_string()))?,
+            .map_err(|error| JoinError::BadRequest(error.to_string().into()))?,
         software_version: request.software_version,
         // Versions that omit this field read the first format.
         reads: Format(u16::try_from(request.reads).map_err(|_| malformed("format"))?).max(Format::FIRST),
@@ -61,7 +62,7 @@ pub(super) fn encode_reply(outcome: Result<Admitted, JoinError>) -> wire::JoinRe
         Ok(admitted) => Outcome::Admitted(encode_admitted(&admitted)),
         Err(error) => {
             let reason = reason(&error).into();
-            Outcome::Refused(wire::JoinRefused { reason, message: error.to_string() })
+            Outcome::Refused(wire::JoinRefused { reason, message: chain(&error) })
         }
     };
     wire::JoinReply { outcome: Some(outcome) }
@@ -118,5 +119,5 @@ fn parse<T: FromStr>(what: &str, text: &str) -> Result<T, JoinError> {
 }
 
 fn malformed(what: &str) -> JoinError {
-    JoinError::BadRequest(format!("malformed {what}; hint: use the same relupd version on both hosts"))
+    JoinError::BadRequest(message!("malformed {what}"; hint: "use the same relupd version on both hosts"))
 }

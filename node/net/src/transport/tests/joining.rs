@@ -18,7 +18,7 @@ struct TokenChecker {
 #[async_trait]
 impl JoinHandler for TokenChecker {
     async fn readmit(&self, _: crate::transport::join::RejoinRequest) -> Result<Admitted, JoinError> {
-        Err(JoinError::BadRequest("unknown node".to_owned()))
+        Err(JoinError::BadRequest("unknown node".into()))
     }
 
     async fn admit(&self, request: JoinRequest) -> Result<Admitted, JoinError> {
@@ -32,7 +32,7 @@ impl JoinHandler for TokenChecker {
             .cluster
             .ca
             .sign_node(&request.signing_request, request.node, serial, clock::wall())
-            .map_err(|error| JoinError::BadRequest(error.to_string()))?;
+            .map_err(|error| JoinError::BadRequest(error.to_string().into()))?;
         let raft = RaftId(7);
         Ok(Admitted {
             epoch: 0,

@@ -67,7 +67,7 @@ async fn only_join_admits_a_caller_without_a_certificate() {
     #[async_trait]
     impl JoinHandler for RefuseAll {
         async fn readmit(&self, _: RejoinRequest) -> Result<Admitted, JoinError> {
-            Err(JoinError::BadRequest("unknown node".to_owned()))
+            Err(JoinError::BadRequest("unknown node".into()))
         }
 
         async fn admit(&self, _: JoinRequest) -> Result<Admitted, JoinError> {

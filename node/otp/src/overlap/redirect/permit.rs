@@ -13,13 +13,12 @@ pub(crate) const NFT: &str = "/usr/sbin/nft";
 /// the same transaction, and tracked connections keep their translation.
 pub(crate) const KEPT: &str = "/run/relupd-redirect";
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum RedirectError {
     #[error("invalid line in {0}: each line must be `ADDRESS PORT PORT`")]
     Permit(PathBuf),
-    #[error(
-        "root has not allowed the requested redirect; hint: run `relupctl app setup {0}` with `--listen` and `--redirect-to` matching the spec"
-    )]
+    #[error("root has not allowed the requested redirect")]
+    #[diagnostic(help("run `relupctl app setup {0}` with `--listen` and `--redirect-to` matching the spec"))]
     NotPermitted(AppName),
     #[error("cannot read {path}")]
     Read {
@@ -29,9 +28,11 @@ pub enum RedirectError {
     },
     #[error("cannot write to {KEPT}")]
     Keep(#[source] io::Error),
-    #[error("cannot run {NFT}; hint: install the nftables package")]
+    #[error("cannot run {NFT}")]
+    #[diagnostic(help("install the nftables package"))]
     Run(#[source] io::Error),
-    #[error("{NFT} rejected the rules; hint: see its output for the reason")]
+    #[error("{NFT} rejected the rules")]
+    #[diagnostic(help("see its output for the reason"))]
     Refused,
 }
 

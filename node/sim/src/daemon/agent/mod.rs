@@ -192,7 +192,7 @@ impl Agent {
                 let answer = match answer {
                     CallResult::Command(outcome) => Ok(outcome),
                     CallResult::Changed | CallResult::Read { .. } | CallResult::Failed => {
-                        Err(ContextError::NoQuorum { reason: "simulated".to_owned() })
+                        Err(ContextError::NoQuorum { reason: "simulated".into() })
                     }
                 };
                 self.task_result(&action, Ended::Answered(answer), context)

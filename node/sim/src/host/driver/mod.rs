@@ -10,6 +10,7 @@ mod slots;
 use super::disk::{FileContent, RegisteredVersions};
 use super::state::{HostState, ProcessState};
 use super::{HostEvent, Operation, OperationId, OperationResult};
+use relupd_core::Message;
 use relupd_core::agent::action::RootFate;
 use relupd_core::driver::{DriverError, Liveness, Observation, Transition};
 use relupd_core::ids::{BootNonce, ReleaseVersion};
@@ -276,8 +277,8 @@ impl Driver {
     }
 }
 
-fn failed(what: &'static str, reason: String) -> DriverError {
-    DriverError::Failed { what, reason }
+fn failed(what: &'static str, reason: impl Into<Message>) -> DriverError {
+    DriverError::Failed { what, reason: reason.into() }
 }
 
 fn refused(what: &'static str, reason: String, remedy: &str) -> DriverError {

@@ -12,7 +12,7 @@ use crate::state::rejection::Rejection;
 use crate::state::rollout::Notes;
 
 fn failed() -> DriverError {
-    DriverError::Failed { what: "step", reason: "no".to_owned() }
+    DriverError::Failed { what: "step", reason: "no".into() }
 }
 
 fn refused() -> DriverError {
@@ -62,7 +62,7 @@ fn a_failed_fetch_is_reported_and_does_not_fail_the_node() {
     for attempt in 0..5 {
         let place = script.expect("place");
         let reason = "no peer has it".to_owned();
-        let error = ContextError::Fetch { release: release("0.2.0"), reason: reason.clone() };
+        let error = ContextError::Fetch { release: release("0.2.0"), reason: reason.as_str().into() };
         script.ends(&place, Ended::Placed(Err(PlaceError::Fetch(error))));
         if attempt == 0 {
             script.reports("CannotFetch");

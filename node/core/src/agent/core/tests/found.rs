@@ -131,7 +131,7 @@ fn an_app_that_does_not_start_is_reported_between_its_starts() {
     script.observes(&down);
     let start = script.expect("start");
     script.core.acted();
-    let ended = DriverError::Failed { what: "start", reason: "it exited during boot".to_owned() };
+    let ended = DriverError::Failed { what: "start", reason: "it exited during boot".into() };
     script.ends(&start, Ended::Done(Err(ended)));
     script.observes(&down);
     let sent = script.expect("announce");

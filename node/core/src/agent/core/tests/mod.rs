@@ -126,7 +126,7 @@ impl Script {
     #[track_caller]
     fn fails_to_report(&mut self, expected: &str) {
         let report = self.expect(expected);
-        self.ends(&report, Ended::Answered(Err(ContextError::NoQuorum { reason: "cut off".to_owned() })));
+        self.ends(&report, Ended::Answered(Err(ContextError::NoQuorum { reason: "cut off".into() })));
     }
 
     /// The agent reports this, and the cluster accepts it.
@@ -212,7 +212,7 @@ fn an_effect_that_could_not_be_recorded_is_delayed() {
 
 #[test]
 fn an_effect_that_did_not_last_is_repeated_after_a_delay() {
-    let failed = || DriverError::Failed { what: "commit", reason: "no".to_owned() };
+    let failed = || DriverError::Failed { what: "commit", reason: "no".into() };
     for result in [Ok(()), Err(failed())] {
         let mut script = Script::new(Case::ordered(Order::Commit).verified());
         script.observes(&trial());
