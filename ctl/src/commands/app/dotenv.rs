@@ -105,7 +105,7 @@ fn is_encoded_data(name: &str, value: &str) -> bool {
         && has(u8::is_ascii_digit)
 }
 
-fn is_name(text: &str) -> bool {
+pub(super) fn is_name(text: &str) -> bool {
     !text.starts_with(|c: char| c.is_ascii_digit())
         && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }

@@ -5,7 +5,7 @@ use crate::error::Context as _;
 use crate::human;
 use crate::output::table;
 use clap::Args;
-use relupd_core::bail;
+use relupd_core::{bail, ensure};
 use relupd_proto::api::v1;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -38,9 +38,7 @@ pub(super) async fn run(arguments: Arguments, session: &Session) -> anyhow::Resu
         _ => bail!("several nodes have a dump named {name}"; hint: "choose one with --node"),
     };
     let to = to.unwrap_or_else(|| format!("{app}-{}-{name}.dump", dump.node_name).replace('/', "_").into());
-    if to.exists() {
-        bail!("{} already exists", to.display(); hint: "choose another file with --to");
-    }
+    ensure!(!to.exists(), "{} already exists", to.display(); hint: "choose another file with --to");
     download(session, app, dump, &to).await?;
     session.format.print(dump, |dump| format!("wrote {} ({})", to.display(), human::size(dump.size)))
 }
@@ -68,13 +66,8 @@ fn dumps_text(app: &str, list: &v1::ListDumpsResponse) -> String {
         return format!("{app} has no crash dumps{of}");
     };
     let mut table = table(&["dump", "node", "size", "slogan"]);
-    for dump in &list.dumps {
-        table.add_row([
-            dump.name.clone(),
-            dump.node_name.clone(),
-            human::size(dump.size),
-            dump.slogan.clone(),
-        ]);
+    for v1::Dump { name, node_name, size, slogan, .. } in &list.dumps {
+        table.add_row([name.clone(), node_name.clone(), human::size(*size), slogan.clone()]);
     }
     format!("{}\n\nto download the latest: relupctl app dumps {app} --fetch {}", table.text(), newest.name)
 }

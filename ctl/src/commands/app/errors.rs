@@ -38,11 +38,8 @@ fn errors_text(app: &str, list: &v1::ListErrorsResponse, now: Timestamp, verbose
         // Two signatures can differ only in their callers.
         let top = |error: &v1::AppError| (error.kind.clone(), error.frames.first().cloned());
         let is_ambiguous = list.errors.iter().filter(|other| top(other) == top(error)).count() > 1;
-        let frames = if verbose || is_ambiguous {
-            &error.frames[..]
-        } else {
-            error.frames.get(..1).unwrap_or_default()
-        };
+        let shown = if verbose || is_ambiguous { error.frames.len() } else { 1 };
+        let frames = error.frames.get(..shown).unwrap_or_default();
         let place = if frames.is_empty() { String::new() } else { format!(" in {}", frames.join(" < ")) };
         table.add_row([
             error.count.to_string(),

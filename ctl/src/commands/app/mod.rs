@@ -229,28 +229,26 @@ impl DaemonCommand {
 
 pub(super) async fn run(command: DaemonCommand, scope: &Scope) -> anyhow::Result<Exit> {
     let session = scope.connect().await?;
-    let mut apps = session.apps();
+    let (format, mut apps) = (session.format, session.apps());
     match command {
         DaemonCommand::Apply { file } => apply(&session, scope, &file).await?,
         DaemonCommand::List => {
             let list = answer(apps.list_apps(v1::ListAppsRequest {}).await)?;
-            session.format.print(&list.apps, |apps| apps_table(apps))?;
+            format.print(&list.apps, |apps| apps_table(apps))?;
         }
         DaemonCommand::Show { app, history } => {
             let found = answer(apps.get_app(v1::GetAppRequest { name: app }).await)?;
             let app = present(found.app)?;
             if history {
-                session
-                    .format
-                    .print(&found.history, |revisions| history_text(&app, revisions, human::now()))?;
+                format.print(&found.history, |revisions| history_text(&app, revisions, human::now()))?;
             } else {
-                session.format.print(&app, |app| app_text(app, session.verbose))?;
+                format.print(&app, |app| app_text(app, session.verbose))?;
             }
         }
         DaemonCommand::Diff { app } => {
             let diff = answer(apps.diff_app(v1::DiffAppRequest { name: app }).await)?;
-            session.format.print(&diff, diff_text)?;
-            diff_hints(&diff).into_iter().for_each(|hint| session.format.note(hint));
+            format.print(&diff, diff_text)?;
+            diff_hints(&diff).into_iter().for_each(|hint| format.note(hint));
         }
         DaemonCommand::Logs(arguments) => logs::run(arguments, &session).await?,
         DaemonCommand::Errors(arguments) => errors::run(arguments, &session).await?,
@@ -261,12 +259,8 @@ pub(super) async fn run(command: DaemonCommand, scope: &Scope) -> anyhow::Result
         DaemonCommand::Secret(command) => {
             let target = &scope.global.target;
             let environment = if target.local { Some(LOCAL) } else { target.env.as_deref() };
-            secret::run(
-                command,
-                &session,
-                scope.project.as_ref().and_then(|project| project.app(environment)),
-            )
-            .await?;
+            let own = scope.project.as_ref().and_then(|project| project.app(environment));
+            secret::run(command, &session, own).await?;
         }
         DaemonCommand::Start { app } => {
             let started = answer(apps.start_app(v1::StartAppRequest { name: app }).await)?;
@@ -323,11 +317,9 @@ async fn apply(session: &Session, scope: &Scope, file: &Path) -> anyhow::Result<
         format!("spec applied to app {} ({nodes}){changes}", app.name)
     })?;
     unheeded.iter().for_each(|note| session.format.note(format!("note: {note}")));
-    let AppliedSpec { app, .. } = applied;
-    if app.current.is_empty() {
-        session
-            .format
-            .note(format!("push a release, then deploy it with `relupctl plan {} VERSION`", app.name));
+    let v1::App { name, current, .. } = applied.app;
+    if current.is_empty() {
+        session.format.note(format!("push a release, then deploy it with `relupctl plan {name} VERSION`"));
     }
     Ok(())
 }

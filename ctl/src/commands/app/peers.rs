@@ -56,11 +56,8 @@ fn peers_text(app: &str, list: &v1::ListPeersResponse) -> String {
 fn flapping(peers: &[v1::AppPeer]) -> Vec<String> {
     let of = |peer: &v1::AppPeer| {
         let lines = peer.reconnects.iter().map(|(other, times)| {
-            format!(
-                "{} reconnected to {other} {} in the last hour",
-                peer.name,
-                human::count(*times as usize, "time")
-            )
+            let times = human::count(*times as usize, "time");
+            format!("{} reconnected to {other} {times} in the last hour", peer.name)
         });
         lines.collect::<std::collections::BTreeSet<_>>()
     };

@@ -1,5 +1,7 @@
 //! Recognises values in a `.env` file that were written for a shell or a password manager to resolve.
 
+use super::dotenv::is_name;
+
 /// How references to the secrets of common tools begin.
 const SCHEMES: [&str; 18] = [
     "op://",
@@ -26,14 +28,10 @@ const SCHEMES: [&str; 18] = [
 pub(super) fn stands_for(written: &str) -> Option<&'static str> {
     let written = written.trim_end_matches(';');
     let text = written.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or(written);
-    let is_name = |name: &str| {
-        name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
-            && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
-    };
     let between = |open, close| text.strip_prefix(open).and_then(|text: &str| text.strip_suffix(close));
     let expansion = text.strip_prefix('$').unwrap_or_default();
     let has_scheme = |text: &str| SCHEMES.iter().any(|scheme| text.starts_with(scheme));
-    if is_name(expansion) || is_enclosed(expansion, '{', '}') {
+    if (!expansion.is_empty() && is_name(expansion)) || is_enclosed(expansion, '{', '}') {
         Some("a variable")
     } else if is_enclosed(expansion, '(', ')')
         || between("`", "`").is_some_and(|command| !command.is_empty() && !command.contains(['`', '\n']))

@@ -88,10 +88,7 @@ pub(super) async fn run(command: Command, session: &Session, own: Option<String>
             let request = v1::SetSecretRequest { app: app.clone(), name, value };
             let v1::SetSecretResponse { secret, unchanged } = answer(apps.set_secret(request).await)?;
             let set = SetSecret { secret: present(secret)?, unchanged };
-            session.format.print(&set, |SetSecret { secret, unchanged }| {
-                let how = if *unchanged { "unchanged" } else { "set" };
-                format!("secret {} {how} for app {app}", secret.name)
-            })?;
+            session.format.print(&set, |set| set.text(&app))?;
             session.format.note(hint(&set.secret));
         }
         Command::Import { app, file } => import(session, &app, &file).await?,
@@ -149,10 +146,7 @@ async fn import(session: &Session, app: &str, file: &Path) -> anyhow::Result<()>
             set.with_context(|| format!("cannot set {name}, after {} others", all.len()))?;
         all.push(SetSecret { secret: present(secret)?, unchanged });
     }
-    let line = |SetSecret { secret, unchanged }: &SetSecret| {
-        format!("secret {} {} for app {app}\n", secret.name, if *unchanged { "unchanged" } else { "set" })
-    };
-    session.format.print(&all, |all| all.iter().map(line).collect())?;
+    session.format.print(&all, |all| all.iter().map(|set| set.text(app)).collect())?;
     empty.iter().for_each(|(name, _)| session.format.note(format!("skipped {name}, which is empty")));
     if file != Path::new("-") && Git::would_commit(file) {
         session.format.note(format!("warning: git does not ignore {}; add it to .gitignore", file.display()));
@@ -181,6 +175,13 @@ struct SetSecret {
     #[serde(flatten)]
     secret: v1::Secret,
     unchanged: bool,
+}
+
+impl SetSecret {
+    fn text(&self, app: &str) -> String {
+        let how = if self.unchanged { "unchanged" } else { "set" };
+        format!("secret {} {how} for app {app}\n", self.secret.name)
+    }
 }
 
 async fn value() -> anyhow::Result<Vec<u8>> {
@@ -234,14 +235,9 @@ fn secrets_text(app: &str, secrets: &[v1::Secret], now: Timestamp) -> String {
             v1::Secret { version, runs, .. } if version == runs => "in use",
             v1::Secret { .. } => "pending rollout",
         };
-        let set =
-            if secret.version == 0 { human::or_dash("") } else { human::ago(secret.set_at.as_ref(), now) };
-        table.add_row([
-            secret.name.clone(),
-            set,
-            human::or_dash(&secret.variables.join(", ")),
-            state.to_owned(),
-        ]);
+        let set = human::ago(secret.set_at.as_ref().filter(|_| secret.version != 0), now);
+        let variables = human::or_dash(&secret.variables.join(", "));
+        table.add_row([secret.name.clone(), set, variables, state.to_owned()]);
     }
     table.text()
 }

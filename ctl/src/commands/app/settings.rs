@@ -39,9 +39,8 @@ pub(super) fn diff_text(diff: &v1::DiffAppResponse) -> String {
         parts.push(table.text());
     }
     if !hosts.is_empty() {
-        let hosts = hosts.iter().map(|host| format!("- {}: {}", host.node_name, host.names.join(", ")));
-        let hosts: Vec<String> = hosts.collect();
-        parts.push(format!("host variables changed since the app started:\n{}", hosts.join("\n")));
+        let hosts = hosts.iter().map(|host| format!("\n- {}: {}", host.node_name, host.names.join(", ")));
+        parts.push(format!("host variables changed since the app started:{}", String::from_iter(hosts)));
     }
     parts.join("\n\n")
 }

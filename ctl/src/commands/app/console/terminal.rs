@@ -180,13 +180,8 @@ impl Completer for RemoteCompleter {
         if !added.is_empty() {
             choices = vec![added.clone()];
         }
-        Ok((
-            at,
-            choices
-                .iter()
-                .map(|choice| Pair { display: one_line(choice), replacement: one_line(&added) })
-                .collect(),
-        ))
+        let pair = |choice: &String| Pair { display: one_line(choice), replacement: one_line(&added) };
+        Ok((at, choices.iter().map(pair).collect()))
     }
 }
 

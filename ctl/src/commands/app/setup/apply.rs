@@ -7,6 +7,7 @@ use super::plan::{DAEMON_USER, Setup, Step};
 use crate::error::Context as _;
 use crate::exit::Exit;
 use crate::output::OutputFormat;
+use relupd_core::ids::AppName;
 use relupd_core::{Message, bail, ensure, message};
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -75,17 +76,14 @@ fn set_up(setup: &Setup, format: OutputFormat) -> anyhow::Result<Exit> {
     // The earlier unit is disabled before the record forgets it.
     let mut steps = disable_others(setup, earlier.map(|earlier| earlier.unit))?;
     steps.extend(make(setup)?);
-    let what = format!("{} starts at boot", setup.unit);
-    steps.push(Step { what, changed: host::ensure_enabled(&setup.unit)? });
+    steps.push(host::ensure_starts_at_boot(&setup.unit, true)?);
     report(setup, steps, format)
 }
 
 /// Two units that start at boot would run the app twice.
 fn disable_others(setup: &Setup, earlier: Option<String>) -> anyhow::Result<Vec<Step>> {
     let others: BTreeSet<String> = earlier.into_iter().chain([setup.template()]).collect();
-    let disable = |unit: &String| {
-        Ok(Step { what: format!("{unit} does not start at boot"), changed: host::ensure_disabled(unit)? })
-    };
+    let disable = |unit: &String| host::ensure_starts_at_boot(unit, false);
     others.iter().filter(|unit| **unit != setup.unit).map(disable).collect()
 }
 
@@ -161,7 +159,7 @@ impl Setup {
         listen.check()?;
         let app = app.unwrap_or_default();
         ensure!(
-            is_app_name(&app),
+            app.parse::<AppName>().is_ok(),
             "invalid app name {app:?}: expected a letter, followed by up to 39 of a-z 0-9 - _"
         );
         let user = match (user, &unit) {
@@ -189,12 +187,11 @@ impl Setup {
             "{} cannot be a release root", root.display();
             hint: "choose a dedicated directory, such as /opt/{app}"
         );
-        if let Some(unit) = &unit {
-            ensure!(
-                unit.ends_with(".service") && is_word(unit) && !unit.contains('/'),
-                "{unit:?} is not the full name of a service unit"
-            );
-        }
+        let unit = unit.unwrap_or_else(|| format!("relupd-app@{app}.service"));
+        ensure!(
+            unit.ends_with(".service") && is_word(&unit) && !unit.contains('/'),
+            "{unit:?} is not the full name of a service unit"
+        );
         let words =
             program.iter().filter_map(|path| path.to_str()).chain(arguments.iter().map(String::as_str));
         for word in words {
@@ -204,16 +201,8 @@ impl Setup {
                 hint: "move it into a file in the release"
             );
         }
-        let unit = unit.unwrap_or_else(|| format!("relupd-app@{app}.service"));
         Ok(Self { app, user, root, unit, program, arguments, listen })
     }
-}
-
-/// The daemon has the same rule.
-fn is_app_name(text: &str) -> bool {
-    text.len() <= 40
-        && text.starts_with(|c: char| c.is_ascii_lowercase())
-        && text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b"-_".contains(&b))
 }
 
 fn is_user_name(text: &str) -> bool {

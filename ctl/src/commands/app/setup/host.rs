@@ -1,7 +1,7 @@
 //! The files that an app needs on its host, and the steps that set the host up. Each step checks the current state
 //! first and returns whether it changed anything.
 
-use super::plan::{DAEMON_USER, Setup};
+use super::plan::{DAEMON_USER, Setup, Step};
 use crate::error::Context as _;
 use relupd_core::spec::HostSetup;
 use relupd_core::{bail, ensure};
@@ -25,17 +25,13 @@ impl HostFile {
     /// All files of an app. `group` is the primary group of the app's user.
     pub(super) fn all_of(setup: &Setup, group: u32) -> Vec<Self> {
         let written = format!("Written by `relupctl app setup {}`, which writes it anew.", setup.app);
+        let ours = |path: PathBuf, text: String| Self::ours(path, format!("# {written}\n{text}"));
+        let job_drop_in = format!("/etc/systemd/system/relupd-run@{}.service.d/10-relupd.conf", setup.app);
         let mut all = vec![
-            Self::ours(drop_in(setup), format!("# {written}\n{}", drop_in_text(setup))),
-            Self::ours(
-                PathBuf::from(format!(
-                    "/etc/systemd/system/relupd-run@{}.service.d/10-relupd.conf",
-                    setup.app
-                )),
-                format!("# {written}\n[Service]\nUser={}\n", setup.user),
-            ),
-            Self::ours(tmpfiles(setup), format!("# {written}\n{}", tmpfiles_text(setup, group))),
-            Self::ours(environment(setup).with_extension("setup"), format!("# {written}\n{}", record(setup))),
+            ours(drop_in(setup), drop_in_text(setup)),
+            ours(job_drop_in.into(), format!("[Service]\nUser={}\n", setup.user)),
+            ours(tmpfiles(setup), tmpfiles_text(setup, group)),
+            ours(environment(setup).with_extension("setup"), record(setup)),
             Self {
                 path: environment(setup),
                 content: format!(
@@ -52,10 +48,8 @@ impl HostFile {
             all.push(Self::ours(polkit(setup), format!("// {written}\n{}", polkit_text(setup))));
         }
         if !setup.root.starts_with("/opt") {
-            all.push(Self::ours(
-                PathBuf::from(format!("/etc/systemd/system/relupd.service.d/app-{}.conf", setup.app)),
-                format!("# {written}\n[Service]\nReadWritePaths=-{}\n", setup.root.display()),
-            ));
+            let path = format!("/etc/systemd/system/relupd.service.d/app-{}.conf", setup.app);
+            all.push(ours(path.into(), format!("[Service]\nReadWritePaths=-{}\n", setup.root.display())));
         }
         all
     }
@@ -139,9 +133,7 @@ fn drop_in_text(setup: &Setup) -> String {
     let mut launch = format!("/usr/bin/relupd launch {} --root {}", setup.app, setup.root.display());
     if let Some(program) = &setup.program {
         launch += &format!(" --program {} --", program.display());
-        for argument in &setup.arguments {
-            launch += &format!(" {argument}");
-        }
+        launch.extend(setup.arguments.iter().map(|argument| format!(" {argument}")));
     }
     text + &format!("ExecStart=\nExecStart={launch}\n")
 }
@@ -225,8 +217,7 @@ pub(super) fn uid_of(user: &str) -> anyhow::Result<Option<u32>> {
 }
 
 pub(super) fn group_of(user: &str) -> anyhow::Result<u32> {
-    let ids = ids_of(user)?.with_context(|| format!("user {user} is not in /etc/passwd"))?;
-    Ok(ids.1)
+    Ok(ids_of(user)?.with_context(|| format!("user {user} is not in /etc/passwd"))?.1)
 }
 
 fn ids_of(user: &str) -> anyhow::Result<Option<(u32, u32)>> {
@@ -306,9 +297,8 @@ pub(super) fn ensure_file(wanted: &HostFile) -> anyhow::Result<bool> {
     let cannot = || format!("cannot write {}", wanted.path.display());
     match fs::read(&wanted.path) {
         Ok(found) if wanted.is_user_edited || found == wanted.content.as_bytes() => return Ok(false),
-        Ok(_) => {}
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) => return Err(error).with_context(cannot),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error).with_context(cannot),
+        Ok(_) | Err(_) => {}
     }
     let directory = wanted.path.parent().unwrap_or(Path::new("/"));
     fs::create_dir_all(directory).with_context(cannot)?;
@@ -355,36 +345,25 @@ pub(super) fn is_active(unit: &str) -> anyhow::Result<bool> {
     Ok(status.context("cannot run systemctl")?.success())
 }
 
-fn is_enabled(unit: &str) -> anyhow::Result<bool> {
+pub(super) fn ensure_starts_at_boot(unit: &str, wanted: bool) -> anyhow::Result<Step> {
     // `is-enabled` exits with an error if the unit is not enabled.
-    let enabled = Command::new("systemctl").args(["is-enabled", unit]).output();
-    Ok(String::from_utf8_lossy(&enabled.context("cannot run systemctl")?.stdout).trim() == "enabled")
-}
-
-pub(super) fn ensure_enabled(unit: &str) -> anyhow::Result<bool> {
-    if is_enabled(unit)? {
-        return Ok(false);
+    let state = Command::new("systemctl").args(["is-enabled", unit]).output();
+    let is_enabled =
+        String::from_utf8_lossy(&state.context("cannot run systemctl")?.stdout).trim() == "enabled";
+    let (verb, effect) = if wanted { ("enable", "starts") } else { ("disable", "does not start") };
+    let changed = is_enabled != wanted;
+    if changed {
+        output("systemctl", &[verb, "--quiet", unit])?;
     }
-    output("systemctl", &["enable", "--quiet", unit])?;
-    Ok(true)
-}
-
-pub(super) fn ensure_disabled(unit: &str) -> anyhow::Result<bool> {
-    if !is_enabled(unit)? {
-        return Ok(false);
-    }
-    output("systemctl", &["disable", "--quiet", unit])?;
-    Ok(true)
+    Ok(Step { what: format!("{unit} {effect} at boot"), changed })
 }
 
 /// Runs a program that must succeed.
 pub(super) fn output(program: &str, arguments: &[&str]) -> anyhow::Result<String> {
     let result = Command::new(program).args(arguments).output();
     let result = result.with_context(|| format!("cannot run {program}"))?;
-    if !result.status.success() {
-        let stderr = String::from_utf8_lossy(&result.stderr);
-        bail!("{program} {} failed: {}", arguments.join(" "), stderr.trim());
-    }
+    let stderr = String::from_utf8_lossy(&result.stderr);
+    ensure!(result.status.success(), "{program} {} failed: {}", arguments.join(" "), stderr.trim());
     Ok(String::from_utf8_lossy(&result.stdout).into_owned())
 }
 

@@ -59,8 +59,7 @@ pub(super) fn make(setup: &Setup) -> anyhow::Result<Vec<Step>> {
             };
             steps.push(ensure(path, with_line(&allowed, &format!("{address} {a} {b}")))?);
             let unit = format!("relupd-redirect@{}.service", setup.app);
-            steps
-                .push(Step { what: format!("{unit} starts at boot"), changed: host::ensure_enabled(&unit)? });
+            steps.push(host::ensure_starts_at_boot(&unit, true)?);
             steps.extend(include_in_firewall(Path::new("/etc/nftables.conf"))?);
         }
         (Some(address), None) if address.port() < 1024 => {
@@ -117,10 +116,9 @@ fn share_drop_ins(setup: &Setup) -> anyhow::Result<Step> {
         })
     };
     let what = of_b.display().to_string();
-    Ok(Step {
-        changed: link().with_context(|| format!("cannot link the drop-ins of {} into {what}", setup.unit))?,
-        what,
-    })
+    let changed =
+        link().with_context(|| format!("cannot link the drop-ins of {} into {what}", setup.unit))?;
+    Ok(Step { what, changed })
 }
 
 #[cfg(test)]
