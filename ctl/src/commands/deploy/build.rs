@@ -1,8 +1,7 @@
 //! Builds the project, here or on its build host.
 
-use super::output::Before;
 use super::step::Step;
-use super::{assets, ignored, remote};
+use super::{assets, ignored, output, remote};
 use crate::commands::release::push::Offer;
 use crate::connection::Session;
 use crate::error::Context as _;
@@ -19,17 +18,16 @@ pub(super) async fn run(
     Selected { spec, build, .. }: &Selected,
     session: &Session,
 ) -> anyhow::Result<Offer> {
-    let around = Tool::around(project.directory());
     let (with, directory, recipe) = match (build.command.clone(), build.archive.clone()) {
         (Some(script), Some(output)) => {
             ("its own command", project.directory().to_owned(), Recipe { script, output })
         }
         _ => {
-            let (tool, directory) = around.or_else(|error| Tool::around(&std::env::current_dir()?).or(Err(error))).context(
-                message!(
-                    "nothing to build"; hint: "pass a release archive, or set `command` and `archive` in [build]"
-                ),
-            )?;
+            let found = Tool::around(project.directory());
+            let found = found.or_else(|error| Tool::around(&std::env::current_dir()?).or(Err(error)));
+            let (tool, directory) = found.context(message!(
+                "nothing to build"; hint: "pass a release archive, or set `command` and `archive` in [build]"
+            ))?;
             let recipe = tool.recipe(&directory, spec.release.as_str());
             (tool.name(), directory, recipe)
         }
@@ -76,11 +74,11 @@ pub(super) async fn run(
 
 /// Returns the archive or directory that the build wrote.
 async fn build_here(directory: &Path, recipe: &Recipe, step: &Step) -> anyhow::Result<PathBuf> {
-    let before = Before::record(directory, recipe).await?;
+    let before = output::record(directory, recipe).await?;
     let mut command = Command::new("sh");
     command.args(["-e", "-c", &recipe.script]).current_dir(directory);
     step.run_logged(command).await?;
-    before.written_since().await.inspect_err(|_| step.show_log())
+    output::written_since(directory, recipe, before).await.inspect_err(|_| step.show_log())
 }
 
 /// The file's date is when the build began, by the clock of the project's file system.

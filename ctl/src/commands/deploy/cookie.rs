@@ -53,16 +53,10 @@ impl Origin {
             return Self::Project;
         }
         let is_set = sets_cookie(&code) || project.join("rel/overlays").join(COOKIE).exists();
-        let was_set = || {
-            deployed
-                .and_then(|commit| Git(&project).show(&commit.id, "mix.exs"))
-                .is_some_and(|code| sets_cookie(&code))
-        };
-        match is_set {
-            true if is_from_recipe => Self::Generated,
-            false if !was_set() => Self::Generated,
-            true | false => Self::Project,
-        }
+        let earlier = || deployed.and_then(|commit| Git(&project).show(&commit.id, "mix.exs"));
+        let is_chosen =
+            if is_set { !is_from_recipe } else { earlier().is_some_and(|code| sets_cookie(&code)) };
+        if is_chosen { Self::Project } else { Self::Generated }
     }
 }
 

@@ -36,13 +36,8 @@ pub(super) fn note(project: &Path, output: &Path, release: &Manifest, began: Sys
         if is_generated(&relative) || path == output {
             continue;
         } else if found.is_dir() && !path.is_symlink() {
-            pending.extend(
-                fs::read_dir(path)
-                    .into_iter()
-                    .flatten()
-                    .flatten()
-                    .map(|entry| relative.join(entry.file_name())),
-            );
+            let entries = fs::read_dir(path).into_iter().flatten().flatten();
+            pending.extend(entries.map(|entry| relative.join(entry.file_name())));
         } else if found.is_file() && found.modified().is_ok_and(|at| at < began) && is_shipped(&path, &found)
         {
             files.insert(relative);
@@ -55,12 +50,11 @@ pub(super) fn note(project: &Path, output: &Path, release: &Manifest, began: Sys
 fn ignored_paths(repository: &Path) -> Vec<PathBuf> {
     let list = |options| Git(repository).files(options).unwrap_or_default();
     let mut paths = list(&["--others", "--ignored", "--exclude-standard", "--directory"]);
-    for submodule in list(&["--cached"])
-        .into_iter()
-        .filter(|path| !repository.join(path).is_symlink() && repository.join(path).join(".git").exists())
-    {
-        paths
-            .extend(ignored_paths(&repository.join(&submodule)).into_iter().map(|path| submodule.join(path)));
+    for submodule in list(&["--cached"]) {
+        let inner = repository.join(&submodule);
+        if !inner.is_symlink() && inner.join(".git").exists() {
+            paths.extend(ignored_paths(&inner).into_iter().map(|path| submodule.join(path)));
+        }
     }
     paths
 }

@@ -78,7 +78,7 @@ const NOTHING: &str = "nothing was deployed";
 enum Next {
     Start { plan: String, changes_spec: bool },
     ApplySpec,
-    End(Exit),
+    End,
 }
 
 pub(super) async fn run(args: DeployArgs, scope: &Scope) -> anyhow::Result<Exit> {
@@ -115,7 +115,7 @@ pub(super) async fn run(args: DeployArgs, scope: &Scope) -> anyhow::Result<Exit>
             format.note("spec applied");
             Exit::Done
         }
-        Next::End(exit) => exit,
+        Next::End => Exit::Done,
     };
     if scope.global.target.local {
         format.note(text::local(&selected.spec, exit == Exit::Done && !args.dry_run));
@@ -161,23 +161,24 @@ async fn prepare(
     if let Some(app) = app.filter(|_| may_be_hot(spec, method)) {
         upload::derive_relups(session, app, &release, project.directory()).await?;
     }
-    let (created, incomplete) = plan::create(request(args, selected, &release, method), session).await?;
+    let request = args.skip.added_to(v1::CreatePlanRequest {
+        app: spec.name.to_string(),
+        version: release.version.clone(),
+        spec: selected.text.clone(),
+        method: method.into(),
+        // Nothing is lifted unless the plan starts, and that takes the operator's consent.
+        retry: !release.quarantined.is_empty(),
+        ..Default::default()
+    });
+    let (created, incomplete) = plan::create(request, session).await?;
     let skips = created.plan.as_ref().map(|plan| args.skip.risks(plan, &created.unconfirmed_skips));
     let cookie = cookie::warning(spec, has_new_cookie, &created.changed_keys);
     let target = &scope.global.target;
     let reverts = commit.filter(|_| !target.local).and_then(|commit| {
         reverts::warning(project, target.env.as_deref(), selected, commit, &created.changed_keys)
     });
-    let warnings = created
-        .unheeded
-        .into_iter()
-        .chain(
-            [cookie.map(Message::from), missing_work, reverts.map(Message::from), incomplete]
-                .iter()
-                .flatten()
-                .map(Message::line),
-        )
-        .collect();
+    let own = [cookie.map(Message::from), missing_work, reverts.map(Message::from), incomplete];
+    let warnings = created.unheeded.into_iter().chain(own.iter().flatten().map(Message::line)).collect();
     let preview = Preview { release, plan: created.plan, changed_keys: created.changed_keys, warnings };
     session.format.print_next(&preview, |preview| text::preview(preview, app, session.verbose))?;
     let risks = Vec::from_iter(overtaken.into_iter().chain(quarantine).chain(skips.into_iter().flatten()));
@@ -185,7 +186,7 @@ async fn prepare(
 
     // The cluster refuses a plan if the app has changed since the plan was made. This covers the time before that, and a
     // spec that is applied without a plan.
-    if !matches!(next, Next::End(_))
+    if !matches!(next, Next::End)
         && !args.force
         && let Some(risk) = Deployed::read(session, &spec.name).await?.change_since(&deployed)
     {
@@ -261,20 +262,16 @@ fn restarts(step: &v1::PlanStep) -> bool {
 
 async fn decide(args: &DeployArgs, preview: Preview, risks: &[Risk]) -> anyhow::Result<Next> {
     let next = match preview.plan {
-        Some(plan) if plan::would_be_refused(&plan) && args.hot => {
-            bail!(
-                "the checks refuse this deploy; nothing was deployed"; hint: "remove --hot to allow a restart"
-            )
-        }
         Some(plan) if plan::would_be_refused(&plan) => {
-            bail!("the checks refuse this deploy; nothing was deployed")
+            let remedy = if args.hot { "remove --hot to allow a restart" } else { "" };
+            bail!("the checks refuse this deploy; nothing was deployed"; hint: "{remedy}")
         }
         // The cluster lets new settings restart an app even with `method = "hot"`, or they could never change.
         Some(plan) if args.hot && plan.steps.iter().any(restarts) => {
             bail!("this deploy needs a restart, so nothing was deployed"; hint: "remove --hot")
         }
-        None if preview.changed_keys.is_empty() => return Ok(Next::End(Exit::Done)),
-        _ if args.dry_run => return Ok(Next::End(Exit::Done)),
+        None if preview.changed_keys.is_empty() => return Ok(Next::End),
+        _ if args.dry_run => return Ok(Next::End),
         Some(plan) => Next::Start { plan: plan.id, changes_spec: !preview.changed_keys.is_empty() },
         None => Next::ApplySpec,
     };
@@ -283,25 +280,6 @@ async fn decide(args: &DeployArgs, preview: Preview, risks: &[Risk]) -> anyhow::
     }
     ensure!(args.yes || agrees(risk::question(risks)).await?, "cancelled; nothing was deployed");
     Ok(next)
-}
-
-fn request(
-    args: &DeployArgs,
-    selected: &Selected,
-    release: &v1::Release,
-    method: v1::Method,
-) -> v1::CreatePlanRequest {
-    let (app, version, spec) =
-        (selected.spec.name.to_string(), release.version.clone(), selected.text.clone());
-    args.skip.added_to(v1::CreatePlanRequest {
-        app,
-        version,
-        spec,
-        method: method.into(),
-        // Nothing is lifted unless the plan starts, and that takes the operator's consent.
-        retry: !release.quarantined.is_empty(),
-        ..Default::default()
-    })
 }
 
 /// The release that another environment is committed to.

@@ -21,34 +21,25 @@ pub(super) fn aside(recipe: &Recipe) -> String {
     format!("{WORK}/previous")
 }
 
-/// What matched the recipe's pattern before the build.
-pub(super) struct Before<'b> {
-    directory: &'b Path,
-    pattern: &'b str,
-    record: OsString,
+/// Records what matches the recipe's pattern before the build.
+pub(super) async fn record(directory: &Path, recipe: &Recipe) -> anyhow::Result<OsString> {
+    run(directory, recipe, "before", aside(recipe).into()).await
 }
 
-impl<'b> Before<'b> {
-    pub(super) async fn record(directory: &'b Path, recipe: &'b Recipe) -> anyhow::Result<Self> {
-        let mut before = Self { directory, pattern: &recipe.output, record: OsString::new() };
-        before.record = before.run("before", aside(recipe).into()).await?;
-        Ok(before)
-    }
+pub(super) async fn written_since(
+    directory: &Path,
+    recipe: &Recipe,
+    record: OsString,
+) -> anyhow::Result<PathBuf> {
+    Ok(directory.join(run(directory, recipe, "after", record).await.context("nothing was deployed")?))
+}
 
-    pub(super) async fn written_since(&self) -> anyhow::Result<PathBuf> {
-        Ok(self.directory.join(self.run("after", self.record.clone()).await.context("nothing was deployed")?))
-    }
-
-    async fn run(&self, step: &str, argument: OsString) -> anyhow::Result<OsString> {
-        let mut command = Command::new("sh");
-        command.args(["-c", SCRIPT, "sh", step, self.pattern]).arg(argument).current_dir(self.directory);
-        let ran = command.output().await.context("cannot run sh")?;
-        anyhow::ensure!(
-            ran.status.success(),
-            Message::from_line(String::from_utf8_lossy(&ran.stderr).trim())
-        );
-        Ok(OsString::from_vec(ran.stdout))
-    }
+async fn run(directory: &Path, recipe: &Recipe, step: &str, argument: OsString) -> anyhow::Result<OsString> {
+    let mut command = Command::new("sh");
+    command.args(["-c", SCRIPT, "sh", step, &recipe.output]).arg(argument).current_dir(directory);
+    let ran = command.output().await.context("cannot run sh")?;
+    anyhow::ensure!(ran.status.success(), Message::from_line(String::from_utf8_lossy(&ran.stderr).trim()));
+    Ok(OsString::from_vec(ran.stdout))
 }
 
 #[cfg(test)]
@@ -68,9 +59,9 @@ mod tests {
         };
         run(earlier).await;
         let recipe = Recipe { script: script.to_owned(), output: pattern.to_owned() };
-        let before = Before::record(project.path(), &recipe).await.unwrap();
+        let before = record(project.path(), &recipe).await.unwrap();
         run(script).await;
-        match before.written_since().await {
+        match written_since(project.path(), &recipe, before).await {
             Ok(path) => run(&format!("ls '{}'", path.strip_prefix(&project).unwrap().display())).await,
             Err(error) => format!("{error:#}"),
         }
@@ -102,9 +93,9 @@ mod tests {
             Command::new("sh").args(["-ec", script]).current_dir(&project).output().await.unwrap()
         };
         for afterwards in ["mkdir out/data; touch -t 209901010000 out/data/shop.db", "true", "true", "true"] {
-            let before = Before::record(project.path(), &recipe).await.unwrap();
+            let before = record(project.path(), &recipe).await.unwrap();
             assert!(run(RELEASE).await.status.success());
-            before.written_since().await.unwrap();
+            written_since(project.path(), &recipe, before).await.unwrap();
             assert!(run(afterwards).await.status.success());
         }
         let kept = run(&format!("cd {WORK}/previous; ls | wc -l; ls used.*/out/data")).await;

@@ -1,7 +1,7 @@
 //! Checks that the secrets of a spec are set, before anything is built.
 
 use crate::connection::{Session, TargetArgs, answer};
-use relupd_core::bail;
+use relupd_core::ensure;
 use relupd_core::spec::AppSpec;
 use relupd_proto::api::v1;
 use relupd_release::Digest;
@@ -19,20 +19,15 @@ pub(super) async fn require(session: &Session, spec: &AppSpec, target: &TargetAr
     missing.retain(|name| !known.iter().any(|secret| secret.name == *name && secret.version > 0));
     if target.local && missing.contains(&SIGNING_KEY) {
         let value = Digest::from_bytes(rand::random()).to_string().into();
-        answer(
-            session
-                .apps()
-                .set_secret(v1::SetSecretRequest { app: app.clone(), name: SIGNING_KEY.to_owned(), value })
-                .await,
-        )?;
+        let request = v1::SetSecretRequest { app: app.clone(), name: SIGNING_KEY.to_owned(), value };
+        answer(session.apps().set_secret(request).await)?;
         missing.retain(|name| *name != SIGNING_KEY);
     }
-    if missing.is_empty() {
-        return Ok(());
-    }
-    bail!(
+    ensure!(
+        missing.is_empty(),
         "these secrets of {app} are not set: {}", missing.join(", ");
         hint: "run `relupctl app secret import {app} FILE` with a .env file, or `relupctl app secret set \
          {app} NAME` for each"
-    )
+    );
+    Ok(())
 }

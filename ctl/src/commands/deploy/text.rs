@@ -31,27 +31,14 @@ pub(super) fn preview(
             let steps = plan.steps.iter().map(|step| v1::PlanStep { preflight: None, ..step.clone() });
             let plan = v1::Plan { steps: steps.collect(), ..plan.clone() };
             let headline = format!("{}; the rollout runs the checks first", headline(&plan));
-            [headline]
-                .into_iter()
-                .chain(plan_nodes::failing_and_skipped(&plan))
-                .chain(plan::tasks(&plan))
-                .collect()
+            [vec![headline], plan_nodes::failing_and_skipped(&plan), Vec::from_iter(plan::tasks(&plan))]
+                .concat()
         }
         (Some(plan), _) if !plan.steps.is_empty() => {
-            let is_mixed = plan
-                .steps
-                .iter()
-                .map(|step| (step.method, step.method_unknown, &step.from))
-                .collect::<BTreeSet<_>>()
-                .len()
-                > 1;
-            let table = (verbose || is_mixed).then(|| plan::steps_table(&plan.steps));
-            [headline(plan)]
-                .into_iter()
-                .chain(plan::verdicts(&plan.steps))
-                .chain(table)
-                .chain(plan::details(plan, verbose))
-                .collect()
+            let kinds = plan.steps.iter().map(|step| (step.method, step.method_unknown, &step.from));
+            let is_mixed = BTreeSet::from_iter(kinds).len() > 1;
+            let table = Vec::from_iter((verbose || is_mixed).then(|| plan::steps_table(&plan.steps)));
+            [vec![headline(plan)], plan::verdicts(&plan.steps), table, plan::details(plan, verbose)].concat()
         }
         (Some(plan), _) => {
             vec![format!("No instance restarts, but {}", plan::ending(&plan.app, &plan.leaving))]
@@ -98,14 +85,9 @@ pub(super) fn local(spec: &AppSpec, is_running: bool) -> String {
         Probe::Exec { .. } => None,
     });
     let address = spec.listen.as_ref().map(|listen| listen.address.as_str()).or(checked);
-    let at = address
-        .and_then(|address| address.rsplit_once(':'))
-        .map(|(_, port)| format!(" at http://localhost:{port}"));
-    let runs = if is_running {
-        format!("{} is running{}\n", spec.name, at.unwrap_or_default())
-    } else {
-        String::new()
-    };
+    let port = address.and_then(|address| address.rsplit_once(':'));
+    let at = port.map(|(_, port)| format!(" at http://localhost:{port}")).unwrap_or_default();
+    let runs = if is_running { format!("{} is running{at}\n", spec.name) } else { String::new() };
     format!(
         "\n{runs}add --local to any command, as in `relupctl status --local`; stop everything with `relupctl local stop`"
     )

@@ -135,29 +135,23 @@ pub(super) async fn derive_relups(
         is_own || one.derived_from.contains(&other.version)
     };
     for from in catalog(session, &to.name).await?.releases {
-        let runs = app
-            .instances
-            .iter()
-            .any(|instance| [&instance.permanent, &instance.settled].contains(&&from.version));
+        let runs =
+            app.instances.iter().any(|one| one.permanent == from.version || one.settled == from.version);
         if runs && from.version != to.version && !covers(to, &from) && !covers(&from, to) {
-            let failed = message!(
-                "cannot derive the relup from {}", from.version; hint: "--restart deploys without one"
-            );
+            let v1::Release { name, version, .. } = from;
+            let failed =
+                message!("cannot derive the relup from {version}"; hint: "--restart deploys without one");
             let request = v1::DeriveRelupRequest {
-                name: from.name.clone(),
-                from: from.version.clone(),
+                name: name.clone(),
+                from: version.clone(),
                 to: to.version.clone(),
                 appups: Vec::new(),
                 skip_verdict: true,
             };
             let derived = derive_one(session, request, project).await.map(drop);
-            if derived.is_err()
-                && matches!(available_manifest(session, &from.name, &from.version).await, Ok(None))
-            {
-                let version = &from.version;
-                session
-                    .format
-                    .note(format!("note: no node has the files of {version}, so there is no relup from it"));
+            if derived.is_err() && matches!(available_manifest(session, &name, &version).await, Ok(None)) {
+                let note = format!("note: no node has the files of {version}, so there is no relup from it");
+                session.format.note(note);
                 continue;
             }
             derived.context(failed)?;

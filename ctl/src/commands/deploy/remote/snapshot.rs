@@ -4,6 +4,7 @@
 use crate::error::Context as _;
 use crate::project::git::{self, Git};
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Read as _, Seek as _, Write};
 use std::os::unix::ffi::OsStrExt as _;
@@ -37,13 +38,8 @@ impl Snapshot {
         };
         let outside_links = files.iter().filter(leads_out).cloned().collect();
         let mut snapshot = Self { scratch, shallow, references: String::new(), outside_links };
-        git::output(&mut snapshot.git(&[
-            "init",
-            "-q",
-            "--bare",
-            "--template=",
-            &format!("--object-format={format}"),
-        ]))?;
+        let format = format!("--object-format={format}");
+        git::output(&mut snapshot.git(&["init", "-q", "--bare", "--template=", &format]))?;
         let repository = snapshot.scratch.path();
         fs::write(repository.join("objects/info/alternates"), own_file("objects")?.as_os_str().as_bytes())?;
         fs::write(repository.join("shallow"), &snapshot.shallow)?;
@@ -62,13 +58,8 @@ impl Snapshot {
 
     /// A pack for a host that has the history of `commits`, and these other `objects`. Blocking.
     pub(super) fn pack(&self, commits: &[&str], objects: &BTreeSet<&str>) -> anyhow::Result<File> {
-        let revisions = with_input(|input| {
-            self.references
-                .lines()
-                .filter_map(|line| line.split(' ').next())
-                .try_for_each(|id| writeln!(input, "{id}"))?;
-            Ok(commits.iter().try_for_each(|id| writeln!(input, "^{id}"))?)
-        })?;
+        let tips = self.references.lines().filter_map(|line| line.split(' ').next()).map(str::to_owned);
+        let revisions = with_lines(tips.chain(commits.iter().map(|id| format!("^{id}"))))?;
         // A partial clone lacks old files, and the host may have commits that this checkout does not.
         let list = [
             "rev-list",
@@ -79,12 +70,7 @@ impl Snapshot {
             "--stdin",
         ];
         let needed = git::output(self.git(&list).stdin(revisions))?;
-        let needed = with_input(|input| {
-            Ok(needed
-                .lines()
-                .filter(|id| !objects.contains(id))
-                .try_for_each(|id| writeln!(input, "{id}"))?)
-        })?;
+        let needed = with_lines(needed.lines().filter(|id| !objects.contains(id)))?;
         let mut pack = tempfile::tempfile()?;
         git::output(self.git(&["pack-objects", "-q", "--stdout"]).stdin(needed).stdout(pack.try_clone()?))?;
         pack.rewind()?;
@@ -109,10 +95,8 @@ fn working_files(top: &Path, directory: &Path) -> anyhow::Result<BTreeSet<PathBu
     let mut files = BTreeSet::new();
     for path in git.files(&["--cached"])?.into_iter().chain(untracked) {
         // The index may still list the files of a directory that has become a link.
-        let is_behind_link = path
-            .ancestors()
-            .skip(1)
-            .any(|above| above != Path::new("") && repository.join(above).is_symlink());
+        let is_link = |above: &Path| above != Path::new("") && repository.join(above).is_symlink();
+        let is_behind_link = path.ancestors().skip(1).any(is_link);
         let (path, absolute) = (directory.join(&path), repository.join(&path));
         match absolute.symlink_metadata() {
             _ if is_behind_link => {}
@@ -151,6 +135,10 @@ fn write_commit(input: &mut dyn Write, top: &Path, files: &BTreeSet<PathBuf>) ->
         writeln!(input)?;
     }
     Ok(())
+}
+
+fn with_lines(mut lines: impl Iterator<Item = impl Display>) -> anyhow::Result<File> {
+    with_input(|input| Ok(lines.try_for_each(|line| writeln!(input, "{line}"))?))
 }
 
 /// An unnamed file with this content, to be read from its start.
