@@ -61,8 +61,7 @@ impl Access {
     /// The name for a new identity, if the user has none or it was revoked. `operators` is `None` if unknown.
     pub(super) fn new_operator(&self, operators: Option<&[String]>) -> Option<String> {
         let mut taken: BTreeSet<String> = operators.into_iter().flatten().cloned().collect();
-        let own = self.remote.as_ref().map(|remote| &remote.identity.issued.profile.name);
-        if let Some(own) = own {
+        if let Some(own) = self.remote.as_ref().map(|remote| &remote.identity.issued.profile.name) {
             return (operators.is_some() && !taken.contains(own)).then(|| own.clone());
         }
         Some(free_name(&operator_name(&std::env::var("USER").unwrap_or_default()), &mut taken))

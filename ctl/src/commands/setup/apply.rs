@@ -103,11 +103,10 @@ impl Work {
     }
 
     async fn start(&self, node: &Node) -> anyhow::Result<()> {
+        let shell = self.shell(node);
         if let Some(Package { bytes, version, .. }) = self.package.as_ref().filter(|_| node.installs) {
-            let installed = self
-                .shell(node)
-                .run(include_str!("scripts/install.sh"), &[&bytes.len().to_string()], bytes)
-                .await;
+            let installed =
+                shell.run(include_str!("scripts/install.sh"), &[&bytes.len().to_string()], bytes).await;
             let missing = installed.context(message!(
                 "cannot install the package"; hint: "check its free space, and that apt-get works there"
             ))?;
@@ -121,8 +120,7 @@ impl Work {
             }
         }
         if node.joins {
-            let status =
-                self.shell(node).run(include_str!("scripts/start.sh"), &[&node.configuration], &[]).await;
+            let status = shell.run(include_str!("scripts/start.sh"), &[&node.configuration], &[]).await;
             let status = status.context(message!(
                 "cannot start relupd"; hint: "see `journalctl -u relupd` there"
             ))?;

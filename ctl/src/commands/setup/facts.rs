@@ -152,13 +152,10 @@ impl Facts {
 
     /// The name, address and labels that the host already has, which setup never changes.
     pub(super) fn fixed(&self) -> Option<Configured> {
-        self.node()
-            .map(|node| Configured {
-                name: node.name.clone(),
-                listen: node.address,
-                labels: node.labels.clone(),
-            })
-            .or_else(|| self.configured.clone())
+        let Some(Node { name, address, labels, .. }) = self.node().cloned() else {
+            return self.configured.clone();
+        };
+        Some(Configured { name, listen: address, labels })
     }
 }
 
@@ -252,11 +249,8 @@ fn configured(text: &str, hostname: &str, addresses: &[Address]) -> anyhow::Resu
     let address = listen.parse().ok().or_else(of_interface);
     let name = table.get("node").and_then(|node| node.get("name")?.as_str()).unwrap_or(hostname);
     let listen = address.with_context(|| format!("`listen` names no address of this host: {listen:?}"))?;
-    let labels = table.get("node").and_then(|node| node.get("labels")?.as_table());
-    let labels = labels
-        .into_iter()
-        .flatten()
-        .filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned())));
+    let labels = table.get("node").and_then(|node| node.get("labels")?.as_table()).into_iter().flatten();
+    let labels = labels.filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned())));
     Ok(Configured { name: name.to_owned(), listen, labels: labels.collect() })
 }
 

@@ -14,7 +14,7 @@ mod shell;
 mod survey;
 mod text;
 
-use super::confirm::confirmed;
+use super::confirm::agrees;
 use super::operator::RoleArg;
 use super::scope::Scope;
 use crate::exit::{self, Exit};
@@ -109,24 +109,20 @@ async fn set_up(args: &SetupArgs, scope: &Scope, unshown: &mut Vec<Failure>) -> 
     let left_out = std::mem::take(unshown);
     let is_named = |failure: &&Failure| args.hosts.contains(&failure.host);
     if args.dry_run {
-        return Ok(if work.plan.unplaced.is_some() || left_out.iter().any(|failure| is_named(&failure)) {
-            Exit::Incomplete
-        } else {
-            Exit::Done
-        });
+        let is_complete = work.plan.unplaced.is_none() && !left_out.iter().any(|failure| is_named(&failure));
+        return Ok(if is_complete { Exit::Done } else { Exit::Incomplete });
     }
+    let changes = work.changes_anything();
     ensure!(
-        args.yes
-            || !work.changes_anything()
-            || tokio::task::spawn_blocking(|| confirmed("Continue? [y/N] ")).await??,
+        args.yes || !changes || agrees("Continue? [y/N] ".into()).await?,
         "cancelled; nothing was changed"
     );
     let cluster = work.run(&mut access, unshown).await?;
     let ready = work.plan.nodes.len() - unshown.len();
     let failures: Vec<&Failure> = left_out.iter().filter(is_named).chain(unshown.iter()).collect();
-    let result = json!({ "cluster": cluster, "context": access.context, "ready": ready, "changed": work.changes_anything(), "failures": failures, "unplaced": work.plan.unplaced });
+    let result = json!({ "cluster": cluster, "context": access.context, "ready": ready, "changed": changes, "failures": failures, "unplaced": work.plan.unplaced });
     format.print_next(&result, |_| {
-        let unchanged = if work.changes_anything() { "" } else { "nothing to do; " };
+        let unchanged = if changes { "" } else { "nothing to do; " };
         let but = if work.plan.unplaced.is_some() { ", but none for this app" } else { "" };
         format!("{unchanged}{} ready in context {}{but}", human::count(ready, "host"), access.context)
     })?;
@@ -137,7 +133,7 @@ async fn set_up(args: &SetupArgs, scope: &Scope, unshown: &mut Vec<Failure>) -> 
         return Ok(Exit::Done);
     }
     // The earlier ones are repeated if progress has scrolled them away.
-    let repeated = if work.changes_anything() { failures } else { unshown.iter().collect() };
+    let repeated = if changes { failures } else { unshown.iter().collect() };
     repeated.iter().for_each(|failure| format.note(text::failure("error", failure)));
     format.note("after you fix this, run the same command again");
     Ok(Exit::Incomplete)

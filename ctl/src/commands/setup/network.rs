@@ -100,10 +100,8 @@ pub(super) fn choose(
 }
 
 fn usable(facts: &Facts) -> impl Iterator<Item = &Address> {
-    facts
-        .addresses
-        .iter()
-        .filter(|address| !HOST_ONLY.iter().any(|start| address.interface.starts_with(start)))
+    let is_host_only = |address: &Address| HOST_ONLY.iter().any(|start| address.interface.starts_with(start));
+    facts.addresses.iter().filter(move |address| !is_host_only(address))
 }
 
 /// `None` unless each host has an address of its own in `net`.

@@ -30,10 +30,7 @@ impl Package {
 
     /// Without `given`, searches for the package that belongs to this relupctl.
     pub(super) fn choose(given: Option<Self>, architecture: &str) -> anyhow::Result<Self> {
-        let package = match given {
-            Some(package) => package,
-            None => Self::read(&find(&directories(), architecture)?)?,
-        };
+        let package = given.map_or_else(|| Self::read(&find(&directories(), architecture)?), Ok)?;
         ensure!(
             package.architecture == architecture,
             "{} is for {}, but the hosts are {architecture}", package.path.display(), package.architecture;

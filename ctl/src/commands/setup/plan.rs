@@ -1,7 +1,7 @@
 //! Decides which cluster the hosts form, and what each of them needs.
 
 use super::app;
-use super::facts::{AppFacts, Facts, Status};
+use super::facts::{AppFacts, Configured, Facts, Status};
 use super::network::{self, Network};
 use crate::ssh::Host;
 use ipnet::IpNet;
@@ -73,12 +73,10 @@ pub(super) fn make(
 ) -> anyhow::Result<Plan> {
     ensure!(!hosts.is_empty(), "no host can be set up");
     // One machine may be known by two names.
-    let mut seen = Vec::new();
+    let mut seen = BTreeSet::new();
     hosts.retain(|(_, facts)| {
-        let machine =
-            (facts.hostname.clone(), facts.addresses.iter().map(|address| address.net).collect::<Vec<_>>());
-        seen.push(machine.clone());
-        seen.iter().filter(|other| **other == machine).count() == 1
+        let addresses = Vec::from_iter(facts.addresses.iter().map(|address| address.net));
+        seen.insert((facts.hostname.clone(), addresses))
     });
     let cluster = cluster_of(request, &hosts)?;
     hosts.retain(|(host, facts)| {
@@ -97,16 +95,13 @@ pub(super) fn make(
     let mut taken: BTreeSet<String> =
         members.chain(all.iter().filter_map(|(_, facts)| Some(facts.fixed()?.name))).collect();
     let nodes = hosts.into_iter().zip(addresses).map(|((host, facts), ip)| {
-        let (name, address, labels) = match facts.fixed() {
-            Some(fixed) => (fixed.name, fixed.listen, fixed.labels),
-            None => (
-                free_name(&node_name(&facts.hostname), &mut taken),
-                SocketAddr::new(ip, PORT),
-                request.spec.map(|spec| spec.placement.clone()).unwrap_or_default(),
-            ),
-        };
+        let Configured { name, listen: address, labels } = facts.fixed().unwrap_or_else(|| Configured {
+            name: free_name(&node_name(&facts.hostname), &mut taken),
+            listen: SocketAddr::new(ip, PORT),
+            labels: request.spec.map(|spec| spec.placement.clone()).unwrap_or_default(),
+        });
         Node {
-            configuration: configuration(&name, address, Some(&labels)),
+            configuration: configuration(&name, address, &labels),
             installs: facts.package.is_none(),
             joins: facts.cluster().is_none(),
             app_setup: request.spec.and_then(|spec| app::arguments(spec, &facts.app)),
@@ -131,9 +126,8 @@ pub(super) fn make(
     if let Some(spec) = request.spec {
         let members = cluster.iter().flat_map(|cluster| &cluster.nodes).map(|node| &node.labels);
         if members.chain(nodes.iter().map(|node| &node.labels)).any(|labels| selects(spec, labels)) {
-            let left_out = nodes
-                .iter()
-                .filter(|node| request.named.contains(&node.host) && !selects(spec, &node.labels));
+            let named = nodes.iter().filter(|node| request.named.contains(&node.host));
+            let left_out = named.filter(|node| !selects(spec, &node.labels));
             notes.extend(left_out.map(|node| lacks_labels(spec, &node.host.to_string())));
         } else {
             unplaced = Some(lacks_labels(spec, "any node"));
@@ -161,24 +155,20 @@ fn lacks_labels(spec: &AppSpec, place: &str) -> Message {
 fn add_other_apps(nodes: &mut [Node], apps: &[&AppSpec]) -> Vec<Message> {
     let mut notes = Vec::new();
     for spec in apps {
-        let (name, mut hosts) = (spec.name.to_string(), Vec::new());
-        for node in nodes.iter_mut() {
-            if !selects(spec, &node.labels) || node.facts.prepared_apps.contains(&name) {
-                continue;
-            }
-            hosts.push(node.host.to_string());
-            if let Some(arguments) =
-                app::arguments(spec, &AppFacts::default()).filter(|_| app::is_usual(spec))
-            {
-                node.other_app_setups.insert(name.clone(), arguments);
-            }
-        }
-        if hosts.is_empty() {
+        let name = spec.name.to_string();
+        let needs_it =
+            |node: &&mut Node| selects(spec, &node.labels) && !node.facts.prepared_apps.contains(&name);
+        let unprepared = Vec::from_iter(nodes.iter_mut().filter(needs_it));
+        if unprepared.is_empty() {
             continue;
         }
-        if app::is_usual(spec) {
+        if let Some(arguments) = app::arguments(spec, &AppFacts::default()).filter(|_| app::is_usual(spec)) {
+            for node in unprepared {
+                node.other_app_setups.insert(name.clone(), arguments.clone());
+            }
             notes.extend(app::redirect_note(spec));
         } else {
+            let hosts = Vec::from_iter(unprepared.iter().map(|node| node.host.to_string()));
             notes.push(message!(
                 "app {name} has its own root or service, so it is not prepared on {}", hosts.join(", ");
                 hint: "run `relupctl setup` in its project"
@@ -267,9 +257,8 @@ pub(super) fn free_name(wanted: &str, taken: &mut BTreeSet<String>) -> String {
     names.find(|name| taken.insert(name.clone())).unwrap_or_default()
 }
 
-fn configuration(name: &str, address: SocketAddr, labels: Option<&BTreeMap<String, String>>) -> String {
-    let labels =
-        labels.filter(|labels| !labels.is_empty()).and_then(|labels| toml::Value::try_from(labels).ok());
+fn configuration(name: &str, address: SocketAddr, labels: &BTreeMap<String, String>) -> String {
+    let labels = toml::Value::try_from(labels).ok().filter(|_| !labels.is_empty());
     let labels = labels.map(|labels| format!("labels = {labels}\n")).unwrap_or_default();
     format!(
         "# Written once by `relupctl setup`. All settings: /usr/share/doc/relupd/examples/relupd.toml\n\
@@ -397,7 +386,7 @@ mod tests {
     fn a_new_host_gets_the_labels_that_the_spec_selects() {
         let spec = project("nodes.labels = { role = 'a \"b\"' }").select(None).unwrap().spec;
         let written: toml::Table =
-            configuration("web", "[fd00::7]:7400".parse().unwrap(), Some(&spec.placement)).parse().unwrap();
+            configuration("web", "[fd00::7]:7400".parse().unwrap(), &spec.placement).parse().unwrap();
         assert_eq!(written["node"]["labels"]["role"].as_str(), Some("a \"b\""));
         assert_eq!(written["listen"].as_str(), Some("[fd00::7]:7400"));
     }

@@ -26,9 +26,8 @@ struct Gap {
 pub(super) async fn run(nodes: &[Node], shells: &BTreeMap<Host, Shell>) -> Vec<Failure> {
     let mut failures = BTreeMap::new();
     let mut servers = Vec::new();
-    for (index, served) in
-        join_all(nodes.iter().map(|node| serve(node, &shells[&node.host]))).await.into_iter().enumerate()
-    {
+    let started = join_all(nodes.iter().map(|node| serve(node, &shells[&node.host]))).await;
+    for (index, served) in started.into_iter().enumerate() {
         match served {
             Ok(server) => servers.extend(server),
             Err(error) => drop(failures.insert(index, exit::message(&error))),
@@ -84,11 +83,9 @@ async fn reach(nodes: &[Node], from: usize, others: Vec<usize>, shell: &Shell) -
         [PROGRAM, "reach"].into_iter().chain(words.iter().map(String::as_str)).collect();
     let output = shell.run(SCRIPT, &arguments, &[]).await.context("cannot test the network")?;
     let links = others.into_iter().flat_map(|to| ["tcp", "udp"].map(|protocol| Gap { from, to, protocol }));
-    Ok(links
-        .filter(|gap| {
-            !output.lines().any(|line| line == format!("{} {}", address(gap.to).ip(), gap.protocol))
-        })
-        .collect())
+    let works =
+        |gap: &Gap| output.lines().any(|line| line == format!("{} {}", address(gap.to).ip(), gap.protocol));
+    Ok(links.filter(|gap| !works(gap)).collect())
 }
 
 /// Leaves out the new host with the most gaps, until the others all reach each other.
@@ -98,10 +95,8 @@ fn blame(is_new: &[bool], mut gaps: Vec<Gap>) -> Vec<(usize, Gap)> {
     loop {
         // Firewalls mostly block what comes in, so a tie goes against the receiver.
         let weight = |index: &usize| {
-            (
-                gaps.iter().filter(|gap| touches(gap, *index)).count(),
-                gaps.iter().filter(|gap| gap.to == *index).count(),
-            )
+            let incoming = gaps.iter().filter(|gap| gap.to == *index).count();
+            (gaps.iter().filter(|gap| touches(gap, *index)).count(), incoming)
         };
         let worst = (0..is_new.len()).filter(|index| is_new[*index]).max_by_key(weight);
         let found = worst.and_then(|worst| Some((worst, *gaps.iter().find(|gap| touches(gap, worst))?)));

@@ -17,14 +17,9 @@ pub(super) fn plan(work: &Work, context: &str, spec: Option<&AppSpec>) -> String
     let plan = &work.plan;
     let mut hosts = table(&["host", "node", "address", "system", "steps"]);
     for (index, node) in plan.nodes.iter().enumerate() {
+        let Node { host, name, address, facts, .. } = node;
         let steps = steps(node, index == 0, spec);
-        hosts.add_row([
-            node.host.to_string(),
-            node.name.clone(),
-            node.address.to_string(),
-            node.facts.system.clone(),
-            steps,
-        ]);
+        hosts.add_row([host.to_string(), name.clone(), address.to_string(), facts.system.clone(), steps]);
     }
     let title = match &plan.cluster {
         Some(cluster) => format!("Cluster {} (context {context})", cluster.cluster_id),
@@ -72,12 +67,9 @@ fn notes(work: &Work, spec: Option<&AppSpec>) -> Vec<Message> {
             "relupd will listen on a public network"; hint: "restrict its port to these hosts with a firewall"
         ));
     }
-    for Node { host, facts, .. } in nodes.iter().filter(|node| node.facts.clock_offset > NOTABLE_CLOCK_OFFSET)
-    {
-        notes.push(message!(
-            "the clock of {host} differs from this machine's by {}",
-            human::span(facts.clock_offset)
-        ));
+    for node in nodes.iter().filter(|node| node.facts.clock_offset > NOTABLE_CLOCK_OFFSET) {
+        let offset = human::span(node.facts.clock_offset);
+        notes.push(message!("the clock of {} differs from this machine's by {offset}", node.host));
     }
     let installed = nodes.iter().find_map(|node| node.facts.package.as_ref());
     if let Some((old, new)) = installed.zip(work.package.as_ref()).filter(|(old, new)| **old != new.version) {
