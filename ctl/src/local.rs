@@ -64,18 +64,16 @@ impl Local {
     pub(crate) fn select(&self, project: &Project) -> anyhow::Result<Selected> {
         let root = self.directory.join("root").display().to_string();
         project.select_local(|mut spec| {
-            let paths = [
-                "user",
-                "nodes",
-                "service",
-                "hooks",
-                "distribution",
-                "build.host",
-                "upgrade.gates",
-                "upgrade.promote",
-                "upgrade.window",
-            ];
-            paths.into_iter().for_each(|path| remove(&mut spec, path));
+            for key in ["user", "nodes", "service", "hooks", "distribution"] {
+                spec.remove(key);
+            }
+            let nested =
+                [("build", "host"), ("upgrade", "gates"), ("upgrade", "promote"), ("upgrade", "window")];
+            for (section, key) in nested {
+                if let Some(Value::Table(section)) = spec.get_mut(section) {
+                    section.remove(key);
+                }
+            }
             let own = toml! {
                 root = root
                 distribution.mode = "off"
@@ -110,11 +108,8 @@ impl Local {
         }
         if is_started {
             format.note(format!("started a local cluster in {}", self.directory.display()));
-            for v1::App { name, .. } in answer(session.apps().list_apps(v1::ListAppsRequest {}).await)?
-                .apps
-                .into_iter()
-                .filter(|app| !app.running)
-            {
+            let apps = answer(session.apps().list_apps(v1::ListAppsRequest {}).await)?.apps;
+            for v1::App { name, .. } in apps.into_iter().filter(|app| !app.running) {
                 answer(session.apps().start_app(v1::StartAppRequest { name }).await)?;
             }
         }
@@ -199,16 +194,6 @@ pub(crate) fn is_running(process: Pid) -> bool {
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn is_running(process: Pid) -> bool {
     rustix::process::test_kill_process(process).is_ok()
-}
-
-/// `path` is a key, or `SECTION.KEY`.
-fn remove(table: &mut Table, path: &str) {
-    match path.split_once('.') {
-        None => drop(table.remove(path)),
-        Some((section, key)) => {
-            drop(table.get_mut(section).and_then(Value::as_table_mut).map(|section| section.remove(key)))
-        }
-    }
 }
 
 #[cfg(test)]

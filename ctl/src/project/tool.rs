@@ -60,11 +60,8 @@ impl Tool {
                 format!("rebar3 as prod release --relname {release} --output-dir \"$PWD/{WORK}/rel\""),
             ],
         };
-        let [before, after] = [
-            format!("rm -rf {output}; mkdir -p {WORK}; touch {WORK}/began"),
-            format!("mv {WORK}/began {WORK}/built"),
-        ];
-        Recipe { script: format!("{before}\n{}\n{after}", lines.join("\n")), output }
+        let before = format!("rm -rf {output}; mkdir -p {WORK}; touch {WORK}/began");
+        Recipe { script: format!("{before}\n{}\nmv {WORK}/began {WORK}/built", lines.join("\n")), output }
     }
 }
 
@@ -100,11 +97,8 @@ fn mix_lines(project: &Path, release: &str, output: &str) -> Vec<String> {
         lines.push("mix deps.get --only prod".to_owned());
     }
     lines.push(if_backdated("mix compile --force"));
-    let apps = fs::read_dir(project.join("apps"))
-        .into_iter()
-        .flatten()
-        .flatten()
-        .map(|app| Path::new("apps").join(app.file_name()));
+    let entries = fs::read_dir(project.join("apps")).into_iter().flatten().flatten();
+    let apps = entries.map(|app| Path::new("apps").join(app.file_name()));
     let mut all = Vec::from_iter(apps.chain([PathBuf::from(".")]));
     all.sort();
     // Assets can depend on compiled code. An umbrella's own alias covers its applications.
@@ -115,11 +109,9 @@ fn mix_lines(project: &Path, release: &str, output: &str) -> Vec<String> {
     };
     if !with_assets.is_empty() {
         lines.push("mix compile".to_owned());
-        lines.extend(
-            with_assets
-                .iter()
-                .map(|app| format!("(cd {} && mix assets.deploy)", quoted(&app.to_string_lossy()))),
-        );
+        for app in with_assets {
+            lines.push(format!("(cd {} && mix assets.deploy)", quoted(&app.to_string_lossy())));
+        }
     } else if says(Path::new("config/prod.exs"), "cache_static_manifest")
         && project.join("priv/static").is_dir()
     {

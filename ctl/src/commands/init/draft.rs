@@ -33,15 +33,13 @@ impl Draft {
         let mut variables = if is_phoenix { draft.phoenix_variables(facts) } else { Vec::new() };
         variables.extend((is_phoenix || overlaps).then(|| format!("PORT = \"{own_port}\"")));
         let is_set = |name: &&str| variables.iter().any(|line| line.starts_with(&format!("{name} = ")));
-        let required =
-            Vec::from_iter(required_variables(facts).into_iter().filter(|name| !is_set(name)).map(|name| {
-                match name {
-                    // Relative to the working directory, which all versions share.
-                    "DATABASE_PATH" => format!("{name} = \"{}.db\"", facts.release),
-                    _ => format!("{name} = \"{{{{secret.{name}}}}}\""),
-                }
-            }));
-        draft.section("[environment]", &[variables, required].concat());
+        let required = Vec::from_iter(required_variables(facts).into_iter().filter(|name| !is_set(name)));
+        variables.extend(required.into_iter().map(|name| match name {
+            // Relative to the working directory, which all versions share.
+            "DATABASE_PATH" => format!("{name} = \"{}.db\"", facts.release),
+            _ => format!("{name} = \"{{{{secret.{name}}}}}\""),
+        }));
+        draft.section("[environment]", &variables);
         draft.section("[[task]]", &migration(facts));
         draft.health_check(facts, (is_phoenix || overlaps).then_some(&own_port));
         if overlaps {
@@ -101,10 +99,9 @@ impl Draft {
         if path.is_some() && !facts.find("", "force_ssl|Plug\\.SSL").is_empty() {
             lines.push("headers = { x-forwarded-proto = \"https\" }".to_owned());
         }
-        self.notes.extend(
-            path.is_none()
-                .then(|| "the health check only connects; give it the `http` URL of a page".to_owned()),
-        );
+        if path.is_none() {
+            self.notes.push("the health check only connects; give it the `http` URL of a page".to_owned());
+        }
         self.section("[[health.check]]", &lines);
     }
 
@@ -145,10 +142,8 @@ impl Facts {
 }
 
 fn port(facts: &Facts) -> u16 {
-    let found = facts
-        .find("runtime.exs", r#"get_env\("PORT"(?:,|\)\s*\|\|)\s*"?(\d+)"#)
-        .first()
-        .and_then(|port| port.parse().ok());
+    let ports = facts.find("runtime.exs", r#"get_env\("PORT"(?:,|\)\s*\|\|)\s*"?(\d+)"#);
+    let found = ports.first().and_then(|port| port.parse().ok());
     found.filter(|port| *port < u16::MAX - 1).unwrap_or(if facts.tool == Tool::Mix { 4000 } else { 8080 })
 }
 
@@ -172,10 +167,8 @@ fn routes(facts: &Facts) -> BTreeSet<String> {
 
 /// Calls the function that `mix phx.gen.release` writes, or else does the same.
 fn migration(facts: &Facts) -> Vec<String> {
-    let own = facts
-        .find("release.ex", r"(?s)defmodule ([\w.]+) do.*?\bdef migrate\b")
-        .first()
-        .map(|module| format!("{module}.migrate()"));
+    let modules = facts.find("release.ex", r"(?s)defmodule ([\w.]+) do.*?\bdef migrate\b");
+    let own = modules.first().map(|module| format!("{module}.migrate()"));
     let app = facts.find("config.exs", r"config :(\w+),\s*(?:\w+: [\w.]+,\s*)*ecto_repos:").first().copied();
     let app = app.or_else(|| facts.applications.first().map(String::as_str));
     let inline = app.filter(|_| facts.uses.contains("ecto_sql")).map(|app| {
@@ -184,13 +177,8 @@ fn migration(facts: &Facts) -> Vec<String> {
              do: {{:ok, _, _}} = Ecto.Migrator.with_repo(repo, &Ecto.Migrator.run(&1, :up, all: true))"
         )
     });
-    let task = |code| {
-        vec![
-            "name = \"migrate\"".to_owned(),
-            format!("run = [\"bin/{}\", \"eval\", \"{code}\"]", facts.release),
-        ]
-    };
-    own.or(inline).map(task).unwrap_or_default()
+    let Some(code) = own.or(inline) else { return Vec::new() };
+    vec!["name = \"migrate\"".to_owned(), format!("run = [\"bin/{}\", \"eval\", \"{code}\"]", facts.release)]
 }
 
 fn overlap_lines(port: u16) -> String {
