@@ -15,7 +15,6 @@ use relupd_release::archive::{self, Archive, ArchiveError, Limits, Sink};
 use relupd_release::manifest::{COOKIE, EntryKind, MAX_PUSHED_FILE, Manifest, MemberPath, Mode};
 use relupd_release::platform::Platform;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
 use std::io::{self, Read};
 use std::path::PathBuf;
 use tokio::sync::mpsc;
@@ -135,9 +134,7 @@ impl Offer {
     ) -> anyhow::Result<v1::Release> {
         match self.files {
             _ if digests.is_empty() => {}
-            Files::Archive(source) => {
-                upload(session, source, Outgoing::new(self.manifest, digests, bytes)).await?
-            }
+            Files::Archive(source) => upload(session, source, &self.manifest, digests, bytes).await?,
             Files::Cluster(source) => copy(&source, session, digests, bytes).await?,
         }
         present(answer(session.releases().commit_push(request).await)?.release)
@@ -152,15 +149,12 @@ impl Offer {
             self.manifest.contents().len()
         );
         let Files::Archive(source) = &self.files else { return text };
-        if let Some(version) = source.chosen() {
-            let _ = write!(text, "; {} has several versions, using last build {version}", source.name());
+        if let Some(version) = &source.chosen {
+            text += &format!("; {} has several versions, using last build {version}", source.name());
         }
-        if !source.left_out().is_empty() {
-            let _ = write!(
-                text,
-                "; skipped generated files: {} (push an archive to include them)",
-                source.left_out().join(", ")
-            );
+        if !source.left_out.is_empty() {
+            let files = source.left_out.join(", ");
+            text += &format!("; skipped generated files: {files} (push an archive to include them)");
         }
         text
     }
@@ -175,10 +169,7 @@ pub(crate) async fn available_manifest(
     let (name, version) = (name.to_owned(), version.to_owned());
     let request = v1::GetManifestRequest { name, version, to_copy: false, if_available: true };
     let found = get_manifest(session, request).await?;
-    if found.manifest.is_empty() {
-        return Ok(None);
-    }
-    Ok(Some(Manifest::parse(&found.manifest)?))
+    Ok((!found.manifest.is_empty()).then(|| Manifest::parse(&found.manifest)).transpose()?)
 }
 
 /// Makes the connected node get the files of a release in the catalog.
@@ -236,66 +227,49 @@ fn progress_bar(total: u64) -> ProgressBar {
         .with_finish(ProgressFinish::AndClear)
 }
 
-async fn upload(session: &Session, source: ReleaseSource, outgoing: Outgoing) -> anyhow::Result<()> {
+async fn upload(
+    session: &Session,
+    source: ReleaseSource,
+    manifest: &Manifest,
+    missing: BTreeSet<Digest>,
+    total: u64,
+) -> anyhow::Result<()> {
     let (parts, receiver) = mpsc::channel(AHEAD);
+    let files = manifest.entries().iter().filter_map(|entry| match &entry.kind {
+        EntryKind::File { digest, .. } => Some((entry.path.clone(), *digest)),
+        EntryKind::Directory | EntryKind::Symlink { .. } => None,
+    });
+    let mut sender = Sender { digests: files.collect(), missing, progress: progress_bar(total), parts };
     let reading = spawn_blocking(move || {
-        let read = source.open()?;
-        let mut sender = Sender { outgoing, parts };
-        let result = archive::read(read, Limits::default(), &mut sender).map(drop);
-        anyhow::Ok(result)
+        anyhow::Ok(archive::read(source.open()?, Limits::default(), &mut sender).map(drop))
     });
     let mut client = session.releases();
     let (uploaded, read) = tokio::join!(client.upload_files(ReceiverStream::new(receiver)), reading);
     match read?? {
         // The daemon stopped reading; its response has the reason.
-        Ok(()) | Err(ArchiveError::Sink { .. }) => answer(uploaded).map(drop)?,
-        Err(error) => {
-            return Err(error).context(message!("the archive changed during upload"; hint: "push again"));
-        }
+        Ok(()) | Err(ArchiveError::Sink { .. }) => Ok(answer(uploaded).map(drop)?),
+        Err(error) => Err(error).context(message!("the archive changed during upload"; hint: "push again")),
     }
-    Ok(())
 }
 
 fn parse_digests(texts: &[String]) -> anyhow::Result<BTreeSet<Digest>> {
     texts.iter().map(|text| text.parse().context("the daemon requested an invalid digest")).collect()
 }
 
-struct Outgoing {
-    digests: BTreeMap<MemberPath, Digest>,
-    missing: BTreeSet<Digest>,
-    progress: ProgressBar,
-}
-
-impl Outgoing {
-    fn new(manifest: Manifest, missing: BTreeSet<Digest>, total: u64) -> Self {
-        let digests = manifest
-            .entries()
-            .iter()
-            .filter_map(|entry| match &entry.kind {
-                EntryKind::File { digest, .. } => Some((entry.path.clone(), *digest)),
-                EntryKind::Directory | EntryKind::Symlink { .. } => None,
-            })
-            .collect();
-        Self { digests, missing, progress: progress_bar(total) }
-    }
-
-    /// The file's digest, if it is still to be sent. Identical files are sent once.
-    fn take(&mut self, path: &MemberPath) -> Option<Digest> {
-        let digest = *self.digests.get(path)?;
-        self.missing.remove(&digest).then_some(digest)
-    }
-}
-
 /// Sends the missing files while the archive is read.
 struct Sender {
-    outgoing: Outgoing,
+    digests: BTreeMap<MemberPath, Digest>,
+    /// What is still to be sent. Identical files are sent once.
+    missing: BTreeSet<Digest>,
+    progress: ProgressBar,
     parts: mpsc::Sender<v1::UploadFilesRequest>,
 }
 
 impl Sink for Sender {
     fn file(&mut self, path: &MemberPath, _: Mode, size: u64, content: &mut dyn Read) -> io::Result<()> {
-        let Some(digest) = self.outgoing.take(path) else { return Ok(()) };
-        let digest = digest.to_string();
+        let Some(digest) = self.digests.get(path).and_then(|digest| self.missing.take(digest)) else {
+            return Ok(());
+        };
         let mut left = size;
         loop {
             let length = usize::try_from(left).map_or(CHUNK, |left| left.min(CHUNK));
@@ -303,9 +277,9 @@ impl Sink for Sender {
             content.read_exact(&mut chunk)?;
             left -= length as u64;
             let last = left == 0;
-            let part = v1::UploadFilesRequest { digest: digest.clone(), chunk, last };
+            let part = v1::UploadFilesRequest { digest: digest.to_string(), chunk, last };
             self.parts.blocking_send(part).map_err(|_| io::ErrorKind::BrokenPipe)?;
-            self.outgoing.progress.inc(length as u64);
+            self.progress.inc(length as u64);
             if last {
                 return Ok(());
             }

@@ -19,8 +19,10 @@ pub(crate) struct ReleaseSource {
     pub(super) given: PathBuf,
     /// The archive built from a directory. The file is unnamed, so Ctrl-C leaves nothing behind.
     packed: Option<Arc<File>>,
-    left_out: Vec<String>,
-    chosen: Option<String>,
+    /// The files that were skipped when packing a directory.
+    pub(super) left_out: Vec<String>,
+    /// The selected version, if the directory contains several.
+    pub(super) chosen: Option<String>,
 }
 
 impl ReleaseSource {
@@ -31,22 +33,13 @@ impl ReleaseSource {
         }
         let newest = Newest::of_several(&given);
         let chosen = newest.as_ref().map(|newest| newest.version.clone());
-        let (packed, left_out) = pack(&given, newest)?;
+        let (packed, left_out) =
+            pack(&given, newest).with_context(|| format!("cannot pack {}", given.display()))?;
         Ok(Self { given, packed: Some(packed.into()), left_out, chosen })
     }
 
     pub(super) fn name(&self) -> std::path::Display<'_> {
         self.given.display()
-    }
-
-    /// The files that were skipped when packing a directory.
-    pub(super) fn left_out(&self) -> &[String] {
-        &self.left_out
-    }
-
-    /// The selected version, if the directory contains several.
-    pub(super) fn chosen(&self) -> Option<&str> {
-        self.chosen.as_deref()
     }
 
     pub(super) fn open(&self) -> anyhow::Result<BufReader<File>> {
@@ -114,22 +107,19 @@ struct Packer {
 }
 
 /// Returns the archive, and what was left out of it.
-fn pack(directory: &Path, newest: Option<Newest>) -> anyhow::Result<(File, Vec<String>)> {
-    let packing = || -> io::Result<(File, Vec<String>)> {
-        let file = tempfile::tempfile()?;
-        // The archive never leaves this machine.
-        let packed = GzEncoder::new(BufWriter::new(file.try_clone()?), Compression::none());
-        let mut archive = tar::Builder::new(packed);
-        // Keep symlinks, as the release tools do in their archives.
-        archive.follow_symlinks(false);
-        // A file with holes would become a sparse member, which releases cannot contain.
-        archive.sparse(false);
-        let mut packer = Packer { archive, newest, left_out: Vec::new() };
-        packer.append_directory(directory, Path::new(""))?;
-        packer.archive.into_inner()?.finish()?.flush()?;
-        Ok((file, packer.left_out))
-    };
-    packing().with_context(|| format!("cannot pack {}", directory.display()))
+fn pack(directory: &Path, newest: Option<Newest>) -> io::Result<(File, Vec<String>)> {
+    let file = tempfile::tempfile()?;
+    // The archive never leaves this machine.
+    let packed = GzEncoder::new(BufWriter::new(file.try_clone()?), Compression::none());
+    let mut archive = tar::Builder::new(packed);
+    // Keep symlinks, as the release tools do in their archives.
+    archive.follow_symlinks(false);
+    // A file with holes would become a sparse member, which releases cannot contain.
+    archive.sparse(false);
+    let mut packer = Packer { archive, newest, left_out: Vec::new() };
+    packer.append_directory(directory, Path::new(""))?;
+    packer.archive.into_inner()?.finish()?.flush()?;
+    Ok((file, packer.left_out))
 }
 
 impl Packer {
@@ -159,11 +149,8 @@ impl Packer {
             return Err(io::Error::other(message!("{} {what}", path.display(); hint: "remove it")));
         }
         if entry.metadata()?.len() > MAX_PUSHED_FILE {
-            let limit = MAX_PUSHED_FILE >> 20;
-            return Err(io::Error::other(format!(
-                "{} exceeds the limit of {limit} MiB per file",
-                path.display()
-            )));
+            let (path, limit) = (path.display(), MAX_PUSHED_FILE >> 20);
+            return Err(io::Error::other(format!("{path} exceeds the limit of {limit} MiB per file")));
         }
         self.archive.append_path_with_name(&path, name)
     }
@@ -224,7 +211,7 @@ mod tests {
             "releases/0.1.0/vm.args",
         ];
         assert_eq!(files, expected);
-        assert_eq!(source.left_out(), ["log", "releases/0.1.0/sys.config", "tmp"]);
+        assert_eq!(source.left_out, ["log", "releases/0.1.0/sys.config", "tmp"]);
     }
 
     #[test]
