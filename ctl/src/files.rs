@@ -5,6 +5,7 @@ use relupd_release::saved;
 use relupd_release::saved::read_at_most;
 use std::fs::File;
 use std::io::{self, ErrorKind};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 /// The size limit for user-written input: specs, appups, tokens, keys and expressions.
@@ -43,6 +44,11 @@ pub(crate) fn explain_toml(error: &toml::de::Error, text: &str) -> anyhow::Error
     let at = error.span().and_then(|span| text.get(span.start..)).and_then(|rest| rest.lines().next());
     let note = at.and_then(saved::misleading).map(|what| format!("{what}\n")).unwrap_or_default();
     anyhow::anyhow!("{error}{note}")
+}
+
+/// Creates a file that only its owner can read. It must not exist.
+pub(crate) fn create_private(path: &Path) -> io::Result<File> {
+    File::options().write(true).create_new(true).mode(0o600).open(path)
 }
 
 /// Replaces a file atomically and durably. Only its owner can read it.

@@ -2,16 +2,16 @@
 //! owner can read or, for CI, one line in an environment variable.
 
 use crate::error::Context as _;
-use crate::files::{read_text, replace};
+use crate::files::{create_private, read_text, replace};
 use data_encoding::BASE64URL_NOPAD;
 use rcgen::{CertificateParams, DistinguishedName, KeyPair, PKCS_ED25519};
 use relupd_core::{bail, ensure, message};
 use relupd_proto::api::v1::AddOperatorResponse;
 use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
-use std::fs::{DirBuilder, File, Metadata, OpenOptions};
+use std::fs::{DirBuilder, File, Metadata};
 use std::io::Write as _;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 /// Holds an encoded identity. There is no flag for it, because other users can read a command's arguments.
@@ -108,12 +108,7 @@ impl Identity {
         for (name, old, new) in
             [(AUTHORITY, old_authorities, authorities), (CERTIFICATE, old_certificate, certificate)]
         {
-            if !new.is_empty()
-                && !old
-                    .split_whitespace()
-                    .flat_map(str::chars)
-                    .eq(new.split_whitespace().flat_map(str::chars))
-            {
+            if !new.is_empty() && without_whitespace(old) != without_whitespace(new) {
                 let path = directory.join(name);
                 replace(&path, new).with_context(|| format!("cannot write {}", path.display()))?;
                 new.clone_into(old);
@@ -134,7 +129,7 @@ impl Identity {
     /// Ignores line breaks. The error never quotes the text.
     pub(crate) fn decode(variable: &str, text: &str) -> anyhow::Result<Self> {
         let hint = "set it to the output of `relupctl operator add NAME --role operator --print`";
-        let text: String = text.split_whitespace().collect();
+        let text = without_whitespace(text);
         ensure!(!text.is_empty(), "{variable} is empty"; hint: "{hint}");
         let json = text.strip_prefix(PREFIX).and_then(|rest| BASE64URL_NOPAD.decode(rest.as_bytes()).ok());
         json.and_then(|json| serde_json::from_slice(&json).ok())
@@ -161,12 +156,9 @@ pub(crate) fn create_directory(directory: &Path) -> anyhow::Result<()> {
 
 fn write_new(directory: &Path, name: &str, content: &str) -> anyhow::Result<()> {
     let path = directory.join(name);
-    let write = || {
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
-        file.write_all(content.as_bytes())?;
-        file.sync_all()
-    };
-    write().with_context(|| format!("cannot write {}", path.display()))
+    create_private(&path)
+        .and_then(|mut file| file.write_all(content.as_bytes()).and_then(|()| file.sync_all()))
+        .with_context(|| format!("cannot write {}", path.display()))
 }
 
 fn read_profile(directory: &Path) -> anyhow::Result<Profile> {
@@ -191,7 +183,7 @@ fn read_pem(directory: &Path, name: &str, kind: &str) -> anyhow::Result<String> 
     let (begin, end) = (format!("-----BEGIN {kind}-----"), format!("-----END {kind}-----"));
     let is_base64 = |c: char| c.is_ascii_alphanumeric() || "+/=".contains(c);
     let blocks = text.split(&begin).skip(1).filter_map(|rest| rest.split_once(&end)).map(|(content, _)| {
-        let content: String = content.split_whitespace().collect();
+        let content = without_whitespace(content);
         content.chars().all(is_base64).then(|| format!("{begin}\n{content}\n{end}\n"))
     });
     let blocks: Option<String> = blocks.collect();
@@ -202,6 +194,10 @@ fn read_pem(directory: &Path, name: &str, kind: &str) -> anyhow::Result<String> 
             hint: "copy it again, or ask an admin to run `relupctl operator add NAME --role ROLE`"
         )
     })
+}
+
+fn without_whitespace(text: &str) -> String {
+    text.split_whitespace().collect()
 }
 
 fn read_part(directory: &Path, name: &str) -> anyhow::Result<String> {

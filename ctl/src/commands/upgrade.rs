@@ -116,8 +116,7 @@ pub(crate) fn run(
         }
         Command::NewKey { file } => {
             let key = KeyPair::generate_for(&PKCS_ED25519).context("cannot generate a key")?;
-            let mut options = File::options();
-            let opened = options.write(true).create_new(true).mode(0o600).open(&file);
+            let opened = files::create_private(&file);
             let mut opened = opened.with_context(|| format!("cannot create {}", file.display()))?;
             opened.write_all(key.serialize_pem().as_bytes())?;
             opened.sync_all()?;
@@ -175,12 +174,8 @@ fn trust(file: &Path, name: Option<String>, keys: &Path, format: OutputFormat) -
         "invalid key name {name:?}";
         hint: "pass a --name of up to 64 letters, digits, - and _"
     );
-    let mut builder = DirBuilder::new();
-    builder
-        .recursive(true)
-        .mode(0o755)
-        .create(keys)
-        .with_context(|| format!("cannot create {}", keys.display()))?;
+    let created = DirBuilder::new().recursive(true).mode(0o755).create(keys);
+    created.with_context(|| format!("cannot create {}", keys.display()))?;
     fs::set_permissions(keys, Permissions::from_mode(0o755))?;
     let path = keys.join(format!("{name}.pem"));
     let changed = match fs::read_to_string(&path) {

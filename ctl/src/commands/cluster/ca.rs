@@ -105,12 +105,8 @@ async fn follow(session: &mut Session, skips_operators: bool) -> anyhow::Result<
             }
             answered => {
                 let authority = present(answer(answered)?.authority)?;
-                while shown
-                    < authority
-                        .rotation
-                        .as_ref()
-                        .map_or(authority.steps.len(), |rotation| rotation.step as usize)
-                {
+                let current = authority.rotation.as_ref().map(|rotation| rotation.step as usize);
+                while shown < current.unwrap_or(authority.steps.len()) {
                     (shown, polls, reported) = (shown + 1, 0, String::new());
                     session.format.note(step_text(&authority, shown));
                 }
@@ -139,9 +135,8 @@ fn step_text(v1::Authority { steps, .. }: &v1::Authority, step: usize) -> String
 
 fn awaited(rotation: &v1::Rotation) -> Option<String> {
     let nodes = rotation.waiting_for_nodes.iter().map(|name| format!("node {name}"));
-    let all = Vec::from_iter(
-        nodes.chain(rotation.waiting_for_operators.iter().map(|name| format!("operator {name}"))),
-    );
+    let operators = rotation.waiting_for_operators.iter().map(|name| format!("operator {name}"));
+    let all = Vec::from_iter(nodes.chain(operators));
     (!all.is_empty()).then(|| all.join(", "))
 }
 

@@ -16,13 +16,11 @@ use crate::output::{fields, with_hints};
 use crate::{files, human};
 use clap::Subcommand;
 use jiff::Timestamp;
+use relupd_core::ensure;
 use relupd_core::ids::Digest;
-use relupd_core::{bail, ensure};
 use relupd_proto::api::v1;
 use serde::Serialize;
-use std::fs::File;
 use std::io::{self, IsTerminal as _, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::thread;
@@ -31,8 +29,8 @@ use std::time::Duration;
 /// Lines of the same paste arrive within this interval.
 const PASTED_WITHIN: Duration = Duration::from_millis(100);
 
-/// The size limit for a backup. The state of a thousand nodes takes 2 MB.
-const MAX_BACKUP: usize = 64 << 20;
+/// The size limit for a backup, which is the daemon's message size limit. The state of a thousand nodes takes 2 MB.
+const MAX_BACKUP_MIB: u64 = 64;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -226,17 +224,14 @@ async fn status(session: &Session, with_state_digest: bool) -> anyhow::Result<()
         has_digest || !with_state_digest,
         "the node returned no digest: it is not in a cluster, or its relupd is older than this relupctl"
     );
-    session
-        .format
-        .print(&present(status.cluster)?, |cluster| cluster_text(cluster, human::now(), session.verbose))
+    let cluster = present(status.cluster)?;
+    session.format.print(&cluster, |cluster| cluster_text(cluster, human::now(), session.verbose))
 }
 
 async fn recover(session: &Session, lost: Vec<String>, yes: bool) -> anyhow::Result<()> {
     let question =
         "Recover without the lost nodes? They must never return, and data only they had is lost. [y/N] ";
-    if !yes && !confirmed(question)? {
-        bail!("cancelled; nothing was changed");
-    }
+    ensure!(yes || confirmed(question)?, "cancelled; nothing was changed");
     let recovered = answer(session.cluster().recover_cluster(v1::RecoverClusterRequest { lost }).await)?;
     session.format.print(&recovered, |recovered| match recovered.removed.as_slice() {
         [] => "this node is now the only voter".to_owned(),
@@ -256,23 +251,19 @@ struct WrittenBackup<'a> {
 
 async fn backup(session: &Session, path: &Path) -> anyhow::Result<()> {
     // Create the file first, so that an unwritable path fails before any secrets are fetched.
-    let file = File::options().write(true).create_new(true).mode(0o600).open(path);
-    let mut file = file.with_context(|| format!("cannot create {}", path.display()))?;
+    let mut file =
+        files::create_private(path).with_context(|| format!("cannot create {}", path.display()))?;
     let written = async {
-        let mut client = session.cluster().max_decoding_message_size(MAX_BACKUP);
+        let mut client = session.cluster().max_decoding_message_size((MAX_BACKUP_MIB << 20) as usize);
         let answered = answer(client.backup_cluster(v1::BackupClusterRequest {}).await)?;
         file.write_all(&answered.backup)?;
         file.sync_all()?;
         anyhow::Ok(answered.backup.len())
     };
     match written.await {
-        Ok(bytes) => {
-            let written = WrittenBackup { file: path, bytes };
-            session.format.print(&written, |written| {
-                let size = human::size(written.bytes as u64);
-                format!("backup written to {} ({size}); keep it secret", written.file.display())
-            })
-        }
+        Ok(bytes) => session.format.print(&WrittenBackup { file: path, bytes }, |_| {
+            format!("backup written to {} ({}); keep it secret", path.display(), human::size(bytes as u64))
+        }),
         Err(error) => {
             // Do not leave a partial backup behind.
             std::fs::remove_file(path).with_context(|| format!("cannot remove {}", path.display()))?;
@@ -280,9 +271,6 @@ async fn backup(session: &Session, path: &Path) -> anyhow::Result<()> {
         }
     }
 }
-
-/// The daemon's message size limit.
-const MAX_BACKUP_MIB: u64 = 64;
 
 async fn restore(session: &Session, path: &Path) -> anyhow::Result<()> {
     let backup = files::read(path, MAX_BACKUP_MIB)?;
@@ -299,9 +287,7 @@ async fn restore(session: &Session, path: &Path) -> anyhow::Result<()> {
 
 async fn raise_format(session: &Session, yes: bool) -> anyhow::Result<()> {
     let question = "Raise the format? You cannot downgrade relupd afterwards. [y/N] ";
-    if !yes && !confirmed(question)? {
-        bail!("cancelled; the format is unchanged");
-    }
+    ensure!(yes || confirmed(question)?, "cancelled; the format is unchanged");
     let raised = answer(session.cluster().raise_format(v1::RaiseFormatRequest {}).await)?;
     session.format.print(&raised, |raised| format!("the cluster now uses format {}", raised.format))
 }

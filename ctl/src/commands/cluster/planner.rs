@@ -5,7 +5,7 @@
 //! remaining voters would not form a quorum.
 
 use crate::human::or_dash;
-use relupd_core::{Message, message};
+use relupd_core::{Message, bail, ensure, message};
 use relupd_proto::quorum::spare_voters;
 
 /// The package to install on every host.
@@ -68,16 +68,8 @@ pub(super) enum UpgradeStep {
 }
 
 pub(super) fn next_step(view: &ClusterView, new: &NewRelupd) -> UpgradeStep {
-    if let Some(reason) = reason_to_refuse(view, new) {
+    if let Err(reason) = check_upgradable(view, new) {
         return UpgradeStep::Refuse { reason };
-    }
-    if let [rollout, ..] = view.rollouts.as_slice() {
-        return UpgradeStep::Refuse {
-            reason: message!(
-                "rollout {rollout} is in progress";
-                hint: "wait for it to finish, or see `relupctl rollout why {rollout}`"
-            ),
-        };
     }
     let Some(next) = next_node(view, new) else { return done(view) };
     if let Some(reason) = reason_to_wait(view) {
@@ -100,40 +92,36 @@ fn runs_other(node: &AskedNode, new: &NewRelupd) -> bool {
     node.daemon.as_ref().is_ok_and(|daemon| daemon.version != new.version)
 }
 
-fn reason_to_refuse(view: &ClusterView, new: &NewRelupd) -> Option<Message> {
-    if new.format < view.format {
-        return Some(message!(
-            "relupd {} is too old: it reads format {}, but the cluster uses format {}",
-            new.version,
-            new.format,
+fn check_upgradable(view: &ClusterView, new: &NewRelupd) -> Result<(), Message> {
+    let NewRelupd { version, architecture, format, key } = new;
+    if *format < view.format {
+        bail!(
+            "relupd {version} is too old: it reads format {format}, but the cluster uses format {}",
             view.format
-        ));
+        );
     }
-    for node in view.nodes.iter().filter(|node| runs_other(node, new)) {
-        let Ok(daemon) = &node.daemon else { continue };
+    for AskedNode { name, daemon, .. } in view.nodes.iter().filter(|node| runs_other(node, new)) {
+        let Ok(daemon) = daemon else { continue };
         if daemon.architecture.is_empty() {
-            return Some(message!(
-                "relupd {} on {} was not installed from a package", daemon.version, node.name;
-                hint: "upgrade it manually"
-            ));
+            bail!("relupd {} on {name} was not installed from a package", daemon.version; hint: "upgrade it manually");
         }
-        if daemon.architecture != new.architecture {
-            return Some(message!(
-                "the package is for {}, but {} is {}",
-                new.architecture,
-                node.name,
-                daemon.architecture
-            ));
+        if daemon.architecture != *architecture {
+            bail!("the package is for {architecture}, but {name} is {}", daemon.architecture);
         }
-        if !daemon.trusted.contains(&new.key) {
-            return Some(message!(
-                "{} does not trust the signing key", node.name;
-                hint: "export it with `relupctl upgrade key`, then run `relupctl upgrade trust KEY.pem` on \
-                 that host as root"
-            ));
-        }
+        ensure!(
+            daemon.trusted.contains(key),
+            "{name} does not trust the signing key";
+            hint: "export it with `relupctl upgrade key`, then run `relupctl upgrade trust KEY.pem` on \
+             that host as root"
+        );
     }
-    None
+    if let [rollout, ..] = view.rollouts.as_slice() {
+        bail!(
+            "rollout {rollout} is in progress";
+            hint: "wait for it to finish, or see `relupctl rollout why {rollout}`"
+        );
+    }
+    Ok(())
 }
 
 /// Temporary conditions: an election, a daemon that is catching up, or a running installer.
@@ -199,6 +187,7 @@ pub(super) fn all_steps(mut view: ClusterView, new: &NewRelupd) -> Vec<UpgradeSt
     let mut steps = Vec::new();
     loop {
         let step = next_step(&view, new);
+        steps.push(step.clone());
         match &step {
             UpgradeStep::Upgrade { node, .. } => {
                 let upgraded = view.nodes.iter_mut().find(|other| other.name == *node);
@@ -211,12 +200,8 @@ pub(super) fn all_steps(mut view: ClusterView, new: &NewRelupd) -> Vec<UpgradeSt
                     node.leads = node.name == *to;
                 }
             }
-            UpgradeStep::Wait { .. } | UpgradeStep::Refuse { .. } | UpgradeStep::Done { .. } => {
-                steps.push(step);
-                return steps;
-            }
+            UpgradeStep::Wait { .. } | UpgradeStep::Refuse { .. } | UpgradeStep::Done { .. } => return steps,
         }
-        steps.push(step);
     }
 }
 

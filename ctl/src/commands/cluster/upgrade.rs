@@ -9,19 +9,14 @@ use crate::exit::Exit;
 use crate::human;
 use clap::Args;
 use relupd_core::{Message, bail, ensure};
-use relupd_proto::api::v1;
+use relupd_proto::api::v1::{self, HostUpgradePhase as Phase};
 use relupd_release::Digest;
 use relupd_release::package::{self, PackageInfo, Statement};
 use serde::Serialize;
 use std::path::PathBuf;
 use std::time::Duration;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 
 const CHUNK: usize = 256 << 10;
-
-/// The number of messages buffered during an upload.
-const AHEAD: usize = 8;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -77,8 +72,7 @@ pub(super) async fn run(args: UpgradeArgs, mut session: Session) -> anyhow::Resu
         };
     }
     let timeout = session.timeout.unwrap_or(DEFAULT_TIMEOUT);
-    let mut upgrade = ClusterUpgrade { package, timeout, uploaded: false, limit: args.limit };
-    upgrade.run(&mut session).await
+    ClusterUpgrade { package, timeout, limit: args.limit }.run(&mut session).await
 }
 
 /// A package is uploaded like a release file, so the same limit applies.
@@ -112,13 +106,11 @@ impl SignedPackage {
 struct ClusterUpgrade {
     package: SignedPackage,
     timeout: Duration,
-    /// Whether the connected node has the package.
-    uploaded: bool,
     limit: Option<usize>,
 }
 
 impl ClusterUpgrade {
-    async fn run(&mut self, session: &mut Session) -> anyhow::Result<Exit> {
+    async fn run(&self, session: &mut Session) -> anyhow::Result<Exit> {
         let mut upgraded = 0;
         let mut wait = Wait::default();
         loop {
@@ -144,6 +136,9 @@ impl ClusterUpgrade {
                 }
                 UpgradeStep::Upgrade { node, .. } => {
                     report(session, &step)?;
+                    if upgraded == 0 {
+                        self.upload(session).await?;
+                    }
                     if let Some(exit) = self.upgrade(session, node).await? {
                         return Ok(exit);
                     }
@@ -169,11 +164,7 @@ impl ClusterUpgrade {
     }
 
     /// Upgrades one host. Returns an exit code if the whole upgrade must stop.
-    async fn upgrade(&mut self, session: &mut Session, node: &str) -> anyhow::Result<Option<Exit>> {
-        if !self.uploaded {
-            self.upload(session).await?;
-            self.uploaded = true;
-        }
+    async fn upgrade(&self, session: &mut Session, node: &str) -> anyhow::Result<Option<Exit>> {
         let started = human::now();
         // Unique, because no two orders for the same package and node are issued in the same millisecond.
         let order = format!("{}-{node}-{}", self.package.digest.short(), started.as_millisecond());
@@ -183,21 +174,21 @@ impl ClusterUpgrade {
             statement: self.package.statement.clone(),
             signature: self.package.signature.clone(),
         };
-        if let Err(error) = answer(session.upgrades().upgrade_node(request).await) {
-            // If the connected daemon is the one being upgraded, its response may be lost although the order arrived.
-            if !error.is_lost() {
-                return Err(error.into());
-            }
+        // If the connected daemon is the one being upgraded, its response may be lost although the order arrived.
+        if let Err(error) = answer(session.upgrades().upgrade_node(request).await)
+            && !error.is_lost()
+        {
+            return Err(error.into());
         }
         let ended = self.wait_for(session, node, &order).await?;
         let took = human::span(Duration::from_secs((human::now() - started).get_seconds().unsigned_abs()));
         match ended.phase() {
-            v1::HostUpgradePhase::Installed => {
+            Phase::Installed => {
                 let text = format!("{node}: upgraded {} -> {} in {took}, healthy", ended.from, ended.to);
                 emit(session, "upgraded", node, text)?;
                 Ok(None)
             }
-            v1::HostUpgradePhase::Reverted => {
+            Phase::Reverted => {
                 let text = format!(
                     "{node}: rolled back to {} automatically: {}; no further nodes will be upgraded",
                     ended.from, ended.reason
@@ -205,17 +196,13 @@ impl ClusterUpgrade {
                 emit(session, "reverted", node, text)?;
                 Ok(Some(Exit::Halted))
             }
-            v1::HostUpgradePhase::Refused => Err(Message::from_line(&ended.reason))
+            Phase::Refused => Err(Message::from_line(&ended.reason))
                 .context(format!("{node} refused the package and is unchanged")),
-            v1::HostUpgradePhase::Failed => {
-                let text = format!("{node} needs an operator: {}", ended.reason);
-                emit(session, "failed", node, text)?;
+            Phase::Failed => {
+                emit(session, "failed", node, format!("{node} needs an operator: {}", ended.reason))?;
                 Ok(Some(Exit::NeedsOperator))
             }
-            v1::HostUpgradePhase::Unspecified
-            | v1::HostUpgradePhase::Installing
-            | v1::HostUpgradePhase::Checking
-            | v1::HostUpgradePhase::Reverting => {
+            Phase::Unspecified | Phase::Installing | Phase::Checking | Phase::Reverting => {
                 bail!("the upgrade of {node} has not finished: it is {}", human::label(ended.phase()))
             }
         }
@@ -256,37 +243,24 @@ impl ClusterUpgrade {
 
     /// Uploads the package to the connected node, from which the others fetch it.
     async fn upload(&self, session: &Session) -> anyhow::Result<()> {
-        let (parts, receiver) = mpsc::channel(AHEAD);
-        let digest = self.package.digest.to_string();
-        let count = self.package.content.chunks(CHUNK).count();
-        let sending = async {
-            for (index, chunk) in self.package.content.chunks(CHUNK).enumerate() {
-                let last = index + 1 == count;
-                let part = v1::UploadFilesRequest { digest: digest.clone(), chunk: chunk.to_vec(), last };
-                if parts.send(part).await.is_err() {
-                    break;
-                }
-            }
-            drop(parts);
-        };
-        let mut client = session.releases();
-        let (uploaded, ()) = tokio::join!(client.upload_files(ReceiverStream::new(receiver)), sending);
-        answer(uploaded)?;
-        let size = human::size(self.package.content.len() as u64);
+        let SignedPackage { content, digest, .. } = &self.package;
+        let count = content.chunks(CHUNK).count();
+        let parts =
+            Vec::from_iter(content.chunks(CHUNK).enumerate().map(|(index, chunk)| v1::UploadFilesRequest {
+                digest: digest.to_string(),
+                chunk: chunk.to_vec(),
+                last: index + 1 == count,
+            }));
+        answer(session.releases().upload_files(tokio_stream::iter(parts)).await)?;
+        let size = human::size(content.len() as u64);
         emit(session, "uploaded", "", format!("uploaded relupd {} ({size})", self.package.new.version))
     }
 }
 
-const fn is_end(phase: v1::HostUpgradePhase) -> bool {
+const fn is_end(phase: Phase) -> bool {
     match phase {
-        v1::HostUpgradePhase::Unspecified
-        | v1::HostUpgradePhase::Installing
-        | v1::HostUpgradePhase::Checking
-        | v1::HostUpgradePhase::Reverting => false,
-        v1::HostUpgradePhase::Installed
-        | v1::HostUpgradePhase::Reverted
-        | v1::HostUpgradePhase::Refused
-        | v1::HostUpgradePhase::Failed => true,
+        Phase::Unspecified | Phase::Installing | Phase::Checking | Phase::Reverting => false,
+        Phase::Installed | Phase::Reverted | Phase::Refused | Phase::Failed => true,
     }
 }
 
@@ -319,10 +293,7 @@ async fn poll(session: &Session) -> anyhow::Result<ClusterView> {
 }
 
 fn node(found: v1::NodeUpgrade) -> AskedNode {
-    let votes = match found.raft_role() {
-        v1::RaftRole::Voter => true,
-        v1::RaftRole::Learner | v1::RaftRole::Unspecified => false,
-    };
+    let votes = found.raft_role() == v1::RaftRole::Voter;
     let busy = found.upgrade.as_ref().is_some_and(|upgrade| !is_end(upgrade.phase()));
     let daemon = if found.unreachable.is_empty() {
         Ok(InstalledRelupd {

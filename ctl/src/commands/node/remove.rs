@@ -2,7 +2,7 @@
 
 use crate::commands::confirm::{confirm_quorum_loss, confirmed};
 use crate::connection::{Session, answer};
-use relupd_core::bail;
+use relupd_core::ensure;
 use relupd_proto::api::v1;
 
 #[derive(Debug, clap::Args)]
@@ -21,9 +21,8 @@ pub(crate) async fn remove(
     RemoveArgs { node, yes, force }: RemoveArgs,
     session: &Session,
 ) -> anyhow::Result<()> {
-    if !yes && !confirmed(&format!("Permanently remove node {node}? This cannot be undone. [y/N] "))? {
-        bail!("cancelled; nothing was removed");
-    }
+    let question = format!("Permanently remove node {node}? This cannot be undone. [y/N] ");
+    ensure!(yes || confirmed(&question)?, "cancelled; nothing was removed");
     let removed = confirm_quorum_loss(!yes, &format!("Remove {node}"), async |agreed| {
         let request = v1::RemoveNodeRequest { node: node.clone(), force: force || agreed };
         answer(session.cluster().remove_node(request).await)
