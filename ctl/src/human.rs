@@ -26,6 +26,17 @@ pub(crate) fn or_dash(text: &str) -> String {
     if text.is_empty() { NOTHING.to_owned() } else { text.to_owned() }
 }
 
+/// An optional part of a sentence: empty if `text` is.
+pub(crate) fn prefixed(prefix: &str, text: &str) -> String {
+    if text.is_empty() { String::new() } else { format!("{prefix}{text}") }
+}
+
+/// A title, then each item on a line of its own; `None` if there is no item.
+pub(crate) fn list(title: &str, items: impl Iterator<Item = String>) -> Option<String> {
+    let lines: String = items.map(|item| format!("\n- {item}")).collect();
+    (!lines.is_empty()).then(|| format!("{title}:{lines}"))
+}
+
 /// `2 h ago`, or `in 30 days` for a time in the future.
 pub(crate) fn ago(at: Option<&WireTime>, now: Timestamp) -> String {
     let Some(seconds) = at.map(|at| now.as_second() - at.seconds) else { return NOTHING.to_owned() };

@@ -64,17 +64,14 @@ pub(super) fn reason_text(reason: &v1::RestartReason) -> String {
         ("held by", reason.holders.join(", ")),
         ("to make it hot", reason.remedy.clone()),
     ];
-    let lines = details
-        .iter()
-        .filter(|(_, text)| !text.is_empty())
-        .map(|(label, text)| format!("\n  {label}: {}", one_line(text)));
-    one_line(&reason.description) + &lines.collect::<String>()
+    let given = details.iter().filter(|(_, text)| !text.is_empty());
+    let lines: String = given.map(|(label, text)| format!("\n  {label}: {}", one_line(text))).collect();
+    one_line(&reason.description) + &lines
 }
 
 /// Lists every reason for a restart; `None` if there is none.
 pub(super) fn reasons_text(reasons: &[v1::RestartReason]) -> Option<String> {
-    let lines = reasons.iter().map(|reason| format!("\n- {}", reason_text(reason)));
-    (!reasons.is_empty()).then(|| format!("reasons for a restart:{}", lines.collect::<String>()))
+    human::list("reasons for a restart", reasons.iter().map(reason_text))
 }
 
 /// Messages in insertion order, each with the nodes it applies to.

@@ -206,9 +206,7 @@ fn operators_table(operators: &[v1::Operator], now: Timestamp, verbose: bool) ->
         return "no operators yet; add one with `relupctl operator add NAME --role ROLE`".to_owned();
     }
     let mut header = vec!["operator", "role", "added", "expires"];
-    if verbose {
-        header.push("serial");
-    }
+    header.extend(verbose.then_some("serial"));
     let mut table = table(&header);
     for operator in operators {
         let mut row = vec![
@@ -217,9 +215,7 @@ fn operators_table(operators: &[v1::Operator], now: Timestamp, verbose: bool) ->
             human::ago(operator.added_at.as_ref(), now),
             human::ago(operator.expires_at.as_ref(), now),
         ];
-        if verbose {
-            row.push(operator.serial.clone());
-        }
+        row.extend(verbose.then(|| operator.serial.clone()));
         table.add_row(row);
     }
     table.text()

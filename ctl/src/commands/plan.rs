@@ -83,12 +83,9 @@ async fn complete(session: &Session, plan: &mut v1::Plan) -> anyhow::Result<()> 
     let mut reported = Vec::new();
     loop {
         let is_fetching = |step: &&v1::PlanStep| step.preflight.as_ref().is_some_and(|found| found.coming);
-        let (ids, names): (Vec<_>, Vec<_>) = plan
-            .steps
-            .iter()
-            .filter(is_fetching)
-            .map(|step| (step.node_id.clone(), step.node_name.clone()))
-            .unzip();
+        let fetching = plan.steps.iter().filter(is_fetching);
+        let (ids, names): (Vec<_>, Vec<_>) =
+            fetching.map(|step| (step.node_id.clone(), step.node_name.clone())).unzip();
         if ids.is_empty() {
             return Ok(());
         }
@@ -170,15 +167,10 @@ pub(super) fn details(plan: &v1::Plan, verbose: bool) -> Vec<String> {
         .collect();
     let checked =
         plan.steps.iter().zip(&listed).map(|(step, checks)| (step.node_name.as_str(), checks.as_slice()));
-    if let Some(text) = checks_text(checked, verbose) {
-        parts.push(format!("checks:\n{text}"));
-    }
+    parts.extend(checks_text(checked, verbose).map(|text| format!("checks:\n{text}")));
     let silent: Vec<&v1::PlanStep> =
         plan.steps.iter().filter(|step| current_checks(step).is_empty()).collect();
-    let unchecked: Vec<String> = silent.iter().filter_map(|step| no_answer(step)).collect();
-    if !unchecked.is_empty() {
-        parts.push(format!("not checked:\n{}", unchecked.join("\n")));
-    }
+    parts.extend(human::list("not checked", silent.iter().filter_map(|step| no_answer(step))));
     let before = silent.iter().map(|step| (step.node_name.as_str(), step.checks.as_slice()));
     if let Some(text) = checks_text(before, verbose) {
         parts.push(format!("their results from the last rollout of this version:\n{text}"));
@@ -207,15 +199,12 @@ pub(super) fn ending(app: &str, leaving: &[String]) -> String {
 
 /// `0.2.0 with settings s12`, followed by the reason if it cannot be a rollback target.
 pub(super) fn revision_text(past: &v1::PastPair) -> String {
-    let reason = if past.unusable.is_empty() { String::new() } else { format!(": {}", past.unusable) };
-    format!("{} with settings {}{reason}", past.version, past.settings)
+    format!("{} with settings {}{}", past.version, past.settings, human::prefixed(": ", &past.unusable))
 }
 
 /// The revisions that a rollback skips, one per line.
 pub(super) fn passed_over(plan: &v1::Plan) -> Option<String> {
-    let passed: Vec<String> =
-        plan.passed_over.iter().map(|past| format!("- {}", revision_text(past))).collect();
-    (!passed.is_empty()).then(|| format!("skipped revisions:\n{}", passed.join("\n")))
+    human::list("skipped revisions", plan.passed_over.iter().map(revision_text))
 }
 
 /// What a plan or a rollout is for, e.g. `shop to 0.2.0`.
@@ -414,5 +403,5 @@ fn no_answer(step: &v1::PlanStep) -> Option<String> {
         "" => "its driver has no preflight checks",
         reason => reason,
     };
-    Some(format!("- {}: {reason}", step.node_name))
+    Some(format!("{}: {reason}", step.node_name))
 }

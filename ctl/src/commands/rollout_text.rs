@@ -43,12 +43,7 @@ pub(super) fn phase_text(rollout: &v1::RolloutSummary) -> String {
         v1::Phase::NeedsOperator => "needs an operator".to_owned(),
         phase => format!("is {}", human::label(phase)),
     };
-    let paused = if rollout.paused_by.is_empty() {
-        String::new()
-    } else {
-        format!(", paused by {}", rollout.paused_by)
-    };
-    format!("rollout {} {phase}{paused}", rollout.id)
+    format!("rollout {} {phase}{}", rollout.id, human::prefixed(", paused by ", &rollout.paused_by))
 }
 
 /// `rollout r2 is rolling: shop to 0.2.0, 1 of 3 nodes done after 12s`
@@ -110,9 +105,7 @@ pub(super) fn rollout_text(rollout: &v1::Rollout, now: Timestamp, verbose: bool)
     if let Some(text) = checks_text(checks, verbose).filter(|_| !only_remedies) {
         parts.push(format!("checks:\n{text}"));
     }
-    if !rollout.remedies.is_empty() {
-        parts.push(remedies_text(&rollout.remedies));
-    }
+    parts.extend(remedies_text(&rollout.remedies));
     parts.join("\n\n")
 }
 
@@ -132,8 +125,7 @@ fn task_text(task: &v1::TaskRun, verbose: bool) -> String {
 /// `task migrate on web-1: failed: it ended with exit status: 1`
 pub(super) fn task_state(task: &v1::TaskRun) -> String {
     let state = human::label(task.state());
-    let reason =
-        if task.reason.is_empty() { String::new() } else { format!(": {}", with_hints(&task.reason)) };
+    let reason = human::prefixed(": ", &with_hints(&task.reason));
     format!("task {} on {}: {state}{reason}", task.name, task.node_name)
 }
 
@@ -186,10 +178,7 @@ fn progress_text(nodes: &[v1::NodeProgress]) -> String {
             details.add(detail.to_owned(), &node.node_name);
         }
     }
-    match details.text() {
-        Some(details) => format!("{}\n\n{details}", table.text()),
-        None => table.text(),
-    }
+    table.text() + &human::prefixed("\n\n", &details.text().unwrap_or_default())
 }
 
 fn warnings_text(nodes: &[v1::NodeProgress]) -> Option<String> {
@@ -224,13 +213,12 @@ fn cost_table(nodes: &[v1::NodeProgress]) -> Option<String> {
     Some(table.text())
 }
 
-fn remedies_text(remedies: &[v1::Remedy]) -> String {
+fn remedies_text(remedies: &[v1::Remedy]) -> Option<String> {
     let line = |remedy: &v1::Remedy| {
         let at = if remedy.node_name.is_empty() { String::new() } else { format!("{}: ", remedy.node_name) };
-        format!("- {at}{}\n  hint: {}", with_hints(&remedy.reason), with_hints(&remedy.remedy))
+        format!("{at}{}\n  hint: {}", with_hints(&remedy.reason), with_hints(&remedy.remedy))
     };
-    let lines: Vec<String> = remedies.iter().map(line).collect();
-    format!("problems:\n{}", lines.join("\n"))
+    human::list("problems", remedies.iter().map(line))
 }
 
 pub(crate) fn why_text(explained: &v1::ExplainRolloutResponse, now: Timestamp) -> String {
@@ -238,25 +226,15 @@ pub(crate) fn why_text(explained: &v1::ExplainRolloutResponse, now: Timestamp) -
     let summary = rollout.and_then(|rollout| rollout.summary.as_ref());
     let mut lines: Vec<String> = summary.iter().map(|summary| headline(summary, now)).collect();
     lines.extend(summary.and_then(reason).map(|(name, reason)| format!("{name}: {reason}")));
-    if explained.waiting_for.is_empty() {
-        lines.push(match summary.filter(|summary| Exit::of_phase(summary.phase()).is_some()) {
-            Some(summary) => {
-                format!("the rollout has finished; see `relupctl rollout show {}`", summary.id)
-            }
-            None => "not waiting for anything".to_owned(),
-        });
-    } else {
-        lines.push("waiting for:".to_owned());
-        lines.extend(
-            explained.waiting_for.iter().map(|condition| format!("- {}", with_hints(&condition.text))),
-        );
-    }
+    let waits = explained.waiting_for.iter().map(|condition| with_hints(&condition.text));
+    let finished = summary.filter(|summary| Exit::of_phase(summary.phase()).is_some());
+    lines.push(human::list("waiting for", waits).unwrap_or_else(|| match finished {
+        Some(summary) => format!("the rollout has finished; see `relupctl rollout show {}`", summary.id),
+        None => "not waiting for anything".to_owned(),
+    }));
     lines.extend(
         explained.troubles.iter().map(|e| format!("last error on {}: {}", e.node_name, with_hints(&e.text))),
     );
-    let remedies = rollout.map(|rollout| rollout.remedies.as_slice()).unwrap_or_default();
-    if !remedies.is_empty() {
-        lines.push(remedies_text(remedies));
-    }
+    lines.extend(rollout.and_then(|rollout| remedies_text(&rollout.remedies)));
     lines.join("\n")
 }

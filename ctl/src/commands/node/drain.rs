@@ -40,11 +40,8 @@ pub(super) async fn drain(args: DrainArgs, session: &Session) -> anyhow::Result<
     let node = wait_until_drained(present(drained.node)?, session).await?;
     session.format.print(&node, drained_text)?;
     session.format.note(format!("return it to service with `relupctl node undrain {}`", node.name));
-    Ok(if node.drain.is_some_and(|drain| !drain.failed_hooks.is_empty()) {
-        Exit::Incomplete
-    } else {
-        Exit::Done
-    })
+    let has_failed = node.drain.is_some_and(|drain| !drain.failed_hooks.is_empty());
+    Ok(if has_failed { Exit::Incomplete } else { Exit::Done })
 }
 
 /// Waits until other nodes have taken over the node's raft role and its apps have stopped.
@@ -78,11 +75,8 @@ fn drained_text(node: &v1::Node) -> String {
             format!("{} is drained but unreachable{apps}", node.name)
         }
         Some(drain) if !drain.failed_hooks.is_empty() => {
-            format!(
-                "{} is drained and its apps have stopped, but a hook failed:\n{}",
-                node.name,
-                drain.failed_hooks.join("\n")
-            )
+            let failures = drain.failed_hooks.join("\n");
+            format!("{} is drained and its apps have stopped, but a hook failed:\n{failures}", node.name)
         }
         Some(drain) if drain.keeps_apps => {
             format!("{} is drained, with its apps still running; safe to shut down", node.name)

@@ -78,10 +78,8 @@ pub(crate) async fn run(command: Command, session: &Session) -> anyhow::Result<E
             session.format.print(&list.nodes, |nodes| nodes_table(nodes, human::now(), session.verbose))?;
         }
         Command::Show { node } => {
-            let found = answer(session.nodes().get_node(v1::GetNodeRequest { node }).await)?;
-            session
-                .format
-                .print(&present(found.node)?, |node| node_text(node, human::now(), session.verbose))?;
+            let found = present(answer(session.nodes().get_node(v1::GetNodeRequest { node }).await)?.node)?;
+            session.format.print(&found, |node| node_text(node, human::now(), session.verbose))?;
         }
         Command::Rename { node, name } => {
             let request = v1::RenameNodeRequest { node: node.clone(), name };
@@ -103,9 +101,7 @@ pub(crate) async fn run(command: Command, session: &Session) -> anyhow::Result<E
 
 pub(super) fn nodes_table(nodes: &[v1::Node], now: Timestamp, verbose: bool) -> String {
     let mut header = vec!["node", "address", "raft", "state", "relupd", "labels"];
-    if verbose {
-        header.push("id");
-    }
+    header.extend(verbose.then_some("id"));
     let mut table = table(&header);
     for node in nodes {
         let mut row = vec![
@@ -116,9 +112,7 @@ pub(super) fn nodes_table(nodes: &[v1::Node], now: Timestamp, verbose: bool) -> 
             human::or_dash(&node.daemon_version),
             labels(node),
         ];
-        if verbose {
-            row.push(node.id.clone());
-        }
+        row.extend(verbose.then(|| node.id.clone()));
         table.add_row(row);
     }
     table.text()
@@ -192,27 +186,21 @@ pub(super) fn instances_text(
         ]);
     }
     let mut parts = vec![table.text()];
-    let details = instances.iter().filter(|instance| !instance.condition_detail.is_empty());
-    let details: Vec<String> = details
-        .map(|instance| {
-            format!("{}: {}: {}", name_of(instance), instance.condition, instance.condition_detail)
-        })
-        .collect();
-    let errors = instances.iter().filter(|instance| !instance.trouble.is_empty());
-    let errors = errors.map(|instance| format!("{}: {}", name_of(instance), instance.trouble));
-    let overlapping = instances.iter().filter(|instance| !instance.beside.is_empty());
-    let overlapping = overlapping.map(|instance| format!("{}: {}", name_of(instance), instance.beside));
-    let details: Vec<String> = details.into_iter().chain(overlapping).chain(errors).collect();
+    let mut details = Vec::new();
+    for instance in instances.iter().filter(|instance| !instance.condition_detail.is_empty()) {
+        details.push(format!("{}: {}: {}", name_of(instance), instance.condition, instance.condition_detail));
+    }
+    let named = |instance: &v1::Instance, text: &str| {
+        (!text.is_empty()).then(|| format!("{}: {text}", name_of(instance)))
+    };
+    details.extend(instances.iter().filter_map(|instance| named(instance, &instance.beside)));
+    details.extend(instances.iter().filter_map(|instance| named(instance, &instance.trouble)));
     if !details.is_empty() {
         parts.push(with_hints(&details.join("\n")));
     }
     if verbose {
-        let orders = instances.iter().filter(|instance| !instance.assignment.is_empty());
-        let orders: Vec<String> =
-            orders.map(|instance| format!("- {}: {}", name_of(instance), instance.assignment)).collect();
-        if !orders.is_empty() {
-            parts.push(format!("latest assignments:\n{}", orders.join("\n")));
-        }
+        let assignments = instances.iter().filter_map(|instance| named(instance, &instance.assignment));
+        parts.extend(human::list("latest assignments", assignments));
     }
     parts.join("\n\n")
 }

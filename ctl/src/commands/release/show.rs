@@ -108,9 +108,7 @@ fn binaries(binaries: &[v1::Binary]) -> String {
     for binary in binaries {
         let mut row = vec![binary.path.clone(), human::label(binary.kind())];
         row.extend(
-            HARDENING
-                .iter()
-                .map(|(key, _)| human::or_dash(binary.hardening.get(*key).map_or("", String::as_str))),
+            HARDENING.map(|(key, _)| human::or_dash(binary.hardening.get(key).map_or("", String::as_str))),
         );
         table.add_row(row);
     }

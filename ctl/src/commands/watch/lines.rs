@@ -73,13 +73,11 @@ impl Tasks {
 impl Lines {
     pub(crate) fn print(&mut self, change: &v1::WatchRolloutResponse, now: Timestamp) -> anyhow::Result<()> {
         let time = now.strftime("%TZ");
+        let summary = change.rollout.as_ref().and_then(|rollout| rollout.summary.as_ref());
         self.changes(change).iter().try_for_each(|line| {
             let line = output::with_hints(&output::one_line(line));
-            let summary = change.rollout.as_ref().and_then(|rollout| rollout.summary.as_ref());
-            output::line(&format!(
-                "{time}  {}",
-                summary.map_or_else(|| line.clone(), |summary| with_crash(summary, &line))
-            ))
+            let line = summary.map_or_else(|| line.clone(), |summary| with_crash(summary, &line));
+            output::line(&format!("{time}  {line}"))
         })
     }
 
@@ -113,12 +111,10 @@ impl Lines {
 
 /// `reverted: by relup down`
 pub(crate) fn step_text(node: &v1::NodeProgress) -> String {
-    let step = human::label(node.step());
-    if node.detail.is_empty() { step } else { format!("{step}: {}", node.detail) }
+    human::label(node.step()) + &human::prefixed(": ", &node.detail)
 }
 
 /// `rollout r3 is halted: web-2: health check ready failed: ...`
 pub(crate) fn phase_line(summary: &v1::RolloutSummary) -> String {
-    let reason = if summary.reason.is_empty() { String::new() } else { format!(": {}", summary.reason) };
-    format!("{}{reason}", phase_text(summary))
+    phase_text(summary) + &human::prefixed(": ", &summary.reason)
 }

@@ -10,6 +10,9 @@ use std::time::Duration;
 
 const REDRAW: Duration = Duration::from_millis(120);
 
+/// The template for a node that is at work, which is the only one that is animated.
+const BUSY: &str = "  {spinner:.cyan} {msg} {elapsed:.dim}";
+
 pub(super) struct Live {
     lines: MultiProgress,
     head: ProgressBar,
@@ -75,7 +78,7 @@ impl Live {
         line.bar.set_style(style(template(node.step())));
         line.bar.reset_elapsed();
         line.bar.set_message(format!("{:<width$}  {text}", node.node_name));
-        if is_busy(node.step()) {
+        if template(node.step()) == BUSY {
             line.bar.enable_steady_tick(REDRAW);
         } else {
             line.bar.disable_steady_tick();
@@ -98,29 +101,6 @@ fn style(template: &str) -> ProgressStyle {
     ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_spinner())
 }
 
-const fn is_busy(step: v1::NodeStep) -> bool {
-    match step {
-        v1::NodeStep::Preparing
-        | v1::NodeStep::Assigned
-        | v1::NodeStep::Installing
-        | v1::NodeStep::Baking
-        | v1::NodeStep::Draining
-        | v1::NodeStep::Committing
-        | v1::NodeStep::Reverting => true,
-        v1::NodeStep::Unspecified
-        | v1::NodeStep::Planned
-        | v1::NodeStep::Prepared
-        | v1::NodeStep::PrepareFailed
-        | v1::NodeStep::Skipped
-        | v1::NodeStep::Healthy
-        | v1::NodeStep::Failed
-        | v1::NodeStep::ReadyToCommit
-        | v1::NodeStep::Committed
-        | v1::NodeStep::Reverted
-        | v1::NodeStep::RevertFailed => false,
-    }
-}
-
 const fn template(step: v1::NodeStep) -> &'static str {
     match step {
         v1::NodeStep::Preparing
@@ -129,7 +109,7 @@ const fn template(step: v1::NodeStep) -> &'static str {
         | v1::NodeStep::Baking
         | v1::NodeStep::Draining
         | v1::NodeStep::Committing
-        | v1::NodeStep::Reverting => "  {spinner:.cyan} {msg} {elapsed:.dim}",
+        | v1::NodeStep::Reverting => BUSY,
         v1::NodeStep::PrepareFailed | v1::NodeStep::Failed | v1::NodeStep::RevertFailed => "  ✗ {msg:.red}",
         v1::NodeStep::Healthy | v1::NodeStep::ReadyToCommit | v1::NodeStep::Committed => "  ✓ {msg:.green}",
         v1::NodeStep::Reverted => "  ↩ {msg:.yellow}",

@@ -22,43 +22,21 @@ const RETRY_EVERY: Duration = Duration::from_millis(500);
 /// The limit on consecutive attempts. They take a minute, which is longer than a daemon restart.
 const RETRIES: u32 = 120;
 
-enum Ended {
-    Phase(Exit),
-    Interrupted,
-    TimedOut(Duration),
-}
-
 /// `rollout` is a rollout ID, an app name, or empty for the rollout in progress.
 pub(super) async fn run(mut session: Session, rollout: String) -> anyhow::Result<Exit> {
-    let limit = session.timeout;
-    let format = session.format;
+    let (format, limit) = (session.format, session.timeout.unwrap_or(Duration::MAX));
     let mut watch = Watch { view: View::new(format), rollout };
-    let ended = tokio::select! {
-        ended = watch.until_terminal(&mut session) => Ended::Phase(ended?),
-        interrupted = tokio::signal::ctrl_c() => interrupted.map(|()| Ended::Interrupted)?,
-        limit = time_is_up(limit) => Ended::TimedOut(limit),
+    let why = tokio::select! {
+        ended = watch.until_terminal(&mut session) => return ended,
+        interrupted = tokio::signal::ctrl_c() => interrupted.map(|()| "stopped watching".to_owned())?,
+        () = tokio::time::sleep(limit) => format!("stopped watching after {}", human::span(limit)),
     };
     watch.view.clear();
-    let why = match ended {
-        Ended::Phase(exit) => return Ok(exit),
-        Ended::Interrupted => "stopped watching".to_owned(),
-        Ended::TimedOut(limit) => format!("stopped watching after {}", human::span(limit)),
-    };
     let id = watch.rollout;
     format.note(message!(
         "{why}; the rollout continues"; hint: "run `relupctl rollout watch {id}` or `relupctl rollout abort {id}`"
     ));
     Ok(Exit::InProgress)
-}
-
-async fn time_is_up(limit: Option<Duration>) -> Duration {
-    match limit {
-        None => std::future::pending().await,
-        Some(limit) => {
-            tokio::time::sleep(limit).await;
-            limit
-        }
-    }
 }
 
 struct Watch {
@@ -139,13 +117,11 @@ impl View {
 
     fn show(&mut self, change: &v1::WatchRolloutResponse) -> anyhow::Result<()> {
         match self {
-            Self::Live(live) => {
-                live.show(change);
-                Ok(())
-            }
-            Self::Lines(lines) => lines.print(change, human::now()),
-            Self::Json => OutputFormat::Json.print_next(change, |_| String::new()),
+            Self::Live(live) => live.show(change),
+            Self::Lines(lines) => lines.print(change, human::now())?,
+            Self::Json => OutputFormat::Json.print_next(change, |_| String::new())?,
         }
+        Ok(())
     }
 
     fn note(&self, text: &str) {
@@ -157,9 +133,8 @@ impl View {
 
     /// Removes the lines that would be redrawn.
     fn clear(&self) {
-        match self {
-            Self::Live(live) => live.clear(),
-            Self::Lines(_) | Self::Json => {}
+        if let Self::Live(live) = self {
+            live.clear();
         }
     }
 
