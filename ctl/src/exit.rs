@@ -6,7 +6,6 @@ use relupd_proto::api::v1::Phase;
 use serde::Serialize;
 use std::error::Error as _;
 use std::iter::successors;
-use std::process::ExitCode;
 use tonic::Status;
 
 /// The exit code of a command that returned no error. Errors exit with 1 (`main`), usage errors with 2 (clap).
@@ -43,7 +42,7 @@ impl Exit {
         }
     }
 
-    const fn code(self) -> u8 {
+    pub(crate) const fn code(self) -> u8 {
         match self {
             Self::Done => 0,
             Self::Refused | Self::Incomplete => 1,
@@ -51,12 +50,6 @@ impl Exit {
             Self::NeedsOperator => 4,
             Self::InProgress => 5,
         }
-    }
-}
-
-impl From<Exit> for ExitCode {
-    fn from(exit: Exit) -> Self {
-        Self::from(exit.code())
     }
 }
 

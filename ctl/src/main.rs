@@ -19,14 +19,16 @@ mod suggestions;
 
 use cli::Cli;
 use output::OutputFormat;
+use std::io::ErrorKind;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
     let cli = Cli::from_command_line();
     let format = cli.global.output;
     match run(cli) {
-        Ok(exit) => exit.into(),
-        Err(error) if output::is_broken_pipe(&error) => ExitCode::SUCCESS,
+        Ok(exit) => exit.code().into(),
+        // The reader closed stdout, so there is no point in reporting an error.
+        Err(error) if files::is_kind(&error, ErrorKind::BrokenPipe) => ExitCode::SUCCESS,
         Err(error) => {
             match format {
                 OutputFormat::Table => format.note(exit::message(&error).context("error")),

@@ -6,7 +6,7 @@ use relupd_core::Message;
 use relupd_core::words::is_display_control;
 use relupd_proto::api::v1;
 use serde::Serialize;
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, Write};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum OutputFormat {
@@ -39,11 +39,9 @@ impl OutputFormat {
     }
 
     pub(crate) fn note_unanswered(self, nodes: &[v1::Unanswered]) {
-        nodes.iter().for_each(|node| {
-            self.note(
-                Message::from_line(&node.reason).context(format!("no response from {}", node.node_name)),
-            )
-        });
+        for v1::Unanswered { node_name, reason, .. } in nodes {
+            self.note(Message::from_line(reason).context(format!("no response from {node_name}")));
+        }
     }
 
     /// Prints a note or a next step to stderr, unless the output is JSON.
@@ -62,15 +60,20 @@ impl OutputFormat {
 /// Escapes control characters. Text from specs, labels and archives is untrusted, and a terminal would interpret any
 /// escape sequences or changes of direction in it.
 pub(crate) fn printable(text: &str) -> String {
-    let mut plain = String::with_capacity(text.len());
-    for c in text.chars() {
-        if is_display_control(c) && c != '\n' {
-            plain.extend(c.escape_debug());
+    escaped_except(text, |rest| rest.starts_with('\n'))
+}
+
+/// `is_kept` gets the text from a control character on.
+fn escaped_except(text: &str, is_kept: impl Fn(&str) -> bool) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for (at, c) in text.char_indices() {
+        if is_display_control(c) && !is_kept(&text[at..]) {
+            shown.extend(c.escape_debug());
         } else {
-            plain.push(c);
+            shown.push(c);
         }
     }
-    plain
+    shown
 }
 
 /// A daemon's message as part of a result: its hints go on indented lines below it.
@@ -88,11 +91,6 @@ pub(crate) fn line(text: &str) -> anyhow::Result<()> {
     writeln!(stdout, "{text}")?;
     stdout.flush()?;
     Ok(())
-}
-
-/// Whether the reader closed stdout, in which case there is no point in reporting an error.
-pub(crate) fn is_broken_pipe(error: &anyhow::Error) -> bool {
-    error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == ErrorKind::BrokenPipe)
 }
 
 const STYLE: TableStyle = TableStyle::new().header_separator(LineStyle::none().fill('─').junction('─'));
@@ -142,16 +140,7 @@ pub(crate) fn with_colours(text: &str) -> String {
             rest.trim_start_matches(|c: char| c.is_ascii_digit() || c == ';').starts_with('m')
         })
     };
-    let mut shown = String::with_capacity(text.len());
-    for (at, c) in text.char_indices() {
-        let rest = &text[at..];
-        if !is_display_control(c) || matches!(c, '\n' | '\t') || rest.starts_with("\r\n") || is_colour(rest) {
-            shown.push(c);
-        } else {
-            shown.extend(c.escape_debug());
-        }
-    }
-    shown
+    escaped_except(text, |rest| rest.starts_with(['\n', '\t']) || rest.starts_with("\r\n") || is_colour(rest))
 }
 
 #[cfg(test)]

@@ -144,10 +144,8 @@ async fn history(
     if let Some([from, to]) = shown.clone().filter_map(versions).find(|pair| !diffs.contains_key(pair)) {
         let request =
             v1::DiffReleasesRequest { name: present(app)?.release, from: from.clone(), to: to.clone() };
-        diffs.insert(
-            [from, to],
-            answer(feed.session.releases().diff_releases(request).await).ok().and_then(|found| found.diff),
-        );
+        let found = answer(feed.session.releases().diff_releases(request).await).ok();
+        diffs.insert([from, to], found.and_then(|found| found.diff));
     }
     let revisions =
         shown.map(|index| (&history[index], versions(index).and_then(|pair| diffs.get(&pair)?.as_ref())));
@@ -172,12 +170,8 @@ async fn logs(feed: &Feed, name: &str) -> anyhow::Result<String> {
                     notice.lines().chain(text.lines()).chain(trouble.lines()).filter(|line| !line.is_empty())
                 {
                     number += 1;
-                    let line = printable(
-                        &colours
-                            .replace_all(&line[..line.floor_char_boundary(2000)], "")
-                            .replace('\t', "    "),
-                    );
-                    lines.push_back((number, node_name.clone(), line));
+                    let plain = colours.replace_all(&line[..line.floor_char_boundary(2000)], "");
+                    lines.push_back((number, node_name.clone(), printable(&plain.replace('\t', "    "))));
                 }
                 lines.drain(..lines.len().saturating_sub(LOG_LINES));
             }

@@ -58,12 +58,8 @@ pub(super) async fn show(feed: &Feed) -> anyhow::Result<()> {
         let notable = all.iter().rev().filter(|event| event.rollout.is_empty() || event.node_id.is_empty());
         Ok(Events { events: notable.take(8).collect() }.render()?)
     });
-    tokio::try_join!(
-        cluster,
-        events,
-        feed.follow_events(v1::ListEventsRequest { last: 200, ..Default::default() })
-    )
-    .map(drop)
+    let filter = v1::ListEventsRequest { last: 200, ..Default::default() };
+    tokio::try_join!(cluster, events, feed.follow_events(filter)).map(drop)
 }
 
 impl Overview {
@@ -108,7 +104,7 @@ impl Overview {
 
 fn troubled(rollout: &v1::RolloutSummary) -> Option<Attention> {
     let Badge { tone, text } = Some(Badge::of_rollout(rollout)).filter(|badge| badge.tone <= Tone::Warn)?;
-    let reason = if rollout.reason.is_empty() { String::new() } else { format!(": {}", rollout.reason) };
+    let reason = human::prefixed(": ", &rollout.reason);
     let message =
         Message::new(&format!("{}, {text}{reason}", purpose(rollout.goal(), &rollout.app, &rollout.version)));
     Some(Attention { tone, message, rollout: Some(rollout.id.clone()) })
@@ -142,20 +138,11 @@ impl Host {
             (_, None) => Badge::new(Tone::Warn, "unknown"),
         };
         let name = &node.name;
-        let action = is_admin.then(|| match node.drain {
-            None => Action::new(
-                "Drain",
-                "drain",
-                &node.id,
-                format!("Drain {name}? Its apps stop, and rollouts skip it."),
-            ),
-            Some(_) => Action::new(
-                "Undrain",
-                "undrain",
-                &node.id,
-                format!("Return {name} to service? Its apps start again."),
-            ),
-        });
+        let (label, action, question) = match node.drain {
+            None => ("Drain", "drain", format!("Drain {name}? Its apps stop, and rollouts skip it.")),
+            Some(_) => ("Undrain", "undrain", format!("Return {name} to service? Its apps start again.")),
+        };
+        let action = is_admin.then(|| Action::new(label, action, &node.id, question));
         let role = if node.leader { "leader".to_owned() } else { human::label(node.raft_role()) };
         Self { node, state, role, action }
     }

@@ -61,22 +61,14 @@ pub(super) async fn show(feed: &Feed, id: &str) -> anyhow::Result<()> {
         if let Some(rollout) = explained.rollout.as_ref().filter(|_| plan.is_none()) {
             // The cluster keeps only the newest plans.
             let request = v1::GetPlanRequest { id: rollout.plan_id.clone(), ask: Vec::new() };
-            plan = Some(
-                answer(feed.session.plans().get_plan(request).await)
-                    .ok()
-                    .and_then(|found| found.plan)
-                    .unwrap_or_default(),
-            );
+            let found = answer(feed.session.plans().get_plan(request).await).ok();
+            plan = Some(found.and_then(|found| found.plan).unwrap_or_default());
         }
         Ok(Progress::new(feed, explained, plan.as_ref())?.render()?)
     });
     let get = async || {
-        let rollout = present(
-            answer(
-                feed.session.rollouts().get_rollout(v1::GetRolloutRequest { rollout: id.to_owned() }).await,
-            )?
-            .rollout,
-        )?;
+        let request = v1::GetRolloutRequest { rollout: id.to_owned() };
+        let rollout = present(answer(feed.session.rollouts().get_rollout(request).await)?.rollout)?;
         anyhow::Ok((present(rollout.summary)?, rollout.nodes))
     };
     let charts = feed.section("charts", Refresh::Seconds(2), async || {
@@ -118,12 +110,9 @@ impl Progress {
             let mut notes = conditions(&node.node_id);
             let failed = node.checks.iter().filter(|check| check.result() == v1::CheckResult::Failed);
             notes.extend(failed.map(|check| format!("{}: {}", check.name, check.reason)));
-            notes.extend(
-                node.warnings
-                    .iter()
-                    .map(|warning| warning.text.clone())
-                    .filter(|_| summary.ended_at.is_some()),
-            );
+            if summary.ended_at.is_some() {
+                notes.extend(node.warnings.iter().map(|warning| warning.text.clone()));
+            }
             notes.extend(Some(node.detail.clone()).filter(|detail| !detail.is_empty()));
             let segments = segments.remove(&*node.node_id).unwrap_or_default();
             Lane {
