@@ -27,7 +27,7 @@ pub(super) async fn run(mut session: Session, rollout: String) -> anyhow::Result
     let (format, limit) = (session.format, session.timeout.unwrap_or(Duration::MAX));
     let mut watch = Watch { view: View::new(format), rollout };
     let why = tokio::select! {
-        ended = watch.until_terminal(&mut session) => return ended,
+        ended = watch.until_terminal(&mut session) => return ended.inspect(|_| watch.view.clear()),
         interrupted = tokio::signal::ctrl_c() => interrupted.map(|()| "stopped watching".to_owned())?,
         () = tokio::time::sleep(limit) => format!("stopped watching after {}", human::span(limit)),
     };
