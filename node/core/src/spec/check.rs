@@ -1,82 +1,35 @@
 //! Validates the strings in a spec: with sample values when the spec is applied, and again on each node with that
 //! node's values.
 
+use crate::{Message, bail, ensure, message};
 use relupd_release::saved;
 use std::net::SocketAddr;
 use std::path::{Component, Path, PathBuf};
-use url::{ParseError, Url};
-
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, miette::Diagnostic)]
-pub enum Unfit {
-    #[error("{0:?} is not a valid release root; use an absolute path without `..`, e.g. \"/opt/shop\"")]
-    Root(String),
-    #[error(
-        "{0:?} is not a program inside the release; use a relative path without `..`, e.g. \"bin/server\""
-    )]
-    Program(String),
-    #[error(
-        "{0:?} cannot be writable; use a directory or file inside the release, e.g. \"lib/tzdata-*/priv\""
-    )]
-    Writable(String),
-    #[error("{0:?} is not a valid Erlang node name; use e.g. \"shop@{{{{node.address}}}}\"")]
-    NodeName(String),
-    #[error("{0:?} has no scheme; use e.g. \"http://127.0.0.1:8080/health\"")]
-    NoScheme(String),
-    #[error("{text:?} is not a URL ({why}); use e.g. \"http://127.0.0.1:8080/health\"")]
-    Url { text: String, why: ParseError },
-    #[error("{0:?} is not an http or https URL; to check another protocol, use `tcp` or `exec`")]
-    NotHttp(String),
-    #[error("{0:?} has no host; use e.g. \"http://127.0.0.1:8080/health\"")]
-    NoHost(String),
-    #[error("{0:?} is not an address with a port; use e.g. \"127.0.0.1:5432\" or \"[::1]:5432\"")]
-    Address(String),
-    #[error("{0:?} is not an IP address with a port; use e.g. \"0.0.0.0:8080\" or \"[::]:8080\"")]
-    ListenAddress(String),
-    #[error("{0:?} is not an absolute path; use e.g. [\"/usr/bin/test\", \"-e\", \"/run/shop/ready\"]")]
-    Command(String),
-    #[error("empty; specify the program and its arguments, e.g. [\"/usr/bin/true\"]")]
-    NoCommand,
-    #[error("{0:?} is not a valid environment variable name; use only A-Z a-z 0-9 _")]
-    VariableName(String),
-    #[error(
-        "{name} has {bytes} bytes, but Linux limits a variable to {MAX_VARIABLE}; put the value in a file"
-    )]
-    VariableSize { name: String, bytes: usize },
-    #[error("{0:?} is not a valid HTTP header name; use e.g. x-forwarded-proto")]
-    HeaderName(String),
-    #[error("{0:?} is not a valid HTTP header value: only printable ASCII is allowed")]
-    HeaderValue(String),
-    #[error("{0:?} starts or ends with a space")]
-    Spaced(String),
-    #[error("{0:?}: no such variable; use node.name, node.id, node.address or node.labels.KEY")]
-    Variable(String),
-    #[error("{text:?}: {what}")]
-    Misleading { text: String, what: String },
-}
+use url::Url;
 
 /// A release root must be absolute, not `/`, and free of `..`, so that a label cannot escape the intended directory.
-pub(super) fn root(text: &str) -> Result<PathBuf, Unfit> {
+pub(super) fn root(text: &str) -> Result<PathBuf, Message> {
     let path = Path::new(text);
     let plain = path.components().all(|part| matches!(part, Component::RootDir | Component::Normal(_)));
-    if path.is_absolute() && plain && path.components().count() > 1 && !text.contains('\0') {
-        Ok(path.to_owned())
-    } else {
-        Err(Unfit::Root(text.to_owned()))
-    }
+    ensure!(
+        path.is_absolute() && plain && path.components().count() > 1 && !text.contains('\0'),
+        "{text:?} is not a valid release root; use an absolute path without `..`, e.g. \"/opt/shop\""
+    );
+    Ok(path.to_owned())
 }
 
 /// A program inside the version's directory.
-pub(super) fn relative_program(text: &str) -> Result<PathBuf, Unfit> {
+pub(super) fn relative_program(text: &str) -> Result<PathBuf, Message> {
     let path = Path::new(text);
-    if !text.is_empty() && path.components().all(|part| matches!(part, Component::Normal(_))) {
-        Ok(path.to_owned())
-    } else {
-        Err(Unfit::Program(text.to_owned()))
-    }
+    ensure!(
+        !text.is_empty() && path.components().all(|part| matches!(part, Component::Normal(_))),
+        "{text:?} is not a program inside the release; use a relative path without `..`, e.g. \"bin/server\""
+    );
+    Ok(path.to_owned())
 }
 
 /// A path inside the release that the app may write to. Code and boot files are excluded.
-pub(super) fn writable(text: &str) -> Result<(), Unfit> {
+pub(super) fn writable(text: &str) -> Result<(), Message> {
     let parts: Vec<&str> = text.split('/').collect();
     let is_plain =
         parts.iter().all(|part| !part.is_empty() && *part != "." && *part != "..") && !text.contains('\0');
@@ -90,21 +43,23 @@ pub(super) fn writable(text: &str) -> Result<(), Unfit> {
         ["lib", _, below, ..] => *below == "ebin" || below.contains('*'),
         _ => false,
     };
-    if is_plain && !is_reserved { Ok(()) } else { Err(Unfit::Writable(text.to_owned())) }
+    ensure!(
+        is_plain && !is_reserved,
+        "{text:?} cannot be writable; use a directory or file inside the release, e.g. \"lib/tzdata-*/priv\""
+    );
+    Ok(())
 }
 
 /// The URL of an HTTP check.
-pub(super) fn http_url(text: &str) -> Result<Url, Unfit> {
-    if !text.contains("://") {
-        return Err(Unfit::NoScheme(text.to_owned()));
-    }
-    let url = Url::parse(text).map_err(|why| Unfit::Url { text: text.to_owned(), why })?;
-    if !["http", "https"].contains(&url.scheme()) {
-        return Err(Unfit::NotHttp(text.to_owned()));
-    }
-    if url.host().is_none() {
-        return Err(Unfit::NoHost(text.to_owned()));
-    }
+pub(super) fn http_url(text: &str) -> Result<Url, Message> {
+    let example = "use e.g. \"http://127.0.0.1:8080/health\"";
+    ensure!(text.contains("://"), "{text:?} has no scheme; {example}");
+    let url = Url::parse(text).map_err(|why| message!("{text:?} is not a URL ({why}); {example}"))?;
+    ensure!(
+        ["http", "https"].contains(&url.scheme()),
+        "{text:?} is not an http or https URL; to check another protocol, use `tcp` or `exec`"
+    );
+    ensure!(url.host().is_some(), "{text:?} has no host; {example}");
     Ok(url)
 }
 
@@ -114,75 +69,76 @@ pub fn is_https(url: &str) -> bool {
 }
 
 /// A request header of an HTTP check (RFC 9110, section 5).
-pub(super) fn header(name: &str, value: &str) -> Result<(), Unfit> {
+pub(super) fn header(name: &str, value: &str) -> Result<(), Message> {
     let is_token = |c: char| c.is_ascii_alphanumeric() || "!#$%&'*+-.^_`|~".contains(c);
-    if name.is_empty() || !name.chars().all(is_token) {
-        return Err(Unfit::HeaderName(name.to_owned()));
-    }
-    match value.chars().all(|c| c == ' ' || c.is_ascii_graphic()) {
-        true => Ok(()),
-        false => Err(Unfit::HeaderValue(value.to_owned())),
-    }
+    let is_name = !name.is_empty() && name.chars().all(is_token);
+    ensure!(is_name, "{name:?} is not a valid HTTP header name; use e.g. x-forwarded-proto");
+    let is_printable = value.chars().all(|c| c == ' ' || c.is_ascii_graphic());
+    ensure!(is_printable, "{value:?} is not a valid HTTP header value: only printable ASCII is allowed");
+    Ok(())
 }
 
 /// `MAX_ARG_STRLEN` in execve(2). It includes the name, `=` and the terminating zero.
 const MAX_VARIABLE: usize = 128 << 10;
 
 /// Fails if the variable is too large to start a process with.
-pub fn check_variable_size(name: &str, value: &str) -> Result<(), Unfit> {
+pub fn check_variable_size(name: &str, value: &str) -> Result<(), Message> {
     match name.len() + value.len() + 2 {
         ..=MAX_VARIABLE => Ok(()),
-        bytes => Err(Unfit::VariableSize { name: name.to_owned(), bytes }),
+        bytes => Err(message!(
+            "{name} has {bytes} bytes, but Linux limits a variable to {MAX_VARIABLE}; put the value in a file"
+        )),
     }
 }
 
 /// HOST:PORT of a TCP check.
-pub(super) fn tcp_address(text: &str) -> Result<(), Unfit> {
-    let parts = text.rsplit_once(':');
-    match parts {
-        Some((host, port))
-            if !host.is_empty()
-                && port.parse::<u16>().is_ok_and(|port| port != 0)
-                && (!host.contains(':') || (host.starts_with('[') && host.ends_with(']'))) =>
-        {
-            Ok(())
-        }
-        Some(_) | None => Err(Unfit::Address(text.to_owned())),
-    }
+pub(super) fn tcp_address(text: &str) -> Result<(), Message> {
+    let is_valid = text.rsplit_once(':').is_some_and(|(host, port)| {
+        !host.is_empty()
+            && port.parse::<u16>().is_ok_and(|port| port != 0)
+            && (!host.contains(':') || (host.starts_with('[') && host.ends_with(']')))
+    });
+    ensure!(
+        is_valid,
+        "{text:?} is not an address with a port; use e.g. \"127.0.0.1:5432\" or \"[::1]:5432\""
+    );
+    Ok(())
 }
 
 /// The address that clients connect to. Host names are rejected, because a boot must not depend on DNS.
-pub(super) fn listen_address(text: &str) -> Result<SocketAddr, Unfit> {
+pub(super) fn listen_address(text: &str) -> Result<SocketAddr, Message> {
     let address = text.parse().ok().filter(|address: &SocketAddr| address.port() != 0);
-    address.ok_or_else(|| Unfit::ListenAddress(text.to_owned()))
+    address.ok_or_else(|| {
+        message!("{text:?} is not an IP address with a port; use e.g. \"0.0.0.0:8080\" or \"[::]:8080\"")
+    })
 }
 
 /// The program of an exec check must be an absolute path, so that it does not depend on PATH.
-pub(super) fn exec_command(command: &[String]) -> Result<(), Unfit> {
+pub(super) fn exec_command(command: &[String]) -> Result<(), Message> {
     match command.first() {
         Some(program) if Path::new(program).is_absolute() => Ok(()),
-        Some(program) => Err(Unfit::Command(program.clone())),
-        None => Err(Unfit::NoCommand),
+        Some(program) => Err(message!(
+            "{program:?} is not an absolute path; use e.g. [\"/usr/bin/test\", \"-e\", \"/run/shop/ready\"]"
+        )),
+        None => Err(message!("empty; specify the program and its arguments, e.g. [\"/usr/bin/true\"]")),
     }
 }
 
 /// Rejects mistyped variables and invisible characters.
-pub(super) fn is_plain(text: &str) -> Result<(), Unfit> {
-    if text.trim() != text {
-        return Err(Unfit::Spaced(text.to_owned()));
-    }
+pub(super) fn is_plain(text: &str) -> Result<(), Message> {
+    ensure!(text.trim() == text, "{text:?} starts or ends with a space");
     if text.contains("{{") {
-        return Err(Unfit::Variable(text.to_owned()));
+        bail!("{text:?}: no such variable; use node.name, node.id, node.address or node.labels.KEY");
     }
-    let what = saved::misleading(text);
-    what.map_or(Ok(()), |what| Err(Unfit::Misleading { text: text.to_owned(), what }))
+    saved::misleading(text).map_or(Ok(()), |what| Err(message!("{text:?}: {what}")))
 }
 
 /// Secret names follow the same rule.
-pub(super) fn environment_name(name: &str) -> Result<(), Unfit> {
+pub(super) fn environment_name(name: &str) -> Result<(), Message> {
     let ok = name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
         && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
-    if ok { Ok(()) } else { Err(Unfit::VariableName(name.to_owned())) }
+    ensure!(ok, "{name:?} is not a valid environment variable name; use only A-Z a-z 0-9 _");
+    Ok(())
 }
 
 /// Why a secret cannot be set.
@@ -227,7 +183,7 @@ mod tests {
     use super::*;
 
     /// Asserts that the check accepts `good` and refuses `bad`.
-    fn table<T>(check: impl Fn(&str) -> Result<T, Unfit>, good: &[&str], bad: &[&str]) {
+    fn table<T>(check: impl Fn(&str) -> Result<T, Message>, good: &[&str], bad: &[&str]) {
         for text in good {
             assert!(check(text).is_ok(), "{text:?} is good");
         }

@@ -1,7 +1,7 @@
 //! `[distribution]`: how the VMs of an app reach each other.
 
-use super::check::Unfit;
 use super::template::check_text;
+use crate::message;
 use crate::toml_reader::Section;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -94,7 +94,10 @@ pub(super) fn distribution(root: &mut Section<'_, '_>, has_vm: bool) -> Distribu
     let name = section.string("name");
     if let Some(name) = &name {
         check_text(&section, "name", name, |text| {
-            is_node_name(text).then_some(()).ok_or_else(|| Unfit::NodeName(name.clone()))
+            let invalid = || {
+                message!("{name:?} is not a valid Erlang node name; use e.g. \"shop@{{{{node.address}}}}\"")
+            };
+            is_node_name(text).then_some(()).ok_or_else(invalid)
         });
     }
     let port = section.has("port").then_some(section.integer("port", 1024..=u16::MAX - 1, 1024));

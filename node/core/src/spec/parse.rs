@@ -109,13 +109,9 @@ fn app_name(root: &mut Section<'_, '_>) -> Option<AppName> {
 
 /// Defaults to the name of the app.
 fn release_name(root: &mut Section<'_, '_>, app: Option<&AppName>) -> Option<ReleaseName> {
-    match root.has("release") {
-        true => root.parsed("release"),
-        false => {
-            root.knows("release");
-            app.and_then(|app| app.as_str().parse().ok())
-        }
-    }
+    let is_set = root.has("release");
+    let parsed = root.parsed("release");
+    if is_set { parsed } else { app?.as_str().parse().ok() }
 }
 
 fn writable(root: &mut Section<'_, '_>) -> BTreeSet<String> {
@@ -152,31 +148,23 @@ fn driver(root: &mut Section<'_, '_>) -> (Option<DriverKind>, Vec<String>) {
     let has_section = root.has("restart");
     let mut restart = root.section("restart");
     let driver = match word {
-        DriverWord::Restart => {
-            let command = restart.required("command", "\"bin/server\"");
-            command.and_then(|text| {
-                let program = check::is_plain(&text).and_then(|()| check::relative_program(&text));
-                program.map_err(|error| restart.reject("command", error)).ok()
-            })
-        }
-        DriverWord::Erlang | DriverWord::Fake => {
-            if has_section {
-                root.reject("restart", "allowed only with `driver = \"restart\"`");
-            }
-            restart.string("command");
-            None
-        }
+        DriverWord::Erlang => Some(DriverKind::Erlang),
+        DriverWord::Fake => Some(DriverKind::Fake),
+        DriverWord::Restart => restart.required("command", "\"bin/server\"").and_then(|text| {
+            let program = check::is_plain(&text).and_then(|()| check::relative_program(&text));
+            let command = program.map_err(|error| restart.reject("command", error)).ok()?;
+            Some(DriverKind::Restart { command })
+        }),
     };
+    if word != DriverWord::Restart && has_section {
+        root.reject("restart", "allowed only with `driver = \"restart\"`");
+        restart.string("command");
+    }
     let arguments = restart.strings("arguments").unwrap_or_default();
     for argument in &arguments {
         check_text(&restart, "arguments", argument, |_| Ok(()));
     }
     restart.finish();
-    let driver = match word {
-        DriverWord::Erlang => Some(DriverKind::Erlang),
-        DriverWord::Restart => driver.map(|command| DriverKind::Restart { command }),
-        DriverWord::Fake => Some(DriverKind::Fake),
-    };
     (driver, arguments)
 }
 

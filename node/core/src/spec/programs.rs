@@ -1,8 +1,9 @@
 //! Programs that run as the app's user and in its environment: tasks run once per rollout, and hooks run around each
 //! stop and start.
 
-use super::check::{self, Unfit};
+use super::check;
 use super::template::check_text;
+use crate::Message;
 use crate::toml_reader::{POSITIVE, Section};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
@@ -118,7 +119,7 @@ fn check_command(
     section: &Section<'_, '_>,
     key: &str,
     command: &[String],
-    is_program: impl Fn(&str) -> Result<(), Unfit>,
+    is_program: impl Fn(&str) -> Result<(), Message>,
 ) {
     let Some((program, arguments)) = command.split_first() else {
         return section.reject(

@@ -2,12 +2,13 @@
 //! and in health checks expands to a slot's port.
 
 use super::app::{AppSpec, DriverKind, HealthCheck, HealthPolicy, Probe, ServiceKind};
-use super::check::{self, Unfit};
+use super::check;
 use super::distribution::{DistributionMode, MODE_VARIABLE};
 use super::listen::{Listening, names_port, with_port};
 use super::programs::{Hooks, Programs, Task};
 use super::template::{Addresses, NodeVariables, TemplateError, expand, expand_with, secrets_in};
 use super::upgrade::HotPolicy;
+use crate::Message;
 use crate::checks::{CheckName, CheckPolicy};
 use crate::ids::{AppName, ReleaseName};
 use crate::slots::Slot;
@@ -76,7 +77,7 @@ pub enum ResolveError {
     },
     /// The string is invalid once this node's values are filled in.
     #[error("app {app}, `{field}` on node {node}: {reason}")]
-    Invalid { app: AppName, field: String, node: String, reason: Unfit },
+    Invalid { app: AppName, field: String, node: String, reason: Message },
     #[error("app {app} is not set up on this host ({reason})")]
     #[diagnostic(help(
         "run `relupctl setup` in its project, run `relupctl app setup {app}` there as root, \
@@ -242,7 +243,7 @@ impl Resolver<'_> {
         ResolveError::Template { app: self.spec.name.clone(), field: field.to_owned(), source }
     }
 
-    fn invalid(&self, field: &str, reason: Unfit) -> ResolveError {
+    fn invalid(&self, field: &str, reason: Message) -> ResolveError {
         ResolveError::Invalid {
             app: self.spec.name.clone(),
             field: field.to_owned(),

@@ -5,8 +5,8 @@
 //! Double braces of other languages (Erlang, Go, Jinja) are left unchanged. To escape a variable, double its braces:
 //! `{{{{node.name}}}}`.
 
-use super::check::{self, Unfit};
-use super::template;
+use super::check;
+use crate::Message;
 use crate::ids::NodeId;
 use crate::toml_reader::Section;
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ pub struct NodeVariables {
 }
 
 impl NodeVariables {
-    /// Sample values for validating a spec without a node. Labels expand to a number, because they may hold a port.
+    /// Sample values for validating a spec without a node.
     pub(super) fn sample() -> Self {
         Self {
             id: NodeId::from_parts(0, 0),
@@ -84,19 +84,15 @@ pub(super) fn check_variables(text: &str) -> Result<(), TemplateError> {
     pieces(text).map(drop)
 }
 
-pub(super) fn with_sample_values(text: &str) -> Result<String, TemplateError> {
-    let sample = NodeVariables::sample();
-    let pieces = pieces(text)?;
-    Ok(pieces
-        .iter()
-        .map(|piece| match piece {
-            Piece::Label(_) => "1".to_owned(),
-            Piece::Text(text) | Piece::Secret { written: text, .. } => (*text).to_owned(),
-            Piece::Name => sample.name.clone(),
-            Piece::Id => sample.id.to_string(),
-            Piece::Address => sample.address.to_string(),
-        })
-        .collect())
+/// Labels expand to a number, because they may hold a port.
+fn with_sample_values(text: &str) -> Result<String, TemplateError> {
+    let mut sample = NodeVariables::sample();
+    for piece in pieces(text)? {
+        if let Piece::Label(label) = piece {
+            sample.labels.insert(label.to_owned(), "1".to_owned());
+        }
+    }
+    expand(text, &sample, Addresses::Plain)
 }
 
 /// Leaves secrets unexpanded.
@@ -217,12 +213,12 @@ pub(super) fn check_text(
     section: &Section<'_, '_>,
     key: &str,
     text: &str,
-    check: impl FnOnce(&str) -> Result<(), Unfit>,
+    check: impl FnOnce(&str) -> Result<(), Message>,
 ) {
-    if let Some(secret) = template::secrets_in(text).first() {
+    if let Some(secret) = secrets_in(text).first() {
         return section.reject(key, format_args!("only `[environment]` can hold the secret {secret}"));
     }
-    match template::with_sample_values(text).map(|text| check(&text)) {
+    match with_sample_values(text).map(|text| check(&text)) {
         Ok(Ok(())) => {}
         Ok(Err(unfit)) => section.reject(key, unfit),
         Err(error) => section.reject(key, error),

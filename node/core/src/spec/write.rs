@@ -38,12 +38,8 @@ fn write(spec: &AppSpec, upgrade: Table) -> String {
     if !spec.follows_setup() {
         set(&mut root, "root", spec.root.as_str());
     }
-    if let Some(user) = &spec.user {
-        set(&mut root, "user", user.as_str());
-    }
-    if let Some(keep) = spec.keep {
-        set(&mut root, "keep", keep);
-    }
+    set_some(&mut root, "user", spec.user.as_deref());
+    set_some(&mut root, "keep", spec.keep);
     set(&mut root, "nodes", Table::from_iter([("labels".to_owned(), texts(&spec.placement))]));
     driver(&mut root, spec);
     let mut service = Table::new();
@@ -63,9 +59,7 @@ fn write(spec: &AppSpec, upgrade: Table) -> String {
         let writable = Value::from(spec.paths.writable.iter().cloned().collect::<Vec<_>>());
         set(&mut root, "paths", Table::from_iter([("writable".to_owned(), writable)]));
     }
-    if !spec.programs.tasks.is_empty() {
-        set(&mut root, "task", spec.programs.tasks.iter().map(task).collect::<Vec<_>>());
-    }
+    set_list(&mut root, "task", spec.programs.tasks.iter().map(task));
     if spec.programs.hooks != Hooks::default() {
         set(&mut root, "hooks", hooks(&spec.programs.hooks));
     }
@@ -86,12 +80,8 @@ fn distribution(distribution: &Distribution) -> Table {
     let mut table = Table::new();
     set(&mut table, "mode", distribution.mode.word());
     set(&mut table, "certificate_lifetime", duration(distribution.certificate_lifetime));
-    if let Some(name) = &distribution.name {
-        set(&mut table, "name", name.as_str());
-    }
-    if let Some(port) = distribution.port {
-        set(&mut table, "port", u32::from(port));
-    }
+    set_some(&mut table, "name", distribution.name.as_deref());
+    set_some(&mut table, "port", distribution.port.map(u32::from));
     table
 }
 
@@ -116,9 +106,7 @@ fn health(policy: &HealthPolicy) -> Table {
     set(&mut table, "healthy_after", policy.healthy_after);
     set(&mut table, "unhealthy_after", policy.unhealthy_after);
     set(&mut table, "start_grace", duration(policy.start_grace));
-    if !policy.checks.is_empty() {
-        set(&mut table, "check", policy.checks.iter().map(check).collect::<Vec<_>>());
-    }
+    set_list(&mut table, "check", policy.checks.iter().map(check));
     table
 }
 
@@ -130,9 +118,7 @@ fn check(check: &HealthCheck) -> Table {
         Probe::Http { url, status, body, headers } => {
             set(&mut table, "http", url.as_str());
             set(&mut table, "status", i64::from(*status));
-            if let Some(body) = body {
-                set(&mut table, "body", body.as_str());
-            }
+            set_some(&mut table, "body", body.as_deref());
             if !headers.is_empty() {
                 set(&mut table, "headers", texts(headers));
             }
@@ -153,11 +139,8 @@ fn task(task: &Task) -> Table {
 
 fn hooks(hooks: &Hooks) -> Table {
     let mut table = Table::new();
-    for (key, command) in [("before_stop", &hooks.before_stop), ("after_start", &hooks.after_start)] {
-        if !command.is_empty() {
-            set(&mut table, key, command.clone());
-        }
-    }
+    set_list(&mut table, "before_stop", hooks.before_stop.clone());
+    set_list(&mut table, "after_start", hooks.after_start.clone());
     set(&mut table, "timeout", duration(hooks.timeout));
     table
 }
@@ -183,33 +166,16 @@ fn upgrade(policy: &UpgradePolicy) -> Table {
     set(&mut table, "revert_deadline", duration(policy.revert_deadline));
     set(&mut table, "old_code", word(policy.hot.old_code));
     set(&mut table, "old_code_wait", duration(policy.hot.old_code_wait));
-    if let Some(limit) = policy.hot.max_suspend {
-        set(&mut table, "max_suspend", duration(limit));
-    }
-    for (key, names) in
-        [("safe_modules", &policy.hot.safe_modules), ("restart_children", &policy.hot.restart_children)]
-    {
-        if !names.is_empty() {
-            set(&mut table, key, Vec::from_iter(names.clone()));
-        }
-    }
-    if !policy.window.is_empty() {
-        set(&mut table, "window", Vec::from_iter(policy.window.iter().map(|window| window.text.clone())));
-    }
+    set_some(&mut table, "max_suspend", policy.hot.max_suspend.map(duration));
+    set_list(&mut table, "safe_modules", policy.hot.safe_modules.clone());
+    set_list(&mut table, "restart_children", policy.hot.restart_children.clone());
+    set_list(&mut table, "window", policy.window.iter().map(|window| window.text.as_str()));
     if !policy.preflight.checks.is_empty() {
         let words = policy.preflight.checks.iter().map(|(key, policy)| (key.clone(), word(*policy)));
         set(&mut table, "checks", Value::Table(words.collect()));
     }
-    if !policy.preflight.require_hardening.is_empty() {
-        set(
-            &mut table,
-            "require_hardening",
-            policy.preflight.require_hardening.iter().cloned().collect::<Vec<_>>(),
-        );
-    }
-    if let Some(policy) = &policy.gates {
-        set(&mut table, "gates", gates(policy));
-    }
+    set_list(&mut table, "require_hardening", policy.preflight.require_hardening.clone());
+    set_some(&mut table, "gates", policy.gates.as_deref().map(gates));
     match policy.orphan {
         Orphan::Hold => set(&mut table, "orphan", "hold"),
         Orphan::Revert { after, stagger } => {
@@ -236,6 +202,18 @@ fn gates(gates: &Gates) -> Table {
 
 fn set(table: &mut Table, key: &str, value: impl Into<Value>) {
     table.insert(key.to_owned(), value.into());
+}
+
+fn set_some(table: &mut Table, key: &str, value: Option<impl Into<Value>>) {
+    if let Some(value) = value {
+        set(table, key, value);
+    }
+}
+
+/// Leaves an empty list out.
+fn set_list(table: &mut Table, key: &str, items: impl IntoIterator<Item = impl Into<Value>>) {
+    let items: Vec<Value> = items.into_iter().map(Into::into).collect();
+    set_some(table, key, (!items.is_empty()).then_some(items));
 }
 
 fn duration(duration: Duration) -> String {

@@ -55,11 +55,6 @@ impl<'t, 'p> Section<'t, 'p> {
         self.rest.contains_key(key)
     }
 
-    /// Marks the key as known without consuming it.
-    pub fn knows(&mut self, key: &'static str) {
-        self.known_keys.push(key);
-    }
-
     pub fn string(&mut self, key: &'static str) -> Option<String> {
         match self.take(key)? {
             DeValue::String(text) => Some(text.into_owned()),
@@ -70,10 +65,8 @@ impl<'t, 'p> Section<'t, 'p> {
     /// A required string.
     pub fn required(&mut self, key: &'static str, example: &str) -> Option<String> {
         if !self.has(key) {
-            self.knows(key);
             let place = if self.path.is_empty() { " above the first [section]" } else { "" };
             self.reject(key, format_args!("missing; add e.g. `{key} = {example}`{place}"));
-            return None;
         }
         self.string(key)
     }
