@@ -30,7 +30,7 @@ pub struct Lingering {
 }
 
 /// Everything from `announced` on belongs to one order, except `orphan_reported`.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Memory {
     /// The order that `announced` and the fields from `placed` on belong to.
     generation: Option<Generation>,
@@ -97,40 +97,8 @@ pub struct Memory {
 
 impl Memory {
     #[must_use]
-    pub const fn new(now: Monotonic) -> Self {
-        Self {
-            generation: None,
-            health_from: now,
-            boot_seen: false,
-            handed_over: now,
-            old_is_idle: false,
-            unknown_observations: 0,
-            unknown_since: None,
-            last_permanent: None,
-            last_running: None,
-            seen_up: false,
-            stays_stopped: false,
-            was_stopped: false,
-            start_failures: 0,
-            accident: None,
-            announced: None,
-            orphan_reported: None,
-            placed: false,
-            cannot_fetch: None,
-            place_failures: 0,
-            place_failed: None,
-            checks: None,
-            installed: false,
-            needs_restart: None,
-            verify_failed: None,
-            strategy_refusals: 0,
-            restarted_old: false,
-            drained: None,
-            lingering: None,
-            drain_failed: None,
-            retired: false,
-            answered: None,
-        }
+    pub fn new(now: Monotonic) -> Self {
+        Self { health_from: now, handed_over: now, ..Self::default() }
     }
 
     /// Forgets everything that belongs to another order.

@@ -144,7 +144,7 @@ fn make_permanent(input: &Input<'_>, order: &Ordered<'_>, boot: &BootNonce) -> A
     }
     let trial = match input.ledger.trial_of(order.assignment.rollout) {
         Some(trial) => Trial { attempt: trial.attempt.max(2), ..trial.clone() },
-        None => trial(input, order, Some(boot), 2, order.assignment.method),
+        None => Trial { attempt: 2, ..order.trial(input, Some(boot)) },
     };
     Attempt::Verify { transition: order.transition(trial.method, "install"), trial, boot: boot.clone() }
         .into()
@@ -175,28 +175,7 @@ fn install(input: &Input<'_>, order: &Ordered<'_>, seen: &Observation) -> Action
     let what = format!("install-{attempt}");
     Effect::Install {
         transition: order.transition(method, &what),
-        trial: Trial { crashes, ..trial(input, order, boot, attempt, method) },
+        trial: Trial { attempt, crashes, method, ..order.trial(input, boot) },
     }
     .into()
-}
-
-fn trial(
-    input: &Input<'_>,
-    order: &Ordered<'_>,
-    boot: Option<&BootNonce>,
-    attempt: u32,
-    method: Method,
-) -> Trial {
-    Trial {
-        rollout: order.assignment.rollout,
-        generation: order.generation(),
-        attempt,
-        crashes: 0,
-        method,
-        boot_before: boot.cloned(),
-        was_healthy: order.was_healthy(input),
-        host_boot: input.host_boot.to_owned(),
-        progress: TrialProgress::Begun,
-        measured: None,
-    }
 }

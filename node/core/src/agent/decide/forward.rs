@@ -178,18 +178,7 @@ fn begin(input: &Input<'_>, order: &Ordered<'_>) -> Action {
     let Some(seen) = known(input).or_else(|| order.failing.and_then(|_| unresponsive(input))) else {
         return Attempt::Observe.into();
     };
-    let trial = Trial {
-        rollout: order.assignment.rollout,
-        generation: order.generation(),
-        attempt: 1,
-        crashes: 0,
-        method: order.assignment.method,
-        boot_before: up(&seen.running).map(|(_, boot)| boot.clone()),
-        was_healthy: order.was_healthy(input),
-        host_boot: input.host_boot.to_owned(),
-        progress: TrialProgress::Begun,
-        measured: None,
-    };
+    let trial = order.trial(input, up(&seen.running).map(|(_, boot)| boot));
     if let Some((version, boot)) = up(&seen.running)
         && version == order.to()
     {

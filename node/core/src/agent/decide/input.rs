@@ -1,7 +1,7 @@
 //! What a decision is based on, and the helpers that all decisions share.
 
 use crate::agent::action::{Action, Attempt, Effect, WaitingFor};
-use crate::agent::ledger::LedgerEntry;
+use crate::agent::ledger::{LedgerEntry, Trial, TrialProgress};
 use crate::agent::memory::{Announcement, Memory};
 use crate::clock::Monotonic;
 use crate::driver::{Condition, Liveness, Method, Observation, Revision, Running, Transition};
@@ -175,6 +175,22 @@ impl<'a> Ordered<'a> {
         runs.filter(|(version, _)| Some(*version) == self.from()).is_some_and(|(_, boot)| {
             matches!(input.health.of(boot, Monotonic::default()), Verdict::Healthy { .. })
         })
+    }
+
+    /// The first attempt to install this order's release. `boot` is the VM boot before it.
+    pub(crate) fn trial(&self, input: &Input<'_>, boot: Option<&BootNonce>) -> Trial {
+        Trial {
+            rollout: self.assignment.rollout,
+            generation: self.generation(),
+            attempt: 1,
+            crashes: 0,
+            method: self.assignment.method,
+            boot_before: boot.cloned(),
+            was_healthy: self.was_healthy(input),
+            host_boot: input.host_boot.to_owned(),
+            progress: TrialProgress::Begun,
+            measured: None,
+        }
     }
 
     /// A driver step for this order. The operation id contains the generation, so that a repeated step

@@ -15,7 +15,7 @@ use super::overlap::{self, Rollback};
 use crate::agent::action::{Action, Attempt, Authority, Effect, WaitingFor};
 use crate::agent::ledger::{RollbackProgress, TrialProgress};
 use crate::clock::Monotonic;
-use crate::driver::{Condition, Method, Observation, Revision, RollbackStrategy, Running, Transition};
+use crate::driver::{Method, Observation, Revision, RollbackStrategy, Running, Transition};
 use crate::health::Verdict;
 use crate::spec::{Orphan, Permanent};
 use crate::state::app::Order;
@@ -30,9 +30,7 @@ pub(super) fn decide(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> {
     }
     let fallback = input.ledger.fallback_of(order.generation()).cloned().unwrap_or_default();
     Some(match next_strategy(input, order, &fallback, Authority::Order(order.generation())) {
-        NextStrategy::Observe => Attempt::Observe.into(),
-        NextStrategy::WaitForHealth { until } => wait_for_recovery(until),
-        NextStrategy::Finish(action) => *action,
+        NextStrategy::Do(action) => *action,
         NextStrategy::Back => order.report(Report::Reverted { by: fallback.begun, tried: fallback.tried }),
         NextStrategy::Exhausted(tried) => order.report(Report::RevertFailed { tried }),
         NextStrategy::Take(action) => match known(input) {
@@ -43,23 +41,14 @@ pub(super) fn decide(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> {
 }
 
 enum NextStrategy {
-    /// The running version is unknown, so observe first.
-    Observe,
-    /// The node runs `from`. Wait until this time for its health to recover.
-    WaitForHealth {
-        until: Monotonic,
-    },
+    /// A step that needs no turn: observe an unknown version, wait for the health of `from` to recover, or get from two
+    /// instances to one.
+    Do(Box<Action>),
     /// The node runs `from`.
     Back,
     /// Apply a strategy. The action contains the progress to record first.
     Take(Box<Action>),
-    /// The node has two instances, and this is the next step toward one.
-    Finish(Box<Action>),
     Exhausted(Vec<TriedStrategy>),
-}
-
-const fn wait_for_recovery(until: Monotonic) -> Action {
-    Action::Wait { until: Some(until), reason: WaitingFor::Recovery }
 }
 
 fn next_strategy(
@@ -69,15 +58,15 @@ fn next_strategy(
     by: Authority,
 ) -> NextStrategy {
     let seen = known(input);
-    let failed_in_overlap =
-        match overlap::rollback(input, order, input.memory.health_from + recovery_time(order)) {
-            Some(Rollback::Do(action)) => return NextStrategy::Finish(action),
-            Some(Rollback::Failed(reason)) => Some(reason),
-            None if seen.is_none() && (!is_hung(input) || may_be_booting(input, order)) => {
-                return NextStrategy::Observe;
-            }
-            Some(Rollback::TryStrategy) | None => None,
-        };
+    let until = input.memory.health_from + recovery_time(order);
+    let failed_in_overlap = match overlap::rollback(input, order, until) {
+        Some(Rollback::Do(action)) => return NextStrategy::Do(action),
+        Some(Rollback::Failed(reason)) => Some(reason),
+        None if seen.is_none() && (!is_hung(input) || may_be_booting(input, order)) => {
+            return NextStrategy::Do(Box::new(Attempt::Observe.into()));
+        }
+        Some(Rollback::TryStrategy) | None => None,
+    };
     // The old version was failing on this node before, so a rollback cannot be expected to bring it up.
     let should_run = input.app.running && !(order.failing.is_some() && input.memory.restarted_old);
     let restored = seen.filter(|seen| is_restored(order.from(), seen, should_run));
@@ -89,15 +78,12 @@ fn next_strategy(
         Some(seen) => match after_relup_down(input, order, fallback, seen) {
             Verdict::Healthy { .. } => return NextStrategy::Back,
             Verdict::Unhealthy { check, reason } => Some(format!("health check {check} failed: {reason}")),
-            Verdict::Unknown => {
-                let until = input.memory.health_from + recovery_time(order);
-                // Unknown health is not a failure.
-                return if input.now < until {
-                    NextStrategy::WaitForHealth { until }
-                } else {
-                    NextStrategy::Back
-                };
+            Verdict::Unknown if input.now < until => {
+                let wait = Action::Wait { until: Some(until), reason: WaitingFor::Recovery };
+                return NextStrategy::Do(Box::new(wait));
             }
+            // Unknown health is not a failure.
+            Verdict::Unknown => return NextStrategy::Back,
         },
     };
     let strategies = strategies(input, order, unhealthy.is_some());
@@ -216,11 +202,7 @@ fn strategies(input: &Input<'_>, order: &Ordered<'_>, is_unhealthy: bool) -> Vec
     if order.from().is_none() {
         return vec![RollbackStrategy::Unplace];
     }
-    let whole = known(input).is_some_and(|seen| {
-        let orderly =
-            matches!(seen.condition, Condition::Clean | Condition::Trial | Condition::Debris { .. });
-        orderly && up(&seen.running).is_some_and(|(version, _)| version == order.to())
-    });
+    let whole = known(input).is_some_and(|seen| seen.is_whole() && seen.revision() == Some(order.to()));
     match order.assignment.method {
         Method::Hot if whole => vec![RollbackStrategy::RelupDown, RollbackStrategy::Restart],
         Method::Overlap if !is_unhealthy && (whole || overlap::old_instance(input).is_some()) => {
@@ -266,9 +248,7 @@ pub(super) fn decide_as_orphan(input: &Input<'_>, order: &Ordered<'_>) -> Option
         return None;
     }
     let outcome = match next_strategy(input, order, &fallback, Authority::Orphan(rollout)) {
-        NextStrategy::Observe => return Some(Attempt::Observe.into()),
-        NextStrategy::WaitForHealth { until } => return Some(wait_for_recovery(until)),
-        NextStrategy::Take(action) | NextStrategy::Finish(action) => return Some(*action),
+        NextStrategy::Take(action) | NextStrategy::Do(action) => return Some(*action),
         NextStrategy::Back => OrphanOutcome::Back { version: order.from().cloned() },
         NextStrategy::Exhausted(tried) => OrphanOutcome::Stuck { tried },
     };
