@@ -48,8 +48,8 @@ pub(super) fn revert(view: &View<'_>) -> Assessment {
         for node in unordered(view) {
             assessment.push(Decision::Assign { node, order: Order::Revert });
         }
-        assessment
-            .push(Decision::CallOperator { nodes: away.iter().map(|node| strand(view, *node)).collect() });
+        let nodes = away.iter().map(|node| strand(view, *node, Order::Revert)).collect();
+        assessment.push(Decision::CallOperator { nodes });
         return assessment;
     }
     order_reverts(view, &mut assessment);
@@ -104,8 +104,7 @@ fn wait_of(view: &View<'_>, node: NodeId) -> Waiting {
     }
 }
 
-fn strand(view: &View<'_>, node: NodeId) -> Stranded {
-    let order = Order::Revert;
+pub(super) fn strand(view: &View<'_>, node: NodeId, order: Order) -> Stranded {
     let stuck = match &view.rollout.nodes[&node].step {
         Step::RevertFailed { tried } => {
             Stuck::NoRollback { app: view.rollout.plan.app.clone(), tried: tried.clone() }
@@ -128,14 +127,14 @@ pub(super) fn assign_turns(
     let mut in_flight = view.in_flight();
     in_flight.retain(|node| !coming.contains(node));
     for node in nodes {
-        let had = turn_of(view, *node) == Some(Turn::Given);
+        let had = view.rollout.turn_of(*node) == Some(Turn::Given);
         if let Some(why) = had.then(|| why_turn_is_lost(view, *node)).flatten() {
             assessment.push(Decision::TakeTurn { node: *node, why });
             in_flight.retain(|other| other != node);
         }
     }
     for node in by_precedence(view, nodes) {
-        let asks = coming.contains(&node) || turn_of(view, node) == Some(Turn::Asked);
+        let asks = coming.contains(&node) || view.rollout.turn_of(node) == Some(Turn::Asked);
         if !asks || view.is_unreachable(node) {
             continue;
         }
@@ -195,9 +194,6 @@ fn time_for_turn(view: &View<'_>, node: NodeId) -> Duration {
 pub(super) fn is_given_up(view: &View<'_>, node: NodeId) -> bool {
     view.is_unreachable(node)
         || view.rollout.nodes.get(&node).is_some_and(|progress| progress.had_its_turn)
-        || (turn_of(view, node) != Some(Turn::Asked) && view.stalled_for(node) >= time_for_turn(view, node))
-}
-
-fn turn_of(view: &View<'_>, node: NodeId) -> Option<Turn> {
-    view.rollout.nodes.get(&node)?.step.turn()
+        || (view.rollout.turn_of(node) != Some(Turn::Asked)
+            && view.stalled_for(node) >= time_for_turn(view, node))
 }

@@ -7,9 +7,7 @@ use crate::ids::NodeId;
 use crate::spec::{Permanent, Promote, Unreachable};
 use crate::state::app::Order;
 use crate::state::command::Decision;
-use crate::state::rollout::{
-    HaltReason, LeftOut, NodeProgress, Phase, Rollout, Stage, Step, Stranded, Stuck, Turn,
-};
+use crate::state::rollout::{HaltReason, LeftOut, NodeProgress, Phase, Rollout, Stage, Step, Turn};
 use std::time::Duration;
 
 pub(super) fn roll(view: &View<'_>) -> Assessment {
@@ -94,12 +92,7 @@ pub(super) fn commit(view: &View<'_>) -> Assessment {
         .collect();
     let overdue = view.elapsed.rollout >= view.rollout.spec.upgrade.rollout_deadline;
     if overdue && committing.iter().all(|node| back::is_given_up(view, *node)) {
-        let strand = |node: &NodeId| {
-            let order = Order::Commit;
-            let away = view.is_unreachable(*node);
-            let stuck = if away { Stuck::OutOfReach { order } } else { Stuck::NoProgress { order } };
-            Stranded { node: *node, reason: FactOrText::Fact(stuck), remedy: String::new() }
-        };
+        let strand = |node: &NodeId| back::strand(view, *node, Order::Commit);
         return Assessment::decide(Decision::CallOperator { nodes: committing.iter().map(strand).collect() });
     }
     let mut assessment = Assessment { decisions: Vec::new(), waiting: waits_of_nodes(view) };

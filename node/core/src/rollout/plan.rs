@@ -188,8 +188,10 @@ fn target<'a>(state: &'a ClusterState, app: &App, goal: &Goal) -> Result<Target<
             None => found_release(state, app)?,
         },
         Goal::Earlier => {
-            let revision =
-                earlier_revision(state, app).ok_or_else(|| Rejection::NoEarlierRevision { app: name() })?;
+            let revision = state
+                .earlier_revisions(app)
+                .next()
+                .ok_or_else(|| Rejection::NoEarlierRevision { app: name() })?;
             return returned(revision);
         }
     };
@@ -221,12 +223,6 @@ fn found_release<'a>(state: &'a ClusterState, app: &App) -> Result<&'a ReleaseRe
         [version] => state.release(&app.spec.release, version),
         _ => Err(Rejection::NeverRolledOut { app: app.name().clone() }),
     }
-}
-
-/// The revision that a rollback restores.
-#[must_use]
-pub fn earlier_revision<'a>(state: &ClusterState, app: &'a App) -> Option<&'a RevisionId> {
-    state.earlier_revisions(app).next()
 }
 
 /// With the `hot` policy, a plan that changes the version must not restart the app for changed settings.
@@ -392,17 +388,8 @@ fn comes_from(state: &ClusterState, app: &App, instance: &Instance) -> Option<Re
     }
 }
 
-/// The next catch-up that is due. One per app at a time, and none during another rollout of the app (S1).
-#[must_use]
-pub fn catch_up(state: &ClusterState, silence: &BTreeMap<NodeId, Duration>) -> Option<Draft> {
-    catch_ups(state, silence).next()
-}
-
-/// The catch-up that is due for each app.
-pub(super) fn catch_ups(
-    state: &ClusterState,
-    silence: &BTreeMap<NodeId, Duration>,
-) -> impl Iterator<Item = Draft> {
+/// The catch-up that is due for each app. One per app at a time, and none during another rollout of the app (S1).
+pub fn catch_ups(state: &ClusterState, silence: &BTreeMap<NodeId, Duration>) -> impl Iterator<Item = Draft> {
     state.apps.values().filter_map(move |app| draft_for(state, app, silence))
 }
 

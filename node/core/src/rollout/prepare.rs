@@ -54,11 +54,10 @@ pub(super) fn step(view: &View<'_>) -> Assessment {
         return assessment;
     }
     if assessment.decisions.is_empty() && assessment.waiting.is_empty() {
-        if all_skipped(view) {
-            assessment.push(no_nodes_left());
-        } else {
+        if view.rollout.has_participants() {
             return tasks::step(view);
         }
+        assessment.push(no_nodes_left());
     }
     assessment
 }
@@ -237,8 +236,4 @@ fn too_many_unhealthy(view: &View<'_>) -> Option<Refusal> {
     let (unhealthy, limit) = (u32::try_from(unhealthy).unwrap_or(u32::MAX), policy.max_unavailable);
     (unhealthy > limit)
         .then(|| refusal(None, "max_unavailable", NotReady::TooManyUnhealthy { unhealthy, limit }))
-}
-
-fn all_skipped(view: &View<'_>) -> bool {
-    view.rollout.nodes.values().all(|progress| matches!(progress.step, Step::Skipped { .. }))
 }

@@ -44,7 +44,7 @@ fn a_drained_node_stops_its_apps_and_is_skipped_until_it_is_undrained() {
     assert_eq!(next(&world, &app(), 2), Effect::Stop.into(), "a rollout elsewhere does not matter");
     world.run(rollout);
     assert_eq!(world.rollout(rollout).phase, Phase::Completed);
-    assert_eq!(plan::catch_up(&world.state, &world.silence), None);
+    assert_eq!(plan::catch_ups(&world.state, &world.silence).next(), None);
     let refused = Rejection::Drained { app: app(), nodes: vec![node(2)] };
     assert_eq!(draft(&world, &to("0.2.0")), Err(refused));
 

@@ -125,7 +125,8 @@ fn a_lost_turn_goes_to_the_next_node_at_once() {
 fn no_catch_up_without_an_observation_or_contact_or_for_a_stopped_app() {
     let mut world = World::settled(2, spec());
     world.join(3);
-    let due = |world: &World| relupd_core::rollout::plan::catch_up(&world.state, &world.silence).is_some();
+    let due =
+        |world: &World| relupd_core::rollout::plan::catch_ups(&world.state, &world.silence).next().is_some();
     assert!(!due(&world), "it has not been observed");
     world.observe_all();
     world.silence.insert(node(3), UNREACHABLE_AFTER);

@@ -106,7 +106,7 @@ fn a_node_that_no_longer_matches_loses_the_app_when_a_rollout_completes() {
     assert_eq!(next(&world, &app(), 3), retire(RootFate::Kept));
     gone(&mut world, &app(), 3);
     assert!(!shop(&world).instances.contains_key(&node(3)));
-    assert_eq!(plan::catch_up(&world.state, &world.silence), None);
+    assert_eq!(plan::catch_ups(&world.state, &world.silence).next(), None);
 }
 
 #[test]
@@ -182,9 +182,9 @@ fn an_app_that_is_being_removed_is_neither_planned_nor_caught_up() {
     let mut world = World::settled(2, spec());
     world.join(3);
     world.observe_all();
-    assert!(plan::catch_up(&world.state, &world.silence).is_some());
+    assert!(plan::catch_ups(&world.state, &world.silence).next().is_some());
     remove(&mut world, &app(), Removal::KeepFiles);
-    assert_eq!(plan::catch_up(&world.state, &world.silence), None);
+    assert_eq!(plan::catch_ups(&world.state, &world.silence).next(), None);
     let planned = draft(&world, &Goal::Version(version("0.2.0")));
     assert!(matches!(planned, Err(Rejection::BeingRemoved { .. })), "{planned:?}");
 }

@@ -305,7 +305,7 @@ fn a_decided_revision_is_in_the_history_even_if_a_node_never_got_it() {
     world.run_without(rollout, 2);
     assert!(matches!(world.rollout(rollout).phase, Phase::NeedsOperator { .. }));
     assert_eq!(history(&world), ["0.1.0 at port 80", "0.2.0 at port 80"]);
-    let earlier = plan::earlier_revision(&world.state, &world.state.apps[&app()]).unwrap();
+    let earlier = world.state.earlier_revisions(&world.state.apps[&app()]).next().unwrap();
     assert_eq!(show(&world, earlier), "0.1.0 at port 80");
 }
 

@@ -262,7 +262,7 @@ impl World {
     }
 
     pub fn catch_up(&mut self) -> Option<RolloutId> {
-        let draft = plan::catch_up(&self.state, &self.silence)?;
+        let draft = plan::catch_ups(&self.state, &self.silence).next()?;
         let Applied::Plan(plan) = self.apply(draft.into_command()).unwrap() else { panic!() };
         Some(self.start_plan(plan).unwrap())
     }

@@ -129,7 +129,7 @@ impl Rollout {
             || (matches!(self.phase, Phase::NeedsOperator { .. }) && self.nodes.values().any(owed))
     }
 
-    fn turn_of(&self, node: NodeId) -> Option<Turn> {
+    pub(crate) fn turn_of(&self, node: NodeId) -> Option<Turn> {
         self.nodes.get(&node)?.step.turn()
     }
 
