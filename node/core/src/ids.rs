@@ -128,6 +128,7 @@ numbered_id!(
 numbered_id!(
     /// An app's settings, numbered after the plan that introduced them: p12 introduces s12. Settings that predate
     /// format 11 are s0.
+    #[derive(Default)]
     SettingsId,
     "a settings id",
     "s",
@@ -140,12 +141,6 @@ numbered_id!(
     "",
     "a number"
 );
-
-impl Default for SettingsId {
-    fn default() -> Self {
-        Self::UNNUMBERED
-    }
-}
 
 impl SettingsId {
     /// The settings that an app was started with before format 11.

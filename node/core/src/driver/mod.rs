@@ -9,7 +9,7 @@ pub use error::{DriverError, ServiceError};
 
 use crate::ids::{BootNonce, ReleaseVersion};
 use crate::slots::OldInstance;
-pub use revision::{InvalidRevision, Revision};
+pub use revision::Revision;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::time::Duration;

@@ -1,6 +1,7 @@
 //! A release plus its settings.
 
 use crate::ids::{ReleaseVersion, SettingsId};
+use crate::{Message, message};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -32,12 +33,8 @@ impl From<Revision> for String {
     }
 }
 
-#[derive(Debug, thiserror::Error, miette::Diagnostic, PartialEq, Eq)]
-#[error("invalid revision: {0:?}")]
-pub struct InvalidRevision(String);
-
 impl TryFrom<String> for Revision {
-    type Error = InvalidRevision;
+    type Error = Message;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
         let (version, settings) = match text.split_once(BEFORE_SETTINGS) {
@@ -46,7 +43,7 @@ impl TryFrom<String> for Revision {
         };
         match (version.parse(), settings) {
             (Ok(version), Some(settings)) => Ok(Self { version, settings }),
-            (Err(_), _) | (_, None) => Err(InvalidRevision(text)),
+            (Err(_), _) | (_, None) => Err(message!("invalid revision: {text:?}")),
         }
     }
 }

@@ -4,7 +4,6 @@ use super::sample::{Rates, Sample};
 use super::signature::Signature;
 use crate::ids::ReleaseVersion;
 use jiff::{SignedDuration, Timestamp};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -120,7 +119,7 @@ impl History {
 
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        decode(bytes)
+        ciborium::from_reader(bytes).ok()
     }
 }
 
@@ -132,7 +131,7 @@ impl PeerBaseline {
 
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        decode(bytes)
+        ciborium::from_reader(bytes).ok()
     }
 }
 
@@ -156,8 +155,4 @@ fn encode(value: &impl Serialize) -> Vec<u8> {
     let mut bytes = Vec::new();
     ciborium::into_writer(value, &mut bytes).expect("writing to a Vec cannot fail, nor can these types");
     bytes
-}
-
-fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    ciborium::from_reader(bytes).ok()
 }

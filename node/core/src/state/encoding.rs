@@ -53,18 +53,10 @@ impl Command {
             | Self::ReportDelivery { .. }
             | Self::SetAlerts { .. } => Change::Webhooks.since(),
             Self::ApplyApp { spec } if !spec.fits_format_11() => Format::OF_0_3,
-            _ if self.fits_format_1() => Format::FIRST,
-            _ => Format::OF_0_2,
-        }
-    }
-
-    fn fits_format_1(&self) -> bool {
-        match self {
             Self::DrainNode { .. }
             | Self::UndrainNode { .. }
             | Self::RenameNode { .. }
             | Self::RemoveRelease { .. }
-            | Self::AttachToRelease { .. }
             | Self::ReportIncident { .. }
             | Self::Certify { .. }
             | Self::SetConsoleRight { .. }
@@ -75,24 +67,24 @@ impl Command {
             | Self::ReportTask(_)
             | Self::SettleTask { .. }
             | Self::RemoveApp { .. }
-            | Self::OverrideAndStart { .. }
-            | Self::SetFreeze { .. }
-            | Self::SetWebhook { .. }
-            | Self::TestWebhook { .. }
-            | Self::ReportDelivery { .. }
-            | Self::SetAlerts { .. }
-            | Self::Fenced { .. }
-            | Self::Keys(_)
-            | Self::ReportGone { .. } => false,
-            Self::ApplyApp { spec } => spec.fits_format_1(),
-            Self::RegisterRelease { replaces, .. } => !replaces,
-            Self::SavePlan { runs_tasks, renews_settings, leaving, .. } => {
-                !runs_tasks && !renews_settings && leaving.is_empty()
+            | Self::RegisterRelease { replaces: true, .. }
+            | Self::ReportGone { .. } => Format::OF_0_2,
+            Self::ApplyApp { spec } if !spec.fits_format_1() => Format::OF_0_2,
+            Self::SavePlan { runs_tasks, renews_settings, leaving, .. }
+                if *runs_tasks || *renews_settings || !leaving.is_empty() =>
+            {
+                Format::OF_0_2
             }
-            Self::Observe { observation, differs, .. } => {
-                observation.old_instance.is_none() && differs.is_empty()
+            Self::Observe { observation, differs, .. }
+                if observation.old_instance.is_some() || !differs.is_empty() =>
+            {
+                Format::OF_0_2
             }
-            Self::IssueToken { .. }
+            Self::ApplyApp { .. }
+            | Self::SavePlan { .. }
+            | Self::Observe { .. }
+            | Self::RegisterRelease { replaces: false, .. }
+            | Self::IssueToken { .. }
             | Self::AdmitNode { .. }
             | Self::DescribeNode { .. }
             | Self::RequestCertificate { .. }
@@ -112,7 +104,7 @@ impl Command {
             | Self::RepairNode { .. }
             | Self::Decide { .. }
             | Self::Report { .. }
-            | Self::ReportOrphan { .. } => true,
+            | Self::ReportOrphan { .. } => Format::FIRST,
         }
     }
 }

@@ -39,7 +39,7 @@ impl ClusterState {
                 let Some(order) = &instance.assignment else { continue };
                 let Some(rollout) = self.rollouts.get(&order.rollout) else { continue };
                 let step = rollout.nodes.get(node).map(|progress| &progress.step);
-                if has_halted(&rollout.phase) && step.is_some_and(|step| is_not_begun(order, step)) {
+                if rollout.phase.reason().is_some() && step.is_some_and(|step| is_not_begun(order, step)) {
                     let detail = format!("{}: node {node} still has to {:?}", rollout.id, order.order);
                     found.push(Violation { promise: "S3", detail });
                 }
@@ -87,22 +87,6 @@ impl ClusterState {
                 found.push(Violation { promise: "S1", detail });
             }
         }
-    }
-}
-
-const fn has_halted(phase: &Phase) -> bool {
-    match phase {
-        Phase::Halted { .. }
-        | Phase::Reverting { .. }
-        | Phase::Reverted { .. }
-        | Phase::Held { .. }
-        | Phase::NeedsOperator { reason: Some(_), .. } => true,
-        Phase::Preparing
-        | Phase::Rolling
-        | Phase::Committing { .. }
-        | Phase::Completed
-        | Phase::Refused { .. }
-        | Phase::NeedsOperator { reason: None, .. } => false,
     }
 }
 

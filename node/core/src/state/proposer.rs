@@ -4,19 +4,7 @@ use super::actor::Actor;
 use super::command::{Command, Entry};
 use super::rotation::KeyCommand;
 use crate::ids::NodeId;
-
-/// A node proposed a command that it is not allowed to.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, miette::Diagnostic)]
-pub enum ForbiddenProposal {
-    #[error("node {peer} proposed a command as node {claimed}")]
-    AnotherNode { peer: NodeId, claimed: NodeId },
-    #[error("node {peer} proposed a command on behalf of node {about}")]
-    AboutAnother { peer: NodeId, about: NodeId },
-    #[error("node {peer} proposed a rollout decision, but not as the reconciler")]
-    NotTheReconciler { peer: NodeId },
-    #[error("node {peer} proposed a command that only an operator may issue")]
-    NotAnOperator { peer: NodeId },
-}
+use crate::{Message, bail};
 
 /// Who may propose a command.
 enum Source {
@@ -33,24 +21,25 @@ enum Source {
 impl Entry {
     /// Checks that this authenticated peer may propose the entry and does not claim another identity. An operator's
     /// identity is not verified here: the peer is trusted to have authenticated the operator.
-    pub fn may_come_from(&self, peer: NodeId) -> Result<(), ForbiddenProposal> {
+    pub fn may_come_from(&self, peer: NodeId) -> Result<(), Message> {
         let (by, reconciler) = match &self.actor {
             Actor::Operator(_) => (None, false),
-            Actor::Local { node, .. } => (Some(*node), false),
-            Actor::Agent(node) => (Some(*node), false),
+            Actor::Local { node, .. } | Actor::Agent(node) => (Some(*node), false),
             Actor::Reconciler(node) => (Some(*node), true),
         };
         if let Some(claimed) = by.filter(|claimed| *claimed != peer) {
-            return Err(ForbiddenProposal::AnotherNode { peer, claimed });
+            bail!("node {peer} proposed a command as node {claimed}");
         }
         let person = matches!(self.actor, Actor::Operator(_) | Actor::Local { .. });
+        let forbidden = |what: &str| Err(Message::from(format!("node {peer} proposed {what}")));
+        let for_operators = "a command that only an operator may issue";
         match self.command.source() {
-            Source::Node(about) if about != peer => Err(ForbiddenProposal::AboutAnother { peer, about }),
-            Source::Reconciler if !reconciler => Err(ForbiddenProposal::NotTheReconciler { peer }),
-            Source::Person if !person => Err(ForbiddenProposal::NotAnOperator { peer }),
-            Source::PersonOrReconciler if !person && !reconciler => {
-                Err(ForbiddenProposal::NotAnOperator { peer })
+            Source::Node(about) if about != peer => {
+                forbidden(&format!("a command on behalf of node {about}"))
             }
+            Source::Reconciler if !reconciler => forbidden("a rollout decision, but not as the reconciler"),
+            Source::Person if !person => forbidden(for_operators),
+            Source::PersonOrReconciler if !person && !reconciler => forbidden(for_operators),
             Source::Node(_)
             | Source::AnyDaemon
             | Source::Reconciler
@@ -134,9 +123,13 @@ mod tests {
         NodeId::from_parts(number, 0)
     }
 
-    fn propose(actor: Actor, command: Command) -> Result<(), ForbiddenProposal> {
+    fn propose(actor: Actor, command: Command) -> Result<(), Message> {
         let entry = Entry { id: CommandId::from_parts(1, 1), actor, at: Timestamp::UNIX_EPOCH, command };
         entry.may_come_from(node(1))
+    }
+
+    fn forbidden(what: &str) -> Result<(), Message> {
+        Err(format!("node {} proposed {what}", node(1)).into())
     }
 
     fn request_of(number: u64) -> Command {
@@ -153,7 +146,7 @@ mod tests {
             [Actor::Agent(node(2)), Actor::Reconciler(node(2)), Actor::Local { node: node(2), uid: 0 }]
         {
             let result = propose(actor, Command::Pause { rollout: RolloutId(1) });
-            assert_eq!(result, Err(ForbiddenProposal::AnotherNode { peer: node(1), claimed: node(2) }));
+            assert_eq!(result, forbidden(&format!("a command as node {}", node(2))));
         }
     }
 
@@ -162,7 +155,7 @@ mod tests {
         assert_eq!(propose(Actor::Agent(node(1)), request_of(1)), Ok(()));
         for actor in [Actor::Agent(node(1)), Actor::Operator("ann".to_owned())] {
             let result = propose(actor, request_of(2));
-            assert_eq!(result, Err(ForbiddenProposal::AboutAnother { peer: node(1), about: node(2) }));
+            assert_eq!(result, forbidden(&format!("a command on behalf of node {}", node(2))));
         }
     }
 
@@ -171,16 +164,16 @@ mod tests {
         let pause = || Command::Pause { rollout: RolloutId(1) };
         assert_eq!(
             propose(Actor::Agent(node(1)), pause()),
-            Err(ForbiddenProposal::NotAnOperator { peer: node(1) })
+            forbidden("a command that only an operator may issue")
         );
         assert_eq!(
             propose(Actor::Reconciler(node(1)), pause()),
-            Err(ForbiddenProposal::NotAnOperator { peer: node(1) })
+            forbidden("a command that only an operator may issue")
         );
         assert_eq!(propose(Actor::Operator("ann".to_owned()), pause()), Ok(()));
         assert_eq!(
             propose(Actor::Agent(node(1)), decide()),
-            Err(ForbiddenProposal::NotTheReconciler { peer: node(1) })
+            forbidden("a rollout decision, but not as the reconciler")
         );
         assert_eq!(propose(Actor::Reconciler(node(1)), decide()), Ok(()));
     }
@@ -194,7 +187,7 @@ mod tests {
         }
         assert_eq!(
             propose(Actor::Agent(node(1)), start()),
-            Err(ForbiddenProposal::NotAnOperator { peer: node(1) })
+            forbidden("a command that only an operator may issue")
         );
     }
 }

@@ -102,10 +102,7 @@ impl Output {
         let Some(excess) = self.kept.len().checked_sub(KEPT).filter(|excess| *excess > 0) else { return };
         let after_line = self.kept.as_bytes()[excess..].iter().position(|byte| *byte == b'\n');
         let line = after_line.map(|at| excess + at + 1).filter(|line| *line < self.kept.len());
-        let mut cut = line.unwrap_or(excess);
-        while !self.kept.is_char_boundary(cut) {
-            cut += 1;
-        }
+        let cut = self.kept.ceil_char_boundary(line.unwrap_or(excess));
         self.kept.drain(..cut);
         self.dropped += cut as u64;
     }

@@ -292,9 +292,3 @@ impl miette::Diagnostic for Rejection {
         Some(Box::new(rejection(self, &Ids).hints().next()?.to_owned()))
     }
 }
-
-impl fmt::Display for Superseded {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&superseded(self, &Ids))
-    }
-}
