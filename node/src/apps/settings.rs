@@ -2,7 +2,7 @@
 
 use crate::cluster::{Cluster, SecretKeeper, node_variables};
 use crate::config::Settings;
-use crate::health::{Listener, Monitor, MonitorTarget, RunningHealth};
+use crate::health::{Listener, Monitor, RunningHealth};
 use crate::telemetry::Metrics;
 use jiff::Timestamp;
 use relupd_core::driver::{DriverError, Liveness, Observation, Running};
@@ -168,14 +168,8 @@ impl LocalSettings {
             let listener = app.network.listening.zip(self.vm.clone());
             let listener = listener.map(|(listening, vm)| Listener { slot, listening, vm });
             let (liveness, metrics) = (self.liveness.clone(), self.metrics.clone());
-            Monitor::start(
-                MonitorTarget { app: app.name, listener },
-                app.health,
-                &self.runner,
-                liveness,
-                metrics,
-            )
-            .map_err(|error| chain(&error))
+            Monitor::start(app.name, listener, app.health, &self.runner, liveness, metrics)
+                .map_err(|error| chain(&error))
         });
         started
             .inspect_err(|error| tracing::error!(app = %spec.name, error, "cannot check the app's health"))

@@ -9,8 +9,7 @@ pub mod probe;
 mod running;
 
 pub use after_start::after_start;
+pub use monitor::Monitor;
 pub use probe::Listener;
 pub use relupd_core::health::{Health, Verdict};
 pub use running::RunningHealth;
-
-pub use monitor::{Monitor, MonitorTarget, Prompt};

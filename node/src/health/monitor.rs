@@ -1,25 +1,18 @@
 //! Repeats the health checks of one app, and publishes the result.
 
-use super::probe::{Listener, PrepareCheckError, PreparedCheck};
+use super::probe::{Listener, PreparedCheck};
 use crate::telemetry::Metrics;
 use futures::future::join_all;
-use relupd_core::chain;
 use relupd_core::driver::Liveness;
 use relupd_core::health::{CheckFailure, Health, Judge, Round, Verdict};
 use relupd_core::ids::{AppName, BootNonce};
 use relupd_core::slots::Slot;
 use relupd_core::spec::HealthPolicy;
+use relupd_core::{Message, chain};
 use relupd_host::service::programs::ProgramRunner;
 use relupd_sys::clock::monotonic;
 use std::sync::Arc;
 use tokio::sync::{Notify, watch};
-
-/// The app that a monitor checks.
-pub struct MonitorTarget {
-    pub app: AppName,
-    /// Set for an app with `[listen]`.
-    pub listener: Option<Listener>,
-}
 
 /// Monitors the health of one app on this host. Its task ends when the last receiver is dropped.
 #[derive(Clone, Debug)]
@@ -29,14 +22,16 @@ pub struct Monitor {
 }
 
 impl Monitor {
-    /// Starts monitoring. The variables in `policy` must already be resolved.
+    /// Starts monitoring. The variables in `policy` must already be resolved. An app with `[listen]` has a
+    /// `listener`.
     pub fn start(
-        MonitorTarget { app, listener }: MonitorTarget,
+        app: AppName,
+        listener: Option<Listener>,
         mut policy: HealthPolicy,
         runner: &Arc<dyn ProgramRunner>,
         liveness: watch::Receiver<Liveness>,
         metrics: Metrics,
-    ) -> Result<Self, PrepareCheckError> {
+    ) -> Result<Self, Message> {
         let mut checks: Vec<_> =
             policy.checks.iter().map(|check| PreparedCheck::new(check, runner)).collect::<Result<_, _>>()?;
         let slot = listener.as_ref().map(|listener| listener.slot);
@@ -59,21 +54,10 @@ impl Monitor {
         self.health.clone()
     }
 
-    /// A handle that requests a round of checks before the interval ends, e.g. after an installation.
-    #[must_use]
-    pub fn prompt(&self) -> Prompt {
-        Prompt(Arc::clone(&self.prompt))
-    }
-}
-
-/// Requests a round of checks from a monitor. It does not keep the monitor alive.
-#[derive(Clone, Debug)]
-pub struct Prompt(Arc<Notify>);
-
-impl Prompt {
-    /// Requests a round now, or right after the current one.
-    pub fn now(&self) {
-        self.0.notify_one();
+    /// Requests a round of checks before the interval ends, e.g. after an installation. It starts now, or right after
+    /// the current one.
+    pub fn prompt(&self) {
+        self.prompt.notify_one();
     }
 }
 
@@ -228,14 +212,8 @@ mod tests {
             });
             let (liveness, receiver) = watch::channel(Liveness::Unknown);
             let name = "shop".parse().expect("a name");
-            let monitor = Monitor::start(
-                MonitorTarget { app: name, listener: None },
-                policy,
-                &runner,
-                receiver,
-                Metrics::new(),
-            )
-            .expect("a monitor");
+            let monitor =
+                Monitor::start(name, None, policy, &runner, receiver, Metrics::new()).expect("a monitor");
             Self { directory, liveness, monitor }
         }
 
@@ -286,7 +264,7 @@ mod tests {
         app.is_up("a");
         app.until("a", true).await;
         app.set_healthy(false);
-        app.monitor.prompt().now();
+        app.monitor.prompt();
         app.until("a", false).await;
     }
 

@@ -78,8 +78,8 @@ impl RunningHealth {
     /// Requests a round of checks now.
     pub fn prompt(&self) {
         if let Some(judging) = &*self.judging.borrow() {
-            judging.own.prompt().now();
-            judging.offered.borrow().iter().for_each(|offered| offered.prompt().now());
+            judging.own.prompt();
+            judging.offered.borrow().iter().for_each(Monitor::prompt);
         }
     }
 }
@@ -148,7 +148,6 @@ async fn change_of(offered: &mut Option<watch::Receiver<Health>>) -> Result<(), 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::health::monitor::MonitorTarget;
     use crate::telemetry::Metrics;
     use relupd_core::driver::Liveness;
     use relupd_core::ids::BootNonce;
@@ -171,8 +170,8 @@ mod tests {
         };
         let runner: Arc<dyn ProgramRunner> =
             Arc::new(ProgramContext { environment: Default::default(), directory: "/".into(), user: None });
-        let judged = MonitorTarget { app: "shop".parse().expect("a name"), listener: None };
-        Monitor::start(judged, policy, &runner, liveness.subscribe(), Metrics::new()).expect("a monitor")
+        let app = "shop".parse().expect("a name");
+        Monitor::start(app, None, policy, &runner, liveness.subscribe(), Metrics::new()).expect("a monitor")
     }
 
     #[tokio::test]

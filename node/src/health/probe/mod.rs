@@ -1,10 +1,10 @@
 //! Runs individual health checks. A failure states briefly what was requested, received and expected.
 
 use regex::Regex;
-use relupd_core::Message;
 use relupd_core::driver::DriverError;
 use relupd_core::slots::Slot;
 use relupd_core::spec::{HealthCheck, ListenBy, Listening, Probe, SOCKET_VARIABLE, is_https};
+use relupd_core::{Message, causes};
 use relupd_host::service::job::JobError;
 use relupd_host::service::programs::ProgramRunner;
 use relupd_otp::queries::app_vm::AppVm;
@@ -29,20 +29,9 @@ pub struct PreparedCheck {
 
 #[derive(Debug)]
 enum Kind {
-    Http {
-        client: reqwest::Client,
-        url: String,
-        status: u16,
-        body: Option<Regex>,
-        runner: Arc<dyn ProgramRunner>,
-    },
-    Tcp {
-        address: String,
-    },
-    Exec {
-        command: Vec<String>,
-        runner: Arc<dyn ProgramRunner>,
-    },
+    Http { client: Client, url: String, status: u16, body: Option<Regex>, runner: Arc<dyn ProgramRunner> },
+    Tcp { address: String },
+    Exec { command: Vec<String>, runner: Arc<dyn ProgramRunner> },
     Listens(Listener),
 }
 
@@ -86,23 +75,6 @@ impl From<Listener> for PreparedCheck {
     }
 }
 
-/// The check cannot run at all.
-#[derive(Debug, thiserror::Error, miette::Diagnostic)]
-pub enum PrepareCheckError {
-    #[error("health check {check}: `body` is not a valid regular expression")]
-    Body {
-        check: String,
-        #[source]
-        source: regex::Error,
-    },
-    #[error("health check {check}: cannot create the HTTP client")]
-    Client {
-        check: String,
-        #[source]
-        source: Box<dyn Error + Send + Sync>,
-    },
-}
-
 /// Why a check failed.
 #[derive(Debug, thiserror::Error, miette::Diagnostic)]
 #[error("{subject}: {mismatch}")]
@@ -119,12 +91,24 @@ enum Mismatch {
     NoAnswer(Duration),
     #[error("{0}")]
     NoConnection(io::Error),
+    #[error("{}", innermost(.0))]
+    Request(#[from] reqwest::Error),
+    #[error("{}, expected {expected}", describe(*.actual))]
+    Status { actual: StatusCode, expected: u16 },
+    #[error(
+        "{} to https, expected {expected}; if the app forces TLS, add `headers = {{ x-forwarded-proto = \"https\" }}` to the check",
+        describe(*.actual)
+    )]
+    ToHttps { actual: StatusCode, expected: u16 },
+    #[error("body {shown:?} does not match {pattern:?}{unseen}")]
+    Body { shown: String, pattern: String, unseen: String },
+    #[error("{0}, expected exit 0")]
+    Silent(String),
+    #[error("{status}, expected exit 0: {printed}")]
+    Ended { status: String, printed: String },
     #[error(transparent)]
     #[diagnostic(transparent)]
-    Http(#[from] HttpError),
-    #[error(transparent)]
-    #[diagnostic(transparent)]
-    Exit(#[from] ExecError),
+    NotRun(JobError),
     #[error(transparent)]
     #[diagnostic(transparent)]
     Vm(#[from] DriverError),
@@ -140,19 +124,17 @@ enum Mismatch {
 }
 
 impl PreparedCheck {
-    pub fn new(check: &HealthCheck, runner: &Arc<dyn ProgramRunner>) -> Result<Self, PrepareCheckError> {
+    /// Fails if the check cannot run at all.
+    pub fn new(check: &HealthCheck, runner: &Arc<dyn ProgramRunner>) -> Result<Self, Message> {
+        let failed = |what: &str, why: Message| why.context(format!("health check {}: {what}", check.name));
         let kind = match &check.probe {
             Probe::Http { url, status, body, headers } => {
+                let client = http_client(headers)
+                    .map_err(|error| failed("cannot create the HTTP client", causes(&*error)))?;
                 let body = body.as_deref().map(Regex::new).transpose();
-                Kind::Http {
-                    client: http_client(headers)
-                        .map_err(|source| PrepareCheckError::Client { check: check.name.clone(), source })?,
-                    url: url.clone(),
-                    runner: Arc::clone(runner),
-                    status: *status,
-                    body: body
-                        .map_err(|source| PrepareCheckError::Body { check: check.name.clone(), source })?,
-                }
+                let body =
+                    body.map_err(|error| failed("`body` is not a valid regular expression", causes(&error)))?;
+                Kind::Http { client, url: url.clone(), status: *status, body, runner: Arc::clone(runner) }
             }
             Probe::Tcp { address } => Kind::Tcp { address: address.clone() },
             Probe::Exec { command } => Kind::Exec { command: command.clone(), runner: Arc::clone(runner) },
@@ -170,23 +152,19 @@ impl PreparedCheck {
         let answer = async {
             match &self.kind {
                 Kind::Http { client, url, status, body, .. } => {
-                    Ok(get(client, url, *status, body.as_ref()).await?)
+                    get(client, url, *status, body.as_ref()).await
                 }
                 Kind::Tcp { address } => {
                     TcpStream::connect(address).await.map(drop).map_err(Mismatch::NoConnection)
                 }
                 Kind::Listens(listener) => listener.ask().await,
                 // The timeout below expires first.
-                Kind::Exec { command, runner } => {
-                    Ok(run_program(&**runner, command, 2 * self.timeout).await?)
-                }
+                Kind::Exec { command, runner } => run_program(&**runner, command, 2 * self.timeout).await,
             }
         };
         let answer = tokio::time::timeout(self.timeout, answer).await;
         let mut answer = answer.unwrap_or(Err(Mismatch::NoAnswer(self.timeout)));
-        if let (Err(Mismatch::Http(HttpError::Body { shown, .. })), Kind::Http { runner, .. }) =
-            (&mut answer, &self.kind)
-        {
+        if let (Err(Mismatch::Body { shown, .. }), Kind::Http { runner, .. }) = (&mut answer, &self.kind) {
             *shown = runner
                 .mask(shown)
                 .await
@@ -245,29 +223,14 @@ fn http_client(headers: &BTreeMap<String, String>) -> Result<Client, Box<dyn Err
     Ok(client.build()?)
 }
 
-#[derive(Debug, thiserror::Error, miette::Diagnostic)]
-enum HttpError {
-    #[error("{}", innermost(.0))]
-    NoAnswer(#[from] reqwest::Error),
-    #[error("{}, expected {expected}", describe(*.actual))]
-    Status { actual: StatusCode, expected: u16 },
-    #[error(
-        "{} to https, expected {expected}; if the app forces TLS, add `headers = {{ x-forwarded-proto = \"https\" }}` to the check",
-        describe(*.actual)
-    )]
-    ToHttps { actual: StatusCode, expected: u16 },
-    #[error("body {shown:?} does not match {pattern:?}{unseen}")]
-    Body { shown: String, pattern: String, unseen: String },
-}
-
-async fn get(client: &Client, url: &str, status: u16, pattern: Option<&Regex>) -> Result<(), HttpError> {
+async fn get(client: &Client, url: &str, status: u16, pattern: Option<&Regex>) -> Result<(), Mismatch> {
     let mut response = client.get(url).send().await?;
     if response.status() != status {
         let (actual, expected) = (response.status(), status);
         let location = response.headers().get(LOCATION).and_then(|to| to.to_str().ok());
         return Err(match actual.is_redirection() && location.is_some_and(is_https) {
-            true => HttpError::ToHttps { actual, expected },
-            false => HttpError::Status { actual, expected },
+            true => Mismatch::ToHttps { actual, expected },
+            false => Mismatch::Status { actual, expected },
         });
     }
     let Some(pattern) = pattern else { return Ok(()) };
@@ -294,7 +257,7 @@ async fn get(client: &Client, url: &str, status: u16, pattern: Option<&Regex>) -
         let unseen = misleading(shown).map(|what| format!(" ({what})")).unwrap_or_default();
         let (shown, pattern) =
             (shown[..shown.floor_char_boundary(MAX_MASKED)].to_owned(), pattern.as_str().to_owned());
-        Err(HttpError::Body { shown, pattern, unseen })
+        Err(Mismatch::Body { shown, pattern, unseen })
     }
 }
 
@@ -327,26 +290,15 @@ async fn run_program(
     runner: &dyn ProgramRunner,
     command: &[String],
     patience: Duration,
-) -> Result<(), ExecError> {
+) -> Result<(), Mismatch> {
     match runner.run(command, patience).await {
         Ok(_) => Ok(()),
         Err(JobError::Ended { status, output }) => match excerpt(output.as_bytes()) {
-            printed if printed.is_empty() => Err(ExecError::Silent(status)),
-            printed => Err(ExecError::Ended { status, printed }),
+            printed if printed.is_empty() => Err(Mismatch::Silent(status)),
+            printed => Err(Mismatch::Ended { status, printed }),
         },
-        Err(error) => Err(ExecError::NotRun(error)),
+        Err(error) => Err(Mismatch::NotRun(error)),
     }
-}
-
-#[derive(Debug, thiserror::Error, miette::Diagnostic)]
-enum ExecError {
-    #[error("{0}, expected exit 0")]
-    Silent(String),
-    #[error("{status}, expected exit 0: {printed}")]
-    Ended { status: String, printed: String },
-    #[error(transparent)]
-    #[diagnostic(transparent)]
-    NotRun(JobError),
 }
 
 #[cfg(test)]
