@@ -2,13 +2,13 @@
 
 use super::open::OpenDrivers;
 use crate::cluster::Cluster;
-use crate::releases::{NodeReleases, StageError};
+use crate::releases::NodeReleases;
 use jiff::SignedDuration;
-use relupd_core::chain;
 use relupd_core::driver::{CheckResult, CheckStatus, DriverError};
 use relupd_core::ids::{AppName, ReleaseVersion};
 use relupd_core::state::ClusterState;
 use relupd_core::state::release::ReleaseId;
+use relupd_core::{AnyError, chain};
 use relupd_host::driver::backend::Wanted;
 use relupd_sys::clock::wall;
 use std::collections::BTreeMap;
@@ -86,7 +86,7 @@ impl PlanPlacement {
     async fn fetch_and_place(self, app: AppName, release: ReleaseId) -> Result<(), CheckStatus> {
         let driver = || self.open.get(&app).ok_or_else(|| unknown("the app is no longer open on this node"));
         let cannot_fetch =
-            |error: StageError| unknown(&format!("cannot fetch the release: {}", chain(&error)));
+            |error: AnyError| unknown(&format!("cannot fetch the release: {}", chain(&*error)));
         // The benchmarks parse this line and the next for their timings.
         tracing::debug!(%app, %release, "placing a release for a plan");
         let directory = driver()?.files.staging_directory().await.map_err(not_placed)?;

@@ -5,9 +5,9 @@
 
 use super::{NodeReleases, RequestError};
 use bytes::Bytes;
+use relupd_core::chain;
 use relupd_core::ids::Digest;
 use relupd_core::state::release::ReleaseId;
-use relupd_core::{causes, chain};
 use relupd_release::compare::BuildInfo;
 use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry, Mode};
 use serde::Serialize;
@@ -64,8 +64,5 @@ impl NodeReleases {
 }
 
 fn internal(source: impl std::error::Error) -> RequestError {
-    RequestError::Internal {
-        what: "process a release's attachment".to_owned(),
-        source: causes(&source).into(),
-    }
+    RequestError::internal("process a release's attachment", &source)
 }

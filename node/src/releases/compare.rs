@@ -206,13 +206,8 @@ impl NodeReleases {
             self.partly_fetched(release, is_needed).await?;
         }
         self.inspect(target, move |target: &Manifest, read| {
-            work(
-                [
-                    Release { manifest: &source, build: &builds[0] },
-                    Release { manifest: target, build: &builds[1] },
-                ],
-                read,
-            )
+            let from = Release { manifest: &source, build: &builds[0] };
+            work([from, Release { manifest: target, build: &builds[1] }], read)
         })
         .await
     }

@@ -14,8 +14,7 @@ use crate::store::{Store, StoreError, StorePeers};
 use bytes::Bytes;
 use relupd_core::ids::{Digest, NodeId};
 use relupd_core::state::rejection::Rejection;
-use relupd_core::state::release::Attachments;
-use relupd_core::state::release::{ReleaseId, ReleaseRecord};
+use relupd_core::state::release::{Attachments, ReleaseId, ReleaseRecord};
 use relupd_core::{AnyError, Message, causes};
 use relupd_host::driver::backend::StagedRelease;
 use relupd_host::service::systemd::SystemBus;
@@ -25,7 +24,6 @@ use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry};
 use relupd_sys::clock::{Monotonic, wall};
 use relupd_sys::durable;
 use std::collections::BTreeMap;
-
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -37,17 +35,6 @@ const LEFT_FREE: u64 = 64 << 20;
 
 /// Reads the content of an entry's file.
 type ReadEntry = dyn FnMut(&ManifestEntry) -> std::io::Result<Vec<u8>>;
-
-/// An error fetching or staging a release on this node.
-#[derive(Debug, thiserror::Error, miette::Diagnostic)]
-pub(crate) enum StageError {
-    #[error(transparent)]
-    #[diagnostic(transparent)]
-    Fetch(#[from] FetchError),
-    #[error(transparent)]
-    #[diagnostic(transparent)]
-    Store(#[from] StoreError),
-}
 
 #[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub(crate) enum RequestError {
@@ -72,6 +59,16 @@ pub(crate) enum RequestError {
         #[source]
         source: AnyError,
     },
+}
+
+impl RequestError {
+    fn invalid(error: impl miette::Diagnostic) -> Self {
+        Self::Invalid(Message::of(&error))
+    }
+
+    fn internal(what: &str, source: &dyn std::error::Error) -> Self {
+        Self::Internal { what: what.to_owned(), source: causes(source).into() }
+    }
 }
 
 impl From<FetchError> for RequestError {
@@ -173,11 +170,8 @@ impl NodeReleases {
         let mut read = self.reader();
         let result = tokio::task::spawn_blocking(move || work(&manifest, &mut read)).await;
         result
-            .map_err(|source| RequestError::Internal {
-                what: "read the release".to_owned(),
-                source: causes(&source).into(),
-            })?
-            .map_err(|error| RequestError::Invalid(Message::of(&error)))
+            .map_err(|source| RequestError::internal("read the release", &source))?
+            .map_err(RequestError::invalid)
     }
 
     async fn fetched(&self, release: &ReleaseId) -> Result<Manifest, FetchError> {
@@ -199,7 +193,7 @@ impl NodeReleases {
         &self,
         release: &ReleaseId,
         directory: Option<&Path>,
-    ) -> Result<(), StageError> {
+    ) -> Result<(), AnyError> {
         let manifest = self.partly_fetched(release, |_| false).await?;
         let contents = manifest.contents();
         let missing = self.store.missing(contents.keys().copied().collect()).await?;
@@ -215,7 +209,7 @@ impl NodeReleases {
         &self,
         release: &ReleaseId,
         directory: Option<PathBuf>,
-    ) -> Result<StagedRelease, StageError> {
+    ) -> Result<StagedRelease, AnyError> {
         let manifest = self.fetched(release).await?;
         let whole = directory.is_some();
         // Each call gets its own tree: two apps may stage the same release at the same time, an abandoned
@@ -239,10 +233,6 @@ impl NodeReleases {
         let (state, me) = (self.cluster.state(), self.cluster.me());
         state.present_nodes().map(|node| node.id).filter(|node| *node != me).collect()
     }
-}
-
-fn parse(bytes: &[u8]) -> Result<Manifest, RequestError> {
-    Manifest::parse(bytes).map_err(|error| RequestError::Invalid(Message::of(&error)))
 }
 
 fn record(manifest: &Manifest, info: ReleaseInfo, who: &str) -> ReleaseRecord {

@@ -1,16 +1,16 @@
 //! Adds pushed releases to this node's store, and deletes removed ones. A push sends only the files that the store
 //! lacks, so the ones that it already has must be kept until the release is registered.
 
-use super::{NodeReleases, RequestError, parse, record};
+use super::{NodeReleases, RequestError, record};
 use crate::store::{StoreError, StoreKey};
 use bytes::Bytes;
 use relupd_core::format::Change;
 use relupd_core::ids::Digest;
+use relupd_core::message;
 use relupd_core::spec::DriverKind;
 use relupd_core::state::app::App;
 use relupd_core::state::rejection::Rejection;
 use relupd_core::state::release::{Origin, ReleaseId, ReleaseRecord};
-use relupd_core::{Message, message};
 use relupd_release::fit;
 use relupd_release::manifest::Manifest;
 use relupd_sys::clock::monotonic;
@@ -38,12 +38,8 @@ impl NodeReleases {
 
     /// Parses the manifest of a push, which is a delta if it has a base.
     pub(crate) async fn offered(&self, bytes: &[u8], base: Option<Digest>) -> Result<Manifest, RequestError> {
-        let Some(base) = base else { return parse(bytes) };
-        self.store
-            .manifest(base)
-            .await?
-            .with_delta(bytes)
-            .map_err(|error| RequestError::Invalid(Message::of(&error)))
+        let Some(base) = base else { return Manifest::parse(bytes).map_err(RequestError::invalid) };
+        self.store.manifest(base).await?.with_delta(bytes).map_err(RequestError::invalid)
     }
 
     /// Fetches the manifest, and with `is_whole` all files.

@@ -8,13 +8,13 @@ use relupd_core::ids::ReleaseName;
 use relupd_core::spec::{ServiceKind, resolve};
 use relupd_core::state::app::App;
 use relupd_core::state::release::{MadeFrom, ReleaseId, ReleaseRecord};
-use relupd_core::{Message, causes, message};
+use relupd_core::{Message, message};
 use relupd_host::service::systemd::SystemdService;
 use relupd_host::service::{Service as _, job};
 use relupd_otp::helper::Helper;
 use relupd_release::compare::{ChangeKind, ReleaseDiff};
 use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry, Mode};
-use relupd_release::relup::{Instruction, Relup, RelupScript};
+use relupd_release::relup::{Instruction, Relup};
 use relupd_release::terms::{Term, consult_one, to_file};
 use relupd_release::{ApplicationName, ApplicationVersion, Digest, appup};
 use std::collections::{BTreeMap, BTreeSet};
@@ -207,7 +207,7 @@ impl NodeReleases {
             |entry: &&ManifestEntry| is_wanted(entry.path.as_str(), runs) || manifest.label() == Some(entry);
         let entries: Vec<ManifestEntry> = manifest.entries().iter().filter(wanted).cloned().collect();
         let part = Manifest::new(manifest.name().clone(), manifest.version().clone(), entries)
-            .map_err(|error| RequestError::Invalid(Message::of(&error)))?;
+            .map_err(RequestError::invalid)?;
         let built = self.store().materialize(Arc::new(part), tree.to_owned()).await;
         built.map_err(|error| RequestError::Unavailable(Message::of(&error)))?;
         Ok(tree.join("releases").join(manifest.version().as_str()).join(manifest.name().as_str()))
@@ -218,8 +218,7 @@ impl NodeReleases {
         let earlier = self.content_of(target, &relup_path(target)).await?;
         let text = merge(made, earlier.as_deref(), versions)
             .ok_or_else(|| RequestError::Invalid("the output of systools is not a relup".into()))?;
-        let relup =
-            Relup::parse(text.as_bytes()).map_err(|error| RequestError::Invalid(Message::of(&error)))?;
+        let relup = Relup::parse(text.as_bytes()).map_err(RequestError::invalid)?;
         match fault(&relup, target, versions) {
             None => Ok(text),
             Some(reason) => {
@@ -243,10 +242,10 @@ impl NodeReleases {
         let kind = EntryKind::File { mode: Mode::from_bits(0o644), size: content.len() as u64, digest };
         self.put(digest, content).await?;
         let others = target.entries().iter().filter(|entry| entry.path.as_str() != path).cloned();
-        let path = path.parse().map_err(|error| RequestError::Invalid(Message::of(&error)))?;
+        let path = path.parse().map_err(RequestError::invalid)?;
         let entries = others.chain([ManifestEntry { path, kind }]).collect();
         let manifest = Manifest::new(target.name().clone(), target.version().clone(), entries)
-            .map_err(|error| RequestError::Invalid(Message::of(&error)))?;
+            .map_err(RequestError::invalid)?;
         let mut record = self.seal(&manifest, who).await?;
         record.origin.clone_from(&present.origin);
         let earlier = present.made_from.iter().flat_map(|made| made.versions.iter().cloned());
@@ -278,10 +277,7 @@ async fn make_readable(path: &Path, mode: u32) -> Result<(), RequestError> {
 }
 
 fn internal(path: &Path, source: std::io::Error) -> RequestError {
-    RequestError::Internal {
-        what: format!("use the scratch directory {}", path.display()),
-        source: causes(&source).into(),
-    }
+    RequestError::internal(&format!("use the scratch directory {}", path.display()), &source)
 }
 
 fn relup_path(manifest: &Manifest) -> String {
@@ -375,10 +371,8 @@ fn fault(relup: &Relup, target: &Manifest, versions: &[&str]) -> Option<String> 
     }
     let known: BTreeSet<&str> = versions.iter().copied().collect();
     for version in known {
-        let of =
-            |scripts: &'_ [RelupScript]| scripts.iter().position(|script| script.other.as_str() == version);
         for (scripts, direction) in [(&relup.up, "upgrade from"), (&relup.down, "downgrade to")] {
-            let Some(script) = of(scripts).and_then(|index| scripts.get(index)) else {
+            let Some(script) = scripts.iter().find(|script| script.other.as_str() == version) else {
                 return Some(format!("it has no {direction} {version}"));
             };
             if script.restarts_emulator() {
