@@ -17,6 +17,7 @@ use crate::health::{RunningHealth, after_start};
 use crate::releases::NodeReleases;
 use crate::telemetry::Metrics;
 use async_trait::async_trait;
+use relupd_core::driver::DriverError;
 use relupd_core::format::Change;
 use relupd_core::gates::Activity;
 use relupd_core::ids::{AppName, NodeId, SettingsId};
@@ -186,10 +187,7 @@ impl HostContext {
     }
 
     /// Rewrites the app's redirect, if it has one, because only that step can inspect the firewall.
-    pub(super) async fn inspect_firewall(
-        &self,
-        app: &AppName,
-    ) -> Result<(), relupd_core::driver::DriverError> {
+    pub(super) async fn inspect_firewall(&self, app: &AppName) -> Result<(), DriverError> {
         match self.open.erlang(app) {
             Some(erlang) if erlang.steering.has_redirect() => erlang.steering.force_steer().await,
             _ => Ok(()),
@@ -201,12 +199,8 @@ impl HostContext {
         self.open
             .get(app)
             .ok_or(message!("this node cannot manage the app"; hint: "see its daemon's log"))?;
-        Ok(self
-            .open
-            .erlang(app)
-            .ok_or("the app does not use `driver = \"erlang\"`, so it has no VM to query")?
-            .app_vm
-            .clone())
+        let no_vm = "the app does not use `driver = \"erlang\"`, so it has no VM to query";
+        Ok(self.open.erlang(app).ok_or(no_vm)?.app_vm.clone())
     }
 
     /// Judges these changes by the app's VM on this host.

@@ -27,6 +27,7 @@ impl AppHost for HostContext {
         let node = self.node_settings();
         let state = node.cluster.state();
         let spec = &state.app(app)?.spec;
+        let monitor = || self.monitor(app).ok_or("the app is not open");
         let mut answer = AppAnswer::default();
         match inquiry {
             Inquiry::Log(asked) => {
@@ -35,10 +36,8 @@ impl AppHost for HostContext {
             Inquiry::Peers(_) => {
                 let (vm, cluster) = (self.vm(app)?, state.app(app)?.cluster.as_ref());
                 let port = cluster.map(|cluster| cluster.port + vm.slot().of(&[0, 1]));
-                answer.peer = Some(peer(
-                    vm.connections().await?,
-                    vm.tls_address().await?.zip(port).map(SocketAddr::from),
-                ));
+                let (connections, address) = (vm.connections().await?, vm.tls_address().await?);
+                answer.peer = Some(peer(connections, address.zip(port).map(SocketAddr::from)));
             }
             Inquiry::Audit(_) => return self.audit(Some(app)).await,
             Inquiry::Variables(_) => self.report_variables(app).await,
@@ -57,18 +56,16 @@ impl AppHost for HostContext {
             }
             Inquiry::Errors(_) => {
                 self.vm(app)?;
-                let (history, problem) = self.monitor(app).ok_or("the app is not open")?.history().await;
+                let (history, problem) = monitor()?.history().await;
                 answer.errors = history.current(wall()).map(app_error).collect();
                 answer.no_collector = problem.unwrap_or_default();
             }
-            Inquiry::Samples(_) => {
-                answer.samples = self.monitor(app).ok_or("the app is not open")?.samples().await
-            }
+            Inquiry::Samples(_) => answer.samples = monitor()?.samples().await,
             Inquiry::Window(_) => {
                 answer.verdict = crate::window::closed(&spec.upgrade.window, wall()).unwrap_or_default()
             }
             Inquiry::Baseline(_) => {
-                let baseline = self.monitor(app).ok_or("the app is not open")?.baseline().await;
+                let baseline = monitor()?.baseline().await;
                 answer.data = baseline.map(|baseline| baseline.encode()).unwrap_or_default();
             }
             Inquiry::Dumps(_) => {

@@ -55,12 +55,8 @@ pub(crate) fn written(
         let peer_list = peer_list_of(node, state, app)?;
         let secrets = node.secrets.open_credentials(&peer_list.credentials).ok();
         let content = secrets.map(|secrets| peer_list.encode(secrets.key(), &secrets.cookie()));
-        Some((
-            app.clone(),
-            content
-                .zip(open.erlang(app))
-                .is_some_and(|(content, erlang)| erlang.root.has_peer_list(&content)),
-        ))
+        let both = content.zip(open.erlang(app));
+        Some((app.clone(), both.is_some_and(|(content, erlang)| erlang.root.has_peer_list(&content))))
     };
     installed.filter_map(|app| check(app.name())).collect()
 }

@@ -32,8 +32,6 @@ const RETRY: Duration = Duration::from_secs(2);
 /// How long a started task may take to leave a trace, even across a daemon restart.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
 
-type Failure = AnyError;
-
 /// Runs until the member has stopped.
 pub(crate) async fn run_tasks(host: Arc<HostContext>) {
     let mut states = host.state();
@@ -95,7 +93,7 @@ impl TaskWorker {
     }
 
     /// Returns whether the order is done.
-    async fn step(&mut self) -> Result<bool, Failure> {
+    async fn step(&mut self) -> Result<bool, AnyError> {
         let state = self.host.state().borrow().clone();
         let Some((rollout, run)) = self.ordered(&state) else { return Ok(true) };
         let (tasks, programs) = self.host.tasks(&rollout.spec)?;
@@ -146,7 +144,7 @@ impl TaskWorker {
         version: &ReleaseVersion,
         run: &[String],
         settings: StartSettings,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AnyError> {
         self.host.read_barrier().await?;
         let state = self.host.state().borrow().clone();
         if !is_wanted(&state, &self.app, self.id) {
@@ -177,7 +175,7 @@ impl TaskWorker {
         self.host.state_directory().join("apps").join(format!("{}.task", self.app))
     }
 
-    async fn is_noted(&self) -> Result<bool, Failure> {
+    async fn is_noted(&self) -> Result<bool, AnyError> {
         let path = self.note();
         match blocking(move || std::fs::read_to_string(&path)).await {
             Ok(noted) => Ok(noted == self.id.to_string()),
@@ -186,7 +184,7 @@ impl TaskWorker {
         }
     }
 
-    async fn report(&self, printed: Printed, end: Option<TaskEnd>) -> Result<(), Failure> {
+    async fn report(&self, printed: Printed, end: Option<TaskEnd>) -> Result<(), AnyError> {
         if end.is_some() {
             fail_point::step("begin", "report of a task").await;
         }
