@@ -76,20 +76,8 @@ impl Peer {
             return Err(Denied::LockedOut);
         }
         if *role < needed {
-            return Err(Denied::Role {
-                name: name.clone(),
-                role: role_name(*role),
-                needed: role_name(needed),
-            });
+            return Err(Denied::Role { name: name.clone(), role: *role, needed });
         }
         Ok(Actor::Operator(name.clone()))
-    }
-}
-
-const fn role_name(role: Role) -> &'static str {
-    match role {
-        Role::Viewer => "viewer",
-        Role::Operator => "operator",
-        Role::Admin => "admin",
     }
 }

@@ -49,8 +49,7 @@ impl ApiContext {
 
     /// Like `admit`, but also works outside a cluster.
     pub(crate) fn admit_anywhere<T>(&self, request: &Request<T>, needed: Role) -> Result<Actor, Status> {
-        let peer = peer(request)?;
-        self.admit_peer(&peer, needed)
+        self.admit_peer(&peer(request)?, needed)
     }
 
     /// Admits only callers on the local socket, whether or not this node is in a cluster.
@@ -168,6 +167,14 @@ impl ApiContext {
                 Err(error) => return Err(self.status(error)),
             }
         }
+    }
+
+    /// Fails unless the cluster's format has the change.
+    pub(crate) fn require(&self, state: &ClusterState, change: Change) -> Result<(), Status> {
+        if state.format.has(change) {
+            return Ok(());
+        }
+        Err(self.status(Rejection::FormatNotRaised { needs: change.since(), format: state.format }))
     }
 
     /// Converts an error to the status that the caller receives.

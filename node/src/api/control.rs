@@ -17,7 +17,6 @@ use relupd_core::state::rejection::Rejection;
 use relupd_core::{AnyError, Message};
 use relupd_net::membership::GossipView;
 use std::collections::{BTreeMap, BTreeSet};
-
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::sync::watch;

@@ -6,6 +6,7 @@ use crate::releases::RequestError;
 use crate::store::StoreError;
 use relupd_core::ids::NodeId;
 use relupd_core::state::ClusterState;
+use relupd_core::state::node::Role;
 use relupd_core::state::rejection::Rejection;
 use relupd_core::{Message, words};
 use relupd_raft::{ProposeError, ReadError};
@@ -159,7 +160,7 @@ pub(crate) enum Denied {
     Node(NodeId),
     #[error("this requires role {needed}, but operator {name} has role {role}")]
     #[diagnostic(help("ask an admin"))]
-    Role { name: String, role: &'static str, needed: &'static str },
+    Role { name: String, role: Role, needed: Role },
     #[error("this only works over the node's local socket")]
     #[diagnostic(help("run relupctl on that host"))]
     NotLocal,

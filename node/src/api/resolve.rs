@@ -149,7 +149,8 @@ fn running_rollout<'s>(state: &'s ClusterState, text: &str) -> Result<Option<&'s
     }
 }
 
-fn app_filter<'s>(state: &'s ClusterState, text: &str) -> Result<Option<&'s AppName>, Status> {
+/// `None` if `text` is empty.
+pub(crate) fn app_filter<'s>(state: &'s ClusterState, text: &str) -> Result<Option<&'s AppName>, Status> {
     if text.is_empty() { Ok(None) } else { app(state, text).map(|app| Some(app.name())) }
 }
 

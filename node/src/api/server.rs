@@ -140,13 +140,7 @@ where
         .http2_keepalive_interval(Some(KEEPALIVE))
         .add_routes(routes(&context))
         .serve_with_incoming_shutdown(ReceiverStream::new(connections), stop.clone().cancelled_owned());
-    let accepting = async {
-        tokio::select! {
-            () = accepting => {}
-            () = stop.cancelled() => {}
-        }
-    };
-    let (served, ()) = tokio::join!(serving, accepting);
+    let (served, _) = tokio::join!(serving, stop.run_until_cancelled(accepting));
     Ok(served?)
 }
 

@@ -1,6 +1,6 @@
 //! Apps and their secrets.
 
-use super::inquiries::{self, LogsWanted, nodes_of, send_logs};
+use super::inquiries::{self, nodes_of, send_logs};
 use crate::api::context::{Answers, ApiContext, Follower, peer};
 use crate::api::error::{internal, invalid, not_found};
 use crate::api::{resolve, view};
@@ -31,6 +31,12 @@ impl AppApi {
         self.0.propose(actor, Command::SetRunning { app, running }).await?;
         self.view(name)
     }
+
+    fn secret(&self, app: &AppName, name: &str) -> Result<v1::Secret, Status> {
+        let state = self.0.local_state()?;
+        let secrets = view::secrets::secrets(&state, app).unwrap_or_default();
+        secrets.into_iter().find(|secret| secret.name == name).ok_or_else(|| internal("secret not found"))
+    }
 }
 
 #[tonic::async_trait]
@@ -50,9 +56,7 @@ impl v1::app_service_server::AppService for AppApi {
         let nodes = nodes_of(&state, app, &request.node)?;
         let (follower, answers) = Follower::start(self.0.clone(), peer)?;
         let hosts = self.0.member()?.inquiries.clone();
-        let wanted =
-            LogsWanted { app: app.name().clone(), nodes, lines: request.lines, follow: request.follow };
-        tokio::spawn(send_logs(follower, hosts, wanted));
+        tokio::spawn(send_logs(follower, hosts, app.name().clone(), nodes, request));
         Ok(Response::new(answers))
     }
 
@@ -101,9 +105,8 @@ impl v1::app_service_server::AppService for AppApi {
             // Reporting the changes requires an up-to-date copy of the previous spec.
             state = self.0.fresh_state().await?;
         }
-        if !spec.used_secrets().is_empty() && !state.format.has(Change::Secrets) {
-            let (needs, format) = (Change::Secrets.since(), state.format);
-            return Err(self.0.status(Rejection::FormatNotRaised { needs, format }));
+        if !spec.used_secrets().is_empty() {
+            self.0.require(&state, Change::Secrets)?;
         }
         let before = state.apps.get(&name).map(|app| app.spec.clone());
         let mut unheeded = view::settings::ignored(&spec, state.format);
@@ -174,10 +177,7 @@ impl v1::app_service_server::AppService for AppApi {
         inquiries::await_variables(&self.0, &name).await;
         let state = self.0.fresh_state().await?;
         let app = resolve::app(&state, name.as_str())?;
-        if !state.format.has(Change::Revisions) {
-            let needs = Change::Revisions.since();
-            return Err(self.0.status(Rejection::FormatNotRaised { needs, format: state.format }));
-        }
+        self.0.require(&state, Change::Revisions)?;
         let Some(current) = &app.current else {
             return Err(self.0.status(Rejection::NeverRolledOut { app: app.name().clone() }));
         };
@@ -240,15 +240,9 @@ impl v1::app_service_server::AppService for AppApi {
     ) -> Result<Response<v1::SetFreezeResponse>, Status> {
         let actor = self.0.admit(&request, Role::Operator)?;
         let v1::SetFreezeRequest { app: name, reason } = request.into_inner();
-        self.0
-            .propose(
-                actor,
-                Command::SetFreeze { app: resolve::parse(&name)?, reason: resolve::reason(&reason)? },
-            )
-            .await?;
-        let state = self.0.local_state()?;
-        let app = view::node::app(&state, &self.0.observed(), resolve::app(&state, &name)?);
-        Ok(Response::new(v1::SetFreezeResponse { app: Some(app) }))
+        let freeze = Command::SetFreeze { app: resolve::parse(&name)?, reason: resolve::reason(&reason)? };
+        self.0.propose(actor, freeze).await?;
+        Ok(Response::new(v1::SetFreezeResponse { app: Some(self.view(&name)?) }))
     }
 
     async fn list_samples(
@@ -281,13 +275,5 @@ impl v1::app_service_server::AppService for AppApi {
         let v1::RemoveSecretRequest { app, name } = request.into_inner();
         self.0.propose(actor, Command::RemoveSecret { app: resolve::parse(&app)?, name }).await?;
         Ok(Response::new(v1::RemoveSecretResponse {}))
-    }
-}
-
-impl AppApi {
-    fn secret(&self, app: &AppName, name: &str) -> Result<v1::Secret, Status> {
-        let state = self.0.local_state()?;
-        let secrets = view::secrets::secrets(&state, app).unwrap_or_default();
-        secrets.into_iter().find(|secret| secret.name == name).ok_or_else(|| internal("secret not found"))
     }
 }

@@ -20,21 +20,14 @@ const INTERVAL: Duration = Duration::from_millis(500);
 
 const VARIABLES_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(super) struct LogsWanted {
-    pub(super) app: AppName,
-    pub(super) nodes: Vec<NodeId>,
-    /// The number of existing lines to send from each node.
-    pub(super) lines: u32,
-    pub(super) follow: bool,
-}
-
-/// Sends the existing lines. With `follow`, then sends new lines until the caller disconnects.
+/// Sends `lines` existing lines from each node. With `follow`, then sends new lines until the caller disconnects.
 pub(super) async fn send_logs(
     follower: Follower<v1::FollowLogsResponse>,
     hosts: Inquiries,
-    wanted: LogsWanted,
+    app: AppName,
+    nodes: Vec<NodeId>,
+    v1::FollowLogsRequest { lines, follow, .. }: v1::FollowLogsRequest,
 ) {
-    let LogsWanted { app, nodes, lines, follow } = wanted;
     let mut positions = Positions::new();
     // Without a quorum the other nodes may not respond, which must not delay this node's lines.
     let (own, others): (Vec<_>, Vec<_>) =
@@ -143,11 +136,8 @@ pub(super) async fn await_variables(context: &ApiContext, app: &AppName) {
     let (Some(state), observed) = (context.state(), context.observed()) else { return };
     let nodes = state.apps.get(app).into_iter().flat_map(|app| app.instances.keys().copied());
     let nodes = nodes.filter(|node| !observed.is_silent(*node)).collect();
-    let _late = tokio::time::timeout(
-        VARIABLES_TIMEOUT,
-        ask_nodes(context, Some(app), nodes, Inquiry::Variables(Nothing {})),
-    )
-    .await;
+    let asking = ask_nodes(context, Some(app), nodes, Inquiry::Variables(Nothing {}));
+    let _late = tokio::time::timeout(VARIABLES_TIMEOUT, asking).await;
 }
 
 pub(super) async fn list_dumps(
@@ -172,12 +162,8 @@ pub(super) async fn list_errors(
         ask(context, &request.app, &request.node, Inquiry::Errors(Nothing {})).await?;
     let mut errors = Vec::new();
     for (node_name, answer) in answers {
-        errors.extend(
-            answer
-                .errors
-                .into_iter()
-                .map(|error| v1::AppError { node_names: vec![node_name.clone()], ..error }),
-        );
+        let named = |error| v1::AppError { node_names: vec![node_name.clone()], ..error };
+        errors.extend(answer.errors.into_iter().map(named));
         let reason = Some(answer.no_collector).filter(|reason| !reason.is_empty());
         unanswered.extend(reason.map(|reason| v1::Unanswered { node_name, reason }));
     }
@@ -220,16 +206,9 @@ pub(super) async fn expect_open_window(
     let answer = member.inquiries.ask(leader.id, name, Inquiry::Window(Nothing {})).await;
     match answer.map_err(|error| unknown(Message::of(&error)))?.verdict.as_str() {
         "" => Ok(()),
-        closed => Err(refused(Message::join(
-            [
-                message!(
-                    "app {name} is outside its deploy window";
-                    hint: "wait for it, or pass --override with a reason"
-                ),
-                Message::from_line(closed),
-            ],
-            ": ",
-        ))),
+        closed => Err(refused(Message::from_line(closed).context(message!(
+            "app {name} is outside its deploy window"; hint: "wait for it, or pass --override with a reason"
+        )))),
     }
 }
 

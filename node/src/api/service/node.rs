@@ -102,16 +102,11 @@ impl v1::node_service_server::NodeService for NodeApi {
         let until = lasts.map(end_after).transpose()?;
         let state = self.0.fresh_state().await?;
         let node = resolve::node(&state, &node)?.id;
-        let checked = |state: &ClusterState, unavailable| match view::quorum::drain_costs_quorum(
-            &self.0.observed(),
-            state,
-            node,
-        )
-        .filter(|_| !force)
-        {
-            Some(reason) => Err(costs_quorum(reason)),
-            None => {
-                Ok(Command::DrainNode { node, drain: Drain { until, keeps_apps: keep_apps }, unavailable })
+        let checked = |state: &ClusterState, unavailable| {
+            let drain = Drain { until, keeps_apps: keep_apps };
+            match view::quorum::drain_costs_quorum(&self.0.observed(), state, node).filter(|_| !force) {
+                Some(reason) => Err(costs_quorum(reason)),
+                None => Ok(Command::DrainNode { node, drain, unavailable }),
             }
         };
         self.0.propose_checked(actor, checked).await?;
@@ -137,11 +132,7 @@ impl v1::node_service_server::NodeService for NodeApi {
         let request = request.into_inner();
         let state = self.0.fresh_state().await?;
         let node = resolve::node(&state, &request.node)?.id;
-        let app = if request.app.is_empty() {
-            None
-        } else {
-            Some(resolve::app(&state, &request.app)?.name().clone())
-        };
+        let app = resolve::app_filter(&state, &request.app)?.cloned();
         self.0.propose(actor, Command::RepairNode { node, app }).await?;
         Ok(Response::new(v1::RepairNodeResponse { node: Some(self.now(node)?) }))
     }

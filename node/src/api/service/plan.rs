@@ -34,12 +34,7 @@ impl PlanApi {
         if request.spec.is_empty() {
             return Ok(None);
         }
-        if !state.format.has(Change::Deploys) {
-            return Err(self.0.status(Rejection::FormatNotRaised {
-                needs: Change::Deploys.since(),
-                format: state.format,
-            }));
-        }
+        self.0.require(state, Change::Deploys)?;
         let spec = resolve::spec(state, &request.spec)?;
         let is_forward = matches!(request.goal(), v1::PlanGoal::Unspecified | v1::PlanGoal::Version);
         if spec.name.as_str() != request.app || !is_forward {
@@ -155,11 +150,8 @@ impl v1::plan_service_server::PlanService for PlanApi {
         response.unconfirmed_skips = view::node_names(&state, &draft.unconfirmed_skips(&state, &skips));
         Box::pin(super::lost::refuse_lost(&self.0, &state, &draft)).await?;
         if draft.runs_tasks {
-            self.refuse_missing_programs(
-                &state.app(&app).map_err(|rejection| self.0.status(rejection))?.spec,
-                &draft.to,
-            )
-            .await?;
+            let app = state.app(&app).map_err(|rejection| self.0.status(rejection))?;
+            self.refuse_missing_programs(&app.spec, &draft.to).await?;
         }
         let command = draft.into_command();
         let Applied::Plan(id) = self.0.propose(actor, command).await? else {

@@ -42,12 +42,8 @@ impl ReleaseApi {
 
     async fn offered(&self, manifest: &[u8], base: &str) -> Result<Manifest, Status> {
         let base = (!base.is_empty()).then(|| resolve::parse(base)).transpose()?;
-        self.context
-            .member()?
-            .releases
-            .offered(manifest, base)
-            .await
-            .map_err(|error| self.context.status(error))
+        let offered = self.context.member()?.releases.offered(manifest, base).await;
+        offered.map_err(|error| self.context.status(error))
     }
 
     /// Registers a pushed release once all of its files are on this node.
@@ -89,10 +85,8 @@ impl ReleaseApi {
                 .insert(module, records.into_iter().map(|record| (record.name, record.fields)).collect());
         }
         if info != known {
-            let content = releases
-                .store_attachment(&release, &info)
-                .await
-                .map_err(|error| self.context.status(error))?;
+            let stored = releases.store_attachment(&release, &info).await;
+            let content = stored.map_err(|error| self.context.status(error))?;
             self.context
                 .propose(actor, Command::AttachToRelease { release, attachment: Attachment::Build(content) })
                 .await?;
@@ -178,11 +172,8 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
                 .then(one.pushed_at.cmp(&other.pushed_at))
         });
         let releases = records.into_iter().map(|record| view::release::release(&state, record)).collect();
-        let removed = state
-            .removed
-            .iter()
-            .filter(|(found, _)| found.as_str() == name)
-            .flat_map(|(_, versions)| versions);
+        let removed = state.removed.iter().filter(|(found, _)| found.as_str() == name);
+        let removed = removed.flat_map(|(_, versions)| versions);
         let retired =
             removed.filter(|(_, removed)| removed.ran_as.is_some()).map(|(version, _)| version.to_string());
         Ok(Response::new(v1::ListReleasesResponse { releases, retired: retired.collect() }))

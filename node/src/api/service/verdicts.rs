@@ -14,7 +14,6 @@ use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
 use relupd_core::state::app::App;
 use relupd_core::state::command::Command;
-use relupd_core::state::rejection::Rejection;
 use relupd_core::state::release::{Attachment, ReleaseId};
 use relupd_proto::api::v1;
 use relupd_release::compare::{Appups, Changes, UpgradeVerdict};
@@ -28,12 +27,7 @@ pub(super) async fn derive_relup(
     appups: &AppupFiles,
 ) -> Result<v1::DeriveRelupResponse, Status> {
     let (state, releases) = (context.fresh_state().await?, &context.member()?.releases);
-    if !state.format.has(Change::DerivedRelups) {
-        return Err(context.status(Rejection::FormatNotRaised {
-            needs: Change::DerivedRelups.since(),
-            format: state.format,
-        }));
-    }
+    context.require(&state, Change::DerivedRelups)?;
     let [from, to] = resolve::two_releases(&state, &request.name, [&request.from, &request.to])?;
     if from.id == to.id {
         return Err(invalid("--from and --to name the same release"));

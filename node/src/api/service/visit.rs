@@ -160,12 +160,7 @@ fn check_right(context: &ApiContext, peer: &Peer) -> Result<Actor, Status> {
 
 /// The uid of the app's user. Errors are discarded, so that an unauthorized caller learns nothing from them.
 async fn uid_of(context: &ApiContext, app: &str) -> Option<u32> {
-    context
-        .member()
-        .ok()?
-        .inquiries
-        .ask(context.control().me(), &app.parse().ok()?, Inquiry::Uid(Nothing {}))
-        .await
-        .ok()?
-        .uid
+    let (member, app) = (context.member().ok()?, app.parse().ok()?);
+    let answer = member.inquiries.ask(context.control().me(), &app, Inquiry::Uid(Nothing {})).await;
+    answer.ok()?.uid
 }

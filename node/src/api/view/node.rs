@@ -84,14 +84,11 @@ fn failed_hooks(state: &ClusterState, node: NodeId) -> Vec<String> {
     failed
 }
 
-const fn liveness(member: Option<&GossipPeer>) -> v1::Liveness {
-    match member {
-        None => v1::Liveness::Unknown,
-        Some(member) => match member.liveness {
-            PeerLiveness::Alive => v1::Liveness::Alive,
-            PeerLiveness::Dead { .. } => v1::Liveness::Dead,
-            PeerLiveness::Unknown => v1::Liveness::Unknown,
-        },
+fn liveness(member: Option<&GossipPeer>) -> v1::Liveness {
+    match member.map(|member| &member.liveness) {
+        Some(PeerLiveness::Alive) => v1::Liveness::Alive,
+        Some(PeerLiveness::Dead { .. }) => v1::Liveness::Dead,
+        Some(PeerLiveness::Unknown) | None => v1::Liveness::Unknown,
     }
 }
 

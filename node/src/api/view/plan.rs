@@ -142,11 +142,8 @@ fn plan_step(state: &ClusterState, plan: &Plan, order: u32, step: &PlanStep) -> 
         canary: step.canary,
         checks: checked.map(|(_, checks)| checks.iter().map(check).collect()).unwrap_or_default(),
         checked_by: checked.map(|(rollout, _)| rollout.to_string()).unwrap_or_default(),
-        preflight: None,
-        verdict: String::new(),
-        reasons: Vec::new(),
         failing: failing(state, plan, step.node).into(),
-        method_unknown: false,
+        ..Default::default()
     }
 }
 

@@ -110,7 +110,7 @@ fn reason(state: &ClusterState, phase: &Phase) -> String {
             lines.join("; ")
         }
         Phase::Held { reason, elsewhere } => {
-            let names: Vec<String> = elsewhere.iter().map(|node| node_name(state, *node)).collect();
+            let names = node_names(state, elsewhere);
             let left = if names.is_empty() {
                 "every node runs its previous version".to_owned()
             } else {
@@ -176,7 +176,7 @@ fn node(state: &ClusterState, rollout: &Rollout, planned: &PlanStep) -> v1::Node
         to: rollout.plan.to.version.to_string(),
         method: method(progress.map_or(planned.method, |found| found.method)).into(),
         canary: planned.canary,
-        touched: progress.is_some_and(|progress| is_touched(progress)),
+        touched: progress.is_some_and(|progress| progress.touched.is_some()),
         step: step.into(),
         detail,
         checks: progress.map(|found| found.preflight()).unwrap_or_default().iter().map(check).collect(),
@@ -212,10 +212,6 @@ fn measured(measured: &Measured) -> v1::Measured {
         longest_code_change_us: micros(measured.longest_code_change),
         longest_queue: measured.longest_queue,
     }
-}
-
-const fn is_touched(progress: &NodeProgress) -> bool {
-    progress.touched.is_some()
 }
 
 /// A step and its details.
