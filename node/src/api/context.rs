@@ -20,7 +20,7 @@ use std::time::Duration;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
-use tonic::{Request, Status};
+use tonic::{Request, Response, Status};
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -194,6 +194,9 @@ pub(crate) fn peer<T>(request: &Request<T>) -> Result<Peer, Status> {
 fn stopping() -> Status {
     unavailable(message!("this daemon is stopping"; hint: "use another node, or try again later"))
 }
+
+/// The result of a service's method.
+pub(crate) type Reply<T> = Result<Response<T>, Status>;
 
 /// The response stream of a service.
 pub(crate) type Answers<T> = ReceiverStream<Result<T, Status>>;

@@ -1,6 +1,6 @@
 //! Requests that only an app's hosts can answer: logs, errors, crash dumps, peers and audits.
 
-use crate::api::context::{ApiContext, Follower};
+use crate::api::context::{ApiContext, Follower, Reply};
 use crate::api::error::{invalid, refused, unavailable};
 use crate::api::{resolve, view};
 use crate::inquiry::{Inquiries, Inquiry};
@@ -249,7 +249,7 @@ pub(super) struct AuditApi(pub(super) ApiContext);
 
 #[tonic::async_trait]
 impl v1::audit_service_server::AuditService for AuditApi {
-    async fn audit(&self, request: Request<v1::AuditRequest>) -> Result<Response<v1::AuditResponse>, Status> {
+    async fn audit(&self, request: Request<v1::AuditRequest>) -> Reply<v1::AuditResponse> {
         self.0.admit(&request, Role::Viewer)?;
         let inquiry = Inquiry::Audit(Nothing {});
         let Replies { answers, unanswered } = match request.get_ref().app.as_str() {

@@ -1,6 +1,6 @@
 //! Nodes, and upgrades of relupd itself.
 
-use crate::api::context::ApiContext;
+use crate::api::context::{ApiContext, Reply};
 use crate::api::control::{ControlError, MemberHandles};
 use crate::api::error::{costs_quorum, invalid};
 use crate::api::view::node::UpgradeReports;
@@ -50,10 +50,7 @@ fn end_after(lasts: prost_types::Duration) -> Result<Timestamp, Status> {
 
 #[tonic::async_trait]
 impl v1::node_service_server::NodeService for NodeApi {
-    async fn list_nodes(
-        &self,
-        request: Request<v1::ListNodesRequest>,
-    ) -> Result<Response<v1::ListNodesResponse>, Status> {
+    async fn list_nodes(&self, request: Request<v1::ListNodesRequest>) -> Reply<v1::ListNodesResponse> {
         self.0.admit(&request, Role::Viewer)?;
         let state = self.0.local_state()?;
         let observed = self.0.observed();
@@ -61,10 +58,7 @@ impl v1::node_service_server::NodeService for NodeApi {
         Ok(Response::new(v1::ListNodesResponse { nodes }))
     }
 
-    async fn get_node(
-        &self,
-        request: Request<v1::GetNodeRequest>,
-    ) -> Result<Response<v1::GetNodeResponse>, Status> {
+    async fn get_node(&self, request: Request<v1::GetNodeRequest>) -> Reply<v1::GetNodeResponse> {
         self.0.admit(&request, Role::Viewer)?;
         let state = self.0.local_state()?;
         let record = resolve::node(&state, &request.into_inner().node)?;
@@ -78,10 +72,7 @@ impl v1::node_service_server::NodeService for NodeApi {
         Ok(Response::new(v1::GetNodeResponse { node: Some(node) }))
     }
 
-    async fn rename_node(
-        &self,
-        request: Request<v1::RenameNodeRequest>,
-    ) -> Result<Response<v1::RenameNodeResponse>, Status> {
+    async fn rename_node(&self, request: Request<v1::RenameNodeRequest>) -> Reply<v1::RenameNodeResponse> {
         let actor = self.0.admit(&request, Role::Admin)?;
         let request = request.into_inner();
         if !is_node_name(&request.name) {
@@ -93,10 +84,7 @@ impl v1::node_service_server::NodeService for NodeApi {
         Ok(Response::new(v1::RenameNodeResponse { node: Some(self.now(node)?) }))
     }
 
-    async fn drain_node(
-        &self,
-        request: Request<v1::DrainNodeRequest>,
-    ) -> Result<Response<v1::DrainNodeResponse>, Status> {
+    async fn drain_node(&self, request: Request<v1::DrainNodeRequest>) -> Reply<v1::DrainNodeResponse> {
         let actor = self.0.admit(&request, Role::Admin)?;
         let v1::DrainNodeRequest { node, lasts, keep_apps, force } = request.into_inner();
         let until = lasts.map(end_after).transpose()?;
@@ -113,10 +101,7 @@ impl v1::node_service_server::NodeService for NodeApi {
         Ok(Response::new(v1::DrainNodeResponse { node: Some(self.now(node)?) }))
     }
 
-    async fn undrain_node(
-        &self,
-        request: Request<v1::UndrainNodeRequest>,
-    ) -> Result<Response<v1::UndrainNodeResponse>, Status> {
+    async fn undrain_node(&self, request: Request<v1::UndrainNodeRequest>) -> Reply<v1::UndrainNodeResponse> {
         let actor = self.0.admit(&request, Role::Admin)?;
         let state = self.0.fresh_state().await?;
         let node = resolve::node(&state, &request.into_inner().node)?.id;
@@ -124,10 +109,7 @@ impl v1::node_service_server::NodeService for NodeApi {
         Ok(Response::new(v1::UndrainNodeResponse { node: Some(self.now(node)?) }))
     }
 
-    async fn repair_node(
-        &self,
-        request: Request<v1::RepairNodeRequest>,
-    ) -> Result<Response<v1::RepairNodeResponse>, Status> {
+    async fn repair_node(&self, request: Request<v1::RepairNodeRequest>) -> Reply<v1::RepairNodeResponse> {
         let actor = self.0.admit(&request, Role::Operator)?;
         let request = request.into_inner();
         let state = self.0.fresh_state().await?;
@@ -142,10 +124,7 @@ pub(crate) struct UpgradeApi(pub(crate) ApiContext);
 
 #[tonic::async_trait]
 impl v1::upgrade_service_server::UpgradeService for UpgradeApi {
-    async fn get_upgrade(
-        &self,
-        request: Request<v1::GetUpgradeRequest>,
-    ) -> Result<Response<v1::GetUpgradeResponse>, Status> {
+    async fn get_upgrade(&self, request: Request<v1::GetUpgradeRequest>) -> Reply<v1::GetUpgradeResponse> {
         self.0.admit(&request, Role::Viewer)?;
         let state = self.0.local_state()?;
         let named = request.into_inner().nodes;
@@ -158,10 +137,7 @@ impl v1::upgrade_service_server::UpgradeService for UpgradeApi {
         Ok(Response::new(view::node::upgrade(&state, &self.0.observed(), reports)))
     }
 
-    async fn upgrade_node(
-        &self,
-        request: Request<v1::UpgradeNodeRequest>,
-    ) -> Result<Response<v1::UpgradeNodeResponse>, Status> {
+    async fn upgrade_node(&self, request: Request<v1::UpgradeNodeRequest>) -> Reply<v1::UpgradeNodeResponse> {
         let actor = self.0.admit(&request, Role::Admin)?;
         let v1::UpgradeNodeRequest { node, order, statement, signature } = request.into_inner();
         let state = self.0.fresh_state().await?;
@@ -180,10 +156,7 @@ impl v1::upgrade_service_server::UpgradeService for UpgradeApi {
         Ok(Response::new(v1::UpgradeNodeResponse {}))
     }
 
-    async fn hand_over(
-        &self,
-        request: Request<v1::HandOverRequest>,
-    ) -> Result<Response<v1::HandOverResponse>, Status> {
+    async fn hand_over(&self, request: Request<v1::HandOverRequest>) -> Reply<v1::HandOverResponse> {
         let actor = self.0.admit(&request, Role::Admin)?;
         let state = self.0.fresh_state().await?;
         let node = resolve::node(&state, &request.into_inner().node)?;

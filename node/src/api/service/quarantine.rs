@@ -1,11 +1,11 @@
 //! Lists and lifts quarantines.
 
-use crate::api::context::ApiContext;
+use crate::api::context::{ApiContext, Reply};
 use crate::api::{resolve, view};
 use relupd_core::state::command::Command;
 use relupd_core::state::node::Role;
 use relupd_proto::api::v1;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 pub(crate) struct QuarantineApi(pub(crate) ApiContext);
 
@@ -14,7 +14,7 @@ impl v1::quarantine_service_server::QuarantineService for QuarantineApi {
     async fn list_quarantines(
         &self,
         request: Request<v1::ListQuarantinesRequest>,
-    ) -> Result<Response<v1::ListQuarantinesResponse>, Status> {
+    ) -> Reply<v1::ListQuarantinesResponse> {
         self.0.admit(&request, Role::Viewer)?;
         let state = self.0.fresh_state().await?;
         Ok(Response::new(v1::ListQuarantinesResponse { quarantines: view::release::quarantines(&state) }))
@@ -23,7 +23,7 @@ impl v1::quarantine_service_server::QuarantineService for QuarantineApi {
     async fn lift_quarantine(
         &self,
         request: Request<v1::LiftQuarantineRequest>,
-    ) -> Result<Response<v1::LiftQuarantineResponse>, Status> {
+    ) -> Reply<v1::LiftQuarantineResponse> {
         let actor = self.0.admit(&request, Role::Operator)?;
         let state = self.0.fresh_state().await?;
         let digest = resolve::quarantined(&state, &request.into_inner().digest)?;

@@ -1,7 +1,7 @@
 //! Releases: the catalog, the three steps of a push, relups and diffs.
 
 use super::verdicts;
-use crate::api::context::{ApiContext, peer};
+use crate::api::context::{ApiContext, Reply, peer};
 use crate::api::error::{invalid, unavailable};
 use crate::api::{resolve, view};
 use crate::releases::RequestError;
@@ -101,7 +101,7 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
     async fn check_manifest(
         &self,
         request: Request<v1::CheckManifestRequest>,
-    ) -> Result<Response<v1::CheckManifestResponse>, Status> {
+    ) -> Reply<v1::CheckManifestResponse> {
         self.context.admit(&request, Role::Operator)?;
         let v1::CheckManifestRequest { manifest, replace, base, platform } = request.into_inner();
         let manifest = self.offered(&manifest, &base).await?;
@@ -115,7 +115,7 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
     async fn upload_files(
         &self,
         request: Request<Streaming<v1::UploadFilesRequest>>,
-    ) -> Result<Response<v1::UploadFilesResponse>, Status> {
+    ) -> Reply<v1::UploadFilesResponse> {
         self.context.admit(&request, Role::Operator)?;
         let peer = peer(&request)?;
         let _permit = self.uploads.try_acquire().map_err(|_| {
@@ -140,10 +140,7 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
         Ok(Response::new(received))
     }
 
-    async fn commit_push(
-        &self,
-        request: Request<v1::CommitPushRequest>,
-    ) -> Result<Response<v1::CommitPushResponse>, Status> {
+    async fn commit_push(&self, request: Request<v1::CommitPushRequest>) -> Reply<v1::CommitPushResponse> {
         let actor = self.context.admit(&request, Role::Operator)?;
         let v1::CommitPushRequest { manifest, replace, build, base, commit } = request.into_inner();
         let id =
@@ -159,7 +156,7 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
     async fn list_releases(
         &self,
         request: Request<v1::ListReleasesRequest>,
-    ) -> Result<Response<v1::ListReleasesResponse>, Status> {
+    ) -> Reply<v1::ListReleasesResponse> {
         self.context.admit(&request, Role::Viewer)?;
         let name = request.into_inner().name;
         let state = self.context.fresh_state().await?;
@@ -179,10 +176,7 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
         Ok(Response::new(v1::ListReleasesResponse { releases, retired: retired.collect() }))
     }
 
-    async fn get_manifest(
-        &self,
-        request: Request<v1::GetManifestRequest>,
-    ) -> Result<Response<v1::GetManifestResponse>, Status> {
+    async fn get_manifest(&self, request: Request<v1::GetManifestRequest>) -> Reply<v1::GetManifestResponse> {
         self.context.admit(&request, Role::Operator)?;
         let v1::GetManifestRequest { name, version, to_copy, if_available } = request.into_inner();
         let (state, releases) = (self.context.fresh_state().await?, &self.context.member()?.releases);
@@ -201,10 +195,7 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
         Ok(Response::new(v1::GetManifestResponse { manifest, build }))
     }
 
-    async fn read_file(
-        &self,
-        request: Request<v1::ReadFileRequest>,
-    ) -> Result<Response<v1::ReadFileResponse>, Status> {
+    async fn read_file(&self, request: Request<v1::ReadFileRequest>) -> Reply<v1::ReadFileResponse> {
         self.context.admit(&request, Role::Operator)?;
         let read =
             self.context.member()?.releases.store().read(resolve::parse(&request.get_ref().digest)?).await;
@@ -212,10 +203,7 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
         Ok(Response::new(v1::ReadFileResponse { content }))
     }
 
-    async fn get_release(
-        &self,
-        request: Request<v1::GetReleaseRequest>,
-    ) -> Result<Response<v1::GetReleaseResponse>, Status> {
+    async fn get_release(&self, request: Request<v1::GetReleaseRequest>) -> Reply<v1::GetReleaseResponse> {
         self.context.admit(&request, Role::Viewer)?;
         let request = request.into_inner();
         let state = self.context.fresh_state().await?;
@@ -226,7 +214,7 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
     async fn remove_release(
         &self,
         request: Request<v1::RemoveReleaseRequest>,
-    ) -> Result<Response<v1::RemoveReleaseResponse>, Status> {
+    ) -> Reply<v1::RemoveReleaseResponse> {
         let actor = self.context.admit(&request, Role::Operator)?;
         let request = request.into_inner();
         let state = self.context.fresh_state().await?;
@@ -239,7 +227,7 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
     async fn describe_release(
         &self,
         request: Request<v1::DescribeReleaseRequest>,
-    ) -> Result<Response<v1::DescribeReleaseResponse>, Status> {
+    ) -> Reply<v1::DescribeReleaseResponse> {
         self.context.admit(&request, Role::Viewer)?;
         let request = request.into_inner();
         let state = self.context.fresh_state().await?;
@@ -250,10 +238,7 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
         Ok(Response::new(v1::DescribeReleaseResponse { description }))
     }
 
-    async fn make_relup(
-        &self,
-        request: Request<v1::MakeRelupRequest>,
-    ) -> Result<Response<v1::MakeRelupResponse>, Status> {
+    async fn make_relup(&self, request: Request<v1::MakeRelupRequest>) -> Reply<v1::MakeRelupResponse> {
         let actor = self.context.admit(&request, Role::Operator)?;
         let request = request.into_inner();
         let state = self.context.fresh_state().await?;
@@ -292,10 +277,7 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
         }))
     }
 
-    async fn derive_relup(
-        &self,
-        request: Request<v1::DeriveRelupRequest>,
-    ) -> Result<Response<v1::DeriveRelupResponse>, Status> {
+    async fn derive_relup(&self, request: Request<v1::DeriveRelupRequest>) -> Reply<v1::DeriveRelupResponse> {
         let actor = self.context.admit(&request, Role::Operator)?;
         let mut request = request.into_inner();
         let appups = appups(std::mem::take(&mut request.appups))?;
@@ -305,7 +287,7 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
     async fn diff_releases(
         &self,
         request: Request<v1::DiffReleasesRequest>,
-    ) -> Result<Response<v1::DiffReleasesResponse>, Status> {
+    ) -> Reply<v1::DiffReleasesResponse> {
         self.context.admit(&request, Role::Viewer)?;
         let request = request.into_inner();
         let state = self.context.fresh_state().await?;
