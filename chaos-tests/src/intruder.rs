@@ -8,7 +8,7 @@ use relupd_core::ids::NodeId;
 use relupd_core::state::ClusterState;
 use relupd_net::identity::{
     Candidate, CertificateAuthority, IdentityDirectory, NodeIdentity, PeerIdentity, PrivateKey, Revocations,
-    SealedKey, SealingSecret, Serial, certificate_digest, pem, random,
+    SealingSecret, Serial, certificate_digest, pem, random,
 };
 use relupd_net::transport::join::{JoinDetails, Seeds, join, rejoin};
 use relupd_net::transport::{Binding, Credentials, Protocol, Transport};
@@ -35,10 +35,10 @@ impl Loot {
             IdentityDirectory::open(&directory.path().join("state"))?.parse_member(field("identity")?)?;
         let state =
             ClusterState::decode(&data_encoding::BASE64.decode(field("state")?.as_bytes())?, Format::NEWEST)?;
-        let sealed = SealedKey::from_bytes(state.authority.sealed_keys[&identity.node].clone());
+        let sealed = &state.authority.sealed_keys[&identity.node];
         let certificate = pem::decode(&state.authority.certificate).context("no CA")?;
         let authority =
-            CertificateAuthority::open(state.cluster, &certificate, &identity.sealing.open(&sealed)?)?;
+            CertificateAuthority::open(state.cluster, &certificate, &identity.sealing.open(sealed)?)?;
         Ok(Self { identity, state, authority })
     }
 

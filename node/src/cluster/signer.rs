@@ -11,7 +11,7 @@ use relupd_core::state::rejection::Rejection;
 use relupd_core::state::rotation::{NewAppAuthority, NewAuthority, RotationStep};
 use relupd_net::identity::{
     AppAuthority, AuthorityError, CertificateAuthority, InvalidPeer, Keyring, OperatorName, PeerIdentity,
-    Role, SealError, SealedKey, SealingPublic, SealingSecret, Serial, pem, random,
+    Role, SealError, SealingPublic, SealingSecret, Serial, pem, random,
 };
 use relupd_sys::clock::wall;
 use std::collections::{BTreeMap, BTreeSet};
@@ -141,7 +141,7 @@ impl CertificateSigner {
     pub(crate) fn seal_for(&self, state: &ClusterState, node: NodeId) -> Result<Option<Vec<u8>>, IssueError> {
         let Ok(record) = state.present(node) else { return Ok(None) };
         let public = SealingPublic::from_slice(&record.sealing_key)?;
-        Ok(Some(public.seal(&self.newest(state)?.key())?.as_bytes().to_vec()))
+        Ok(Some(public.seal(&self.newest(state)?.key())?))
     }
 
     /// Creates the next CA, for these nodes to hold, and everything that derives from its key.
@@ -156,12 +156,12 @@ impl CertificateSigner {
         let shared = SealingSecret::for_voters(&key).public();
         let mut new = NewAuthority {
             certificate: pem::encode(authority.certificate()),
-            previous_key: shared.seal(&old)?.as_bytes().to_vec(),
+            previous_key: shared.seal(&old)?,
             ..NewAuthority::default()
         };
         for node in state.present_nodes().filter(|node| holders.contains(&node.id)) {
             let sealed = SealingPublic::from_slice(&node.sealing_key)?.seal(&key)?;
-            new.sealed_keys.insert(node.id, sealed.as_bytes().to_vec());
+            new.sealed_keys.insert(node.id, sealed);
         }
         for (name, app) in &state.apps {
             let Some(cluster) = app.cluster.as_ref().filter(|cluster| !cluster.authority.is_empty()) else {
@@ -210,9 +210,7 @@ impl CertificateSigner {
         }
         match &state.authority.rotation {
             Some(rotation) if (RotationStep::Trusting..from).contains(&rotation.step) => {
-                let key = self
-                    .shared_sealing(state)?
-                    .open(&SealedKey::from_bytes(rotation.previous_key.clone()))?;
+                let key = self.shared_sealing(state)?.open(&rotation.previous_key)?;
                 Ok(CertificateAuthority::open(state.cluster, &der(state.authority.signer(from))?, &key)?)
             }
             _ => self.newest(state),
@@ -225,7 +223,7 @@ impl CertificateSigner {
             let voters = voters.map(|node| format!("{} ({})", node.name, node.address));
             return Err(IssueError::NotAVoter { voters: voters.collect::<Vec<_>>().join(", ") });
         };
-        let key = self.sealing.open(&SealedKey::from_bytes(sealed.clone()))?;
+        let key = self.sealing.open(sealed)?;
         Ok(CertificateAuthority::open(state.cluster, &der(&state.authority.certificate)?, &key)?)
     }
 }

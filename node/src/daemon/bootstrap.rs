@@ -84,7 +84,7 @@ impl DaemonContext {
         let mut state = ClusterState::new(Genesis {
             cluster,
             certificate: pem::encode(authority.certificate()),
-            sealed_key: sealed.as_bytes().to_vec(),
+            sealed_key: sealed,
             first: first.record(FIRST_RAFT_ID, now),
         });
         state.format = fail_point::format().unwrap_or(state.format);

@@ -3,7 +3,6 @@
 use jiff::Timestamp;
 use relupd_core::ids::{ClusterId, Digest, InvalidId, NodeId};
 use relupd_core::state::node::Role;
-use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 use x509_parser::extensions::GeneralName;
@@ -12,8 +11,7 @@ use x509_parser::prelude::X509Certificate;
 const SCHEME: &str = "relupd://";
 
 /// The name of an operator, as it appears in certificates and the command history.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(into = "String", try_from = "String")]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OperatorName(String);
 
 /// The holder of a verified certificate. Its name is in one URI SAN: `relupd://CLUSTER/node/NODE` or
@@ -157,20 +155,6 @@ impl FromStr for OperatorName {
     }
 }
 
-impl TryFrom<String> for OperatorName {
-    type Error = InvalidOperatorName;
-
-    fn try_from(text: String) -> Result<Self, Self::Error> {
-        text.parse()
-    }
-}
-
-impl From<OperatorName> for String {
-    fn from(name: OperatorName) -> Self {
-        name.0
-    }
-}
-
 impl fmt::Display for OperatorName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
@@ -186,8 +170,7 @@ impl fmt::Debug for OperatorName {
 const SERIAL_LENGTH: usize = 16;
 
 /// The serial number of a certificate: 126 random bits, so that two voters can issue certificates concurrently.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(into = "String", try_from = "String")]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Serial([u8; SERIAL_LENGTH]);
 
 #[derive(Debug, thiserror::Error, miette::Diagnostic, PartialEq, Eq)]
@@ -236,20 +219,6 @@ impl FromStr for Serial {
             .and_then(|bytes| bytes.try_into().ok())
             .map(Self)
             .ok_or_else(|| InvalidSerial(text.to_owned()))
-    }
-}
-
-impl From<Serial> for String {
-    fn from(serial: Serial) -> Self {
-        serial.to_string()
-    }
-}
-
-impl TryFrom<String> for Serial {
-    type Error = InvalidSerial;
-
-    fn try_from(text: String) -> Result<Self, Self::Error> {
-        text.parse()
     }
 }
 

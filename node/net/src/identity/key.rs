@@ -95,10 +95,6 @@ pub struct SealingPublic([u8; 32]);
 #[derive(Clone, PartialEq, Eq)]
 pub struct CaKey(Vec<u8>);
 
-/// The CA's private key, sealed to one voter. Safe to store in the replicated state.
-#[derive(Clone, PartialEq, Eq)]
-pub struct SealedKey(Vec<u8>);
-
 #[derive(Debug, thiserror::Error, miette::Diagnostic, PartialEq, Eq)]
 pub enum SealError {
     #[error(
@@ -134,8 +130,8 @@ impl SealingSecret {
         SealingPublic(self.0.public_key().to_bytes())
     }
 
-    pub fn open(&self, sealed: &SealedKey) -> Result<CaKey, SealError> {
-        self.open_bytes(&sealed.0).map(CaKey)
+    pub fn open(&self, sealed: &[u8]) -> Result<CaKey, SealError> {
+        self.open_bytes(sealed).map(CaKey)
     }
 
     pub fn open_bytes(&self, sealed: &[u8]) -> Result<Vec<u8>, SealError> {
@@ -158,8 +154,8 @@ impl Keyring {
         self.0.store(Arc::new(secrets.into_iter().collect()));
     }
 
-    pub fn open(&self, sealed: &SealedKey) -> Result<CaKey, SealError> {
-        self.open_bytes(&sealed.0).map(CaKey)
+    pub fn open(&self, sealed: &[u8]) -> Result<CaKey, SealError> {
+        self.open_bytes(sealed).map(CaKey)
     }
 
     pub fn open_bytes(&self, sealed: &[u8]) -> Result<Vec<u8>, SealError> {
@@ -177,26 +173,14 @@ impl SealingPublic {
         bytes.try_into().map(Self).map_err(|_| SealError::Length(bytes.len()))
     }
 
-    /// Seals the CA key to this node. Sealing is randomized, so the result differs each time.
-    pub fn seal(&self, key: &CaKey) -> Result<SealedKey, SealError> {
-        self.seal_bytes(&key.0).map(SealedKey)
+    /// Seals the CA key to this node. Sealing is randomized, so the result differs each time. It is safe to
+    /// store in the replicated state.
+    pub fn seal(&self, key: &CaKey) -> Result<Vec<u8>, SealError> {
+        self.seal_bytes(&key.0)
     }
 
     pub fn seal_bytes(&self, bytes: &[u8]) -> Result<Vec<u8>, SealError> {
         crypto_box::PublicKey::from(self.0).seal(&mut SealingRng, bytes).map_err(|_| SealError::CannotSeal)
-    }
-}
-
-impl SealedKey {
-    #[must_use]
-    pub fn as_bytes(&self) -> &[u8] {
-        &self.0
-    }
-
-    /// Does not check whether it can be opened.
-    #[must_use]
-    pub const fn from_bytes(bytes: Vec<u8>) -> Self {
-        Self(bytes)
     }
 }
 
@@ -228,12 +212,6 @@ impl fmt::Debug for CaKey {
     }
 }
 
-impl fmt::Debug for SealedKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("SealedKey")
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -243,11 +221,8 @@ mod tests {
         let (recipient, other) = (SealingSecret::from_bytes([1; 32]), SealingSecret::from_bytes([2; 32]));
         let key = CaKey::from_pkcs8(b"the CA's key".to_vec());
         let sealed = recipient.public().seal(&key).unwrap();
-        assert_eq!(recipient.open(&sealed), Ok(key.clone()));
+        assert_eq!(recipient.open(&sealed), Ok(key));
         assert_eq!(other.open(&sealed), Err(SealError::DoesNotOpen));
-
-        let restored = SealedKey::from_bytes(sealed.as_bytes().to_vec());
-        assert_eq!(recipient.open(&restored), Ok(key));
     }
 
     #[test]

@@ -24,9 +24,7 @@ pub use certificate::{
     Validity,
 };
 pub use directory::{DirectoryError, IdentityDirectory, Stored};
-pub use key::{
-    CaKey, KeyError, Keyring, PrivateKey, SealError, SealedKey, SealingPublic, SealingSecret, random,
-};
+pub use key::{CaKey, KeyError, Keyring, PrivateKey, SealError, SealingPublic, SealingSecret, random};
 pub use node::{Candidate, InvalidMembership, NextKeys, NodeIdentity};
 pub use relupd_core::state::node::{InvalidRole, Role, TokenRecord};
 pub use revocations::{Pins, Revocations};

@@ -195,27 +195,14 @@ pub fn check_token(
     if presented.cluster != ours {
         return Err(TokenError::OtherCluster { id, theirs: presented.cluster, ours });
     }
-    match record {
-        Some(record) if record.id == id => check_record(record, presented, node, now),
-        Some(_) | None => Err(TokenError::Forged { id }),
-    }
-}
-
-fn check_record(
-    record: &TokenRecord,
-    presented: &PresentedToken,
-    node: NodeId,
-    now: Timestamp,
-) -> Result<(), TokenError> {
-    let id = record.id;
+    let record = record.filter(|record| record.id == id).ok_or(TokenError::Forged { id })?;
     // blake3::Hash compares in constant time.
     let hash = |digest: Digest| blake3::Hash::from_bytes(*digest.as_bytes());
-    if presented.id != id || hash(presented.secret.hash()) != hash(record.secret_hash) {
-        return Err(TokenError::Forged { id: presented.id });
+    if hash(presented.secret.hash()) != hash(record.secret_hash) {
+        return Err(TokenError::Forged { id });
     }
-    match record.used_by {
-        Some(by) if by != node => return Err(TokenError::Used { id, by }),
-        Some(_) | None => {}
+    if let Some(by) = record.used_by.filter(|by| *by != node) {
+        return Err(TokenError::Used { id, by });
     }
     if now >= record.expires_at {
         return Err(TokenError::Expired { id, at: record.expires_at });

@@ -217,11 +217,6 @@ impl Exchange {
         Ok(())
     }
 
-    #[must_use]
-    pub fn node(&self) -> NodeId {
-        self.connection.node()
-    }
-
     /// For replies that consist of several messages.
     #[must_use]
     pub fn into_streams(self) -> (SendStream, RecvStream) {
