@@ -139,6 +139,11 @@ impl Cluster {
         self.consensus.read_barrier().await
     }
 
+    /// Whether a [`Self::read_barrier`] succeeds within this time.
+    pub(crate) async fn has_quorum(&self, within: Duration) -> bool {
+        matches!(tokio::time::timeout(within, self.read_barrier()).await, Ok(Ok(())))
+    }
+
     /// Transfers leadership to another voter, and returns once that voter is the leader.
     pub(crate) async fn transfer_leadership(&self, to: RaftId) -> Result<(), TransferError> {
         self.consensus.transfer_leadership(to).await

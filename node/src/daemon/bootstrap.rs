@@ -15,7 +15,7 @@ use relupd_net::identity::{
     Candidate, CertificateAuthority, DirectoryError, JoinToken, NodeIdentity, Serial, Stored, pem, random,
 };
 use relupd_net::transport::Binding;
-use relupd_net::transport::join::{JoinDetails, KnownPeer, join};
+use relupd_net::transport::join::{JoinDetails, join};
 use relupd_raft::{Owner, Storage, StorageError};
 use relupd_sys::clock::wall;
 use relupd_sys::fail_point;
@@ -94,7 +94,7 @@ impl DaemonContext {
         self.abandon_attempt()?;
         let storage = Storage::bootstrap(&state_file(&self.settings), owner, state.encode())?;
         self.directory.store(&identity)?;
-        self.start(identity, storage, Vec::new()).await
+        RunningMember::start(self, identity, storage, Vec::new()).await
     }
 
     /// Joins the token's cluster, and waits until its state has arrived.
@@ -111,7 +111,7 @@ impl DaemonContext {
         self.abandon_attempt()?;
         let storage = Storage::join(&state_file(&self.settings), owner)?;
         self.directory.store(&identity)?;
-        let member = self.start(identity, storage, admitted.peers).await?;
+        let member = RunningMember::start(self, identity, storage, admitted.peers).await?;
         let me = self.candidate.node;
         let mut states = member.cluster().states();
         let arrived = states.wait_for(|state| state.nodes.contains_key(&me));
@@ -141,7 +141,7 @@ impl DaemonContext {
     /// Starts as the member that this host was before the restart.
     pub(crate) async fn resume(&self, identity: NodeIdentity) -> Result<RunningMember, StartError> {
         let storage = Storage::open(&state_file(&self.settings), identity.cluster, identity.node)?;
-        self.start(identity, storage, Vec::new()).await
+        RunningMember::start(self, identity, storage, Vec::new()).await
     }
 
     /// Removes the state file of an attempt that was interrupted before it stored the identity. The file already has an
@@ -154,15 +154,6 @@ impl DaemonContext {
             // The file holds this member's raft votes and acknowledged entries.
             Stored::Member(_) => Ok(()),
         }
-    }
-
-    async fn start(
-        &self,
-        identity: NodeIdentity,
-        storage: Storage,
-        peers: Vec<KnownPeer>,
-    ) -> Result<RunningMember, StartError> {
-        RunningMember::start(self, identity, storage, peers).await
     }
 
     pub(crate) fn binding(&self) -> Binding {

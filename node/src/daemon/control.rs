@@ -14,7 +14,6 @@ use relupd_core::ids::{ClusterId, Digest, NodeId};
 use relupd_core::state::actor::Actor;
 use relupd_core::{Message, causes, chain, message};
 use relupd_net::identity::{JoinToken, Stored};
-use relupd_net::membership::PeerLiveness;
 use relupd_sys::clock::wall;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -100,10 +99,10 @@ impl ControlPlane for Control {
             Some(fingerprint) => !rejoiner.trusts_only(fingerprint).await,
             None => false,
         };
-        let has_quorum = async || {
-            matches!(tokio::time::timeout(QUORUM_TIMEOUT, member.cluster().read_barrier()).await, Ok(Ok(())))
-        };
-        if !has_other_ca && !rejoiner.is_out_of_time().await && has_quorum().await {
+        if !has_other_ca
+            && !rejoiner.is_out_of_time().await
+            && member.cluster().has_quorum(QUORUM_TIMEOUT).await
+        {
             return Ok(false);
         }
         rejoiner.rejoin(fingerprint).await.map_err(|error| ControlError::Unavailable(Message::of(&error)))?;
@@ -123,16 +122,14 @@ impl ControlPlane for Control {
         let _turn = self.enrollment.turn().await;
         let member = self.running_member()?;
         let cluster = member.cluster();
-        let quorum = tokio::time::timeout(QUORUM_TIMEOUT, cluster.read_barrier()).await;
+        let has_quorum = cluster.has_quorum(QUORUM_TIMEOUT).await;
         let (state, view) = (cluster.state(), member.gossip_view());
-        let answers = |node: &NodeId| {
-            view.members.get(node).is_some_and(|seen| matches!(seen.liveness, PeerLiveness::Alive))
-        };
+        let answers = |node: &NodeId| view.is_alive(*node);
         recovery::check(&RecoveryInput {
             me: self.me(),
             state: &state,
             membership: &cluster.raft_status().membership,
-            has_quorum: matches!(quorum, Ok(Ok(()))),
+            has_quorum,
             answers: &answers,
             lost,
         })?;

@@ -174,7 +174,7 @@ impl RunningMember {
         let preflight = PreflightServer::new(Arc::new(responder));
         transport.register(Protocol::Preflight, Arc::new(preflight.clone()));
         let preflight_peers = QuicPeers::new(identity.node, preflight, peers.clone());
-        transport.register(Protocol::Upgrade, Arc::new(UpgradeHandler::new(Arc::clone(&upgrades))));
+        transport.register(Protocol::Upgrade, Arc::new(UpgradeHandler(Arc::clone(&upgrades))));
         transport.register_join_handler(Arc::new(signer.clone()));
 
         let ended = CancellationToken::new();
@@ -379,7 +379,7 @@ fn record(member: &RunningMember, metrics: &Metrics) {
     metrics.gossip_live_nodes.set(i64::try_from(alive).unwrap_or(i64::MAX));
     let (state, gossip) = (member.cluster().state(), member.gossip_view());
     metrics.count_rollouts(&state);
-    let is_alive = |node| gossip.alive().any(|(alive, _)| *alive == node);
+    let is_alive = |node| gossip.is_alive(node);
     metrics.count_instances(&state, is_alive);
     metrics.cluster.record(&state, member.cluster().me(), is_alive);
 }

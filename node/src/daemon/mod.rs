@@ -86,8 +86,6 @@ async fn run_once(
     make_directory(&settings.run_dir, 0o711)?;
     make_directory(&settings.state_dir.join("apps"), 0o700)?;
     let stored = directory.load(&settings.node_name)?;
-    let failed = CancellationToken::new();
-    let metrics = Metrics::new();
     let (candidate, identity) = match stored {
         Stored::Empty => {
             let candidate = new_candidate(&settings.node_name)?;
@@ -104,9 +102,9 @@ async fn run_once(
         settings: Arc::clone(&settings),
         directory,
         candidate,
-        failed: failed.clone(),
+        failed: CancellationToken::new(),
         restart: CancellationToken::new(),
-        metrics: metrics.clone(),
+        metrics: Metrics::new(),
     };
     let member = match identity {
         Some(identity) => Some(Arc::new(daemon.resume(identity).await.map_err(boxed)?)),
@@ -118,17 +116,16 @@ async fn run_once(
             None
         }
     };
-    serve(daemon, member, metrics, stop, failed).await
+    serve(daemon, member, stop).await
 }
 
 async fn serve(
     daemon: DaemonContext,
     member: Option<Arc<RunningMember>>,
-    metrics: Metrics,
     stop: CancellationToken,
-    failed: CancellationToken,
 ) -> Result<RunEnd, DaemonError> {
-    let (settings, restart) = (Arc::clone(&daemon.settings), daemon.restart.clone());
+    let (settings, metrics) = (Arc::clone(&daemon.settings), daemon.metrics.clone());
+    let (restart, failed) = (daemon.restart.clone(), daemon.failed.clone());
     let ending = CancellationToken::new();
     let tasks = TaskTracker::new();
     let remote = daemon.binding();

@@ -4,7 +4,7 @@ use crate::cluster::Cluster;
 use relupd_net::transport::Transport;
 use relupd_sys::clock::monotonic;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 /// How long a removed node keeps responding to nodes that still depend on it.
@@ -21,7 +21,7 @@ pub(super) async fn watch_removal(cluster: Cluster, transport: Transport, remove
             return;
         }
         let state = cluster.state();
-        let has_quorum = matches!(timeout(REMOVAL_INTERVAL, cluster.read_barrier()).await, Ok(Ok(())));
+        let has_quorum = cluster.has_quorum(REMOVAL_INTERVAL).await;
         if has_quorum && state.present(cluster.me()).is_ok() {
             // The reports were wrong. Forget them, so that they do not affect the next outage.
             since = None;

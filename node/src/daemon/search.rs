@@ -8,7 +8,7 @@
 use super::addresses::PeerAddresses;
 use crate::cluster::Cluster;
 use relupd_core::ids::{ClusterId, NodeId};
-use relupd_net::membership::{Gossip, NodeAddresses, PeerLiveness};
+use relupd_net::membership::{Gossip, NodeAddresses};
 use relupd_net::transport::{Binding, MulticastGroup, Protocol, Transport};
 use relupd_raft::quic::AddressBook;
 use relupd_sys::clock::{Monotonic, monotonic};
@@ -231,11 +231,8 @@ async fn until(is_so: impl Fn() -> bool) {
 
 fn is_complete(cluster: &Cluster, gossip: &Gossip) -> bool {
     let (state, view) = (cluster.state(), gossip.views().borrow().clone());
-    let is_alive = |node: &NodeId| {
-        view.members.get(node).is_some_and(|seen| matches!(seen.liveness, PeerLiveness::Alive))
-    };
     let mut others = state.present_nodes().map(|node| node.id).filter(|node| *node != cluster.me());
-    cluster.raft_status().leader.is_some() && others.all(|node| is_alive(&node))
+    cluster.raft_status().leader.is_some() && others.all(|node| view.is_alive(node))
 }
 
 async fn send_hints(cluster: &Cluster, hint: Hint, sender: &UdpSocket) -> io::Result<()> {
@@ -263,11 +260,7 @@ async fn receive_hints(
     loop {
         let (length, from) = receiver.recv_from(&mut datagram).await?;
         let Some(hint) = datagram.get(..length).and_then(Hint::parse) else { continue };
-        let is_alive = |node| {
-            let view = views.borrow();
-            view.members.get(&node).is_some_and(|seen| matches!(seen.liveness, PeerLiveness::Alive))
-        };
-        if hint.cluster == own.cluster && hint.node != own.node && !is_alive(hint.node) {
+        if hint.cluster == own.cluster && hint.node != own.node && !views.borrow().is_alive(hint.node) {
             let place = (hint.node, SocketAddr::new(from.ip(), hint.port));
             if hints.try_send(place).is_err() {
                 tracing::debug!(node = %hint.node, "dropped a hint: the queue is full");

@@ -10,7 +10,6 @@ use relupd_core::state::command::Command;
 use relupd_core::state::node::NodeRecord;
 use relupd_core::{Message, message};
 use relupd_net::identity::Validity;
-use relupd_net::membership::PeerLiveness;
 use relupd_net::transport::{ConnectError, Protocol, Transport};
 use relupd_sys::clock::wall;
 use std::net::SocketAddr;
@@ -49,12 +48,10 @@ pub(super) async fn find(member: &RunningMember, settings: &Settings) -> Vec<Mes
         )
     });
     let (view, peer_list) = (member.gossip_view(), member.addresses.peer_list().borrow().clone());
-    let is_alive = |node: NodeId| {
-        view.members.get(&node).is_some_and(|seen| matches!(seen.liveness, PeerLiveness::Alive))
-    };
     // An invalid certificate on this host already explains why the others are unreachable.
-    let is_silent =
-        |node: &NodeId| certificate.is_none() && *node != me && !is_alive(*node) && !dismissed.contains(node);
+    let is_silent = |node: &NodeId| {
+        certificate.is_none() && *node != me && !view.is_alive(*node) && !dismissed.contains(node)
+    };
     let silent = state.present_nodes().filter(|node| is_silent(&node.id)).take(MAX_CHECKED);
     let checks = silent.map(|node| {
         let address = peer_list.get(&node.id).copied().unwrap_or(node.address);

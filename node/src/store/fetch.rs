@@ -13,7 +13,6 @@ use relupd_net::peers::PeerError;
 use relupd_proto::peer::v1::store_reply::Outcome;
 use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry};
 use std::collections::BTreeMap;
-use std::fmt;
 use std::io;
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -207,7 +206,7 @@ fn broken(error: io::Error) -> RequestFailure {
 /// A release could not be fetched. This does not mean that the release is bad: retry later.
 #[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum FetchError {
-    #[error("no peer provided {wanted} of release manifest {}: {}", manifest.short(), Attempts(asked))]
+    #[error("no peer provided {wanted} of release manifest {}: {}", manifest.short(), attempts(asked))]
     #[diagnostic(help("{}", if asked.is_empty() { "start a node that has the release, or push it again" } else { "" }))]
     Unavailable { wanted: StoreKey, manifest: Digest, asked: Vec<(NodeId, PeerFailure)> },
     #[error("cannot store the fetched release")]
@@ -230,17 +229,7 @@ pub enum PeerFailure {
     Broken(String),
 }
 
-struct Attempts<'a>(&'a [(NodeId, PeerFailure)]);
-
-impl fmt::Display for Attempts<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.0.is_empty() {
-            return f.write_str("no peers available");
-        }
-        for (index, (peer, failure)) in self.0.iter().enumerate() {
-            let separator = if index == 0 { "" } else { ", " };
-            write!(f, "{separator}{peer} ({failure})")?;
-        }
-        Ok(())
-    }
+fn attempts(asked: &[(NodeId, PeerFailure)]) -> String {
+    let failures = Vec::from_iter(asked.iter().map(|(peer, failure)| format!("{peer} ({failure})")));
+    if failures.is_empty() { "no peers available".to_owned() } else { failures.join(", ") }
 }

@@ -128,13 +128,13 @@ impl Upgrades {
     }
 
     pub async fn report(&self) -> DaemonReport {
-        let confirmed = tokio::time::timeout(CONFIRM_TIMEOUT, self.cluster.read_barrier()).await;
+        let confirmed = self.cluster.has_quorum(CONFIRM_TIMEOUT).await;
         let program = program();
         DaemonReport {
             version: program.version.clone(),
             architecture: program.architecture.clone(),
             reads: Format::NEWEST.0,
-            confirmed: matches!(confirmed, Ok(Ok(()))),
+            confirmed,
             // If the keys cannot be read, none is trusted. The reply to an order reports the reason.
             trusted: self.trusted_keys().map(|keys| keys.fingerprints()).unwrap_or_default(),
             progress: Progress::read(&self.settings.directory),

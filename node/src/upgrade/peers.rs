@@ -87,14 +87,7 @@ impl UpgradeClient {
 }
 
 /// The server side of the upgrade protocol.
-pub struct UpgradeHandler(Arc<Upgrades>);
-
-impl UpgradeHandler {
-    #[must_use]
-    pub const fn new(upgrades: Arc<Upgrades>) -> Self {
-        Self(upgrades)
-    }
-}
+pub struct UpgradeHandler(pub Arc<Upgrades>);
 
 #[async_trait]
 impl Handler for UpgradeHandler {

@@ -134,6 +134,11 @@ impl GossipView {
         self.members.iter().filter(|(_, peer)| peer.liveness == PeerLiveness::Alive)
     }
 
+    #[must_use]
+    pub fn is_alive(&self, node: NodeId) -> bool {
+        self.members.get(&node).is_some_and(|peer| peer.liveness == PeerLiveness::Alive)
+    }
+
     /// The next view, given that exactly the `live` nodes are alive. It contains only the nodes in `peer_list`.
     pub(super) fn next(
         &self,
