@@ -10,7 +10,6 @@ pub use secrets::SecretKeeper;
 
 use crate::config::Settings;
 use crate::telemetry::Metrics;
-use crate::telemetry::metrics::ProposalOutcome;
 use async_trait::async_trait;
 use bytes::Bytes;
 use relupd_core::format::{Change, Format};
@@ -128,7 +127,7 @@ impl Cluster {
         let began = monotonic();
         let proposed = self.consensus.propose(entry.encode(state.format).into()).await;
         let took = monotonic().since(began);
-        self.metrics.proposal_ended(proposal_outcome(&proposed), took);
+        self.metrics.proposal_ended(&proposed, took);
         let outcome = proposed?;
         tracing::debug!(id = %entry.id, micros = micros(took), "committed and applied here");
         Ok(outcome)
@@ -219,14 +218,6 @@ pub(crate) fn node_variables(settings: &Settings, state: &ClusterState, me: Node
 
 fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
-}
-
-fn proposal_outcome(proposed: &Result<Outcome, ProposeError>) -> ProposalOutcome {
-    match proposed {
-        Ok(Ok(_)) => ProposalOutcome::Applied,
-        Ok(Err(_)) => ProposalOutcome::Rejected,
-        Err(_) => ProposalOutcome::Failed,
-    }
 }
 
 pub(crate) fn new_command_id() -> CommandId {

@@ -21,23 +21,14 @@ pub(crate) struct ClusterMetrics {
 
 impl ClusterMetrics {
     pub(super) fn register(&self, registry: &mut Registry) {
-        registry.register(
-            "lost_nodes",
-            "Nodes that are unreachable and not drained",
-            self.lost_nodes.clone(),
-        );
+        let help = "Nodes that are unreachable and not drained";
+        registry.register("lost_nodes", help, self.lost_nodes.clone());
         let help = "When this node's certificate expires";
         registry.register("certificate_expiry_timestamp_seconds", help, self.certificate_expiry.clone());
-        registry.register(
-            "app_last_rollout",
-            "1 for the phase of each app's newest rollout",
-            self.last_rollouts.clone(),
-        );
-        registry.register(
-            "webhook_failing",
-            "1 while deliveries to a webhook fail",
-            self.failing_webhooks.clone(),
-        );
+        let help = "1 for the phase of each app's newest rollout";
+        registry.register("app_last_rollout", help, self.last_rollouts.clone());
+        let help = "1 while deliveries to a webhook fail";
+        registry.register("webhook_failing", help, self.failing_webhooks.clone());
     }
 
     pub(crate) fn record(&self, state: &ClusterState, me: NodeId, is_alive: impl Fn(NodeId) -> bool) {

@@ -7,7 +7,7 @@ use axum::Router;
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::routing::get;
-use prometheus_client::encoding::{EncodeLabelSet, text};
+use prometheus_client::encoding::text;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -15,10 +15,10 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::slots::Slot;
-use relupd_core::state::ClusterState;
 use relupd_core::state::app::Order;
 use relupd_core::state::node::NodeRecord;
-use std::collections::BTreeMap;
+use relupd_core::state::{ClusterState, Outcome};
+use relupd_raft::ProposeError;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -41,53 +41,18 @@ pub struct Metrics {
     pub gossip_live_nodes: Gauge,
     pub(crate) apps: AppMetrics,
     pub(crate) cluster: ClusterMetrics,
-    proposals: Family<OutcomeLabels, Counter>,
-    rollouts: Family<PhaseLabels, Gauge>,
-    instances: Family<HealthLabels, Gauge>,
-    assignments: Family<OrderLabels, Counter>,
-    verdicts: Family<VerdictLabels, Counter>,
-    driver_steps: Family<StepLabels, Histogram, fn() -> Histogram>,
+    proposals: Family<Labels, Counter>,
+    rollouts: Family<Labels, Gauge>,
+    instances: Family<Labels, Gauge>,
+    assignments: Family<Labels, Counter>,
+    verdicts: Family<Labels, Counter>,
+    driver_steps: Family<Labels, Histogram, fn() -> Histogram>,
     probe_failures: Family<Labels, Counter>,
     slots: Family<Labels, Gauge>,
     registry: Arc<Registry>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct OutcomeLabels {
-    outcome: &'static str,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct PhaseLabels {
-    phase: &'static str,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct HealthLabels {
-    app: String,
-    health: &'static str,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct OrderLabels {
-    app: String,
-    order: &'static str,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct VerdictLabels {
-    app: String,
-    verdict: &'static str,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct StepLabels {
-    app: String,
-    step: &'static str,
-    outcome: &'static str,
-}
-
-/// For metrics with optional labels.
+/// Names and values, in the order in which they are exported.
 type Labels = Vec<(&'static str, String)>;
 
 impl Metrics {
@@ -115,13 +80,14 @@ impl Metrics {
         Self { registry: Arc::new(metrics.registry()), ..metrics }
     }
 
-    pub fn proposal_ended(&self, outcome: ProposalOutcome, took: Duration) {
-        let outcome = match outcome {
-            ProposalOutcome::Applied => "applied",
-            ProposalOutcome::Rejected => "rejected",
-            ProposalOutcome::Failed => "failed",
+    pub fn proposal_ended(&self, proposed: &Result<Outcome, ProposeError>, took: Duration) {
+        let outcome = match proposed {
+            Ok(Ok(_)) => "applied",
+            Ok(Err(_)) => "rejected",
+            // It did not reach a quorum, or its outcome is unknown.
+            Err(_) => "failed",
         };
-        self.proposals.get_or_create(&OutcomeLabels { outcome }).inc();
+        self.proposals.get_or_create(&vec![("outcome", outcome.to_owned())]).inc();
         self.proposal_seconds.observe(took.as_secs_f64());
     }
 
@@ -134,25 +100,25 @@ impl Metrics {
             Order::Commit => "commit",
             Order::Revert => "revert",
         };
-        self.assignments.get_or_create(&OrderLabels { app: app.as_str().to_owned(), order }).inc();
+        self.assignments.get_or_create(&of_app(app, &[("order", order)])).inc();
     }
 
     /// Records that this node has reported a trial's health result.
     pub fn verdict_reported(&self, app: &AppName, healthy: bool) {
         let verdict = if healthy { "healthy" } else { "failed" };
-        self.verdicts.get_or_create(&VerdictLabels { app: app.as_str().to_owned(), verdict }).inc();
+        self.verdicts.get_or_create(&of_app(app, &[("verdict", verdict)])).inc();
     }
 
     /// Records that a driver has finished a step, such as `install`.
     pub fn driver_step_ended(&self, app: &AppName, step: &'static str, ok: bool, took: Duration) {
         let outcome = if ok { "ok" } else { "error" };
-        let labels = StepLabels { app: app.as_str().to_owned(), step, outcome };
+        let labels = of_app(app, &[("step", step), ("outcome", outcome)]);
         self.driver_steps.get_or_create(&labels).observe(took.as_secs_f64());
     }
 
     /// Records a failed health check. `slot` is set for apps with `[listen]`.
     pub fn probe_failed(&self, app: &AppName, slot: Option<Slot>, check: &str) {
-        let mut labels = vec![("app", app.to_string()), ("check", check.to_owned())];
+        let mut labels = of_app(app, &[("check", check)]);
         labels.extend(slot.map(|slot| ("life", slot.to_string())));
         self.probe_failures.get_or_create(&labels).inc();
     }
@@ -168,13 +134,10 @@ impl Metrics {
 
     /// Counts the cluster's rollouts by phase.
     pub fn count_rollouts(&self, state: &ClusterState) {
-        let mut counts: BTreeMap<&str, i64> = BTreeMap::new();
-        for rollout in state.rollouts.values() {
-            *counts.entry(phase_word(&rollout.phase)).or_default() += 1;
-        }
         for phase in PHASE_WORDS {
-            let count = counts.get(phase).copied().unwrap_or(0);
-            self.rollouts.get_or_create(&PhaseLabels { phase }).set(count);
+            let count = state.rollouts.values().filter(|rollout| phase_word(&rollout.phase) == phase).count();
+            let labels = vec![("phase", phase.to_owned())];
+            self.rollouts.get_or_create(&labels).set(i64::try_from(count).unwrap_or(i64::MAX));
         }
     }
 
@@ -191,7 +154,7 @@ impl Metrics {
             let healths = due.map(|(node, one)| one.healthy.filter(|_| is_reachable(*node)));
             let healths: Vec<Option<bool>> = healths.collect();
             for (health, of) in [("healthy", Some(true)), ("failed", Some(false)), ("unknown", None)] {
-                let labels = HealthLabels { app: app.name().to_string(), health };
+                let labels = of_app(app.name(), &[("health", health)]);
                 let count = healths.iter().filter(|health| **health == of).count();
                 self.instances.get_or_create(&labels).set(i64::try_from(count).unwrap_or(i64::MAX));
             }
@@ -241,13 +204,8 @@ impl Default for Metrics {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ProposalOutcome {
-    Applied,
-    /// The state machine rejected it.
-    Rejected,
-    /// It did not reach a quorum, or its outcome is unknown.
-    Failed,
+fn of_app(app: &AppName, others: &[(&'static str, &str)]) -> Labels {
+    [("app", app.as_str())].iter().chain(others).map(|&(name, value)| (name, value.to_owned())).collect()
 }
 
 /// Buckets from 1 ms, for a commit, to about nine minutes, for a slow `code_change`.
@@ -283,6 +241,7 @@ async fn show(State(metrics): State<Metrics>) -> ([(axum::http::HeaderName, &'st
 mod tests {
     use super::*;
     use relupd_core::samples;
+    use relupd_core::state::command::Applied;
     use relupd_core::state::rollout::{Phase, Step};
 
     #[test]
@@ -309,7 +268,7 @@ mod tests {
         clone.raft_term.set(7);
         clone.probe_failed(&app, None, "ready");
         clone.driver_step_ended(&app, "install", true, Duration::from_millis(2));
-        clone.proposal_ended(ProposalOutcome::Applied, Duration::from_millis(2));
+        clone.proposal_ended(&Ok(Ok(Applied::Done)), Duration::from_millis(2));
         let text = metrics.encode();
         for line in [
             "relupd_raft_term 7",
