@@ -5,6 +5,7 @@ use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
 use relupd_core::state::app_cluster::AppCredentials;
 use relupd_core::state::secret::{SealedFor, SecretVersion};
+use relupd_core::{Message, causes, ensure, message};
 use relupd_net::identity::{CredentialSecrets, Keyring, SealError, SealingPublic, SealingSecret, random};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,20 +14,6 @@ use std::sync::Arc;
 pub struct SecretKeeper {
     me: NodeId,
     sealing: Keyring,
-}
-
-#[derive(Debug, thiserror::Error, miette::Diagnostic)]
-pub(crate) enum SecretError {
-    #[error("secret {name} is not sealed for this node yet; a voter will seal it within seconds")]
-    NotSealed { name: String },
-    #[error("cannot decrypt secret {name}")]
-    Seal {
-        name: String,
-        #[source]
-        source: SealError,
-    },
-    #[error("secret {name} is not valid UTF-8")]
-    NotUtf8 { name: String },
 }
 
 /// A sealed value, and its key for each node.
@@ -116,23 +103,22 @@ impl SecretKeeper {
         &self,
         app: &App,
         settings: SettingsId,
-    ) -> Result<BTreeMap<String, String>, SecretError> {
+    ) -> Result<BTreeMap<String, String>, Message> {
         let spec = app.settings.get(&settings).map_or(&app.spec, Arc::as_ref);
         let mut values = BTreeMap::new();
         for (name, version) in spec.used_secrets() {
             let Some(secret) = version.and_then(|version| app.secrets.get(name)?.get(&version)) else {
                 continue;
             };
-            let name = name.to_owned();
-            if !secret.keys.contains_key(&self.me) {
-                return Err(SecretError::NotSealed { name });
-            }
-            let value = match self.open(secret) {
-                Ok(value) => value,
-                Err(source) => return Err(SecretError::Seal { name, source }),
-            };
-            let value = String::from_utf8(value).map_err(|_| SecretError::NotUtf8 { name: name.clone() })?;
-            values.insert(name, value);
+            ensure!(
+                secret.keys.contains_key(&self.me),
+                "secret {name} is not sealed for this node yet; a voter will seal it within seconds"
+            );
+            let value = self
+                .open(secret)
+                .map_err(|error| causes(&error).context(format!("cannot decrypt secret {name}")))?;
+            let value = String::from_utf8(value).map_err(|_| message!("secret {name} is not valid UTF-8"))?;
+            values.insert(name.to_owned(), value);
         }
         Ok(values)
     }

@@ -3,7 +3,7 @@
 
 use super::context::{DaemonContext, binding, state_file};
 use super::member::{RunningMember, StartError};
-use super::recovery::{self, RecoverError, RecoveryRequest, Restorable};
+use super::recovery::{self, RecoveryRequest, Restorable};
 use crate::cluster::signer::{IssueError, issued};
 use crate::cluster::unix_ms;
 use relupd_core::format::Format;
@@ -11,8 +11,9 @@ use relupd_core::ids::{ClusterId, Digest, NodeId, RaftId};
 use relupd_core::state::actor::Actor;
 use relupd_core::state::command::Admission;
 use relupd_core::state::{ClusterState, Genesis};
+use relupd_core::{AnyError, Message};
 use relupd_net::identity::{
-    Candidate, CertificateAuthority, DirectoryError, JoinToken, NodeIdentity, Serial, Stored, pem, random,
+    Candidate, CertificateAuthority, JoinToken, NodeIdentity, Serial, Stored, pem, random,
 };
 use relupd_net::transport::Binding;
 use relupd_net::transport::join::{JoinDetails, join};
@@ -28,23 +29,6 @@ pub(super) const FIRST_RAFT_ID: RaftId = RaftId(1);
 /// How long joining waits for the cluster's state. It arrives within a heartbeat or two of the leader,
 /// unless the network between them is broken.
 pub(crate) const STATE_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Why a backup was not restored.
-#[derive(Debug, thiserror::Error, miette::Diagnostic)]
-pub(crate) enum RestoreError {
-    #[error(transparent)]
-    #[diagnostic(transparent)]
-    Start(#[from] Box<StartError>),
-    #[error("cannot write the state file")]
-    #[diagnostic(forward(0))]
-    Storage(#[from] StorageError),
-    #[error(transparent)]
-    #[diagnostic(transparent)]
-    Request(#[from] RecoverError),
-    #[error(transparent)]
-    #[diagnostic(transparent)]
-    Identity(#[from] DirectoryError),
-}
 
 /// Generates an id, a key and a sealing secret for this host.
 pub(crate) fn new_candidate(name: &str) -> Result<Candidate, relupd_net::identity::KeyError> {
@@ -126,13 +110,15 @@ impl DaemonContext {
 
     /// Writes a backup's identity and state to disk, and declares all other nodes lost. The daemon must restart to
     /// continue as that member.
-    pub(crate) fn restore(&self, from: &Restorable, actor: Actor) -> Result<(), RestoreError> {
+    pub(crate) fn restore(&self, from: &Restorable, actor: Actor) -> Result<(), AnyError> {
         let path = state_file(&self.settings);
         let (cluster, node) = (from.identity.cluster, from.identity.node);
-        self.abandon_attempt().map_err(Box::new)?;
+        let unwritten = |error: StorageError| Message::of(&error).context("cannot write the state file");
+        self.abandon_attempt()?;
         // A restore that was interrupted before it stored the identity leaves a state file behind.
-        Storage::abandon(&path, node)?;
-        drop(Storage::bootstrap(&path, Owner { cluster, node, raft: from.raft }, from.state.encode())?);
+        Storage::abandon(&path, node).map_err(unwritten)?;
+        let owner = Owner { cluster, node, raft: from.raft };
+        drop(Storage::bootstrap(&path, owner, from.state.encode()).map_err(unwritten)?);
         let lost = from.state.present_nodes().map(|other| other.id).filter(|other| *other != node).collect();
         recovery::request(&self.settings.state_dir, &RecoveryRequest { cluster, lost, actor })?;
         Ok(self.directory.take_over(&from.identity)?)

@@ -4,7 +4,7 @@
 use super::bootstrap::FIRST_RAFT_ID;
 use super::context::DaemonContext;
 use super::member::{RunningMember, StartError};
-use super::recovery::{self, Backup, CannotRecover, RecoveryInput, RecoveryRequest};
+use super::recovery::{self, Backup, RecoveryInput, RecoveryRequest};
 use super::troubles;
 use crate::api::control::{ControlError, ControlPlane, MemberHandles};
 use async_trait::async_trait;
@@ -105,7 +105,10 @@ impl ControlPlane for Control {
         {
             return Ok(false);
         }
-        rejoiner.rejoin(fingerprint).await.map_err(|error| ControlError::Unavailable(Message::of(&error)))?;
+        rejoiner
+            .rejoin(fingerprint)
+            .await
+            .map_err(|error| ControlError::Unavailable(Message::of(&*error)))?;
         Ok(true)
     }
 
@@ -132,7 +135,8 @@ impl ControlPlane for Control {
             has_quorum,
             answers: &answers,
             lost,
-        })?;
+        })
+        .map_err(ControlError::Invalid)?;
         let names = recovery::names(state.present_nodes().filter(|node| lost.contains(&node.id)));
         let request = RecoveryRequest { cluster: state.cluster, lost: lost.clone(), actor };
         let daemon = &self.enrollment.daemon;
@@ -162,19 +166,13 @@ impl ControlPlane for Control {
             }
         };
         let me = state.present(self.me())?;
-        recovery::check_key(&state, me.id, &BTreeSet::new())?;
-        recovery::check_secrets(&state, me.id)?;
+        recovery::check_key(&state, me.id, &BTreeSet::new()).map_err(ControlError::Invalid)?;
+        recovery::check_secrets(&state, me.id).map_err(ControlError::Invalid)?;
         Ok(Backup::of(me.raft_id, identity, &state, wall()).to_bytes().into())
     }
 
     async fn restore(&self, actor: Actor, backup: &[u8]) -> Result<ClusterId, ControlError> {
         self.enrollment.restore(actor, backup).await
-    }
-}
-
-impl From<CannotRecover> for ControlError {
-    fn from(reason: CannotRecover) -> Self {
-        Self::Invalid(reason.0)
     }
 }
 
@@ -240,8 +238,9 @@ impl Enrollment {
         self.refuse_member()?;
         let daemon = &self.daemon;
         let mut from = Backup::read(backup, &daemon.settings.node_name, &daemon.directory)
-            .map_err(|error| ControlError::Invalid(Message::of(&error)))?;
-        recovery::check_key(&from.state, from.identity.node, &BTreeSet::new())?;
+            .map_err(ControlError::Invalid)?;
+        recovery::check_key(&from.state, from.identity.node, &BTreeSet::new())
+            .map_err(ControlError::Invalid)?;
         from.forget_hosts(&actor)?;
         daemon.restore(&from, actor).map_err(|error| ControlError::internal("restore the backup", error))?;
         tracing::warn!(cluster = %from.identity.cluster, "restored from a backup; restarting");

@@ -17,8 +17,8 @@ use relupd_core::state::command::{Command, Entry};
 use relupd_core::state::node::NodeRecord;
 use relupd_core::state::rejection::Rejection;
 use relupd_core::state::secret::SecretVersion;
-use relupd_core::{Message, message};
-use relupd_net::identity::{DirectoryError, IdentityDirectory, NodeIdentity};
+use relupd_core::{Message, causes, ensure, message};
+use relupd_net::identity::{IdentityDirectory, NodeIdentity};
 use relupd_raft::{MachineError, RaftMembership, Recovery, RecoveryError, StateMachine as _};
 use relupd_sys::clock::wall;
 use relupd_sys::durable;
@@ -52,31 +52,22 @@ pub(crate) struct RecoveryInput<'a> {
     pub(crate) lost: &'a BTreeSet<NodeId>,
 }
 
-/// Why this node may not recover, with the remedy.
-#[derive(Debug, thiserror::Error, miette::Diagnostic)]
-#[error("{0}")]
-#[diagnostic(forward(0))]
-pub(crate) struct CannotRecover(pub(crate) Message);
-
 /// Checks whether this node may become the only voter. A split brain is worse than waiting, and the other half could be
 /// an unreachable voter that was not declared lost, or a majority that has not elected a leader yet.
-pub(crate) fn check(situation: &RecoveryInput<'_>) -> Result<(), CannotRecover> {
+pub(crate) fn check(situation: &RecoveryInput<'_>) -> Result<(), Message> {
     let RecoveryInput { me, state, membership, has_quorum, answers, lost } = *situation;
-    let refuse = |why| Err(CannotRecover(why));
-    if has_quorum {
-        let remedy = "remove lost nodes with `relupctl node remove NODE`, and join new ones";
-        return refuse(message!("the cluster still has a quorum"; hint: "{remedy}"));
-    }
-    if lost.contains(&me) {
-        return refuse("cannot declare this node lost: the cluster recovers from it".into());
-    }
+    ensure!(
+        !has_quorum,
+        "the cluster still has a quorum";
+        hint: "remove lost nodes with `relupctl node remove NODE`, and join new ones"
+    );
+    ensure!(!lost.contains(&me), "cannot declare this node lost: the cluster recovers from it");
     let alive = names(state.present_nodes().filter(|node| lost.contains(&node.id) && answers(&node.id)));
-    if !alive.is_empty() {
-        return refuse(message!(
-            "cannot declare {alive} lost: still reachable";
-            hint: "stop relupd there first, since a lost node must never return"
-        ));
-    }
+    ensure!(
+        alive.is_empty(),
+        "cannot declare {alive} lost: still reachable";
+        hint: "stop relupd there first, since a lost node must never return"
+    );
     let RaftMembership { voters, outgoing, .. } = membership;
     let forgotten = names(state.present_nodes().filter(|node| {
         let votes = voters.contains(&node.raft_id) || outgoing.contains(&node.raft_id);
@@ -88,47 +79,44 @@ pub(crate) fn check(situation: &RecoveryInput<'_>) -> Result<(), CannotRecover> 
     };
     // During a change of voters, a leader also needs a majority of the old ones.
     if [voters, outgoing].into_iter().all(|of| of.is_empty() || 2 * left(of) > of.len()) {
-        return refuse(message!(
+        return Err(message!(
             "{} of {} voters are reachable, which is a majority", left(voters), voters.len();
             hint: "wait for them to elect a leader"
         ));
     }
-    if !forgotten.is_empty() {
-        let remedy = "bring them back, or pass `--lost` for each one that is permanently lost";
-        return refuse(message!("unreachable voters: {forgotten}"; hint: "{remedy}"));
-    }
+    ensure!(
+        forgotten.is_empty(),
+        "unreachable voters: {forgotten}";
+        hint: "bring them back, or pass `--lost` for each one that is permanently lost"
+    );
     check_key(state, me, lost)
 }
 
 /// Checks that this node holds the CA's key, without which the cluster cannot sign certificates.
-pub(crate) fn check_key(
-    state: &ClusterState,
-    me: NodeId,
-    lost: &BTreeSet<NodeId>,
-) -> Result<(), CannotRecover> {
+pub(crate) fn check_key(state: &ClusterState, me: NodeId, lost: &BTreeSet<NodeId>) -> Result<(), Message> {
     let holds = |node: &NodeId| state.authority.sealed_keys.contains_key(node);
     if holds(&me) {
         return Ok(());
     }
     let others = names(state.present_nodes().filter(|node| holds(&node.id) && !lost.contains(&node.id)));
-    Err(CannotRecover(match others.as_str() {
+    Err(match others.as_str() {
         "" => "this node does not hold the CA's key; no other node does".into(),
         _ => message!("this node does not hold the CA's key"; hint: "use {others}"),
-    }))
+    })
 }
 
 /// Checks that a backup of this node can decrypt every secret. A node gets their keys shortly after the CA's key.
-pub(crate) fn check_secrets(state: &ClusterState, me: NodeId) -> Result<(), CannotRecover> {
+pub(crate) fn check_secrets(state: &ClusterState, me: NodeId) -> Result<(), Message> {
     let reads = |node: &NodeId, secret: &SecretVersion| secret.keys.contains_key(node);
     // If no node can decrypt a secret, no other backup would be better.
     let lacking = state.all_secrets().find(|found| {
         !reads(&me, found.secret) && state.present_nodes().any(|node| reads(&node.id, found.secret))
     });
     let Some(found) = lacking else { return Ok(()) };
-    Err(CannotRecover(message!(
+    Err(message!(
         "this node cannot decrypt secret {} of app {}, so its backup would lack it", found.name, found.app;
         hint: "take the backup on a voter, or try again in a moment if this node has just become one"
-    )))
+    ))
 }
 
 pub(super) fn names<'a>(nodes: impl Iterator<Item = &'a NodeRecord>) -> String {
@@ -230,27 +218,6 @@ pub(crate) struct Backup {
 /// The number of plan ids to skip, since hosts may still have settings from plans created after the backup.
 const LOST_PLANS: u64 = 1000;
 
-/// Why a backup cannot be used.
-#[derive(Debug, thiserror::Error, miette::Diagnostic)]
-pub(crate) enum BackupError {
-    #[error("the file is corrupt, or was not created by `relupctl cluster backup FILE`")]
-    Syntax(#[source] serde_json::Error),
-    #[error("the backup has format {0}, but this relupd supports {BACKUP_FORMAT}")]
-    #[diagnostic(help("upgrade relupd"))]
-    Newer(u32),
-    #[error("the backup is corrupt: its content does not match its digest")]
-    #[diagnostic(help("use another copy"))]
-    Damaged,
-    #[error("cannot read the backup's state")]
-    State(#[source] Box<dyn std::error::Error + Send + Sync>),
-    #[error("cannot use the backup's identity")]
-    #[diagnostic(forward(0))]
-    Identity(#[from] DirectoryError),
-    #[error("the backup is of node {found:?}, but this host is {expected:?}")]
-    #[diagnostic(help("set `node.name = {found:?}` in relupd.toml"))]
-    OtherName { found: String, expected: String },
-}
-
 /// A backup that was read and verified.
 pub(crate) struct Restorable {
     pub(crate) raft: RaftId,
@@ -282,21 +249,31 @@ impl Backup {
         bytes: &[u8],
         name: &str,
         directory: &IdentityDirectory,
-    ) -> Result<Restorable, BackupError> {
-        let backup: Self = serde_json::from_slice(bytes).map_err(BackupError::Syntax)?;
-        if backup.format > BACKUP_FORMAT {
-            return Err(BackupError::Newer(backup.format));
-        }
-        let encoded = BASE64.decode(backup.state.as_bytes()).map_err(|_| BackupError::Damaged)?;
-        if backup_digest(&backup.identity, &backup.state) != backup.digest {
-            return Err(BackupError::Damaged);
-        }
-        let identity = directory.parse_member(&backup.identity)?;
-        if identity.name != name {
-            return Err(BackupError::OtherName { found: identity.name, expected: name.to_owned() });
-        }
+    ) -> Result<Restorable, Message> {
+        let backup: Self = serde_json::from_slice(bytes).map_err(|error| {
+            causes(&error)
+                .context("the file is corrupt, or was not created by `relupctl cluster backup FILE`")
+        })?;
+        ensure!(
+            backup.format <= BACKUP_FORMAT,
+            "the backup has format {}, but this relupd supports {BACKUP_FORMAT}", backup.format;
+            hint: "upgrade relupd"
+        );
+        let is_intact = backup_digest(&backup.identity, &backup.state) == backup.digest;
+        let encoded = BASE64.decode(backup.state.as_bytes()).ok().filter(|_| is_intact).ok_or_else(
+|| message!("the backup is corrupt: its content does not match its digest"; hint: "use another copy"),
+)?;
+        let identity = directory.parse_member(&backup.identity);
+        let identity =
+            identity.map_err(|error| Message::of(&error).context("cannot use the backup's identity"))?;
+        let found = &identity.name;
+        ensure!(
+            found == name,
+            "the backup is of node {found:?}, but this host is {name:?}";
+            hint: "set `node.name = {found:?}` in relupd.toml"
+        );
         let state = ClusterState::decode(&encoded, Format::NEWEST);
-        let mut state = state.map_err(|error| BackupError::State(error.into()))?;
+        let mut state = state.map_err(|error| causes(&error).context("cannot read the backup's state"))?;
         state.next.plan += LOST_PLANS;
         Ok(Restorable { raft: backup.raft, identity, state })
     }

@@ -1,9 +1,8 @@
 //! This node's keys, certificate and trusted CAs. Each change is on disk before it is used.
 
+use relupd_core::Message;
 use relupd_core::state::ClusterState;
-use relupd_net::identity::{
-    DirectoryError, IdentityDirectory, Keyring, NodeIdentity, PeerIdentity, Revocations, pem,
-};
+use relupd_net::identity::{IdentityDirectory, Keyring, NodeIdentity, PeerIdentity, Revocations, pem};
 use relupd_net::transport::{Credentials, CredentialsError};
 use std::sync::Arc;
 use tokio::sync::Mutex;
@@ -13,15 +12,6 @@ pub(crate) struct OwnIdentity {
     directory: Arc<IdentityDirectory>,
     pub(crate) credentials: Arc<Credentials>,
     pub(crate) keyring: Keyring,
-}
-
-#[derive(Debug, thiserror::Error, miette::Diagnostic)]
-pub(crate) enum UpdateError {
-    #[error("cannot store this node's identity")]
-    #[diagnostic(forward(0))]
-    Store(#[from] DirectoryError),
-    #[error("cannot use this node's identity")]
-    Use(#[from] CredentialsError),
 }
 
 impl OwnIdentity {
@@ -43,12 +33,16 @@ impl OwnIdentity {
     pub(super) async fn update(
         &self,
         change: impl FnOnce(&NodeIdentity) -> Option<NodeIdentity>,
-    ) -> Result<(), UpdateError> {
+    ) -> Result<(), Message> {
         let mut stored = self.stored.lock().await;
         let Some(next) = change(&stored) else { return Ok(()) };
-        self.directory.store(&next)?;
+        self.directory
+            .store(&next)
+            .map_err(|error| Message::of(&error).context("cannot store this node's identity"))?;
         self.keyring.replace(next.next.sealing.iter().chain([&next.sealing]).cloned());
-        self.credentials.replace(&next)?;
+        self.credentials
+            .replace(&next)
+            .map_err(|error| Message::of(&error).context("cannot use this node's identity"))?;
         if next.certificate != stored.certificate {
             tracing::info!(until = %self.credentials.validity().until, "renewed this node's certificate");
         }

@@ -1,12 +1,12 @@
 //! Gets this node a certificate when its peers no longer accept the one it has.
 
-use super::identity::{OwnIdentity, UpdateError, is_recorded};
+use super::identity::{OwnIdentity, is_recorded};
 use crate::cluster::Cluster;
-use crate::cluster::signer::{CertificateSigner, IssueError};
+use crate::cluster::signer::CertificateSigner;
 use crate::daemon::addresses::PeerAddresses;
-use relupd_core::chain;
 use relupd_core::ids::Digest;
-use relupd_net::identity::{InvalidMembership, KeyError, NodeIdentity, certificate_digest};
+use relupd_core::{AnyError, Message, chain, message};
+use relupd_net::identity::{NodeIdentity, certificate_digest};
 use relupd_net::transport::Binding;
 use relupd_net::transport::join::{JoinFailure, Seeds, rejoin};
 use relupd_sys::clock::wall;
@@ -27,30 +27,6 @@ pub(crate) struct Rejoiner {
     pub(crate) binding: Binding,
 }
 
-#[derive(Debug, thiserror::Error, miette::Diagnostic)]
-pub(crate) enum RejoinError {
-    #[error("no voter has issued a certificate: {0}")]
-    #[diagnostic(help(
-        "start relupd on the voters, and compare `date` on the hosts. If the CA was \
-         replaced, pass --ca with the fingerprint from `relupctl cluster ca`"
-    ))]
-    NoVoter(String),
-    #[error(transparent)]
-    #[diagnostic(transparent)]
-    Join(JoinFailure),
-    #[error(transparent)]
-    #[diagnostic(transparent)]
-    Issue(#[from] IssueError),
-    #[error(transparent)]
-    #[diagnostic(transparent)]
-    Key(#[from] KeyError),
-    #[error(transparent)]
-    Certificate(#[from] InvalidMembership),
-    #[error(transparent)]
-    #[diagnostic(transparent)]
-    Update(#[from] UpdateError),
-}
-
 impl Rejoiner {
     /// Rejoins whenever the certificate has expired. This needs no approval, since the node proves the same key as before.
     pub(crate) async fn run(self) {
@@ -58,7 +34,7 @@ impl Rejoiner {
         loop {
             let needs_one = self.is_out_of_time().await;
             let failure =
-                if needs_one { self.rejoin(None).await.err().map(|error| chain(&error)) } else { None };
+                if needs_one { self.rejoin(None).await.err().map(|error| chain(&*error)) } else { None };
             if failure.is_some() && failure != logged {
                 tracing::warn!(error = failure, "cannot replace this node's expired certificate yet");
             }
@@ -80,7 +56,7 @@ impl Rejoiner {
     }
 
     /// With a fingerprint, only that CA can vouch for the voter. Without one, the CAs that this node trusts can.
-    pub(crate) async fn rejoin(&self, fingerprint: Option<Digest>) -> Result<(), RejoinError> {
+    pub(crate) async fn rejoin(&self, fingerprint: Option<Digest>) -> Result<(), AnyError> {
         let (identity, state) = (self.identity.get().await, self.cluster.state());
         // An earlier state would have an earlier CA.
         let can_sign = self.signer.can_sign(&state) && state.authority.epoch >= identity.epoch;
@@ -106,7 +82,7 @@ impl Rejoiner {
         &self,
         identity: &NodeIdentity,
         fingerprint: Option<Digest>,
-    ) -> Result<NodeIdentity, RejoinError> {
+    ) -> Result<NodeIdentity, Message> {
         let (state, known) = (self.cluster.state(), self.addresses.peer_list().borrow().clone());
         let mut others: Vec<_> = known.iter().filter(|(node, _)| **node != identity.node).collect();
         // The voters may have changed since, so the other nodes are asked too.
@@ -117,12 +93,17 @@ impl Rejoiner {
             ca_digests: fingerprint.map_or_else(trusted, |fingerprint| vec![fingerprint]),
             addresses: others.into_iter().map(|(_, address)| *address).collect(),
         };
+        let no_voter = |why: &str| {
+            message!(
+                "no voter has issued a certificate: {why}";
+                hint: "start relupd on the voters, and compare `date` on the hosts. If the CA was \
+                       replaced, pass --ca with the fingerprint from `relupctl cluster ca`"
+            )
+        };
         rejoin(identity, &seeds, &self.binding).await.map_err(|failure| match failure {
-            JoinFailure::NoSeed(_) if seeds.addresses.is_empty() => {
-                RejoinError::NoVoter("this host knows no other node".to_owned())
-            }
-            JoinFailure::NoSeed(reasons) => RejoinError::NoVoter(reasons),
-            other => RejoinError::Join(other),
+            JoinFailure::NoSeed(_) if seeds.addresses.is_empty() => no_voter("this host knows no other node"),
+            JoinFailure::NoSeed(reasons) => no_voter(&reasons),
+            other => Message::of(&other),
         })
     }
 }
