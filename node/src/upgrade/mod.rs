@@ -11,18 +11,18 @@ mod order;
 pub mod peers;
 mod trust;
 
-pub use order::{InstallPhase, PackageOrder, Progress, StagedError};
+pub use order::{InstallPhase, PackageOrder, Progress};
 pub use trust::{TrustedKeys, Untrusted};
 
 use crate::cluster::Cluster;
 use crate::config::{Installer, UpgradeSettings};
-use crate::store::fetch::{FetchError, fetch_file};
-use crate::store::{Store, StoreError, StorePeers};
+use crate::store::fetch::fetch_file;
+use crate::store::{Store, StorePeers};
 use relupd_core::format::Format;
 use relupd_core::ids::NodeId;
+use relupd_core::{AnyError, Message, bail, causes, ensure, message};
 use relupd_host::service::systemd::ManagerProxy;
-use relupd_raft::ReadError;
-use relupd_release::package::{self, PackageError, Statement};
+use relupd_release::package::{self, Statement};
 use relupd_sys::clock::wall;
 use relupd_sys::program::program;
 use std::io;
@@ -32,7 +32,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::process::Command;
 use tokio::sync::Mutex;
-use tokio::task::JoinError;
 use zbus::Connection;
 
 /// How long a report waits for the quorum. It must be returned promptly, even if unconfirmed.
@@ -55,47 +54,6 @@ pub struct DaemonReport {
     /// The digests of the keys that the host accepts packages from.
     pub trusted: Vec<String>,
     pub progress: Option<Progress>,
-}
-
-/// Why this node rejects an order.
-#[derive(Debug, thiserror::Error, miette::Diagnostic)]
-pub enum OrderError {
-    #[error("this node is already processing another upgrade request")]
-    Busy,
-    #[error("the installer is still upgrading from {from} to {to}")]
-    InProgress { from: String, to: String },
-    #[error(transparent)]
-    #[diagnostic(transparent)]
-    Untrusted(#[from] Untrusted),
-    #[error("the node has no quorum: {0}")]
-    #[diagnostic(forward(0))]
-    NoQuorum(ReadError),
-    #[error("cannot fetch the package")]
-    #[diagnostic(forward(0))]
-    Fetch(#[source] FetchError),
-    #[error(transparent)]
-    #[diagnostic(transparent)]
-    Store(#[from] StoreError),
-    #[error(transparent)]
-    #[diagnostic(transparent)]
-    Package(#[from] PackageError),
-    #[error(
-        "the package reads format {reads}, but the cluster writes format {writes}, which cannot be lowered"
-    )]
-    #[diagnostic(help("choose a newer package"))]
-    Format { reads: u16, writes: Format },
-    #[error("the package is for {package}, but this host is {host}")]
-    Architecture { package: String, host: String },
-    #[error("cannot stage the package in {path}")]
-    Stage {
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
-    #[error("staging the package was interrupted")]
-    Interrupted(#[from] JoinError),
-    #[error(transparent)]
-    Installer(#[from] InstallerError),
 }
 
 /// Handles orders to upgrade relupd on this host.
@@ -143,17 +101,26 @@ impl Upgrades {
 
     /// Fetches the package, trying `sender` first, and hands it to the installer, which will stop this daemon. An error
     /// means that nothing was handed over.
-    pub async fn take(&self, sender: NodeId, order: PackageOrder) -> Result<(), OrderError> {
-        let _one = self.taking.try_lock().map_err(|_| OrderError::Busy)?;
+    pub async fn take(&self, sender: NodeId, order: PackageOrder) -> Result<(), Message> {
+        let Ok(_one) = self.taking.try_lock() else {
+            bail!("this node is already processing another upgrade request")
+        };
+        self.stage(sender, order).await.map_err(|error| Message::of(&*error))?;
+        start(&self.settings.installer, &self.staged).await
+    }
+
+    /// Checks the order, and puts it and its package where the installer looks for them.
+    async fn stage(&self, sender: NodeId, order: PackageOrder) -> Result<(), AnyError> {
         if let Some(progress) =
             Progress::read(&self.settings.directory).filter(|last| last.phase.is_unfinished())
         {
-            return Err(OrderError::InProgress { from: progress.from, to: progress.to });
+            bail!("the installer is still upgrading from {} to {}", progress.from, progress.to);
         }
         let keys = self.trusted_keys()?;
         let statement = keys.verify(&order.statement, &order.signature, wall().as_second())?;
         // The cluster may need this node for its quorum. The installer checks this again.
-        self.cluster.read_barrier().await.map_err(OrderError::NoQuorum)?;
+        let quorum = self.cluster.read_barrier().await;
+        quorum.map_err(|error| message!("the node has no quorum: {error}").with_hints_of(&error))?;
         self.fetch(sender, &statement).await?;
         self.check(&statement).await?;
         if let Err(error) = self.store.keep_only_package(statement.digest).await {
@@ -165,38 +132,42 @@ impl Upgrades {
         let staging = tokio::task::spawn_blocking(move || {
             order.stage(&staged, |path| store.link(digest, path).map_err(io::Error::other))
         });
-        staging.await?.map_err(|source| OrderError::Stage { path: self.staged.clone(), source })?;
+        let staged =
+            staging.await.map_err(|error| causes(&error).context("staging the package was interrupted"))?;
+        staged.map_err(|error| {
+            causes(&error).context(format!("cannot stage the package in {}", self.staged.display()))
+        })?;
         tracing::info!(order = name, version = statement.version, giver = %sender, "handing a relupd package to the installer");
-        Ok(start(&self.settings.installer, &self.staged).await?)
+        Ok(())
     }
 
     fn trusted_keys(&self) -> Result<TrustedKeys, Untrusted> {
         TrustedKeys::read(&self.settings.keys, None)
     }
 
-    async fn fetch(&self, sender: NodeId, statement: &Statement) -> Result<(), OrderError> {
+    async fn fetch(&self, sender: NodeId, statement: &Statement) -> Result<(), Message> {
         let state = self.cluster.state();
         let others = state.present_nodes().map(|node| node.id).filter(|id| *id != sender);
         let peers: Vec<NodeId> =
             std::iter::once(sender).chain(others).filter(|id| *id != self.cluster.me()).collect();
         let fetched = fetch_file(&self.store, &*self.peers, &peers, statement.digest, statement.size).await;
-        fetched.map_err(OrderError::Fetch)
+        fetched.map_err(|error| Message::of(&error).context("cannot fetch the package"))
     }
 
     /// Catches packages that the installer would refuse, or whose daemon would fail to start.
-    async fn check(&self, statement: &Statement) -> Result<(), OrderError> {
+    async fn check(&self, statement: &Statement) -> Result<(), AnyError> {
         let content = self.store.read(statement.digest).await?;
         let facts = package::read(content.as_ref())?;
         let writes = self.cluster.state().format;
-        if Format(facts.format) < writes {
-            return Err(OrderError::Format { reads: facts.format, writes });
+        ensure!(
+            Format(facts.format) >= writes,
+            "the package reads format {}, but the cluster writes format {writes}, which cannot be lowered", facts.format;
+            hint: "choose a newer package"
+        );
+        if let Some(host) = program().architecture.as_ref().filter(|host| **host != facts.architecture) {
+            bail!("the package is for {}, but this host is {host}", facts.architecture);
         }
-        match &program().architecture {
-            Some(own) if *own != facts.architecture => {
-                Err(OrderError::Architecture { package: facts.architecture, host: own.clone() })
-            }
-            Some(_) | None => Ok(()),
-        }
+        Ok(())
     }
 }
 
@@ -205,32 +176,19 @@ const UNIT: &str = "relupd-upgrade.service";
 
 const START_TIMEOUT: Duration = Duration::from_secs(25);
 
-#[derive(Debug, thiserror::Error, miette::Diagnostic)]
-pub enum InstallerError {
-    #[error("cannot start {UNIT}: {0}")]
-    Unit(zbus::Error),
-    #[error("cannot start {UNIT}: systemd is not responding")]
-    Silent,
-    #[error("cannot run the installer {path}")]
-    Program {
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
-}
-
 /// Starts the installer, which looks for an order in `staged` and records the result.
-async fn start(installer: &Installer, staged: &Path) -> Result<(), InstallerError> {
+async fn start(installer: &Installer, staged: &Path) -> Result<(), Message> {
     match installer {
         Installer::Unit => match tokio::time::timeout(START_TIMEOUT, start_unit()).await {
-            Ok(started) => started.map_err(InstallerError::Unit),
-            Err(_) => Err(InstallerError::Silent),
+            Ok(started) => started.map_err(|error| message!("cannot start {UNIT}: {error}")),
+            Err(_) => Err(message!("cannot start {UNIT}: systemd is not responding")),
         },
         Installer::Program(program) => {
             let mut command = Command::new(program);
             command.arg(staged).stdin(Stdio::null()).process_group(0);
-            let failed = |source| InstallerError::Program { path: program.clone(), source };
-            let mut child = command.spawn().map_err(failed)?;
+            let mut child = command.spawn().map_err(|error| {
+                causes(&error).context(format!("cannot run the installer {}", program.display()))
+            })?;
             // Reap the child when it exits.
             tokio::spawn(async move { child.wait().await });
             Ok(())

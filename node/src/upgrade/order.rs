@@ -2,6 +2,7 @@
 //! own directory, and the installer writes its progress to root's. The installer does not trust the daemon's directory,
 //! because the daemon's user can put anything there at any time.
 
+use relupd_core::{Message, bail, causes, message};
 use relupd_release::Digest;
 use relupd_sys::durable;
 use rustix::fs::{Mode, OFlags};
@@ -33,28 +34,6 @@ pub struct PackageOrder {
     pub signature: Vec<u8>,
 }
 
-/// The order or its package is unusable. The error never quotes the file, which might be readable only by root.
-#[derive(Debug, thiserror::Error, miette::Diagnostic)]
-pub enum StagedError {
-    /// The file is missing, or is not a regular file.
-    #[error("cannot read {path}")]
-    Read {
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
-    #[error("{0} is not a valid install order")]
-    InvalidOrder(PathBuf),
-    #[error("{0} is too large for a package")]
-    TooLarge(PathBuf),
-    #[error("cannot write {path}")]
-    Write {
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
-}
-
 impl PackageOrder {
     /// Called by the daemon. Writes the package before the order, so that the installer never finds an order without
     /// its package.
@@ -74,27 +53,25 @@ impl PackageOrder {
         durable::replace(&directory.join(ORDER), &text, 0o600)
     }
 
-    /// Called by the installer. Returns the pending order, if any.
-    pub(super) fn find(directory: &Path) -> Result<Option<Self>, StagedError> {
+    /// Called by the installer. Returns the pending order, if any. An error never quotes the file, which might be
+    /// readable only by root.
+    pub(super) fn find(directory: &Path) -> Result<Option<Self>, Message> {
         let path = directory.join(ORDER);
-        let file = match open(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(source) => return Err(StagedError::Read { path, source }),
-            Ok(file) => file,
+        let Some(file) = durable::if_found(open(&path)).map_err(failed("read", &path))? else {
+            return Ok(None);
         };
         let mut text = Vec::new();
-        file.take(MAX_ORDER)
-            .read_to_end(&mut text)
-            .map_err(|source| StagedError::Read { path: path.clone(), source })?;
-        serde_json::from_slice(&text).map(Some).map_err(|_| StagedError::InvalidOrder(path))
+        file.take(MAX_ORDER).read_to_end(&mut text).map_err(failed("read", &path))?;
+        serde_json::from_slice(&text)
+            .map(Some)
+            .map_err(|_| message!("{} is not a valid install order", path.display()))
     }
 
     /// Copies the package to a location that only root can modify, before any verification. Returns the digest and size
     /// of the copy.
-    pub(super) fn take_package(directory: &Path, to: &Path) -> Result<(Digest, u64), StagedError> {
+    pub(super) fn take_package(directory: &Path, to: &Path) -> Result<(Digest, u64), Message> {
         let path = directory.join(PACKAGE);
-        let unread = |source| StagedError::Read { path: path.clone(), source };
-        let unwritten = |source| StagedError::Write { path: to.to_owned(), source };
+        let (unread, unwritten) = (failed("read", &path), failed("write", to));
         let mut from = open(&path).map_err(unread)?;
         durable::remove_if_exists(to).map_err(unwritten)?;
         let mut copy =
@@ -108,7 +85,7 @@ impl PackageOrder {
             size += length as u64;
             if size > MAX_PACKAGE {
                 durable::remove_if_exists(to).map_err(unwritten)?;
-                return Err(StagedError::TooLarge(path));
+                bail!("{} is too large for a package", path.display());
             }
             hasher.update(&chunk[..length]);
             copy.write_all(&chunk[..length]).map_err(unwritten)?;
@@ -116,6 +93,10 @@ impl PackageOrder {
         copy.sync_all().map_err(unwritten)?;
         Ok((hasher.finalize().into(), size))
     }
+}
+
+fn failed(what: &str, path: &Path) -> impl Fn(io::Error) -> Message + Copy {
+    move |error| causes(&error).context(format!("cannot {what} {}", path.display()))
 }
 
 /// Opens a regular file without following a symlink or blocking on a pipe.

@@ -5,8 +5,8 @@ use super::{DaemonReport, Upgrades};
 use async_trait::async_trait;
 use prost::Message as _;
 use relupd_core::ids::NodeId;
-use relupd_core::{Message, chain};
-use relupd_net::peers::{PeerError, Peers, answer_each};
+use relupd_core::{Message, message};
+use relupd_net::peers::{Peers, answer_each};
 use relupd_net::transport::{Connection, Exchange, Handler, Protocol};
 use relupd_proto::peer::v1;
 use std::sync::Arc;
@@ -23,25 +23,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The node fetches the package before it answers.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Why a daemon did not reply, or rejected an order.
-#[derive(Debug, thiserror::Error, miette::Diagnostic)]
-pub enum UpgradeClientError {
-    #[error(transparent)]
-    #[diagnostic(transparent)]
-    Peer(#[from] PeerError),
-    #[error("no response within {}", humantime::format_duration(*.0))]
-    Timeout(Duration),
-    #[error("cannot decode its response: {0}")]
-    Unreadable(prost::DecodeError),
-    #[error("its response is empty; it may be running a different version")]
-    Empty,
-    #[error("its response does not match the request; it may be running a different version")]
-    Unexpected,
-    /// The daemon's own message.
-    #[error("{0}")]
-    #[diagnostic(forward(0))]
-    Refused(Message),
-}
+const UNEXPECTED: &str = "its response does not match the request; it may be running a different version";
 
 /// The client side of the upgrade protocol.
 #[derive(Clone)]
@@ -53,36 +35,33 @@ impl UpgradeClient {
         Self(peers)
     }
 
-    pub async fn report(&self, node: NodeId) -> Result<DaemonReport, UpgradeClientError> {
+    pub async fn report(&self, node: NodeId) -> Result<DaemonReport, Message> {
         let asked = Asked::Report(v1::ReportWanted {});
         let answered = tokio::time::timeout(REPORT_TIMEOUT, self.ask(node, asked, REPORT_TIMEOUT));
-        match answered.await.map_err(|_| UpgradeClientError::Timeout(REPORT_TIMEOUT))?? {
+        let late = |_| message!("no response within {}", humantime::format_duration(REPORT_TIMEOUT));
+        match answered.await.map_err(late)?? {
             Outcome::Report(report) => Ok(from_wire(report)),
-            Outcome::Taken(_) | Outcome::Refused(_) => Err(UpgradeClientError::Unexpected),
+            Outcome::Taken(_) | Outcome::Refused(_) => Err(UNEXPECTED.into()),
         }
     }
 
     /// Sends an order to a node, and fails unless the node accepts it.
-    pub async fn order(&self, node: NodeId, order: PackageOrder) -> Result<(), UpgradeClientError> {
+    pub async fn order(&self, node: NodeId, order: PackageOrder) -> Result<(), Message> {
         let PackageOrder { order, statement, signature } = order;
         let asked = Asked::Order(v1::UpgradeOrder { order, statement, signature });
         match self.ask(node, asked, ORDER_TIMEOUT).await? {
             Outcome::Taken(_) => Ok(()),
-            Outcome::Refused(reason) => Err(UpgradeClientError::Refused(Message::from_line(&reason))),
-            Outcome::Report(_) => Err(UpgradeClientError::Unexpected),
+            Outcome::Refused(reason) => Err(Message::from_line(&reason)),
+            Outcome::Report(_) => Err(UNEXPECTED.into()),
         }
     }
 
-    async fn ask(
-        &self,
-        node: NodeId,
-        asked: Asked,
-        timeout: Duration,
-    ) -> Result<Outcome, UpgradeClientError> {
+    async fn ask(&self, node: NodeId, asked: Asked, timeout: Duration) -> Result<Outcome, Message> {
         let question = v1::UpgradeQuestion { asked: Some(asked) }.encode_to_vec();
-        let answer = self.0.ask(node, Protocol::Upgrade, &question, MESSAGE_LIMIT, timeout).await?;
-        let answer = v1::UpgradeAnswer::decode(answer).map_err(UpgradeClientError::Unreadable)?;
-        answer.outcome.ok_or(UpgradeClientError::Empty)
+        let answer = self.0.ask(node, Protocol::Upgrade, &question, MESSAGE_LIMIT, timeout).await;
+        let answer = v1::UpgradeAnswer::decode(answer.map_err(|error| Message::of(&error))?);
+        let answer = answer.map_err(|error| message!("cannot decode its response: {error}"))?;
+        answer.outcome.ok_or_else(|| "its response is empty; it may be running a different version".into())
     }
 }
 
@@ -109,7 +88,7 @@ async fn answer(upgrades: Arc<Upgrades>, peer: NodeId, mut exchange: Exchange) {
         Some(Asked::Order(v1::UpgradeOrder { order, statement, signature })) => {
             match upgrades.take(peer, PackageOrder { order, statement, signature }).await {
                 Ok(()) => Outcome::Taken(v1::Taken {}),
-                Err(error) => Outcome::Refused(chain(&error)),
+                Err(error) => Outcome::Refused(error.line()),
             }
         }
         None => Outcome::Refused("this daemon does not support the request".to_owned()),

@@ -1,5 +1,6 @@
 //! Runs dpkg as an administrator would, but with a fixed environment.
 
+use relupd_core::{Message, bail, causes, message};
 use relupd_release::package::NAME;
 use relupd_sys::durable;
 use std::fs::{self, File};
@@ -15,43 +16,20 @@ const LOCK_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) struct Dpkg;
 
-#[derive(Debug, thiserror::Error, miette::Diagnostic)]
-pub(super) enum DpkgError {
-    #[error("cannot run {program}")]
-    Run {
-        program: String,
-        #[source]
-        source: io::Error,
-    },
-    #[error("{command} failed: {message}")]
-    Failed { command: String, message: String },
-    #[error("timed out waiting for another process to release the dpkg lock")]
-    Locked,
-    #[error("a file of the installed package was modified ({0})")]
-    #[diagnostic(help("reinstall the package first"))]
-    Changed(String),
-    #[error("cannot repack the installed package: cannot {what}")]
-    Repack {
-        what: &'static str,
-        #[source]
-        source: io::Error,
-    },
-}
-
 impl PackageManager for Dpkg {
-    fn installed(&self) -> Result<String, DpkgError> {
+    fn installed(&self) -> Result<String, Message> {
         run("dpkg-query", &["--show", "--showformat=${Version}", NAME])
     }
 
-    fn architecture(&self) -> Result<String, DpkgError> {
+    fn architecture(&self) -> Result<String, Message> {
         run("dpkg", &["--print-architecture"])
     }
 
-    fn keep(&self, to: &Path) -> Result<(), DpkgError> {
+    fn keep(&self, to: &Path) -> Result<(), Message> {
         repack(to)
     }
 
-    fn install(&self, package: &Path) -> Result<(), DpkgError> {
+    fn install(&self, package: &Path) -> Result<(), Message> {
         let arguments = ["--force-confdef", "--force-confold", "--install", &package.to_string_lossy()];
         for _ in 0..LOCK_TRIES {
             let ended = output("dpkg", &arguments)?;
@@ -60,34 +38,30 @@ impl PackageManager for Dpkg {
             match ended.status.code() {
                 Some(0) => return Ok(()),
                 Some(2) if message.contains("lock") => std::thread::sleep(LOCK_PAUSE),
-                Some(_) | None => {
-                    let command = "dpkg --install".to_owned();
-                    return Err(DpkgError::Failed { command, message: last_line(&message).to_owned() });
-                }
+                Some(_) | None => bail!("dpkg --install failed: {}", last_line(&message)),
             }
         }
-        Err(DpkgError::Locked)
+        Err("timed out waiting for another process to release the dpkg lock".into())
     }
 }
 
 /// Runs a program that must succeed, and returns its output.
-fn run(program: &str, arguments: &[&str]) -> Result<String, DpkgError> {
+fn run(program: &str, arguments: &[&str]) -> Result<String, Message> {
     let ended = output(program, arguments)?;
     if !ended.status.success() {
         let message = String::from_utf8_lossy(&ended.stderr);
-        let command = format!("{program} {}", arguments.join(" "));
-        return Err(DpkgError::Failed { command, message: last_line(&message).to_owned() });
+        bail!("{program} {} failed: {}", arguments.join(" "), last_line(&message));
     }
     Ok(String::from_utf8_lossy(&ended.stdout).trim().to_owned())
 }
 
 /// Runs a program without checking its exit status.
-fn output(program: &str, arguments: &[&str]) -> Result<Output, DpkgError> {
+fn output(program: &str, arguments: &[&str]) -> Result<Output, Message> {
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::null()).env_clear();
     command.env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").env("LANG", "C.UTF-8");
     command.env("DEBIAN_FRONTEND", "noninteractive");
-    command.output().map_err(|source| DpkgError::Run { program: program.to_owned(), source })
+    command.output().map_err(|error| causes(&error).context(format!("cannot run {program}")))
 }
 
 fn last_line(text: &str) -> &str {
@@ -115,7 +89,7 @@ const DISPENSABLE: [&str; 2] = ["/usr/share/doc/", "/usr/share/man/"];
 
 /// Builds a package from the installed files, so that a rollback needs no saved package and restores exactly what ran
 /// here. This works because relupd's package has no configuration files or diversions, and root owns all of its files.
-fn repack(to: &Path) -> Result<(), DpkgError> {
+fn repack(to: &Path) -> Result<(), Message> {
     verify()?;
     let tree = to.with_extension("tree");
     remove(&tree).map_err(failed("clean up"))?;
@@ -133,19 +107,22 @@ fn repack(to: &Path) -> Result<(), DpkgError> {
     keep().map_err(failed("save it"))
 }
 
-fn failed(what: &'static str) -> impl FnOnce(io::Error) -> DpkgError {
-    move |source| DpkgError::Repack { what, source }
+fn failed(what: &'static str) -> impl FnOnce(io::Error) -> Message {
+    move |error| causes(&error).context(format!("cannot repack the installed package: cannot {what}"))
 }
 
 /// Checks that the installed files are unmodified. Otherwise the repacked package would include the changes as if they
 /// were relupd's own.
-fn verify() -> Result<(), DpkgError> {
+fn verify() -> Result<(), Message> {
     // Ignore the exit status: dpkg fails if it finds any difference.
     let message = output("dpkg", &["--verify", NAME])?;
     let message = String::from_utf8_lossy(&message.stdout).into_owned();
     match message.lines().find(|line| !is_harmless(line)) {
         None => Ok(()),
-        Some(line) => Err(DpkgError::Changed(line.trim().to_owned())),
+        Some(line) => Err(message!(
+            "a file of the installed package was modified ({})", line.trim();
+            hint: "reinstall the package first"
+        )),
     }
 }
 
@@ -174,7 +151,7 @@ fn files(tree: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn control(tree: &Path) -> Result<(), DpkgError> {
+fn control(tree: &Path) -> Result<(), Message> {
     let directory = tree.join("DEBIAN");
     let mut text = String::new();
     for field in FIELDS {
@@ -202,13 +179,13 @@ fn remove(tree: &Path) -> io::Result<()> {
 
 pub(crate) trait PackageManager {
     /// The installed version.
-    fn installed(&self) -> Result<String, DpkgError>;
+    fn installed(&self) -> Result<String, Message>;
     /// This host's Debian architecture.
-    fn architecture(&self) -> Result<String, DpkgError>;
+    fn architecture(&self) -> Result<String, Message>;
     /// Builds a package from the installed files.
-    fn keep(&self, to: &Path) -> Result<(), DpkgError>;
+    fn keep(&self, to: &Path) -> Result<(), Message>;
     /// Installs a package. Its scripts restart the daemon.
-    fn install(&self, package: &Path) -> Result<(), DpkgError>;
+    fn install(&self, package: &Path) -> Result<(), Message>;
 }
 
 #[cfg(test)]

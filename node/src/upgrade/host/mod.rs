@@ -8,14 +8,14 @@
 mod daemon;
 mod dpkg;
 
-use super::order::{InstallPhase, PackageOrder, Progress, StagedError};
+use super::order::{InstallPhase, PackageOrder, Progress};
 use super::staged;
 use super::trust::{TrustedKeys, Untrusted, require_owner};
 use crate::config::Settings;
 use daemon::{DaemonProbe, DaemonProblem, LocalDaemon};
-use dpkg::{Dpkg, DpkgError, PackageManager};
-use relupd_core::chain;
-use relupd_release::package::{self, PackageError, PackageInfo};
+use dpkg::{Dpkg, PackageManager};
+use relupd_core::{AnyError, Message, causes, chain, ensure, message};
+use relupd_release::package::{self, PackageInfo};
 use relupd_sys::clock::wall;
 use relupd_sys::durable;
 use rustix::fs::{FlockOperation, flock};
@@ -78,40 +78,6 @@ const PROGRAM: &str = "relupd";
 const INCOMING: &str = "incoming.deb";
 const PREVIOUS: &str = "previous.deb";
 
-/// Why a package was not installed on this host, or was rolled back.
-#[derive(Debug, thiserror::Error, miette::Diagnostic)]
-enum StepError {
-    #[error(transparent)]
-    #[diagnostic(transparent)]
-    Untrusted(#[from] Untrusted),
-    #[error(transparent)]
-    Order(#[from] StagedError),
-    #[error("cannot read the package")]
-    Unreadable(#[source] io::Error),
-    #[error(transparent)]
-    #[diagnostic(transparent)]
-    Package(#[from] PackageError),
-    #[error("the package is not the one that was signed")]
-    Swapped,
-    #[error("the package is {0:?}, not {name:?}", name = package::NAME)]
-    Foreign(String),
-    #[error("the package's version or architecture does not match the signed statement")]
-    Mislabelled,
-    #[error("the package is for {package}, but this host is {host}")]
-    Architecture { package: String, host: String },
-    #[error("the daemon was unhealthy before the upgrade: {0}")]
-    UnhealthyBefore(DaemonProblem),
-    #[error("the daemon did not become healthy in time: {0}")]
-    Unhealthy(DaemonProblem),
-    #[error("cannot save a copy of the installer")]
-    Program(#[source] io::Error),
-    #[error("the host went down before the new daemon passed its health check")]
-    HostDown,
-    #[error(transparent)]
-    #[diagnostic(transparent)]
-    Dpkg(#[from] DpkgError),
-}
-
 struct Directories {
     /// The daemon stages the order and its package here.
     staged: PathBuf,
@@ -152,37 +118,42 @@ impl HostUpgrade<'_> {
         match self.accept(&order, now) {
             Err(reason) => {
                 let _gone = fs::remove_file(keep.join(INCOMING));
-                self.refused(&order.order, &from, chain(&reason)).map(Some)
+                self.refused(&order.order, &from, chain(&*reason)).map(Some)
             }
             Ok(facts) => self.install(&order.order, from, facts.version).map(Some),
         }
     }
 
     /// Checks everything that can be checked before anything is changed.
-    fn accept(&self, order: &PackageOrder, now: i64) -> Result<PackageInfo, StepError> {
+    fn accept(&self, order: &PackageOrder, now: i64) -> Result<PackageInfo, AnyError> {
         let incoming = self.directories.keep.join(INCOMING);
         // Copy first, so that the package cannot be swapped between verification and installation.
         let (digest, size) = PackageOrder::take_package(&self.directories.staged, &incoming)?;
         let keys = TrustedKeys::read(&self.directories.keys, Some(self.owner))?;
         let statement = keys.verify(&order.statement, &order.signature, now)?;
-        if (digest, size) != (statement.digest, statement.size) {
-            return Err(StepError::Swapped);
-        }
-        let file = File::open(&incoming).map_err(StepError::Unreadable)?;
+        ensure!(
+            (digest, size) == (statement.digest, statement.size),
+            "the package is not the one that was signed"
+        );
+        let file =
+            File::open(&incoming).map_err(|error| causes(&error).context("cannot read the package"))?;
         let facts = package::read(io::BufReader::new(file))?;
-        if facts.name != package::NAME {
-            return Err(StepError::Foreign(facts.name));
-        }
-        if (&facts.version, &facts.architecture) != (&statement.version, &statement.architecture) {
-            return Err(StepError::Mislabelled);
-        }
+        ensure!(facts.name == package::NAME, "the package is {:?}, not {:?}", facts.name, package::NAME);
+        ensure!(
+            (&facts.version, &facts.architecture) == (&statement.version, &statement.architecture),
+            "the package's version or architecture does not match the signed statement"
+        );
         let host = self.packages.architecture()?;
-        if facts.architecture != host {
-            return Err(StepError::Architecture { package: facts.architecture, host });
-        }
+        ensure!(
+            facts.architecture == host,
+            "the package is for {}, but this host is {host}",
+            facts.architecture
+        );
         // If the daemon is already unhealthy, the new one's health proves nothing. An upgrade must also never cause a
         // permanent loss of quorum.
-        self.daemon.check_health().map_err(StepError::UnhealthyBefore)?;
+        self.daemon
+            .check_health()
+            .map_err(|why| message!("the daemon was unhealthy before the upgrade: {why}"))?;
         Ok(facts)
     }
 
@@ -212,10 +183,11 @@ impl HostUpgrade<'_> {
     }
 
     /// Saves the files that a rollback needs.
-    fn keep(&self) -> Result<(), StepError> {
+    fn keep(&self) -> Result<(), Message> {
         let keep = &self.directories.keep;
         self.packages.keep(&keep.join(PREVIOUS))?;
-        keep_program(&keep.join(PROGRAM)).map_err(StepError::Program)
+        keep_program(&keep.join(PROGRAM))
+            .map_err(|error| causes(&error).context("cannot save a copy of the installer"))
     }
 
     fn check(&self, mut progress: Progress) -> Result<Progress, HostError> {
@@ -226,7 +198,7 @@ impl HostUpgrade<'_> {
                 progress.phase = InstallPhase::Installed;
                 self.end(progress)
             }
-            Err(why) => self.roll_back(progress, StepError::Unhealthy(why).to_string()),
+            Err(why) => self.roll_back(progress, unhealthy(why).text),
         }
     }
 
@@ -235,9 +207,8 @@ impl HostUpgrade<'_> {
         progress.reason = reason;
         self.record(&progress)?;
         let previous = self.directories.keep.join(PREVIOUS);
-        let back = self.packages.install(&previous).map_err(StepError::from);
-        let back =
-            back.and_then(|()| self.daemon.wait_until_healthy(&progress.from).map_err(StepError::Unhealthy));
+        let back = self.packages.install(&previous);
+        let back = back.and_then(|()| self.daemon.wait_until_healthy(&progress.from).map_err(unhealthy));
         if let Err(error) = back {
             progress.phase = InstallPhase::Failed;
             progress.reason = format!("{}; rollback failed: {}", progress.reason, chain(&error));
@@ -253,7 +224,8 @@ impl HostUpgrade<'_> {
     fn resume(&self, unfinished: Progress) -> Result<Progress, HostError> {
         match unfinished.phase {
             InstallPhase::Installing | InstallPhase::Checking => {
-                self.roll_back(unfinished, StepError::HostDown.to_string())
+                let reason = "the host went down before the new daemon passed its health check";
+                self.roll_back(unfinished, reason.to_owned())
             }
             InstallPhase::Reverting => {
                 let reason = unfinished.reason.clone();
@@ -308,6 +280,10 @@ impl HostUpgrade<'_> {
             Err(_) => Err(HostError::Busy),
         }
     }
+}
+
+fn unhealthy(why: DaemonProblem) -> Message {
+    message!("the daemon did not become healthy in time: {why}")
 }
 
 /// Copies the running program, because dpkg is about to replace the installed one.

@@ -110,21 +110,21 @@ impl World {
 }
 
 impl PackageManager for World {
-    fn installed(&self) -> Result<String, DpkgError> {
+    fn installed(&self) -> Result<String, Message> {
         Ok(self.installed.borrow().clone())
     }
 
-    fn architecture(&self) -> Result<String, DpkgError> {
+    fn architecture(&self) -> Result<String, Message> {
         Ok("amd64".to_owned())
     }
 
-    fn keep(&self, to: &Path) -> Result<(), DpkgError> {
+    fn keep(&self, to: &Path) -> Result<(), Message> {
         let version = self.installed()?;
         fs::write(to, self.package("relupd", &version)).unwrap();
         Ok(())
     }
 
-    fn install(&self, package: &Path) -> Result<(), DpkgError> {
+    fn install(&self, package: &Path) -> Result<(), Message> {
         let facts = package::read(File::open(package).unwrap()).unwrap();
         if self.cut_at.borrow_mut().take_if(|at| *at == facts.version).is_some() {
             std::panic::panic_any(Cut);
