@@ -17,7 +17,7 @@ use relupd_core::state::command::{Command, Entry};
 use relupd_core::state::node::NodeRecord;
 use relupd_core::state::rejection::Rejection;
 use relupd_core::state::secret::SecretVersion;
-use relupd_core::{Message, causes, ensure, message};
+use relupd_core::{Message, bail, causes, ensure, message};
 use relupd_net::identity::{IdentityDirectory, NodeIdentity};
 use relupd_raft::{MachineError, RaftMembership, Recovery, RecoveryError, StateMachine as _};
 use relupd_sys::clock::wall;
@@ -260,9 +260,9 @@ impl Backup {
             hint: "upgrade relupd"
         );
         let is_intact = backup_digest(&backup.identity, &backup.state) == backup.digest;
-        let encoded = BASE64.decode(backup.state.as_bytes()).ok().filter(|_| is_intact).ok_or_else(
-|| message!("the backup is corrupt: its content does not match its digest"; hint: "use another copy"),
-)?;
+        let Some(encoded) = BASE64.decode(backup.state.as_bytes()).ok().filter(|_| is_intact) else {
+            bail!("the backup is corrupt: its content does not match its digest"; hint: "use another copy");
+        };
         let identity = directory.parse_member(&backup.identity);
         let identity =
             identity.map_err(|error| Message::of(&error).context("cannot use the backup's identity"))?;

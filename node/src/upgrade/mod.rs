@@ -158,10 +158,10 @@ impl Upgrades {
     async fn check(&self, statement: &Statement) -> Result<(), AnyError> {
         let content = self.store.read(statement.digest).await?;
         let facts = package::read(content.as_ref())?;
-        let writes = self.cluster.state().format;
+        let (reads, writes) = (facts.format, self.cluster.state().format);
         ensure!(
-            Format(facts.format) >= writes,
-            "the package reads format {}, but the cluster writes format {writes}, which cannot be lowered", facts.format;
+            Format(reads) >= writes,
+            "the package reads format {reads}, but the cluster writes format {writes}, which cannot be lowered";
             hint: "choose a newer package"
         );
         if let Some(host) = program().architecture.as_ref().filter(|host| **host != facts.architecture) {
