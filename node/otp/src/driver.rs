@@ -5,7 +5,7 @@
 //! Every step observes, checks, acts and observes again. A step whose work is already done succeeds.
 
 use crate::configuration::Renderer;
-use crate::error::{Result, from_link};
+use crate::error::{Result, from_link, refused};
 use crate::install::commit::Committer;
 use crate::install::hot::HotInstaller;
 use crate::install::restart::install_by_restart;
@@ -35,7 +35,7 @@ use crate::vm::VmClient;
 use async_trait::async_trait;
 use relupd_core::agent::action::RootFate;
 use relupd_core::driver::{
-    Drained, DriverError, Liveness, Measured, Method, Observation, Purge, RollbackStrategy, Transition,
+    Drained, Liveness, Measured, Method, Observation, Purge, RollbackStrategy, Transition,
 };
 use relupd_core::ids::{ReleaseVersion, SettingsId};
 use relupd_core::slots::Slot;
@@ -204,8 +204,7 @@ impl Process for ErlangDriver {
         if root == RootFate::Purged
             && let VmState::Foreign { description, .. } = self.observer.raw_state().await?.process
         {
-            let remedy = "stop that process; the app's files are then purged".to_owned();
-            return Err(DriverError::Refused { what: "purge", reason: description, remedy });
+            return Err(refused("purge", description, "stop that process; the app's files are then purged"));
         }
         self.instance.halt().await?;
         // Another app may need the address.

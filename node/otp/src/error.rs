@@ -6,6 +6,10 @@ use relupd_core::driver::DriverError;
 
 pub(crate) type Result<T, E = DriverError> = std::result::Result<T, E>;
 
+pub(crate) fn refused(what: &'static str, reason: impl Into<String>, remedy: &str) -> DriverError {
+    DriverError::Refused { what, reason: reason.into(), remedy: remedy.to_owned() }
+}
+
 pub(crate) fn from_link(what: &'static str, error: LinkError) -> DriverError {
     match error {
         LinkError::Absent | LinkError::Gone => DriverError::VmGone { what },

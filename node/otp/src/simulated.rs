@@ -1,7 +1,7 @@
 //! Runs the driver's own parsers and `classify` on a simulated host, so the simulator tests the real logic, not a copy.
 
 use crate::observe::classify::{self, RawState, VmState, VmView};
-use crate::root::disk::{DiskState, RegisteredReleases, ReleasesFile, ScriptFile};
+use crate::root::disk::{DiskState, ReleasesFile, ScriptFile};
 use crate::root::layout::PointerFile;
 use relupd_core::chain;
 use relupd_core::driver::Observation;
@@ -52,7 +52,7 @@ pub fn parse(name: &ReleaseName, files: &Files) -> ParsedFiles {
     ParsedFiles(DiskState {
         permanent: pointer_file(files.permanent.as_deref()),
         trial: pointer_file(files.trial.as_deref()),
-        registered: read_releases_file(name, files.releases.as_deref()),
+        registered: ReleasesFile::parse(files.releases.as_deref(), name),
         script: script_file(files.script.as_deref()),
         unregistered: files.unregistered.clone(),
     })
@@ -94,14 +94,6 @@ fn pointer_file(bytes: Option<&[u8]>) -> PointerFile {
         None => PointerFile::Absent,
         Some(Ok(target)) => PointerFile::Points(target),
         Some(Err(error)) => PointerFile::Torn { reason: chain(&error) },
-    }
-}
-
-fn read_releases_file(name: &ReleaseName, bytes: Option<&[u8]>) -> ReleasesFile {
-    match bytes.map(|bytes| RegisteredReleases::parse(bytes, name)) {
-        None => ReleasesFile::Absent,
-        Some(Ok(registered)) => ReleasesFile::Read(registered),
-        Some(Err(error)) => ReleasesFile::Torn { reason: chain(&error) },
     }
 }
 

@@ -7,7 +7,7 @@
 
 pub mod start_files;
 
-use crate::error::Result;
+use crate::error::{Result, refused};
 use crate::helper::controls_the_vm;
 use crate::launcher::erlexec::SCRIPT_VARIABLES;
 use crate::launcher::render::{NOT_STORABLE, ONLY_AT_BOOT, STARTS, VM_START_FAILED};
@@ -19,7 +19,6 @@ use crate::root::writable;
 use crate::settings::ErlangSettings;
 use crate::vm::VmClient;
 use relupd_core::chain;
-use relupd_core::driver::DriverError;
 use relupd_core::ids::ReleaseVersion;
 use relupd_host::files::{AtPath as _, PathError, blocking, exists, read_optional};
 use relupd_host::service::Service;
@@ -39,14 +38,6 @@ use tokio::sync::Mutex;
 
 /// Longer than `relupd render` waits for the configuration providers and then for a VM.
 const RENDER_TIMEOUT: Duration = Duration::from_secs(240);
-
-#[derive(Debug, thiserror::Error, miette::Diagnostic)]
-enum RenderError {
-    #[error(transparent)]
-    Environment(#[from] LinkError),
-    #[error("cannot evaluate the runtime configuration of {version}: {why}")]
-    Script { version: ReleaseVersion, why: String },
-}
 
 pub(crate) struct Renderer {
     pub(crate) settings: Arc<ErlangSettings>,
@@ -71,11 +62,8 @@ impl Renderer {
             if !is_completed && linked_paths.is_empty() {
                 continue;
             }
-            let completed = self.render(version).await.map_err(|error| DriverError::Refused {
-                what,
-                reason: error.to_string(),
-                remedy: "fix config/runtime.exs or the app's environment, or upgrade by restart".to_owned(),
-            })?;
+            let remedy = "fix config/runtime.exs or the app's environment, or upgrade by restart";
+            let completed = self.render(version).await.map_err(|reason| refused(what, reason, remedy))?;
             if is_completed {
                 let (layout, version) = (self.root.layout.clone(), version.clone());
                 blocking(what, move || link_configuration(&layout, &version, &completed)).await?;
@@ -122,16 +110,16 @@ impl Renderer {
         tree.is_standalone(&self.root.layout) && (is_named || tree.root().join("sys.config").exists())
     }
 
-    /// Returns the path of the rendered file.
-    async fn render(&self, version: &ReleaseVersion) -> Result<PathBuf, RenderError> {
-        let environment = self.environment_of_next_start().await?;
+    /// Returns the path of the rendered file, or why there is none.
+    async fn render(&self, version: &ReleaseVersion) -> Result<PathBuf, String> {
+        let environment = self.environment_of_next_start().await.map_err(|error| error.to_string())?;
         let rendered = self.run_render(version, RenderMode::Keep, environment).await;
         let rendered = rendered.map_err(|error| {
             let why = match error {
                 JobError::Ended { output, .. } => output,
                 error => chain(&error),
             };
-            RenderError::Script { version: version.clone(), why }
+            format!("cannot evaluate the runtime configuration of {version}: {why}")
         })?;
         Ok(PathBuf::from(rendered.lines().last().unwrap_or_default()))
     }

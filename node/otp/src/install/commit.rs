@@ -1,7 +1,7 @@
 //! Drains old code and makes a version permanent.
 
 use crate::configuration::Renderer;
-use crate::error::{Result, from_link};
+use crate::error::{Result, from_link, refused};
 use crate::observe::classify::classify;
 use crate::observe::observer::Observer;
 use crate::relup::Relups;
@@ -68,11 +68,8 @@ impl Committer {
             | Condition::Unknown { .. } => false,
         };
         if !sound || observed.version() != Some(version) {
-            return Err(DriverError::Refused {
-                what: WHAT,
-                reason: format!("{version} is not fully running: {}", seen(&observed)),
-                remedy: "install it again, or roll the node back".to_owned(),
-            });
+            let reason = format!("{version} is not fully running: {}", seen(&observed));
+            return Err(refused(WHAT, reason, "install it again, or roll the node back"));
         }
         self.root.point_host_at(WHAT, version).await?;
         self.point_vm_at(WHAT, version).await?;
@@ -88,10 +85,9 @@ impl Committer {
         let is_shipped =
             self.renderer.is_completed_at_boot(what, version).await? && !self.renderer.is_rendered(version);
         let booted = self.vm.facts().await.map_err(|error| from_link(what, error))?.booted;
-        if is_shipped && booted == version.as_str() {
-            return self.vm.reload_handler().await.map_err(|error| from_link(what, error));
+        if !is_shipped || booted != version.as_str() {
+            self.vm.make_permanent(&boot, &config).await.map_err(|error| from_link(what, error))?;
         }
-        self.vm.make_permanent(&boot, &config).await.map_err(|error| from_link(what, error))?;
         self.vm.reload_handler().await.map_err(|error| from_link(what, error))
     }
 }

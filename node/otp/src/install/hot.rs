@@ -1,7 +1,7 @@
 //! Installs a version as a trial in the running VM.
 
 use crate::configuration::Renderer;
-use crate::error::{Result, from_link};
+use crate::error::{Result, from_link, refused};
 use crate::instance::AppInstance;
 use crate::link::{FailureKind, LinkError};
 use crate::observe::observer::Observer;
@@ -38,11 +38,9 @@ impl HotInstaller {
     /// Installs by relup in the running VM. A repeated call attaches to the operation that has the same id.
     pub(crate) async fn install_hot(&self, transition: &Transition) -> Result<()> {
         const WHAT: &str = "hot upgrade";
-        let from = transition.old_version().ok_or_else(|| DriverError::Refused {
-            what: WHAT,
-            reason: "there is no version to upgrade from".to_owned(),
-            remedy: "use the method `first`".to_owned(),
-        })?;
+        let Some(from) = transition.old_version() else {
+            return Err(refused(WHAT, "there is no version to upgrade from", "use the method `first`"));
+        };
         // If the operation has already started, just wait: the release handler does not respond until it finishes.
         let begun = self.vm.has_begun(&transition.operation).await.map_err(|error| from_link(WHAT, error))?;
         if !begun {
@@ -64,10 +62,8 @@ impl HotInstaller {
         if after.version() == Some(&transition.to.version) && after.is_whole() {
             return Ok(());
         }
-        Err(DriverError::Failed {
-            what: WHAT,
-            reason: message!("expected {}, but {}", transition.to.version, seen(&after)),
-        })
+        let reason = message!("expected {}, but {}", transition.to.version, seen(&after));
+        Err(DriverError::Failed { what: WHAT, reason })
     }
 
     /// Applies one relup, up or down. If the response is lost or invalid, the caller must observe the result.
@@ -80,16 +76,9 @@ impl HotInstaller {
         if let Some(upgrade) = self.relups.derived(from, to).await? {
             return self.install_derived(what, operation, [from, to], &upgrade).await;
         }
-        let replaced = self
-            .relups
-            .relup_between(what, from, to)
-            .await?
-            .map(|relup| relup.replaced())
-            .unwrap_or_default();
+        let replaced = self.relups.replaced_modules(what, from, to).await?;
         let timeouts = self.settings.timeouts;
-        let installing = self.vm.install(operation, to.as_str(), &replaced, &timeouts);
-        let installed = installing.await;
-        match installed {
+        match self.vm.install(operation, to.as_str(), &replaced, &timeouts).await {
             // The version in the response depends on the direction, so rely on the next observation instead.
             Ok(_) => self.restart_children(what, operation).await,
             Err(LinkError::Failed(answer, FailureKind::Stuck)) if timeouts.abandon.is_some() => {
@@ -165,11 +154,10 @@ impl HotInstaller {
         let late = self.vm.unsuspendable(suspended.iter().map(String::as_str), limit).await;
         match late.map_err(|error| from_link(what, error))?.unwrap_or_default().first() {
             None => Ok(()),
-            Some(late) => Err(DriverError::Refused {
-                what,
-                reason: format!("{late} within {limit:?}, which would keep other processes suspended"),
-                remedy: "find out what is blocking it, or raise `max_suspend`".to_owned(),
-            }),
+            Some(late) => {
+                let reason = format!("{late} within {limit:?}, which would keep other processes suspended");
+                Err(refused(what, reason, "find out what is blocking it, or raise `max_suspend`"))
+            }
         }
     }
 }
@@ -179,9 +167,6 @@ fn expect(what: &'static str, observed: &Observation, from: &ReleaseVersion, ope
     if clean && observed.version() == Some(from) {
         return Ok(());
     }
-    Err(DriverError::Refused {
-        what,
-        reason: format!("{operation} starts from {from}, but {}", seen(observed)),
-        remedy: "repair the node, or create a new plan".to_owned(),
-    })
+    let reason = format!("{operation} starts from {from}, but {}", seen(observed));
+    Err(refused(what, reason, "repair the node, or create a new plan"))
 }

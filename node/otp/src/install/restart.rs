@@ -1,9 +1,9 @@
 //! Installs a version as a trial by restarting the app.
 
-use crate::error::Result;
+use crate::error::{Result, refused};
 use crate::instance::AppInstance;
 use crate::root::disk;
-use relupd_core::driver::{DriverError, Transition};
+use relupd_core::driver::Transition;
 use relupd_host::driver::checks::or_nothing;
 use relupd_host::driver::start::Direction;
 use relupd_host::files::blocking;
@@ -18,22 +18,15 @@ pub(crate) async fn install_by_restart(instance: &AppInstance, transition: &Tran
         return Ok(());
     }
     if observed.permanent_version() != transition.old_version() {
-        return Err(DriverError::Refused {
-            what: WHAT,
-            reason: format!(
-                "the permanent version is {}, expected {}",
-                or_nothing(observed.permanent_version()),
-                or_nothing(transition.old_version())
-            ),
-            remedy: "create a new plan".to_owned(),
-        });
+        let [found, expected] = [observed.permanent_version(), transition.old_version()].map(or_nothing);
+        let reason = format!("the permanent version is {found}, expected {expected}");
+        return Err(refused(WHAT, reason, "create a new plan"));
     }
     let registered = root.registered(WHAT).await?;
-    let entry = registered.entry(&transition.to.version).ok_or_else(|| DriverError::Refused {
-        what: WHAT,
-        reason: format!("{} is not registered", transition.to.version),
-        remedy: "plan again; a rollout places missing files while it prepares".to_owned(),
-    })?;
+    let Some(entry) = registered.entry(&transition.to.version) else {
+        let reason = format!("{} is not registered", transition.to.version);
+        return Err(refused(WHAT, reason, "plan again; a rollout places missing files while it prepares"));
+    };
     if let Some(from) = observed.version().filter(|running| Some(*running) == transition.old_version()) {
         instance.save_launch(from).await?;
     }

@@ -2,7 +2,7 @@
 
 use super::commit::Committer;
 use super::hot::HotInstaller;
-use crate::error::Result;
+use crate::error::{Result, refused};
 use crate::instance::AppInstance;
 use crate::observe::classify::{VmState, classify};
 use crate::observe::digests::ModuleDigests;
@@ -48,15 +48,11 @@ impl Restorer {
             }
             (RollbackStrategy::Unplace, None) => self.unplace(&transition.to.version).await,
             (RollbackStrategy::RelupDown | RollbackStrategy::Restart | RollbackStrategy::Overlap, None)
-            | (RollbackStrategy::Unplace, Some(_)) => Err(DriverError::Refused {
-                what: "roll back",
-                reason: format!(
-                    "strategy `{strategy}` cannot roll back from {} to {}",
-                    transition.to.version,
-                    or_nothing(transition.old_version())
-                ),
-                remedy: "use another rollback strategy".to_owned(),
-            }),
+            | (RollbackStrategy::Unplace, Some(_)) => {
+                let (new, old) = (&transition.to.version, or_nothing(transition.old_version()));
+                let reason = format!("strategy `{strategy}` cannot roll back from {new} to {old}");
+                Err(refused("roll back", reason, "use another rollback strategy"))
+            }
         }
     }
 
@@ -65,11 +61,7 @@ impl Restorer {
         let observed = self.observer.observation().await?;
         if observed.version() != Some(from) {
             if !observed.is_whole() || observed.version() != Some(&transition.to.version) {
-                return Err(DriverError::Refused {
-                    what: WHAT,
-                    reason: seen(&observed),
-                    remedy: "roll back by restart".to_owned(),
-                });
+                return Err(refused(WHAT, seen(&observed), "roll back by restart"));
             }
             self.clear_old_code(from, &transition.to.version).await;
             // The upgrade has already used the operation's own id.
@@ -150,8 +142,7 @@ impl Restorer {
         let mut raw = self.observer.raw_state().await?;
         if let VmState::Foreign { description, .. } = &raw.process {
             // Its release may not be registered yet, and its files must not be removed as debris.
-            let remedy = "adopt or stop that process, then repair the node again".to_owned();
-            return Err(DriverError::Refused { what: WHAT, reason: description.clone(), remedy });
+            return Err(refused(WHAT, description, "adopt or stop that process, then repair the node again"));
         }
         let mut observed = classify(&raw);
         let Some(decided) = decided.or(observed.permanent_version()).cloned() else {
@@ -159,11 +150,10 @@ impl Restorer {
                 (Condition::Absent | Condition::Debris { .. }, _) => self.root.remove_debris().await,
                 // A first installation that was held: undo it.
                 (Condition::Trial, Some(running)) => self.unplace(running).await,
-                _ => Err(DriverError::Refused {
-                    what: WHAT,
-                    reason: "neither the cluster nor this host records which version should run".to_owned(),
-                    remedy: "roll out a release to this node".to_owned(),
-                }),
+                _ => {
+                    let reason = "neither the cluster nor this host records which version should run";
+                    Err(refused(WHAT, reason, "roll out a release to this node"))
+                }
             };
         };
         let decided = &decided;
@@ -174,11 +164,8 @@ impl Restorer {
         }
         // The agent restores releases that the cluster has. For any other, the running VM is the only copy left.
         if observed.condition.is_torn() && self.root.is_deleted(decided).await? {
-            return Err(DriverError::Refused {
-                what: WHAT,
-                reason: format!("directories of {decided} were deleted"),
-                remedy: "restore them from the release's archive, then repair the node again".to_owned(),
-            });
+            let remedy = "restore them from the release's archive, then repair the node again";
+            return Err(refused(WHAT, format!("directories of {decided} were deleted"), remedy));
         }
         match &observed.condition {
             Condition::Clean | Condition::Stopped | Condition::Absent => Ok(()),

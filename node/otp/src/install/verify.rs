@@ -12,11 +12,9 @@ use relupd_core::ids::{ReleaseName, ReleaseVersion};
 use relupd_core::words::seen;
 use relupd_core::{Message, message};
 use relupd_host::files::{AtPath as _, ReadResult, blocking, read_optional};
-use relupd_release::FormatError;
 use relupd_release::rel::Rel;
 use relupd_release::terms::{Term, consult_one};
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 pub(crate) struct Verifier {
@@ -116,17 +114,8 @@ impl Verifier {
         let (layout, name, version) =
             (self.root.layout.clone(), self.settings.release.clone(), version.clone());
         let read = blocking(what, move || permanent_applications(&layout, &name, &version)).await?;
-        read.map_err(|error| DriverError::Failed { what, reason: Message::of(&error) })
+        read.map_err(|reason| DriverError::Failed { what, reason })
     }
-}
-
-#[derive(Debug, thiserror::Error, miette::Diagnostic)]
-enum RelError {
-    #[error("{0} is missing")]
-    Missing(PathBuf),
-    #[error("{path}: {error}")]
-    #[diagnostic(forward(error))]
-    Unreadable { path: PathBuf, error: FormatError },
 }
 
 /// Reads the permanent applications from the `.rel` file. An included application is started by its parent and is never
@@ -135,14 +124,14 @@ fn permanent_applications(
     layout: &Layout,
     name: &ReleaseName,
     version: &ReleaseVersion,
-) -> ReadResult<BTreeSet<String>, RelError> {
+) -> ReadResult<BTreeSet<String>, Message> {
     let path = layout.release(version).join(format!("{name}.rel"));
     let Some(bytes) = read_optional(&path).at(&path)? else {
-        return Ok(Err(RelError::Missing(path)));
+        return Ok(Err(message!("{} is missing", path.display())));
     };
     let rel = match Rel::parse(&bytes) {
         Ok(rel) => rel,
-        Err(error) => return Ok(Err(RelError::Unreadable { path, error })),
+        Err(error) => return Ok(Err(message!("{}: {error}", path.display()).with_hints_of(&error))),
     };
     let mut started: BTreeSet<String> = rel.permanent.iter().map(ToString::to_string).collect();
     for application in &rel.applications {

@@ -2,7 +2,7 @@
 
 pub(crate) mod slots;
 
-use crate::error::{Result, from_link};
+use crate::error::{Result, from_link, refused};
 use crate::link::LinkError;
 use crate::observe::classify::VmState;
 use crate::observe::observer::Observer;
@@ -88,25 +88,18 @@ impl AppInstance {
         version: Option<&ReleaseVersion>,
         direction: Direction,
     ) -> Result<BootNonce> {
-        let state = self.service.state(self.settings.app.as_str()).await?;
-        if let Some(found) = foreign_vm(self.root.layout.root(), &state).await? {
-            let remedy = format!(
-                "{}; if it was restarted, disable whatever starts it",
-                found.remedy(self.settings.app.as_str())
-            );
-            return Err(DriverError::Refused { what, reason: found.reason(self.root.layout.root()), remedy });
+        let (app, root) = (self.settings.app.as_str(), self.root.layout.root());
+        let state = self.service.state(app).await?;
+        if let Some(found) = foreign_vm(root, &state).await? {
+            let remedy = format!("{}; if it was restarted, disable whatever starts it", found.remedy(app));
+            return Err(refused(what, found.reason(root), &remedy));
         }
         if !self.start_settings.listens().await {
             self.slots.return_to_slot_a().await?;
         }
         if let Some(found) = self.unmanaged_vm().await? {
-            let reason = format!(
-                "process {} is already running from {}",
-                found.identity.pid,
-                self.root.layout.root().display()
-            );
-            let remedy = format!("run `relupctl app restart {}` to replace it", self.settings.app.as_str());
-            return Err(DriverError::Refused { what, reason, remedy });
+            let reason = format!("process {} is already running from {}", found.identity.pid, root.display());
+            return Err(refused(what, reason, &format!("run `relupctl app restart {app}` to replace it")));
         }
         let mut launch = self.start_settings.launch(version, direction).await?;
         if self.start_settings.are_numbered().await && !launch.environment.contains_key(SETTINGS) {
@@ -118,7 +111,7 @@ impl AppInstance {
         }
         let planned = self.settings.user.as_ref();
         self.vm.link.admit(prepare_run_directory(self.root.layout.run(), planned, launch.user.as_deref())?);
-        clear_stopped(self.root.layout.root(), &self.settings.app).await?;
+        clear_stopped(root, &self.settings.app).await?;
         if let Some(hooks) = &self.settings.hooks {
             hooks.runs(version);
             hooks.mark_pending().await?;
@@ -202,13 +195,9 @@ impl AppInstance {
     }
 
     async fn stop_process(&self, what: &'static str, found: &ForeignProcess) -> Result<()> {
-        foreign::stop(found, self.settings.stop_grace).await.map_err(|error| DriverError::Refused {
-            what,
-            reason: relupd_core::chain(&error),
-            remedy: format!(
-                "run `kill {}` as root on this node, and disable whatever starts it",
-                found.identity.pid
-            ),
-        })
+        let pid = found.identity.pid;
+        let remedy = format!("run `kill {pid}` as root on this node, and disable whatever starts it");
+        let stopped = foreign::stop(found, self.settings.stop_grace).await;
+        stopped.map_err(|error| refused(what, chain(&error), &remedy))
     }
 }

@@ -102,17 +102,13 @@ fn disk_condition(disk: &DiskState) -> Option<Condition> {
         ReleasesFile::Torn { reason } => return torn(reason.clone()),
         ReleasesFile::Read(registered) => match registered.permanent() {
             Ok(version) => version.map(ReleaseVersion::as_str),
-            Err(several) => return torn(format!("RELEASES has several permanent releases: {several}")),
+            Err([a, b]) => return torn(format!("RELEASES has several permanent releases: {a} and {b}")),
         },
         ReleasesFile::Absent => None,
     };
     if pointer != in_releases {
-        let or_nothing = |version: Option<&str>| version.unwrap_or("nothing").to_owned();
-        return torn(format!(
-            "the permanent pointer names {}, but RELEASES names {}",
-            or_nothing(pointer),
-            or_nothing(in_releases)
-        ));
+        let [pointer, in_releases] = [pointer, in_releases].map(|version| version.unwrap_or("nothing"));
+        return torn(format!("the permanent pointer names {pointer}, but RELEASES names {in_releases}"));
     }
     match (&disk.script, pointer) {
         (ScriptFile::Torn { reason }, _) => torn(reason.clone()),

@@ -6,9 +6,8 @@
 
 use super::redirect;
 use super::redirect::permit::Permit;
-use crate::error::{Result, from_link};
+use crate::error::{Result, from_link, refused};
 use crate::instance::slots::SlotRecord;
-use crate::link::LinkError;
 use crate::root::release_root::ReleaseRoot;
 use crate::settings::ErlangSettings;
 use crate::vm::VmClient;
@@ -124,11 +123,7 @@ impl Steering {
             let remedy = format!(
                 "as root, add `--listen {address} --redirect-to {a},{b}` to `relupctl app setup {app}`"
             );
-            return Err(DriverError::Refused {
-                what: WHAT,
-                reason: "root has not allowed the redirect".to_owned(),
-                remedy,
-            });
+            return Err(refused(WHAT, "root has not allowed the redirect", &remedy));
         }
         for (path, content) in redirect::redirect_request(app, to) {
             // Skip unchanged files, so that a full disk cannot stop a handover from writing the one that is in memory.
@@ -153,7 +148,7 @@ impl Steering {
         let path = self.root.layout.lending();
         let io = |source| DriverError::Io { what: WHAT, path: path.clone(), source };
         let inbox = open_inbox(&path).map_err(io)?;
-        vm.serve(Some(&path)).await.map_err(|error: LinkError| from_link(WHAT, error))?;
+        vm.serve(Some(&path)).await.map_err(|error| from_link(WHAT, error))?;
         // The daemon's copy is closed here, so the socket lives exactly as long as its VM.
         prefer(&receive(&inbox, address).map_err(io)?, is_younger.into()).map_err(io)
     }

@@ -8,7 +8,7 @@ use super::hot::HotChecks;
 use super::listen::check_address;
 use super::overlap::OverlapChecks;
 use super::start::{StartChecks, check_providers};
-use super::state::{check_position, registered_releases};
+use super::state::check_position;
 use super::{CheckedFor, WHAT};
 use crate::configuration::start_files;
 use crate::error::Result;
@@ -53,7 +53,7 @@ impl Checker {
         environment: &Environment,
         purpose: CheckedFor<'_>,
     ) -> Result<Vec<PlannedCheck>> {
-        let registered = registered_releases(raw);
+        let registered = raw.disk.registered.releases().unwrap_or_default();
         if transition.from.is_none()
             && matches!(raw.process, VmState::None)
             && raw.disk.permanent.target().is_none()

@@ -5,7 +5,7 @@ use super::checker::Checker;
 use super::files::{check_boot, check_new_vm_name};
 use super::host::permissions_and_space;
 use super::hot::OF_SHIPPED_RELUP;
-use super::state::{check_position, registered_releases};
+use super::state::check_position;
 use super::{CheckedFor, WHAT};
 use crate::error::Result;
 use crate::observe::classify::{RawState, VmState, classify};
@@ -40,7 +40,7 @@ impl Checker {
         if is_known && is_placed {
             return self.dry_run_placed(&raw, planned).await;
         }
-        let registered = registered_releases(&raw);
+        let registered = raw.disk.registered.releases().unwrap_or_default();
         let mut found = vec![unknown(CheckName::PLACED)];
         if let Some(from) = transition.old_version() {
             found.push(check_boot(&self.root, from).await?.into());
@@ -89,11 +89,8 @@ impl Checker {
         registered: &RegisteredReleases,
     ) -> Result<PlannedCheck> {
         let (layout, user, incoming) = (self.root.layout.clone(), self.settings.user.clone(), planned.size);
-        let from = planned
-            .transition
-            .old_version()
-            .cloned()
-            .and_then(|from| Some((registered.entry(&from)?.clone(), from)));
+        let from = planned.transition.old_version().cloned();
+        let from = from.and_then(|from| Some((registered.entry(&from)?.clone(), from)));
         let result = blocking(WHAT, move || {
             if !exists(layout.root())? {
                 return Ok(None);

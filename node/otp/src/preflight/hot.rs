@@ -121,7 +121,7 @@ impl HotChecks {
     ) -> Result<Result<(Scripts, Changes), CheckResult>> {
         let scripts = match self.relups.placed_relup(WHAT, versions).await? {
             Ok(scripts) => scripts,
-            Err(problem) => return Ok(Err(not_hot(chain(&problem), NO_RELUP))),
+            Err(problem) => return Ok(Err(not_hot(problem.line(), NO_RELUP))),
         };
         let changes = match &self.settings.comparisons {
             Some(comparisons) => {

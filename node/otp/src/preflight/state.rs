@@ -1,18 +1,10 @@
 //! Checks the state that the node is in before a transition.
 
 use crate::observe::classify::{RawState, classify};
-use crate::root::disk::{RegisteredReleases, ReleasesFile};
 use relupd_core::checks::CheckName;
 use relupd_core::driver::{Check, CheckResult, Condition, Observation, Transition};
 use relupd_core::ids::ReleaseVersion;
 use relupd_host::driver::checks::{check, check_current_version, failed};
-
-pub(crate) fn registered_releases(raw: &RawState) -> RegisteredReleases {
-    match &raw.disk.registered {
-        ReleasesFile::Read(registered) => registered.clone(),
-        ReleasesFile::Absent | ReleasesFile::Torn { .. } => RegisteredReleases::default(),
-    }
-}
 
 /// `current-version` and `clean-state`: the node runs the version that the transition starts from, and is clean.
 pub(crate) fn check_position(raw: &RawState, transition: &Transition) -> Vec<Check> {

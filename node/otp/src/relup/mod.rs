@@ -1,17 +1,16 @@
 //! Finds the relup between two releases: a derived one, or else the one that they ship.
 
 pub mod comparisons;
-pub(crate) mod placed;
+mod placed;
 
 use crate::error::{Result, from_link};
 use crate::link::LinkError;
 use crate::root::release_root::ReleaseRoot;
 use crate::settings::ErlangSettings;
 use crate::vm::VmClient;
-use placed::RelupProblem;
-use relupd_core::chain;
 use relupd_core::driver::DriverError;
 use relupd_core::ids::ReleaseVersion;
+use relupd_core::{Message, chain};
 use relupd_host::files::blocking;
 use relupd_release::compare::Upgrade;
 use relupd_release::relup::Scripts;
@@ -68,7 +67,7 @@ impl Relups {
         &self,
         what: &'static str,
         versions: [&ReleaseVersion; 2],
-    ) -> Result<Result<Scripts, RelupProblem>> {
+    ) -> Result<Result<Scripts, Message>> {
         let (layout, registered, versions) =
             (self.root.layout.clone(), self.root.registered(what).await?, versions.map(Clone::clone));
         blocking(what, move || placed::read(&layout, &registered, versions.each_ref())).await
@@ -83,7 +82,7 @@ impl Relups {
         to: &ReleaseVersion,
     ) -> Result<()> {
         let reason = match self.placed_relup(what, [from, to]).await? {
-            Err(problem) => chain(&problem),
+            Err(problem) => problem.line(),
             Ok(_) => match self.vm.check_install(to.as_str()).await {
                 Ok(named) if named == from.as_str() || named == to.as_str() => return Ok(()),
                 Ok(other) => format!("the release handler would upgrade from {other} instead of {from}"),

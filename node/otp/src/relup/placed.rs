@@ -3,51 +3,26 @@
 use crate::root::disk::{RegisteredRelease, RegisteredReleases};
 use crate::root::layout::{Layout, ReleaseTree};
 use relupd_core::ids::ReleaseVersion;
+use relupd_core::{Message, message};
 use relupd_host::files::{AtPath, PathError, ReadResult, read_optional};
-use relupd_release::FormatError;
 use relupd_release::relup::{Instruction, Relup, RelupScript, Scripts};
 use std::fs::File;
 use std::io::Read as _;
-use std::path::{Path, PathBuf};
-
-#[derive(Debug, thiserror::Error, miette::Diagnostic)]
-pub(crate) enum RelupProblem {
-    #[error("{0} or {1} is not registered in RELEASES")]
-    Unregistered(ReleaseVersion, ReleaseVersion),
-    #[error("release {0} has no relup")]
-    NoRelup(ReleaseVersion),
-    #[error("cannot parse the relup of {of}: {error}")]
-    #[diagnostic(forward(error))]
-    Unreadable { of: ReleaseVersion, error: FormatError },
-    #[error("the relup of {of} covers only the opposite direction between {of} and {other}")]
-    OtherWay { of: ReleaseVersion, other: ReleaseVersion },
-    #[error("the relup of {of} has no entry for {other}")]
-    Unknown { of: ReleaseVersion, other: ReleaseVersion },
-    #[error("{0}, and {1}")]
-    #[diagnostic(forward(0))]
-    Neither(Box<RelupProblem>, Box<RelupProblem>),
-    #[error("the relup restarts the emulator")]
-    Restarts,
-    #[error("the relup has an unknown instruction: {0}")]
-    Instruction(String),
-    #[error("the relup loads {application}-{version}, which is not in the release")]
-    Library { application: String, version: String },
-    #[error("{0} is missing or is not a BEAM file")]
-    Module(PathBuf),
-}
+use std::path::Path;
 
 /// Finds the scripts between two placed releases and checks them, including the modules that they load.
 pub(crate) fn read(
     layout: &Layout,
     registered: &RegisteredReleases,
     [from, to]: [&ReleaseVersion; 2],
-) -> ReadResult<Scripts, RelupProblem> {
+) -> ReadResult<Scripts, Message> {
     let Some((source, target)) = registered.entry(from).zip(registered.entry(to)) else {
-        return Ok(Err(RelupProblem::Unregistered(from.clone(), to.clone())));
+        return Ok(Err(message!("{from} or {to} is not registered in RELEASES")));
     };
     let (current, next) = (relup_of(layout, from)?, relup_of(layout, to)?);
     let Some(scripts) = Scripts::between([from, to], [current.as_ref().ok(), next.as_ref().ok()]) else {
-        return Ok(Err(RelupProblem::Neither(lack(next, to, from).into(), lack(current, from, to).into())));
+        let (of_next, of_current) = (lack(next, to, from), lack(current, from, to));
+        return Ok(Err(message!("{of_next}, and {of_current}").with_hints_of(&of_next)));
     };
     let back = scripts.back.iter().map(|script| (script, source, from));
     for (script, target, version) in [(&scripts.forward, target, to)].into_iter().chain(back) {
@@ -59,23 +34,23 @@ pub(crate) fn read(
 }
 
 /// Why the relup of `of` is of no use.
-fn lack(relup: Result<Relup, RelupProblem>, of: &ReleaseVersion, other: &ReleaseVersion) -> RelupProblem {
-    let (of, other) = (of.clone(), other.clone());
+fn lack(relup: Result<Relup, Message>, of: &ReleaseVersion, other: &ReleaseVersion) -> Message {
     match relup {
         Err(problem) => problem,
-        Ok(relup) if relup.up_from(&other).or(relup.down_to(&other)).is_some() => {
-            RelupProblem::OtherWay { of, other }
+        Ok(relup) if relup.up_from(other).or(relup.down_to(other)).is_some() => {
+            message!("the relup of {of} covers only the opposite direction between {of} and {other}")
         }
-        Ok(_) => RelupProblem::Unknown { of, other },
+        Ok(_) => message!("the relup of {of} has no entry for {other}"),
     }
 }
 
-fn relup_of(layout: &Layout, version: &ReleaseVersion) -> ReadResult<Relup, RelupProblem> {
+fn relup_of(layout: &Layout, version: &ReleaseVersion) -> ReadResult<Relup, Message> {
     let path = layout.release(version).join("relup");
     let Some(bytes) = read_optional(&path).at(&path)? else {
-        return Ok(Err(RelupProblem::NoRelup(version.clone())));
+        return Ok(Err(message!("release {version} has no relup")));
     };
-    Ok(Relup::parse(&bytes).map_err(|error| RelupProblem::Unreadable { of: version.clone(), error }))
+    let relup = Relup::parse(&bytes);
+    Ok(relup.map_err(|error| message!("cannot parse the relup of {version}: {error}").with_hints_of(&error)))
 }
 
 /// Why the running VM could not execute a script. `tree` has the target's modules.
@@ -83,26 +58,27 @@ fn fault(
     script: &RelupScript,
     target: &RegisteredRelease,
     tree: &ReleaseTree,
-) -> Result<Option<RelupProblem>, PathError> {
+) -> Result<Option<Message>, PathError> {
     for instruction in &script.instructions {
         match instruction {
             Instruction::RestartEmulator | Instruction::RestartNewEmulator => {
-                return Ok(Some(RelupProblem::Restarts));
+                return Ok(Some(message!("the relup restarts the emulator")));
             }
             Instruction::Unknown(term) => {
-                return Ok(Some(RelupProblem::Instruction(term.to_string())));
+                return Ok(Some(message!("the relup has an unknown instruction: {term}")));
             }
             Instruction::LoadObjectCode { application, version, modules } => {
                 let registered = target.applications.iter().find(|(name, _)| name.as_str() == application);
                 if registered.is_none_or(|(_, known)| known.as_str() != version) {
-                    let (application, version) = (application.clone(), version.clone());
-                    return Ok(Some(RelupProblem::Library { application, version }));
+                    let problem =
+                        message!("the relup loads {application}-{version}, which is not in the release");
+                    return Ok(Some(problem));
                 }
                 let ebin = tree.libraries().join(format!("{application}-{version}")).join("ebin");
                 for module in modules {
                     let beam = ebin.join(format!("{module}.beam"));
                     if !is_beam(&beam)? {
-                        return Ok(Some(RelupProblem::Module(beam)));
+                        return Ok(Some(message!("{} is missing or is not a BEAM file", beam.display())));
                     }
                 }
             }

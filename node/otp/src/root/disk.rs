@@ -1,12 +1,12 @@
 //! Reads and writes the bookkeeping files in the release root: RELEASES, the pointers, and the script in `bin/`.
 
 use crate::root::layout::{Layout, PointerFile, SCRIPT_IS_OURS, read_pointer};
-use relupd_core::chain;
 use relupd_core::ids::{ReleaseName, ReleaseVersion};
+use relupd_core::{Message, chain, ensure};
 use relupd_host::files::{AtPath, PathError, directories, read_optional, remove_tree};
 use relupd_release::pointer::{self, InstalledApplication, ReleaseStatus, Releases, ReleasesEntry, StartErl};
 use relupd_release::rel::{Application, Rel};
-use relupd_release::{ApplicationName, ApplicationVersion, ErtsVersion, FormatError};
+use relupd_release::{ApplicationName, ApplicationVersion, ErtsVersion};
 use relupd_sys::durable;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
@@ -63,31 +63,20 @@ impl RegisteredRelease {
     }
 }
 
-#[derive(Debug, thiserror::Error, miette::Diagnostic)]
-pub(crate) enum ReleasesError {
-    #[error(transparent)]
-    #[diagnostic(transparent)]
-    Unreadable(#[from] FormatError),
-    #[error("version {version} belongs to release {release}, not {name}")]
-    OtherRelease { version: ReleaseVersion, release: ReleaseName, name: ReleaseName },
-    #[error("an entry has no ERTS version, so it is the release handler's placeholder")]
-    NoErts,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, miette::Diagnostic)]
-#[error("{0} and {1}")]
-pub(crate) struct SeveralPermanent(ReleaseVersion, ReleaseVersion);
-
 impl RegisteredReleases {
-    pub(crate) fn parse(bytes: &[u8], name: &ReleaseName) -> Result<Self, ReleasesError> {
-        let releases = Releases::parse(bytes)?;
+    pub(crate) fn parse(bytes: &[u8], name: &ReleaseName) -> Result<Self, Message> {
+        let releases = Releases::parse(bytes).map_err(|error| Message::of(&error))?;
         let mut entries = BTreeMap::new();
         for entry in releases.entries {
-            if &entry.name != name {
-                let (version, release) = (entry.version, entry.name);
-                return Err(ReleasesError::OtherRelease { version, release, name: name.clone() });
-            }
-            let erts = entry.erts.ok_or(ReleasesError::NoErts)?;
+            ensure!(
+                &entry.name == name,
+                "version {} belongs to release {}, not {name}",
+                entry.version,
+                entry.name
+            );
+            let erts = entry
+                .erts
+                .ok_or("an entry has no ERTS version, so it is the release handler's placeholder")?;
             let applications = entry.applications.into_iter().map(|installed| installed.application);
             let known = RegisteredRelease {
                 name: entry.name,
@@ -112,12 +101,13 @@ impl RegisteredReleases {
         self.entries.is_empty()
     }
 
-    pub(crate) fn permanent(&self) -> Result<Option<&ReleaseVersion>, SeveralPermanent> {
+    /// If there are several, the error holds the first two.
+    pub(crate) fn permanent(&self) -> Result<Option<&ReleaseVersion>, [&ReleaseVersion; 2]> {
         let mut permanent = self.entries.iter().filter(|(_, entry)| entry.is_permanent());
         match (permanent.next(), permanent.next()) {
             (None, _) => Ok(None),
             (Some((version, _)), None) => Ok(Some(version)),
-            (Some((first, _)), Some((second, _))) => Err(SeveralPermanent(first.clone(), second.clone())),
+            (Some((first, _)), Some((second, _))) => Err([first, second]),
         }
     }
 
@@ -172,33 +162,18 @@ impl RegisteredReleases {
 }
 
 pub(crate) fn read(layout: &Layout, name: &ReleaseName) -> Result<DiskState, PathError> {
-    let pointer = |path: PathBuf| read_pointer(&path).at(&path);
-    let registered = read_releases_file(layout, name)?;
-    let unregistered = match &registered {
-        ReleasesFile::Read(registered) => unregistered(layout, registered)?,
-        ReleasesFile::Absent => unregistered(layout, &RegisteredReleases::default())?,
-        // Without a readable RELEASES, the registered releases are unknown.
-        ReleasesFile::Torn { .. } => Vec::new(),
-    };
+    let path = layout.releases_file();
+    let registered = ReleasesFile::parse(read_optional(&path).at(&path)?.as_deref(), name);
+    // Without a readable RELEASES, the registered releases are unknown.
+    let unregistered = registered.releases().map_or(Ok(Vec::new()), |known| unregistered(layout, &known))?;
     let permanent = layout.read_permanent().at(&layout.current())?;
     let placed = permanent.target().map(|pointer| layout.script_of(name, &pointer.release));
     Ok(DiskState {
-        trial: pointer(layout.trial())?,
+        trial: read_pointer(&layout.trial()).at(&layout.trial())?,
         script: script_file(&layout.script(name), placed.as_deref())?,
         permanent,
         registered,
         unregistered,
-    })
-}
-
-fn read_releases_file(layout: &Layout, name: &ReleaseName) -> Result<ReleasesFile, PathError> {
-    let path = layout.releases_file();
-    Ok(match read_optional(&path).at(&path)? {
-        None => ReleasesFile::Absent,
-        Some(bytes) => match RegisteredReleases::parse(&bytes, name) {
-            Ok(registered) => ReleasesFile::Read(registered),
-            Err(error) => ReleasesFile::Torn { reason: chain(&error) },
-        },
     })
 }
 
@@ -351,6 +326,25 @@ pub(crate) enum ReleasesFile {
     Absent,
     Torn { reason: String },
     Read(RegisteredReleases),
+}
+
+impl ReleasesFile {
+    pub(crate) fn parse(bytes: Option<&[u8]>, name: &ReleaseName) -> Self {
+        match bytes.map(|bytes| RegisteredReleases::parse(bytes, name)) {
+            None => Self::Absent,
+            Some(Ok(registered)) => Self::Read(registered),
+            Some(Err(error)) => Self::Torn { reason: error.line() },
+        }
+    }
+
+    /// A missing file registers no release. The error says why the file cannot be read.
+    pub(crate) fn releases(&self) -> Result<RegisteredReleases, String> {
+        match self {
+            Self::Read(registered) => Ok(registered.clone()),
+            Self::Absent => Ok(RegisteredReleases::default()),
+            Self::Torn { reason } => Err(format!("cannot read RELEASES: {reason}")),
+        }
+    }
 }
 
 #[derive(Clone, Debug)]

@@ -4,7 +4,7 @@ use super::disk::{self, DiskState, RegisteredRelease, RegisteredReleases, Releas
 use super::layout::{INCOMING, Layout};
 use super::standalone::StandalonePlacement;
 use super::writable;
-use crate::error::Result;
+use crate::error::{Result, refused};
 use crate::settings::ErlangSettings;
 use async_trait::async_trait;
 use relupd_core::driver::DriverError;
@@ -40,16 +40,12 @@ impl ReleaseRoot {
 
     /// Fails with a remedy if RELEASES is corrupt or missing.
     pub(crate) async fn registered(&self, what: &'static str) -> Result<RegisteredReleases> {
-        let refused = |reason: String| DriverError::Refused {
-            what,
-            reason,
-            remedy: format!("run `relupctl node repair NODE --app {}`", self.settings.app),
+        let registered = match self.read_disk().await?.registered {
+            ReleasesFile::Absent => Err("RELEASES is missing".to_owned()),
+            file => file.releases(),
         };
-        match self.read_disk().await?.registered {
-            ReleasesFile::Read(registered) => Ok(registered),
-            ReleasesFile::Absent => Err(refused("RELEASES is missing".to_owned())),
-            ReleasesFile::Torn { reason } => Err(refused(format!("cannot read RELEASES: {reason}"))),
-        }
+        let remedy = format!("run `relupctl node repair NODE --app {}`", self.settings.app);
+        registered.map_err(|reason| refused(what, reason, &remedy))
     }
 
     pub(crate) async fn entry(&self, version: &ReleaseVersion) -> Result<Option<RegisteredRelease>> {
@@ -90,11 +86,8 @@ impl ReleaseRoot {
     pub(crate) async fn point_host_at(&self, what: &'static str, version: &ReleaseVersion) -> Result<()> {
         let registered = self.registered(what).await?;
         if registered.entry(version).is_none() {
-            return Err(DriverError::Refused {
-                what,
-                reason: format!("{version} is not registered in RELEASES"),
-                remedy: "plan again; a rollout places missing files while it prepares".to_owned(),
-            });
+            let remedy = "plan again; a rollout places missing files while it prepares";
+            return Err(refused(what, format!("{version} is not registered in RELEASES"), remedy));
         }
         let (layout, name, version) = (self.layout.clone(), self.settings.release.clone(), version.clone());
         blocking(what, move || disk::point_at(&layout, &registered, &name, &version)).await
@@ -155,14 +148,11 @@ impl ReleaseRoot {
         let is_complete =
             blocking(what, move || Ok(rebuild(&layout, &name, &wanted)?.entry(&wanted).is_some())).await?;
         if !is_complete {
-            return Err(DriverError::Refused {
-                what,
-                reason: format!("cannot read RELEASES, and {version} is incomplete on this node"),
-                remedy: format!(
-                    "run `relupctl node repair NODE --app {}`, then roll out {version} again",
-                    self.settings.app
-                ),
-            });
+            let app = &self.settings.app;
+            let reason = format!("cannot read RELEASES, and {version} is incomplete on this node");
+            let remedy =
+                format!("run `relupctl node repair NODE --app {app}`, then roll out {version} again");
+            return Err(refused(what, reason, &remedy));
         }
         self.rebuild_releases_file(what, disk, version).await.map(drop)
     }

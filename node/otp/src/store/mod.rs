@@ -2,7 +2,7 @@
 
 mod remove;
 
-use crate::error::{Result, from_link};
+use crate::error::{Result, from_link, refused};
 use crate::instance::slots::SlotRecord;
 use crate::observe::digests::ModuleDigests;
 use crate::observe::observer::Observer;
@@ -66,7 +66,7 @@ impl Placer {
             let reason = format!("{} already exists with different content", other.display());
             let remedy = "give the changed application or release a new version; if the directory is corrupt, \
                           delete it and plan again";
-            return Err(refused(reason, remedy));
+            return Err(refused(PLACE, reason, remedy));
         }
         Ok(())
     }
@@ -95,10 +95,10 @@ impl Placer {
         let known = self.vm.releases().await.map_err(|error| from_link(PLACE, error))?;
         match known.iter().find(|release| release.status == HandlerStatus::Current) {
             None => Ok(()),
-            Some(trial) => Err(refused(
-                format!("{} is still a trial", trial.version),
-                "commit it or roll it back, then place the next release",
-            )),
+            Some(trial) => {
+                let reason = format!("{} is still a trial", trial.version);
+                Err(refused(PLACE, reason, "commit it or roll it back, then place the next release"))
+            }
         }
     }
 
@@ -108,13 +108,13 @@ impl Placer {
         let read = path.clone();
         let bytes = blocking(PLACE, move || fs::read(&read).at(&read)).await?;
         let rel = Rel::parse(&bytes).map_err(|error| {
-            refused(format!("cannot parse {}: {error}", path.display()), "rebuild the release")
+            refused(PLACE, format!("cannot parse {}: {error}", path.display()), "rebuild the release")
         })?;
         if &rel.name == name && rel.version == built_as(&release.tree, &release.version) {
             Ok(rel)
         } else {
             let reason = format!("{} declares release {} {}", path.display(), rel.name, rel.version);
-            Err(refused(reason, "push it under the name and version that it was built with"))
+            Err(refused(PLACE, reason, "push it under the name and version that it was built with"))
         }
     }
 }
@@ -159,13 +159,8 @@ impl ReleaseStore for Placer {
             // A release was unpacked manually.
             self.root.rebuild_releases_file(PLACE, &disk, &permanent.release).await?;
         }
-        let registered = match self.root.read_disk().await?.registered {
-            ReleasesFile::Read(registered) => registered,
-            ReleasesFile::Absent => RegisteredReleases::default(),
-            ReleasesFile::Torn { reason } => {
-                return Err(refused(format!("cannot read RELEASES: {reason}"), "repair the node first"));
-            }
-        };
+        let registered = self.root.read_disk().await?.registered.releases();
+        let registered = registered.map_err(|reason| refused(PLACE, reason, "repair the node first"))?;
         let no_trial = self.expect_no_trial().await;
         // A VM that hangs must still get its fix. If it responds again, `is_placed` notices that it lacks the release.
         let hangs = matches!(no_trial, Err(DriverError::TimedOut { .. })) && disk.trial.target().is_none();
@@ -229,8 +224,4 @@ impl ReleaseStore for Placer {
 
 fn exists_at(path: &Path) -> bool {
     path.symlink_metadata().is_ok()
-}
-
-fn refused(reason: String, remedy: &str) -> DriverError {
-    DriverError::Refused { what: PLACE, reason, remedy: remedy.to_owned() }
 }

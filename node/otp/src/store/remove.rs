@@ -3,7 +3,7 @@
 use super::Placer;
 use crate::error::{Result, from_link};
 use crate::link::LinkError;
-use crate::root::disk::{self, RegisteredReleases, ReleasesFile};
+use crate::root::disk::{self, RegisteredReleases};
 use crate::root::layout::Layout;
 use crate::root::{standalone, writable};
 use relupd_core::driver::{Condition, Running};
@@ -28,11 +28,7 @@ impl Placer {
             // the release back.
             self.expect_no_trial().await?;
             let is_silent = matches!(self.observer.observation().await?.running, Running::Unknown { .. });
-            let registered = match self.root.read_disk().await?.registered {
-                ReleasesFile::Read(registered) => registered,
-                ReleasesFile::Absent => RegisteredReleases::default(),
-                ReleasesFile::Torn { .. } => return Ok(true),
-            };
+            let Ok(registered) = self.root.read_disk().await?.registered.releases() else { return Ok(true) };
             // A rollout may have started in the meantime.
             if is_silent || is_wanted(&version) {
                 return Ok(true);
@@ -77,13 +73,8 @@ impl Placer {
             observed.condition,
             Condition::Clean | Condition::Stopped | Condition::Absent | Condition::Debris { .. }
         );
-        let registered = match self.root.read_disk().await?.registered {
-            ReleasesFile::Read(registered) if is_at_rest => registered,
-            ReleasesFile::Absent if is_at_rest => RegisteredReleases::default(),
-            ReleasesFile::Read(_) | ReleasesFile::Absent | ReleasesFile::Torn { .. } => {
-                return Ok(Removal::Later);
-            }
-        };
+        let registered = self.root.read_disk().await?.registered.releases();
+        let (Ok(registered), true) = (registered, is_at_rest) else { return Ok(Removal::Later) };
         let parts = ReleaseDirectories::of(&self.root.layout, &registered, version, manifest);
         let is_used = match &observed.running {
             Running::Down => false,
