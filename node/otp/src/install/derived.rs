@@ -5,7 +5,7 @@ use crate::error::{Result, from_link};
 use crate::link::LinkError;
 use crate::root::layout::Layout;
 use crate::vm::inspection::{binaries, boolean, map, names, shapes, system_loops};
-use crate::vm::{Installed, install_options, millis};
+use crate::vm::{Installed, install_options, millis, path};
 use relupd_core::driver::DriverError;
 use relupd_core::ids::ReleaseVersion;
 use relupd_core::message;
@@ -15,7 +15,7 @@ use relupd_release::compare::{Load, Upgrade};
 use relupd_release::terms::{Term, external, to_file};
 use relupd_sys::durable;
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 impl HotInstaller {
     /// Asks the VM again first, because funs and loops come and go. A repeated call attaches to the same operation.
@@ -34,11 +34,8 @@ impl HotInstaller {
             }
             kept = verdict.kept;
             let corrupt = || DriverError::NeedsRestart { reason: "the derived relup is corrupt".to_owned() };
-            let (layout, pair, script) = (
-                self.root.layout.clone(),
-                [from, to].map(Clone::clone),
-                upgrade.script().ok_or_else(corrupt)?,
-            );
+            let script = upgrade.script().ok_or_else(corrupt)?;
+            let (layout, pair) = (self.root.layout.clone(), [from, to].map(Clone::clone));
             blocking(what, move || write_relup(&layout, &pair, script)).await?;
         }
         let job = self.job([from, to], upgrade, &kept);
@@ -64,7 +61,8 @@ impl HotInstaller {
     /// The argument of `relupd_upgrade:install/1`.
     fn job(&self, [from, to]: [&ReleaseVersion; 2], upgrade: &Upgrade, kept: &BTreeSet<String>) -> Term {
         let (changes, timeouts) = (&upgrade.changes, &self.settings.timeouts);
-        let (old, new) = (self.root.layout.tree(from), self.root.layout.tree(to));
+        let layout = &self.root.layout;
+        let (old, new) = (layout.tree(from), layout.tree(to));
         let (kept, loads): (Vec<&Load>, _) =
             changes.loads.iter().partition(|load| kept.contains(&load.module));
         let file = |load: &Load| vec![Term::atom(&load.module), path(&new.root().join(&load.path))];
@@ -76,10 +74,10 @@ impl HotInstaller {
         };
         let both = |of: &dyn Fn(&ReleaseVersion) -> PathBuf| Term::List(vec![path(&of(from)), path(&of(to))]);
         let timeout = timeouts.abandon.unwrap_or(timeouts.code_change);
-        Term::Map(map([
+        map([
             ("version", Term::string(to.as_str())),
             ("options", install_options(timeouts.code_change, timeout)),
-            ("directory", path(&self.root.layout.derived())),
+            ("directory", path(&layout.derived())),
             ("loads", tuples(loads.iter().map(|load| [file(load), vec![previous(load)]].concat()))),
             ("kept", tuples(kept.into_iter().map(file))),
             ("removes", names(&changes.removes)),
@@ -92,21 +90,11 @@ impl HotInstaller {
             ("has_new_assets", boolean(changes.has_new_assets)),
             ("is_downgrade", boolean(upgrade.is_downgrade)),
             ("timeout", millis(timeout)),
-            (
-                "configurations",
-                both(&|version| self.root.layout.config(version).with_added_extension("config")),
-            ),
-            (
-                "protocols",
-                both(&|version| self.root.layout.tree(version).release(version).join("consolidated")),
-            ),
+            ("configurations", both(&|version| layout.config(version).with_added_extension("config"))),
+            ("protocols", both(&|version| layout.tree(version).release(version).join("consolidated"))),
             ("children", binaries(&self.settings.restart_children)),
-        ]))
+        ])
     }
-}
-
-fn path(path: &Path) -> Term {
-    Term::string(&path.to_string_lossy())
 }
 
 fn tuples(all: impl Iterator<Item = Vec<Term>>) -> Term {

@@ -7,6 +7,7 @@ use crate::root::layout::Layout;
 use crate::root::release_root::ReleaseRoot;
 use crate::settings::ErlangSettings;
 use crate::vm::VmClient;
+use crate::vm::answers::as_name;
 use relupd_core::driver::{DriverError, Measured, Method, Transition};
 use relupd_core::ids::{ReleaseName, ReleaseVersion};
 use relupd_core::words::seen;
@@ -42,9 +43,8 @@ impl Verifier {
             self.vm.measured(&transition.operation).await.map_err(|error| from_link(WHAT, error))?;
         let lost = reading.as_ref().map(|reading| reading.lost.clone()).unwrap_or_default();
         let missing: Vec<String> = self.not_running(WHAT, &transition.to.version).await?;
-        let known = transition.old_version().map(|from| self.started_applications(WHAT, from));
-        let known = match known {
-            Some(known) => known.await?,
+        let known = match transition.old_version() {
+            Some(from) => self.started_applications(WHAT, from).await?,
             None => BTreeSet::new(),
         };
         let by_relup = |name: &String| lost.contains(name) || !known.contains(name);
@@ -147,14 +147,9 @@ fn permanent_applications(
 
 /// `{application, Name, [{included_applications, [Name]} | _]}`
 fn included(description: &Term) -> Vec<String> {
-    let parameters = description.as_tuple().and_then(|parts| parts.get(2)).and_then(Term::as_list);
-    let of = |pair: &Term| match pair.as_tuple() {
-        Some([key, names]) if key.as_atom() == Some("included_applications") => {
-            names.as_list().unwrap_or_default().iter().filter_map(Term::as_atom).map(str::to_owned).collect()
-        }
-        _ => Vec::new(),
-    };
-    parameters.unwrap_or_default().iter().flat_map(of).collect()
+    let names =
+        description.as_tuple().and_then(|parts| parts.get(2)?.get("included_applications")?.as_list());
+    names.unwrap_or_default().iter().filter_map(as_name).collect()
 }
 
 #[cfg(test)]

@@ -8,7 +8,8 @@ use crate::launcher::managed::ADDRESS_FLAG;
 use crate::link::{FailureKind, Link, LinkError};
 use crate::overlap::steering::Steering;
 use crate::settings::ErlangSettings;
-use crate::vm::{VmClient, member};
+use crate::vm::VmClient;
+use crate::vm::answers::{as_name, named, parse_list};
 use jiff::Timestamp;
 use relupd_core::driver::DriverError;
 use relupd_core::gates::Sample;
@@ -100,24 +101,15 @@ impl AppVm {
 
     pub async fn connections(&self) -> Result<Connections> {
         self.ask(Term::atom("connections"), TIMEOUT, |answer| {
-            let peer = |peer: &Term| match peer.as_tuple()? {
-                [name, protocol] => Some((name.as_atom()?.to_owned(), protocol.as_atom()? == "tls")),
-                _ => None,
-            };
-            let until = member(answer, "until")?.as_u64().and_then(|second| second.try_into().ok());
-            let reconnect = |pair: &Term| match pair.as_tuple()? {
-                [name, times] => Some((name.as_atom()?.to_owned(), times.as_u64()?.try_into().ok()?)),
-                _ => None,
-            };
+            let peer = |peer: &Term| named(peer, |protocol| Some(protocol.as_atom()? == "tls"));
+            let until = answer.get("until")?.as_u64().and_then(|second| second.try_into().ok());
+            let reconnect = |pair: &Term| named(pair, |times| u32::try_from(times.as_u64()?).ok());
             // Older links do not count reconnects.
-            let reconnects = member(answer, "reconnects").and_then(Term::as_list).unwrap_or_default();
+            let reconnects = answer.get("reconnects").and_then(Term::as_list).unwrap_or_default();
             Some(Connections {
                 reconnects: reconnects.iter().filter_map(reconnect).collect(),
-                name: member(answer, "node")?
-                    .as_atom()
-                    .filter(|name| *name != "nonode@nohost")
-                    .map(str::to_owned),
-                peers: member(answer, "peers")?.as_list()?.iter().map(peer).collect::<Option<_>>()?,
+                name: as_name(answer.get("node")?).filter(|name| name != "nonode@nohost"),
+                peers: parse_list(answer.get("peers")?, peer)?,
                 until: until.and_then(|second| Timestamp::from_second(second).ok()),
             })
         })
@@ -126,14 +118,8 @@ impl AppVm {
 
     /// The address that relupd configured the VM to listen on. Available even before the VM reconnects to a new daemon.
     pub async fn tls_address(&self) -> Result<Option<IpAddr>> {
-        Ok(self.argument(&[ADDRESS_FLAG]).await?.and_then(|address| address.parse().ok()))
-    }
-
-    /// The value of one of these flags, if the VM was started with one.
-    pub(crate) async fn argument(&self, flags: &[&str]) -> Result<Option<String>> {
-        let mut words =
-            self.arguments().await?.into_iter().skip_while(|word| flags.iter().all(|flag| word != flag));
-        Ok(words.nth(1).map(|word| word.to_string_lossy().into_owned()))
+        let address = self.arguments().await?.into_iter().skip_while(|word| word != ADDRESS_FLAG).nth(1);
+        Ok(address.and_then(|address| address.to_str()?.parse().ok()))
     }
 
     /// The VM's command line; empty if it is not running.
@@ -169,18 +155,12 @@ impl AppVm {
 
     async fn distribution(&self) -> Result<DistributionFacts> {
         self.ask(Term::atom("exposure"), TIMEOUT, |answer| {
-            let ports = |key| {
-                member(answer, key)?
-                    .as_list()?
-                    .iter()
-                    .map(|port| port.as_tuple()?.first()?.as_u64()?.try_into().ok())
-                    .collect::<Option<_>>()
-            };
+            let port = |port: &Term| u16::try_from(port.as_tuple()?.first()?.as_u64()?).ok();
             Some(DistributionFacts {
-                plain: ports("plain")?,
-                tls: ports("tls")?,
-                verifies: member(answer, "verifies")?.as_atom()? == "true",
-                cookie: match member(answer, "cookie")?.as_atom()? {
+                plain: parse_list(answer.get("plain")?, port)?,
+                tls: parse_list(answer.get("tls")?, port)?,
+                verifies: answer.get("verifies")?.as_atom()? == "true",
+                cookie: match answer.get("cookie")?.as_atom()? {
                     "template" => CookieStrength::Template,
                     "short" => CookieStrength::Short,
                     _ => CookieStrength::Strong,

@@ -2,7 +2,6 @@
 
 use crate::link::{FailureKind, Link, LinkError};
 use crate::vm::answers::atoms;
-use crate::vm::member;
 use relupd_core::gates::{Cause, Crashes, Rates, Sample, Signature};
 use relupd_release::beam::FunctionId;
 use relupd_release::compare::PLATFORM;
@@ -29,10 +28,10 @@ pub(crate) async fn sample(link: &Link) -> Result<Sample, String> {
 
 /// Parses the result of `relupd_collector:sample/1`. `mask` hides secrets in names.
 pub fn parse(answer: &Term, mask: impl Fn(&str) -> String) -> Option<Sample> {
-    let number = |key| member(answer, key)?.as_u64();
+    let number = |key| answer.get(key)?.as_u64();
     let signed = |key| i64::try_from(number(key)?).ok();
-    let latencies = member(answer, "latencies")?.as_tuple()?.iter().map(Term::as_u64);
-    let signatures = member(answer, "signatures")?.as_list()?.iter().map(|row| crashes(row, &mask));
+    let latencies = answer.get("latencies")?.as_tuple()?.iter().map(Term::as_u64);
+    let signatures = answer.get("signatures")?.as_list()?.iter().map(|row| crashes(row, &mask));
     Some(Sample {
         rates: Rates {
             span: Duration::from_millis(number("span_ms")?),
@@ -54,7 +53,7 @@ pub fn parse(answer: &Term, mask: impl Fn(&str) -> String) -> Option<Sample> {
 }
 
 fn flag(answer: &Term, key: &str) -> bool {
-    member(answer, key).and_then(Term::as_atom) == Some("true")
+    answer.get(key).and_then(Term::as_atom) == Some("true")
 }
 
 fn crashes(row: &Term, mask: &impl Fn(&str) -> String) -> Option<Crashes> {

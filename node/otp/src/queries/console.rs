@@ -2,7 +2,6 @@
 
 use crate::queries::app_vm::AppVm;
 use crate::vm::answers::{as_text, tagged};
-use crate::vm::member;
 use relupd_core::driver::DriverError;
 use relupd_proto::api::v1;
 use relupd_proto::api::v1::console_request::Action;
@@ -53,8 +52,8 @@ fn console_answer(term: &Term) -> Option<ConsoleAnswer> {
         let choices = choices.as_list()?.iter().filter_map(as_text).collect();
         answer.response.get_or_insert_default().completion =
             Some(v1::Completion { added: as_text(added)?, choices });
-    } else if let Some(result) = member(term, "result") {
-        let (text, prompt) = (as_text(member(term, "text")?)?, member(term, "prompt")?);
+    } else if let Some(result) = term.get("result") {
+        let (text, prompt) = (as_text(term.get("text")?)?, term.get("prompt")?);
         let prompt = as_text(prompt).filter(|_| prompt.as_atom().is_none());
         answer.response = (prompt.is_some() || !text.is_empty()).then(|| v1::ConsoleResponse {
             text,

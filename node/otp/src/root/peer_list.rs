@@ -3,7 +3,7 @@
 
 use super::release_root::ReleaseRoot;
 use crate::error::Result;
-use crate::vm::member;
+use crate::vm::inspection::{boolean, map};
 use relupd_core::slots::Slot;
 use relupd_core::state::app_cluster::AppCredentials;
 use relupd_host::files::{AtPath as _, blocking, read_optional};
@@ -49,7 +49,7 @@ impl AppPeerList {
                 ("address", address_term(peer.address)),
                 ("port", Term::Integer(peer.port.into())),
                 ("seat", Term::Integer(peer.identity.into())),
-                ("is_expected", Term::atom(&peer.is_expected.to_string())),
+                ("is_expected", boolean(peer.is_expected)),
             ]);
             (Term::atom(&peer.name), facts)
         };
@@ -62,17 +62,13 @@ impl AppPeerList {
                 "other_authorities",
                 Term::List(self.other_authorities.iter().cloned().map(Term::Binary).collect()),
             ),
-            ("expects_forgeries", Term::atom(&self.expects_forgeries.to_string())),
+            ("expects_forgeries", boolean(self.expects_forgeries)),
             ("certificate", Term::Binary(self.credentials.certificate.clone())),
             ("until", Term::Integer(self.credentials.until.as_second().into())),
             ("key", Term::Binary(key)),
             ("peers", Term::Map(self.peers.iter().map(peer).collect())),
         ]))
     }
-}
-
-fn map<const N: usize>(members: [(&str, Term); N]) -> Term {
-    Term::Map(members.into_iter().map(|(key, value)| (Term::atom(key), value)).collect())
 }
 
 fn address_term(address: IpAddr) -> Term {
@@ -101,11 +97,11 @@ impl OwnAppIdentity {
     pub(crate) fn read(path: &Path, slot: Slot) -> io::Result<Self> {
         let peer_list = external::decode(&std::fs::read(path)?).ok();
         let identity = peer_list.and_then(|peer_list| {
-            let name = slot.node_name(member(&peer_list, "name")?.as_atom()?);
-            let Term::Map(peers) = member(&peer_list, "peers")? else { return None };
+            let name = slot.node_name(peer_list.get("name")?.as_atom()?);
+            let Term::Map(peers) = peer_list.get("peers")? else { return None };
             let (_, own) = peers.iter().find(|(node, _)| node.as_atom() == Some(&name))?;
-            let port = member(own, "port")?.as_u64()?.try_into().ok()?;
-            Some(Self { name, address: address_of(member(&peer_list, "address")?)?, port })
+            let port = own.get("port")?.as_u64()?.try_into().ok()?;
+            Some(Self { name, address: address_of(peer_list.get("address")?)?, port })
         });
         identity.ok_or_else(|| io::Error::other("corrupt file; relupd rewrites it within a minute"))
     }

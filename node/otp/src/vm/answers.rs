@@ -16,7 +16,6 @@ pub(crate) struct VmDescription {
     pub(crate) os_pid: u32,
     /// The version of the boot script that the VM was booted with.
     pub booted: String,
-    pub erts: String,
     /// Whether there is a release handler.
     pub handler: bool,
     /// Loaded applications and the versions that they report. A failed installation may have changed these.
@@ -51,30 +50,21 @@ impl LinkVersion {
 
 impl VmDescription {
     pub(crate) fn parse(term: &Term) -> Option<Self> {
-        let booted = match member(term, "script")?.as_tuple()? {
-            [_name, version] => as_text(version)?,
-            _ => return None,
-        };
-        let applications = member(term, "loaded")?.as_list()?.iter().map(|pair| match pair.as_tuple()? {
-            [name, version] => Some((name.as_atom()?.to_owned(), as_text(version)?)),
-            _ => None,
-        });
-        let running =
-            member(term, "running")?.as_list()?.iter().map(|name| name.as_atom().map(str::to_owned));
+        let [_name, booted] = term.get("script")?.as_tuple()? else { return None };
+        let applications = parse_list(term.get("loaded")?, |one| named(one, as_text))?;
         Some(Self {
-            boot_nonce: BootNonce(as_text(member(term, "boot")?)?),
-            os_pid: u32::try_from(member(term, "os_pid")?.as_u64()?).ok()?,
-            booted,
-            erts: as_text(member(term, "erts")?)?,
-            handler: as_bool(member(term, "handler")?)?,
-            applications: applications.collect::<Option<_>>()?,
-            running: running.collect::<Option<_>>()?,
-            stopping: member(term, "phase")?.as_atom()? == "stopping",
+            boot_nonce: BootNonce(as_text(term.get("boot")?)?),
+            os_pid: u32::try_from(term.get("os_pid")?.as_u64()?).ok()?,
+            booted: as_text(booted)?,
+            handler: as_bool(term.get("handler")?)?,
+            applications: applications.into_iter().collect(),
+            running: parse_list(term.get("running")?, as_name)?,
+            stopping: term.get("phase")?.as_atom()? == "stopping",
             // Older links do not report this.
-            unfinished: member(term, "unfinished").and_then(as_text),
-            installed: member(term, "installed").and_then(|versions| parse_list(versions, as_text)),
-            has_run_appups: member(term, "has_run_appups").and_then(as_bool).unwrap_or(true),
-            link: LinkVersion(member(term, "revision").and_then(Term::as_u64).unwrap_or(1)),
+            unfinished: term.get("unfinished").and_then(as_text),
+            installed: term.get("installed").and_then(|versions| parse_list(versions, as_text)),
+            has_run_appups: term.get("has_run_appups").and_then(as_bool).unwrap_or(true),
+            link: LinkVersion(term.get("revision").and_then(Term::as_u64).unwrap_or(1)),
         })
     }
 
@@ -161,7 +151,7 @@ pub(crate) struct InstallRecord {
 
 impl InstallRecord {
     pub(super) fn parse(term: &Term) -> Option<Self> {
-        let number = |key| member(term, key)?.as_u64();
+        let number = |key| term.get(key)?.as_u64();
         let count = |key| number(key).map(|count| u32::try_from(count).unwrap_or(u32::MAX));
         let time = |key| number(key).map(Duration::from_micros);
         let measured = Measured {
@@ -173,12 +163,11 @@ impl InstallRecord {
             longest_code_change: time("longest_code_change")?,
             longest_queue: count("longest_queue")?,
         };
-        let lost =
-            member(term, "lost").and_then(|lost| parse_list(lost, |name| name.as_atom().map(str::to_owned)));
-        let passed_over = parse_list(member(term, "passed_over")?, as_text)?;
+        let lost = term.get("lost").and_then(|lost| parse_list(lost, as_name));
+        let passed_over = parse_list(term.get("passed_over")?, as_text)?;
         // Older links do not report this.
         let not_started =
-            member(term, "not_started").and_then(|list| parse_list(list, as_text)).unwrap_or_default();
+            term.get("not_started").and_then(|list| parse_list(list, as_text)).unwrap_or_default();
         Some(Self { measured, passed_over, lost: lost.unwrap_or_default(), not_started })
     }
 }
@@ -213,8 +202,18 @@ pub(crate) struct ProcessesInOldCode {
     pub modules: BTreeSet<String>,
 }
 
-pub(super) fn parse_list<T>(term: &Term, parse: impl Fn(&Term) -> Option<T>) -> Option<Vec<T>> {
+pub(crate) fn parse_list<T>(term: &Term, parse: impl Fn(&Term) -> Option<T>) -> Option<Vec<T>> {
     term.as_list()?.iter().map(parse).collect()
+}
+
+/// Parses `{Name, Value}`, where the name is an atom.
+pub(crate) fn named<T>(term: &Term, parse: impl Fn(&Term) -> Option<T>) -> Option<(String, T)> {
+    let [name, value] = term.as_tuple()? else { return None };
+    as_name(name).zip(parse(value))
+}
+
+pub(crate) fn as_name(term: &Term) -> Option<String> {
+    term.as_atom().map(str::to_owned)
 }
 
 pub(super) fn handler_release(term: &Term) -> Option<HandlerRelease> {
@@ -262,12 +261,6 @@ pub(crate) fn tagged<'a>(term: &'a Term, tag: &str) -> Option<&'a Term> {
         [first, value] if first.as_atom() == Some(tag) => Some(value),
         _ => None,
     }
-}
-
-/// The value of an atom key in a map.
-pub(crate) fn member<'a>(term: &'a Term, key: &str) -> Option<&'a Term> {
-    let Term::Map(entries) = term else { return None };
-    entries.iter().find(|(name, _)| name.as_atom() == Some(key)).map(|(_, value)| value)
 }
 
 /// The number of characters of a term to show. The rest is a stack trace, which is also in the app's log.

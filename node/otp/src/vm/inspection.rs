@@ -1,6 +1,6 @@
 //! The request for an inspection of the VM (`relupd_inspect`), and its response.
 
-use super::answers::{as_text, atoms};
+use super::answers::{as_name, as_text, atoms};
 use relupd_release::beam::source_name;
 use relupd_release::compare::{
     Changes, HeldFun, HeldShape, Holder, Inspection, PLATFORM, Shape, ShapeChange,
@@ -8,8 +8,8 @@ use relupd_release::compare::{
 use relupd_release::terms::Term;
 use std::collections::BTreeSet;
 
-pub(crate) fn map<const N: usize>(pairs: [(&str, Term); N]) -> Vec<(Term, Term)> {
-    pairs.into_iter().map(|(key, value)| (Term::atom(key), value)).collect()
+pub(crate) fn map<const N: usize>(pairs: [(&str, Term); N]) -> Term {
+    Term::Map(pairs.into_iter().map(|(key, value)| (Term::atom(key), value)).collect())
 }
 
 pub(crate) fn names<'a>(names: impl IntoIterator<Item = &'a String>) -> Term {
@@ -27,7 +27,7 @@ pub(crate) fn boolean(value: bool) -> Term {
 pub(super) fn request(changes: &Changes, children: &BTreeSet<String>) -> Term {
     let changed = changes.loads.iter().map(|load| &load.module).chain(&changes.removes);
     let watched = changes.startup.iter().map(|change| &change.module).chain(&changes.conversions);
-    Term::Map(map([
+    map([
         ("changed", names(changed)),
         ("watched", names(watched)),
         ("shapes", shapes(changes, |_| true)),
@@ -35,7 +35,7 @@ pub(super) fn request(changes: &Changes, children: &BTreeSet<String>) -> Term {
         ("remounts", names(&changes.remounts)),
         ("children", binaries(children)),
         ("platform", atoms(PLATFORM)),
-    ]))
+    ])
 }
 
 pub(crate) fn system_loops(changes: &Changes) -> Term {
@@ -58,12 +58,12 @@ pub(crate) fn shapes(changes: &Changes, is_wanted: impl Fn(&ShapeChange) -> bool
             }
             Shape::Map { has, lacks } => [Term::atom("map"), names(has), Term::atom(lacks)],
         };
-        Term::Map(map([
+        map([
             ("id", Term::Integer(id)),
             ("pattern", Term::Tuple(pattern.into())),
             ("modules", names(&change.modules)),
             ("is_local", boolean(change.is_local)),
-        ]))
+        ])
     });
     Term::List(described.collect())
 }
@@ -81,14 +81,13 @@ pub(super) fn parse(answer: &Term) -> Option<Inspection> {
 }
 
 fn add(seen: &mut Inspection, kind: &str, details: &[Term], count: u64) -> Option<()> {
-    let name = |term: &Term| term.as_atom().map(str::to_owned);
     match (kind, details) {
-        ("process", [module]) => seen.processes.extend([(name(module)?, count)]),
-        ("loop", [module]) => seen.loops.extend([(name(module)?, count)]),
-        ("opaque", [module]) => seen.opaque.extend([(name(module)?, count)]),
-        ("restarted", [module]) => seen.restarted.extend([name(module)?]),
-        ("unconvertible", [module]) => seen.unconvertible.extend([name(module)?]),
-        ("old_code", [module]) => seen.old_code.extend([name(module)?]),
+        ("process", [module]) => seen.processes.extend([(as_name(module)?, count)]),
+        ("loop", [module]) => seen.loops.extend([(as_name(module)?, count)]),
+        ("opaque", [module]) => seen.opaque.extend([(as_name(module)?, count)]),
+        ("restarted", [module]) => seen.restarted.extend([as_name(module)?]),
+        ("unconvertible", [module]) => seen.unconvertible.extend([as_name(module)?]),
+        ("old_code", [module]) => seen.old_code.extend([as_name(module)?]),
         ("unknown_child", [child]) => seen.unknown_children.push(as_text(child)?),
         ("view", []) => seen.views = count,
         ("late", [process]) => seen.skipped.push(format!("the unresponsive process {}", as_text(process)?)),
@@ -106,9 +105,9 @@ fn add(seen: &mut Inspection, kind: &str, details: &[Term], count: u64) -> Optio
             });
         }
         ("function", [module, function, is_old, place]) => seen.funs.push(HeldFun {
-            module: name(module)?,
+            module: as_name(module)?,
             // A fun whose code is gone has no name.
-            name: name(function).unwrap_or_default(),
+            name: as_name(function).unwrap_or_default(),
             is_old: *is_old == boolean(true),
             holder: holder(place)?,
             count,
@@ -122,10 +121,8 @@ fn holder(term: &Term) -> Option<Holder> {
     match (term.as_atom(), term.as_tuple()) {
         (Some("process"), _) => Some(Holder::Process),
         (Some("persistent_term"), _) => Some(Holder::PersistentTerm),
-        (_, Some([kind, name])) if kind.as_atom() == Some("state") => {
-            Some(Holder::State(name.as_atom()?.to_owned()))
-        }
-        (_, Some([_table, name])) => Some(Holder::Table(name.as_atom()?.to_owned())),
+        (_, Some([kind, name])) if kind.as_atom() == Some("state") => Some(Holder::State(as_name(name)?)),
+        (_, Some([_table, name])) => Some(Holder::Table(as_name(name)?)),
         _ => None,
     }
 }

@@ -7,14 +7,14 @@ pub(crate) mod old_code;
 
 pub(super) use answers::{
     HandlerStatus, Installed, LinkVersion, LoadedModule, Md5, ProcessesInOldCode, VmDescription, as_text,
-    explain, member,
+    explain,
 };
 
 use crate::link::{Link, LinkError};
 use crate::settings::Timeouts;
 use answers::{
-    HandlerRelease, InstallRecord, Unsuspendable, atoms, environment_fault, handler_release, loaded_module,
-    parse_list,
+    HandlerRelease, InstallRecord, Unsuspendable, as_name, atoms, environment_fault, handler_release,
+    loaded_module, named, parse_list,
 };
 use relupd_core::slots::Slot;
 use relupd_core::spec::{LISTEN_VARIABLE, Listening, SOCKET_DESCRIPTOR};
@@ -81,17 +81,11 @@ impl VmClient {
 
     /// The digests of the modules in an `ebin` directory, computed as OTP does for loaded code.
     pub(super) async fn beams(&self, ebin: &Path) -> Result<BTreeMap<String, Md5>, LinkError> {
-        let answer =
-            self.query(Term::Tuple(vec![Term::atom("beams"), Term::string(&ebin.to_string_lossy())])).await?;
+        let answer = self.query(Term::Tuple(vec![Term::atom("beams"), path(ebin)])).await?;
         let beams = answer.as_list().ok_or_else(|| malformed("beams", &answer))?;
-        beams
-            .iter()
-            .map(|beam| match beam.as_tuple() {
-                Some([module, md5]) => Some((module.as_atom()?.to_owned(), md5.as_bytes()?.try_into().ok()?)),
-                _ => None,
-            })
-            .collect::<Option<_>>()
-            .ok_or_else(|| LinkError::other(format!("cannot read a module in {}: {answer}", ebin.display())))
+        let beam = |beam: &Term| named(beam, |md5| Md5::try_from(md5.as_bytes()?).ok());
+        let unreadable = || LinkError::other(format!("cannot read a module in {}: {answer}", ebin.display()));
+        beams.iter().map(beam).collect::<Option<_>>().ok_or_else(unreadable)
     }
 
     /// Processes of these modules that OTP could not suspend, with the reason. `None` if this VM's link is too old to
@@ -171,7 +165,7 @@ impl VmClient {
                 Some([count, named, modules]) => Some((
                     usize::try_from(count.as_u64().unwrap_or_default()).unwrap_or(usize::MAX),
                     pairs(named).ok_or_else(|| malformed(query, &answer))?,
-                    parse_list(modules, |module| module.as_atom().map(str::to_owned)).unwrap_or_default(),
+                    parse_list(modules, as_name).unwrap_or_default(),
                 )),
                 // Older links list all of them.
                 _ => pairs(&answer).map(|pairs| {
@@ -202,7 +196,6 @@ impl VmClient {
         other: Option<&Path>,
     ) -> Result<Vec<String>, LinkError> {
         const QUERY: &str = "foreign_parameters";
-        let path = |path: &Path| Term::string(&path.to_string_lossy());
         let other = other.map_or_else(|| Term::atom("none"), path);
         let answer = self.query(Term::Tuple(vec![Term::atom(QUERY), path(config), other])).await?;
         parse_list(&answer, environment_fault).ok_or_else(|| malformed(QUERY, &answer))
@@ -237,8 +230,7 @@ impl VmClient {
             work.push(atoms(replaced.iter().map(String::as_str)));
         }
         work.extend(timeouts.abandon.filter(|_| link >= LinkVersion::LIMITS).map(millis));
-        let work = Term::Tuple(work);
-        let answer = self.run(operation, work, timeouts.install).await?;
+        let answer = self.run(operation, Term::Tuple(work), timeouts.install).await?;
         as_text(&answer).ok_or_else(|| malformed("install", &answer))
     }
 
@@ -285,8 +277,7 @@ impl VmClient {
         modules: impl IntoIterator<Item = &'a str>,
     ) -> Result<Vec<String>, LinkError> {
         let answer = self.query(Term::Tuple(vec![Term::atom("purge_brutally"), atoms(modules)])).await?;
-        parse_list(&answer, |module| module.as_atom().map(str::to_owned))
-            .ok_or_else(|| malformed("purge_brutally", &answer))
+        parse_list(&answer, as_name).ok_or_else(|| malformed("purge_brutally", &answer))
     }
 
     /// The effects of an installation on processes; `None` if they were not measured.
@@ -305,9 +296,8 @@ impl VmClient {
 
     /// Sets what `init:restart` boots.
     pub(super) async fn make_permanent(&self, boot: &Path, config: &Path) -> Result<(), LinkError> {
-        let paths = [boot, config].map(|path| Term::string(&path.to_string_lossy()));
-        let [boot, config] = paths;
-        let answer = self.query(Term::Tuple(vec![Term::atom("make_permanent"), boot, config])).await?;
+        let answer =
+            self.query(Term::Tuple(vec![Term::atom("make_permanent"), path(boot), path(config)])).await?;
         expect_ok("make_permanent", &answer)
     }
 
@@ -358,6 +348,10 @@ impl VmClient {
         let request = Term::Tuple(vec![Term::atom("run"), Term::Binary(operation.into()), work]);
         self.link.request(request, limit).await
     }
+}
+
+pub(super) fn path(path: &Path) -> Term {
+    Term::string(&path.to_string_lossy())
 }
 
 pub(super) fn millis(time: Duration) -> Term {
