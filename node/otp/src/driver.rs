@@ -106,9 +106,9 @@ impl ErlangDriver {
         let slots = part!(SlotRecord { settings, vm, both, record });
         let instance = part!(AppInstance { settings, vm, service, start_settings, root, observer, slots });
         let store = part!(Placer { settings, vm, start_settings, root, digests, observer, slots });
-        let steering = part!(Steering { settings, vm, both, root, slots }, steered, redirect_failure);
+        let steering = part!(Steering { settings, vm, root, slots }, steered, redirect_failure);
         let app_vm = AppVm::new(&settings, &vm.link, service.clone(), &steering);
-        let overlap = part!(OverlapSteps { settings, vm, both, root, slots, steering });
+        let overlap = part!(OverlapSteps { settings, vm, root, slots, steering });
         let hot_checks = part!(HotChecks { settings, vm, root, digests, relups });
         let host = part!(HostChecks { settings, service, root });
         let start = part!(StartChecks { vm, app_vm, renderer });

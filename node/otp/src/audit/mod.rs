@@ -1,4 +1,4 @@
-//! Finds security exposures in and around an app's VM. VmDescription come from the kernel and the VM, never from the
+//! Finds security exposures in and around an app's VM. The facts come from the kernel and the VM, never from the
 //! configuration. Evaluating them has no side effects.
 
 pub mod data_files;
@@ -98,22 +98,26 @@ impl VmFacts {
     #[must_use]
     pub fn open_files(&self) -> Vec<Exposure> {
         let finding = |code, what: &str, paths: &BTreeSet<PathBuf>| {
-            let named: Vec<_> = paths.iter().take(MAX_LISTED).map(|path| path.to_string_lossy()).collect();
-            let more = if paths.len() > MAX_LISTED {
-                format!(" and {} more", paths.len() - MAX_LISTED)
-            } else {
-                String::new()
-            };
-            let text = format!("any user on the host can read {what}: {}{more}", named.join(", "));
+            let text = format!("any user on the host can read {what}: {}", list_paths(paths)?);
             let remedy =
                 "assign the files to the app's group, run `chmod o-r` on them, and rotate their secrets";
-            (!paths.is_empty()).then(|| Exposure::new(code, text, remedy))
+            Some(Exposure::new(code, text, remedy))
         };
         let dumps = finding("readable-dump", "crash dumps", &self.process.public_dumps);
         dumps
             .into_iter()
             .chain(finding("readable-configuration", "configuration", &self.process.public_configuration))
             .collect()
+    }
+}
+
+/// Names the first few paths and counts the rest. `None` if there are none.
+pub(crate) fn list_paths<'a>(paths: impl IntoIterator<Item = &'a PathBuf>) -> Option<String> {
+    let paths: Vec<_> = paths.into_iter().map(|path| path.to_string_lossy()).collect();
+    match paths.len() {
+        0 => None,
+        1..=MAX_LISTED => Some(paths.join(", ")),
+        count => Some(format!("{} and {} more", paths[..MAX_LISTED].join(", "), count - MAX_LISTED)),
     }
 }
 

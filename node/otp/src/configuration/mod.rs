@@ -113,7 +113,7 @@ impl Renderer {
     /// Returns the path of the rendered file, or why there is none.
     async fn render(&self, version: &ReleaseVersion) -> Result<PathBuf, String> {
         let environment = self.environment_of_next_start().await.map_err(|error| error.to_string())?;
-        let rendered = self.run_render(version, RenderMode::Keep, environment).await;
+        let rendered = self.run_render(version, &[], environment).await;
         let rendered = rendered.map_err(|error| {
             let why = match error {
                 JobError::Ended { output, .. } => output,
@@ -127,7 +127,7 @@ impl Renderer {
     async fn run_render(
         &self,
         version: &ReleaseVersion,
-        mode: RenderMode,
+        flags: &[&str],
         environment: BTreeMap<OsString, OsString>,
     ) -> Result<String, JobError> {
         let text = |text: &str| OsString::from(text);
@@ -141,7 +141,7 @@ impl Renderer {
             text("--release"),
             text(version.as_str()),
         ];
-        arguments.extend((mode == RenderMode::Try).then(|| text("--try")));
+        arguments.extend(flags.iter().map(OsString::from));
         let job = Job {
             program: self.settings.relupd.clone(),
             arguments,
@@ -175,7 +175,7 @@ impl Renderer {
             Ok(environment) => environment,
             Err(error) => return StartAttempt::unknown(error.to_string()),
         };
-        match self.run_render(version, RenderMode::Try, environment).await {
+        match self.run_render(version, &["--try"], environment).await {
             Ok(output) => StartAttempt::read(&output),
             Err(JobError::Ended { status, output }) => {
                 // Output of the release's scripts may come before relupd's own message.
@@ -186,12 +186,6 @@ impl Renderer {
             Err(error) => StartAttempt::unknown(chain(&error)),
         }
     }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum RenderMode {
-    Keep,
-    Try,
 }
 
 /// Links the release handler's configuration to the rendered one. A format 1 release has its shipped configuration at

@@ -17,6 +17,12 @@ pub(super) struct VmArguments {
 }
 
 impl VmArguments {
+    /// Names the file with `-args_file`, if it exists.
+    pub(super) fn of_file(path: PathBuf) -> Self {
+        let flags = if path.exists() { vec!["-args_file".into(), path.into()] } else { Vec::new() };
+        Self { flags, extra: Vec::new() }
+    }
+
     pub(super) fn expand<E>(
         given: Vec<OsString>,
         read: &mut impl FnMut(&Path) -> Result<Vec<u8>, E>,

@@ -7,13 +7,13 @@
 use super::arguments::{self, of_variable};
 use super::by_link;
 use super::erlexec::{PRIVATE, RESOLVER, SCRIPT_VARIABLES};
-use super::managed::ADDRESS_FLAG;
+use super::managed::{ADDRESS_FLAG, FLAG_VARIABLES};
 use super::script::{SITE_FILES, ScriptKind, given_as};
-use crate::root::layout::{Layout, PointerFile, read_pointer};
+use crate::root::layout::{Layout, read_pointer};
 use relupd_core::ids::{AppName, ReleaseName, ReleaseVersion};
 use relupd_core::message;
 use relupd_host::launcher::error::{LaunchError, io_error};
-use relupd_host::launcher::exec::execute;
+use relupd_host::launcher::exec::{execute, print};
 use relupd_host::variables::START_VARIABLES;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::{Errno, retry_on_intr};
@@ -21,7 +21,6 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs;
-use std::io::Write as _;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt;
@@ -70,14 +69,14 @@ pub fn ask(
     let vm = RunningVm::find(layout)?;
     let version = running_version(layout, app)?;
     if what == "version" {
-        return print_line(&format!("{name} {version}"));
+        return print(&format!("{name} {version}\n"));
     }
     let vm = vm.ok_or_else(|| LaunchError::Ask {
         reason: message!("{app} is not running"; hint: "run `relupctl app start {app}`"),
     })?;
     let environment = vm.environment(app)?;
     match what {
-        "pid" => return print_line(&vm.pid.to_string()),
+        "pid" => return print(&format!("{}\n", vm.pid)),
         "stop" => return vm.stop(app),
         _ => {}
     }
@@ -98,16 +97,9 @@ pub fn ask(
     Err(execute(&mut command))
 }
 
-fn print_line(text: &str) -> Result<(), LaunchError> {
-    writeln!(std::io::stdout(), "{text}").map_err(|source| io_error("write to", Path::new("stdout"), source))
-}
-
 fn running_version(layout: &Layout, app: &AppName) -> Result<ReleaseVersion, LaunchError> {
-    let read = |path: PathBuf, read: std::io::Result<PointerFile>| {
-        read.map_err(|source| io_error("read", &path, source))
-    };
-    let trial = read(layout.trial(), read_pointer(&layout.trial()))?;
-    let permanent = read(layout.current(), layout.read_permanent())?;
+    let trial = read_pointer(&layout.trial()).map_err(|source| io_error("read", &layout.trial(), source))?;
+    let permanent = layout.read_permanent().map_err(|source| io_error("read", &layout.current(), source))?;
     let found = trial.target().or(permanent.target()).map(|pointer| pointer.release.clone());
     found.ok_or_else(|| LaunchError::NotInstalled { app: app.clone(), path: layout.current() })
 }
@@ -155,8 +147,8 @@ impl RunningVm {
             retry_on_intr(|| poll(&mut [PollFd::new(&process, PollFlags::IN)], None))
         };
         stop().map_err(|error| LaunchError::Ask { reason: message!("cannot stop {app}: {error}") })?;
-        print_line(&format!(
-            "{app} stopped and will be restarted; to keep it stopped, use `relupctl app stop {app}` or `relupctl node drain NODE`"
+        print(&format!(
+            "{app} stopped and will be restarted; to keep it stopped, use `relupctl app stop {app}` or `relupctl node drain NODE`\n"
         ))
     }
 
@@ -197,7 +189,7 @@ impl RunningVm {
         }
         let callers = std::env::vars_os().filter(|(name, _)| is_site_file(name) || !is_of_script(name));
         environment.extend(callers.filter(|(name, _)| !is_of_login(&name.to_string_lossy())));
-        for variable in ["ERL_AFLAGS", "ERL_FLAGS", "ERL_ZFLAGS"] {
+        for variable in FLAG_VARIABLES {
             if let Some(flags) = environment.remove(OsStr::new(variable)) {
                 environment.insert(variable.into(), without_name(flags));
             }

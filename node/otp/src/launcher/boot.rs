@@ -11,7 +11,7 @@ use crate::root::layout::{Layout, boot_stem, read_pointer};
 use relupd_core::ids::AppName;
 use relupd_host::driver::pointer::choose_version;
 use relupd_host::launcher::environment::start_with_settings;
-use relupd_host::launcher::error::{LaunchError, io_error};
+use relupd_host::launcher::error::LaunchError;
 use relupd_host::launcher::exec::{execute, set_default, set_defaults, there};
 use relupd_host::settings::files::SettingsFiles;
 use relupd_release::pointer::StartErl;
@@ -47,14 +47,13 @@ fn launch_without_script(
     pointer: &StartErl,
     home: &Home,
 ) -> Result<Infallible, LaunchError> {
-    let link = LinkCode::prepare();
-    let mut link = link.map_err(|source| io_error("prepare", Path::new("the link's modules"), source))?;
+    let mut link = LinkCode::prepare()?;
     let is_standalone = layout.tree(&pointer.release).is_standalone(layout);
-    let directory = if is_standalone { home.directory() } else { layout.root() };
+    let directory = if is_standalone { home.directory.as_path() } else { layout.root() };
     let mut command = direct_command(layout, pointer, directory, &mut link)?;
     dumps::direct(&mut command, &home.private());
     if is_standalone {
-        command.current_dir(home.directory()).env("HOME", home.variable());
+        command.current_dir(directory).env("HOME", home.variable());
     }
     let _inherited = slot::open_socket(&layout.slots())?;
     Err(execute(&mut command))
@@ -99,13 +98,7 @@ fn direct_command(
     for variable in ["ERTS_LIB_DIR", "RELEASE_LIB"] {
         command.args(["-boot_var", variable]).arg(tree.libraries());
     }
-    let flags = if vm_args.exists() { vec!["-args_file".into(), vm_args.into()] } else { Vec::new() };
-    let own = managed::take_over(
-        VmArguments { flags, extra: Vec::new() },
-        &mut command,
-        &layout.peer_list(),
-        link,
-    )?;
+    let own = managed::take_over(VmArguments::of_file(vm_args), &mut command, &layout.peer_list(), link)?;
     command.args(link.arguments(&layout.socket(slot::own()))).args(own.into_vec());
     Ok(command)
 }

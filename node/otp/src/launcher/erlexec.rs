@@ -15,7 +15,7 @@ use relupd_host::service::slots::SlotsFile;
 use std::convert::Infallible;
 use std::env;
 use std::ffi::OsString;
-use std::io::{self};
+use std::io;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::Path;
 use std::process::Command;
@@ -47,9 +47,7 @@ pub fn erlexec(given: Vec<OsString>) -> Result<(), LaunchError> {
     }
     let command = || {
         let mut command = command();
-        for own in [HANDOVER, PROGRAM_VARIABLE] {
-            command.env_remove(own);
-        }
+        command.env_remove(HANDOVER).env_remove(PROGRAM_VARIABLE);
         command
     };
     match &handover.task {
@@ -77,9 +75,7 @@ fn with_distribution(
     is_taken: impl FnOnce(&str) -> bool,
 ) -> Result<(VmArguments, bool), LaunchError> {
     let mut read = |path: &Path| std::fs::read(path).map_err(|source| io_error("read", path, source));
-    let of_variables =
-        ["ERL_AFLAGS", "ERL_FLAGS", "ERL_ZFLAGS"].into_iter().flat_map(|name| of_variable(env::var_os(name)));
-    let of_variables: Vec<OsString> = of_variables.collect();
+    let of_variables = managed::FLAG_VARIABLES.map(|name| of_variable(env::var_os(name))).concat();
     let configuration = match arguments::value(given, "-config") {
         Some(path) => read(&arguments::file_of(path))?,
         None => Vec::new(),
@@ -127,8 +123,7 @@ fn exec_app(
     if env::var("NAME").is_ok_and(|name| name == TEMPORARY_NAME) {
         command.env_remove("NAME").env_remove("VMARGS_PATH");
     }
-    let link = LinkCode::prepare();
-    let mut link = link.map_err(|source| io_error("prepare", Path::new("the link's modules"), source))?;
+    let mut link = LinkCode::prepare()?;
     let all = managed::take_over(all, &mut command, &handover.peer_list, &mut link)?;
     command.args(link.arguments(&handover.socket)).args(all.into_vec()).current_dir(&handover.home);
     let run = handover.socket.parent().unwrap_or(Path::new("/"));

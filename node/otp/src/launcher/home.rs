@@ -4,6 +4,7 @@ use crate::root::layout::Layout;
 use relupd_core::ids::AppName;
 use relupd_host::launcher::error::{LaunchError, io_error};
 use relupd_host::service::{STATE_DIRECTORIES, user};
+use relupd_sys::durable;
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -42,14 +43,6 @@ impl Home {
         }
     }
 
-    pub(crate) fn directory(&self) -> &Path {
-        &self.directory
-    }
-
-    pub(crate) fn data(&self) -> &Path {
-        &self.data
-    }
-
     pub(crate) fn private(&self) -> PathBuf {
         self.data.join(PRIVATE)
     }
@@ -57,11 +50,9 @@ impl Home {
     /// Creates an empty directory that only the app can access.
     pub(crate) fn make_private(&self, name: &str) -> Result<PathBuf, LaunchError> {
         let path = self.private().join(name);
-        let made = match fs::remove_dir_all(&path) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
-            Ok(()) | Err(_) => DirBuilder::new().recursive(true).mode(0o700).create(&path),
-        };
-        made.map_err(|source| io_error("create", &path, source))?;
+        durable::if_found(fs::remove_dir_all(&path))
+            .and_then(|_| DirBuilder::new().recursive(true).mode(0o700).create(&path))
+            .map_err(|source| io_error("create", &path, source))?;
         Ok(path)
     }
 

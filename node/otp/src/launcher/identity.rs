@@ -50,8 +50,7 @@ pub fn identify(IdentifyArgs { script, host }: &IdentifyArgs) -> Result<(), Laun
     script.run(ErlexecTask::Identify)?;
     let layout = script.layout();
     let own = layout.tree(&script.release).release(&script.release).join("vm.args");
-    let flags = if own.exists() { vec!["-args_file".into(), own.into()] } else { Vec::new() };
-    report(VmArguments { flags, extra: Vec::new() }, &layout.peer_list(), &script.home)
+    report(VmArguments::of_file(own), &layout.peer_list(), &script.home)
 }
 
 /// Prints the identity of a VM that gets these arguments and the environment of this process.

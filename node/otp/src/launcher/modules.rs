@@ -1,5 +1,6 @@
 //! The modules that relupd injects into each VM, and the expressions that load them.
 
+use relupd_host::launcher::error::{LaunchError, io_error};
 use rustix::fs::{MemfdFlags, SealFlags};
 use std::fs::File;
 use std::io::{self, Write};
@@ -36,9 +37,10 @@ pub(super) struct LinkCode {
 }
 
 impl LinkCode {
-    pub(super) fn prepare() -> io::Result<Self> {
+    pub(super) fn prepare() -> Result<Self, LaunchError> {
+        let unprepared = |source| io_error("prepare", Path::new("the link's modules"), source);
         let modules = MODULES.iter().map(|(name, code)| Ok((*name, sealed(name, code)?)));
-        Ok(Self { modules: modules.collect::<io::Result<_>>()?, tls_options: None })
+        Ok(Self { modules: modules.collect::<io::Result<_>>().map_err(unprepared)?, tls_options: None })
     }
 
     /// These flags go on the command line, not in ERL_FLAGS, so that VMs started by the app do not inherit them. They

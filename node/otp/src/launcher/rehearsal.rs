@@ -36,12 +36,8 @@ impl ScriptArgs {
     }
 
     pub(super) fn run(&self, task: ErlexecTask) -> Result<(), LaunchError> {
-        run_script(
-            &self.layout(),
-            &self.release,
-            &Home { directory: self.home.clone(), data: self.home.clone() },
-            task,
-        )
+        let home = Home { directory: self.home.clone(), data: self.home.clone() };
+        run_script(&self.layout(), &self.release, &home, task)
     }
 }
 
@@ -51,7 +47,7 @@ pub(crate) fn update_shared_files(
     home: &Home,
 ) -> Result<(), LaunchError> {
     home.prune_removed(layout);
-    update_shared(layout, version, home.data())
+    update_shared(layout, version, &home.data)
         .map_err(|PathError { path, source }| io_error("update", &path, source))
 }
 

@@ -107,15 +107,9 @@ pub fn render(
     // Any runtime system can run a helper VM.
     let binaries = erts.max().map(|erts| erts.join("bin")).unwrap_or_default();
     let mut command = Command::new(binaries.join("erlexec"));
-    let text = |path: &Path| path.as_os_str().to_owned();
     command.env("ROOTDIR", tree.root()).env("BINDIR", &binaries).env("EMU", "beam").env("PROGNAME", "relupd");
-    for (name, value) in [
-        ("RELEASE_ROOT", text(tree.root())),
-        ("RELEASE_VSN", layout.built_as(version).as_str().into()),
-        ("RELEASE_SYS_CONFIG", text(&release.join("sys"))),
-    ] {
-        command.env(name, value);
-    }
+    command.env("RELEASE_ROOT", tree.root()).env("RELEASE_VSN", layout.built_as(version).as_str());
+    command.env("RELEASE_SYS_CONFIG", release.join("sys"));
     let mode = if tree.is_standalone(layout) { Mode::Booted } else { Mode::AsShipped };
     let completed = completed(config, tree.root(), &release, command, mode);
     home.make_private("render")?;
@@ -181,8 +175,7 @@ fn completed(
     for name in ["ERL_AFLAGS", "ERL_FLAGS", "ERL_ZFLAGS", "ERL_LIBS", "RELDIR"] {
         command.env_remove(name);
     }
-    let boot = ["start_clean", "no_dot_erlang"].map(|stem| release.join(stem));
-    if let Some(boot) = boot.iter().find(|stem| stem.with_added_extension("boot").is_file()) {
+    if let Some(boot) = clean_boot(release) {
         command.arg("-boot").arg(boot);
     }
     let libraries = tree.join("lib");

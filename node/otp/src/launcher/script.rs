@@ -4,12 +4,11 @@ use super::home::{Home, OF_SLOT_B};
 use super::slot;
 use crate::root::layout::{Layout, script_tree};
 use relupd_core::ids::ReleaseVersion;
+use relupd_host::files::read_optional;
 use relupd_host::launcher::error::{LaunchError, io_error};
 use relupd_host::launcher::exec::{set_default, set_defaults};
 use relupd_release::pointer::StartErl;
 use serde::{Deserialize, Serialize};
-use std::ffi::OsString;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -136,7 +135,7 @@ impl Handover {
             releases: layout.releases(),
             socket: layout.socket(slot::own()),
             peer_list: layout.peer_list(),
-            home: home.directory().to_owned(),
+            home: home.directory.clone(),
             private: home.private(),
             given: std::env::vars_os().map(|(name, _)| name.to_string_lossy().into_owned()).collect(),
             node,
@@ -159,13 +158,8 @@ impl StartScript {
                 continue;
             }
             let path = scripts.join(name.with_extension(""));
-            match std::fs::read(&path) {
-                Ok(text) => {
-                    let kind = ScriptKind::of(&String::from_utf8_lossy(&text));
-                    return Ok(kind.map(|kind| Self { path, kind }));
-                }
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(source) => return Err(io_error("read", &path, source)),
+            if let Some(text) = read_optional(&path).map_err(|source| io_error("read", &path, source))? {
+                return Ok(ScriptKind::of(&String::from_utf8_lossy(&text)).map(|kind| Self { path, kind }));
             }
         }
         Ok(None)
@@ -218,11 +212,8 @@ impl StartScript {
         let copy = private.join("vm.args");
         for suffix in ["", ".src"] {
             let path = own.join(format!("vm.args{suffix}"));
-            let text = match std::fs::read(&path) {
-                Ok(text) => text,
-                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                Err(source) => return Err(io_error("read", &path, source)),
-            };
+            let text = read_optional(&path).map_err(|source| io_error("read", &path, source))?;
+            let Some(text) = text else { continue };
             let is_name = |line: &[u8]| line.starts_with(b"-name ") || line.starts_with(b"-sname ");
             if text.split(|byte| *byte == b'\n').any(is_name) {
                 return Ok(());
@@ -230,7 +221,7 @@ impl StartScript {
             let named = [&text[..], b"\n-sname ", TEMPORARY_NAME.as_bytes(), b"\n"].concat();
             let path = private.join(format!("vm.args{suffix}"));
             std::fs::write(&path, named).map_err(|source| io_error("write", &path, source))?;
-            command.env("VMARGS_PATH", OsString::from(&copy));
+            command.env("VMARGS_PATH", &copy);
         }
         Ok(())
     }

@@ -66,7 +66,7 @@ pub(crate) struct VmRequest {
     pub(crate) answer: oneshot::Sender<Result<Term, LinkError>>,
 }
 
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub(crate) struct VmConnection {
     pub boot_nonce: BootNonce,
     pub requests: mpsc::Sender<VmRequest>,
@@ -92,12 +92,6 @@ impl VmRegistry {
             let (_, now) = vms.current.of(&vms.each);
             self.liveness.send_if_modified(|known| std::mem::replace(known, now.clone()) != *now);
         });
-    }
-}
-
-impl std::fmt::Debug for VmConnection {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("VmConnection").field("boot_nonce", &self.boot_nonce).finish_non_exhaustive()
     }
 }
 

@@ -78,12 +78,8 @@ impl Acceptor {
 
     /// Warns only when the reason changes, because a refused VM reconnects every second.
     fn refuse(&self, reason: String) {
-        let is_new = self.refused.send_if_modified(|last| {
-            let is_new = last.as_ref() != Some(&reason);
-            *last = Some(reason.clone());
-            is_new
-        });
-        if is_new {
+        let last = self.refused.send_replace(Some(reason.clone()));
+        if last.as_ref() != Some(&reason) {
             warn!(reason, "link: refused a connection");
         } else {
             debug!(reason, "link: refused a connection");

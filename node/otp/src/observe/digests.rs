@@ -184,10 +184,6 @@ fn match_code(
 
 /// The modules of a release's consolidated protocols.
 fn protocol_names(release: &Path) -> Result<BTreeSet<String>, PathError> {
-    let mut names = BTreeSet::new();
-    for entry in entries(&release.join("consolidated"))? {
-        let name = entry.file_name().to_string_lossy().into_owned();
-        names.extend(name.strip_suffix(".beam").map(str::to_owned));
-    }
-    Ok(names)
+    let files = entries(&release.join("consolidated"))?.into_iter().map(|entry| entry.file_name());
+    Ok(files.filter_map(|file| file.to_string_lossy().strip_suffix(".beam").map(str::to_owned)).collect())
 }

@@ -18,7 +18,7 @@ use relupd_core::driver::DriverError;
 use relupd_core::slots::Slot;
 use relupd_core::spec::{ListenBy, Listening};
 use relupd_host::files::{AtPath as _, blocking};
-use relupd_host::service::{Service, ServiceState};
+use relupd_host::service::ServiceState;
 use relupd_sys::durable;
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 use std::fs::{self, Permissions};
@@ -42,8 +42,6 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 pub struct Steering {
     pub(crate) settings: Arc<ErlangSettings>,
     pub(crate) vm: VmClient,
-    /// The service manager of both slots.
-    pub(crate) both: Arc<dyn Service>,
     pub(crate) root: Arc<ReleaseRoot>,
     pub(crate) slots: Arc<SlotRecord>,
     /// The slot that the kernel was last configured to send new connections to, if known.
@@ -133,7 +131,7 @@ impl Steering {
             };
             blocking(WHAT, write).await?;
         }
-        Ok(self.both.redirect(self.settings.app.as_str()).await?)
+        Ok(self.slots.both.redirect(app.as_str()).await?)
     }
 
     /// The kernel numbers the sockets of an address from 0, in the order in which they started listening.

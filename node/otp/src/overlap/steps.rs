@@ -12,8 +12,8 @@ use async_trait::async_trait;
 use relupd_core::driver::{DriverError, Revision};
 use relupd_core::slots::{OldInstance, Role};
 use relupd_host::driver::backend::Overlap;
+use relupd_host::service::ServiceState;
 use relupd_host::service::slots::instance;
-use relupd_host::service::{Service, ServiceState};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,8 +23,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) struct OverlapSteps {
     pub(crate) settings: Arc<ErlangSettings>,
     pub(crate) vm: VmClient,
-    /// The service manager of both slots.
-    pub(crate) both: Arc<dyn Service>,
     pub(crate) root: Arc<ReleaseRoot>,
     pub(crate) slots: Arc<SlotRecord>,
     pub(crate) steering: Arc<Steering>,
@@ -101,7 +99,7 @@ impl Overlap for OverlapSteps {
         }
         let old = slots.current.other();
         self.slots.write(slots.with_role(Role::Ending)).await?;
-        self.both.stop(&instance(self.settings.app.as_str(), old), self.settings.stop_grace).await?;
+        self.slots.both.stop(&instance(self.settings.app.as_str(), old), self.settings.stop_grace).await?;
         // An instance that is still connected would look like one without a record.
         self.vm.link.of(old).disconnected().await;
         self.slots.write(slots.alone()).await

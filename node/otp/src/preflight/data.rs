@@ -3,6 +3,7 @@
 use super::WHAT;
 use super::files::check_peer_list;
 use crate::audit::data_files::{DataFile, DataKind};
+use crate::audit::list_paths;
 use crate::configuration::Renderer;
 use crate::error::Result;
 use crate::launcher::identity::{Identity, node_name};
@@ -39,9 +40,6 @@ use std::time::Duration;
 /// Both are long, because a busy host must not turn a check off.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(30);
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The maximum number of files in a reason.
-const LISTED: usize = 3;
 
 /// Longer reasons are truncated, so a long list of variables is split across several.
 const MAX_LEN: usize = 350;
@@ -123,11 +121,8 @@ impl DataChecks {
     async fn identify(&self, next: &NextStart<'_>) -> Result<Identity, String> {
         let job = self.identify_job(next).await.map_err(|error| chain(&error))?;
         let _lock = self.renderer.rendering.lock().await;
-        let output = self
-            .service
-            .job(job, SCRIPT_TIMEOUT)
-            .await
-            .map_err(|error| format!("the start script failed: {}", chain(&error)))?;
+        let output = self.service.job(job, SCRIPT_TIMEOUT).await;
+        let output = output.map_err(|error| format!("the start script failed: {}", chain(&error)))?;
         let identity =
             Identity::read(&output).ok_or_else(|| "the start script did not start a VM".to_owned())?;
         Ok(match &next.node_name {
@@ -205,11 +200,7 @@ fn unreadable(found: &ForeignProcess) -> CheckResult {
 }
 
 fn listed(files: &[DataFile], kind: DataKind) -> Option<String> {
-    let paths: Vec<_> =
-        files.iter().filter(|file| file.kind == kind).map(|file| file.path.to_string_lossy()).collect();
-    let more =
-        if paths.len() > LISTED { format!(" and {} more", paths.len() - LISTED) } else { String::new() };
-    (!paths.is_empty()).then(|| paths[..paths.len().min(LISTED)].join(", ") + &more)
+    list_paths(files.iter().filter(|file| file.kind == kind).map(|file| &file.path))
 }
 
 /// The VM's data files, or why they are unknown. The checks then refuse, because the loss of data cannot be undone.

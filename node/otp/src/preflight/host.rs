@@ -90,15 +90,14 @@ impl HostChecks {
         environment: &Environment,
     ) -> CheckResult {
         let booted = self.smoke_boot_of(entry, version, environment).await;
-        let CheckResult::Failed { reason, remedy } = booted else { return booted };
+        let CheckResult::Failed { reason, .. } = &booted else { return booted };
         if self.settings.user.is_none() || self.settings.jobs_user().is_some() {
-            return CheckResult::Failed { reason, remedy };
+            return booted;
         }
-        if let Some((entry, version)) = runs {
-            let control = self.smoke_boot_of(entry, version, environment).await;
-            if control == CheckResult::Passed {
-                return CheckResult::Failed { reason, remedy };
-            }
+        if let Some((entry, version)) = runs
+            && self.smoke_boot_of(entry, version, environment).await == CheckResult::Passed
+        {
+            return booted;
         }
         CheckResult::Warning { reason: format!("cannot be checked in relupd's own sandbox: {reason}") }
     }
@@ -299,12 +298,10 @@ fn own_directories(tree: &ReleaseTree, entry: &RegisteredRelease) -> Vec<PathBuf
 /// Whether a user may read a file, or list and enter a directory.
 fn readable(found: &Metadata, user: &AppUser) -> bool {
     let wanted = if found.is_dir() { 0o5 } else { 0o4 };
-    let shift = if found.uid() == user.uid {
-        6
-    } else if found.gid() == user.gid {
-        3
-    } else {
-        0
+    let shift = match (found.uid() == user.uid, found.gid() == user.gid) {
+        (true, _) => 6,
+        (false, true) => 3,
+        (false, false) => 0,
     };
     user.uid == 0 || (found.permissions().mode() >> shift) & wanted == wanted
 }
@@ -329,7 +326,7 @@ async fn smoke_boot(service: &dyn Service, helper: &Helper, release: &Path) -> C
             CheckResult::Warning { reason: format!("cannot be checked: {}", chain(&error)) }
         }
         Err(error) => failed(
-            format!("the runtime system does not run on this host: {}", relupd_core::chain(&error)),
+            format!("the runtime system does not run on this host: {}", chain(&error)),
             "check the error, and build the release on the oldest system it must run on",
         ),
     }

@@ -176,11 +176,8 @@ impl HotChecks {
             if is_platform(name.as_str()) || (is_shipped && next(name) == Some(version)) {
                 continue;
             }
-            let shipped = self
-                .digests
-                .beams_in(&self.root.layout.tree(running).ebin(name, version))
-                .await
-                .map_err(link)?;
+            let ebin = self.root.layout.tree(running).ebin(name, version);
+            let shipped = self.digests.beams_in(&ebin).await.map_err(link)?;
             let modules = shipped.keys().filter(|module| !protocols.contains(*module));
             let loaded = self.vm.loaded(modules.map(String::as_str)).await.map_err(link)?;
             if let Some(module) =

@@ -82,9 +82,8 @@ impl StandalonePlacement {
         let (releases, closed) = (tree.join("releases"), versions.join(".closed"));
         remove_tree(&closed)?;
         fs::create_dir(&closed).at(&closed)?;
-        for entry in fs::read_dir(&releases).at(&releases)? {
-            let entry = entry.at(&releases)?;
-            fs::rename(entry.path(), closed.join(entry.file_name())).at(&closed)?;
+        for (path, name) in entries(&releases)? {
+            fs::rename(path, closed.join(name)).at(&closed)?;
         }
         let group = fs::metadata(&closed).at(&closed)?.gid();
         let mode = match &self.user {
@@ -228,8 +227,7 @@ fn make_handler_view(
     let tree = layout.standalone(version);
     let shipped = tree.release(version);
     let (boot, built_as) = (boot_stem(&shipped).with_added_extension("boot"), built_as(tree.root(), version));
-    for entry in fs::read_dir(&shipped).at(&shipped)? {
-        let (path, name) = entry.map(|entry| (entry.path(), entry.file_name())).at(&shipped)?;
+    for (path, name) in entries(&shipped)? {
         let target = new.join(&name);
         if path == boot || (built_as != *version && path.extension() == boot.extension()) {
             let content = fs::read(&path).at(&path)?;
@@ -252,8 +250,7 @@ fn make_handler_view(
 }
 
 fn fill_handler_view(new: &Path, view: &Path) -> Result<(), PathError> {
-    for entry in fs::read_dir(new).at(new)? {
-        let (path, name) = entry.map(|entry| (entry.path(), entry.file_name())).at(new)?;
+    for (path, name) in entries(new)? {
         let target: PathBuf = view.join(&name);
         let there = fs::symlink_metadata(&target).is_ok();
         if path.is_dir() && !path.is_symlink() {
