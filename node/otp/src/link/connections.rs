@@ -3,7 +3,7 @@
 use relupd_core::driver::Liveness;
 use relupd_core::ids::BootNonce;
 use relupd_core::slots::Slot;
-use relupd_release::terms::Term;
+use relupd_release::terms::{Term, consult_one};
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -44,13 +44,18 @@ pub enum FailureKind {
 }
 
 impl LinkError {
-    /// The VM prints its errors to a bounded depth, with pids and funs, so they cannot be parsed back into terms.
+    /// The link of every version sends its errors printed, to a bounded depth. Those of a stuck installation hold pids
+    /// and `...`, which do not parse, so they are recognized by their tags.
     pub(super) fn from_vm(printed: String) -> Self {
-        let kind = match printed.as_str() {
-            "ended" => FailureKind::SessionEnded,
-            text if text.contains("{still_suspended,") => FailureKind::Stuck,
-            text if text.contains("{timeout,{sys,change_code") => FailureKind::Stuck,
-            text if text.contains("function_clause") => FailureKind::UnknownRequest,
+        let term = consult_one(format!("{printed}.").as_bytes()).ok();
+        let is_stuck =
+            ["{still_suspended,", "{timeout,{sys,change_code"].iter().any(|tag| printed.contains(tag));
+        let kind = match term {
+            Some(term) if term == Term::atom("ended") => FailureKind::SessionEnded,
+            Some(Term::Tuple(parts)) if parts == ["error", "function_clause"].map(Term::atom) => {
+                FailureKind::UnknownRequest
+            }
+            _ if is_stuck => FailureKind::Stuck,
             _ => FailureKind::Other,
         };
         Self::Failed(printed, kind)

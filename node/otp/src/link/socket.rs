@@ -273,6 +273,7 @@ mod tests {
             ("ended", SessionEnded),
             ("{error,function_clause}", UnknownRequest),
             ("{error,suspended}", Other),
+            ("{exit,{function_clause,[]}}", Other),
         ] {
             let error = Term::Tuple(vec![Term::atom("error"), Term::Binary(printed.into())]);
             let frame = external::encode(&Term::Tuple(vec![Term::atom("reply"), Term::Integer(1), error]));
