@@ -66,8 +66,7 @@ impl Scripts {
     #[must_use]
     pub fn suspended(&self) -> BTreeSet<String> {
         let modules = self.instructions().flat_map(|instruction| match instruction {
-            Instruction::Suspend(suspends) => suspends.iter().map(|one| one.module.clone()).collect(),
-            Instruction::Stop(modules) => modules.clone(),
+            Instruction::Suspend(modules) | Instruction::Stop(modules) => modules.clone(),
             _ => Vec::new(),
         });
         modules.collect()
@@ -143,7 +142,7 @@ impl RelupScript {
             Instruction::Load { module: one, .. } => (one == module).then_some("load"),
             Instruction::Remove { module: one, .. } => (one == module).then_some("remove"),
             Instruction::Purge(modules) => has(modules).then_some("purge"),
-            Instruction::Suspend(all) => all.iter().any(|one| one.module == module).then_some("suspend"),
+            Instruction::Suspend(modules) => has(modules).then_some("suspend"),
             Instruction::Resume(modules) => has(modules).then_some("resume"),
             Instruction::CodeChange { modules, .. } => has(modules).then_some("code_change"),
             Instruction::Stop(modules) => has(modules).then_some("stop"),
@@ -227,7 +226,7 @@ pub enum Instruction {
     /// Kills the processes that run old code, and removes that code.
     Purge(Vec<String>),
     /// Suspends the processes of modules.
-    Suspend(Vec<Suspend>),
+    Suspend(Vec<String>),
     /// Resumes the processes of modules.
     Resume(Vec<String>),
     /// Makes suspended processes migrate their state.
@@ -262,14 +261,6 @@ pub enum PurgeMode {
 pub enum CodeChange {
     Up,
     Down,
-}
-
-/// A module whose processes are suspended.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Suspend {
-    pub module: String,
-    /// How long the handler waits for each process, if the relup specifies it: `default`, `infinity` or milliseconds.
-    pub timeout: Option<Term>,
 }
 
 impl Instruction {
@@ -310,10 +301,7 @@ impl fmt::Display for Instruction {
             Self::Load { module, pre_purge: _, post_purge } => write!(f, "load {module} ({post_purge})"),
             Self::Remove { module, pre_purge: _, post_purge } => write!(f, "remove {module} ({post_purge})"),
             Self::Purge(modules) => write!(f, "purge {}", listed(modules)),
-            Self::Suspend(suspends) => {
-                let modules: Vec<String> = suspends.iter().map(|suspend| suspend.module.clone()).collect();
-                write!(f, "suspend {}", listed(&modules))
-            }
+            Self::Suspend(modules) => write!(f, "suspend {}", listed(modules)),
             Self::Resume(modules) => write!(f, "resume {}", listed(modules)),
             Self::CodeChange { direction: CodeChange::Up, modules } => {
                 write!(f, "code_change up {}", listed(modules))
@@ -433,15 +421,8 @@ fn purge(term: &Term) -> Option<PurgeMode> {
     }
 }
 
-fn suspend(term: &Term) -> Option<Suspend> {
-    match term {
-        Term::Atom(module) => Some(Suspend { module: module.clone(), timeout: None }),
-        Term::Tuple(parts) => match parts.as_slice() {
-            [module, timeout] => {
-                Some(Suspend { module: module.as_atom()?.to_owned(), timeout: Some(timeout.clone()) })
-            }
-            _ => None,
-        },
-        _ => None,
-    }
+/// The module in `Module` or `{Module, Timeout}`.
+fn suspend(term: &Term) -> Option<String> {
+    let module = if let Some([module, _timeout]) = term.as_tuple() { module } else { term };
+    module.as_atom().map(str::to_owned)
 }

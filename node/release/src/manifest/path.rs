@@ -139,8 +139,7 @@ impl fmt::Debug for MemberPath {
 ///
 /// No entry of a release is under a link, so the leading `..` only traverse real directories. The rest descends,
 /// possibly through other links in the release, which follow the same rule. So no chain of links can escape.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
-#[serde(into = "String")]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LinkTarget(String);
 
 /// The link may escape the release.
@@ -169,20 +168,8 @@ impl LinkTarget {
     }
 }
 
-impl From<LinkTarget> for String {
-    fn from(target: LinkTarget) -> Self {
-        target.0
-    }
-}
-
 impl fmt::Display for LinkTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
-    }
-}
-
-impl fmt::Debug for LinkTarget {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(&self.0, f)
     }
 }

@@ -153,23 +153,6 @@ impl Term {
         let Self::Integer(code) = self else { return None };
         u32::try_from(*code).ok().and_then(char::from_u32)
     }
-
-    /// The name of the term's type, for messages.
-    #[must_use]
-    pub const fn kind(&self) -> &'static str {
-        match self {
-            Self::Atom(_) => "an atom",
-            Self::Integer(_) | Self::BigInteger(_) => "an integer",
-            Self::Float(_) => "a float",
-            Self::String(_) => "a string",
-            Self::Binary(_) | Self::Bits { .. } => "a binary",
-            Self::Tuple(_) => "a tuple",
-            Self::List(_) => "a list",
-            Self::ImproperList(..) => "an improper list",
-            Self::Map(_) => "a map",
-            Self::Fun { .. } => "a fun",
-        }
-    }
 }
 
 /// Atoms that must be quoted. `maybe` and `else` have only been reserved since OTP 27.
