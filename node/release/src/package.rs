@@ -5,7 +5,6 @@
 use crate::ids::Digest;
 use flate2::read::GzDecoder;
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::io::{self, Read};
 
 /// The only package that the installer accepts.
@@ -174,13 +173,9 @@ impl Statement {
     #[must_use]
     pub fn to_text(&self) -> String {
         let Self { version, architecture, digest, size, signed_at, expires_at } = self;
-        let mut text = format!("{HEADING}\n");
-        write!(
-            text,
-            "version {version}\narchitecture {architecture}\nblake3 {digest}\nsize {size}\nsigned {signed_at}\nexpires {expires_at}\n"
+        format!(
+            "{HEADING}\nversion {version}\narchitecture {architecture}\nblake3 {digest}\nsize {size}\nsigned {signed_at}\nexpires {expires_at}\n"
         )
-        .expect("writing to a String cannot fail");
-        text
     }
 
     /// Accepts only the exact text that [`Self::to_text`] writes, so each statement has a single encoding.

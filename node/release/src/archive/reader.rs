@@ -150,21 +150,12 @@ pub(super) struct Extensions {
 }
 
 /// The archive was rejected, or the underlying stream failed.
+#[derive(Debug, thiserror::Error)]
 pub(super) enum MemberError {
-    Io(io::Error),
-    Refused(ArchiveError),
-}
-
-impl From<io::Error> for MemberError {
-    fn from(error: io::Error) -> Self {
-        Self::Io(error)
-    }
-}
-
-impl From<ArchiveError> for MemberError {
-    fn from(error: ArchiveError) -> Self {
-        Self::Refused(error)
-    }
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Refused(#[from] ArchiveError),
 }
 
 impl Extensions {

@@ -13,19 +13,16 @@ pub trait Sink {
     fn file(&mut self, path: &MemberPath, mode: Mode, size: u64, content: &mut dyn Read) -> io::Result<()>;
 
     /// Adds another path for the content of `original`, an earlier file.
-    fn hard_link(&mut self, path: &MemberPath, original: &MemberPath) -> io::Result<()> {
-        let _ = (path, original);
+    fn hard_link(&mut self, _path: &MemberPath, _original: &MemberPath) -> io::Result<()> {
         Ok(())
     }
 
-    fn symlink(&mut self, path: &MemberPath, target: &LinkTarget) -> io::Result<()> {
-        let _ = (path, target);
+    fn symlink(&mut self, _path: &MemberPath, _target: &LinkTarget) -> io::Result<()> {
         Ok(())
     }
 
     /// Called for a directory that the archive lists explicitly. Most directories are only implied.
-    fn directory(&mut self, path: &MemberPath) -> io::Result<()> {
-        let _ = path;
+    fn directory(&mut self, _path: &MemberPath) -> io::Result<()> {
         Ok(())
     }
 }

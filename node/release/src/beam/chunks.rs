@@ -87,10 +87,6 @@ fn atom_length(content: &[u8], compact: bool) -> Option<(usize, &[u8])> {
     (first & 0x10 == 0).then(|| (usize::from(first >> 5) << 8 | usize::from(second), rest))
 }
 
-pub(crate) fn triples(chunks: &Chunks<'_>, name: &[u8; 4]) -> impl Iterator<Item = [u32; 3]> {
-    table(chunks.get(name)).into_iter()
-}
-
 /// Atoms are numbered from 1.
 pub(crate) fn atom(atoms: &[String], number: u32) -> Option<&str> {
     atoms.get(usize::try_from(number).ok()?.checked_sub(1)?).map(String::as_str)

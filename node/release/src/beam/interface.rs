@@ -1,7 +1,7 @@
 //! What a module exports and imports. Reading this decodes no instructions, so it is cheap enough for every module.
 
 use super::calls::thunks;
-use super::chunks::{BeamError, Chunks, atom, literal_table, triples};
+use super::chunks::{BeamError, Chunks, atom, literal_table, table};
 use super::name::FunctionId;
 use crate::terms::{Term, external};
 use std::collections::BTreeSet;
@@ -27,10 +27,10 @@ impl Interface {
         Ok(Self {
             module: atoms.first().ok_or(BeamError("no module name"))?.clone(),
             behaviours: behaviours(chunks),
-            imports: triples(chunks, b"ImpT").collect(),
+            imports: table(chunks.get(b"ImpT")),
             thunks: thunks(&literals).collect(),
             in_literals: external::tags_of_triples(&literals).collect(),
-            exports: triples(chunks, b"ExpT").collect(),
+            exports: table(chunks.get(b"ExpT")),
             atoms,
         })
     }

@@ -99,10 +99,7 @@ impl TermReader {
         }
     }
 
-    fn parse<T>(self, text: &str) -> Result<T, FormatError>
-    where
-        T: FromStr<Err = InvalidReleaseText>,
-    {
+    fn parse<T: FromStr<Err = InvalidReleaseText>>(self, text: &str) -> Result<T, FormatError> {
         text.parse().map_err(|source| FormatError::Text { file: self.file, source })
     }
 }

@@ -129,7 +129,7 @@ impl<'a> Parser<'a> {
             TokenValue::Keyword(Keyword::Else) => self.leaf(Term::atom("else")),
             TokenValue::Keyword(Keyword::Fun) => self.fun(),
             TokenValue::Integer(_) | TokenValue::Float(_) | TokenValue::Char(_) => self.number(),
-            TokenValue::String(_) => self.string(),
+            TokenValue::String(_) => self.adjacent_strings().map(|text| Term::string(&text)),
             TokenValue::SigilString { prefix, content, suffix } => {
                 self.sigil(prefix, content.into_owned(), suffix)
             }
@@ -315,10 +315,6 @@ impl<'a> Parser<'a> {
             }
             _ => self.problem(TermProblem::BinarySegment),
         }
-    }
-
-    fn string(&mut self) -> Result<Term, TermError> {
-        Ok(Term::string(&self.adjacent_strings()?))
     }
 
     /// `"a" "b"` is `"ab"`.

@@ -184,10 +184,10 @@ impl fmt::Display for Term {
             Self::String(text) => write_string(f, text),
             Self::Binary(bytes) => write_binary(f, bytes),
             Self::Bits { bytes, free } => write_bits(f, bytes, *free),
-            Self::Tuple(items) => write_items(f, '{', items, "}"),
-            Self::List(items) => write_items(f, '[', items, "]"),
+            Self::Tuple(items) => write_items(f, "{", items, "}"),
+            Self::List(items) => write_items(f, "[", items, "]"),
             Self::ImproperList(items, tail) => {
-                write_items(f, '[', items, "|")?;
+                write_items(f, "[", items, "|")?;
                 write!(f, "{tail}]")
             }
             Self::Map(pairs) => {
@@ -208,9 +208,14 @@ impl fmt::Display for Term {
     }
 }
 
-fn write_items(f: &mut fmt::Formatter<'_>, open: char, items: &[Term], close: &str) -> fmt::Result {
-    f.write_char(open)?;
-    for (index, item) in items.iter().enumerate() {
+fn write_items<T: fmt::Display>(
+    f: &mut fmt::Formatter<'_>,
+    open: &str,
+    items: impl IntoIterator<Item = T>,
+    close: &str,
+) -> fmt::Result {
+    f.write_str(open)?;
+    for (index, item) in items.into_iter().enumerate() {
         write!(f, "{}{item}", if index == 0 { "" } else { "," })?;
     }
     f.write_str(close)
@@ -228,11 +233,7 @@ fn write_string(f: &mut fmt::Formatter<'_>, text: &str) -> fmt::Result {
     if !text.is_empty() && !text.contains(['\u{fffe}', '\u{ffff}']) {
         return write_quoted(f, '"', text);
     }
-    f.write_char('[')?;
-    for (index, c) in text.chars().enumerate() {
-        write!(f, "{}{}", if index == 0 { "" } else { "," }, u32::from(c))?;
-    }
-    f.write_char(']')
+    write_items(f, "[", text.chars().map(u32::from), "]")
 }
 
 fn write_quoted(f: &mut fmt::Formatter<'_>, quote: char, text: &str) -> fmt::Result {
@@ -263,13 +264,7 @@ fn write_binary(f: &mut fmt::Formatter<'_>, bytes: &[u8]) -> fmt::Result {
     let printable = |byte: &u8| matches!(byte, b' '..=b'~') && *byte != b'"' && *byte != b'\\';
     match std::str::from_utf8(bytes) {
         Ok(text) if !text.is_empty() && bytes.iter().all(printable) => write!(f, "<<\"{text}\">>"),
-        _ => {
-            f.write_str("<<")?;
-            for (index, byte) in bytes.iter().enumerate() {
-                write!(f, "{}{byte}", if index == 0 { "" } else { "," })?;
-            }
-            f.write_str(">>")
-        }
+        _ => write_items(f, "<<", bytes, ">>"),
     }
 }
 
