@@ -81,57 +81,56 @@ impl SettingsFiles {
         durable::replace(&self.stored, &text, 0o640).at(&self.stored)
     }
 
+    async fn load(&self) -> Result<Stored, DriverError> {
+        let files = self.clone();
+        blocking("read the app's settings", move || files.read()).await
+    }
+
+    /// Reads the stored settings, and writes them back if `edit` returns true.
+    async fn update(
+        &self,
+        edit: impl FnOnce(&mut Stored) -> bool + Send + 'static,
+    ) -> Result<(), DriverError> {
+        let files = self.clone();
+        let _changing = self.changing.lock().await;
+        blocking("write the app's settings", move || {
+            let mut stored = files.read()?;
+            if edit(&mut stored) { files.write(&stored) } else { Ok(()) }
+        })
+        .await
+    }
+
     /// Stores the settings for a boot without the daemon.
     pub async fn keep(&self, settings: &StartSettings) -> Result<(), DriverError> {
-        let (files, id) = (self.clone(), settings.id);
+        let id = settings.id;
         let boot = BootSettings {
             environment: settings.encoded_environment(),
             host: settings.host,
             secrets: settings.secrets.keys().cloned().collect(),
         };
-        let _changing = self.changing.lock().await;
-        blocking("write the app's settings", move || {
-            let mut stored = files.read()?;
-            if stored.boots.get(&id) == Some(&boot) {
-                return Ok(());
-            }
-            stored.boots.insert(id, boot);
-            files.write(&stored)
-        })
-        .await
+        self.update(move |stored| stored.boots.insert(id, boot.clone()) != Some(boot)).await
     }
 
     /// The stored settings that need secrets, and those whose secrets the app's user has stored.
     pub(super) async fn with_secrets(
         &self,
     ) -> Result<(BTreeSet<SettingsId>, BTreeSet<SettingsId>), DriverError> {
-        let files = self.clone();
-        let Stored { boots, with_secrets, .. } =
-            blocking("read the app's settings", move || files.read()).await?;
+        let Stored { boots, with_secrets, .. } = self.load().await?;
         let needed = boots.into_iter().filter(|(_, boot)| !boot.secrets.is_empty()).map(|(id, _)| id);
         Ok((needed.collect(), with_secrets))
     }
 
     pub(super) async fn handed_over(&self, with_secrets: BTreeSet<SettingsId>) -> Result<(), DriverError> {
-        let files = self.clone();
-        let _changing = self.changing.lock().await;
-        blocking("write the app's settings", move || {
-            let stored = files.read()?;
-            let is_known = stored.with_secrets == with_secrets;
-            if is_known { Ok(()) } else { files.write(&Stored { with_secrets, ..stored }) }
+        self.update(move |stored| {
+            std::mem::replace(&mut stored.with_secrets, with_secrets) != stored.with_secrets
         })
         .await
     }
 
     /// Removes the settings pointer of a removed version.
     pub async fn forget(&self, version: &ReleaseVersion) -> Result<(), DriverError> {
-        let (files, version) = (self.clone(), version.clone());
-        let _changing = self.changing.lock().await;
-        blocking("write the app's settings", move || {
-            let mut stored = files.read()?;
-            stored.pointers.permanent.remove(&version).map_or(Ok(()), |_| files.write(&stored))
-        })
-        .await
+        let version = version.clone();
+        self.update(move |stored| stored.pointers.permanent.remove(&version).is_some()).await
     }
 
     /// The settings of this version's next start; `None` if they have no number.
@@ -145,24 +144,22 @@ impl SettingsFiles {
     }
 
     pub async fn pointers(&self) -> Result<Pointers, DriverError> {
-        let files = self.clone();
-        blocking("read the app's settings", move || Ok(files.read()?.pointers)).await
+        Ok(self.load().await?.pointers)
     }
 
     /// Also removes environments that no pointer refers to.
     pub(super) async fn write_pointers(&self, pointers: &Pointers) -> Result<(), DriverError> {
-        let (files, pointers) = (self.clone(), pointers.clone());
-        let _changing = self.changing.lock().await;
-        blocking("write the app's settings", move || {
-            let Stored { pointers: _, mut boots, with_secrets } = files.read()?;
+        let pointers = pointers.clone();
+        self.update(move |stored| {
             let booted =
                 pointers.permanent.values().chain(pointers.trial.iter().map(|trial| &trial.settings));
             let needed: Vec<SettingsId> = booted
                 .chain([&SettingsId::UNNUMBERED])
                 .map(|settings| pointers.start_of(*settings))
                 .collect();
-            boots.retain(|settings, _| settings.is_unnumbered() || needed.contains(settings));
-            files.write(&Stored { pointers, boots, with_secrets })
+            stored.boots.retain(|settings, _| settings.is_unnumbered() || needed.contains(settings));
+            stored.pointers = pointers;
+            true
         })
         .await
     }
