@@ -81,6 +81,19 @@ pub fn entries(directory: &Path) -> Result<Vec<fs::DirEntry>, PathError> {
     listing.into_iter().flatten().map(|entry| entry.at(directory)).collect()
 }
 
+/// Deletes the chosen entries of a directory. Does not follow links, which may point to the app's data.
+pub(crate) fn delete_entries(
+    directory: &Path,
+    is_chosen: impl Fn(&fs::DirEntry) -> bool,
+) -> Result<(), PathError> {
+    for entry in entries(directory)?.into_iter().filter(is_chosen) {
+        let path = entry.path();
+        let is_directory = entry.file_type().at(&path)?.is_dir();
+        if is_directory { fs::remove_dir_all(&path) } else { fs::remove_file(&path) }.at(&path)?;
+    }
+    Ok(())
+}
+
 /// The sorted names of a directory's subdirectories, except for relupd's hidden ones.
 pub fn directories(path: &Path) -> Result<Vec<String>, PathError> {
     let mut names = Vec::new();

@@ -3,7 +3,7 @@
 //! A rollback starts the previous version with the environment, user and arguments that it actually ran with, because
 //! the current spec was written for the version that failed.
 
-use crate::files::{AtPath as _, PathError, blocking, ensure_directory, entries, remove_if_present};
+use crate::files::{AtPath as _, PathError, blocking, delete_entries, ensure_directory, remove_if_present};
 use crate::service::foreign::{self, ForeignProcess};
 use crate::service::user::{self, UserError};
 use crate::service::{Launch, PreviousLaunch, Service, ServiceState};
@@ -187,15 +187,7 @@ pub async fn retire(root: &Path, app: &AppName, fate: RootFate) -> Result<(), Dr
 
 /// Empties a directory. The release root and its `versions` are kept, because root created them.
 fn empty(directory: &Path, kept: &[&Path]) -> Result<(), PathError> {
-    for entry in entries(directory)? {
-        let path = entry.path();
-        if kept.contains(&path.as_path()) {
-            continue;
-        }
-        let is_directory = entry.file_type().at(&path)?.is_dir();
-        if is_directory { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) }.at(&path)?;
-    }
-    Ok(())
+    delete_entries(directory, |entry| !kept.contains(&entry.path().as_path()))
 }
 
 #[cfg(test)]

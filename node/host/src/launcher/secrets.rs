@@ -3,9 +3,8 @@
 use super::environment::{SECRETS_FILE, VARIABLES_FILE};
 use super::error::{LaunchError, io_error};
 use super::task::{PRIVATE, TASKS};
-use crate::files::{AtPath as _, PathError, entries};
+use crate::files::{AtPath as _, PathError, delete_entries};
 use relupd_sys::durable::sync_directory;
-use std::fs;
 use std::path::Path;
 
 /// Deletes the saved secrets and host variables, the rendered configuration and the crash dumps in an app's working
@@ -20,21 +19,15 @@ pub fn delete_secrets(home: &Path) -> Result<(), LaunchError> {
         .map_err(|PathError { path, source }| io_error("delete", &path, source))
 }
 
-/// Does not follow links, which may point to the app's data.
 fn delete_in(directory: &Path, is_chosen: impl Fn(&str) -> bool) -> Result<(), PathError> {
-    for entry in entries(directory)? {
-        if is_chosen(&entry.file_name().to_string_lossy()) {
-            let path = entry.path();
-            let is_directory = entry.file_type().at(&path)?.is_dir();
-            if is_directory { fs::remove_dir_all(&path) } else { fs::remove_file(&path) }.at(&path)?;
-        }
-    }
+    delete_entries(directory, |entry| is_chosen(&entry.file_name().to_string_lossy()))?;
     sync_directory(directory).at(directory)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::fs;
 
     #[test]
     fn every_copy_of_a_secret_is_deleted_and_the_data_of_the_app_is_kept() {

@@ -3,7 +3,7 @@
 
 use super::environment::{self, CREDENTIAL_VARIABLES};
 use super::error::{LaunchError, io_error};
-use super::exec::{set_default, set_defaults};
+use super::exec::{print, set_default, set_defaults};
 use crate::files::{AtPath as _, PathError, read_optional};
 use crate::service::process::{self, Identity};
 use crate::settings::start::{Environment, HostSnapshot};
@@ -282,8 +282,7 @@ pub fn look(args: &PollArgs) -> Result<(), LaunchError> {
     let mut report = inspect(&files, args.from).map_err(unreadable)?;
     report.printed.text = environment::redactor_of_host(&args.task.app).mask(&report.printed.text);
     let text = serde_json::to_string(&report).expect("it contains only strings and numbers");
-    let written = writeln!(io::stdout(), "{text}");
-    written.map_err(|source| io_error("write to", Path::new("stdout"), source))
+    print(&format!("{text}\n"))
 }
 
 fn inspect(files: &Files, from: u64) -> Result<TaskSnapshot, PathError> {
@@ -319,7 +318,7 @@ fn inspect(files: &Files, from: u64) -> Result<TaskSnapshot, PathError> {
 }
 
 fn opened(path: &Path) -> Result<Option<File>, PathError> {
-    durable::if_found(File::open(path)).map_err(|source| PathError { path: path.to_owned(), source })
+    durable::if_found(File::open(path)).at(path)
 }
 
 fn is_locked(path: &Path) -> Result<bool, PathError> {

@@ -251,12 +251,7 @@ impl ForeignProcess {
 
     /// The environment that it was started with, except for invalid UTF-8. It may contain secrets.
     pub fn environment(&self) -> io::Result<BTreeMap<String, String>> {
-        let variables = process::environment(self.identity.pid)?.unwrap_or_default();
-        let pair = |variable: Vec<u8>| {
-            let text = String::from_utf8(variable).ok()?;
-            text.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()))
-        };
-        Ok(variables.into_iter().filter_map(pair).collect())
+        process::variables_of(self.identity.pid)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::job::{Job, JobError};
 use super::{Launch, PreviousLaunch, Service, ServiceState};
+use crate::files::read_optional;
 use crate::redact::Redactor;
 use async_trait::async_trait;
 use relupd_core::driver::ServiceError;
@@ -9,7 +10,6 @@ use relupd_core::ids::{AppName, ReleaseVersion};
 use relupd_core::slots::{Slot, Slots};
 use relupd_sys::durable;
 use std::collections::BTreeMap;
-use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -53,11 +53,9 @@ impl SlotsFile {
 
     /// A corrupt record is ignored. If an instance is running in slot b, it is stopped when it connects.
     pub fn read(&self) -> Result<Slots, ServiceError> {
-        match std::fs::read(&self.0) {
-            Ok(text) => Ok(serde_json::from_slice(&text).unwrap_or_default()),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Slots::default()),
-            Err(source) => Err(ServiceError::Io { path: self.0.clone(), source }),
-        }
+        let text =
+            read_optional(&self.0).map_err(|source| ServiceError::Io { path: self.0.clone(), source })?;
+        Ok(text.and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default())
     }
 
     /// For read-only callers: ignores errors.

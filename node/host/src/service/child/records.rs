@@ -1,12 +1,12 @@
 //! Small files that record each started instance. They are written before relupd relies on the process, so that a
 //! restarted daemon can find it. If the host's address has changed since, it is replaced in the recorded settings.
 
+use crate::files::read_optional;
 use crate::service::{Launch, PreviousLaunch};
 use relupd_core::driver::ServiceError;
 use relupd_sys::durable;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::fs;
 use std::io;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -70,14 +70,9 @@ impl Records {
 
     pub(super) fn read<T: Record>(&self, instance: &str) -> Result<Option<T>, ServiceError> {
         let path = self.path::<T>(instance);
-        let text = match fs::read(&path) {
-            Ok(text) => text,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(source) => return Err(ServiceError::Io { path, source }),
-        };
-        serde_json::from_slice(&text)
-            .map(Some)
-            .map_err(|error| ServiceError::Io { path, source: io::Error::other(error) })
+        let parse = |text: Vec<u8>| serde_json::from_slice::<T>(&text).map_err(io::Error::other);
+        let record = read_optional(&path).and_then(|text| text.map(parse).transpose());
+        record.map_err(|source| ServiceError::Io { path, source })
     }
 
     pub(super) fn write<T: Record>(&self, instance: &str, record: &T) -> Result<(), ServiceError> {

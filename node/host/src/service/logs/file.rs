@@ -8,7 +8,7 @@
     reason = "synchronous code takes the lock, never across an await, and ignores poison"
 )]
 
-use relupd_sys::durable::blocking;
+use relupd_sys::durable::{blocking, if_found};
 use rustix::fs::{FallocateFlags, fallocate};
 use std::fs::{self, DirEntry, File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
@@ -47,10 +47,8 @@ pub async fn rotate_logs(directory: PathBuf) {
 
 /// Tries every log, then returns the first error.
 fn rotate_all(directory: &Path) -> io::Result<()> {
-    let entries = match fs::read_dir(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        entries => entries?.collect::<io::Result<Vec<_>>>()?,
-    };
+    let Some(entries) = if_found(fs::read_dir(directory))? else { return Ok(()) };
+    let entries = entries.collect::<io::Result<Vec<_>>>()?;
     let logs = entries.iter().map(DirEntry::path).filter(|path| path.extension() == Some("log".as_ref()));
     let long = logs.filter(|log| length(log) > MAX_BYTES);
     long.map(|log| rotate(&log)).fold(Ok(()), io::Result::and)
@@ -137,13 +135,9 @@ impl Log {
         let (_lock, start) = (lock(), dropped(path));
         let mut log = Self { files: Vec::new(), start, end: start, _lock };
         for path in [&older(path), path] {
-            match File::open(path) {
-                Ok(file) => {
-                    log.end += file.metadata()?.len();
-                    log.files.push((file, log.end));
-                }
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(error) => return Err(error),
+            if let Some(file) = if_found(File::open(path))? {
+                log.end += file.metadata()?.len();
+                log.files.push((file, log.end));
             }
         }
         Ok(log)
