@@ -2,8 +2,7 @@
 
 use super::RestartDriver;
 use super::layout::{PointerFile, RestartLayout, debris, read_pointer};
-use crate::driver::backend::ReleaseStore as _;
-use crate::driver::backend::{PlannedTransition, Preflight};
+use crate::driver::backend::{PlannedTransition, Preflight, ReleaseStore as _};
 use crate::driver::checks::{check, check_current_version, failed, not_hot};
 use crate::driver::pointer::LEFTOVER_TRIAL;
 use crate::driver::removal::marker;

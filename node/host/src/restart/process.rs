@@ -36,8 +36,8 @@ impl RestartDriver {
         let version =
             blocking("inspect the process", move || version_of(&layout, identity, &launcher)).await?;
         Ok(match version {
-            Launched::As(version) => AppProcess::Runs { version, boot_nonce: self.watch(identity).await? },
-            Launched::Unknown { reason } => AppProcess::UnknownVersion { reason },
+            Ok(version) => AppProcess::Runs { version, boot_nonce: self.watch(identity).await? },
+            Err(reason) => AppProcess::UnknownVersion { reason },
         })
     }
 
@@ -146,30 +146,26 @@ fn record(layout: &RestartLayout, identity: Identity) -> Result<(), PathError> {
     durable::replace(&path, line.as_bytes(), 0o644).at(&path)
 }
 
-enum Launched {
-    As(ReleaseVersion),
-    Unknown { reason: String },
-}
+/// The version that a process was launched as, or why it is unknown.
+type Launched = Result<ReleaseVersion, String>;
 
 fn version_of(layout: &RestartLayout, identity: Identity, launcher: &[u8]) -> Result<Launched, PathError> {
     let path = layout.process_record();
     let recorded = read_optional(&path).at(&path)?;
     if let Some(version) = recorded.and_then(|line| recorded_version(&line, identity)) {
-        return Ok(Launched::As(version));
+        return Ok(Ok(version));
     }
     let pid = identity.pid;
     if process::name(pid).at(Path::new("/proc"))?.is_some_and(|name| name == launcher) {
-        return Ok(Launched::Unknown { reason: format!("process {pid} is still being launched") });
+        return Ok(Err(format!("process {pid} is still being launched")));
     }
-    let reason = match process::variable(pid, VERSION) {
-        Ok(Some(text)) => match text.parse() {
-            Ok(version) => return Ok(Launched::As(version)),
-            Err(error) => format!("process {pid} has an invalid {VERSION}={text:?}: {error}"),
-        },
-        Ok(None) => format!("the version of process {pid} is unknown: {VERSION} is not set"),
-        Err(error) => format!("cannot read the version of process {pid}: {error}"),
-    };
-    Ok(Launched::Unknown { reason })
+    Ok(match process::variable(pid, VERSION) {
+        Ok(Some(text)) => {
+            text.parse().map_err(|error| format!("process {pid} has an invalid {VERSION}={text:?}: {error}"))
+        }
+        Ok(None) => Err(format!("the version of process {pid} is unknown: {VERSION} is not set")),
+        Err(error) => Err(format!("cannot read the version of process {pid}: {error}")),
+    })
 }
 
 fn recorded_version(line: &[u8], identity: Identity) -> Option<ReleaseVersion> {

@@ -260,7 +260,7 @@ pub(crate) struct ProcessGroup(Option<Pid>);
 impl ProcessGroup {
     /// The group of a child that was started with `process_group(0)`.
     pub(crate) fn of(child: &Child) -> Self {
-        Self(child.id().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?)))
+        Self(child.id().and_then(raw_pid))
     }
 
     pub(crate) fn has_ended(&mut self) {

@@ -39,7 +39,6 @@ impl fmt::Debug for AppProgramRunner {
 
 impl AppProgramRunner {
     async fn job(&self, command: &[String]) -> Result<Job, JobError> {
-        let not_run = |reason: Message| JobError::NotRun { reason };
         let launched =
             self.service.last_launch(&self.app).await.map_err(|error| not_run(Message::of(&error)))?;
         if let Some(Launch { instance, mut environment, directory, user, .. }) = launched {
@@ -52,15 +51,7 @@ impl AppProgramRunner {
         let ServiceState::Running { pid, .. } = state else {
             return Err(not_run(message!("{} is not running", self.app)));
         };
-        let (program, arguments) = command.split_first().ok_or_else(|| not_run("no program".into()))?;
-        let arguments = arguments.iter().map(OsString::from).collect();
-        Ok(Job {
-            program: program.into(),
-            arguments,
-            app_process: Some(pid),
-            hides_values: true,
-            ..Job::default()
-        })
+        Ok(Job { app_process: Some(pid), ..job_of(command)? })
     }
 }
 
@@ -93,22 +84,12 @@ impl fmt::Debug for ProgramContext {
 impl ProgramContext {
     fn job(mut self, command: &[String]) -> Result<Job, JobError> {
         self.environment.entry(LOCALE.0.to_owned()).or_insert_with(|| LOCALE.1.to_owned());
-        let not_run = |reason: Message| JobError::NotRun { reason };
-        let (program, arguments) = command.split_first().ok_or_else(|| not_run("no program".into()))?;
+
+        let job = job_of(command)?;
         let user = user::to_switch_to(self.user.as_deref()).map_err(|error| not_run(Message::of(&error)))?;
-        Ok(Job {
-            program: program.into(),
-            arguments: arguments.iter().map(OsString::from).collect(),
-            environment: self
-                .environment
-                .into_iter()
-                .map(|(name, value)| (name.into(), value.into()))
-                .collect(),
-            directory: Some(self.directory),
-            user: user.map(|User { uid, gid }| (uid, gid)),
-            hides_values: true,
-            ..Job::default()
-        })
+        let environment = self.environment.into_iter().map(|(name, value)| (name.into(), value.into()));
+        let user = user.map(|User { uid, gid }| (uid, gid));
+        Ok(Job { environment: environment.collect(), directory: Some(self.directory), user, ..job })
     }
 }
 
@@ -123,4 +104,14 @@ impl ProgramRunner for ProgramContext {
         redactor.add_variables(&self.environment);
         Some(redactor.mask(text))
     }
+}
+
+fn job_of(command: &[String]) -> Result<Job, JobError> {
+    let (program, arguments) = command.split_first().ok_or_else(|| not_run("no program".into()))?;
+    let arguments = arguments.iter().map(OsString::from).collect();
+    Ok(Job { program: program.into(), arguments, hides_values: true, ..Job::default() })
+}
+
+fn not_run(reason: Message) -> JobError {
+    JobError::NotRun { reason }
 }

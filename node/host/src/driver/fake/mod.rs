@@ -36,15 +36,11 @@ pub struct FakeDriver {
 impl FakeHost {
     #[must_use]
     pub fn driver(&self) -> Arc<FakeDriver> {
-        Arc::new(FakeDriver::new(self.clone()))
+        Arc::new(FakeDriver { host: self.clone() })
     }
 }
 
 impl FakeDriver {
-    const fn new(host: FakeHost) -> Self {
-        Self { host }
-    }
-
     /// Runs a step and counts its effect under `key`, unless a scripted fault prevents the effect.
     async fn step(
         &self,

@@ -60,13 +60,9 @@ impl ChildService {
     /// Opens a service that keeps its records and logs in `STATE_DIR/apps`.
     pub fn open(state_dir: &Path) -> Result<Self, ServiceError> {
         let directory = state_dir.join("apps");
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&directory)
-            .map_err(|source| ServiceError::Io { path: directory.clone(), source })?;
-        let found =
-            directory.metadata().map_err(|source| ServiceError::Io { path: directory.clone(), source })?;
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(&directory);
+        let found = created.and_then(|()| directory.metadata());
+        let found = found.map_err(|source| ServiceError::Io { path: directory.clone(), source })?;
         let id = format!("{:x}-{:x}", found.dev(), found.ino());
         let boot_id = process::boot_id()
             .map_err(|source| ServiceError::Io { path: "/proc/sys/kernel/random/boot_id".into(), source })?;
@@ -154,9 +150,9 @@ impl ChildService {
         self.write(instance, ProcessRecord { boot_id: self.boot_id.clone(), stage }).await
     }
 
-    async fn forget(&self, instance: &str) -> Result<(), ServiceError> {
+    async fn forget<T: Record + 'static>(&self, instance: &str) -> Result<(), ServiceError> {
         let (records, name) = (self.records.clone(), instance.to_owned());
-        blocking(move || records.remove::<ProcessRecord>(&name)).await
+        blocking(move || records.remove::<T>(&name)).await
     }
 
     async fn processes(&self, instance: &str, leader: Identity) -> Result<AppProcesses, ServiceError> {
@@ -251,7 +247,7 @@ impl Service for ChildService {
         let child = match self.spawn(launch, &mark, output) {
             Ok(child) => child,
             Err(error) => {
-                self.forget(instance).await?;
+                self.forget::<ProcessRecord>(instance).await?;
                 return Err(error);
             }
         };
@@ -288,7 +284,7 @@ impl Service for ChildService {
             fail_point::step("stopped", instance).await;
         }
         // Not an error: a leftover record only refers to a process that has exited.
-        if let Err(error) = self.forget(instance).await {
+        if let Err(error) = self.forget::<ProcessRecord>(instance).await {
             tracing::warn!(instance, error = %error, "cannot remove the record of a stopped process");
         }
         Ok(())
@@ -332,13 +328,11 @@ impl Service for ChildService {
     }
 
     async fn forget_previous(&self, instance: &str) -> Result<(), ServiceError> {
-        let (records, name) = (self.records.clone(), instance.to_owned());
-        blocking(move || records.remove::<PreviousLaunch>(&name)).await
+        self.forget::<PreviousLaunch>(instance).await
     }
 
     async fn forget_launch(&self, instance: &str) -> Result<(), ServiceError> {
-        let (records, name) = (self.records.clone(), instance.to_owned());
-        blocking(move || records.remove::<LaunchRecord>(&name)).await
+        self.forget::<LaunchRecord>(instance).await
     }
 
     async fn former_address(&self, instance: &str) -> Result<Option<IpAddr>, ServiceError> {

@@ -147,8 +147,7 @@ impl SystemdService {
     }
 
     async fn main_pid(&self) -> zbus::Result<u32> {
-        let (connection, path) = self.loaded_unit().await?;
-        service_unit(&connection, path).await?.main_pid().await
+        self.service_unit().await?.main_pid().await
     }
 
     /// Reads all properties in one call. Separate calls could see the unit before and after its process exits.
@@ -165,13 +164,16 @@ impl SystemdService {
     }
 
     async fn unit_environment(&self) -> zbus::Result<Vec<String>> {
-        let (connection, path) = self.loaded_unit().await?;
-        service_unit(&connection, path).await?.environment().await
+        self.service_unit().await?.environment().await
     }
 
     async fn ambient_capabilities(&self) -> zbus::Result<u64> {
+        self.service_unit().await?.ambient_capabilities().await
+    }
+
+    async fn service_unit(&self) -> zbus::Result<ServiceUnitProxy<'static>> {
         let (connection, path) = self.loaded_unit().await?;
-        service_unit(&connection, path).await?.ambient_capabilities().await
+        ServiceUnitProxy::builder(&connection).path(path).cache_properties(CacheProperties::No).build().await
     }
 
     async fn loaded_unit(&self) -> zbus::Result<(Connection, OwnedObjectPath)> {
@@ -297,13 +299,6 @@ impl Service for SystemdService {
     async fn state(&self, instance: &str) -> Result<ServiceState, ServiceError> {
         self.of(instance).state_of_app().await
     }
-}
-
-async fn service_unit(
-    connection: &Connection,
-    path: OwnedObjectPath,
-) -> zbus::Result<ServiceUnitProxy<'static>> {
-    ServiceUnitProxy::builder(connection).path(path).cache_properties(CacheProperties::No).build().await
 }
 
 /// Interprets the result string of a systemd job.
