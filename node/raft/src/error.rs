@@ -27,11 +27,7 @@ pub enum MemberError {
     Restore(#[source] MachineError),
     #[error("cannot apply log entry {index}")]
     #[diagnostic(help("check if the leader runs a newer relupd"))]
-    Apply {
-        index: u64,
-        #[source]
-        source: MachineError,
-    },
+    Apply { index: u64, source: MachineError },
     #[error("log entry {index} is corrupt: {reason}")]
     Entry { index: u64, reason: String },
     #[error("raft stopped with an error")]
@@ -113,11 +109,7 @@ pub enum ForwardError {
 pub enum StorageError {
     #[error("cannot open the state file {path}")]
     #[diagnostic(help("check that no other relupd is using it, and that this user owns it"))]
-    Open {
-        path: PathBuf,
-        #[source]
-        source: Box<redb::DatabaseError>,
-    },
+    Open { path: PathBuf, source: Box<redb::DatabaseError> },
     #[error(
         "the state file {path} belongs to node {node} of cluster {cluster}, but this is node \
          {this_node} of cluster {this_cluster}"
@@ -140,29 +132,13 @@ pub enum StorageError {
     Damaged { path: PathBuf, what: String },
     #[error("cannot read the state file {path}")]
     #[diagnostic(help("check the disk"))]
-    Read {
-        path: PathBuf,
-        #[source]
-        source: Box<redb::Error>,
-    },
+    Read { path: PathBuf, source: Box<redb::Error> },
     #[error("cannot write the state file {path}")]
     #[diagnostic(help("check for a full or failing disk, then start relupd"))]
-    Write {
-        path: PathBuf,
-        #[source]
-        source: Box<redb::Error>,
-    },
+    Write { path: PathBuf, source: Box<redb::Error> },
     #[error("cannot remove the state file {path} left by an interrupted attempt")]
     #[diagnostic(help("remove it manually and try again"))]
-    Remove {
-        path: PathBuf,
-        #[source]
-        source: std::io::Error,
-    },
+    Remove { path: PathBuf, source: std::io::Error },
     #[error("cannot sync the directory of the state file {path}")]
-    SyncDirectory {
-        path: PathBuf,
-        #[source]
-        source: std::io::Error,
-    },
+    SyncDirectory { path: PathBuf, source: std::io::Error },
 }

@@ -28,11 +28,7 @@ pub enum RecoveryError {
     #[error("cannot restore the stored state: it is corrupt or was written by another relupd version")]
     Restore(#[source] MachineError),
     #[error("cannot apply log entry {index}: it is corrupt or was written by another relupd version")]
-    Apply {
-        index: u64,
-        #[source]
-        source: MachineError,
-    },
+    Apply { index: u64, source: MachineError },
 }
 
 /// The state file of the member to recover from, with its whole log applied.

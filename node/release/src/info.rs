@@ -51,18 +51,10 @@ pub enum Configuration {
 #[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum ReleaseError {
     #[error("cannot read {path} in the release")]
-    Content {
-        path: String,
-        #[source]
-        source: io::Error,
-    },
+    Content { path: String, source: io::Error },
     #[error("{path} in the release is malformed")]
     #[diagnostic(forward(source))]
-    Format {
-        path: String,
-        #[source]
-        source: FormatError,
-    },
+    Format { path: String, source: FormatError },
     #[error("{path} is missing")]
     #[diagnostic(help("rebuild the release"))]
     Missing { path: String },

@@ -189,11 +189,7 @@ pub enum PointerError {
     StartErl { found: String },
     #[error("{file} contains an invalid version")]
     #[diagnostic(help("repair the node"))]
-    Version {
-        file: &'static str,
-        #[source]
-        source: InvalidReleaseText,
-    },
+    Version { file: &'static str, source: InvalidReleaseText },
     /// The script sets `REL_VSN` to several versions, or to a computed one.
     #[error("the start script does not set REL_VSN to one fixed version: {found:?}")]
     #[diagnostic(help("repair the node"))]

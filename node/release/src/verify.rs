@@ -55,7 +55,6 @@ impl fmt::Display for Difference {
 #[diagnostic(help("check permissions and the disk"))]
 pub struct VerifyError {
     path: PathBuf,
-    #[source]
     source: io::Error,
 }
 

@@ -26,11 +26,7 @@ pub enum LaunchError {
     #[diagnostic(help("run `relupctl app restart {app}` to restart it"))]
     OtherSlot { app: AppName, current: Slot },
     #[error("cannot listen on {address}")]
-    Listen {
-        address: SocketAddr,
-        #[source]
-        source: io::Error,
-    },
+    Listen { address: SocketAddr, source: io::Error },
     #[error("the app's user may not listen on {address}")]
     #[diagnostic(help("run `relupctl app setup APP --listen {address}` as root"))]
     LowPort { address: SocketAddr },
@@ -56,12 +52,7 @@ pub enum LaunchError {
     #[error("{reason}")]
     OnlyAtBoot { reason: String },
     #[error("cannot {what} {path}")]
-    Io {
-        what: &'static str,
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
+    Io { what: &'static str, path: PathBuf, source: io::Error },
 }
 
 pub fn io_error(what: &'static str, path: &Path, source: io::Error) -> LaunchError {

@@ -45,11 +45,7 @@ pub enum ArchiveError {
     NameNotUtf8 { member: String },
     #[error("member {member:?} cannot be unpacked safely")]
     #[diagnostic(help("discard the archive and rebuild it"))]
-    UnsafeName {
-        member: String,
-        #[source]
-        source: InvalidMemberPath,
-    },
+    UnsafeName { member: String, source: InvalidMemberPath },
     #[error("member {member} appears twice with different content")]
     #[diagnostic(help("rebuild in a clean directory"))]
     Duplicate { member: String },
@@ -90,11 +86,7 @@ pub enum ArchiveError {
     Manifest(#[source] ManifestError),
     #[error("cannot store {member}")]
     #[diagnostic(help("free disk space or check permissions, then push again"))]
-    Sink {
-        member: String,
-        #[source]
-        source: io::Error,
-    },
+    Sink { member: String, source: io::Error },
 }
 
 impl From<ManifestError> for ArchiveError {

@@ -319,29 +319,13 @@ pub enum ManifestError {
     #[diagnostic(help("fetch it again from another node"))]
     Line { line: usize },
     #[error("line {line} of the manifest has an invalid name or version")]
-    Text {
-        line: usize,
-        #[source]
-        source: InvalidReleaseText,
-    },
+    Text { line: usize, source: InvalidReleaseText },
     #[error("line {line} of the manifest has an invalid path")]
-    Path {
-        line: usize,
-        #[source]
-        source: InvalidMemberPath,
-    },
+    Path { line: usize, source: InvalidMemberPath },
     #[error("line {line} of the manifest has an unsafe link")]
-    Link {
-        line: usize,
-        #[source]
-        source: InvalidLinkTarget,
-    },
+    Link { line: usize, source: InvalidLinkTarget },
     #[error("line {line} of the manifest has an invalid digest")]
-    Digest {
-        line: usize,
-        #[source]
-        source: InvalidDigest,
-    },
+    Digest { line: usize, source: InvalidDigest },
     #[error("the manifest is not in canonical form")]
     #[diagnostic(help("fetch it again from another node"))]
     NotCanonical,

@@ -20,11 +20,7 @@ pub use term::{Term, to_file};
 pub enum FormatError {
     #[error("cannot parse {file} as Erlang terms")]
     #[diagnostic(help("rebuild the release"))]
-    Syntax {
-        file: &'static str,
-        #[source]
-        source: TermError,
-    },
+    Syntax { file: &'static str, source: TermError },
     #[error("{file}: expected {expected}, found {found}")]
     #[diagnostic(help("rebuild the release"))]
     Shape {
@@ -35,11 +31,7 @@ pub enum FormatError {
     },
     #[error("{file} contains an invalid name or version")]
     #[diagnostic(help("change it and rebuild the release"))]
-    Text {
-        file: &'static str,
-        #[source]
-        source: InvalidReleaseText,
-    },
+    Text { file: &'static str, source: InvalidReleaseText },
 }
 
 /// Reads terms of a known shape. Its errors name the kind of file.

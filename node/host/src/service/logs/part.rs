@@ -10,11 +10,7 @@ pub(crate) const PART: usize = 256 << 10;
 #[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum LogError {
     #[error("cannot read {path}")]
-    File {
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
+    File { path: PathBuf, source: io::Error },
     #[error("cannot run journalctl")]
     Journal(#[from] io::Error),
     #[error("journalctl exited with {0}")]
