@@ -84,7 +84,6 @@ impl fmt::Debug for ProgramContext {
 impl ProgramContext {
     fn job(mut self, command: &[String]) -> Result<Job, JobError> {
         self.environment.entry(LOCALE.0.to_owned()).or_insert_with(|| LOCALE.1.to_owned());
-
         let job = job_of(command)?;
         let user = user::to_switch_to(self.user.as_deref()).map_err(|error| not_run(Message::of(&error)))?;
         let environment = self.environment.into_iter().map(|(name, value)| (name.into(), value.into()));
