@@ -291,7 +291,7 @@ mod tests {
         let text = response.text().await.expect("a text");
         assert!(text.ends_with("# EOF\n") && text.contains("relupd_raft_term 0"), "{text}");
         let taken = bind(address).await.expect_err("the port is taken");
-        assert!(taken.to_string().contains("metrics.listen"));
+        assert!(relupd_core::chain(&taken).contains("metrics.listen"));
         shutdown.cancel();
         server.await.expect("it does not panic").expect("a clean shutdown");
     }

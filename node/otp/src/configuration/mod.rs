@@ -18,8 +18,8 @@ use crate::root::release_root::ReleaseRoot;
 use crate::root::writable;
 use crate::settings::ErlangSettings;
 use crate::vm::VmClient;
-use relupd_core::chain;
 use relupd_core::ids::ReleaseVersion;
+use relupd_core::{Message, chain};
 use relupd_host::files::{AtPath as _, PathError, blocking, exists, read_optional};
 use relupd_host::service::Service;
 use relupd_host::service::job::{Job, JobError};
@@ -63,7 +63,10 @@ impl Renderer {
                 continue;
             }
             let remedy = "fix config/runtime.exs or the app's environment, or upgrade by restart";
-            let completed = self.render(version).await.map_err(|reason| refused(what, reason, remedy))?;
+            let completed = self
+                .render(version)
+                .await
+                .map_err(|reason| refused(what, Message::from_line(&reason), remedy))?;
             if is_completed {
                 let (layout, version) = (self.root.layout.clone(), version.clone());
                 blocking(what, move || link_configuration(&layout, &version, &completed)).await?;

@@ -8,7 +8,6 @@ use crate::vm::inspection::{binaries, boolean, map, names, shapes, system_loops}
 use crate::vm::{Installed, install_options, millis, path};
 use relupd_core::driver::DriverError;
 use relupd_core::ids::ReleaseVersion;
-use relupd_core::message;
 use relupd_host::files::{AtPath as _, PathError, blocking, ensure_directory, remove_tree};
 use relupd_release::ApplicationName;
 use relupd_release::compare::{Load, Upgrade};
@@ -44,7 +43,7 @@ impl HotInstaller {
             Ok(Installed::NeedsRestart(reason)) => Err(DriverError::NeedsRestart { reason }),
             Ok(Installed::Failed(reason)) => Err(DriverError::Failed { what, reason: reason.into() }),
             Ok(Installed::Stuck(reason)) => {
-                let reason = message!("{reason}, {}", self.instance.abandon(what).await);
+                let reason = self.instance.abandon(what, &reason).await;
                 Err(if upgrade.is_downgrade {
                     DriverError::NeedsRestart { reason: reason.line() }
                 } else {

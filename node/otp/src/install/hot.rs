@@ -13,8 +13,8 @@ use crate::settings::ErlangSettings;
 use crate::vm::{VmClient, explain};
 use relupd_core::driver::{CheckResult, Condition, DriverError, Liveness, Observation, Transition};
 use relupd_core::ids::ReleaseVersion;
-use relupd_core::message;
 use relupd_core::words::seen;
+use relupd_core::{Message, message};
 use relupd_host::files::blocking;
 use std::sync::Arc;
 use std::time::Duration;
@@ -82,9 +82,9 @@ impl HotInstaller {
             // The version in the response depends on the direction, so rely on the next observation instead.
             Ok(_) => self.restart_children(what, operation).await,
             Err(LinkError::Failed(answer, FailureKind::Stuck)) if timeouts.abandon.is_some() => {
-                let then = self.instance.abandon(what).await;
-                let reason =
-                    message!("processes stayed suspended past `max_suspend`, {then}: {}", explain(&answer));
+                let abandoned =
+                    self.instance.abandon(what, "processes stayed suspended past `max_suspend`").await;
+                let reason = Message::from(explain(&answer)).context(abandoned);
                 Err(DriverError::Failed { what, reason })
             }
             Err(error @ (LinkError::Failed(..) | LinkError::Gone)) => {

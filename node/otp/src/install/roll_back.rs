@@ -142,7 +142,11 @@ impl Restorer {
         let mut raw = self.observer.raw_state().await?;
         if let VmState::Foreign { description, .. } = &raw.process {
             // Its release may not be registered yet, and its files must not be removed as debris.
-            return Err(refused(WHAT, description, "adopt or stop that process, then repair the node again"));
+            return Err(refused(
+                WHAT,
+                description.clone(),
+                "adopt or stop that process, then repair the node again",
+            ));
         }
         let mut observed = classify(&raw);
         let Some(decided) = decided.or(observed.permanent_version()).cloned() else {

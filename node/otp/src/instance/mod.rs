@@ -11,7 +11,7 @@ use crate::settings::ErlangSettings;
 use crate::vm::VmClient;
 use relupd_core::driver::DriverError;
 use relupd_core::ids::{BootNonce, ReleaseVersion, SettingsId};
-use relupd_core::{chain, message};
+use relupd_core::{Message, message};
 use relupd_host::driver::start::{Direction, clear_stopped, foreign_vm, prepare_run_directory};
 use relupd_host::files::{AtPath as _, blocking};
 use relupd_host::service::foreign::{self, ForeignProcess};
@@ -56,8 +56,8 @@ impl AppInstance {
     }
 
     /// Kills a VM whose installation is stuck, and starts the permanent version. A graceful stop would wait for the
-    /// hung processes, and so would a hook that calls them. Returns the end of a sentence that says how that went.
-    pub(crate) async fn abandon(&self, what: &'static str) -> String {
+    /// hung processes, and so would a hook that calls them. Adds how that went to the `reason`.
+    pub(crate) async fn abandon(&self, what: &'static str, reason: &str) -> Message {
         tracing::warn!(app = %self.settings.app, "a hot upgrade is stuck; restarting the app");
         let restarted = async {
             self.service.stop(self.settings.app.as_str(), Duration::ZERO).await?;
@@ -68,8 +68,8 @@ impl AppInstance {
             self.boot(what, permanent.as_ref(), Direction::Back).await
         };
         restarted.await.map_or_else(
-            |error| format!("and the app could not be restarted: {}", chain(&error)),
-            |_| "so the app was restarted".to_owned(),
+            |error| Message::of(&error).context(format!("{reason}, and the app could not be restarted")),
+            |_| message!("{reason}, so the app was restarted"),
         )
     }
 
@@ -198,6 +198,6 @@ impl AppInstance {
         let pid = found.identity.pid;
         let remedy = format!("run `kill {pid}` as root on this node, and disable whatever starts it");
         let stopped = foreign::stop(found, self.settings.stop_grace).await;
-        stopped.map_err(|error| refused(what, chain(&error), &remedy))
+        stopped.map_err(|error| refused(what, Message::of(&error), &remedy))
     }
 }

@@ -3,6 +3,7 @@
 
 use crate::root::disk::{DiskState, ReleasesFile, ScriptFile};
 use crate::root::layout::PointerFile;
+use relupd_core::Message;
 use relupd_core::driver::{Condition, Observation, Running};
 use relupd_core::ids::{BootNonce, ReleaseVersion};
 use relupd_host::driver::pointer::LEFTOVER_TRIAL;
@@ -27,7 +28,7 @@ pub(crate) enum VmState {
     /// A process that relupd did not start. `description` describes it and the remedy.
     Foreign {
         found: ForeignProcess,
-        description: String,
+        description: Message,
     },
 }
 
@@ -62,7 +63,7 @@ pub(crate) fn classify(raw: &RawState) -> Observation {
             (Running::Unknown { reason: reason.clone() }, disk.unwrap_or(unknown))
         }
         VmState::Foreign { description, .. } => {
-            (Running::Unknown { reason: description.clone() }, at_rest(&raw.disk))
+            (Running::Unknown { reason: description.line() }, at_rest(&raw.disk))
         }
         VmState::Answers(vm) => {
             let (version, condition) = running(&raw.disk, vm, permanent.as_ref());

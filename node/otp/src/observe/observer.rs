@@ -90,7 +90,7 @@ impl Observer {
                 Some(_) => found.remedy(self.settings.app.as_str()),
                 None => "its version is unknown, so stop it and then roll out a release".to_owned(),
             };
-            let description = message!("{}", found.reason(self.root.layout.root()); hint: "{remedy}").line();
+            let description = message!("{}", found.reason(self.root.layout.root()); hint: "{remedy}");
             return Ok(VmState::Foreign { found, description });
         }
         Ok(match state {

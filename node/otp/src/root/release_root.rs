@@ -7,6 +7,7 @@ use super::writable;
 use crate::error::{Result, refused};
 use crate::settings::ErlangSettings;
 use async_trait::async_trait;
+use relupd_core::Message;
 use relupd_core::driver::DriverError;
 use relupd_core::ids::{Digest, ReleaseName, ReleaseVersion};
 use relupd_host::driver::backend::ReleaseFiles;
@@ -45,7 +46,7 @@ impl ReleaseRoot {
             file => file.releases(),
         };
         let remedy = format!("run `relupctl node repair NODE --app {}`", self.settings.app);
-        registered.map_err(|reason| refused(what, reason, &remedy))
+        registered.map_err(|reason| refused(what, Message::from_line(&reason), &remedy))
     }
 
     pub(crate) async fn entry(&self, version: &ReleaseVersion) -> Result<Option<RegisteredRelease>> {

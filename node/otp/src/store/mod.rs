@@ -13,6 +13,7 @@ use crate::root::shared::SharedPlacement;
 use crate::settings::ErlangSettings;
 use crate::vm::{HandlerStatus, VmClient};
 use async_trait::async_trait;
+use relupd_core::Message;
 use relupd_core::driver::DriverError;
 use relupd_core::ids::ReleaseVersion;
 use relupd_host::driver::backend::{ReleaseFiles as _, ReleaseStore, StagedRelease, Wanted};
@@ -160,7 +161,8 @@ impl ReleaseStore for Placer {
             self.root.rebuild_releases_file(PLACE, &disk, &permanent.release).await?;
         }
         let registered = self.root.read_disk().await?.registered.releases();
-        let registered = registered.map_err(|reason| refused(PLACE, reason, "repair the node first"))?;
+        let registered = registered
+            .map_err(|reason| refused(PLACE, Message::from_line(&reason), "repair the node first"))?;
         let no_trial = self.expect_no_trial().await;
         // A VM that hangs must still get its fix. If it responds again, `is_placed` notices that it lacks the release.
         let hangs = matches!(no_trial, Err(DriverError::TimedOut { .. })) && disk.trial.target().is_none();
