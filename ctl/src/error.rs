@@ -5,6 +5,7 @@ use miette::Diagnostic;
 use relupd_core::Message;
 use relupd_core::spec::InvalidSecret;
 use relupd_release::archive::ArchiveError;
+use relupd_release::manifest::ManifestError;
 use relupd_release::package::PackageError;
 use relupd_release::saved::NotUtf8;
 
@@ -35,7 +36,8 @@ impl<T, E: Into<anyhow::Error>> Context<T> for Result<T, E> {
     }
 }
 
-/// A context with hints. Unlike `anyhow`'s, it can be recognized anywhere in a chain.
+/// A context with hints. Unlike `anyhow`'s, it can be recognized anywhere in a chain. It hides its source from
+/// `anyhow::Error::downcast_ref`, so search `chain()` for that.
 #[derive(Debug, thiserror::Error, Diagnostic)]
 #[error("{message}")]
 #[diagnostic(forward(message))]
@@ -64,7 +66,8 @@ fn diagnostic<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a dyn Diagnostic
     let wrapped = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
     let error = wrapped.map_or(error, |wrapped| wrapped);
     let own = [of::<Message>, of::<Hinted>, of::<ServerError>];
-    let libraries = [of::<ArchiveError>, of::<InvalidSecret>, of::<NotUtf8>, of::<PackageError>];
+    let libraries =
+        [of::<ArchiveError>, of::<InvalidSecret>, of::<ManifestError>, of::<NotUtf8>, of::<PackageError>];
     own.into_iter().chain(libraries).find_map(|downcast| downcast(error))
 }
 

@@ -379,8 +379,7 @@ fn methods_text(steps: &[v1::PlanStep], verbose: bool) -> Option<String> {
 /// With `--verbose`, every reason that rules out a hot upgrade. Otherwise, how to see what a verdict leaves out.
 fn reasons_text(steps: &[v1::PlanStep], verbose: bool) -> Option<String> {
     if !verbose {
-        let mut judged = steps.iter().filter(|step| !step.verdict.is_empty());
-        let has_more = judged.any(|step| {
+        let has_more = steps.iter().any(|step| {
             step.reasons.len() > 1 || step.reasons.iter().any(|reason| !reason.remedy.is_empty())
         });
         return has_more

@@ -7,12 +7,12 @@ use crate::error::Context as _;
 use crate::exit;
 use crate::identity::Identity;
 use crate::ssh::{self, Host, Prompts};
-use anyhow::anyhow;
+
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use hyper_util::rt::TokioIo;
 use relupd_core::ids::Digest;
-use relupd_core::{bail, ensure};
+use relupd_core::{Message, ensure, message};
 use std::collections::BTreeSet;
 use std::future::ready;
 use std::sync::Arc;
@@ -94,36 +94,42 @@ impl Remote {
         };
         let mut named = BTreeSet::new();
         failures.retain(|(route, _)| named.insert(route.name()));
-        for (route, failure) in failures.iter_mut().filter(|(_, failure)| ssh::can_ask(failure)) {
+        for (route, failure) in failures.iter_mut().filter(|(_, failure)| ssh::can_ask(&failure.text)) {
             match self.open(*route, Prompts::Allowed, fingerprint).await {
                 Ok(channel) => return Ok(channel),
-                Err(error) => *failure = exit::message(&error).text,
+                Err(error) => *failure = exit::message(&error),
             }
         }
         let hint = match self.ssh.first() {
-            _ if failures.iter().any(|(_, failure)| failure.contains("UnknownIssuer")) => match fingerprint {
-                Some(_) => "compare the fingerprint with `relupctl cluster ca` on a host".to_owned(),
-                None => "if the cluster's CA was replaced, ask an admin for its fingerprint, and run \
+            _ if failures.iter().any(|(_, failure)| failure.text.contains("UnknownIssuer")) => {
+                match fingerprint {
+                    Some(_) => "compare the fingerprint with `relupctl cluster ca` on a host".to_owned(),
+                    None => "if the cluster's CA was replaced, ask an admin for its fingerprint, and run \
                          `relupctl cluster rejoin --ca FINGERPRINT`"
-                    .to_owned(),
-            },
+                        .to_owned(),
+                }
+            }
             None => "try another --address HOST:PORT, or reach the cluster with --ssh HOST".to_owned(),
-            Some(_) if failures.iter().any(|(_, failure)| failure.contains("prohibited")) => {
+            Some(_) if failures.iter().any(|(_, failure)| failure.text.contains("prohibited")) => {
                 "check AllowTcpForwarding and PermitOpen in the hosts' sshd_config".to_owned()
             }
             Some(host) => format!("check that `ssh {host}` works, and that relupd runs there"),
         };
-        let failures: Vec<String> =
-            failures.iter().map(|(route, failure)| format!("{}: {failure}", route.name())).collect();
-        bail!("cannot connect to any node ({})", failures.join("; "); hint: "{hint}")
+        let failures =
+            Message::join(failures.into_iter().map(|(route, why)| why.context(route.name())), "; ");
+        Err(message!("cannot connect to any node ({failures})")
+            .with_hints_of(&failures)
+            .with_hint(hint)
+            .into())
     }
 
-    async fn race(&self, fingerprint: Option<Digest>) -> Result<Channel, Vec<(Route<'_>, String)>> {
+    async fn race(&self, fingerprint: Option<Digest>) -> Result<Channel, Vec<(Route<'_>, Message)>> {
         let head_start = if self.ssh.is_empty() { HEAD_START } else { TUNNEL_HEAD_START };
         let mut later = routes(&self.ssh, &self.addresses).into_iter();
-        let (mut attempts, mut failures) = (FuturesUnordered::new(), Vec::<(Route<'_>, String)>::new());
+        let (mut attempts, mut failures) = (FuturesUnordered::new(), Vec::<(Route<'_>, Message)>::new());
         loop {
-            let next = later.find(|route| !failures.iter().any(|(failed, why)| failed.rules_out(why, route)));
+            let next =
+                later.find(|route| !failures.iter().any(|(failed, why)| failed.rules_out(&why.text, route)));
             attempts
                 .extend(next.map(async |route| (route, self.open(route, Prompts::Never, fingerprint).await)));
             let finished = match next {
@@ -134,7 +140,7 @@ impl Remote {
                 None => {}
                 Some(None) => return Err(failures),
                 Some(Some((_, Ok(channel)))) => return Ok(channel),
-                Some(Some((route, Err(error)))) => failures.push((route, exit::message(&error).text)),
+                Some(Some((route, Err(error)))) => failures.push((route, exit::message(&error))),
             }
         }
     }
@@ -158,8 +164,11 @@ impl Remote {
             if prompts == Prompts::Never { endpoint.connect_timeout(TUNNEL_TIMEOUT) } else { endpoint };
         endpoint.connect_with_connector(connector).await.map_err(|error| {
             // A certificate error is not in ssh's output, which may be just a banner.
-            let own = exit::message(&error.into()).text;
-            anyhow!(tunnel::failure(&log).filter(|_| !own.contains("certificate")).unwrap_or(own))
+            let own = exit::message(&error.into());
+            tunnel::failure(&log)
+                .filter(|_| !own.text.contains("certificate"))
+                .map_or(own, Message::from)
+                .into()
         })
     }
 

@@ -153,6 +153,7 @@ pub fn chain(error: &dyn Diagnostic) -> String {
 }
 
 /// Describes a library's error and its sources, outermost first. An I/O error among them may wrap a [`Message`].
+/// For an error of ours, use [`Message::of`]: this drops its hints.
 #[must_use]
 pub fn causes(error: &dyn Error) -> Message {
     let sources = successors(error.source(), |&error| error.source()).map(|source| {

@@ -5,7 +5,7 @@
 //! Every step observes, checks, acts and observes again. A step whose work is already done succeeds.
 
 use crate::configuration::Renderer;
-use crate::error::{Result, from_link, refused};
+use crate::error::{Result, from_link};
 use crate::install::commit::Committer;
 use crate::install::hot::HotInstaller;
 use crate::install::restart::install_by_restart;
@@ -34,6 +34,7 @@ use crate::store::Placer;
 use crate::vm::VmClient;
 use async_trait::async_trait;
 use relupd_core::agent::action::RootFate;
+use relupd_core::driver::DriverError;
 use relupd_core::driver::{
     Drained, Liveness, Measured, Method, Observation, Purge, RollbackStrategy, Transition,
 };
@@ -204,7 +205,11 @@ impl Process for ErlangDriver {
         if root == RootFate::Purged
             && let VmState::Foreign { description, .. } = self.observer.raw_state().await?.process
         {
-            return Err(refused("purge", description, "stop that process; the app's files are then purged"));
+            return Err(DriverError::refused(
+                "purge",
+                description.text,
+                "stop that process; the app's files are then purged",
+            ));
         }
         self.instance.halt().await?;
         // Another app may need the address.

@@ -2,16 +2,9 @@
 
 use crate::link::LinkError;
 use crate::vm::explain;
-use relupd_core::Message;
 use relupd_core::driver::DriverError;
 
 pub(crate) type Result<T, E = DriverError> = std::result::Result<T, E>;
-
-pub(crate) fn refused(what: &'static str, reason: impl Into<Message>, remedy: &str) -> DriverError {
-    let reason = reason.into().with_hint(remedy);
-    let remedy = Vec::from_iter(reason.hints()).join("; ");
-    DriverError::Refused { what, reason: reason.text, remedy }
-}
 
 pub(crate) fn from_link(what: &'static str, error: LinkError) -> DriverError {
     match error {

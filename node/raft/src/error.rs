@@ -8,6 +8,7 @@ use std::time::Duration;
 #[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum MemberStartError {
     #[error("cannot restore the stored state: it is corrupt or was written by another relupd version")]
+    #[diagnostic(forward(0))]
     Restore(#[source] MachineError),
     #[error("raft refused to start from the stored state")]
     Raft(#[source] raft::Error),
@@ -24,10 +25,18 @@ pub enum MemberError {
     Storage(#[from] StorageError),
     #[error("cannot restore the leader's snapshot")]
     #[diagnostic(help("check if the leader runs a newer relupd"))]
-    Restore(#[source] MachineError),
+    Restore(
+        #[source]
+        #[diagnostic_source]
+        MachineError,
+    ),
     #[error("cannot apply log entry {index}")]
     #[diagnostic(help("check if the leader runs a newer relupd"))]
-    Apply { index: u64, source: MachineError },
+    Apply {
+        index: u64,
+        #[diagnostic_source]
+        source: MachineError,
+    },
     #[error("log entry {index} is corrupt: {reason}")]
     Entry { index: u64, reason: String },
     #[error("raft stopped with an error")]

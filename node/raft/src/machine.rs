@@ -1,10 +1,11 @@
 //! The deterministic state machine that a member replicates.
 
 use bytes::Bytes;
+use relupd_core::AnyError;
 use relupd_core::ids::NodeId;
 
 /// The state machine cannot read an entry or a snapshot.
-pub type MachineError = Box<dyn std::error::Error + Send + Sync>;
+pub type MachineError = AnyError;
 
 /// A deterministic state machine: the same entries in the same order give the same state and the same
 /// outcomes on every member.

@@ -26,8 +26,10 @@ pub enum RecoveryError {
     #[diagnostic(help("recover on a node that joined earlier"))]
     Empty,
     #[error("cannot restore the stored state: it is corrupt or was written by another relupd version")]
+    #[diagnostic(forward(0))]
     Restore(#[source] MachineError),
     #[error("cannot apply log entry {index}: it is corrupt or was written by another relupd version")]
+    #[diagnostic(forward(source))]
     Apply { index: u64, source: MachineError },
 }
 

@@ -8,6 +8,7 @@ use super::executor::{ActionExecutor, DamageResult};
 use relupd_core::chain;
 use relupd_core::checks::CheckName;
 use relupd_core::driver::{Check, CheckResult, DriverError, Transition};
+use relupd_core::message::escaped;
 use relupd_core::state::purpose::Purpose;
 use relupd_core::state::release::ReleaseId;
 use relupd_host::driver::checks::for_app;
@@ -90,7 +91,7 @@ fn only_missing(found: &[Difference]) -> bool {
 fn join_differences(found: &[Difference]) -> String {
     let mut named: Vec<String> = found.iter().take(MAX_LISTED).map(ToString::to_string).collect();
     named.extend((found.len() > MAX_LISTED).then(|| format!("and {} more", found.len() - MAX_LISTED)));
-    named.join(", ")
+    escaped(&named.join(", "))
 }
 
 /// Whether the file is data in an application's `priv` directory, which some apps write to. Native code is never data.

@@ -163,10 +163,12 @@ impl ActionExecutor {
     /// A repair may stop a VM that is still serving, so it requires a version that can boot.
     async fn repair(&self, decided: Option<&Revision>) -> Result<(), DriverError> {
         if let Some(release) = decided.and_then(|decided| self.in_catalog(&decided.version)) {
-            self.restore_if_deleted(&release).await.map_err(|error| DriverError::Refused {
-                what: "repair",
-                reason: format!("{release} was deleted and cannot be restored: {}", Message::of(&error)),
-                remedy: "fix the cause; if no node has the release, push the same build again".to_owned(),
+            self.restore_if_deleted(&release).await.map_err(|error| {
+                DriverError::refused(
+                    "repair",
+                    Message::of(&error).context(format!("{release} was deleted and cannot be restored")),
+                    "fix the cause; if no node has the release, push the same build again",
+                )
             })?;
         }
         self.driver.steps_for(Occasion::Repair).await.repair(decided).await

@@ -206,7 +206,13 @@ impl HostContext {
     /// Judges these changes by the app's VM on this host.
     pub(super) async fn verdict(&self, app: &AppName, changes: &Changes) -> Result<UpgradeVerdict, AnyError> {
         let erlang = self.open.erlang(app).ok_or("the app has no VM on this node")?;
-        Ok(erlang.hot_checks.verdict(changes, None).await?)
+        let state = self.cluster.state();
+        let instance = state.apps.get(app).and_then(|app| app.instances.get(&self.cluster.me()));
+        let running = instance.and_then(|instance| instance.observed.as_ref()?.version());
+        Ok(erlang
+            .hot_checks
+            .verdict(running.ok_or("the app is not running on this node")?, changes, None)
+            .await?)
     }
 
     /// Waits briefly until the cluster knows which of the app's host variables have changed.

@@ -10,6 +10,7 @@ use relupd_core::state::ClusterState;
 use relupd_core::state::release::ReleaseId;
 use relupd_core::{AnyError, chain};
 use relupd_host::driver::backend::Wanted;
+use relupd_host::driver::checks::{failed, reason_and_remedy};
 use relupd_sys::clock::wall;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -150,8 +151,9 @@ fn unknown(reason: &str) -> CheckStatus {
 /// Errors that a rollout would also hit are reported as failed checks.
 fn not_placed(error: DriverError) -> CheckStatus {
     match error {
-        DriverError::Refused { reason, remedy, .. } => {
-            CheckStatus::Known(CheckResult::Failed { reason, remedy })
+        DriverError::Refused { reason, .. } => {
+            let (reason, remedy) = reason_and_remedy(reason);
+            CheckStatus::Known(failed(reason, &remedy))
         }
         DriverError::Io { .. } => {
             let remedy = "fix this on the node, then plan again".to_owned();

@@ -17,6 +17,7 @@ use relupd_core::state::app::App;
 use relupd_core::state::purpose::Purpose;
 use relupd_core::{Message, message};
 use relupd_host::driver::backend::{FinishedChecks, NextStart, PlannedTransition};
+use relupd_host::driver::checks::{failed, reason_and_remedy};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -62,8 +63,8 @@ impl LocalResponder {
         let status = match self.node.resolve_to_open(spec) {
             Ok(_) => CheckStatus::Known(CheckResult::Passed),
             Err(error) => {
-                let remedy = Vec::from_iter(error.hints()).join("; ");
-                CheckStatus::Known(CheckResult::Failed { reason: error.text, remedy })
+                let (reason, remedy) = reason_and_remedy(error);
+                CheckStatus::Known(failed(reason, &remedy))
             }
         };
         let later = "the app is new here, so the rollout runs the other checks";

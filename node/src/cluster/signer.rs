@@ -37,6 +37,7 @@ pub(crate) enum IssueError {
     #[diagnostic(help("use one of {voters}"))]
     NotAVoter { voters: String },
     #[error("{}", Rejection::AuthoritySuspended)]
+    #[diagnostic(help("try again when `relupctl cluster rotate-ca` has completed"))]
     Suspended,
     #[error("cannot parse the CA's certificate in the replicated state")]
     Certificate,

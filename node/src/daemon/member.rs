@@ -95,6 +95,7 @@ pub(crate) enum StartError {
     #[diagnostic(forward(0))]
     Storage(#[from] StorageError),
     #[error("cannot start consensus")]
+    #[diagnostic(forward(0))]
     Consensus(#[from] relupd_raft::MemberStartError),
     #[error("cannot use the release store")]
     #[diagnostic(forward(0))]

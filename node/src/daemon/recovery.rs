@@ -143,6 +143,7 @@ pub enum RecoverError {
     #[diagnostic(forward(0))]
     State(#[from] RecoveryError),
     #[error("cannot remove the lost node {node}")]
+    #[diagnostic(forward(source))]
     Remove {
         node: NodeId,
         #[source]
@@ -273,7 +274,8 @@ impl Backup {
             hint: "set `node.name = {found:?}` in relupd.toml"
         );
         let state = ClusterState::decode(&encoded, Format::NEWEST);
-        let mut state = state.map_err(|error| causes(&error).context("cannot read the backup's state"))?;
+        let mut state =
+            state.map_err(|error| Message::of(&error).context("cannot read the backup's state"))?;
         state.next.plan += LOST_PLANS;
         Ok(Restorable { raft: backup.raft, identity, state })
     }

@@ -25,7 +25,7 @@ use crate::output::{fields, table};
 use crate::project::LOCAL;
 use crate::{files, human};
 use clap::Subcommand;
-use relupd_core::bail;
+use relupd_core::{Message, bail};
 use relupd_proto::api::v1;
 use serde::Serialize;
 use settings::{change_text, diff_hints, diff_text, history_text};
@@ -316,7 +316,7 @@ async fn apply(session: &Session, scope: &Scope, file: &Path) -> anyhow::Result<
             changes.iter().map(|change| format!("\n{}", change_text(change, &app.name))).collect();
         format!("spec applied to app {} ({nodes}){changes}", app.name)
     })?;
-    unheeded.iter().for_each(|note| session.format.note(format!("note: {note}")));
+    unheeded.iter().for_each(|note| session.format.note(Message::from_line(note).context("note")));
     let v1::App { name, current, .. } = applied.app;
     if current.is_empty() {
         session.format.note(format!("push a release, then deploy it with `relupctl plan {name} VERSION`"));

@@ -8,7 +8,7 @@ use crate::error::Context as _;
 use crate::exit::Exit;
 use crate::human;
 use clap::Args;
-use relupd_core::{Message, bail, ensure};
+use relupd_core::{Message, bail, ensure, message};
 use relupd_proto::api::v1::{self, HostUpgradePhase as Phase};
 use relupd_release::Digest;
 use relupd_release::package::{self, PackageInfo, Statement};
@@ -117,7 +117,7 @@ impl ClusterUpgrade {
             let view = match poll(session).await {
                 Ok(view) => view,
                 Err(error) => {
-                    wait.pause(&crate::exit::message(&error).text, self.timeout).await?;
+                    wait.pause(crate::exit::message(&error), self.timeout).await?;
                     // The connected node may be restarting, so this may pick another one.
                     let _again = session.reconnect().await;
                     continue;
@@ -126,7 +126,7 @@ impl ClusterUpgrade {
             let step = planner::next_step(&view, &self.package.new);
             match &step {
                 UpgradeStep::Wait { reason } => {
-                    wait.pause(reason, self.timeout).await?;
+                    wait.pause(reason.as_str().into(), self.timeout).await?;
                     continue;
                 }
                 UpgradeStep::Upgrade { .. } if self.limit.is_some_and(|limit| upgraded >= limit) => {
@@ -149,7 +149,7 @@ impl ClusterUpgrade {
                     let request = v1::HandOverRequest { node: to.clone() };
                     // If the request came too late, the next poll decides whether it is still needed.
                     if let Err(error) = answer(session.upgrades().hand_over(request).await) {
-                        wait.pause(&error.to_string(), self.timeout).await?;
+                        wait.pause(Message::of(&error), self.timeout).await?;
                         continue;
                     }
                 }
@@ -222,22 +222,22 @@ impl ClusterUpgrade {
             let reason = match answer(session.upgrades().get_upgrade(request).await) {
                 Err(error) => {
                     let _again = session.reconnect().await;
-                    error.to_string()
+                    Message::of(&error)
                 }
                 Ok(got) => match got.nodes.into_iter().next() {
-                    Some(found) if !found.unreachable.is_empty() => found.unreachable,
+                    Some(found) if !found.unreachable.is_empty() => Message::from_line(&found.unreachable),
                     Some(v1::NodeUpgrade { upgrade: Some(upgrade), .. }) if upgrade.order == order => {
                         if is_end(upgrade.phase()) {
                             return Ok(upgrade);
                         }
-                        format!("its installer is {}", human::label(upgrade.phase()))
+                        message!("its installer is {}", human::label(upgrade.phase()))
                     }
                     Some(_) | None => {
-                        "its installer has not started (see `systemctl status relupd-upgrade`)".to_owned()
+                        "its installer has not started (see `systemctl status relupd-upgrade`)".into()
                     }
                 },
             };
-            wait.pause(&format!("{node}: {reason}"), self.timeout).await?;
+            wait.pause(reason.context(node), self.timeout).await?;
         }
     }
 
@@ -272,11 +272,13 @@ struct Wait {
 
 impl Wait {
     /// Sleeps until the next poll; fails once the timeout is reached.
-    async fn pause(&mut self, reason: &str, timeout: Duration) -> anyhow::Result<()> {
+    async fn pause(&mut self, reason: Message, timeout: Duration) -> anyhow::Result<()> {
         let now = human::now();
         let since = *self.since.get_or_insert(now);
         if (now - since).get_seconds().unsigned_abs() >= timeout.as_secs() {
-            bail!("timed out after {}: {reason}", human::span(timeout); hint: "rerun the command to resume");
+            let timed_out =
+                message!("timed out after {}", human::span(timeout); hint: "rerun the command to resume");
+            return Err(reason.context(timed_out).into());
         }
         tokio::time::sleep(POLL_INTERVAL).await;
         Ok(())

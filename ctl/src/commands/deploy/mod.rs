@@ -263,8 +263,13 @@ fn restarts(step: &v1::PlanStep) -> bool {
 async fn decide(args: &DeployArgs, preview: Preview, risks: &[Risk]) -> anyhow::Result<Next> {
     let next = match preview.plan {
         Some(plan) if plan::would_be_refused(&plan) => {
-            let remedy = if args.hot { "remove --hot to allow a restart" } else { "" };
-            bail!("the checks refuse this deploy; nothing was deployed"; hint: "{remedy}")
+            let refusal = Message::from("the checks refuse this deploy; nothing was deployed");
+            return Err(if args.hot {
+                refusal.with_hint("remove --hot to allow a restart")
+            } else {
+                refusal
+            }
+            .into());
         }
         // The cluster lets new settings restart an app even with `method = "hot"`, or they could never change.
         Some(plan) if args.hot && plan.steps.iter().any(restarts) => {

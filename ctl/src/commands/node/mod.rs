@@ -196,7 +196,7 @@ pub(super) fn instances_text(
     details.extend(instances.iter().filter_map(|instance| named(instance, &instance.beside)));
     details.extend(instances.iter().filter_map(|instance| named(instance, &instance.trouble)));
     if !details.is_empty() {
-        parts.push(with_hints(&details.join("\n")));
+        parts.push(Vec::from_iter(details.iter().map(|line| with_hints(line))).join("\n"));
     }
     if verbose {
         let assignments = instances.iter().filter_map(|instance| named(instance, &instance.assignment));

@@ -3,6 +3,7 @@
 use crate::commands::rollout_text::{phase_text, task_state, with_crash};
 use crate::{human, output};
 use jiff::Timestamp;
+use relupd_core::message::escaped;
 use relupd_proto::api::v1;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,7 +60,7 @@ impl Tasks {
                     task.name, task.log, task.node_name
                 ));
             }
-            lines.extend(new.lines().map(|line| format!("{}: {line}", task.name)));
+            lines.extend(new.lines().map(|line| format!("{}: {}", task.name, escaped(line))));
             *shown = task.output_dropped + task.output.len() as u64;
             if is_new && !state.is_empty() {
                 lines.push(now.clone());

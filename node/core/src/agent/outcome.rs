@@ -268,7 +268,7 @@ impl Core {
             }
             // Once the commit is decided, the method can no longer change.
             Err(DriverError::NeedsRestart { reason }) if trial.attempt == 1 => {
-                self.memory.needs_restart = Some(reason);
+                self.memory.needs_restart = Some(reason.line());
                 self.entry.trial = None;
                 FollowUp::STORE
             }

@@ -9,11 +9,12 @@ use std::time::Duration;
 pub enum DriverError {
     /// A precondition does not hold; nothing was changed.
     #[error("{what} refused: {reason}")]
-    #[diagnostic(help("{remedy}"))]
-    Refused { what: &'static str, reason: String, remedy: String },
+    #[diagnostic(forward(reason))]
+    Refused { what: &'static str, reason: Message },
     /// The VM cannot be upgraded hot after all, and runs the same code as before.
     #[error("a restart is needed: {reason}")]
-    NeedsRestart { reason: String },
+    #[diagnostic(forward(reason))]
+    NeedsRestart { reason: Message },
     /// The step started and failed; the agent must observe its effect.
     #[error("{what} failed: {reason}")]
     #[diagnostic(forward(reason))]
@@ -36,6 +37,10 @@ pub enum DriverError {
 }
 
 impl DriverError {
+    pub fn refused(what: &'static str, reason: impl Into<Message>, remedy: &str) -> Self {
+        Self::Refused { what, reason: reason.into().with_hint(remedy) }
+    }
+
     /// Whether a retry may succeed: disk space can be freed and a service manager restarted, but a refused precondition
     /// or a failed step would fail again.
     #[must_use]

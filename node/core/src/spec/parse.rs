@@ -110,6 +110,7 @@ fn app_name(root: &mut Section<'_, '_>) -> Option<AppName> {
 /// Defaults to the name of the app.
 fn release_name(root: &mut Section<'_, '_>, app: Option<&AppName>) -> Option<ReleaseName> {
     let is_set = root.has("release");
+    // Read it even if it is absent, so that it is suggested for a mistyped key.
     let parsed = root.parsed("release");
     if is_set { parsed } else { app?.as_str().parse().ok() }
 }

@@ -77,6 +77,7 @@ pub enum ResolveError {
     },
     /// The string is invalid once this node's values are filled in.
     #[error("app {app}, `{field}` on node {node}: {reason}")]
+    #[diagnostic(forward(reason))]
     Invalid { app: AppName, field: String, node: String, reason: Message },
     #[error("app {app} is not set up on this host ({reason})")]
     #[diagnostic(help(

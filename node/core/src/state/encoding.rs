@@ -302,7 +302,7 @@ mod tests {
         state.format = Format(0);
         let refused = state.refuse_newer(&command).unwrap_err();
         assert_eq!(refused, Rejection::FormatNotRaised { needs: Format::FIRST, format: Format(0) });
-        assert!(refused.to_string().contains("`relupctl cluster raise-format`"), "{refused}");
+        assert!(crate::chain(&refused).contains("`relupctl cluster raise-format`"), "{refused}");
     }
 
     fn written<T: Serialize>(value: &T) -> Vec<u8> {

@@ -31,15 +31,17 @@ impl Entry {
             bail!("node {peer} proposed a command as node {claimed}");
         }
         let person = matches!(self.actor, Actor::Operator(_) | Actor::Local { .. });
-        let forbidden = |what: &str| Err(Message::from(format!("node {peer} proposed {what}")));
-        let for_operators = "a command that only an operator may issue";
         match self.command.source() {
             Source::Node(about) if about != peer => {
-                forbidden(&format!("a command on behalf of node {about}"))
+                bail!("node {peer} proposed a command on behalf of node {about}")
             }
-            Source::Reconciler if !reconciler => forbidden("a rollout decision, but not as the reconciler"),
-            Source::Person if !person => forbidden(for_operators),
-            Source::PersonOrReconciler if !person && !reconciler => forbidden(for_operators),
+            Source::Reconciler if !reconciler => {
+                bail!("node {peer} proposed a rollout decision, but not as the reconciler")
+            }
+            Source::PersonOrReconciler if reconciler => Ok(()),
+            Source::Person | Source::PersonOrReconciler if !person => {
+                bail!("node {peer} proposed a command that only an operator may issue")
+            }
             Source::Node(_)
             | Source::AnyDaemon
             | Source::Reconciler

@@ -33,7 +33,7 @@ fn happened(event: &Event, what: &EventDetail, names: &dyn Names) -> String {
         }
         EventDetail::Incident(Incident::Unhealthy { why }) => format!("app {app}: {why}"),
         EventDetail::Incident(Incident::Dumped { name, slogan }) => {
-            format!("app {app} wrote crash dump {name}: {slogan}")
+            format!("app {app} wrote crash dump {name}: {}", escaped(slogan))
         }
         EventDetail::Visit(Visit { is_console, lasted }) => {
             let what = if *is_console { "console" } else { "rpc" };

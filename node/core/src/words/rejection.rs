@@ -109,10 +109,9 @@ pub fn rejection(rejection: &Rejection, names: &dyn Names) -> Message {
         Rejection::NoSuchRelease { name, version } => {
             message!("release {name} {version} not found"; hint: "push it with `relupctl release push FILE`")
         }
-        Rejection::Quarantined { version, digest, reason } => message!(
-            "release {version} is quarantined: {}", reason.words(failure);
-            hint: "to allow it again, run `relupctl quarantine lift {}`", digest.short()
-        ),
+        Rejection::Quarantined { version, digest, reason } => Message::from_line(&reason.words(failure))
+            .context(format!("release {version} is quarantined"))
+            .with_hint(format!("to allow it again, run `relupctl quarantine lift {}`", digest.short())),
         Rejection::NotQuarantined(digest) => {
             message!("{} is not quarantined", digest.short(); hint: "see `relupctl quarantine list`")
         }
@@ -289,6 +288,6 @@ fn superseded(late: &Superseded, names: &dyn Names) -> String {
 
 impl miette::Diagnostic for Rejection {
     fn help(&self) -> Option<Box<dyn fmt::Display + '_>> {
-        Some(Box::new(rejection(self, &Ids).hints().next()?.to_owned()))
+        Some(Box::new(rejection(self, &Ids).hints().last()?.to_owned()))
     }
 }

@@ -1,5 +1,6 @@
 //! The results of checks that both drivers share.
 
+use relupd_core::Message;
 use relupd_core::checks::CheckName;
 use relupd_core::driver::{Check, CheckResult, Condition, Method, Observation, Transition};
 use relupd_core::ids::{AppName, ReleaseVersion};
@@ -9,12 +10,22 @@ pub const fn check(name: CheckName, result: CheckResult) -> Check {
     Check { name, result }
 }
 
-pub fn failed(reason: impl Into<String>, remedy: &str) -> CheckResult {
-    CheckResult::Failed { reason: reason.into(), remedy: remedy.to_owned() }
+pub fn failed(reason: impl Into<Message>, remedy: &str) -> CheckResult {
+    CheckResult::Failed { reason: reason.into().line(), remedy: remedy.to_owned() }
 }
 
-pub fn not_hot(reason: impl Into<String>, remedy: &str) -> CheckResult {
-    CheckResult::NotHot { reason: reason.into(), remedy: remedy.to_owned() }
+pub fn not_hot(reason: impl Into<Message>, remedy: &str) -> CheckResult {
+    CheckResult::NotHot { reason: reason.into().line(), remedy: remedy.to_owned() }
+}
+
+pub fn warning(reason: impl Into<Message>) -> CheckResult {
+    CheckResult::Warning { reason: reason.into().line() }
+}
+
+/// The reason and the remedy of a check that an error fails.
+pub fn reason_and_remedy(error: Message) -> (String, String) {
+    let remedy = Vec::from_iter(error.hints()).join("; ");
+    (error.text, remedy)
 }
 
 /// Puts the app's name in place of `APP` in a result's commands. Most checks are decided without knowing it.
@@ -33,8 +44,12 @@ pub fn for_app(result: CheckResult, app: &AppName) -> CheckResult {
     match result {
         CheckResult::Passed => CheckResult::Passed,
         CheckResult::Warning { reason } => CheckResult::Warning { reason: fill(&reason) },
-        CheckResult::NotHot { reason, remedy } => not_hot(fill(&reason), &fill(&remedy)),
-        CheckResult::Failed { reason, remedy } => failed(fill(&reason), &fill(&remedy)),
+        CheckResult::NotHot { reason, remedy } => {
+            CheckResult::NotHot { reason: fill(&reason), remedy: fill(&remedy) }
+        }
+        CheckResult::Failed { reason, remedy } => {
+            CheckResult::Failed { reason: fill(&reason), remedy: fill(&remedy) }
+        }
     }
 }
 

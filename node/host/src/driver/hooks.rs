@@ -4,10 +4,10 @@
 use crate::files::{AtPath as _, blocking, read_optional};
 use crate::service::programs::ProgramRunner;
 use crate::service::{Service, ServiceState};
-use relupd_core::chain;
 use relupd_core::driver::DriverError;
 use relupd_core::ids::ReleaseVersion;
 use relupd_core::spec::Hooks;
+use relupd_core::{Message, chain};
 use relupd_sys::{durable, fail_point};
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -145,8 +145,8 @@ impl AppHooks {
         match self.run(&self.hooks.before_stop, occasion.name()).await {
             Ok(()) => Ok(()),
             Err(reason) if occasion == Occasion::Restart => {
-                let remedy = "fix the hook, then plan again".to_owned();
-                Err(DriverError::Refused { what: "running the hook before_stop", reason, remedy })
+                let remedy = "fix the hook, then plan again";
+                Err(DriverError::refused("running the hook before_stop", Message::from_line(&reason), remedy))
             }
             Err(reason) => {
                 tracing::warn!(app, reason, "the hook before_stop failed; stopping the app anyway");
@@ -192,7 +192,7 @@ impl AppHooks {
         fail_point::step("begin", "hook").await;
         let ran = self.runner.run(&command, self.hooks.timeout).await;
         fail_point::step("end", "hook").await;
-        ran.map(drop).map_err(|error| format!("{}: {}", command.join(" "), chain(&error)))
+        ran.map(drop).map_err(|error| Message::of(&error).context(command.join(" ")).line())
     }
 }
 

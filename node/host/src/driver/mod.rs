@@ -15,11 +15,11 @@ pub use steps::Steps;
 use backend::{NextStart, Preflight, Process, ReleaseFiles, ReleaseStore, SettingsSource};
 use checks::{check, failed};
 use hooks::{AppHooks, Occasion, StepGuard};
-use relupd_core::chain;
 use relupd_core::checks::CheckName;
 use relupd_core::driver::{
     Check, CheckResult, Condition, DriverError, Liveness, Measured, Method, Observation, Running, Transition,
 };
+use relupd_core::{Message, chain};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::ops::Deref;
@@ -137,7 +137,7 @@ impl Driver {
             }
         }
         if let Some(error) = settings.as_ref().err().filter(|_| !transition.to.settings.is_unnumbered()) {
-            let result = failed(chain(error), "correct the app's spec, then plan again");
+            let result = failed(Message::of(error), "correct the app's spec, then plan again");
             checks.push(check("settings work on this node".into(), result));
         }
         let settings = settings.ok().flatten();

@@ -3,7 +3,8 @@
 use crate::files::read_optional;
 use crate::launcher::error::{LaunchError, io_error};
 use relupd_core::ids::AppName;
-use std::fmt::Display;
+use relupd_core::{AnyError, chain};
+
 use std::io::{self};
 use std::path::{Path, PathBuf};
 
@@ -20,12 +21,15 @@ pub enum PointerFile<T> {
 }
 
 impl<T> PointerFile<T> {
-    pub fn read<E: Display>(path: &Path, parse: impl FnOnce(&[u8]) -> Result<T, E>) -> io::Result<Self> {
+    pub fn read<E: Into<AnyError>>(
+        path: &Path,
+        parse: impl FnOnce(&[u8]) -> Result<T, E>,
+    ) -> io::Result<Self> {
         match read_optional(path)? {
             None => Ok(Self::Absent),
             Some(bytes) => Ok(match parse(&bytes) {
                 Ok(target) => Self::Points(target),
-                Err(error) => Self::Torn { reason: error.to_string() },
+                Err(error) => Self::Torn { reason: chain(&*error.into()) },
             }),
         }
     }

@@ -16,9 +16,9 @@ use relupd_core::driver::{
     Condition, DriverError, Measured, Method, Observation, Revision, RollbackStrategy, Running, Transition,
 };
 use relupd_core::ids::SettingsId;
-use relupd_core::message;
 use relupd_core::slots::OldInstance;
 use relupd_core::words::seen;
+use relupd_core::{Message, message};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -69,11 +69,11 @@ impl Steps {
             }
         } else if observed.permanent != *from && (*method == Method::Overlap || !transition.changes_version())
         {
-            return Err(DriverError::Refused {
-                what: "install by restart",
-                reason: format!("{to} was planned, but {}", seen(&observed)),
-                remedy: "create a new plan".to_owned(),
-            });
+            return Err(DriverError::refused(
+                "install by restart",
+                format!("{to} was planned, but {}", seen(&observed)),
+                "create a new plan",
+            ));
         } else if *method == Method::Overlap {
             self.free_slot(&observed).await?;
         }
@@ -98,11 +98,11 @@ impl Steps {
         match (&observed.running, &observed.old_instance) {
             (Running::Up { version, .. }, None) => self.overlap()?.begin_overlap(version).await,
             // It may still be serving.
-            (Running::Unknown { reason }, None) => Err(DriverError::Refused {
-                what: "start a second instance",
-                reason: reason.clone(),
-                remedy: "plan again when the app responds".to_owned(),
-            }),
+            (Running::Unknown { reason }, None) => Err(DriverError::refused(
+                "start a second instance",
+                Message::from_line(reason),
+                "plan again when the app responds",
+            )),
             (Running::Down, None) | (_, Some(_)) => Ok(()),
         }
     }
@@ -144,11 +144,11 @@ impl Steps {
         let to = &transition.to;
         let observed = self.observe().await?;
         if observed.revision() != Some(to) {
-            return Err(DriverError::Refused {
-                what: "commit",
-                reason: format!("{to} is not running: {}", seen(&observed)),
-                remedy: "install it again, or roll the node back".to_owned(),
-            });
+            return Err(DriverError::refused(
+                "commit",
+                format!("{to} is not running: {}", seen(&observed)),
+                "install it again, or roll the node back",
+            ));
         }
         // The daemon may have restarted since the installation.
         self.prepare(to.settings).await?;
@@ -287,10 +287,12 @@ impl Steps {
     }
 
     pub fn overlap(&self) -> Result<&dyn Overlap, DriverError> {
-        self.overlap.as_deref().ok_or_else(|| DriverError::Refused {
-            what: "overlap",
-            reason: "this app's driver runs only one instance".to_owned(),
-            remedy: "remove `restart = \"overlap\"` from its spec".to_owned(),
+        self.overlap.as_deref().ok_or_else(|| {
+            DriverError::refused(
+                "overlap",
+                "this app's driver runs only one instance",
+                "remove `restart = \"overlap\"` from its spec",
+            )
         })
     }
 

@@ -15,8 +15,8 @@ use relupd_core::driver::{
     Transition,
 };
 use relupd_core::ids::ReleaseVersion;
-use relupd_core::message;
 use relupd_core::words::seen;
+use relupd_core::{Message, message};
 use relupd_release::Digest;
 use relupd_sys::durable;
 use std::fs;
@@ -89,11 +89,11 @@ impl RestartDriver {
         if blocking(what, move || exists(&marker)).await? {
             return Ok(());
         }
-        Err(DriverError::Refused {
+        Err(DriverError::refused(
             what,
-            reason: format!("{version} is not placed"),
-            remedy: "plan again; a rollout places missing releases first".to_owned(),
-        })
+            format!("{version} is not placed"),
+            "plan again; a rollout places missing releases first",
+        ))
     }
 }
 
@@ -105,9 +105,7 @@ impl Installer for RestartDriver {
         let (planned, version) =
             (PlannedReleases::of(&self.layout.versions()), transition.to.version.clone());
         blocking(WHAT, move || planned.remove(&version)).await?;
-        let refused = |reason: String, remedy: &str| {
-            Err(DriverError::Refused { what: WHAT, reason, remedy: remedy.to_owned() })
-        };
+        let refused = |reason: String, remedy: &str| Err(DriverError::refused(WHAT, reason, remedy));
         if transition.method == Method::Hot {
             return refused("this driver cannot hot upgrade".to_owned(), "use the method `restart`");
         }
@@ -122,7 +120,7 @@ impl Installer for RestartDriver {
         }
         self.expect_placed(WHAT, &transition.to.version).await?;
         if let Some(reason) = observed.without_relupd() {
-            return refused(reason.to_owned(), "plan again once that process has stopped");
+            return refused(Message::from_line(reason).text, "plan again once that process has stopped");
         }
         let is_numbered = self.start_settings.are_numbered().await;
         if let Some(from) = observed.version().filter(|running| Some(*running) == transition.old_version())
@@ -157,11 +155,11 @@ impl Installer for RestartDriver {
         let version = &transition.to.version;
         let observed = self.observation().await?;
         if observed.version() != Some(version) {
-            return Err(DriverError::Refused {
-                what: WHAT,
-                reason: format!("{version} is not running: {}", seen(&observed)),
-                remedy: "install it again, or roll the node back".to_owned(),
-            });
+            return Err(DriverError::refused(
+                WHAT,
+                format!("{version} is not running: {}", seen(&observed)),
+                "install it again, or roll the node back",
+            ));
         }
         self.point_at(WHAT, version).await?;
         self.start_settings.committed().await
@@ -175,15 +173,15 @@ impl Installer for RestartDriver {
             (RollbackStrategy::Unplace, None) => self.unplace(&transition.to.version).await,
             (RollbackStrategy::RelupDown | RollbackStrategy::Overlap, _)
             | (RollbackStrategy::Restart, None)
-            | (RollbackStrategy::Unplace, Some(_)) => Err(DriverError::Refused {
-                what: "roll back",
-                reason: format!(
+            | (RollbackStrategy::Unplace, Some(_)) => Err(DriverError::refused(
+                "roll back",
+                format!(
                     "this driver cannot roll back from {} to {} with the strategy `{strategy}`",
                     transition.to.version,
                     or_nothing(transition.old_version())
                 ),
-                remedy: "use another rollback strategy".to_owned(),
-            }),
+                "use another rollback strategy",
+            )),
         }
     }
 
@@ -204,11 +202,11 @@ impl Installer for RestartDriver {
             },
             (Condition::Clean | Condition::Trial | Condition::Stopped | Condition::Absent, _) => Ok(()),
             (Condition::Debris { .. }, _) => self.remove_debris().await,
-            (_, None) => Err(DriverError::Refused {
-                what: WHAT,
-                reason: "neither the cluster nor this host knows which version should run".to_owned(),
-                remedy: "deploy a release to this node".to_owned(),
-            }),
+            (_, None) => Err(DriverError::refused(
+                WHAT,
+                "neither the cluster nor this host knows which version should run",
+                "deploy a release to this node",
+            )),
             // Repairing the pointers does not start an app that is down.
             (Condition::TornPointers { .. }, Some(decided)) if observed.running == Running::Down => {
                 self.expect_placed(WHAT, decided).await?;
@@ -245,11 +243,11 @@ impl ReleaseStore for RestartDriver {
         let in_use = [observed.permanent_version(), observed.version()];
         // A deleted release has no content to lose.
         if in_use.contains(&Some(&release.version)) && !self.is_deleted(&release.version).await? {
-            return Err(DriverError::Refused {
-                what: WHAT,
-                reason: format!("{} is already in use with different content", release.version),
-                remedy: "give the release a different version".to_owned(),
-            });
+            return Err(DriverError::refused(
+                WHAT,
+                format!("{} is already in use with different content", release.version),
+                "give the release a different version",
+            ));
         }
         let (layout, release) = (self.layout.clone(), release.clone());
         blocking(WHAT, move || place(&layout, &release)).await

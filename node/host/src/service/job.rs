@@ -90,8 +90,8 @@ impl Job {
 
 #[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum JobError {
-    #[error("{source}{}", why_not_found(program, source))]
-    Start { program: PathBuf, source: io::Error },
+    #[error("{error}{}", why_not_found(program, error))]
+    Start { program: PathBuf, error: io::Error },
     #[error("it exited with {status}: {output}")]
     Ended { status: String, output: String },
     #[error("it timed out after {}", humantime::format_duration(*after))]
@@ -163,7 +163,7 @@ fn start(job: Job) -> Result<Child, JobError> {
     if let Some((uid, gid)) = user {
         command.uid(uid).gid(gid);
     }
-    command.spawn().map_err(|source| JobError::Start { program, source })
+    command.spawn().map_err(|error| JobError::Start { program, error })
 }
 
 /// Waits for the job to exit, and kills its process group if dropped earlier. The error masks the values in `hidden`.

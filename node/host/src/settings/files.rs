@@ -122,7 +122,9 @@ impl SettingsFiles {
 
     pub(super) async fn handed_over(&self, with_secrets: BTreeSet<SettingsId>) -> Result<(), DriverError> {
         self.update(move |stored| {
-            std::mem::replace(&mut stored.with_secrets, with_secrets) != stored.with_secrets
+            let is_new = stored.with_secrets != with_secrets;
+            stored.with_secrets = with_secrets;
+            is_new
         })
         .await
     }

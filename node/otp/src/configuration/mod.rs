@@ -7,7 +7,7 @@
 
 pub mod start_files;
 
-use crate::error::{Result, refused};
+use crate::error::Result;
 use crate::helper::controls_the_vm;
 use crate::launcher::erlexec::SCRIPT_VARIABLES;
 use crate::launcher::render::{NOT_STORABLE, ONLY_AT_BOOT, STARTS, VM_START_FAILED};
@@ -18,7 +18,9 @@ use crate::root::release_root::ReleaseRoot;
 use crate::root::writable;
 use crate::settings::ErlangSettings;
 use crate::vm::VmClient;
+use relupd_core::driver::DriverError;
 use relupd_core::ids::ReleaseVersion;
+use relupd_core::message::escaped;
 use relupd_core::{Message, chain};
 use relupd_host::files::{AtPath as _, PathError, blocking, exists, read_optional};
 use relupd_host::service::Service;
@@ -63,10 +65,8 @@ impl Renderer {
                 continue;
             }
             let remedy = "fix config/runtime.exs or the app's environment, or upgrade by restart";
-            let completed = self
-                .render(version)
-                .await
-                .map_err(|reason| refused(what, Message::from_line(&reason), remedy))?;
+            let completed =
+                self.render(version).await.map_err(|reason| DriverError::refused(what, reason, remedy))?;
             if is_completed {
                 let (layout, version) = (self.root.layout.clone(), version.clone());
                 blocking(what, move || link_configuration(&layout, &version, &completed)).await?;
@@ -114,15 +114,15 @@ impl Renderer {
     }
 
     /// Returns the path of the rendered file, or why there is none.
-    async fn render(&self, version: &ReleaseVersion) -> Result<PathBuf, String> {
+    async fn render(&self, version: &ReleaseVersion) -> Result<PathBuf, Message> {
         let environment = self.environment_of_next_start().await.map_err(|error| error.to_string())?;
         let rendered = self.run_render(version, &[], environment).await;
         let rendered = rendered.map_err(|error| {
             let why = match error {
-                JobError::Ended { output, .. } => output,
-                error => chain(&error),
+                JobError::Ended { output, .. } => output.into(),
+                error => Message::of(&error),
             };
-            format!("cannot evaluate the runtime configuration of {version}: {why}")
+            why.context(format!("cannot evaluate the runtime configuration of {version}"))
         })?;
         Ok(PathBuf::from(rendered.lines().last().unwrap_or_default()))
     }
@@ -236,7 +236,7 @@ impl StartAttempt {
 
     /// Parses the output of `relupd render --try`.
     fn read(output: &str) -> Self {
-        let after = |mark: &str| output.lines().find_map(|line| line.strip_prefix(mark)).map(str::to_owned);
+        let after = |mark: &str| output.lines().find_map(|line| line.strip_prefix(mark)).map(escaped);
         let starts = match (after(VM_START_FAILED), after(STARTS)) {
             (Some(reason), _) => StartOutcome::Fails(reason),
             (None, Some(_)) => StartOutcome::Starts,

@@ -1,7 +1,7 @@
 //! Drains old code and makes a version permanent.
 
 use crate::configuration::Renderer;
-use crate::error::{Result, from_link, refused};
+use crate::error::{Result, from_link};
 use crate::observe::classify::classify;
 use crate::observe::observer::Observer;
 use crate::relup::Relups;
@@ -69,7 +69,7 @@ impl Committer {
         };
         if !sound || observed.version() != Some(version) {
             let reason = format!("{version} is not fully running: {}", seen(&observed));
-            return Err(refused(WHAT, reason, "install it again, or roll the node back"));
+            return Err(DriverError::refused(WHAT, reason, "install it again, or roll the node back"));
         }
         self.root.point_host_at(WHAT, version).await?;
         self.point_vm_at(WHAT, version).await?;

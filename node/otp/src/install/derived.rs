@@ -27,12 +27,12 @@ impl HotInstaller {
     ) -> Result<()> {
         let mut kept = BTreeSet::new();
         if !self.vm.has_begun(operation).await.map_err(|error| from_link(what, error))? {
-            let verdict = self.hot_checks.verdict(&upgrade.changes, None).await?;
+            let verdict = self.hot_checks.inspect(&upgrade.changes, None).await?;
             if !verdict.is_hot() {
-                return Err(DriverError::NeedsRestart { reason: verdict.details() });
+                return Err(DriverError::NeedsRestart { reason: verdict.details().into() });
             }
             kept = verdict.kept;
-            let corrupt = || DriverError::NeedsRestart { reason: "the derived relup is corrupt".to_owned() };
+            let corrupt = || DriverError::NeedsRestart { reason: "the derived relup is corrupt".into() };
             let script = upgrade.script().ok_or_else(corrupt)?;
             let (layout, pair) = (self.root.layout.clone(), [from, to].map(Clone::clone));
             blocking(what, move || write_relup(&layout, &pair, script)).await?;
@@ -40,12 +40,12 @@ impl HotInstaller {
         let job = self.job([from, to], upgrade, &kept);
         match self.vm.install_derived(operation, job, self.settings.timeouts.install).await {
             Ok(Installed::Done) => Ok(()),
-            Ok(Installed::NeedsRestart(reason)) => Err(DriverError::NeedsRestart { reason }),
+            Ok(Installed::NeedsRestart(reason)) => Err(DriverError::NeedsRestart { reason: reason.into() }),
             Ok(Installed::Failed(reason)) => Err(DriverError::Failed { what, reason: reason.into() }),
             Ok(Installed::Stuck(reason)) => {
                 let reason = self.instance.abandon(what, &reason).await;
                 Err(if upgrade.is_downgrade {
-                    DriverError::NeedsRestart { reason: reason.line() }
+                    DriverError::NeedsRestart { reason }
                 } else {
                     DriverError::Failed { what, reason }
                 })

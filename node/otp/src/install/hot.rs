@@ -1,7 +1,7 @@
 //! Installs a version as a trial in the running VM.
 
 use crate::configuration::Renderer;
-use crate::error::{Result, from_link, refused};
+use crate::error::{Result, from_link};
 use crate::instance::AppInstance;
 use crate::link::{FailureKind, LinkError};
 use crate::observe::observer::Observer;
@@ -39,7 +39,11 @@ impl HotInstaller {
     pub(crate) async fn install_hot(&self, transition: &Transition) -> Result<()> {
         const WHAT: &str = "hot upgrade";
         let Some(from) = transition.old_version() else {
-            return Err(refused(WHAT, "there is no version to upgrade from", "use the method `first`"));
+            return Err(DriverError::refused(
+                WHAT,
+                "there is no version to upgrade from",
+                "use the method `first`",
+            ));
         };
         // If the operation has already started, just wait: the release handler does not respond until it finishes.
         let begun = self.vm.has_begun(&transition.operation).await.map_err(|error| from_link(WHAT, error))?;
@@ -136,7 +140,7 @@ impl HotInstaller {
     async fn expect_configuration(&self, what: &'static str, version: &ReleaseVersion) -> Result<()> {
         let (layout, version) = (self.root.layout.clone(), version.clone());
         match blocking(what, move || check_boot_files(&layout, &version)).await? {
-            CheckResult::Failed { reason, remedy } => Err(DriverError::Refused { what, reason, remedy }),
+            CheckResult::Failed { reason, remedy } => Err(DriverError::refused(what, reason, &remedy)),
             CheckResult::Passed | CheckResult::NotHot { .. } | CheckResult::Warning { .. } => Ok(()),
         }
     }
@@ -156,7 +160,11 @@ impl HotInstaller {
             None => Ok(()),
             Some(late) => {
                 let reason = format!("{late} within {limit:?}, which would keep other processes suspended");
-                Err(refused(what, reason, "find out what is blocking it, or raise `max_suspend`"))
+                Err(DriverError::refused(
+                    what,
+                    reason,
+                    "find out what is blocking it, or raise `max_suspend`",
+                ))
             }
         }
     }
@@ -168,5 +176,5 @@ fn expect(what: &'static str, observed: &Observation, from: &ReleaseVersion, ope
         return Ok(());
     }
     let reason = format!("{operation} starts from {from}, but {}", seen(observed));
-    Err(refused(what, reason, "repair the node, or create a new plan"))
+    Err(DriverError::refused(what, reason, "repair the node, or create a new plan"))
 }

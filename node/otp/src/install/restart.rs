@@ -1,8 +1,9 @@
 //! Installs a version as a trial by restarting the app.
 
-use crate::error::{Result, refused};
+use crate::error::Result;
 use crate::instance::AppInstance;
 use crate::root::disk;
+use relupd_core::driver::DriverError;
 use relupd_core::driver::Transition;
 use relupd_host::driver::checks::or_nothing;
 use relupd_host::driver::start::Direction;
@@ -20,12 +21,16 @@ pub(crate) async fn install_by_restart(instance: &AppInstance, transition: &Tran
     if observed.permanent_version() != transition.old_version() {
         let [found, expected] = [observed.permanent_version(), transition.old_version()].map(or_nothing);
         let reason = format!("the permanent version is {found}, expected {expected}");
-        return Err(refused(WHAT, reason, "create a new plan"));
+        return Err(DriverError::refused(WHAT, reason, "create a new plan"));
     }
     let registered = root.registered(WHAT).await?;
     let Some(entry) = registered.entry(&transition.to.version) else {
         let reason = format!("{} is not registered", transition.to.version);
-        return Err(refused(WHAT, reason, "plan again; a rollout places missing files while it prepares"));
+        return Err(DriverError::refused(
+            WHAT,
+            reason,
+            "plan again; a rollout places missing files while it prepares",
+        ));
     };
     if let Some(from) = observed.version().filter(|running| Some(*running) == transition.old_version()) {
         instance.save_launch(from).await?;

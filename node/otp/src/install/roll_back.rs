@@ -2,7 +2,7 @@
 
 use super::commit::Committer;
 use super::hot::HotInstaller;
-use crate::error::{Result, refused};
+use crate::error::Result;
 use crate::instance::AppInstance;
 use crate::observe::classify::{VmState, classify};
 use crate::observe::digests::ModuleDigests;
@@ -51,7 +51,7 @@ impl Restorer {
             | (RollbackStrategy::Unplace, Some(_)) => {
                 let (new, old) = (&transition.to.version, or_nothing(transition.old_version()));
                 let reason = format!("strategy `{strategy}` cannot roll back from {new} to {old}");
-                Err(refused("roll back", reason, "use another rollback strategy"))
+                Err(DriverError::refused("roll back", reason, "use another rollback strategy"))
             }
         }
     }
@@ -61,7 +61,7 @@ impl Restorer {
         let observed = self.observer.observation().await?;
         if observed.version() != Some(from) {
             if !observed.is_whole() || observed.version() != Some(&transition.to.version) {
-                return Err(refused(WHAT, seen(&observed), "roll back by restart"));
+                return Err(DriverError::refused(WHAT, seen(&observed), "roll back by restart"));
             }
             self.clear_old_code(from, &transition.to.version).await;
             // The upgrade has already used the operation's own id.
@@ -142,9 +142,9 @@ impl Restorer {
         let mut raw = self.observer.raw_state().await?;
         if let VmState::Foreign { description, .. } = &raw.process {
             // Its release may not be registered yet, and its files must not be removed as debris.
-            return Err(refused(
+            return Err(DriverError::refused(
                 WHAT,
-                description.clone(),
+                description.text.as_str(),
                 "adopt or stop that process, then repair the node again",
             ));
         }
@@ -156,7 +156,7 @@ impl Restorer {
                 (Condition::Trial, Some(running)) => self.unplace(running).await,
                 _ => {
                     let reason = "neither the cluster nor this host records which version should run";
-                    Err(refused(WHAT, reason, "roll out a release to this node"))
+                    Err(DriverError::refused(WHAT, reason, "roll out a release to this node"))
                 }
             };
         };
@@ -169,7 +169,7 @@ impl Restorer {
         // The agent restores releases that the cluster has. For any other, the running VM is the only copy left.
         if observed.condition.is_torn() && self.root.is_deleted(decided).await? {
             let remedy = "restore them from the release's archive, then repair the node again";
-            return Err(refused(WHAT, format!("directories of {decided} were deleted"), remedy));
+            return Err(DriverError::refused(WHAT, format!("directories of {decided} were deleted"), remedy));
         }
         match &observed.condition {
             Condition::Clean | Condition::Stopped | Condition::Absent => Ok(()),

@@ -2,7 +2,7 @@
 
 pub(crate) mod slots;
 
-use crate::error::{Result, from_link, refused};
+use crate::error::{Result, from_link};
 use crate::link::LinkError;
 use crate::observe::classify::VmState;
 use crate::observe::observer::Observer;
@@ -92,14 +92,18 @@ impl AppInstance {
         let state = self.service.state(app).await?;
         if let Some(found) = foreign_vm(root, &state).await? {
             let remedy = format!("{}; if it was restarted, disable whatever starts it", found.remedy(app));
-            return Err(refused(what, found.reason(root), &remedy));
+            return Err(DriverError::refused(what, found.reason(root), &remedy));
         }
         if !self.start_settings.listens().await {
             self.slots.return_to_slot_a().await?;
         }
         if let Some(found) = self.unmanaged_vm().await? {
             let reason = format!("process {} is already running from {}", found.identity.pid, root.display());
-            return Err(refused(what, reason, &format!("run `relupctl app restart {app}` to replace it")));
+            return Err(DriverError::refused(
+                what,
+                reason,
+                &format!("run `relupctl app restart {app}` to replace it"),
+            ));
         }
         let mut launch = self.start_settings.launch(version, direction).await?;
         if self.start_settings.are_numbered().await && !launch.environment.contains_key(SETTINGS) {
@@ -198,6 +202,6 @@ impl AppInstance {
         let pid = found.identity.pid;
         let remedy = format!("run `kill {pid}` as root on this node, and disable whatever starts it");
         let stopped = foreign::stop(found, self.settings.stop_grace).await;
-        stopped.map_err(|error| refused(what, Message::of(&error), &remedy))
+        stopped.map_err(|error| DriverError::refused(what, Message::of(&error), &remedy))
     }
 }

@@ -6,6 +6,7 @@ use crate::root::layout::PointerFile;
 use relupd_core::Message;
 use relupd_core::driver::{Condition, Observation, Running};
 use relupd_core::ids::{BootNonce, ReleaseVersion};
+use relupd_core::message::escaped;
 use relupd_host::driver::pointer::LEFTOVER_TRIAL;
 use relupd_host::service::foreign::ForeignProcess;
 use std::collections::{BTreeMap, BTreeSet};
@@ -69,14 +70,14 @@ pub(crate) fn classify(raw: &RawState) -> Observation {
             let (version, condition) = running(&raw.disk, vm, permanent.as_ref());
             let running = match version {
                 Some(version) => Running::Up { version: version.into(), boot_nonce: vm.boot_nonce.clone() },
-                None => Running::Unknown { reason: vm.code_detail.clone() },
+                None => Running::Unknown { reason: escaped(&vm.code_detail) },
             };
             (running, disk.unwrap_or(condition))
         }
     };
     let condition = match condition {
         Condition::Clean | Condition::Stopped | Condition::Absent if !raw.disk.unregistered.is_empty() => {
-            Condition::Debris { detail: raw.disk.unregistered.join(", ") }
+            Condition::Debris { detail: escaped(&raw.disk.unregistered.join(", ")) }
         }
         other => other,
     };
@@ -127,10 +128,10 @@ fn running(
 ) -> (Option<ReleaseVersion>, Condition) {
     let trial = disk.trial.target().map(|pointer| &pointer.release);
     let Some(version) = loaded_version(vm, permanent, trial) else {
-        return (None, Condition::MixedCode { detail: vm.code_detail.clone() });
+        return (None, Condition::MixedCode { detail: escaped(&vm.code_detail) });
     };
     let condition = if let Some(detail) = foreign_environment(disk, vm, &version) {
-        Condition::HalfEnvironment { detail }
+        Condition::HalfEnvironment { detail: escaped(&detail) }
     } else if let Some(detail) = handler_mismatch(vm, permanent, trial, &version) {
         Condition::HandlerLies { detail }
     } else if Some(&version) != permanent {

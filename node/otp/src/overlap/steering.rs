@@ -6,7 +6,7 @@
 
 use super::redirect;
 use super::redirect::permit::Permit;
-use crate::error::{Result, from_link, refused};
+use crate::error::{Result, from_link};
 use crate::instance::slots::SlotRecord;
 use crate::root::release_root::ReleaseRoot;
 use crate::settings::ErlangSettings;
@@ -121,7 +121,7 @@ impl Steering {
             let remedy = format!(
                 "as root, add `--listen {address} --redirect-to {a},{b}` to `relupctl app setup {app}`"
             );
-            return Err(refused(WHAT, "root has not allowed the redirect", &remedy));
+            return Err(DriverError::refused(WHAT, "root has not allowed the redirect", &remedy));
         }
         for (path, content) in redirect::redirect_request(app, to) {
             // Skip unchanged files, so that a full disk cannot stop a handover from writing the one that is in memory.

@@ -21,6 +21,7 @@ use relupd_core::slots::Slot;
 use relupd_core::spec::DistributionMode;
 use relupd_core::{chain, message};
 use relupd_host::driver::backend::NextStart;
+use relupd_host::driver::checks::warning;
 use relupd_host::driver::checks::{check, failed};
 use relupd_host::driver::start::foreign_vm;
 use relupd_host::files::blocking;
@@ -223,8 +224,7 @@ fn shared_files(files: OpenFiles<'_>) -> CheckResult {
     if let Some(tables) = listed(files, DataKind::Dets) {
         return failed(format!("DETS has {tables} open; writes from a second VM would lose data"), remedy);
     }
-    let warning =
-        |paths| CheckResult::Warning { reason: format!("both VMs will have {paths} open for writing") };
+    let warning = |paths| warning(format!("both VMs will have {paths} open for writing"));
     listed(files, DataKind::Other).map_or(CheckResult::Passed, warning)
 }
 

@@ -15,7 +15,8 @@ use relupd_core::ids::ReleaseVersion;
 use relupd_core::spec::HotPolicy;
 use relupd_core::{chain, message};
 use relupd_host::driver::checks::{check, not_hot};
-use relupd_release::ApplicationName;
+use relupd_host::driver::checks::{reason_and_remedy, warning};
+
 use relupd_release::compare::{Cause, Changes, UpgradeVerdict, is_platform};
 use relupd_release::relup::Scripts;
 use std::collections::BTreeSet;
@@ -43,8 +44,21 @@ pub struct HotChecks {
 }
 
 impl HotChecks {
-    /// Inspects the VM, and judges the changes by it. The new release does not have to be on this node.
-    pub async fn verdict(&self, changes: &Changes, hot: Option<&HotPolicy>) -> Result<UpgradeVerdict> {
+    /// Judges the changes by the VM, which runs `running`. The new release does not have to be on this node.
+    pub async fn verdict(
+        &self,
+        running: &ReleaseVersion,
+        changes: &Changes,
+        hot: Option<&HotPolicy>,
+    ) -> Result<UpgradeVerdict> {
+        let mut verdict = self.inspect(changes, hot).await?;
+        let leftover = self.leftover(running, changes).await?;
+        verdict.reasons.splice(..0, leftover.map(|module| Cause::Leftover { module }.into()));
+        Ok(verdict)
+    }
+
+    /// The part of the verdict that can change from one moment to the next.
+    pub(crate) async fn inspect(&self, changes: &Changes, hot: Option<&HotPolicy>) -> Result<UpgradeVerdict> {
         let own = (&self.settings.safe_modules, &self.settings.restart_children);
         let (safe_modules, children) = hot.map_or(own, |hot| (&hot.safe_modules, &hot.restart_children));
         let is_older =
@@ -80,10 +94,10 @@ impl HotChecks {
         let (hot, handler) = (purpose.spec().map(|spec| &spec.hot), self.check_handler(raw).await?);
         let derived = match self.relups.derived(from, to).await {
             Ok(None) => None,
-            Ok(Some(upgrade)) => Some(self.verdict_from(raw, versions, &upgrade.changes, hot).await?),
-            Err(DriverError::NeedsRestart { reason: error }) => Some(UpgradeVerdict::without_vm(
+            Ok(Some(upgrade)) => Some(self.verdict_from(raw, from, &upgrade.changes, hot).await?),
+            Err(DriverError::NeedsRestart { reason }) => Some(UpgradeVerdict::without_vm(
                 &Changes::default(),
-                Cause::NotCompared { error },
+                Cause::NotCompared { error: reason.text },
                 &BTreeSet::new(),
             )),
             Err(error) => return Err(error),
@@ -96,13 +110,16 @@ impl HotChecks {
             Err(result) => return Ok(vec![check(CheckName::RELUP_UP, result).into(), handler.into()]),
         };
         let mut checks = vec![check(CheckName::RELUP_UP, CheckResult::Passed).into()];
-        checks.extend(verdict::checks(&self.verdict_from(raw, versions, &changes, hot).await?));
+        checks.extend(verdict::checks(&self.verdict_from(raw, from, &changes, hot).await?));
         let has_handler = handler.result == CheckResult::Passed;
         checks.push(handler.into());
         if has_handler && (purpose.plan().is_none() || !scripts.acts_when_checked()) {
             let agrees = match self.relups.expect_relup(WHAT, from, to).await {
                 Ok(()) => CheckResult::Passed,
-                Err(DriverError::Refused { reason, remedy, .. }) => not_hot(reason, &remedy),
+                Err(DriverError::Refused { reason, .. }) => {
+                    let (reason, remedy) = reason_and_remedy(reason);
+                    not_hot(reason, &remedy)
+                }
                 Err(error) => return Err(error),
             };
             checks.push(check(CheckName::WOULD_INSTALL, agrees).into());
@@ -121,7 +138,7 @@ impl HotChecks {
     ) -> Result<Result<(Scripts, Changes), CheckResult>> {
         let scripts = match self.relups.placed_relup(WHAT, versions).await? {
             Ok(scripts) => scripts,
-            Err(problem) => return Ok(Err(not_hot(problem.line(), NO_RELUP))),
+            Err(problem) => return Ok(Err(not_hot(problem, NO_RELUP))),
         };
         let changes = match &self.settings.comparisons {
             Some(comparisons) => {
@@ -134,11 +151,11 @@ impl HotChecks {
         Ok(changes.map(|changes| (scripts, changes)).map_err(unknown))
     }
 
-    /// The verdict for a VM that should run the first of these versions.
+    /// The verdict for a VM that should run `running`.
     async fn verdict_from(
         &self,
         raw: &RawState,
-        versions: [&ReleaseVersion; 2],
+        running: &ReleaseVersion,
         changes: &Changes,
         hot: Option<&HotPolicy>,
     ) -> Result<UpgradeVerdict> {
@@ -150,19 +167,12 @@ impl HotChecks {
                 false => UpgradeVerdict::without_vm(changes, Cause::NotRunning, safe_modules),
             });
         }
-        let mut verdict = self.verdict(changes, hot).await?;
-        let leftover = self.leftover(versions, changes.is_shipped).await?;
-        verdict.reasons.splice(..0, leftover.map(|module| Cause::Leftover { module }.into()));
-        Ok(verdict)
+        self.verdict(running, changes, hot).await
     }
 
     /// A module that an earlier relup did not load, so that it differs from the running release's file. After a shipped
     /// relup, only the applications with a new version are verified, and such a module would fail the new release.
-    async fn leftover(
-        &self,
-        [running, to]: [&ReleaseVersion; 2],
-        is_shipped: bool,
-    ) -> Result<Option<String>> {
+    async fn leftover(&self, running: &ReleaseVersion, changes: &Changes) -> Result<Option<String>> {
         let link = |error| from_link(WHAT, error);
         let registered = self.root.registered(WHAT).await?;
         let (Some(entry), true) =
@@ -170,10 +180,9 @@ impl HotChecks {
         else {
             return Ok(None);
         };
-        let next = |name: &ApplicationName| registered.entry(to)?.applications.get(name);
         let protocols = self.digests.consolidated_protocols(&registered).await.map_err(link)?;
         for (name, version) in &entry.applications {
-            if is_platform(name.as_str()) || (is_shipped && next(name) == Some(version)) {
+            if is_platform(name.as_str()) || changes.unverified.contains(name) {
                 continue;
             }
             let ebin = self.root.layout.tree(running).ebin(name, version);
@@ -215,9 +224,7 @@ impl HotChecks {
             }
             None => {
                 let text = "the VM was started by an older relupd and cannot be queried safely";
-                CheckResult::Warning {
-                    reason: message!("{text}"; hint: "restart the app to enable this check").line(),
-                }
+                warning(message!("{text}"; hint: "restart the app to enable this check"))
             }
         };
         Ok(check(CheckName::SUSPENDABLE, result))

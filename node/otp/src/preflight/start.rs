@@ -11,7 +11,7 @@ use crate::vm::VmClient;
 use relupd_core::checks::CheckName;
 use relupd_core::driver::{Check, CheckResult, Method, Transition};
 use relupd_core::ids::ReleaseVersion;
-use relupd_core::message;
+use relupd_core::{Message, message};
 use relupd_host::driver::checks::{check, failed, not_hot};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
@@ -49,7 +49,7 @@ impl StartChecks {
     /// nothing about the target.
     pub(crate) async fn check_start(&self, attempt: &StartAttempt, transition: &Transition) -> Option<Check> {
         let StartOutcome::Fails(reason) = &attempt.starts else { return None };
-        let reason = format!("{} would not start: {reason}", transition.to.version);
+        let reason = Message::from_line(reason).context(format!("{} would not start", transition.to.version));
         let control = match transition.old_version() {
             Some(from) => self.renderer.try_start(from).await.starts,
             None => StartOutcome::Unknown,
@@ -59,7 +59,7 @@ impl StartChecks {
                 reason,
                 "fix the release and push it as a new version, or with --replace if this version has never run",
             ),
-            StartOutcome::Fails(_) | StartOutcome::Unknown => CheckResult::Warning { reason },
+            StartOutcome::Fails(_) | StartOutcome::Unknown => CheckResult::Warning { reason: reason.line() },
         };
         Some(check(CheckName::STARTS, result))
     }
@@ -82,7 +82,8 @@ impl StartChecks {
             let result = match attempt.incomplete {
                 None => CheckResult::Passed,
                 Some(reason) => not_hot(
-                    format!("cannot evaluate the runtime configuration of {version}: {reason}"),
+                    Message::from_line(&reason)
+                        .context(format!("cannot evaluate the runtime configuration of {version}")),
                     "fix config/runtime.exs or the app's environment",
                 ),
             };

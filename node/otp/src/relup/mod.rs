@@ -10,7 +10,7 @@ use crate::settings::ErlangSettings;
 use crate::vm::VmClient;
 use relupd_core::driver::DriverError;
 use relupd_core::ids::ReleaseVersion;
-use relupd_core::{Message, chain};
+use relupd_core::{Message, message};
 use relupd_host::files::blocking;
 use relupd_release::compare::Upgrade;
 use relupd_release::relup::Scripts;
@@ -46,8 +46,8 @@ impl Relups {
     ) -> Result<Option<Upgrade>> {
         let Some(comparisons) = &self.settings.comparisons else { return Ok(None) };
         let unreadable =
-            |why| DriverError::NeedsRestart { reason: format!("cannot read the derived relup: {why}") };
-        comparisons.derived([from, to]).await.map_err(|error| unreadable(chain(&*error)))
+            |why: Message| DriverError::NeedsRestart { reason: why.context("cannot read the derived relup") };
+        comparisons.derived([from, to]).await.map_err(|error| unreadable(Message::of(&*error)))
     }
 
     /// The relup that the releases contain, unless a derived one takes its place.
@@ -82,15 +82,15 @@ impl Relups {
         to: &ReleaseVersion,
     ) -> Result<()> {
         let reason = match self.placed_relup(what, [from, to]).await? {
-            Err(problem) => problem.line(),
+            Err(problem) => problem,
             Ok(_) => match self.vm.check_install(to.as_str()).await {
                 Ok(named) if named == from.as_str() || named == to.as_str() => return Ok(()),
-                Ok(other) => format!("the release handler would upgrade from {other} instead of {from}"),
-                Err(LinkError::Failed(reason, _)) => reason,
+                Ok(other) => message!("the release handler would upgrade from {other} instead of {from}"),
+                Err(LinkError::Failed(reason, _)) => reason.into(),
                 Err(error) => return Err(from_link(what, error)),
             },
         };
-        let remedy = "build the release with a relup for this upgrade, or upgrade by restart".to_owned();
-        Err(DriverError::Refused { what, reason, remedy })
+        let remedy = "build the release with a relup for this upgrade, or upgrade by restart";
+        Err(DriverError::refused(what, reason, remedy))
     }
 }

@@ -4,7 +4,7 @@ use super::disk::{self, DiskState, RegisteredRelease, RegisteredReleases, Releas
 use super::layout::{INCOMING, Layout};
 use super::standalone::StandalonePlacement;
 use super::writable;
-use crate::error::{Result, refused};
+use crate::error::Result;
 use crate::settings::ErlangSettings;
 use async_trait::async_trait;
 use relupd_core::Message;
@@ -46,7 +46,7 @@ impl ReleaseRoot {
             file => file.releases(),
         };
         let remedy = format!("run `relupctl node repair NODE --app {}`", self.settings.app);
-        registered.map_err(|reason| refused(what, Message::from_line(&reason), &remedy))
+        registered.map_err(|reason| DriverError::refused(what, Message::from_line(&reason).text, &remedy))
     }
 
     pub(crate) async fn entry(&self, version: &ReleaseVersion) -> Result<Option<RegisteredRelease>> {
@@ -88,7 +88,11 @@ impl ReleaseRoot {
         let registered = self.registered(what).await?;
         if registered.entry(version).is_none() {
             let remedy = "plan again; a rollout places missing files while it prepares";
-            return Err(refused(what, format!("{version} is not registered in RELEASES"), remedy));
+            return Err(DriverError::refused(
+                what,
+                format!("{version} is not registered in RELEASES"),
+                remedy,
+            ));
         }
         let (layout, name, version) = (self.layout.clone(), self.settings.release.clone(), version.clone());
         blocking(what, move || disk::point_at(&layout, &registered, &name, &version)).await
@@ -153,7 +157,7 @@ impl ReleaseRoot {
             let reason = format!("cannot read RELEASES, and {version} is incomplete on this node");
             let remedy =
                 format!("run `relupctl node repair NODE --app {app}`, then roll out {version} again");
-            return Err(refused(what, reason, &remedy));
+            return Err(DriverError::refused(what, reason, &remedy));
         }
         self.rebuild_releases_file(what, disk, version).await.map(drop)
     }

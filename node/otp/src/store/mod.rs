@@ -2,7 +2,7 @@
 
 mod remove;
 
-use crate::error::{Result, from_link, refused};
+use crate::error::{Result, from_link};
 use crate::instance::slots::SlotRecord;
 use crate::observe::digests::ModuleDigests;
 use crate::observe::observer::Observer;
@@ -67,7 +67,7 @@ impl Placer {
             let reason = format!("{} already exists with different content", other.display());
             let remedy = "give the changed application or release a new version; if the directory is corrupt, \
                           delete it and plan again";
-            return Err(refused(PLACE, reason, remedy));
+            return Err(DriverError::refused(PLACE, reason, remedy));
         }
         Ok(())
     }
@@ -98,7 +98,11 @@ impl Placer {
             None => Ok(()),
             Some(trial) => {
                 let reason = format!("{} is still a trial", trial.version);
-                Err(refused(PLACE, reason, "commit it or roll it back, then place the next release"))
+                Err(DriverError::refused(
+                    PLACE,
+                    reason,
+                    "commit it or roll it back, then place the next release",
+                ))
             }
         }
     }
@@ -109,13 +113,21 @@ impl Placer {
         let read = path.clone();
         let bytes = blocking(PLACE, move || fs::read(&read).at(&read)).await?;
         let rel = Rel::parse(&bytes).map_err(|error| {
-            refused(PLACE, format!("cannot parse {}: {error}", path.display()), "rebuild the release")
+            DriverError::refused(
+                PLACE,
+                format!("cannot parse {}: {error}", path.display()),
+                "rebuild the release",
+            )
         })?;
         if &rel.name == name && rel.version == built_as(&release.tree, &release.version) {
             Ok(rel)
         } else {
             let reason = format!("{} declares release {} {}", path.display(), rel.name, rel.version);
-            Err(refused(PLACE, reason, "push it under the name and version that it was built with"))
+            Err(DriverError::refused(
+                PLACE,
+                reason,
+                "push it under the name and version that it was built with",
+            ))
         }
     }
 }
@@ -161,8 +173,9 @@ impl ReleaseStore for Placer {
             self.root.rebuild_releases_file(PLACE, &disk, &permanent.release).await?;
         }
         let registered = self.root.read_disk().await?.registered.releases();
-        let registered = registered
-            .map_err(|reason| refused(PLACE, Message::from_line(&reason), "repair the node first"))?;
+        let registered = registered.map_err(|reason| {
+            DriverError::refused(PLACE, Message::from_line(&reason).text, "repair the node first")
+        })?;
         let no_trial = self.expect_no_trial().await;
         // A VM that hangs must still get its fix. If it responds again, `is_placed` notices that it lacks the release.
         let hangs = matches!(no_trial, Err(DriverError::TimedOut { .. })) && disk.trial.target().is_none();

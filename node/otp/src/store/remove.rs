@@ -74,7 +74,7 @@ impl Placer {
             Condition::Clean | Condition::Stopped | Condition::Absent | Condition::Debris { .. }
         );
         let registered = self.root.read_disk().await?.registered.releases();
-        let (Ok(registered), true) = (registered, is_at_rest) else { return Ok(Removal::Later) };
+        let Some(registered) = registered.ok().filter(|_| is_at_rest) else { return Ok(Removal::Later) };
         let parts = ReleaseDirectories::of(&self.root.layout, &registered, version, manifest);
         let is_used = match &observed.running {
             Running::Down => false,

@@ -46,7 +46,7 @@ impl StateMachine for Ledger {
     }
 
     fn apply(&mut self, _index: u64, entry: &[u8]) -> Result<usize, MachineError> {
-        let number = u64::from_be_bytes(entry.try_into()?);
+        let number = u64::from_be_bytes(entry.try_into().map_err(|_| "not a number")?);
         Ok(self.numbers.iter().position(|known| *known == number).unwrap_or_else(|| {
             Arc::make_mut(&mut self.numbers).push(number);
             self.numbers.len() - 1
@@ -59,7 +59,9 @@ impl StateMachine for Ledger {
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), MachineError> {
         let numbers = snapshot.chunks(8).map(|bytes| Ok(u64::from_be_bytes(bytes.try_into()?)));
-        self.numbers = Arc::new(numbers.collect::<Result<_, std::array::TryFromSliceError>>()?);
+        self.numbers = Arc::new(
+            numbers.collect::<Result<_, std::array::TryFromSliceError>>().map_err(|_| "not numbers")?,
+        );
         Ok(())
     }
 

@@ -33,6 +33,9 @@ pub struct Changes {
     pub by_appup: BTreeSet<String>,
     /// The applications with changed modules or private files, each with its new directory.
     pub applications: BTreeMap<ApplicationName, String>,
+    /// The applications whose version a shipped relup keeps. Their code is not verified after it.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub unverified: BTreeSet<ApplicationName>,
     pub startup: Vec<StartupChange>,
     pub shapes: Vec<ShapeChange>,
     /// The modules that match one of the changed structs.

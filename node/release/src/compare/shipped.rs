@@ -25,7 +25,9 @@ impl Changes {
         let files = Files::new(read);
         let pair @ [from, to] = [&Program::open(from, &files)?, &Program::open(to, &files)?];
         let (environment, script) = (Environment::compare(from, to)?, &scripts.forward);
-        let mut changes = Self { is_shipped: true, ..Self::default() };
+        let kept = from.info.applications.iter().filter(|one| to.info.applications.contains(one));
+        let unverified = kept.map(|one| one.name.clone()).collect();
+        let mut changes = Self { is_shipped: true, unverified, ..Self::default() };
         changes.add_shipped(environment.restart);
         changes.add_shipped(script.restarts_emulator().then_some(Cause::RestartsEmulator));
         if from.info.erts != to.info.erts || script.restarts_emulator() {

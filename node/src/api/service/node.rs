@@ -147,9 +147,9 @@ impl v1::upgrade_service_server::UpgradeService for UpgradeApi {
         let order = PackageOrder { order, statement, signature };
         let member = self.0.member()?;
         let taken = if node.id == member.cluster.me() {
-            member.upgrades.take(node.id, order).await.map_err(|error| Message::of(&error))
+            member.upgrades.take(node.id, order).await
         } else {
-            member.upgrade_peers.order(node.id, order).await.map_err(|error| Message::of(&error))
+            member.upgrade_peers.order(node.id, order).await
         };
         taken
             .map_err(|reason| invalid(reason.context(format!("node {} rejected the package", node.name))))?;
@@ -177,7 +177,7 @@ async fn upgrade_reports(member: &MemberHandles, nodes: &[NodeId]) -> UpgradeRep
             } else {
                 member.upgrade_peers.report(node).await
             };
-            (node, report.map_err(|error| NoAnswer(Message::of(&error))))
+            (node, report.map_err(NoAnswer))
         })
         .buffer_unordered(REPORTS_AT_ONCE)
         .collect()

@@ -6,6 +6,7 @@ use super::{node_name, node_names, optional, optional_node_name, settings, time}
 use relupd_core::checks::CheckName;
 use relupd_core::driver::{Check, CheckResult, Measured};
 use relupd_core::ids::NodeId;
+use relupd_core::message::escaped;
 use relupd_core::spec::{AppSpec, root_on};
 use relupd_core::state::ClusterState;
 use relupd_core::state::rollout::{
@@ -246,7 +247,11 @@ fn old_code_processes(progress: &NodeProgress) -> &[String] {
 
 fn old_code(progress: &NodeProgress) -> String {
     let processes = old_code_processes(progress);
-    if processes.is_empty() { String::new() } else { format!("still in old code: {}", processes.join("; ")) }
+    if processes.is_empty() {
+        String::new()
+    } else {
+        format!("still in old code: {}", escaped(&processes.join("; ")))
+    }
 }
 
 /// The checks that did not pass, followed by their remedies.

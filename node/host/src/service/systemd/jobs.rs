@@ -49,7 +49,7 @@ pub(crate) enum Answer {
 
 impl SystemdService {
     pub(super) async fn run_job(&self, job: Job, limit: Duration) -> Result<String, JobError> {
-        let failed = |source| JobError::Start { program: socket(&self.run), source };
+        let failed = |error| JobError::Start { program: socket(&self.run), error };
         let request = serde_json::to_vec(&job).map_err(|error| failed(error.into()))?;
         let handing_over = async {
             loop {
@@ -79,7 +79,7 @@ impl SystemdService {
         let listening = Arc::clone(self.bus.jobs.lock().await.entry(self.app.clone()).or_default());
         let mut listening = listening.lock().await;
         let path = socket(&self.run);
-        let failed = |source| JobError::Start { program: path.clone(), source };
+        let failed = |error| JobError::Start { program: path.clone(), error };
         // The directory may have been recreated.
         let listener = match listening.take().filter(|_| path.exists()) {
             Some(listener) => listener,

@@ -220,11 +220,8 @@ impl Driver {
     }
 
     fn registered_versions(&self, what: &'static str) -> Result<RegisteredVersions, DriverError> {
-        let refused = |reason: &str| DriverError::Refused {
-            what,
-            reason: reason.to_owned(),
-            remedy: "run `relupctl node repair`".to_owned(),
-        };
+        let refused =
+            |reason: &str| DriverError::refused(what, reason.to_owned(), "run `relupctl node repair`");
         self.with(|state| match &state.disk.releases {
             FileContent::Whole(versions) => Ok(versions.clone()),
             FileContent::Absent => Err(refused("there is no RELEASES")),
@@ -282,7 +279,7 @@ fn failed(what: &'static str, reason: impl Into<Message>) -> DriverError {
 }
 
 fn refused(what: &'static str, reason: String, remedy: &str) -> DriverError {
-    DriverError::Refused { what, reason, remedy: remedy.to_owned() }
+    DriverError::refused(what, reason, remedy)
 }
 
 /// The id of the relup down within the VM.

@@ -16,7 +16,7 @@ fn failed() -> DriverError {
 }
 
 fn refused() -> DriverError {
-    DriverError::Refused { what: "step", reason: "no".to_owned(), remedy: "do otherwise".to_owned() }
+    DriverError::refused("step", "no", "do otherwise")
 }
 
 fn gone() -> DriverError {
