@@ -1,6 +1,7 @@
-//! Errors with hints: `anyhow`'s context, extended to take a [`Message`].
+//! Builds errors with hints, and formats them as text and JSON.
 
 use crate::exit::ServerError;
+use crate::private_keys::masked;
 use miette::Diagnostic;
 use relupd_core::Message;
 use relupd_core::spec::InvalidSecret;
@@ -8,6 +9,7 @@ use relupd_release::archive::ArchiveError;
 use relupd_release::manifest::ManifestError;
 use relupd_release::package::PackageError;
 use relupd_release::saved::NotUtf8;
+use serde::Serialize;
 
 use std::error::Error;
 use std::io;
@@ -46,7 +48,7 @@ struct Hinted {
     source: anyhow::Error,
 }
 
-/// Describes an error: the outermost text first, then each cause once, then every hint.
+/// Describes an error: the outermost text first, then each cause once, then every hint. Private keys are masked.
 pub(crate) fn describe(error: &anyhow::Error) -> Message {
     let mut texts: Vec<String> = Vec::new();
     for text in error.chain().map(ToString::to_string) {
@@ -55,7 +57,28 @@ pub(crate) fn describe(error: &anyhow::Error) -> Message {
             texts.push(text);
         }
     }
-    error.chain().filter_map(diagnostic).fold(texts.join(": ").into(), Message::with_hints_of)
+    let hinted = error.chain().filter_map(diagnostic).fold(Message::default(), Message::with_hints_of);
+    hinted.hints().map(masked).fold(masked(&texts.join(": ")).into(), Message::with_hint)
+}
+
+/// Formats an error as JSON.
+pub(crate) fn json(error: &anyhow::Error) -> String {
+    #[derive(Serialize)]
+    struct Printed<'a> {
+        error: Body<'a>,
+    }
+    #[derive(Serialize)]
+    struct Body<'a> {
+        code: &'a str,
+        message: String,
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        hints: Vec<&'a str>,
+    }
+    let code = error.chain().find_map(|link| link.downcast_ref::<ServerError>());
+    let code = code.and_then(|error| error.code.as_deref()).unwrap_or("error");
+    let message = describe(error);
+    let printed = Printed { error: Body { code, message: message.line(), hints: message.hints().collect() } };
+    serde_json::to_string(&printed).unwrap_or_else(|_| message.line())
 }
 
 /// `anyhow` erases types, so this lists those with hints that reach relupctl.
@@ -103,5 +126,21 @@ mod tests {
     fn a_name_that_looks_like_a_hint_stays_in_the_text() {
         let failed = Err::<(), _>(std::io::Error::other("a; hint: b")).context("cannot read c; hint: d");
         assert_eq!(describe(&failed.unwrap_err()), "cannot read c; hint: d: a; hint: b".into());
+    }
+
+    #[test]
+    fn json_carries_the_code_of_the_daemon() {
+        let mut status = tonic::Status::failed_precondition("plan p1 is stale");
+        status.metadata_mut().insert("relupd-code", "rejected".parse().unwrap());
+        let error = anyhow::Error::new(ServerError::from(status));
+        assert_eq!(json(&error), r#"{"error":{"code":"rejected","message":"plan p1 is stale"}}"#);
+    }
+
+    #[test]
+    fn json_has_the_hints_in_the_message_and_in_a_field() {
+        assert_eq!(
+            json(&message!("no app {:?}", "a; hint: b"; hint: "apply it").into()),
+            r#"{"error":{"code":"error","message":"no app \"a, hint: b\"; hint: apply it","hints":["apply it"]}}"#
+        );
     }
 }

@@ -1,9 +1,8 @@
-//! Exit codes and error formatting.
+//! Exit codes, and the errors of daemons.
 
-use crate::{error, private_keys};
+use crate::private_keys;
 use relupd_core::{Message, message};
 use relupd_proto::api::v1::Phase;
-use serde::Serialize;
 use std::error::Error as _;
 use std::iter::successors;
 use tonic::Status;
@@ -68,7 +67,7 @@ const ALERT: &str = "received fatal alert: ";
 #[diagnostic(forward(message))]
 pub(crate) struct ServerError {
     /// `None` if no daemon responded.
-    code: Option<String>,
+    pub(crate) code: Option<String>,
     message: Message,
 }
 
@@ -145,15 +144,6 @@ fn refusal(alert: &str) -> Message {
     why.context("the daemon rejected your certificate")
 }
 
-/// Describes an error without the private keys that it quotes.
-pub(crate) fn message(error: &anyhow::Error) -> Message {
-    let quoting = error::describe(error);
-    quoting
-        .hints()
-        .map(private_keys::masked)
-        .fold(private_keys::masked(&quoting.text).into(), Message::with_hint)
-}
-
 /// Prints clap's error or help, and exits. clap quotes the argument that it rejects.
 pub(crate) fn with_usage_error(error: &clap::Error) -> ! {
     let text = error.to_string();
@@ -162,26 +152,6 @@ pub(crate) fn with_usage_error(error: &clap::Error) -> ! {
     }
     eprint!("{}", private_keys::masked(&text));
     std::process::exit(error.exit_code())
-}
-
-/// Formats an error as JSON.
-pub(crate) fn json(error: &anyhow::Error) -> String {
-    #[derive(Serialize)]
-    struct Printed<'a> {
-        error: Body<'a>,
-    }
-    #[derive(Serialize)]
-    struct Body<'a> {
-        code: &'a str,
-        message: String,
-        #[serde(skip_serializing_if = "Vec::is_empty")]
-        hints: Vec<&'a str>,
-    }
-    let code = error.chain().find_map(|link| link.downcast_ref::<ServerError>());
-    let code = code.and_then(|error| error.code.as_deref()).unwrap_or("error");
-    let message = message(error);
-    let printed = Printed { error: Body { code, message: message.line(), hints: message.hints().collect() } };
-    serde_json::to_string(&printed).unwrap_or_else(|_| message.line())
 }
 
 #[cfg(test)]
@@ -217,21 +187,5 @@ mod tests {
         }
         let reset = Status::unknown("reset");
         assert!(ServerError::is_transient(&reset) && ServerError::from(reset).is_lost());
-    }
-
-    #[test]
-    fn json_carries_the_code_of_the_daemon() {
-        let mut status = Status::failed_precondition("plan p1 is stale");
-        status.metadata_mut().insert(CODE_KEY, "rejected".parse().unwrap());
-        let error = anyhow::Error::new(ServerError::from(status));
-        assert_eq!(json(&error), r#"{"error":{"code":"rejected","message":"plan p1 is stale"}}"#);
-    }
-
-    #[test]
-    fn json_has_the_hints_in_the_message_and_in_a_field() {
-        assert_eq!(
-            json(&message!("no app {:?}", "a; hint: b"; hint: "apply it").into()),
-            r#"{"error":{"code":"error","message":"no app \"a, hint: b\"; hint: apply it","hints":["apply it"]}}"#
-        );
     }
 }

@@ -31,8 +31,8 @@ fn main() -> ExitCode {
         Err(error) if files::is_kind(&error, ErrorKind::BrokenPipe) => ExitCode::SUCCESS,
         Err(error) => {
             match format {
-                OutputFormat::Table => format.note(exit::message(&error).context("error")),
-                OutputFormat::Json => eprintln!("{}", exit::json(&error)),
+                OutputFormat::Table => format.note(error::describe(&error).context("error")),
+                OutputFormat::Json => eprintln!("{}", error::json(&error)),
             }
             ExitCode::FAILURE
         }

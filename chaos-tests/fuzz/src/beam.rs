@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 const OLDER: &[u8] = include_bytes!("../../../node/otp/src/vm/relupd_clients.beam");
 
 pub(crate) fn check(input: &[u8]) {
-    let is_whole = input.starts_with(b"FOR1") || input.starts_with(b"\x1f\x8b");
-    let content = if is_whole { input.to_vec() } else { assembled(input) };
+    let is_consistent = input.starts_with(b"FOR1") || input.starts_with(b"\x1f\x8b");
+    let content = if is_consistent { input.to_vec() } else { assembled(input) };
     let Ok(beam) = Beam::parse(&content) else { return };
 
     // Only a derived upgrade decodes the instructions of every function.

@@ -208,10 +208,10 @@ impl ReleaseArchives {
         let manifest = self.0.get(version).with_context(|| format!("no archive of {version}"))?;
         let own = format!("releases/{version}/");
         let whole = root.join("versions").join(version);
-        let is_whole = whole.is_dir();
+        let is_consistent = whole.is_dir();
         let entries = manifest.entries().iter().filter(|entry| {
             let path = entry.path.as_str();
-            if is_whole {
+            if is_consistent {
                 return path != format!("{own}relup");
             }
             match path.strip_prefix(&own) {
@@ -219,7 +219,7 @@ impl ReleaseArchives {
                 None => path.starts_with("lib/") || path.starts_with("erts-"),
             }
         });
-        let found = verify_tree(if is_whole { &whole } else { root }, entries, &[])?;
+        let found = verify_tree(if is_consistent { &whole } else { root }, entries, &[])?;
         let found =
             found.into_iter().filter(|found| !matches!(found.what, DifferenceKind::ModeMismatch { .. }));
         let found: Vec<String> = found.map(|found| found.to_string()).collect();

@@ -5,7 +5,7 @@ use crate::report::{Figure, RunReport};
 use std::time::Duration;
 
 /// The cells of one layout, which makes 400 over all three.
-const FEWEST_CELLS: u64 = 134;
+pub(super) const FEWEST_CELLS: u64 = 134;
 
 /// Timing decides whether some points are passed, so one cell in this many may miss its point. More would mean that
 /// the harness has stopped injecting some kind of fault.
@@ -14,7 +14,8 @@ const NOT_REACHED_ONE_IN: usize = 10;
 /// From the end of a fault.
 const RECOVERY_BOUND: Duration = Duration::from_secs(10);
 
-pub(super) fn report(outcomes: &[CellOutcome]) -> RunReport {
+/// A run of only some cells passes if it reaches one of them.
+pub(super) fn report(outcomes: &[CellOutcome], is_partial: bool) -> RunReport {
     let (mut ok, mut not_reached) = (0_u64, 0_u32);
     let (mut needs_operator, mut wrong) = (Vec::new(), Vec::new());
     for CellOutcome { cell, verdict, .. } in outcomes {
@@ -25,11 +26,12 @@ pub(super) fn report(outcomes: &[CellOutcome]) -> RunReport {
             CellVerdict::NotReached { .. } => not_reached += 1,
         }
     }
-    let (reached, may_miss) =
-        (outcomes.len() as u64 - u64::from(not_reached), outcomes.len() / NOT_REACHED_ONE_IN);
+    let reached = outcomes.len() as u64 - u64::from(not_reached);
+    let (fewest, may_miss) =
+        if is_partial { (1, outcomes.len()) } else { (FEWEST_CELLS, outcomes.len() / NOT_REACHED_ONE_IN) };
     let mut report = RunReport::default();
     report.extend([
-        Figure::at_least("cells_total", reached, FEWEST_CELLS),
+        Figure::at_least("cells_total", reached, fewest),
         Figure::some("cells_ok", ok),
         Figure::exactly("cells_needs_operator", needs_operator.len() as u64, 0),
         Figure::exactly("cells_wrong", wrong.len() as u64, 0),
@@ -69,7 +71,7 @@ mod tests {
             hang: false,
         };
         let good = outcome(CellVerdict::Ok { on: None, phase: "reverted".to_owned() });
-        report(&[vec![good; 180], vec![outcome(verdict); count]].concat())
+        report(&[vec![good; 180], vec![outcome(verdict); count]].concat(), false)
     }
 
     #[test]

@@ -42,6 +42,7 @@ pub struct Selection {
 #[derive(Debug)]
 pub struct Matrix {
     node: TestNode,
+    is_partial: bool,
     layout: ReleaseLayout,
     directory: PathBuf,
     show: Show,
@@ -58,7 +59,14 @@ impl Matrix {
     ) -> anyhow::Result<Self> {
         let snapshots: Vec<_> = cell::TRANSITIONS.iter().map(|transition| transition.from).collect();
         let node = TestNode::prepare(&directory.join("node"), binaries, layout, &snapshots).await?;
-        Ok(Self { node, layout, directory: directory.to_owned(), show, outcomes: Vec::new() })
+        Ok(Self {
+            node,
+            is_partial: false,
+            layout,
+            directory: directory.to_owned(),
+            show,
+            outcomes: Vec::new(),
+        })
     }
 
     /// Whether this machine allows the fault.
@@ -67,6 +75,8 @@ impl Matrix {
     }
 
     pub async fn play(&mut self, selection: &Selection) -> anyhow::Result<()> {
+        self.is_partial = selection.matching.is_some()
+            || selection.limit.is_some_and(|limit| (limit as u64) < figures::FEWEST_CELLS);
         let cells = self.cells(selection).await?;
         self.play_all(cells).await
     }
@@ -158,7 +168,7 @@ impl Matrix {
 
     #[must_use]
     pub fn report(&self) -> RunReport {
-        let mut report = figures::report(&self.outcomes);
+        let mut report = figures::report(&self.outcomes, self.is_partial);
         if !self.node.is_mounted() {
             let left_out =
                 CrashFault::ALL.iter().filter(|fault| fault.needs_mount()).map(|fault| fault.name());

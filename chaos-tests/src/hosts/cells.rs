@@ -162,7 +162,7 @@ const WHOLE_MATRIX: u64 = 150;
 pub(super) struct CellResults {
     /// The report. Results of the whole matrix are saved next to it.
     path: Option<PathBuf>,
-    is_whole: bool,
+    is_consistent: bool,
     skipped: u64,
     saved: SavedResults,
 }
@@ -191,13 +191,13 @@ struct PlayedCell {
 
 impl CellResults {
     /// Discards earlier results. `relupd` is the program under test.
-    pub(super) fn new(path: Option<PathBuf>, is_whole: bool, relupd: &Path) -> anyhow::Result<Self> {
-        let results = Self::empty(path, is_whole, relupd)?;
+    pub(super) fn new(path: Option<PathBuf>, is_consistent: bool, relupd: &Path) -> anyhow::Result<Self> {
+        let results = Self::empty(path, is_consistent, relupd)?;
         results.save()?;
         Ok(results)
     }
 
-    fn empty(path: Option<PathBuf>, is_whole: bool, relupd: &Path) -> anyhow::Result<Self> {
+    fn empty(path: Option<PathBuf>, is_consistent: bool, relupd: &Path) -> anyhow::Result<Self> {
         let saved = SavedResults {
             relupd: Digest::of(&fs::read(relupd)?),
             begun: 1,
@@ -205,7 +205,7 @@ impl CellResults {
             wrong: Vec::new(),
             parts: Vec::new(),
         };
-        Ok(Self { path, is_whole, skipped: 0, saved })
+        Ok(Self { path, is_consistent, skipped: 0, saved })
     }
 
     /// Continues the whole matrix where an earlier part stopped.
@@ -254,7 +254,7 @@ impl CellResults {
         let SavedResults { went, wrong, .. } = &self.saved;
         let run = (wrong.len() + went.len()) as u64;
         let mut report = RunReport::default();
-        report.push(match self.is_whole {
+        report.push(match self.is_consistent {
             true => Figure::at_least("cells_run", run, WHOLE_MATRIX),
             false => Figure::some("cells_run_of_a_selection", run),
         });
@@ -276,7 +276,7 @@ impl CellResults {
     }
 
     fn file(&self) -> Option<PathBuf> {
-        self.path.as_ref().filter(|_| self.is_whole).map(|path| path.with_file_name("cells.json"))
+        self.path.as_ref().filter(|_| self.is_consistent).map(|path| path.with_file_name("cells.json"))
     }
 
     fn save(&self) -> anyhow::Result<()> {

@@ -30,7 +30,7 @@ const REQUESTS: u64 = 100_000;
 pub struct ChaosOptions {
     pub cells: Vec<Cell>,
     /// These are all cells there are. Measurements without a fault then take longer, too.
-    pub is_whole: bool,
+    pub is_consistent: bool,
     /// Results are saved next to it.
     pub report: Option<PathBuf>,
     /// Continue where an earlier run stopped.
@@ -47,23 +47,23 @@ pub async fn play(
     show: Show,
 ) -> anyhow::Result<RunReport> {
     let mut report = RunReport::default();
-    let results = CellResults::new(options.report.clone(), options.is_whole, &hosts.binaries().relupd)?;
+    let results = CellResults::new(options.report.clone(), options.is_consistent, &hosts.binaries().relupd)?;
     let mut acknowledged = AcknowledgedCommands::new(hosts);
     let joined = hosts.form().await?.as_secs_f64();
     report.push(Figure::at_most("package_install_to_joined_s", joined, "s", smoke::JOIN_BOUND_S));
     hosts.set_up_app().await?;
     hosts.install_app(samples, &VERSIONS).await?;
-    let requests = if options.is_whole { REQUESTS } else { 0 };
+    let requests = if options.is_consistent { REQUESTS } else { 0 };
     let (totals, current) = figures::roll_hot(hosts, VERSIONS, requests, show).await?;
     report.extend(totals.figures(requests.max(1)));
     report.push(smoke::exposure(hosts).await?);
 
     report.extend(figures::measure_idle(hosts, figures::IDLE).await?);
-    let cuts = if options.is_whole { figures::ALL_CUTS } else { figures::SOME_CUTS };
+    let cuts = if options.is_consistent { figures::ALL_CUTS } else { figures::SOME_CUTS };
     report.extend(figures::cut_leaders(hosts, &mut acknowledged, cuts).await?);
     report.extend(elixir::play(hosts, show).await?);
     report.extend(settings::play(hosts, current, show).await?);
-    if options.is_whole {
+    if options.is_consistent {
         report.extend(figures::false_deaths(hosts).await?);
     }
     if let Some(path) = &options.report {
@@ -100,7 +100,7 @@ pub async fn play_cells(
     let relupd = &hosts.binaries().relupd;
     let results = match options.goes_on {
         true => CellResults::resume(options.report.clone(), relupd)?,
-        false => CellResults::new(options.report.clone(), options.is_whole, relupd)?,
+        false => CellResults::new(options.report.clone(), options.is_consistent, relupd)?,
     };
     hosts.form().await?;
     hosts.set_up_app().await?;

@@ -3,7 +3,7 @@
 use super::checks::{Grouped, checks_text, reason_text};
 use super::plan_nodes;
 use crate::connection::{Session, answer, present};
-use crate::error::Context as _;
+use crate::error::{Context as _, describe};
 use crate::exit::Exit;
 use crate::human;
 use crate::output::table;
@@ -69,7 +69,7 @@ pub(super) async fn create(
     };
     let Some(plan) = &mut created.plan else { return Ok((created, None)) };
     let incomplete = tokio::select! {
-        completed = complete(session, plan) => completed.err().map(|error| crate::exit::message(&error).context("some checks did not complete")),
+        completed = complete(session, plan) => completed.err().map(|error| describe(&error).context("some checks did not complete")),
         () = time_is_up => Some(message!(
             "some checks did not complete within {}; the rollout runs them again", human::span(timeout);
             hint: "to wait for them, raise --timeout"

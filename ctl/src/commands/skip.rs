@@ -122,7 +122,7 @@ mod tests {
     #[test]
     fn one_hint_names_every_flag() {
         let risks = SkipArgs::default().risks(&plan(v1::Method::Restart, false), &["n2".into(), "n3".into()]);
-        let refused = refusal(&risks, "nothing was deployed").to_string();
+        let refused = crate::error::describe(&refusal(&risks, "nothing was deployed")).line();
         assert!(refused.ends_with("`--skip-node n2 --skip-node n3 --allow-downtime`"), "{refused}");
     }
 }

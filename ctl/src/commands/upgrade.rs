@@ -254,7 +254,7 @@ mod tests {
         }
         assert_eq!(untrust("ada", keys.path()).unwrap(), ["laptop", "ada"]);
         for unknown in ["ada", "./bob"] {
-            let error = untrust(unknown, keys.path()).unwrap_err().to_string();
+            let error = crate::error::describe(&untrust(unknown, keys.path()).unwrap_err()).line();
             assert!(error.ends_with("pass one of bob"), "{error}");
         }
     }

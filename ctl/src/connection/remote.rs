@@ -3,8 +3,7 @@
 
 use super::fingerprint::ByFingerprint;
 use super::tunnel::{self, Tunnel};
-use crate::error::Context as _;
-use crate::exit;
+use crate::error::{Context as _, describe};
 use crate::identity::Identity;
 use crate::ssh::{self, Host, Prompts};
 
@@ -97,7 +96,7 @@ impl Remote {
         for (route, failure) in failures.iter_mut().filter(|(_, failure)| ssh::can_ask(&failure.text)) {
             match self.open(*route, Prompts::Allowed, fingerprint).await {
                 Ok(channel) => return Ok(channel),
-                Err(error) => *failure = exit::message(&error),
+                Err(error) => *failure = describe(&error),
             }
         }
         let hint = match self.ssh.first() {
@@ -140,7 +139,7 @@ impl Remote {
                 None => {}
                 Some(None) => return Err(failures),
                 Some(Some((_, Ok(channel)))) => return Ok(channel),
-                Some(Some((route, Err(error)))) => failures.push((route, exit::message(&error))),
+                Some(Some((route, Err(error)))) => failures.push((route, describe(&error))),
             }
         }
     }
@@ -164,7 +163,7 @@ impl Remote {
             if prompts == Prompts::Never { endpoint.connect_timeout(TUNNEL_TIMEOUT) } else { endpoint };
         endpoint.connect_with_connector(connector).await.map_err(|error| {
             // A certificate error is not in ssh's output, which may be just a banner.
-            let own = exit::message(&error.into());
+            let own = describe(&error.into());
             tunnel::failure(&log)
                 .filter(|_| !own.text.contains("certificate"))
                 .map_or(own, Message::from)

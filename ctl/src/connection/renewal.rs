@@ -1,6 +1,7 @@
 //! Keeps an operator's identity up to date: its certificate, and the CAs that it trusts.
 
 use super::{Remote, Session, Target, answer};
+use crate::error::describe;
 use crate::exit::{self, ServerError};
 use crate::human;
 use relupd_core::ids::Digest;
@@ -49,7 +50,7 @@ impl Session {
             // The channel would redial with the old files.
             let _or_as_before = self.reconnect().await;
         }
-        let failure = refreshed.err().map(|error| exit::message(&error));
+        let failure = refreshed.err().map(|error| describe(&error));
         Ok(problem
             .zip(failure)
             .map(|(problem, failure)| failure.context(format!("warning: {problem}, and cannot be renewed"))))

@@ -338,7 +338,8 @@ mod tests {
     #[test]
     fn an_empty_variable_does_not_select_the_default_cluster() {
         for name in ["RELUPCTL_SOCKET", "RELUPCTL_CONTEXT", "RELUPCTL_IDENTITY", "RELUPCTL_SSH"] {
-            let error = with(TargetArgs::default(), &[(name, "")]).unwrap_err().to_string();
+            let error =
+                crate::error::describe(&with(TargetArgs::default(), &[(name, "")]).unwrap_err()).line();
             assert!(error.starts_with(&format!("{name} is empty")), "{error}");
         }
     }
@@ -357,7 +358,7 @@ mod tests {
         let Ok(Target::Remote(remote)) = source(identity::FROM_VARIABLE) else { panic!("no remote") };
         assert_eq!(remote.addresses, ["b:1"]);
         assert_eq!(remote.ssh, ["stage".parse::<Host>().unwrap()]);
-        let error = source(identity::VARIABLE).err().unwrap().to_string();
+        let error = crate::error::describe(&source(identity::VARIABLE).err().unwrap()).line();
         assert!(error.contains(identity::FROM_VARIABLE), "{error}");
     }
 

@@ -271,7 +271,7 @@ pub(crate) mod tests {
             ("[env.local]\nkep = 1", "env.local.kep: unknown key"),
             ("context = 'prod'", "only an environment has one"),
         ] {
-            let error = project(text).check_environments().unwrap_err().to_string();
+            let error = crate::error::describe(&project(text).check_environments().unwrap_err()).line();
             assert!(error.contains(expected), "{text}: {error}");
         }
         project("kep = 1\n[env.a]\ncontext = 'b'\nkeep = 0\nbuild.host = 'c'").check_environments().unwrap();
@@ -289,7 +289,7 @@ pub(crate) mod tests {
             ("\nkeep = 0", None, "line 3: keep"),
             ("[env.a]\nkeep = 0", Some("a"), "spec:\n  keep"),
         ] {
-            let error = format!("{:#}", project(text).select(environment).unwrap_err());
+            let error = crate::error::describe(&project(text).select(environment).unwrap_err()).line();
             assert!(error.contains(expected), "{text}: {error}");
         }
     }

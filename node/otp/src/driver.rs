@@ -33,7 +33,7 @@ use crate::settings::ErlangSettings;
 use crate::store::Placer;
 use crate::vm::VmClient;
 use async_trait::async_trait;
-use relupd_core::agent::action::RootFate;
+use relupd_core::agent::action::RootPolicy;
 use relupd_core::driver::DriverError;
 use relupd_core::driver::{
     Drained, Liveness, Measured, Method, Observation, Purge, RollbackStrategy, Transition,
@@ -201,8 +201,8 @@ impl Process for ErlangDriver {
         if is_stopped { mark_stopped(root, app).await } else { clear_stopped(root, app).await }
     }
 
-    async fn retire(&self, root: RootFate) -> Result<()> {
-        if root == RootFate::Purged
+    async fn retire(&self, root: RootPolicy) -> Result<()> {
+        if root == RootPolicy::Purged
             && let VmState::Foreign { description, .. } = self.observer.raw_state().await?.process
         {
             return Err(DriverError::refused(
@@ -217,7 +217,7 @@ impl Process for ErlangDriver {
             tracing::warn!(app = %self.settings.app, error = relupd_core::chain(&error), "cannot remove the app's redirect");
         }
         retire(self.root.layout.root(), &self.settings.app, root).await?;
-        if root == RootFate::Kept {
+        if root == RootPolicy::Kept {
             self.root.delete_secrets().await?;
         }
         self.start_settings.delete_secrets(root).await

@@ -112,10 +112,8 @@ fn two_permanent_releases_count_as_none() {
 #[test]
 fn errors_say_what_was_expected_and_what_was_found() {
     let shape = Rel::parse(b"{release, {\"shop\", \"1\"}, {erts, \"13\"}, [kernel]}.").unwrap_err();
-    assert_eq!(
-        shape.to_string(),
-        ".rel file: expected {Application, Version}, found kernel; hint: rebuild the release"
-    );
+    assert_eq!(shape.to_string(), ".rel file: expected {Application, Version}, found kernel");
+    assert_eq!(miette::Diagnostic::help(&shape).unwrap().to_string(), "rebuild the release");
     let name = Rel::parse(b"{release, {\"../shop\", \"1\"}, {erts, \"13\"}, []}.").unwrap_err();
     assert!(matches!(name, FormatError::Text { .. }), "{name:?}");
     for torn in ["", "[", "[{release,\"shop\"", "[{release,\"shop\",\"1\",\"13\",[],gone}]."] {

@@ -17,7 +17,7 @@ use relupd_core::state::rollout::Stage;
 use relupd_core::{Message, chain};
 use relupd_host::driver::Driver;
 use relupd_host::driver::backend::StagedRelease;
-use relupd_host::driver::hooks::Occasion;
+use relupd_host::driver::hooks::HookTrigger;
 use relupd_release::verify::Difference;
 use relupd_sys::fail_point;
 use std::collections::BTreeMap;
@@ -92,7 +92,7 @@ impl ActionExecutor {
             Effect::Install { transition, trial } => self.install(transition, trial).await,
             Effect::Commit { transition } => driver.steps().await.commit(transition).await,
             Effect::RollBack { transition, strategy, unhealthy, .. } => {
-                let steps = driver.steps_for(Occasion::Rollback).await;
+                let steps = driver.steps_for(HookTrigger::Rollback).await;
                 if *unhealthy {
                     // The right version is already running, so the rollback would do nothing without a stop.
                     steps.stop().await?;
@@ -101,11 +101,11 @@ impl ActionExecutor {
             }
             Effect::Repair { decided, .. } => self.repair(decided.as_ref()).await,
             Effect::HandOver { .. } => driver.steps().await.overlap()?.hand_over().await,
-            Effect::SwapSlots => driver.steps_for(Occasion::Rollback).await.swap_slots().await,
+            Effect::SwapSlots => driver.steps_for(HookTrigger::Rollback).await.swap_slots().await,
             Effect::EndOld => driver.steps().await.overlap()?.end_old().await,
             Effect::Start => self.start().await,
             Effect::Stop => self.stop().await,
-            Effect::Retire { root } => driver.steps_for(Occasion::Stop).await.retire(*root).await,
+            Effect::Retire { root } => driver.steps_for(HookTrigger::Stop).await.retire(*root).await,
         }
     }
 
@@ -116,7 +116,8 @@ impl ActionExecutor {
         let report = Report::Stage { stage: Stage::Installing };
         let reporting =
             self.context.propose(Command::Report { node, app, generation: trial.generation, report });
-        let installing = async { self.driver.steps_for(Occasion::Restart).await.install(transition).await };
+        let installing =
+            async { self.driver.steps_for(HookTrigger::Restart).await.install(transition).await };
         tokio::pin!(reporting, installing);
         tokio::select! {
             biased;
@@ -129,7 +130,7 @@ impl ActionExecutor {
     /// once.
     async fn start(&self) -> Result<(), DriverError> {
         self.place_if_unpacked_by_hand().await;
-        let start = async || self.driver.steps_for(Occasion::Start).await.start().await;
+        let start = async || self.driver.steps_for(HookTrigger::Start).await.start().await;
         let Err(failed) = start().await else { return Ok(()) };
         let Some(release) = self.settled() else { return Err(failed) };
         let placed = self.driver.store().await.is_placed(&release.version, &release.manifest).await;
@@ -171,7 +172,7 @@ impl ActionExecutor {
                 )
             })?;
         }
-        self.driver.steps_for(Occasion::Repair).await.repair(decided).await
+        self.driver.steps_for(HookTrigger::Repair).await.repair(decided).await
     }
 
     /// Places the release again if it was deleted.
@@ -188,7 +189,8 @@ impl ActionExecutor {
 
     async fn stop(&self) -> Result<(), DriverError> {
         let is_drained = self.context.state().borrow().present(self.node).is_ok_and(NodeRecord::stops_apps);
-        let steps = self.driver.steps_for(if is_drained { Occasion::Drain } else { Occasion::Stop }).await;
+        let steps =
+            self.driver.steps_for(if is_drained { HookTrigger::Drain } else { HookTrigger::Stop }).await;
         steps.stop().await?;
         steps.process.mark_stopped(true).await
     }
@@ -228,8 +230,8 @@ impl ActionExecutor {
     }
 
     async fn stage(&self, release: &ReleaseId) -> Result<StagedRelease, PlaceError> {
-        let is_whole = self.context.state().borrow().format.has(Change::WholeReleases);
-        let parent = if is_whole {
+        let is_consistent = self.context.state().borrow().format.has(Change::WholeReleases);
+        let parent = if is_consistent {
             self.driver.files.staging_directory().await.map_err(PlaceError::Driver)?
         } else {
             None

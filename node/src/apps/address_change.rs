@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use relupd_core::chain;
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::state::app::{App, Instance};
-use relupd_host::driver::hooks::Occasion;
+use relupd_host::driver::hooks::HookTrigger;
 use relupd_sys::clock::{monotonic, wall};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -59,7 +59,7 @@ pub(crate) async fn restart_outdated_apps(
             else {
                 continue;
             };
-            let stopped = driver.steps_for(Occasion::Stop).await.stop().await;
+            let stopped = driver.steps_for(HookTrigger::Stop).await.stop().await;
             match stopped {
                 Ok(()) => {
                     tracing::info!(app = %name, "restarting the app: this host's address has changed");

@@ -44,16 +44,16 @@ impl PlanPlacement {
         Self { cluster, releases, open, coming: Arc::default(), placed: Arc::default() }
     }
 
-    /// Places a release, waiting at most `patience`; after that, placing continues in the background. The error
+    /// Places a release, waiting at most `time_limit`; after that, placing continues in the background. The error
     /// describes the release's status so far.
     pub(super) async fn place(
         &self,
         app: &AppName,
         release: &ReleaseId,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<(), CheckStatus> {
         let mut placing = self.placing(app, release).await;
-        match timeout(patience, placing.wait_for(Option::is_some)).await {
+        match timeout(time_limit, placing.wait_for(Option::is_some)).await {
             Err(_) => Err(CheckStatus::Fetching),
             Ok(Ok(ended)) => ended.clone().unwrap_or(Ok(())),
             Ok(Err(_)) => Err(unknown("the daemon panicked while placing the release; see its log")),

@@ -204,7 +204,7 @@ pub(super) async fn exchange_hints(
         let exchange = async {
             let MulticastGroup { receiver, sender } = MulticastGroup::join(binding.address.ip())?;
             let (receiver, sender) = (UdpSocket::from_std(receiver)?, UdpSocket::from_std(sender)?);
-            let hint = Hint { cluster: id, node: cluster.me(), port: binding.address.port() };
+            let hint = AddressHint { cluster: id, node: cluster.me(), port: binding.address.port() };
             tokio::try_join!(
                 send_hints(&cluster, hint, &sender),
                 receive_hints(hint, &receiver, &gossip, &hints)
@@ -235,7 +235,7 @@ fn is_complete(cluster: &Cluster, gossip: &Gossip) -> bool {
     cluster.raft_status().leader.is_some() && others.all(|node| view.is_alive(node))
 }
 
-async fn send_hints(cluster: &Cluster, hint: Hint, sender: &UdpSocket) -> io::Result<()> {
+async fn send_hints(cluster: &Cluster, hint: AddressHint, sender: &UdpSocket) -> io::Result<()> {
     let (hint, mut round) = (hint.to_string(), 0);
     loop {
         until_announcement(cluster, &mut round).await;
@@ -250,7 +250,7 @@ async fn send_hints(cluster: &Cluster, hint: Hint, sender: &UdpSocket) -> io::Re
 
 /// Forwards hints about nodes that gossip does not report as alive.
 async fn receive_hints(
-    own: Hint,
+    own: AddressHint,
     receiver: &UdpSocket,
     gossip: &Gossip,
     hints: &mpsc::Sender<Place>,
@@ -259,7 +259,7 @@ async fn receive_hints(
     let mut datagram = [0; MAX_DATAGRAM];
     loop {
         let (length, from) = receiver.recv_from(&mut datagram).await?;
-        let Some(hint) = datagram.get(..length).and_then(Hint::parse) else { continue };
+        let Some(hint) = datagram.get(..length).and_then(AddressHint::parse) else { continue };
         if hint.cluster == own.cluster && hint.node != own.node && !views.borrow().is_alive(hint.node) {
             let place = (hint.node, SocketAddr::new(from.ip(), hint.port));
             if hints.try_send(place).is_err() {
@@ -271,19 +271,19 @@ async fn receive_hints(
 
 /// The datagram: `relupd CLUSTER NODE PORT`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Hint {
+struct AddressHint {
     cluster: ClusterId,
     node: NodeId,
     port: u16,
 }
 
-impl std::fmt::Display for Hint {
+impl std::fmt::Display for AddressHint {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "relupd {} {} {}", self.cluster, self.node, self.port)
     }
 }
 
-impl Hint {
+impl AddressHint {
     fn parse(datagram: &[u8]) -> Option<Self> {
         let mut words = std::str::from_utf8(datagram).ok()?.strip_prefix("relupd ")?.split(' ');
         let hint = Self {
@@ -350,12 +350,13 @@ mod tests {
 
     #[test]
     fn a_hint_is_read_as_it_was_sent_and_nothing_else_is() {
-        let hint = Hint { cluster: ClusterId::from_parts(1, 2), node: NodeId::from_parts(3, 4), port: 7400 };
+        let hint =
+            AddressHint { cluster: ClusterId::from_parts(1, 2), node: NodeId::from_parts(3, 4), port: 7400 };
         let sent = hint.to_string();
         assert!(sent.len() < MAX_DATAGRAM);
-        assert_eq!(Hint::parse(sent.as_bytes()), Some(hint));
+        assert_eq!(AddressHint::parse(sent.as_bytes()), Some(hint));
         for other in ["", "relupd", "relupd x y 1", &sent[1..], &format!("{sent} 1"), &format!("{sent}0")] {
-            assert_eq!(Hint::parse(other.as_bytes()), None, "{other}");
+            assert_eq!(AddressHint::parse(other.as_bytes()), None, "{other}");
         }
     }
 }

@@ -85,13 +85,13 @@ mod tests {
     const SILENCE: Duration = Duration::from_millis(100);
 
     /// How long to wait for a notification, even on a busy machine.
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TIME_LIMIT: Duration = Duration::from_secs(60);
 
-    async fn is_notified(times: u32, patience: Duration, check: impl AsyncFn() -> bool) -> bool {
+    async fn is_notified(times: u32, time_limit: Duration, check: impl AsyncFn() -> bool) -> bool {
         let (sender, mut receiver) = mpsc::unbounded_channel();
         let count = async {
             for _ in 0..times {
-                if tokio::time::timeout(patience, receiver.recv()).await.is_err() {
+                if tokio::time::timeout(time_limit, receiver.recv()).await.is_err() {
                     return false;
                 }
             }
@@ -105,7 +105,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_running_loop_is_reported_repeatedly() {
-        assert!(is_notified(3, PATIENCE, async || true).await);
+        assert!(is_notified(3, TIME_LIMIT, async || true).await);
     }
 
     #[tokio::test]

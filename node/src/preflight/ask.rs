@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 /// How long a node waits for its checks before it replies with those that have finished. A test boot and rendering two
 /// configurations take a second or two, and ten times as long on a busy host.
-pub const PATIENCE: Duration = Duration::from_secs(18);
+pub const TIME_LIMIT: Duration = Duration::from_secs(18);
 
 /// A request to check one node's planned upgrade.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,7 +76,7 @@ pub struct Budget {
 impl Default for Budget {
     /// Fits into the time that an operator waits for a plan.
     fn default() -> Self {
-        Self { at_once: 64, each: PATIENCE + Duration::from_secs(2), all: Duration::from_secs(22) }
+        Self { at_once: 64, each: TIME_LIMIT + Duration::from_secs(2), all: Duration::from_secs(22) }
     }
 }
 

@@ -10,7 +10,7 @@ mod runs;
 mod wire;
 
 pub use ask::{
-    Budget, NoAnswer, PATIENCE, PreflightAnswer, PreflightPeers, PreflightQuestion, Responder, ask_all,
+    Budget, NoAnswer, PreflightAnswer, PreflightPeers, PreflightQuestion, Responder, TIME_LIMIT, ask_all,
 };
 
 pub(crate) use plan::{ask_plan, emulator_restarts, expected_method, is_hot_confirmed, with_policy};

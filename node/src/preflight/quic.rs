@@ -1,6 +1,8 @@
 //! The preflight protocol between daemons: one request per stream, from any node with a cluster certificate.
 
-use super::ask::{Budget, NoAnswer, PATIENCE, PreflightAnswer, PreflightPeers, PreflightQuestion, Responder};
+use super::ask::{
+    Budget, NoAnswer, PreflightAnswer, PreflightPeers, PreflightQuestion, Responder, TIME_LIMIT,
+};
 use super::runs::Runs;
 use super::wire;
 use async_trait::async_trait;
@@ -33,8 +35,9 @@ impl PreflightPeers for QuicPeers {
         if node == self.me {
             return self.own.answer(question).await;
         }
-        let (question, patience) = (wire::request(question), Budget::default().each);
-        let asked = self.peers.ask(node, Protocol::Preflight, &question, wire::LONGEST_REPLY, patience).await;
+        let (question, time_limit) = (wire::request(question), Budget::default().each);
+        let asked =
+            self.peers.ask(node, Protocol::Preflight, &question, wire::LONGEST_REPLY, time_limit).await;
         let silent = |error: PeerError| match error {
             PeerError::UnknownNode => NoAnswer(error.to_string().into()),
             error => NoAnswer(Message::of(&error).context("no response")),
@@ -59,7 +62,7 @@ impl PreflightServer {
     }
 
     async fn answer(&self, question: &PreflightQuestion) -> PreflightAnswer {
-        let mut checks = self.runs.answer(question, PATIENCE).await?;
+        let mut checks = self.runs.answer(question, TIME_LIMIT).await?;
         if !question.lists_reasons {
             checks.iter_mut().for_each(|check| check.reasons.clear());
         }

@@ -42,10 +42,10 @@ impl Runs {
         Self { responder, permits, open: Arc::default(), abandoned_after: ABANDONED_AFTER }
     }
 
-    pub(super) async fn answer(&self, question: &PreflightQuestion, patience: Duration) -> PreflightAnswer {
+    pub(super) async fn answer(&self, question: &PreflightQuestion, time_limit: Duration) -> PreflightAnswer {
         let run = self.join(question).await;
         let mut answers = run.answer.subscribe();
-        let _or_unfinished = timeout(patience, answers.wait_for(Option::is_some)).await.map(drop);
+        let _or_unfinished = timeout(time_limit, answers.wait_for(Option::is_some)).await.map(drop);
         let answer = answers.borrow().clone();
         if let Some(answer) = answer {
             // The next request is about a later moment, and gets new results.

@@ -11,7 +11,7 @@ use relupd_core::state::release::ReleaseId;
 use relupd_otp::relup::comparisons::{ComparisonError, Comparisons};
 use relupd_release::ApplicationName;
 use relupd_release::compare::{
-    Appups, Cause, Changes, DerivedRelup, Release, ReleaseDiff, Upgrade, changed_modules, is_platform,
+    Appups, Changes, DerivedRelup, Release, ReleaseDiff, RestartCause, Upgrade, changed_modules, is_platform,
 };
 use relupd_release::info::{self, ReleaseError, ReleaseInfo};
 use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry};
@@ -268,7 +268,7 @@ impl Comparisons for AppComparisons {
         let mut changes = self.releases.shipped(&from, &to, scripts.clone()).await?;
         // The warning is about a configuration that no VM has started with yet.
         if self.releases.cluster.state().has_booted(&to) {
-            changes.warnings.retain(|warning| !matches!(warning.cause, Cause::Configuration { .. }));
+            changes.warnings.retain(|warning| !matches!(warning.cause, RestartCause::Configuration { .. }));
         }
         Ok(changes)
     }

@@ -42,9 +42,13 @@ impl NodeReleases {
         self.store.manifest(base).await?.with_delta(bytes).map_err(RequestError::invalid)
     }
 
-    /// Fetches the manifest, and with `is_whole` all files.
-    pub(crate) async fn listed(&self, release: &ReleaseId, is_whole: bool) -> Result<Manifest, RequestError> {
-        Ok(self.partly_fetched(release, |_| is_whole).await?)
+    /// Fetches the manifest, and with `is_consistent` all files.
+    pub(crate) async fn listed(
+        &self,
+        release: &ReleaseId,
+        is_consistent: bool,
+    ) -> Result<Manifest, RequestError> {
+        Ok(self.partly_fetched(release, |_| is_consistent).await?)
     }
 
     /// Rejects a different build of a version that the cluster already has.

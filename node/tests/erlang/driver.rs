@@ -288,7 +288,7 @@ async fn a_configuration_that_otp_could_not_read_is_not_installed() {
     host.place("0.2.0").await;
     std::fs::write(host.root().join("releases/0.2.0/sys.config"), "[{shop, ").unwrap();
     let up = transition("0.1.0", "0.2.0", Method::Hot);
-    let text = host.driver.install(&up).await.unwrap_err().to_string();
+    let text = relupd_core::chain(&host.driver.install(&up).await.unwrap_err());
     assert!(text.contains("cannot parse") && text.contains("releases/0.2.0/sys.config at line"), "{text}");
     assert_eq!(host.info()["version"], "0.1.0");
 }

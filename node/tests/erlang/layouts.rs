@@ -156,7 +156,10 @@ async fn a_registered_library_is_never_replaced_by_another_of_its_name() {
     let stdlib = stdlib.into_iter().find(|path| path.to_string_lossy().contains("stdlib-")).unwrap();
     std::fs::write(stdlib.join("ebin/lists.beam"), "another").unwrap();
     let error = host.driver.store.place(&staged).await.unwrap_err();
-    assert!(matches!(&error, DriverError::Refused { reason, .. } if reason.contains("stdlib-")), "{error}");
+    assert!(
+        matches!(&error, DriverError::Refused { reason, .. } if reason.text.contains("stdlib-")),
+        "{error}"
+    );
     assert!(!host.driver.store.is_placed(&staged.version, &staged.manifest).await.unwrap());
     host.driver.repair(Some(&vsn("0.1.0"))).await.unwrap();
     assert_eq!(host.driver.observe().await.unwrap().condition, Condition::Clean);

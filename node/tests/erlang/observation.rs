@@ -425,7 +425,7 @@ async fn a_vm_that_the_service_manager_does_not_know_is_replaced_and_never_doubl
     let host = Host::running("0.1.0").await;
     host.place("0.2.0").await;
     let mut old = host.service.disown().await;
-    let refused = host.driver.start().await.unwrap_err().to_string();
+    let refused = relupd_core::chain(&host.driver.start().await.unwrap_err());
     assert!(refused.contains("is already running") && refused.contains("app restart shop"), "{refused}");
     assert!(old.try_wait().unwrap().is_none());
 

@@ -3,7 +3,7 @@
 use crate::support::archive;
 use relupd_release::archive::{Archive, Limits, Sink, read};
 use relupd_release::compare::{
-    BuildInfo, Cause, ChangeKind, Changes, Children, ReadEntry, Release, ReleaseDiff,
+    BuildInfo, ChangeKind, Changes, Children, ReadEntry, Release, ReleaseDiff, RestartCause,
 };
 use relupd_release::elf::Finding;
 use relupd_release::info::{BinaryKind, relup};
@@ -91,7 +91,7 @@ fn a_diff_shows_what_the_relup_does_about_each_module() {
     let Changes { restart, warnings, .. } = shipped(&pair);
     assert_eq!(
         (restart, warnings),
-        (vec![], vec![Cause::Configuration { change: "shop greeting changed".to_owned() }.into()])
+        (vec![], vec![RestartCause::Configuration { change: "shop greeting changed".to_owned() }.into()])
     );
 
     let [older, newer] = pair;
@@ -111,8 +111,7 @@ fn a_library_that_was_rebuilt_warns_and_a_rebuilt_program_of_erts_needs_a_restar
         release("0.1.0"),
         with("0.2.0", find("/ebin/lists.beam").path.as_str(), b"no module".to_vec()),
     ]);
-    let is_stdlib =
-        |cause: &Cause| matches!(cause, Cause::Rebuilt { library } if library.starts_with("stdlib-"));
+    let is_stdlib = |cause: &RestartCause| matches!(cause, RestartCause::Rebuilt { library } if library.starts_with("stdlib-"));
     assert!(
         changes.restart.is_empty() && changes.warnings.iter().any(|one| is_stdlib(&one.cause)),
         "{changes:?}"
@@ -122,7 +121,7 @@ fn a_library_that_was_rebuilt_warns_and_a_rebuilt_program_of_erts_needs_a_restar
     let rebuilt = [files.get(program).unwrap(), vec![0]].concat();
     let changes = shipped(&[release("0.1.0"), with("0.2.0", program.path.as_str(), rebuilt)]);
     assert!(
-        matches!(&changes.restart[..], [one] if matches!(one.cause, Cause::ErtsRebuilt { .. })),
+        matches!(&changes.restart[..], [one] if matches!(one.cause, RestartCause::ErtsRebuilt { .. })),
         "{changes:?}"
     );
 }

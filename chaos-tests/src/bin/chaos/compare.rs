@@ -56,18 +56,18 @@ async fn run(options: &Options, arguments: &Arguments) -> anyhow::Result<bool> {
         report.write_into(&arguments.report())?;
         &arguments.only
     };
-    let mut is_whole = true;
+    let mut is_consistent = true;
     for part in parts {
         Show::Stdout.say(&format!("measuring: {}", part.name()));
         if let Err(error) = play(options, arguments, *part).await {
             eprintln!("{} was not measured: {error:#}", part.name());
-            is_whole = false;
+            is_consistent = false;
         }
     }
     let report = RunReport::read(&arguments.report())?;
     common::print_with_notes(&report);
     Show::Stdout.say(&format!("\n{}", compare::markdown(&report)));
-    Ok(is_whole && report.passes(options.measure))
+    Ok(is_consistent && report.passes(options.measure))
 }
 
 async fn play(options: &Options, arguments: &Arguments, part: Part) -> anyhow::Result<()> {

@@ -200,7 +200,7 @@ async fn play(
         Scene::Chaos { full, fault, go_on, minutes } => {
             let options = ChaosOptions {
                 cells: if *full { Cell::all() } else { Cell::selection() },
-                is_whole: *full && fault.is_empty(),
+                is_consistent: *full && fault.is_empty(),
                 report: arguments.report.clone(),
                 goes_on: *go_on,
                 limit: minutes.map(|minutes| Duration::from_secs(minutes * 60)),

@@ -153,7 +153,7 @@ mod tests {
     #[test]
     fn many_lines_are_read_quickly() {
         let error = parse(&format!("{}oops", "#\n".repeat(500_000))).unwrap_err();
-        assert_eq!(error.to_string(), "line 500001");
+        assert_eq!(error.to_string(), "line 500001: expected NAME=VALUE");
     }
 
     #[test]

@@ -4,7 +4,7 @@
 use super::planner::{self, AskedNode, ClusterView, InstalledRelupd, NewRelupd, UpgradeStep};
 use crate::commands::upgrade::{Signer, SignerArgs};
 use crate::connection::{Session, answer};
-use crate::error::Context as _;
+use crate::error::{Context as _, describe};
 use crate::exit::Exit;
 use crate::human;
 use clap::Args;
@@ -117,7 +117,7 @@ impl ClusterUpgrade {
             let view = match poll(session).await {
                 Ok(view) => view,
                 Err(error) => {
-                    wait.pause(crate::exit::message(&error), self.timeout).await?;
+                    wait.pause(describe(&error), self.timeout).await?;
                     // The connected node may be restarting, so this may pick another one.
                     let _again = session.reconnect().await;
                     continue;

@@ -7,8 +7,7 @@ use super::package::Package;
 use super::plan::{Failure, Node, Plan};
 use super::shell::Shell;
 use crate::commands::operator::RoleArg;
-use crate::error::Context as _;
-use crate::exit;
+use crate::error::{Context as _, describe};
 use crate::output::OutputFormat;
 use crate::ssh::Host;
 use futures::{StreamExt as _, stream};
@@ -192,7 +191,7 @@ async fn on_each(
     for (node, result) in nodes.into_iter().zip(results) {
         match result {
             Ok(()) => succeeded.push(node),
-            Err(error) => failures.push(Failure { host: node.host, error: exit::message(&error) }),
+            Err(error) => failures.push(Failure { host: node.host, error: describe(&error) }),
         }
     }
     succeeded

@@ -331,7 +331,7 @@ mod tests {
             ("configuration", "listen = 'eth9:7400'", "names no address"),
             ("identity", "/var/lib/relupd/identity.json", "state of a cluster"),
         ] {
-            let error = format!("{:#}", inspect(&[(name, value)]).unwrap_err());
+            let error = crate::error::describe(&inspect(&[(name, value)]).unwrap_err()).line();
             assert!(error.contains(expected), "{error}");
         }
     }

@@ -17,7 +17,8 @@ mod text;
 use super::confirm::agrees;
 use super::operator::RoleArg;
 use super::scope::Scope;
-use crate::exit::{self, Exit};
+use crate::error::describe;
+use crate::exit::Exit;
 use crate::human;
 use crate::output::OutputFormat;
 use crate::ssh::Host;
@@ -178,7 +179,7 @@ async fn prepare(
                 shells.insert(host.clone(), shell);
                 usable.push((host, facts));
             }
-            Err(error) => failures.push(Failure { host, error: exit::message(&error) }),
+            Err(error) => failures.push(Failure { host, error: describe(&error) }),
         }
     }
     let request = Request {

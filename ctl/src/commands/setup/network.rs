@@ -138,7 +138,7 @@ mod tests {
         let hosts: Vec<_> = all.iter().map(|facts| (&host, facts)).collect();
         match choose(&hosts, wanted.map(|net| net.parse().unwrap()), hosts.len() == 1) {
             Ok(Network { net, addresses }) => format!("{net} {addresses:?}"),
-            Err(error) => error.to_string(),
+            Err(error) => crate::error::describe(&error).line(),
         }
     }
 

@@ -76,6 +76,6 @@ mod tests {
         }
         let places = ["/nonexistent".into(), directory.path().to_owned()];
         assert_eq!(find(&places, "arm64").unwrap(), directory.path().join(own));
-        assert!(find(&places, "amd64").unwrap_err().to_string().contains("make deb"));
+        assert!(crate::error::describe(&find(&places, "amd64").unwrap_err()).line().contains("make deb"));
     }
 }

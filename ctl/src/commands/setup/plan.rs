@@ -287,7 +287,7 @@ mod tests {
             (Request { named: &named, context: "prod", cluster, network: None, spec: None }, Vec::new());
         let nodes = match make(&request, hosts, &mut failures) {
             Ok(plan) => plan.nodes,
-            Err(error) => return error.to_string(),
+            Err(error) => return crate::error::describe(&error).line(),
         };
         let nodes = nodes
             .iter()

@@ -2,8 +2,7 @@
 
 use super::plan::{Failure, Node};
 use super::shell::{Shell, finish};
-use crate::error::Context as _;
-use crate::exit;
+use crate::error::{Context as _, describe};
 use crate::ssh::Host;
 use futures::future::join_all;
 use relupd_core::{Message, bail, message};
@@ -30,7 +29,7 @@ pub(super) async fn run(nodes: &[Node], shells: &BTreeMap<Host, Shell>) -> Vec<F
     for (index, served) in started.into_iter().enumerate() {
         match served {
             Ok(server) => servers.extend(server),
-            Err(error) => drop(failures.insert(index, exit::message(&error))),
+            Err(error) => drop(failures.insert(index, describe(&error))),
         }
     }
     let usable: Vec<usize> = (0..nodes.len()).filter(|index| !failures.contains_key(index)).collect();
@@ -43,7 +42,7 @@ pub(super) async fn run(nodes: &[Node], shells: &BTreeMap<Host, Shell>) -> Vec<F
     for (&from, reached) in usable.iter().zip(join_all(reached).await) {
         match reached {
             Ok(found) => gaps.extend(found),
-            Err(error) => drop(failures.insert(from, exit::message(&error))),
+            Err(error) => drop(failures.insert(from, describe(&error))),
         }
     }
     // The ports must be free again before the daemons start.
@@ -67,7 +66,7 @@ async fn serve(node: &Node, shell: &Shell) -> anyhow::Result<Option<Child>> {
             return Ok(Some(ssh));
         }
     }
-    let cause = finish(ssh, &[]).await.err().map(|error| exit::message(&error).text).unwrap_or_default();
+    let cause = finish(ssh, &[]).await.err().map(|error| describe(&error).text).unwrap_or_default();
     bail!("cannot listen on {}: {cause}", node.address; hint: "stop the program that uses this port")
 }
 

@@ -2,9 +2,9 @@
 
 use super::facts::{self, Facts};
 use super::shell::Shell;
-use crate::error::Context as _;
+use crate::error::{Context as _, describe};
+use crate::human;
 use crate::ssh::{self, Host, Prompts};
-use crate::{exit, human};
 use futures::future::join_all;
 
 /// Returns a result for each host, in their order. Logins that need the user take turns.
@@ -29,7 +29,7 @@ pub(super) async fn inspect(
 
 async fn finish_login(shell: &mut Shell, first_try: anyhow::Result<bool>) -> anyhow::Result<()> {
     let needs_password = match first_try {
-        Err(error) if ssh::can_ask(&exit::message(&error).text) => shell.log_in(Prompts::Allowed).await?,
+        Err(error) if ssh::can_ask(&describe(&error).text) => shell.log_in(Prompts::Allowed).await?,
         other => other?,
     };
     if needs_password { shell.ask_for_password().await } else { Ok(()) }

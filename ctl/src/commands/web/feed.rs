@@ -2,7 +2,8 @@
 
 use super::widgets::Problem;
 use crate::connection::{Session, answer};
-use crate::exit::{self, ServerError};
+use crate::error::describe;
+use crate::exit::ServerError;
 use askama::Template as _;
 use axum::response::sse::Event;
 use relupd_core::bail;
@@ -15,7 +16,7 @@ use tokio::time::{sleep, timeout};
 pub(super) type Browser = mpsc::Sender<Event>;
 
 /// Longer than a daemon waits for a quorum.
-const PATIENCE: Duration = Duration::from_secs(12);
+const TIME_LIMIT: Duration = Duration::from_secs(12);
 
 /// Events come in bursts, which are rendered once.
 const BURST: Duration = Duration::from_millis(40);
@@ -64,7 +65,7 @@ impl Feed {
         loop {
             events.mark_unchanged();
             let rendered = match refresh {
-                Refresh::Live => timeout(PATIENCE, render())
+                Refresh::Live => timeout(TIME_LIMIT, render())
                     .await
                     .map_err(|_| anyhow::anyhow!("the node does not respond"))?,
                 Refresh::Seconds(_) => render().await,
@@ -72,7 +73,7 @@ impl Feed {
             let html = match rendered {
                 Ok(html) => html,
                 Err(error) if error.downcast_ref().is_some_and(ServerError::is_lost) => return Err(error),
-                Err(error) => Problem { subject: id, text: exit::message(&error).line() }.render()?,
+                Err(error) => Problem { subject: id, text: describe(&error).line() }.render()?,
             };
             if shown.as_ref() != Some(&html) {
                 self.show(id, shown.insert(html)).await;

@@ -5,7 +5,7 @@ use super::feed::Browser;
 use super::guard::{Guard, HEADERS};
 use super::pages::Page;
 use crate::connection::Session;
-use crate::exit;
+use crate::error::describe;
 use crate::output::with_hints;
 use axum::Router;
 use axum::extract::{Path, Request, State};
@@ -85,5 +85,5 @@ async fn act(
 ) -> Result<String, (StatusCode, String)> {
     let session = server.sessions.borrow().clone();
     let done = actions::perform(&session, &action, target, &seen).await;
-    done.map_err(|error| (StatusCode::CONFLICT, with_hints(&exit::message(&error).line())))
+    done.map_err(|error| (StatusCode::CONFLICT, with_hints(&describe(&error).line())))
 }

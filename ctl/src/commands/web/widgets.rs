@@ -3,6 +3,7 @@
 use crate::commands::node::running;
 use crate::human;
 use askama::Template;
+use relupd_core::Message;
 
 use relupd_proto::api::v1;
 use std::collections::BTreeMap;
@@ -104,15 +105,15 @@ impl Action {
 /// A daemon's message, with its remedy on a line of its own.
 #[derive(Template)]
 #[template(path = "message.html")]
-pub(super) struct Message {
+pub(super) struct MessageView {
     /// In both, every second part is a command.
     text: Vec<String>,
     hint: Vec<String>,
 }
 
-impl Message {
+impl MessageView {
     pub(super) fn new(line: &str) -> Self {
-        let message = relupd_core::Message::from_line(&crate::suggestions::on_this_cluster(line));
+        let message = Message::from_line(&crate::suggestions::on_this_cluster(line));
         let parts = |text: &str| text.split_terminator('`').map(str::to_owned).collect();
         Self { text: parts(&message.text), hint: parts(&Vec::from_iter(message.hints()).join("; ")) }
     }
@@ -121,7 +122,7 @@ impl Message {
 #[derive(Template)]
 #[template(
     ext = "html",
-    source = r#"<p class="notice warn">Cannot show the {{ subject }}: {{ Message::new(text)|safe }}</p>"#
+    source = r#"<p class="notice warn">Cannot show the {{ subject }}: {{ MessageView::new(text)|safe }}</p>"#
 )]
 pub(super) struct Problem<'a> {
     pub(super) subject: &'a str,

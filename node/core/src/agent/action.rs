@@ -104,13 +104,13 @@ pub enum Effect {
     Stop,
     /// Stop permanently, because the cluster is removing the app from this node.
     Retire {
-        root: RootFate,
+        root: RootPolicy,
     },
 }
 
 /// What happens to the release root when an app is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RootFate {
+pub enum RootPolicy {
     /// The files are kept, and the app stays stopped when the host boots.
     Kept,
     Purged,

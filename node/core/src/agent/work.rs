@@ -2,7 +2,7 @@
 //! then its result is stored. Does no I/O: the daemon and the simulator run one task at a time and report back.
 
 use super::action::{Action, Attempt, Effect};
-use super::core::{Core, PATIENCE, REDECIDE_EVERY, Scheduled, Snapshot};
+use super::core::{Core, INTERRUPT_GRACE, REDECIDE_EVERY, Scheduled, Snapshot};
 use super::ledger::LedgerEntry;
 use super::outcome::{Ended, FollowUp};
 use crate::clock::Monotonic;
@@ -119,7 +119,7 @@ impl Work {
             }
             Current::Effect { effect, cut_off_at, .. } => {
                 if cut_off_at.is_none() && self.core.is_overruled(&snapshot.state) {
-                    *cut_off_at = Some(now + PATIENCE);
+                    *cut_off_at = Some(now + INTERRUPT_GRACE);
                 }
                 if cut_off_at.is_none_or(|at| now < at) {
                     return NextTask::Continue;
@@ -225,7 +225,7 @@ impl Work {
             let task = Task::Effect(effect.clone());
             // An effect without an order may start even if a newer order has arrived, but only gets a limited time.
             let is_overruled = self.core.is_overruled(&snapshot.state);
-            let cut_off_at = is_overruled.then_some(snapshot.now + PATIENCE);
+            let cut_off_at = is_overruled.then_some(snapshot.now + INTERRUPT_GRACE);
             self.current = Current::Effect { effect, began: snapshot.now, cut_off_at };
             return NextTask::Begin(task);
         }

@@ -7,7 +7,7 @@ use crate::format::Format;
 use crate::message;
 use crate::message::escaped;
 use crate::spec::PreflightPolicy;
-use relupd_release::compare::{Cause, Reason, UpgradeVerdict, first_few};
+use relupd_release::compare::{Reason, RestartCause, UpgradeVerdict, first_few};
 
 /// The checks of a shipped relup that are listed even if they pass. The files cannot prove that the others do.
 pub const ALWAYS_LISTED: [CheckName; 5] = [
@@ -19,23 +19,23 @@ pub const ALWAYS_LISTED: [CheckName; 5] = [
 ];
 
 /// The check that a reason against a shipped relup fails.
-const fn check_of(cause: &Cause) -> CheckName {
+const fn check_of(cause: &RestartCause) -> CheckName {
     match cause {
-        Cause::Erts { .. } => CheckName::SAME_ERTS,
-        Cause::Irreversible { .. } => CheckName::RELUP_DOWN,
-        Cause::NativeModule { .. } => CheckName::NATIVE,
-        Cause::Protocols { .. } => CheckName::PROTOCOLS,
-        Cause::Omitted { .. } => CheckName::RELUP_COVERS,
-        Cause::NotLoaded { .. } | Cause::NoCodeChange { .. } => CheckName::RELUP_COMPLETE,
-        Cause::Startup { .. } | Cause::Assets => CheckName::STARTUP,
-        Cause::Shape { .. } | Cause::NotInspected { .. } => CheckName::STATE_CONVERTED,
-        Cause::Leftover { .. } | Cause::OlderVm => CheckName::NO_LEFTOVERS,
-        Cause::ErtsRebuilt { .. } | Cause::Rebuilt { .. } | Cause::NativeCode { .. } => {
+        RestartCause::Erts { .. } => CheckName::SAME_ERTS,
+        RestartCause::Irreversible { .. } => CheckName::RELUP_DOWN,
+        RestartCause::NativeModule { .. } => CheckName::NATIVE,
+        RestartCause::Protocols { .. } => CheckName::PROTOCOLS,
+        RestartCause::Omitted { .. } => CheckName::RELUP_COVERS,
+        RestartCause::NotLoaded { .. } | RestartCause::NoCodeChange { .. } => CheckName::RELUP_COMPLETE,
+        RestartCause::Startup { .. } | RestartCause::Assets => CheckName::STARTUP,
+        RestartCause::Shape { .. } | RestartCause::NotInspected { .. } => CheckName::STATE_CONVERTED,
+        RestartCause::Leftover { .. } | RestartCause::OlderVm => CheckName::NO_LEFTOVERS,
+        RestartCause::ErtsRebuilt { .. } | RestartCause::Rebuilt { .. } | RestartCause::NativeCode { .. } => {
             CheckName::SAME_LIBRARIES
         }
-        Cause::Processes { .. } => CheckName::CHILDREN,
-        Cause::RestartsApplication { .. } => CheckName::KEEPS_STATE,
-        Cause::Configuration { .. } => CheckName::SAME_CONFIGURATION,
+        RestartCause::Processes { .. } => CheckName::CHILDREN,
+        RestartCause::RestartsApplication { .. } => CheckName::KEEPS_STATE,
+        RestartCause::Configuration { .. } => CheckName::SAME_CONFIGURATION,
         // No policy can relax this check.
         _ => CheckName::RELUP_UP,
     }
@@ -88,7 +88,7 @@ fn result(reasons: &[Reason], warnings: &[Reason]) -> CheckResult {
         (escaped(&line(reasons)), cause.remedy().unwrap_or_else(|| "upgrade by restart".to_owned()));
     match cause {
         // An irreversible upgrade is an oversight, so the check fails. An irreversible downgrade uses a restart.
-        Cause::Irreversible { is_upgrade: true } => CheckResult::Failed { reason, remedy },
+        RestartCause::Irreversible { is_upgrade: true } => CheckResult::Failed { reason, remedy },
         _ => CheckResult::NotHot { reason, remedy },
     }
 }
@@ -112,7 +112,7 @@ mod tests {
     use relupd_release::compare::Changes;
     use std::collections::BTreeSet;
 
-    fn shipped(causes: impl IntoIterator<Item = Cause>) -> UpgradeVerdict {
+    fn shipped(causes: impl IntoIterator<Item = RestartCause>) -> UpgradeVerdict {
         let restart = causes.into_iter().map(Reason::from).collect();
         UpgradeVerdict::of(
             &Changes { is_shipped: true, restart, ..Changes::default() },
@@ -123,7 +123,7 @@ mod tests {
 
     #[test]
     fn a_check_names_a_few_of_its_reasons_and_carries_all() {
-        let omitted = |module: &str| Cause::Omitted { module: module.to_owned(), is_rollback: false };
+        let omitted = |module: &str| RestartCause::Omitted { module: module.to_owned(), is_rollback: false };
         let found = checks(&shipped(["a", "b", "c", "d", "e"].map(omitted)));
         let unmet =
             Vec::from_iter(found.iter().filter(|one| one.status != CheckStatus::Known(CheckResult::Passed)));
@@ -138,16 +138,16 @@ mod tests {
 
     #[test]
     fn the_policy_and_the_format_decide_whether_a_reason_only_warns() {
-        let is_hot = |cause: Cause, relaxed: &[&str], format| {
+        let is_hot = |cause: RestartCause, relaxed: &[&str], format| {
             let checks = relaxed.iter().map(|number| ((*number).to_owned(), CheckPolicy::Warn)).collect();
             under_policy(shipped([cause]), &PreflightPolicy { checks, ..PreflightPolicy::default() }, format)
                 .is_hot()
         };
-        let not_loaded = || Cause::NotLoaded { module: "cart".to_owned() };
+        let not_loaded = || RestartCause::NotLoaded { module: "cart".to_owned() };
         assert!(!is_hot(not_loaded(), &[], Format::OF_0_3));
         assert!(is_hot(not_loaded(), &["P4"], Format::OF_0_3));
         assert!(is_hot(not_loaded(), &[], Format::OF_0_2));
-        assert!(is_hot(Cause::RestartsApplication { name: "shop".to_owned() }, &[], Format::OF_0_3));
-        assert!(!is_hot(Cause::NotCompared { error: String::new() }, &["P4"], Format::FIRST));
+        assert!(is_hot(RestartCause::RestartsApplication { name: "shop".to_owned() }, &[], Format::OF_0_3));
+        assert!(!is_hot(RestartCause::NotCompared { error: String::new() }, &["P4"], Format::FIRST));
     }
 }

@@ -97,7 +97,7 @@ impl Observation {
 
     /// Whether exactly one version runs, permanent or on trial.
     #[must_use]
-    pub fn is_whole(&self) -> bool {
+    pub fn is_consistent(&self) -> bool {
         match self.condition {
             Condition::Trial | Condition::Clean | Condition::Debris { .. } => true,
             Condition::Absent
@@ -356,7 +356,7 @@ mod tests {
             (Condition::MixedCode { detail: detail() }, false),
             (Condition::Unknown { reason: detail() }, false),
         ] {
-            assert_eq!(seen(Running::Down, condition.clone()).is_whole(), whole, "{condition:?}");
+            assert_eq!(seen(Running::Down, condition.clone()).is_consistent(), whole, "{condition:?}");
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::ids::NodeId;
 use crate::spec::OnFailure;
 use crate::state::app::Order;
 use crate::state::command::{Decision, TurnLoss};
-use crate::state::rollout::{AbortMode, HaltReason, Phase, Step, Stranded, Stuck, Turn};
+use crate::state::rollout::{AbortMode, HaltReason, Phase, Step, Stuck, Turn, UnresolvedNode};
 use std::time::Duration;
 
 pub(super) fn after_halt(view: &View<'_>, reason: &HaltReason) -> Assessment {
@@ -104,7 +104,7 @@ fn wait_of(view: &View<'_>, node: NodeId) -> Waiting {
     }
 }
 
-pub(super) fn strand(view: &View<'_>, node: NodeId, order: Order) -> Stranded {
+pub(super) fn strand(view: &View<'_>, node: NodeId, order: Order) -> UnresolvedNode {
     let stuck = match &view.rollout.nodes[&node].step {
         Step::RevertFailed { tried } => {
             Stuck::NoRollback { app: view.rollout.plan.app.clone(), tried: tried.clone() }
@@ -112,7 +112,7 @@ pub(super) fn strand(view: &View<'_>, node: NodeId, order: Order) -> Stranded {
         _ if view.is_unreachable(node) => Stuck::OutOfReach { order },
         _ => Stuck::NoProgress { order },
     };
-    Stranded { node, reason: FactOrText::Fact(stuck), remedy: String::new() }
+    UnresolvedNode { node, reason: FactOrText::Fact(stuck), remedy: String::new() }
 }
 
 /// Revokes unused turns, and grants the next ones in the order of `nodes`. The nodes in `coming` get a new order at the

@@ -12,8 +12,8 @@ use super::node::{Certificate, Drain, Membership, NodeRecord, OperatorRecord, To
 use super::purpose::Purpose;
 use super::release::{Attachment, ReleaseId, ReleaseRecord, RevisionId};
 use super::rollout::{
-    AbortMode, Elapsed, Failure, HaltReason, LeftOut, Notes, PlanStep, Proposal, Refusal, Stage, Stranded,
-    TriedStrategy,
+    AbortMode, Elapsed, Failure, HaltReason, LeftOut, Notes, PlanStep, Proposal, Refusal, Stage,
+    TriedStrategy, UnresolvedNode,
 };
 use super::rotation::KeyCommand;
 use super::secret::SealedFor;
@@ -415,7 +415,7 @@ pub enum Decision {
     },
     /// -> NeedsOperator.
     CallOperator {
-        nodes: Vec<Stranded>,
+        nodes: Vec<UnresolvedNode>,
     },
     /// Saves the time elapsed towards each deadline.
     RecordElapsed {

@@ -1,5 +1,5 @@
 //! The replicated state. The same log must produce the same state on every node (S8), so this module may depend only on
-//! the state and the entry. `node/tests/daemon/purity.rs` checks that it has no side effects.
+//! the state and the entry. `node/tests/daemon/architecture.rs` checks that it has no side effects.
 
 pub mod actor;
 pub mod alert;

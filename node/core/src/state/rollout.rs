@@ -222,7 +222,7 @@ pub enum Phase {
     NeedsOperator {
         reason: Option<HaltReason>,
         /// Per node: the problem, and what to do.
-        nodes: Vec<Stranded>,
+        nodes: Vec<UnresolvedNode>,
     },
 }
 
@@ -247,7 +247,7 @@ impl Phase {
 
 /// A node that needs an operator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stranded {
+pub struct UnresolvedNode {
     pub node: NodeId,
     pub reason: FactOrText<Stuck>,
     /// Only in format 1; `words` derives the remedy from a fact.

@@ -7,7 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeSet;
 
 /// How long each step of an urgent rotation waits for a node.
-const URGENT_PATIENCE: SignedDuration = SignedDuration::from_secs(20);
+const URGENT_TIMEOUT: SignedDuration = SignedDuration::from_secs(20);
 
 impl ClusterState {
     /// The nodes that the current step waits for.
@@ -38,7 +38,7 @@ impl ClusterState {
         let ready = self.present_nodes().filter(|node| voters.contains(&node.raft_id) && is_ready(node.id));
         // Nodes that are left behind get cut off, so the others must be a quorum.
         let gives_up = rotation.is_urgent()
-            && now.duration_since(rotation.since) > URGENT_PATIENCE
+            && now.duration_since(rotation.since) > URGENT_TIMEOUT
             && 2 * ready.count() > voters.len();
         let is_complete = is_ready(leader)
             && (awaited.is_empty() || gives_up)

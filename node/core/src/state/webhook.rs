@@ -21,7 +21,7 @@ pub struct Webhook {
     /// The number of events that found the queue full, and are not part of a message yet.
     pub dropped: u64,
     /// Fixed before the first attempt, so that every attempt has the same ID and events.
-    pub message: Option<Message>,
+    pub message: Option<MessageRange>,
     pub failure: Option<DeliveryFailure>,
     /// Nodes that could decrypt its URL with the key of an earlier CA.
     #[serde(default)]
@@ -29,7 +29,7 @@ pub struct Webhook {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Message {
+pub struct MessageRange {
     /// The number of its last event. It has all pending events up to that one.
     pub through: u64,
     pub dropped: u64,

@@ -10,7 +10,7 @@ use crate::state::app::Order;
 use crate::state::command::{Command, Decision, Report};
 use crate::state::failure::Failure;
 use crate::state::rollout::{
-    AbortMode, Because, HaltReason, LeftOut, NotReady, Refusal, RelupBack, Stranded, Stuck,
+    AbortMode, Because, HaltReason, LeftOut, NotReady, Refusal, RelupBack, Stuck, UnresolvedNode,
 };
 
 impl Command {
@@ -50,9 +50,9 @@ fn decision_to_text(decision: &mut Decision, names: &dyn Names) {
                 (refused.reason, refused.remedy) = (FactOrText::Text(reason), remedy);
             }
         }),
-        Decision::CallOperator { nodes } => nodes.iter_mut().for_each(|node: &mut Stranded| {
+        Decision::CallOperator { nodes } => nodes.iter_mut().for_each(|node: &mut UnresolvedNode| {
             if let FactOrText::Fact(stuck) = &node.reason {
-                let (reason, remedy) = stranded(stuck, &names.of(node.node));
+                let (reason, remedy) = unresolved(stuck, &names.of(node.node));
                 (node.reason, node.remedy) = (FactOrText::Text(reason), remedy);
             }
         }),
@@ -140,7 +140,7 @@ fn refusal(why: &NotReady) -> (String, String) {
 }
 
 /// The reason and the remedy.
-fn stranded(stuck: &Stuck, node: &str) -> (String, String) {
+fn unresolved(stuck: &Stuck, node: &str) -> (String, String) {
     let is_commit = matches!(
         stuck,
         Stuck::OutOfReach { order: Order::Commit } | Stuck::NoProgress { order: Order::Commit }

@@ -17,7 +17,7 @@ pub use failure::{actor, failure, old_instance, seen, torn};
 pub use finding::{crash_site, finding};
 pub use rejection::rejection;
 pub use rollout::{
-    because, halt_reason, left_out, refusal, refusal_remedy, stranded, stranded_remedy, waiting,
+    because, halt_reason, left_out, refusal, refusal_remedy, unresolved, unresolved_remedy, waiting,
 };
 
 use crate::ids::NodeId;

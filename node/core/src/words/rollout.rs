@@ -9,8 +9,8 @@ use crate::rollout::Waiting;
 use crate::state::ClusterState;
 use crate::state::app::Order;
 use crate::state::rollout::{
-    Because, HaltReason, LeftOut, NotReady, Phase, Refusal, RelupBack, Rollout, Stranded, Stuck,
-    TriedStrategy,
+    Because, HaltReason, LeftOut, NotReady, Phase, Refusal, RelupBack, Rollout, Stuck, TriedStrategy,
+    UnresolvedNode,
 };
 use std::time::Duration;
 
@@ -192,8 +192,8 @@ pub fn refusal_remedy(refusal: &Refusal, rollout: &Rollout, state: &ClusterState
 
 /// Why a node needs an operator.
 #[must_use]
-pub fn stranded(stranded: &Stranded) -> String {
-    stranded.reason.words(|stuck| match stuck {
+pub fn unresolved(unresolved: &UnresolvedNode) -> String {
+    unresolved.reason.words(|stuck| match stuck {
         Stuck::OutOfReach { order: Order::Commit } => {
             "the node is unreachable and has not made the release permanent yet".to_owned()
         }
@@ -208,9 +208,9 @@ pub fn stranded(stranded: &Stranded) -> String {
 
 /// The remedy for a node that needs an operator.
 #[must_use]
-pub fn stranded_remedy(stranded: &Stranded, names: &dyn Names) -> String {
-    let FactOrText::Fact(stuck) = &stranded.reason else { return stranded.remedy.clone() };
-    let node = names.of(stranded.node);
+pub fn unresolved_remedy(unresolved: &UnresolvedNode, names: &dyn Names) -> String {
+    let FactOrText::Fact(stuck) = &unresolved.reason else { return unresolved.remedy.clone() };
+    let node = names.of(unresolved.node);
     match stuck {
         Stuck::OutOfReach { order } | Stuck::NoProgress { order } => {
             let first = match stuck {

@@ -59,7 +59,7 @@ fn a_trial_must_end_before_the_next_plan() {
         world.push(to, &["0.1.0"]);
         let refused = world.plan(to).unwrap_err();
         assert_eq!(refused, Rejection::OnTrial { app: app(), nodes: vec![node(2)] });
-        assert!(refused.to_string().contains("relupctl node repair"), "{refused}");
+        assert!(relupd_core::chain(&refused).contains("relupctl node repair"), "{refused}");
     }
     world.apply(seen(super::world::observation(Some(&revision("0.1.0"))))).unwrap();
     world.plan("0.2.0").unwrap();
@@ -221,7 +221,7 @@ fn a_snapshot_of_a_newer_daemon_is_refused() {
     let world = World::settled(1, spec());
     let mut bytes = world.state.encode();
     bytes[1] = 99;
-    let error = ClusterState::decode(&bytes, Format::NEWEST).unwrap_err().to_string();
+    let error = relupd_core::chain(&ClusterState::decode(&bytes, Format::NEWEST).unwrap_err());
     assert!(error.contains("format 99"), "{error}");
 }
 
@@ -271,7 +271,7 @@ fn a_format_is_raised_once_every_node_reads_it_and_keeps_older_daemons_out() {
     let older = world.apply(describe(&world, 2, Format::FIRST));
     assert!(matches!(older, Err(Rejection::DaemonTooOld { .. })), "{older:?}");
     // An older daemon must not misread what is written from now on.
-    let error = ClusterState::decode(&world.state.encode(), Format::FIRST).unwrap_err().to_string();
+    let error = relupd_core::chain(&ClusterState::decode(&world.state.encode(), Format::FIRST).unwrap_err());
     assert!(error.contains("install the newer relupd"), "{error}");
 }
 
@@ -286,7 +286,7 @@ fn an_ended_rollout_cannot_be_aborted_paused_or_promoted() {
         Command::Resume { rollout },
         Command::Promote { rollout },
     ] {
-        let error = world.apply(command).unwrap_err().to_string();
+        let error = relupd_core::chain(&world.apply(command).unwrap_err());
         assert!(error.contains("is completed"), "{error}");
     }
 }

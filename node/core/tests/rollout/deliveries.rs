@@ -9,7 +9,7 @@ use relupd_core::state::alert::Alert;
 use relupd_core::state::command::Command;
 use relupd_core::state::event::{Ending, EventDetail};
 use relupd_core::state::rollout::{NotReady, Phase, Refusal};
-use relupd_core::state::webhook::{Delivery, DeliveryFailure, MAX_PENDING, Message, WebhookSettings};
+use relupd_core::state::webhook::{Delivery, DeliveryFailure, MAX_PENDING, MessageRange, WebhookSettings};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -224,7 +224,7 @@ fn a_chat_message_has_the_whole_reason_for_a_refusal_and_names_the_cluster() {
     let mut webhook = (*state.webhooks[NAME]).clone();
     Arc::make_mut(&mut webhook.pending[0]).what =
         FactOrText::Fact(EventDetail::Ended { outcome: Ending::Refused });
-    webhook.message = Some(Message { through: webhook.pending[0].number, dropped: 0 });
+    webhook.message = Some(MessageRange { through: webhook.pending[0].number, dropped: 0 });
     let body =
         DeliveryProgress::default().next_post(&WebhookMessage::new(state, NAME, &webhook)).unwrap().body;
     let end = format!("{reason} (and 1 more)\\n(production, cluster {})", state.cluster);

@@ -5,7 +5,7 @@ use super::settings::{complete, draft, raise_format, start};
 use super::world::{
     AppSpec, Misbehaviour, Unreachable, World, admission, app, node, observation, revision, spec, version,
 };
-use relupd_core::agent::action::{Action, Attempt, Effect, RootFate};
+use relupd_core::agent::action::{Action, Attempt, Effect, RootPolicy};
 use relupd_core::agent::core::{Core, Snapshot};
 use relupd_core::agent::ledger::LedgerEntry;
 use relupd_core::agent::outcome::Ended;
@@ -84,7 +84,7 @@ pub fn next(world: &World, name: &AppName, number: u64) -> Action {
     core.next(&snapshot).unwrap()
 }
 
-fn retire(root: RootFate) -> Action {
+fn retire(root: RootPolicy) -> Action {
     Effect::Retire { root }.into()
 }
 
@@ -103,7 +103,7 @@ fn a_node_that_no_longer_matches_loses_the_app_when_a_rollout_completes() {
     complete(&mut world, &Goal::Version(version("0.2.0")));
     assert_eq!(ends(&world), [false, false, true]);
     assert!(world.state.misplaced(shop(&world)).is_empty());
-    assert_eq!(next(&world, &app(), 3), retire(RootFate::Kept));
+    assert_eq!(next(&world, &app(), 3), retire(RootPolicy::Kept));
     gone(&mut world, &app(), 3);
     assert!(!shop(&world).instances.contains_key(&node(3)));
     assert_eq!(plan::catch_ups(&world.state, &world.silence).next(), None);
@@ -162,7 +162,7 @@ fn before_format_6_the_end_of_a_rollout_places_nothing() {
 
 #[test]
 fn a_removed_app_ends_on_each_node_and_is_forgotten() {
-    for (removal, root) in [(Removal::KeepFiles, RootFate::Kept), (Removal::Purge, RootFate::Purged)] {
+    for (removal, root) in [(Removal::KeepFiles, RootPolicy::Kept), (Removal::Purge, RootPolicy::Purged)] {
         let mut world = World::settled(2, spec());
         remove(&mut world, &app(), removal);
         let refused = Rejection::BeingRemoved { app: app(), nodes: vec![node(1), node(2)] };
@@ -242,9 +242,9 @@ fn an_app_gets_another_name_while_it_is_stopped() {
     let taken = Rejection::RootTaken { app: webshop.clone(), node: node(1), root: "/opt/shop".to_owned() };
     assert_eq!(run(&mut world, &app(), true), Err(taken));
     remove(&mut world, &app(), Removal::Purge);
-    assert_eq!(next(&world, &app(), 1), retire(RootFate::Inherited), "the files belong to webshop");
+    assert_eq!(next(&world, &app(), 1), retire(RootPolicy::Inherited), "the files belong to webshop");
     run(&mut world, &webshop, false).unwrap();
-    assert_eq!(next(&world, &app(), 1), retire(RootFate::Inherited), "even while that one is stopped");
+    assert_eq!(next(&world, &app(), 1), retire(RootPolicy::Inherited), "even while that one is stopped");
     gone(&mut world, &app(), 1);
     gone(&mut world, &app(), 2);
     assert_eq!(world.state.apps.keys().collect::<Vec<_>>(), [&webshop]);
@@ -275,8 +275,8 @@ fn an_app_that_shares_its_root_ends_alone() {
     let staging: AppName = "staging".parse().unwrap();
     let mut world = sharing(&staging);
     run(&mut world, &staging, false).unwrap();
-    assert_eq!(next(&world, &staging, 1), retire(RootFate::Inherited), "shop still starts at a boot");
+    assert_eq!(next(&world, &staging, 1), retire(RootPolicy::Inherited), "shop still starts at a boot");
     let mut world = sharing(&staging);
     remove(&mut world, &staging, Removal::Purge);
-    assert_eq!(next(&world, &staging, 1), retire(RootFate::Inherited), "shop runs from these files");
+    assert_eq!(next(&world, &staging, 1), retire(RootPolicy::Inherited), "shop runs from these files");
 }

@@ -187,7 +187,7 @@ fn a_policy_of_hot_upgrades_only_takes_new_settings_in_a_plan_of_their_own() {
     let refused = draft(&world, &to("0.2.0")).unwrap_err();
     let names = vec!["PORT".to_owned()];
     assert_eq!(refused, Rejection::SettingsNeedRestart { app: app(), version: version("0.2.0"), names });
-    assert!(refused.to_string().contains("roll out the settings of shop first"), "{refused}");
+    assert!(relupd_core::chain(&refused).contains("roll out the settings of shop first"), "{refused}");
     complete(&mut world, &Goal::Settings);
     let plan = world.plan("0.2.0").unwrap();
     assert_eq!(methods(&world, plan), [Method::Hot; 2]);

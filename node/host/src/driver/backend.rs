@@ -7,7 +7,7 @@ use super::removal::{PlacedReleases, Removal};
 use crate::settings::pointers::Pointers;
 use crate::settings::start::{Environment, StartSettings};
 use async_trait::async_trait;
-use relupd_core::agent::action::RootFate;
+use relupd_core::agent::action::RootPolicy;
 use relupd_core::driver::{
     Check, Drained, DriverError, Liveness, Measured, Observation, PlannedCheck, Purge, Revision,
     RollbackStrategy, Transition,
@@ -197,7 +197,7 @@ pub trait Process: Send + Sync {
     }
 
     /// Stops the app permanently, and empties its release root if that is to be purged.
-    async fn retire(&self, root: RootFate) -> Result<(), DriverError>;
+    async fn retire(&self, root: RootPolicy) -> Result<(), DriverError>;
 }
 
 /// Changes which version runs and boots.

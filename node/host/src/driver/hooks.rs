@@ -16,7 +16,7 @@ use tokio::sync::{Mutex, watch};
 
 /// Why the app stops or starts. The hook receives it as its last argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Occasion {
+pub enum HookTrigger {
     /// A rollout deploys another revision, or an operator requested a restart.
     Restart,
     Rollback,
@@ -27,7 +27,7 @@ pub enum Occasion {
     Drain,
 }
 
-impl Occasion {
+impl HookTrigger {
     const fn name(self) -> &'static str {
         match self {
             Self::Restart => "restart",
@@ -60,7 +60,7 @@ pub struct AppHooks {
 /// The current or most recent step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Step {
-    occasion: Occasion,
+    trigger: HookTrigger,
     is_running: bool,
 }
 
@@ -85,7 +85,7 @@ impl AppHooks {
     /// The file `pending` must survive a reboot.
     #[must_use]
     pub fn new(hooks: Hooks, runner: Arc<dyn ProgramRunner>, root: PathBuf, pending: PathBuf) -> Self {
-        let step = watch::Sender::new(Step { occasion: Occasion::Start, is_running: false });
+        let step = watch::Sender::new(Step { trigger: HookTrigger::Start, is_running: false });
         let (version, ignored) = (watch::Sender::new(None), watch::Sender::new(None));
         Self { hooks, runner, root, version, ignored, pending, step, lock: Mutex::default() }
     }
@@ -118,8 +118,8 @@ impl AppHooks {
     }
 
     /// Starts a step, which lasts until the guard is dropped.
-    pub(super) fn enter(self: &Arc<Self>, occasion: Occasion) -> StepGuard {
-        self.step.send_replace(Step { occasion, is_running: true });
+    pub(super) fn enter(self: &Arc<Self>, trigger: HookTrigger) -> StepGuard {
+        self.step.send_replace(Step { trigger, is_running: true });
         StepGuard(Arc::clone(self))
     }
 
@@ -141,10 +141,10 @@ impl AppHooks {
             return Ok(());
         }
         self.mark_pending().await?;
-        let occasion = self.step.borrow().occasion;
-        match self.run(&self.hooks.before_stop, occasion.name()).await {
+        let trigger = self.step.borrow().trigger;
+        match self.run(&self.hooks.before_stop, trigger.name()).await {
             Ok(()) => Ok(()),
-            Err(reason) if occasion == Occasion::Restart => {
+            Err(reason) if trigger == HookTrigger::Restart => {
                 let remedy = "fix the hook, then plan again";
                 Err(DriverError::refused("running the hook before_stop", Message::from_line(&reason), remedy))
             }
@@ -161,9 +161,9 @@ impl AppHooks {
         if self.hooks.after_start.is_empty() {
             return Ok(());
         }
-        let (path, occasion) = (self.pending.clone(), self.step.borrow().occasion.name());
+        let (path, trigger) = (self.pending.clone(), self.step.borrow().trigger.name());
         blocking("mark after_start as pending", move || {
-            durable::replace(&path, occasion.as_bytes(), 0o600).at(&path)
+            durable::replace(&path, trigger.as_bytes(), 0o600).at(&path)
         })
         .await
     }
@@ -178,16 +178,16 @@ impl AppHooks {
     pub async fn after_start(&self) -> Result<(), String> {
         let path = self.pending.clone();
         let pending = blocking("read the hook's marker", move || read_optional(&path).at(&path)).await;
-        let Some(occasion) = pending.map_err(|error| chain(&error))? else { return Ok(()) };
-        self.run(&self.hooks.after_start, &String::from_utf8_lossy(&occasion)).await?;
+        let Some(trigger) = pending.map_err(|error| chain(&error))? else { return Ok(()) };
+        self.run(&self.hooks.after_start, &String::from_utf8_lossy(&trigger)).await?;
         let path = self.pending.clone();
         let done = blocking("remove the hook's marker", move || durable::remove(&path).at(&path)).await;
         done.map_err(|error| chain(&error))
     }
 
-    async fn run(&self, command: &[String], occasion: &str) -> Result<(), String> {
+    async fn run(&self, command: &[String], trigger: &str) -> Result<(), String> {
         let _lock = self.lock.lock().await;
-        let mut command: Vec<String> = command.iter().cloned().chain([occasion.to_owned()]).collect();
+        let mut command: Vec<String> = command.iter().cloned().chain([trigger.to_owned()]).collect();
         command[0] = self.find(&command[0]).to_string_lossy().into_owned();
         fail_point::step("begin", "hook").await;
         let ran = self.runner.run(&command, self.hooks.timeout).await;
@@ -229,7 +229,7 @@ mod tests {
             user: None,
         };
         let hooks = Arc::new(hooks(directory.path(), "echo $1; exit 3"));
-        let step = hooks.enter(Occasion::Restart);
+        let step = hooks.enter(HookTrigger::Restart);
         hooks.before_stop(&service, "shop").await.expect("there is nothing to stop");
         assert!(!hooks.is_pending());
         service.start(&sleep).await.expect("started");
@@ -238,7 +238,7 @@ mod tests {
         assert!(hooks.is_pending(), "it may have done half of its work");
         drop(step);
         hooks.wait_for_step(false).await;
-        let _step = hooks.enter(Occasion::Rollback);
+        let _step = hooks.enter(HookTrigger::Rollback);
         hooks.before_stop(&service, "shop").await.expect("the rollback continues");
         service.stop("shop", Duration::from_secs(5)).await.expect("stopped");
         for _ in 0..2 {

@@ -14,7 +14,7 @@ pub use steps::Steps;
 
 use backend::{NextStart, Preflight, Process, ReleaseFiles, ReleaseStore, SettingsSource};
 use checks::{check, failed};
-use hooks::{AppHooks, Occasion, StepGuard};
+use hooks::{AppHooks, HookTrigger, StepGuard};
 use relupd_core::checks::CheckName;
 use relupd_core::driver::{
     Check, CheckResult, Condition, DriverError, Liveness, Measured, Method, Observation, Running, Transition,
@@ -80,10 +80,10 @@ impl Driver {
         Locked { part: &self.steps, _step: None, _lock: self.lock.lock().await }
     }
 
-    /// Locks the driver for a step that may stop or start the app. The hooks receive the occasion.
-    pub async fn steps_for(&self, occasion: Occasion) -> Locked<'_, Steps> {
+    /// Locks the driver for a step that may stop or start the app. The hooks receive the trigger.
+    pub async fn steps_for(&self, trigger: HookTrigger) -> Locked<'_, Steps> {
         let steps = self.steps().await;
-        Locked { _step: self.hooks.as_ref().map(|hooks| hooks.enter(occasion)), ..steps }
+        Locked { _step: self.hooks.as_ref().map(|hooks| hooks.enter(trigger)), ..steps }
     }
 
     pub async fn store(&self) -> Locked<'_, dyn ReleaseStore> {

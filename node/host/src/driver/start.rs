@@ -7,7 +7,7 @@ use crate::files::{AtPath as _, PathError, blocking, delete_entries, ensure_dire
 use crate::service::foreign::{self, ForeignProcess};
 use crate::service::user::{self, UserError};
 use crate::service::{Launch, PreviousLaunch, Service, ServiceState};
-use relupd_core::agent::action::RootFate;
+use relupd_core::agent::action::RootPolicy;
 use relupd_core::driver::DriverError;
 use relupd_core::ids::{AppName, ReleaseVersion};
 use relupd_core::{Message, message};
@@ -159,8 +159,8 @@ pub async fn clear_stopped(root: &Path, app: &AppName) -> Result<(), DriverError
 
 const NOT_OURS: [ErrorKind; 2] = [ErrorKind::PermissionDenied, ErrorKind::ReadOnlyFilesystem];
 
-/// Marks an app as permanently stopped in its release root, and purges the root if `fate` requires it.
-pub async fn retire(root: &Path, app: &AppName, fate: RootFate) -> Result<(), DriverError> {
+/// Marks an app as permanently stopped in its release root, and purges the root if `outcome` requires it.
+pub async fn retire(root: &Path, app: &AppName, outcome: RootPolicy) -> Result<(), DriverError> {
     if !root.exists() {
         return Ok(());
     }
@@ -168,13 +168,13 @@ pub async fn retire(root: &Path, app: &AppName, fate: RootFate) -> Result<(), Dr
     blocking("retire the app in its release root", move || {
         match durable::replace(&mark, b"", 0o644) {
             // If relupd cannot write here, it has not installed anything here.
-            Err(error) if fate != RootFate::Purged && NOT_OURS.contains(&error.kind()) => return Ok(()),
+            Err(error) if outcome != RootPolicy::Purged && NOT_OURS.contains(&error.kind()) => return Ok(()),
             marked => marked.at(&mark)?,
         }
-        if fate == RootFate::Kept {
+        if outcome == RootPolicy::Kept {
             remove_if_present(&root.join(STOPPED))?;
         }
-        if fate == RootFate::Purged {
+        if outcome == RootPolicy::Purged {
             empty(&root.join("versions"), &[])?;
             // The marker is removed last, so that a reboot cannot start the remaining files.
             empty(&root, &[&root.join("versions"), &mark])?;

@@ -11,7 +11,7 @@ use super::backend::{Installer, Overlap, Process, SettingsSource, SettingsStore}
 use crate::settings::pointers::Pointers;
 use crate::settings::start::StartSettings;
 use jiff::Timestamp;
-use relupd_core::agent::action::RootFate;
+use relupd_core::agent::action::RootPolicy;
 use relupd_core::driver::{
     Condition, DriverError, Measured, Method, Observation, Revision, RollbackStrategy, Running, Transition,
 };
@@ -58,7 +58,7 @@ impl Steps {
     pub async fn install(&self, transition: &Transition) -> Result<(), DriverError> {
         let Transition { from, to, method, .. } = transition;
         let observed = self.observe().await?;
-        if observed.is_whole() && observed.revision() == Some(to) {
+        if observed.is_consistent() && observed.revision() == Some(to) {
             return Ok(());
         }
         if *method == Method::Hot {
@@ -281,7 +281,7 @@ impl Steps {
         self.stop_old().await
     }
 
-    pub async fn retire(&self, root: RootFate) -> Result<(), DriverError> {
+    pub async fn retire(&self, root: RootPolicy) -> Result<(), DriverError> {
         self.stop_old().await?;
         self.process.retire(root).await
     }

@@ -19,7 +19,7 @@ use crate::settings::host_variables::HostVariables;
 use crate::settings::start::SETTINGS;
 use async_trait::async_trait;
 use layout::RestartLayout;
-use relupd_core::agent::action::RootFate;
+use relupd_core::agent::action::RootPolicy;
 use relupd_core::driver::{DriverError, Liveness, Observation};
 use relupd_core::ids::{AppName, BootNonce, ReleaseVersion, SettingsId};
 use std::collections::BTreeMap;
@@ -178,7 +178,7 @@ impl Process for RestartDriver {
         if is_stopped { mark_stopped(root, app).await } else { clear_stopped(root, app).await }
     }
 
-    async fn retire(&self, root: RootFate) -> Result<(), DriverError> {
+    async fn retire(&self, root: RootPolicy) -> Result<(), DriverError> {
         self.halt().await?;
         retire(self.layout.root(), &self.settings.app, root).await?;
         self.start_settings.delete_secrets(root).await

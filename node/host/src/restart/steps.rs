@@ -40,7 +40,7 @@ impl RestartDriver {
         }
         let observed = self.observation().await?;
         let permanent = observed.permanent_version() == Some(version);
-        if permanent && observed.is_whole() && observed.version() == Some(version) {
+        if permanent && observed.is_consistent() && observed.version() == Some(version) {
             return Ok(());
         }
         Err(unexpected(what, version, &observed))
@@ -110,7 +110,7 @@ impl Installer for RestartDriver {
             return refused("this driver cannot hot upgrade".to_owned(), "use the method `restart`");
         }
         let observed = self.observation().await?;
-        if observed.is_whole() && observed.version() == Some(&transition.to.version) {
+        if observed.is_consistent() && observed.version() == Some(&transition.to.version) {
             return Ok(());
         }
         if observed.permanent_version() != transition.old_version() {
@@ -135,7 +135,7 @@ impl Installer for RestartDriver {
 
     async fn verify(&self, transition: &Transition) -> Result<Option<Measured>, DriverError> {
         let observed = self.observation().await?;
-        if observed.is_whole() && observed.version() == Some(&transition.to.version) {
+        if observed.is_consistent() && observed.version() == Some(&transition.to.version) {
             return Ok(None);
         }
         Err(unexpected("verify", &transition.to.version, &observed))

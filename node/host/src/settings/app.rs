@@ -13,7 +13,7 @@ use crate::service::{Launch, STATE_DIRECTORIES, Service, ServiceState, process};
 use async_trait::async_trait;
 use jiff::Timestamp;
 use relupd_core::Message;
-use relupd_core::agent::action::RootFate;
+use relupd_core::agent::action::RootPolicy;
 use relupd_core::driver::{DriverError, Observation, Revision, Running};
 use relupd_core::ids::ReleaseVersion;
 use relupd_core::spec::Network;
@@ -135,7 +135,7 @@ impl AppSettings {
 
     /// Deletes every copy of the app's secrets and host variables that relupd has made on this host. Call it after the
     /// app has stopped for good. If it starts again, the daemon supplies them anew.
-    pub async fn delete_secrets(&self, root: RootFate) -> Result<(), DriverError> {
+    pub async fn delete_secrets(&self, root: RootPolicy) -> Result<(), DriverError> {
         const WHAT: &str = "delete the app's secrets";
         let instance = &self.planned.instance;
         *self.next.lock().await = None;
@@ -149,7 +149,7 @@ impl AppSettings {
                 // A child process works in its release root, where the files may be another app's by now.
                 let home = self.planned.directory.clone();
                 let private = home.join(PRIVATE).symlink_metadata().ok();
-                let Some(private) = private.filter(|_| root != RootFate::Inherited) else { return Ok(()) };
+                let Some(private) = private.filter(|_| root != RootPolicy::Inherited) else { return Ok(()) };
                 // Root must not follow a path that the app controls.
                 (home, rustix::process::geteuid().is_root().then(|| (private.uid(), private.gid())))
             }

@@ -379,7 +379,7 @@ mod tests {
 
         fs::set_permissions(&path, fs::Permissions::from_mode(0o750)).unwrap();
         let error = IdentityDirectory::open(&path).unwrap_err();
-        assert!(error.to_string().contains("chmod 0700"), "{error}");
+        assert!(relupd_core::chain(&error).contains("chmod 0700"), "{error}");
     }
 
     #[test]
@@ -393,7 +393,7 @@ mod tests {
         content["private_key"] = PrivateKey::generate().unwrap().to_pem().into();
         fs::write(directory.file(), content.to_string()).unwrap();
         let error = directory.load("a").unwrap_err();
-        assert!(error.to_string().contains("another key"), "{error}");
+        assert!(relupd_core::chain(&error).contains("another key"), "{error}");
 
         content["private_key"] = "hunter2".into();
         fs::write(directory.file(), content.to_string()).unwrap();

@@ -310,7 +310,7 @@ mod tests {
             TokenError::Used { id, by: node(1) },
             TokenError::OtherCluster { id, theirs: ClusterId::from_parts(1, 2), ours: token().cluster },
         ] {
-            let text = error.to_string();
+            let text = relupd_core::chain(&error);
             assert!(text.contains(&id.to_string()) && text.contains("`relupctl cluster token`"), "{text}");
         }
     }

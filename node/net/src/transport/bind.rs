@@ -198,22 +198,22 @@ mod tests {
     #[test]
     fn refuses_unspecified_addresses() {
         for address in ["0.0.0.0:7400", "[::]:7400"] {
-            let error = binding(address, None).udp().unwrap_err().to_string();
+            let error = relupd_core::chain(&binding(address, None).udp().unwrap_err());
             assert!(error.contains(address) && error.contains("set `listen`"), "{error}");
         }
     }
 
     #[test]
     fn refuses_a_missing_interface_and_lists_the_available_ones() {
-        let error = binding("127.0.0.1:0", Some("vlan4000")).udp().unwrap_err().to_string();
+        let error = relupd_core::chain(&binding("127.0.0.1:0", Some("vlan4000")).udp().unwrap_err());
         assert!(error.contains("\"vlan4000\"") && error.contains("lo"), "{error}");
     }
 
     #[test]
     fn refuses_an_address_that_the_interface_does_not_have() {
-        let error = binding("192.0.2.1:0", Some("lo")).udp().unwrap_err().to_string();
+        let error = relupd_core::chain(&binding("192.0.2.1:0", Some("lo")).udp().unwrap_err());
         assert!(error.contains("192.0.2.1") && error.contains("127.0.0.1"), "{error}");
-        let error = binding("192.0.2.1:0", None).udp().unwrap_err().to_string();
+        let error = relupd_core::chain(&binding("192.0.2.1:0", None).udp().unwrap_err());
         assert!(error.contains("no interface on this host has address 192.0.2.1"), "{error}");
     }
 
@@ -221,13 +221,13 @@ mod tests {
     fn refuses_a_taken_port_by_its_number() {
         let first = binding("127.0.0.1:0", None).udp().unwrap();
         let address = first.local_addr().unwrap();
-        let error = binding(&address.to_string(), None).udp().unwrap_err().to_string();
+        let error = relupd_core::chain(&binding(&address.to_string(), None).udp().unwrap_err());
         assert!(error.contains(&format!("UDP port {address} is in use")), "{error}");
         assert!(error.contains(&format!("sport = {}", address.port())), "{error}");
 
         let first = binding("127.0.0.1:0", None).tcp().unwrap();
         let address = first.local_addr().unwrap();
-        let error = binding(&address.to_string(), None).tcp().unwrap_err().to_string();
+        let error = relupd_core::chain(&binding(&address.to_string(), None).tcp().unwrap_err());
         assert!(error.contains(&format!("TCP port {address} is in use")), "{error}");
     }
 

@@ -49,7 +49,7 @@ impl HotInstaller {
         let begun = self.vm.has_begun(&transition.operation).await.map_err(|error| from_link(WHAT, error))?;
         if !begun {
             let observed = self.observer.answered_observation(WHAT).await?;
-            if observed.is_whole() && observed.version() == Some(&transition.to.version) {
+            if observed.is_consistent() && observed.version() == Some(&transition.to.version) {
                 return Ok(());
             }
             expect(WHAT, &observed, from, &transition.operation)?;
@@ -63,7 +63,7 @@ impl HotInstaller {
         }
         self.install_relup(WHAT, &transition.operation, [from, &transition.to.version]).await?;
         let after = self.observer.answered_observation(WHAT).await?;
-        if after.version() == Some(&transition.to.version) && after.is_whole() {
+        if after.version() == Some(&transition.to.version) && after.is_consistent() {
             return Ok(());
         }
         let reason = message!("expected {}, but {}", transition.to.version, seen(&after));

@@ -15,7 +15,7 @@ pub(crate) async fn install_by_restart(instance: &AppInstance, transition: &Tran
     const WHAT: &str = "install by restart";
     let AppInstance { root, observer, .. } = instance;
     let observed = observer.observation().await?;
-    if observed.is_whole() && observed.version() == Some(&transition.to.version) {
+    if observed.is_consistent() && observed.version() == Some(&transition.to.version) {
         return Ok(());
     }
     if observed.permanent_version() != transition.old_version() {

@@ -60,7 +60,7 @@ impl Restorer {
         const WHAT: &str = "relup down";
         let observed = self.observer.observation().await?;
         if observed.version() != Some(from) {
-            if !observed.is_whole() || observed.version() != Some(&transition.to.version) {
+            if !observed.is_consistent() || observed.version() != Some(&transition.to.version) {
                 return Err(DriverError::refused(WHAT, seen(&observed), "roll back by restart"));
             }
             self.clear_old_code(from, &transition.to.version).await;

@@ -31,7 +31,7 @@ impl Verifier {
         const WHAT: &str = "verify";
         let failed = |reason: Message| DriverError::Failed { what: WHAT, reason };
         let observed = self.observer.answered_observation(WHAT).await?;
-        if !observed.is_whole() || observed.version() != Some(&transition.to.version) {
+        if !observed.is_consistent() || observed.version() != Some(&transition.to.version) {
             return Err(failed(message!("expected {}, but {}", transition.to.version, seen(&observed))));
         }
         let Method::Hot = transition.method else {

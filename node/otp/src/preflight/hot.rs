@@ -17,7 +17,7 @@ use relupd_core::{chain, message};
 use relupd_host::driver::checks::{check, not_hot};
 use relupd_host::driver::checks::{reason_and_remedy, warning};
 
-use relupd_release::compare::{Cause, Changes, UpgradeVerdict, is_platform};
+use relupd_release::compare::{Changes, RestartCause, UpgradeVerdict, is_platform};
 use relupd_release::relup::Scripts;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -53,7 +53,7 @@ impl HotChecks {
     ) -> Result<UpgradeVerdict> {
         let mut verdict = self.inspect(changes, hot).await?;
         let leftover = self.leftover(running, changes).await?;
-        verdict.reasons.splice(..0, leftover.map(|module| Cause::Leftover { module }.into()));
+        verdict.reasons.splice(..0, leftover.map(|module| RestartCause::Leftover { module }.into()));
         Ok(verdict)
     }
 
@@ -64,7 +64,7 @@ impl HotChecks {
         let is_older =
             self.vm.facts().await.map_err(|error| from_link(WHAT, error))?.link < LinkVersion::DERIVES;
         if is_older && !(changes.is_shipped && children.is_empty()) {
-            return Ok(UpgradeVerdict::without_vm(changes, Cause::OlderVm, safe_modules));
+            return Ok(UpgradeVerdict::without_vm(changes, RestartCause::OlderVm, safe_modules));
         }
         // For a shipped relup, nothing but a changed shape depends on the VM.
         if is_older || (changes.is_shipped && changes.shapes.is_empty()) {
@@ -79,7 +79,7 @@ impl HotChecks {
             }
             Err(error) => UpgradeVerdict::without_vm(
                 changes,
-                Cause::NotInspected { error: error.to_string() },
+                RestartCause::NotInspected { error: error.to_string() },
                 safe_modules,
             ),
         })
@@ -97,7 +97,7 @@ impl HotChecks {
             Ok(Some(upgrade)) => Some(self.verdict_from(raw, from, &upgrade.changes, hot).await?),
             Err(DriverError::NeedsRestart { reason }) => Some(UpgradeVerdict::without_vm(
                 &Changes::default(),
-                Cause::NotCompared { error: reason.text },
+                RestartCause::NotCompared { error: reason.text },
                 &BTreeSet::new(),
             )),
             Err(error) => return Err(error),
@@ -164,7 +164,7 @@ impl HotChecks {
             return Ok(match changes.is_shipped {
                 // `release-handler` reports it.
                 true => UpgradeVerdict::of(changes, None, safe_modules),
-                false => UpgradeVerdict::without_vm(changes, Cause::NotRunning, safe_modules),
+                false => UpgradeVerdict::without_vm(changes, RestartCause::NotRunning, safe_modules),
             });
         }
         self.verdict(running, changes, hot).await

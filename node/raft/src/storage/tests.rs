@@ -220,7 +220,7 @@ fn the_file_of_another_node_or_cluster_is_refused_by_name() {
     drop(Storage::join(&file.path(), owner(1, 1)).expect("a new file"));
     for other in [owner(2, 1), owner(1, 2)] {
         let refused = Storage::open(&file.path(), other.cluster, other.node).expect_err("a foreign file");
-        let text = refused.to_string();
+        let text = relupd_core::chain(&refused);
         assert!(matches!(refused, StorageError::Foreign { .. }), "{text}");
         let mine = owner(1, 1);
         for named in
@@ -250,7 +250,7 @@ fn an_empty_file_says_what_to_run() {
     let Owner { cluster, node, raft: _ } = owner(1, 1);
     let empty = Storage::open(&file.path(), cluster, node).expect_err("it was never initialized");
     assert!(matches!(empty, StorageError::Empty { .. }));
-    assert!(empty.to_string().contains("relupctl cluster init"));
+    assert!(relupd_core::chain(&empty).contains("relupctl cluster init"));
 }
 
 #[test]

@@ -71,14 +71,14 @@ impl StateMachine for Ledger {
 }
 
 /// Longer than any operation takes. A test that waits this long has failed.
-pub(super) const PATIENCE: Duration = Duration::from_secs(60);
+pub(super) const TIME_LIMIT: Duration = Duration::from_secs(60);
 
 /// Five times faster than in production.
 pub(super) fn fast() -> Options {
     Options {
         tick: Duration::from_millis(20),
-        propose_timeout: PATIENCE,
-        read_timeout: PATIENCE,
+        propose_timeout: TIME_LIMIT,
+        read_timeout: TIME_LIMIT,
         snapshot_retry: Duration::from_millis(200),
         ..Options::default()
     }
@@ -201,7 +201,7 @@ impl Cluster {
 
     pub(super) async fn until(&self, id: RaftId, wanted: impl FnMut(&MemberStatus) -> bool) -> MemberStatus {
         let mut status = self.handle(id).status();
-        let reached = tokio::time::timeout(PATIENCE, status.wait_for(wanted)).await;
+        let reached = tokio::time::timeout(TIME_LIMIT, status.wait_for(wanted)).await;
         match reached {
             Ok(reached) => reached.expect("the member is running").clone(),
             Err(_) => panic!("member {id} is stuck at {:?}", self.handle(id).status().borrow()),
@@ -211,7 +211,8 @@ impl Cluster {
     /// Waits until a member's state consists of exactly these numbers, in this order.
     pub(super) async fn until_holds(&self, id: RaftId, numbers: &[u64]) {
         let mut views = self.handle(id).views();
-        let reached = tokio::time::timeout(PATIENCE, views.wait_for(|view| view.as_slice() == numbers)).await;
+        let reached =
+            tokio::time::timeout(TIME_LIMIT, views.wait_for(|view| view.as_slice() == numbers)).await;
         if reached.is_err() {
             panic!("member {id} holds {:?} instead of {numbers:?}", self.handle(id).views().borrow());
         }
@@ -223,7 +224,7 @@ pub(super) fn owner(id: u64) -> Owner {
 }
 
 pub(super) async fn within<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, future).await.expect("it finishes in time")
+    tokio::time::timeout(TIME_LIMIT, future).await.expect("it finishes in time")
 }
 
 /// The part of a handle that does not depend on the state machine.

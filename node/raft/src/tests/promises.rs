@@ -1,6 +1,6 @@
 //! The guarantees of consensus.
 
-use super::{Cluster, PATIENCE, entry, fast};
+use super::{Cluster, TIME_LIMIT, entry, fast};
 use crate::error::{ProposeError, ReadError};
 use crate::membership::MembershipChange;
 use crate::options::Options;
@@ -139,7 +139,7 @@ async fn a_read_sees_everything_that_was_acknowledged_before_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_stops_hands_over_first() {
-    let options = Options { election_ticks: 1000, handover_timeout: PATIENCE, ..fast() };
+    let options = Options { election_ticks: 1000, handover_timeout: TIME_LIMIT, ..fast() };
     let mut cluster = Cluster::of(3, options).await;
     let leader = cluster.leader().await;
     cluster.stop(leader).await.expect("it stops");

@@ -5,7 +5,7 @@ use super::environment::{Environment, PrivateFile, applications};
 use super::graph::Graph;
 use super::modules::{self, ChangedModule, Conversion};
 use super::program::Program;
-use super::reason::{Cause, Reason};
+use super::reason::{Reason, RestartCause};
 use super::script::{converted_by, left_out, left_unstarted};
 use super::shapes::{Shape, ShapeChange, Shapes};
 use super::startup::{Startup, StartupChange};
@@ -112,10 +112,10 @@ impl Changes {
         for application in to.info.applications.iter().filter(|one| touched.contains(&one.name)) {
             changes.applications.insert(application.name.clone(), format!("lib/{application}"));
         }
-        changes.refuse(from.files.unreadable().into_iter().map(|module| Cause::Unreadable { module }));
+        changes.refuse(from.files.unreadable().into_iter().map(|module| RestartCause::Unreadable { module }));
         // An appup has to start and stop its application's children, as in any other relup.
         if appups.script.restarts_emulator() {
-            changes.refuse([Cause::RestartsEmulator]);
+            changes.refuse([RestartCause::RestartsEmulator]);
         } else if !appups.applications.is_empty() {
             let modules = modules::in_libraries([from, to], |name| appups.applications.contains(name))?;
             let supervisors = children::supervisors([from, to], &modules);
@@ -124,7 +124,7 @@ impl Changes {
         Ok(changes)
     }
 
-    fn refuse(&mut self, causes: impl IntoIterator<Item = Cause>) {
+    fn refuse(&mut self, causes: impl IntoIterator<Item = RestartCause>) {
         self.restart.extend(causes.into_iter().map(Reason::from));
     }
 
@@ -139,7 +139,7 @@ impl Changes {
             .any(|one| one.loads_nif());
         let has_on_load = loads_nif || module.before.has_on_load || module.after.has_on_load;
         if has_on_load && !module.is_rebuilt() {
-            self.refuse([Cause::OnLoad { module: module.name.to_owned(), loads_nif }]);
+            self.refuse([RestartCause::OnLoad { module: module.name.to_owned(), loads_nif }]);
         }
         let path = |program: &Program<'_, '_>| {
             program.modules.get(module.name).map(|file| file.entry.path.to_string())
@@ -172,12 +172,12 @@ impl Changes {
         match (modules::conversion(module, newer)?, is_downgrade) {
             (None, _) => {}
             (Some(_), _) if is_hosted => {
-                self.refuse([Cause::HostedConversion { module: module.name.to_owned() }])
+                self.refuse([RestartCause::HostedConversion { module: module.name.to_owned() }])
             }
             (Some(Conversion::Up), true) => self.startup.push(StartupChange {
                 module: module.name.to_owned(),
                 cause: module.name.to_owned(),
-                description: Cause::NoDowngrade { module: module.name.to_owned() }.to_string(),
+                description: RestartCause::NoDowngrade { module: module.name.to_owned() }.to_string(),
                 runs_at_boot: false,
                 is_restartable: true,
                 path: Vec::new(),
@@ -191,7 +191,7 @@ impl Changes {
     }
 
     fn add_shapes(&mut self, shapes: Shapes, graph: &Graph<'_, '_, '_>) {
-        self.refuse(shapes.unknown.into_iter().map(|module| Cause::UnknownRecords { module }));
+        self.refuse(shapes.unknown.into_iter().map(|module| RestartCause::UnknownRecords { module }));
         for change in &shapes.changes {
             if let Shape::Struct { module, .. } = &change.shape {
                 let users = graph.interfaces.iter().filter(|(_, interface)| interface.mentions(module));

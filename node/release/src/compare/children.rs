@@ -5,7 +5,7 @@
 use super::environment::ApplicationChange;
 use super::modules::ModuleChange;
 use super::program::{ChangeKind, Program};
-use super::reason::Cause;
+use super::reason::RestartCause;
 use crate::beam::{Beam, Function};
 use crate::ids::ApplicationName;
 use crate::relup::RelupScript;
@@ -45,7 +45,7 @@ pub(super) fn pending(
     script: &RelupScript,
     applications: &[ApplicationChange],
     supervisors: &[SupervisorChange],
-) -> Vec<Cause> {
+) -> Vec<RestartCause> {
     let applications = applications.iter().filter_map(|change| pending_application(change, script));
     let stay = supervisors
         .iter()
@@ -54,11 +54,11 @@ pub(super) fn pending(
 }
 
 /// The applications that the script stops and starts again.
-pub(super) fn restarted(script: &RelupScript, applications: &[ApplicationChange]) -> Vec<Cause> {
+pub(super) fn restarted(script: &RelupScript, applications: &[ApplicationChange]) -> Vec<RestartCause> {
     let restarted = applications
         .iter()
         .filter(|one| one.change == ChangeKind::Changed && is_restarted(one.name.as_str(), script));
-    restarted.map(|one| Cause::RestartsApplication { name: one.name.to_string() }).collect()
+    restarted.map(|one| RestartCause::RestartsApplication { name: one.name.to_string() }).collect()
 }
 
 fn is_restarted(application: &str, script: &RelupScript) -> bool {
@@ -73,7 +73,7 @@ fn applies(script: &RelupScript, functions: &[&str], application: &str) -> bool 
     })
 }
 
-fn pending_application(change: &ApplicationChange, script: &RelupScript) -> Option<Cause> {
+fn pending_application(change: &ApplicationChange, script: &RelupScript) -> Option<RestartCause> {
     let name = change.name.as_str();
     let verb = match change.change {
         ChangeKind::Added if !applies(script, &STARTS, name) => "start",
@@ -81,17 +81,19 @@ fn pending_application(change: &ApplicationChange, script: &RelupScript) -> Opti
         ChangeKind::Added | ChangeKind::Removed | ChangeKind::Changed => return None,
     };
     let what = format!("application {name}: the relup does not {verb} it");
-    change.is_started.then_some(Cause::Processes { change: what, is_certain: true })
+    change.is_started.then_some(RestartCause::Processes { change: what, is_certain: true })
 }
 
-fn pending_children(of: &SupervisorChange) -> Option<Cause> {
+fn pending_children(of: &SupervisorChange) -> Option<RestartCause> {
     let module = &of.module;
     let (subject, function) = match of.is_application {
         true => (format!("processes started by {module}"), "start/2"),
         false => (format!("children of {module}"), "init/1"),
     };
-    let perhaps =
-        |why: &str| Cause::Processes { change: format!("{subject} may differ: {why}"), is_certain: false };
+    let perhaps = |why: &str| RestartCause::Processes {
+        change: format!("{subject} may differ: {why}"),
+        is_certain: false,
+    };
     Some(match &of.children {
         Children::SameInit => return None,
         Children::Undetermined => perhaps("compiled by an unsupported OTP version"),
@@ -104,7 +106,7 @@ fn pending_children(of: &SupervisorChange) -> Option<Cause> {
                 false => "OTP updates the child specs but does not start or stop children",
             };
             let what = format!("{subject} ({}): {why}", named(added, removed));
-            Cause::Processes { change: what, is_certain: true }
+            RestartCause::Processes { change: what, is_certain: true }
         }
     })
 }
@@ -185,7 +187,7 @@ mod tests {
         (supervisors.to_vec(), applications.to_vec())
     }
 
-    fn after((supervisors, applications): &Changed, instructions: Vec<Instruction>) -> Vec<Cause> {
+    fn after((supervisors, applications): &Changed, instructions: Vec<Instruction>) -> Vec<RestartCause> {
         let script =
             RelupScript { other: "1".parse().unwrap(), description: Term::List(Vec::new()), instructions };
         pending(&script, applications, supervisors)
@@ -203,7 +205,7 @@ mod tests {
         let diff = upgrade(std::slice::from_ref(&change), &[]);
         let [pending] = after(&diff, vec![]).try_into().unwrap();
         assert!(
-            matches!(&pending, Cause::Processes { change, is_certain: true } if change.starts_with("children of shop_sup (+cart): ")),
+            matches!(&pending, RestartCause::Processes { change, is_certain: true } if change.starts_with("children of shop_sup (+cart): ")),
             "{pending:?}"
         );
         for module in ["supervisor", "Elixir.Supervisor", "Elixir.DynamicSupervisor"] {
@@ -215,7 +217,10 @@ mod tests {
 
         let children = Children::Change { added: BTreeSet::new(), removed: BTreeSet::new() };
         let perhaps = after(&upgrade(&[SupervisorChange { children, ..change }], &[]), vec![]);
-        assert!(matches!(perhaps.as_slice(), [Cause::Processes { is_certain: false, .. }]), "{perhaps:?}");
+        assert!(
+            matches!(perhaps.as_slice(), [RestartCause::Processes { is_certain: false, .. }]),
+            "{perhaps:?}"
+        );
     }
 
     #[test]

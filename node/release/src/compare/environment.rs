@@ -1,7 +1,7 @@
 //! Compares everything but the modules: the runtime, the applications, the configuration and the private files.
 
 use super::program::{ChangeKind, Program, is_platform, same};
-use super::reason::Cause;
+use super::reason::RestartCause;
 use crate::beam::source_name;
 use crate::elf::is_elf;
 use crate::ids::{ApplicationName, ApplicationVersion, Digest};
@@ -88,7 +88,7 @@ impl PrivateFile {
 #[derive(Default)]
 pub(super) struct Environment {
     /// Why only a restart applies the new release.
-    pub(super) restart: Vec<Cause>,
+    pub(super) restart: Vec<RestartCause>,
     pub(super) files: Vec<PrivateFile>,
 }
 
@@ -98,28 +98,28 @@ impl Environment {
         if from.info.erts != to.info.erts {
             found
                 .restart
-                .push(Cause::Erts { from: from.info.erts.to_string(), to: to.info.erts.to_string() });
+                .push(RestartCause::Erts { from: from.info.erts.to_string(), to: to.info.erts.to_string() });
             return Ok(found);
         }
-        found.restart.extend((!from.info.has_sasl).then_some(Cause::NoSasl));
+        found.restart.extend((!from.info.has_sasl).then_some(RestartCause::NoSasl));
         if is_erts_rebuilt(from, to)? {
-            found.restart.push(Cause::ErtsRebuilt { version: to.info.erts.to_string() });
+            found.restart.push(RestartCause::ErtsRebuilt { version: to.info.erts.to_string() });
         }
         for (name, sides) in by_name([from, to]) {
             match sides {
                 [Some(before), Some(after)] => found.compare_application((from, before), (to, after))?,
                 [before, _] => found
                     .restart
-                    .push(Cause::Application { name: name.to_string(), is_added: before.is_none() }),
+                    .push(RestartCause::Application { name: name.to_string(), is_added: before.is_none() }),
             }
         }
         let (before, after) = (start_types(from)?, start_types(to)?);
         let differing = before.iter().filter(|(name, old)| after.get(*name).is_some_and(|new| new != *old));
-        found.restart.extend(differing.map(|(name, _)| Cause::StartType { name: name.clone() }));
+        found.restart.extend(differing.map(|(name, _)| RestartCause::StartType { name: name.clone() }));
         let configuration = changed_configuration(from, to)?;
-        found
-            .restart
-            .extend(configuration.iter().map(|change| Cause::Configuration { change: change.to_string() }));
+        found.restart.extend(
+            configuration.iter().map(|change| RestartCause::Configuration { change: change.to_string() }),
+        );
         Ok(found)
     }
 
@@ -131,7 +131,7 @@ impl Environment {
         let (name, has_new_version) = (after.name.as_str(), before.version != after.version);
         if is_platform(name) && has_new_version {
             let (from, to) = (before.version.to_string(), after.version.to_string());
-            self.restart.push(Cause::Platform { name: name.to_owned(), from, to });
+            self.restart.push(RestartCause::Platform { name: name.to_owned(), from, to });
             return Ok(());
         }
         let directories = [before, after].map(|application| format!("lib/{application}/"));
@@ -145,7 +145,7 @@ impl Environment {
             }
             if let Some(path) = path.strip_prefix("priv/") {
                 match is_native(to, path, entries)? {
-                    true => self.restart.push(Cause::NativeCode {
+                    true => self.restart.push(RestartCause::NativeCode {
                         name: name.to_owned(),
                         path: path.to_owned(),
                         has_new_version,
@@ -160,7 +160,7 @@ impl Environment {
                 && logic_differs(to, entries)?
             {
                 is_rebuilt = true;
-                self.restart.push(Cause::Rebuilt { library: after.to_string() });
+                self.restart.push(RestartCause::Rebuilt { library: after.to_string() });
             }
         }
         let (old, new) = (resource(from, before)?, resource(to, after)?);
@@ -169,15 +169,16 @@ impl Environment {
             START_KEYS
                 .into_iter()
                 .filter(differs)
-                .map(|key| Cause::StartKey { name: name.to_owned(), key: key.to_owned() }),
+                .map(|key| RestartCause::StartKey { name: name.to_owned(), key: key.to_owned() }),
         );
         let defaults = |resource: &Term| {
             let defaults = resource.get("env").cloned().unwrap_or(Term::List(Vec::new()));
             Term::List(vec![Term::Tuple(vec![Term::atom(name), defaults])])
         };
         let keys = changed_keys(&defaults(&old), &defaults(&new));
-        self.restart
-            .extend(keys.iter().map(|key| Cause::Default { name: name.to_owned(), change: key.to_string() }));
+        self.restart.extend(
+            keys.iter().map(|key| RestartCause::Default { name: name.to_owned(), change: key.to_string() }),
+        );
         Ok(())
     }
 }

@@ -30,7 +30,7 @@ pub use environment::{ApplicationChange, KeyChange};
 pub use inspection::{HeldFun, HeldShape, Holder, Inspection};
 pub use modules::{ModuleChange, changed_modules};
 pub use program::{ChangeKind, PLATFORM, ReadEntry, Release, is_platform};
-pub use reason::{Cause, Reason};
+pub use reason::{Reason, RestartCause};
 pub use shapes::{Shape, ShapeChange};
 pub use startup::StartupChange;
 pub use verdict::{UpgradeVerdict, first_few};

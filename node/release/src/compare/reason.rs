@@ -11,13 +11,15 @@ pub struct Reason {
     pub module: Option<String>,
     pub description: String,
     #[serde(default)]
-    pub cause: Cause,
+    pub cause: RestartCause,
 }
 
-impl From<Cause> for Reason {
-    fn from(cause: Cause) -> Self {
+impl From<RestartCause> for Reason {
+    fn from(cause: RestartCause) -> Self {
         let module = match &cause {
-            Cause::HostedConversion { module } | Cause::UnknownRecords { module } => Some(module.clone()),
+            RestartCause::HostedConversion { module } | RestartCause::UnknownRecords { module } => {
+                Some(module.clone())
+            }
             _ => None,
         };
         Self { module, description: cause.to_string(), cause }
@@ -27,7 +29,7 @@ impl From<Cause> for Reason {
 /// The facts of a reason. Modules are named as in the VM.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
-pub enum Cause {
+pub enum RestartCause {
     // What the files show, apart from modules.
     #[error("ERTS changes from {from} to {to}")]
     Erts { from: String, to: String },
@@ -119,7 +121,7 @@ pub enum Cause {
     Unknown,
 }
 
-impl Cause {
+impl RestartCause {
     /// The functions from the one that runs at start to the one that changed.
     #[must_use]
     pub fn call_path(&self) -> &[String] {
@@ -221,8 +223,8 @@ fn held(holders: &[(Holder, u64)], what: &str) -> Option<String> {
 }
 
 fn held_fun(module: &str, is_purged: bool, holders: &[(Holder, u64)]) -> String {
-    let fate = if is_purged { "that would be purged" } else { "whose code changed" };
-    held(holders, &format!("a fun of {} {fate}", source_name(module))).unwrap_or_default()
+    let outcome = if is_purged { "that would be purged" } else { "whose code changed" };
+    held(holders, &format!("a fun of {} {outcome}", source_name(module))).unwrap_or_default()
 }
 
 fn not_inspected(skipped: Option<&str>) -> String {
@@ -242,7 +244,10 @@ mod tests {
         for cause in ["", r#", "cause": {"kind": "from-a-later-version", "facts": [1]}"#] {
             let stored = format!(r#"{{"module": null, "description": "ERTS 13 was rebuilt"{cause}}}"#);
             let reason: Reason = serde_json::from_str(&stored).unwrap();
-            assert_eq!((reason.description.as_str(), reason.cause), ("ERTS 13 was rebuilt", Cause::Unknown));
+            assert_eq!(
+                (reason.description.as_str(), reason.cause),
+                ("ERTS 13 was rebuilt", RestartCause::Unknown)
+            );
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::modules::{self, ChangedModule};
 use super::program::Program;
-use super::reason::Cause;
+use super::reason::RestartCause;
 use crate::info::ReleaseError;
 use crate::relup::{CodeChange, RelupScript};
 use std::collections::BTreeSet;
@@ -12,16 +12,16 @@ pub(super) fn left_out(
     script: &RelupScript,
     [from, to]: [&Program<'_, '_>; 2],
     modules: &[&ChangedModule<'_>],
-) -> Result<Vec<Cause>, ReleaseError> {
+) -> Result<Vec<RestartCause>, ReleaseError> {
     let replaced = script.replaced_modules();
     let left =
         modules.iter().filter(|one| !one.is_removed && !one.is_rebuilt() && !replaced.contains(one.name));
-    let mut causes = Vec::from_iter(left.map(|one| Cause::NotLoaded { module: one.name.to_owned() }));
+    let mut causes = Vec::from_iter(left.map(|one| RestartCause::NotLoaded { module: one.name.to_owned() }));
     for (module, direction) in script.converted_modules() {
         let newer = if direction == CodeChange::Up { to } else { from };
         // For a supervisor, OTP calls `init/1` instead.
         if newer.interface(module)?.is_some_and(|one| !one.has_code_change() && !one.supervises()) {
-            causes.push(Cause::NoCodeChange { module: module.to_owned() });
+            causes.push(RestartCause::NoCodeChange { module: module.to_owned() });
         }
     }
     Ok(causes)

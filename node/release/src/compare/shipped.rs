@@ -6,7 +6,7 @@ use super::environment::{Environment, PrivateFile, applications};
 use super::graph::Graph;
 use super::modules::{self, ChangedModule};
 use super::program::{Files, Program, ReadEntry, Release, is_platform};
-use super::reason::{Cause, Reason};
+use super::reason::{Reason, RestartCause};
 use super::script::{converted_by, left_out, left_unstarted};
 use super::shapes::Shapes;
 use super::startup::{Startup, StartupChange};
@@ -29,17 +29,17 @@ impl Changes {
         let unverified = kept.map(|one| one.name.clone()).collect();
         let mut changes = Self { is_shipped: true, unverified, ..Self::default() };
         changes.add_shipped(environment.restart);
-        changes.add_shipped(script.restarts_emulator().then_some(Cause::RestartsEmulator));
+        changes.add_shipped(script.restarts_emulator().then_some(RestartCause::RestartsEmulator));
         if from.info.erts != to.info.erts || script.restarts_emulator() {
             return Ok(changes);
         }
         changes.add_shipped(
-            scripts.back.is_none().then_some(Cause::Irreversible { is_upgrade: scripts.is_upgrade }),
+            scripts.back.is_none().then_some(RestartCause::Irreversible { is_upgrade: scripts.is_upgrade }),
         );
         let modules = modules::changed(from, to)?;
         let (own, protocols): (Vec<_>, Vec<_>) = modules.iter().partition(|one| one.application.is_some());
         let names = Vec::from_iter(protocols.iter().map(|one| source_name(one.name).to_owned()));
-        changes.add_shipped((!names.is_empty()).then_some(Cause::Protocols { names }));
+        changes.add_shipped((!names.is_empty()).then_some(RestartCause::Protocols { names }));
         changes.add_shipped(unapplied(pair, scripts, &own)?);
         changes.add_shipped(missed_until_boot(from, script, &modules, &environment.files)?);
         let is_downgrade = script.converted_modules().any(|(_, direction)| direction == CodeChange::Down);
@@ -51,22 +51,22 @@ impl Changes {
 
     /// The author of an appup may know that a difference does not matter, so what takes effect at the next boot only
     /// warns.
-    fn add_shipped(&mut self, causes: impl IntoIterator<Item = Cause>) {
+    fn add_shipped(&mut self, causes: impl IntoIterator<Item = RestartCause>) {
         for cause in causes {
             let list = match cause {
                 // OTP makes the instructions for these, and reloads the `.app` files.
-                Cause::NoSasl
-                | Cause::Application { .. }
-                | Cause::StartType { .. }
-                | Cause::StartKey { .. }
-                | Cause::Platform { .. }
-                | Cause::Default { .. } => continue,
-                Cause::Rebuilt { .. }
-                | Cause::NativeCode { has_new_version: true, .. }
-                | Cause::Configuration { .. }
-                | Cause::Assets
-                | Cause::Startup { .. }
-                | Cause::Processes { is_certain: false, .. } => &mut self.warnings,
+                RestartCause::NoSasl
+                | RestartCause::Application { .. }
+                | RestartCause::StartType { .. }
+                | RestartCause::StartKey { .. }
+                | RestartCause::Platform { .. }
+                | RestartCause::Default { .. } => continue,
+                RestartCause::Rebuilt { .. }
+                | RestartCause::NativeCode { has_new_version: true, .. }
+                | RestartCause::Configuration { .. }
+                | RestartCause::Assets
+                | RestartCause::Startup { .. }
+                | RestartCause::Processes { is_certain: false, .. } => &mut self.warnings,
                 _ => &mut self.restart,
             };
             list.push(Reason::from(cause));
@@ -79,7 +79,7 @@ fn unapplied(
     pair @ [from, to]: [&Program<'_, '_>; 2],
     scripts: &Scripts,
     own: &[&ChangedModule<'_>],
-) -> Result<Vec<Cause>, ReleaseError> {
+) -> Result<Vec<RestartCause>, ReleaseError> {
     let versioned = applications(from, to);
     let has_new_version = |name: &ApplicationName| versioned.iter().any(|one| one.name == *name);
     let libraries = modules::in_libraries(pair, |name| has_new_version(name) || !is_platform(name.as_str()))?;
@@ -91,7 +91,9 @@ fn unapplied(
     for module in libraries.iter().filter(|one| has_new_version(&one.application)).map(|one| &one.module) {
         let omits =
             replaced.iter().position(|one| one.as_ref().is_some_and(|one| !one.contains(module.as_str())));
-        causes.extend(omits.map(|index| Cause::Omitted { module: module.clone(), is_rollback: index > 0 }));
+        causes.extend(
+            omits.map(|index| RestartCause::Omitted { module: module.clone(), is_rollback: index > 0 }),
+        );
     }
     let unversioned =
         own.iter().copied().filter(|one| !one.application.as_ref().is_some_and(has_new_version));
@@ -99,7 +101,7 @@ fn unapplied(
     // Reloading such a module loads a second copy of its library, and the first copy's state is lost.
     for module in scripts.replaced() {
         if [from.beam(&module)?, to.beam(&module)?].iter().flatten().any(|beam| beam.interface.loads_nif()) {
-            causes.push(Cause::NativeModule { module });
+            causes.push(RestartCause::NativeModule { module });
         }
     }
     causes.extend(children::pending(&scripts.forward, &versioned, &children::supervisors(pair, &libraries)));
@@ -113,7 +115,7 @@ fn missed_until_boot(
     script: &RelupScript,
     modules: &[ChangedModule<'_>],
     files: &[PrivateFile],
-) -> Result<Vec<Cause>, ReleaseError> {
+) -> Result<Vec<RestartCause>, ReleaseError> {
     if !script.applied_functions().is_empty() {
         return Ok(Vec::new());
     }
@@ -121,6 +123,6 @@ fn missed_until_boot(
     let updated = script.converted_modules().map(|(name, _)| name.to_owned()).collect();
     let startup = Startup::compare(from, &mut Graph::of(from)?, &loaded, files, &updated)?;
     let missed = startup.changes.iter().filter(|one| one.runs_at_boot && !updated.contains(&one.module));
-    let assets = files.iter().any(PrivateFile::lists_assets).then_some(Cause::Assets);
+    let assets = files.iter().any(PrivateFile::lists_assets).then_some(RestartCause::Assets);
     Ok(missed.map(StartupChange::to_cause).chain(assets).collect())
 }

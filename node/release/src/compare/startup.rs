@@ -4,7 +4,7 @@ use super::environment::PrivateFile;
 use super::graph::{Graph, Root};
 use super::modules::ChangedModule;
 use super::program::Program;
-use super::reason::Cause;
+use super::reason::RestartCause;
 use crate::beam::{Bodies, FunctionId, source_name};
 use crate::info::ReleaseError;
 use serde::{Deserialize, Serialize};
@@ -33,12 +33,12 @@ pub struct StartupChange {
 }
 
 impl StartupChange {
-    pub(super) fn to_cause(&self) -> Cause {
+    pub(super) fn to_cause(&self) -> RestartCause {
         let Self { module, cause: changed, description: change, is_restartable, path, .. } = self.clone();
         if self.lacks_downgrade {
-            Cause::NoDowngrade { module }
+            RestartCause::NoDowngrade { module }
         } else {
-            Cause::Startup { change, module, changed, is_restartable, path }
+            RestartCause::Startup { change, module, changed, is_restartable, path }
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::changes::{Changes, Load};
 use super::inspection::{HeldFun, Holder, Inspection};
-use super::reason::{Cause, Reason, count};
+use super::reason::{Reason, RestartCause, count};
 use super::shapes::ShapeChange;
 use super::startup::StartupChange;
 use crate::beam::source_name;
@@ -33,8 +33,12 @@ impl UpgradeVerdict {
     #[must_use]
     pub fn of(changes: &Changes, seen: Option<&Inspection>, safe_modules: &BTreeSet<String>) -> Self {
         let nothing = Inspection::default();
-        let judge =
-            Judge { changes, seen: seen.unwrap_or(&nothing), is_inspected: seen.is_some(), safe_modules };
+        let judge = VerdictInputs {
+            changes,
+            seen: seen.unwrap_or(&nothing),
+            is_inspected: seen.is_some(),
+            safe_modules,
+        };
         let kept =
             changes.loads.iter().filter(|load| judge.keeps(load)).map(|load| load.module.clone()).collect();
         let certain = changes
@@ -50,7 +54,7 @@ impl UpgradeVerdict {
                 .chain(
                     changes.startup.iter().filter(|change| judge.misses(change)).map(StartupChange::to_cause),
                 )
-                .chain(unconvertible.map(|module| Cause::Unconvertible { module: module.clone() }))
+                .chain(unconvertible.map(|module| RestartCause::Unconvertible { module: module.clone() }))
                 .chain(judge.code_in_use(&kept));
         Self {
             reasons: distinct(certain.cloned().chain(found.map(Reason::from))),
@@ -64,7 +68,7 @@ impl UpgradeVerdict {
 
     /// The verdict on a VM that cannot be inspected because of `cause`.
     #[must_use]
-    pub fn without_vm(changes: &Changes, cause: Cause, safe_modules: &BTreeSet<String>) -> Self {
+    pub fn without_vm(changes: &Changes, cause: RestartCause, safe_modules: &BTreeSet<String>) -> Self {
         let mut verdict = Self::of(changes, None, safe_modules);
         verdict.reasons.retain(|reason| changes.restart.contains(reason));
         verdict.reasons.insert(0, cause.into());
@@ -94,14 +98,14 @@ impl fmt::Display for UpgradeVerdict {
     }
 }
 
-struct Judge<'j> {
+struct VerdictInputs<'j> {
     changes: &'j Changes,
     seen: &'j Inspection,
     is_inspected: bool,
     safe_modules: &'j BTreeSet<String>,
 }
 
-impl Judge<'_> {
+impl VerdictInputs<'_> {
     fn is_safe(&self, module: &str) -> bool {
         self.safe_modules.contains(source_name(module)) || self.safe_modules.contains(module)
     }
@@ -116,7 +120,7 @@ impl Judge<'_> {
 
     /// A changed shape matters if something holds it and will not convert it, or might hold it. An appup can convert any
     /// value with `apply`, so for a shipped relup only the states of generic servers count.
-    fn shape(&self, index: usize, change: &ShapeChange) -> Option<Cause> {
+    fn shape(&self, index: usize, change: &ShapeChange) -> Option<RestartCause> {
         let Changes { conversions, struct_users, is_shipped, .. } = self.changes;
         let counts = |holder: &Holder| match holder {
             Holder::State(module) => !conversions.contains(module),
@@ -130,7 +134,7 @@ impl Judge<'_> {
         let skipped = opaque.or_else(|| self.seen.skipped.first().cloned().filter(|_| !change.is_local));
         let is_held = !holders.is_empty() || (!is_shipped && (skipped.is_some() || !self.is_inspected));
         let modules = Vec::from_iter(change.modules.iter().cloned());
-        (is_held && !modules.iter().all(|module| self.is_safe(module))).then(|| Cause::Shape {
+        (is_held && !modules.iter().all(|module| self.is_safe(module))).then(|| RestartCause::Shape {
             change: change.description.clone(),
             modules,
             holders,
@@ -145,26 +149,30 @@ impl Judge<'_> {
         matters && !self.is_safe(&change.module) && !self.is_safe(&change.cause)
     }
 
-    fn code_in_use(&self, kept: &BTreeSet<String>) -> Vec<Cause> {
+    fn code_in_use(&self, kept: &BTreeSet<String>) -> Vec<RestartCause> {
         let is_replaced = |module: &&String| !kept.contains(*module);
         let matters = |module: &&String| is_replaced(module) && !self.is_safe(module);
         let loops = self.seen.loops.iter().filter(|(module, _)| matters(module));
         let mut causes = Vec::from_iter(
-            loops.map(|(module, &processes)| Cause::Loop { module: module.clone(), processes }),
+            loops.map(|(module, &processes)| RestartCause::Loop { module: module.clone(), processes }),
         );
         causes.extend(
             self.seen
                 .old_code
                 .iter()
                 .filter(is_replaced)
-                .map(|module| Cause::OldCode { module: module.clone() }),
+                .map(|module| RestartCause::OldCode { module: module.clone() }),
         );
         for module in BTreeSet::from_iter(self.seen.funs.iter().map(|fun| &fun.module).filter(matters)) {
             let load = self.changes.loads.iter().find(|load| load.module == *module);
             let held = |is_purged, is_affected: &dyn Fn(&HeldFun) -> bool| {
                 let funs = self.seen.funs.iter().filter(|fun| fun.module == *module && is_affected(fun));
                 let holders = by_holder(funs.map(|fun| (&fun.holder, fun.count)));
-                (!holders.is_empty()).then(|| Cause::Fun { module: module.clone(), is_purged, holders })
+                (!holders.is_empty()).then(|| RestartCause::Fun {
+                    module: module.clone(),
+                    is_purged,
+                    holders,
+                })
             };
             let purged = held(true, &|fun| fun.is_old || load.is_none());
             causes.extend(purged.or_else(|| {
@@ -290,7 +298,7 @@ mod tests {
 
     #[test]
     fn a_verdict_keeps_the_reasons_that_do_not_fit_in_its_line() {
-        let added = |name: &str| Cause::Application { name: name.to_owned(), is_added: true }.into();
+        let added = |name: &str| RestartCause::Application { name: name.to_owned(), is_added: true }.into();
         let changes = Changes { restart: ["a", "b", "c"].map(added).into(), ..new_field() };
         let verdict =
             UpgradeVerdict::of(&changes, Some(&held_by(Holder::State(CART.to_owned()))), &BTreeSet::new());
@@ -298,8 +306,11 @@ mod tests {
         let cause = &verdict.reasons[3].cause;
         assert_eq!(cause.holders(), ["the state of 212 processes of Shop.Cart"]);
         assert!(cause.remedy().unwrap().starts_with("convert the state in code_change of Shop.Cart"));
-        let down = UpgradeVerdict::without_vm(&changes, Cause::NotRunning, &BTreeSet::new());
-        assert_eq!((&down.reasons[0].cause, &down.reasons[1..]), (&Cause::NotRunning, &changes.restart[..]));
+        let down = UpgradeVerdict::without_vm(&changes, RestartCause::NotRunning, &BTreeSet::new());
+        assert_eq!(
+            (&down.reasons[0].cause, &down.reasons[1..]),
+            (&RestartCause::NotRunning, &changes.restart[..])
+        );
     }
 
     #[test]

@@ -26,7 +26,7 @@ pub use settings::{Setting, SettingsBehaviour, VALUES, VARIABLE};
 use crate::random::Random;
 use disk::{FileContent, RegisteredVersions};
 use driver::{Driver, Executor};
-use relupd_core::agent::action::RootFate;
+use relupd_core::agent::action::RootPolicy;
 use relupd_core::driver::{
     Check, Drained, DriverError, Liveness, Observation, Purge, Revision, RollbackStrategy, Transition,
 };
@@ -87,7 +87,7 @@ pub enum Operation {
     Stop,
     /// `stop`, then `start`.
     Restart,
-    Retire(RootFate),
+    Retire(RootPolicy),
 }
 
 #[derive(Debug)]

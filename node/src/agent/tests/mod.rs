@@ -35,7 +35,7 @@ use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;
 
 /// Longer than any step in these tests, even on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIME_LIMIT: Duration = Duration::from_secs(60);
 
 /// An app with short intervals, because these tests run in real time.
 fn spec() -> AppSpec {
@@ -144,7 +144,7 @@ impl Cluster {
 
     async fn until(&self, what: &str, holds: impl Fn(&ClusterState) -> bool) {
         let mut state = self.shared.state.subscribe();
-        let ended = tokio::time::timeout(PATIENCE, state.wait_for(|state| holds(state))).await.is_ok();
+        let ended = tokio::time::timeout(TIME_LIMIT, state.wait_for(|state| holds(state))).await.is_ok();
         assert!(ended, "timed out waiting for: {what}; {:#?}", self.shared.state.borrow().rollouts);
     }
 
@@ -168,7 +168,7 @@ impl Cluster {
                 tokio::task::yield_now().await;
             }
         };
-        tokio::time::timeout(PATIENCE, struck).await.expect("the fault was never triggered");
+        tokio::time::timeout(TIME_LIMIT, struck).await.expect("the fault was never triggered");
     }
 
     fn start_agent(&mut self, number: u64) {
@@ -200,7 +200,7 @@ impl Cluster {
 
     async fn reads_refused(&self, times: u32) {
         let mut reads = self.shared.reads.subscribe();
-        let refused = tokio::time::timeout(PATIENCE, reads.wait_for(|(_, refused)| *refused >= times));
+        let refused = tokio::time::timeout(TIME_LIMIT, reads.wait_for(|(_, refused)| *refused >= times));
         assert!(refused.await.is_ok(), "too few reads were attempted");
     }
 

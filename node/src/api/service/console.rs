@@ -1,6 +1,6 @@
 //! Relays a console or an expression between the caller and the VM's host. Input and output are never logged.
 
-use super::visit::{Scope, Visitor};
+use super::visit::{ConsoleUser, Scope};
 use crate::api::context::{Answers, ApiContext, Reply, peer};
 use crate::api::error::{internal, invalid, refused, unavailable};
 use crate::inquiry::{AT_ONCE, Inquiry};
@@ -49,7 +49,7 @@ impl v1::console_service_server::ConsoleService for ConsoleApi {
             .and_then(|idle| Duration::try_from(idle).ok())
             .filter(|idle| !idle.is_zero() && *idle <= MAX_IDLE);
         let idle = idle.ok_or_else(|| invalid("idle: must be greater than zero and at most 12 hours"))?;
-        let visitor = Visitor::admit(self.0.clone(), self.1, peer, &open.app, Some(&open.node)).await?;
+        let visitor = ConsoleUser::admit(self.0.clone(), self.1, peer, &open.app, Some(&open.node)).await?;
         let (screen, answers) = mpsc::channel(1);
         tokio::spawn(async move {
             if let Err(error) =
@@ -64,7 +64,7 @@ impl v1::console_service_server::ConsoleService for ConsoleApi {
     async fn evaluate(&self, request: Request<v1::EvaluateRequest>) -> Reply<v1::EvaluateResponse> {
         let (peer, asked) = (peer(&request)?, request.into_inner());
         let node = (!asked.all).then_some(asked.node.as_str());
-        let visitor = Visitor::admit(self.0.clone(), self.1, peer, &asked.app, node).await?;
+        let visitor = ConsoleUser::admit(self.0.clone(), self.1, peer, &asked.app, node).await?;
         let left = CancellationToken::new();
         let _on_leaving = left.clone().drop_guard();
         let response = tokio::spawn(async move {
@@ -75,7 +75,7 @@ impl v1::console_service_server::ConsoleService for ConsoleApi {
 }
 
 async fn evaluate_on_each(
-    visitor: &Visitor,
+    visitor: &ConsoleUser,
     asked: &v1::EvaluateRequest,
     left: &CancellationToken,
 ) -> v1::EvaluateResponse {
@@ -120,7 +120,7 @@ async fn evaluate_on_each(
 }
 
 async fn relay(
-    visitor: &Visitor,
+    visitor: &ConsoleUser,
     open: v1::OpenConsole,
     idle: Duration,
     keys: Streaming<v1::ConsoleRequest>,
@@ -148,14 +148,14 @@ async fn show(screen: &Screen, response: Option<v1::ConsoleResponse>) {
 
 /// A shell or an evaluation in the VM on some node.
 struct RemoteShell<'a> {
-    visitor: &'a Visitor,
+    visitor: &'a ConsoleUser,
     node: NodeId,
     handle: Vec<u8>,
     is_at_prompt: watch::Sender<bool>,
 }
 
 impl<'a> RemoteShell<'a> {
-    async fn open(visitor: &'a Visitor, node: NodeId, step: Step) -> Result<Self, Status> {
+    async fn open(visitor: &'a ConsoleUser, node: NodeId, step: Step) -> Result<Self, Status> {
         visitor.check_again()?;
         let shell = Self { visitor, node, handle: Vec::new(), is_at_prompt: watch::Sender::new(false) };
         Ok(Self { handle: shell.ask(step).await?.handle, ..shell })

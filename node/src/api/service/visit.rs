@@ -39,7 +39,7 @@ pub(super) enum Scope {
 
 /// A caller that may access an app's VMs on `nodes`, which is never empty.
 #[derive(Clone)]
-pub(super) struct Visitor {
+pub(super) struct ConsoleUser {
     pub(super) context: ApiContext,
     pub(super) app: AppName,
     pub(super) nodes: Vec<NodeId>,
@@ -47,7 +47,7 @@ pub(super) struct Visitor {
     actor: Actor,
 }
 
-impl Visitor {
+impl ConsoleUser {
     /// `node` is `None` for all nodes, or empty for the nearest one.
     pub(super) async fn admit(
         context: ApiContext,

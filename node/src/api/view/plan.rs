@@ -17,7 +17,7 @@ use relupd_core::state::release::RevisionId;
 use relupd_core::state::rollout::{Plan, PlanStep, Rollout};
 use relupd_core::words;
 use relupd_proto::api::v1;
-use relupd_release::compare::{Cause, Reason};
+use relupd_release::compare::{Reason, RestartCause};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -103,7 +103,7 @@ fn verdict(check: &PlannedCheck) -> Option<String> {
 fn restart_reasons(check: &PlannedCheck) -> Vec<v1::RestartReason> {
     let CheckStatus::Known(CheckResult::NotHot { reason, remedy }) = &check.status else { return Vec::new() };
     if check.reasons.is_empty() {
-        let only = Reason { module: None, description: reason.clone(), cause: Cause::Unknown };
+        let only = Reason { module: None, description: reason.clone(), cause: RestartCause::Unknown };
         return vec![v1::RestartReason { remedy: remedy.clone(), ..restart_reason(&check.name, &only) }];
     }
     check.reasons.iter().map(|reason| restart_reason(&check.name, reason)).collect()

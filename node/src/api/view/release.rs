@@ -10,8 +10,8 @@ use relupd_core::state::{ClusterState, Quarantine};
 use relupd_core::words;
 use relupd_proto::api::v1;
 use relupd_release::compare::{
-    ApplicationChange, BuildInfo, Cause, ChangeKind, Changes, Children, KeyChange, ModuleChange, Reason,
-    ReleaseDiff, SupervisorChange, UpgradeVerdict,
+    ApplicationChange, BuildInfo, ChangeKind, Changes, Children, KeyChange, ModuleChange, Reason,
+    ReleaseDiff, RestartCause, SupervisorChange, UpgradeVerdict,
 };
 use relupd_release::info::{Binary, BinaryKind, Configuration};
 use relupd_release::relup::{Relup, RelupScript};
@@ -159,8 +159,10 @@ pub(crate) fn show_shipped(shown: &mut v1::ReleaseDiff, script: &RelupScript, ch
     shown.instructions = script.instructions.iter().map(ToString::to_string).collect();
     shown.modules.iter_mut().for_each(|one| one.relup = script.instructions_for(&one.module));
     let left_out = changes.restart.iter().chain(&changes.warnings).filter_map(|reason| match &reason.cause {
-        Cause::Irreversible { .. } | Cause::NativeModule { .. } | Cause::RestartsApplication { .. } => None,
-        Cause::Configuration { change } => {
+        RestartCause::Irreversible { .. }
+        | RestartCause::NativeModule { .. }
+        | RestartCause::RestartsApplication { .. } => None,
+        RestartCause::Configuration { change } => {
             Some(format!("{change}, and takes effect only where it is read again"))
         }
         _ => Some(reason.description.clone()),

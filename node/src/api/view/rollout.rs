@@ -10,7 +10,7 @@ use relupd_core::message::escaped;
 use relupd_core::spec::{AppSpec, root_on};
 use relupd_core::state::ClusterState;
 use relupd_core::state::rollout::{
-    NodeProgress, Phase, PlanStep, Refusal, Rollout, Stage, Step, Stranded, TriedStrategy,
+    NodeProgress, Phase, PlanStep, Refusal, Rollout, Stage, Step, TriedStrategy, UnresolvedNode,
 };
 use relupd_core::state::task::{TaskEnd, TaskRun};
 use relupd_core::{Message, message, words};
@@ -138,7 +138,7 @@ fn remedies(state: &ClusterState, rollout: &Rollout) -> Vec<v1::Remedy> {
         Phase::Refused { reasons } => {
             reasons.iter().map(|refusal| refusal_remedy(state, rollout, refusal)).collect()
         }
-        Phase::NeedsOperator { nodes, .. } => nodes.iter().map(|node| stranded(state, node)).collect(),
+        Phase::NeedsOperator { nodes, .. } => nodes.iter().map(|node| unresolved(state, node)).collect(),
         _ => Vec::from_iter(words::still_failing(rollout, state).map(|(node, reason, remedy)| v1::Remedy {
             node_id: node.to_string(),
             node_name: node_name(state, node),
@@ -157,12 +157,12 @@ fn refusal_remedy(state: &ClusterState, rollout: &Rollout, refusal: &Refusal) ->
     }
 }
 
-fn stranded(state: &ClusterState, stranded: &Stranded) -> v1::Remedy {
+fn unresolved(state: &ClusterState, unresolved: &UnresolvedNode) -> v1::Remedy {
     v1::Remedy {
-        node_id: stranded.node.to_string(),
-        node_name: node_name(state, stranded.node),
-        reason: words::stranded(stranded),
-        remedy: words::stranded_remedy(stranded, state),
+        node_id: unresolved.node.to_string(),
+        node_name: node_name(state, unresolved.node),
+        reason: words::unresolved(unresolved),
+        remedy: words::unresolved_remedy(unresolved, state),
     }
 }
 

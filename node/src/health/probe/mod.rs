@@ -289,9 +289,9 @@ pub(crate) fn innermost(error: &dyn Error) -> String {
 async fn run_program(
     runner: &dyn ProgramRunner,
     command: &[String],
-    patience: Duration,
+    time_limit: Duration,
 ) -> Result<(), Mismatch> {
-    match runner.run(command, patience).await {
+    match runner.run(command, time_limit).await {
         Ok(_) => Ok(()),
         Err(JobError::Ended { status, output }) => match excerpt(output.as_bytes()) {
             printed if printed.is_empty() => Err(Mismatch::Silent(status)),

@@ -40,7 +40,7 @@ pub(super) enum DaemonProblem {
 
 pub(super) struct LocalDaemon {
     pub(super) socket: PathBuf,
-    pub(super) patience: Duration,
+    pub(super) time_limit: Duration,
 }
 
 impl DaemonProbe for LocalDaemon {
@@ -50,7 +50,7 @@ impl DaemonProbe for LocalDaemon {
 
     fn wait_until_healthy(&self, version: &str) -> Result<(), DaemonProblem> {
         block_on(async {
-            let mut trial = Trial::new(monotonic(), self.patience);
+            let mut trial = Trial::new(monotonic(), self.time_limit);
             loop {
                 let seen = self.poll().await.and_then(|found| {
                     if found == version { Ok(()) } else { Err(DaemonProblem::OtherVersion(found)) }
@@ -95,8 +95,8 @@ struct Trial {
 }
 
 impl Trial {
-    fn new(now: Monotonic, patience: Duration) -> Self {
-        Self { end: now + patience, healthy_since: None }
+    fn new(now: Monotonic, time_limit: Duration) -> Self {
+        Self { end: now + time_limit, healthy_since: None }
     }
 
     fn evaluate(

@@ -64,7 +64,7 @@ pub fn run(settings: &Settings) -> Result<(), HostError> {
         keep: settings.upgrade.directory.clone(),
         keys: settings.upgrade.keys.clone(),
     };
-    let daemon = LocalDaemon { socket: settings.api_socket.clone(), patience: HEALTH_TIMEOUT };
+    let daemon = LocalDaemon { socket: settings.api_socket.clone(), time_limit: HEALTH_TIMEOUT };
     let host = HostUpgrade { directories, packages: &Dpkg, daemon: &daemon, owner: 0 };
     if let Some(Progress { from, to, phase, reason, .. }) = host.work(wall().as_second())? {
         eprintln!("relupd: {from} -> {to}: {phase} {reason}");

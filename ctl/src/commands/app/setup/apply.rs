@@ -4,7 +4,7 @@ use super::args::SetupArgs;
 use super::host::{self, HostFile};
 use super::listen;
 use super::plan::{DAEMON_USER, Setup, Step};
-use crate::error::Context as _;
+use crate::error::{Context as _, describe};
 use crate::exit::Exit;
 use crate::output::OutputFormat;
 use relupd_core::ids::AppName;
@@ -36,7 +36,7 @@ pub(crate) fn run(args: SetupArgs, format: OutputFormat) -> anyhow::Result<Exit>
     let mut failed = Vec::new();
     for app in host::apps()? {
         if let Err(error) = host::recover(&app).and_then(|setup| set_up_again(&setup, format)) {
-            failed.push(crate::exit::message(&error).context(app.to_string()));
+            failed.push(describe(&error).context(app.to_string()));
         }
     }
     if !failed.is_empty() {
@@ -262,7 +262,7 @@ mod tests {
             assert!(error.unwrap_err().to_string().contains("its own user"));
         }
         let adopted = SetupArgs { unit: Some("web.service".to_owned()), ..args("shop") };
-        let error = Setup::check(adopted, |_| Ok(None)).unwrap_err().to_string();
+        let error = describe(&Setup::check(adopted, |_| Ok(None)).unwrap_err()).line();
         assert!(error.contains("--user"), "{error}");
     }
 

@@ -3,7 +3,7 @@
 use crate::commands::node::running;
 use crate::commands::plan::purpose;
 use crate::commands::web::feed::{Feed, Refresh};
-use crate::commands::web::widgets::{self, Action, Badge, Errors, Message, ROWS};
+use crate::commands::web::widgets::{self, Action, Badge, Errors, MessageView, ROWS};
 use crate::connection::{answer, present};
 use crate::exit::ServerError;
 use crate::human;

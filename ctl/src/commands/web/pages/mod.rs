@@ -6,6 +6,7 @@ mod rollout;
 
 use super::feed::{Browser, Feed, send};
 use crate::connection::{Session, answer};
+use crate::error::describe;
 use crate::{exit, human};
 use relupd_proto::api::v1;
 use serde_json::json;
@@ -59,7 +60,7 @@ pub(super) async fn stream(page: Page, session: Session, browser: Browser, lost:
         Err(error) = sections => {
             lost.notify_one();
             let is_silent = error.downcast_ref().is_some_and(exit::ServerError::is_lost);
-            let reason = if is_silent { "no node responds".to_owned() } else { exit::message(&error).line() };
+            let reason = if is_silent { "no node responds".to_owned() } else { describe(&error).line() };
             send(&browser, json!({ "offline": reason })).await;
         }
     }

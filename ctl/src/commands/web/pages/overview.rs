@@ -2,7 +2,7 @@
 
 use crate::commands::plan::purpose;
 use crate::commands::web::feed::{Feed, Refresh};
-use crate::commands::web::widgets::{self, Action, Badge, Events, Message, ROWS, Tone};
+use crate::commands::web::widgets::{self, Action, Badge, Events, MessageView, ROWS, Tone};
 use crate::connection::{answer, present};
 use crate::human;
 use askama::Template;
@@ -22,7 +22,7 @@ struct Overview {
 
 struct Attention {
     tone: Tone,
-    message: Message,
+    message: MessageView,
     rollout: Option<String>,
 }
 
@@ -81,7 +81,7 @@ impl Overview {
             .map_or_else(|| "no leader".to_owned(), |node| format!("{} is the leader", node.name));
         let notes = notes.iter().enumerate().map(|(index, note)| Attention {
             tone: if index == 0 && !confirmed { Tone::Bad } else { Tone::Warn },
-            message: Message::new(note),
+            message: MessageView::new(note),
             rollout: None,
         });
         let mut attention: Vec<Attention> =
@@ -105,8 +105,10 @@ impl Overview {
 fn troubled(rollout: &v1::RolloutSummary) -> Option<Attention> {
     let Badge { tone, text } = Some(Badge::of_rollout(rollout)).filter(|badge| badge.tone <= Tone::Warn)?;
     let reason = human::prefixed(": ", &rollout.reason);
-    let message =
-        Message::new(&format!("{}, {text}{reason}", purpose(rollout.goal(), &rollout.app, &rollout.version)));
+    let message = MessageView::new(&format!(
+        "{}, {text}{reason}",
+        purpose(rollout.goal(), &rollout.app, &rollout.version)
+    ));
     Some(Attention { tone, message, rollout: Some(rollout.id.clone()) })
 }
 

@@ -4,7 +4,7 @@ use crate::commands::plan::purpose;
 use crate::commands::web::chart::{self, Chart};
 use crate::commands::web::feed::{Feed, Refresh};
 use crate::commands::web::timeline::{self, Axis, Segment};
-use crate::commands::web::widgets::{self, Action, Badge, Errors, Events, Message, ROWS, Tone};
+use crate::commands::web::widgets::{self, Action, Badge, Errors, Events, MessageView, ROWS, Tone};
 use crate::connection::{answer, present};
 use crate::human;
 use askama::Template;

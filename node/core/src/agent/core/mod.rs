@@ -41,7 +41,7 @@ const LEADER_SILENT_AFTER: Duration = Duration::from_secs(60);
 const LOG_AGAIN_AFTER: Duration = Duration::from_secs(3600);
 
 /// How long a running effect may continue after a newer order arrives.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const INTERRUPT_GRACE: Duration = Duration::from_secs(30);
 
 pub(super) const CANNOT_OBSERVE: &str = "cannot observe the app; retrying";
 pub(super) const CANNOT_PLACE: &str = "cannot place the release; retrying";

@@ -14,7 +14,7 @@ pub(super) mod tests;
 pub use forward::apply_check_policy;
 pub use gates::activity;
 
-use super::action::{Action, Attempt, Effect, RootFate, WaitingFor};
+use super::action::{Action, Attempt, Effect, RootPolicy, WaitingFor};
 use crate::driver::{Revision, Running};
 use crate::state::app::{Order, Removal};
 use crate::state::release::RevisionId;
@@ -47,9 +47,9 @@ fn retire(input: &Input<'_>) -> Action {
         return Attempt::ReportGone.into();
     }
     let root = match input.app.removal {
-        _ if input.shares_root => RootFate::Inherited,
-        Some(Removal::Purge) => RootFate::Purged,
-        Some(Removal::KeepFiles) | None => RootFate::Kept,
+        _ if input.shares_root => RootPolicy::Inherited,
+        Some(Removal::Purge) => RootPolicy::Purged,
+        Some(Removal::KeepFiles) | None => RootPolicy::Kept,
     };
     Effect::Retire { root }.into()
 }
@@ -62,7 +62,7 @@ fn decide_without_order(input: &Input<'_>, order: Option<&Ordered<'_>>) -> Actio
         // The other app starts from this root when the host boots, and nothing may prevent that.
         return match known(input).map(|seen| &seen.running) {
             None | Some(Running::Unknown { .. }) => Attempt::Observe.into(),
-            Some(Running::Up { .. }) => Effect::Retire { root: RootFate::Inherited }.into(),
+            Some(Running::Up { .. }) => Effect::Retire { root: RootPolicy::Inherited }.into(),
             Some(Running::Down) => wait(WaitingFor::Nothing),
         };
     }

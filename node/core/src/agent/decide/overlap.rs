@@ -73,7 +73,7 @@ pub(super) fn rollback(input: &Input<'_>, order: &Ordered<'_>, until: Monotonic)
     if old_instance.role != Role::Serving {
         return action(finish(input, Some(order))?);
     }
-    let seen = known(input).filter(|seen| seen.is_whole());
+    let seen = known(input).filter(|seen| seen.is_consistent());
     let Some((_, boot)) = seen.and_then(|seen| up(&seen.running)).filter(|(revision, _)| *revision == from)
     else {
         return match known(input) {

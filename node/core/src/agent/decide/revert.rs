@@ -202,7 +202,7 @@ fn strategies(input: &Input<'_>, order: &Ordered<'_>, is_unhealthy: bool) -> Vec
     if order.from().is_none() {
         return vec![RollbackStrategy::Unplace];
     }
-    let whole = known(input).is_some_and(|seen| seen.is_whole() && seen.revision() == Some(order.to()));
+    let whole = known(input).is_some_and(|seen| seen.is_consistent() && seen.revision() == Some(order.to()));
     match order.assignment.method {
         Method::Hot if whole => vec![RollbackStrategy::RelupDown, RollbackStrategy::Restart],
         Method::Overlap if !is_unhealthy && (whole || overlap::old_instance(input).is_some()) => {

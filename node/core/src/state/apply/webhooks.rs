@@ -5,7 +5,7 @@ use super::{Context, DONE};
 use crate::state::alert::Alert;
 use crate::state::event::{Event, EventDetail};
 use crate::state::rejection::Rejection;
-use crate::state::webhook::{Delivery, MAX_PENDING, Message, Topic, Webhook, WebhookSettings};
+use crate::state::webhook::{Delivery, MAX_PENDING, MessageRange, Topic, Webhook, WebhookSettings};
 use crate::state::{ClusterState, Outcome};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -58,8 +58,8 @@ impl ClusterState {
         match (delivery, webhook.message.map(|message| message.through)) {
             (Delivery::Begun, None) => {
                 let last = webhook.pending.back().map(|event| event.number);
-                webhook.message =
-                    last.map(|through| Message { through, dropped: std::mem::take(&mut webhook.dropped) });
+                webhook.message = last
+                    .map(|through| MessageRange { through, dropped: std::mem::take(&mut webhook.dropped) });
             }
             (Delivery::Accepted { through }, Some(current)) if *through == current => {
                 webhook.pending.retain(|event| event.number > current);

@@ -237,7 +237,9 @@ impl Player {
     fn start_draft(&mut self, draft: Result<Draft, Rejection>) {
         let draft = match draft {
             Ok(draft) => draft,
-            Err(rejection) => return self.transcript.print(&format!("refused: {rejection}")),
+            Err(rejection) => {
+                return self.transcript.print(&format!("refused: {}", relupd_core::chain(&rejection)));
+            }
         };
         for step in &draft.steps {
             let from = self.transcript.revision(step.from.as_ref());
@@ -268,7 +270,7 @@ impl Player {
 
     fn try_to(&mut self, command: Command) {
         if let Err(rejection) = self.world.apply(command) {
-            self.transcript.print(&format!("refused: {rejection}"));
+            self.transcript.print(&format!("refused: {}", relupd_core::chain(&rejection)));
         }
         self.transcript.catch_up(&self.world);
     }

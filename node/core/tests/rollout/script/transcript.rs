@@ -114,10 +114,10 @@ fn ending(rollout: &Rollout, names: &ClusterState) -> String {
             })
             .collect(),
         Phase::NeedsOperator { nodes, .. } => {
-            let line = |stranded| {
-                format!("{}; {}", words::stranded(stranded), words::stranded_remedy(stranded, names))
+            let line = |unresolved| {
+                format!("{}; {}", words::unresolved(unresolved), words::unresolved_remedy(unresolved, names))
             };
-            nodes.iter().map(|stranded| format!("{}: {}", stranded.node, line(stranded))).collect()
+            nodes.iter().map(|unresolved| format!("{}: {}", unresolved.node, line(unresolved))).collect()
         }
         Phase::Held { elsewhere, .. } => {
             elsewhere.iter().map(|node| format!("{node} is elsewhere")).collect()

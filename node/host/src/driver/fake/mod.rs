@@ -15,7 +15,7 @@ use crate::settings::pointers::Pointers;
 use crate::settings::start::StartSettings;
 use async_trait::async_trait;
 use host::Inner;
-use relupd_core::agent::action::RootFate;
+use relupd_core::agent::action::RootPolicy;
 use relupd_core::driver::{
     Check, CheckResult, Condition, Drained, DriverError, Liveness, Measured, Method, Observation,
     PlannedCheck, Purge, Revision, RollbackStrategy, Running, Transition,
@@ -218,10 +218,10 @@ impl Process for FakeDriver {
         self.step(FakeStep::Stop, "stop", "stop", |host, inner| host.down(inner)).await
     }
 
-    async fn retire(&self, root: RootFate) -> Result<(), DriverError> {
+    async fn retire(&self, root: RootPolicy) -> Result<(), DriverError> {
         self.step(FakeStep::Stop, "retire", "retire", |host, inner| {
             host.down(inner);
-            if root == RootFate::Purged {
+            if root == RootPolicy::Purged {
                 inner.state.placed.clear();
                 inner.state.permanent = None;
             }

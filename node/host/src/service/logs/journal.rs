@@ -44,12 +44,12 @@ struct Entry {
     #[serde(rename = "MESSAGE_ID")]
     kind: String,
     #[serde(rename = "MESSAGE")]
-    message: Option<Message>,
+    message: Option<JournalMessage>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
-enum Message {
+enum JournalMessage {
     Text(String),
     /// It is not printable UTF-8.
     Bytes(Vec<u8>),
@@ -58,8 +58,8 @@ enum Message {
 impl Entry {
     fn message(&self) -> String {
         match &self.message {
-            Some(Message::Text(message)) => message.clone(),
-            Some(Message::Bytes(bytes)) => text(bytes),
+            Some(JournalMessage::Text(message)) => message.clone(),
+            Some(JournalMessage::Bytes(bytes)) => text(bytes),
             None => String::new(),
         }
     }
@@ -191,7 +191,7 @@ fn parse(line: &str) -> Entry {
     serde_json::from_str(line).unwrap_or_else(|_| {
         let fields: serde_json::Value = serde_json::from_str(line).unwrap_or_default();
         let cursor = fields["__CURSOR"].as_str().unwrap_or_default().to_owned();
-        Entry { cursor, message: Some(Message::Text(line.to_owned())), ..Entry::default() }
+        Entry { cursor, message: Some(JournalMessage::Text(line.to_owned())), ..Entry::default() }
     })
 }
 
@@ -213,7 +213,7 @@ mod tests {
         let printed = |run: &str, text: &str| Entry {
             pid: "7".to_owned(),
             invocation: Some(run.to_owned()),
-            message: Some(Message::Text(text.to_owned())),
+            message: Some(JournalMessage::Text(text.to_owned())),
             ..Entry::default()
         };
         let ended = |run: &str, kind: &str| Entry {

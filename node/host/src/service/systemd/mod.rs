@@ -362,7 +362,7 @@ mod tests {
         remains_after_exit: bool,
     ) -> Result<Option<u32>, String> {
         let unit = UnitSnapshot { active_state: active_state.to_owned(), main_pid, remains_after_exit };
-        unit.main_process("x.service").map_err(|error| error.to_string())
+        unit.main_process("x.service").map_err(|error| relupd_core::chain(&error))
     }
 
     #[test]
@@ -403,7 +403,7 @@ mod tests {
     fn a_job_that_failed_says_where_to_look() {
         judge_job("x.service", "done").expect("done");
         for result in ["failed", "timeout", "dependency", "canceled"] {
-            let error = judge_job("x.service", result).expect_err("not done").to_string();
+            let error = relupd_core::chain(&judge_job("x.service", result).expect_err("not done"));
             assert!(error.contains(result) && error.contains("systemctl status x.service"), "{error}");
         }
     }

@@ -20,7 +20,7 @@ async fn messages_are_bounded() {
     let cluster = Cluster::new(1);
     let (a, b) = (cluster.node(1), cluster.node(2));
     let connection = a.connect(&b).await.unwrap();
-    let error = connection.request(b"123456789", 8, PATIENCE).await.unwrap_err();
+    let error = connection.request(b"123456789", 8, TIME_LIMIT).await.unwrap_err();
     assert!(matches!(error, StreamError::TooLong { limit: 8 }), "{error}");
     let large = "x".repeat(LIMIT - 4);
     assert_eq!(ask(&connection, &large).await.len(), LIMIT);
@@ -72,7 +72,7 @@ async fn one_way_messages_arrive_with_their_sender() {
     b.transport.register(Protocol::Gossip, Arc::new(Collect(sender)));
     let connection = a.dial(b.id(), b.address(), Protocol::Gossip).await.unwrap();
     connection.send(b"hello").await.unwrap();
-    let message = tokio::time::timeout(PATIENCE, arrived.recv()).await.unwrap().unwrap();
+    let message = tokio::time::timeout(TIME_LIMIT, arrived.recv()).await.unwrap().unwrap();
     assert_eq!(message, (a.id(), b"hello".to_vec()));
 }
 
@@ -104,9 +104,9 @@ async fn shutdown_notifies_the_peers_and_frees_the_port() {
     let binding = Binding { address: b.address(), interface: None };
     assert!(matches!(binding.udp().unwrap_err(), BindError::Taken { .. }));
     b.transport.shutdown().await;
-    let end = tokio::time::timeout(PATIENCE, live.closed()).await.unwrap();
+    let end = tokio::time::timeout(TIME_LIMIT, live.closed()).await.unwrap();
     assert!(end.to_string().contains("shutting down"), "{end}");
-    binding.wait_until_free(PATIENCE).await;
+    binding.wait_until_free(TIME_LIMIT).await;
     drop(binding.udp().unwrap());
     let error = b.connect(&a).await.err().unwrap();
     assert!(matches!(error, ConnectError::ShutDown), "{error}");
@@ -157,7 +157,7 @@ fn a_restarted_peer_resets_its_old_connections() {
         restarted.register(Protocol::Raft, Arc::new(Echo("restarted".into())));
         // A keep-alive may already have reached the restarted node and closed the connection.
         let _ = old.send(b"are you there?").await;
-        let end = tokio::time::timeout(PATIENCE, old.closed()).await.unwrap();
+        let end = tokio::time::timeout(TIME_LIMIT, old.closed()).await.unwrap();
         // After an idle timeout the error would be `TimedOut`.
         assert!(matches!(end, quinn::ConnectionError::Reset), "{end}");
         let new = a.transport.connect(identity.node, address, Protocol::Raft).await.unwrap();

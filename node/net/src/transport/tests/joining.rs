@@ -32,7 +32,7 @@ impl JoinHandler for TokenChecker {
             .cluster
             .ca
             .sign_node(&request.signing_request, request.node, serial, clock::wall())
-            .map_err(|error| JoinError::BadRequest(error.to_string().into()))?;
+            .map_err(|error| JoinError::BadRequest(relupd_core::chain(&error).into()))?;
         let raft = RaftId(7);
         Ok(Admitted {
             epoch: 0,
@@ -120,11 +120,11 @@ async fn a_token_admits_one_node_and_that_one_again() {
 async fn expired_and_forged_tokens_are_refused_with_their_reason() {
     let host = Host::start(Cluster::new(1));
     let expired = host.token(-DAY).await;
-    let failure = try_join(&expired, &candidate(2)).await.unwrap_err().to_string();
+    let failure = relupd_core::chain(&try_join(&expired, &candidate(2)).await.unwrap_err());
     assert!(failure.contains("expired at") && failure.contains("relupctl cluster token"), "{failure}");
 
     let forged = JoinToken { secret: TokenSecret::from_bytes(random()), ..host.token(DAY).await };
-    let failure = try_join(&forged, &candidate(2)).await.unwrap_err().to_string();
+    let failure = relupd_core::chain(&try_join(&forged, &candidate(2)).await.unwrap_err());
     assert!(failure.contains("forged"), "{failure}");
 }
 
@@ -132,7 +132,7 @@ async fn expired_and_forged_tokens_are_refused_with_their_reason() {
 async fn the_secret_is_not_sent_to_a_server_of_another_cluster() {
     let (host, other) = (Host::start(Cluster::new(1)), Host::start(Cluster::new(2)));
     let token = JoinToken { seeds: vec![other.node.address()], ..host.token(DAY).await };
-    let failure = try_join(&token, &candidate(2)).await.unwrap_err().to_string();
+    let failure = relupd_core::chain(&try_join(&token, &candidate(2)).await.unwrap_err());
     assert!(failure.contains("is in another cluster"), "{failure}");
     assert!(other.checker.asked.lock().await.is_empty(), "nothing was sent");
 }
@@ -146,6 +146,6 @@ async fn a_seed_that_does_not_answer_is_skipped() {
     try_join(&token, &candidate(2)).await.unwrap();
 
     let token = JoinToken { seeds: vec![gone.address()], ..host.token(DAY).await };
-    let failure = try_join(&token, &candidate(3)).await.unwrap_err().to_string();
+    let failure = relupd_core::chain(&try_join(&token, &candidate(3)).await.unwrap_err());
     assert!(failure.contains(&gone.address().to_string()) && failure.contains("not served yet"), "{failure}");
 }

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const LIMIT: usize = 1 << 20;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIME_LIMIT: Duration = Duration::from_secs(60);
 const DAY: SignedDuration = SignedDuration::from_hours(24);
 
 struct Cluster {
@@ -145,7 +145,7 @@ impl Handler for Echo {
 }
 
 async fn ask(connection: &Connection, text: &str) -> String {
-    let answer = connection.request(text.as_bytes(), LIMIT, PATIENCE).await.unwrap();
+    let answer = connection.request(text.as_bytes(), LIMIT, TIME_LIMIT).await.unwrap();
     String::from_utf8(answer.to_vec()).unwrap()
 }
 
@@ -155,5 +155,5 @@ async fn eventually(what: &str, mut condition: impl AsyncFnMut() -> bool) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("timed out: {what}"));
+    tokio::time::timeout(TIME_LIMIT, wait).await.unwrap_or_else(|_| panic!("timed out: {what}"));
 }

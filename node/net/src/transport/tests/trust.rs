@@ -163,9 +163,9 @@ async fn a_revoked_peer_loses_its_live_connections_and_gets_no_new_one() {
     ask(&incoming, "before").await;
 
     a.revoke(&b);
-    let end = tokio::time::timeout(PATIENCE, incoming.closed()).await.unwrap();
+    let end = tokio::time::timeout(TIME_LIMIT, incoming.closed()).await.unwrap();
     assert!(end.to_string().contains("revoked"), "{end}");
-    tokio::time::timeout(PATIENCE, outgoing.closed()).await.unwrap();
+    tokio::time::timeout(TIME_LIMIT, outgoing.closed()).await.unwrap();
 
     // With session resumption it would get in again here.
     for _ in 0..2 {
@@ -184,7 +184,7 @@ async fn a_removed_node_is_refused_with_any_certificate() {
     let live = b.connect(&a).await.unwrap();
     let revocations = Revocations { nodes: [b.id()].into(), ..Revocations::default() };
     a.transport.credentials().set_revocations(revocations);
-    tokio::time::timeout(PATIENCE, live.closed()).await.unwrap();
+    tokio::time::timeout(TIME_LIMIT, live.closed()).await.unwrap();
 
     let again = Node::start(cluster.identity(2));
     let error = again.connect(&a).await.err().unwrap();
@@ -198,7 +198,7 @@ async fn nothing_is_read_from_a_peer_after_its_revocation() {
     let connection = a.connect(&b).await.unwrap();
     a.revoke(&b);
     // Whether or not the connection is closed already, the reply must be discarded.
-    let error = connection.request(b"hello", LIMIT, PATIENCE).await.unwrap_err();
+    let error = connection.request(b"hello", LIMIT, TIME_LIMIT).await.unwrap_err();
     assert!(
         matches!(
             error,
@@ -252,7 +252,7 @@ async fn a_connection_ends_when_the_peers_certificate_expires() {
     for soon in [2, 4, 8, 16, 32].map(SignedDuration::from_secs) {
         let b = Node::start(cluster.identity_signed_at(2, clock::wall() - lifetime + soon));
         let Ok(live) = b.connect(&a).await else { continue };
-        let end = tokio::time::timeout(PATIENCE, live.closed()).await.unwrap();
+        let end = tokio::time::timeout(TIME_LIMIT, live.closed()).await.unwrap();
         assert!(end.to_string().contains("expired"), "{end}");
         return;
     }

@@ -3,7 +3,7 @@
 use super::Driver;
 use crate::host::ChangeCause;
 use async_trait::async_trait;
-use relupd_core::agent::action::RootFate;
+use relupd_core::agent::action::RootPolicy;
 use relupd_core::driver::{
     Condition, Drained, DriverError, Liveness, Measured, Method, Observation, Purge, Revision,
     RollbackStrategy, Running, Transition,
@@ -110,7 +110,7 @@ impl Process for Backend {
         SendWrapper::new(self.0.halt(true)).await
     }
 
-    async fn retire(&self, root: RootFate) -> Result<(), DriverError> {
+    async fn retire(&self, root: RootPolicy) -> Result<(), DriverError> {
         SendWrapper::new(self.0.end(root)).await
     }
 }

@@ -6,7 +6,7 @@ use super::{DRAIN, Driver, down_operation, failed, found, refused, until};
 use crate::host::ChangeCause;
 use crate::host::disk::{Disk, FileContent, RegisteredVersions};
 use crate::host::state::ProcessState;
-use relupd_core::agent::action::RootFate;
+use relupd_core::agent::action::RootPolicy;
 use relupd_core::driver::{
     Condition, Drained, DriverError, Method, Observation, Purge, RollbackStrategy, Transition,
 };
@@ -156,7 +156,7 @@ impl Driver {
         const WHAT: &str = "relup down";
         let observed = self.observation().await?;
         if observed.version() != Some(from) {
-            if !observed.is_whole() || observed.version() != Some(&transition.to.version) {
+            if !observed.is_consistent() || observed.version() != Some(&transition.to.version) {
                 return Err(refused(WHAT, found(&observed), "roll back by restart"));
             }
             self.install_relup(WHAT, &down_operation(transition), from).await?;
@@ -221,16 +221,16 @@ impl Driver {
     }
 
     /// Stops the app, and keeps it stopped when its host boots.
-    pub(super) async fn end(&self, root: RootFate) -> Result<(), DriverError> {
+    pub(super) async fn end(&self, root: RootPolicy) -> Result<(), DriverError> {
         const WHAT: &str = "stop";
         self.halt(false).await?;
         self.end_old().await;
-        if root == RootFate::Inherited {
+        if root == RootPolicy::Inherited {
             return Ok(());
         }
         self.write(WHAT, ".stopped", |state| state.disk.is_stopped = true)?;
         self.pause(1, 15).await;
-        if root == RootFate::Purged {
+        if root == RootPolicy::Purged {
             let by = self.id;
             self.write(WHAT, ".", |state| state.change_files(ChangeCause::Operation(by), Disk::purge))?;
             self.pause(1, 15).await;

@@ -136,9 +136,7 @@ impl Driver {
             expect_clean_from(WHAT, &observed, from)?;
             self.expect_relup(WHAT, from, &transition.to.version)?;
             if self.with(|state| std::mem::take(&mut state.needs_restart)) {
-                return Err(DriverError::NeedsRestart {
-                    reason: "a process holds a changed record".to_owned(),
-                });
+                return Err(DriverError::NeedsRestart { reason: "a process holds a changed record".into() });
             }
         }
         self.install_relup(WHAT, &transition.operation, &transition.to.version).await?;

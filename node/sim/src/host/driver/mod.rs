@@ -11,7 +11,7 @@ use super::disk::{FileContent, RegisteredVersions};
 use super::state::{HostState, ProcessState};
 use super::{HostEvent, Operation, OperationId, OperationResult};
 use relupd_core::Message;
-use relupd_core::agent::action::RootFate;
+use relupd_core::agent::action::RootPolicy;
 use relupd_core::driver::{DriverError, Liveness, Observation, Transition};
 use relupd_core::ids::{BootNonce, ReleaseVersion};
 use relupd_host::driver::backend::StagedRelease;
@@ -103,7 +103,7 @@ impl Driver {
                 Ok(())
             }
             Operation::Start => self.steps().start().await,
-            Operation::Stop => self.end(RootFate::Kept).await,
+            Operation::Stop => self.end(RootPolicy::Kept).await,
             Operation::Restart => {
                 self.steps().stop().await?;
                 self.steps().start().await
@@ -294,7 +294,7 @@ fn found(observation: &Observation) -> String {
 
 /// Whether only this version runs.
 fn runs(observation: &Observation, version: &ReleaseVersion) -> bool {
-    observation.is_whole() && observation.version() == Some(version)
+    observation.is_consistent() && observation.version() == Some(version)
 }
 
 type Pending = Pin<Box<dyn Future<Output = OperationResult>>>;

@@ -64,7 +64,7 @@ fn a_power_loss_at_any_point_of_a_commit_leaves_one_of_the_two_revisions() {
 
 #[test]
 fn a_retired_app_stays_stopped_and_may_be_purged() {
-    for (root, kept) in [(RootFate::Kept, true), (RootFate::Purged, false)] {
+    for (root, kept) in [(RootPolicy::Kept, true), (RootPolicy::Purged, false)] {
         let mut host = TestHost::new(ReleaseBehaviour::GOOD);
         host.done(Operation::Retire(root));
         host.app.power_lost(host.now);

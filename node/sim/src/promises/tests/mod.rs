@@ -16,7 +16,7 @@ use relupd_core::spec::{AlreadyUnhealthy, Orphan};
 use relupd_core::state::actor::Actor;
 use relupd_core::state::app::{Assignment, Order};
 use relupd_core::state::command::{Applied, Command, Entry, Report};
-use relupd_core::state::rollout::{Phase, Rollout, Stage, Step, Stranded, Turn};
+use relupd_core::state::rollout::{Phase, Rollout, Stage, Step, Turn, UnresolvedNode};
 use relupd_core::state::{ClusterState, Outcome, Quarantine};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -328,7 +328,7 @@ fn s5_a_node_that_ends_on_another_revision_is_listed() {
 #[test]
 fn s5_a_lost_host_is_listed_if_its_step_is_unfinished() {
     let found = |named: &[u64], step: &Step| {
-        let stranded = |number: &u64| Stranded {
+        let stranded = |number: &u64| UnresolvedNode {
             node: node(*number),
             reason: told("it is unreachable"),
             remedy: "bring it back".to_owned(),
@@ -419,7 +419,7 @@ fn s9_a_persistent_mix_is_found_unless_it_is_known_and_left_to_an_operator() {
 #[test]
 fn s11_a_leftover_order_is_found_unless_its_vm_never_comes_up_and_its_node_is_listed() {
     let found = |named: &[u64], fleet: &Fleet| {
-        let stranded = |number: &u64| Stranded {
+        let stranded = |number: &u64| UnresolvedNode {
             node: node(*number),
             reason: told("it could not make the release permanent"),
             remedy: "remove it".to_owned(),

@@ -1,7 +1,7 @@
 //! S4 and S5 for settings, which are part of a node's revision.
 
 use super::*;
-use relupd_core::agent::action::RootFate;
+use relupd_core::agent::action::RootPolicy;
 use relupd_core::format::FactOrText;
 use relupd_core::state::app::Removal;
 use relupd_core::state::rollout::Because;
@@ -104,7 +104,7 @@ fn s4_an_app_that_is_retired_without_being_removed_is_found() {
         let effect = BegunEffect {
             node: node(1),
             app: app(),
-            action: action::Effect::Retire { root: RootFate::Kept },
+            action: action::Effect::Retire { root: RootPolicy::Kept },
             applied: Arc::new(applied),
             read_asked_at,
             contact_age: Duration::ZERO,

@@ -205,7 +205,7 @@ fn a_newer_order_cancels_an_attempt_at_once_and_an_effect_after_a_while() {
     assert!(matches!(working.receives(TaskResult::Written(true)), NextTask::Begin(Task::Effect(_))));
     working.script.receives(Order::Revert);
     assert_eq!(working.polls(), NextTask::Continue);
-    working.script.later(PATIENCE.as_secs());
+    working.script.later(INTERRUPT_GRACE.as_secs());
     assert!(matches!(working.polls(), NextTask::Begin(Task::Attempt(Attempt::Observe))));
 }
 
@@ -241,7 +241,7 @@ fn an_effect_without_an_order_has_limited_time_once_an_order_has_arrived() {
     working.script.receives(Order::Prepare);
     let begun = working.receives(TaskResult::Written(true));
     assert!(matches!(begun, NextTask::Begin(Task::Effect(Effect::Repair { .. }))), "{begun:?}");
-    assert_eq!(working.work.due(), Some(working.script.case.now + PATIENCE));
+    assert_eq!(working.work.due(), Some(working.script.case.now + INTERRUPT_GRACE));
 }
 
 #[test]
