@@ -5,6 +5,7 @@ use relupd_core::driver::{CheckResult, Condition, DriverError, Liveness, Method,
 use relupd_core::slots::Slot;
 use relupd_host::driver::backend::{Installer as _, Process as _};
 use relupd_otp::link::{Link, LinkError};
+use relupd_release::compare::{Changes, RestartCause};
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -387,4 +388,21 @@ mod needs_otp_25 {
             assert!(same, "{name}: run {}/build.sh and commit the modules", source.display());
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn code_that_is_not_of_the_running_release_is_part_of_the_verdict() {
+    let host = Host::running("0.1.0").await;
+    host.place("0.2.0").await;
+    host.driver.install(&transition("0.1.0", "0.2.0", Method::Hot)).await.unwrap();
+    let has_leftover = async |running: &str, changes: Changes| {
+        let verdict = host.driver.hot_checks.verdict(&vsn(running), &changes, None).await.unwrap();
+        verdict.reasons.iter().any(|reason| matches!(reason.cause, RestartCause::Leftover { .. }))
+    };
+
+    assert!(!has_leftover("0.2.0", Changes::default()).await);
+    // The VM has loaded modules that differ from the files of this version.
+    assert!(has_leftover("0.1.0", Changes::default()).await);
+    let unverified = ["shop".parse().unwrap()].into();
+    assert!(!has_leftover("0.1.0", Changes { is_shipped: true, unverified, ..Changes::default() }).await);
 }
