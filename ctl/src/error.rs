@@ -2,6 +2,7 @@
 
 use crate::exit::ServerError;
 use crate::private_keys::masked;
+use crate::suggestions::on_this_cluster;
 use miette::Diagnostic;
 use relupd_core::Message;
 use relupd_core::spec::InvalidSecret;
@@ -72,12 +73,14 @@ pub(crate) fn json(error: &anyhow::Error) -> String {
         code: &'a str,
         message: String,
         #[serde(skip_serializing_if = "Vec::is_empty")]
-        hints: Vec<&'a str>,
+        hints: Vec<String>,
     }
     let code = error.chain().find_map(|link| link.downcast_ref::<ServerError>());
     let code = code.and_then(|error| error.code.as_deref()).unwrap_or("error");
     let message = describe(error);
-    let printed = Printed { error: Body { code, message: message.line(), hints: message.hints().collect() } };
+    let printed = Printed {
+        error: Body { code, message: message.line(), hints: message.hints().map(on_this_cluster).collect() },
+    };
     serde_json::to_string(&printed).unwrap_or_else(|_| message.line())
 }
 

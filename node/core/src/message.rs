@@ -20,10 +20,10 @@ pub type AnyError = Box<dyn Diagnostic + Send + Sync>;
 #[macro_export]
 macro_rules! message {
     ($text:literal $(, $argument:expr)* ; hint: $($hint:tt)+) => {
-        $crate::Message::from(format!($text $(, $argument)*)).with_hint(format!($($hint)+))
+        $crate::message::Message::from(format!($text $(, $argument)*)).with_hint(format!($($hint)+))
     };
     ($($text:tt)+) => {
-        $crate::Message::from(format!($($text)+))
+        $crate::message::Message::from(format!($($text)+))
     };
 }
 
@@ -35,12 +35,12 @@ macro_rules! bail {
     };
 }
 
-/// Like [`bail!`](crate::bail!), unless the condition holds.
+/// Like `bail!`, unless the condition holds.
 #[macro_export]
 macro_rules! ensure {
     ($condition:expr, $($message:tt)+) => {
         if !$condition {
-            $crate::bail!($($message)+);
+            return Err($crate::message!($($message)+).into());
         }
     };
 }

@@ -266,8 +266,10 @@ impl AgentContext for HostContext {
         directory: Option<PathBuf>,
     ) -> Result<StagedRelease, ContextError> {
         let fetched = self.releases.stage(release, directory).await;
-        fetched
-            .map_err(|error| ContextError::Fetch { release: release.clone(), reason: Message::of(&*error) })
+        fetched.map_err(|error| ContextError::Fetch {
+            release: Box::new(release.clone()),
+            reason: Message::of(&*error),
+        })
     }
 
     async fn manifest(&self, release: &ReleaseId) -> Option<Arc<Manifest>> {

@@ -335,8 +335,8 @@ async fn another_user_is_rejected_before_its_hello() {
 async fn a_path_too_long_for_a_socket_is_an_error_with_a_hint() {
     let directory = tempfile::tempdir().unwrap();
     let error = Link::listen(&[(Slot::A, directory.path().join("x".repeat(120)))], own_uid()).unwrap_err();
-    let LinkError::Listen { source, .. } = error else { panic!("{error}") };
-    assert!(source.to_string().contains("shorter run directory"), "{source}");
+    assert!(matches!(error, LinkError::Listen { .. }), "{error}");
+    assert_eq!(Vec::from_iter(relupd_core::Message::of(&error).hints()), ["use a shorter run directory"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

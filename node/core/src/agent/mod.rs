@@ -22,7 +22,7 @@ pub enum ContextError {
     NoQuorum { reason: Message },
     #[error("cannot fetch release {release}: {reason}")]
     #[diagnostic(forward(reason))]
-    Fetch { release: ReleaseId, reason: Message },
+    Fetch { release: Box<ReleaseId>, reason: Message },
     #[error("cannot manage app {app} on this node: {reason}")]
     #[diagnostic(forward(reason))]
     Open { app: AppName, reason: Message },

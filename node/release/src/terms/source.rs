@@ -23,7 +23,6 @@ pub(super) const END_OF_FILE: &str = "the end of the file";
 /// A syntax error in a file of Erlang terms. Columns count bytes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, miette::Diagnostic)]
 #[error("line {line}, column {column}: {problem}")]
-
 pub struct TermError {
     /// 1-based.
     pub line: usize,

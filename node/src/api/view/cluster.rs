@@ -124,7 +124,7 @@ fn notes(input: &StatusInput<'_>, state: &ClusterState) -> Vec<Message> {
             .keys()
             .filter_map(|node| Some((node, input.observed.trouble(state, *node, app.name())?)));
         notes.extend(unhealthy.map(|(node, why)| {
-            Message::from_line(&why).context(format!("app {} on {}", app.name(), node_name(state, *node)))
+            Message::from_line(why).context(format!("app {} on {}", app.name(), node_name(state, *node)))
         }));
     }
     notes.extend(super::authority::notes(state));

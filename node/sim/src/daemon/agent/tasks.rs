@@ -143,7 +143,8 @@ impl Agent {
             }
             RunningTask::Fetch { release, .. } => {
                 let action = Attempt::Place { release: release.clone() }.into();
-                let error = ContextError::Fetch { release, reason: "no peer has it".into() };
+                let error =
+                    ContextError::Fetch { release: Box::new(release), reason: "no peer has it".into() };
                 Some(self.task_result(&action, Ended::Placed(Err(PlaceError::Fetch(error))), context))
             }
             running => {

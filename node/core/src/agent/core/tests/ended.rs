@@ -62,7 +62,8 @@ fn a_failed_fetch_is_reported_and_does_not_fail_the_node() {
     for attempt in 0..5 {
         let place = script.expect("place");
         let reason = "no peer has it".to_owned();
-        let error = ContextError::Fetch { release: release("0.2.0"), reason: reason.as_str().into() };
+        let error =
+            ContextError::Fetch { release: Box::new(release("0.2.0")), reason: reason.as_str().into() };
         script.ends(&place, Ended::Placed(Err(PlaceError::Fetch(error))));
         if attempt == 0 {
             script.reports("CannotFetch");

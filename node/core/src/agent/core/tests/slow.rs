@@ -89,7 +89,7 @@ fn a_rollback_lets_the_old_version_finish_a_slow_boot() {
 #[test]
 fn a_node_that_was_down_is_rolled_back_even_if_the_old_version_still_does_not_start() {
     let exited = || DriverError::Failed { what: "boot", reason: "the VM exited".into() };
-    let refused = || DriverError::refused("boot", String::new(), &String::new());
+    let refused = || DriverError::refused("boot", "", "");
     for (failing, error, expected) in [
         (Some(Failing::Down), exited(), "Reverted"),
         (Some(Failing::Down), refused(), "roll back by restart"),
