@@ -7,6 +7,7 @@ use crate::exit::Exit;
 use crate::human;
 use crate::output::{fields, one_line, table, with_hints};
 use jiff::Timestamp;
+use relupd_core::message::quoted;
 use relupd_proto::api::v1;
 
 pub(super) fn summary(rollout: &v1::Rollout) -> anyhow::Result<&v1::RolloutSummary> {
@@ -114,7 +115,7 @@ fn task_text(task: &v1::TaskRun, verbose: bool) -> String {
     if task.state() == v1::TaskState::Done && !verbose {
         return task_state(task);
     }
-    let lines: String = task.output.lines().map(|line| format!("\n  {line}")).collect();
+    let lines: String = quoted(&task.output).lines().map(|line| format!("\n  {line}")).collect();
     let before = match task.output_dropped {
         0 => String::new(),
         dropped => format!("\n  ({dropped} earlier bytes are in {} on {})", task.log, task.node_name),

@@ -118,7 +118,9 @@ impl Message {
     /// Formats the message for a terminal: each hint is on a line of its own, after `indent`.
     #[must_use]
     pub fn lines(&self, indent: &str) -> String {
-        self.hints().fold(self.text.clone(), |text, hint| format!("{text}\n{indent}hint: {hint}"))
+        let text = (!self.text.is_empty()).then(|| quoted(&self.text));
+        let hints = self.hints().map(|hint| format!("{indent}hint: {}", quoted(hint)));
+        Vec::from_iter(text.into_iter().chain(hints)).join("\n")
     }
 }
 
@@ -144,6 +146,16 @@ impl serde::Serialize for Message {
 #[must_use]
 pub fn escaped(text: &str) -> String {
     text.replace(SEPARATOR.trim_end(), ", hint:")
+}
+
+/// Puts `> ` before each line that would look like a hint in a terminal.
+#[must_use]
+pub fn quoted(text: &str) -> String {
+    let quote = |line: &str| {
+        let (indent, rest) = line.split_at(line.len() - line.trim_start().len());
+        if rest.starts_with("hint:") { format!("{indent}> {rest}") } else { line.to_owned() }
+    };
+    text.split_inclusive('\n').map(quote).collect()
 }
 
 /// Formats an error, its sources and their hints as one line.
@@ -200,6 +212,16 @@ mod tests {
     fn a_repeated_hint_is_kept_once() {
         let joined = Message::join([message!("a"; hint: "b"), message!("c"; hint: "b")], ": ");
         assert_eq!(joined.line(), "a: c; hint: b");
+    }
+
+    #[test]
+    fn a_quoted_line_does_not_look_like_a_hint() {
+        let message =
+            message!("git failed:\nhint: pull\n  hint: or push\nno hint: here"; hint: "fix a\nhint: b");
+        assert_eq!(
+            message.lines(""),
+            "git failed:\n> hint: pull\n  > hint: or push\nno hint: here\nhint: fix a\n> hint: b"
+        );
     }
 
     #[test]

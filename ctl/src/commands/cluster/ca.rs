@@ -115,8 +115,10 @@ async fn follow(session: &mut Session, skips_operators: bool) -> anyhow::Result<
                     answer(session.authority().skip_operators(v1::SkipOperatorsRequest {}).await)?;
                 }
                 let lines = awaited(rotation).map(|whom| format!("waiting for {whom}")).into_iter();
-                Vec::from_iter(lines.chain(hints(&authority)).chain(warning.map(|warning| warning.lines(""))))
-                    .join("\n")
+                Vec::from_iter(
+                    lines.chain(hints(&authority).iter().chain(&warning).map(|note| note.lines(""))),
+                )
+                .join("\n")
             }
         };
         polls += 1;
@@ -154,7 +156,7 @@ fn text(authority: &v1::Authority) -> String {
     fields(&rows)
 }
 
-fn hints(authority: &v1::Authority) -> Vec<String> {
+fn hints(authority: &v1::Authority) -> Vec<Message> {
     let rotation = authority.rotation.clone().unwrap_or_default();
     let rejoin = format!("`relupctl cluster rejoin --ca {}`", authority.fingerprint);
     let for_operators = "any relupctl command renews an operator's identity. Replace a read-only one with `relupctl operator add NAME --role ROLE`, \
@@ -174,7 +176,7 @@ fn hints(authority: &v1::Authority) -> Vec<String> {
         ),
     ];
     let due = hints.into_iter().filter(|(names, _)| !names.is_empty() && !rotation.urgent);
-    due.map(|(_, hint)| format!("hint: {hint}")).collect()
+    due.map(|(_, hint)| Message::default().with_hint(hint)).collect()
 }
 
 pub(super) async fn rejoin_host(session: &Session, ca: Option<Digest>) -> anyhow::Result<Exit> {
@@ -189,7 +191,9 @@ pub(super) async fn rejoin_host(session: &Session, ca: Option<Digest>) -> anyhow
         .to_owned()
     })?;
     if !rejoined.confirmed {
-        session.format.note("hint: start relupd on the other voters, and check `relupctl status`");
+        session
+            .format
+            .note(message!(""; hint: "start relupd on the other voters, and check `relupctl status`"));
     }
     Ok(if rejoined.confirmed { Exit::Done } else { Exit::InProgress })
 }

@@ -127,16 +127,16 @@ async fn members(session: &Session) -> anyhow::Result<(Vec<Member>, Vec<Member>)
     Ok((cluster.nodes.into_iter().map(node).collect(), operators.into_iter().map(operator).collect()))
 }
 
-fn exposed_text(exposed: &[v1::ExposedSecret]) -> String {
+fn exposed_text(exposed: &[v1::ExposedSecret]) -> Message {
     if exposed.is_empty() {
-        return "no removed host could decrypt a current secret".to_owned();
+        return "no removed host could decrypt a current secret".into();
     }
     let line = |v1::ExposedSecret { app, name, nodes }: &v1::ExposedSecret| match app.as_str() {
-        "" => format!("  the URL and signing secret of webhook {name} (on {})\n", nodes.join(", ")),
-        app => format!("  secret {name} of app {app} (on {})\n", nodes.join(", ")),
+        "" => format!("\n  the URL and signing secret of webhook {name} (on {})", nodes.join(", ")),
+        app => format!("\n  secret {name} of app {app} (on {})", nodes.join(", ")),
     };
-    format!(
-        "removed hosts could decrypt:\n{}hint: change each where it is used, then run `relupctl app secret set APP NAME` or `relupctl notify set NAME`",
-        exposed.iter().map(line).collect::<String>()
+    message!(
+        "removed hosts could decrypt:{}", exposed.iter().map(line).collect::<String>();
+        hint: "change each where it is used, then run `relupctl app secret set APP NAME` or `relupctl notify set NAME`"
     )
 }
