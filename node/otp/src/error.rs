@@ -1,7 +1,6 @@
 //! The driver's errors.
 
 use crate::link::LinkError;
-use crate::vm::explain;
 use relupd_core::driver::DriverError;
 
 pub(crate) type Result<T, E = DriverError> = std::result::Result<T, E>;
@@ -11,7 +10,7 @@ pub(crate) fn from_link(what: &'static str, error: LinkError) -> DriverError {
         LinkError::Absent | LinkError::Gone => DriverError::VmGone { what },
         LinkError::TimedOut(after) => DriverError::TimedOut { what, after },
         LinkError::Listen { path, source } => DriverError::Io { what, path, source },
-        LinkError::Failed(answer, _) => DriverError::Failed { what, reason: explain(&answer).into() },
+        LinkError::Failed(answer, kind) => DriverError::Failed { what, reason: kind.explain(&answer).into() },
         LinkError::Malformed { .. } => DriverError::Failed { what, reason: error.to_string().into() },
     }
 }

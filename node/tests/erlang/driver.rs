@@ -356,20 +356,31 @@ fn modules() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("otp/src/vm")
 }
 
-#[test]
-fn no_process_exits_because_it_was_probed() {
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/erlang/misbehaving.erl");
+/// Compiles a test module, runs its `main` in a temporary directory, and expects it to print `success`.
+fn run_with_modules(module: &str, argument: &str, success: &str) {
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/erlang/{module}.erl"));
     let out = tempfile::tempdir().unwrap();
     let built = Command::new("erlc").arg("-o").arg(out.path()).arg(source).status().unwrap();
     assert!(built.success());
     let output = Command::new("erl")
+        .current_dir(out.path())
         .args(["-noshell", "-kernel", "logger_level", "critical", "-pa"])
         .args([out.path(), &modules()])
-        .args(["-run", "misbehaving", "main", "60"])
+        .args(["-run", module, "main", argument])
         .output()
         .unwrap();
     let stdout = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && stdout.contains("all of them live"), "{stdout}");
+    assert!(output.status.success() && stdout.contains(success), "{stdout}");
+}
+
+#[test]
+fn no_process_exits_because_it_was_probed() {
+    run_with_modules("misbehaving", "60", "all of them live");
+}
+
+#[test]
+fn the_link_sends_tags_only_to_a_daemon_that_asks_for_them() {
+    run_with_modules("link_tags", "link.sock", "all tags are right");
 }
 
 mod needs_otp_25 {

@@ -10,7 +10,7 @@ use crate::preflight::hot::HotChecks;
 use crate::relup::Relups;
 use crate::root::release_root::ReleaseRoot;
 use crate::settings::ErlangSettings;
-use crate::vm::{VmClient, explain};
+use crate::vm::VmClient;
 use relupd_core::driver::{CheckResult, Condition, DriverError, Liveness, Observation, Transition};
 use relupd_core::ids::ReleaseVersion;
 use relupd_core::words::seen;
@@ -85,10 +85,10 @@ impl HotInstaller {
         match self.vm.install(operation, to.as_str(), &replaced, &timeouts).await {
             // The version in the response depends on the direction, so rely on the next observation instead.
             Ok(_) => self.restart_children(what, operation).await,
-            Err(LinkError::Failed(answer, FailureKind::Stuck)) if timeouts.abandon.is_some() => {
+            Err(LinkError::Failed(answer, kind @ FailureKind::Stuck)) if timeouts.abandon.is_some() => {
                 let abandoned =
                     self.instance.abandon(what, "processes stayed suspended past `max_suspend`").await;
-                let reason = Message::from(explain(&answer)).context(abandoned);
+                let reason = Message::from(kind.explain(&answer)).context(abandoned);
                 Err(DriverError::Failed { what, reason })
             }
             Err(error @ (LinkError::Failed(..) | LinkError::Gone)) => {

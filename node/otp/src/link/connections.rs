@@ -1,9 +1,10 @@
 //! The state that the link shares with its sockets: which VMs are connected, and their pending requests.
 
+use super::failure::FailureKind;
 use relupd_core::driver::Liveness;
 use relupd_core::ids::BootNonce;
 use relupd_core::slots::Slot;
-use relupd_release::terms::{Term, consult_one};
+use relupd_release::terms::Term;
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -31,36 +32,7 @@ pub enum LinkError {
     },
 }
 
-/// What an error from the VM means. Callers decide by this, and only display the text.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FailureKind {
-    /// A process stayed suspended past `max_suspend`, or a `code_change` timed out in OTP.
-    Stuck,
-    /// The console session no longer exists.
-    SessionEnded,
-    /// An older relupd started the VM, and its link does not know the request.
-    UnknownRequest,
-    Other,
-}
-
 impl LinkError {
-    /// The link of every version sends its errors printed, to a bounded depth. Those of a stuck installation hold pids
-    /// and `...`, which do not parse, so they are recognized by their tags.
-    pub(super) fn from_vm(printed: String) -> Self {
-        let term = consult_one(format!("{printed}.").as_bytes()).ok();
-        let is_stuck =
-            ["{still_suspended,", "{timeout,{sys,change_code"].iter().any(|tag| printed.contains(tag));
-        let kind = match term {
-            Some(term) if term == Term::atom("ended") => FailureKind::SessionEnded,
-            Some(Term::Tuple(parts)) if parts == ["error", "function_clause"].map(Term::atom) => {
-                FailureKind::UnknownRequest
-            }
-            _ if is_stuck => FailureKind::Stuck,
-            _ => FailureKind::Other,
-        };
-        Self::Failed(printed, kind)
-    }
-
     pub(crate) const fn other(reason: String) -> Self {
         Self::Failed(reason, FailureKind::Other)
     }

@@ -2,10 +2,12 @@
 //! current one. When the kernel closes it, the daemon knows immediately that the VM is gone.
 
 mod connections;
+mod failure;
 mod socket;
 
-pub use connections::{FailureKind, LinkError};
+pub use connections::LinkError;
 use connections::{VmConnection, VmRegistry, VmRequest, Vms, name_of};
+pub use failure::FailureKind;
 use relupd_core::driver::Liveness;
 use relupd_core::ids::BootNonce;
 use relupd_core::slots::Slot;
@@ -146,8 +148,9 @@ impl Link {
         let answer = timeout(limit, asked).await.map_err(|_| LinkError::TimedOut(limit))?;
         fail_point::step("answered", &name).await;
         // A crash reason may contain the entire state of a process.
+        let mask = |text: &str| self.redactor.mask(text);
         answer.map_err(|error| match error {
-            LinkError::Failed(reason, kind) => LinkError::Failed(self.redactor.mask(&reason), kind),
+            LinkError::Failed(reason, kind) => LinkError::Failed(mask(&reason), kind.masked(mask)),
             error => error,
         })
     }

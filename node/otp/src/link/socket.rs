@@ -1,7 +1,8 @@
 //! The link's socket: accepts the app's VM, and carries requests and answers in frames.
 
 use super::connections::{LinkError, VmConnection, VmRegistry, VmRequest, name_of};
-use crate::vm::answers::{VmDescription, as_text, tagged};
+use super::failure::FailureKind;
+use crate::vm::answers::{LinkVersion, VmDescription, as_text};
 use bytes::Bytes;
 use futures::{SinkExt, StreamExt};
 use relupd_core::driver::Liveness;
@@ -115,7 +116,7 @@ impl Acceptor {
         let up = Liveness::Up { boot_nonce: boot_nonce.clone() };
         self.board.change(|vms| vms.each[slot as usize] = (Some(connection), up));
 
-        let end = exchange(frames, received).await;
+        let end = exchange(frames, received, facts.link).await;
 
         // A newer connection may have taken over while this one was closing.
         let mine = |connection: &VmConnection| connection.requests.same_channel(&requests);
@@ -181,7 +182,10 @@ struct PendingRequest {
 async fn exchange(
     mut frames: Framed<UnixStream, LengthDelimitedCodec>,
     mut requests: mpsc::Receiver<VmRequest>,
+    link: LinkVersion,
 ) -> End {
+    // An older link closes the connection on a form that it does not know.
+    let form = if link >= LinkVersion::TAGS { "tagged_request" } else { "request" };
     let mut pending: HashMap<u64, PendingRequest> = HashMap::new();
     let mut next = 0_i32;
     loop {
@@ -206,7 +210,7 @@ async fn exchange(
                 let Some(VmRequest { term, answer }) = request else { return End::ByDaemon("link closed") };
                 next = next.wrapping_add(1) & i32::MAX;
                 let name = name_of(&term);
-                let numbered = Term::Tuple(vec![Term::atom("request"), Term::Integer(next.into()), term]);
+                let numbered = Term::Tuple(vec![Term::atom(form), Term::Integer(next.into()), term]);
                 let frame = external::encode(&numbered);
                 pending.retain(|_, request| !request.answer.is_closed());
                 pending.insert(u64::from(next.unsigned_abs()), PendingRequest { name, answer });
@@ -230,10 +234,16 @@ fn reply(frame: &[u8]) -> Option<(u64, Result<Term, LinkError>)> {
     if tag.as_atom() != Some("reply") {
         return None;
     }
-    let answer = match (tagged(result, "ok"), tagged(result, "error")) {
-        (Some(answer), _) => Ok(answer.clone()),
-        (None, Some(reason)) => Err(LinkError::from_vm(as_text(reason)?)),
-        (None, None) => return None,
+    let (status, rest) = result.as_tuple()?.split_first()?;
+    let answer = match (status.as_atom()?, rest) {
+        ("ok", [answer]) => Ok(answer.clone()),
+        ("error", [printed, tag]) => Err(LinkError::Failed(as_text(printed)?, FailureKind::from_tag(tag))),
+        ("error", [printed]) => {
+            let printed = as_text(printed)?;
+            let kind = FailureKind::from_older_link(&printed);
+            Err(LinkError::Failed(printed, kind))
+        }
+        _ => return None,
     };
     Some((number.as_u64()?, answer))
 }
@@ -265,20 +275,21 @@ mod tests {
     }
 
     #[test]
-    fn an_error_is_classified_when_it_arrives() {
-        use crate::link::FailureKind::{Other, SessionEnded, Stuck, UnknownRequest};
-        for (printed, expected) in [
-            ("{still_suspended,code_change,{<0.9.0>,...}}", Stuck),
-            ("{error,{code_change_failed,<0.9.0>,shop,1,{timeout,{sys,change_code,[...]}}}}", Stuck),
-            ("ended", SessionEnded),
-            ("{error,function_clause}", UnknownRequest),
-            ("{error,suspended}", Other),
-            ("{exit,{function_clause,[]}}", Other),
+    fn the_text_of_an_error_counts_only_if_there_is_no_tag() {
+        for (tag, expected) in [
+            (Some("stuck"), FailureKind::Stuck),
+            (Some("other"), FailureKind::Other),
+            (None, FailureKind::SessionEnded),
         ] {
-            let error = Term::Tuple(vec![Term::atom("error"), Term::Binary(printed.into())]);
-            let frame = external::encode(&Term::Tuple(vec![Term::atom("reply"), Term::Integer(1), error]));
+            let mut error = vec![Term::atom("error"), Term::Binary("ended".into())];
+            error.extend(tag.map(Term::atom));
+            let frame = external::encode(&Term::Tuple(vec![
+                Term::atom("reply"),
+                Term::Integer(1),
+                Term::Tuple(error),
+            ]));
             let (_, answer) = reply(&frame).unwrap();
-            assert!(matches!(answer, Err(LinkError::Failed(_, kind)) if kind == expected), "{printed}");
+            assert!(matches!(answer, Err(LinkError::Failed(_, kind)) if kind == expected), "{tag:?}");
         }
     }
 

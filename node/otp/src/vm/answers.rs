@@ -46,6 +46,9 @@ impl LinkVersion {
 
     /// The first version that installs derived relups, and restarts children.
     pub(crate) const DERIVES: Self = Self(4);
+
+    /// The first version that tags errors and suspended processes.
+    pub(crate) const TAGS: Self = Self(5);
 }
 
 impl VmDescription {
@@ -182,9 +185,19 @@ pub(crate) struct Unsuspendable {
 }
 
 impl Unsuspendable {
-    /// `why` is one of the two fixed values of `relupd_processes:unfit/1`.
-    pub(super) fn new(process: String, why: String) -> Self {
-        Self { process, is_suspended: why == "is suspended", why }
+    const SUSPENDED: &str = "is suspended";
+
+    /// Parses `{Process, Why}`, where the reason is either `suspended` or text to display.
+    pub(super) fn parse(term: &Term) -> Option<Self> {
+        let [process, why] = term.as_tuple()? else { return None };
+        let is_suspended = why.as_atom() == Some("suspended");
+        let why = if is_suspended { Self::SUSPENDED.to_owned() } else { as_text(why)? };
+        Some(Self { process: as_text(process)?, why, is_suspended })
+    }
+
+    /// A VM keeps the link that it was launched with, and links before [`LinkVersion::TAGS`] send only text.
+    pub(super) fn from_older_link(term: &Term) -> Option<Self> {
+        Self::parse(term).map(|parsed| Self { is_suspended: parsed.why == Self::SUSPENDED, ..parsed })
     }
 }
 
@@ -263,41 +276,20 @@ pub(crate) fn tagged<'a>(term: &'a Term, tag: &str) -> Option<&'a Term> {
     }
 }
 
-/// The number of characters of a term to show. The rest is a stack trace, which is also in the app's log.
-const MAX_CHARS: usize = 160;
-
-/// Formats a response from the release handler for display.
-pub(crate) fn explain(answer: &str) -> String {
-    code_change_failed(answer).unwrap_or_else(|| shorten(answer))
-}
-
-/// `{error,{code_change_failed,Pid,Module,OldVersion,Reason}}` (release_handler(3), `install_release`).
-fn code_change_failed(answer: &str) -> Option<String> {
-    let rest = answer.strip_prefix("{error,{code_change_failed,")?;
-    let mut parts = rest.splitn(4, ',');
-    let (_pid, module, old, reason) = (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
-    let reason = reason.strip_suffix("}}").unwrap_or(reason);
-    Some(format!("code_change of {module} (from version {old}) failed with {}", shorten(reason)))
-}
-
-fn shorten(text: &str) -> String {
-    match text.char_indices().nth(MAX_CHARS) {
-        None => text.to_owned(),
-        Some((end, _)) => format!("{}... (see the app's log for the rest)", &text[..end]),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_crash_in_code_change_names_the_module() {
-        let answer = "{error,{code_change_failed,<0.270.0>,shop_counter,\"2\",{'EXIT',{cannot_migrate,[]}}}}";
-        assert_eq!(
-            explain(answer),
-            "code_change of shop_counter (from version \"2\") failed with {'EXIT',{cannot_migrate,[]}}"
-        );
+    fn a_suspended_process_is_recognized_with_every_link() {
+        let fault = |why| Term::Tuple(vec![Term::Binary("shop".into()), why]);
+        let text = |why: &str| fault(Term::Binary(why.into()));
+        let tagged = Unsuspendable::parse(&fault(Term::atom("suspended"))).unwrap();
+        assert!(tagged.is_suspended);
+        assert_eq!(tagged.to_string(), "shop is suspended");
+        assert_eq!(Unsuspendable::from_older_link(&text("is suspended")), Some(tagged));
+        assert!(!Unsuspendable::parse(&text("is suspended")).unwrap().is_suspended);
+        assert!(!Unsuspendable::from_older_link(&text("does not answer")).unwrap().is_suspended);
     }
 
     #[test]
@@ -314,12 +306,5 @@ mod tests {
         assert_eq!(run(", installed => []"), [true, false, false]);
         assert_eq!(run(r#", installed => ["2"]"#), [true, true, false]);
         assert_eq!(run(""), [true, true, true]);
-    }
-
-    #[test]
-    fn other_responses_are_truncated() {
-        assert_eq!(explain("{error,enoent}"), "{error,enoent}");
-        let long = format!("{{error,{}}}", "é".repeat(500));
-        assert!(explain(&long).chars().count() < MAX_CHARS + 50);
     }
 }

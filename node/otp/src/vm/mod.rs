@@ -7,7 +7,6 @@ pub(crate) mod old_code;
 
 pub(super) use answers::{
     HandlerStatus, Installed, LinkVersion, LoadedModule, Md5, ProcessesInOldCode, VmDescription, as_text,
-    explain,
 };
 
 use crate::link::{Link, LinkError};
@@ -99,19 +98,20 @@ impl VmClient {
         if modules.peek().is_none() {
             return Ok(Some(Vec::new()));
         }
-        if self.facts().await?.link < LinkVersion::HARMLESS {
+        let link = self.facts().await?.link;
+        if link < LinkVersion::HARMLESS {
             return Ok(None);
         }
-        let request = Term::Tuple(vec![Term::atom("unanswering"), atoms(modules), millis(limit)]);
+        let is_tagged = link >= LinkVersion::TAGS;
+        let query = if is_tagged { "unsuspendable" } else { "unanswering" };
+        let request = Term::Tuple(vec![Term::atom(query), atoms(modules), millis(limit)]);
         let answer = self.link.request(request, 3 * limit + QUERY_TIMEOUT).await?;
         let parsed = match answer.as_tuple() {
-            Some([_asked, unsuspendable]) => parse_list(unsuspendable, |pair| match pair.as_tuple()? {
-                [process, why] => Some(Unsuspendable::new(as_text(process)?, as_text(why)?)),
-                _ => None,
-            }),
+            Some([_asked, faults]) if is_tagged => parse_list(faults, Unsuspendable::parse),
+            Some([_asked, faults]) => parse_list(faults, Unsuspendable::from_older_link),
             _ => None,
         };
-        parsed.map(Some).ok_or_else(|| malformed("unanswering", &answer))
+        parsed.map(Some).ok_or_else(|| malformed(query, &answer))
     }
 
     /// The directories of the VM's runtime system and code path.

@@ -11,8 +11,9 @@
 %%
 %% Frames have a length of four bytes in front and hold one external term:
 %%   VM -> daemon   {hello, ?PROTOCOL, Facts}
-%%   daemon -> VM   {request, Number, Request}
-%%   VM -> daemon   {reply, Number, {ok, Answer} | {error, Text}}
+%%   daemon -> VM   {request | tagged_request, Number, Request}
+%%   VM -> daemon   {reply, Number, {ok, Answer} | {error, Text} | {error, Text, Tag}}
+%% Only a tagged_request gets the tag, because an older daemon ignores a reply that has one.
 %% Reasons cross as printed text of bounded depth: a crash reason may hold the whole state of a process.
 %% Requests are carried out side by side: one that waits for the release handler holds up nobody.
 %% Old requests stay as they are: a VM may be asked by an older relupd than the one that launched it.
@@ -25,8 +26,8 @@
 -define(PROTOCOL, 1).
 %% What this link can do beyond the first one, which says nothing of itself: 2 looks at processes without harm, and
 %% installs with the modules that it is to hold; 3 installs with a limit for suspensions; 4 installs derived relups,
-%% and restarts children.
--define(REVISION, 4).
+%% and restarts children; 5 tags errors and suspended processes.
+-define(REVISION, 5).
 -define(FIRST_PAUSE_MS, 50).
 -define(LONGEST_PAUSE_MS, 1000).
 %% After a connection ended: short, because the daemon may just have restarted, but not so short
@@ -121,7 +122,7 @@ finish(Operation, Result, State = #{operations := Operations, finished := Finish
 %% A worker tells its result before it ends; one that ends without was killed.
 worker_down(Worker, Reason, State = #{operations := Operations}) ->
     case [Operation || {Operation, {running, Pid, _}} <- maps:to_list(Operations), Pid =:= Worker] of
-        [Operation] -> finish(Operation, {error, printed({killed, Reason})}, State);
+        [Operation] -> finish(Operation, failure({killed, Reason}), State);
         [] -> State
     end.
 
@@ -167,10 +168,13 @@ dial(Path, Nonce, Pause) ->
 serve(Socket, Nonce) ->
     receive
         {tcp, Socket, Frame} ->
-            {request, Number, Request} = binary_to_term(Frame),
-            request(Request, {self(), Number}, Nonce),
+            {Form, Number, Request} = binary_to_term(Frame),
+            request(Request, {self(), {Form, Number}}, Nonce),
             serve(Socket, Nonce);
-        {reply, Number, Result} ->
+        {reply, {request, Number}, {error, Text, _Tag}} ->
+            ok = send(Socket, {reply, Number, {error, Text}}),
+            serve(Socket, Nonce);
+        {reply, {_Form, Number}, Result} ->
             ok = send(Socket, {reply, Number, Result}),
             serve(Socket, Nonce);
         {tcp_closed, Socket} ->
@@ -203,9 +207,26 @@ aside(Client, Fun) ->
 guarded(Fun) ->
     try {ok, Fun()}
     catch
-        throw:Reason -> {error, printed(Reason)};
-        Class:Reason -> {error, printed({Class, Reason})}
+        throw:Reason -> failure(Reason);
+        Class:Reason -> failure({Class, Reason})
     end.
+
+%% The daemon decides by the tag, and only displays the text.
+failure(Reason) ->
+    {error, printed(Reason), case is_stuck(Reason) of true -> stuck; false -> tag(Reason) end}.
+
+tag(ended) -> session_ended;
+tag({error, function_clause}) -> unknown_request;
+tag({error, {code_change_failed, _Pid, Module, Version, Reason}}) ->
+    {code_change_failed, printed(Module), printed(Version), printed(Reason)};
+tag(_Reason) -> other.
+
+%% The meter and the release handler wrap the same timeout in different ways.
+is_stuck({still_suspended, _Function, _Process}) -> true;
+is_stuck({timeout, {sys, change_code, _Arguments}}) -> true;
+is_stuck({code_change_failed, _Pid, _Module, _Version, Reason}) -> is_stuck(Reason);
+is_stuck({Class, Reason}) when Class =:= error; Class =:= exit; Class =:= 'EXIT' -> is_stuck(Reason);
+is_stuck(_Reason) -> false.
 
 %% Work is what must not happen twice; it is run under an operation's id.
 work(Operation, {install, Version, Options}) ->
@@ -229,7 +250,7 @@ work(Operation, {install, Version, Options, Modules, Limit}) ->
     Children = relupd_processes:children(Modules),
     unfinished(unicode:characters_to_binary(Version)),
     Holders = relupd_processes:hold(Modules),
-    Meter = relupd_meter:start(fun(Failure) -> ?MODULE ! {finished, Operation, {error, printed(Failure)}} end, Limit),
+    Meter = relupd_meter:start(fun(Failure) -> ?MODULE ! {finished, Operation, failure(Failure)} end, Limit),
     Answer = release_handler:install_release(Version, Options),
     Reading = relupd_meter:stop(Meter),
     relupd_processes:release(Holders),
@@ -241,7 +262,7 @@ work(Operation, {install, Version, Options, Modules, Limit}) ->
         Other ->
             %% OTP may be about to restart the VM: the answer first. Then, whether it failed before it changed anything.
             unfinished(comparing),
-            ?MODULE ! {finished, Operation, {error, printed(Other)}},
+            ?MODULE ! {finished, Operation, failure(Other)},
             unfinished(try whole_environment() of Before -> none; _Changed -> unicode:characters_to_binary(Version)
                        catch _:_ -> unicode:characters_to_binary(Version)
                        end),
@@ -346,8 +367,12 @@ query({environment_faults, Config, Other}) ->
     [Fault || Fault = {_Application, _Key, Kind} <- environment_faults(Config, Other), Kind =/= left];
 query({foreign_parameters, Config, Other}) ->
     environment_faults(Config, Other);
+query({unsuspendable, Modules, Patience}) ->
+    relupd_processes:unanswering(Modules, Patience);
 query({unanswering, Modules, Patience}) ->
-    relupd_processes:unanswering(Modules, Patience).
+    %% An older daemon expects text for every reason.
+    {Asked, Faults} = relupd_processes:unanswering(Modules, Patience),
+    {Asked, [{Who, case Why of suspended -> <<"is suspended">>; _ -> Why end} || {Who, Why} <- Faults]}.
 
 %% A variable as the process has it. Without a UTF-8 locale each byte is a character here, and so is each byte of a value that
 %% is no UTF-8: what the VM was started with tells which it is.

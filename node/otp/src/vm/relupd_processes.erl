@@ -20,6 +20,7 @@
 
 %% Who would spoil a hot upgrade that suspends the processes of these modules, and why; in front, how many were asked.
 %% Each question may take so long. After three times that the first fault is enough.
+%% A reason is either text to display, or `suspended`, on which the daemon acts.
 unanswering([], _Patience) ->
     {0, []};
 unanswering(Modules, Patience) ->
@@ -38,7 +39,7 @@ descend(Level, Asked, Faults, Limits = #{patience := Patience, until := Until}) 
              || {Who, Answer} <- lists:zip(Others, Answers)],
     Next = lists:append([Children || {_, Children} <- Found, is_list(Children)]),
     Plain = lists:append([Some || {workers, Some} <- Workers]),
-    Bad = [{who(Who), Why} || {Who, Why} <- Found ++ ping(Plain, Patience), is_binary(Why)],
+    Bad = [{who(Who), Why} || {Who, Why} <- Found ++ ping(Plain, Patience), is_binary(Why) orelse Why =:= suspended],
     IsLate = now_ms() >= Until andalso Bad ++ Faults =/= [],
     descend([Child || Child <- Next, not IsLate], Asked + length(Others) + length(Plain), lists:reverse(Bad, Faults), Limits).
 
@@ -215,7 +216,7 @@ not_started(Before, After, Started) ->
         {Id, undefined} <- Children, not lists:keymember(Id, 1, Known), not lists:member(Id, Started)].
 
 unfit(ended) -> [];
-unfit(suspended) -> <<"is suspended">>;
+unfit(suspended) -> suspended;
 unfit(unknown) -> <<"does not answer">>.
 
 %% What a process says to the question with which OTP begins, too. Sessions end at any time, and are no loss.
