@@ -51,6 +51,9 @@ pub enum LaunchError {
     /// The app can boot with this configuration, but a hot upgrade cannot load it.
     #[error("{reason}")]
     OnlyAtBoot { reason: String },
+    /// The providers succeeded, but only a boot can use their result.
+    #[error("cannot write a fun, pid, port or reference to a file (found in {keys})")]
+    NotStorable { keys: String },
     #[error("cannot {what} {path}")]
     Io { what: &'static str, path: PathBuf, source: io::Error },
 }

@@ -10,7 +10,7 @@ pub mod start_files;
 use crate::error::Result;
 use crate::helper::controls_the_vm;
 use crate::launcher::erlexec::SCRIPT_VARIABLES;
-use crate::launcher::render::{NOT_STORABLE, ONLY_AT_BOOT, STARTS, VM_START_FAILED};
+use crate::launcher::render_line::RenderLine;
 use crate::launcher::script::{SITE_FILES, given_as};
 use crate::link::LinkError;
 use crate::root::layout::{Layout, SHIPPED};
@@ -20,7 +20,6 @@ use crate::settings::ErlangSettings;
 use crate::vm::VmClient;
 use relupd_core::driver::DriverError;
 use relupd_core::ids::ReleaseVersion;
-use relupd_core::message::escaped;
 use relupd_core::{Message, chain};
 use relupd_host::files::{AtPath as _, PathError, blocking, exists, read_optional};
 use relupd_host::service::Service;
@@ -236,15 +235,18 @@ impl StartAttempt {
 
     /// Parses the output of `relupd render --try`.
     fn read(output: &str) -> Self {
-        let after = |mark: &str| output.lines().find_map(|line| line.strip_prefix(mark)).map(escaped);
-        let starts = match (after(VM_START_FAILED), after(STARTS)) {
-            (Some(reason), _) => StartOutcome::Fails(reason),
-            (None, Some(_)) => StartOutcome::Starts,
-            (None, None) => StartOutcome::Unknown,
-        };
-        let incomplete = after(ONLY_AT_BOOT);
-        let is_unstorable = incomplete.as_ref().is_some_and(|reason| reason.starts_with(NOT_STORABLE));
-        Self { incomplete, is_unstorable, starts }
+        let mut attempt = Self { incomplete: None, is_unstorable: false, starts: StartOutcome::Unknown };
+        // The first reason of each kind counts, and a failed start outweighs a successful one.
+        for reported in output.lines().rev().filter_map(RenderLine::parse) {
+            match reported {
+                RenderLine::OnlyAtBoot(reason) => attempt.incomplete = Some(reason),
+                RenderLine::NotStorable => attempt.is_unstorable = true,
+                RenderLine::Starts if attempt.starts != StartOutcome::Unknown => {}
+                RenderLine::Starts => attempt.starts = StartOutcome::Starts,
+                RenderLine::DoesNotStart(reason) => attempt.starts = StartOutcome::Fails(reason),
+            }
+        }
+        attempt
     }
 }
 
@@ -254,12 +256,12 @@ mod tests {
 
     #[test]
     fn the_result_is_separated_from_script_output() {
-        let read = |output: String| StartAttempt::read(&output);
+        let read = StartAttempt::read;
         assert_eq!(
-            read(format!("Exec: x\n{STARTS}\n")),
+            read("Exec: x\nthe VM starts\n"),
             StartAttempt { incomplete: None, is_unstorable: false, starts: StartOutcome::Starts }
         );
-        let both = read(format!("{ONLY_AT_BOOT}a fun\nmore\n{VM_START_FAILED}a flag\n"));
+        let both = read("only at boot: a fun\nmore\nthe VM does not start: a flag\n");
         let expected = StartAttempt {
             incomplete: Some("a fun".to_owned()),
             is_unstorable: false,
@@ -267,16 +269,19 @@ mod tests {
         };
         assert_eq!(both, expected);
         assert_eq!(
-            read(String::new()),
+            read(""),
             StartAttempt { incomplete: None, is_unstorable: false, starts: StartOutcome::Unknown }
         );
     }
 
     #[test]
     fn a_value_that_no_file_can_hold_is_no_failure_of_a_provider() {
-        let after = |reason: &str| StartAttempt::read(&format!("{ONLY_AT_BOOT}{reason}\n{STARTS}\n"));
-        assert_eq!(after("RuntimeError").provider_failure(), Some("RuntimeError"));
-        assert_eq!(after(NOT_STORABLE).provider_failure(), None);
+        let output = format!("{}\n{}\n", RenderLine::OnlyAtBoot("a reason".to_owned()), RenderLine::Starts);
+        assert_eq!(StartAttempt::read(&output).provider_failure(), Some("a reason"));
+        assert_eq!(
+            StartAttempt::read(&format!("{output}{}", RenderLine::NotStorable)).provider_failure(),
+            None
+        );
         assert_eq!(StartAttempt::unknown("no VM".to_owned()).provider_failure(), None);
     }
 }

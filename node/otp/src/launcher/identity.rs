@@ -3,7 +3,7 @@
 
 use super::arguments::{self, VmArguments};
 use super::rehearsal::ScriptArgs;
-use super::render::{all_arguments, print_result};
+use super::render::{all_arguments, print_line};
 use super::script::ErlexecTask;
 use super::{managed, slot};
 use crate::root::peer_list::OwnAppIdentity;
@@ -73,7 +73,8 @@ pub(super) fn report(given: VmArguments, peer_list: &Path, home: &Path) -> Resul
     let schemas =
         schemas.filter_map(|entry| Some(entry.file_name().to_str()?.strip_prefix("Mnesia.")?.to_owned()));
     let identity = Identity { name, variables: variables.collect(), schemas: schemas.collect() };
-    print_result(MARK, &serde_json::to_string(&identity).expect("an identity contains only strings"))
+    let json = serde_json::to_string(&identity).expect("an identity contains only strings");
+    print_line(&format!("{MARK}{json}"))
 }
 
 /// `node()` of a VM with these arguments on this host.

@@ -18,5 +18,6 @@ mod modules;
 pub mod proc;
 pub mod rehearsal;
 pub mod render;
+pub(crate) mod render_line;
 pub(crate) mod script;
 pub(super) mod slot;

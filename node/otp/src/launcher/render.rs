@@ -4,6 +4,7 @@
 
 use super::arguments::{self, VmArguments, file_of};
 use super::home::Home;
+use super::render_line::RenderLine;
 use super::script::ErlexecTask;
 use crate::helper::{HelperOutput, Stderr, clean_boot, run_vm};
 use crate::root::layout::Layout;
@@ -119,26 +120,26 @@ pub fn render(
     }
 }
 
-/// Prefixes for the results of `relupd render --try`: why the configuration cannot be written to a file, that the VM
-/// starts, or why it does not.
-pub(crate) const ONLY_AT_BOOT: &str = "only at boot: ";
-pub(crate) const STARTS: &str = "the VM starts";
-pub(crate) const VM_START_FAILED: &str = "the VM does not start: ";
-
-/// Begins the reason if the providers succeeded, but only a boot can use their result.
-pub(crate) const NOT_STORABLE: &str = "cannot write a fun, pid, port or reference to a file";
-
 /// Reports a configuration that only a boot can use, instead of failing.
 fn report_only_at_boot(completed: Result<Vec<u8>, LaunchError>) -> Result<(), LaunchError> {
     match completed {
         Ok(_) => Ok(()),
-        Err(LaunchError::OnlyAtBoot { reason }) => print_result(ONLY_AT_BOOT, &reason),
+        Err(LaunchError::OnlyAtBoot { reason }) => report(&RenderLine::OnlyAtBoot(reason)),
+        Err(error @ LaunchError::NotStorable { .. }) => {
+            report(&RenderLine::OnlyAtBoot(error.to_string()))?;
+            report(&RenderLine::NotStorable)
+        }
         Err(error) => Err(error),
     }
 }
 
-pub(super) fn print_result(mark: &str, reason: &str) -> Result<(), LaunchError> {
-    let written = writeln!(std::io::stdout(), "\n{mark}{reason}");
+fn report(reported: &RenderLine) -> Result<(), LaunchError> {
+    print_line(&reported.to_string())
+}
+
+/// Starts a new line first, because a script may have left its last one unfinished.
+pub(super) fn print_line(line: &str) -> Result<(), LaunchError> {
+    let written = writeln!(std::io::stdout(), "\n{line}");
     written.map_err(|source| io_error("write", Path::new("standard output"), source))
 }
 
@@ -188,8 +189,7 @@ fn completed(
     command.args(entries.flatten().map(|entry| entry.path().join("ebin")));
     let printed = printed_by(command)?;
     if let Some((_, keys)) = printed.rsplit_once(NO_FILE) {
-        let reason = format!("{NOT_STORABLE} (found in {})", paths(keys));
-        return Err(LaunchError::OnlyAtBoot { reason });
+        return Err(LaunchError::NotStorable { keys: paths(keys) });
     }
     // Providers may also print output. The configuration follows the marker.
     check_readable(printed.rsplit_once(MARK).map_or("", |(_, term)| term).as_bytes().to_vec())
@@ -280,7 +280,6 @@ pub(super) fn remove_app_flags(all: &mut VmArguments) {
 pub(super) fn try_vm(given: Vec<OsString>, mut command: Command, home: &Path) -> Result<(), LaunchError> {
     let release = arguments::value(&given, "-boot").map(Path::new).and_then(Path::parent);
     let Some(boot) = release.and_then(clean_boot) else { return Ok(()) };
-    let fails = |reason: &str| print_result(VM_START_FAILED, reason);
     let mut all = all_arguments(given, &mut command)?;
     let names = ["-name", "-sname"].into_iter().filter_map(|flag| all.value(flag));
     if let Some(name) = names.map(OsStr::to_string_lossy).find(|name| name.contains("${")) {
@@ -298,11 +297,11 @@ pub(super) fn try_vm(given: Vec<OsString>, mut command: Command, home: &Path) ->
     command.args(["-noshell", "-noinput", "-eval", "halt(0).", "-boot"]).arg(boot);
     command.args(all.into_vec());
     let HelperOutput { status, printed } = run_vm(command, Stderr::Kept, START_TIMEOUT)?;
-    match status {
-        Some(status) if status.success() => print_result(STARTS, ""),
-        Some(_) => fails(&explain_failure(&printed)),
-        None => fails(&format!("it did not exit within {START_TIMEOUT:?}")),
-    }
+    report(&match status {
+        Some(status) if status.success() => RenderLine::Starts,
+        Some(_) => RenderLine::DoesNotStart(explain_failure(&printed)),
+        None => RenderLine::DoesNotStart(format!("it did not exit within {START_TIMEOUT:?}")),
+    })
 }
 
 /// Explains why a VM did not start, without quoting configuration values, which may be secrets.
