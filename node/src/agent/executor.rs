@@ -8,9 +8,8 @@ use relupd_core::agent::outcome::{Ended, PlaceError};
 use relupd_core::driver::{Drained, DriverError, Revision, Transition};
 use relupd_core::format::Change;
 use relupd_core::ids::{AppName, NodeId, ReleaseVersion};
-use relupd_core::spec::BEFORE_STOP_FAILED;
 use relupd_core::state::command::{Command, Report};
-use relupd_core::state::incident::Incident;
+use relupd_core::state::incident::BeforeStopFailure;
 use relupd_core::state::node::NodeRecord;
 use relupd_core::state::release::ReleaseId;
 use relupd_core::state::rollout::Stage;
@@ -75,7 +74,7 @@ impl ActionExecutor {
         let done = self.apply(effect).await;
         // Report this before the next observation, so that a drain that sees the app stopped also sees the failure.
         if let Some(reason) = self.driver.take_hook_failure() {
-            let incident = Incident::Unhealthy { why: format!("{BEFORE_STOP_FAILED}: {reason}") };
+            let incident = BeforeStopFailure(&reason).incident();
             // Without a quorum, the failure appears only in the daemon's log.
             let _reported = self
                 .context

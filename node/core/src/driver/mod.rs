@@ -3,9 +3,11 @@
 mod checks;
 mod error;
 pub(crate) mod revision;
+mod unmanaged;
 
 pub use checks::{Check, CheckResult, CheckStatus, PlannedCheck};
 pub use error::{DriverError, ServiceError};
+pub use unmanaged::UnmanagedProcess;
 
 use crate::ids::{BootNonce, ReleaseVersion};
 use crate::slots::OldInstance;
@@ -38,10 +40,6 @@ impl fmt::Display for Method {
         })
     }
 }
-
-/// Marks the description of a process that belongs to another user. The description starts with `process PID`. This is
-/// text, because a field would change what the cluster stores.
-pub const CANNOT_STOP: &str = "relupd may not stop it";
 
 /// The state of an app as the agent observed it on its host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -91,8 +89,7 @@ impl Observation {
     /// The id of a process that was started outside relupd, and that only an operator can stop.
     #[must_use]
     pub fn process_to_stop(&self) -> Option<u32> {
-        let description = self.without_relupd().filter(|text| text.contains(CANNOT_STOP))?;
-        description.strip_prefix("process ")?.split([' ', ',']).next()?.parse().ok()
+        self.without_relupd().and_then(UnmanagedProcess::pid_to_stop)
     }
 
     /// Whether exactly one version runs, permanent or on trial.

@@ -22,7 +22,7 @@ pub use distribution::{Distribution, DistributionMode, MODE_VARIABLE};
 pub use gates::{GateAction, Gates, PrometheusCheck, Signal, Threshold};
 pub use listen::{LISTEN_VARIABLE, Listen, ListenBy, Listening, Overlap, SOCKET_DESCRIPTOR, SOCKET_VARIABLE};
 pub use parse::{SpecErrors, parse, trimmed};
-pub use programs::{AFTER_START, BEFORE_STOP_FAILED, Hooks, IfUnknown, Programs, Task};
+pub use programs::{AFTER_START, Hooks, IfUnknown, Programs, Task};
 pub use resolve::{Network, ResolveError, ResolvedSpec, resolve, resolve_for, root_on, secret_variables};
 pub use setup::HostSetup;
 pub use template::{NodeVariables, secrets_in};

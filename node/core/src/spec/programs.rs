@@ -51,9 +51,6 @@ pub struct Hooks {
 /// The name under which the hook appears among an app's health checks.
 pub const AFTER_START: &str = "after_start";
 
-/// The start of the event's text. A drain matches on it to find failed hooks, so it must never be reworded.
-pub const BEFORE_STOP_FAILED: &str = "stopped although the hook before_stop failed";
-
 impl Default for Hooks {
     fn default() -> Self {
         Self { before_stop: Vec::new(), after_start: Vec::new(), timeout: Duration::from_secs(30) }

@@ -7,7 +7,7 @@
 use super::process::{self, Identity, Process, Stat};
 use super::user;
 use futures::future::join_all;
-use relupd_core::driver::CANNOT_STOP;
+use relupd_core::driver::UnmanagedProcess;
 use relupd_core::ids::ReleaseVersion;
 use relupd_sys::durable::{self, blocking};
 use rustix::process::{Pid, Signal, test_kill_process};
@@ -228,25 +228,14 @@ impl ForeignProcess {
 
     /// Describes the process for messages.
     pub fn reason(&self, root: &Path) -> String {
-        let version = self.version.as_ref().map(|version| format!(", started as {version},"));
-        format!(
-            "process {}{} is running from {} without relupd",
-            self.identity.pid,
-            version.unwrap_or_default(),
-            root.display()
-        )
+        let root = root.display().to_string();
+        UnmanagedProcess { pid: self.identity.pid, version: self.version.clone(), root }.to_string()
     }
 
     /// The remedy on a host that has a permanent version of the app.
     pub fn remedy(&self, app: &str) -> String {
-        if self.may_be_stopped {
-            return format!("run `relupctl app adopt {app}` to take it over");
-        }
-        // Stopping it now would start the app without any check.
-        format!(
-            "run `relupctl app adopt {app} --watch`, which tells you when to stop it (it runs as {}, so {CANNOT_STOP})",
-            user::name_of(self.uid)
-        )
+        let other_user = (!self.may_be_stopped).then(|| user::name_of(self.uid));
+        UnmanagedProcess::remedy(app, other_user.as_deref())
     }
 
     /// The environment that it was started with, except for invalid UTF-8. It may contain secrets.
@@ -377,7 +366,7 @@ mod tests {
         found.may_be_stopped = false;
         let remedy = found.remedy("shop");
         assert!(
-            remedy.contains("`relupctl app adopt shop --watch`") && remedy.contains(CANNOT_STOP),
+            remedy.contains("`relupctl app adopt shop --watch`") && remedy.contains("may not stop it"),
             "{remedy}"
         );
     }

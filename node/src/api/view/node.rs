@@ -7,11 +7,11 @@ use crate::upgrade::{DaemonReport, InstallPhase, Progress};
 use relupd_core::driver::{Condition, Observation, Revision, Running};
 use relupd_core::format::FactOrText;
 use relupd_core::ids::{AppName, NodeId};
-use relupd_core::spec::{BEFORE_STOP_FAILED, to_toml, to_toml_in};
+use relupd_core::spec::{to_toml, to_toml_in};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::{App, Assignment, Instance, Order};
 use relupd_core::state::event::EventDetail;
-use relupd_core::state::incident::Incident;
+use relupd_core::state::incident::BeforeStopFailure;
 use relupd_core::state::node::{Drain, NodeRecord};
 use relupd_net::membership::{GossipPeer, PeerLiveness};
 use relupd_proto::api::v1;
@@ -73,10 +73,11 @@ fn failed_hooks(state: &ClusterState, node: NodeId) -> Vec<String> {
         match &event.what {
             FactOrText::Fact(EventDetail::DrainOrdered { .. }) => is_drained = true,
             FactOrText::Fact(EventDetail::DrainEnded) => (failed, is_drained) = (Vec::new(), false),
-            FactOrText::Fact(EventDetail::Incident(Incident::Unhealthy { why }))
-                if is_drained && why.starts_with(BEFORE_STOP_FAILED) =>
-            {
-                failed.push(format!("app {}: {why}", super::optional(event.app.as_ref())));
+            FactOrText::Fact(EventDetail::Incident(incident)) if is_drained => {
+                let app = super::optional(event.app.as_ref());
+                failed.extend(
+                    BeforeStopFailure::parse(incident).map(|failure| format!("app {app}: {failure}")),
+                );
             }
             _ => {}
         }

@@ -77,8 +77,7 @@ fn an_adoption_waits_for_a_process_that_relupd_may_not_stop() {
         |reason: String| Observation { running: Running::Unknown { reason }, ..seen(None, Some("0.1.0")) };
     let adopt = |found| Case::ordered(Order::Upgrade).by(Method::Restart).sees(found);
     assert_eq!(adopt(found("process 7 is running".to_owned())).name(), "install restart 1");
-    let of_another =
-        found(format!("process 7, started as 0.1.0, is running; {}", crate::driver::CANNOT_STOP));
+    let of_another = found("process 7, started as 0.1.0, is running; relupd may not stop it".to_owned());
     assert_eq!(of_another.process_to_stop(), Some(7));
     assert_eq!(adopt(of_another).decide(), Action::Attempt(Attempt::Observe));
 }
