@@ -151,12 +151,7 @@ impl Progress {
 fn why(node: &v1::NodeProgress, plan: Option<&v1::Plan>) -> String {
     let planned = plan.and_then(|plan| plan.steps.iter().find(|step| step.node_id == node.node_id));
     let overruling = node.checks.iter().find(|check| check.result() == v1::CheckResult::NotHot);
-    let reason = overruling
-        .map(|check| &check.reason)
-        .or_else(|| planned.map(|step| if step.verdict.is_empty() { &step.because } else { &step.verdict }));
-    reason
-        .map(|reason| reason.trim_start_matches("hot: ").trim_start_matches("restart: ").to_owned())
-        .unwrap_or_default()
+    overruling.map(|check| &check.reason).or(planned.map(|step| &step.because)).cloned().unwrap_or_default()
 }
 
 fn step(step: NodeStep) -> Badge {
