@@ -241,8 +241,11 @@ fn headline(plan: &v1::Plan) -> String {
     format!("plan {id}: {purpose} on {nodes}{methods}{}{}", pace(plan), verdict(plan))
 }
 
-/// `, hot`, or `, 2 hot, 1 by restart`
+/// `, hot`, or `, 2 hot, 1 by restart`. Empty if a node has no method that is both possible and allowed.
 pub(super) fn methods(plan: &v1::Plan) -> String {
+    if plan.steps.iter().any(cannot_be_hot) {
+        return String::new();
+    }
     let mut methods: Vec<(&str, usize)> = Vec::new();
     for step in &plan.steps {
         let method = match step.method() {
@@ -333,11 +336,17 @@ fn has(step: &v1::PlanStep, result: v1::CheckResult) -> bool {
 pub(super) fn steps_table(steps: &[v1::PlanStep]) -> String {
     let mut table = table(&["node", "from", "method", "rollback"]);
     for step in steps {
-        let strategies: Vec<&str> = step.way_back().map(strategy_name).collect();
+        let is_refused = cannot_be_hot(step);
+        let strategies: Vec<&str> = step.way_back().filter(|_| !is_refused).map(strategy_name).collect();
+        let method = match (is_refused, step.method_unknown) {
+            (true, _) => "refused".to_owned(),
+            (false, true) => "not known yet".to_owned(),
+            (false, false) => human::label(step.method()),
+        };
         table.add_row([
             node_name(&step.node_name, step.canary),
             human::or_dash(&step.from),
-            if step.method_unknown { "not known yet".to_owned() } else { human::label(step.method()) },
+            method,
             human::or_dash(&strategies.join(", else ")),
         ]);
     }
@@ -362,7 +371,7 @@ pub(super) fn node_name(name: &str, is_canary: bool) -> String {
 fn methods_text(steps: &[v1::PlanStep], verbose: bool) -> Option<String> {
     let restarts = |step: &v1::PlanStep| matches!(step.method(), v1::Method::Restart | v1::Method::Overlap);
     let mut reasons = Grouped::default();
-    let known = steps.iter().filter(|step| !step.method_unknown);
+    let known = steps.iter().filter(|step| !step.method_unknown && !cannot_be_hot(step));
     for step in known.filter(|step| verbose || (restarts(step) && step.verdict.is_empty())) {
         let method = if restarts(step) { v1::Method::Restart } else { step.method() };
         reasons.add(format!("{}: {}", human::label(method), step.because), &step.node_name);
