@@ -91,7 +91,13 @@ fn a_diff_shows_what_the_relup_does_about_each_module() {
     let Changes { restart, warnings, .. } = shipped(&pair);
     assert_eq!(
         (restart, warnings),
-        (vec![], vec![RestartCause::Configuration { change: "shop greeting changed".to_owned() }.into()])
+        (
+            vec![],
+            vec![
+                RestartCause::Configuration { change: "shop greeting changed".to_owned(), is_reloaded: true }
+                    .into()
+            ]
+        )
     );
 
     let [older, newer] = pair;

@@ -35,6 +35,7 @@ pub(super) fn request(changes: &Changes, children: &BTreeSet<String>) -> Term {
         ("remounts", names(&changes.remounts)),
         ("children", binaries(children)),
         ("platform", atoms(PLATFORM)),
+        ("names_holders", boolean(true)),
     ])
 }
 
@@ -92,10 +93,12 @@ fn add(seen: &mut Inspection, kind: &str, details: &[Term], count: u64) -> Optio
         ("view", []) => seen.views = count,
         ("late", [process]) => seen.skipped.push(format!("the unresponsive process {}", as_text(process)?)),
         ("too_large", [place]) => seen.skipped.push(match holder(place)? {
-            Holder::State(module) => format!("the large state of {}", source_name(&module)),
+            Holder::State(module) | Holder::ProcessOf(module) => {
+                format!("the large state of {}", source_name(&module))
+            }
             Holder::Process => "the large state of a process".to_owned(),
             Holder::Table(table) => format!("the large ETS table {}", source_name(&table)),
-            Holder::PersistentTerm => "a large persistent term".to_owned(),
+            Holder::PersistentTerm | Holder::PersistentKey(_) => "a large persistent term".to_owned(),
         }),
         ("shape", [id, place]) => {
             seen.shapes.push(HeldShape {
@@ -121,8 +124,37 @@ fn holder(term: &Term) -> Option<Holder> {
     match (term.as_atom(), term.as_tuple()) {
         (Some("process"), _) => Some(Holder::Process),
         (Some("persistent_term"), _) => Some(Holder::PersistentTerm),
-        (_, Some([kind, name])) if kind.as_atom() == Some("state") => Some(Holder::State(as_name(name)?)),
-        (_, Some([_table, name])) => Some(Holder::Table(as_name(name)?)),
+        (_, Some([kind, name])) => match kind.as_atom()? {
+            "state" => as_name(name).map(Holder::State),
+            "process" => as_name(name).map(Holder::ProcessOf),
+            "persistent_term" => key(name).map(Holder::PersistentKey),
+            _ => as_name(name).map(Holder::Table),
+        },
         _ => None,
+    }
+}
+
+/// An atom, or a tuple of keys.
+fn key(term: &Term) -> Option<String> {
+    let Some(parts) = term.as_tuple() else { return Some(source_name(term.as_atom()?).to_owned()) };
+    Some(format!("{{{}}}", parts.iter().map(key).collect::<Option<Vec<_>>>()?.join(", ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use relupd_release::terms::consult_one;
+
+    #[test]
+    fn a_holder_has_a_name_unless_the_vm_is_older() {
+        let parsed = |text: &str| holder(&consult_one(text.as_bytes()).unwrap()).unwrap();
+        assert_eq!(parsed("persistent_term."), Holder::PersistentTerm);
+        assert_eq!(parsed("process."), Holder::Process);
+        assert_eq!(parsed("{process, shop_cart}."), Holder::ProcessOf("shop_cart".to_owned()));
+        assert_eq!(parsed("{table, carts}."), Holder::Table("carts".to_owned()));
+        assert_eq!(
+            parsed("{persistent_term, {'Elixir.Shop', '_'}}."),
+            Holder::PersistentKey("{Shop, _}".to_owned())
+        );
     }
 }

@@ -26,7 +26,9 @@
                      loops := [mfa()],
                      remounts := [module()],
                      children := [binary()],
-                     platform := [atom()]}.
+                     platform := [atom()],
+                     %% relupd 0.3.0 does not send this, and would take a named holder for a table.
+                     names_holders => boolean()}.
 %% What was found, and how often.
 -type tally() :: #{tuple() => pos_integer()}.
 
@@ -39,6 +41,7 @@
                   %% The processes that the upgrade replaces anyway.
                   replaced :: #{pid() => view | child},
                   private_tables :: #{pid() => [ets:table()]},
+                  names_holders :: boolean(),
                   until :: integer()}).
 
 -spec observe(request()) -> [{tuple(), pos_integer()}].
@@ -48,12 +51,12 @@ observe(#{changed := Changed, children := Names} = Request) ->
     Others = lists:delete(self(), erlang:processes()),
     Found = [{unknown_child, Name} || Name <- Names -- [Name || #{name := Name} <- Children]]
         ++ [{old_code, Module} || {Module, _Runners} <- relupd_processes:lingering(Changed)]
-        ++ held(relupd_terms:find(persistent_term:get(), undefined, Context#context.query), persistent_term, Context),
+        ++ in_persistent_terms(Context),
     Tally = sample([{Pid, first} || Pid <- Others], 1, Context, add(Found, #{})),
     maps:to_list(lists:foldl(fun(Table, Acc) -> add(in_table(Table, Context), Acc) end, Tally, ets:all())).
 
 context(#{changed := Changed, watched := Watched, shapes := Shapes, loops := Loops, remounts := Remounts,
-          platform := Platform}, Children) ->
+          platform := Platform} = Request, Children) ->
     Own = [Module || {Application, _, _} <- application:loaded_applications(), not lists:member(Application, Platform),
                      {ok, Modules} <- [application:get_key(Application, modules)], Module <- Modules],
     Restarted = [{Pid, child} || Child <- Children, Pid <- relupd_children:processes(Child)],
@@ -65,6 +68,7 @@ context(#{changed := Changed, watched := Watched, shapes := Shapes, loops := Loo
              query = relupd_terms:query(Shapes, []),
              replaced = maps:from_list([{Pid, view} || Pid <- views(Remounts, ?PATIENCE_MS)] ++ Restarted),
              private_tables = maps:groups_from_list(fun(Table) -> ets:info(Table, owner) end, Private),
+             names_holders = maps:get(names_holders, Request, false),
              until = relupd_sys:now_ms() + ?TOTAL_MS}.
 
 %% The LiveViews that are one of these modules, or that use one of them as a component or a hook.
@@ -113,7 +117,7 @@ look(#{pid := Pid} = Process, _Stayed, _IsLast, #context{replaced = Replaced}) w
 look(#{stack := Stack, dictionary := Dictionary} = Process, first, IsLast, #context{changed = Changed} = Context) ->
     Watched = [Module || Module <- names(Process), is_map_key(Module, Context#context.watched)],
     Counted = [{process, Module} || Module <- Watched] ++ [{unconvertible, Module} || Module <- Watched, is_wrapped(Module, Process)],
-    Held = held(relupd_terms:find(Dictionary, undefined, Context#context.query), process, Context),
+    Held = held(relupd_terms:find(Dictionary, undefined, Context#context.query), other_holder(Process, Context), Context),
     {Found, Next} = case Process of
         %% Most of these handle one request, and are gone by the next look.
         #{kind := other, pid := Pid} -> {[], {again, {Pid, [Module || Module <- Stack, is_map_key(Module, Changed)]}}};
@@ -143,7 +147,7 @@ opaque(#{module := Module, stack := Stack}, #context{own = Own}) ->
 
 in_states(Processes, #context{query = Query, private_tables = Tables, until = Until} = Context) ->
     Tag = make_ref(),
-    Requests = [{Pid, search(self(), Tag, Module, holder(Process), maps:get(Pid, Tables, []), Query)}
+    Requests = [{Pid, search(self(), Tag, Module, holder(Process, Context), maps:get(Pid, Tables, []), Query)}
                 || #{pid := Pid, module := Module} = Process <- Processes],
     {_Replies, Late} = relupd_sys:ask(Requests, ?PATIENCE_MS, Until),
     [{late, relupd_processes:printed(relupd_processes:name(Pid))} || Pid <- Late]
@@ -153,8 +157,26 @@ in_states(Processes, #context{query = Query, private_tables = Tables, until = Un
         ++ [One || {Holder, Findings} <- relupd_sys:received(Tag), One <- held(Findings, Holder, Context)].
 
 %% Only these have a code_change that could convert the state.
-holder(#{kind := server, module := Module, started_in := init}) -> {state, Module};
-holder(#{}) -> process.
+holder(#{kind := server, module := Module, started_in := init}, _Context) -> {state, Module};
+holder(Process, Context) -> other_holder(Process, Context).
+
+other_holder(#{module := Module}, #context{names_holders = true, own = Own}) when is_map_key(Module, Own) -> {process, Module};
+other_holder(_Process, _Context) -> process.
+
+%% All terms share one budget. They are searched again one by one only if they fit in it and hold something.
+in_persistent_terms(#context{query = Query, names_holders = NamesHolders} = Context) ->
+    Terms = persistent_term:get(),
+    Found = held(relupd_terms:find(Terms, undefined, Query), persistent_term, Context),
+    case NamesHolders andalso Found =/= [] andalso not lists:member({too_large, persistent_term}, Found) of
+        true -> [One || {Key, _} = Term <- Terms,
+                        One <- held(relupd_terms:find(Term, undefined, Query), {persistent_term, masked(Key)}, Context)];
+        false -> Found
+    end.
+
+%% A key may contain a secret, such as a token, so only its atoms leave the VM.
+masked(Key) when is_atom(Key) -> Key;
+masked(Key) when is_tuple(Key) -> list_to_tuple([if is_atom(Part) -> Part; true -> '_' end || Part <- tuple_to_list(Key)]);
+masked(_Key) -> '_'.
 
 search(Asker, Tag, Module, Holder, Tables, Query) ->
     relupd_sys:inside(fun(State) ->

@@ -5,7 +5,7 @@ use super::environment::{Environment, PrivateFile, applications};
 use super::graph::Graph;
 use super::modules::{self, ChangedModule, Conversion};
 use super::program::Program;
-use super::reason::{Reason, RestartCause};
+use super::reason::{Reason, RestartCause, StartupSubject};
 use super::script::{converted_by, left_out, left_unstarted};
 use super::shapes::{Shape, ShapeChange, Shapes};
 use super::startup::{Startup, StartupChange};
@@ -100,7 +100,15 @@ impl Changes {
         let analyzed = [&derived[..], &left_unstarted(appups.script, &written)].concat();
         let startup =
             Startup::compare(from, &mut graph, &analyzed, &environment.files, &changes.conversions)?;
-        changes.startup.extend(startup.changes);
+        for mut change in startup.changes {
+            if change.cause == change.module
+                && let Some(children) = children::differing([from, to], &change.module)?
+            {
+                change.description = format!("{} ({children})", change.description);
+                change.subject = StartupSubject::Children;
+            }
+            changes.startup.push(change);
+        }
         changes.remounts = startup.remounts;
         changes.conversions.extend(converted_by(appups.script, [from, to], &written, is_downgrade)?);
         changes.add_shapes(Shapes::compare([from, to], &modules, true)?, &graph);
@@ -182,6 +190,7 @@ impl Changes {
                 is_restartable: true,
                 path: Vec::new(),
                 lacks_downgrade: true,
+                subject: StartupSubject::Code,
             }),
             (Some(_), _) => {
                 self.conversions.insert(module.name.to_owned());

@@ -6,8 +6,9 @@ use super::environment::ApplicationChange;
 use super::modules::ModuleChange;
 use super::program::{ChangeKind, Program};
 use super::reason::RestartCause;
-use crate::beam::{Beam, Function};
+use crate::beam::{Beam, Function, source_name};
 use crate::ids::ApplicationName;
+use crate::info::ReleaseError;
 use crate::relup::RelupScript;
 use crate::terms::Term;
 use std::collections::BTreeSet;
@@ -130,6 +131,19 @@ pub(super) fn supervisors(pair: [&Program<'_, '_>; 2], modules: &[ModuleChange])
     modules.iter().filter_map(change).collect()
 }
 
+/// `adds child A, removes child B`, if the code of this supervisor or application callback module names them.
+pub(super) fn differing(pair: [&Program<'_, '_>; 2], module: &str) -> Result<Option<String>, ReleaseError> {
+    let (Some(from), Some(to)) = (pair[0].beam(module)?, pair[1].beam(module)?) else { return Ok(None) };
+    Ok(in_words(&compare_children(&from, &to, &mut |name| can_be_child(pair, name))))
+}
+
+fn in_words(children: &Children) -> Option<String> {
+    let Children::Change { added, removed } = children else { return None };
+    let all = added.iter().map(|id| ("adds", id)).chain(removed.iter().map(|id| ("removes", id)));
+    let words = Vec::from_iter(all.map(|(verb, id)| format!("{verb} child {}", source_name(id))));
+    (!words.is_empty()).then(|| words.join(", "))
+}
+
 /// Whether an atom in a supervisor's code is a child's module. Not every module name is: `supervisor` is also a child
 /// type, and `shop` may be the application whose parameter is read. Returns false for an unreadable module.
 fn can_be_child(pair: [&Program<'_, '_>; 2], name: &str) -> bool {
@@ -236,6 +250,14 @@ mod tests {
         assert_eq!(after(&upgrade(&[], &[change(false)]), vec![]), []);
         let start = apply("Elixir.Application", "ensure_all_started", "[cart]");
         assert_eq!(after(&upgrade(&[], &[change(true)]), vec![start]), []);
+    }
+
+    #[test]
+    fn children_are_named_as_in_the_source() {
+        let (added, removed) = (["Elixir.Shop.Cache".to_owned()].into(), ["cart".to_owned()].into());
+        let words = in_words(&Children::Change { added, removed });
+        assert_eq!(words.unwrap(), "adds child Shop.Cache, removes child cart");
+        assert_eq!(in_words(&Children::Change { added: BTreeSet::new(), removed: BTreeSet::new() }), None);
     }
 
     fn starting(children: &[&str], names: &[&str]) -> Function {

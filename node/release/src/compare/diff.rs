@@ -35,9 +35,11 @@ impl ReleaseDiff {
         let (mut configuration, mut evaluated) = (Vec::new(), Vec::new());
         for change in changed_configuration(from, to)? {
             match change {
-                ConfigurationChange::Key(key) => configuration.push(key),
-                ConfigurationChange::File(name) if EVALUATED.contains(&name.as_str()) => evaluated.push(name),
-                ConfigurationChange::File(_)
+                ConfigurationChange::Key(key, _) => configuration.push(key),
+                ConfigurationChange::File(name, _) if EVALUATED.contains(&name.as_str()) => {
+                    evaluated.push(name)
+                }
+                ConfigurationChange::File(..)
                 | ConfigurationChange::Providers
                 | ConfigurationChange::Includes => {}
             }

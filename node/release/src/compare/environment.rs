@@ -1,5 +1,6 @@
 //! Compares everything but the modules: the runtime, the applications, the configuration and the private files.
 
+use super::options;
 use super::program::{ChangeKind, Program, is_platform, same};
 use super::reason::RestartCause;
 use crate::beam::source_name;
@@ -45,28 +46,42 @@ pub struct KeyChange {
     pub change: ChangeKind,
 }
 
-/// A difference in the files that configure a boot.
+/// A difference in the files that configure a boot. The lists name the options that differ within a key or a file.
 pub(super) enum ConfigurationChange {
-    Key(KeyChange),
+    Key(KeyChange, Vec<String>),
     Providers,
     Includes,
-    File(String),
+    File(String, Vec<String>),
+}
+
+impl ConfigurationChange {
+    fn to_cause(&self) -> RestartCause {
+        let is_reloaded = match self {
+            Self::Key(..) => true,
+            Self::File(name, _) => ["runtime.exs", "sys.config", "sys.config.src"].contains(&name.as_str()),
+            Self::Providers | Self::Includes => false,
+        };
+        RestartCause::Configuration { change: self.to_string(), is_reloaded }
+    }
 }
 
 impl fmt::Display for ConfigurationChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let within = |options: &[String]| {
+            if options.is_empty() { String::new() } else { format!(" ({})", options.join(", ")) }
+        };
         match self {
-            Self::Key(KeyChange { application, key, change }) => {
+            Self::Key(KeyChange { application, key, change }, options) => {
                 let verb = match change {
                     ChangeKind::Added => "was added",
                     ChangeKind::Removed => "was removed",
                     ChangeKind::Changed => "changed",
                 };
-                write!(f, "{application} {} {verb}", source_name(key.trim_matches('\'')))
+                write!(f, "{application} {} {verb}{}", source_name(key.trim_matches('\'')), within(options))
             }
             Self::Providers => f.write_str("providers changed"),
             Self::Includes => f.write_str("includes other files"),
-            Self::File(name) => write!(f, "{name} changed"),
+            Self::File(name, options) => write!(f, "{name} changed{}", within(options)),
         }
     }
 }
@@ -117,9 +132,7 @@ impl Environment {
         let differing = before.iter().filter(|(name, old)| after.get(*name).is_some_and(|new| new != *old));
         found.restart.extend(differing.map(|(name, _)| RestartCause::StartType { name: name.clone() }));
         let configuration = changed_configuration(from, to)?;
-        found.restart.extend(
-            configuration.iter().map(|change| RestartCause::Configuration { change: change.to_string() }),
-        );
+        found.restart.extend(configuration.iter().map(ConfigurationChange::to_cause));
         Ok(found)
     }
 
@@ -294,16 +307,20 @@ pub(super) fn changed_configuration(
                 (included_files(&old) != included_files(&new)).then_some(ConfigurationChange::Includes),
             );
         }
-        _ => changed.extend((before != after).then(|| ConfigurationChange::File("sys.config".to_owned()))),
+        _ => changed.extend(
+            (before != after).then(|| ConfigurationChange::File("sys.config".to_owned(), Vec::new())),
+        ),
     }
     for (name, comment) in READ_AT_BOOT {
-        if significant(from.own_file(name)?, comment) != significant(to.own_file(name)?, comment) {
-            changed.push(ConfigurationChange::File(name.to_owned()));
+        let (old, new) =
+            (significant(from.own_file(name)?, comment), significant(to.own_file(name)?, comment));
+        if old != new {
+            changed.push(ConfigurationChange::File(name.to_owned(), options::in_script(&old, &new)));
         }
     }
     let (before, after) = (named_files(from)?, named_files(to)?);
     let differing = before.iter().filter(|(name, old)| after.get(*name).is_some_and(|new| new != *old));
-    changed.extend(differing.map(|(name, _)| ConfigurationChange::File((*name).to_owned())));
+    changed.extend(differing.map(|(name, _)| ConfigurationChange::File((*name).to_owned(), Vec::new())));
     Ok(changed)
 }
 
@@ -351,7 +368,7 @@ fn without_noise(program: &Program<'_, '_>, configuration: &Term) -> Term {
 }
 
 fn changed_keys(before: &Term, after: &Term) -> Vec<ConfigurationChange> {
-    let mut values = BTreeMap::<_, [_; 2]>::new();
+    let mut values = BTreeMap::<_, [Option<&Term>; 2]>::new();
     for (side, configuration) in [before, after].into_iter().enumerate() {
         for entry in configuration.as_list().unwrap_or_default() {
             let Some([application, parameters]) = entry.as_tuple() else { continue };
@@ -366,12 +383,12 @@ fn changed_keys(before: &Term, after: &Term) -> Vec<ConfigurationChange> {
     // Mix writes the release's version into this key, so it differs between any two releases.
     values.remove(&("elixir", "config_provider_init".to_owned()));
     let changed = values.into_iter().filter(|(_, [before, after])| before != after);
-    let changes = changed.map(|((application, key), sides)| KeyChange {
-        application: application.to_owned(),
-        key,
-        change: ChangeKind::between(sides),
+    let changes = changed.map(|((application, key), sides)| {
+        let within = sides[0].zip(sides[1]).map(|(old, new)| options::in_keywords(old, new));
+        let key = KeyChange { application: application.to_owned(), key, change: ChangeKind::between(sides) };
+        ConfigurationChange::Key(key, within.unwrap_or_default())
     });
-    changes.map(ConfigurationChange::Key).collect()
+    changes.collect()
 }
 
 /// The lines of a file, without blank lines and comment lines.

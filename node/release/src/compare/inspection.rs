@@ -36,9 +36,13 @@ pub enum Holder {
     State(String),
     /// The state or the dictionary of other processes.
     Process,
+    /// The same, if the VM reports the module that started them.
+    ProcessOf(String),
     /// The ETS table with this name.
     Table(String),
     PersistentTerm,
+    /// The persistent term with this key, in which everything but atoms is replaced with `_`.
+    PersistentKey(String),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

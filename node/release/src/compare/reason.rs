@@ -26,6 +26,18 @@ impl From<RestartCause> for Reason {
     }
 }
 
+/// What changed for code that only runs at start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum StartupSubject {
+    #[default]
+    Code,
+    /// A file in `priv`.
+    File,
+    /// Code that adds or removes children.
+    Children,
+}
+
 /// The facts of a reason. Modules are named as in the VM.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
@@ -49,8 +61,13 @@ pub enum RestartCause {
     Rebuilt { library: String },
     #[error("native code priv/{path} of {name} changed")]
     NativeCode { name: String, path: String, has_new_version: bool },
+    /// `is_reloaded` is whether a relup from appups puts the change into the application environment.
     #[error("configuration {change}")]
-    Configuration { change: String },
+    Configuration {
+        change: String,
+        #[serde(default)]
+        is_reloaded: bool,
+    },
     #[error("configuration {change} in {name}.app")]
     Default { name: String, change: String },
     #[error("the asset manifest changed, and it is only read at start")]
@@ -67,7 +84,15 @@ pub enum RestartCause {
     Unreadable { module: String },
     /// `path` leads from the function that runs at the start of `module` to the one that changed in `changed`.
     #[error("{change}")]
-    Startup { change: String, module: String, changed: String, is_restartable: bool, path: Vec<String> },
+    Startup {
+        change: String,
+        module: String,
+        changed: String,
+        is_restartable: bool,
+        path: Vec<String>,
+        #[serde(default)]
+        subject: StartupSubject,
+    },
     #[error("code_change of {} has no clause for a downgrade", source_name(.module))]
     NoDowngrade { module: String },
 
@@ -138,13 +163,7 @@ impl RestartCause {
     /// What would make the upgrade hot, if anything would.
     #[must_use]
     pub fn remedy(&self) -> Option<String> {
-        let safe = |modules: &[&String]| {
-            let names = Vec::from_iter(modules.iter().map(|module| source_name(module))).join(" and ");
-            format!("if the change is harmless there, add {names} to `safe_modules` in [upgrade]")
-        };
-        let child = |module| {
-            format!("add the child that runs {} to `restart_children` in [upgrade]", source_name(module))
-        };
+        let from_appups = "use a relup from appups, `relupctl release relup --from OLD --to NEW`";
         Some(match self {
             Self::Erts { .. } | Self::ErtsRebuilt { .. } | Self::Platform { .. } | Self::Rebuilt { .. } => {
                 "build both releases with the same installation of Erlang and Elixir".to_owned()
@@ -154,10 +173,14 @@ impl RestartCause {
                 format!("write an appup that converts the state of {}", source_name(module))
             }
             Self::UnknownRecords { .. } => "push both releases from the directory where they were built".to_owned(),
-            Self::Startup { module, changed, is_restartable: true, .. } => {
-                format!("{}, unless it is the top supervisor; or, {}", child(module), safe(&[changed]))
+            Self::Application { .. } => format!("{from_appups}, which starts and stops applications"),
+            Self::Configuration { is_reloaded: true, .. } | Self::Default { .. } => {
+                format!("if the app reads the option each time it needs it, {from_appups}")
             }
-            Self::Startup { changed, .. } => format!("apply the change with an appup; or, {}", safe(&[changed])),
+            Self::OnLoad { module, loads_nif: false } => format!("write an appup that loads {}", source_name(module)),
+            Self::Startup { module, changed, is_restartable, subject, .. } => {
+                startup_remedy(is_restartable.then_some(module.as_str()), changed, *subject)
+            }
             Self::NoDowngrade { .. } => "give code_change a clause for `{down, _}` in the newer release".to_owned(),
             Self::Irreversible { is_upgrade: true } => "add downgrade instructions to the appups and regenerate the relup, set \
                 `method = \"restart\"`, or set `relup-down = \"warn\"` in [upgrade.checks]".to_owned(),
@@ -172,27 +195,29 @@ impl RestartCause {
                 `relup-children = \"warn\"` in [upgrade.checks]".to_owned(),
             Self::RestartsApplication { .. } => "migrate the state in the appup instead".to_owned(),
             Self::Shape { holders, skipped: None, .. } if holders.is_empty() => return None,
-            Self::Shape { holders, modules, .. } => {
+            Self::Shape { holders, modules, skipped, .. } => {
                 let owner = |(holder, _): &'_ (Holder, u64)| match holder {
                     Holder::State(module) => Some(source_name(module).to_owned()),
-                    Holder::Process | Holder::Table(_) | Holder::PersistentTerm => None,
+                    _ => None,
                 };
-                match holders.iter().map(owner).collect::<Option<Vec<_>>>().filter(|owners| !owners.is_empty()) {
+                // A conversion is not enough while something that was not inspected may hold one too.
+                match holders.iter().map(owner).collect::<Option<Vec<_>>>().filter(|_| skipped.is_none()) {
                     Some(owners) => format!("convert the state in code_change of {}; an appup must also `update` it", owners.join(" and ")),
-                    None => safe(&Vec::from_iter(modules)),
+                    None => {
+                        let names = Vec::from_iter(modules.iter().map(|module| source_name(module))).join(" and ");
+                        format!("if the change is harmless there, add {names} to `safe_modules` in [upgrade]")
+                    }
                 }
             }
-            Self::Loop { module, .. } => format!("{}, or make the loop a generic server for later deploys", child(module)),
+            Self::Loop { module, .. } => format!("{}, or make the loop a generic server for later deploys", restart_child(module)),
             Self::OldCode { .. } => "wait until that process exits, or stop it".to_owned(),
             Self::Fun { .. } => "store the fun as `fun M:F/A` or `&M.f/1`, which always calls the current code; later deploys can then be hot".to_owned(),
             Self::Leftover { .. } | Self::OlderVm => "restart the app once; deploys after that can be hot".to_owned(),
             Self::NotInspected { .. } | Self::NotCompared { .. } => "fix that, and plan again".to_owned(),
-            Self::Application { .. }
-            | Self::StartType { .. }
+            Self::StartType { .. }
             | Self::StartKey { .. }
             | Self::NativeCode { .. }
             | Self::Configuration { .. }
-            | Self::Default { .. }
             | Self::Assets
             | Self::OnLoad { .. }
             | Self::Unreadable { .. }
@@ -202,20 +227,45 @@ impl RestartCause {
     }
 }
 
+fn restart_child(module: &str) -> String {
+    format!("add the child that runs {} to `restart_children` in [upgrade]", source_name(module))
+}
+
+/// `safe_modules` only suppresses the reason, so a new child would never start. A changed file counts with any appup.
+fn startup_remedy(restartable: Option<&str>, changed: &str, subject: StartupSubject) -> String {
+    let restart = restartable
+        .map(|module| format!("{}, unless it is temporary or the top supervisor", restart_child(module)));
+    let appup = match subject {
+        StartupSubject::Children => Some("start and stop the children with `apply` in an appup"),
+        StartupSubject::Code if restart.is_none() => Some("make the change with `apply` in an appup"),
+        StartupSubject::Code | StartupSubject::File => None,
+    };
+    let ignore = (subject != StartupSubject::Children).then(|| {
+        let name = source_name(changed);
+        format!("if the change can wait until the next restart, add {name} to `safe_modules` in [upgrade]")
+    });
+    Vec::from_iter([restart, appup.map(str::to_owned), ignore].into_iter().flatten()).join("; or, ")
+}
+
 fn holder_name(holder: &Holder, number: u64) -> String {
     let processes = count(number, "process", "processes");
     match holder {
         Holder::State(module) => format!("the state of {processes} of {}", source_name(module)),
         Holder::Process => format!("the state or dictionary of {processes}"),
+        Holder::ProcessOf(module) => {
+            format!("the state or dictionary of {processes} of {}", source_name(module))
+        }
         Holder::Table(name) => format!("ETS table {}", source_name(name)),
         Holder::PersistentTerm => "a persistent term".to_owned(),
+        Holder::PersistentKey(key) => format!("persistent term {key}"),
     }
 }
 
 /// `212 processes hold WHAT`, or else the first other holder. `None` if there is no holder.
 fn held(holders: &[(Holder, u64)], what: &str) -> Option<String> {
-    let in_processes =
-        holders.iter().filter(|(holder, _)| matches!(holder, Holder::State(_) | Holder::Process));
+    let in_processes = holders
+        .iter()
+        .filter(|(holder, _)| matches!(holder, Holder::State(_) | Holder::Process | Holder::ProcessOf(_)));
     match in_processes.map(|(_, number)| number).sum::<u64>() {
         0 => holders.first().map(|(holder, number)| format!("{} holds {what}", holder_name(holder, *number))),
         some => Some(format!("{} {what}", count(some, "process holds", "processes hold"))),
@@ -238,6 +288,14 @@ pub(super) fn count(number: u64, one: &str, several: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn configuration_has_a_remedy_only_if_a_relup_can_reload_it() {
+        let remedy =
+            |is_reloaded| RestartCause::Configuration { change: String::new(), is_reloaded }.remedy();
+        assert!(remedy(true).unwrap().contains("a relup from appups"));
+        assert_eq!(remedy(false), None);
+    }
 
     #[test]
     fn a_reason_from_another_version_keeps_its_description() {

@@ -4,7 +4,7 @@ use super::environment::PrivateFile;
 use super::graph::{Graph, Root};
 use super::modules::ChangedModule;
 use super::program::Program;
-use super::reason::RestartCause;
+use super::reason::{RestartCause, StartupSubject};
 use crate::beam::{Bodies, FunctionId, source_name};
 use crate::info::ReleaseError;
 use serde::{Deserialize, Serialize};
@@ -30,15 +30,18 @@ pub struct StartupChange {
     /// Whether the process misses a conversion for a downgrade, and not start-up code.
     #[serde(default)]
     pub lacks_downgrade: bool,
+    #[serde(default)]
+    pub subject: StartupSubject,
 }
 
 impl StartupChange {
     pub(super) fn to_cause(&self) -> RestartCause {
-        let Self { module, cause: changed, description: change, is_restartable, path, .. } = self.clone();
+        let Self { module, cause: changed, description: change, is_restartable, path, subject, .. } =
+            self.clone();
         if self.lacks_downgrade {
             RestartCause::NoDowngrade { module }
         } else {
-            RestartCause::Startup { change, module, changed, is_restartable, path }
+            RestartCause::Startup { change, module, changed, is_restartable, path, subject }
         }
     }
 }
@@ -60,8 +63,8 @@ impl Startup {
         converted: &BTreeSet<String>,
     ) -> Result<Self, ReleaseError> {
         let mut causes = readers(program, graph, files)?;
-        let changed = modules.iter().flat_map(|module| module.changed_functions());
-        causes.extend(changed.map(|function| (function.clone(), format!("{function} changed"))));
+        let changed = BTreeSet::from_iter(modules.iter().flat_map(|module| module.changed_functions()));
+        causes.extend(changed.iter().map(|&function| (function.clone(), format!("{function} changed"))));
         let ancestors = graph.ancestors(causes.keys())?;
         let runs_again = ancestors.changed_below(ancestors.entries.iter().copied());
         let started = if ancestors.roots.is_empty() { BTreeSet::new() } else { graph.started_at_boot()? };
@@ -95,6 +98,11 @@ impl Startup {
                     runs_at_boot: root == Root::Boot || started.contains(&function.module) || is_hosted,
                     is_restartable: root >= Root::Supervisor,
                     lacks_downgrade: false,
+                    subject: if changed.contains(cause) {
+                        StartupSubject::Code
+                    } else {
+                        StartupSubject::File
+                    },
                     path: path
                         .iter()
                         .map(|one| program.files.symbols.borrow().id(*one).to_string())
@@ -174,6 +182,7 @@ fn removed_state(graph: &Graph<'_, '_, '_>, module: &ChangedModule<'_>) -> Optio
         is_restartable: true,
         path: Vec::new(),
         lacks_downgrade: false,
+        subject: StartupSubject::Code,
     })
 }
 

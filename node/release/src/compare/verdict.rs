@@ -26,6 +26,8 @@ pub struct UpgradeVerdict {
     /// What a hot upgrade does, such as `4 modules`.
     summary: Vec<String>,
     not_inspected: Vec<String>,
+    /// The names in `restart_children` that have no effect, in words. They may be why a reason remains.
+    unknown_children: Vec<String>,
 }
 
 impl UpgradeVerdict {
@@ -51,9 +53,7 @@ impl UpgradeVerdict {
             .filter(|module| !changes.by_appup.contains(*module));
         let found =
             (changes.shapes.iter().enumerate().filter_map(|(index, change)| judge.shape(index, change)))
-                .chain(
-                    changes.startup.iter().filter(|change| judge.misses(change)).map(StartupChange::to_cause),
-                )
+                .chain(changes.startup.iter().filter_map(|change| judge.missed(change)))
                 .chain(unconvertible.map(|module| RestartCause::Unconvertible { module: module.clone() }))
                 .chain(judge.code_in_use(&kept));
         Self {
@@ -62,6 +62,7 @@ impl UpgradeVerdict {
             is_shipped: changes.is_shipped,
             summary: judge.summary(&kept),
             not_inspected: judge.not_inspected(),
+            unknown_children: judge.unknown_children().collect(),
             kept,
         }
     }
@@ -84,7 +85,13 @@ impl UpgradeVerdict {
     #[must_use]
     pub fn details(&self) -> String {
         match (self.is_hot(), self.summary.join(", ")) {
-            (false, _) => first_few(self.reasons.iter().map(|reason| &reason.description), "; "),
+            (false, _) => {
+                let reasons = first_few(self.reasons.iter().map(|reason| &reason.description), "; ");
+                match self.unknown_children.is_empty() {
+                    true => reasons,
+                    false => format!("{reasons}; ignored: {}", first_few(&self.unknown_children, ", ")),
+                }
+            }
             (true, summary) if self.not_inspected.is_empty() => summary,
             (true, summary) => format!("{summary}; not inspected: {}", first_few(&self.not_inspected, ", ")),
         }
@@ -124,7 +131,7 @@ impl VerdictInputs<'_> {
         let Changes { conversions, struct_users, is_shipped, .. } = self.changes;
         let counts = |holder: &Holder| match holder {
             Holder::State(module) => !conversions.contains(module),
-            Holder::Process | Holder::Table(_) | Holder::PersistentTerm => !is_shipped,
+            _ => !is_shipped,
         };
         let held = self.seen.shapes.iter().filter(|held| held.shape == index && counts(&held.holder));
         let holders = by_holder(held.map(|held| (&held.holder, held.count)));
@@ -138,15 +145,18 @@ impl VerdictInputs<'_> {
             change: change.description.clone(),
             modules,
             holders,
-            skipped,
+            skipped: skipped.filter(|_| !is_shipped),
         })
     }
 
-    fn misses(&self, change: &StartupChange) -> bool {
+    fn missed(&self, change: &StartupChange) -> Option<RestartCause> {
         let is_running = self.seen.processes.contains_key(&change.module);
         let is_restarted = change.is_restartable && self.seen.restarted.contains(&change.module);
         let matters = is_running || (change.runs_at_boot && !is_restarted) || !self.is_inspected;
-        matters && !self.is_safe(&change.module) && !self.is_safe(&change.cause)
+        // `restart_children` cannot help if the process has exited, or if the VM attributes it to another module.
+        let is_restartable = change.is_restartable && (is_running || !self.is_inspected);
+        (matters && !self.is_safe(&change.module) && !self.is_safe(&change.cause))
+            .then(|| StartupChange { is_restartable, ..change.clone() }.to_cause())
     }
 
     fn code_in_use(&self, kept: &BTreeSet<String>) -> Vec<RestartCause> {
@@ -201,17 +211,19 @@ impl VerdictInputs<'_> {
     }
 
     fn not_inspected(&self) -> Vec<String> {
-        let Inspection { opaque, skipped, unknown_children, .. } = self.seen;
+        let Inspection { opaque, skipped, .. } = self.seen;
         if !self.is_inspected {
             return vec!["the VM".to_owned()];
         }
         let opaque = opaque.iter().map(|(module, number)| {
             format!("{} in {}", count(*number, "process", "processes"), source_name(module))
         });
-        let unknown = unknown_children
-            .iter()
-            .map(|name| format!("{name} in `restart_children`, which no supervisor can restart"));
-        unknown.chain(skipped.iter().cloned()).chain(opaque).collect()
+        self.unknown_children().chain(skipped.iter().cloned()).chain(opaque).collect()
+    }
+
+    fn unknown_children(&self) -> impl Iterator<Item = String> {
+        let names = self.seen.unknown_children.iter();
+        names.map(|name| format!("{name} in `restart_children`, which no supervisor can restart"))
     }
 }
 
@@ -237,7 +249,7 @@ pub fn first_few<'t>(all: impl IntoIterator<Item = &'t String>, separator: &str)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::compare::{HeldShape, Shape};
+    use crate::compare::{HeldShape, Shape, StartupSubject};
 
     const CART: &str = "Elixir.Shop.Cart";
 
@@ -310,6 +322,43 @@ mod tests {
         assert_eq!(
             (&down.reasons[0].cause, &down.reasons[1..]),
             (&RestartCause::NotRunning, &changes.restart[..])
+        );
+    }
+
+    #[test]
+    fn a_remedy_for_start_up_code_names_only_what_would_work() {
+        let offered = |subject, is_running: bool| {
+            let change = StartupChange {
+                module: CART.to_owned(),
+                cause: CART.to_owned(),
+                description: String::new(),
+                runs_at_boot: true,
+                is_restartable: true,
+                path: Vec::new(),
+                lacks_downgrade: false,
+                subject,
+            };
+            let changes = Changes { startup: vec![change], ..Changes::default() };
+            let processes = BTreeMap::from_iter(is_running.then(|| (CART.to_owned(), 1)));
+            let seen = Inspection { processes, ..Inspection::default() };
+            let verdict = UpgradeVerdict::of(&changes, Some(&seen), &BTreeSet::new());
+            let remedy = verdict.reasons[0].cause.remedy().unwrap();
+            ["restart_children", "appup", "safe_modules"].map(|setting| remedy.contains(setting))
+        };
+        assert_eq!(offered(StartupSubject::Code, true), [true, false, true]);
+        assert_eq!(offered(StartupSubject::Code, false), [false, true, true]);
+        assert_eq!(offered(StartupSubject::File, false), [false, false, true]);
+        assert_eq!(offered(StartupSubject::Children, true), [true, true, false]);
+    }
+
+    #[test]
+    fn a_restart_names_the_key_of_a_persistent_term_and_the_children_that_are_ignored() {
+        let held = held_by(Holder::PersistentKey("{Shop, _}".to_owned()));
+        let seen = Inspection { unknown_children: vec!["Shop.Typo".to_owned()], ..held };
+        assert_eq!(
+            verdict(&new_field(), Some(&seen), &[]),
+            "restart: struct Shop.Cart gained :adds, and persistent term {Shop, _} holds one; \
+             ignored: Shop.Typo in `restart_children`, which no supervisor can restart"
         );
     }
 

@@ -162,7 +162,7 @@ pub(crate) fn show_shipped(shown: &mut v1::ReleaseDiff, script: &RelupScript, ch
         RestartCause::Irreversible { .. }
         | RestartCause::NativeModule { .. }
         | RestartCause::RestartsApplication { .. } => None,
-        RestartCause::Configuration { change } => {
+        RestartCause::Configuration { change, .. } => {
             Some(format!("{change}, and takes effect only where it is read again"))
         }
         _ => Some(reason.description.clone()),

@@ -1,0 +1,122 @@
+//! Names the options that differ in a configuration. Values are compared but never returned, since they may be secret.
+
+use crate::terms::Term;
+use std::collections::{BTreeMap, BTreeSet};
+use std::iter::once;
+use std::mem::take;
+
+type Options<V> = BTreeMap<String, Vec<V>>;
+
+/// The keys that differ between two keyword lists, such as the options of an endpoint. Empty for other values.
+pub(super) fn in_keywords(before: &Term, after: &Term) -> Vec<String> {
+    keywords(before).zip(keywords(after)).map(|(old, new)| differing(&old, &new)).unwrap_or_default()
+}
+
+/// The options whose `config` calls differ between two versions of `runtime.exs`. The script is not evaluated, so an
+/// option that changes through a variable is missing.
+pub(super) fn in_script(before: &[String], after: &[String]) -> Vec<String> {
+    differing(&configured(before), &configured(after))
+}
+
+fn differing<V: PartialEq>(before: &Options<V>, after: &Options<V>) -> Vec<String> {
+    let names = BTreeSet::from_iter(before.keys().chain(after.keys()));
+    names.into_iter().filter(|name| before.get(*name) != after.get(*name)).cloned().collect()
+}
+
+fn keywords(list: &Term) -> Option<Options<&Term>> {
+    let mut options = Options::new();
+    for pair in list.as_list()? {
+        let [key, value] = pair.as_tuple()? else { return None };
+        options.entry(key.as_atom()?.to_owned()).or_default().push(value);
+    }
+    Some(options)
+}
+
+/// The source text of each option, under a name such as `shop Shop.Repo pool_size`.
+fn configured(lines: &[String]) -> Options<String> {
+    let is_name = |text: &str| text.chars().all(|c| c.is_alphanumeric() || "._?".contains(c));
+    let mut options = Options::new();
+    for (index, line) in lines.iter().enumerate() {
+        let Some(first) = line.strip_prefix("config :") else { continue };
+        let arguments = arguments(once(first).chain(lines.iter().skip(index + 1).map(String::as_str)));
+        let mut path = Vec::new();
+        for argument in arguments.iter().map(|argument| argument.trim()) {
+            let key = argument.split_once(": ").map(|(key, _)| key).filter(|key| is_name(key));
+            let name = argument.trim_start_matches(':');
+            if key.is_none() && path.len() < 2 && is_name(name) {
+                path.push(name);
+            } else {
+                let option = Vec::from_iter(path.iter().copied().chain(key)).join(" ");
+                options.entry(option).or_default().push(argument.to_owned());
+            }
+        }
+    }
+    options
+}
+
+/// Splits the arguments of a call without parentheses, which start at the first line.
+fn arguments<'l>(lines: impl Iterator<Item = &'l str>) -> Vec<String> {
+    let (mut all, mut current) = (Vec::new(), String::new());
+    let (mut depth, mut in_string, mut is_escaped) = (0_i32, false, false);
+    for line in lines {
+        for c in line.chars() {
+            match c {
+                '"' if !is_escaped => in_string = !in_string,
+                _ if in_string => {}
+                '#' => break,
+                '(' | '[' | '{' => depth += 1,
+                ')' | ']' | '}' => depth -= 1,
+                ',' if depth == 0 => {
+                    all.push(take(&mut current));
+                    continue;
+                }
+                _ => {}
+            }
+            is_escaped = c == '\\' && !is_escaped;
+            current.push(c);
+        }
+        let is_complete = current.trim_end().chars().last().is_some_and(|last| !":|".contains(last));
+        if is_complete && depth <= 0 && !in_string {
+            break;
+        }
+        current.push(' ');
+    }
+    all.push(current);
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::terms::consult_one;
+
+    #[test]
+    fn only_keyword_lists_have_options() {
+        let term = |text: &str| consult_one(text.as_bytes()).unwrap();
+        let before = term("[{port, 1}, {secret, a}, {url, b}].");
+        assert_eq!(
+            in_keywords(&before, &term("[{secret, c}, {url, b}, {tls, d}].")),
+            ["port", "secret", "tls"]
+        );
+        assert!(in_keywords(&before, &term(r#"[{"secret", 1}]."#)).is_empty());
+    }
+
+    #[test]
+    fn a_script_shows_its_changed_options_but_no_part_of_a_value() {
+        let script = r#"host = "one"
+            config :shop, :limit, 10
+            config :shop, mode: :fast, size: 20
+            config :shop, Shop.Endpoint, # the public one
+            url: [host: host, port: 443],
+            secret:
+            "a\", hidden: b"
+            other = 30"#;
+        let lines = |text: &str| Vec::from_iter(text.lines().map(|line| line.trim().to_owned()));
+        let changed = |from, to| in_script(&lines(script), &lines(&script.replace(from, to)));
+        assert_eq!(changed("10", "11"), ["shop limit"]);
+        assert_eq!(changed("20", "21"), ["shop size"]);
+        assert_eq!(changed("443", "444"), ["shop Shop.Endpoint url"]);
+        assert_eq!(changed("hidden: b", "hidden: c"), ["shop Shop.Endpoint secret"]);
+        assert!(changed("one", "two").is_empty() && changed("30", "31").is_empty());
+    }
+}
