@@ -129,7 +129,7 @@ fn next_command(plan: &v1::Plan, command: &str) -> Message {
     }
 }
 
-fn cannot_be_hot(step: &v1::PlanStep) -> bool {
+pub(super) fn cannot_be_hot(step: &v1::PlanStep) -> bool {
     step.method() == v1::Method::Hot && has(step, v1::CheckResult::NotHot)
 }
 

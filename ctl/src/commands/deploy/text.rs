@@ -69,7 +69,9 @@ fn headline(plan: &v1::Plan) -> String {
             format!("New health checks on {nodes}, without a restart")
         }
         _ if from == plan.version => format!("New settings on {nodes}{}", plan::methods(plan)),
-        [v1::Method::Hot] if plan.steps.iter().all(|step| !step.method_unknown) => {
+        [v1::Method::Hot]
+            if !plan.steps.iter().any(|step| step.method_unknown || plan::cannot_be_hot(step)) =>
+        {
             format!("Hot upgrade from {from} on {nodes}")
         }
         _ => format!("Upgrade from {from} on {nodes}{}", plan::methods(plan)),
@@ -91,4 +93,25 @@ pub(super) fn local(spec: &AppSpec, is_running: bool) -> String {
     format!(
         "\n{runs}add --local to any command, as in `relupctl status --local`; stop everything with `relupctl local stop`"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deploy_that_must_be_hot_but_cannot_is_not_called_hot() {
+        let check = v1::Check { result: v1::CheckResult::NotHot.into(), ..Default::default() };
+        let step = v1::PlanStep {
+            node_name: "web-1".to_owned(),
+            from: "1.0.0".to_owned(),
+            method: v1::Method::Hot.into(),
+            preflight: Some(v1::Preflight { checks: vec![check], ..Default::default() }),
+            ..Default::default()
+        };
+        assert_eq!(
+            headline(&v1::Plan { steps: vec![step], ..Default::default() }),
+            "Upgrade from 1.0.0 on 1 node; would be refused: web-1 cannot be hot-upgraded, and a restart is not allowed"
+        );
+    }
 }
