@@ -6,6 +6,7 @@ use super::core::{CANNOT_OBSERVE, CANNOT_PLACE, CANNOT_START, Core, OBSERVE_EVER
 use super::ledger::{Trial, TrialProgress};
 use super::memory::{Announcement, Kind, Lingering};
 use crate::chain;
+use crate::checks::CheckName;
 use crate::clock::Monotonic;
 use crate::driver::{
     Check, CheckResult, Condition, Drained, DriverError, Measured, Method, Observation, RollbackStrategy,
@@ -190,7 +191,7 @@ impl Core {
             Err(error @ (DriverError::Refused { .. } | DriverError::Failed { .. })) => {
                 let remedy = "check the daemon log on this node, then plan again".to_owned();
                 let result = CheckResult::Failed { reason: chain(&error), remedy };
-                self.memory.checks = Some(vec![Check { name: "preflight".into(), result }]);
+                self.memory.checks = Some(vec![Check { name: CheckName::RUN_CHECKS, result }]);
             }
             Err(error) => {
                 self.warn("preflight was interrupted; retrying", &chain(&error), now);

@@ -65,6 +65,18 @@ impl CheckName {
     pub const DERIVED: Self = Self::of(DerivedRelup, "the VM can be upgraded hot");
     pub const SET_UP: Self = Self::of(HostSetup, "the host is set up for the app");
 
+    // The steps around the checks. They have no number, and are listed only if they fail.
+    pub const MANAGE_APP: Self = Self::step("this node can manage the app");
+    pub const CONSISTENCY: Self = Self::step("consistency");
+    pub const START_VERSION: Self = Self::step("current version");
+    pub const PLACE_RELEASE: Self = Self::step("placed");
+    pub const RUN_CHECKS: Self = Self::step("preflight");
+    pub const RESOLVE_SETTINGS: Self = Self::step("settings work on this node");
+
+    const fn step(title: &'static str) -> Self {
+        Self { id: None, title: Cow::Borrowed(title) }
+    }
+
     const fn of(id: CheckId, title: &'static str) -> Self {
         Self { id: Some(id), title: Cow::Borrowed(title) }
     }
@@ -190,5 +202,20 @@ mod tests {
         }
         assert_eq!(CheckName::from("P16 distribution is closed to strangers"), CheckName::CLOSED);
         assert_eq!(CheckName::from("memory").id, None);
+    }
+
+    #[test]
+    fn a_failed_step_keeps_its_released_name() {
+        for (name, text) in [
+            (CheckName::MANAGE_APP, "this node can manage the app"),
+            (CheckName::CONSISTENCY, "consistency"),
+            (CheckName::START_VERSION, "current version"),
+            (CheckName::PLACE_RELEASE, "placed"),
+            (CheckName::RUN_CHECKS, "preflight"),
+            (CheckName::RESOLVE_SETTINGS, "settings work on this node"),
+        ] {
+            assert_eq!(CheckName::from(text), name);
+            assert_eq!(String::from(name), text);
+        }
     }
 }

@@ -43,7 +43,7 @@ pub(super) fn prepare(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> 
     if let Some(reason) = &input.memory.place_failed {
         let remedy = "fix the problem in the release root, then plan again".to_owned();
         let result = CheckResult::Failed { reason: reason.clone(), remedy };
-        let checks = vec![Check { name: "placed".into(), result }];
+        let checks = vec![Check { name: CheckName::PLACE_RELEASE, result }];
         return Some(order.report(Report::PrepareFailed { checks }));
     }
     // Reported only once, even if the reason changes.
@@ -122,12 +122,16 @@ pub fn apply_check_policy(spec: &AppSpec, check: &Check) -> Check {
 
 /// Fails if the node is not running what the plan expects, or needs a repair.
 fn check_start(order: &Ordered<'_>, seen: &Observation) -> Option<Check> {
-    let failed = |name: &str, reason: String, remedy: &str| {
+    let failed = |name: CheckName, reason: String, remedy: &str| {
         let result = CheckResult::Failed { reason, remedy: remedy.to_owned() };
-        Some(Check { name: name.into(), result })
+        Some(Check { name, result })
     };
     if let Some(reason) = words::torn(&seen.condition).filter(|_| seen.condition.is_contradictory()) {
-        return failed("consistency", reason, "run `relupctl node repair NODE --app APP`, then plan again");
+        return failed(
+            CheckName::CONSISTENCY,
+            reason,
+            "run `relupctl node repair NODE --app APP`, then plan again",
+        );
     }
     if seen.permanent.as_ref() != order.from() {
         let wanted = order.from().map_or_else(|| "nothing".to_owned(), ToString::to_string);
@@ -138,16 +142,20 @@ fn check_start(order: &Ordered<'_>, seen: &Observation) -> Option<Check> {
         } else {
             "plan again, because the node's version has changed"
         };
-        return failed("current version", reason, remedy);
+        return failed(CheckName::START_VERSION, reason, remedy);
     }
     // The leader's policy decides whether a node that is down or unhealthy may take part.
     match (&seen.running, order.from()) {
         (Running::Up { version, .. }, Some(from)) if version != from => {
             let reason = format!("expected {from} to be running, but {}", words::seen(seen));
-            failed("current version", reason, "run `relupctl node repair NODE --app APP`, then plan again")
+            failed(
+                CheckName::START_VERSION,
+                reason,
+                "run `relupctl node repair NODE --app APP`, then plan again",
+            )
         }
         (Running::Unknown { reason }, None) => {
-            failed("current version", reason.clone(), "fix this, then plan again")
+            failed(CheckName::START_VERSION, reason.clone(), "fix this, then plan again")
         }
         (Running::Up { .. } | Running::Down | Running::Unknown { .. }, _) => None,
     }
