@@ -6,23 +6,12 @@
 
 use super::executor::{ActionExecutor, DamageResult};
 use relupd_core::chain;
-use relupd_core::checks::CheckName;
-use relupd_core::driver::{Check, CheckResult, DriverError, Transition};
-use relupd_core::message::escaped;
+use relupd_core::driver::{Check, DriverError, Transition};
 use relupd_core::state::purpose::Purpose;
 use relupd_core::state::release::ReleaseId;
-use relupd_host::driver::checks::for_app;
+use relupd_host::driver::checks::{Side, for_app, release_intact};
 use relupd_release::verify::{Difference, DifferenceKind};
 use std::sync::Arc;
-
-/// The maximum number of files listed in a reason.
-const MAX_LISTED: usize = 5;
-
-const OLD_FILES_REMEDY: &str = "restore these files from the release archive, because a rollback needs them; if the \
-    change is intentional, set `release-intact = \"warn\"` in [upgrade.checks]";
-
-const NEW_FILES_REMEDY: &str = "check the disk, delete these files and plan again to restore them; if the change is \
-    intentional, set `release-intact = \"warn\"` in [upgrade.checks]";
 
 impl ActionExecutor {
     /// Runs all checks. The old version's files are checked first, because a rollback needs them.
@@ -32,9 +21,10 @@ impl ActionExecutor {
         let to = self.in_catalog(&transition.to.version);
         // A restart or a settings change keeps the same release.
         let from = from.filter(|from| Some(from) != to.as_ref());
-        for (release, remedy) in [(from, OLD_FILES_REMEDY), (to, NEW_FILES_REMEDY)] {
+        for (release, side) in [(from, Side::Old), (to, Side::New)] {
             if let Some(release) = release {
-                checks.push(files_check(&release, &damage_after_restoring(self, &release).await, remedy));
+                let damage = damage_after_restoring(self, &release).await;
+                checks.push(release_intact(&release.version, side, &damage));
             }
         }
         checks.extend(self.driver.preflight(transition).await?);
@@ -86,35 +76,4 @@ async fn damage(executor: &ActionExecutor, release: &ReleaseId) -> DamageResult 
 
 fn only_missing(found: &[Difference]) -> bool {
     !found.is_empty() && found.iter().all(|difference| matches!(difference.what, DifferenceKind::Missing))
-}
-
-fn join_differences(found: &[Difference]) -> String {
-    let mut named: Vec<String> = found.iter().take(MAX_LISTED).map(ToString::to_string).collect();
-    named.extend((found.len() > MAX_LISTED).then(|| format!("and {} more", found.len() - MAX_LISTED)));
-    escaped(&named.join(", "))
-}
-
-/// Whether the file is data in an application's `priv` directory, which some apps write to. Native code is never data.
-fn is_app_data(difference: &Difference) -> bool {
-    let mut parts = difference.path.iter();
-    let is_private =
-        parts.next().is_some_and(|part| part == "lib") && parts.nth(1).is_some_and(|part| part == "priv");
-    is_private && difference.path.extension().is_none_or(|extension| extension != "so")
-}
-
-fn files_check(release: &ReleaseId, found: &DamageResult, remedy: &str) -> Check {
-    let failed = |reason, remedy: &str| CheckResult::Failed { reason, remedy: remedy.to_owned() };
-    let result = match found {
-        Ok(found) if found.is_empty() => CheckResult::Passed,
-        Ok(found) if found.iter().all(is_app_data) => CheckResult::Warning {
-            reason: format!(
-                "the app has written to {}; the next release starts with its own copy unless the spec sets \
-                 `writable = [\"lib/NAME-*/priv\"]` in [paths]",
-                join_differences(found)
-            ),
-        },
-        Ok(found) => failed(join_differences(found), remedy),
-        Err(error) => failed(chain(error), "check the disk and the file permissions"),
-    };
-    Check { name: CheckName::unmodified(&release.version), result }
 }

@@ -13,13 +13,14 @@ use relupd_core::agent::action::{Action, Attempt, Effect};
 use relupd_core::agent::core::{Core, Snapshot};
 use relupd_core::agent::outcome::Ended;
 use relupd_core::agent::work::{NextTask, Task, TaskResult, Work};
-use relupd_core::driver::{Check, CheckResult, Liveness, Revision};
+use relupd_core::driver::{Liveness, Revision};
 use relupd_core::gates::{Activity, Judgement};
 use relupd_core::ids::{AppName, BootNonce, Generation, NodeId};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::{Assignment, Order};
 use relupd_core::state::command::{Command, Report};
 use relupd_core::{AnyError, chain};
+use relupd_host::driver::checks::cannot_manage;
 use relupd_sys::clock::{Monotonic, monotonic};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -336,14 +337,7 @@ async fn reach(until: Option<Monotonic>) {
 async fn decline(context: &dyn AgentContext, app: &AppName, why: String, declined: &mut Option<Generation>) {
     let generation = to_prepare(&context.state().borrow(), app, context);
     let Some(generation) = generation.filter(|generation| Some(*generation) != *declined) else { return };
-    let check = Check {
-        name: "this node can manage the app".into(),
-        result: CheckResult::Failed {
-            reason: why,
-            remedy: "fix this on the node or in the app's spec, then plan again".to_owned(),
-        },
-    };
-    let report = Report::PrepareFailed { checks: vec![check] };
+    let report = Report::PrepareFailed { checks: vec![cannot_manage(why)] };
     let (node, app) = (context.node(), app.clone());
     match context.propose(Command::Report { node, app, generation, report }).await {
         Ok(_) => *declined = Some(generation),

@@ -4,13 +4,13 @@ use super::open::OpenDrivers;
 use crate::cluster::Cluster;
 use crate::releases::NodeReleases;
 use jiff::SignedDuration;
-use relupd_core::driver::{CheckResult, CheckStatus, DriverError};
+use relupd_core::driver::CheckStatus;
 use relupd_core::ids::{AppName, ReleaseVersion};
 use relupd_core::state::ClusterState;
 use relupd_core::state::release::ReleaseId;
 use relupd_core::{AnyError, chain};
 use relupd_host::driver::backend::Wanted;
-use relupd_host::driver::checks::{failed, reason_and_remedy};
+use relupd_host::driver::checks::not_placed;
 use relupd_sys::clock::wall;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -146,21 +146,6 @@ impl PlanPlacement {
 
 fn unknown(reason: &str) -> CheckStatus {
     CheckStatus::Unknown { reason: reason.to_owned() }
-}
-
-/// Errors that a rollout would also hit are reported as failed checks.
-fn not_placed(error: DriverError) -> CheckStatus {
-    match error {
-        DriverError::Refused { reason, .. } => {
-            let (reason, remedy) = reason_and_remedy(reason);
-            CheckStatus::Known(failed(reason, &remedy))
-        }
-        DriverError::Io { .. } => {
-            let remedy = "fix this on the node, then plan again".to_owned();
-            CheckStatus::Known(CheckResult::Failed { reason: chain(&error), remedy })
-        }
-        temporary => unknown(&chain(&temporary)),
-    }
 }
 
 /// Whether the app has a running rollout, or a plan for this version that can still be started.

@@ -5,7 +5,7 @@ use super::plan_placement::PlanPlacement;
 use super::settings::NodeSettings;
 use crate::preflight::{PreflightAnswer, PreflightQuestion, Responder, with_policy};
 use async_trait::async_trait;
-use relupd_core::checks::{CheckId, CheckName};
+use relupd_core::checks::CheckId;
 use relupd_core::driver::{
     Check, CheckResult, CheckStatus, DriverError, Method, PlannedCheck, Revision, Transition,
 };
@@ -17,7 +17,7 @@ use relupd_core::state::app::App;
 use relupd_core::state::purpose::Purpose;
 use relupd_core::{Message, message};
 use relupd_host::driver::backend::{FinishedChecks, NextStart, PlannedTransition};
-use relupd_host::driver::checks::{failed, reason_and_remedy};
+use relupd_host::driver::checks::host_setup;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -57,19 +57,6 @@ impl LocalResponder {
                 && !installs_alike(&applied.spec, &proposed.spec)
         })
     }
-
-    /// For an app that this node does not have yet. Opening its driver would create files.
-    fn setup_checks(&self, spec: &AppSpec) -> Vec<PlannedCheck> {
-        let status = match self.node.resolve_to_open(spec) {
-            Ok(_) => CheckStatus::Known(CheckResult::Passed),
-            Err(error) => {
-                let (reason, remedy) = reason_and_remedy(error);
-                CheckStatus::Known(failed(reason, &remedy))
-            }
-        };
-        let later = "the app is new here, so the rollout runs the other checks";
-        vec![PlannedCheck::new(CheckName::SET_UP, status), PlannedCheck::unknown(CheckName::PLACED, later)]
-    }
 }
 
 #[async_trait]
@@ -81,7 +68,8 @@ impl Responder for LocalResponder {
             app.ok_or_else(|| message!("app {} is not known here yet", question.app; hint: "plan again"))?;
         let driver = self.open.get(&question.app);
         if question.proposed_in.is_some() && (driver.is_none() || self.starts_over(app)) {
-            return Ok(self.setup_checks(&app.spec));
+            // Opening the driver of an app that this node does not have yet would create files.
+            return Ok(host_setup(self.node.resolve_to_open(&app.spec).err()));
         }
         let driver = driver.ok_or_else(|| {
             message!(

@@ -76,9 +76,7 @@ async fn complete_older_answer(
     let compared = async { releases.shipped(from, to, releases.scripts(from, to).await.ok()??).await.ok() };
     let mut checks = match timeout(COMPARE_TIMEOUT, compared).await.ok().flatten() {
         Some(changes) => verdict::checks(&UpgradeVerdict::of(&changes, None, &BTreeSet::new())),
-        None => {
-            vec![PlannedCheck::unknown(CheckName::SAME_LIBRARIES, "the rollout compares the releases first")]
-        }
+        None => vec![verdict::not_compared()],
     };
     checks.retain(|check| answer.iter().all(|known| known.name != check.name));
     answer.extend(checks);

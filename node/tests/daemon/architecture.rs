@@ -277,6 +277,30 @@ fn product_sources() -> BTreeMap<PathBuf, String> {
     files.into_iter().map(|file| (file.clone(), without_tests(&fs::read_to_string(file).unwrap()))).collect()
 }
 
+/// Whatever builds a check has to name it. Other code may only compare a name, or decode a stored one.
+#[test]
+fn checks_are_built_only_where_they_are_decided() {
+    let name = Regex::new(r#"([=!]= |&)?CheckName::(\w+)|\bCheck \{\s*name: ""#).unwrap();
+    let builds_check = |code: &str| {
+        name.captures_iter(code).any(|found| found.get(1).is_none() && !found[0].ends_with("::from"))
+    };
+    let mut sources = product_sources();
+    sources.retain(|_, code| builds_check(code));
+    for place in [
+        "core/src/checks",
+        "host/src/driver/checks.rs",
+        "otp/src/preflight",
+        // The agent reports the steps that fail before and after the checks.
+        "core/src/agent",
+        "host/src/driver/fake",
+    ] {
+        let (before, path) = (sources.len(), workspace().join("node").join(place));
+        sources.retain(|file, _| !file.starts_with(&path));
+        assert!(sources.len() < before, "{place} builds no check");
+    }
+    assert!(sources.is_empty(), "move the checks out of {:?}", sources.keys());
+}
+
 #[test]
 fn no_text_contains_its_hint() {
     // A log line is never decoded.

@@ -1,4 +1,7 @@
 //! The list of preflight checks. The state and the API identify a check by its number, and users by its name.
+//!
+//! The checks of an Erlang release are decided in `node/otp/src/preflight`, and all others in
+//! `node/host/src/driver/checks.rs`, which cannot depend on the Erlang driver.
 
 use crate::format::Format;
 use CheckPolicy::{Refuse, Warn};

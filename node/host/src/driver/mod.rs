@@ -13,13 +13,12 @@ mod steps;
 pub use steps::Steps;
 
 use backend::{NextStart, Preflight, Process, ReleaseFiles, ReleaseStore, SettingsSource};
-use checks::{check, failed};
+use checks::{host_variables, relax_for_new_settings, unusable_settings};
 use hooks::{AppHooks, HookTrigger, StepGuard};
-use relupd_core::checks::CheckName;
+use relupd_core::Message;
 use relupd_core::driver::{
-    Check, CheckResult, Condition, DriverError, Liveness, Measured, Method, Observation, Running, Transition,
+    Check, Condition, DriverError, Liveness, Measured, Method, Observation, Running, Transition,
 };
-use relupd_core::{Message, chain};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::ops::Deref;
@@ -128,17 +127,11 @@ impl Driver {
             Ok(Some(settings)) => self.checks.preflight_with(transition, &settings.environment).await?,
             Ok(None) | Err(_) => self.checks.preflight(transition).await?,
         };
-        // The start script was tried with the running VM's variables, and the new ones may be what it lacks.
-        for check in
-            checks.iter_mut().filter(|check| transition.changes_settings() && check.name == CheckName::STARTS)
-        {
-            if let CheckResult::Failed { reason, .. } = &check.result {
-                check.result = CheckResult::Warning { reason: reason.clone() };
-            }
+        if transition.changes_settings() {
+            relax_for_new_settings(&mut checks);
         }
         if let Some(error) = settings.as_ref().err().filter(|_| !transition.to.settings.is_unnumbered()) {
-            let result = failed(Message::of(error), "correct the app's spec, then plan again");
-            checks.push(check("settings work on this node".into(), result));
+            checks.push(unusable_settings(Message::of(error)));
         }
         let settings = settings.ok().flatten();
         if let Some(settings) = &settings {
@@ -162,13 +155,7 @@ impl Driver {
         if let Some(settings) = &next.settings {
             checks.extend(self.checks.address_check(settings).await?);
         }
-        let problems = self
-            .variable_problems()
-            .await
-            .unwrap_or_else(|error| vec![format!("unknown: {}", chain(&error))]);
-        if !problems.is_empty() {
-            checks.push(check(CheckName::VARIABLES, CheckResult::Warning { reason: problems.join("; ") }));
-        }
+        checks.extend(host_variables(self.variable_problems().await));
         Ok(checks)
     }
 

@@ -1,18 +1,15 @@
-//! Inspects the app's files and process, determines their condition, and runs the preflight checks.
+//! Inspects the app's files and process, determines their condition, and gathers the facts for the preflight checks.
 
 use super::RestartDriver;
 use super::layout::{PointerFile, RestartLayout, debris, read_pointer};
 use crate::driver::backend::{PlannedTransition, Preflight, ReleaseStore as _};
-use crate::driver::checks::{check, check_current_version, failed, not_hot};
+use crate::driver::checks::{ProgramFile, program_placed, program_planned, program_transition};
 use crate::driver::pointer::LEFTOVER_TRIAL;
 use crate::driver::removal::marker;
 use crate::files::{AtPath, PathError, blocking};
 use crate::service::foreign;
 use async_trait::async_trait;
-use relupd_core::checks::CheckName;
-use relupd_core::driver::{
-    Check, CheckResult, Condition, DriverError, Method, Observation, PlannedCheck, Running, Transition,
-};
+use relupd_core::driver::{Check, Condition, DriverError, Observation, PlannedCheck, Running, Transition};
 use relupd_core::ids::{BootNonce, ReleaseVersion};
 use relupd_core::message;
 use std::io;
@@ -69,34 +66,18 @@ impl Preflight for RestartDriver {
         // The version to roll back to must be complete before the upgrade starts.
         for version in transition.old_version().into_iter().chain([&transition.to.version]) {
             let (layout, program) = (self.layout.clone(), self.settings.command.clone());
-            let name = CheckName::program_placed(version);
-            let version = version.clone();
-            let result = blocking("preflight", move || usable(&layout, &version, &program)).await?;
-            checks.push(check(name, result));
+            let owned = version.clone();
+            let found = blocking("preflight", move || find_program_file(&layout, &owned, &program)).await?;
+            checks.push(program_placed(version, &found));
         }
-        let observed = self.observation().await?;
-        checks.push(check(CheckName::RUNS_SOURCE, check_current_version(&observed, transition)));
-        if transition.method == Method::Hot {
-            let result = not_hot(
-                "the `restart` driver does not support hot upgrades",
-                "set `upgrade.method` to \"auto\" or \"restart\"",
-            );
-            checks.push(check(CheckName::RELUP_BOTH_WAYS, result));
-        }
+        checks.extend(program_transition(&self.observation().await?, transition));
         Ok(checks)
     }
 
     async fn dry_run(&self, planned: &PlannedTransition) -> Result<Vec<PlannedCheck>, DriverError> {
         let PlannedTransition { transition, manifest, .. } = planned;
         let is_here = self.is_placed(&transition.to.version, manifest).await?;
-        let target = CheckName::program_placed(&transition.to.version);
-        let dry_run = |check: Check| {
-            if is_here || check.name != target {
-                return check.into();
-            }
-            let reason = "not known yet: the release is not on this node";
-            PlannedCheck::unknown(check.name, reason)
-        };
+        let dry_run = |check| program_planned(check, &transition.to.version, is_here);
         Ok(self.preflight(transition).await?.into_iter().map(dry_run).collect())
     }
 }
@@ -141,26 +122,21 @@ fn classify(disk: Disk, process: AppProcess) -> Observation {
     Observation { permanent: permanent.map(Into::into), running, condition, old_instance: None }
 }
 
-fn usable(
+fn find_program_file(
     layout: &RestartLayout,
     version: &ReleaseVersion,
     program: &Path,
-) -> Result<CheckResult, PathError> {
-    let remedy = "plan again; a rollout places missing releases first";
+) -> Result<ProgramFile, PathError> {
     if marker(&layout.version(version))?.is_none() {
-        return Ok(failed(format!("{version} is not placed"), remedy));
+        return Ok(ProgramFile::NotPlaced);
     }
     let path = layout.version(version).join(program);
-    let wrong = match std::fs::metadata(&path) {
-        Ok(file) if file.is_file() && file.permissions().mode() & 0o111 != 0 => {
-            return Ok(CheckResult::Passed);
-        }
-        Ok(_) => "is not an executable file",
-        Err(error) if error.kind() == io::ErrorKind::NotFound => "does not exist",
-        Err(error) => return Err(error).at(&path),
-    };
-    let remedy = "correct `restart.command` in the app's spec, or build the release with that program";
-    Ok(failed(format!("{} {wrong}", path.display()), remedy))
+    match std::fs::metadata(&path) {
+        Ok(file) if file.is_file() && file.permissions().mode() & 0o111 != 0 => Ok(ProgramFile::Executable),
+        Ok(_) => Ok(ProgramFile::NotExecutable(path)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(ProgramFile::Missing(path)),
+        Err(error) => Err(error).at(&path),
+    }
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
 //! All preflight checks of an Erlang release. `checker.rs` runs them, and the other files hold one group each.
+//! The checks for all drivers are in [`relupd_host::driver::checks`].
 
 pub(crate) mod checker;
 pub(crate) mod data;
