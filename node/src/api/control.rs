@@ -3,8 +3,8 @@
 use crate::cluster::signer::CertificateSigner;
 use crate::cluster::{Cluster, SecretKeeper};
 use crate::history::EventHistory;
-use crate::inquiry::Inquiries;
 use crate::preflight::PreflightPeers;
+use crate::query::QueryRouter;
 use crate::releases::NodeReleases;
 use crate::upgrade::Upgrades;
 use crate::upgrade::peers::UpgradeClient;
@@ -34,7 +34,7 @@ pub struct MemberHandles {
     pub preflight_peers: Arc<dyn PreflightPeers>,
     pub history: EventHistory,
     /// Queries about apps on any host, for example for their logs.
-    pub inquiries: Inquiries,
+    pub queries: QueryRouter,
     pub gossip: watch::Receiver<Arc<GossipView>>,
     /// What each rollout is waiting for. Empty unless this node is the leader.
     pub waits: watch::Receiver<Waits>,

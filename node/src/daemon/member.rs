@@ -23,9 +23,9 @@ use crate::cluster::{Cluster, QuorumContact, Replicated, SecretKeeper, keep_cont
 use crate::config::Settings;
 use crate::gates::MonitorContext;
 use crate::history::EventHistory;
-use crate::inquiry::Inquiries;
 use crate::notify::Notifier;
 use crate::preflight::{PreflightServer, QuicPeers};
+use crate::query::QueryRouter;
 use crate::releases::NodeReleases;
 use crate::store::StoreError;
 use crate::store::server::StoreServer;
@@ -252,8 +252,8 @@ impl RunningMember {
             metrics: daemon.metrics.clone(),
         };
         let host = Arc::new(HostContext::new(node, monitoring, bus, contact, open, troubles, inspected));
-        let inquiries = Inquiries::new(cluster.me(), host.clone(), peers);
-        transport.register(Protocol::Apps, Arc::new(inquiries.clone()));
+        let queries = QueryRouter::new(cluster.me(), host.clone(), peers);
+        transport.register(Protocol::Apps, Arc::new(queries.clone()));
         tasks.spawn(run_tasks(Arc::clone(&host)));
         tasks.spawn(agent::run(host));
         let handles = MemberHandles {
@@ -265,7 +265,7 @@ impl RunningMember {
             upgrade_peers,
             preflight_peers: Arc::new(preflight_peers),
             history,
-            inquiries,
+            queries,
             gossip: gossip.views(),
             waits: waits_seen,
         };

@@ -1,7 +1,7 @@
 //! Asks other nodes of an app what the previous release does there.
 
 use crate::cluster::Cluster;
-use crate::inquiry::{Inquiry, ask_peer};
+use crate::query::{AppQuery, ask_peer};
 use futures::future::join_all;
 use relupd_core::gates::{PeerBaseline, peers_to_ask};
 use relupd_core::ids::{NodeId, RolloutId};
@@ -22,7 +22,7 @@ pub(super) async fn baselines(
     let state = &*cluster.state();
     let Ok(rollout) = state.rollout(rollout) else { return Vec::new() };
     let question =
-        &AppQuestion { app: rollout.plan.app.to_string(), inquiry: Some(Inquiry::Baseline(Nothing {})) };
+        &AppQuestion { app: rollout.plan.app.to_string(), inquiry: Some(AppQuery::Baseline(Nothing {})) };
     let ask = |node: NodeId| async move {
         let answer = tokio::time::timeout(TIMEOUT, ask_peer(peers, node, question)).await.ok()?.ok()?;
         Some((state.of(node), PeerBaseline::decode(&answer.data)?))

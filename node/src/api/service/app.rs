@@ -1,6 +1,6 @@
 //! Apps and their secrets.
 
-use super::inquiries::{self, nodes_of, send_logs};
+use super::queries::{self, nodes_of, send_logs};
 use crate::api::context::{Answers, ApiContext, Follower, Reply, peer};
 use crate::api::error::{internal, invalid, not_found};
 use crate::api::{resolve, view};
@@ -52,30 +52,30 @@ impl v1::app_service_server::AppService for AppApi {
         let app = resolve::app(&state, &request.app)?;
         let nodes = nodes_of(&state, app, &request.node)?;
         let (follower, answers) = Follower::start(self.0.clone(), peer)?;
-        let hosts = self.0.member()?.inquiries.clone();
+        let hosts = self.0.member()?.queries.clone();
         tokio::spawn(send_logs(follower, hosts, app.name().clone(), nodes, request));
         Ok(Response::new(answers))
     }
 
     async fn list_peers(&self, request: Request<v1::ListPeersRequest>) -> Reply<v1::ListPeersResponse> {
         self.0.admit(&request, Role::Viewer)?;
-        inquiries::list_peers(&self.0, &request.into_inner().app).await.map(Response::new)
+        queries::list_peers(&self.0, &request.into_inner().app).await.map(Response::new)
     }
 
     async fn list_errors(&self, request: Request<v1::ListErrorsRequest>) -> Reply<v1::ListErrorsResponse> {
         self.0.admit(&request, Role::Viewer)?;
-        inquiries::list_errors(&self.0, request.into_inner()).await.map(Response::new)
+        queries::list_errors(&self.0, request.into_inner()).await.map(Response::new)
     }
 
     async fn list_dumps(&self, request: Request<v1::ListDumpsRequest>) -> Reply<v1::ListDumpsResponse> {
         // A slogan may contain an old secret that relupd cannot mask because it has discarded the value.
         self.0.admit(&request, Role::Operator)?;
-        inquiries::list_dumps(&self.0, request.into_inner()).await.map(Response::new)
+        queries::list_dumps(&self.0, request.into_inner()).await.map(Response::new)
     }
 
     async fn read_dump(&self, request: Request<v1::ReadDumpRequest>) -> Reply<v1::ReadDumpResponse> {
         self.0.admit(&request, Role::Admin)?;
-        inquiries::read_dump(&self.0, request.into_inner()).await.map(Response::new)
+        queries::read_dump(&self.0, request.into_inner()).await.map(Response::new)
     }
 
     async fn apply_app(&self, request: Request<v1::ApplyAppRequest>) -> Reply<v1::ApplyAppResponse> {
@@ -141,7 +141,7 @@ impl v1::app_service_server::AppService for AppApi {
         self.0.admit(&request, Role::Viewer)?;
         let state = self.0.fresh_state().await?;
         let name = resolve::app(&state, &request.into_inner().name)?.name().clone();
-        inquiries::await_variables(&self.0, &name).await;
+        queries::await_variables(&self.0, &name).await;
         let state = self.0.fresh_state().await?;
         let app = resolve::app(&state, name.as_str())?;
         self.0.require(&state, Change::Revisions)?;
@@ -205,7 +205,7 @@ impl v1::app_service_server::AppService for AppApi {
 
     async fn list_samples(&self, request: Request<v1::ListSamplesRequest>) -> Reply<v1::ListSamplesResponse> {
         self.0.admit(&request, Role::Viewer)?;
-        inquiries::list_samples(&self.0, request.into_inner()).await.map(Response::new)
+        queries::list_samples(&self.0, request.into_inner()).await.map(Response::new)
     }
 
     async fn list_secrets(&self, request: Request<v1::ListSecretsRequest>) -> Reply<v1::ListSecretsResponse> {

@@ -3,7 +3,7 @@
 use super::visit::{ConsoleUser, Scope};
 use crate::api::context::{Answers, ApiContext, Reply, peer};
 use crate::api::error::{internal, invalid, refused, unavailable};
-use crate::inquiry::{AT_ONCE, Inquiry};
+use crate::query::{AT_ONCE, AppQuery};
 use futures::{StreamExt as _, stream};
 use relupd_core::ids::NodeId;
 use relupd_core::words::whole_seconds;
@@ -227,9 +227,9 @@ impl<'a> RemoteShell<'a> {
     }
 
     async fn ask(&self, step: Step) -> Result<ConsoleAnswer, Status> {
-        let question = Inquiry::Console(ConsoleQuestion { handle: self.handle.clone(), step: Some(step) });
-        let inquiries = self.visitor.context.member()?.inquiries.clone();
-        let answer = Box::pin(inquiries.ask(self.node, &self.visitor.app, question)).await;
+        let question = AppQuery::Console(ConsoleQuestion { handle: self.handle.clone(), step: Some(step) });
+        let queries = self.visitor.context.member()?.queries.clone();
+        let answer = Box::pin(queries.ask(self.node, &self.visitor.app, question)).await;
         Ok(answer.map_err(|error| unavailable(Message::of(&error)))?.console.unwrap_or_default())
     }
 }

@@ -5,12 +5,12 @@ mod authority;
 mod cluster;
 mod console;
 mod event;
-mod inquiries;
 mod lost;
 mod node;
 mod operator;
 mod plan;
 mod quarantine;
+mod queries;
 mod release;
 mod rollout;
 mod verdicts;
@@ -59,7 +59,7 @@ pub(crate) fn routes(context: &ApiContext) -> Routes {
         .add_service(EventServiceServer::new(event::EventApi(context.clone())))
         .add_service(UpgradeServiceServer::new(node::UpgradeApi(context.clone())))
         .add_service(WebhookServiceServer::new(webhook::WebhookApi(context.clone())))
-        .add_service(AuditServiceServer::new(inquiries::AuditApi(context.clone())))
+        .add_service(AuditServiceServer::new(queries::AuditApi(context.clone())))
         .add_service(ConsoleServiceServer::new(console::ConsoleApi(context.clone(), visit::Scope::Cluster)))
 }
 

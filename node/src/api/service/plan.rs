@@ -1,6 +1,6 @@
 //! Creates plans, and asks their nodes for the preflight checks.
 
-use super::inquiries::{self};
+use super::queries;
 use crate::api::context::{ApiContext, Reply};
 use crate::api::error::{internal, invalid, refused};
 use crate::api::{resolve, view};
@@ -117,7 +117,7 @@ impl v1::plan_service_server::PlanService for PlanApi {
         let actor = self.0.admit(&request, Role::Operator)?;
         let request = request.into_inner();
         let app = resolve::parse(&request.app)?;
-        inquiries::await_variables(&self.0, &app).await;
+        queries::await_variables(&self.0, &app).await;
         let state = self.0.fresh_state().await?;
         let mut response = v1::CreatePlanResponse::default();
         let proposal = self.proposal(&state, &request)?;

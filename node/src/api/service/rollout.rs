@@ -61,7 +61,7 @@ impl v1::rollout_service_server::RolloutService for RolloutApi {
             None => {
                 let state = self.0.fresh_state().await?;
                 if let Some(app) = state.restricting_app(plan) {
-                    super::inquiries::expect_open_window(&self.0, &state, app).await?;
+                    super::queries::expect_open_window(&self.0, &state, app).await?;
                 }
                 Command::StartRollout { plan }
             }

@@ -3,7 +3,7 @@
 use crate::api::context::ApiContext;
 use crate::api::error::invalid;
 use crate::api::{resolve, view};
-use crate::inquiry::Inquiry;
+use crate::query::AppQuery;
 use crate::releases::RequestError;
 use crate::releases::relup::AppupFiles;
 use relupd_core::checks::verdict::under_policy;
@@ -98,8 +98,7 @@ async fn verdict(
         UpgradeVerdict::of(changes, None, policy.map_or(&BTreeSet::new(), |policy| &policy.hot.safe_modules));
     if let Some((app, node)) = running
         && let Ok(question) = serde_json::to_vec(changes)
-        && let Ok(answer) =
-            context.member()?.inquiries.ask(node, app.name(), Inquiry::Verdict(question)).await
+        && let Ok(answer) = context.member()?.queries.ask(node, app.name(), AppQuery::Verdict(question)).await
     {
         match serde_json::from_slice(&answer.data) {
             Ok(inspected) => verdict = inspected,

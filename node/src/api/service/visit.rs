@@ -1,11 +1,11 @@
 //! Authorizes and records sessions that run code in an app's VM.
 
-use super::inquiries::nodes_of;
+use super::queries::nodes_of;
 use crate::api::caller::Peer;
 use crate::api::context::ApiContext;
 use crate::api::error::{Denied, refused};
 use crate::api::{resolve, view};
-use crate::inquiry::Inquiry;
+use crate::query::AppQuery;
 use relupd_core::format::Change;
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::message;
@@ -161,6 +161,6 @@ fn check_right(context: &ApiContext, peer: &Peer) -> Result<Actor, Status> {
 /// The uid of the app's user. Errors are discarded, so that an unauthorized caller learns nothing from them.
 async fn uid_of(context: &ApiContext, app: &str) -> Option<u32> {
     let (member, app) = (context.member().ok()?, app.parse().ok()?);
-    let answer = member.inquiries.ask(context.control().me(), &app, Inquiry::Uid(Nothing {})).await;
+    let answer = member.queries.ask(context.control().me(), &app, AppQuery::Uid(Nothing {})).await;
     answer.ok()?.uid
 }

@@ -10,8 +10,8 @@ use relupd::cluster::signer::CertificateSigner;
 use relupd::cluster::{Cluster, Consensus, SecretKeeper};
 use relupd::config::{self, Overrides};
 use relupd::history::EventHistory;
-use relupd::inquiry::{AppHost, HostError, Inquiries, Inquiry};
 use relupd::preflight::{NoAnswer, PreflightAnswer, PreflightPeers, PreflightQuestion};
+use relupd::query::{AppHost, AppQuery, HostError, QueryRouter};
 use relupd::releases::NodeReleases;
 use relupd::telemetry::Metrics;
 use relupd::upgrade::Upgrades;
@@ -253,7 +253,7 @@ impl Parts {
             releases,
             upgrades: Arc::new(upgrades),
             history: EventHistory::new(&settings.state_dir),
-            inquiries: Inquiries::new(node(1), Arc::new(NoApps), peers.clone()),
+            queries: QueryRouter::new(node(1), Arc::new(NoApps), peers.clone()),
             upgrade_peers: UpgradeClient::new(peers),
             preflight_peers: Arc::new(FirstNode),
             gossip: watch::channel(Arc::new(GossipView { members })).1,
@@ -340,7 +340,7 @@ impl AppHost for NoApps {
         Err("no host".into())
     }
 
-    async fn answer(&self, _: &AppName, _: Inquiry) -> Result<AppAnswer, HostError> {
+    async fn answer(&self, _: &AppName, _: AppQuery) -> Result<AppAnswer, HostError> {
         Err("no app runs here".into())
     }
 }

@@ -3,7 +3,7 @@
 use crate::api::context::{ApiContext, Follower, Reply};
 use crate::api::error::{invalid, refused, unavailable};
 use crate::api::{resolve, view};
-use crate::inquiry::{Inquiries, Inquiry};
+use crate::query::{AppQuery, QueryRouter};
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
@@ -23,7 +23,7 @@ const VARIABLES_TIMEOUT: Duration = Duration::from_secs(3);
 /// Sends `lines` existing lines from each node. With `follow`, then sends new lines until the caller disconnects.
 pub(super) async fn send_logs(
     follower: Follower<v1::FollowLogsResponse>,
-    hosts: Inquiries,
+    hosts: QueryRouter,
     app: AppName,
     nodes: Vec<NodeId>,
     v1::FollowLogsRequest { lines, follow, .. }: v1::FollowLogsRequest,
@@ -56,13 +56,13 @@ type Positions = BTreeMap<NodeId, (String, String)>;
 /// Sends one chunk from each node. Returns the nodes that have more, or `None` if the caller has disconnected.
 async fn send_parts(
     follower: &Follower<v1::FollowLogsResponse>,
-    hosts: &Inquiries,
+    hosts: &QueryRouter,
     (app, lines): (&AppName, u32),
     nodes: &[NodeId],
     positions: &mut Positions,
 ) -> Option<Vec<NodeId>> {
     let after = |node| positions.get(node).cloned().unwrap_or_default().0;
-    let asked = nodes.iter().map(|node| (*node, Inquiry::Log(LogQuestion { lines, after: after(node) })));
+    let asked = nodes.iter().map(|node| (*node, AppQuery::Log(LogQuestion { lines, after: after(node) })));
     let mut have_more = Vec::new();
     for (node, answer) in hosts.ask_each(Some(app), asked.collect()).await {
         let (position, prior) = positions.entry(node).or_default();
@@ -105,23 +105,23 @@ struct Replies {
 }
 
 /// Works without a quorum, because operators need it most during an outage.
-async fn ask(context: &ApiContext, app: &str, node: &str, inquiry: Inquiry) -> Result<Replies, Status> {
+async fn ask(context: &ApiContext, app: &str, node: &str, query: AppQuery) -> Result<Replies, Status> {
     let state = context.local_state()?;
     let app = resolve::app(&state, app)?;
-    ask_nodes(context, Some(app.name()), nodes_of(&state, app, node)?, inquiry).await
+    ask_nodes(context, Some(app.name()), nodes_of(&state, app, node)?, query).await
 }
 
 async fn ask_nodes(
     context: &ApiContext,
     app: Option<&AppName>,
     mut nodes: Vec<NodeId>,
-    inquiry: Inquiry,
+    query: AppQuery,
 ) -> Result<Replies, Status> {
     let state = context.local_state()?;
     nodes.sort_by_cached_key(|node| view::node_name(&state, *node));
-    let asked = nodes.into_iter().map(|node| (node, inquiry.clone())).collect();
+    let asked = nodes.into_iter().map(|node| (node, query.clone())).collect();
     let mut replies = Replies::default();
-    for (node, answer) in context.member()?.inquiries.ask_each(app, asked).await {
+    for (node, answer) in context.member()?.queries.ask_each(app, asked).await {
         let node_name = view::node_name(&state, node);
         match answer {
             Ok(answer) => replies.answers.push((node_name, answer)),
@@ -136,7 +136,7 @@ pub(super) async fn await_variables(context: &ApiContext, app: &AppName) {
     let (Some(state), observed) = (context.state(), context.observed()) else { return };
     let nodes = state.apps.get(app).into_iter().flat_map(|app| app.instances.keys().copied());
     let nodes = nodes.filter(|node| !observed.is_silent(*node)).collect();
-    let asking = ask_nodes(context, Some(app), nodes, Inquiry::Variables(Nothing {}));
+    let asking = ask_nodes(context, Some(app), nodes, AppQuery::Variables(Nothing {}));
     let _late = tokio::time::timeout(VARIABLES_TIMEOUT, asking).await;
 }
 
@@ -145,7 +145,7 @@ pub(super) async fn list_dumps(
     request: v1::ListDumpsRequest,
 ) -> Result<v1::ListDumpsResponse, Status> {
     let Replies { answers, unanswered } =
-        ask(context, &request.app, &request.node, Inquiry::Dumps(Nothing {})).await?;
+        ask(context, &request.app, &request.node, AppQuery::Dumps(Nothing {})).await?;
     let mut dumps = Vec::new();
     for (node, answer) in answers {
         dumps.extend(answer.dumps.into_iter().map(|dump| v1::Dump { node_name: node.clone(), ..dump }));
@@ -159,7 +159,7 @@ pub(super) async fn list_errors(
     request: v1::ListErrorsRequest,
 ) -> Result<v1::ListErrorsResponse, Status> {
     let Replies { answers, mut unanswered } =
-        ask(context, &request.app, &request.node, Inquiry::Errors(Nothing {})).await?;
+        ask(context, &request.app, &request.node, AppQuery::Errors(Nothing {})).await?;
     let mut errors = Vec::new();
     for (node_name, answer) in answers {
         let named = |error| v1::AppError { node_names: vec![node_name.clone()], ..error };
@@ -178,7 +178,7 @@ pub(super) async fn list_samples(
     let app = resolve::app(&state, &request.app)?;
     let nodes = request.nodes.iter().filter_map(|node| resolve::node(&state, node).ok()).map(|node| node.id);
     let Replies { answers, unanswered } =
-        ask_nodes(context, Some(app.name()), nodes.collect(), Inquiry::Samples(Nothing {})).await?;
+        ask_nodes(context, Some(app.name()), nodes.collect(), AppQuery::Samples(Nothing {})).await?;
     let named = |(node, answer): (String, AppAnswer)| {
         answer.samples.into_iter().map(move |sample| v1::Sample { node_name: node.clone(), ..sample })
     };
@@ -203,7 +203,7 @@ pub(super) async fn expect_open_window(
         .present_nodes()
         .find(|node| Some(node.raft_id) == leader)
         .ok_or_else(|| unknown("there is no leader".into()))?;
-    let answer = member.inquiries.ask(leader.id, name, Inquiry::Window(Nothing {})).await;
+    let answer = member.queries.ask(leader.id, name, AppQuery::Window(Nothing {})).await;
     match answer.map_err(|error| unknown(Message::of(&error)))?.verdict.as_str() {
         "" => Ok(()),
         closed => Err(refused(Message::from_line(closed).context(message!(
@@ -220,7 +220,7 @@ pub(super) async fn read_dump(
     if node.is_empty() {
         return Err(invalid(message!("no node given"; hint: "specify the node that has the dump")));
     }
-    let mut replies = ask(context, &app, &node, Inquiry::Dump(DumpQuestion { name, from })).await?;
+    let mut replies = ask(context, &app, &node, AppQuery::Dump(DumpQuestion { name, from })).await?;
     let data = replies.answers.pop().map(|(_, answer)| v1::ReadDumpResponse { data: answer.data });
     data.ok_or_else(|| {
         unavailable(format!("{node}: {}", replies.unanswered.pop().unwrap_or_default().reason))
@@ -228,7 +228,7 @@ pub(super) async fn read_dump(
 }
 
 pub(super) async fn list_peers(context: &ApiContext, app: &str) -> Result<v1::ListPeersResponse, Status> {
-    let Replies { answers, unanswered } = ask(context, app, "", Inquiry::Peers(Nothing {})).await?;
+    let Replies { answers, unanswered } = ask(context, app, "", AppQuery::Peers(Nothing {})).await?;
     let peers = answers
         .into_iter()
         .map(|(node_name, answer)| v1::AppPeer { node_name, ..answer.peer.unwrap_or_default() });
@@ -251,13 +251,13 @@ pub(super) struct AuditApi(pub(super) ApiContext);
 impl v1::audit_service_server::AuditService for AuditApi {
     async fn audit(&self, request: Request<v1::AuditRequest>) -> Reply<v1::AuditResponse> {
         self.0.admit(&request, Role::Viewer)?;
-        let inquiry = Inquiry::Audit(Nothing {});
+        let query = AppQuery::Audit(Nothing {});
         let Replies { answers, unanswered } = match request.get_ref().app.as_str() {
             "" => {
                 let all = self.0.local_state()?.present_nodes().map(|node| node.id).collect();
-                ask_nodes(&self.0, None, all, inquiry).await?
+                ask_nodes(&self.0, None, all, query).await?
             }
-            app => ask(&self.0, app, "", inquiry).await?,
+            app => ask(&self.0, app, "", query).await?,
         };
         let hosts = answers
             .into_iter()

@@ -1,7 +1,7 @@
 //! Answers operators' queries about an app on this host.
 
 use super::context::HostContext;
-use crate::inquiry::{AppHost, HostError, Inquiry};
+use crate::query::{AppHost, AppQuery, HostError};
 use async_trait::async_trait;
 use futures::future::join_all;
 use relupd_core::gates::{Known, Signature};
@@ -23,57 +23,57 @@ use tokio::task::spawn_blocking;
 
 #[async_trait]
 impl AppHost for HostContext {
-    async fn answer(&self, app: &AppName, inquiry: Inquiry) -> Result<AppAnswer, HostError> {
+    async fn answer(&self, app: &AppName, query: AppQuery) -> Result<AppAnswer, HostError> {
         let node = self.node_settings();
         let state = node.cluster.state();
         let spec = &state.app(app)?.spec;
         let monitor = || self.monitor(app).ok_or("the app is not open");
         let mut answer = AppAnswer::default();
-        match inquiry {
-            Inquiry::Log(asked) => {
+        match query {
+            AppQuery::Log(asked) => {
                 answer.log = Some(logs::read(&node.node.state_dir, spec, asked.lines, &asked.after).await?);
             }
-            Inquiry::Peers(_) => {
+            AppQuery::Peers(_) => {
                 let (vm, cluster) = (self.vm(app)?, state.app(app)?.cluster.as_ref());
                 let port = cluster.map(|cluster| cluster.port + vm.slot().of(&[0, 1]));
                 let (connections, address) = (vm.connections().await?, vm.tls_address().await?);
                 answer.peer = Some(peer(connections, address.zip(port).map(SocketAddr::from)));
             }
-            Inquiry::Audit(_) => return self.audit(Some(app)).await,
-            Inquiry::Variables(_) => self.report_variables(app).await,
-            Inquiry::Uid(_) => answer.uid = Some(self.vm(app)?.uid()),
-            Inquiry::Console(asked) => {
+            AppQuery::Audit(_) => return self.audit(Some(app)).await,
+            AppQuery::Variables(_) => self.report_variables(app).await,
+            AppQuery::Uid(_) => answer.uid = Some(self.vm(app)?.uid()),
+            AppQuery::Console(asked) => {
                 let step = asked.step.ok_or(message!(
                     "unsupported console request"; hint: "upgrade the daemon"
                 ))?;
                 answer.console = Some(self.vm(app)?.console(asked.handle, step).await?);
             }
-            Inquiry::Verdict(changes) => {
+            AppQuery::Verdict(changes) => {
                 let changes = serde_json::from_slice(&changes).map_err(|error| causes(&error))?;
                 let verdict = self.verdict(app, &changes).await?;
                 answer.verdict = verdict.to_string();
                 answer.data = serde_json::to_vec(&verdict).map_err(|error| causes(&error))?;
             }
-            Inquiry::Errors(_) => {
+            AppQuery::Errors(_) => {
                 self.vm(app)?;
                 let (history, problem) = monitor()?.history().await;
                 answer.errors = history.current(wall()).map(app_error).collect();
                 answer.no_collector = problem.unwrap_or_default();
             }
-            Inquiry::Samples(_) => answer.samples = monitor()?.samples().await,
-            Inquiry::Window(_) => {
+            AppQuery::Samples(_) => answer.samples = monitor()?.samples().await,
+            AppQuery::Window(_) => {
                 answer.verdict = crate::window::closed(&spec.upgrade.window, wall()).unwrap_or_default()
             }
-            Inquiry::Baseline(_) => {
+            AppQuery::Baseline(_) => {
                 let baseline = monitor()?.baseline().await;
                 answer.data = baseline.map(|baseline| baseline.encode()).unwrap_or_default();
             }
-            Inquiry::Dumps(_) => {
+            AppQuery::Dumps(_) => {
                 let dump =
                     |CrashDump { name, size, slogan }| v1::Dump { name, size, slogan, ..Default::default() };
                 answer.dumps = dumps::list(&self.job_host(app)?).await?.into_iter().map(dump).collect();
             }
-            Inquiry::Dump(asked) => {
+            AppQuery::Dump(asked) => {
                 answer.data = dumps::read_part(&self.job_host(app)?, &asked.name, asked.from).await?
             }
         }

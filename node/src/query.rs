@@ -8,7 +8,7 @@ use relupd_core::ids::{AppName, NodeId};
 use relupd_core::{AnyError, Message, chain, message};
 use relupd_net::peers::{PeerError, Peers, answer_each};
 use relupd_net::transport::{Connection, Exchange, Handler, Protocol};
-pub use relupd_proto::peer::v1::app_question::Inquiry;
+pub use relupd_proto::peer::v1::app_question::Inquiry as AppQuery;
 use relupd_proto::peer::v1::{AppAnswer, AppQuestion};
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,14 +24,14 @@ pub type HostError = AnyError;
 /// Answers queries about the apps on this host.
 #[async_trait]
 pub trait AppHost: Send + Sync {
-    async fn answer(&self, app: &AppName, inquiry: Inquiry) -> Result<AppAnswer, HostError>;
+    async fn answer(&self, app: &AppName, query: AppQuery) -> Result<AppAnswer, HostError>;
 
     /// Audits one app, or all of them.
     async fn audit(&self, app: Option<&AppName>) -> Result<AppAnswer, HostError>;
 }
 
 #[derive(Debug, thiserror::Error, miette::Diagnostic)]
-pub enum InquiryError {
+pub enum QueryError {
     #[error(transparent)]
     #[diagnostic(transparent)]
     Peer(#[from] PeerError),
@@ -45,28 +45,23 @@ pub enum InquiryError {
 
 /// Queries this host and others. Cheap to clone.
 #[derive(Clone)]
-pub struct Inquiries {
+pub struct QueryRouter {
     me: NodeId,
     host: Arc<dyn AppHost>,
     peers: Peers,
 }
 
-impl Inquiries {
+impl QueryRouter {
     #[must_use]
     pub const fn new(me: NodeId, host: Arc<dyn AppHost>, peers: Peers) -> Self {
         Self { me, host, peers }
     }
 
-    pub async fn ask(
-        &self,
-        node: NodeId,
-        app: &AppName,
-        inquiry: Inquiry,
-    ) -> Result<AppAnswer, InquiryError> {
-        self.put(node, AppQuestion { app: app.to_string(), inquiry: Some(inquiry) }).await
+    pub async fn ask(&self, node: NodeId, app: &AppName, query: AppQuery) -> Result<AppAnswer, QueryError> {
+        self.put(node, AppQuestion { app: app.to_string(), inquiry: Some(query) }).await
     }
 
-    async fn put(&self, node: NodeId, question: AppQuestion) -> Result<AppAnswer, InquiryError> {
+    async fn put(&self, node: NodeId, question: AppQuestion) -> Result<AppAnswer, QueryError> {
         let answer = if node == self.me {
             self.answer(question).await
         } else {
@@ -75,7 +70,7 @@ impl Inquiries {
         if answer.refused.is_empty() {
             Ok(answer)
         } else {
-            Err(InquiryError::Refused(Message::from_line(&answer.refused)))
+            Err(QueryError::Refused(Message::from_line(&answer.refused)))
         }
     }
 
@@ -83,19 +78,19 @@ impl Inquiries {
     pub async fn ask_each(
         &self,
         app: Option<&AppName>,
-        asked: Vec<(NodeId, Inquiry)>,
-    ) -> Vec<(NodeId, Result<AppAnswer, InquiryError>)> {
-        let answers = stream::iter(asked).map(|(node, inquiry)| async move {
+        asked: Vec<(NodeId, AppQuery)>,
+    ) -> Vec<(NodeId, Result<AppAnswer, QueryError>)> {
+        let answers = stream::iter(asked).map(|(node, query)| async move {
             let app = app.map(ToString::to_string).unwrap_or_default();
-            (node, self.put(node, AppQuestion { app, inquiry: Some(inquiry) }).await)
+            (node, self.put(node, AppQuestion { app, inquiry: Some(query) }).await)
         });
         answers.buffered(AT_ONCE).collect().await
     }
 
     async fn answer(&self, question: AppQuestion) -> AppAnswer {
         let answer = match (question.app.parse(), question.inquiry) {
-            (Ok(app), Some(inquiry)) => self.host.answer(&app, inquiry).await,
-            (Err(_), Some(Inquiry::Audit(_))) => self.host.audit(None).await,
+            (Ok(app), Some(query)) => self.host.answer(&app, query).await,
+            (Err(_), Some(AppQuery::Audit(_))) => self.host.audit(None).await,
             _ => Err(message!(
                 "this daemon does not support the request"; hint: "upgrade relupd on that node"
             )
@@ -120,13 +115,13 @@ pub(crate) async fn ask_peer(
     peers: &Peers,
     node: NodeId,
     question: &AppQuestion,
-) -> Result<AppAnswer, InquiryError> {
+) -> Result<AppAnswer, QueryError> {
     let answer = peers.ask(node, Protocol::Apps, &question.encode_to_vec(), MESSAGE_LIMIT, TIMEOUT).await?;
-    AppAnswer::decode(answer).map_err(|_| InquiryError::Unreadable)
+    AppAnswer::decode(answer).map_err(|_| QueryError::Unreadable)
 }
 
 #[async_trait]
-impl Handler for Inquiries {
+impl Handler for QueryRouter {
     async fn handle(&self, peer: NodeId, connection: Connection) {
         answer_each(&connection, |exchange| self.clone().serve(peer, exchange)).await;
     }
