@@ -36,10 +36,10 @@ pub struct EventHistory {
 const fn file_of(event: &Event) -> &'static str {
     match event.what {
         FactOrText::Fact(EventDetail::Incident(_)) => "mishaps",
-        FactOrText::Fact(EventDetail::Visit(_)) if matches!(event.actor, Actor::Local { uid: 1.., .. }) => {
+        FactOrText::Fact(EventDetail::Session(_)) if matches!(event.actor, Actor::Local { uid: 1.., .. }) => {
             "local-visits"
         }
-        FactOrText::Fact(EventDetail::Visit(_)) => "visits",
+        FactOrText::Fact(EventDetail::Session(_)) => "visits",
         _ if event.rollout.is_some() && event.node.is_some() => "steps",
         _ => "others",
     }

@@ -9,7 +9,7 @@ use relupd_core::ids::{AppName, Digest, NodeId};
 use relupd_core::spec::DistributionMode;
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::Command;
-use relupd_core::state::incident::{Incident, Visit};
+use relupd_core::state::incident::{Incident, VmSession};
 use relupd_core::state::node::{Certificate, OperatorRecord, Role};
 use relupd_core::state::release::Attachment;
 use relupd_core::state::rotation::KeyCommand;
@@ -121,10 +121,10 @@ impl Chore {
                 state.fenced(Command::AddOperator { operator })
             }
             Self::AllowConsole => Command::SetConsoleRight { name, console: true },
-            Self::OpenConsole => Command::RecordVisit {
+            Self::OpenConsole => Command::RecordSession {
                 app,
                 node: Some(host),
-                visit: Visit { is_console: true, lasted: None },
+                session: VmSession { is_console: true, lasted: None },
             },
             Self::RenewOperator => state.fenced(keys(KeyCommand::RenewOperator { name, certificate, key })),
             Self::ConfirmOperator => keys(KeyCommand::ConfirmOperator { name }),

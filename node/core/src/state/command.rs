@@ -7,7 +7,7 @@ use super::app::{Order, Removal};
 use super::app_cluster::AppCredentials;
 use super::delivery::{Delivery, WebhookSettings};
 use super::failing::Failing;
-use super::incident::{Incident, Visit};
+use super::incident::{Incident, VmSession};
 use super::node::{Certificate, Drain, Membership, NodeRecord, OperatorRecord, TokenRecord};
 use super::purpose::Purpose;
 use super::release::{Attachment, ReleaseId, ReleaseRecord, RevisionId};
@@ -296,10 +296,12 @@ pub enum Command {
         console: bool,
     },
     /// Without a node, the event refers to all of the app's nodes.
-    RecordVisit {
+    #[serde(rename = "RecordVisit")]
+    RecordSession {
         app: AppName,
         node: Option<NodeId>,
-        visit: Visit,
+        #[serde(rename = "visit")]
+        session: VmSession,
     },
     /// A task's output and result.
     ReportTask(TaskReport),

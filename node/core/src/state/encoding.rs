@@ -60,7 +60,7 @@ impl Command {
             | Self::ReportIncident { .. }
             | Self::Certify { .. }
             | Self::SetConsoleRight { .. }
-            | Self::RecordVisit { .. }
+            | Self::RecordSession { .. }
             | Self::SetSecret { .. }
             | Self::RemoveSecret { .. }
             | Self::SealSecrets { .. }

@@ -5,7 +5,7 @@ use super::alert::Alert;
 use super::app::Order;
 use super::command::{Report, TurnLoss};
 use super::failure::Failure;
-use super::incident::{Incident, Visit};
+use super::incident::{Incident, VmSession};
 use super::release::ReleaseId;
 use super::rollout::{AbortMode, HaltReason, LeftOut, Phase, Stage};
 use super::rotation::RotationStep;
@@ -50,7 +50,8 @@ pub enum EventDetail {
     },
     #[serde(rename = "mishap")]
     Incident(Incident),
-    Visit(Visit),
+    #[serde(rename = "visit")]
+    Session(VmSession),
     ConsoleRight {
         name: String,
         console: bool,

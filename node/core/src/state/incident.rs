@@ -5,7 +5,7 @@ use std::time::Duration;
 
 /// An operator runs code in an app's VM. The code itself is never recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Visit {
+pub struct VmSession {
     /// False for a single expression.
     pub is_console: bool,
     /// `None` when the session starts.

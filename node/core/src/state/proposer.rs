@@ -91,7 +91,7 @@ impl Command {
             | Self::AddOperator { .. }
             | Self::RevokeOperator { .. }
             | Self::SetConsoleRight { .. }
-            | Self::RecordVisit { .. }
+            | Self::RecordSession { .. }
             | Self::RegisterRelease { .. }
             | Self::AttachToRelease { .. }
             | Self::RemoveRelease { .. }

@@ -9,7 +9,7 @@ use crate::state::alert::Alert;
 use crate::state::app::Order;
 use crate::state::command::TurnLoss;
 use crate::state::event::{Answer, Ending, Event, EventDetail};
-use crate::state::incident::{Incident, Visit};
+use crate::state::incident::{Incident, VmSession};
 use crate::state::release::Commit;
 use crate::state::rollout::{AbortMode, Stage};
 use crate::state::rotation::RotationStep;
@@ -35,7 +35,7 @@ fn happened(event: &Event, what: &EventDetail, names: &dyn Names) -> String {
         EventDetail::Incident(Incident::Dumped { name, slogan }) => {
             format!("app {app} wrote crash dump {name}: {}", escaped(slogan))
         }
-        EventDetail::Visit(Visit { is_console, lasted }) => {
+        EventDetail::Session(VmSession { is_console, lasted }) => {
             let what = if *is_console { "console" } else { "rpc" };
             let all = if event.node.is_none() { " on all nodes" } else { "" };
             let how = lasted

@@ -3,7 +3,7 @@
 use super::world::{World, app, node, spec};
 use jiff::Timestamp;
 use relupd_core::state::command::Command;
-use relupd_core::state::incident::{Incident, Visit};
+use relupd_core::state::incident::{Incident, VmSession};
 use relupd_core::state::node::{Certificate, OperatorRecord, Role};
 use std::time::Duration;
 
@@ -31,15 +31,15 @@ fn consoles_and_crashes_become_events() {
         key: None,
     };
     world.apply(Command::AddOperator { operator }).unwrap();
-    let visit = |lasted| {
-        let visit = Visit { is_console: true, lasted };
-        Command::RecordVisit { app: app(), node: Some(node(1)), visit }
+    let session = |lasted| {
+        let session = VmSession { is_console: true, lasted };
+        Command::RecordSession { app: app(), node: Some(node(1)), session }
     };
     let report = |incident| Command::ReportIncident { node: node(1), app: app(), incident };
     for command in [
         Command::SetConsoleRight { name, console: true },
-        visit(None),
-        visit(Some(Duration::from_secs(90))),
+        session(None),
+        session(Some(Duration::from_secs(90))),
         report(Incident::Unhealthy { why: "the VM is not running".to_owned() }),
         report(Incident::Dumped { name: "erl_crash.dump".to_owned(), slogan: "out of memory".to_owned() }),
     ] {

@@ -234,7 +234,7 @@ names! {
         Command::AddOperator { .. } => "add operator",
         Command::RevokeOperator { .. } => "revoke operator",
         Command::SetConsoleRight { .. } => "set console right",
-        Command::RecordVisit { .. } => "record visit",
+        Command::RecordSession { .. } => "record visit",
         Command::RegisterRelease { .. } => "register release",
         Command::ApplyApp { .. } => "apply app",
         Command::SetRunning { .. } => "set running",

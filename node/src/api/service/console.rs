@@ -1,6 +1,6 @@
 //! Relays a console or an expression between the caller and the VM's host. Input and output are never logged.
 
-use super::visit::{ConsoleUser, Scope};
+use super::session::{ConsoleUser, Scope};
 use crate::api::context::{Answers, ApiContext, Reply, peer};
 use crate::api::error::{internal, invalid, refused, unavailable};
 use crate::query::{AT_ONCE, AppQuery};
@@ -49,11 +49,11 @@ impl v1::console_service_server::ConsoleService for ConsoleApi {
             .and_then(|idle| Duration::try_from(idle).ok())
             .filter(|idle| !idle.is_zero() && *idle <= MAX_IDLE);
         let idle = idle.ok_or_else(|| invalid("idle: must be greater than zero and at most 12 hours"))?;
-        let visitor = ConsoleUser::admit(self.0.clone(), self.1, peer, &open.app, Some(&open.node)).await?;
+        let user = ConsoleUser::admit(self.0.clone(), self.1, peer, &open.app, Some(&open.node)).await?;
         let (screen, answers) = mpsc::channel(1);
         tokio::spawn(async move {
             if let Err(error) =
-                visitor.visit(true, Box::pin(relay(&visitor, open, idle, keys, &screen))).await
+                user.run_session(true, Box::pin(relay(&user, open, idle, keys, &screen))).await
             {
                 let _or_gone = screen.send(Err(error)).await;
             }
@@ -64,27 +64,27 @@ impl v1::console_service_server::ConsoleService for ConsoleApi {
     async fn evaluate(&self, request: Request<v1::EvaluateRequest>) -> Reply<v1::EvaluateResponse> {
         let (peer, asked) = (peer(&request)?, request.into_inner());
         let node = (!asked.all).then_some(asked.node.as_str());
-        let visitor = ConsoleUser::admit(self.0.clone(), self.1, peer, &asked.app, node).await?;
+        let user = ConsoleUser::admit(self.0.clone(), self.1, peer, &asked.app, node).await?;
         let left = CancellationToken::new();
         let _on_leaving = left.clone().drop_guard();
         let response = tokio::spawn(async move {
-            visitor.visit(false, async { Ok(evaluate_on_each(&visitor, &asked, &left).await) }).await
+            user.run_session(false, async { Ok(evaluate_on_each(&user, &asked, &left).await) }).await
         });
         response.await.map_err(|error| internal(error.to_string()))?.map(Response::new)
     }
 }
 
 async fn evaluate_on_each(
-    visitor: &ConsoleUser,
+    user: &ConsoleUser,
     asked: &v1::EvaluateRequest,
     left: &CancellationToken,
 ) -> v1::EvaluateResponse {
     let limit = asked.limit.and_then(|limit| limit.try_into().ok()).unwrap_or(EVALUATION_TIMEOUT);
     let evaluate = |node| async move {
         let evaluated = async {
-            let shell = RemoteShell::open(visitor, node, Step::Evaluate(asked.clone())).await?;
+            let shell = RemoteShell::open(user, node, Step::Evaluate(asked.clone())).await?;
             let mut answer =
-                v1::Evaluation { node_name: visitor.name_of(node), failed: true, ..Default::default() };
+                v1::Evaluation { node_name: user.name_of(node), failed: true, ..Default::default() };
             let collected = left.run_until_cancelled(timeout(limit, shell.collect(&mut answer))).await;
             if answer.failed {
                 shell.close().await;
@@ -100,11 +100,11 @@ async fn evaluate_on_each(
             Ok(answer)
         };
         evaluated.await.map_err(|error: Status| v1::Unanswered {
-            node_name: visitor.name_of(node),
+            node_name: user.name_of(node),
             reason: error.message().to_owned(),
         })
     };
-    let nodes = visitor.nodes.clone().into_iter().take_while(|_| !left.is_cancelled());
+    let nodes = user.nodes.clone().into_iter().take_while(|_| !left.is_cancelled());
     let (mut answers, mut response) = (
         stream::iter(nodes).map(evaluate).buffer_unordered(AT_ONCE).boxed(),
         v1::EvaluateResponse::default(),
@@ -120,15 +120,15 @@ async fn evaluate_on_each(
 }
 
 async fn relay(
-    visitor: &ConsoleUser,
+    user: &ConsoleUser,
     open: v1::OpenConsole,
     idle: Duration,
     keys: Streaming<v1::ConsoleRequest>,
     screen: &Screen,
 ) -> Result<(), Status> {
-    let (node, open) = (visitor.nodes[0], v1::ConsoleRequest { action: Some(Action::Open(open)) });
-    let shell = RemoteShell::open(visitor, node, Step::Request(open)).await?;
-    show(screen, Some(v1::ConsoleResponse { node_name: visitor.name_of(node), ..Default::default() })).await;
+    let (node, open) = (user.nodes[0], v1::ConsoleRequest { action: Some(Action::Open(open)) });
+    let shell = RemoteShell::open(user, node, Step::Request(open)).await?;
+    show(screen, Some(v1::ConsoleResponse { node_name: user.name_of(node), ..Default::default() })).await;
     let ended = tokio::select! {
         ended = shell.input(keys, screen) => ended,
         ended = shell.output(screen) => ended,
@@ -148,16 +148,16 @@ async fn show(screen: &Screen, response: Option<v1::ConsoleResponse>) {
 
 /// A shell or an evaluation in the VM on some node.
 struct RemoteShell<'a> {
-    visitor: &'a ConsoleUser,
+    user: &'a ConsoleUser,
     node: NodeId,
     handle: Vec<u8>,
     is_at_prompt: watch::Sender<bool>,
 }
 
 impl<'a> RemoteShell<'a> {
-    async fn open(visitor: &'a ConsoleUser, node: NodeId, step: Step) -> Result<Self, Status> {
-        visitor.check_again()?;
-        let shell = Self { visitor, node, handle: Vec::new(), is_at_prompt: watch::Sender::new(false) };
+    async fn open(user: &'a ConsoleUser, node: NodeId, step: Step) -> Result<Self, Status> {
+        user.check_again()?;
+        let shell = Self { user, node, handle: Vec::new(), is_at_prompt: watch::Sender::new(false) };
         Ok(Self { handle: shell.ask(step).await?.handle, ..shell })
     }
 
@@ -167,7 +167,7 @@ impl<'a> RemoteShell<'a> {
     }
 
     async fn collect(&self, answer: &mut v1::Evaluation) -> Result<(), Status> {
-        while answer.output.len() <= MAX_OUTPUT / self.visitor.nodes.len() {
+        while answer.output.len() <= MAX_OUTPUT / self.user.nodes.len() {
             let ConsoleAnswer { response, end, failed, .. } = self.poll().await?;
             answer.output += &response.unwrap_or_default().text;
             if let Some(value) = end {
@@ -187,7 +187,7 @@ impl<'a> RemoteShell<'a> {
                 Some(Action::Input(_)) => self.is_at_prompt.send_modify(|is| *is = false),
                 _ => {}
             }
-            self.visitor.check_again()?;
+            self.user.check_again()?;
             show(screen, self.ask(Step::Request(request)).await?.response).await;
         }
         Ok(())
@@ -221,15 +221,15 @@ impl<'a> RemoteShell<'a> {
 
     async fn poll(&self) -> Result<ConsoleAnswer, Status> {
         tokio::select! {
-            answer = self.ask(Step::Poll(Nothing {})) => self.visitor.check_again().and(answer),
-            () = self.visitor.context.stopping() => Err(unavailable("the shell was closed: this daemon is stopping")),
+            answer = self.ask(Step::Poll(Nothing {})) => self.user.check_again().and(answer),
+            () = self.user.context.stopping() => Err(unavailable("the shell was closed: this daemon is stopping")),
         }
     }
 
     async fn ask(&self, step: Step) -> Result<ConsoleAnswer, Status> {
         let question = AppQuery::Console(ConsoleQuestion { handle: self.handle.clone(), step: Some(step) });
-        let queries = self.visitor.context.member()?.queries.clone();
-        let answer = Box::pin(queries.ask(self.node, &self.visitor.app, question)).await;
+        let queries = self.user.context.member()?.queries.clone();
+        let answer = Box::pin(queries.ask(self.node, &self.user.app, question)).await;
         Ok(answer.map_err(|error| unavailable(Message::of(&error)))?.console.unwrap_or_default())
     }
 }

@@ -13,8 +13,8 @@ mod quarantine;
 mod queries;
 mod release;
 mod rollout;
+mod session;
 mod verdicts;
-mod visit;
 mod webhook;
 
 use super::context::ApiContext;
@@ -60,13 +60,13 @@ pub(crate) fn routes(context: &ApiContext) -> Routes {
         .add_service(UpgradeServiceServer::new(node::UpgradeApi(context.clone())))
         .add_service(WebhookServiceServer::new(webhook::WebhookApi(context.clone())))
         .add_service(AuditServiceServer::new(queries::AuditApi(context.clone())))
-        .add_service(ConsoleServiceServer::new(console::ConsoleApi(context.clone(), visit::Scope::Cluster)))
+        .add_service(ConsoleServiceServer::new(console::ConsoleApi(context.clone(), session::Scope::Cluster)))
 }
 
 /// The routes for the socket that every local user can connect to.
 pub(crate) fn console_routes(context: &ApiContext) -> Routes {
     Routes::new(
-        ConsoleServiceServer::new(console::ConsoleApi(context.clone(), visit::Scope::Host))
+        ConsoleServiceServer::new(console::ConsoleApi(context.clone(), session::Scope::Host))
             .max_decoding_message_size(MAX_UNTRUSTED_MESSAGE),
     )
 }

@@ -9,7 +9,7 @@ use crate::spec::AppSpec;
 use crate::state::app::App;
 use crate::state::command::RolloutNotes;
 use crate::state::event::EventDetail;
-use crate::state::incident::{Incident, Visit};
+use crate::state::incident::{Incident, VmSession};
 use crate::state::rejection::{Rejection, SpecLock};
 use crate::state::release::{ReleaseId, RevisionId};
 use crate::state::{ClusterState, Outcome};
@@ -185,17 +185,17 @@ impl ClusterState {
     }
 
     /// The app and the node may have been removed by the time the session ends.
-    pub(super) fn record_visit(
+    pub(super) fn record_session(
         &mut self,
         context: Context<'_>,
         app: &AppName,
         node: Option<NodeId>,
-        visit: Visit,
+        session: VmSession,
     ) -> Outcome {
         self.add_frequent_event(
             context,
             About { app: Some(app), node, rollout: None },
-            EventDetail::Visit(visit),
+            EventDetail::Session(session),
         );
         DONE
     }

@@ -28,7 +28,7 @@ pub(super) fn event(about: &About<'_>, what: &EventDetail) -> String {
         | EventDetail::DrainEnded
         | EventDetail::ReleaseRemoved { .. }
         | EventDetail::Incident(_)
-        | EventDetail::Visit(_)
+        | EventDetail::Session(_)
         | EventDetail::ConsoleRight { .. }
         | EventDetail::Freeze { .. }
         | EventDetail::Overridden { .. }

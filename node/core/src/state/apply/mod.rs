@@ -107,7 +107,9 @@ impl ClusterState {
             Command::AddOperator { operator } => self.add_operator(context, operator),
             Command::RevokeOperator { name } => self.revoke_operator(context, name),
             Command::SetConsoleRight { name, console } => self.set_console_right(context, name, *console),
-            Command::RecordVisit { app, node, visit } => self.record_visit(context, app, *node, *visit),
+            Command::RecordSession { app, node, session } => {
+                self.record_session(context, app, *node, *session)
+            }
             Command::RegisterRelease { release, replaces } => {
                 self.register_release(context, release, *replaces)
             }

@@ -11,7 +11,7 @@ use relupd_core::ids::{AppName, NodeId};
 use relupd_core::message;
 use relupd_core::state::actor::Actor;
 use relupd_core::state::command::Command;
-use relupd_core::state::incident::Visit;
+use relupd_core::state::incident::VmSession;
 use relupd_core::state::node::Role;
 use relupd_proto::peer::v1::Nothing;
 use relupd_sys::clock::monotonic;
@@ -95,12 +95,12 @@ impl ConsoleUser {
     }
 
     /// Runs `work` between a start and an end event. Spawn this, so that a disconnect does not cancel the end event.
-    pub(super) async fn visit<T>(
+    pub(super) async fn run_session<T>(
         &self,
         is_console: bool,
         work: impl Future<Output = Result<T, Status>>,
     ) -> Result<T, Status> {
-        let recorded = self.record(Visit { is_console, lasted: None });
+        let recorded = self.record(VmSession { is_console, lasted: None });
         match self.peer {
             Peer::Local { .. } => drop(timeout(LOCAL_TIMEOUT, recorded).await),
             // Once the event is committed, this node has applied every earlier revocation.
@@ -111,7 +111,7 @@ impl ConsoleUser {
         let done = work.await;
         let lasted = monotonic().since(began);
         tracing::info!(app = %self.app, by = ?self.actor, is_console, ?lasted, "VM session ended");
-        let recorded = tokio::spawn(self.clone().record_end(Visit { is_console, lasted: Some(lasted) }));
+        let recorded = tokio::spawn(self.clone().record_end(VmSession { is_console, lasted: Some(lasted) }));
         // A stopping daemon waits for the console's stream, which gives this event time to commit.
         if is_console {
             let _or_later = timeout(LOCAL_TIMEOUT, recorded).await;
@@ -119,14 +119,14 @@ impl ConsoleUser {
         done
     }
 
-    async fn record_end(self, visit: Visit) {
-        if self.record(visit).await.is_ok() {
+    async fn record_end(self, session: VmSession) {
+        if self.record(session).await.is_ok() {
             return;
         }
         let Ok(_place) = LATE.try_acquire() else { return };
         let trying = async {
             for _ in 0..TRIES {
-                if self.record(visit).await.is_ok() {
+                if self.record(session).await.is_ok() {
                     break;
                 }
                 sleep(PAUSE).await;
@@ -138,13 +138,16 @@ impl ConsoleUser {
         }
     }
 
-    async fn record(&self, visit: Visit) -> Result<(), Status> {
+    async fn record(&self, session: VmSession) -> Result<(), Status> {
         // In older formats no operator can have console access.
         if !self.context.local_state()?.format.has(Change::Consoles) {
             return Ok(());
         }
         let (app, node) = (self.app.clone(), (self.nodes.len() == 1).then(|| self.nodes[0]));
-        self.context.propose(self.actor.clone(), Command::RecordVisit { app, node, visit }).await.map(drop)
+        self.context
+            .propose(self.actor.clone(), Command::RecordSession { app, node, session })
+            .await
+            .map(drop)
     }
 }
 
