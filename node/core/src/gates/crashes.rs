@@ -5,7 +5,7 @@ use super::sample::Rates;
 use super::signature::{Cause, Signature};
 use super::statistics::chance;
 use super::trial::{Occurrences, Trial, meanwhile};
-use crate::state::finding::{Doubt, NewCrash};
+use crate::state::finding::{Caveat, NewCrash};
 use std::cmp::Reverse;
 use std::time::Duration;
 
@@ -78,7 +78,7 @@ impl<'r> Reference<'r> {
     }
 }
 
-/// Those without a doubt come first, then the most frequent.
+/// Those without a caveat come first, then the most frequent.
 pub(super) fn new_crashes(trial: &Trial, reference: &Reference<'_>) -> Vec<NewCrash> {
     let is_new = |(signature, seen): &(&Signature, &Occurrences)| {
         seen.weight() >= SUSPICIOUS.0 && signature.cause != Cause::Shutdown && reference.count(signature) == 0
@@ -89,7 +89,7 @@ pub(super) fn new_crashes(trial: &Trial, reference: &Reference<'_>) -> Vec<NewCr
         .filter(is_new)
         .filter_map(|(signature, seen)| judge(trial, reference, signature, seen));
     let mut found: Vec<_> = judged.collect();
-    found.sort_by_key(|crash| (crash.doubt, Reverse(crash.is_changed), Reverse(crash.count)));
+    found.sort_by_key(|crash| (crash.caveat, Reverse(crash.is_changed), Reverse(crash.count)));
     found
 }
 
@@ -108,20 +108,20 @@ fn judge(
     let vanished = reference.vanished(trial, signature);
     let may_be_renamed =
         vanished > 0 && chance(seen.count, vanished, MORE_THAN_RENAMED * ratio) * unseen > bar.1;
-    let doubt = if !reference.is_usable() {
-        Some(Doubt::NoBaseline)
+    let caveat = if !reference.is_usable() {
+        Some(Caveat::NoBaseline)
     } else if by_chance > SUSPICIOUS.1 || (may_be_renamed && !is_significant) {
         return None;
     } else if may_be_renamed {
-        Some(Doubt::Renamed)
+        Some(Caveat::Renamed)
     } else if reference.history.had(signature, &trial.subject.from.version, changed.is_some()) {
-        Some(Doubt::SeenBefore)
+        Some(Caveat::SeenBefore)
     } else if seen.client.is_some() {
-        Some(Doubt::OneClient)
+        Some(Caveat::OneClient)
     } else if signature.cause == Cause::Outage && !is_only_here(trial, seen) {
-        Some(Doubt::Outage)
+        Some(Caveat::Outage)
     } else {
-        (!is_significant).then_some(Doubt::TooRare)
+        (!is_significant).then_some(Caveat::TooRare)
     };
     Some(NewCrash {
         signature: changed
@@ -130,7 +130,7 @@ fn judge(
         count: seen.count,
         within: trial.rates.span.saturating_sub(seen.first_at).max(Duration::from_secs(1)),
         peers: trial.peers.keys().cloned().collect(),
-        doubt,
+        caveat,
     })
 }
 

@@ -6,7 +6,7 @@ use super::rates::worse;
 use super::trial::Trial;
 use crate::ids::RolloutId;
 use crate::spec::{GateAction, Signal};
-use crate::state::finding::{Doubt, Finding, QueryResult};
+use crate::state::finding::{Caveat, Finding, QueryResult};
 
 /// One bug often has several signatures, and the state keeps the warnings of every node.
 const LISTED_CRASHES: usize = 3;
@@ -59,8 +59,8 @@ impl Judgement {
         }
         let action = gates.action(Signal::Crashes);
         for crash in new_crashes(trial, &reference).into_iter().take(LISTED_CRASHES) {
-            let is_excused = action == GateAction::Fail && crash.doubt.is_some();
-            self.is_undecided |= is_excused && crash.doubt == Some(Doubt::TooRare);
+            let is_excused = action == GateAction::Fail && crash.caveat.is_some();
+            self.is_undecided |= is_excused && crash.caveat == Some(Caveat::TooRare);
             self.add(if is_excused { GateAction::Warn } else { action }, Finding::NewCrash(crash));
         }
         if !reference.is_usable() {

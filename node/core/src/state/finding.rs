@@ -63,12 +63,13 @@ pub struct NewCrash {
     /// The names of the other nodes whose previous release did not produce it either.
     pub peers: Vec<String>,
     /// Why it does not fail the node, whatever its gate says.
-    pub doubt: Option<Doubt>,
+    #[serde(rename = "doubt")]
+    pub caveat: Option<Caveat>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Doubt {
+pub enum Caveat {
     /// It may be chance.
     TooRare,
     /// It may be a crash of the previous release that has disappeared, under another signature.

@@ -2,7 +2,7 @@
 
 use super::names::whole_seconds;
 use crate::spec::Signal;
-use crate::state::finding::{Doubt, Finding, Measure, NewCrash, QueryResult, WorseRate};
+use crate::state::finding::{Caveat, Finding, Measure, NewCrash, QueryResult, WorseRate};
 
 #[must_use]
 pub fn finding(finding: &Finding) -> String {
@@ -39,19 +39,19 @@ pub fn crash_site(NewCrash { signature, is_changed, .. }: &NewCrash) -> String {
     format!("{signature}{}", if *is_changed { " (changed in this release)" } else { "" })
 }
 
-fn new_crash(NewCrash { count, within, peers, doubt, .. }: &NewCrash) -> String {
+fn new_crash(NewCrash { count, within, peers, caveat, .. }: &NewCrash) -> String {
     let times = format!("{count} times in {}", whole_seconds(*within));
     let elsewhere = if peers.is_empty() { String::new() } else { format!(", 0 on {}", listed(peers)) };
-    let doubt = match doubt {
+    let caveat = match caveat {
         None => "",
-        Some(Doubt::TooRare) => ", too rare to judge",
-        Some(Doubt::Renamed) => ", possibly an old crash that has moved",
-        Some(Doubt::SeenBefore) => return format!("crash, {times}, which is not new"),
-        Some(Doubt::OneClient) => ", all from one client",
-        Some(Doubt::Outage) => ", possibly from an outage elsewhere",
-        Some(Doubt::NoBaseline) => return format!("crash, {times}, which may be new"),
+        Some(Caveat::TooRare) => ", too rare to judge",
+        Some(Caveat::Renamed) => ", possibly an old crash that has moved",
+        Some(Caveat::SeenBefore) => return format!("crash, {times}, which is not new"),
+        Some(Caveat::OneClient) => ", all from one client",
+        Some(Caveat::Outage) => ", possibly from an outage elsewhere",
+        Some(Caveat::NoBaseline) => return format!("crash, {times}, which may be new"),
     };
-    format!("new crash, {times} (0 before{elsewhere}){doubt}")
+    format!("new crash, {times} (0 before{elsewhere}){caveat}")
 }
 
 fn worse_rate(WorseRate { signal, slower_than, now, before, elsewhere, peers }: &WorseRate) -> String {
