@@ -196,7 +196,7 @@ fn stopping() -> Status {
 }
 
 /// The result of a service's method.
-pub(crate) type Reply<T> = Result<Response<T>, Status>;
+pub(crate) type Rpc<T> = Result<Response<T>, Status>;
 
 /// The response stream of a service.
 pub(crate) type Answers<T> = ReceiverStream<Result<T, Status>>;

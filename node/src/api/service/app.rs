@@ -1,7 +1,7 @@
 //! Apps and their secrets.
 
 use super::queries::{self, nodes_of, send_logs};
-use crate::api::context::{Answers, ApiContext, Follower, Reply, peer};
+use crate::api::context::{Answers, ApiContext, Follower, Rpc, peer};
 use crate::api::error::{internal, invalid, not_found};
 use crate::api::{resolve, view};
 use crate::cluster::{Sealed, SecretKeeper};
@@ -43,7 +43,7 @@ impl AppApi {
 impl v1::app_service_server::AppService for AppApi {
     type FollowLogsStream = Answers<v1::FollowLogsResponse>;
 
-    async fn follow_logs(&self, request: Request<v1::FollowLogsRequest>) -> Reply<Self::FollowLogsStream> {
+    async fn follow_logs(&self, request: Request<v1::FollowLogsRequest>) -> Rpc<Self::FollowLogsStream> {
         // App logs can contain anything, including passwords.
         self.0.admit(&request, Role::Operator)?;
         let peer = peer(&request)?;
@@ -57,28 +57,28 @@ impl v1::app_service_server::AppService for AppApi {
         Ok(Response::new(answers))
     }
 
-    async fn list_peers(&self, request: Request<v1::ListPeersRequest>) -> Reply<v1::ListPeersResponse> {
+    async fn list_peers(&self, request: Request<v1::ListPeersRequest>) -> Rpc<v1::ListPeersResponse> {
         self.0.admit(&request, Role::Viewer)?;
         queries::list_peers(&self.0, &request.into_inner().app).await.map(Response::new)
     }
 
-    async fn list_errors(&self, request: Request<v1::ListErrorsRequest>) -> Reply<v1::ListErrorsResponse> {
+    async fn list_errors(&self, request: Request<v1::ListErrorsRequest>) -> Rpc<v1::ListErrorsResponse> {
         self.0.admit(&request, Role::Viewer)?;
         queries::list_errors(&self.0, request.into_inner()).await.map(Response::new)
     }
 
-    async fn list_dumps(&self, request: Request<v1::ListDumpsRequest>) -> Reply<v1::ListDumpsResponse> {
+    async fn list_dumps(&self, request: Request<v1::ListDumpsRequest>) -> Rpc<v1::ListDumpsResponse> {
         // A slogan may contain an old secret that relupd cannot mask because it has discarded the value.
         self.0.admit(&request, Role::Operator)?;
         queries::list_dumps(&self.0, request.into_inner()).await.map(Response::new)
     }
 
-    async fn read_dump(&self, request: Request<v1::ReadDumpRequest>) -> Reply<v1::ReadDumpResponse> {
+    async fn read_dump(&self, request: Request<v1::ReadDumpRequest>) -> Rpc<v1::ReadDumpResponse> {
         self.0.admit(&request, Role::Admin)?;
         queries::read_dump(&self.0, request.into_inner()).await.map(Response::new)
     }
 
-    async fn apply_app(&self, request: Request<v1::ApplyAppRequest>) -> Reply<v1::ApplyAppResponse> {
+    async fn apply_app(&self, request: Request<v1::ApplyAppRequest>) -> Rpc<v1::ApplyAppResponse> {
         let actor = self.0.admit(&request, Role::Operator)?;
         let mut state = self.0.local_state()?;
         let spec = resolve::spec(&state, &request.into_inner().spec)?;
@@ -106,7 +106,7 @@ impl v1::app_service_server::AppService for AppApi {
         }))
     }
 
-    async fn list_apps(&self, request: Request<v1::ListAppsRequest>) -> Reply<v1::ListAppsResponse> {
+    async fn list_apps(&self, request: Request<v1::ListAppsRequest>) -> Rpc<v1::ListAppsResponse> {
         self.0.admit(&request, Role::Viewer)?;
         let state = self.0.fresh_state().await?;
         let observed = self.0.observed();
@@ -114,7 +114,7 @@ impl v1::app_service_server::AppService for AppApi {
         Ok(Response::new(v1::ListAppsResponse { apps }))
     }
 
-    async fn get_app(&self, request: Request<v1::GetAppRequest>) -> Reply<v1::GetAppResponse> {
+    async fn get_app(&self, request: Request<v1::GetAppRequest>) -> Rpc<v1::GetAppResponse> {
         self.0.admit(&request, Role::Viewer)?;
         let state = self.0.fresh_state().await?;
         let observed = self.0.observed();
@@ -125,19 +125,19 @@ impl v1::app_service_server::AppService for AppApi {
         }))
     }
 
-    async fn start_app(&self, request: Request<v1::StartAppRequest>) -> Reply<v1::StartAppResponse> {
+    async fn start_app(&self, request: Request<v1::StartAppRequest>) -> Rpc<v1::StartAppResponse> {
         let actor = self.0.admit(&request, Role::Operator)?;
         let app = self.set_running(actor, &request.into_inner().name, true).await?;
         Ok(Response::new(v1::StartAppResponse { app: Some(app) }))
     }
 
-    async fn stop_app(&self, request: Request<v1::StopAppRequest>) -> Reply<v1::StopAppResponse> {
+    async fn stop_app(&self, request: Request<v1::StopAppRequest>) -> Rpc<v1::StopAppResponse> {
         let actor = self.0.admit(&request, Role::Operator)?;
         let app = self.set_running(actor, &request.into_inner().name, false).await?;
         Ok(Response::new(v1::StopAppResponse { app: Some(app) }))
     }
 
-    async fn diff_app(&self, request: Request<v1::DiffAppRequest>) -> Reply<v1::DiffAppResponse> {
+    async fn diff_app(&self, request: Request<v1::DiffAppRequest>) -> Rpc<v1::DiffAppResponse> {
         self.0.admit(&request, Role::Viewer)?;
         let state = self.0.fresh_state().await?;
         let name = resolve::app(&state, &request.into_inner().name)?.name().clone();
@@ -151,7 +151,7 @@ impl v1::app_service_server::AppService for AppApi {
         Ok(Response::new(view::settings::diff(&state, app, current)))
     }
 
-    async fn remove_app(&self, request: Request<v1::RemoveAppRequest>) -> Reply<v1::RemoveAppResponse> {
+    async fn remove_app(&self, request: Request<v1::RemoveAppRequest>) -> Rpc<v1::RemoveAppResponse> {
         // Purged files cannot be recovered.
         let needed = if request.get_ref().purge { Role::Admin } else { Role::Operator };
         let actor = self.0.admit(&request, needed)?;
@@ -165,7 +165,7 @@ impl v1::app_service_server::AppService for AppApi {
         Ok(Response::new(v1::RemoveAppResponse { remaining: remaining.unwrap_or_default() }))
     }
 
-    async fn set_secret(&self, request: Request<v1::SetSecretRequest>) -> Reply<v1::SetSecretResponse> {
+    async fn set_secret(&self, request: Request<v1::SetSecretRequest>) -> Rpc<v1::SetSecretResponse> {
         let actor = self.0.admit(&request, Role::Operator)?;
         let v1::SetSecretRequest { app, name, value } = request.into_inner();
         let app: AppName = resolve::parse(&app)?;
@@ -195,7 +195,7 @@ impl v1::app_service_server::AppService for AppApi {
         Ok(Response::new(v1::SetSecretResponse { secret, unchanged: false }))
     }
 
-    async fn set_freeze(&self, request: Request<v1::SetFreezeRequest>) -> Reply<v1::SetFreezeResponse> {
+    async fn set_freeze(&self, request: Request<v1::SetFreezeRequest>) -> Rpc<v1::SetFreezeResponse> {
         let actor = self.0.admit(&request, Role::Operator)?;
         let v1::SetFreezeRequest { app: name, reason } = request.into_inner();
         let freeze = Command::SetFreeze { app: resolve::parse(&name)?, reason: resolve::reason(&reason)? };
@@ -203,12 +203,12 @@ impl v1::app_service_server::AppService for AppApi {
         Ok(Response::new(v1::SetFreezeResponse { app: Some(self.view(&name)?) }))
     }
 
-    async fn list_samples(&self, request: Request<v1::ListSamplesRequest>) -> Reply<v1::ListSamplesResponse> {
+    async fn list_samples(&self, request: Request<v1::ListSamplesRequest>) -> Rpc<v1::ListSamplesResponse> {
         self.0.admit(&request, Role::Viewer)?;
         queries::list_samples(&self.0, request.into_inner()).await.map(Response::new)
     }
 
-    async fn list_secrets(&self, request: Request<v1::ListSecretsRequest>) -> Reply<v1::ListSecretsResponse> {
+    async fn list_secrets(&self, request: Request<v1::ListSecretsRequest>) -> Rpc<v1::ListSecretsResponse> {
         self.0.admit(&request, Role::Viewer)?;
         let state = self.0.fresh_state().await?;
         let name = request.into_inner().app;
@@ -222,7 +222,7 @@ impl v1::app_service_server::AppService for AppApi {
     async fn remove_secret(
         &self,
         request: Request<v1::RemoveSecretRequest>,
-    ) -> Reply<v1::RemoveSecretResponse> {
+    ) -> Rpc<v1::RemoveSecretResponse> {
         let actor = self.0.admit(&request, Role::Operator)?;
         let v1::RemoveSecretRequest { app, name } = request.into_inner();
         self.0.propose(actor, Command::RemoveSecret { app: resolve::parse(&app)?, name }).await?;

@@ -1,7 +1,7 @@
 //! Rotates the CA, and renews the certificates of nodes and operators that ask.
 
 use crate::api::caller::Peer;
-use crate::api::context::{ApiContext, Reply, peer};
+use crate::api::context::{ApiContext, Rpc, peer};
 use crate::api::error::{Denied, internal, invalid, refused};
 use crate::api::{resolve, view};
 use relupd_core::ids::{Digest, NodeId};
@@ -29,13 +29,13 @@ impl v1::authority_service_server::AuthorityService for AuthorityApi {
     async fn get_authority(
         &self,
         request: Request<v1::GetAuthorityRequest>,
-    ) -> Reply<v1::GetAuthorityResponse> {
+    ) -> Rpc<v1::GetAuthorityResponse> {
         self.0.admit(&request, Role::Viewer)?;
         let authority = view::authority::authority(&*self.0.fresh_state().await?);
         Ok(Response::new(v1::GetAuthorityResponse { authority: Some(authority) }))
     }
 
-    async fn rotate_ca(&self, request: Request<v1::RotateCaRequest>) -> Reply<v1::RotateCaResponse> {
+    async fn rotate_ca(&self, request: Request<v1::RotateCaRequest>) -> Rpc<v1::RotateCaResponse> {
         let actor = self.0.admit(&request, Role::Admin)?;
         self.0.propose(actor, command(KeyCommand::Rotate)).await?;
         Ok(Response::new(v1::RotateCaResponse {}))
@@ -44,13 +44,13 @@ impl v1::authority_service_server::AuthorityService for AuthorityApi {
     async fn skip_operators(
         &self,
         request: Request<v1::SkipOperatorsRequest>,
-    ) -> Reply<v1::SkipOperatorsResponse> {
+    ) -> Rpc<v1::SkipOperatorsResponse> {
         let actor = self.0.admit(&request, Role::Admin)?;
         self.0.propose(actor, command(KeyCommand::SkipOperators)).await?;
         Ok(Response::new(v1::SkipOperatorsResponse {}))
     }
 
-    async fn replace_ca(&self, request: Request<v1::ReplaceCaRequest>) -> Reply<v1::ReplaceCaResponse> {
+    async fn replace_ca(&self, request: Request<v1::ReplaceCaRequest>) -> Rpc<v1::ReplaceCaResponse> {
         // The old CA cannot vouch for a remote caller.
         let actor = self.0.admit_local(&request)?;
         let (request, before) = (request.into_inner(), self.0.fresh_state().await?);
@@ -63,7 +63,7 @@ impl v1::authority_service_server::AuthorityService for AuthorityApi {
         Ok(Response::new(view::authority::replaced(&before, &*self.0.local_state()?)))
     }
 
-    async fn rejoin(&self, request: Request<v1::RejoinRequest>) -> Reply<v1::RejoinResponse> {
+    async fn rejoin(&self, request: Request<v1::RejoinRequest>) -> Rpc<v1::RejoinResponse> {
         self.0.admit_local(&request)?;
         let fingerprint = Some(&request.get_ref().fingerprint).filter(|text| !text.is_empty());
         let fingerprint = fingerprint.map(|text| resolve::parse(text)).transpose()?;
@@ -76,7 +76,7 @@ impl v1::authority_service_server::AuthorityService for AuthorityApi {
     async fn renew_operator(
         &self,
         request: Request<v1::RenewOperatorRequest>,
-    ) -> Reply<v1::RenewOperatorResponse> {
+    ) -> Rpc<v1::RenewOperatorResponse> {
         let Peer::Certificate(current) = peer(&request)? else {
             return Err(invalid("the local socket needs no certificate"));
         };

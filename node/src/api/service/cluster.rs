@@ -1,6 +1,6 @@
 //! Cluster status, joining and leaving, and recovery.
 
-use crate::api::context::{ApiContext, Reply};
+use crate::api::context::{ApiContext, Rpc};
 use crate::api::control::ControlError;
 use crate::api::error::{costs_quorum, invalid, refused};
 use crate::api::view::cluster::StatusInput;
@@ -44,7 +44,7 @@ pub(crate) struct ClusterApi(pub(crate) ApiContext);
 
 #[tonic::async_trait]
 impl v1::cluster_service_server::ClusterService for ClusterApi {
-    async fn get_status(&self, request: Request<v1::GetStatusRequest>) -> Reply<v1::GetStatusResponse> {
+    async fn get_status(&self, request: Request<v1::GetStatusRequest>) -> Rpc<v1::GetStatusResponse> {
         self.0.admit_anywhere(&request, Role::Viewer)?;
         let control = self.0.control();
         if let Some(how) = control.removed() {
@@ -69,7 +69,7 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         Ok(Response::new(view::cluster::status(&input)))
     }
 
-    async fn init_cluster(&self, request: Request<v1::InitClusterRequest>) -> Reply<v1::InitClusterResponse> {
+    async fn init_cluster(&self, request: Request<v1::InitClusterRequest>) -> Rpc<v1::InitClusterResponse> {
         self.0.admit_local(&request)?;
         self.refuse_member()?;
         let control = self.0.control();
@@ -80,7 +80,7 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         }))
     }
 
-    async fn join_cluster(&self, request: Request<v1::JoinClusterRequest>) -> Reply<v1::JoinClusterResponse> {
+    async fn join_cluster(&self, request: Request<v1::JoinClusterRequest>) -> Rpc<v1::JoinClusterResponse> {
         self.0.admit_local(&request)?;
         self.refuse_member()?;
         let control = self.0.control();
@@ -92,7 +92,7 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         }))
     }
 
-    async fn find_node(&self, request: Request<v1::FindNodeRequest>) -> Reply<v1::FindNodeResponse> {
+    async fn find_node(&self, request: Request<v1::FindNodeRequest>) -> Rpc<v1::FindNodeResponse> {
         self.0.admit_local(&request)?;
         let text = request.into_inner().address;
         let address = text.parse().map_err(|_| {
@@ -106,14 +106,14 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         }))
     }
 
-    async fn create_token(&self, request: Request<v1::CreateTokenRequest>) -> Reply<v1::CreateTokenResponse> {
+    async fn create_token(&self, request: Request<v1::CreateTokenRequest>) -> Rpc<v1::CreateTokenResponse> {
         let actor = self.0.admit(&request, Role::Admin)?;
         let ttl = token_ttl(request.into_inner().ttl)?;
         let (token, expires_at) = self.issue_token(actor, ttl).await?;
         Ok(Response::new(v1::CreateTokenResponse { token, expires_at: Some(view::time(expires_at)) }))
     }
 
-    async fn remove_node(&self, request: Request<v1::RemoveNodeRequest>) -> Reply<v1::RemoveNodeResponse> {
+    async fn remove_node(&self, request: Request<v1::RemoveNodeRequest>) -> Rpc<v1::RemoveNodeResponse> {
         let actor = self.0.admit(&request, Role::Admin)?;
         let state = self.0.fresh_state().await?;
         let request = request.into_inner();
@@ -139,7 +139,7 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
     async fn recover_cluster(
         &self,
         request: Request<v1::RecoverClusterRequest>,
-    ) -> Reply<v1::RecoverClusterResponse> {
+    ) -> Rpc<v1::RecoverClusterResponse> {
         let actor = self.0.admit_local(&request)?;
         // Without a quorum there is no fresher state.
         let state = self.0.local_state()?;
@@ -155,7 +155,7 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
     async fn backup_cluster(
         &self,
         request: Request<v1::BackupClusterRequest>,
-    ) -> Reply<v1::BackupClusterResponse> {
+    ) -> Rpc<v1::BackupClusterResponse> {
         // A backup gives access to the CA's key, so remote operators never get one, whatever their role.
         self.0.admit_local(&request)?;
         let backup = self.0.control().backup().await.map_err(|error| self.0.status(error))?;
@@ -165,7 +165,7 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
     async fn restore_cluster(
         &self,
         request: Request<v1::RestoreClusterRequest>,
-    ) -> Reply<v1::RestoreClusterResponse> {
+    ) -> Rpc<v1::RestoreClusterResponse> {
         let actor = self.0.admit_local(&request)?;
         self.refuse_member()?;
         let control = self.0.control();
@@ -174,7 +174,7 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         Ok(Response::new(v1::RestoreClusterResponse { cluster_id: cluster.to_string() }))
     }
 
-    async fn raise_format(&self, request: Request<v1::RaiseFormatRequest>) -> Reply<v1::RaiseFormatResponse> {
+    async fn raise_format(&self, request: Request<v1::RaiseFormatRequest>) -> Rpc<v1::RaiseFormatResponse> {
         let actor = self.0.admit(&request, Role::Admin)?;
         let state = self.0.fresh_state().await?;
         // The state machine rejects a format that some nodes cannot read, and names them. It also reports when there is

@@ -1,7 +1,7 @@
 //! Relays a console or an expression between the caller and the VM's host. Input and output are never logged.
 
 use super::session::{ConsoleUser, Scope};
-use crate::api::context::{Answers, ApiContext, Reply, peer};
+use crate::api::context::{Answers, ApiContext, Rpc, peer};
 use crate::api::error::{internal, invalid, refused, unavailable};
 use crate::query::{AT_ONCE, AppQuery};
 use futures::{StreamExt as _, stream};
@@ -38,7 +38,7 @@ pub(super) struct ConsoleApi(pub(super) ApiContext, pub(super) Scope);
 impl v1::console_service_server::ConsoleService for ConsoleApi {
     type ConsoleStream = Answers<v1::ConsoleResponse>;
 
-    async fn console(&self, request: Request<Streaming<v1::ConsoleRequest>>) -> Reply<Self::ConsoleStream> {
+    async fn console(&self, request: Request<Streaming<v1::ConsoleRequest>>) -> Rpc<Self::ConsoleStream> {
         let (peer, mut keys) = (peer(&request)?, request.into_inner());
         let first = timeout(TIMEOUT, keys.message()).await.unwrap_or(Ok(None))?;
         let Some(Action::Open(open)) = first.and_then(|first| first.action) else {
@@ -61,7 +61,7 @@ impl v1::console_service_server::ConsoleService for ConsoleApi {
         Ok(Response::new(answers.into()))
     }
 
-    async fn evaluate(&self, request: Request<v1::EvaluateRequest>) -> Reply<v1::EvaluateResponse> {
+    async fn evaluate(&self, request: Request<v1::EvaluateRequest>) -> Rpc<v1::EvaluateResponse> {
         let (peer, asked) = (peer(&request)?, request.into_inner());
         let node = (!asked.all).then_some(asked.node.as_str());
         let user = ConsoleUser::admit(self.0.clone(), self.1, peer, &asked.app, node).await?;

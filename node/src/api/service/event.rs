@@ -1,6 +1,6 @@
 //! Streams cluster events: first this node's history, then new events as they occur.
 
-use crate::api::context::{Answers, ApiContext, Follower, Reply, peer};
+use crate::api::context::{Answers, ApiContext, Follower, Rpc, peer};
 use crate::api::error::invalid;
 use crate::api::{resolve, view};
 use jiff::Timestamp;
@@ -45,7 +45,7 @@ impl Filter {
 impl v1::event_service_server::EventService for EventApi {
     type ListEventsStream = Answers<v1::ListEventsResponse>;
 
-    async fn list_events(&self, request: Request<v1::ListEventsRequest>) -> Reply<Self::ListEventsStream> {
+    async fn list_events(&self, request: Request<v1::ListEventsRequest>) -> Rpc<Self::ListEventsStream> {
         self.0.admit(&request, Role::Viewer)?;
         let peer = peer(&request)?;
         let request = request.into_inner();

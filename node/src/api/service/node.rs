@@ -1,6 +1,6 @@
 //! Nodes, and upgrades of relupd itself.
 
-use crate::api::context::{ApiContext, Reply};
+use crate::api::context::{ApiContext, Rpc};
 use crate::api::control::{ControlError, MemberHandles};
 use crate::api::error::{costs_quorum, invalid};
 use crate::api::view::node::UpgradeReports;
@@ -50,7 +50,7 @@ fn end_after(lasts: prost_types::Duration) -> Result<Timestamp, Status> {
 
 #[tonic::async_trait]
 impl v1::node_service_server::NodeService for NodeApi {
-    async fn list_nodes(&self, request: Request<v1::ListNodesRequest>) -> Reply<v1::ListNodesResponse> {
+    async fn list_nodes(&self, request: Request<v1::ListNodesRequest>) -> Rpc<v1::ListNodesResponse> {
         self.0.admit(&request, Role::Viewer)?;
         let state = self.0.local_state()?;
         let observed = self.0.observed();
@@ -58,7 +58,7 @@ impl v1::node_service_server::NodeService for NodeApi {
         Ok(Response::new(v1::ListNodesResponse { nodes }))
     }
 
-    async fn get_node(&self, request: Request<v1::GetNodeRequest>) -> Reply<v1::GetNodeResponse> {
+    async fn get_node(&self, request: Request<v1::GetNodeRequest>) -> Rpc<v1::GetNodeResponse> {
         self.0.admit(&request, Role::Viewer)?;
         let state = self.0.local_state()?;
         let record = resolve::node(&state, &request.into_inner().node)?;
@@ -72,7 +72,7 @@ impl v1::node_service_server::NodeService for NodeApi {
         Ok(Response::new(v1::GetNodeResponse { node: Some(node) }))
     }
 
-    async fn rename_node(&self, request: Request<v1::RenameNodeRequest>) -> Reply<v1::RenameNodeResponse> {
+    async fn rename_node(&self, request: Request<v1::RenameNodeRequest>) -> Rpc<v1::RenameNodeResponse> {
         let actor = self.0.admit(&request, Role::Admin)?;
         let request = request.into_inner();
         if !is_node_name(&request.name) {
@@ -84,7 +84,7 @@ impl v1::node_service_server::NodeService for NodeApi {
         Ok(Response::new(v1::RenameNodeResponse { node: Some(self.now(node)?) }))
     }
 
-    async fn drain_node(&self, request: Request<v1::DrainNodeRequest>) -> Reply<v1::DrainNodeResponse> {
+    async fn drain_node(&self, request: Request<v1::DrainNodeRequest>) -> Rpc<v1::DrainNodeResponse> {
         let actor = self.0.admit(&request, Role::Admin)?;
         let v1::DrainNodeRequest { node, lasts, keep_apps, force } = request.into_inner();
         let until = lasts.map(end_after).transpose()?;
@@ -101,7 +101,7 @@ impl v1::node_service_server::NodeService for NodeApi {
         Ok(Response::new(v1::DrainNodeResponse { node: Some(self.now(node)?) }))
     }
 
-    async fn undrain_node(&self, request: Request<v1::UndrainNodeRequest>) -> Reply<v1::UndrainNodeResponse> {
+    async fn undrain_node(&self, request: Request<v1::UndrainNodeRequest>) -> Rpc<v1::UndrainNodeResponse> {
         let actor = self.0.admit(&request, Role::Admin)?;
         let state = self.0.fresh_state().await?;
         let node = resolve::node(&state, &request.into_inner().node)?.id;
@@ -109,7 +109,7 @@ impl v1::node_service_server::NodeService for NodeApi {
         Ok(Response::new(v1::UndrainNodeResponse { node: Some(self.now(node)?) }))
     }
 
-    async fn repair_node(&self, request: Request<v1::RepairNodeRequest>) -> Reply<v1::RepairNodeResponse> {
+    async fn repair_node(&self, request: Request<v1::RepairNodeRequest>) -> Rpc<v1::RepairNodeResponse> {
         let actor = self.0.admit(&request, Role::Operator)?;
         let request = request.into_inner();
         let state = self.0.fresh_state().await?;
@@ -124,7 +124,7 @@ pub(crate) struct UpgradeApi(pub(crate) ApiContext);
 
 #[tonic::async_trait]
 impl v1::upgrade_service_server::UpgradeService for UpgradeApi {
-    async fn get_upgrade(&self, request: Request<v1::GetUpgradeRequest>) -> Reply<v1::GetUpgradeResponse> {
+    async fn get_upgrade(&self, request: Request<v1::GetUpgradeRequest>) -> Rpc<v1::GetUpgradeResponse> {
         self.0.admit(&request, Role::Viewer)?;
         let state = self.0.local_state()?;
         let named = request.into_inner().nodes;
@@ -137,7 +137,7 @@ impl v1::upgrade_service_server::UpgradeService for UpgradeApi {
         Ok(Response::new(view::node::upgrade(&state, &self.0.observed(), reports)))
     }
 
-    async fn upgrade_node(&self, request: Request<v1::UpgradeNodeRequest>) -> Reply<v1::UpgradeNodeResponse> {
+    async fn upgrade_node(&self, request: Request<v1::UpgradeNodeRequest>) -> Rpc<v1::UpgradeNodeResponse> {
         let actor = self.0.admit(&request, Role::Admin)?;
         let v1::UpgradeNodeRequest { node, order, statement, signature } = request.into_inner();
         let state = self.0.fresh_state().await?;
@@ -156,7 +156,7 @@ impl v1::upgrade_service_server::UpgradeService for UpgradeApi {
         Ok(Response::new(v1::UpgradeNodeResponse {}))
     }
 
-    async fn hand_over(&self, request: Request<v1::HandOverRequest>) -> Reply<v1::HandOverResponse> {
+    async fn hand_over(&self, request: Request<v1::HandOverRequest>) -> Rpc<v1::HandOverResponse> {
         let actor = self.0.admit(&request, Role::Admin)?;
         let state = self.0.fresh_state().await?;
         let node = resolve::node(&state, &request.into_inner().node)?;

@@ -1,7 +1,7 @@
 //! Operators and their certificates.
 
 use crate::api::caller::Peer;
-use crate::api::context::{ApiContext, Reply, peer};
+use crate::api::context::{ApiContext, Rpc, peer};
 use crate::api::error::invalid;
 use crate::api::view;
 use relupd_core::format::Change;
@@ -18,7 +18,7 @@ pub(crate) struct OperatorApi(pub(crate) ApiContext);
 
 #[tonic::async_trait]
 impl v1::operator_service_server::OperatorService for OperatorApi {
-    async fn add_operator(&self, request: Request<v1::AddOperatorRequest>) -> Reply<v1::AddOperatorResponse> {
+    async fn add_operator(&self, request: Request<v1::AddOperatorRequest>) -> Rpc<v1::AddOperatorResponse> {
         let actor = self.0.admit(&request, Role::Admin)?;
         let request = request.into_inner();
         let role = role(request.role())?;
@@ -51,7 +51,7 @@ impl v1::operator_service_server::OperatorService for OperatorApi {
         }))
     }
 
-    async fn get_caller(&self, request: Request<v1::GetCallerRequest>) -> Reply<v1::GetCallerResponse> {
+    async fn get_caller(&self, request: Request<v1::GetCallerRequest>) -> Rpc<v1::GetCallerResponse> {
         let (actor, state) = (self.0.admit(&request, Role::Viewer)?, self.0.local_state()?);
         let mut caller = v1::GetCallerResponse {
             name: view::cluster::actor(&state, &actor),
@@ -73,7 +73,7 @@ impl v1::operator_service_server::OperatorService for OperatorApi {
     async fn list_operators(
         &self,
         request: Request<v1::ListOperatorsRequest>,
-    ) -> Reply<v1::ListOperatorsResponse> {
+    ) -> Rpc<v1::ListOperatorsResponse> {
         self.0.admit(&request, Role::Viewer)?;
         let state = self.0.fresh_state().await?;
         let operators = state.authority.operators.values().map(view::cluster::operator).collect();
@@ -83,7 +83,7 @@ impl v1::operator_service_server::OperatorService for OperatorApi {
     async fn revoke_operator(
         &self,
         request: Request<v1::RevokeOperatorRequest>,
-    ) -> Reply<v1::RevokeOperatorResponse> {
+    ) -> Rpc<v1::RevokeOperatorResponse> {
         let actor = self.0.admit(&request, Role::Admin)?;
         let name = request.into_inner().name;
         self.0.propose(actor, Command::RevokeOperator { name }).await?;
@@ -93,7 +93,7 @@ impl v1::operator_service_server::OperatorService for OperatorApi {
     async fn set_console_right(
         &self,
         request: Request<v1::SetConsoleRightRequest>,
-    ) -> Reply<v1::SetConsoleRightResponse> {
+    ) -> Rpc<v1::SetConsoleRightResponse> {
         let actor = self.0.admit(&request, Role::Admin)?;
         let v1::SetConsoleRightRequest { name, console } = request.into_inner();
         self.0.propose(actor, Command::SetConsoleRight { name, console }).await?;

@@ -1,7 +1,7 @@
 //! Creates plans, and asks their nodes for the preflight checks.
 
 use super::queries;
-use crate::api::context::{ApiContext, Reply};
+use crate::api::context::{ApiContext, Rpc};
 use crate::api::error::{internal, invalid, refused};
 use crate::api::{resolve, view};
 use crate::preflight::{PreflightAnswer, ask_plan, emulator_restarts};
@@ -113,7 +113,7 @@ impl PlanApi {
 
 #[tonic::async_trait]
 impl v1::plan_service_server::PlanService for PlanApi {
-    async fn create_plan(&self, request: Request<v1::CreatePlanRequest>) -> Reply<v1::CreatePlanResponse> {
+    async fn create_plan(&self, request: Request<v1::CreatePlanRequest>) -> Rpc<v1::CreatePlanResponse> {
         let actor = self.0.admit(&request, Role::Operator)?;
         let request = request.into_inner();
         let app = resolve::parse(&request.app)?;
@@ -164,7 +164,7 @@ impl v1::plan_service_server::PlanService for PlanApi {
         }))
     }
 
-    async fn get_plan(&self, request: Request<v1::GetPlanRequest>) -> Reply<v1::GetPlanResponse> {
+    async fn get_plan(&self, request: Request<v1::GetPlanRequest>) -> Rpc<v1::GetPlanResponse> {
         let asks = !request.get_ref().ask.is_empty();
         self.0.admit(&request, if asks { Role::Operator } else { Role::Viewer })?;
         let request = request.into_inner();

@@ -1,6 +1,6 @@
 //! Lists and lifts quarantines.
 
-use crate::api::context::{ApiContext, Reply};
+use crate::api::context::{ApiContext, Rpc};
 use crate::api::{resolve, view};
 use relupd_core::state::command::Command;
 use relupd_core::state::node::Role;
@@ -14,7 +14,7 @@ impl v1::quarantine_service_server::QuarantineService for QuarantineApi {
     async fn list_quarantines(
         &self,
         request: Request<v1::ListQuarantinesRequest>,
-    ) -> Reply<v1::ListQuarantinesResponse> {
+    ) -> Rpc<v1::ListQuarantinesResponse> {
         self.0.admit(&request, Role::Viewer)?;
         let state = self.0.fresh_state().await?;
         Ok(Response::new(v1::ListQuarantinesResponse { quarantines: view::release::quarantines(&state) }))
@@ -23,7 +23,7 @@ impl v1::quarantine_service_server::QuarantineService for QuarantineApi {
     async fn lift_quarantine(
         &self,
         request: Request<v1::LiftQuarantineRequest>,
-    ) -> Reply<v1::LiftQuarantineResponse> {
+    ) -> Rpc<v1::LiftQuarantineResponse> {
         let actor = self.0.admit(&request, Role::Operator)?;
         let state = self.0.fresh_state().await?;
         let digest = resolve::quarantined(&state, &request.into_inner().digest)?;

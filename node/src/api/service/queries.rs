@@ -1,6 +1,6 @@
 //! Requests that only an app's hosts can answer: logs, errors, crash dumps, peers and audits.
 
-use crate::api::context::{ApiContext, Follower, Reply};
+use crate::api::context::{ApiContext, Follower, Rpc};
 use crate::api::error::{invalid, refused, unavailable};
 use crate::api::{resolve, view};
 use crate::query::{AppQuery, QueryRouter};
@@ -249,7 +249,7 @@ pub(super) struct AuditApi(pub(super) ApiContext);
 
 #[tonic::async_trait]
 impl v1::audit_service_server::AuditService for AuditApi {
-    async fn audit(&self, request: Request<v1::AuditRequest>) -> Reply<v1::AuditResponse> {
+    async fn audit(&self, request: Request<v1::AuditRequest>) -> Rpc<v1::AuditResponse> {
         self.0.admit(&request, Role::Viewer)?;
         let query = AppQuery::Audit(Nothing {});
         let Replies { answers, unanswered } = match request.get_ref().app.as_str() {

@@ -1,7 +1,7 @@
 //! Releases: the catalog, the three steps of a push, relups and diffs.
 
 use super::verdicts;
-use crate::api::context::{ApiContext, Reply, peer};
+use crate::api::context::{ApiContext, Rpc, peer};
 use crate::api::error::{invalid, unavailable};
 use crate::api::{resolve, view};
 use crate::releases::RequestError;
@@ -101,7 +101,7 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
     async fn check_manifest(
         &self,
         request: Request<v1::CheckManifestRequest>,
-    ) -> Reply<v1::CheckManifestResponse> {
+    ) -> Rpc<v1::CheckManifestResponse> {
         self.context.admit(&request, Role::Operator)?;
         let v1::CheckManifestRequest { manifest, replace, base, platform } = request.into_inner();
         let manifest = self.offered(&manifest, &base).await?;
@@ -115,7 +115,7 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
     async fn upload_files(
         &self,
         request: Request<Streaming<v1::UploadFilesRequest>>,
-    ) -> Reply<v1::UploadFilesResponse> {
+    ) -> Rpc<v1::UploadFilesResponse> {
         self.context.admit(&request, Role::Operator)?;
         let peer = peer(&request)?;
         let _permit = self.uploads.try_acquire().map_err(|_| {
@@ -140,7 +140,7 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
         Ok(Response::new(received))
     }
 
-    async fn commit_push(&self, request: Request<v1::CommitPushRequest>) -> Reply<v1::CommitPushResponse> {
+    async fn commit_push(&self, request: Request<v1::CommitPushRequest>) -> Rpc<v1::CommitPushResponse> {
         let actor = self.context.admit(&request, Role::Operator)?;
         let v1::CommitPushRequest { manifest, replace, build, base, commit } = request.into_inner();
         let id =
@@ -156,7 +156,7 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
     async fn list_releases(
         &self,
         request: Request<v1::ListReleasesRequest>,
-    ) -> Reply<v1::ListReleasesResponse> {
+    ) -> Rpc<v1::ListReleasesResponse> {
         self.context.admit(&request, Role::Viewer)?;
         let name = request.into_inner().name;
         let state = self.context.fresh_state().await?;
@@ -176,7 +176,7 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
         Ok(Response::new(v1::ListReleasesResponse { releases, retired: retired.collect() }))
     }
 
-    async fn get_manifest(&self, request: Request<v1::GetManifestRequest>) -> Reply<v1::GetManifestResponse> {
+    async fn get_manifest(&self, request: Request<v1::GetManifestRequest>) -> Rpc<v1::GetManifestResponse> {
         self.context.admit(&request, Role::Operator)?;
         let v1::GetManifestRequest { name, version, to_copy, if_available } = request.into_inner();
         let (state, releases) = (self.context.fresh_state().await?, &self.context.member()?.releases);
@@ -195,7 +195,7 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
         Ok(Response::new(v1::GetManifestResponse { manifest, build }))
     }
 
-    async fn read_file(&self, request: Request<v1::ReadFileRequest>) -> Reply<v1::ReadFileResponse> {
+    async fn read_file(&self, request: Request<v1::ReadFileRequest>) -> Rpc<v1::ReadFileResponse> {
         self.context.admit(&request, Role::Operator)?;
         let read =
             self.context.member()?.releases.store().read(resolve::parse(&request.get_ref().digest)?).await;
@@ -203,7 +203,7 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
         Ok(Response::new(v1::ReadFileResponse { content }))
     }
 
-    async fn get_release(&self, request: Request<v1::GetReleaseRequest>) -> Reply<v1::GetReleaseResponse> {
+    async fn get_release(&self, request: Request<v1::GetReleaseRequest>) -> Rpc<v1::GetReleaseResponse> {
         self.context.admit(&request, Role::Viewer)?;
         let request = request.into_inner();
         let state = self.context.fresh_state().await?;
@@ -214,7 +214,7 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
     async fn remove_release(
         &self,
         request: Request<v1::RemoveReleaseRequest>,
-    ) -> Reply<v1::RemoveReleaseResponse> {
+    ) -> Rpc<v1::RemoveReleaseResponse> {
         let actor = self.context.admit(&request, Role::Operator)?;
         let request = request.into_inner();
         let state = self.context.fresh_state().await?;
@@ -227,7 +227,7 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
     async fn describe_release(
         &self,
         request: Request<v1::DescribeReleaseRequest>,
-    ) -> Reply<v1::DescribeReleaseResponse> {
+    ) -> Rpc<v1::DescribeReleaseResponse> {
         self.context.admit(&request, Role::Viewer)?;
         let request = request.into_inner();
         let state = self.context.fresh_state().await?;
@@ -238,7 +238,7 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
         Ok(Response::new(v1::DescribeReleaseResponse { description }))
     }
 
-    async fn make_relup(&self, request: Request<v1::MakeRelupRequest>) -> Reply<v1::MakeRelupResponse> {
+    async fn make_relup(&self, request: Request<v1::MakeRelupRequest>) -> Rpc<v1::MakeRelupResponse> {
         let actor = self.context.admit(&request, Role::Operator)?;
         let request = request.into_inner();
         let state = self.context.fresh_state().await?;
@@ -277,7 +277,7 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
         }))
     }
 
-    async fn derive_relup(&self, request: Request<v1::DeriveRelupRequest>) -> Reply<v1::DeriveRelupResponse> {
+    async fn derive_relup(&self, request: Request<v1::DeriveRelupRequest>) -> Rpc<v1::DeriveRelupResponse> {
         let actor = self.context.admit(&request, Role::Operator)?;
         let mut request = request.into_inner();
         let appups = appups(std::mem::take(&mut request.appups))?;
@@ -287,7 +287,7 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
     async fn diff_releases(
         &self,
         request: Request<v1::DiffReleasesRequest>,
-    ) -> Reply<v1::DiffReleasesResponse> {
+    ) -> Rpc<v1::DiffReleasesResponse> {
         self.context.admit(&request, Role::Viewer)?;
         let request = request.into_inner();
         let state = self.context.fresh_state().await?;

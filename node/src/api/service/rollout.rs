@@ -1,6 +1,6 @@
 //! Starts, controls, inspects and watches rollouts.
 
-use crate::api::context::{Answers, ApiContext, Follower, Reply, peer};
+use crate::api::context::{Answers, ApiContext, Follower, Rpc, peer};
 use crate::api::error::{internal, invalid, not_found};
 use crate::api::{resolve, view};
 use relupd_core::ids::{NodeId, RolloutId};
@@ -50,7 +50,7 @@ impl v1::rollout_service_server::RolloutService for RolloutApi {
     async fn start_rollout(
         &self,
         request: Request<v1::StartRolloutRequest>,
-    ) -> Reply<v1::StartRolloutResponse> {
+    ) -> Rpc<v1::StartRolloutResponse> {
         let actor = self.0.admit(&request, Role::Operator)?;
         let plan = match request.get_ref().plan_id.parse() {
             Ok(plan) => plan,
@@ -75,7 +75,7 @@ impl v1::rollout_service_server::RolloutService for RolloutApi {
     async fn watch_rollout(
         &self,
         request: Request<v1::WatchRolloutRequest>,
-    ) -> Reply<Self::WatchRolloutStream> {
+    ) -> Rpc<Self::WatchRolloutStream> {
         self.0.admit(&request, Role::Viewer)?;
         let peer = peer(&request)?;
         let state = self.0.fresh_state().await?;
@@ -88,7 +88,7 @@ impl v1::rollout_service_server::RolloutService for RolloutApi {
     async fn explain_rollout(
         &self,
         request: Request<v1::ExplainRolloutRequest>,
-    ) -> Reply<v1::ExplainRolloutResponse> {
+    ) -> Rpc<v1::ExplainRolloutResponse> {
         self.0.admit(&request, Role::Viewer)?;
         let state = self.0.fresh_state().await?;
         let rollout = resolve::rollout(&state, &request.into_inner().rollout)?;
@@ -117,7 +117,7 @@ impl v1::rollout_service_server::RolloutService for RolloutApi {
     async fn pause_rollout(
         &self,
         request: Request<v1::PauseRolloutRequest>,
-    ) -> Reply<v1::PauseRolloutResponse> {
+    ) -> Rpc<v1::PauseRolloutResponse> {
         let actor = self.0.admit(&request, Role::Operator)?;
         let text = request.into_inner().rollout;
         let rollout = self.change(actor, &text, |rollout| Command::Pause { rollout }).await?;
@@ -127,7 +127,7 @@ impl v1::rollout_service_server::RolloutService for RolloutApi {
     async fn resume_rollout(
         &self,
         request: Request<v1::ResumeRolloutRequest>,
-    ) -> Reply<v1::ResumeRolloutResponse> {
+    ) -> Rpc<v1::ResumeRolloutResponse> {
         let actor = self.0.admit(&request, Role::Operator)?;
         let text = request.into_inner().rollout;
         let rollout = self.change(actor, &text, |rollout| Command::Resume { rollout }).await?;
@@ -137,14 +137,14 @@ impl v1::rollout_service_server::RolloutService for RolloutApi {
     async fn promote_rollout(
         &self,
         request: Request<v1::PromoteRolloutRequest>,
-    ) -> Reply<v1::PromoteRolloutResponse> {
+    ) -> Rpc<v1::PromoteRolloutResponse> {
         let actor = self.0.admit(&request, Role::Operator)?;
         let text = request.into_inner().rollout;
         let rollout = self.change(actor, &text, |rollout| Command::Promote { rollout }).await?;
         Ok(Response::new(v1::PromoteRolloutResponse { rollout: Some(rollout) }))
     }
 
-    async fn settle_task(&self, request: Request<v1::SettleTaskRequest>) -> Reply<v1::SettleTaskResponse> {
+    async fn settle_task(&self, request: Request<v1::SettleTaskRequest>) -> Rpc<v1::SettleTaskResponse> {
         let actor = self.0.admit(&request, Role::Operator)?;
         let v1::SettleTaskRequest { rollout: text, again } = request.into_inner();
         let state = self.0.fresh_state().await?;
@@ -159,7 +159,7 @@ impl v1::rollout_service_server::RolloutService for RolloutApi {
     async fn abort_rollout(
         &self,
         request: Request<v1::AbortRolloutRequest>,
-    ) -> Reply<v1::AbortRolloutResponse> {
+    ) -> Rpc<v1::AbortRolloutResponse> {
         let actor = self.0.admit(&request, Role::Operator)?;
         let request = request.into_inner();
         let mode = abort_mode(request.mode())?;
@@ -171,7 +171,7 @@ impl v1::rollout_service_server::RolloutService for RolloutApi {
     async fn list_rollouts(
         &self,
         request: Request<v1::ListRolloutsRequest>,
-    ) -> Reply<v1::ListRolloutsResponse> {
+    ) -> Rpc<v1::ListRolloutsResponse> {
         self.0.admit(&request, Role::Viewer)?;
         let app = request.into_inner().app;
         let state = self.0.fresh_state().await?;
@@ -181,7 +181,7 @@ impl v1::rollout_service_server::RolloutService for RolloutApi {
         Ok(Response::new(v1::ListRolloutsResponse { rollouts }))
     }
 
-    async fn get_rollout(&self, request: Request<v1::GetRolloutRequest>) -> Reply<v1::GetRolloutResponse> {
+    async fn get_rollout(&self, request: Request<v1::GetRolloutRequest>) -> Rpc<v1::GetRolloutResponse> {
         self.0.admit(&request, Role::Viewer)?;
         let state = self.0.fresh_state().await?;
         let rollout = resolve::rollout(&state, &request.into_inner().rollout)?;

@@ -1,6 +1,6 @@
 //! Configures and tests webhooks.
 
-use crate::api::context::{ApiContext, Reply};
+use crate::api::context::{ApiContext, Rpc};
 use crate::api::error::{internal, invalid, refused, unavailable};
 use crate::api::{resolve, view};
 use crate::notify::receiver::{self, Receiver};
@@ -21,7 +21,7 @@ pub(crate) struct WebhookApi(pub(crate) ApiContext);
 
 #[tonic::async_trait]
 impl v1::webhook_service_server::WebhookService for WebhookApi {
-    async fn set_webhook(&self, request: Request<v1::SetWebhookRequest>) -> Reply<v1::SetWebhookResponse> {
+    async fn set_webhook(&self, request: Request<v1::SetWebhookRequest>) -> Rpc<v1::SetWebhookResponse> {
         let actor = self.0.admit(&request, Role::Admin)?;
         let v1::SetWebhookRequest { name, url, chat, apps, events } = request.into_inner();
         let name = checked(name)?;
@@ -55,7 +55,7 @@ impl v1::webhook_service_server::WebhookService for WebhookApi {
     async fn list_webhooks(
         &self,
         request: Request<v1::ListWebhooksRequest>,
-    ) -> Reply<v1::ListWebhooksResponse> {
+    ) -> Rpc<v1::ListWebhooksResponse> {
         self.0.admit(&request, Role::Viewer)?;
         let state = self.0.fresh_state().await?;
         Ok(Response::new(v1::ListWebhooksResponse { webhooks: state.webhooks.iter().map(listed).collect() }))
@@ -64,7 +64,7 @@ impl v1::webhook_service_server::WebhookService for WebhookApi {
     async fn remove_webhook(
         &self,
         request: Request<v1::RemoveWebhookRequest>,
-    ) -> Reply<v1::RemoveWebhookResponse> {
+    ) -> Rpc<v1::RemoveWebhookResponse> {
         let actor = self.0.admit(&request, Role::Admin)?;
         self.0
             .propose(actor, Command::SetWebhook { name: checked(request.into_inner().name)?, settings: None })
@@ -72,7 +72,7 @@ impl v1::webhook_service_server::WebhookService for WebhookApi {
         Ok(Response::new(v1::RemoveWebhookResponse {}))
     }
 
-    async fn test_webhook(&self, request: Request<v1::TestWebhookRequest>) -> Reply<v1::TestWebhookResponse> {
+    async fn test_webhook(&self, request: Request<v1::TestWebhookRequest>) -> Rpc<v1::TestWebhookResponse> {
         let actor = self.0.admit(&request, Role::Admin)?;
         let name = checked(request.into_inner().name)?;
         self.0.propose(actor, Command::TestWebhook { name: name.clone() }).await?;
