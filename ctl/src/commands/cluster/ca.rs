@@ -6,7 +6,7 @@ use crate::connection::{Remote, Session, answer, present};
 use crate::exit::{Exit, ServerError};
 use crate::output::{OutputFormat, fields};
 use relupd_core::ids::Digest;
-use relupd_core::{ensure, message};
+use relupd_core::{Message, ensure, message};
 use relupd_proto::api::v1;
 use serde::Serialize;
 use std::time::Duration;

@@ -4,7 +4,7 @@ use crate::commands::confirm::confirmed;
 use crate::connection::{Session, Target, answer, present};
 use crate::human;
 use relupd_core::format::Change;
-use relupd_core::{bail, ensure};
+use relupd_core::{Message, bail, ensure, message};
 use relupd_proto::api::v1;
 use std::io::{self, IsTerminal as _};
 
