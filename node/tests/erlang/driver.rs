@@ -383,6 +383,11 @@ fn the_link_sends_tags_only_to_a_daemon_that_asks_for_them() {
     run_with_modules("link_tags", "link.sock", "all tags are right");
 }
 
+#[test]
+fn an_inspection_names_only_a_few_persistent_terms() {
+    run_with_modules("persistent_holders", "100", "all terms are counted");
+}
+
 mod needs_otp_25 {
     use super::*;
 

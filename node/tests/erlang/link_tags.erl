@@ -21,13 +21,21 @@ main([Path]) ->
 installations(Socket) ->
     replace_release_handler(),
     Timeout = {timeout, {sys, change_code, [self(), shop, "1", [], 10]}},
+    State = {state, 1, #{token => <<"hunter2">>}},
+    Crash = {'EXIT', {function_clause, [{shop, code_change, ["1", State, []], []}]}},
     Cases = [{{still_suspended, change_code, self()}, stuck},
              {Timeout, stuck},
              {{'EXIT', Timeout}, stuck},
              {{code_change_failed, self(), shop, {down, "1"}, "{still_suspended,"},
               {code_change_failed, <<"shop">>, <<"{down,\"1\"}">>, <<"\"{still_suspended,\"">>}},
+             {{code_change_failed, self(), shop, 1, Crash},
+              {code_change_failed, <<"shop">>, <<"1">>, <<"{'EXIT',{function_clause,[{shop,code_change,3,[]}]}}">>}},
              {{no_such_release, "2"}, other}],
-    [fails(Socket, {run, make_ref(), {install, "2", {error, Reason}}}, Tag) || {Reason, Tag} <- Cases].
+    [fails(Socket, {run, make_ref(), {install, "2", {error, Reason}}}, Tag) || {Reason, Tag} <- Cases],
+    %% The tag shows as much of a long reason as the text does.
+    Long = {error, {code_change_failed, self(), shop, 1, lists:seq(1000, 1030)}},
+    {error, Text, {_, _, _, Shown}} = ask(Socket, tagged_request, {run, make_ref(), {install, "2", Long}}),
+    {_, _} = binary:match(Text, Shown).
 
 %% The replacement returns its second argument, so each request chooses how its installation ends.
 replace_release_handler() ->

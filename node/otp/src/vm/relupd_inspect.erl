@@ -18,6 +18,9 @@
 -define(MAX_PRIVATE_ROWS, 100000).
 %% Collecting a heap of this size takes microseconds.
 -define(SMALL_HEAP_WORDS, 10000).
+%% Further persistent terms are counted without their keys, and a larger tuple is not shown as a key.
+-define(MAX_NAMED_KEYS, 20).
+-define(MAX_KEY_SIZE, 8).
 
 -type request() :: #{changed := [module()],
                      %% The modules whose processes are counted.
@@ -168,14 +171,18 @@ in_persistent_terms(#context{query = Query, names_holders = NamesHolders} = Cont
     Terms = persistent_term:get(),
     Found = held(relupd_terms:find(Terms, undefined, Query), persistent_term, Context),
     case NamesHolders andalso Found =/= [] andalso not lists:member({too_large, persistent_term}, Found) of
-        true -> [One || {Key, _} = Term <- Terms,
-                        One <- held(relupd_terms:find(Term, undefined, Query), {persistent_term, masked(Key)}, Context)];
+        true ->
+            Holding = [{masked(Key), Findings} || {Key, _} = Term <- Terms, Findings <- [relupd_terms:find(Term, undefined, Query)],
+                                                  held(Findings, persistent_term, Context) =/= []],
+            Named = maps:from_list([{Key, {persistent_term, Key}} || {Key, _} <- lists:sublist(lists:ukeysort(1, Holding), ?MAX_NAMED_KEYS)]),
+            [One || {Key, Findings} <- Holding, One <- held(Findings, maps:get(Key, Named, persistent_term), Context)];
         false -> Found
     end.
 
 %% A key may contain a secret, such as a token, so only its atoms leave the VM.
 masked(Key) when is_atom(Key) -> Key;
-masked(Key) when is_tuple(Key) -> list_to_tuple([if is_atom(Part) -> Part; true -> '_' end || Part <- tuple_to_list(Key)]);
+masked(Key) when tuple_size(Key) =< ?MAX_KEY_SIZE ->
+    list_to_tuple([if is_atom(Part) -> Part; true -> '_' end || Part <- tuple_to_list(Key)]);
 masked(_Key) -> '_'.
 
 search(Asker, Tag, Module, Holder, Tables, Query) ->

@@ -218,8 +218,15 @@ failure(Reason) ->
 tag(ended) -> session_ended;
 tag({error, function_clause}) -> unknown_request;
 tag({error, {code_change_failed, _Pid, Module, Version, Reason}}) ->
-    {code_change_failed, printed(Module), printed(Version), printed(Reason)};
+    %% The reason may hold the state of the process, so it gets only the depth that it has within the whole error.
+    Text = unicode:characters_to_binary(io_lib:format("~0tP", [without_arguments(Reason), 13])),
+    {code_change_failed, printed(Module), printed(Version), Text};
 tag(_Reason) -> other.
+
+without_arguments({'EXIT', {Why, Stack}}) when length(Stack) > 0 ->
+    {'EXIT', {Why, [case Frame of {M, F, Args, Place} when length(Args) >= 0 -> {M, F, length(Args), Place}; _ -> Frame end
+                    || Frame <- Stack]}};
+without_arguments(Reason) -> Reason.
 
 %% The meter and the release handler wrap the same timeout in different ways.
 is_stuck({still_suspended, _Function, _Process}) -> true;
