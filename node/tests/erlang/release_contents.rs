@@ -94,8 +94,11 @@ fn a_diff_shows_what_the_relup_does_about_each_module() {
         (
             vec![],
             vec![
-                RestartCause::Configuration { change: "shop greeting changed".to_owned(), is_reloaded: true }
-                    .into()
+                RestartCause::Configuration {
+                    change: "shop greeting changed".to_owned(),
+                    is_reloaded: false
+                }
+                .into()
             ]
         )
     );

@@ -101,7 +101,7 @@ impl Changes {
         let startup =
             Startup::compare(from, &mut graph, &analyzed, &environment.files, &changes.conversions)?;
         for mut change in startup.changes {
-            if change.cause == change.module
+            if change.is_in_own_code()
                 && let Some(children) = children::differing([from, to], &change.module)?
             {
                 change.description = format!("{} ({children})", change.description);

@@ -1,7 +1,8 @@
 //! Names the options that differ in a configuration. Values are compared but never returned, since they may be secret.
 
+use super::reason::first_few;
 use crate::terms::Term;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::iter::once;
 use std::mem::take;
 
@@ -18,9 +19,15 @@ pub(super) fn in_script(before: &[String], after: &[String]) -> Vec<String> {
     differing(&configured(before), &configured(after))
 }
 
+/// A key that only one side has is counted but not named, because it may be a secret that was rotated.
 fn differing<V: PartialEq>(before: &Options<V>, after: &Options<V>) -> Vec<String> {
-    let names = BTreeSet::from_iter(before.keys().chain(after.keys()));
-    names.into_iter().filter(|name| before.get(*name) != after.get(*name)).cloned().collect()
+    let changed = before.iter().filter(|(name, old)| after.get(*name).is_some_and(|new| new != *old));
+    let names = Some(first_few(changed.map(|(name, _)| name), ", ")).filter(|names| !names.is_empty());
+    let counts = [(after, before, "added"), (before, after, "removed")].map(|(side, other, verb)| {
+        let number = side.keys().filter(|name| !other.contains_key(*name)).count();
+        (number > 0).then(|| format!("{number} {verb}"))
+    });
+    once(names).chain(counts).flatten().collect()
 }
 
 fn keywords(list: &Term) -> Option<Options<&Term>> {
@@ -37,30 +44,36 @@ fn configured(lines: &[String]) -> Options<String> {
     let is_name = |text: &str| text.chars().all(|c| c.is_alphanumeric() || "._?".contains(c));
     let mut options = Options::new();
     for (index, line) in lines.iter().enumerate() {
-        let Some(first) = line.strip_prefix("config :") else { continue };
+        let Some(first) = line.strip_prefix("config ").filter(|rest| rest.starts_with(':')) else { continue };
         let arguments = arguments(once(first).chain(lines.iter().skip(index + 1).map(String::as_str)));
-        let mut path = Vec::new();
-        for argument in arguments.iter().map(|argument| argument.trim()) {
+        let names = arguments.iter().take(2).map_while(|argument| {
+            let text = argument.trim();
+            let name =
+                text.strip_prefix(':').or_else(|| text.starts_with(char::is_uppercase).then_some(text));
+            name.filter(|name| is_name(name))
+        });
+        let path = Vec::from_iter(names);
+        for argument in arguments.iter().skip(path.len()).map(|argument| argument.trim()) {
             let key = argument.split_once(": ").map(|(key, _)| key).filter(|key| is_name(key));
-            let name = argument.trim_start_matches(':');
-            if key.is_none() && path.len() < 2 && is_name(name) {
-                path.push(name);
-            } else {
-                let option = Vec::from_iter(path.iter().copied().chain(key)).join(" ");
-                options.entry(option).or_default().push(argument.to_owned());
-            }
+            let option = Vec::from_iter(path.iter().copied().chain(key)).join(" ");
+            options.entry(option).or_default().push(argument.to_owned());
         }
     }
     options
 }
 
-/// Splits the arguments of a call without parentheses, which start at the first line.
+/// Splits the arguments of a call without parentheses, which start at the first line. Only plain strings are understood.
+/// After any other kind of quoting, a comma may be part of a value, so the rest of the call stays in that argument.
 fn arguments<'l>(lines: impl Iterator<Item = &'l str>) -> Vec<String> {
     let (mut all, mut current) = (Vec::new(), String::new());
     let (mut depth, mut in_string, mut is_escaped) = (0_i32, false, false);
+    let mut is_opaque = false;
     for line in lines {
-        for c in line.chars() {
+        for (index, c) in line.char_indices() {
+            let quotes: &[&str] = if in_string { &["#{"] } else { &["'", "~", " ?", "\"\"\""] };
+            is_opaque |= quotes.iter().any(|quote| line[index..].starts_with(*quote));
             match c {
+                _ if is_opaque => {}
                 '"' if !is_escaped => in_string = !in_string,
                 _ if in_string => {}
                 '#' => break,
@@ -75,8 +88,8 @@ fn arguments<'l>(lines: impl Iterator<Item = &'l str>) -> Vec<String> {
             is_escaped = c == '\\' && !is_escaped;
             current.push(c);
         }
-        let is_complete = current.trim_end().chars().last().is_some_and(|last| !":|".contains(last));
-        if is_complete && depth <= 0 && !in_string {
+        let is_complete = current.trim_end().chars().last().is_some_and(|last| !",:|".contains(last));
+        if is_complete && (is_opaque || (depth <= 0 && !in_string)) {
             break;
         }
         current.push(' ');
@@ -96,9 +109,38 @@ mod tests {
         let before = term("[{port, 1}, {secret, a}, {url, b}].");
         assert_eq!(
             in_keywords(&before, &term("[{secret, c}, {url, b}, {tls, d}].")),
-            ["port", "secret", "tls"]
+            ["secret", "1 added", "1 removed"]
         );
         assert!(in_keywords(&before, &term(r#"[{"secret", 1}]."#)).is_empty());
+    }
+
+    #[test]
+    fn only_the_first_few_options_are_named() {
+        let options = |value: u8| {
+            Options::from_iter(["a", "b", "c", "d", "e"].map(|key| (key.to_owned(), vec![value])))
+        };
+        assert_eq!(differing(&options(1), &options(2)), ["a, b, c, and 2 more"]);
+    }
+
+    #[test]
+    fn a_comma_in_a_value_starts_no_option() {
+        for value in [
+            r##""#{System.get_env("KEYS", "k1,k2,k3")}""##,
+            "~s/k1,k2,k3/",
+            "'a, hunter2: k3'",
+            "~s/k1,\nhunter2: k3/",
+            "\"\"\"\n\"a, hunter2: k3\"\n\"\"\"",
+        ] {
+            let lines = |value: &str| {
+                Vec::from_iter(format!("config :shop, keys: {value}").lines().map(str::to_owned))
+            };
+            let changed = in_script(&lines(value), &lines(&value.replace("k3", "k4")));
+            // The scan does not follow a heredoc past its first line.
+            let expected: &[&str] = if value.starts_with("\"\"") { &[] } else { &["shop keys"] };
+            assert_eq!(changed, expected, "{value}");
+        }
+        let call = |last: &str| [format!("config :shop, variable, Hunter2, {last}")];
+        assert_eq!(in_script(&call("1"), &call("2")), ["shop"]);
     }
 
     #[test]

@@ -4,6 +4,9 @@ use super::inspection::Holder;
 use crate::beam::source_name;
 use serde::{Deserialize, Serialize};
 
+/// The number of reasons, or of things that were not inspected, that fit in one line.
+const MAX_LISTED: usize = 3;
+
 /// Stored with derived relups and sent between daemons. relupd 0.3.0 knows only the first two fields.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reason {
@@ -61,7 +64,7 @@ pub enum RestartCause {
     Rebuilt { library: String },
     #[error("native code priv/{path} of {name} changed")]
     NativeCode { name: String, path: String, has_new_version: bool },
-    /// `is_reloaded` is whether a relup from appups puts the change into the application environment.
+    /// `is_reloaded` is whether switching to a relup from appups would put the change into the application environment.
     #[error("configuration {change}")]
     Configuration {
         change: String,
@@ -164,6 +167,7 @@ impl RestartCause {
     #[must_use]
     pub fn remedy(&self) -> Option<String> {
         let from_appups = "use a relup from appups, `relupctl release relup --from OLD --to NEW`";
+        let condition = "if no consolidated protocol changed";
         Some(match self {
             Self::Erts { .. } | Self::ErtsRebuilt { .. } | Self::Platform { .. } | Self::Rebuilt { .. } => {
                 "build both releases with the same installation of Erlang and Elixir".to_owned()
@@ -173,11 +177,11 @@ impl RestartCause {
                 format!("write an appup that converts the state of {}", source_name(module))
             }
             Self::UnknownRecords { .. } => "push both releases from the directory where they were built".to_owned(),
-            Self::Application { .. } => format!("{from_appups}, which starts and stops applications"),
+            Self::Application { .. } => format!("{condition}, {from_appups}, which starts and stops applications"),
             Self::Configuration { is_reloaded: true, .. } | Self::Default { .. } => {
-                format!("if the app reads the option each time it needs it, {from_appups}")
+                format!("{condition} and the app reads the option each time it needs it, {from_appups}")
             }
-            Self::OnLoad { module, loads_nif: false } => format!("write an appup that loads {}", source_name(module)),
+            Self::OnLoad { module, loads_nif: false } => format!("write an appup that loads or deletes {}", source_name(module)),
             Self::Startup { module, changed, is_restartable, subject, .. } => {
                 startup_remedy(is_restartable.then_some(module.as_str()), changed, *subject)
             }
@@ -285,6 +289,14 @@ pub(super) fn count(number: u64, one: &str, several: &str) -> String {
     format!("{number} {}", if number == 1 { one } else { several })
 }
 
+/// Joins the first few of these, and counts the others.
+pub fn first_few<'t>(all: impl IntoIterator<Item = &'t String>, separator: &str) -> String {
+    let all = Vec::from_iter(all.into_iter().cloned());
+    let (first, rest) = all.split_at(all.len().min(MAX_LISTED));
+    let more = (!rest.is_empty()).then(|| format!("and {} more", rest.len()));
+    first.iter().cloned().chain(more).collect::<Vec<_>>().join(separator)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -295,6 +307,22 @@ mod tests {
             |is_reloaded| RestartCause::Configuration { change: String::new(), is_reloaded }.remedy();
         assert!(remedy(true).unwrap().contains("a relup from appups"));
         assert_eq!(remedy(false), None);
+    }
+
+    #[test]
+    fn a_relup_from_appups_is_no_remedy_if_a_protocol_changed() {
+        for cause in [
+            RestartCause::Application { name: String::new(), is_added: true },
+            RestartCause::Configuration { change: String::new(), is_reloaded: true },
+        ] {
+            assert!(cause.remedy().unwrap().starts_with("if no consolidated protocol changed"), "{cause:?}");
+        }
+    }
+
+    #[test]
+    fn the_remedy_for_on_load_also_fits_a_removed_module() {
+        let cause = RestartCause::OnLoad { module: "shop_tax".to_owned(), loads_nif: false };
+        assert_eq!(cause.remedy().unwrap(), "write an appup that loads or deletes shop_tax");
     }
 
     #[test]

@@ -52,7 +52,11 @@ impl Changes {
     /// The author of an appup may know that a difference does not matter, so what takes effect at the next boot only
     /// warns.
     fn add_shipped(&mut self, causes: impl IntoIterator<Item = RestartCause>) {
-        for cause in causes {
+        for mut cause in causes {
+            // This relup already comes from appups, so switching to one is no remedy.
+            if let RestartCause::Configuration { is_reloaded, .. } = &mut cause {
+                *is_reloaded = false;
+            }
             let list = match cause {
                 // OTP makes the instructions for these, and reloads the `.app` files.
                 RestartCause::NoSasl
@@ -125,4 +129,16 @@ fn missed_until_boot(
     let missed = startup.changes.iter().filter(|one| one.runs_at_boot && !updated.contains(&one.module));
     let assets = files.iter().any(PrivateFile::lists_assets).then_some(RestartCause::Assets);
     Ok(missed.map(StartupChange::to_cause).chain(assets).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_relup_from_appups_is_not_its_own_remedy() {
+        let mut changes = Changes::default();
+        changes.add_shipped([RestartCause::Configuration { change: String::new(), is_reloaded: true }]);
+        assert_eq!(changes.warnings[0].cause.remedy(), None);
+    }
 }

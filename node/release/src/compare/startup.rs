@@ -35,6 +35,11 @@ pub struct StartupChange {
 }
 
 impl StartupChange {
+    /// Whether the module's own code changed, rather than another module or a file that it reads.
+    pub(super) fn is_in_own_code(&self) -> bool {
+        self.cause == self.module && self.subject == StartupSubject::Code
+    }
+
     pub(super) fn to_cause(&self) -> RestartCause {
         let Self { module, cause: changed, description: change, is_restartable, path, subject, .. } =
             self.clone();
@@ -196,4 +201,25 @@ fn params_set_new_assign(module: &ChangedModule<'_>) -> bool {
     let is_required =
         |key: &String| module.after.functions.values().any(|body| body.required_keys.contains(key));
     atoms(&module.after).difference(&atoms(&module.before)).any(is_required)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_a_module_reads_is_not_its_own_code() {
+        let change = |subject| StartupChange {
+            module: "shop_sup".to_owned(),
+            cause: "shop_sup".to_owned(),
+            description: String::new(),
+            runs_at_boot: true,
+            is_restartable: true,
+            path: Vec::new(),
+            lacks_downgrade: false,
+            subject,
+        };
+        assert!(change(StartupSubject::Code).is_in_own_code());
+        assert!(!change(StartupSubject::File).is_in_own_code());
+    }
 }

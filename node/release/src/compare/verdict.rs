@@ -2,16 +2,13 @@
 
 use super::changes::{Changes, Load};
 use super::inspection::{HeldFun, Holder, Inspection};
-use super::reason::{Reason, RestartCause, count};
+use super::reason::{Reason, RestartCause, count, first_few};
 use super::shapes::ShapeChange;
 use super::startup::StartupChange;
 use crate::beam::source_name;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-
-/// The number of reasons, or of things that were not inspected, that fit in one line.
-const MAX_LISTED: usize = 3;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -236,14 +233,6 @@ fn by_holder<'h>(held: impl Iterator<Item = (&'h Holder, u64)>) -> Vec<(Holder, 
 fn distinct(reasons: impl Iterator<Item = Reason>) -> Vec<Reason> {
     let mut listed = BTreeSet::new();
     reasons.filter(|reason| listed.insert(reason.description.clone())).collect()
-}
-
-/// Joins the first few of these, and counts the others.
-pub fn first_few<'t>(all: impl IntoIterator<Item = &'t String>, separator: &str) -> String {
-    let all = Vec::from_iter(all.into_iter().cloned());
-    let (first, rest) = all.split_at(all.len().min(MAX_LISTED));
-    let more = (!rest.is_empty()).then(|| format!("and {} more", rest.len()));
-    first.iter().cloned().chain(more).collect::<Vec<_>>().join(separator)
 }
 
 #[cfg(test)]
