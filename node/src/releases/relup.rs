@@ -83,7 +83,7 @@ impl NodeReleases {
             let (version, built_as) = (labelled.version(), labelled.built_as());
             return Err(RequestError::Invalid(message!(
                 "{version} was built as {built_as}, so systools cannot make a relup for it";
-                hint: "add --derive, which also uses appups"
+                hint: "build it with a new version, or add --derive, which also uses appups"
             )));
         }
         check_appups(&target, &self.info(&target).await?.applications, &appups)?;

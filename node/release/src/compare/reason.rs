@@ -166,7 +166,8 @@ impl RestartCause {
     /// What would make the upgrade hot, if anything would.
     #[must_use]
     pub fn remedy(&self) -> Option<String> {
-        let from_appups = "use a relup from appups, `relupctl release relup --from OLD --to NEW`";
+        let from_appups =
+            "raise the version and use a relup from appups, `relupctl release relup --from OLD --to NEW`";
         let condition = "if no consolidated protocol changed";
         Some(match self {
             Self::Erts { .. } | Self::ErtsRebuilt { .. } | Self::Platform { .. } | Self::Rebuilt { .. } => {
