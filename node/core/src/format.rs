@@ -115,6 +115,10 @@ pub enum Change {
     Retries,
     /// Settings record the writable paths that they were deployed with, and other paths need a restart.
     WritablePaths,
+    /// An outage fails an upgraded node by default, and rollouts record what the gates saw.
+    Outages,
+    /// Nodes report new crashes after a deploy.
+    LateCrashes,
 }
 
 impl Change {
@@ -145,7 +149,12 @@ impl Change {
             | Self::Freezes
             | Self::Webhooks
             | Self::Rotation => Format::OF_0_3,
-            Self::FailingFirst | Self::SkippedNodes | Self::Retries | Self::WritablePaths => Format::OF_0_4,
+            Self::FailingFirst
+            | Self::SkippedNodes
+            | Self::Retries
+            | Self::WritablePaths
+            | Self::Outages
+            | Self::LateCrashes => Format::OF_0_4,
         }
     }
 }

@@ -43,6 +43,14 @@ pub struct Known {
     settled_in: Option<ReleaseVersion>,
 }
 
+/// A crash that no earlier release had, and that has repeated soon after a deploy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LateCrash {
+    pub version: ReleaseVersion,
+    pub signature: Signature,
+    pub count: u64,
+}
+
 /// What a node tells a node on trial.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerBaseline {

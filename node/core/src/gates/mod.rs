@@ -19,7 +19,7 @@ mod trial;
 
 pub use activity::{Activity, Subject, peers_to_ask};
 pub use crashes::LEAST_IN_CHANGED_CODE;
-pub use history::{History, Known, PeerBaseline};
+pub use history::{History, Known, LateCrash, PeerBaseline};
 pub use judgement::Judgement;
 pub use monitor::Monitor;
 pub use prometheus::evaluate;

@@ -131,6 +131,12 @@ impl Monitor {
         trial.queries.insert(check.to_owned(), (result, beyond));
     }
 
+    /// The new crashes that have repeated within an hour after the last change, the most frequent first.
+    #[must_use]
+    pub fn late_crashes(&self) -> Vec<LateCrash> {
+        self.history.late_crashes()
+    }
+
     /// This node's response to a peer.
     #[must_use]
     pub fn baseline(&self) -> Option<PeerBaseline> {

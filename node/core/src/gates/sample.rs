@@ -31,6 +31,8 @@ pub struct Crashes {
     pub count: u64,
     /// A hash of the remote client, if the requests of only one caused them.
     pub client: Option<u64>,
+    /// How many of them ended a process that had lived since the last installation or boot.
+    pub long_lived: u64,
 }
 
 /// Counts over a period.
@@ -39,7 +41,14 @@ pub struct Rates {
     pub span: Duration,
     /// Log events at the level `error` or above.
     pub errors: u64,
+    /// Requests that have ended.
     pub requests: u64,
+    /// Requests that have begun. Those that hang are only counted here.
+    #[serde(default)]
+    pub started: u64,
+    /// The health checks among `requests` and `started` that passed.
+    #[serde(default)]
+    pub health_checks: u64,
     pub server_errors: u64,
     /// Bucket N has the requests that took less than 2^N ms, and the last one all slower ones.
     pub latencies: [u64; LATENCY_BUCKETS],
@@ -70,6 +79,8 @@ impl Rates {
         Self {
             errors: with(self.errors, other.errors),
             requests: with(self.requests, other.requests),
+            started: with(self.started, other.started),
+            health_checks: with(self.health_checks, other.health_checks),
             server_errors: with(self.server_errors, other.server_errors),
             latencies: std::array::from_fn(|bucket| with(self.latencies[bucket], other.latencies[bucket])),
             ..self

@@ -59,6 +59,9 @@ pub struct NewCrash {
     pub signature: String,
     pub is_changed: bool,
     pub count: u64,
+    /// How many of them ended a process that had lived since the upgrade. Since format 13.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub long_lived: Option<u64>,
     pub within: Duration,
     /// The names of the other nodes whose previous release did not produce it either.
     pub peers: Vec<String>,
@@ -80,6 +83,25 @@ pub enum Caveat {
     /// It looks like the outage of a dependency, and no other node rules that out.
     Outage,
     NoBaseline,
+}
+
+/// What the gates saw on a node until it passed its bake or failed. Since format 13.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Observed {
+    pub span: Duration,
+    /// `None` if they cannot be seen.
+    pub requests: Option<Requests>,
+    /// `None` if they cannot be seen.
+    pub crashes: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Requests {
+    /// Without the health checks that passed.
+    pub count: u64,
+    /// Those of `count` that were answered with a 5xx status.
+    pub failed: u64,
+    pub health_checks: u64,
 }
 
 /// A rate that is significantly higher than with the previous release.

@@ -5,7 +5,7 @@ pub use super::failure::{Accident, Cause, Failure, Interruption};
 use super::actor::Actor;
 use super::app::Order;
 use super::failing::Failing;
-use super::finding::Finding;
+use super::finding::{Finding, Observed};
 use super::purpose::Purpose;
 use super::release::RevisionId;
 use super::task::TaskRun;
@@ -415,6 +415,9 @@ pub struct Notes {
     /// Findings that do not fail the node. Since format 12.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<Finding>,
+    /// What the gates judged the node by. Since format 13.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub observed: Option<Observed>,
 }
 
 /// A node's progress within a rollout. `generation` identifies the order that started the step.
