@@ -8,7 +8,7 @@ use crate::releases::NodeReleases;
 use crate::telemetry::Metrics;
 use futures::future::join_all;
 use relupd_core::chain;
-use relupd_core::gates::{Activity, History, Judgement, Monitor, PeerBaseline, Subject};
+use relupd_core::gates::{Activity, History, Judgement, Monitor, PeerBaseline, Sample, Subject};
 use relupd_core::ids::AppName;
 use relupd_core::spec::{GateAction, PrometheusCheck};
 use relupd_net::peers::Peers;
@@ -20,9 +20,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, MutexGuard, watch};
-use tokio::time::sleep;
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
 
 const SAVE_EVERY: Duration = Duration::from_secs(60);
+const SAMPLE_WITHIN: Duration = Duration::from_secs(3);
 
 #[derive(Clone)]
 pub(crate) struct MonitorContext {
@@ -41,6 +43,8 @@ pub(crate) struct AppMonitor {
     /// Locked while a sample is taken, so that the sample is filed under the activity that it was taken in.
     monitor: Arc<Mutex<Monitor>>,
     recent: Arc<Mutex<Recent>>,
+    /// A request for a sample that the VM has not answered yet.
+    asked: Mutex<Option<JoinHandle<Result<Sample, String>>>>,
 }
 
 impl AppMonitor {
@@ -69,6 +73,7 @@ impl AppMonitor {
             vm,
             monitor,
             recent: earlier.map(|earlier| Arc::clone(&earlier.recent)).unwrap_or_default(),
+            asked: Mutex::default(),
         }
     }
 
@@ -100,7 +105,11 @@ impl AppMonitor {
     /// The history, and why it may be outdated.
     pub(crate) async fn history(&self) -> (History, Option<String>) {
         let (monitor, problem) = self.sampled().await;
-        (monitor.history().clone(), problem)
+        let is_unsampled = monitor.sample_interval().is_none();
+        (
+            monitor.history().clone(),
+            problem.or_else(|| is_unsampled.then(|| "the app is starting or changing".to_owned())),
+        )
     }
 
     pub(crate) async fn samples(&self) -> Vec<v1::Sample> {
@@ -199,13 +208,24 @@ impl AppMonitor {
     }
 
     async fn sample(&self, monitor: &mut Monitor) -> Option<String> {
-        let sample = self.vm.as_ref()?.sample().await;
+        let sample = self.ask(self.vm.as_ref()?).await;
         monitor.record(sample.as_ref().map_err(String::as_str), wall());
         self.context.metrics.apps.sampled(&self.app, sample.as_ref().ok());
         if let Ok(sample) = &sample {
             self.recent.lock().await.add(sample, wall());
         }
         sample.err()
+    }
+
+    /// The VM forgets what it has reported, and is slowest just when much crashes. So a request outlives a caller that
+    /// gives up, and the next one gets its response.
+    async fn ask(&self, vm: &Arc<AppVm>) -> Result<Sample, String> {
+        let (vm, mut asked) = (Arc::clone(vm), self.asked.lock().await);
+        let request = asked.get_or_insert_with(|| tokio::spawn(async move { vm.sample().await }));
+        let response = timeout(SAMPLE_WITHIN, request).await;
+        let response = response.map_err(|_| format!("the VM did not answer within {SAMPLE_WITHIN:?}"))?;
+        *asked = None;
+        response.unwrap_or_else(|error| Err(error.to_string()))
     }
 
     /// The file is not synced: losing it only shortens the next baseline.

@@ -1,5 +1,6 @@
 //! What a node is doing with an app, which decides what its samples mean.
 
+use crate::format::Format;
 use crate::ids::{NodeId, ReleaseVersion, RolloutId};
 use crate::spec::{AppSpec, DriverKind, Gates};
 use crate::state::release::ReleaseId;
@@ -14,8 +15,8 @@ pub enum Activity {
     Unknown,
     /// It runs this release, and nothing is being judged.
     Running(ReleaseVersion),
-    /// It is installing or rolling back. Samples would mix two releases, and what relupd itself causes.
-    Changing,
+    /// It is installing this release, or rolling it back. No sample is taken until that is over.
+    Changing(ReleaseVersion),
     Trial(Arc<Subject>),
 }
 
@@ -28,7 +29,10 @@ pub struct Subject {
     pub gates: Gates,
     /// Whether the app has a VM to collect signals in.
     pub has_vm: bool,
+    pub format: Format,
     pub bake: Duration,
+    /// How much longer the bake may wait to see whether a problem lasts, without running into the deadline.
+    pub longest_wait: Duration,
     /// The time between two runs of a Prometheus check.
     pub interval: Duration,
     /// The number of consecutive runs beyond its threshold after which it fails.
@@ -37,14 +41,16 @@ pub struct Subject {
 
 impl Subject {
     #[must_use]
-    pub fn new(rollout: RolloutId, [from, to]: [ReleaseId; 2], spec: &AppSpec) -> Self {
+    pub fn new(rollout: RolloutId, [from, to]: [ReleaseId; 2], spec: &AppSpec, format: Format) -> Self {
         Self {
             rollout,
             from,
             to,
             gates: spec.upgrade.gates.as_deref().cloned().unwrap_or_default(),
             has_vm: spec.driver == DriverKind::Erlang,
+            format,
             bake: spec.upgrade.bake,
+            longest_wait: spec.upgrade.progress_deadline / 2,
             interval: spec.health.interval,
             failed_after: spec.health.unhealthy_after,
         }

@@ -4,7 +4,8 @@ use super::history::{Baseline, History};
 use super::sample::Rates;
 use super::signature::{Cause, Signature};
 use super::statistics::chance;
-use super::trial::{Occurrences, Trial, meanwhile};
+use super::trial::{BRIEF_OUTAGE, Occurrences, Trial, meanwhile};
+use crate::format::Change;
 use crate::state::finding::{Caveat, NewCrash};
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -25,12 +26,22 @@ const MORE_THAN_RENAMED: f64 = 2.0;
 /// The time that other nodes get to notice an outage. Their requests may first wait for a timeout.
 const OUTAGE_SPREADS: Duration = Duration::from_secs(5);
 
+/// A crash that begins this soon after the installation is blamed on it, even outside changed code.
+const AT_THE_LOAD: Duration = Duration::from_secs(5);
+
+/// This many crashes at the load fail a node even if the processes are not known to be long-lived: they may have started
+/// after a boot, or the VM may have the collector of 0.3.0.
+const LARGE_BURST: u64 = 32;
+
+/// The bake waits this long to see whether a crash outlasts a brief outage.
+const WAITS_FOR: Duration = BRIEF_OUTAGE.saturating_add(Duration::from_secs(2));
+
 const SHORTEST_BASELINE: Duration = Duration::from_secs(10);
 
 /// The previous release, on this node and on its peers.
 pub(super) struct Reference<'r> {
     baselines: Vec<&'r Baseline>,
-    totals: Rates,
+    pub(super) totals: Rates,
     history: &'r History,
 }
 
@@ -58,6 +69,11 @@ impl<'r> Reference<'r> {
         self.baselines.iter().flat_map(|one| one.crashes.keys())
     }
 
+    /// Whether an earlier release had this crash, on this node or on a peer.
+    fn had(&self, trial: &Trial, signature: &Signature) -> bool {
+        self.history.had(signature) || trial.peers.values().any(|peer| peer.earlier.contains(signature))
+    }
+
     /// A baseline with many rare crashes has probably missed about as many, and each is another chance to be wrong.
     fn unseen_crashes(&self) -> f64 {
         1.0 + self.signatures().filter(|signature| self.count(signature) == 1).count() as f64
@@ -78,18 +94,21 @@ impl<'r> Reference<'r> {
     }
 }
 
+/// A crash that the gate reports, and what it means for the bake.
+pub(super) struct Judged {
+    pub(super) crash: NewCrash,
+    /// A longer bake may show whether it is chance.
+    pub(super) is_undecided: bool,
+    /// It fails the node unless it stops within a few seconds.
+    pub(super) is_pending: bool,
+}
+
 /// Those without a caveat come first, then the most frequent.
-pub(super) fn new_crashes(trial: &Trial, reference: &Reference<'_>) -> Vec<NewCrash> {
-    let is_new = |(signature, seen): &(&Signature, &Occurrences)| {
-        seen.weight() >= SUSPICIOUS.0 && signature.cause != Cause::Shutdown && reference.count(signature) == 0
-    };
-    let judged = trial
-        .crashes
-        .iter()
-        .filter(is_new)
-        .filter_map(|(signature, seen)| judge(trial, reference, signature, seen));
-    let mut found: Vec<_> = judged.collect();
-    found.sort_by_key(|crash| (crash.caveat, Reverse(crash.is_changed), Reverse(crash.count)));
+pub(super) fn new_crashes(trial: &Trial, reference: &Reference<'_>) -> Vec<Judged> {
+    let candidates = trial.crashes.iter().filter(|(signature, _)| signature.cause != Cause::Shutdown);
+    let mut found: Vec<_> =
+        candidates.filter_map(|(signature, seen)| judge(trial, reference, signature, seen)).collect();
+    found.sort_by_key(|Judged { crash, .. }| (crash.caveat, Reverse(crash.is_changed), Reverse(crash.count)));
     found
 }
 
@@ -99,38 +118,108 @@ fn judge(
     reference: &Reference<'_>,
     signature: &Signature,
     seen: &Occurrences,
-) -> Option<NewCrash> {
+) -> Option<Judged> {
     let changed = trial.changed_modules.as_ref().and_then(|changed| signature.frame_in(changed));
-    let bar = if changed.is_some() { IN_CHANGED_CODE } else { ELSEWHERE };
+    let is_changed = changed.is_some();
+    let before = reference.count(signature);
+    let mut is_pending = false;
+    let caveat = if is_burst(trial, reference, signature, seen, is_changed) {
+        None
+    } else if before > 0 {
+        return None;
+    } else {
+        match repetition(trial, reference, signature, seen, is_changed) {
+            Repetition::Significant if seen.lasted >= BRIEF_OUTAGE => None,
+            Repetition::Significant => {
+                is_pending = trial.sampled_from.saturating_sub(seen.first_by) < WAITS_FOR;
+                Some(Caveat::Outage)
+            }
+            Repetition::Excused(caveat) => Some(caveat),
+            // The process has lost its state, which is how a wrong hot upgrade often shows.
+            Repetition::Plausible if is_changed && seen.long_lived > 0 => {
+                Some(if reference.had(trial, signature) { Caveat::SeenBefore } else { Caveat::TooRare })
+            }
+            Repetition::Plausible => return None,
+        }
+    };
+    let crash = NewCrash {
+        signature: changed
+            .map_or_else(|| signature.to_string(), |frame| format!("{} in {frame}", signature.kind)),
+        is_changed,
+        count: seen.count,
+        long_lived: Some(seen.long_lived)
+            .filter(|count| *count > 0 && trial.subject.format.has(Change::Outages)),
+        within: trial.rates.span.saturating_sub(seen.first_at).max(Duration::from_secs(1)),
+        peers: trial.peers.keys().cloned().collect(),
+        caveat,
+    };
+    let is_undecided = caveat == Some(Caveat::TooRare) && seen.weight() >= SUSPICIOUS.0;
+    Some(Judged { crash, is_undecided, is_pending })
+}
+
+/// Whether many processes crashed that had run well until then. Each is evidence of its own, and none will crash again,
+/// so this needs neither a baseline nor time.
+fn is_burst(
+    trial: &Trial,
+    reference: &Reference<'_>,
+    signature: &Signature,
+    seen: &Occurrences,
+    is_changed: bool,
+) -> bool {
+    let is_at_the_load = seen.first_at <= trial.loaded_at + AT_THE_LOAD;
+    let before = reference.count(signature);
+    let (least, _) = if is_changed { IN_CHANGED_CODE } else { ELSEWHERE };
+    let is_many = seen.long_lived >= least.saturating_add(before.saturating_mul(2));
+    let is_blamed = if before > 0 || reference.had(trial, signature) {
+        is_many && is_changed && is_at_the_load
+    } else if is_many {
+        is_changed || is_at_the_load
+    } else {
+        is_changed && is_at_the_load && seen.outside_requests >= LARGE_BURST
+    };
+    is_blamed && signature.cause == Cause::Code && seen.client.is_none()
+}
+
+/// What the frequency of a crash says, if the baseline lacks it.
+enum Repetition {
+    Plausible,
+    Excused(Caveat),
+    Significant,
+}
+
+fn repetition(
+    trial: &Trial,
+    reference: &Reference<'_>,
+    signature: &Signature,
+    seen: &Occurrences,
+    is_changed: bool,
+) -> Repetition {
+    if seen.weight() < SUSPICIOUS.0 {
+        return Repetition::Plausible;
+    }
+    let bar = if is_changed { IN_CHANGED_CODE } else { ELSEWHERE };
     let (ratio, unseen) = (trial.rates.relative_to(&reference.totals), reference.unseen_crashes());
     let by_chance = chance(seen.weight(), 0, ratio);
     let is_significant = clears(bar, seen.weight(), by_chance * unseen);
     let vanished = reference.vanished(trial, signature);
     let may_be_renamed =
         vanished > 0 && chance(seen.count, vanished, MORE_THAN_RENAMED * ratio) * unseen > bar.1;
-    let caveat = if !reference.is_usable() {
-        Some(Caveat::NoBaseline)
+    Repetition::Excused(if !reference.is_usable() {
+        Caveat::NoBaseline
     } else if by_chance > SUSPICIOUS.1 || (may_be_renamed && !is_significant) {
-        return None;
+        return Repetition::Plausible;
     } else if may_be_renamed {
-        Some(Caveat::Renamed)
-    } else if reference.history.had(signature, &trial.subject.from.version, changed.is_some()) {
-        Some(Caveat::SeenBefore)
+        Caveat::Renamed
+    } else if reference.had(trial, signature) {
+        Caveat::SeenBefore
     } else if seen.client.is_some() {
-        Some(Caveat::OneClient)
+        Caveat::OneClient
     } else if signature.cause == Cause::Outage && !is_only_here(trial, seen) {
-        Some(Caveat::Outage)
+        Caveat::Outage
+    } else if is_significant {
+        return Repetition::Significant;
     } else {
-        (!is_significant).then_some(Caveat::TooRare)
-    };
-    Some(NewCrash {
-        signature: changed
-            .map_or_else(|| signature.to_string(), |frame| format!("{} in {frame}", signature.kind)),
-        is_changed: changed.is_some(),
-        count: seen.count,
-        within: trial.rates.span.saturating_sub(seen.first_at).max(Duration::from_secs(1)),
-        peers: trial.peers.keys().cloned().collect(),
-        caveat,
+        Caveat::TooRare
     })
 }
 

@@ -2,10 +2,11 @@
 
 use super::sample::{Rates, Sample};
 use super::signature::Signature;
+use super::watch::Watch;
 use crate::ids::ReleaseVersion;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The limit for each table of signatures.
@@ -21,6 +22,8 @@ const LISTED_FOR: SignedDuration = SignedDuration::from_hours(24);
 pub struct History {
     pub(super) baseline: Option<Baseline>,
     known: BTreeMap<Signature, Known>,
+    #[serde(default)]
+    pub(super) watch: Option<Watch>,
 }
 
 /// All that one release did on one node, outside of trials that were rolled back.
@@ -43,18 +46,13 @@ pub struct Known {
     settled_in: Option<ReleaseVersion>,
 }
 
-/// A crash that no earlier release had, and that has repeated soon after a deploy.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LateCrash {
-    pub version: ReleaseVersion,
-    pub signature: Signature,
-    pub count: u64,
-}
-
 /// What a node tells a node on trial.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerBaseline {
     pub(super) baseline: Baseline,
+    /// The crashes that only its earlier releases had.
+    #[serde(default)]
+    pub(super) earlier: BTreeSet<Signature>,
     /// Whether it still runs that release, and has just sampled it.
     pub(super) is_current: bool,
 }
@@ -81,21 +79,20 @@ impl Baseline {
 }
 
 impl History {
-    pub(super) fn note(
-        &mut self,
-        sample: &Sample,
-        version: &ReleaseVersion,
-        is_settled: bool,
-        at: Timestamp,
-    ) {
+    /// Lists the crashes of a sample under this release.
+    pub(super) fn note(&mut self, sample: &Sample, version: &ReleaseVersion, at: Timestamp) {
         for crashes in &sample.signatures {
             let now = (at, version.clone());
             let first = || Known { count: 0, first: now.clone(), last: now.clone(), settled_in: None };
             let known = entry(&mut self.known, &crashes.signature, first, |known| known.last.0);
             (known.count, known.last) = (known.count.saturating_add(crashes.count), now);
-            if is_settled {
-                known.settled_in = Some(version.clone());
-            }
+        }
+    }
+
+    /// Records that a release which was not rolled back had this crash.
+    pub(super) fn settle(&mut self, signature: &Signature, version: &ReleaseVersion) {
+        if let Some(known) = self.known.get_mut(signature) {
+            known.settled_in = Some(version.clone());
         }
     }
 
@@ -103,13 +100,17 @@ impl History {
         self.baseline.as_ref().filter(|baseline| baseline.version == *version)
     }
 
-    /// Whether a crash predates the upgrade from `previous`, although the baseline lacks it. In changed code, a crash of an
-    /// older release may have been fixed and brought back.
-    pub(super) fn had(&self, signature: &Signature, previous: &ReleaseVersion, is_changed: bool) -> bool {
-        self.known.get(signature).is_some_and(|Known { first, settled_in, .. }| {
-            first.1 == *previous
-                || settled_in.as_ref().is_some_and(|version| version == previous || !is_changed)
-        })
+    /// Whether a release that was not rolled back had this crash, however long ago.
+    pub(super) fn had(&self, signature: &Signature) -> bool {
+        self.known.get(signature).is_some_and(|known| known.settled_in.is_some())
+    }
+
+    pub(super) fn for_peer(&self, is_current: bool) -> Option<PeerBaseline> {
+        let baseline = self.baseline.clone()?;
+        let is_earlier =
+            |signature: &&Signature| self.had(signature) && !baseline.crashes.contains_key(signature);
+        let earlier = self.known.keys().filter(is_earlier).cloned().collect();
+        Some(PeerBaseline { baseline, earlier, is_current })
     }
 
     /// The crashes of the running release, and recent ones of others.

@@ -1,12 +1,15 @@
 //! Applies an app's gates to the evidence about a trial.
 
-use super::crashes::{Reference, new_crashes};
+use super::crashes::{Judged, Reference, new_crashes};
 use super::history::{Baseline, History};
-use super::rates::worse;
+use super::outages::suspected;
+use super::rates::{FEWEST_REQUESTS, worse};
+use super::sample::Rates;
 use super::trial::Trial;
+use crate::format::Change;
 use crate::ids::RolloutId;
 use crate::spec::{GateAction, Signal};
-use crate::state::finding::{Caveat, Finding, QueryResult};
+use crate::state::finding::{Finding, Observed, QueryResult, Requests};
 
 /// One bug often has several signatures, and the state keeps the warnings of every node.
 const LISTED_CRASHES: usize = 3;
@@ -20,15 +23,24 @@ pub struct Judgement {
     pub is_undecided: bool,
     /// The bake must not end, because a gate still lacks its result.
     pub is_pending: bool,
+    /// What all this is based on. `None` before format 13, and for an app without a VM.
+    pub observed: Option<Observed>,
 }
 
 impl Judgement {
     pub(super) fn of(trial: &Trial, history: &History) -> Self {
         let rollout = trial.subject.rollout;
-        let mut judgement =
-            Self { rollout, failure: None, warnings: Vec::new(), is_undecided: false, is_pending: false };
+        let mut judgement = Self {
+            rollout,
+            failure: None,
+            warnings: Vec::new(),
+            is_undecided: false,
+            is_pending: false,
+            observed: None,
+        };
         if trial.subject.has_vm {
             judgement.add_signals(trial, history);
+            judgement.observed = trial.subject.format.has(Change::Outages).then(|| observed(trial));
         }
         judgement.add_requests(trial);
         judgement.add_queries(trial);
@@ -58,21 +70,42 @@ impl Judgement {
             );
         }
         let action = gates.action(Signal::Crashes);
-        for crash in new_crashes(trial, &reference).into_iter().take(LISTED_CRASHES) {
+        for (index, Judged { crash, is_undecided, is_pending }) in
+            new_crashes(trial, &reference).into_iter().enumerate()
+        {
             let is_excused = action == GateAction::Fail && crash.caveat.is_some();
-            self.is_undecided |= is_excused && crash.caveat == Some(Caveat::TooRare);
-            self.add(if is_excused { GateAction::Warn } else { action }, Finding::NewCrash(crash));
+            self.is_undecided |= is_excused && is_undecided;
+            self.is_pending |= is_excused && is_pending && may_wait(trial);
+            if index < LISTED_CRASHES {
+                self.add(if is_excused { GateAction::Warn } else { action }, Finding::NewCrash(crash));
+            }
         }
+        let recent = history.baseline_of(&trial.subject.from.version).map(Baseline::recent);
+        let before = recent.filter(|recent| recent.received() >= FEWEST_REQUESTS).unwrap_or(reference.totals);
+        let outage = self.add_outage(trial, before);
         if !reference.is_usable() {
             return self.add(GateAction::Warn, Finding::NoBaseline);
         }
-        for signal in Signal::ALL {
-            if let Some(rate) =
-                worse(signal, trial, history.baseline_of(&trial.subject.from.version).map(Baseline::recent))
-            {
+        for signal in Signal::ALL.into_iter().filter(|signal| outage != Some(*signal)) {
+            if let Some(rate) = worse(signal, trial, recent) {
                 self.add(gates.action(signal), Finding::Rate(rate));
             }
         }
+    }
+
+    /// Returns the signal under which an outage was reported.
+    fn add_outage(&mut self, trial: &Trial, before: Rates) -> Option<Signal> {
+        let outage = suspected(trial, before).filter(|_| trial.subject.format.has(Change::Outages))?;
+        let signal = outage.rate.signal;
+        let is_by_crashes =
+            signal == Signal::ServerErrors && 2 * trial.crash_count > trial.rates.server_errors;
+        let action = trial.subject.gates.action_in_outage(signal, is_by_crashes);
+        if !outage.is_confirmed {
+            self.is_pending |= action == GateAction::Fail && may_wait(trial);
+            return None;
+        }
+        self.add(action, Finding::Rate(outage.rate));
+        Some(signal)
     }
 
     /// Requests that cannot be counted never hold up a bake.
@@ -105,5 +138,21 @@ impl Judgement {
                 self.add(check.action, finding);
             }
         }
+    }
+}
+
+fn may_wait(Trial { subject, rates, loaded_at, .. }: &Trial) -> bool {
+    rates.span.saturating_sub(*loaded_at) < subject.bake + subject.longest_wait
+}
+
+/// Counts with a gap are unknown, because they would look better than they were.
+fn observed(trial: &Trial) -> Observed {
+    let Rates { span, server_errors: failed, health_checks, .. } = trial.rates;
+    let is_complete = trial.sees_requests.is_some() && trial.lost.is_none() && !trial.has_gap;
+    let requests = Requests { count: trial.rates.received(), failed, health_checks };
+    Observed {
+        span,
+        requests: Some(requests).filter(|_| is_complete && trial.sees_requests == Some(true)),
+        crashes: Some(trial.crash_count).filter(|_| is_complete),
     }
 }

@@ -1,4 +1,4 @@
-//! Judges an upgraded node by what happens inside its VM: new crashes, and rates that got worse.
+//! Judges an upgraded node by what happens inside its VM: new crashes, outages, and rates that got worse.
 //!
 //! A [`Monitor`] receives every [`Sample`] of one app on one node. Between rollouts it builds a baseline. During a trial
 //! it compares the samples with that baseline and with those of other nodes, and the agent acts on its [`Judgement`].
@@ -8,6 +8,7 @@ mod crashes;
 mod history;
 mod judgement;
 mod monitor;
+mod outages;
 mod prometheus;
 mod rates;
 mod sample;
@@ -16,12 +17,14 @@ mod statistics;
 #[cfg(test)]
 mod tests;
 mod trial;
+mod watch;
 
 pub use activity::{Activity, Subject, peers_to_ask};
 pub use crashes::LEAST_IN_CHANGED_CODE;
-pub use history::{History, Known, LateCrash, PeerBaseline};
+pub use history::{History, Known, PeerBaseline};
 pub use judgement::Judgement;
 pub use monitor::Monitor;
 pub use prometheus::evaluate;
 pub use sample::{Crashes, LATENCY_BUCKETS, Rates, Sample};
 pub use signature::{Cause, Signature};
+pub use watch::LateCrash;

@@ -6,7 +6,9 @@ use super::history::{Baseline, History, PeerBaseline};
 use super::judgement::Judgement;
 use super::sample::Sample;
 use super::trial::Trial;
+use super::watch::{LateCrash, Watch};
 use crate::clock::Monotonic;
+use crate::ids::ReleaseVersion;
 use crate::state::finding::{Finding, QueryResult};
 use jiff::Timestamp;
 use std::collections::BTreeSet;
@@ -53,65 +55,107 @@ impl Monitor {
         &self.activity
     }
 
-    /// The time between samples; `None` while they would be discarded.
+    /// The time between samples; `None` while it is not known which release they belong to.
     #[must_use]
     pub const fn sample_interval(&self) -> Option<Duration> {
         match self.activity {
-            Activity::Unknown | Activity::Changing => None,
+            Activity::Unknown | Activity::Changing(_) => None,
             Activity::Running(_) => Some(SAMPLE_OTHERWISE),
             Activity::Trial(_) => Some(SAMPLE_IN_TRIAL),
         }
     }
 
-    /// Whether a sample has to be taken before switching to `next`. After the agent has opened the app, what the VM has
-    /// collected meanwhile still belongs to the release that it runs.
+    /// Whether a sample has to be taken before switching to `next`. Otherwise, what the VM has collected so far belongs
+    /// to `next`: above all, the crashes just after a load belong to its trial.
     #[must_use]
-    pub const fn samples_before(&self, next: &Activity) -> bool {
-        !matches!((&self.activity, next), (Activity::Unknown, Activity::Running(_)) | (_, Activity::Unknown))
+    pub fn samples_before(&self, next: &Activity) -> bool {
+        match (&self.activity, next) {
+            (Activity::Unknown, _) | (_, Activity::Unknown) => false,
+            (current, Activity::Trial(_)) => matches!(current, Activity::Trial(_)),
+            (Activity::Changing(new), Activity::Running(version)) => new != version || self.trial.is_some(),
+            _ => true,
+        }
     }
 
     pub fn switch(&mut self, next: Activity, now: Monotonic) {
+        let is_change = match next {
+            Activity::Changing(_) => true,
+            Activity::Trial(_) => matches!(self.activity, Activity::Running(_)),
+            Activity::Unknown | Activity::Running(_) => false,
+        };
+        // Every crash of a first release is new.
+        if is_change && self.history.baseline.is_some() {
+            self.history.watch = Some(Watch::default());
+        }
         match &next {
-            Activity::Running(version) => {
-                let kept = self.trial.take().filter(|trial| trial.subject.to.version == *version);
-                // If the version is the same, this may be the end of a rollback.
-                if self.history.baseline.as_ref().is_none_or(|baseline| baseline.version != *version) {
-                    let baseline = self.history.baseline.insert(Baseline::new(version.clone()));
-                    if let Some(trial) = kept {
-                        baseline.add(
-                            &trial.rates,
-                            trial.crashes.iter().map(|(signature, seen)| (signature, seen.count)),
-                        );
-                    }
-                }
-            }
+            Activity::Running(version) => self.run(version),
             Activity::Trial(subject) => {
                 self.trial = Some(Trial::new(subject.clone()));
                 (self.began, self.asked_at, self.published) = (now, None, None);
             }
-            Activity::Unknown | Activity::Changing => {}
+            Activity::Unknown | Activity::Changing(_) => {}
         }
         self.activity = next;
+    }
+
+    /// Starts the baseline of `version`, with its trial if that was not rolled back.
+    fn run(&mut self, version: &ReleaseVersion) {
+        // New settings keep the version, so the version alone does not tell.
+        let is_rolled_back = matches!(self.activity, Activity::Changing(_));
+        let kept = self.trial.take().filter(|trial| trial.subject.to.version == *version && !is_rolled_back);
+        if self.history.baseline_of(version).is_none() {
+            self.history.baseline = Some(Baseline::new(version.clone()));
+        }
+        let Some(trial) = kept else { return };
+        trial.crashes.keys().for_each(|signature| self.history.settle(signature, version));
+        if let Some(baseline) = &mut self.history.baseline {
+            baseline.add(&trial.rates, trial.crashes.iter().map(|(signature, seen)| (signature, seen.count)));
+        }
+        if let Some(watch) = &mut self.history.watch {
+            let peers = trial.peers.into_values();
+            watch.elsewhere =
+                peers.flat_map(|peer| peer.baseline.crashes.into_keys().chain(peer.earlier)).collect();
+        }
     }
 
     /// Takes a sample, or the reason why there is none.
     pub fn record(&mut self, sample: Result<&Sample, &str>, at: Timestamp) {
         (self.is_sampling, self.has_asked) = (sample.is_ok(), false);
+        if let Ok(sample) = sample {
+            self.watch(sample, at);
+        }
         match (&self.activity, sample, &mut self.trial) {
             (Activity::Running(version), Ok(sample), _) => {
-                self.history.note(sample, version, true, at);
+                self.history.note(sample, version, at);
+                sample.signatures.iter().for_each(|crashes| self.history.settle(&crashes.signature, version));
                 let crashes = sample.signatures.iter().map(|crashes| (&crashes.signature, crashes.count));
                 if let Some(baseline) = &mut self.history.baseline {
                     baseline.add(&sample.rates, crashes);
                 }
             }
+            // The new release ran for part of this sample, so none of it may excuse a later attempt.
+            (Activity::Changing(version), Ok(sample), _) => self.history.note(sample, version, at),
             (Activity::Trial(subject), Ok(sample), Some(trial)) => {
-                self.history.note(sample, &subject.to.version, false, at);
+                self.history.note(sample, &subject.to.version, at);
                 trial.add(sample);
             }
             (Activity::Trial(_), Err(reason), Some(trial)) => trial.lost = Some(reason.to_owned()),
             _ => {}
         }
+    }
+
+    fn watch(&mut self, sample: &Sample, at: Timestamp) {
+        let Some(mut watch) = self.history.watch.take() else { return };
+        if matches!(self.activity, Activity::Running(_)) && watch.has_ended(at) {
+            return;
+        }
+        for crashes in &sample.signatures {
+            // A rollback's sample begins with more crashes of the release that failed.
+            let is_of_failed_release = matches!(self.activity, Activity::Changing(_))
+                && self.trial.as_ref().is_none_or(|trial| trial.crashes.contains_key(&crashes.signature));
+            watch.add(crashes, is_of_failed_release || self.history.had(&crashes.signature));
+        }
+        self.history.watch = Some(watch);
     }
 
     pub fn set_changed_modules(&mut self, modules: BTreeSet<String>) {
@@ -134,14 +178,17 @@ impl Monitor {
     /// The new crashes that have repeated within an hour after the last change, the most frequent first.
     #[must_use]
     pub fn late_crashes(&self) -> Vec<LateCrash> {
-        self.history.late_crashes()
+        match (&self.activity, &self.history.watch) {
+            (Activity::Running(version), Some(watch)) => watch.repeated(version),
+            _ => Vec::new(),
+        }
     }
 
     /// This node's response to a peer.
     #[must_use]
     pub fn baseline(&self) -> Option<PeerBaseline> {
         let is_current = self.is_sampling && matches!(self.activity, Activity::Running(_));
-        Some(PeerBaseline { baseline: self.history.baseline.clone()?, is_current })
+        self.history.for_peer(is_current)
     }
 
     /// Whether to ask the peers now. They are always asked before a node fails, since they may have the same problem.
@@ -149,7 +196,8 @@ impl Monitor {
     pub fn wants_peers(&self, now: Monotonic) -> bool {
         let Activity::Trial(subject) = &self.activity else { return false };
         let is_baking = now.since(self.began) <= subject.bake.saturating_mul(2);
-        let pause = if is_baking { ASK_IN_BAKE } else { ASK_AFTERWARDS };
+        let has_outage = self.trial.as_ref().is_some_and(|trial| trial.outage.is_some());
+        let pause = if is_baking || has_outage { ASK_IN_BAKE } else { ASK_AFTERWARDS };
         let is_due = self.asked_at.is_none_or(|at| now.since(at) >= pause);
         let would_fail = || self.evaluate().is_some_and(|judgement| judgement.failure.is_some());
         subject.has_vm && !self.has_failed() && (is_due || (!self.has_asked && would_fail()))

@@ -19,7 +19,7 @@ const FACTOR: f64 = 2.0;
 
 /// A shorter period, or one with fewer requests, is not a reference.
 const SHORTEST: Duration = Duration::from_secs(5);
-const FEWEST_REQUESTS: u64 = 20;
+pub(super) const FEWEST_REQUESTS: u64 = 20;
 
 /// Requests faster than 2^6 ms are never slow: a busy scheduler delays them that much.
 const FASTEST_SLOW: usize = 6;

@@ -6,6 +6,10 @@ use std::time::Duration;
 
 pub const LATENCY_BUCKETS: usize = 16;
 
+/// A request that takes this long counts as one that hangs. It is about 2^`HANG_EXPONENT` ms.
+pub(super) const HANG: Duration = Duration::from_secs(4);
+const HANG_EXPONENT: usize = 12;
+
 /// What happened in a VM since the previous sample, and its size now.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sample {
@@ -91,6 +95,22 @@ impl Rates {
     #[must_use]
     pub fn slower_than(&self, exponent: usize) -> u64 {
         self.latencies.iter().skip(exponent + 1).fold(0, |sum, count| sum.saturating_add(*count))
+    }
+
+    /// The requests that began, without the health checks that passed. An older relupd only counted those that ended.
+    pub(super) fn received(&self) -> u64 {
+        self.started.max(self.requests).saturating_sub(self.health_checks)
+    }
+
+    /// The requests that ended in time and without a 5xx status, without health checks.
+    pub(super) fn answered(&self) -> u64 {
+        let failed = self.server_errors.max(self.slower_than(HANG_EXPONENT));
+        self.requests.saturating_sub(self.health_checks).saturating_sub(failed)
+    }
+
+    /// How many more requests began than were answered. Late responses to earlier requests do not add to it.
+    pub(super) fn unanswered(&self) -> u64 {
+        self.started.saturating_sub(self.health_checks).saturating_sub(self.answered())
     }
 
     /// How many times as many events this period would have as `other`, at equal rates. Some events come with time and

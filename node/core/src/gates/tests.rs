@@ -2,6 +2,7 @@
 
 use super::{Activity, Cause, Crashes, History, Judgement, Monitor, Rates, Sample, Signature, Subject};
 use crate::clock::Monotonic;
+use crate::format::Format;
 use crate::ids::RolloutId;
 use crate::samples::{release, spec, version};
 use crate::spec::{GateAction, Gates, PrometheusCheck, Signal, Threshold};
@@ -14,7 +15,7 @@ use std::time::Duration;
 
 /// One second with 20 fast requests.
 fn quiet() -> Sample {
-    let mut rates = Rates { span: Duration::from_secs(1), requests: 20, ..Rates::default() };
+    let mut rates = Rates { span: Duration::from_secs(1), requests: 20, started: 20, ..Rates::default() };
     rates.latencies[3] = 20;
     Sample { rates, memory: 100_000_000, sees_requests: true, ..Sample::default() }
 }
@@ -22,7 +23,11 @@ fn quiet() -> Sample {
 /// The module `cart` changes in every trial.
 fn crashing(module: &str, function: &str, cause: Cause, count: u64) -> Sample {
     let signature = Signature::new("badkey", cause, vec![FunctionId::new(module, function, 1)]);
-    Sample { signatures: vec![Crashes { signature, count, client: None }], ..quiet() }
+    Sample {
+        signatures: vec![Crashes { signature, count, client: None, long_lived: 0 }],
+        crashes: count,
+        ..quiet()
+    }
 }
 
 fn bug() -> Sample {
@@ -63,14 +68,44 @@ impl Node {
         self.upgraded_with(Gates::default())
     }
 
-    fn upgraded_with(mut self, gates: Gates) -> Self {
-        let subject = Subject::new(RolloutId(1), [release("1"), release("2")], &spec());
-        let subject =
-            Subject { gates, has_vm: true, bake: Duration::from_secs(30), failed_after: 3, ..subject };
-        self.monitor.switch(Activity::Changing, self.now);
-        self.monitor.switch(Activity::Trial(Arc::new(subject)), self.now);
+    fn upgraded_with(self, gates: Gates) -> Self {
+        self.loaded(&Sample { sees_requests: true, ..Sample::default() }, |subject| subject.gates = gates)
+    }
+
+    /// `load` is what happens in the VM during the installation.
+    fn loaded(mut self, load: &Sample, change: impl FnOnce(&mut Subject)) -> Self {
+        let subject = Subject::new(RolloutId(1), [release("1"), release("2")], &spec(), Format::NEWEST);
+        let (bake, longest_wait) = (Duration::from_secs(30), Duration::from_secs(150));
+        let mut subject = Subject { has_vm: true, bake, longest_wait, failed_after: 3, ..subject };
+        change(&mut subject);
+        self.monitor.switch(Activity::Changing(subject.to.version.clone()), self.now);
+        let trial = Activity::Trial(Arc::new(subject));
+        assert!(!self.monitor.samples_before(&trial));
+        self.monitor.switch(trial, self.now);
         self.monitor.set_changed_modules(["cart".to_owned()].into());
+        self.monitor.record(Ok(load), Timestamp::UNIX_EPOCH);
         Self { judgement: None, ..self }
+    }
+
+    /// Switches as the daemon does. `meanwhile` is what the VM has collected since the last sample.
+    fn switch(&mut self, next: Activity, meanwhile: &Sample) -> &mut Self {
+        let is_before = self.monitor.samples_before(&next);
+        if is_before {
+            self.monitor.record(Ok(meanwhile), Timestamp::UNIX_EPOCH);
+        }
+        self.monitor.switch(next, self.now);
+        if is_before { self } else { self.play(1, meanwhile) }
+    }
+
+    /// `meanwhile` is what happens during the rollback.
+    fn roll_back(&mut self, meanwhile: &Sample) -> &mut Self {
+        self.switch(Activity::Changing(version("2")), &quiet())
+            .switch(Activity::Running(version("1")), meanwhile)
+    }
+
+    fn late_crashes(&self) -> Vec<String> {
+        let all = self.monitor.late_crashes().into_iter();
+        all.map(|crash| format!("{} x {} in {}", crash.count, crash.signature, crash.version)).collect()
     }
 
     fn play_both(&mut self, seconds: u64, here: Result<&Sample, &str>, there: &Sample) -> &mut Self {
@@ -119,8 +154,8 @@ fn a_new_crash_fails_sooner_in_changed_code() {
     let mut node = settled().beside(running(600, &quiet())).upgraded();
     assert!(node.play(5, &bug()).judged().is_undecided && node.warnings().contains("too rare to judge"));
     assert_eq!(
-        node.play(1, &bug()).failure().unwrap(),
-        "new crash, 6 times in 6s (0 before, 0 on web-2): badkey in cart:total/1 (changed in this release)"
+        node.play(3, &bug()).failure().unwrap(),
+        "new crash, 8 times in 8s (0 before, 0 on web-2): badkey in cart:total/1 (changed in this release)"
     );
     let (mut node, elsewhere) = (settled().upgraded(), crashing("stock", "get", Cause::Code, 1));
     assert_eq!(node.play(9, &elsewhere).failure(), None);
@@ -140,13 +175,9 @@ fn a_crash_of_the_previous_release_on_any_node_is_not_new() {
 #[test]
 fn a_crash_stays_new_after_its_release_was_rolled_back_or_the_daemon_restarted() {
     let mut node = settled().upgraded();
-    node.play(6, &bug());
-    for activity in [Activity::Changing, Activity::Running(version("1"))] {
-        node.monitor.record(Ok(&bug()), Timestamp::UNIX_EPOCH);
-        node.monitor.switch(activity, node.now);
-    }
+    node.play(8, &bug()).roll_back(&bug());
     node.monitor = Monitor::new(History::decode(&node.monitor.history().encode()).unwrap());
-    assert!(node.upgraded().play(6, &bug()).failure().is_some());
+    assert!(node.upgraded().play(8, &bug()).failure().is_some());
 }
 
 #[test]
@@ -161,7 +192,7 @@ fn a_crash_that_was_only_renamed_is_not_new() {
     );
     let mut both = bug();
     both.signatures.extend(before.signatures.clone());
-    assert!(Node::after(600, &before).upgraded().play(6, &both).failure().is_some());
+    assert!(Node::after(600, &before).upgraded().play(8, &both).failure().is_some());
 }
 
 #[test]
@@ -170,26 +201,195 @@ fn a_fixed_crash_does_not_hide_a_worse_or_an_unrelated_one() {
     assert!(
         Node::after(600, &fixed)
             .upgraded()
-            .play(3, &crashing("cart", "total", Cause::Code, 100))
+            .play(8, &crashing("cart", "total", Cause::Code, 100))
             .failure()
             .is_some()
     );
     let mut unrelated = bug();
     unrelated.signatures[0].signature.kind = "badarith".to_owned();
-    assert!(Node::after(600, &fixed).upgraded().play(6, &unrelated).failure().is_some());
+    assert!(Node::after(600, &fixed).upgraded().play(8, &unrelated).failure().is_some());
     let outage = crashing("cart", "total", Cause::Outage, 10);
-    assert!(Node::after(600, &outage).upgraded().play(6, &bug()).failure().is_some());
+    assert!(Node::after(600, &outage).upgraded().play(8, &bug()).failure().is_some());
 }
 
 #[test]
-fn a_crash_of_an_older_release_is_new_only_in_changed_code() {
-    for (module, fails) in [("stock", false), ("cart", true)] {
-        let (mut node, crash) = (Node::after(0, &quiet()), crashing(module, "get", Cause::Code, 1));
-        node.monitor.switch(Activity::Running(version("0")), node.now);
-        node.play(1, &crash).monitor.switch(Activity::Running(version("1")), Monotonic::default());
-        node.play(600, &quiet());
-        assert_eq!(node.upgraded().play(30, &crash).failure().is_some(), fails);
+fn a_crash_of_an_older_release_on_any_node_is_not_new() {
+    let with_old_bug = || {
+        let mut node = Node::after(0, &quiet());
+        node.switch(Activity::Running(version("0")), &quiet()).play(1, &bug());
+        node.switch(Activity::Running(version("1")), &quiet()).play(600, &quiet());
+        node
+    };
+    for node in [with_old_bug(), settled().beside(with_old_bug().monitor)] {
+        assert!(node.upgraded().play(30, &bug()).warnings().contains("which is not new"));
     }
+}
+
+#[test]
+fn new_settings_are_judged_although_the_version_stays() {
+    let mut node = settled();
+    for _attempt in 0..2 {
+        node = node.loaded(&quiet(), |subject| subject.to = release("1"));
+        assert!(node.play(8, &bug()).failure().is_some());
+        node.switch(Activity::Changing(version("1")), &bug()).switch(Activity::Running(version("1")), &bug());
+    }
+}
+
+/// Each crash ends another long-lived process.
+fn sessions(module: &str, cause: Cause, count: u64) -> Sample {
+    let mut sample = crashing(module, "handle_info", cause, count);
+    sample.signatures[0].long_lived = count;
+    sample
+}
+
+#[test]
+fn sessions_that_crash_at_the_load_fail_the_node_even_without_a_baseline() {
+    for (seconds, module, count) in [(600, "cart", 200), (0, "cart", 6), (600, "stock", 10)] {
+        let mut node = Node::after(seconds, &quiet()).loaded(&sessions(module, Cause::Code, count), |_| ());
+        assert!(
+            node.play(1, &quiet())
+                .failure()
+                .unwrap()
+                .contains(&format!("ending {count} long-lived processes"))
+        );
+        assert_eq!(node.monitor.history().current(Timestamp::UNIX_EPOCH).next().unwrap().1.count, count);
+    }
+    let mut known = Node::after(1, &sessions("cart", Cause::Code, 1));
+    known.play(600, &quiet());
+    assert!(known.loaded(&sessions("cart", Cause::Code, 200), |_| ()).play(1, &quiet()).failure().is_some());
+}
+
+#[test]
+fn sessions_that_crash_later_fail_the_node_only_by_a_bug_in_changed_code() {
+    for (module, cause, fails) in
+        [("cart", Cause::Code, true), ("stock", Cause::Code, false), ("cart", Cause::Outage, false)]
+    {
+        let mut node = settled().upgraded();
+        node.play(20, &quiet()).play(1, &sessions(module, cause, 200)).play(20, &quiet());
+        assert_eq!(node.failure().is_some(), fails, "{module} {cause:?}");
+    }
+}
+
+#[test]
+fn one_long_lived_process_that_crashes_in_changed_code_is_a_warning() {
+    let mut node = settled().loaded(&sessions("cart", Cause::Code, 1), |_| ());
+    assert!(node.play(2, &quiet()).warnings().starts_with("new crash, once, ending a long-lived process"));
+    assert!(!node.judged().is_undecided);
+    assert_eq!(settled().loaded(&bug(), |_| ()).play(2, &quiet()).warnings(), "");
+}
+
+/// One second in which this many of the 20 requests get a 5xx response.
+fn errors(count: u64) -> Sample {
+    with(|rates| rates.server_errors = count)
+}
+
+/// One second in which this many requests begin, and none ends.
+fn hanging(started: u64) -> Sample {
+    with(|rates| *rates = Rates { span: rates.span, started, ..Rates::default() })
+}
+
+#[test]
+fn an_outage_fails_a_node_however_many_health_checks_pass() {
+    let probed = |mut sample: Sample| {
+        let rates = &mut sample.rates;
+        (rates.requests, rates.started, rates.health_checks) = (220, 220, 200);
+        sample
+    };
+    for healthy_for in [0, 20] {
+        let mut node = Node::after(600, &probed(errors(1))).upgraded();
+        node.play(healthy_for, &probed(quiet()));
+        assert!(node.play(8, &probed(errors(15))).judged().is_pending && node.failure().is_none());
+        assert!(
+            node.play(1, &probed(errors(15)))
+                .failure()
+                .unwrap()
+                .starts_with("more 5xx responses, 135 of 180 (")
+        );
+    }
+}
+
+#[test]
+fn requests_that_hang_fail_a_node_even_if_their_clients_wait() {
+    assert!(settled().upgraded().play(15, &hanging(20)).failure().unwrap().contains("slower than 4s"));
+    assert!(settled().upgraded().play(1, &hanging(10)).play(14, &hanging(0)).failure().is_some());
+    let streams = with(|rates| rates.started = 2000);
+    assert_eq!(settled().upgraded().play(1, &streams).play(60, &quiet()).failure(), None);
+}
+
+#[test]
+fn a_dependency_may_be_down_for_five_seconds() {
+    let mut crashes = crashing("cart", "total", Cause::Code, 20);
+    crashes.rates.server_errors = 20;
+    let late_responses = with(|rates| (rates.requests, rates.latencies[13]) = (120, 100));
+    for (during, after) in [(errors(20), quiet()), (crashes, quiet()), (hanging(20), late_responses)] {
+        for healthy_for in [0, 28] {
+            let mut node = settled().upgraded();
+            assert!(node.play(healthy_for, &quiet()).play(5, &during).judged().is_pending);
+            assert_eq!(node.play(1, &after).play(10, &quiet()).failure(), None);
+            assert!(!node.judged().is_pending);
+        }
+    }
+}
+
+#[test]
+fn peers_decide_how_long_an_outage_may_last() {
+    let with_peer = || settled().beside(running(600, &quiet())).upgraded();
+    assert!(with_peer().play(9, &errors(20)).failure().unwrap().ends_with("on web-2)"));
+    let mut shared = with_peer();
+    assert!(!shared.play_both(20, Ok(&errors(20)), &errors(20)).judged().is_pending);
+    shared.peer.as_mut().unwrap().switch(Activity::Changing(version("2")), shared.now);
+    assert_eq!(shared.play(60, &errors(20)).failure(), None);
+    let mut beside_idle = with_peer();
+    assert!(beside_idle.play_both(30, Ok(&errors(20)), &hanging(0)).judged().is_pending);
+    assert!(beside_idle.play_both(3, Ok(&errors(20)), &hanging(0)).failure().is_some());
+}
+
+#[test]
+fn an_outage_does_not_fail_a_node_that_had_it_before_or_whose_spec_or_format_says_so() {
+    let warn = Gates { actions: [(Signal::ServerErrors, GateAction::Warn)].into(), ..Gates::default() };
+    let old_format = settled().loaded(&quiet(), |subject| subject.format = Format::OF_0_3);
+    for mut node in [Node::after(600, &errors(20)).upgraded(), settled().upgraded_with(warn), old_format] {
+        assert!(!node.play(6, &errors(20)).judged().is_pending);
+        assert_eq!(node.play(60, &errors(20)).failure(), None);
+    }
+}
+
+#[test]
+fn what_cannot_be_seen_is_unknown_and_not_zero() {
+    let mut node = settled().upgraded();
+    let observed = node.play(2, &bug()).play(1, &errors(3)).judged().observed.unwrap();
+    assert_eq!(
+        (observed.crashes, observed.requests.map(|all| (all.count, all.failed))),
+        (Some(2), Some((60, 3)))
+    );
+    let observed = node.play_both(1, Err("it is gone"), &quiet()).judged().observed.unwrap();
+    assert_eq!((observed.crashes, observed.requests), (None, None));
+}
+
+#[test]
+fn a_new_crash_that_repeats_is_reported_for_an_hour_after_a_deploy() {
+    let (old, job) = (crashing("stock", "get", Cause::Code, 9), crashing("job", "run", Cause::Code, 1));
+    let on_peer = crashing("stock", "put", Cause::Code, 9);
+    let node = Node::after(600, &old).beside(running(600, &on_peer));
+    assert_eq!(node.late_crashes(), [""; 0]);
+    let mut node = node.upgraded();
+    node.play(30, &quiet()).switch(Activity::Running(version("2")), &quiet());
+    assert_eq!(node.play(1, &old).play(1, &on_peer).play(2, &job).late_crashes(), [""; 0]);
+    assert_eq!(node.play(1, &job).late_crashes(), ["3 x badkey in job:run/1 in 2"]);
+    let later = Timestamp::UNIX_EPOCH + Duration::from_secs(3601);
+    node.monitor.record(Ok(&crashing("job", "stop", Cause::Code, 9)), later);
+    assert_eq!(node.late_crashes(), [""; 0]);
+}
+
+#[test]
+fn crashes_during_a_rollback_are_reported_unless_the_failed_release_had_them() {
+    let mut during = sessions("session", Cause::Code, 50);
+    during.signatures.extend(crashing("cart", "total", Cause::Code, 9).signatures);
+    let mut node = settled().upgraded();
+    assert_eq!(
+        node.play(8, &bug()).roll_back(&during).late_crashes(),
+        ["50 x badkey in session:handle_info/1 in 1"]
+    );
 }
 
 #[test]
@@ -201,7 +401,7 @@ fn a_gap_is_reported_for_the_rest_of_the_trial() {
             .warnings()
             .contains("collector exited")
     );
-    assert!(node.play(6, &bug()).failure().is_some());
+    assert!(node.play(8, &bug()).failure().is_some());
 }
 
 #[test]
@@ -229,7 +429,7 @@ fn only_a_busy_untouched_node_rules_out_an_outage() {
     let idle = with(|rates| rates.requests = 0);
     assert_eq!(with_peer().play(21, &quiet()).play_both(30, Ok(&outage), &idle).failure(), None);
     let mut node = with_peer();
-    node.peer.as_mut().unwrap().switch(Activity::Changing, node.now);
+    node.peer.as_mut().unwrap().switch(Activity::Changing(version("2")), node.now);
     assert_eq!(node.play(30, &outage).failure(), None);
 }
 
@@ -281,7 +481,7 @@ fn a_shared_problem_stays_shared_after_the_last_peer_is_upgraded() {
     let outage = with(|rates| rates.server_errors = 10);
     let mut node = settled().beside(running(600, &quiet())).upgraded_with(failing(Signal::ServerErrors));
     node.play_both(30, Ok(&outage), &outage);
-    node.peer.as_mut().unwrap().switch(Activity::Changing, node.now);
+    node.peer.as_mut().unwrap().switch(Activity::Changing(version("2")), node.now);
     assert_eq!(node.play(30, &quiet()).warnings(), "");
 }
 

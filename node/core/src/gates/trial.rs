@@ -12,6 +12,10 @@ use std::time::Duration;
 /// Crashes this close together often have one trigger, such as a request that is retried.
 const BURST: Duration = Duration::from_secs(1);
 
+/// A dependency may be down for 5 seconds without failing a node. The rest allows for requests that are under way.
+pub(super) const BRIEF_OUTAGE: Duration = Duration::from_millis(5500);
+const LONG_OUTAGE: Duration = Duration::from_secs(30);
+
 /// Memory is compared at this distance, because garbage collection dominates shorter ones.
 const MEMORY_STEP: Duration = Duration::from_secs(2);
 
@@ -21,7 +25,14 @@ pub(super) struct Trial {
     /// `None` if the releases have not been compared.
     pub(super) changed_modules: Option<BTreeSet<String>>,
     pub(super) rates: Rates,
+    /// The end of the first sample, which covers the installation or the boot.
+    pub(super) loaded_at: Duration,
+    /// The start of the latest sample.
+    pub(super) sampled_from: Duration,
     pub(super) crashes: BTreeMap<Signature, Occurrences>,
+    /// Includes the crashes for whose signatures there was no room.
+    pub(super) crash_count: u64,
+    pub(super) outage: Option<Outage>,
     pub(super) memory: MemoryTrend,
     /// Whether requests are reported. `None` before the first sample.
     pub(super) sees_requests: Option<bool>,
@@ -39,13 +50,33 @@ pub(super) struct Trial {
 #[derive(Debug, Default)]
 pub(super) struct Occurrences {
     pub(super) count: u64,
+    /// How many of them ended a long-lived process.
+    pub(super) long_lived: u64,
+    /// At least this many of them did not end a request.
+    pub(super) outside_requests: u64,
+    /// The start and the end of the first sample that had one.
     pub(super) first_at: Duration,
+    pub(super) first_by: Duration,
+    /// At least this much time lies between the first and the last.
+    pub(super) lasted: Duration,
     pub(super) client: Option<u64>,
     /// The state when the peers next responded after the first crash.
     pub(super) mark: Option<Mark>,
     earlier_weight: u64,
     /// The start and size of the latest burst.
     burst: (Duration, u64),
+}
+
+/// A period, up to now, in which most requests were not answered. Each `Rates` is the totals at some moment.
+#[derive(Debug, Default)]
+pub(super) struct Outage {
+    pub(super) start: Rates,
+    /// The end of its first sample.
+    began_by: Duration,
+    pub(super) after_brief: Option<Rates>,
+    pub(super) after_long: Option<Rates>,
+    /// By node name, when each first responded during the outage.
+    pub(super) peers: BTreeMap<String, Rates>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -68,7 +99,9 @@ pub(super) struct MemoryTrend {
 #[derive(Debug)]
 pub(super) struct Peer {
     pub(super) baseline: Baseline,
-    is_current: bool,
+    /// The crashes that only its earlier releases had.
+    pub(super) earlier: BTreeSet<Signature>,
+    pub(super) is_current: bool,
     /// Its totals when it first responded.
     start: Rates,
 }
@@ -87,7 +120,11 @@ impl Trial {
             subject,
             changed_modules,
             rates,
+            loaded_at: Duration::ZERO,
+            sampled_from: Duration::ZERO,
             crashes,
+            crash_count: 0,
+            outage: None,
             memory,
             sees_requests: None,
             lost: None,
@@ -98,20 +135,38 @@ impl Trial {
     }
 
     pub(super) fn add(&mut self, sample: &Sample) {
-        let first_at = self.rates.span;
-        self.rates = self.rates.plus(&sample.rates);
+        let (earlier, first_at) = (self.rates, self.rates.span);
+        let mut rates = sample.rates;
+        if self.sees_requests.is_none() {
+            // Any release is slow, grows and may refuse requests while it is loaded or boots.
+            let Rates { span, requests, started, health_checks, .. } = rates;
+            (rates, self.loaded_at) =
+                (Rates { span, requests, started, health_checks, ..Rates::default() }, span);
+        }
+        (self.rates, self.sampled_from) = (earlier.plus(&rates), first_at);
+        self.crash_count = self.crash_count.saturating_add(sample.crashes);
+        self.follow_outage(earlier);
         (self.sees_requests, self.lost) = (Some(sample.sees_requests), None);
         self.has_gap |= sample.follows_gap;
         let now = self.rates.span;
         for crashes in &sample.signatures {
-            let new =
-                || Occurrences { first_at, client: crashes.client, burst: (now, 0), ..Default::default() };
+            let new = || Occurrences {
+                first_at,
+                first_by: now,
+                client: crashes.client,
+                burst: (now, 0),
+                ..Default::default()
+            };
             let known = entry(&mut self.crashes, &crashes.signature, new, |known| known.count);
             if now.saturating_sub(known.burst.0) >= BURST {
                 (known.earlier_weight, known.burst) = (known.weight(), (now, 0));
             }
             known.burst.1 = known.burst.1.saturating_add(crashes.count);
             known.count = known.count.saturating_add(crashes.count);
+            known.long_lived = known.long_lived.saturating_add(crashes.long_lived);
+            let outside_requests = crashes.count.saturating_sub(sample.rates.server_errors);
+            known.outside_requests = known.outside_requests.saturating_add(outside_requests);
+            known.lasted = first_at.saturating_sub(known.first_by);
             known.client = known.client.filter(|client| crashes.client == Some(*client));
         }
         let (memory, growth) = (&mut self.memory, self.rates.memory_growth);
@@ -122,16 +177,32 @@ impl Trial {
         }
     }
 
+    /// `earlier` is the totals before the latest sample.
+    fn follow_outage(&mut self, earlier: Rates) {
+        let now = self.rates;
+        let new = || Outage { start: earlier, began_by: now.span, ..Outage::default() };
+        let mut outage = self.outage.take().unwrap_or_else(new);
+        for (mark, after) in [(&mut outage.after_brief, BRIEF_OUTAGE), (&mut outage.after_long, LONG_OUTAGE)]
+        {
+            *mark = mark.or((now.span - outage.began_by >= after).then_some(now));
+        }
+        let during = now.since(&outage.start);
+        self.outage = (during.unanswered() > during.answered()).then_some(outage);
+    }
+
     /// A node that is missing from `responses` keeps its crashes, but says nothing about the present.
     pub(super) fn hear(&mut self, responses: Vec<(String, PeerBaseline)>) {
         self.peers.values_mut().for_each(|peer| peer.is_current = false);
-        for (name, PeerBaseline { baseline, is_current }) in responses {
+        for (name, PeerBaseline { baseline, earlier, is_current }) in responses {
             if baseline.version == self.subject.from.version {
-                let earlier = self.peers.get(&name).map(|peer| peer.start);
+                let first = self.peers.get(&name).map(|peer| peer.start);
                 // Its daemon may have restarted, and lost part of its totals.
                 let start =
-                    earlier.filter(|start| start.span <= baseline.totals.span).unwrap_or(baseline.totals);
-                self.peers.insert(name, Peer { baseline, is_current, start });
+                    first.filter(|start| start.span <= baseline.totals.span).unwrap_or(baseline.totals);
+                if let Some(outage) = &mut self.outage {
+                    outage.peers.entry(name.clone()).or_insert(baseline.totals);
+                }
+                self.peers.insert(name, Peer { baseline, earlier, is_current, start });
             }
         }
         let (here, elsewhere) = (self.rates, meanwhile(self.untouched()));

@@ -32,6 +32,11 @@ impl Signal {
         }
     }
 
+    /// Whether an outage fails a node by this signal unless the spec sets its gate.
+    pub(super) const fn shows_outages(self) -> bool {
+        matches!(self, Self::ServerErrors | Self::Latency)
+    }
+
     const fn default_action(self) -> GateAction {
         if matches!(self, Self::Crashes) { GateAction::Fail } else { GateAction::Warn }
     }
@@ -50,7 +55,7 @@ const ACTIONS: [(&str, GateAction); 3] =
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gates {
-    /// The actions that differ from a signal's default.
+    /// The actions that differ from a signal's default, and any that the spec sets for a signal that shows outages.
     pub actions: BTreeMap<Signal, GateAction>,
     /// A bake does not end before the node has served this many requests.
     pub min_requests: u32,
@@ -61,6 +66,17 @@ impl Gates {
     #[must_use]
     pub fn action(&self, signal: Signal) -> GateAction {
         self.actions.get(&signal).copied().unwrap_or_else(|| signal.default_action())
+    }
+
+    /// The action if most requests fail by this signal. A spec that tolerates crashes also tolerates their responses.
+    #[must_use]
+    pub fn action_in_outage(&self, signal: Signal, is_by_crashes: bool) -> GateAction {
+        let tolerates = is_by_crashes && self.action(Signal::Crashes) != GateAction::Fail;
+        self.actions.get(&signal).copied().unwrap_or(if tolerates {
+            GateAction::Warn
+        } else {
+            GateAction::Fail
+        })
     }
 
     /// Whether a bake needs a result from these gates before it can end.
@@ -102,8 +118,9 @@ pub(super) fn gates(upgrade: &mut Section<'_, '_>) -> Option<Gates> {
     let mut section = upgrade.section("gates");
     let mut gates = Gates::default();
     for signal in Signal::ALL {
+        let is_set = signal.shows_outages() && section.has(signal.key());
         let action = section.choice(signal.key(), &ACTIONS, signal.default_action());
-        gates.actions.extend((action != signal.default_action()).then_some((signal, action)));
+        gates.actions.extend((is_set || action != signal.default_action()).then_some((signal, action)));
     }
     gates.min_requests = section.integer("min_requests", 0..=u32::MAX, 0);
     for mut table in section.sections("prometheus") {
@@ -186,6 +203,26 @@ mod tests {
         let (url, query) = gates.prometheus[0].on(&NodeVariables::sample()).unwrap();
         assert_eq!((&*url, &*query), ("http://192.0.2.1:9090", r#"sum(rate(orders{node="node"}[1m]))"#));
         assert_eq!(parse(&to_toml(&read)), Ok(read));
+    }
+
+    #[test]
+    fn a_gate_that_the_spec_sets_also_applies_to_an_outage() {
+        for (line, expected) in [
+            ("min_requests = 1", [GateAction::Fail; 3]),
+            ("http_5xx = 'warn'", [GateAction::Warn, GateAction::Warn, GateAction::Fail]),
+            ("latency = 'ignore'", [GateAction::Fail, GateAction::Fail, GateAction::Ignore]),
+            ("crashes = 'warn'", [GateAction::Warn, GateAction::Fail, GateAction::Fail]),
+        ] {
+            let read = spec(&format!("upgrade.gates.{line}")).unwrap();
+            let gates = read.upgrade.gates.as_deref().unwrap();
+            let outages =
+                [(Signal::ServerErrors, true), (Signal::ServerErrors, false), (Signal::Latency, false)];
+            assert_eq!(
+                outages.map(|(signal, by_crashes)| gates.action_in_outage(signal, by_crashes)),
+                expected
+            );
+            assert_eq!(parse(&to_toml(&read)), Ok(read));
+        }
     }
 
     #[test]

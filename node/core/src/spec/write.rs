@@ -190,7 +190,9 @@ fn upgrade(policy: &UpgradePolicy) -> Table {
 fn gates(gates: &Gates) -> Table {
     let mut table = Table::new();
     for signal in Signal::ALL {
-        set(&mut table, signal.key(), word(gates.action(signal)));
+        // Writing these defaults would keep an outage from failing a node.
+        let is_shown = !signal.shows_outages() || gates.actions.contains_key(&signal);
+        set_some(&mut table, signal.key(), is_shown.then(|| word(gates.action(signal))));
     }
     set(&mut table, "min_requests", gates.min_requests);
     if !gates.prometheus.is_empty() {

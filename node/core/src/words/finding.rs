@@ -39,8 +39,15 @@ pub fn crash_site(NewCrash { signature, is_changed, .. }: &NewCrash) -> String {
     format!("{signature}{}", if *is_changed { " (changed in this release)" } else { "" })
 }
 
-fn new_crash(NewCrash { count, within, peers, caveat, .. }: &NewCrash) -> String {
-    let times = format!("{count} times in {}", whole_seconds(*within));
+fn new_crash(NewCrash { count, long_lived, within, peers, caveat, .. }: &NewCrash) -> String {
+    let times = match (count, long_lived) {
+        (1, Some(_)) => "once, ending a long-lived process".to_owned(),
+        (1, None) => "once".to_owned(),
+        (_, Some(long_lived @ 2..)) => {
+            format!("{count} times in {}, ending {long_lived} long-lived processes", whole_seconds(*within))
+        }
+        _ => format!("{count} times in {}", whole_seconds(*within)),
+    };
     let elsewhere = if peers.is_empty() { String::new() } else { format!(", 0 on {}", listed(peers)) };
     let caveat = match caveat {
         None => "",

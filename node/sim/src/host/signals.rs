@@ -19,13 +19,14 @@ impl SimulatedApp {
             signature: Signature::new(kind, Cause::Code, Vec::new()),
             count,
             client: None,
+            long_lived: 0,
         };
         let kinds = own.as_ref().map(ReleaseVersion::as_str).into_iter().chain(["common"]);
         let signatures = kinds.filter(|_| count > 0).map(crashes).collect();
         if let Some(vm) = state.vm_mut() {
             vm.sampled_at = now;
         }
-        let rates = Rates { span, requests: 20 * count, ..Rates::default() };
+        let rates = Rates { span, requests: 20 * count, started: 20 * count, ..Rates::default() };
         Ok(Sample { rates, signatures, sees_requests: true, ..Sample::default() })
     }
 

@@ -266,7 +266,7 @@ impl Core {
             observed_at: self.observation.as_ref().map(|(_, at)| *at),
             liveness: &self.liveness,
             health: &snapshot.health,
-            has_gates: snapshot.state.format.has(Change::Gates),
+            format: snapshot.state.format,
             judgement: snapshot.judgement.as_deref(),
             contact_age: snapshot.contact_age,
             differs: &snapshot.differs,

@@ -351,7 +351,7 @@ fn watch(input: &Input<'_>, order: &Ordered<'_>, trial: &Trial, boot: &BootNonce
         return verify_failed(order, cause);
     }
     if let Some(failure) = gates::failure(input, order) {
-        return order.fail(failure);
+        return gates::with_evidence(input, order, order.fail(failure));
     }
     let since = input.health.proves(boot, health_from).map(|since| since.max(health_from));
     if trial.method == Method::Overlap
@@ -370,7 +370,7 @@ fn watch(input: &Input<'_>, order: &Ordered<'_>, trial: &Trial, boot: &BootNonce
     match (since, gates::bake(input, order)) {
         (Some(since), Some(bake)) if input.now.since(since) >= bake => {
             let healthy = Report::Healthy { boot_nonce: boot.clone() };
-            observe_then_report(input, order, since + bake, healthy)
+            gates::with_evidence(input, order, observe_then_report(input, order, since + bake, healthy))
         }
         (Some(since), bake) => {
             progress(order, Action::Wait { until: bake.map(|bake| since + bake), reason: WaitingFor::Bake })

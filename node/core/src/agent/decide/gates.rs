@@ -1,7 +1,9 @@
 //! Says which trials the gates judge, and what their judgement means for the bake.
 
-use super::input::{Input, Ordered};
+use super::input::{Input, Ordered, announcement_with};
+use crate::agent::action::Action;
 use crate::agent::ledger::TrialProgress;
+use crate::format::Change;
 use crate::gates::{Activity, Judgement, Subject};
 use crate::state::app::Order;
 use crate::state::purpose::Purpose;
@@ -18,17 +20,19 @@ pub fn activity(input: &Input<'_>) -> Activity {
     };
     let Some(order) = Ordered::of(input) else { return running() };
     let id = order.assignment.rollout;
+    let changing = || Activity::Changing(order.to().version.clone());
     let progress = input.ledger.trial_of(id).map(|trial| &trial.progress);
     match (order.assignment.order, progress, &order.assignment.from) {
-        (Order::Revert, ..) => Activity::Changing,
+        (Order::Revert, ..) => changing(),
         (Order::Prepare, ..) | (_, None, _) => running(),
         _ if !order.is_live() => running(),
-        _ if input.ledger.orphaned(id).is_some() => Activity::Changing,
-        (_, Some(TrialProgress::Begun | TrialProgress::Failed { .. }), _) => Activity::Changing,
+        _ if input.ledger.orphaned(id).is_some() => changing(),
+        (_, Some(TrialProgress::Begun | TrialProgress::Failed { .. }), _) => changing(),
         (_, _, Some(from)) if is_judged(input, &order) => Activity::Trial(Arc::new(Subject::new(
             id,
             [from.release(), order.assignment.to.release()],
             order.spec,
+            input.format,
         ))),
         _ => Activity::Running(order.to().version.clone()),
     }
@@ -39,7 +43,7 @@ pub fn activity(input: &Input<'_>) -> Activity {
 fn is_judged(input: &Input<'_>, order: &Ordered<'_>) -> bool {
     let (Some(rollout), Some(from)) = (order.rollout, &order.assignment.from) else { return false };
     let (app, to) = (input.app, &order.assignment.to);
-    input.has_gates
+    input.format.has(Change::Gates)
         && rollout.plan.purpose == Purpose::Roll
         && order.is_live()
         && !order.is_decided()
@@ -55,6 +59,13 @@ fn judgement<'a>(input: &Input<'a>, order: &Ordered<'_>) -> Option<&'a Judgement
 
 pub(super) fn failure(input: &Input<'_>, order: &Ordered<'_>) -> Option<Failure> {
     Some(Failure::Gate { finding: Box::new(judgement(input, order)?.failure.clone()?) })
+}
+
+/// Tells the cluster what the gates judged this node by, before `verdict` ends its bake.
+pub(super) fn with_evidence(input: &Input<'_>, order: &Ordered<'_>, verdict: Action) -> Action {
+    let observed = judgement(input, order).and_then(|judgement| judgement.observed);
+    let announce = |(seen, observed)| announcement_with(input, seen, Some(observed));
+    input.observation.zip(observed).and_then(announce).unwrap_or(verdict)
 }
 
 /// The length of the bake, or `None` while a gate lacks its result.

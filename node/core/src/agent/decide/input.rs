@@ -5,6 +5,7 @@ use crate::agent::ledger::{LedgerEntry, Trial, TrialProgress};
 use crate::agent::memory::{Announcement, Memory};
 use crate::clock::Monotonic;
 use crate::driver::{Condition, Liveness, Method, Observation, Revision, Running, Transition};
+use crate::format::Format;
 use crate::gates::Judgement;
 use crate::health::{Health, Verdict};
 use crate::ids::{BootNonce, Generation, NodeId};
@@ -12,6 +13,7 @@ use crate::spec::AppSpec;
 use crate::state::app::{App, Assignment, Instance};
 use crate::state::command::{Report, RolloutNotes};
 use crate::state::failing::Failing;
+use crate::state::finding::Observed;
 use crate::state::release::RevisionId;
 use crate::state::rollout::{Failure, Notes, Phase, Rollout, Step, Turn};
 use std::collections::BTreeSet;
@@ -34,8 +36,7 @@ pub struct Input<'a> {
     /// Pushed by the driver.
     pub liveness: &'a Liveness,
     pub health: &'a Health,
-    /// Whether the cluster's format has gates.
-    pub has_gates: bool,
+    pub format: Format,
     /// The gates' latest judgement, which may be about an earlier rollout.
     pub judgement: Option<&'a Judgement>,
     /// Time since the last message from a leader that had proved its quorum.
@@ -288,9 +289,19 @@ pub(crate) fn announce(input: &Input<'_>) -> Option<Action> {
 }
 
 pub(crate) fn announcement(input: &Input<'_>, seen: &Observation) -> Option<Action> {
+    announcement_with(input, seen, None)
+}
+
+/// Also reports what the gates have observed, unless the cluster already has that. It changes with every sample, so
+/// it is reported only once.
+pub(crate) fn announcement_with(
+    input: &Input<'_>,
+    seen: &Observation,
+    observed: Option<Observed>,
+) -> Option<Action> {
     let is_ours = known(input).is_some_and(|seen| seen.without_relupd().is_none());
     let healthy = if is_ours { input.health.flag() } else { None };
-    let noted = noted(input);
+    let noted = noted(input, observed);
     let differs = input.differs.clone();
     let instance = input.instance;
     let known = instance.observed.as_ref() == Some(seen)
@@ -305,16 +316,21 @@ pub(crate) fn announcement(input: &Input<'_>, seen: &Observation) -> Option<Acti
 }
 
 /// Notes on this node's part of the rollout, if they differ from the cluster's.
-fn noted(input: &Input<'_>) -> Option<Box<RolloutNotes>> {
+fn noted(input: &Input<'_>, observed: Option<Observed>) -> Option<Box<RolloutNotes>> {
     let rollout = input.rollout?;
     let known = &rollout.nodes.get(&input.node)?.notes;
     let measured = input.ledger.trial_of(rollout.id).and_then(|trial| trial.measured.as_deref());
     let lingering = input.memory.lingering.as_ref();
     let judgement = input.judgement.filter(|judgement| judgement.rollout == rollout.id);
+    // This node's copy of the state may lag behind its own announcement.
+    let announced = input.memory.announced.as_ref().and_then(|announced| announced.noted.as_deref());
+    let announced =
+        announced.filter(|noted| noted.rollout == rollout.id).and_then(|noted| noted.notes.observed);
     let notes = Notes {
         measured: measured.or(known.measured.as_ref()).cloned(),
         old_code: lingering.map(|lingering| lingering.processes.clone()).unwrap_or_default(),
         warnings: judgement.map_or(&known.warnings, |judgement| &judgement.warnings).clone(),
+        observed: known.observed.or(announced).or(observed),
     };
     (notes != *known).then(|| Box::new(RolloutNotes { rollout: rollout.id, notes }))
 }

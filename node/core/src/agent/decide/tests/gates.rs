@@ -1,12 +1,14 @@
 use super::{BAKE, Case, ROLLOUT, at, healthy};
+use crate::agent::action::{Action, Attempt};
 use crate::agent::decide::{Input, activity, decide};
 use crate::agent::ledger::TrialProgress;
+use crate::format::Format;
 use crate::gates::{Activity, Judgement};
 use crate::ids::RolloutId;
 use crate::samples::{boot, version};
 use crate::spec::Gates;
 use crate::state::app::Order;
-use crate::state::finding::Finding;
+use crate::state::finding::{Finding, Observed};
 use crate::state::purpose::Purpose;
 use crate::state::rollout::{Phase, Step};
 use std::sync::Arc;
@@ -17,6 +19,7 @@ const QUIET: Judgement = Judgement {
     warnings: Vec::new(),
     is_undecided: false,
     is_pending: false,
+    observed: None,
 };
 
 fn baked() -> Case {
@@ -57,15 +60,15 @@ fn only_a_new_revision_is_judged_and_only_in_format_12() {
         assert_eq!(case.name(), "Healthy");
     }
     let case = failing(baked());
-    assert_eq!(super::name(&decide(&Input { has_gates: false, ..case.input() })), "Healthy");
+    assert_eq!(super::name(&decide(&Input { format: Format::OF_0_2, ..case.input() })), "Healthy");
 }
 
 #[test]
-fn samples_from_an_installation_or_a_rollback_belong_to_no_release() {
+fn samples_from_an_installation_or_a_rollback_are_not_part_of_a_baseline() {
     for case in
         [Case::ordered(Order::Upgrade).trial(TrialProgress::Begun), Case::ordered(Order::Revert).verified()]
     {
-        assert_eq!(activity(&case.input()), Activity::Changing);
+        assert_eq!(activity(&case.input()), Activity::Changing(version("0.2.0")));
     }
 }
 
@@ -87,4 +90,22 @@ fn a_bake_waits_for_the_first_judgement_only_if_the_spec_demands_a_result() {
     assert_eq!(case.name(), "Healthy");
     case.rollout.spec.upgrade.gates = Some(Box::new(Gates { min_requests: 1, ..Gates::default() }));
     assert_eq!(case.name(), "wait for Bake");
+}
+
+#[test]
+fn the_cluster_learns_what_the_gates_observed_once_and_before_the_verdict() {
+    let observed = Some(Observed { crashes: Some(2), ..Observed::default() });
+    for (failure, verdict) in [(None, "Healthy"), (Some(Finding::NoBaseline), "failed Gate")] {
+        let mut case = Case { judgement: Some(Judgement { failure, observed, ..QUIET }), ..baked() };
+        let Action::Attempt(Attempt::Announce { noted: Some(noted), observation, healthy, .. }) =
+            decide(&case.input())
+        else {
+            panic!("{}", case.name())
+        };
+        assert_eq!(noted.notes.observed, observed);
+        (case.instance.observed, case.instance.healthy) = (Some(observation), healthy);
+        let node = case.input().node;
+        Arc::make_mut(case.rollout.nodes.get_mut(&node).unwrap()).notes.observed = Some(Observed::default());
+        assert_eq!(case.name(), verdict);
+    }
 }

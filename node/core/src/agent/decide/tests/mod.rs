@@ -152,6 +152,7 @@ impl Case {
                 committed: Arc::default(),
                 removal: None,
                 freeze: None,
+                late_crashes: Vec::new(),
                 cluster: None,
                 secrets: BTreeMap::new(),
                 task: None,
@@ -300,7 +301,7 @@ impl Case {
 
     pub(crate) fn input(&self) -> Input<'_> {
         Input {
-            has_gates: true,
+            format: crate::format::Format::NEWEST,
             judgement: self.judgement.as_ref(),
             waits_for_catch_up: false,
             node: node(2),
