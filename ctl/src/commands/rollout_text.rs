@@ -100,6 +100,7 @@ pub(super) fn rollout_text(rollout: &v1::Rollout, now: Timestamp, verbose: bool)
     }
     parts.extend(rollout.summary.as_ref().and_then(|summary| leaving_text(summary, &rollout.leaving)));
     parts.extend(left_behind_text(rollout));
+    parts.extend(observed_text(&rollout.nodes, verbose));
     parts.extend(warnings_text(&rollout.nodes));
     parts.extend(cost_table(&rollout.nodes));
     let checks = rollout.nodes.iter().map(|node| (node.node_name.as_str(), node.checks.as_slice()));
@@ -182,6 +183,19 @@ fn progress_text(nodes: &[v1::NodeProgress]) -> String {
     table.text() + &human::prefixed("\n\n", &details.text().unwrap_or_default())
 }
 
+/// What the gates judged each node by, starting with the canary.
+fn observed_text(nodes: &[v1::NodeProgress], verbose: bool) -> Option<String> {
+    const SHOWN: usize = 5;
+    let line = |node: &v1::NodeProgress| Some(format!("{} {}", node.node_name, node.observed.as_ref()?.text));
+    let mut lines: Vec<String> = nodes.iter().filter_map(line).collect();
+    if !verbose && lines.len() > SHOWN {
+        let others = human::count(lines.len() - SHOWN, "more node");
+        lines.truncate(SHOWN);
+        lines.push(format!("and {others}, which --verbose shows"));
+    }
+    (!lines.is_empty()).then(|| lines.join("\n"))
+}
+
 fn warnings_text(nodes: &[v1::NodeProgress]) -> Option<String> {
     let mut warnings = Grouped::default();
     for node in nodes {
@@ -238,4 +252,24 @@ pub(crate) fn why_text(explained: &v1::ExplainRolloutResponse, now: Timestamp) -
     );
     lines.extend(rollout.and_then(|rollout| remedies_text(&rollout.remedies)));
     lines.join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_judged_nodes_say_what_they_saw() {
+        let node = |number: u8| v1::NodeProgress {
+            node_name: format!("n{number}"),
+            observed: (number < 7)
+                .then(|| v1::Observed { text: "saw no traffic".to_owned(), ..Default::default() }),
+            ..Default::default()
+        };
+        let rollout = v1::Rollout { nodes: (1..=7).map(node).collect(), ..Default::default() };
+        let text = |verbose| rollout_text(&rollout, Timestamp::UNIX_EPOCH, verbose);
+        assert!(text(false).ends_with("n5 saw no traffic\nand 1 more node, which --verbose shows"));
+        assert!(text(true).ends_with("n5 saw no traffic\nn6 saw no traffic"));
+        assert_eq!(observed_text(&[node(7)], true), None);
+    }
 }

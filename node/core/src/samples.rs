@@ -290,6 +290,7 @@ pub fn cluster_with(rollout: Rollout) -> ClusterState {
         committed: Arc::default(),
         removal: None,
         freeze: None,
+        late_crashes: Vec::new(),
         cluster: None,
         secrets: BTreeMap::new(),
         task: None,

@@ -10,6 +10,7 @@ use relupd_core::spec::DistributionMode;
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::Command;
 use relupd_core::state::incident::{Incident, VmSession};
+use relupd_core::state::late_crash::RepeatedCrash;
 use relupd_core::state::node::{Certificate, OperatorRecord, Role};
 use relupd_core::state::release::Attachment;
 use relupd_core::state::rotation::KeyCommand;
@@ -43,6 +44,7 @@ pub enum Chore {
     RevokeOperator,
     RenameNode,
     ReportIncident,
+    ReportLateCrash,
     /// Each with the index of a version.
     AttachRelup(usize),
     RemoveRelease(usize),
@@ -63,7 +65,7 @@ impl Chore {
             1 => vec![UseTls, ReportIncident, RenameNode],
             2 => vec![Freeze, Override, Override, Unfreeze],
             3 => vec![SetWebhook, TestWebhook, SetWebhook, RemoveWebhook],
-            4 => vec![SetWebhook, SetSecret, RemoveSecret],
+            4 => vec![SetWebhook, SetSecret, RemoveSecret, ReportLateCrash, ReportLateCrash],
             5 => vec![AddOperator, AllowConsole, OpenConsole, RevokeOperator],
             6 => vec![AttachRelup(version), RemoveRelease(version), PushRelease(version)],
             7 => vec![AddOperator, SetSecret, RotateCa, RenewOperator, ConfirmOperator],
@@ -135,6 +137,10 @@ impl Chore {
                 app,
                 incident: Incident::Unhealthy { why: "500".to_owned() },
             },
+            Self::ReportLateCrash => {
+                let version = state.apps.get(&app)?.current.as_ref()?.version.clone();
+                Command::ReportLateCrash { node: host, app, crash: RepeatedCrash::new(version, "badarg", 3) }
+            }
             Self::AttachRelup(index) => {
                 let attachment = Attachment::Relup { from: release(0)?.id, content: Digest::of(b"relup") };
                 Command::AttachToRelease { release: release(index)?.id, attachment }

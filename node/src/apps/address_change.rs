@@ -125,6 +125,7 @@ mod tests {
             committed: Arc::default(),
             removal: None,
             freeze: None,
+            late_crashes: Vec::new(),
             cluster: None,
             secrets: BTreeMap::new(),
             task: None,

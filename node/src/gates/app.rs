@@ -11,6 +11,9 @@ use relupd_core::chain;
 use relupd_core::gates::{Activity, History, Judgement, Monitor, PeerBaseline, Subject};
 use relupd_core::ids::AppName;
 use relupd_core::spec::{GateAction, PrometheusCheck};
+use relupd_core::state::actor::Actor;
+use relupd_core::state::command::Command;
+use relupd_core::state::late_crash::RepeatedCrash;
 use relupd_net::peers::Peers;
 use relupd_otp::queries::app_vm::AppVm;
 use relupd_proto::api::v1;
@@ -131,6 +134,24 @@ impl AppMonitor {
             if monotonic().since(saved_at) >= SAVE_EVERY {
                 self.save(monitor.history()).await;
                 saved_at = monotonic();
+            }
+            self.report_late_crashes(monitor).await;
+        }
+    }
+
+    /// Unlocks the monitor first, because a proposal may wait for a quorum. Without one, the next sample tries again.
+    async fn report_late_crashes(&self, monitor: MutexGuard<'_, Monitor>) {
+        let found = monitor.late_crashes();
+        drop(monitor);
+        let (cluster, node) = (&self.context.cluster, self.context.cluster.me());
+        for late in found {
+            let crash = RepeatedCrash::new(late.version, &late.signature.to_string(), late.count);
+            if !cluster.state().lacks_late_crash(node, &self.app, &crash) {
+                continue;
+            }
+            let command = Command::ReportLateCrash { node, app: self.app.clone(), crash };
+            if cluster.propose(Actor::Agent(node), command).await.is_err() {
+                return;
             }
         }
     }

@@ -31,7 +31,11 @@ pub(super) async fn run(Arguments { app, node }: Arguments, session: &Session) -
 
 fn errors_text(app: &str, list: &v1::ListErrorsResponse, now: Timestamp, verbose: bool) -> String {
     if list.errors.is_empty() {
-        return format!("no crashes of {app} were recorded");
+        let unknown = Vec::from_iter(list.unanswered.iter().map(|node| node.node_name.clone()));
+        return match unknown.is_empty() {
+            true => format!("no crashes of {app} were recorded"),
+            false => format!("crashes of {app} are unknown: no data from {}", super::peers::names(&unknown)),
+        };
     }
     let mut table = table(&["count", "crash", "first in", "last seen", "nodes"]);
     for error in &list.errors {
@@ -50,4 +54,20 @@ fn errors_text(app: &str, list: &v1::ListErrorsResponse, now: Timestamp, verbose
         ]);
     }
     table.text()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn crashes_that_cannot_be_seen_are_unknown() {
+        let text = |unanswered| {
+            let list = v1::ListErrorsResponse { errors: Vec::new(), unanswered };
+            errors_text("shop", &list, Timestamp::UNIX_EPOCH, false)
+        };
+        assert_eq!(text(Vec::new()), "no crashes of shop were recorded");
+        let silent = v1::Unanswered { node_name: "n2".to_owned(), reason: "timed out".to_owned() };
+        assert_eq!(text(vec![silent]), "crashes of shop are unknown: no data from n2");
+    }
 }

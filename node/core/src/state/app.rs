@@ -3,6 +3,7 @@
 use super::actor::Actor;
 use super::app_cluster::AppCluster;
 use super::failing::Failing;
+use super::late_crash::CrashReport;
 use super::release::RevisionId;
 use super::secret::Secrets;
 use super::task::TaskOrder;
@@ -57,6 +58,9 @@ pub struct App {
     /// Since format 12.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub freeze: Option<Arc<Freeze>>,
+    /// New crashes since the last deploy. Since format 13.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub late_crashes: Vec<CrashReport>,
 }
 
 /// Keeps rollouts from starting, except for rollbacks and catch-ups.

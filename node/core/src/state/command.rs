@@ -8,6 +8,7 @@ use super::app_cluster::AppCredentials;
 use super::delivery::{Delivery, WebhookSettings};
 use super::failing::Failing;
 use super::incident::{Incident, VmSession};
+use super::late_crash::RepeatedCrash;
 use super::node::{Certificate, Drain, Membership, NodeRecord, OperatorRecord, TokenRecord};
 use super::purpose::Purpose;
 use super::release::{Attachment, ReleaseId, ReleaseRecord, RevisionId};
@@ -290,6 +291,12 @@ pub enum Command {
         app: AppName,
         #[serde(rename = "mishap")]
         incident: Incident,
+    },
+    /// Changes nothing unless [`lacks_late_crash`](crate::state::ClusterState::lacks_late_crash). Since format 13.
+    ReportLateCrash {
+        node: NodeId,
+        app: AppName,
+        crash: RepeatedCrash,
     },
     SetConsoleRight {
         name: String,

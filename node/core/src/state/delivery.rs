@@ -50,18 +50,21 @@ pub enum Topic {
     HostLost,
     DiskLow,
     CertificateExpiring,
+    /// Since format 13.
+    NewCrash,
     /// Goes to one webhook, whatever its filters.
     Test,
 }
 
 impl Topic {
     /// Those that a webhook can select.
-    pub const NAMES: [(&str, Self); 10] = [
+    pub const NAMES: [(&str, Self); 11] = [
         ("rollout-started", Self::RolloutStarted),
         ("rollout-completed", Self::RolloutCompleted),
         ("rollout-rolled-back", Self::RolloutRolledBack),
         ("rollout-refused", Self::RolloutRefused),
         ("rollout-needs-operator", Self::RolloutNeedsOperator),
+        ("new-crash", Self::NewCrash),
         ("instance-down", Self::InstanceDown),
         ("crash-loop", Self::CrashLoop),
         ("host-lost", Self::HostLost),

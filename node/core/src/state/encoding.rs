@@ -2,7 +2,9 @@
 
 use super::ClusterState;
 use super::command::{Command, Decision, Entry, Report};
+use super::delivery::Topic;
 use super::failure::Failure;
+use super::finding::Finding;
 use super::rejection::Rejection;
 use crate::format::{Change, DecodeError, Format};
 use crate::ids::{CommandId, Digest};
@@ -37,15 +39,25 @@ impl Command {
             Self::AttachToRelease { .. } | Self::Report { report: Report::NeedsRestart { .. }, .. } => {
                 Change::DerivedRelups.since()
             }
-            Self::Report { report: Report::Failed { failure: Failure::Gate { .. } }, .. } => {
-                Change::Gates.since()
+            Self::Report { report: Report::Failed { failure: Failure::Gate { finding } }, .. } => {
+                finding.since()
+            }
+            Self::Observe { noted: Some(noted), .. } if noted.notes.observed.is_some() => {
+                Change::Outages.since()
             }
             Self::Observe { noted: Some(noted), .. } if !noted.notes.warnings.is_empty() => {
-                Change::Gates.since()
+                noted.notes.warnings.iter().map(Finding::since).fold(Format::FIRST, Format::max)
+            }
+            Self::ReportLateCrash { .. } => Change::LateCrashes.since(),
+            Self::SetWebhook { settings: Some(settings), .. }
+                if settings.topics.contains(&Topic::NewCrash) =>
+            {
+                Change::LateCrashes.since()
             }
             Self::SavePlan { proposal: Some(_), .. } => Change::Deploys.since(),
             Self::RegisterRelease { release, .. } if release.origin.is_some() => Change::Deploys.since(),
-            Self::Fenced { .. } | Self::Keys(_) => Change::Rotation.since(),
+            Self::Fenced { command, .. } => command.since().max(Change::Rotation.since()),
+            Self::Keys(_) => Change::Rotation.since(),
             Self::AddOperator { operator } if operator.key.is_some() => Change::Rotation.since(),
             Self::OverrideAndStart { .. } | Self::SetFreeze { .. } => Change::Freezes.since(),
             Self::SetWebhook { .. }

@@ -6,6 +6,7 @@ use super::app::Order;
 use super::command::{Report, TurnLoss};
 use super::failure::Failure;
 use super::incident::{Incident, VmSession};
+use super::late_crash::RepeatedCrash;
 use super::release::ReleaseId;
 use super::rollout::{AbortMode, HaltReason, LeftOut, Phase, Stage};
 use super::rotation::RotationStep;
@@ -73,6 +74,11 @@ pub enum EventDetail {
     },
     WebhookTested {
         name: String,
+    },
+    /// Since format 13.
+    LateCrash {
+        crash: RepeatedCrash,
+        commit: Option<Box<Commit>>,
     },
     AppCreated,
     SpecChanged,

@@ -1,5 +1,6 @@
 //! What the gates found on an upgraded node. This summary is all of its signals that the state holds. Since format 12.
 
+use crate::format::{Change, Format};
 use crate::spec::gates::{Signal, Threshold};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -37,6 +38,15 @@ impl Finding {
             Self::NoBaseline => "baseline",
             Self::NoCollector { .. } | Self::NoTelemetry => "collector",
             Self::TooFewRequests { .. } => "min_requests",
+        }
+    }
+
+    /// The first format that can store it.
+    #[must_use]
+    pub const fn since(&self) -> Format {
+        match self {
+            Self::NewCrash(NewCrash { long_lived: Some(_), .. }) => Change::Outages.since(),
+            _ => Change::Gates.since(),
         }
     }
 

@@ -19,6 +19,7 @@ pub mod finding;
 pub mod incident;
 pub mod invariants;
 pub mod key_access;
+pub mod late_crash;
 mod legality;
 pub mod node;
 pub mod proposer;

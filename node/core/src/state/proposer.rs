@@ -72,6 +72,7 @@ impl Command {
             | Self::Observe { node, .. }
             | Self::ReportOrphan { node, .. }
             | Self::ReportIncident { node, .. }
+            | Self::ReportLateCrash { node, .. }
             | Self::ReportGone { node, .. } => Source::Node(*node),
             Self::ReportTask(report) => Source::Node(report.node),
             Self::AdmitNode { .. }

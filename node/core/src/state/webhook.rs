@@ -55,6 +55,7 @@ impl Topic {
             EventDetail::Alert(Alert::NodeCertificate { .. } | Alert::OperatorCertificate { .. }) => {
                 Self::CertificateExpiring
             }
+            EventDetail::LateCrash { .. } => Self::NewCrash,
             EventDetail::WebhookTested { .. } => Self::Test,
             _ => return None,
         })

@@ -10,6 +10,7 @@ use crate::state::app::Order;
 use crate::state::command::TurnLoss;
 use crate::state::event::{Answer, Ending, Event, EventDetail};
 use crate::state::incident::{Incident, VmSession};
+use crate::state::late_crash::RepeatedCrash;
 use crate::state::release::Commit;
 use crate::state::rollout::{AbortMode, Stage};
 use crate::state::rotation::RotationStep;
@@ -48,6 +49,10 @@ fn happened(event: &Event, what: &EventDetail, names: &dyn Names) -> String {
         EventDetail::Freeze { reason: None } => format!("app {app} unfrozen"),
         EventDetail::Overridden { reason } => format!("any freeze or deploy window was overridden: {reason}"),
         EventDetail::Alert(raised) => alert(raised, names),
+        EventDetail::LateCrash { crash, commit: of } => {
+            let node = event.node.map(|node| names.of(node)).unwrap_or_default();
+            late_crash(&app, crash, of.as_deref(), &node)
+        }
         EventDetail::WebhookSet { name } => format!("webhook {name} set"),
         EventDetail::WebhookRemoved { name } => format!("webhook {name} removed"),
         EventDetail::WebhookTested { name } => format!("test of webhook {name}"),
@@ -127,6 +132,15 @@ pub fn task_end(end: &TaskEnd) -> String {
         TaskEnd::NodeRemoved => "its node left the cluster and may still be running it".to_owned(),
         TaskEnd::ToRepeat => "marked to run again".to_owned(),
     }
+}
+
+#[must_use]
+pub fn late_crash(app: &str, crash: &RepeatedCrash, of: Option<&Commit>, node: &str) -> String {
+    let RepeatedCrash { version, signature, count } = crash;
+    let of = of.map(|of| format!(" ({})", commit(of))).unwrap_or_default();
+    escaped(&format!(
+        "app {app} has a new crash since the deploy of {version}{of}: {signature}, {count} times on {node}"
+    ))
 }
 
 fn alert(alert: &Alert, names: &dyn Names) -> String {

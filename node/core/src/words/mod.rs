@@ -8,13 +8,15 @@ mod finding;
 mod format_1;
 mod incident;
 pub(crate) mod names;
+mod observed;
 mod rejection;
 mod rollout;
 
 pub use controls::is_display_control;
-pub use event::{commit, event, rotation_step, task_end};
+pub use event::{commit, event, late_crash, rotation_step, task_end};
 pub use failure::{actor, failure, old_instance, seen, torn};
 pub use finding::{crash_site, finding};
+pub use observed::observed;
 pub use rejection::rejection;
 pub use rollout::{
     because, halt_reason, left_out, refusal, refusal_remedy, unresolved, unresolved_remedy, waiting,

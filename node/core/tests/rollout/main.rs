@@ -12,6 +12,7 @@ mod derived;
 mod drains;
 mod freezes;
 mod identities;
+mod late_crashes;
 mod limits;
 mod placement;
 mod planning;

@@ -228,6 +228,7 @@ names! {
         Command::AttachToRelease { .. } => "attach to release",
         Command::RemoveRelease { .. } => "remove release",
         Command::ReportIncident { .. } => "report mishap",
+        Command::ReportLateCrash { .. } => "report late crash",
         Command::SealAuthorityKey { .. } => "seal authority key",
         Command::Fenced { .. } => "fenced",
         Command::Keys(_) => "change keys",

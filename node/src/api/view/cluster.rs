@@ -1,5 +1,6 @@
 //! The cluster's status, with notes on fault tolerance and problems, and its operators and events.
 
+use super::gates::late_crash_note;
 use super::node::{app, node};
 use super::notes::{app_notes, drain_notes, freeze_notes, webhook_notes};
 use super::quorum::tolerance;
@@ -126,6 +127,9 @@ fn notes(input: &StatusInput<'_>, state: &ClusterState) -> Vec<Message> {
         notes.extend(unhealthy.map(|(node, why)| {
             Message::from_line(why).context(format!("app {} on {}", app.name(), node_name(state, *node)))
         }));
+        notes.extend(
+            app.recent_crashes(input.observed.wall).map(|report| late_crash_note(state, app, report)),
+        );
     }
     notes.extend(super::authority::notes(state));
     notes.extend(super::uninstalled::notes(state));

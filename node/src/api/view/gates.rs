@@ -1,6 +1,12 @@
 //! The findings of gates, and an app's crashes.
 
-use relupd_core::state::finding::{Finding, Measure};
+use super::{node_name, time};
+use jiff::Timestamp;
+use relupd_core::Message;
+use relupd_core::state::ClusterState;
+use relupd_core::state::app::App;
+use relupd_core::state::finding::{Finding, Measure, Observed};
+use relupd_core::state::late_crash::CrashReport;
 use relupd_core::state::rollout::{Failure, HaltReason, Phase};
 use relupd_core::words;
 use relupd_proto::api::v1;
@@ -34,6 +40,40 @@ fn evidence(Measure { count, requests, span }: Measure) -> v1::Evidence {
     v1::Evidence { count, requests, period: span.try_into().ok() }
 }
 
+pub(super) fn observed(observed: &Observed) -> v1::Observed {
+    v1::Observed {
+        text: words::observed(observed),
+        period: observed.span.try_into().ok(),
+        requests: observed.requests.map(|requests| requests.count),
+        failed_requests: observed.requests.map(|requests| requests.failed),
+        health_checks: observed.requests.map(|requests| requests.health_checks),
+        crashes: observed.crashes,
+    }
+}
+
+pub(super) fn late_crashes(state: &ClusterState, app: &App, now: Timestamp) -> Vec<v1::LateCrash> {
+    let shown = |report: &CrashReport| v1::LateCrash {
+        crash: report.crash.signature.clone(),
+        count: report.crash.count,
+        node_name: node_name(state, report.node),
+        reported_at: Some(time(report.at)),
+        text: late_crash_note(state, app, report).line(),
+    };
+    app.recent_crashes(now).map(shown).collect()
+}
+
+pub(super) fn late_crash_note(state: &ClusterState, app: &App, report: &CrashReport) -> Message {
+    let (name, commit) = (app.name(), app.current.as_ref().and_then(|current| state.commit_of(current)));
+    let text = words::late_crash(name.as_str(), &report.crash, commit, &node_name(state, report.node));
+    let note = Message::from(text).with_hint(format!("see `relupctl app errors {name}`"));
+    let can_roll_back = app.history.len() > 1 && app.rollout.is_none();
+    if can_roll_back {
+        note.with_hint(format!("to undo the deploy, run `relupctl rollback {name}`"))
+    } else {
+        note
+    }
+}
+
 /// The finding that halted the rollout, if one did.
 pub(super) fn halted_by(phase: &Phase) -> Option<v1::Finding> {
     let reason = match phase {
@@ -58,8 +98,8 @@ pub(super) fn halted_by(phase: &Phase) -> Option<v1::Finding> {
 
 /// Combines the nodes' entries for each signature. The most frequent comes first.
 pub(crate) fn merged(mut errors: Vec<v1::AppError>) -> Vec<v1::AppError> {
-    let time = |at: Option<prost_types::Timestamp>| at.map(|at| (at.seconds, at.nanos));
-    errors.sort_by_key(|error| time(error.first_at));
+    let instant = |at: Option<prost_types::Timestamp>| at.map(|at| (at.seconds, at.nanos));
+    errors.sort_by_key(|error| instant(error.first_at));
     let mut all = BTreeMap::new();
     for error in errors {
         match all.entry((error.kind.clone(), error.frames.clone())) {
@@ -70,7 +110,7 @@ pub(crate) fn merged(mut errors: Vec<v1::AppError>) -> Vec<v1::AppError> {
                 known.node_names.extend(error.node_names);
                 known.node_names.sort();
                 known.node_names.dedup();
-                if time(error.last_at) > time(known.last_at) {
+                if instant(error.last_at) > instant(known.last_at) {
                     (known.last_at, known.last_version) = (error.last_at, error.last_version);
                 }
             }
@@ -79,4 +119,31 @@ pub(crate) fn merged(mut errors: Vec<v1::AppError>) -> Vec<v1::AppError> {
     let mut all = Vec::from_iter(all.into_values());
     all.sort_by_key(|error| Reverse(error.count));
     all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use relupd_core::samples;
+    use relupd_core::state::app::HistoryEntry;
+    use relupd_core::state::late_crash::RepeatedCrash;
+    use relupd_core::state::rollout::Step;
+
+    #[test]
+    fn a_late_crash_suggests_a_rollback_only_if_there_is_an_earlier_revision() {
+        let state = samples::cluster_with(samples::rollout(Phase::Completed, [Step::Committed]));
+        let (mut app, at) = (state.apps[&samples::app()].clone(), Timestamp::UNIX_EPOCH);
+        let revision = app.current.clone().unwrap();
+        let crash = RepeatedCrash::new(revision.version.clone(), "KeyError", 3);
+        app.late_crashes.push(CrashReport { crash, node: samples::node(1), at });
+        let entry = HistoryEntry { revision, rollout: None, by: None, at };
+        for (revisions, end) in [
+            (1, "KeyError, 3 times on n1; hint: see `relupctl app errors shop`"),
+            (2, "run `relupctl rollback shop`"),
+        ] {
+            app.history = vec![entry.clone(); revisions];
+            let shown = late_crashes(&state, &app, at);
+            assert!(shown[0].text.ends_with(end), "{shown:?}");
+        }
+    }
 }

@@ -108,6 +108,7 @@ pub(crate) fn app(state: &ClusterState, observed: &Observed, app: &App) -> v1::A
         spec: to_toml(&app.spec),
         editable_spec: to_toml_in(&app.spec, state.format),
         being_removed: app.removal.is_some(),
+        late_crashes: super::gates::late_crashes(state, app, observed.wall),
         restriction: crate::window::restriction(app, observed.wall),
         freeze: app.freeze.as_ref().map(|freeze| v1::Freeze {
             reason: freeze.reason.clone(),

@@ -184,6 +184,7 @@ fn node(state: &ClusterState, rollout: &Rollout, planned: &PlanStep) -> v1::Node
         measured: progress.and_then(|progress| progress.notes.measured.as_ref()).map(measured),
         old_code: progress.map(|found| old_code_processes(found).to_vec()).unwrap_or_default(),
         warnings: progress.iter().flat_map(|found| &found.notes.warnings).map(gates::finding).collect(),
+        observed: progress.and_then(|found| found.notes.observed.as_ref()).map(gates::observed),
     }
 }
 

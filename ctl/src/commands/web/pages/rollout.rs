@@ -110,6 +110,8 @@ impl Progress {
             let mut notes = conditions(&node.node_id);
             let failed = node.checks.iter().filter(|check| check.result() == v1::CheckResult::Failed);
             notes.extend(failed.map(|check| format!("{}: {}", check.name, check.reason)));
+            notes
+                .extend(node.observed.iter().map(|observed| format!("{} {}", node.node_name, observed.text)));
             if summary.ended_at.is_some() {
                 notes.extend(node.warnings.iter().map(|warning| warning.text.clone()));
             }

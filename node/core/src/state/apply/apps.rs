@@ -238,6 +238,7 @@ fn new_app(spec: &AppSpec) -> App {
         committed: Arc::default(),
         removal: None,
         freeze: None,
+        late_crashes: Vec::new(),
         cluster: None,
         secrets: BTreeMap::new(),
         task: None,

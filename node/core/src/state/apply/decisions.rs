@@ -268,6 +268,7 @@ impl ClusterState {
             if !has_trials {
                 app.forget_settings();
             }
+            app.forget_late_crashes();
         }
         if let Some(outcome) = outcome {
             self.add_event(context, About::rollout(&name, id), EventDetail::Ended { outcome });

@@ -33,6 +33,7 @@ pub(super) fn event(about: &About<'_>, what: &EventDetail) -> String {
         | EventDetail::Freeze { .. }
         | EventDetail::Overridden { .. }
         | EventDetail::Alert(_)
+        | EventDetail::LateCrash { .. }
         | EventDetail::OperatorRenewed { .. }
         | EventDetail::RotationStarted { .. }
         | EventDetail::RotationStep(_)

@@ -12,6 +12,7 @@ mod first;
 mod freezes;
 mod identities;
 mod keys;
+mod late_crashes;
 mod operators;
 mod placement;
 mod proposals;
@@ -119,6 +120,9 @@ impl ClusterState {
             }
             Command::ReportIncident { node, app, incident } => {
                 self.report_incident(context, *node, app, incident)
+            }
+            Command::ReportLateCrash { node, app, crash } => {
+                self.report_late_crash(context, *node, app, crash)
             }
             Command::Certify { app, number, authority, credentials } => {
                 self.certify(app, *number, authority, credentials)

@@ -1,0 +1,69 @@
+//! Records the new crashes that nodes report after a deploy.
+
+use super::about::About;
+use super::{Context, DONE};
+use crate::format::Change;
+use crate::ids::{AppName, NodeId};
+use crate::state::app::App;
+use crate::state::event::EventDetail;
+use crate::state::late_crash::{CrashReport, RepeatedCrash};
+use crate::state::{ClusterState, Outcome};
+use jiff::{SignedDuration, Timestamp};
+
+/// Bounds the state, and the notifications that one release causes.
+const MAX_PER_RELEASE: usize = 5;
+
+const SHOWN_FOR: SignedDuration = SignedDuration::from_hours(24);
+
+impl ClusterState {
+    /// Whether this node's report would be recorded. Nodes propose no others.
+    #[must_use]
+    pub fn lacks_late_crash(&self, node: NodeId, app: &AppName, crash: &RepeatedCrash) -> bool {
+        let is_news = |app: &App| {
+            app.current.as_ref().is_some_and(|current| current.version == crash.version)
+                && app.current_crashes().count() < MAX_PER_RELEASE
+                && app.current_crashes().all(|known| known.crash.signature != crash.signature)
+        };
+        self.format.has(Change::LateCrashes)
+            && self.present(node).is_ok()
+            && self.apps.get(app).is_some_and(is_news)
+    }
+
+    pub(super) fn report_late_crash(
+        &mut self,
+        context: Context<'_>,
+        node: NodeId,
+        name: &AppName,
+        crash: &RepeatedCrash,
+    ) -> Outcome {
+        let crash = RepeatedCrash::new(crash.version.clone(), &crash.signature, crash.count);
+        if self.lacks_late_crash(node, name, &crash)
+            && let Some(app) = self.apps.get_mut(name)
+        {
+            app.forget_late_crashes();
+            app.late_crashes.push(CrashReport { crash: crash.clone(), node, at: context.at });
+            let current = app.current.clone();
+            let commit = current.and_then(|current| self.commit_of(&current).cloned()).map(Box::new);
+            let about = About { app: Some(name), node: Some(node), rollout: None };
+            self.add_event(context, about, EventDetail::LateCrash { crash, commit });
+        }
+        DONE
+    }
+}
+
+impl App {
+    /// The crashes of the committed release that were reported within the last day.
+    pub fn recent_crashes(&self, now: Timestamp) -> impl Iterator<Item = &CrashReport> {
+        self.current_crashes().filter(move |report| now.duration_since(report.at) < SHOWN_FOR)
+    }
+
+    fn current_crashes(&self) -> impl Iterator<Item = &CrashReport> {
+        let current = self.current.as_ref().map(|current| &current.version);
+        self.late_crashes.iter().filter(move |report| Some(&report.crash.version) == current)
+    }
+
+    /// Drops the crashes of other releases than the committed one.
+    pub(super) fn forget_late_crashes(&mut self) {
+        self.late_crashes = self.current_crashes().cloned().collect();
+    }
+}

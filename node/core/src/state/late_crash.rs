@@ -1,0 +1,33 @@
+//! New crashes that nodes report after a deploy. They are only shown, and never roll anything back. Since format 13.
+
+use crate::ids::{NodeId, ReleaseVersion};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+const MAX_SIGNATURE_BYTES: usize = 300;
+
+/// A crash that no earlier release had on a node, and that has repeated there.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RepeatedCrash {
+    pub version: ReleaseVersion,
+    /// For example, `KeyError in ShopWeb.CartLive.render/1`.
+    pub signature: String,
+    pub count: u64,
+}
+
+/// The first report of a signature. Later ones change nothing, so that a crashing app does not fill the log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CrashReport {
+    pub crash: RepeatedCrash,
+    pub node: NodeId,
+    pub at: Timestamp,
+}
+
+impl RepeatedCrash {
+    /// Cuts a long signature.
+    #[must_use]
+    pub fn new(version: ReleaseVersion, signature: &str, count: u64) -> Self {
+        let signature = signature[..signature.floor_char_boundary(MAX_SIGNATURE_BYTES)].to_owned();
+        Self { version, signature, count }
+    }
+}
