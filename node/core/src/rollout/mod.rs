@@ -10,6 +10,7 @@ pub mod method;
 pub mod plan;
 mod prepare;
 pub mod reconciler;
+pub(crate) mod stale_state;
 mod tasks;
 mod unreachable;
 

@@ -10,6 +10,7 @@ mod incident;
 pub(crate) mod names;
 mod rejection;
 mod rollout;
+mod stale_state;
 
 pub use controls::is_display_control;
 pub use event::{commit, event, rotation_step, task_end};
@@ -19,6 +20,7 @@ pub use rejection::rejection;
 pub use rollout::{
     because, halt_reason, left_out, refusal, refusal_remedy, unresolved, unresolved_remedy, waiting,
 };
+pub use stale_state::stale_state;
 
 use crate::ids::NodeId;
 use crate::state::ClusterState;

@@ -134,18 +134,21 @@ fn refusal_text(state: &ClusterState, refusal: &Refusal) -> String {
 }
 
 fn remedies(state: &ClusterState, rollout: &Rollout) -> Vec<v1::Remedy> {
-    match &rollout.phase {
+    let of_node = |(node, reason, remedy): (NodeId, String, String)| v1::Remedy {
+        node_id: node.to_string(),
+        node_name: node_name(state, node),
+        reason,
+        remedy,
+    };
+    let mut remedies: Vec<v1::Remedy> = match &rollout.phase {
         Phase::Refused { reasons } => {
             reasons.iter().map(|refusal| refusal_remedy(state, rollout, refusal)).collect()
         }
         Phase::NeedsOperator { nodes, .. } => nodes.iter().map(|node| unresolved(state, node)).collect(),
-        _ => Vec::from_iter(words::still_failing(rollout, state).map(|(node, reason, remedy)| v1::Remedy {
-            node_id: node.to_string(),
-            node_name: node_name(state, node),
-            reason,
-            remedy,
-        })),
-    }
+        _ => Vec::from_iter(words::still_failing(rollout, state).map(of_node)),
+    };
+    remedies.extend(words::stale_state(rollout, state).map(of_node));
+    remedies
 }
 
 fn refusal_remedy(state: &ClusterState, rollout: &Rollout, refusal: &Refusal) -> v1::Remedy {

@@ -1,0 +1,114 @@
+//! Says how to try a release by restart after its hot upgrade has failed. That depends on the command that started the
+//! rollout, on how the rollout ended and on the cluster's format.
+
+use super::names::Names as _;
+use crate::format::Change;
+use crate::ids::NodeId;
+use crate::rollout::stale_state::suspect;
+use crate::state::ClusterState;
+use crate::state::rollout::{Phase, Rollout};
+use crate::state::rollout_kind::RolloutKind;
+
+/// For a rollout whose failure suggests stale state: the node, the problem and the remedy.
+#[must_use]
+pub fn stale_state(rollout: &Rollout, state: &ClusterState) -> Option<(NodeId, String, String)> {
+    let node = suspect(state, rollout)?;
+    let steps = steps_to_restart(rollout, state)?.join(", then ");
+    Some((
+        node,
+        "the new code may have failed on state that the old code left in the VM".to_owned(),
+        format!("the release may be fine after a boot; to try that, {steps}"),
+    ))
+}
+
+fn steps_to_restart(rollout: &Rollout, state: &ClusterState) -> Option<Vec<String>> {
+    let (app, to, kind) = (&rollout.plan.app, &rollout.plan.to, rollout.plan.kind());
+    let mut steps = Vec::new();
+    if let Phase::Held { elsewhere, .. } = &rollout.phase {
+        let repair = |node: &NodeId| format!("run `relupctl node repair {} --app {app}`", state.of(*node));
+        steps.extend(elsewhere.iter().map(repair));
+    } else if matches!(rollout.phase, Phase::NeedsOperator { .. }) {
+        steps.push("get every node back to its previous release".to_owned());
+    }
+    let lifts_it = kind == RolloutKind::Deploy && state.format.has(Change::Retries);
+    if state.quarantine.contains_key(&to.manifest) && !lifts_it {
+        steps.push(format!("run `relupctl quarantine lift {}`", to.manifest.short()));
+    }
+    let set_method = "set `method = \"restart\"` in [upgrade] and run `relupctl app apply FILE`";
+    steps.push(match kind {
+        RolloutKind::Deploy if state.commit_of(to).is_some() => "run `relupctl deploy --restart`".to_owned(),
+        // Without a commit, the release probably came from an archive.
+        RolloutKind::Deploy => "run `relupctl deploy --restart` with the same archive or project".to_owned(),
+        RolloutKind::Planned => format!("{set_method}, then run `relupctl plan {app} {}`", to.version),
+        RolloutKind::Rollback => format!("{set_method}, then run `relupctl rollback {app}`"),
+        // No operator chose the release of a catch-up, and `status` says how to repair its node.
+        RolloutKind::CatchUp | RolloutKind::Restart | RolloutKind::RestartOne => return None,
+    });
+    Some(steps)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::{FactOrText, Format};
+    use crate::samples::{cluster_with, node, release, rollout, spec};
+    use crate::state::Quarantine;
+    use crate::state::purpose::Purpose;
+    use crate::state::rollout::{Failure, HaltReason, Proposal, Step};
+    use std::sync::Arc;
+
+    /// The steps after a hot deploy has quarantined 2.0.0, whose digest is shown as `DIGEST`.
+    fn steps(change: impl FnOnce(&mut ClusterState, &mut Rollout)) -> Option<String> {
+        let failure = Failure::Health { check: "http".to_owned(), reason: "500".to_owned() };
+        let reason = HaltReason::NodeFailed { node: node(1), failure: failure.clone() };
+        let mut failed = rollout(Phase::Reverted { reason }, [Step::Reverted { by: None }]);
+        let proposal = Proposal { spec: spec(), method: None, lifts: None };
+        Arc::make_mut(&mut failed.plan).proposal = Some(Arc::new(proposal));
+        let (mut state, to) = (cluster_with(failed.clone()), release("2.0.0"));
+        state.format = Format::NEWEST;
+        let quarantine = Quarantine {
+            name: to.name,
+            version: to.version,
+            rollout: failed.id,
+            reason: FactOrText::Fact(failure),
+            since: failed.started_at,
+        };
+        state.quarantine.insert(to.manifest, quarantine);
+        change(&mut state, &mut failed);
+        let remedy = stale_state(&failed, &state)?.2.replace(&to.manifest.short(), "DIGEST");
+        Some(remedy.strip_prefix("the release may be fine after a boot; to try that, ").unwrap().to_owned())
+    }
+
+    const DEPLOY: &str = "run `relupctl deploy --restart` with the same archive or project";
+    const LIFT: &str = "run `relupctl quarantine lift DIGEST`";
+
+    #[test]
+    fn a_deploy_lifts_the_quarantine_itself_from_format_13() {
+        assert_eq!(steps(|_, _| {}).unwrap(), DEPLOY);
+        let earlier = steps(|state, _| state.format = Format::OF_0_3);
+        assert_eq!(earlier.unwrap(), format!("{LIFT}, then {DEPLOY}"));
+        let after_a_gate = steps(|state, _| {
+            state.format = Format::OF_0_3;
+            state.quarantine.clear();
+        });
+        assert_eq!(after_a_gate.unwrap(), DEPLOY);
+    }
+
+    #[test]
+    fn the_steps_fit_the_command_that_started_the_rollout() {
+        let planned = steps(|_, failed| Arc::make_mut(&mut failed.plan).proposal = None).unwrap();
+        assert!(planned.starts_with(LIFT) && planned.ends_with("`relupctl plan shop 2.0.0`"), "{planned}");
+        let back = steps(|_, failed| Arc::make_mut(&mut failed.plan).purpose = Purpose::Rollback).unwrap();
+        assert!(back.starts_with(LIFT) && back.ends_with("`relupctl rollback shop`"), "{back}");
+        assert_eq!(steps(|_, failed| Arc::make_mut(&mut failed.plan).purpose = Purpose::CatchUp), None);
+    }
+
+    #[test]
+    fn a_held_trial_has_to_end_first() {
+        let held = steps(|_, failed| {
+            let reason = failed.phase.reason().unwrap().clone();
+            failed.phase = Phase::Held { reason, elsewhere: vec![node(1)] };
+        });
+        assert_eq!(held.unwrap(), format!("run `relupctl node repair n1 --app shop`, then {DEPLOY}"));
+    }
+}
