@@ -16,15 +16,28 @@ const ELSEWHERE: [&str; 3] = [" on ", " there", " in that cluster"];
 const CHOICES: [&str; 7] = ["--address", "--context", "--env", "--identity", "--local", "--socket", "--ssh"];
 
 static OPTIONS: OnceLock<Vec<String>> = OnceLock::new();
+static DEPLOY_ARGUMENTS: OnceLock<Vec<String>> = OnceLock::new();
 
 /// `options` chose the cluster of this process. Each includes its value, as in `--env staging`.
 pub(crate) fn stay_on(options: Vec<String>) {
     OPTIONS.get_or_init(|| options);
 }
 
+/// `arguments` are those of this deploy that another one has to repeat. The cluster, which suggests it, does not know them.
+pub(crate) fn deploy_with(arguments: Vec<String>) {
+    DEPLOY_ARGUMENTS.get_or_init(|| arguments);
+}
+
 /// Adds the user's options to each quoted command. Doing so twice changes nothing more.
 pub(crate) fn on_this_cluster(text: &str) -> String {
-    with_options(text, OPTIONS.get().map(Vec::as_slice).unwrap_or_default())
+    let text = with_deploy_arguments(text, DEPLOY_ARGUMENTS.get().map(Vec::as_slice).unwrap_or_default());
+    with_options(&text, OPTIONS.get().map(Vec::as_slice).unwrap_or_default())
+}
+
+fn with_deploy_arguments(text: &str, arguments: &[String]) -> String {
+    let command = "relupctl deploy --restart";
+    let complete = arguments.iter().fold(command.to_owned(), |line, argument| line + " " + argument);
+    text.replace(&format!("`{command}`"), &format!("`{complete}`"))
 }
 
 fn with_options(text: &str, options: &[String]) -> String {
@@ -74,6 +87,17 @@ mod tests {
         assert_eq!(
             with(&["--identity ada", "--ssh web-1"], "run `relupctl operator revoke bob` first"),
             "run `relupctl --identity ada --ssh web-1 operator revoke bob` first"
+        );
+    }
+
+    #[test]
+    fn a_suggested_restart_deploys_the_same_release_to_the_same_cluster() {
+        let arguments = ["shop.tar.gz".to_owned(), "--yes".to_owned()];
+        let once = with_deploy_arguments("run `relupctl deploy --restart`", &arguments);
+        assert_eq!(with_deploy_arguments(&once, &arguments), once);
+        assert_eq!(
+            with(&["--env staging"], &once),
+            "run `relupctl --env staging deploy --restart shop.tar.gz --yes`"
         );
     }
 

@@ -1,7 +1,9 @@
 //! Provokes each refusal, runs the command that its hint prints, and checks that the refusal is gone.
 
+use crate::deploys::{hello, says};
 use crate::support::{TestCluster, assert_says};
 use chaos_tests::artifacts::stub_release;
+use chaos_tests::checkout::{GREETING, SPEC};
 use chaos_tests::cluster::APP;
 use chaos_tests::ctl::Ctl;
 use chaos_tests::wait;
@@ -132,6 +134,35 @@ async fn the_hint_of_a_failed_rollback_brings_the_app_back() {
     };
     wait::until("the old version is healthy", PATIENCE, is_back).await.unwrap();
     user.soon_runs("plan shop 0.2.0").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_hint_of_a_hot_deploy_that_fails_on_stale_state_deploys_the_release() {
+    let test = TestCluster::formed(1).await;
+    let (checkout, app) = hello(&test).await;
+    let visit =
+        format!("exec 3<>/dev/tcp/{}/{}; echo >&3; head -n 1 <&3 | grep -q visitor", app.ip(), app.port());
+    let check = format!("check = [{{ name = 'greets', exec = ['/bin/bash', '-c', '{visit}'] }}, ");
+    checkout.edit(SPEC, "check = [", &check).unwrap();
+    checkout.edit(SPEC, "upgrade.bake", "upgrade.method = 'hot'\nupgrade.bake").unwrap();
+    checkout.commit("Check the greeting").await.unwrap();
+    says(&checkout, 0, "deploy --yes", &["is completed"]).await;
+
+    // The old code accepts a negative count. The new code does not, and never has one after a boot.
+    checkout.expect(0, "app rpc Agent.update(:visits,Kernel,:-,[1000000])").await.unwrap();
+    let stricter = "def text(visit) when visit < 1, do: \"Sorry\"\n  def text(visit),";
+    checkout.edit(GREETING, "def text(visit),", stricter).unwrap();
+    checkout.commit("Refuse impossible counts").await.unwrap();
+    let failed = checkout.expect(3, "deploy --yes").await.unwrap();
+    let hint = "the release may be fine after a boot";
+    assert_says(&failed, &["Hot upgrade", "health check greets failed", hint]);
+    says(&checkout, 1, "deploy --yes", &["is quarantined", hint, "`relupctl deploy --restart --yes`"]).await;
+    let json: serde_json::Value = test.ctl().json(&["rollout", "show", "r2"]).await.unwrap();
+    assert_says(&json["remedies"].to_string(), &[hint, "`relupctl deploy --restart`"]);
+
+    says(&checkout, 0, &command(&failed, "deploy"), &["by restart", "is completed"]).await;
+    says(&checkout, 0, "quarantine list", &["no releases are quarantined"]).await;
+    assert!(!checkout.expect(0, "rollout show r2").await.unwrap().contains(hint));
 }
 
 async fn deploy_for_the_first_time(test: &TestCluster, user: &User) {

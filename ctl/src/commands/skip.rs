@@ -12,7 +12,7 @@ use relupd_proto::api::v1;
 pub(crate) struct SkipArgs {
     /// Leave this node out, even if its host is dead; it catches up when it returns or is healthy (can be repeated)
     #[arg(long = "skip-node", value_name = "NODE")]
-    nodes: Vec<String>,
+    pub(super) nodes: Vec<String>,
     /// With a node left out, continue even if that restarts the app's last healthy instance
     #[arg(long)]
     allow_downtime: bool,

@@ -8,7 +8,7 @@ mod target;
 mod tunnel;
 
 pub(crate) use remote::Remote;
-pub(crate) use target::{DEFAULT_SOCKET, Target, TargetArgs};
+pub(crate) use target::{DEFAULT_SOCKET, Target, TargetArgs, shell_word};
 
 use crate::error::Context as _;
 use crate::exit::ServerError;

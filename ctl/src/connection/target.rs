@@ -298,7 +298,7 @@ fn refuse_key(name: &str, value: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn shell_word(text: String) -> String {
+pub(crate) fn shell_word(text: String) -> String {
     let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "@:,./_-".contains(c));
     if is_plain { text } else { quoted(&text) }
 }

@@ -7,6 +7,7 @@ mod cookie;
 mod deployed;
 mod ignored;
 mod output;
+mod quarantine;
 mod remote;
 mod reverts;
 mod secrets;
@@ -21,15 +22,17 @@ use super::risk::{self, Risk};
 use super::scope::Scope;
 use super::skip::SkipArgs;
 use super::{plan, rollout};
-use crate::connection::{Session, answer, present};
+use crate::connection::{Session, answer, present, shell_word};
 use crate::error::Context as _;
 use crate::exit::Exit;
 use crate::project::Selected;
 use crate::project::git::Git;
+use crate::suggestions;
 use relupd_core::{Message, bail, ensure, message};
 
 use clap::Args;
 use deployed::Deployed;
+use quarantine::Lifts;
 use relupd_core::format::Change;
 use relupd_core::spec::{AppSpec, DriverKind, ExplicitRefusals, MethodPolicy};
 use relupd_core::state::rejection::Rejection;
@@ -73,6 +76,30 @@ pub(crate) struct DeployArgs {
     exception: rollout::Override,
 }
 
+impl DeployArgs {
+    const fn lifts(&self) -> Lifts {
+        match (self.retry, self.restart) {
+            (true, _) => Lifts::Any,
+            (false, true) => Lifts::AfterHotUpgrade,
+            (false, false) => Lifts::Nothing,
+        }
+    }
+
+    /// What a suggested deploy needs to bring the same release and spec to the same nodes. Consent to a risk is left
+    /// out, because it was given for one attempt.
+    fn repeated(&self) -> Vec<String> {
+        let path = |path: &PathBuf| shell_word(path.display().to_string());
+        let own = [
+            self.release.as_ref().map(path),
+            self.spec.as_ref().map(|spec| format!("--spec {}", path(spec))),
+            self.from.clone().map(|environment| format!("--from {}", shell_word(environment))),
+            (self.yes && !self.dry_run).then(|| "--yes".to_owned()),
+        ];
+        let skips = self.skip.nodes.iter().map(|node| format!("--skip-node {}", shell_word(node.clone())));
+        own.into_iter().flatten().chain(skips).collect()
+    }
+}
+
 const NOTHING: &str = "nothing was deployed";
 
 enum Next {
@@ -82,6 +109,7 @@ enum Next {
 }
 
 pub(super) async fn run(args: DeployArgs, scope: &Scope) -> anyhow::Result<Exit> {
+    suggestions::deploy_with(args.repeated());
     let selected = scope.select()?;
     ensure!(
         args.yes || args.dry_run || io::stdin().is_terminal(),
@@ -150,8 +178,8 @@ async fn prepare(
     let commit = app.and_then(|app| app.commit.as_ref());
     let has_own_recipe = args.release.is_none() && args.from.is_none() && selected.build.command.is_none();
     let origin = cookie::Origin::of(&offer, project.directory(), commit, has_own_recipe);
-    let release = upload::push(session, spec, app, offer, origin, args.retry).await?;
-    let quarantine = Risk::of_quarantine(&release).filter(|_| !args.retry);
+    let release = upload::push(session, spec, app, offer, origin, args.lifts()).await?;
+    let quarantine = quarantine::risk(session, &release, args.lifts()).await?;
     if let Some(risk) = quarantine.clone().filter(|_| args.yes || args.dry_run) {
         return Err(risk::refusal(&[risk], NOTHING));
     }

@@ -1,10 +1,11 @@
 //! Gets a build and its relups into the cluster.
 
 use super::cookie::{self, Origin};
+use super::quarantine::{self, Lifts};
 use super::version::{Build, Choice, choose, retire};
 use crate::commands::release::push::{Offer, available_manifest, fetch_files};
 use crate::commands::release::relup::derive_one;
-use crate::commands::risk::{self, Risk};
+use crate::commands::risk;
 use crate::connection::{Session, answer};
 use crate::error::Context as _;
 use crate::human;
@@ -27,7 +28,7 @@ pub(super) async fn push(
     app: Option<&v1::App>,
     mut offer: Offer,
     cookie_origin: Origin,
-    retry: bool,
+    lifts: Lifts,
 ) -> anyhow::Result<v1::Release> {
     let name = offer.manifest.name().to_string();
     ensure!(
@@ -76,7 +77,7 @@ pub(super) async fn push(
             }
         }
         // The build is about to get a new version, which no quarantine covers.
-        if let Some(risk) = Risk::of_quarantine(&release).filter(|_| !retry) {
+        if let Some(risk) = quarantine::risk(session, &release, lifts).await? {
             return Err(risk::refusal(&[risk], "nothing was deployed"));
         }
         retire(&mut catalog, &release.version);

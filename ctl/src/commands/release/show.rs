@@ -3,7 +3,7 @@
 use crate::commands::checks::reasons_text;
 use crate::connection::{Session, answer, present};
 use crate::human;
-use crate::output::{fields, table};
+use crate::output::{fields, table, with_hints};
 use jiff::Timestamp;
 use relupd_proto::api::v1;
 
@@ -54,7 +54,7 @@ fn facts(description: &v1::ReleaseDescription, now: Timestamp, verbose: bool) ->
         facts.push(("derived relups", format!("from and to {}", release.derived_from.join(", "))));
     }
     if !release.quarantined.is_empty() {
-        facts.push(("quarantined", release.quarantined));
+        facts.push(("quarantined", with_hints(&release.quarantined)));
     }
     facts
 }
