@@ -28,6 +28,7 @@ mod monitoring;
 mod notifications;
 mod overlaps;
 mod planning;
+mod prometheus;
 mod proposed_spec;
 mod pushes;
 mod recovery;
