@@ -142,7 +142,7 @@ impl AppMonitor {
         judged: &watch::Sender<Option<Arc<Judgement>>>,
     ) {
         let checks = subject.gates.prometheus.iter().filter(|check| check.action != GateAction::Ignore);
-        let queries = join_all(checks.map(|check| self.follow_check(check, subject.interval)));
+        let queries = join_all(checks.map(|check| self.follow_check(check, subject)));
         let judging = async {
             loop {
                 if let Some(judgement) = self.judge(subject).await {
@@ -180,13 +180,16 @@ impl AppMonitor {
         }
     }
 
-    async fn follow_check(&self, check: &PrometheusCheck, interval: Duration) {
+    async fn follow_check(&self, check: &PrometheusCheck, subject: &Subject) {
         let MonitorContext { settings, cluster, .. } = &self.context;
         let query = prometheus::Query::new(check, &node_variables(settings, &cluster.state(), cluster.me()));
+        let deadline =
+            cluster.state().rollouts.get(&subject.rollout).map(|one| one.spec.upgrade.progress_deadline);
+        let began = monotonic();
         loop {
-            let result = query.run().await;
+            let result = query.run(monotonic().since(began), deadline.unwrap_or_default()).await;
             self.monitor.lock().await.queried(&check.name, result);
-            sleep(interval).await;
+            sleep(subject.interval).await;
         }
     }
 

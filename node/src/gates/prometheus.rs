@@ -2,7 +2,7 @@
 
 use crate::health::probe::innermost;
 use relupd_core::chain;
-use relupd_core::gates::evaluate;
+use relupd_core::gates::{Narrowed, evaluate};
 use relupd_core::spec::{NodeVariables, PrometheusCheck};
 use relupd_core::state::finding::QueryResult;
 use reqwest::Client;
@@ -28,15 +28,22 @@ impl<'c> Query<'c> {
         Self { check, request }
     }
 
-    pub(super) async fn run(&self) -> QueryResult {
-        match self.get().await {
-            Ok((status, body)) => evaluate(self.check, status, &body),
-            Err(reason) => QueryResult::Unknown { reason },
-        }
+    /// `elapsed` is the time since the upgrade.
+    pub(super) async fn run(&self, elapsed: Duration, progress_deadline: Duration) -> QueryResult {
+        let result = async {
+            let (_, _, query) = self.request.as_ref()?;
+            let (narrowed, mut responses) = (Narrowed::new(query, elapsed, progress_deadline), Vec::new());
+            let queries: Vec<&String> = narrowed.iter().flat_map(Narrowed::queries).collect();
+            for query in queries {
+                responses.push(self.get(query).await?);
+            }
+            Ok::<_, String>(evaluate(self.check, narrowed.as_ref(), &responses))
+        };
+        result.await.unwrap_or_else(|reason| QueryResult::Unknown { reason })
     }
 
-    async fn get(&self) -> Result<(u16, Vec<u8>), String> {
-        let (client, endpoint, query) = self.request.as_ref()?;
+    async fn get(&self, query: &str) -> Result<(u16, Vec<u8>), String> {
+        let (client, endpoint, _) = self.request.as_ref()?;
         let failed = |error: reqwest::Error| format!("GET {endpoint}: {}", innermost(&error));
         let mut response = client.get(endpoint).query(&[("query", query)]).send().await.map_err(failed)?;
         let mut body = Vec::new();
