@@ -225,7 +225,9 @@ impl Monitor {
                 || !last.warnings.iter().zip(&next.warnings).all(is_alike);
             // Counts change with every sample, so they are refreshed each time that the trial's age has doubled.
             let lasts = if is_news { WARNINGS_LAST } else { at.since(self.began).max(WARNINGS_LAST) };
-            if now.since(*at) < lasts || last.warnings == next.warnings {
+            // The bake may end now, and with it the chance to withdraw a warning that it waits.
+            let is_released = last.is_pending && !next.is_pending;
+            if (now.since(*at) < lasts && !is_released) || last.warnings == next.warnings {
                 next.warnings.clone_from(&last.warnings);
                 let (is_same, at) = (next == *last, *at);
                 self.published = Some((next.clone(), at));

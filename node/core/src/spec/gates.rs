@@ -178,7 +178,8 @@ fn prometheus(table: &mut Section<'_, '_>) -> Option<PrometheusCheck> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::spec::{AppSpec, parse, to_toml};
+    use crate::format::Format;
+    use crate::spec::{AppSpec, parse, to_toml_in};
 
     fn spec(lines: &str) -> Result<AppSpec, String> {
         parse(&format!("name = \"shop\"\nroot = \"/opt/shop\"\n{lines}")).map_err(|error| error.to_string())
@@ -202,7 +203,7 @@ mod tests {
         );
         let (url, query) = gates.prometheus[0].on(&NodeVariables::sample()).unwrap();
         assert_eq!((&*url, &*query), ("http://192.0.2.1:9090", r#"sum(rate(orders{node="node"}[1m]))"#));
-        assert_eq!(parse(&to_toml(&read)), Ok(read));
+        assert_eq!(parse(&to_toml_in(&read, Format::NEWEST)), Ok(read));
     }
 
     #[test]
@@ -221,7 +222,7 @@ mod tests {
                 outages.map(|(signal, by_crashes)| gates.action_in_outage(signal, by_crashes)),
                 expected
             );
-            assert_eq!(parse(&to_toml(&read)), Ok(read));
+            assert_eq!(parse(&to_toml_in(&read, Format::NEWEST)), Ok(read));
         }
     }
 

@@ -12,14 +12,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use toml::{Table, Value};
 
-/// Parsing the result gives the same spec.
+/// Sets every key, including those that [`to_toml_in`] leaves out.
 #[must_use]
 pub fn to_toml(spec: &AppSpec) -> String {
     write(spec, upgrade(&spec.upgrade))
 }
 
-/// Applying the result in a cluster of this format gives the same spec. From format 13, setting either of two keys to
-/// its default changes how deploys behave, so they are written only if the spec sets them.
+/// Applying the result in a cluster of this format gives the same spec. From format 13, setting some keys to
+/// their default changes how deploys behave, so they are written only if the spec sets them.
 #[must_use]
 pub fn to_toml_in(spec: &AppSpec, format: Format) -> String {
     let (mut table, policy) = (upgrade(&spec.upgrade), &spec.upgrade);
@@ -28,6 +28,13 @@ pub fn to_toml_in(spec: &AppSpec, format: Format) -> String {
         ("unreachable", policy.chosen_for_unreachable().is_none()),
     ];
     table.retain(|key, _| !(format.has(Change::FailingFirst) && unset.contains(&(key, true))));
+    if let (Some(Value::Table(written)), Some(gates)) = (table.get_mut("gates"), &policy.gates) {
+        for signal in
+            Signal::ALL.iter().filter(|signal| signal.shows_outages() && !gates.actions.contains_key(signal))
+        {
+            written.remove(signal.key());
+        }
+    }
     write(spec, table)
 }
 
@@ -190,9 +197,7 @@ fn upgrade(policy: &UpgradePolicy) -> Table {
 fn gates(gates: &Gates) -> Table {
     let mut table = Table::new();
     for signal in Signal::ALL {
-        // Writing these defaults would keep an outage from failing a node.
-        let is_shown = !signal.shows_outages() || gates.actions.contains_key(&signal);
-        set_some(&mut table, signal.key(), is_shown.then(|| word(gates.action(signal))));
+        set(&mut table, signal.key(), word(gates.action(signal)));
     }
     set(&mut table, "min_requests", gates.min_requests);
     if !gates.prometheus.is_empty() {
