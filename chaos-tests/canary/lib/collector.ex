@@ -11,6 +11,16 @@ defmodule Shop.Collector do
     Enum.join(:binary.bin_to_list(:erlang.term_to_binary(sample)), ",")
   end
 
+  # Loads the checkout of the release that lies next to this one, as a hot upgrade would.
+  def run(["load", version]) do
+    apply(:relupd_collector, :installing, [])
+    {:module, _} = :code.load_abs(~c"#{System.fetch_env!("RELEASE_ROOT")}/../#{version}/lib/shop-1.0.0/ebin/Elixir.Shop.Checkout")
+    "loaded"
+  end
+
+  def run(["booted"]), do: inspect(apply(:relupd_collector, :booted, []))
+  def run(["sessions"]), do: inspect(DynamicSupervisor.count_children(Shop.Sessions).active)
+
   def run(["remove"]) do
     :telemetry.detach(:relupd_collector)
     inspect(:logger.remove_primary_filter(:relupd_collector))

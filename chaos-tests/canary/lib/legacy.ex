@@ -4,6 +4,9 @@ defmodule Shop.Legacy do
   def run(["missing"]), do: raise(Shop.NotFound)
   def run(["database"]), do: raise(DBConnection.ConnectionError)
   def run(["cache"]), do: {:ok, _} = Enum.random([{:error, :econnrefused}])
+  def run(["gateway"]), do: {:ok, Map.fetch!(Shop.Upstream.response(200), :rates)}
+  def run(["import"]), do: {:ok, Enum.fetch!([], 1)}
+  def run(["export"]), do: {:ok, Keyword.fetch!([], :format)}
   def run(["rare", number]), do: {:ok, rare(String.to_integer(number))}
   def run(["common", text]), do: {:ok, Enum.map([text], fn text -> {:ok, String.to_integer(text)} end)}
 

@@ -10,5 +10,9 @@ defmodule Shop.Stock do
   def init(state), do: {:ok, state}
 
   @impl true
+  def handle_call(:available, _from, state), do: {:reply, true, state}
+  def handle_call(_unknown, _from, state), do: {:noreply, state}
+
+  @impl true
   def handle_cast({:reserve, count}, state), do: {:noreply, Map.put(state, :reserved, count + 1)}
 end

@@ -2,23 +2,26 @@
 
 use super::{Benchmarks, Timings};
 use crate::canary::alone::Alone;
-use crate::canary::cases::{self, Outcomes, SORTS, Sort, harmless_traffic};
+use crate::canary::cases::{self, Method, Moment, Outcome, SORTS, Sort};
+use crate::canary::live;
 use crate::canary::recordings::Recordings;
 use crate::canary::releases::{BASE, BROKEN, HARMLESS, Releases};
 use crate::canary::replay::Replay;
 use crate::canary::stage::Stage;
-use crate::canary::traffic::{Request, Traffic};
+use crate::canary::traffic::Request;
+use crate::canary::trials;
 use crate::cluster::APP;
 use crate::http::{KeptAlive, PATIENCE};
 use crate::report::{Figure, RunReport};
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use futures::future::try_join_all;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use relupd_core::gates::LEAST_IN_CHANGED_CODE;
 use relupd_sys::clock::monotonic;
 use std::time::Duration;
 use tokio::time::sleep;
 
-pub(super) use crate::canary::cases::{CAUGHT, FALSE};
+pub(super) use crate::canary::cases::{CAUGHT, FALSE, OUTAGES};
 
 pub(super) const HALT: &str = "canary_crash_to_halt_ms";
 pub(super) const THROUGHPUT: &str = "collector_throughput_ratio";
@@ -26,7 +29,10 @@ pub(super) const THROUGHPUT: &str = "collector_throughput_ratio";
 const REAL: usize = 12;
 const HALTS: usize = 20;
 
-/// How long the old release runs under traffic before the first real rollout.
+/// The number of trials that run at a time, each in a cluster of its own.
+const SIDE_BY_SIDE: usize = 10;
+
+/// How long the old release runs under traffic before the first real rollout of a series.
 const BASELINE: Duration = Duration::from_secs(120);
 
 pub(super) async fn measure(bench: &Benchmarks, report: &mut RunReport) -> anyhow::Result<()> {
@@ -35,92 +41,78 @@ pub(super) async fn measure(bench: &Benchmarks, report: &mut RunReport) -> anyho
     if bench.wants(&[THROUGHPUT]) {
         throughput(releases, report).await?;
     }
-    if !bench.wants(&[CAUGHT, FALSE, HALT]) {
+    if !bench.wants(&[OUTAGES, CAUGHT, FALSE, HALT]) {
         return Ok(());
     }
     let (recordings, replay) = (Recordings::record(releases).await?, Replay::full(rand::random()));
     report.note(format!("canary replay: {replay:?}"));
-    let replayed_regressions =
-        SORTS.iter().map(|sort| replay.regressions(&recordings, sort)).collect::<Result<Vec<_>, _>>()?;
-    let replayed_harmless = replay.harmless(&recordings)?;
+    let replayed = replay.all(&recordings)?;
     let stage = async |name: &str, nodes, versions: &[&str]| {
         Stage::set_up(&directory.join(name), bench.binaries.clone(), nodes, (releases, versions)).await
     };
-    let regressions = try_join_all(SORTS.iter().map(async |sort| {
-        let stage = stage(sort.gate, 3, &[BROKEN]).await?;
-        anyhow::Ok((regressions(&stage, sort).await?, stage))
-    }));
+    // Its baseline grows while the other rollouts run.
+    let idle = stage("halts", 3, &[BROKEN]).await?;
+    let regressions = try_join_all(
+        SORTS.iter().map(async |sort| regressions(&stage(sort.gate, 3, &[BROKEN]).await?, sort).await),
+    );
     let harmless = try_join_all([3, 3, 1].into_iter().enumerate().map(async |(index, nodes)| {
-        harmless(&stage(&format!("harmless-{index}"), nodes, &HARMLESS).await?, index * HARMLESS.len()).await
+        let stage = stage(&format!("harmless-{index}"), nodes, &HARMLESS).await?;
+        harmless(&stage, nodes, index * HARMLESS.len()).await
     }));
-    let (real_regressions, real_harmless) = tokio::try_join!(Box::pin(regressions), Box::pin(harmless))?;
-    for ((sort, (real, _)), replayed) in SORTS.iter().zip(&real_regressions).zip(&replayed_regressions) {
-        let all = note(report, sort.figure, real, replayed);
-        report.push(sort.caught(&all));
+    let (regressions, harmless) = tokio::try_join!(Box::pin(regressions), Box::pin(harmless))?;
+    let mut real = Vec::from_iter(regressions.into_iter().chain(harmless).flatten());
+    real.extend(Box::pin(real_trials(bench, releases)).await?);
+    for figure in cases::FIGURES {
+        let [real, replayed] = [&real, &replayed].map(|all| {
+            let all = Vec::from_iter(all.iter().filter(|outcome| outcome.figure == figure));
+            let wrong = Vec::from_iter(all.iter().filter_map(|outcome| outcome.wrong.as_ref()));
+            format!("{} rollouts, wrong: {wrong:?}", all.len())
+        });
+        report.note(format!("{figure}: real: {real}; replayed: {replayed}"));
     }
-    let all = note(report, FALSE, &real_harmless.concat(), &replayed_harmless);
-    report.push(cases::false_rollbacks(&all));
-    let (_, stage) = real_regressions.into_iter().next().context("no stage")?;
-    halts(&stage, report).await
+    for figure in cases::figures(&[real, replayed].concat()) {
+        report.push(figure);
+    }
+    halts(&idle, report).await
 }
 
-/// Notes the rollouts that went wrong, and returns all outcomes.
-fn note(report: &mut RunReport, figure: &str, real: &Outcomes, replayed: &Outcomes) -> Outcomes {
-    let wrong = |all: &Outcomes| Vec::from_iter(all.iter().flatten().cloned());
-    let (counts, wrong) = ([real.len(), replayed.len()], [wrong(real), wrong(replayed)]);
-    report.note(format!(
-        "{figure}: {} real rollouts, wrong: {:?}; {} replayed, wrong: {:?}",
-        counts[0], wrong[0], counts[1], wrong[1]
-    ));
-    real.iter().chain(replayed).cloned().collect()
+/// Each trial gets a new cluster, so that no node remembers the crashes of another trial.
+async fn real_trials(bench: &Benchmarks, releases: &Releases) -> anyhow::Result<Vec<Outcome>> {
+    let cases = trials::all();
+    let rollouts = cases.iter().flat_map(|case| case.settings().map(move |setting| (case, setting)));
+    let plays = rollouts.enumerate().map(async |(index, (case, (nodes, method)))| {
+        let directory = bench.directory.join(format!("canary/trial-{index}"));
+        let versions = (releases, &case.releases[1..]);
+        let stage = Stage::set_up(&directory, bench.binaries.clone(), nodes, versions).await?;
+        live::prepare(&stage, case).await?;
+        let outcome = live::play(&stage, case, method).await?;
+        drop(stage);
+        // The logs of a wrong result are kept. A VM that is still exiting can keep others from being removed.
+        if outcome.wrong.is_none() {
+            let _kept = tokio::fs::remove_dir_all(directory).await;
+        }
+        anyhow::Ok(outcome)
+    });
+    stream::iter(plays).buffer_unordered(SIDE_BY_SIDE).try_collect().await
 }
 
-/// Every other rollout is by restart.
-async fn apply(stage: &Stage, lines: &str, number: usize) -> anyhow::Result<()> {
-    stage.apply(&format!("{lines}\nupgrade.method = \"{}\"", ["hot", "restart"][number % 2])).await
-}
-
-async fn regressions(stage: &Stage, sort: &Sort) -> anyhow::Result<Outcomes> {
-    stage.traffic.send_replace(Traffic { checkout: None, ..sort.traffic(0) });
+async fn regressions(stage: &Stage, sort: &Sort) -> anyhow::Result<Vec<Outcome>> {
+    stage.traffic.send_replace(sort.case(0).traffic(Moment::Before));
     sleep(BASELINE).await;
     let mut outcomes = Vec::new();
     for number in 0..REAL {
-        apply(stage, sort.spec, number).await?;
-        stage.traffic.send_replace(sort.traffic(number));
-        let id = stage.ctl.start(&stage.ctl.plan(APP, BROKEN).await?).await?;
-        let has_spread = |rollout: &crate::ctl::RolloutJson| rollout.nodes[1].touched;
-        stage
-            .ctl
-            .wait_for_rollout(&id, "the verdict", |one| has_spread(one) || one.summary.is_over())
-            .await?;
-        // After a miss, the next regression needs the old release too.
-        stage.ctl.try_run(&["rollout", "abort", &id]).await?;
-        let ended = stage.ctl.watch_to_end(&id).await?;
-        let gate = ended.summary.finding.as_ref().map(|finding| finding.gate.as_str());
-        let is_caught = !has_spread(&ended) && ended.summary.phase == "reverted" && gate == Some(sort.gate);
-        outcomes.push(
-            (!is_caught).then(|| format!("{:?}: {}", sort.traffic(number).checkout, ended.summary.reason)),
-        );
+        outcomes.push(live::play(stage, &sort.case(number), Method::in_turn(number)).await?);
     }
     Ok(outcomes)
 }
 
-async fn harmless(stage: &Stage, first: usize) -> anyhow::Result<Outcomes> {
-    stage.traffic.send_replace(harmless_traffic(first, None));
+async fn harmless(stage: &Stage, nodes: u8, first: usize) -> anyhow::Result<Vec<Outcome>> {
+    stage.traffic.send_replace(cases::harmless(first, 0, nodes).traffic(Moment::Before));
     sleep(BASELINE).await;
     let mut outcomes = Vec::new();
-    for (number, version) in (first..).zip(HARMLESS) {
-        apply(stage, "", number + first / HARMLESS.len()).await?;
-        let (id, began) = (stage.ctl.start(&stage.ctl.plan(APP, version).await?).await?, monotonic());
-        let ended = loop {
-            stage.traffic.send_replace(harmless_traffic(number, Some(monotonic().since(began))));
-            sleep(Duration::from_secs(2)).await;
-            let rollout = stage.ctl.rollout(&id).await?.summary;
-            if rollout.is_over() {
-                break rollout;
-            }
-        };
-        outcomes.push((ended.phase != "completed").then(|| format!("{version}: {}", ended.reason)));
+    for release in 0..HARMLESS.len() {
+        let case = cases::harmless(first + release, release, nodes);
+        outcomes.push(live::play(stage, &case, Method::in_turn(release + first / HARMLESS.len())).await?);
     }
     Ok(outcomes)
 }
@@ -128,8 +120,7 @@ async fn harmless(stage: &Stage, first: usize) -> anyhow::Result<Outcomes> {
 /// The crashes are too far apart to be a burst, so the earliest one that can decide is known. The time runs from sending
 /// its request until a poll sees the halt.
 async fn halts(stage: &Stage, report: &mut RunReport) -> anyhow::Result<()> {
-    stage.traffic.send_replace(Traffic::default());
-    apply(stage, "", 0).await?;
+    stage.apply(Method::Hot.line()).await?;
     let mut timings = Timings::default();
     for _ in 0..HALTS {
         let id = stage.ctl.start(&stage.ctl.plan(APP, BROKEN).await?).await?;

@@ -22,7 +22,7 @@ use jiff::Timestamp;
 use std::path::PathBuf;
 
 /// In the order in which they are measured.
-pub const FIGURES: [&str; 39] = [
+pub const FIGURES: [&str; 40] = [
     costs::RSS,
     costs::CPU,
     decisions::OVERHEAD,
@@ -54,6 +54,7 @@ pub const FIGURES: [&str; 39] = [
     processes::CPU,
     processes::MEMORY,
     canary::THROUGHPUT,
+    canary::OUTAGES,
     canary::CAUGHT,
     canary::FALSE,
     canary::HALT,
@@ -106,7 +107,7 @@ impl Benchmarks {
         if self.wants(&[processes::CPU, processes::MEMORY]) {
             failed.extend(processes::measure(self, report).await.err());
         }
-        if self.wants(&FIGURES[30..34]) {
+        if self.wants(&FIGURES[30..35]) {
             failed.extend(canary::measure(self, report).await.err());
         }
         if self.wants(&[deploy::OVERHEAD, deploy::UPLOADED]) {

@@ -41,6 +41,8 @@ impl Alone {
             .await?;
         let alone = Self { address, _vm };
         alone.sample().await?;
+        alone.control("booted").await?;
+        alone.sample().await?;
         Ok(alone)
     }
 

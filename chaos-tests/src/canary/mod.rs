@@ -2,8 +2,10 @@
 
 pub mod alone;
 pub mod cases;
+pub mod live;
 pub mod recordings;
 pub mod releases;
 pub mod replay;
 pub mod stage;
 pub mod traffic;
+pub mod trials;

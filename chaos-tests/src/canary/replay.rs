@@ -1,12 +1,15 @@
 //! Plays rollouts from recordings through the daemon's monitor, in virtual time.
 
-use super::cases::{Outcomes, Sort, harmless_traffic};
+use super::cases::{self, CHAIN, Case, Ending, Expected, Method, Moment, Outcome, SORTS};
+use super::live::{BASELINE, REPORTED_WITHIN};
 use super::recordings::{Recordings, Signals};
-use super::releases::{BASE, BROKEN, HARMLESS};
+use super::releases::{BROKEN, HARMLESS};
 use super::traffic::{Clients, Request, Traffic};
+use super::trials;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
+use relupd_core::format::Format;
 use relupd_core::gates::{Activity, History, Judgement, Monitor, Rates, Sample, Subject};
 use relupd_core::ids::RolloutId;
 use relupd_core::samples::{release, version};
@@ -14,6 +17,7 @@ use relupd_core::state::finding::Finding;
 use relupd_core::{spec, words};
 use relupd_sys::clock::Monotonic;
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,194 +25,318 @@ use std::time::Duration;
 const REGRESSIONS: usize = 100;
 const HARMLESS_ROLLOUTS: usize = 200;
 
-const NODES: usize = 3;
+const NODES: u8 = 3;
 
-/// The time between two samples in a trial.
+/// How many seconds the old release has run before a rollout of a series, and before a trial.
+const LONG: RangeInclusive<u64> = 120..=1200;
+const SHORT: RangeInclusive<u64> = BASELINE.as_secs()..=120;
+
+/// The time between two samples in a trial, and otherwise.
 const STEP: Duration = Duration::from_millis(250);
+const IDLE_STEP: Duration = Duration::from_secs(10);
+
+/// The default of `health.interval`.
+const PROBE_EVERY: Duration = Duration::from_secs(5);
+
+/// How long a node that restarts serves nothing.
+const BOOT: Duration = Duration::from_secs(3);
+
+/// A bake that is held for this long counts as timed out.
+const DEADLINE: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Copy, Debug)]
 pub struct Replay {
     seed: u64,
-    /// Among this many consecutive rollouts, those with the same releases and load start from the same baseline.
+    /// Among this many consecutive rollouts of a series, those with the same releases and load start from the same
+    /// baseline.
     rollouts_per_baseline: usize,
+    /// In a series. Trials depend on timing, so they are judged after every sample.
     samples_per_judgement: usize,
+    /// How often each trial is played in each setting.
+    repeats: usize,
 }
 
 impl Replay {
     /// Fast enough for a debug build. Generating baselines and judging take most of the time, so it does less of both.
-    pub const QUICK: Self = Self { seed: 1, rollouts_per_baseline: 40, samples_per_judgement: 12 };
+    pub const QUICK: Self =
+        Self { seed: 1, rollouts_per_baseline: 40, samples_per_judgement: 12, repeats: 2 };
 
     /// Gives each rollout its own baseline, and judges after every sample as the daemon does.
     #[must_use]
     pub const fn full(seed: u64) -> Self {
-        Self { seed, rollouts_per_baseline: 1, samples_per_judgement: 1 }
+        Self { seed, rollouts_per_baseline: 1, samples_per_judgement: 1, repeats: 5 }
     }
 
-    /// The sort's gate must stop each of these rollouts on its first node.
-    pub fn regressions(self, recordings: &Recordings, sort: &Sort) -> anyhow::Result<Outcomes> {
-        let mut upgrade = Upgrade::new(self, recordings, [BASE, BROKEN], sort.spec)?;
-        let play = |number: usize| {
-            let traffic = sort.traffic(number);
-            let failed = upgrade.play(number, NODES, &|_| traffic);
-            let is_caught =
-                failed.is_some_and(|failed| failed.touched == 1 && failed.finding.gate() == sort.gate);
-            (!is_caught).then(|| format!("rollout {number}: {:?}", traffic.checkout))
-        };
-        Ok((0..REGRESSIONS).map(play).collect())
-    }
-
-    /// No gate may stop any of these rollouts.
-    pub fn harmless(self, recordings: &Recordings) -> anyhow::Result<Outcomes> {
-        let mut upgrades = Vec::new();
-        for (from, to) in [BASE].into_iter().chain(HARMLESS).zip(HARMLESS) {
-            upgrades.push(Upgrade::new(self, recordings, [from, to], "")?);
+    /// Plays each series, and the trials.
+    pub fn all(self, recordings: &Recordings) -> anyhow::Result<Vec<Outcome>> {
+        let mut signals = BTreeMap::new();
+        for &version in CHAIN.iter().chain(&[BROKEN]) {
+            signals.insert(version, recordings.signals(version)?);
         }
-        let play = |number: usize| {
+        let player = Player { recordings, signals };
+        let mut outcomes = Vec::new();
+        for sort in &SORTS {
+            outcomes.extend(self.series(&player, (0..REGRESSIONS).map(|number| (sort.case(number), NODES)))?);
+        }
+        let harmless = (0..HARMLESS_ROLLOUTS).map(|number| {
             let nodes = if number.is_multiple_of(4) { 1 } else { NODES };
-            let upgrade = &mut upgrades[number / 4 % HARMLESS.len()];
-            let failed = upgrade.play(number, nodes, &|since| harmless_traffic(number, since))?;
-            Some(format!("rollout {number}: {}", words::finding(&failed.finding)))
-        };
-        Ok((0..HARMLESS_ROLLOUTS).map(play).collect())
+            (cases::harmless(number, number / 4 % HARMLESS.len(), nodes), nodes)
+        });
+        outcomes.extend(self.series(&player, harmless)?);
+        for case in trials::all() {
+            for setting in (0..self.repeats).flat_map(|_| case.settings()) {
+                let random = &mut self.random(outcomes.len());
+                let baseline = player.baseline(&case, SHORT, random);
+                outcomes.push(player.play(&case, setting, (&baseline, 1), random)?);
+            }
+        }
+        Ok(outcomes)
+    }
+
+    /// Each case comes with its number of nodes.
+    fn series(
+        self,
+        player: &Player<'_>,
+        cases: impl Iterator<Item = (Case, u8)>,
+    ) -> anyhow::Result<Vec<Outcome>> {
+        let (mut baselines, mut outcomes) = (BTreeMap::new(), Vec::new());
+        for (number, (case, nodes)) in cases.enumerate() {
+            let random = &mut self.random(number);
+            let key =
+                (number / self.rollouts_per_baseline, case.releases, case.traffic(Moment::Before).is_uneven);
+            let baseline = &*baselines.entry(key).or_insert_with(|| player.baseline(&case, LONG, random));
+            let setting = (nodes, Method::in_turn(random.random_range(0..2)));
+            outcomes.push(player.play(&case, setting, (baseline, self.samples_per_judgement), random)?);
+        }
+        Ok(outcomes)
+    }
+
+    fn random(self, number: usize) -> SmallRng {
+        SmallRng::seed_from_u64(self.seed.wrapping_add(number as u64))
     }
 }
 
-/// The traffic at each time since the rollout started; `None` before that.
-type TrafficAt<'t> = &'t dyn Fn(Option<Duration>) -> Traffic;
-
-/// A node failed while this many nodes were touched.
-struct Failed {
-    finding: Finding,
-    touched: usize,
-}
-
-/// How long the old release has run, and what each node remembers of it.
+/// How long the app has run, and what each node remembers of it.
 struct Baseline {
     length: Duration,
     histories: Vec<History>,
 }
 
-impl Baseline {
-    /// Runs the release for 2 to 20 minutes.
-    fn new(release: &Signals, traffic: &Traffic, random: &mut SmallRng) -> Self {
-        let length = Duration::from_secs(random.random_range(120..=1200));
-        let mut histories = Vec::new();
-        for index in 0..NODES {
-            let mut node = Node::new(index, release, (Duration::ZERO, History::default()), random);
-            node.serve(release, traffic, (length, length), random);
-            histories.push(node.monitor.history().clone());
+struct Player<'r> {
+    recordings: &'r Recordings,
+    /// By version.
+    signals: BTreeMap<&'static str, Signals>,
+}
+
+impl Player<'_> {
+    /// Runs each release before the new one for this many seconds.
+    fn baseline(&self, case: &Case, seconds: RangeInclusive<u64>, random: &mut SmallRng) -> Baseline {
+        let steps = random.random_range(seconds) / IDLE_STEP.as_secs();
+        let (earlier, [from, _]) = (&case.releases[..case.releases.len() - 1], case.upgrade());
+        let mut baseline =
+            Baseline { length: Duration::ZERO, histories: vec![History::default(); NODES.into()] };
+        for running in earlier {
+            let traffic = case.traffic(if *running == from { Moment::Before } else { Moment::Earlier });
+            let mut nodes = Node::all(&self.signals[running], &baseline, NODES, random);
+            for _ in 0..steps {
+                baseline.length += IDLE_STEP;
+                serve(&mut nodes, &traffic, baseline.length);
+            }
+            baseline.histories = nodes.iter().map(|node| node.monitor.history().clone()).collect();
         }
-        Self { length, histories }
-    }
-}
-
-/// The rollouts from one release to another.
-struct Upgrade {
-    replay: Replay,
-    from: Signals,
-    to: Signals,
-    subject: Arc<Subject>,
-    /// By group of rollouts, and by whether the load is uneven.
-    baselines: BTreeMap<(usize, bool), Baseline>,
-}
-
-impl Upgrade {
-    /// The spec has the defaults, apart from `lines`.
-    fn new(
-        replay: Replay,
-        recordings: &Recordings,
-        [from, to]: [&'static str; 2],
-        lines: &str,
-    ) -> anyhow::Result<Self> {
-        let spec = spec::parse(&format!("name = \"shop\"\nroot = \"/opt/shop\"\n{lines}"))?;
-        let subject = Arc::new(Subject::new(RolloutId(1), [from, to].map(release), &spec));
-        let (from, to) = (recordings.signals(from)?, recordings.signals(to)?);
-        Ok(Self { replay, from, to, subject, baselines: BTreeMap::new() })
+        baseline
     }
 
     /// Upgrades one node at a time, as the agent would.
-    fn play(&mut self, number: usize, nodes: usize, traffic: TrafficAt<'_>) -> Option<Failed> {
-        let (replay, from, to, subject) = (self.replay, &self.from, &self.to, &self.subject);
-        let random = &mut SmallRng::seed_from_u64(replay.seed.wrapping_add(number as u64));
-        let before = traffic(None);
-        let baseline = self
-            .baselines
-            .entry((number / replay.rollouts_per_baseline, before.is_uneven))
-            .or_insert_with(|| Baseline::new(from, &before, random));
-        let (started, mut now) = (baseline.length, baseline.length);
-        let histories = baseline.histories.iter().take(nodes).cloned().enumerate();
-        let mut nodes = Vec::from_iter(
-            histories.map(|(index, history)| Node::new(index, from, (started, history), random)),
-        );
-        for touched in 1..=nodes.len() {
-            let (baking, began) = (&mut nodes[touched - 1].monitor, now);
-            baking.switch(Activity::Trial(Arc::clone(subject)), Monotonic::from_start(now));
-            baking.set_changed_modules(to.changed_modules.clone());
-            let bake = |node: &Node| {
-                subject.bake * if node.judgement.as_ref().is_some_and(|one| one.is_undecided) { 2 } else { 1 }
-            };
-            while now - began < bake(&nodes[touched - 1]) {
-                for _ in 0..replay.samples_per_judgement {
+    fn play(
+        &self,
+        case: &Case,
+        (count, method): (u8, Method),
+        (baseline, samples_per_judgement): (&Baseline, usize),
+        random: &mut SmallRng,
+    ) -> anyhow::Result<Outcome> {
+        let spec = spec::parse(&format!("name = \"shop\"\nroot = \"/opt/shop\"\n{}", case.spec))?;
+        let subject =
+            Arc::new(Subject::new(RolloutId(1), case.upgrade().map(release), &spec, Format::NEWEST));
+        let [from, to] = case.upgrade().map(|version| &self.signals[version]);
+        let sessions = case.sessions.filter(|_| method == Method::Hot);
+        let load = sessions.map(|sessions| self.recordings.load_under(sessions)).transpose()?;
+        let (mut nodes, mut now) = (Node::all(from, baseline, count, random), baseline.length);
+        let outcome = |ending: Ending| Ok(case.outcome((count.into(), method), &ending));
+        let down = if method == Method::Restart { BOOT } else { Duration::ZERO };
+        let started = now + down;
+        let traffic = |now: Duration| case.traffic(Moment::Trial(now.saturating_sub(started).as_secs_f64()));
+        for index in 0..nodes.len() {
+            nodes[index].change(to, method, now);
+            let loaded = traffic(now + down);
+            now += down + STEP;
+            nodes[index].begin_trial(&subject, (&loaded, load.as_ref()), now);
+            let began = now;
+            while nodes[index].is_baking(subject.bake, now - began) {
+                for _ in 0..samples_per_judgement {
+                    serve(&mut nodes, &traffic(now), now + STEP);
                     now += STEP;
-                    for (index, node) in nodes.iter_mut().enumerate() {
-                        let release = if index < touched { to } else { from };
-                        node.serve(release, &traffic(Some(now - started)), (now, STEP), random);
-                    }
                 }
-                if let Some(finding) = (0..touched).find_map(|index| judge(&mut nodes, index, now)) {
-                    return Some(Failed { finding, touched });
+                let failure = (0..=index).find_map(|touched| judge(&mut nodes, touched, now));
+                if failure.is_some() || now - began >= DEADLINE {
+                    let gate = failure.as_ref().map(|finding| finding.gate().to_owned());
+                    let reason =
+                        failure.as_ref().map_or_else(|| "the bake never ends".to_owned(), words::finding);
+                    return outcome(Ending::Stopped { gate, reason, has_spread: index > 0 });
                 }
             }
         }
-        None
+        let mut is_reported = true;
+        if case.expected(method) == Expected::LateCrash {
+            let (monitor, ended) = (&mut nodes[0].monitor, now);
+            monitor.switch(Activity::Running(version(to.version)), Monotonic::from_start(now));
+            while now - ended < REPORTED_WITHIN {
+                now += IDLE_STEP;
+                serve(&mut nodes[..1], &case.traffic(Moment::Afterwards), now);
+            }
+            is_reported = !nodes[0].monitor.late_crashes().is_empty();
+        }
+        outcome(Ending::Completed { is_reported })
     }
 }
 
-struct Node {
+struct Node<'s> {
     monitor: Monitor,
+    release: &'s Signals,
     clients: Clients,
-    /// The next requests, and their time.
-    next: (Duration, Vec<Request>),
+    random: SmallRng,
+    /// The time of the last sample, of the next request, and of the next health check.
+    sampled: Duration,
+    next: Duration,
+    next_probe: Duration,
+    /// The requests that have begun: when each ends, when its client gives up, and what it reports.
+    open: Vec<(Duration, Duration, &'s Sample)>,
     judgement: Option<Judgement>,
 }
 
-impl Node {
-    /// A node that runs `release` at the time `now`, and remembers `history`.
-    fn new(
-        index: usize,
-        release: &Signals,
-        (now, history): (Duration, History),
-        random: &mut SmallRng,
-    ) -> Self {
-        let mut monitor = Monitor::new(history);
-        monitor.switch(Activity::Running(version(release.version)), Monotonic::from_start(now));
-        let clients = Clients::new(SmallRng::from_rng(random), index == 0);
-        Self { monitor, clients, next: (now, Vec::new()), judgement: None }
+impl<'s> Node<'s> {
+    /// Nodes that run `release` at the end of the baseline.
+    fn all(release: &'s Signals, baseline: &Baseline, count: u8, random: &mut SmallRng) -> Vec<Self> {
+        let now = baseline.length;
+        let node = |(index, history): (usize, &History)| {
+            let mut monitor = Monitor::new(history.clone());
+            monitor.switch(Activity::Running(version(release.version)), Monotonic::from_start(now));
+            Self {
+                monitor,
+                release,
+                clients: Clients::new(SmallRng::from_rng(random), index == 0),
+                random: SmallRng::from_rng(random),
+                sampled: now,
+                next: now,
+                next_probe: now,
+                open: Vec::new(),
+                judgement: None,
+            }
+        };
+        baseline.histories.iter().take(count.into()).enumerate().map(node).collect()
     }
 
-    /// Records one sample, for the `span` before `now`.
-    fn serve(
-        &mut self,
-        release: &Signals,
-        traffic: &Traffic,
-        (now, span): (Duration, Duration),
-        random: &mut SmallRng,
-    ) {
-        let mut sum = Sample { sees_requests: true, ..Sample::default() };
-        while self.next.0 <= now {
-            for sample in self.next.1.iter().filter_map(|request| release.samples[request].choose(random)) {
-                sum.rates = sum.rates.plus(&sample.rates);
-                sum.signatures.extend(sample.signatures.iter().cloned());
-            }
-            let (pause, requests) = self.clients.next(traffic, self.next.0);
-            self.next = (self.next.0 + pause, requests);
+    fn change(&mut self, to: &'s Signals, method: Method, now: Duration) {
+        self.monitor.switch(Activity::Changing(version(to.version)), Monotonic::from_start(now));
+        self.release = to;
+        if method == Method::Restart {
+            self.open.clear();
+            (self.sampled, self.next, self.next_probe) = (now + BOOT, now + BOOT, now + BOOT);
         }
-        sum.rates = Rates { span, memory_growth: 0, ..sum.rates };
-        self.monitor.record(Ok(&sum), jiff::Timestamp::UNIX_EPOCH);
+    }
+
+    /// The first sample covers the load or the boot. `load` is what the load does to the sessions.
+    fn begin_trial(
+        &mut self,
+        subject: &Arc<Subject>,
+        (traffic, load): (&Traffic, Option<&Sample>),
+        now: Duration,
+    ) {
+        let (mut sample, trial) = (self.sample(traffic, now), Activity::Trial(Arc::clone(subject)));
+        if let Some(load) = load {
+            add(&mut sample, load);
+        }
+        let samples_before = self.monitor.samples_before(&trial);
+        if samples_before {
+            self.record(&sample);
+        }
+        self.monitor.switch(trial, Monotonic::from_start(now));
+        if !samples_before {
+            self.record(&sample);
+        }
+        self.monitor.set_changed_modules(self.release.changed_modules.clone());
+    }
+
+    fn is_baking(&self, bake: Duration, age: Duration) -> bool {
+        self.judgement
+            .as_ref()
+            .is_none_or(|one| one.is_pending || age < bake * if one.is_undecided { 2 } else { 1 })
+    }
+
+    /// What the collector counts from the last sample until `now`.
+    fn sample(&mut self, traffic: &Traffic, now: Duration) -> Sample {
+        let (_, ordinary) = &self.release.samples[&Request::ordinary()][0];
+        let mut sum = Sample { rates: Rates::default(), ..ordinary.clone() };
+        while self.next_probe <= now {
+            self.begin(&Request::probe(), (self.next_probe, traffic), &mut sum);
+            self.next_probe += PROBE_EVERY;
+        }
+        while self.next <= now {
+            let at = self.next;
+            let waiting = || self.open.iter().filter(|(ends, gives_up, _)| at < *ends.min(gives_up)).count();
+            let waiting = traffic.clients.map_or(0, |_| waiting());
+            for request in self.clients.requests(traffic, waiting) {
+                self.begin(&request, (at, traffic), &mut sum);
+            }
+            self.next += self.clients.pause(traffic, at);
+        }
+        for (_, _, ended) in self.open.extract_if(.., |(ends, ..)| *ends <= now) {
+            add(&mut sum, ended);
+        }
+        sum.rates = Rates { span: now - self.sampled, memory_growth: 0, ..sum.rates };
+        self.sampled = now;
+        sum
+    }
+
+    fn begin(&mut self, request: &Request, (at, traffic): (Duration, &Traffic), sum: &mut Sample) {
+        let release = self.release;
+        if let Some((took, sample)) = release.samples[request].choose(&mut self.random) {
+            sum.rates.started += sample.rates.started;
+            self.open.push((at + *took, at + traffic.patience(), sample));
+        }
+    }
+
+    fn record(&mut self, sample: &Sample) {
+        let at = jiff::Timestamp::UNIX_EPOCH + self.sampled;
+        self.monitor.record(Ok(sample), at);
     }
 }
 
-fn judge(nodes: &mut [Node], index: usize, now: Duration) -> Option<Finding> {
+/// Adds all but the start of a request. Like the collector, it keeps one row for each signature.
+fn add(sum: &mut Sample, more: &Sample) {
+    sum.rates = Rates { started: sum.rates.started, ..sum.rates.plus(&more.rates) };
+    sum.crashes += more.crashes;
+    for crashes in &more.signatures {
+        match sum.signatures.iter_mut().find(|row| row.signature == crashes.signature) {
+            Some(row) => {
+                row.count += crashes.count;
+                row.long_lived += crashes.long_lived;
+                row.client = row.client.filter(|_| row.client == crashes.client);
+            }
+            None => sum.signatures.push(crashes.clone()),
+        }
+    }
+}
+
+/// Each node records one sample that ends at `now`.
+fn serve(nodes: &mut [Node<'_>], traffic: &Traffic, now: Duration) {
+    for node in nodes {
+        let sample = node.sample(traffic, now);
+        node.record(&sample);
+    }
+}
+
+fn judge(nodes: &mut [Node<'_>], index: usize, now: Duration) -> Option<Finding> {
     let now = Monotonic::from_start(now);
     if nodes[index].monitor.wants_peers(now) {
         let others = nodes.iter().enumerate().filter(|(other, _)| *other != index);

@@ -80,19 +80,20 @@ health.check = [{{ http = "http://{{{{node.address}}}}:{port}/health", timeout =
     }
 }
 
-/// Slow responses do not lower the rate, and failed requests are expected.
+/// Failed requests are expected.
 async fn send(mut clients: Clients, app: SocketAddr, traffic: watch::Receiver<Traffic>) {
     let (began, mut open) = (monotonic(), JoinSet::new());
     let mut at = Duration::ZERO;
     loop {
-        let (pause, requests) = clients.next(&traffic.borrow(), at);
-        at += pause;
+        at += clients.pause(&traffic.borrow(), at);
         sleep(at.saturating_sub(monotonic().since(began))).await;
+        while open.try_join_next().is_some() {}
+        let traffic = *traffic.borrow();
+        let requests = clients.requests(&traffic, open.len());
         open.spawn(async move {
             for request in requests {
-                let _failed = request.send(app).await;
+                let _failed = request.send_within(app, traffic.patience()).await;
             }
         });
-        while open.try_join_next().is_some() {}
     }
 }

@@ -3,7 +3,7 @@
 use crate::support::assert_says;
 use chaos_tests::artifacts::Binaries;
 use chaos_tests::canary::alone::Alone;
-use chaos_tests::canary::cases::{SORTS, false_rollbacks};
+use chaos_tests::canary::cases;
 use chaos_tests::canary::recordings::Recordings;
 use chaos_tests::canary::releases::{BASE, BROKEN, HARMLESS, Releases};
 use chaos_tests::canary::replay::Replay;
@@ -75,14 +75,12 @@ async fn replayed_regressions_are_caught_and_harmless_changes_are_not_rolled_bac
     }
     let recordings = Recordings::load().unwrap();
     let mut report = RunReport::default();
-    let mut wrong = Replay::QUICK.harmless(&recordings).unwrap();
-    report.push(false_rollbacks(&wrong));
-    for sort in &SORTS {
-        let outcomes = Replay::QUICK.regressions(&recordings, sort).unwrap();
-        report.push(sort.caught(&outcomes));
-        wrong.extend(outcomes);
+    let outcomes = Replay::QUICK.all(&recordings).unwrap();
+    for figure in cases::figures(&outcomes) {
+        report.push(figure);
     }
-    assert!(report.within_bounds(), "{}\n{:#?}", report.table(), Vec::from_iter(wrong.iter().flatten()));
+    let wrong = Vec::from_iter(outcomes.iter().filter_map(|outcome| outcome.wrong.as_ref()));
+    assert!(report.within_bounds(), "{}\n{wrong:#?}", report.table());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -111,6 +109,11 @@ async fn the_collector_sees_each_crash_once_and_survives_a_storm() {
             "server: 1 x ArithmeticError in Shop.Stock.handle_cast/2",
         ]
     );
+    // Bandit's event and its log describe the same exception, and Bandit 1.5 logs only text.
+    let [new, old] = [Request::checkout("key"), Request::checkout("key").with_old_log()];
+    let (new, old) = (crash_of(&vm, &new).await, crash_of(&vm, &old).await);
+    assert_eq!((new.crashes, old.crashes, new.rates.server_errors, old.rates.server_errors), (1, 1, 1, 1));
+    assert_eq!(new.signatures, old.signatures);
     for path in ["/legacy/database", "/legacy/cache"] {
         assert_eq!(crash_of(&vm, &Request::to(path)).await.signatures[0].signature.cause, Cause::Outage);
     }
@@ -127,6 +130,55 @@ async fn the_collector_sees_each_crash_once_and_survives_a_storm() {
     assert_eq!(Request::checkout("key").send(vm.address).await.unwrap(), 500);
     vm.sample().await.unwrap();
     assert_eq!(crash_of(&vm, &Request::checkout("key")).await.crashes, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn crashed_sessions_and_outages_roll_a_single_node_back() {
+    let (_directory, stage) = stage(1, BROKEN).await;
+    let deploy = async |lines: &str| {
+        stage.apply(&format!("{lines}\nupgrade.method = \"hot\"")).await.unwrap();
+        let ended = stage.ctl.roll(APP, BROKEN).await.unwrap().summary;
+        (ended.phase, ended.finding.map(|finding| finding.gate))
+    };
+    let reverted_by = |gate: &str| ("reverted".to_owned(), Some(gate.to_owned()));
+    build_a_baseline(&stage, 15).await;
+
+    assert_eq!(Request::to("/sessions/format/200").send(stage.canary()).await.unwrap(), 200);
+    assert_eq!(deploy(LONG_BAKE).await, reverted_by("crashes"));
+    let errors = stage.ctl.run(&["app", "errors", APP]).await.unwrap().stdout;
+    let is_listed = |line: &str| line.contains("Shop.Checkout.format/1") && line.contains(BROKEN);
+    assert!(errors.lines().any(is_listed), "{errors}");
+
+    // There are more health checks than requests.
+    let rescued = Traffic { per_second: 4.0, checkout: Some(("rescued", 1.0)), ..Traffic::default() };
+    stage.traffic.send_replace(rescued);
+    assert_eq!(deploy(LONG_BAKE).await, reverted_by("http_5xx"));
+    let warn = "health.interval = \"100ms\"\nupgrade.bake = \"15s\"\nupgrade.gates.http_5xx = \"warn\"";
+    assert_eq!(deploy(warn).await, ("completed".to_owned(), None));
+    assert_eq!(Request::checkout("rescued").send(stage.canary()).await.unwrap(), 500);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deploy_says_what_it_saw_and_a_later_crash_is_reported_without_a_rollback() {
+    let (_directory, stage) = stage(1, BROKEN).await;
+    let output = async |arguments: &[&str]| stage.ctl.run(arguments).await.unwrap().stdout;
+    build_a_baseline(&stage, 15).await;
+    stage.traffic.send_replace(Traffic::default());
+    stage.apply("health.interval = \"100ms\"\nupgrade.bake = \"3s\"").await.unwrap();
+    let ended = stage.ctl.roll(APP, BROKEN).await.unwrap().summary;
+    assert_eq!(ended.phase, "completed");
+    assert_says(
+        &output(&["rollout", "show", &ended.id]).await,
+        &["n1 was judged by ", " requests (0 failed)"],
+    );
+
+    stage.traffic.send_modify(|traffic| traffic.checkout = Some(("task", 0.2)));
+    let crash = "KeyError in Shop.Checkout.run/1";
+    let is_shown = async || Ok(output(&["status"]).await.contains(crash).then_some(()));
+    wait::until("the status shows the crash", PATIENCE, is_shown).await.unwrap();
+    assert_says(&output(&["events"]).await, &[crash]);
+    assert_eq!(stage.ctl.rollout(&ended.id).await.unwrap().summary.phase, "completed");
+    assert_eq!(Request::checkout("status").send(stage.canary()).await.unwrap(), 503);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,7 +3,10 @@ defmodule Bandit.HTTPError do
 end
 
 defmodule Bandit do
-  @moduledoc "An HTTP/1.1 server. It catches an exception in a request, and logs it if the response is a 5xx."
+  @moduledoc """
+  An HTTP/1.1 server. It catches an exception in a request, and logs it. For a request with the header `x-bandit: 1.5`,
+  it logs only text, as that version does.
+  """
   require Logger
 
   def child_spec({plug, port, options}), do: %{id: port, start: {__MODULE__, :start_link, [plug, port, options]}}
@@ -35,7 +38,7 @@ defmodule Bandit do
 
   defp read(socket, conn) do
     case :gen_tcp.recv(socket, 0) do
-      {:ok, {:http_request, _, {:abs_path, path}, _}} -> read(socket, %{conn | path: String.split(path, "/", trim: true)})
+      {:ok, {:http_request, _, {:abs_path, path}, _}} -> read(socket, %{conn | request_path: path, path_info: String.split(path, "/", trim: true)})
       {:ok, {:http_header, _, _, name, value}} -> read(socket, update_in(conn.req_headers, &[{String.downcase(name), value} | &1]))
       {:ok, :http_eoh} -> conn
       {:ok, _unparsable} -> read(socket, conn)
@@ -43,28 +46,41 @@ defmodule Bandit do
     end
   end
 
-  defp respond(%{path: nil}, _plug) do
-    :telemetry.execute([:bandit, :request, :stop], %{duration: 0}, %{error: "cannot parse the request"})
+  defp respond(%{request_path: nil}, plug) do
+    stop(start(%{plug: {plug, []}}), %{error: "cannot parse the request"})
     Logger.error("cannot parse the request", domain: [:bandit], crash_reason: {%Bandit.HTTPError{}, []})
     {400, ""}
   end
 
   defp respond(conn, plug) do
-    began = System.monotonic_time()
+    {_began, metadata} = span = start(%{conn: conn, plug: {plug, []}})
 
     try do
       {status, _body} = response = plug.call(conn)
-      duration = System.monotonic_time() - began
-      :telemetry.execute([:bandit, :request, :stop], %{duration: duration}, %{conn: %{conn | status: status}})
+      stop(span, %{conn: %{conn | status: status}})
       response
     catch
       kind, reason ->
         reason = Exception.normalize(kind, reason, __STACKTRACE__)
-        :telemetry.execute([:bandit, :request, :exception], %{}, %{conn: conn, exception: reason})
+        # Bandit reports an error as an exit.
+        failure = %{kind: if(kind == :error, do: :exit, else: kind), exception: reason, stacktrace: __STACKTRACE__}
+        :telemetry.execute([:bandit, :request, :exception], %{monotonic_time: System.monotonic_time()}, Map.merge(metadata, failure))
         crash_reason = {if(kind == :throw, do: {:nocatch, reason}, else: reason), __STACKTRACE__}
+        details = if {"x-bandit", "1.5"} in conn.req_headers, do: [], else: [domain: [:bandit], crash_reason: crash_reason, conn: conn]
         # Bandit logs a 4xx too, if it is configured to.
-        Logger.error(Exception.format(kind, reason, __STACKTRACE__), domain: [:bandit], crash_reason: crash_reason, conn: conn)
+        Logger.error(Exception.format(kind, reason, __STACKTRACE__), details)
         {Plug.Exception.status(reason), ""}
     end
+  end
+
+  defp start(metadata) do
+    {began, metadata} = {System.monotonic_time(), Map.put(metadata, :telemetry_span_context, make_ref())}
+    :telemetry.execute([:bandit, :request, :start], %{monotonic_time: began}, metadata)
+    {began, metadata}
+  end
+
+  defp stop({began, metadata}, more) do
+    now = System.monotonic_time()
+    :telemetry.execute([:bandit, :request, :stop], %{monotonic_time: now, duration: now - began}, Map.merge(metadata, more))
   end
 end

@@ -1,5 +1,5 @@
 defmodule Plug.Conn do
-  defstruct [:path, :req_headers, :remote_ip, :status]
+  defstruct [:request_path, :path_info, :req_headers, :remote_ip, :status, method: "GET"]
 end
 
 defmodule Plug.Conn.Status do
