@@ -35,7 +35,7 @@ const SHORT: RangeInclusive<u64> = BASELINE.as_secs()..=120;
 const STEP: Duration = Duration::from_millis(250);
 const IDLE_STEP: Duration = Duration::from_secs(10);
 
-/// The default of `health.interval`.
+/// The default of `health.interval`. A bake starts with the second check that passes.
 const PROBE_EVERY: Duration = Duration::from_secs(5);
 
 /// How long a node that restarts serves nothing.
@@ -172,7 +172,7 @@ impl Player<'_> {
             now += down + STEP;
             nodes[index].begin_trial(&subject, (&loaded, load.as_ref()), now);
             let began = now;
-            while nodes[index].is_baking(subject.bake, now - began) {
+            while nodes[index].is_baking(subject.bake, (now - began).saturating_sub(PROBE_EVERY)) {
                 for _ in 0..samples_per_judgement {
                     serve(&mut nodes, &traffic(now), now + STEP);
                     now += STEP;

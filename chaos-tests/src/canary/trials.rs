@@ -6,6 +6,9 @@ use super::traffic::{
     Traffic, UNAVAILABLE,
 };
 
+/// The seconds from the load until the second health check has passed.
+const BAKE_STARTS: f64 = 5.0;
+
 #[must_use]
 pub fn all() -> Vec<Case> {
     let usual = Traffic::default();
@@ -25,7 +28,7 @@ pub fn all() -> Vec<Case> {
         upstream("an upstream returns 503 to unchanged code for 4 s", UNAVAILABLE, 10.0, 4.0),
         upstream("an upstream returns no data to changed code for 5 s", GATEWAY, 10.0, 5.0),
         upstream("the database is down for 5 s at the load", DATABASE, 0.0, 5.0),
-        upstream("the database is down for 5 s at the end of the bake", DATABASE, 27.0, 5.0),
+        upstream("the database is down for 5 s at the end of the bake", DATABASE, BAKE_STARTS + 27.0, 5.0),
         harmless("all requests stall for 5 s", move |moment| match moment {
             Moment::Trial(second) if moment.is_within(10.0, 5.0) => path(STALL[second as usize - 10], 1.0),
             _ => usual,
@@ -68,7 +71,7 @@ pub fn all() -> Vec<Case> {
         ),
         outage("an outage at one request a second", Traffic { per_second: 1.0, ..checkout(RESCUED, 1.0) }),
         Case::new("an outage begins 20 s into the bake", TO_BROKEN, Expected::Outage, move |moment| {
-            if moment.is_after(20.0) { checkout(STATUS, 1.0) } else { usual }
+            if moment.is_after(BAKE_STARTS + 20.0) { checkout(STATUS, 1.0) } else { usual }
         }),
         outage("all of ten clients hang", Traffic { clients: Some(10), ..checkout(HANG, 1.0) }),
         outage(
