@@ -384,6 +384,11 @@ fn the_link_sends_tags_only_to_a_daemon_that_asks_for_them() {
 }
 
 #[test]
+fn the_collector_counts_each_request_and_crash_once() {
+    run_with_modules("collected", "link.sock", "all counts are right");
+}
+
+#[test]
 fn an_inspection_names_only_a_few_persistent_terms() {
     run_with_modules("persistent_holders", "100", "all terms are counted");
 }

@@ -1,7 +1,7 @@
 //! Takes samples from the collector in an app's VM (`relupd_collector`).
 
 use crate::link::{FailureKind, Link, LinkError};
-use crate::vm::answers::atoms;
+use crate::vm::answers::{VmDescription, atoms};
 use relupd_core::gates::{Cause, Crashes, Rates, Sample, Signature};
 use relupd_release::beam::FunctionId;
 use relupd_release::compare::PLATFORM;
@@ -22,8 +22,23 @@ pub(crate) async fn sample(link: &Link) -> Result<Sample, String> {
     if !flag(&answer, "sees_errors") {
         return Err("the app's log level hides errors".to_owned());
     }
+    // A collector that does not count started requests only finds crashes in the log.
+    if answer.get("started").is_none() && flag(&answer, "sees_requests") {
+        let facts = link.request(Term::atom("facts"), TIMEOUT).await.map_err(|error| error.to_string())?;
+        let vm = VmDescription::parse(&facts).ok_or("cannot parse the VM's response")?;
+        if vm.applications.get("bandit").is_some_and(|version| !logs_crash_reasons(version)) {
+            return Err(
+                "the VM was started by an older relupd, which misses crashes in Bandit before 1.6".to_owned()
+            );
+        }
+    }
     parse(&answer, |text| link.redactor.mask(text))
         .ok_or_else(|| "cannot parse the collector's response".to_owned())
+}
+
+fn logs_crash_reasons(bandit: &str) -> bool {
+    let mut numbers = bandit.split('.').map(|number| number.parse::<u32>().ok());
+    (numbers.next().flatten(), numbers.next().flatten()) >= (Some(1), Some(6))
 }
 
 /// Parses the result of `relupd_collector:sample/1`. `mask` hides secrets in names.
@@ -31,12 +46,17 @@ pub fn parse(answer: &Term, mask: impl Fn(&str) -> String) -> Option<Sample> {
     let number = |key| answer.get(key)?.as_u64();
     let signed = |key| i64::try_from(number(key)?).ok();
     let latencies = answer.get("latencies")?.as_tuple()?.iter().map(Term::as_u64);
-    let signatures = answer.get("signatures")?.as_list()?.iter().map(|row| crashes(row, &mask));
+    // Older collectors report neither long-lived processes, nor started requests, nor health checks.
+    let long_lived = |index: usize| answer.get("long_lived")?.as_tuple()?.get(index)?.as_u64();
+    let rows = answer.get("signatures")?.as_list()?.iter().enumerate();
+    let signatures = rows.map(|(index, row)| crashes(row, long_lived(index).unwrap_or(0), &mask));
     Some(Sample {
         rates: Rates {
             span: Duration::from_millis(number("span_ms")?),
             errors: number("errors")?,
             requests: number("requests")?,
+            started: number("started").or_else(|| number("requests"))?,
+            health_checks: number("health_checks").unwrap_or(0),
             server_errors: number("server_errors")?,
             latencies: latencies.collect::<Option<Vec<_>>>()?.try_into().ok()?,
             memory_growth: signed("memory")? - signed("memory_before")?,
@@ -56,7 +76,7 @@ fn flag(answer: &Term, key: &str) -> bool {
     answer.get(key).and_then(Term::as_atom) == Some("true")
 }
 
-fn crashes(row: &Term, mask: &impl Fn(&str) -> String) -> Option<Crashes> {
+fn crashes(row: &Term, long_lived: u64, mask: &impl Fn(&str) -> String) -> Option<Crashes> {
     let [kind, cause, frames, count, client] = row.as_tuple()? else { return None };
     let frame = |frame: &Term| match frame.as_tuple()? {
         [module, name, arity] => {
@@ -71,5 +91,38 @@ fn crashes(row: &Term, mask: &impl Fn(&str) -> String) -> Option<Crashes> {
     };
     let frames = frames.as_list()?.iter().map(frame).collect::<Option<Vec<_>>>()?;
     let signature = Signature::new(&mask(kind.as_atom()?), cause, frames);
-    Some(Crashes { signature, count: count.as_u64()?, client: client.as_u64() })
+    Some(Crashes { signature, count: count.as_u64()?, client: client.as_u64(), long_lived })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parsed(more: &str) -> Sample {
+        let text = format!(
+            "#{{span_ms => 1000, errors => 3, restarts => 0, crashes => 3, requests => 7, server_errors => 1,
+               signatures => [{{badarg, code, [], 1, unknown}}, {{badarith, code, [], 2, unknown}}],
+               latencies => {{7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0}},
+               memory => 1, memory_before => 1, processes => 1, run_queue => 0{more}}}."
+        );
+        parse(&relupd_release::terms::consult_one(text.as_bytes()).unwrap(), str::to_owned).unwrap()
+    }
+
+    fn counts(sample: &Sample) -> (u64, u64, Vec<u64>) {
+        let long_lived = sample.signatures.iter().map(|crashes| crashes.long_lived).collect();
+        (sample.rates.started, sample.rates.health_checks, long_lived)
+    }
+
+    #[test]
+    fn samples_of_older_and_newer_collectors_are_parsed() {
+        assert_eq!(counts(&parsed("")), (7, 0, vec![0, 0]));
+        let newer = parsed(", started => 9, health_checks => 4, long_lived => {0, 2}");
+        assert_eq!(counts(&newer), (9, 4, vec![0, 2]));
+    }
+
+    #[test]
+    fn bandit_logs_crash_reasons_since_1_6() {
+        let versions = ["0.7.7", "1.0.0-pre.18", "1.5.7", "1.6.0", "1.12.5", "2.0.0"];
+        assert_eq!(versions.map(logs_crash_reasons), [false, false, false, true, true, true]);
+    }
 }

@@ -1,21 +1,36 @@
 %% Counts crashes, error logs and requests until the daemon takes them.
 %%
-%% The hooks run in the processes that log or serve requests. They only update counters and a bounded table, and send no
+%% The hooks run in the processes that log or serve requests. They only update counters and bounded tables, and send no
 %% message, so a storm of events fills no mailbox. Nothing is linked to the collector, and the next sample restarts it.
 -module(relupd_collector).
--export([start/0, sample/1]).
+-export([booted/0, installing/0, sample/1]).
 -export([init/0, log/2, request/4]).
 
 %% Further distinct crashes between two samples are only counted.
 -define(SIGNATURES, 256).
+%% The table of the processes that lived at the last installation or boot.
+-define(LONG_LIVED, relupd_long_lived).
+-define(MOST_LONG_LIVED, 100000).
+-define(RECORD_TIMEOUT_MS, 2000).
+%% The table of the hashes of the paths that relupd's health checks use.
+-define(PATHS, relupd_health_paths).
+-define(MOST_PATHS, 16).
+%% How the user agents of other health checks begin.
+-define(CHECKERS, [<<"ELB-HealthChecker/">>, <<"Amazon-Route53-Health-Check-Service">>, <<"GoogleHC/">>, <<"kube-probe/">>,
+                   <<"Consul Health Check">>, <<"Envoy/HC">>, <<"Edge Health Probe">>, <<"Load Balancer Agent">>,
+                   <<"Mozilla/5.0 (compatible; Cloudflare-Traffic-Manager/">>]).
+%% A key in the dictionary of Bandit's processes: `open` during a request, and `failed` after its exception event.
+-define(REQUEST, '$relupd_request').
 %% The indexes of the counters. Bucket N holds the requests that took less than 2^N ms, and the last one all slower ones.
 -define(ERRORS, 1).
 -define(RESTARTS, 2).
 -define(CRASHES, 3).
 -define(SERVER_ERRORS, 4).
 -define(UNTIMED, 5).
--define(FIRST_BUCKET, 6).
--define(LAST_BUCKET, 21).
+-define(STARTED, 6).
+-define(HEALTH_CHECKS, 7).
+-define(FIRST_BUCKET, 8).
+-define(LAST_BUCKET, 23).
 
 -record(state, {counters :: counters:counters_ref(),
                 %% The counters, the memory and the time at the last sample.
@@ -25,12 +40,32 @@
                 %% The modules of OTP and Elixir.
                 platform = #{} :: #{module() => true}}).
 
--spec start() -> pid().
 start() ->
     case whereis(?MODULE) of
         undefined -> spawn(?MODULE, init, []);
         Collector -> Collector
     end.
+
+%% The processes that live at the end of the boot count as long-lived.
+-spec booted() -> ok.
+booted() ->
+    record_processes(start()).
+
+%% So do those that live when an installation begins. A lost collector is left to the next sample, which reports the gap.
+-spec installing() -> ok.
+installing() ->
+    record_processes(?MODULE).
+
+record_processes(Collector) ->
+    Monitor = erlang:monitor(process, Collector, [{alias, demonitor}]),
+    try Collector ! {record_processes, Monitor} catch error:badarg -> ok end,
+    receive
+        {Monitor, recorded} -> ok;
+        {'DOWN', Monitor, process, _, _} -> ok
+    after ?RECORD_TIMEOUT_MS -> ok
+    end,
+    erlang:demonitor(Monitor, [flush]),
+    ok.
 
 %% What happened since the last sample. The frames of these applications are left out of crashes.
 -spec sample(Platform :: [atom()]) -> #{atom() => term()}.
@@ -49,6 +84,8 @@ init() ->
     try register(?MODULE, self()) of
         true ->
             ?MODULE = ets:new(?MODULE, [named_table, public, {write_concurrency, true}]),
+            ?LONG_LIVED = ets:new(?LONG_LIVED, [named_table, public]),
+            ?PATHS = ets:new(?PATHS, [named_table, public, {read_concurrency, true}]),
             Counters = counters:new(?LAST_BUCKET, [write_concurrency]),
             _ = attach(Counters),
             loop(#state{counters = Counters, totals = totals(Counters), memory = memory(), at = relupd_sys:now_ms()})
@@ -62,6 +99,12 @@ loop(State) ->
             {Sample, Next} = take(with_platform(Platform, State)),
             Asker ! {Tag, Sample},
             loop(Next);
+        {record_processes, Asker} ->
+            ets:delete_all_objects(?LONG_LIVED),
+            lists:foreach(fun(Pid) -> ets:insert(?LONG_LIVED, {Pid}) end, lists:sublist(processes(), ?MOST_LONG_LIVED)),
+            Asker ! {Asker, recorded},
+            erlang:garbage_collect(),
+            loop(State);
         _Stray ->
             loop(State)
     end.
@@ -74,18 +117,23 @@ with_platform(_Applications, State) ->
 
 take(#state{counters = Counters, platform = Platform} = State) ->
     Now = State#state{totals = totals(Counters), memory = memory(), at = relupd_sys:now_ms()},
-    [Errors, Restarts, Crashes, ServerErrors, Untimed | Buckets] =
+    [Errors, Restarts, Crashes, ServerErrors, Untimed, Started, HealthChecks | Buckets] =
         lists:zipwith(fun erlang:'-'/2, Now#state.totals, State#state.totals),
-    Signatures = [{Type, Cause, own(Frames, Initial, Platform), Count, Client}
-                  || {Key, _, _} <- ets:tab2list(?MODULE),
-                     {{Type, Cause, Frames, Initial}, Count, Client} <- ets:take(?MODULE, Key)],
+    {Signatures, LongLived} =
+        lists:unzip([{{Type, Cause, own(Frames, Initial, Platform), Count, Client}, Ended}
+                     || {Key, _, _, _} <- ets:tab2list(?MODULE),
+                        {{Type, Cause, Frames, Initial}, Count, Client, Ended} <- ets:take(?MODULE, Key)]),
     #{level := Level} = logger:get_primary_config(),
     {#{span_ms => Now#state.at - State#state.at,
        errors => Errors,
        restarts => Restarts,
        crashes => Crashes,
        signatures => Signatures,
+       %% One number for each signature. An older daemon would reject longer rows.
+       long_lived => list_to_tuple(LongLived),
        requests => Untimed + lists:sum(Buckets),
+       started => Started,
+       health_checks => HealthChecks,
        server_errors => ServerErrors,
        latencies => list_to_tuple(Buckets),
        memory => Now#state.memory,
@@ -139,7 +187,8 @@ request_events() ->
     Layers = [[{bandit, [bandit, request]}, {cowboy_telemetry, [cowboy, request]}],
               [{phoenix, [phoenix, endpoint]}],
               [{plug, [plug, router_dispatch]}]],
-    Events = [[Prefix ++ [End] || {Name, Prefix} <- Layer, application:get_key(Name, vsn) =/= undefined, End <- [stop, exception]]
+    Events = [[Prefix ++ [Step] || {Name, Prefix} <- Layer, application:get_key(Name, vsn) =/= undefined,
+                                   Step <- [start, stop, exception]]
               || Layer <- Layers],
     hd([Some || [_ | _] = Some <- Events] ++ [[]]).
 
@@ -163,30 +212,95 @@ count_error(Event, Counters) ->
     count_if_crash(Event, Counters).
 
 count_if_crash(Event, Counters) ->
-    case relupd_crashes:from_event(Event) of
-        none -> ok;
-        {Crash, Client} -> counters:add(Counters, ?CRASHES, 1), count_crash(Crash, Client)
+    Self = self(),
+    case {relupd_crashes:from_event(Event), get(?REQUEST)} of
+        {none, _} ->
+            ok;
+        %% Bandit logs or raises the exception again after its event.
+        {_, failed} ->
+            ok;
+        %% Before 1.6, Bandit has no event for a request that exits or throws.
+        {{Crash, Client, Self}, open} ->
+            counters:add(Counters, ?UNTIMED, 1),
+            counters:add(Counters, ?SERVER_ERRORS, 1),
+            put(?REQUEST, failed),
+            count_crash({Crash, Client, none}, Counters);
+        {Found, _} ->
+            count_crash(Found, Counters)
     end.
 
 %% A row keeps its client for as long as all of its crashes have the same one.
-count_crash(Crash, Client) ->
+count_crash(none, _Counters) ->
+    false;
+count_crash({Crash, Client, Ended}, Counters) ->
+    counters:add(Counters, ?CRASHES, 1),
+    LongLived = length(ets:take(?LONG_LIVED, Ended)),
     case ets:lookup(?MODULE, Crash) of
-        [{_, _, Known}] when Known =/= Client -> ets:update_element(?MODULE, Crash, {3, unknown});
+        [{_, _, Known, _}] when Known =/= Client -> ets:update_element(?MODULE, Crash, {3, unknown});
         [_] -> true;
         [] -> ets:info(?MODULE, size) < ?SIGNATURES
-    end andalso ets:update_counter(?MODULE, Crash, 1, {Crash, 0, Client}).
+    end andalso ets:update_counter(?MODULE, Crash, [{2, 1}, {4, LongLived}], {Crash, 0, Client, 0}).
 
 %% A telemetry handler. Telemetry would detach one that raises, and log that.
 -spec request([atom()], map(), map(), {counters:counters_ref(), PerMillisecond :: pos_integer()}) -> ok.
 request(Event, Measurements, Metadata, {Counters, PerMillisecond}) ->
     try
-        case Measurements of
-            #{duration := Duration} -> counters:add(Counters, bucket(Duration div PerMillisecond, ?FIRST_BUCKET), 1);
-            #{} -> counters:add(Counters, ?UNTIMED, 1)
-        end,
-        case status(Event, Metadata) >= 500 of true -> counters:add(Counters, ?SERVER_ERRORS, 1); false -> ok end
+        count_start(Event, Counters),
+        _ = lists:last(Event) =:= start orelse count_end(Event, Measurements, Metadata, Counters, PerMillisecond),
+        _ = follow_bandit(Event, Metadata, Counters),
+        ok
     catch
         _:_ -> ok
+    end.
+
+%% Phoenix has no event for some requests that fail, and they would seem to hang.
+count_start([phoenix, _, start], _Counters) -> ok;
+count_start([Library, _, Step], Counters) when Step =:= start; Library =:= phoenix -> counters:add(Counters, ?STARTED, 1);
+count_start(_Event, _Counters) -> ok.
+
+count_end(Event, Measurements, Metadata, Counters, PerMillisecond) ->
+    case Measurements of
+        #{duration := Duration} -> counters:add(Counters, bucket(Duration div PerMillisecond, ?FIRST_BUCKET), 1);
+        #{} -> counters:add(Counters, ?UNTIMED, 1)
+    end,
+    case status(Event, Metadata) of
+        unanswered -> ok;
+        Status when Status >= 500 -> counters:add(Counters, ?SERVER_ERRORS, 1);
+        _ -> is_health_check(Metadata) andalso counters:add(Counters, ?HEALTH_CHECKS, 1)
+    end.
+
+%% Whether and how Bandit logs an exception depends on its version and options. Cowboy's are left to proc_lib's report,
+%% because its events come from another process.
+follow_bandit([bandit, _, start], _Metadata, _Counters) ->
+    put(?REQUEST, open);
+follow_bandit([bandit, _, stop], _Metadata, _Counters) ->
+    erase(?REQUEST);
+follow_bandit([bandit, _, exception], Metadata, Counters) ->
+    Found = relupd_crashes:from_bandit(Metadata),
+    put(?REQUEST, failed),
+    count_crash(Found, Counters);
+follow_bandit(_Event, _Metadata, _Counters) ->
+    ok.
+
+is_health_check(#{conn := #{request_path := Path, req_headers := Headers}}) ->
+    is_health_check(Path, fun(Name) -> case lists:keyfind(Name, 1, Headers) of {_, Value} -> Value; false -> <<>> end end);
+is_health_check(#{req := #{path := Path, headers := Headers}}) ->
+    is_health_check(Path, fun(Name) -> maps:get(Name, Headers, <<>>) end);
+is_health_check(_Metadata) ->
+    false.
+
+%% Many load balancers send no user agent, but use the same path as relupd. Users request `/` too, and relupd's own checks
+%% pass through no proxy.
+is_health_check(Path, Header) ->
+    Agent = Header(<<"user-agent">>),
+    Begins = fun(Prefix) -> binary:longest_common_prefix([Agent, Prefix]) =:= byte_size(Prefix) end,
+    Hash = erlang:phash2(Path),
+    case Begins(<<"relupd/">>) andalso Header(<<"x-forwarded-for">>) =:= <<>> of
+        true ->
+            _ = Path =/= <<"/">> andalso ets:info(?PATHS, size) < ?MOST_PATHS andalso ets:insert(?PATHS, {Hash}),
+            true;
+        false ->
+            ets:member(?PATHS, Hash) orelse lists:any(Begins, ?CHECKERS)
     end.
 
 bucket(Milliseconds, Index) when Milliseconds =< 0; Index =:= ?LAST_BUCKET -> Index;
@@ -199,4 +313,4 @@ status([_, _, exception], #{reason := #{'__struct__' := 'Elixir.Plug.Conn.Wrappe
     relupd_crashes:http_status(Reason);
 status([_, _, exception], #{reason := Reason}) -> relupd_crashes:http_status(Reason);
 status(_Event, #{conn := #{status := Status}}) when is_integer(Status) -> Status;
-status(_Event, _Unanswered) -> 0.
+status(_Event, _Metadata) -> unanswered.

@@ -1,8 +1,8 @@
-%% Recognizes crashes in log events, and reduces each to a few atoms. This runs in the process that logs, so it only
+%% Recognizes crashes in events, and reduces each to a few atoms. This runs in the process that reports one, so it only
 %% looks at a bounded part of the event. No message, argument or state is kept.
 -module(relupd_crashes).
--export([from_event/1, http_status/1]).
--export_type([crash/0, client/0]).
+-export([from_event/1, from_bandit/1, http_status/1]).
+-export_type([found/0]).
 
 -define(FRAMES, 12).
 -define(NESTING, 8).
@@ -16,62 +16,84 @@
 -type crash() :: {Type :: atom(), cause(), Frames :: [mfa()], [mfa()]}.
 %% A hash that tells remote clients apart.
 -type client() :: non_neg_integer() | unknown.
+%% The last element is the process that the crash ends, unless it only served a request.
+-type found() :: {crash(), client(), pid() | none} | none.
 
 %% A server that crashes is reported by itself, by proc_lib and by its supervisor. Only proc_lib's report counts.
--spec from_event(logger:log_event()) -> {crash(), client()} | none.
+-spec from_event(logger:log_event()) -> found().
 from_event(#{msg := {report, #{label := {proc_lib, crash}, report := [Info | _]}}}) ->
-    {_, {Class, Reason, Stack}} = lists:keyfind(error_info, 1, Info),
+    {_, {Class, Raised, Stack}} = lists:keyfind(error_info, 1, Info),
     Initial = frames([{M, F, A, []} || {initial_call, {M, F, A}} <- Info]),
+    {Reason, Ended} = case {Initial, Raised} of
+        %% Some versions of Cowboy add the stack to the reason of an exit.
+        {[{cowboy_stream_h, _, _}], {Exit, Stack}} -> {Exit, none};
+        {[{cowboy_stream_h, _, _}], _} -> {Raised, none};
+        _ -> {Raised, self()}
+    end,
     case {Class, Reason} of
         {exit, {request_error, _Why, _Text}} -> none;
-        {exit, {{Inner, InnerStack}, {_Plug, call, [#{'__struct__' := 'Elixir.Plug.Conn'} = Conn, _]}}} ->
-            in_request(Inner, InnerStack, Conn);
-        {throw, _} -> {crash({nocatch, Reason}, Stack, Initial), linked_client(self(), 1)};
-        _ -> {crash(Reason, Stack, Initial), linked_client(self(), 1)}
+        {exit, {Failure, {Plug, call, [#{'__struct__' := 'Elixir.Plug.Conn'} = Conn, _]}}} ->
+            case Failure of
+                {Inner, InnerStack} when is_list(InnerStack) -> in_request(Inner, InnerStack, Conn);
+                _ -> in_request(Failure, [{Plug, call, 2, []}], Conn)
+            end;
+        {throw, _} -> {crash({nocatch, Reason}, Stack, Initial), linked_client(self(), 1), Ended};
+        _ -> {crash(Reason, Stack, Initial), linked_client(self(), 1), Ended}
     end;
 %% A process that is killed reports nothing itself. Who killed it is unknown, so it counts like an outage.
 from_event(#{msg := {report, #{label := {supervisor, child_terminated}, report := Report}}}) ->
-    case {lists:keyfind(reason, 1, Report), lists:keyfind(mfargs, 1, proplists:get_value(offender, Report, []))} of
-        {{_, killed}, {_, {M, F, A}}} -> {{killed, outage, frames([{M, F, if is_list(A) -> A; true -> 0 end, []}]), []}, unknown};
-        _ -> none
+    Child = proplists:get_value(offender, Report, []),
+    case {lists:keyfind(reason, 1, Report), lists:keyfind(mfargs, 1, Child)} of
+        {{_, killed}, {_, {M, F, A}}} ->
+            Frames = frames([{M, F, if is_list(A) -> A; true -> 0 end, []}]),
+            {{killed, outage, Frames, []}, unknown, proplists:get_value(pid, Child, none)};
+        _ ->
+            none
     end;
 from_event(#{msg := {report, #{label := {'Elixir.Task.Supervisor', terminating}, report := #{reason := Reason}}}}) ->
     case erlang:process_info(self(), initial_call) of
         {_, {proc_lib, _, _}} -> none;
-        _ -> {crash(Reason, [], []), unknown}
+        _ -> {crash(Reason, [], []), unknown, self()}
     end;
 from_event(#{msg := {report, #{label := {gen_event, terminate}, reason := {'EXIT', Reason}}}}) ->
-    {crash(Reason, [], []), unknown};
+    {crash(Reason, [], []), unknown, none};
 %% A process that was started with a plain spawn.
 from_event(#{meta := #{error_logger := #{emulator := true}}, msg := {_Format, [Pid | Arguments]}}) when is_pid(Pid) ->
-    {crash(lists:last(Arguments), [], []), unknown};
+    {crash(lists:last(Arguments), [], []), unknown, Pid};
 %% Bandit and others catch an exception, and log it with this key.
 from_event(#{meta := #{crash_reason := {Reason, Stack}} = Meta}) when is_list(Stack) ->
     case {Meta, lists:member(bandit, maps:get(domain, Meta, []))} of
         {#{conn := Conn}, _} -> in_request(Reason, Stack, Conn);
         %% The client did not speak HTTP.
         {_, true} -> none;
-        {_, false} -> {crash(Reason, Stack, []), unknown}
+        {_, false} -> {crash(Reason, Stack, []), unknown, none}
     end;
 from_event(_Event) ->
     none.
 
+%% Takes the metadata of Bandit's exception event. Later versions unwrap the exception themselves.
+-spec from_bandit(map()) -> found().
+from_bandit(#{exception := #{'__struct__' := 'Elixir.Plug.Conn.WrapperError', reason := Reason, stack := Stack}} = Metadata) ->
+    in_request(elixir('Elixir.Exception', normalize, [error, Reason, Stack]), Stack, maps:get(conn, Metadata, none));
+from_bandit(#{kind := Kind, exception := Reason, stacktrace := Stack} = Metadata) ->
+    in_request(case Kind of throw -> {nocatch, Reason}; _ -> Reason end, Stack, maps:get(conn, Metadata, none)).
+
 in_request(Reason, Stack, Conn) ->
     case http_status(Reason) < 500 orelse lists:prefix("Elixir.Bandit.", atom_to_list(type(Reason, ?NESTING))) of
         true -> none;
-        false -> {crash(Reason, Stack, []), client(Conn)}
+        false -> {crash(Reason, Stack, []), client(Conn), none}
     end.
 
 %% The status that Plug responds with.
 -spec http_status(Reason :: term()) -> non_neg_integer().
 http_status(#{'__exception__' := true} = Exception) ->
-    try plug('Elixir.Plug.Conn.Status', code, plug('Elixir.Plug.Exception', status, Exception)) catch _:_ -> 500 end;
+    try elixir('Elixir.Plug.Conn.Status', code, [elixir('Elixir.Plug.Exception', status, [Exception])]) catch _:_ -> 500 end;
 http_status(_Reason) ->
     500.
 
-%% Plug is part of the app, if at all, so dialyzer cannot check these calls.
-plug(Module, Function, Argument) ->
-    Module:Function(Argument).
+%% Elixir and Plug are part of the app, if at all, so dialyzer cannot check these calls.
+elixir(Module, Function, Arguments) ->
+    apply(Module, Function, Arguments).
 
 %% A private address is probably a proxy's, and says nothing about the client.
 client(#{req_headers := Headers, remote_ip := Address}) ->
@@ -140,8 +162,9 @@ cause({Reason, [{_, _, _, _} | _]}, Depth) ->
 cause({error, Reason}, Depth) when is_tuple(Reason) ->
     Parts = lists:sublist(tuple_to_list(Reason), 4),
     case lists:any(fun(Part) -> cause(Part, Depth - 1) =:= outage end, Parts) of true -> outage; false -> code end;
-cause({Tag, Reason}, Depth) when Tag =:= badmatch; Tag =:= case_clause; Tag =:= with_clause; Tag =:= try_clause;
-                                 Tag =:= error; Tag =:= badrpc; Tag =:= erpc ->
+cause({Tag, Reason}, Depth) when Tag =:= badmatch; Tag =:= case_clause; Tag =:= with_clause; Tag =:= try_clause ->
+    unmatched(Reason, Depth - 1);
+cause({Tag, Reason}, Depth) when Tag =:= error; Tag =:= badrpc; Tag =:= erpc ->
     cause(Reason, Depth - 1);
 cause(#{'__struct__' := 'Elixir.KeyError'}, _Depth) ->
     code;
@@ -150,7 +173,7 @@ cause(#{'__struct__' := Name} = Exception, Depth) when is_atom(Name) ->
     case Exception of
         _ when IsTransport -> outage;
         #{postgres := #{code := Code}} -> cause(Code, Depth - 1);
-        #{term := Reason} -> cause(Reason, Depth - 1);
+        #{term := Reason} -> unmatched(Reason, Depth - 1);
         #{original := Reason} -> cause(Reason, Depth - 1);
         #{reason := Reason} -> cause(Reason, Depth - 1);
         #{} -> code
@@ -164,3 +187,18 @@ cause(Reason, _Depth) when is_atom(Reason) ->
     case lists:member(Reason, Outages) of true -> outage; false -> code end;
 cause(_Reason, _Depth) ->
     code.
+
+%% The cause of a failed match on this value.
+unmatched(Value, Depth) ->
+    case upstream_status(case Value of {Tag, Response} when Tag =:= ok; Tag =:= error -> Response; _ -> Value end) of
+        Status when is_integer(Status), Status >= 500, Status < 600; Status =:= 429 -> outage;
+        _ -> cause(Value, Depth)
+    end.
+
+%% A connection holds the app's own response. The tuples are those of httpc and hackney.
+upstream_status(#{'__struct__' := 'Elixir.Plug.Conn'}) -> none;
+upstream_status(#{status_code := Status}) -> Status;
+upstream_status(#{status := Status}) -> Status;
+upstream_status({{_Version, Status, _Phrase}, _Headers, _Body}) -> Status;
+upstream_status({ok, Status, _Headers, _Body}) -> Status;
+upstream_status(_Value) -> none.

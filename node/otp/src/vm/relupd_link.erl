@@ -42,7 +42,7 @@
 start(SocketPath) ->
     case whereis(?MODULE) of
         undefined ->
-            relupd_collector:start(),
+            relupd_collector:booted(),
             Starter = self(),
             Keeper = spawn(?MODULE, keeper, [Starter, SocketPath]),
             receive {Keeper, started} -> ok after 5000 -> {error, timeout} end;
@@ -278,6 +278,7 @@ work(Operation, {install, Version, Options, Modules, Limit}) ->
 
 %% Recorded beforehand, because an install that fails may already have run code that keeps a path into the release.
 installing(Version) ->
+    relupd_collector:installing(),
     ?MODULE ! {installing, unicode:characters_to_binary(Version)}.
 
 unfinished(What) ->

@@ -1,0 +1,109 @@
+%% Emits the events of Bandit and Cowboy, crashes processes, and checks the collector's samples.
+%%
+%% erl -noshell -pa RELUPD_MODULES -run collected main SOCKET
+-module(collected).
+-export([main/1]).
+
+-define(STACK, [{shop, page, 1, []}]).
+
+main([Path]) ->
+    ok = logger:remove_handler(default),
+    ok = logger:set_primary_config(level, error),
+    Booted = waiting(),
+    ok = relupd_link:start(Path),
+    long_lived(Booted),
+    requests(),
+    health_checks(),
+    bandit_exceptions(),
+    cowboy_exceptions(),
+    upstreams(),
+    lost_collector(),
+    io:format("all counts are right~n"),
+    halt().
+
+long_lived(Booted) ->
+    [Early, Late] = [waiting(), waiting()],
+    [finish(Pid, fun() -> error(stale) end) || Pid <- [Booted, Early]],
+    #{signatures := [{stale, code, _, 2, unknown}], long_lived := {1}} = sample(),
+    ok = relupd_collector:installing(),
+    finish(Late, fun() -> logger:error("rescued", #{crash_reason => {rescued, ?STACK}}), error(stale) end),
+    #{signatures := Rows, long_lived := Counts} = sample(),
+    [{rescued, 0}, {stale, 1}] = lists:sort(lists:zip([element(1, Row) || Row <- Rows], tuple_to_list(Counts))).
+
+requests() ->
+    [emit([cowboy, request, start], #{}) || _ <- [1, 2, 3]],
+    emit([cowboy, request, stop], #{resp_status => <<"503 Service Unavailable">>}),
+    #{started := 3, requests := 1, server_errors := 1} = sample(),
+    [emit([phoenix, endpoint, Step], #{}) || Step <- [start, start, stop]],
+    #{started := 1, requests := 1} = sample().
+
+health_checks() ->
+    Cases = [{"/up", "curl/8", 200, 0}, {"/up", "relupd/0.4.0", 200, 1}, {"/up", "curl/8", 200, 1},
+             {"/up", "relupd/0.4.0", 500, 0}, {"/up", "relupd/0.4.0", undefined, 0}, {"/cart", "kube-probe/1.30", 204, 1},
+             {"/cart", "curl/8", 200, 0}, {"/", "relupd/0.4.0", 200, 1}, {"/", "curl/8", 200, 0}],
+    [begin
+         Request = #{path => list_to_binary(Path), headers => #{<<"user-agent">> => list_to_binary(Agent)}},
+         emit([cowboy, request, stop], #{req => Request, resp_status => Status}),
+         #{requests := 1, health_checks := Count} = sample()
+     end || {Path, Agent, Status, Count} <- Cases],
+    emit([bandit, request, stop], #{conn => (conn())#{request_path := <<"/up">>, status := 200}}),
+    #{health_checks := 1} = sample().
+
+bandit_exceptions() ->
+    Event = fun() -> emit([bandit, request, exception], #{kind => exit, exception => boom, stacktrace => ?STACK, conn => conn()}) end,
+    Log = fun() -> logger:error("boom", #{domain => [bandit], crash_reason => {boom, ?STACK}, conn => conn()}) end,
+    Exit = fun() -> exit(boom) end,
+    [begin
+         Connection = waiting(),
+         ok = relupd_collector:installing(),
+         finish(Connection, fun() -> emit([bandit, request, start], #{}), [Step() || Step <- Steps] end),
+         #{started := 1, requests := 1, server_errors := 1, signatures := [{boom, code, _, 1, _}], long_lived := {0}} = sample()
+     end || Steps <- [[Event], [Event, Log], [Event, Exit], [Exit]]].
+
+cowboy_exceptions() ->
+    Call = {shop, call, [conn(), []]},
+    Timeout = {timeout, {gen_server, call, [stock, count]}},
+    [begin
+         Request = waiting(),
+         ok = relupd_collector:installing(),
+         finish(Request, fun() -> put('$initial_call', {cowboy_stream_h, request_process, 3}), erlang:raise(exit, Reason, []) end),
+         #{signatures := [{Type, Cause, [{shop, _, _}], 1, Client}], long_lived := {0}} = sample(),
+         true = is_integer(Client)
+     end || {Failure, Type, Cause} <- [{{boom, ?STACK}, boom, code}, {Timeout, timeout, outage}],
+            Reason <- [{Failure, Call}, {{Failure, Call}, []}]].
+
+upstreams() ->
+    Cases = [{#{status => 503}, outage}, {#{'__struct__' => response, status_code => 429}, outage},
+             {{{"HTTP/1.1", 502, "Bad Gateway"}, [], ""}, outage}, {{ok, 500, [], body}, outage},
+             {#{status => 404}, code}, {#{status => paid}, code}, {(conn())#{status := 503}, code}],
+    [begin
+         finish(waiting(), fun() -> error(Reason) end),
+         #{signatures := [{_, Cause, _, 1, _}]} = sample()
+     end || {Response, Cause} <- Cases, Value <- [Response, {ok, Response}],
+            Reason <- [{badmatch, Value}, #{'__struct__' => 'Elixir.MatchError', term => Value}]].
+
+lost_collector() ->
+    Monitor = monitor(process, relupd_collector),
+    exit(whereis(relupd_collector), kill),
+    receive {'DOWN', Monitor, _, _, _} -> ok end,
+    ok = relupd_collector:installing(),
+    #{follows_gap := true} = sample().
+
+conn() ->
+    #{'__struct__' => 'Elixir.Plug.Conn', request_path => <<"/cart">>, req_headers => [], remote_ip => {203, 0, 113, 9}, status => nil}.
+
+%% Calls the handler as telemetry would.
+emit(Event, Metadata) ->
+    #{filters := [{relupd_collector, {_, Counters}} | _]} = logger:get_primary_config(),
+    ok = relupd_collector:request(Event, #{duration => 1}, Metadata, {Counters, 1}).
+
+waiting() ->
+    proc_lib:spawn(fun() -> receive Last -> Last() end end).
+
+finish(Pid, Last) ->
+    Monitor = monitor(process, Pid),
+    Pid ! Last,
+    receive {'DOWN', Monitor, _, _, _} -> ok end.
+
+sample() ->
+    relupd_collector:sample([kernel, stdlib]).
