@@ -9,8 +9,11 @@
 main([Path]) ->
     ok = logger:remove_handler(default),
     ok = logger:set_primary_config(level, error),
+    ok = relupd_collector:booting(),
+    finish(waiting(), fun() -> error(early) end),
     Booted = waiting(),
     ok = relupd_link:start(Path),
+    #{signatures := [{early, code, _, 1, unknown}], long_lived := {1}, follows_gap := false} = sample(),
     long_lived(Booted),
     requests(),
     health_checks(),

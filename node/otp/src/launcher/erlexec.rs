@@ -6,7 +6,7 @@ use super::distribution::{self, DistributionSettings, epmd_variables, is_name_ta
 use super::modules::LinkCode;
 use super::render::{self, try_vm};
 use super::script::{ErlexecTask, HANDOVER, Handover, PROGRAM_VARIABLE, TEMPORARY_NAME};
-use super::{dumps, evaluate, identity, managed, slot};
+use super::{boot_script, dumps, evaluate, identity, managed, slot};
 use crate::root::layout::Layout;
 use relupd_core::message;
 use relupd_host::launcher::error::{LaunchError, io_error};
@@ -100,12 +100,13 @@ fn exec_app(
     handover: &Handover,
 ) -> Result<Infallible, LaunchError> {
     let mut given = given.to_vec();
-    if let Some(boot) = given.iter_mut().skip_while(|argument| *argument != "-boot").nth(1)
-        && let Some(own) =
-            Layout::boot_instead_of(&handover.releases.join(&handover.release), Path::new(boot))
-                .filter(|_| handover.tree.join("releases").join(&handover.release).is_symlink())
-    {
-        *boot = own.into();
+    let mut link = LinkCode::prepare()?;
+    if let Some(boot) = given.iter_mut().skip_while(|argument| *argument != "-boot").nth(1) {
+        let own = Layout::boot_instead_of(&handover.releases.join(&handover.release), Path::new(boot))
+            .filter(|_| handover.tree.join("releases").join(&handover.release).is_symlink())
+            .unwrap_or_else(|| Path::new(boot).to_owned());
+        let private = handover.private.join(handover.instance());
+        *boot = boot_script::copy_with_hook(&own, &link.boot_hook(), &private).unwrap_or(own).into();
     }
     let (all, is_local) = with_distribution(&given, handover, is_name_taken)?;
     let resolver = handover.private.join(RESOLVER);
@@ -123,7 +124,6 @@ fn exec_app(
     if env::var("NAME").is_ok_and(|name| name == TEMPORARY_NAME) {
         command.env_remove("NAME").env_remove("VMARGS_PATH");
     }
-    let mut link = LinkCode::prepare()?;
     let all = managed::take_over(all, &mut command, &handover.peer_list, &mut link)?;
     command.args(link.arguments(&handover.socket)).args(all.into_vec()).current_dir(&handover.home);
     let run = handover.socket.parent().unwrap_or(Path::new("/"));

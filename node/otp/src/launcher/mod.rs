@@ -3,6 +3,7 @@
 pub(crate) mod arguments;
 pub mod ask;
 pub mod boot;
+mod boot_script;
 mod by_link;
 pub(crate) mod distribution;
 pub mod dumps;

@@ -33,6 +33,7 @@ const MODULES: [(&str, &[u8]); 18] = [
 /// `init:restart` evaluates its command line again.
 pub(super) struct LinkCode {
     modules: Vec<(&'static str, File)>,
+    boot_hook: File,
     tls_options: Option<File>,
 }
 
@@ -40,7 +41,15 @@ impl LinkCode {
     pub(super) fn prepare() -> Result<Self, LaunchError> {
         let unprepared = |source| io_error("prepare", Path::new("the link's modules"), source);
         let modules = MODULES.iter().map(|(name, code)| Ok((*name, sealed(name, code)?)));
-        Ok(Self { modules: modules.collect::<io::Result<_>>().map_err(unprepared)?, tls_options: None })
+        let modules: Vec<_> = modules.collect::<io::Result<_>>().map_err(unprepared)?;
+        let hook = format!("{},relupd_collector:booting().\n", loading(&modules));
+        let boot_hook = sealed("relupd_boot_hook", hook.as_bytes()).map_err(unprepared)?;
+        Ok(Self { modules, boot_hook, tls_options: None })
+    }
+
+    /// The path of the expressions that start the collector during the boot.
+    pub(super) fn boot_hook(&self) -> String {
+        path_of(&self.boot_hook)
     }
 
     /// These flags go on the command line, not in ERL_FLAGS, so that VMs started by the app do not inherit them. They

@@ -64,13 +64,18 @@ impl StartedVm {
     }
 }
 
-/// Removes the link, the loopback address of a local-only VM, and the names of files that scripts generate.
+/// Removes the link, the loopback address of a local-only VM, the names of files that scripts generate, and the
+/// directory that the boot script was copied to.
 fn without_own(arguments: Vec<String>) -> Vec<String> {
     let mut kept = Vec::new();
     let mut arguments = arguments.into_iter();
     while let Some(argument) = arguments.next() {
         match argument.as_str() {
             "-eval" | "-home" | "-config" | "-epmd_port" => drop(arguments.next()),
+            "-boot" => {
+                let path = arguments.next().unwrap_or_default();
+                kept.extend([argument, path.rsplit("/releases/").next().unwrap_or_default().to_owned()]);
+            }
             "-kernel" => {
                 let (key, value) =
                     (arguments.next().unwrap_or_default(), arguments.next().unwrap_or_default());

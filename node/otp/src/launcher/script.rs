@@ -143,6 +143,11 @@ impl Handover {
             release: pointer.release.to_string(),
         })
     }
+
+    /// The name of the private directory of the VM that is being started.
+    pub(super) fn instance(&self) -> String {
+        format!("{}{}", self.release, slot::own().of(&["", OF_SLOT_B]))
+    }
 }
 
 impl StartScript {
@@ -173,9 +178,7 @@ impl StartScript {
     pub(super) fn command(&self, home: &Home, handover: &Handover) -> Result<Command, LaunchError> {
         // Removes files from an earlier start, but not those of the running VM.
         let private = match handover.task {
-            ErlexecTask::Boot => {
-                home.make_private(&format!("{}{}", handover.release, slot::own().of(&["", OF_SLOT_B])))?
-            }
+            ErlexecTask::Boot => home.make_private(&handover.instance())?,
             ErlexecTask::Render { .. } | ErlexecTask::Rehearse => home.make_private("render")?,
             ErlexecTask::Identify => home.make_private("identify")?,
             ErlexecTask::Evaluate { .. } => home.make_private("evaluate")?,

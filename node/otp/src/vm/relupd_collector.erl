@@ -3,15 +3,15 @@
 %% The hooks run in the processes that log or serve requests. They only update counters and bounded tables, and send no
 %% message, so a storm of events fills no mailbox. Nothing is linked to the collector, and the next sample restarts it.
 -module(relupd_collector).
--export([booted/0, installing/0, sample/1]).
+-export([booting/0, booted/0, installing/0, sample/1]).
 -export([init/0, log/2, request/4]).
 
 %% Further distinct crashes between two samples are only counted.
 -define(SIGNATURES, 256).
-%% The table of the processes that lived at the last installation or boot.
+-define(TELL_TIMEOUT_MS, 2000).
+%% The table of the processes that lived at the last installation or boot. During the boot it holds `booting`.
 -define(LONG_LIVED, relupd_long_lived).
 -define(MOST_LONG_LIVED, 100000).
--define(RECORD_TIMEOUT_MS, 2000).
 %% The table of the hashes of the paths that relupd's health checks use.
 -define(PATHS, relupd_health_paths).
 -define(MOST_PATHS, 16).
@@ -46,23 +46,30 @@ start() ->
         Collector -> Collector
     end.
 
-%% The processes that live at the end of the boot count as long-lived.
+%% Called by the boot script, and again whenever the hooks need renewing. Until the boot ends, every process counts as
+%% long-lived.
+-spec booting() -> ok.
+booting() ->
+    tell(start(), booting).
+
+%% From now on, only the processes that are alive count as long-lived.
 -spec booted() -> ok.
 booted() ->
-    record_processes(start()).
+    tell(start(), record_processes).
 
-%% So do those that live when an installation begins. A lost collector is left to the next sample, which reports the gap.
+%% The same when an installation begins. A lost collector is left to the next sample, which reports the gap.
 -spec installing() -> ok.
 installing() ->
-    record_processes(?MODULE).
+    tell(?MODULE, record_processes).
 
-record_processes(Collector) ->
+%% Neither fails nor waits for long, whatever happens to the collector.
+tell(Collector, Request) ->
     Monitor = erlang:monitor(process, Collector, [{alias, demonitor}]),
-    try Collector ! {record_processes, Monitor} catch error:badarg -> ok end,
+    try Collector ! {Request, Monitor} catch error:badarg -> ok end,
     receive
-        {Monitor, recorded} -> ok;
+        {Monitor, done} -> ok;
         {'DOWN', Monitor, process, _, _} -> ok
-    after ?RECORD_TIMEOUT_MS -> ok
+    after ?TELL_TIMEOUT_MS -> ok
     end,
     erlang:demonitor(Monitor, [flush]),
     ok.
@@ -99,10 +106,16 @@ loop(State) ->
             {Sample, Next} = take(with_platform(Platform, State)),
             Asker ! {Tag, Sample},
             loop(Next);
+        {booting, Asker} ->
+            ets:insert(?LONG_LIVED, {booting}),
+            _ = attach(State#state.counters),
+            Asker ! {Asker, done},
+            loop(State);
         {record_processes, Asker} ->
+            _ = attach(State#state.counters),
             ets:delete_all_objects(?LONG_LIVED),
             lists:foreach(fun(Pid) -> ets:insert(?LONG_LIVED, {Pid}) end, lists:sublist(processes(), ?MOST_LONG_LIVED)),
-            Asker ! {Asker, recorded},
+            Asker ! {Asker, done},
             erlang:garbage_collect(),
             loop(State);
         _Stray ->
@@ -234,7 +247,10 @@ count_crash(none, _Counters) ->
     false;
 count_crash({Crash, Client, Ended}, Counters) ->
     counters:add(Counters, ?CRASHES, 1),
-    LongLived = length(ets:take(?LONG_LIVED, Ended)),
+    LongLived = case is_pid(Ended) andalso ets:member(?LONG_LIVED, booting) of
+        true -> 1;
+        false -> length(ets:take(?LONG_LIVED, Ended))
+    end,
     case ets:lookup(?MODULE, Crash) of
         [{_, _, Known, _}] when Known =/= Client -> ets:update_element(?MODULE, Crash, {3, unknown});
         [_] -> true;

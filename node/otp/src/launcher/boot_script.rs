@@ -1,0 +1,72 @@
+//! Starts the collector from the boot script. An `-eval` only runs after the boot, and would miss its crashes.
+
+use relupd_release::terms::{Term, external};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// The collector starts after the first of these applications, and renews its hooks after the others: Elixir's logger
+/// puts its own filter first, and telemetry accepts no handler until it runs.
+const AFTER: [&str; 3] = ["stdlib", "logger", "telemetry"];
+
+/// Writes a copy of the boot script that also evaluates the file `hook`, and returns its path for `-boot`. Both paths
+/// have no extension. If there is no copy, the app can still boot from the original.
+pub(super) fn copy_with_hook(boot: &Path, hook: &str, directory: &Path) -> Option<PathBuf> {
+    let script = external::decode(&fs::read(boot.with_added_extension("boot")).ok()?).ok()?;
+    // The version of a running VM is read from the end of this path.
+    let release = directory.join("releases").join(boot.parent()?.file_name()?);
+    fs::create_dir_all(&release).ok()?;
+    let copy = release.join(boot.file_name()?);
+    fs::write(copy.with_added_extension("boot"), external::encode(&with_hook(&script, hook)?)).ok()?;
+    Some(copy)
+}
+
+/// `file:eval/1` returns its errors, and `init` ignores the result, so the hook cannot stop the boot.
+fn with_hook(script: &Term, hook: &str) -> Option<Term> {
+    let [tag, id, instructions] = script.as_tuple()? else { return None };
+    let call = vec![Term::atom("file"), Term::atom("eval"), Term::List(vec![Term::string(hook)])];
+    let hook = Term::Tuple(vec![Term::atom("apply"), Term::Tuple(call)]);
+    let mut all = Vec::new();
+    for instruction in instructions.as_list()? {
+        all.push(instruction.clone());
+        if started_by(instruction).is_some_and(|application| AFTER.contains(&application)) {
+            all.push(hook.clone());
+        }
+    }
+    Some(Term::Tuple(vec![tag.clone(), id.clone(), Term::List(all)]))
+}
+
+/// The application in `{apply, {application, start_boot, [Application, Type]}}`.
+fn started_by(instruction: &Term) -> Option<&str> {
+    let [_module, function, arguments] = instruction.as_tuple()?.get(1)?.as_tuple()? else { return None };
+    arguments.as_list()?.first()?.as_atom().filter(|_| function.as_atom() == Some("start_boot"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use relupd_release::terms::consult_one;
+
+    fn script(hook: &str) -> Term {
+        let start = |name: &str| format!("{{apply, {{application, start_boot, [{name}, permanent]}}}}");
+        let [kernel, stdlib, logger, shop] = ["kernel", "stdlib", "logger", "shop"].map(start);
+        let text = format!(
+            r#"{{script, {{"shop", "1"}}, [{{progress, loaded}}, {kernel}, {stdlib}, {hook} {logger}, {hook} {shop}]}}."#
+        );
+        consult_one(text.as_bytes()).unwrap()
+    }
+
+    #[test]
+    fn the_copy_differs_only_by_its_hooks_and_a_damaged_script_has_none() {
+        let root = tempfile::tempdir().unwrap();
+        let (release, private) = (root.path().join("1"), root.path().join("private"));
+        fs::create_dir(&release).unwrap();
+        let copy_of = |content: &[u8]| {
+            fs::write(release.join("start.boot"), content).unwrap();
+            copy_with_hook(&release.join("start"), "/hook", &private)
+        };
+        assert_eq!(copy_of(b"damaged"), None);
+        assert_eq!(copy_of(&external::encode(&script(""))), Some(private.join("releases/1/start")));
+        let copy = external::decode(&fs::read(private.join("releases/1/start.boot")).unwrap()).unwrap();
+        assert_eq!(copy, script(r#"{apply, {file, eval, ["/hook"]}},"#));
+    }
+}
