@@ -29,6 +29,9 @@ use tokio::time::{sleep, timeout};
 const SAVE_EVERY: Duration = Duration::from_secs(60);
 const SAMPLE_WITHIN: Duration = Duration::from_secs(3);
 
+const MISSES_CRASHES: &str =
+    "an older relupd started the VM, and misses crashes in requests with Bandit before 1.6";
+
 #[derive(Clone)]
 pub(crate) struct MonitorContext {
     pub(crate) settings: Arc<Settings>,
@@ -238,7 +241,7 @@ impl AppMonitor {
         if let Ok(sample) = &sample {
             self.recent.lock().await.add(sample, wall());
         }
-        sample.err()
+        sample.map_or_else(Some, |sample| sample.misses_crashes.then(|| MISSES_CRASHES.to_owned()))
     }
 
     /// The VM forgets what it has reported, and is slowest just when much crashes. So a request outlives a caller that

@@ -2,7 +2,7 @@
 %%
 %% erl -noshell -pa RELUPD_MODULES -run collected main SOCKET
 -module(collected).
--export([main/1]).
+-export([init/1, start_session/0, main/1]).
 
 -define(STACK, [{shop, page, 1, []}]).
 
@@ -15,6 +15,7 @@ main([Path]) ->
     ok = relupd_link:start(Path),
     #{signatures := [{early, code, _, 1, unknown}], long_lived := {1}, follows_gap := false} = sample(),
     long_lived(Booted),
+    supervised(),
     requests(),
     health_checks(),
     bandit_exceptions(),
@@ -33,7 +34,30 @@ long_lived(Booted) ->
     #{signatures := Rows, long_lived := Counts} = sample(),
     [{rescued, 0}, {stale, 1}] = lists:sort(lists:zip([element(1, Row) || Row <- Rows], tuple_to_list(Counts))).
 
+%% The supervisor gives up after the fourth crash.
+supervised() ->
+    Trapped = process_flag(trap_exit, true),
+    {ok, Supervisor} = supervisor:start_link(?MODULE, sessions),
+    Sessions = [element(2, supervisor:start_child(Supervisor, [])) || _ <- lists:seq(1, 20)],
+    ok = relupd_collector:installing(),
+    [finish(Pid, fun() -> error(stale) end) || Pid <- lists:sublist(Sessions, 4)],
+    receive {'EXIT', Supervisor, shutdown} -> process_flag(trap_exit, Trapped) end,
+    #{signatures := [{stale, code, _, 4, _}], long_lived := {20}} = sample().
+
+init(sessions) ->
+    {ok, {{simple_one_for_one, 3, 60}, [#{id => session, start => {?MODULE, start_session, []}}]}}.
+
+start_session() ->
+    Pid = waiting(),
+    link(Pid),
+    {ok, Pid}.
+
 requests() ->
+    emit([bandit, request, start], #{conn => (conn())#{req_headers := [{<<"accept">>, <<"text/event-stream">>}]}}),
+    emit([cowboy, request, start], #{req => #{path => <<"/live/longpoll">>, headers => #{}}}),
+    emit([cowboy, request, stop], #{error => closed, resp_status => undefined}),
+    erase('$relupd_request'),
+    #{started := 0, requests := 0} = sample(),
     [emit([cowboy, request, start], #{}) || _ <- [1, 2, 3]],
     emit([cowboy, request, stop], #{resp_status => <<"503 Service Unavailable">>}),
     #{started := 3, requests := 1, server_errors := 1} = sample(),
@@ -41,8 +65,10 @@ requests() ->
     #{started := 1, requests := 1} = sample().
 
 health_checks() ->
-    Cases = [{"/up", "curl/8", 200, 0}, {"/up", "relupd/0.4.0", 200, 1}, {"/up", "curl/8", 200, 1},
-             {"/up", "relupd/0.4.0", 500, 0}, {"/up", "relupd/0.4.0", undefined, 0}, {"/cart", "kube-probe/1.30", 204, 1},
+    emit([cowboy, request, stop], #{req => #{path => <<"/up">>, headers => #{}}, resp_status => 503}),
+    #{server_errors := 1, health_checks := 1, failed_checks := 1} = sample(),
+    Cases = [{"/ok", "curl/8", 200, 0}, {"/ok", "relupd/0.4.0", 200, 1}, {"/ok", "curl/8", 200, 1},
+             {"/ok", "relupd/0.4.0", undefined, 0}, {"/cart", "kube-probe/1.30", 204, 1},
              {"/cart", "curl/8", 200, 0}, {"/", "relupd/0.4.0", 200, 1}, {"/", "curl/8", 200, 0}],
     [begin
          Request = #{path => list_to_binary(Path), headers => #{<<"user-agent">> => list_to_binary(Agent)}},

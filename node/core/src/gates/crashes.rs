@@ -30,7 +30,7 @@ const OUTAGE_SPREADS: Duration = Duration::from_secs(5);
 const AT_THE_LOAD: Duration = Duration::from_secs(5);
 
 /// This many crashes at the load fail a node even if the processes are not known to be long-lived: they may have started
-/// after a boot, or the VM may have the collector of 0.3.0.
+/// after a boot, or the VM may have the collector of 0.3.0. Later, this many long-lived ones do in any code.
 const LARGE_BURST: u64 = 32;
 
 /// The bake waits this long to see whether a crash outlasts a brief outage.
@@ -123,15 +123,18 @@ fn judge(
     let is_changed = changed.is_some();
     let before = reference.count(signature);
     let mut is_pending = false;
+    let is_recent = trial.sampled_from.saturating_sub(seen.first_by) < WAITS_FOR;
     let caveat = if is_burst(trial, reference, signature, seen, is_changed) {
-        None
+        // Later than the load, it takes a moment to see whether the processes' successors crash too.
+        is_pending = is_recent && !is_at_the_load(trial, seen) && seen.lasted < BRIEF_OUTAGE;
+        is_pending.then_some(Caveat::Outage)
     } else if before > 0 {
         return None;
     } else {
         match repetition(trial, reference, signature, seen, is_changed) {
             Repetition::Significant if seen.lasted >= BRIEF_OUTAGE => None,
             Repetition::Significant => {
-                is_pending = trial.sampled_from.saturating_sub(seen.first_by) < WAITS_FOR;
+                is_pending = is_recent;
                 Some(Caveat::Outage)
             }
             Repetition::Excused(caveat) => Some(caveat),
@@ -158,7 +161,7 @@ fn judge(
 }
 
 /// Whether many processes crashed that had run well until then. Each is evidence of its own, and none will crash again,
-/// so this needs neither a baseline nor time.
+/// so this needs neither a baseline nor repetition.
 fn is_burst(
     trial: &Trial,
     reference: &Reference<'_>,
@@ -166,18 +169,24 @@ fn is_burst(
     seen: &Occurrences,
     is_changed: bool,
 ) -> bool {
-    let is_at_the_load = seen.first_at <= trial.loaded_at + AT_THE_LOAD;
-    let before = reference.count(signature);
+    let (is_at_the_load, before) = (is_at_the_load(trial, seen), reference.count(signature));
     let (least, _) = if is_changed { IN_CHANGED_CODE } else { ELSEWHERE };
-    let is_many = seen.long_lived >= least.saturating_add(before.saturating_mul(2));
+    // `min` also replaces the NaN of an empty baseline.
+    let expected = before as f64 * trial.rates.relative_to(&reference.totals).min(1.0);
+    let is_many = seen.long_lived as f64 >= least as f64 + 2.0 * expected;
     let is_blamed = if before > 0 || reference.had(trial, signature) {
         is_many && is_changed && is_at_the_load
-    } else if is_many {
-        is_changed || is_at_the_load
+    } else if is_at_the_load {
+        is_many || (is_changed && seen.outside_requests >= LARGE_BURST)
     } else {
-        is_changed && is_at_the_load && seen.outside_requests >= LARGE_BURST
+        // While a dependency is down, new processes crash as well. Stale state only affects the old ones.
+        is_many && (is_changed || seen.long_lived >= LARGE_BURST) && 2 * seen.count <= 3 * seen.long_lived
     };
     is_blamed && signature.cause == Cause::Code && seen.client.is_none()
+}
+
+fn is_at_the_load(trial: &Trial, seen: &Occurrences) -> bool {
+    seen.first_at <= trial.loaded_at + AT_THE_LOAD
 }
 
 /// What the frequency of a crash says, if the baseline lacks it.

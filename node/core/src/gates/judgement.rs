@@ -10,6 +10,7 @@ use crate::format::Change;
 use crate::ids::RolloutId;
 use crate::spec::{GateAction, Signal};
 use crate::state::finding::{Finding, Observed, QueryResult, Requests};
+use std::time::Duration;
 
 /// One bug often has several signatures, and the state keeps the warnings of every node.
 const LISTED_CRASHES: usize = 3;
@@ -28,7 +29,8 @@ pub struct Judgement {
 }
 
 impl Judgement {
-    pub(super) fn of(trial: &Trial, history: &History) -> Self {
+    /// `age` is the time since the trial began.
+    pub(super) fn of(trial: &Trial, history: &History, age: Duration) -> Self {
         let rollout = trial.subject.rollout;
         let mut judgement = Self {
             rollout,
@@ -40,6 +42,7 @@ impl Judgement {
         };
         if trial.subject.has_vm {
             judgement.add_signals(trial, history);
+            judgement.is_pending &= age < trial.subject.bake + trial.subject.longest_wait;
             judgement.observed = trial.subject.format.has(Change::Outages).then(|| observed(trial));
         }
         judgement.add_requests(trial);
@@ -60,8 +63,9 @@ impl Judgement {
         if Signal::ALL.iter().all(|signal| gates.action(*signal) == GateAction::Ignore) {
             return;
         }
+        // A VM that is too busy to report keeps the evidence against it.
         if let Some(reason) = trial.lost.clone() {
-            return self.add(GateAction::Warn, Finding::NoCollector { reason });
+            self.add(GateAction::Warn, Finding::NoCollector { reason });
         }
         if trial.has_gap {
             self.add(
@@ -75,7 +79,7 @@ impl Judgement {
         {
             let is_excused = action == GateAction::Fail && crash.caveat.is_some();
             self.is_undecided |= is_excused && is_undecided;
-            self.is_pending |= is_excused && is_pending && may_wait(trial);
+            self.is_pending |= is_excused && is_pending;
             if index < LISTED_CRASHES {
                 self.add(if is_excused { GateAction::Warn } else { action }, Finding::NewCrash(crash));
             }
@@ -84,7 +88,7 @@ impl Judgement {
         let before = recent.filter(|recent| recent.received() >= FEWEST_REQUESTS).unwrap_or(reference.totals);
         let outage = self.add_outage(trial, before);
         if !reference.is_usable() {
-            return self.add(GateAction::Warn, Finding::NoBaseline);
+            return self.warnings.extend(trial.lost.is_none().then_some(Finding::NoBaseline));
         }
         for signal in Signal::ALL.into_iter().filter(|signal| outage != Some(*signal)) {
             if let Some(rate) = worse(signal, trial, recent) {
@@ -101,7 +105,7 @@ impl Judgement {
             signal == Signal::ServerErrors && 2 * trial.crash_count > trial.rates.server_errors;
         let action = trial.subject.gates.action_in_outage(signal, is_by_crashes);
         if !outage.is_confirmed {
-            self.is_pending |= action == GateAction::Fail && may_wait(trial);
+            self.is_pending |= action == GateAction::Fail;
             return None;
         }
         self.add(action, Finding::Rate(outage.rate));
@@ -141,18 +145,14 @@ impl Judgement {
     }
 }
 
-fn may_wait(Trial { subject, rates, loaded_at, .. }: &Trial) -> bool {
-    rates.span.saturating_sub(*loaded_at) < subject.bake + subject.longest_wait
-}
-
 /// Counts with a gap are unknown, because they would look better than they were.
 fn observed(trial: &Trial) -> Observed {
-    let Rates { span, server_errors: failed, health_checks, .. } = trial.rates;
+    let Rates { span, health_checks, .. } = trial.rates;
     let is_complete = trial.sees_requests.is_some() && trial.lost.is_none() && !trial.has_gap;
-    let requests = Requests { count: trial.rates.received(), failed, health_checks };
+    let requests = Requests { count: trial.rates.received(), failed: trial.rates.with_5xx(), health_checks };
     Observed {
         span,
         requests: Some(requests).filter(|_| is_complete && trial.sees_requests == Some(true)),
-        crashes: Some(trial.crash_count).filter(|_| is_complete),
+        crashes: Some(trial.crash_count).filter(|_| is_complete && !trial.misses_crashes),
     }
 }

@@ -199,7 +199,7 @@ impl Monitor {
         let has_outage = self.trial.as_ref().is_some_and(|trial| trial.outage.is_some());
         let pause = if is_baking || has_outage { ASK_IN_BAKE } else { ASK_AFTERWARDS };
         let is_due = self.asked_at.is_none_or(|at| now.since(at) >= pause);
-        let would_fail = || self.evaluate().is_some_and(|judgement| judgement.failure.is_some());
+        let would_fail = || self.evaluate(now).is_some_and(|judgement| judgement.failure.is_some());
         subject.has_vm && !self.has_failed() && (is_due || (!self.has_asked && would_fail()))
     }
 
@@ -216,7 +216,7 @@ impl Monitor {
         if self.has_failed() || self.wants_peers(now) {
             return None;
         }
-        let mut next = self.evaluate()?;
+        let mut next = self.evaluate(now)?;
         if let Some((last, at)) = self.published.as_ref().filter(|_| next.failure.is_none()) {
             let is_alike = |(one, other): (&Finding, &Finding)| {
                 (one.gate(), one.subject()) == (other.gate(), other.subject())
@@ -242,8 +242,8 @@ impl Monitor {
         self.published.as_ref().is_some_and(|(judgement, _)| judgement.failure.is_some())
     }
 
-    fn evaluate(&self) -> Option<Judgement> {
+    fn evaluate(&self, now: Monotonic) -> Option<Judgement> {
         let trial = self.trial.as_ref().filter(|_| matches!(self.activity, Activity::Trial(_)))?;
-        Some(Judgement::of(trial, &self.history))
+        Some(Judgement::of(trial, &self.history, now.since(self.began)))
     }
 }

@@ -11,13 +11,16 @@ use std::time::Duration;
 const LEAST: u64 = 5;
 const LEVEL: f64 = 1e-4;
 
-/// How long requests must go on failing once the tolerated time is over. Until then, the first good responses after a
-/// brief outage may still be on their way.
-const ERRORS_FOR: Duration = Duration::from_secs(2);
+/// With little traffic, so few 5xx responses already hold the bake.
+const SUSPICIOUS: (u64, f64) = (2, 0.01);
+
+/// How long, and how often, requests must go on failing once the tolerated time is over. Until then, the first good
+/// responses after a brief outage may still be on their way.
+const ERRORS_FOR: (Duration, u64) = (Duration::from_secs(2), 3);
 const HANGS_FOR: Duration = HANG.saturating_mul(2);
 
-/// With little traffic, the bake waits this much longer for enough requests to decide.
-const DECIDED_WITHIN: Duration = Duration::from_secs(30);
+/// The bake waits for enough 5xx responses until the outage is this old.
+const DECIDED_WITHIN: Duration = Duration::from_secs(90);
 
 /// Most requests fail on this node, and almost none did with the previous release.
 pub(super) struct Suspected {
@@ -30,54 +33,64 @@ pub(super) struct Suspected {
 pub(super) fn suspected(trial: &Trial, before: Rates) -> Option<Suspected> {
     let outage = trial.outage.as_ref()?;
     let here = trial.rates.since(&outage.start);
+    let has_errors = 4 * here.with_5xx() >= here.unanswered();
+    // An app whose requests are often slow can still have an outage with errors. A baseline from an older relupd has
+    // only the requests that ended.
+    let failed =
+        |rates: &Rates| if has_errors { rates.with_5xx() } else { rates.unanswered().max(rates.with_5xx()) };
     // A node that has been upgraded since still shows that it shared the outage until then.
     let (_, shared) = on_peers(trial, outage, false);
-    if here.unanswered() < LEAST || (failed(&shared) >= LEAST && 4 * failed(&shared) > shared.received()) {
+    if failed(&shared) >= LEAST && 4 * failed(&shared) > shared.received() {
         return None;
     }
-    let (peers, elsewhere) = on_peers(trial, outage, true);
-    let is_healthy = |then: &Rates| {
-        let ratio = here.received() as f64 / then.received() as f64;
-        10 * failed(then) <= then.received() && chance(here.unanswered(), failed(then), ratio) <= LEVEL
+    let is_better = |then: &Rates, (least, level): (u64, f64)| {
+        let by_chance = chance(failed(&here), failed(then), here.received() as f64 / then.received() as f64);
+        failed(&here) >= least && 10 * failed(then) <= then.received() && by_chance <= level
     };
-    let elsewhere = Some(elsewhere).filter(is_healthy);
-    let reference = Some(before).filter(is_healthy).or(elsewhere)?;
+    let (peers, elsewhere) = on_peers(trial, outage, true);
+    let elsewhere = Some(elsewhere).filter(|rates| is_better(rates, (LEAST, LEVEL)));
+    let reference = Some(before).filter(|rates| is_better(rates, (LEAST, LEVEL))).or(elsewhere);
     // Peers that are idle or already upgraded cannot rule out a dependency, so a cluster waits longer for it to return.
-    let is_unsure = elsewhere.is_none() && !trial.peers.is_empty();
-    let mark = if is_unsure { outage.after_long } else { outage.after_brief };
+    let mark =
+        if elsewhere.is_none() && !trial.peers.is_empty() { outage.after_long } else { outage.after_brief };
     let late = mark.map(|mark| trial.rates.since(&mark)).unwrap_or_default();
-    let confirmed = confirmed(&here, &late, &reference);
-    if confirmed.is_none() && late.span > DECIDED_WITHIN {
-        return None;
-    }
-    let usual =
-        if 2 * here.server_errors < here.unanswered() { Signal::Latency } else { Signal::ServerErrors };
+    let is_confirmed =
+        reference.is_some_and(|reference| still_fails(&late) || still_hangs(&here, &late, &reference));
+    let may_be_confirmed = match has_errors {
+        true => (reference.is_some() || is_better(&before, SUSPICIOUS)) && here.span < DECIDED_WITHIN,
+        false => reference.is_some() && late.span < 3 * HANGS_FOR,
+    };
     let measure =
         |rates: Rates| Measure { count: failed(&rates), requests: rates.received(), span: rates.span };
-    let rate = WorseRate {
-        signal: confirmed.unwrap_or(usual),
-        slower_than: HANG,
-        now: measure(here),
-        before: Some(measure(before)).filter(|before| before.requests > 0),
-        elsewhere: elsewhere.map(measure),
-        peers,
-    };
-    Some(Suspected { rate, is_confirmed: confirmed.is_some() })
+    (is_confirmed || may_be_confirmed).then(|| {
+        let rate = WorseRate {
+            signal: if has_errors { Signal::ServerErrors } else { Signal::Latency },
+            slower_than: HANG,
+            now: measure(here),
+            before: Some(measure(before)).filter(|before| before.requests > 0),
+            elsewhere: elsewhere.map(measure),
+            peers,
+        };
+        Suspected { rate, is_confirmed }
+    })
 }
 
-/// How most requests have failed in `late`, which is the part of the outage `here` that is not tolerated.
-fn confirmed(here: &Rates, late: &Rates, reference: &Rates) -> Option<Signal> {
+/// Whether most requests fail, many with a 5xx response, in the part of an outage that is not tolerated.
+fn still_fails(late: &Rates) -> bool {
+    let has_errors = late.with_5xx() >= ERRORS_FOR.1 && 4 * late.with_5xx() >= late.unanswered();
+    late.span >= ERRORS_FOR.0 && has_errors && late.unanswered() > late.answered()
+}
+
+/// The same for requests that get no response. `here` is the whole outage.
+fn still_hangs(here: &Rates, late: &Rates, reference: &Rates) -> bool {
     let is_most = |failed: u64| failed >= LEAST && failed > late.answered();
-    let has_errors = late.server_errors >= LEAST && 4 * late.server_errors >= late.unanswered();
-    if late.span >= ERRORS_FOR && has_errors && is_most(late.unanswered()) {
-        return Some(Signal::ServerErrors);
-    }
-    // Clients that wait for their response send no more requests.
-    let open = here.started.saturating_sub(here.requests);
-    // Streams stay open too, but then other requests are answered as usual.
-    let pace = |rates: &Rates| rates.answered() as f64 / rates.span.as_secs_f64();
-    let has_stalled = 2.0 * pace(late) < pace(reference);
-    (late.span >= HANGS_FOR && has_stalled && is_most(late.unanswered().max(open))).then_some(Signal::Latency)
+    // Downloads and uploads stay open too, but then other requests are answered as usual.
+    let ratio = reference.span.div_duration_f64(late.span);
+    let has_stalled = 2.0 * late.answered() as f64 * ratio < reference.answered() as f64;
+    // Clients that wait for their response send no more requests. On a quiet app, such a silence may be chance.
+    let has_gone_silent = is_most(here.started.saturating_sub(here.requests))
+        && chance(reference.answered(), late.answered(), ratio) <= LEVEL;
+    late.span >= HANGS_FOR && has_stalled && (is_most(late.unanswered()) || has_gone_silent)
 }
 
 /// What the previous release did on other nodes during the outage, and their names.
@@ -90,9 +103,4 @@ fn on_peers(trial: &Trial, outage: &Outage, only_untouched: bool) -> (Vec<String
         }
     }
     (names, sum)
-}
-
-/// A baseline from an older relupd has only the requests that ended.
-fn failed(rates: &Rates) -> u64 {
-    rates.unanswered().max(rates.server_errors).min(rates.received())
 }

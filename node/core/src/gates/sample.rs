@@ -27,6 +27,8 @@ pub struct Sample {
     pub sees_requests: bool,
     /// The collector had exited, and its counts were lost.
     pub follows_gap: bool,
+    /// The collector cannot see crashes in requests.
+    pub misses_crashes: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,9 +52,12 @@ pub struct Rates {
     /// Requests that have begun. Those that hang are only counted here.
     #[serde(default)]
     pub started: u64,
-    /// The health checks among `requests` and `started` that passed.
+    /// The health checks among `requests` and `started`.
     #[serde(default)]
     pub health_checks: u64,
+    /// The health checks among `server_errors`.
+    #[serde(default)]
+    pub failed_checks: u64,
     pub server_errors: u64,
     /// Bucket N has the requests that took less than 2^N ms, and the last one all slower ones.
     pub latencies: [u64; LATENCY_BUCKETS],
@@ -85,6 +90,7 @@ impl Rates {
             requests: with(self.requests, other.requests),
             started: with(self.started, other.started),
             health_checks: with(self.health_checks, other.health_checks),
+            failed_checks: with(self.failed_checks, other.failed_checks),
             server_errors: with(self.server_errors, other.server_errors),
             latencies: std::array::from_fn(|bucket| with(self.latencies[bucket], other.latencies[bucket])),
             ..self
@@ -97,14 +103,19 @@ impl Rates {
         self.latencies.iter().skip(exponent + 1).fold(0, |sum, count| sum.saturating_add(*count))
     }
 
-    /// The requests that began, without the health checks that passed. An older relupd only counted those that ended.
+    /// The requests that began, without health checks. An older relupd only counted those that ended.
     pub(super) fn received(&self) -> u64 {
         self.started.max(self.requests).saturating_sub(self.health_checks)
     }
 
+    /// The 5xx responses, without those to health checks, which have their own rules.
+    pub(super) const fn with_5xx(&self) -> u64 {
+        self.server_errors.saturating_sub(self.failed_checks)
+    }
+
     /// The requests that ended in time and without a 5xx status, without health checks.
     pub(super) fn answered(&self) -> u64 {
-        let failed = self.server_errors.max(self.slower_than(HANG_EXPONENT));
+        let failed = self.with_5xx().max(self.slower_than(HANG_EXPONENT));
         self.requests.saturating_sub(self.health_checks).saturating_sub(failed)
     }
 

@@ -260,14 +260,57 @@ fn sessions_that_crash_at_the_load_fail_the_node_even_without_a_baseline() {
 }
 
 #[test]
-fn sessions_that_crash_later_fail_the_node_only_by_a_bug_in_changed_code() {
-    for (module, cause, fails) in
-        [("cart", Cause::Code, true), ("stock", Cause::Code, false), ("cart", Cause::Outage, false)]
-    {
+fn sessions_that_crash_later_fail_the_node_unless_a_dependency_may_be_the_cause() {
+    let successors = crashing("cart", "handle_info", Cause::Code, 200);
+    for (burst, then, fails) in [
+        (sessions("cart", Cause::Code, 6), quiet(), true),
+        (sessions("stock", Cause::Code, 200), quiet(), true),
+        (sessions("stock", Cause::Code, 20), quiet(), false),
+        (sessions("cart", Cause::Outage, 200), quiet(), false),
+        (sessions("cart", Cause::Code, 200), successors, false),
+    ] {
         let mut node = settled().upgraded();
-        node.play(20, &quiet()).play(1, &sessions(module, cause, 200)).play(20, &quiet());
-        assert_eq!(node.failure().is_some(), fails, "{module} {cause:?}");
+        node.play(20, &quiet()).play(1, &burst).play(2, &then).play(20, &quiet());
+        assert_eq!(node.failure().is_some(), fails, "{burst:?}");
     }
+}
+
+#[test]
+fn a_vm_that_stops_reporting_during_an_outage_holds_the_bake_for_a_limited_time() {
+    let mut node = settled().upgraded();
+    assert!(node.play(4, &errors(20)).play_both(170, Err("it is busy"), &quiet()).judged().is_pending);
+    assert!(!node.play_both(10, Err("it is busy"), &quiet()).judged().is_pending);
+}
+
+#[test]
+fn an_outage_is_found_with_little_traffic_or_beside_slow_requests() {
+    let one = |errors| {
+        with(|rates| {
+            *rates =
+                Rates { span: rates.span, started: 1, requests: 1, server_errors: errors, ..Rates::default() }
+        })
+    };
+    let mut node = Node::after(0, &quiet());
+    (0..60).for_each(|_| _ = node.play(9, &hanging(0)).play(1, &one(0)));
+    let mut node = node.upgraded();
+    for request in 1..=6 {
+        assert_eq!(node.play(9, &hanging(0)).judged().is_pending, request > 2);
+        assert_eq!(node.play(1, &one(1)).failure().is_some(), request == 6);
+    }
+    let polled = with(|rates| (rates.latencies[3], rates.latencies[14]) = (15, 5));
+    assert!(Node::after(600, &polled).upgraded().play(9, &errors(20)).failure().is_some());
+}
+
+#[test]
+fn failing_health_checks_an_early_error_and_a_few_downloads_are_no_outage() {
+    let warming =
+        with(|rates| (rates.health_checks, rates.server_errors, rates.failed_checks) = (20, 20, 20));
+    assert_eq!(settled().upgraded().play(30, &warming).failure(), None);
+    let mut node = settled().upgraded();
+    assert_eq!(node.play(1, &hanging(1)).play(6, &hanging(0)).play(3, &errors(20)).failure(), None);
+    let mut calm = Node::after(3, &quiet());
+    calm.play(600, &hanging(0));
+    assert_eq!(calm.upgraded().play(1, &hanging(5)).play(60, &hanging(0)).failure(), None);
 }
 
 #[test]
@@ -440,8 +483,8 @@ fn without_a_baseline_or_a_collector_it_warns_and_holds_nothing_up() {
     let mut node = settled().upgraded_with(Gates { min_requests: 1000, ..Gates::default() });
     assert!(node.play(4, &bug()).judged().is_pending);
     node.play_both(2, Err("it is gone"), &quiet());
-    assert_eq!(node.warnings(), "crashes and rates are unknown: it is gone");
-    assert!(!node.judged().is_pending && !node.judged().is_undecided);
+    assert!(node.warnings().starts_with("crashes and rates are unknown: it is gone"));
+    assert!(!node.judged().is_pending);
 }
 
 #[test]

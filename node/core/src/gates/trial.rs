@@ -40,6 +40,7 @@ pub(super) struct Trial {
     pub(super) lost: Option<String>,
     /// Whether some events were lost.
     pub(super) has_gap: bool,
+    pub(super) misses_crashes: bool,
     /// By node name.
     pub(super) peers: BTreeMap<String, Peer>,
     /// For each Prometheus check: the last result, and the number of consecutive ones beyond its thresholds.
@@ -71,8 +72,8 @@ pub(super) struct Occurrences {
 #[derive(Debug, Default)]
 pub(super) struct Outage {
     pub(super) start: Rates,
-    /// The end of its first sample.
-    began_by: Duration,
+    /// The end of the sample with its third failure. One or two may have been long before the rest.
+    began_by: Option<Duration>,
     pub(super) after_brief: Option<Rates>,
     pub(super) after_long: Option<Rates>,
     /// By node name, when each first responded during the outage.
@@ -129,6 +130,7 @@ impl Trial {
             sees_requests: None,
             lost: None,
             has_gap: false,
+            misses_crashes: false,
             peers,
             queries,
         }
@@ -148,6 +150,7 @@ impl Trial {
         self.follow_outage(earlier);
         (self.sees_requests, self.lost) = (Some(sample.sees_requests), None);
         self.has_gap |= sample.follows_gap;
+        self.misses_crashes |= sample.misses_crashes;
         let now = self.rates.span;
         for crashes in &sample.signatures {
             let new = || Occurrences {
@@ -180,13 +183,14 @@ impl Trial {
     /// `earlier` is the totals before the latest sample.
     fn follow_outage(&mut self, earlier: Rates) {
         let now = self.rates;
-        let new = || Outage { start: earlier, began_by: now.span, ..Outage::default() };
-        let mut outage = self.outage.take().unwrap_or_else(new);
+        let mut outage = self.outage.take().unwrap_or_else(|| Outage { start: earlier, ..Outage::default() });
+        let during = now.since(&outage.start);
+        outage.began_by = outage.began_by.or((during.unanswered() >= 3).then_some(now.span));
+        let lasted = outage.began_by.map_or(Duration::ZERO, |at| now.span - at);
         for (mark, after) in [(&mut outage.after_brief, BRIEF_OUTAGE), (&mut outage.after_long, LONG_OUTAGE)]
         {
-            *mark = mark.or((now.span - outage.began_by >= after).then_some(now));
+            *mark = mark.or((lasted >= after).then_some(now));
         }
-        let during = now.since(&outage.start);
         self.outage = (during.unanswered() > during.answered()).then_some(outage);
     }
 

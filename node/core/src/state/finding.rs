@@ -107,7 +107,7 @@ pub struct Observed {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Requests {
-    /// Without the health checks that passed.
+    /// Without health checks.
     pub count: u64,
     /// Those of `count` that were answered with a 5xx status.
     pub failed: u64,

@@ -50,6 +50,8 @@ fn new_crash(NewCrash { count, long_lived, within, peers, caveat, .. }: &NewCras
     };
     let elsewhere = if peers.is_empty() { String::new() } else { format!(", 0 on {}", listed(peers)) };
     let caveat = match caveat {
+        // A burst fails a node even if its signature is known.
+        None if matches!(long_lived, Some(2..)) => return format!("crash, {times}"),
         None => "",
         Some(Caveat::TooRare) => ", too rare to judge",
         Some(Caveat::Renamed) => ", possibly an old crash that has moved",

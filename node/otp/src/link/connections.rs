@@ -5,6 +5,7 @@ use relupd_core::driver::Liveness;
 use relupd_core::ids::BootNonce;
 use relupd_core::slots::Slot;
 use relupd_release::terms::Term;
+use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -47,6 +48,8 @@ pub(crate) struct VmRequest {
 pub(crate) struct VmConnection {
     pub boot_nonce: BootNonce,
     pub requests: mpsc::Sender<VmRequest>,
+    /// The versions of the loaded applications when the VM connected.
+    pub applications: BTreeMap<String, String>,
 }
 
 #[derive(Debug)]

@@ -105,6 +105,10 @@ impl Link {
         self.connection(&self.board.vms.borrow()).map(|connection| connection.boot_nonce.clone())
     }
 
+    pub(crate) fn version_of(&self, application: &str) -> Option<String> {
+        self.connection(&self.board.vms.borrow())?.applications.get(application).cloned()
+    }
+
     /// Call this when the service manager reports no process. Changes an unknown liveness to down.
     pub fn no_process(&self) {
         let slot = self.slot();

@@ -110,7 +110,11 @@ impl Acceptor {
 
         self.refused.send_replace(None);
         let (requests, received) = mpsc::channel(16);
-        let connection = VmConnection { boot_nonce: facts.boot_nonce.clone(), requests: requests.clone() };
+        let connection = VmConnection {
+            boot_nonce: facts.boot_nonce.clone(),
+            requests: requests.clone(),
+            applications: facts.applications,
+        };
         let (slot, boot_nonce) = (self.slot, facts.boot_nonce);
         info!(%boot_nonce, os_pid = facts.os_pid, life = %slot, "link: VM connected");
         let up = Liveness::Up { boot_nonce: boot_nonce.clone() };

@@ -1,14 +1,15 @@
 //! Takes samples from the collector in an app's VM (`relupd_collector`).
 
 use crate::link::{FailureKind, Link, LinkError};
-use crate::vm::answers::{VmDescription, atoms};
+use crate::vm::answers::atoms;
 use relupd_core::gates::{Cause, Crashes, Rates, Sample, Signature};
 use relupd_release::beam::FunctionId;
 use relupd_release::compare::PLATFORM;
 use relupd_release::terms::Term;
 use std::time::Duration;
 
-const TIMEOUT: Duration = Duration::from_secs(3);
+/// The counts in a response that comes too late are lost.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What happened in the VM since the last sample, or why that is unknown.
 pub(crate) async fn sample(link: &Link) -> Result<Sample, String> {
@@ -22,18 +23,12 @@ pub(crate) async fn sample(link: &Link) -> Result<Sample, String> {
     if !flag(&answer, "sees_errors") {
         return Err("the app's log level hides errors".to_owned());
     }
+    let sample = parse(&answer, |text| link.redactor.mask(text))
+        .ok_or_else(|| "cannot parse the collector's response".to_owned())?;
     // A collector that does not count started requests only finds crashes in the log.
-    if answer.get("started").is_none() && flag(&answer, "sees_requests") {
-        let facts = link.request(Term::atom("facts"), TIMEOUT).await.map_err(|error| error.to_string())?;
-        let vm = VmDescription::parse(&facts).ok_or("cannot parse the VM's response")?;
-        if vm.applications.get("bandit").is_some_and(|version| !logs_crash_reasons(version)) {
-            return Err(
-                "the VM was started by an older relupd, which misses crashes in Bandit before 1.6".to_owned()
-            );
-        }
-    }
-    parse(&answer, |text| link.redactor.mask(text))
-        .ok_or_else(|| "cannot parse the collector's response".to_owned())
+    let misses_crashes = answer.get("started").is_none()
+        && link.version_of("bandit").is_some_and(|version| !logs_crash_reasons(&version));
+    Ok(Sample { misses_crashes, ..sample })
 }
 
 fn logs_crash_reasons(bandit: &str) -> bool {
@@ -57,6 +52,7 @@ pub fn parse(answer: &Term, mask: impl Fn(&str) -> String) -> Option<Sample> {
             requests: number("requests")?,
             started: number("started").or_else(|| number("requests"))?,
             health_checks: number("health_checks").unwrap_or(0),
+            failed_checks: number("failed_checks").unwrap_or(0),
             server_errors: number("server_errors")?,
             latencies: latencies.collect::<Option<Vec<_>>>()?.try_into().ok()?,
             memory_growth: signed("memory")? - signed("memory_before")?,
@@ -69,6 +65,7 @@ pub fn parse(answer: &Term, mask: impl Fn(&str) -> String) -> Option<Sample> {
         run_queue: number("run_queue")?,
         sees_requests: flag(answer, "sees_requests"),
         follows_gap: flag(answer, "follows_gap"),
+        misses_crashes: false,
     })
 }
 

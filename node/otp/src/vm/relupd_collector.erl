@@ -9,12 +9,17 @@
 %% Further distinct crashes between two samples are only counted.
 -define(SIGNATURES, 256).
 -define(TELL_TIMEOUT_MS, 2000).
-%% The table of the processes that lived at the last installation or boot. During the boot it holds `booting`.
+%% The table of the processes that lived at the last installation or boot. During the boot it holds `booting`. The row
+%% `last` has the latest crash that ended a process.
 -define(LONG_LIVED, relupd_long_lived).
 -define(MOST_LONG_LIVED, 100000).
 %% The table of the hashes of the paths that relupd's health checks use.
 -define(PATHS, relupd_health_paths).
 -define(MOST_PATHS, 16).
+%% Load balancers check these, often without a user agent.
+-define(USUAL_PATHS, #{<<"/health">> => true, <<"/healthz">> => true, <<"/healthcheck">> => true, <<"/_health">> => true,
+                       <<"/up">> => true, <<"/ping">> => true, <<"/ready">> => true, <<"/readyz">> => true,
+                       <<"/livez">> => true}).
 %% How the user agents of other health checks begin.
 -define(CHECKERS, [<<"ELB-HealthChecker/">>, <<"Amazon-Route53-Health-Check-Service">>, <<"GoogleHC/">>, <<"kube-probe/">>,
                    <<"Consul Health Check">>, <<"Envoy/HC">>, <<"Edge Health Probe">>, <<"Load Balancer Agent">>,
@@ -29,8 +34,9 @@
 -define(UNTIMED, 5).
 -define(STARTED, 6).
 -define(HEALTH_CHECKS, 7).
--define(FIRST_BUCKET, 8).
--define(LAST_BUCKET, 23).
+-define(FAILED_CHECKS, 8).
+-define(FIRST_BUCKET, 9).
+-define(LAST_BUCKET, 24).
 
 -record(state, {counters :: counters:counters_ref(),
                 %% The counters, the memory and the time at the last sample.
@@ -130,7 +136,7 @@ with_platform(_Applications, State) ->
 
 take(#state{counters = Counters, platform = Platform} = State) ->
     Now = State#state{totals = totals(Counters), memory = memory(), at = relupd_sys:now_ms()},
-    [Errors, Restarts, Crashes, ServerErrors, Untimed, Started, HealthChecks | Buckets] =
+    [Errors, Restarts, Crashes, ServerErrors, Untimed, Started, HealthChecks, FailedChecks | Buckets] =
         lists:zipwith(fun erlang:'-'/2, Now#state.totals, State#state.totals),
     {Signatures, LongLived} =
         lists:unzip([{{Type, Cause, own(Frames, Initial, Platform), Count, Client}, Ended}
@@ -147,6 +153,7 @@ take(#state{counters = Counters, platform = Platform} = State) ->
        requests => Untimed + lists:sum(Buckets),
        started => Started,
        health_checks => HealthChecks,
+       failed_checks => FailedChecks,
        server_errors => ServerErrors,
        latencies => list_to_tuple(Buckets),
        memory => Now#state.memory,
@@ -220,9 +227,25 @@ count_error(#{msg := {report, #{label := {supervisor, child_terminated}, report 
         _ -> counters:add(Counters, ?RESTARTS, 1)
     end,
     count_if_crash(Event, Counters);
+%% A supervisor gives up after a few crashes, and stops its other children before they can crash too. They are counted
+%% with the last crash that ended a process.
+count_error(#{msg := {report, #{label := {supervisor, shutdown}}}}, Counters) ->
+    counters:add(Counters, ?ERRORS, 1),
+    {links, Links} = process_info(self(), links),
+    Children = Links -- [whereis_parent()],
+    Stopped = lists:sum([length(ets:take(?LONG_LIVED, Child)) || Child <- Children]),
+    [ets:update_counter(?MODULE, Crash, {4, Stopped}, {Crash, 0, unknown, 0})
+     || Stopped > 0, {last, Crash} <- ets:lookup(?LONG_LIVED, last)];
 count_error(Event, Counters) ->
     counters:add(Counters, ?ERRORS, 1),
     count_if_crash(Event, Counters).
+
+whereis_parent() ->
+    case get('$ancestors') of
+        [Name | _] when is_atom(Name) -> whereis(Name);
+        [Pid | _] -> Pid;
+        _ -> undefined
+    end.
 
 count_if_crash(Event, Counters) ->
     Self = self(),
@@ -247,6 +270,7 @@ count_crash(none, _Counters) ->
     false;
 count_crash({Crash, Client, Ended}, Counters) ->
     counters:add(Counters, ?CRASHES, 1),
+    _ = is_pid(Ended) andalso ets:insert(?LONG_LIVED, {last, Crash}),
     LongLived = case is_pid(Ended) andalso ets:member(?LONG_LIVED, booting) of
         true -> 1;
         false -> length(ets:take(?LONG_LIVED, Ended))
@@ -261,7 +285,7 @@ count_crash({Crash, Client, Ended}, Counters) ->
 -spec request([atom()], map(), map(), {counters:counters_ref(), PerMillisecond :: pos_integer()}) -> ok.
 request(Event, Measurements, Metadata, {Counters, PerMillisecond}) ->
     try
-        count_start(Event, Counters),
+        _ = is_stream(Metadata) orelse count_start(Event, Counters),
         _ = lists:last(Event) =:= start orelse count_end(Event, Measurements, Metadata, Counters, PerMillisecond),
         _ = follow_bandit(Event, Metadata, Counters),
         ok
@@ -274,16 +298,30 @@ count_start([phoenix, _, start], _Counters) -> ok;
 count_start([Library, _, Step], Counters) when Step =:= start; Library =:= phoenix -> counters:add(Counters, ?STARTED, 1);
 count_start(_Event, _Counters) -> ok.
 
+%% These stay open by design, and would seem to hang.
+is_stream(#{conn := #{request_path := Path, req_headers := Headers}}) ->
+    is_stream(Path, lists:member({<<"accept">>, <<"text/event-stream">>}, Headers));
+is_stream(#{req := #{path := Path, headers := Headers}}) ->
+    is_stream(Path, maps:get(<<"accept">>, Headers, none) =:= <<"text/event-stream">>);
+is_stream(_Metadata) ->
+    false.
+
+is_stream(Path, WantsEvents) ->
+    WantsEvents orelse binary:longest_common_suffix([Path, <<"/longpoll">>]) =:= byte_size(<<"/longpoll">>).
+
+%% The client gave up before the app responded, so the request still counts as one that hangs.
+count_end([cowboy, _, stop], _Measurements, #{error := _, resp_status := undefined}, _Counters, _PerMillisecond) ->
+    ok;
 count_end(Event, Measurements, Metadata, Counters, PerMillisecond) ->
     case Measurements of
         #{duration := Duration} -> counters:add(Counters, bucket(Duration div PerMillisecond, ?FIRST_BUCKET), 1);
         #{} -> counters:add(Counters, ?UNTIMED, 1)
     end,
-    case status(Event, Metadata) of
-        unanswered -> ok;
-        Status when Status >= 500 -> counters:add(Counters, ?SERVER_ERRORS, 1);
-        _ -> is_health_check(Metadata) andalso counters:add(Counters, ?HEALTH_CHECKS, 1)
-    end.
+    Status = status(Event, Metadata),
+    HasFailed = Status =/= unanswered andalso Status >= 500,
+    IsCheck = Status =/= unanswered andalso is_health_check(Metadata),
+    [counters:add(Counters, Index, 1)
+     || {Index, true} <- [{?SERVER_ERRORS, HasFailed}, {?HEALTH_CHECKS, IsCheck}, {?FAILED_CHECKS, HasFailed andalso IsCheck}]].
 
 %% Whether and how Bandit logs an exception depends on its version and options. Cowboy's are left to proc_lib's report,
 %% because its events come from another process.
@@ -316,7 +354,7 @@ is_health_check(Path, Header) ->
             _ = Path =/= <<"/">> andalso ets:info(?PATHS, size) < ?MOST_PATHS andalso ets:insert(?PATHS, {Hash}),
             true;
         false ->
-            ets:member(?PATHS, Hash) orelse lists:any(Begins, ?CHECKERS)
+            is_map_key(Path, ?USUAL_PATHS) orelse ets:member(?PATHS, Hash) orelse lists:any(Begins, ?CHECKERS)
     end.
 
 bucket(Milliseconds, Index) when Milliseconds =< 0; Index =:= ?LAST_BUCKET -> Index;

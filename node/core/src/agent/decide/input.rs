@@ -326,11 +326,14 @@ fn noted(input: &Input<'_>, observed: Option<Observed>) -> Option<Box<RolloutNot
     let announced = input.memory.announced.as_ref().and_then(|announced| announced.noted.as_deref());
     let announced =
         announced.filter(|noted| noted.rollout == rollout.id).and_then(|noted| noted.notes.observed);
+    // A node may fail after its bake. That judgement is final, so it too is reported only once.
+    let at_failure =
+        judgement.filter(|judgement| judgement.failure.is_some()).and_then(|judgement| judgement.observed);
     let notes = Notes {
         measured: measured.or(known.measured.as_ref()).cloned(),
         old_code: lingering.map(|lingering| lingering.processes.clone()).unwrap_or_default(),
         warnings: judgement.map_or(&known.warnings, |judgement| &judgement.warnings).clone(),
-        observed: known.observed.or(announced).or(observed),
+        observed: at_failure.or(known.observed).or(announced).or(observed),
     };
     (notes != *known).then(|| Box::new(RolloutNotes { rollout: rollout.id, notes }))
 }

@@ -105,7 +105,8 @@ fn the_cluster_learns_what_the_gates_observed_once_and_before_the_verdict() {
         assert_eq!(noted.notes.observed, observed);
         (case.instance.observed, case.instance.healthy) = (Some(observation), healthy);
         let node = case.input().node;
-        Arc::make_mut(case.rollout.nodes.get_mut(&node).unwrap()).notes.observed = Some(Observed::default());
+        let known = if verdict == "Healthy" { Some(Observed::default()) } else { observed };
+        Arc::make_mut(case.rollout.nodes.get_mut(&node).unwrap()).notes.observed = known;
         assert_eq!(case.name(), verdict);
     }
 }
