@@ -26,6 +26,12 @@ pub(super) async fn try_newer_formats(
     ctl.add_admin(&format!("early{}", rand::random::<u32>()), hosts.directory()).await?;
     let refusal = ctl.expect_refusal(&["app", "restart", APP, "--skip-node", "n2"]).await?;
     ensure!(refusal.contains("raise-format"), "app restart --skip-node: {refusal}");
+    let webhook =
+        ctl.run_with_input(&["notify", "set", "early", "--event", "new-crash"], "http://127.0.0.1:9/").await;
+    ensure!(
+        webhook.is_err_and(|error| error.to_string().contains("raise-format")),
+        "a webhook takes new crashes"
+    );
     let developer = if format.has(Change::Deploys) {
         Some(try_deploys_of_format_13(hosts, next, show).await?)
     } else {

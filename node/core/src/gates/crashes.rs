@@ -4,7 +4,7 @@ use super::history::{Baseline, History};
 use super::sample::Rates;
 use super::signature::{Cause, Signature};
 use super::statistics::chance;
-use super::trial::{BRIEF_OUTAGE, Occurrences, Trial, meanwhile};
+use super::trial::{AT_THE_LOAD, BRIEF_OUTAGE, Occurrences, Trial, meanwhile};
 use crate::format::Change;
 use crate::state::finding::{Caveat, NewCrash};
 use std::cmp::Reverse;
@@ -25,9 +25,6 @@ const MORE_THAN_RENAMED: f64 = 2.0;
 
 /// The time that other nodes get to notice an outage. Their requests may first wait for a timeout.
 const OUTAGE_SPREADS: Duration = Duration::from_secs(5);
-
-/// A crash that begins this soon after the installation is blamed on it, even outside changed code.
-const AT_THE_LOAD: Duration = Duration::from_secs(5);
 
 /// This many crashes at the load fail a node even if the processes are not known to be long-lived: they may have started
 /// after a boot, or the VM may have the collector of 0.3.0. Later, this many long-lived ones do in any code.
@@ -88,7 +85,10 @@ impl<'r> Reference<'r> {
         };
         let is_alike = |old: &&Signature| {
             let is_related = old.kind == new.kind || place(old) == place(new);
-            place(old).is_some() && is_related && old.cause == new.cause && !trial.crashes.contains_key(old)
+            // The old code still ran for the first moments of the trial.
+            let is_gone =
+                trial.crashes.get(old).is_none_or(|seen| seen.last_by <= trial.loaded_at + AT_THE_LOAD);
+            place(old).is_some() && is_related && old.cause == new.cause && is_gone
         };
         self.signatures().filter(is_alike).map(|old| self.count(old)).max().unwrap_or(0)
     }
@@ -122,6 +122,10 @@ fn judge(
     let changed = trial.changed_modules.as_ref().and_then(|changed| signature.frame_in(changed));
     let is_changed = changed.is_some();
     let before = reference.count(signature);
+    // Most signatures are known, and this runs for each of them after every sample.
+    if before > 0 && seen.long_lived == 0 {
+        return None;
+    }
     let mut is_pending = false;
     let is_recent = trial.sampled_from.saturating_sub(seen.first_by) < WAITS_FOR;
     let caveat = if is_burst(trial, reference, signature, seen, is_changed) {
@@ -169,15 +173,19 @@ fn is_burst(
     seen: &Occurrences,
     is_changed: bool,
 ) -> bool {
+    if seen.long_lived == 0 && seen.outside_requests < LARGE_BURST {
+        return false;
+    }
     let (is_at_the_load, before) = (is_at_the_load(trial, seen), reference.count(signature));
     let (least, _) = if is_changed { IN_CHANGED_CODE } else { ELSEWHERE };
     // `min` also replaces the NaN of an empty baseline.
-    let expected = before as f64 * trial.rates.relative_to(&reference.totals).min(1.0);
+    let expected = before.max(reference.vanished(trial, signature)) as f64
+        * trial.rates.relative_to(&reference.totals).min(1.0);
     let is_many = seen.long_lived as f64 >= least as f64 + 2.0 * expected;
     let is_blamed = if before > 0 || reference.had(trial, signature) {
         is_many && is_changed && is_at_the_load
     } else if is_at_the_load {
-        is_many || (is_changed && seen.outside_requests >= LARGE_BURST)
+        is_many || (is_changed && seen.outside_requests as f64 >= LARGE_BURST as f64 + 2.0 * expected)
     } else {
         // While a dependency is down, new processes crash as well. Stale state only affects the old ones.
         is_many && (is_changed || seen.long_lived >= LARGE_BURST) && 2 * seen.count <= 3 * seen.long_lived

@@ -190,6 +190,8 @@ fn a_crash_that_was_only_renamed_is_not_new() {
             .warnings()
             .contains("an old crash that has moved")
     );
+    let mut node = Node::after(600, &before).loaded(&before, |_| ());
+    assert_eq!(node.play(60, &bug()).failure(), None, "the old crash once more, just before the load");
     let mut both = bug();
     both.signatures.extend(before.signatures.clone());
     assert!(Node::after(600, &before).upgraded().play(8, &both).failure().is_some());

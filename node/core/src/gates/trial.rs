@@ -16,6 +16,9 @@ const BURST: Duration = Duration::from_secs(1);
 pub(super) const BRIEF_OUTAGE: Duration = Duration::from_millis(5500);
 const LONG_OUTAGE: Duration = Duration::from_secs(30);
 
+/// What happens this soon after the installation counts as part of it.
+pub(super) const AT_THE_LOAD: Duration = Duration::from_secs(5);
+
 /// Memory is compared at this distance, because garbage collection dominates shorter ones.
 const MEMORY_STEP: Duration = Duration::from_secs(2);
 
@@ -53,11 +56,13 @@ pub(super) struct Occurrences {
     pub(super) count: u64,
     /// How many of them ended a long-lived process.
     pub(super) long_lived: u64,
-    /// At least this many of them did not end a request.
+    /// At least this many of those at the load did not end a request.
     pub(super) outside_requests: u64,
     /// The start and the end of the first sample that had one.
     pub(super) first_at: Duration,
     pub(super) first_by: Duration,
+    /// The end of the last such sample.
+    pub(super) last_by: Duration,
     /// At least this much time lies between the first and the last.
     pub(super) lasted: Duration,
     pub(super) client: Option<u64>,
@@ -167,9 +172,11 @@ impl Trial {
             known.burst.1 = known.burst.1.saturating_add(crashes.count);
             known.count = known.count.saturating_add(crashes.count);
             known.long_lived = known.long_lived.saturating_add(crashes.long_lived);
-            let outside_requests = crashes.count.saturating_sub(sample.rates.server_errors);
-            known.outside_requests = known.outside_requests.saturating_add(outside_requests);
-            known.lasted = first_at.saturating_sub(known.first_by);
+            if first_at <= self.loaded_at + AT_THE_LOAD {
+                let outside_requests = crashes.count.saturating_sub(sample.rates.server_errors);
+                known.outside_requests = known.outside_requests.saturating_add(outside_requests);
+            }
+            (known.last_by, known.lasted) = (now, first_at.saturating_sub(known.first_by));
             known.client = known.client.filter(|client| crashes.client == Some(*client));
         }
         let (memory, growth) = (&mut self.memory, self.rates.memory_growth);

@@ -1,8 +1,9 @@
 //! The ID and the body of a webhook's message, and of the parts into which a large one is split.
 
 use crate::checks::CheckName;
+use crate::format::FactOrText;
 use crate::state::ClusterState;
-use crate::state::event::Event;
+use crate::state::event::{Event, EventDetail};
 use crate::state::purpose::Purpose;
 use crate::state::rollout::{Phase, Refusal, Rollout};
 use crate::state::webhook::{Topic, Webhook};
@@ -149,15 +150,19 @@ impl<'a> WebhookMessage<'a> {
         }
         let event = |event: &Event| {
             let rollout = event.rollout.and_then(|id| state.rollout(id).ok());
+            let version = match &event.what {
+                FactOrText::Fact(EventDetail::LateCrash { crash, .. }) => Some(&crash.version),
+                _ => rollout.map(|rollout| &rollout.plan.to.version),
+            };
             json!({
-                "id": event_id(state, event),
+            "id": event_id(state, event),
                 "type": Topic::of(event).map(Topic::name),
                 "at": event.at,
                 "app": event.app,
                 "node": event.node.map(|node| state.of(node)),
                 "rollout": event.rollout.map(|id| id.to_string()),
                 "kind": rollout.map(kind),
-                "version": rollout.map(|rollout| rollout.plan.to.version.to_string()),
+                "version": version.map(ToString::to_string),
                 "text": self.text(event, part.form),
             })
         };
