@@ -178,14 +178,17 @@ fn is_burst(
     }
     let (is_at_the_load, before) = (is_at_the_load(trial, seen), reference.count(signature));
     let (least, _) = if is_changed { IN_CHANGED_CODE } else { ELSEWHERE };
-    // `min` also replaces the NaN of an empty baseline.
-    let expected = before.max(reference.vanished(trial, signature)) as f64
-        * trial.rates.relative_to(&reference.totals).min(1.0);
-    let is_many = seen.long_lived as f64 >= least as f64 + 2.0 * expected;
+    let expected = match before.max(reference.vanished(trial, signature)) {
+        0 => 0.0,
+        count => count as f64 * trial.rates.relative_to(&reference.totals),
+    };
+    let exceeds = |count: u64, least: u64| count as f64 >= least as f64 + 2.0 * expected;
+    let is_many = exceeds(seen.long_lived, least);
     let is_blamed = if before > 0 || reference.had(trial, signature) {
-        is_many && is_changed && is_at_the_load
+        // A few processes may crash in this way at every boot.
+        is_changed && exceeds(seen.long_lived_at_load, LARGE_BURST)
     } else if is_at_the_load {
-        is_many || (is_changed && seen.outside_requests as f64 >= LARGE_BURST as f64 + 2.0 * expected)
+        is_many || (is_changed && exceeds(seen.outside_requests, LARGE_BURST))
     } else {
         // While a dependency is down, new processes crash as well. Stale state only affects the old ones.
         is_many && (is_changed || seen.long_lived >= LARGE_BURST) && 2 * seen.count <= 3 * seen.long_lived

@@ -36,6 +36,10 @@ impl Narrowed {
         // The other half is for the installation, and for the consecutive results that fail a node.
         let patience = progress_deadline / 2;
         let Selectors { mut all, bare_groupings } = Selectors::of(query).unwrap_or_default();
+        // A shortened subquery with such a step would never have enough points.
+        if all.iter().any(|one| matches!(one.kind, Kind::Subquery { step, .. } if step > patience / 2)) {
+            all.clear();
+        }
         // A short offset on the whole query allows for late samples. Any other is a comparison with the past.
         let delay =
             all.iter().filter_map(|one| one.offset).min().filter(|delay| *delay < patience.min(LOOKBACK));
@@ -193,6 +197,8 @@ mod tests {
             "rate(a[1h] offset 1d)",
             "a @ 1700000000 offset 5s + rate(a[5m] @ start()) + a offset -1m",
             "avg_over_time(rate(a[1m] offset 1w)[1h:])",
+            "deriv(a[30m:5m])",
+            "used / limit{job='a'}",
             "time() - timestamp(a)",
             "label_replace(vector(1), 'a', 'b[1m]', '', '')",
             "rate(a)",

@@ -107,6 +107,9 @@ impl<'q> Selectors<'q> {
             } else if is_any(word, &["with"]) && next == "(" {
                 // In a template of VictoriaMetrics, a name need not be a metric.
                 return None;
+            } else if is_any(word, &["default", "if", "ifnot", "limit"]) && is_any(next, &["{", "["]) {
+                // This is a keyword to VictoriaMetrics, but a metric to Prometheus.
+                return None;
             } else if is_any(word, &KEYWORDS) {
                 function = None;
             } else if is_name && (next == "(" || is_any(next, &["by", "without"])) {

@@ -262,6 +262,15 @@ fn sessions_that_crash_at_the_load_fail_the_node_even_without_a_baseline() {
 }
 
 #[test]
+fn a_known_crash_of_long_lived_processes_at_each_boot_or_at_a_steady_rate_is_no_burst() {
+    let (at_boot, steady) = (sessions("cart", Cause::Code, 8), sessions("cart", Cause::Code, 1));
+    let mut node = Node::after(1, &at_boot);
+    node.play(6000, &quiet());
+    assert_eq!(node.loaded(&at_boot, |_| ()).play(30, &quiet()).warnings(), "");
+    assert_eq!(Node::after(20, &steady).upgraded().play(300, &steady).warnings(), "");
+}
+
+#[test]
 fn sessions_that_crash_later_fail_the_node_unless_a_dependency_may_be_the_cause() {
     let successors = crashing("cart", "handle_info", Cause::Code, 200);
     for (burst, then, fails) in [

@@ -56,7 +56,9 @@ pub(super) struct Occurrences {
     pub(super) count: u64,
     /// How many of them ended a long-lived process.
     pub(super) long_lived: u64,
-    /// At least this many of those at the load did not end a request.
+    /// How many of those came at the load.
+    pub(super) long_lived_at_load: u64,
+    /// At least this many of the crashes at the load did not end a request.
     pub(super) outside_requests: u64,
     /// The start and the end of the first sample that had one.
     pub(super) first_at: Duration,
@@ -173,6 +175,7 @@ impl Trial {
             known.count = known.count.saturating_add(crashes.count);
             known.long_lived = known.long_lived.saturating_add(crashes.long_lived);
             if first_at <= self.loaded_at + AT_THE_LOAD {
+                known.long_lived_at_load = known.long_lived;
                 let outside_requests = crashes.count.saturating_sub(sample.rates.server_errors);
                 known.outside_requests = known.outside_requests.saturating_add(outside_requests);
             }
