@@ -14,6 +14,7 @@ impl Risk {
     pub(super) fn of_quarantine(release: &v1::Release) -> Option<Self> {
         (!release.quarantined.is_empty()).then(|| Self {
             what: Message::from_line(&release.quarantined)
+                .with_hint(&release.quarantine_hint)
                 .context("this build is quarantined, because an earlier rollout of it failed"),
             flags: "--retry".to_owned(),
         })

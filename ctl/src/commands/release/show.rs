@@ -5,6 +5,7 @@ use crate::connection::{Session, answer, present};
 use crate::human;
 use crate::output::{fields, table, with_hints};
 use jiff::Timestamp;
+use relupd_core::Message;
 use relupd_proto::api::v1;
 
 /// The columns of the native code table: the key in the response, and the heading.
@@ -54,7 +55,8 @@ fn facts(description: &v1::ReleaseDescription, now: Timestamp, verbose: bool) ->
         facts.push(("derived relups", format!("from and to {}", release.derived_from.join(", "))));
     }
     if !release.quarantined.is_empty() {
-        facts.push(("quarantined", with_hints(&release.quarantined)));
+        let reason = Message::from_line(&release.quarantined).with_hint(&release.quarantine_hint);
+        facts.push(("quarantined", with_hints(&reason.line())));
     }
     facts
 }

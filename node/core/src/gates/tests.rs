@@ -409,6 +409,13 @@ fn an_outage_does_not_fail_a_node_that_had_it_before_or_whose_spec_or_format_say
 }
 
 #[test]
+fn requests_that_ended_during_the_installation_are_no_evidence() {
+    let mut node = settled().loaded(&quiet(), |subject| subject.gates.min_requests = 21);
+    assert!(node.play(1, &quiet()).judged().is_pending);
+    assert_eq!(node.judged().observed.unwrap().requests.unwrap().count, 20);
+}
+
+#[test]
 fn what_cannot_be_seen_is_unknown_and_not_zero() {
     let mut node = settled().upgraded();
     let observed = node.play(2, &bug()).play(1, &errors(3)).judged().observed.unwrap();

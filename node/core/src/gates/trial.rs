@@ -147,10 +147,10 @@ impl Trial {
         let (earlier, first_at) = (self.rates, self.rates.span);
         let mut rates = sample.rates;
         if self.sees_requests.is_none() {
-            // Any release is slow, grows and may refuse requests while it is loaded or boots.
-            let Rates { span, requests, started, health_checks, .. } = rates;
-            (rates, self.loaded_at) =
-                (Rates { span, requests, started, health_checks, ..Rates::default() }, span);
+            // The old code answered most of these requests, and any release is slow and grows while it is loaded or
+            // boots. Requests that are still open may hang in the new code.
+            let (span, started) = (rates.span, rates.started.saturating_sub(rates.requests));
+            (rates, self.loaded_at) = (Rates { span, started, ..Rates::default() }, span);
         }
         (self.rates, self.sampled_from) = (earlier.plus(&rates), first_at);
         self.crash_count = self.crash_count.saturating_add(sample.crashes);

@@ -7,7 +7,7 @@ use relupd_core::checks::{CheckId, CheckName};
 use relupd_core::ids::{Digest, ReleaseName};
 use relupd_core::state::release::{Commit, ReleaseRecord};
 use relupd_core::state::{ClusterState, Quarantine};
-use relupd_core::{Message, words};
+use relupd_core::words;
 use relupd_proto::api::v1;
 use relupd_release::compare::{
     ApplicationChange, BuildInfo, ChangeKind, Changes, Children, KeyChange, ModuleChange, Reason,
@@ -38,16 +38,15 @@ pub(crate) fn release(state: &ClusterState, record: &ReleaseRecord) -> v1::Relea
         content: optional(record.origin.as_ref().map(|origin| &origin.content)),
         commit: record.origin.as_ref().and_then(|origin| origin.commit.as_ref()).map(commit),
         derived_from: record.attachments.relups.keys().map(ToString::to_string).collect(),
-        quarantined: quarantine.map(|quarantine| quarantine_reason(state, quarantine)).unwrap_or_default(),
+        quarantined: quarantine.map(|quarantine| quarantine.reason.words(words::failure)).unwrap_or_default(),
+        quarantine_hint: quarantine
+            .and_then(|quarantine| quarantine_hint(state, quarantine))
+            .unwrap_or_default(),
     }
 }
 
-/// With the hint to try a restart, if that may help.
-fn quarantine_reason(state: &ClusterState, quarantine: &Quarantine) -> String {
-    let stale =
-        state.rollouts.get(&quarantine.rollout).and_then(|rollout| words::stale_state(rollout, state));
-    let hint = stale.map(|(_, _, remedy)| remedy).unwrap_or_default();
-    Message::from_line(&quarantine.reason.words(words::failure)).with_hint(hint).line()
+fn quarantine_hint(state: &ClusterState, quarantine: &Quarantine) -> Option<String> {
+    words::stale_state(state.rollouts.get(&quarantine.rollout)?, state).map(|(_, _, remedy)| remedy)
 }
 
 pub(crate) fn commit(commit: &Commit) -> v1::Commit {
