@@ -1,4 +1,4 @@
-//! Decides whether a release's quarantine stands in the way of a deploy.
+//! Decides whether a release's quarantine blocks a deploy.
 
 use crate::commands::risk::Risk;
 use crate::connection::{Session, answer};

@@ -74,7 +74,7 @@ pub fn checks(verdict: &UpgradeVerdict) -> Vec<PlannedCheck> {
     names.into_iter().map(check).collect()
 }
 
-/// Stands in for the checks of a shipped relup if the releases cannot be compared in time.
+/// Replaces the checks of a shipped relup if the releases cannot be compared in time.
 #[must_use]
 pub fn not_compared() -> PlannedCheck {
     PlannedCheck::unknown(CheckName::SAME_LIBRARIES, "the rollout compares the releases first")

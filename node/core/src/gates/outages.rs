@@ -11,10 +11,10 @@ use std::time::Duration;
 const LEAST: u64 = 5;
 const LEVEL: f64 = 1e-4;
 
-/// With little traffic, so few 5xx responses already hold the bake.
+/// With little traffic, even this few 5xx responses hold the bake.
 const SUSPICIOUS: (u64, f64) = (2, 0.01);
 
-/// How long, and how often, requests must go on failing once the tolerated time is over. Until then, the first good
+/// How long, and how often, requests must keep failing once the tolerated time is over. Until then, the first good
 /// responses after a brief outage may still be on their way.
 const ERRORS_FOR: (Duration, u64) = (Duration::from_secs(2), 3);
 const HANGS_FOR: Duration = HANG.saturating_mul(2);
