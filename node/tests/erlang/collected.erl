@@ -16,9 +16,11 @@ main([Path]) ->
     #{signatures := [{early, code, _, 1, unknown}], long_lived := {1}, follows_gap := false} = sample(),
     long_lived(Booted),
     supervised(),
+    supervised_beside_another_crash(),
     requests(),
     health_checks(),
     bandit_exceptions(),
+    broken_clients(),
     cowboy_exceptions(),
     upstreams(),
     lost_collector(),
@@ -43,6 +45,16 @@ supervised() ->
     [finish(Pid, fun() -> error(stale) end) || Pid <- lists:sublist(Sessions, 4)],
     receive {'EXIT', Supervisor, shutdown} -> process_flag(trap_exit, Trapped) end,
     #{signatures := [{stale, code, _, 4, _}], long_lived := {20}} = sample().
+
+supervised_beside_another_crash() ->
+    Trapped = process_flag(trap_exit, true),
+    {ok, Supervisor} = supervisor:start_link(?MODULE, sessions),
+    Sessions = [element(2, supervisor:start_child(Supervisor, [])) || _ <- lists:seq(1, 20)],
+    ok = relupd_collector:installing(),
+    finish(waiting(), fun() -> error(unrelated) end),
+    [finish(Pid, fun() -> exit({shutdown, econnrefused}) end) || Pid <- lists:sublist(Sessions, 4)],
+    receive {'EXIT', Supervisor, shutdown} -> process_flag(trap_exit, Trapped) end,
+    #{signatures := [{unrelated, code, _, 1, _}], long_lived := {0}} = sample().
 
 init(sessions) ->
     {ok, {{simple_one_for_one, 3, 60}, [#{id => session, start => {?MODULE, start_session, []}}]}}.
@@ -88,6 +100,13 @@ bandit_exceptions() ->
          finish(Connection, fun() -> emit([bandit, request, start], #{}), [Step() || Step <- Steps] end),
          #{started := 1, requests := 1, server_errors := 1, signatures := [{boom, code, _, 1, _}], long_lived := {0}} = sample()
      end || Steps <- [[Event], [Event, Log], [Event, Exit], [Exit]]].
+
+broken_clients() ->
+    Reset = #{'__struct__' => 'Elixir.Bandit.TransportError'},
+    [begin
+         finish(waiting(), fun() -> put('$initial_call', {'Elixir.Bandit.DelegatingHandler', init, 1}), exit(Reason) end),
+         #{crashes := Count} = sample()
+     end || {Reason, Count} <- [{Reset, 0}, {<<"Received non UTF-8 text frame">>, 0}, {<<"the app's own">>, 1}]].
 
 cowboy_exceptions() ->
     Call = {shop, call, [conn(), []]},

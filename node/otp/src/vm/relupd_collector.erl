@@ -10,7 +10,7 @@
 -define(SIGNATURES, 256).
 -define(TELL_TIMEOUT_MS, 2000).
 %% The table of the processes that lived at the last installation or boot. During the boot it holds `booting`. The row
-%% `last` has the latest crash that ended a process.
+%% `last` has the latest crash that ended a process, and that process's parent.
 -define(LONG_LIVED, relupd_long_lived).
 -define(MOST_LONG_LIVED, 100000).
 %% The table of the hashes of the paths that relupd's health checks use.
@@ -228,14 +228,14 @@ count_error(#{msg := {report, #{label := {supervisor, child_terminated}, report 
     end,
     count_if_crash(Event, Counters);
 %% A supervisor gives up after a few crashes, and stops its other children before they can crash too. They are counted
-%% with the last crash that ended a process.
+%% with the last crash, if that ended one of its children.
 count_error(#{msg := {report, #{label := {supervisor, shutdown}}}}, Counters) ->
     counters:add(Counters, ?ERRORS, 1),
     {links, Links} = process_info(self(), links),
     Children = Links -- [whereis_parent()],
     Stopped = lists:sum([length(ets:take(?LONG_LIVED, Child)) || Child <- Children]),
     [ets:update_counter(?MODULE, Crash, {4, Stopped}, {Crash, 0, unknown, 0})
-     || Stopped > 0, {last, Crash} <- ets:lookup(?LONG_LIVED, last)];
+     || Stopped > 0, {last, Crash, Parent} <- ets:lookup(?LONG_LIVED, last), Parent =:= self()];
 count_error(Event, Counters) ->
     counters:add(Counters, ?ERRORS, 1),
     count_if_crash(Event, Counters).
@@ -270,7 +270,7 @@ count_crash(none, _Counters) ->
     false;
 count_crash({Crash, Client, Ended}, Counters) ->
     counters:add(Counters, ?CRASHES, 1),
-    _ = is_pid(Ended) andalso ets:insert(?LONG_LIVED, {last, Crash}),
+    _ = Ended =:= self() andalso ets:insert(?LONG_LIVED, {last, Crash, whereis_parent()}),
     LongLived = case is_pid(Ended) andalso ets:member(?LONG_LIVED, booting) of
         true -> 1;
         false -> length(ets:take(?LONG_LIVED, Ended))

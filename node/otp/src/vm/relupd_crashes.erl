@@ -30,7 +30,9 @@ from_event(#{msg := {report, #{label := {proc_lib, crash}, report := [Info | _]}
         {[{cowboy_stream_h, _, _}], _} -> {Raised, none};
         _ -> {Raised, self()}
     end,
+    IsClientsFault = lists:keymember('Elixir.Bandit.DelegatingHandler', 1, Initial) andalso is_clients_fault(Reason),
     case {Class, Reason} of
+        _ when IsClientsFault -> none;
         {exit, {request_error, _Why, _Text}} -> none;
         {exit, {Failure, {Plug, call, [#{'__struct__' := 'Elixir.Plug.Conn'} = Conn, _]}}} ->
             case Failure of
@@ -70,6 +72,13 @@ from_event(#{meta := #{crash_reason := {Reason, Stack}} = Meta}) when is_list(St
     end;
 from_event(_Event) ->
     none.
+
+%% Bandit's connection process ends with these when a client resets the connection, or breaks the WebSocket protocol.
+is_clients_fault(#{'__struct__' := 'Elixir.Bandit.TransportError'}) -> true;
+is_clients_fault({deserializing, _}) -> true;
+is_clients_fault(<<"Received ", _/binary>>) -> true;
+is_clients_fault(<<"Inflation error">>) -> true;
+is_clients_fault(_Reason) -> false.
 
 %% Takes the metadata of Bandit's exception event. Later versions unwrap the exception themselves.
 -spec from_bandit(map()) -> found().
