@@ -15,7 +15,7 @@ use crate::http::{KeptAlive, PATIENCE};
 use crate::report::{Figure, RunReport};
 use anyhow::ensure;
 use futures::future::try_join_all;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::{StreamExt as _, stream};
 use relupd_core::gates::LEAST_IN_CHANGED_CODE;
 use relupd_sys::clock::monotonic;
 use std::time::Duration;
@@ -61,7 +61,7 @@ pub(super) async fn measure(bench: &Benchmarks, report: &mut RunReport) -> anyho
     }));
     let (regressions, harmless) = tokio::try_join!(Box::pin(regressions), Box::pin(harmless))?;
     let mut real = Vec::from_iter(regressions.into_iter().chain(harmless).flatten());
-    real.extend(Box::pin(real_trials(bench, releases)).await?);
+    real.extend(Box::pin(real_trials(bench, releases)).await);
     for figure in cases::FIGURES {
         let [real, replayed] = [&real, &replayed].map(|all| {
             let all = Vec::from_iter(all.iter().filter(|outcome| outcome.figure == figure));
@@ -77,23 +77,26 @@ pub(super) async fn measure(bench: &Benchmarks, report: &mut RunReport) -> anyho
 }
 
 /// Each trial gets a new cluster, so that no node remembers the crashes of another trial.
-async fn real_trials(bench: &Benchmarks, releases: &Releases) -> anyhow::Result<Vec<Outcome>> {
+async fn real_trials(bench: &Benchmarks, releases: &Releases) -> Vec<Outcome> {
     let cases = trials::all();
     let rollouts = cases.iter().flat_map(|case| case.settings().map(move |setting| (case, setting)));
     let plays = rollouts.enumerate().map(async |(index, (case, (nodes, method)))| {
         let directory = bench.directory.join(format!("canary/trial-{index}"));
         let versions = (releases, &case.releases[1..]);
-        let stage = Stage::set_up(&directory, bench.binaries.clone(), nodes, versions).await?;
-        live::prepare(&stage, case).await?;
-        let outcome = live::play(&stage, case, method).await?;
-        drop(stage);
+        let play = async {
+            let stage = Stage::set_up(&directory, bench.binaries.clone(), nodes, versions).await?;
+            live::prepare(&stage, case).await?;
+            live::play(&stage, case, method).await
+        };
+        let outcome =
+            Box::pin(play).await.unwrap_or_else(|error| case.failed((nodes.into(), method), &error));
         // The logs of a wrong result are kept. A VM that is still exiting can keep others from being removed.
         if outcome.wrong.is_none() {
             let _kept = tokio::fs::remove_dir_all(directory).await;
         }
-        anyhow::Ok(outcome)
+        outcome
     });
-    stream::iter(plays).buffer_unordered(SIDE_BY_SIDE).try_collect().await
+    stream::iter(plays).buffer_unordered(SIDE_BY_SIDE).collect().await
 }
 
 async fn regressions(stage: &Stage, sort: &Sort) -> anyhow::Result<Vec<Outcome>> {

@@ -147,6 +147,15 @@ impl Case {
         if self.sessions.is_some() && method == Method::Restart { Expected::Completes } else { self.expected }
     }
 
+    /// A rollout that could not be played counts as wrong, and does not stop the others.
+    #[must_use]
+    pub fn failed(&self, setting: (usize, Method), error: &anyhow::Error) -> Outcome {
+        self.outcome(
+            setting,
+            &Ending::Stopped { gate: None, reason: format!("{error:#}"), has_spread: false },
+        )
+    }
+
     pub(super) fn outcome(&self, (nodes, method): (usize, Method), ending: &Ending) -> Outcome {
         let stopped_by = match ending {
             Ending::Stopped { gate, has_spread: false, .. } => gate.as_deref(),
