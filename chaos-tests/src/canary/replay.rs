@@ -156,8 +156,8 @@ impl Player<'_> {
         random: &mut SmallRng,
     ) -> anyhow::Result<Outcome> {
         let spec = spec::parse(&format!("name = \"shop\"\nroot = \"/opt/shop\"\n{}", case.spec))?;
-        let subject =
-            Arc::new(Subject::new(RolloutId(1), case.upgrade().map(release), &spec, Format::NEWEST));
+        let subject = Subject::new(RolloutId(1), case.upgrade().map(release), &spec, Format::NEWEST);
+        let subject = Arc::new(Subject { is_hot: method == Method::Hot, ..subject });
         let [from, to] = case.upgrade().map(|version| &self.signals[version]);
         let sessions = case.sessions.filter(|_| method == Method::Hot);
         let load = sessions.map(|sessions| self.recordings.load_under(sessions)).transpose()?;

@@ -32,6 +32,8 @@ const SAMPLE_WITHIN: Duration = Duration::from_secs(3);
 const MISSES_CRASHES: &str =
     "an older relupd started the VM, and misses crashes in requests with Bandit before 1.6";
 
+const HAS_GAP: &str = "the collector exited within the last 24 hours, and some counts were lost";
+
 #[derive(Clone)]
 pub(crate) struct MonitorContext {
     pub(crate) settings: Arc<Settings>,
@@ -108,14 +110,14 @@ impl AppMonitor {
         }
     }
 
-    /// The history, and why it may be outdated.
+    /// The history, and why it may be incomplete.
     pub(crate) async fn history(&self) -> (History, Option<String>) {
         let (monitor, problem) = self.sampled().await;
         let is_unsampled = monitor.sample_interval().is_none();
-        (
-            monitor.history().clone(),
-            problem.or_else(|| is_unsampled.then(|| "the app is starting or changing".to_owned())),
-        )
+        let problem = problem
+            .or_else(|| is_unsampled.then(|| "the app is starting or changing".to_owned()))
+            .or_else(|| monitor.history().has_gap(wall()).then(|| HAS_GAP.to_owned()));
+        (monitor.history().clone(), problem)
     }
 
     pub(crate) async fn samples(&self) -> Vec<v1::Sample> {

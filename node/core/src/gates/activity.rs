@@ -29,6 +29,8 @@ pub struct Subject {
     pub gates: Gates,
     /// Whether the app has a VM to collect signals in.
     pub has_vm: bool,
+    /// Whether the processes keep the state that the old code built.
+    pub is_hot: bool,
     pub format: Format,
     pub bake: Duration,
     /// How much longer the bake may wait to see whether a problem lasts, without running into the deadline.
@@ -48,6 +50,7 @@ impl Subject {
             to,
             gates: spec.upgrade.gates.as_deref().cloned().unwrap_or_default(),
             has_vm: spec.driver == DriverKind::Erlang,
+            is_hot: true,
             format,
             bake: spec.upgrade.bake,
             longest_wait: spec.upgrade.progress_deadline / 2,

@@ -40,6 +40,8 @@ pub(super) struct Reference<'r> {
     baselines: Vec<&'r Baseline>,
     pub(super) totals: Rates,
     history: &'r History,
+    /// Crashes in requests were invisible then, and are visible now.
+    saw_less: bool,
 }
 
 impl<'r> Reference<'r> {
@@ -48,7 +50,10 @@ impl<'r> Reference<'r> {
         let baselines: Vec<_> =
             own.into_iter().chain(trial.peers.values().map(|peer| &peer.baseline)).collect();
         let totals = baselines.iter().fold(Rates::default(), |sum, one| sum.plus(&one.totals));
-        Self { baselines, totals, history }
+        // An older daemon does not say so, but its VM has the same libraries as this node's.
+        let missed =
+            own.map_or_else(|| baselines.iter().any(|one| one.misses_crashes), |own| own.misses_crashes);
+        Self { baselines, totals, history, saw_less: missed && !trial.misses_crashes }
     }
 
     pub(super) fn is_usable(&self) -> bool {
@@ -187,6 +192,9 @@ fn is_burst(
     let is_blamed = if before > 0 || reference.had(trial, signature) {
         // A few processes may crash in this way at every boot.
         is_changed && exceeds(seen.long_lived_at_load, LARGE_BURST)
+    } else if is_at_the_load && !trial.subject.is_hot {
+        // The baseline may not include a boot, and a few workers may always have crashed once while they start.
+        exceeds(seen.long_lived, LARGE_BURST) || (is_changed && exceeds(seen.outside_requests, LARGE_BURST))
     } else if is_at_the_load {
         is_many || (is_changed && exceeds(seen.outside_requests, LARGE_BURST))
     } else {
@@ -224,7 +232,7 @@ fn repetition(
     let vanished = reference.vanished(trial, signature);
     let may_be_renamed =
         vanished > 0 && chance(seen.count, vanished, MORE_THAN_RENAMED * ratio) * unseen > bar.1;
-    Repetition::Excused(if !reference.is_usable() {
+    Repetition::Excused(if !reference.is_usable() || reference.saw_less {
         Caveat::NoBaseline
     } else if by_chance > SUSPICIOUS.1 || (may_be_renamed && !is_significant) {
         return Repetition::Plausible;

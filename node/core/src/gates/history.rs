@@ -24,6 +24,9 @@ pub struct History {
     known: BTreeMap<Signature, Known>,
     #[serde(default)]
     pub(super) watch: Option<Watch>,
+    /// When counts were last lost.
+    #[serde(default)]
+    gap_at: Option<Timestamp>,
 }
 
 /// All that one release did on one node, outside of trials that were rolled back.
@@ -32,6 +35,9 @@ pub(super) struct Baseline {
     pub(super) version: ReleaseVersion,
     pub(super) totals: Rates,
     pub(super) crashes: BTreeMap<Signature, u64>,
+    /// The collector could not see crashes in requests.
+    #[serde(default)]
+    pub(super) misses_crashes: bool,
     /// The totals when the last two periods started.
     marks: [Rates; 2],
 }
@@ -59,7 +65,13 @@ pub struct PeerBaseline {
 
 impl Baseline {
     pub(super) fn new(version: ReleaseVersion) -> Self {
-        Self { version, totals: Rates::default(), crashes: BTreeMap::new(), marks: Default::default() }
+        Self {
+            version,
+            totals: Rates::default(),
+            crashes: BTreeMap::new(),
+            misses_crashes: false,
+            marks: Default::default(),
+        }
     }
 
     pub(super) fn add<'a>(&mut self, rates: &Rates, crashes: impl Iterator<Item = (&'a Signature, u64)>) {
@@ -81,6 +93,7 @@ impl Baseline {
 impl History {
     /// Lists the crashes of a sample under this release.
     pub(super) fn note(&mut self, sample: &Sample, version: &ReleaseVersion, at: Timestamp) {
+        self.gap_at = sample.follows_gap.then_some(at).or(self.gap_at);
         for crashes in &sample.signatures {
             let now = (at, version.clone());
             let first = || Known { count: 0, first: now.clone(), last: now.clone(), settled_in: None };
@@ -111,6 +124,12 @@ impl History {
             |signature: &&Signature| self.had(signature) && !baseline.crashes.contains_key(signature);
         let earlier = self.known.keys().filter(is_earlier).cloned().collect();
         Some(PeerBaseline { baseline, earlier, is_current })
+    }
+
+    /// Whether recent crashes may be missing, because the collector exited.
+    #[must_use]
+    pub fn has_gap(&self, now: Timestamp) -> bool {
+        self.gap_at.is_some_and(|at| now.duration_since(at) < LISTED_FOR)
     }
 
     /// The crashes of the running release, and recent ones of others.

@@ -4,16 +4,22 @@ use super::crashes::{Judged, Reference, new_crashes};
 use super::history::{Baseline, History};
 use super::outages::suspected;
 use super::rates::{FEWEST_REQUESTS, worse};
-use super::sample::Rates;
+use super::sample::{HANG, Rates};
 use super::trial::Trial;
 use crate::format::Change;
 use crate::ids::RolloutId;
 use crate::spec::{GateAction, Signal};
-use crate::state::finding::{Finding, Observed, QueryResult, Requests};
+use crate::state::finding::{Finding, Observed, Outage, QueryResult, Requests};
 use std::time::Duration;
 
 /// One bug often has several signatures, and the state keeps the warnings of every node.
 const LISTED_CRASHES: usize = 3;
+
+/// However short a bake is, it waits this long for a judgement of what happened at the load.
+pub(crate) const FIRST_JUDGEMENT_WITHIN: Duration = Duration::from_secs(8);
+
+/// For a shorter time, requests that are merely under way can look like an outage.
+const WORTH_A_WARNING: Duration = HANG;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Judgement {
@@ -42,6 +48,9 @@ impl Judgement {
         };
         if trial.subject.has_vm {
             judgement.add_signals(trial, history);
+            // A VM is slowest to report just when much crashes.
+            let awaits_load = trial.sees_requests.is_none() && age < FIRST_JUDGEMENT_WITHIN;
+            judgement.is_pending |= awaits_load && trial.subject.format.has(Change::Outages);
             judgement.is_pending &= age < trial.subject.bake + trial.subject.longest_wait;
             judgement.observed = trial.subject.format.has(Change::Outages).then(|| observed(trial));
         }
@@ -97,19 +106,24 @@ impl Judgement {
         }
     }
 
-    /// Returns the signal under which an outage was reported.
+    /// Returns the signal whose rate needs no finding of its own, because the outage covers it.
     fn add_outage(&mut self, trial: &Trial, before: Rates) -> Option<Signal> {
-        let outage = suspected(trial, before).filter(|_| trial.subject.format.has(Change::Outages))?;
-        let signal = outage.rate.signal;
+        let rate = suspected(trial, before).filter(|_| trial.subject.format.has(Change::Outages))?;
+        let (signal, gates) = (rate.signal, &trial.subject.gates);
         let is_by_crashes =
             signal == Signal::ServerErrors && 2 * trial.crash_count > trial.rates.server_errors;
-        let action = trial.subject.gates.action_in_outage(signal, is_by_crashes);
-        if !outage.is_confirmed {
-            self.is_pending |= action == GateAction::Fail;
+        let action = gates.action_in_outage(signal, is_by_crashes);
+        if rate.outage == Some(Outage::Confirmed) {
+            self.add(action, Finding::Rate(rate));
+            return Some(signal);
+        }
+        self.is_pending |= action == GateAction::Fail;
+        if action != GateAction::Fail || rate.now.span < WORTH_A_WARNING {
             return None;
         }
-        self.add(action, Finding::Rate(outage.rate));
-        Some(signal)
+        self.add(GateAction::Warn, Finding::Rate(rate));
+        // A rate that is set to fail does not wait for the outage to last.
+        (gates.action(signal) != GateAction::Fail).then_some(signal)
     }
 
     /// Requests that cannot be counted never hold up a bake.

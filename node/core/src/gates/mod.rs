@@ -24,6 +24,7 @@ mod watch;
 pub use activity::{Activity, Subject, peers_to_ask};
 pub use crashes::LEAST_IN_CHANGED_CODE;
 pub use history::{History, Known, PeerBaseline};
+pub(crate) use judgement::FIRST_JUDGEMENT_WITHIN;
 pub use judgement::Judgement;
 pub use monitor::Monitor;
 pub use narrowing::Narrowed;

@@ -109,6 +109,7 @@ impl Monitor {
         let Some(trial) = kept else { return };
         trial.crashes.keys().for_each(|signature| self.history.settle(signature, version));
         if let Some(baseline) = &mut self.history.baseline {
+            baseline.misses_crashes |= trial.misses_crashes;
             baseline.add(&trial.rates, trial.crashes.iter().map(|(signature, seen)| (signature, seen.count)));
         }
         if let Some(watch) = &mut self.history.watch {
@@ -130,6 +131,11 @@ impl Monitor {
                 sample.signatures.iter().for_each(|crashes| self.history.settle(&crashes.signature, version));
                 let crashes = sample.signatures.iter().map(|crashes| (&crashes.signature, crashes.count));
                 if let Some(baseline) = &mut self.history.baseline {
+                    // A restart has brought a collector that sees more.
+                    if baseline.misses_crashes && !sample.misses_crashes {
+                        *baseline = Baseline::new(version.clone());
+                    }
+                    baseline.misses_crashes = sample.misses_crashes;
                     baseline.add(&sample.rates, crashes);
                 }
             }

@@ -2,9 +2,9 @@
 
 use super::sample::{HANG, Rates};
 use super::statistics::chance;
-use super::trial::{Outage, Trial};
+use super::trial::{FailingPeriod, Trial};
 use crate::spec::Signal;
-use crate::state::finding::{Measure, WorseRate};
+use crate::state::finding::{Measure, Outage, WorseRate};
 use std::time::Duration;
 
 /// The least number of failed requests, and the greatest probability of chance.
@@ -22,15 +22,9 @@ const HANGS_FOR: Duration = HANG.saturating_mul(2);
 /// The bake waits for enough 5xx responses until the outage is this old.
 const DECIDED_WITHIN: Duration = Duration::from_secs(90);
 
-/// Most requests fail on this node, and almost none did with the previous release.
-pub(super) struct Suspected {
-    pub(super) rate: WorseRate,
-    /// Whether it has lasted too long to be blamed on a dependency.
-    pub(super) is_confirmed: bool,
-}
-
+/// Whether most requests fail on this node, and almost none did with the previous release.
 /// `before` is the previous release's recent traffic.
-pub(super) fn suspected(trial: &Trial, before: Rates) -> Option<Suspected> {
+pub(super) fn suspected(trial: &Trial, before: Rates) -> Option<WorseRate> {
     let outage = trial.outage.as_ref()?;
     let here = trial.rates.since(&outage.start);
     let has_errors = 4 * here.with_5xx() >= here.unanswered();
@@ -62,16 +56,14 @@ pub(super) fn suspected(trial: &Trial, before: Rates) -> Option<Suspected> {
     };
     let measure =
         |rates: Rates| Measure { count: failed(&rates), requests: rates.received(), span: rates.span };
-    (is_confirmed || may_be_confirmed).then(|| {
-        let rate = WorseRate {
-            signal: if has_errors { Signal::ServerErrors } else { Signal::Latency },
-            slower_than: HANG,
-            now: measure(here),
-            before: Some(measure(before)).filter(|before| before.requests > 0),
-            elsewhere: elsewhere.map(measure),
-            peers,
-        };
-        Suspected { rate, is_confirmed }
+    (is_confirmed || may_be_confirmed).then(|| WorseRate {
+        signal: if has_errors { Signal::ServerErrors } else { Signal::Latency },
+        slower_than: HANG,
+        now: measure(here),
+        before: Some(measure(before)).filter(|before| before.requests > 0),
+        elsewhere: elsewhere.map(measure),
+        peers,
+        outage: Some(if is_confirmed { Outage::Confirmed } else { Outage::Suspected }),
     })
 }
 
@@ -94,7 +86,7 @@ fn still_hangs(here: &Rates, late: &Rates, reference: &Rates) -> bool {
 }
 
 /// What the previous release did on other nodes during the outage, and their names.
-fn on_peers(trial: &Trial, outage: &Outage, only_untouched: bool) -> (Vec<String>, Rates) {
+fn on_peers(trial: &Trial, outage: &FailingPeriod, only_untouched: bool) -> (Vec<String>, Rates) {
     let (mut names, mut sum) = (Vec::new(), Rates::default());
     for (name, peer) in trial.peers.iter().filter(|(_, peer)| peer.is_current || !only_untouched) {
         if let Some(mark) = outage.peers.get(name) {

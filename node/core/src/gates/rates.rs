@@ -57,6 +57,7 @@ pub(super) fn worse(signal: Signal, trial: &Trial, before: Option<Rates>) -> Opt
                 .filter(|(_, peer)| !peer.meanwhile().span.is_zero())
                 .map(|(name, _)| name.clone())
                 .collect(),
+            outage: None,
         }
     };
     match signal {

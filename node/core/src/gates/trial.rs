@@ -35,7 +35,7 @@ pub(super) struct Trial {
     pub(super) crashes: BTreeMap<Signature, Occurrences>,
     /// Includes the crashes for whose signatures there was no room.
     pub(super) crash_count: u64,
-    pub(super) outage: Option<Outage>,
+    pub(super) outage: Option<FailingPeriod>,
     pub(super) memory: MemoryTrend,
     /// Whether requests are reported. `None` before the first sample.
     pub(super) sees_requests: Option<bool>,
@@ -77,7 +77,7 @@ pub(super) struct Occurrences {
 
 /// A period, up to now, in which most requests were not answered. Each `Rates` is the totals at some moment.
 #[derive(Debug, Default)]
-pub(super) struct Outage {
+pub(super) struct FailingPeriod {
     pub(super) start: Rates,
     /// The end of the sample with its third failure. One or two may have been long before the rest.
     began_by: Option<Duration>,
@@ -193,12 +193,14 @@ impl Trial {
     /// `earlier` is the totals before the latest sample.
     fn follow_outage(&mut self, earlier: Rates) {
         let now = self.rates;
-        let mut outage = self.outage.take().unwrap_or_else(|| Outage { start: earlier, ..Outage::default() });
+        let mut outage =
+            self.outage.take().unwrap_or_else(|| FailingPeriod { start: earlier, ..Default::default() });
         let during = now.since(&outage.start);
         outage.began_by = outage.began_by.or((during.unanswered() >= 3).then_some(now.span));
         let lasted = outage.began_by.map_or(Duration::ZERO, |at| now.span - at);
-        for (mark, after) in [(&mut outage.after_brief, BRIEF_OUTAGE), (&mut outage.after_long, LONG_OUTAGE)]
-        {
+        // The verdict has to come while the bake still waits for it.
+        let long = (self.subject.longest_wait / 2).clamp(BRIEF_OUTAGE, LONG_OUTAGE);
+        for (mark, after) in [(&mut outage.after_brief, BRIEF_OUTAGE), (&mut outage.after_long, long)] {
             *mark = mark.or((lasted >= after).then_some(now));
         }
         self.outage = (during.unanswered() > during.answered()).then_some(outage);

@@ -79,6 +79,7 @@ mod tests {
             now: Measure { count: 90, requests: 100, span: Duration::from_secs(8) },
             before: None,
             elsewhere: None,
+            outage: None,
             peers: Vec::new(),
         }))
     }

@@ -45,18 +45,20 @@ impl Finding {
     #[must_use]
     pub const fn since(&self) -> Format {
         match self {
-            Self::NewCrash(NewCrash { long_lived: Some(_), .. }) => Change::Outages.since(),
+            Self::NewCrash(NewCrash { long_lived: Some(_), .. })
+            | Self::Rate(WorseRate { outage: Some(_), .. }) => Change::Outages.since(),
             _ => Change::Gates.since(),
         }
     }
 
-    /// The crash or the check that it is about; empty for the other gates.
+    /// The crash or the check that it is about, or `outage`; empty for other findings.
     #[must_use]
     pub fn subject(&self) -> &str {
         match self {
             Self::NewCrash(NewCrash { signature: subject, .. }) | Self::Prometheus { check: subject, .. } => {
                 subject
             }
+            Self::Rate(WorseRate { outage: Some(_), .. }) => "outage",
             _ => "",
         }
     }
@@ -126,6 +128,18 @@ pub struct WorseRate {
     /// On `peers`, at the same time.
     pub elsewhere: Option<Measure>,
     pub peers: Vec<String>,
+    /// Set if most requests fail or hang. Since format 13.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outage: Option<Outage>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Outage {
+    /// A dependency may be down briefly.
+    Suspected,
+    /// It has lasted too long to be blamed on a dependency.
+    Confirmed,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

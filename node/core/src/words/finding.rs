@@ -2,7 +2,7 @@
 
 use super::names::whole_seconds;
 use crate::spec::Signal;
-use crate::state::finding::{Caveat, Finding, Measure, NewCrash, QueryResult, WorseRate};
+use crate::state::finding::{Caveat, Finding, Measure, NewCrash, Outage, QueryResult, WorseRate};
 
 #[must_use]
 pub fn finding(finding: &Finding) -> String {
@@ -20,7 +20,7 @@ pub fn finding(finding: &Finding) -> String {
             QueryResult::Unknown { reason } => format!("Prometheus check {check} has no result: {reason}"),
         },
         Finding::NoBaseline => {
-            "crashes and rates are not judged, because there is no baseline from the previous release"
+            "there is no baseline from the previous release, so new crashes and higher rates may be missed"
                 .to_owned()
         }
         Finding::NoCollector { reason } => format!("crashes and rates are unknown: {reason}"),
@@ -41,6 +41,11 @@ pub fn crash_site(NewCrash { signature, is_changed, .. }: &NewCrash) -> String {
 
 fn new_crash(NewCrash { count, long_lived, within, peers, caveat, .. }: &NewCrash) -> String {
     let times = match (count, long_lived) {
+        (_, Some(long_lived)) if long_lived > count => format!(
+            "{count} {} in {}, ending {long_lived} long-lived processes as their supervisor gave up",
+            if *count == 1 { "time" } else { "times" },
+            whole_seconds(*within)
+        ),
         (1, Some(_)) => "once, ending a long-lived process".to_owned(),
         (1, None) => "once".to_owned(),
         (_, Some(long_lived @ 2..)) => {
@@ -63,7 +68,9 @@ fn new_crash(NewCrash { count, long_lived, within, peers, caveat, .. }: &NewCras
     format!("new crash, {times} (0 before{elsewhere}){caveat}")
 }
 
-fn worse_rate(WorseRate { signal, slower_than, now, before, elsewhere, peers }: &WorseRate) -> String {
+fn worse_rate(
+    WorseRate { signal, slower_than, now, before, elsewhere, peers, outage }: &WorseRate,
+) -> String {
     let amount = |Measure { count, requests, span }: &Measure| match signal {
         Signal::Crashes | Signal::Errors => format!("{count} in {}", whole_seconds(*span)),
         Signal::ServerErrors | Signal::Latency => format!("{count} of {requests}"),
@@ -78,7 +85,16 @@ fn worse_rate(WorseRate { signal, slower_than, now, before, elsewhere, peers }: 
     };
     let before = before.iter().map(|before| format!("{} before", amount(before)));
     let elsewhere = elsewhere.iter().map(|elsewhere| format!("{} on {}", amount(elsewhere), listed(peers)));
-    format!("{what}, {} ({})", amount(now), before.chain(elsewhere).collect::<Vec<_>>().join(", "))
+    let (now, references) = (amount(now), before.chain(elsewhere).collect::<Vec<_>>().join(", "));
+    let got = match signal {
+        Signal::Latency => format!("no response within {}", humantime::format_duration(*slower_than)),
+        _ => "a 5xx response".to_owned(),
+    };
+    match outage {
+        None => format!("{what}, {now} ({references})"),
+        Some(Outage::Confirmed) => format!("outage: {now} requests got {got} ({references})"),
+        Some(Outage::Suspected) => format!("possible outage: {now} requests got {got} ({references})"),
+    }
 }
 
 /// `web-2, web-3 and web-4`

@@ -342,7 +342,8 @@ fn watch(input: &Input<'_>, order: &Ordered<'_>, trial: &Trial, boot: &BootNonce
     }
     let health_from = input.memory.health_from;
     if let Verdict::Unhealthy { check, reason } = input.health.of(boot, health_from) {
-        return order.fail(Failure::Health { check: check.clone(), reason: reason.clone() });
+        let failure = Failure::Health { check: check.clone(), reason: reason.clone() };
+        return gates::with_evidence(input, order, order.fail(failure));
     }
     if let Some(condition) = mixed(input).cloned() {
         return verify_failed(order, Cause::Mixed { to: order.to().clone(), condition });

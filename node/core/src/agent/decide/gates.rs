@@ -3,8 +3,10 @@
 use super::input::{Input, Ordered, announcement_with};
 use crate::agent::action::Action;
 use crate::agent::ledger::TrialProgress;
+use crate::driver::Method;
 use crate::format::Change;
-use crate::gates::{Activity, Judgement, Subject};
+use crate::gates::{Activity, FIRST_JUDGEMENT_WITHIN, Judgement, Subject};
+use crate::spec::DriverKind;
 use crate::state::app::Order;
 use crate::state::purpose::Purpose;
 use crate::state::rollout::Failure;
@@ -21,19 +23,22 @@ pub fn activity(input: &Input<'_>) -> Activity {
     let Some(order) = Ordered::of(input) else { return running() };
     let id = order.assignment.rollout;
     let changing = || Activity::Changing(order.to().version.clone());
-    let progress = input.ledger.trial_of(id).map(|trial| &trial.progress);
+    let trial = input.ledger.trial_of(id);
+    let progress = trial.map(|trial| &trial.progress);
     match (order.assignment.order, progress, &order.assignment.from) {
         (Order::Revert, ..) => changing(),
         (Order::Prepare, ..) | (_, None, _) => running(),
         _ if !order.is_live() => running(),
         _ if input.ledger.orphaned(id).is_some() => changing(),
         (_, Some(TrialProgress::Begun | TrialProgress::Failed { .. }), _) => changing(),
-        (_, _, Some(from)) if is_judged(input, &order) => Activity::Trial(Arc::new(Subject::new(
-            id,
-            [from.release(), order.assignment.to.release()],
-            order.spec,
-            input.format,
-        ))),
+        (_, _, Some(from)) if is_judged(input, &order) => {
+            let releases = [from.release(), order.assignment.to.release()];
+            let is_hot = trial.is_some_and(|trial| trial.method == Method::Hot);
+            Activity::Trial(Arc::new(Subject {
+                is_hot,
+                ..Subject::new(id, releases, order.spec, input.format)
+            }))
+        }
         _ => Activity::Running(order.to().version.clone()),
     }
 }
@@ -70,7 +75,7 @@ pub(super) fn with_evidence(input: &Input<'_>, order: &Ordered<'_>, verdict: Act
 
 /// The length of the bake, or `None` while a gate lacks its result.
 pub(super) fn bake(input: &Input<'_>, order: &Ordered<'_>) -> Option<Duration> {
-    let policy = &order.spec.upgrade;
+    let (policy, has_vm) = (&order.spec.upgrade, order.spec.driver == DriverKind::Erlang);
     match judgement(input, order) {
         Some(Judgement { is_pending: true, .. }) => None,
         // The extension must not run into the deadline.
@@ -81,6 +86,10 @@ pub(super) fn bake(input: &Input<'_>, order: &Ordered<'_>) -> Option<Duration> {
             && is_judged(input, order) =>
         {
             None
+        }
+        // Even without a bake, what happened at the load has to be judged.
+        None if is_judged(input, order) && input.format.has(Change::Outages) && has_vm => {
+            Some(policy.bake.max(FIRST_JUDGEMENT_WITHIN))
         }
         Some(_) | None => Some(policy.bake),
     }

@@ -12,6 +12,7 @@ use crate::state::finding::{Finding, Observed};
 use crate::state::purpose::Purpose;
 use crate::state::rollout::{Phase, Step};
 use std::sync::Arc;
+use std::time::Duration;
 
 const QUIET: Judgement = Judgement {
     rollout: ROLLOUT,
@@ -85,11 +86,19 @@ fn an_undecided_crash_doubles_the_bake_and_a_pending_gate_holds_it() {
 }
 
 #[test]
-fn a_bake_waits_for_the_first_judgement_only_if_the_spec_demands_a_result() {
+fn a_full_bake_waits_for_the_first_judgement_only_if_the_spec_demands_a_result() {
     let mut case = baked();
     assert_eq!(case.name(), "Healthy");
     case.rollout.spec.upgrade.gates = Some(Box::new(Gates { min_requests: 1, ..Gates::default() }));
     assert_eq!(case.name(), "wait for Bake");
+}
+
+#[test]
+fn a_bake_of_zero_waits_until_the_load_has_been_judged() {
+    let mut case = Case { observed_at: at(100), ..baked().with_health(healthy(100)) };
+    case.rollout.spec.upgrade.bake = Duration::ZERO;
+    assert_eq!(case.name(), "wait for Bake");
+    assert_eq!(Case { judgement: Some(QUIET), ..case }.name(), "Healthy");
 }
 
 #[test]
