@@ -20,10 +20,6 @@
 -define(USUAL_PATHS, #{<<"/health">> => true, <<"/healthz">> => true, <<"/healthcheck">> => true, <<"/_health">> => true,
                        <<"/up">> => true, <<"/ping">> => true, <<"/ready">> => true, <<"/readyz">> => true,
                        <<"/livez">> => true}).
-%% How the user agents of other health checks begin.
--define(CHECKERS, [<<"ELB-HealthChecker/">>, <<"Amazon-Route53-Health-Check-Service">>, <<"GoogleHC/">>, <<"kube-probe/">>,
-                   <<"Consul Health Check">>, <<"Envoy/HC">>, <<"Edge Health Probe">>, <<"Load Balancer Agent">>,
-                   <<"Mozilla/5.0 (compatible; Cloudflare-Traffic-Manager/">>]).
 %% A key in the dictionary of Bandit's processes: `open` during a request, and `failed` after its exception event.
 -define(REQUEST, '$relupd_request').
 %% The indexes of the counters. Bucket N holds the requests that took less than 2^N ms, and the last one all slower ones.
@@ -283,10 +279,10 @@ count_crash({Crash, Client, Ended}, Counters) ->
 
 %% A telemetry handler. Telemetry would detach one that raises, and log that.
 -spec request([atom()], map(), map(), {counters:counters_ref(), PerMillisecond :: pos_integer()}) -> ok.
-request(Event, Measurements, Metadata, {Counters, PerMillisecond}) ->
+request([Library, _, Step] = Event, Measurements, Metadata, {Counters, PerMillisecond}) ->
     try
-        _ = is_stream(Metadata) orelse count_start(Event, Counters),
-        _ = lists:last(Event) =:= start orelse count_end(Event, Measurements, Metadata, Counters, PerMillisecond),
+        _ = begins(Library, Step) andalso not is_stream(Metadata) andalso counters:add(Counters, ?STARTED, 1),
+        _ = Step =:= start orelse count_end(Event, Measurements, Metadata, Counters, PerMillisecond),
         _ = follow_bandit(Event, Metadata, Counters),
         ok
     catch
@@ -294,20 +290,28 @@ request(Event, Measurements, Metadata, {Counters, PerMillisecond}) ->
     end.
 
 %% Phoenix has no event for some requests that fail, and they would seem to hang.
-count_start([phoenix, _, start], _Counters) -> ok;
-count_start([Library, _, Step], Counters) when Step =:= start; Library =:= phoenix -> counters:add(Counters, ?STARTED, 1);
-count_start(_Event, _Counters) -> ok.
+begins(phoenix, Step) -> Step =/= start;
+begins(_Library, Step) -> Step =:= start.
 
 %% These stay open by design, and would seem to hang.
 is_stream(#{conn := #{request_path := Path, req_headers := Headers}}) ->
-    is_stream(Path, lists:member({<<"accept">>, <<"text/event-stream">>}, Headers));
+    is_long_poll(Path) orelse is_event_stream(header(<<"accept">>, Headers));
 is_stream(#{req := #{path := Path, headers := Headers}}) ->
-    is_stream(Path, maps:get(<<"accept">>, Headers, none) =:= <<"text/event-stream">>);
+    is_long_poll(Path) orelse is_event_stream(header(<<"accept">>, Headers));
 is_stream(_Metadata) ->
     false.
 
-is_stream(Path, WantsEvents) ->
-    WantsEvents orelse binary:longest_common_suffix([Path, <<"/longpoll">>]) =:= byte_size(<<"/longpoll">>).
+is_long_poll(Path) ->
+    byte_size(Path) >= 9 andalso binary_part(Path, byte_size(Path), -9) =:= <<"/longpoll">>.
+
+is_event_stream(Accepted) ->
+    Accepted =:= <<"text/event-stream">>.
+
+%% Plug has a list, and Cowboy a map.
+header(Name, Headers) when is_map(Headers) -> maps:get(Name, Headers, <<>>);
+header(Name, [{Name, Value} | _]) -> Value;
+header(Name, [_ | Others]) -> header(Name, Others);
+header(_Name, []) -> <<>>.
 
 %% The client gave up before the app responded, so the request still counts as one that hangs.
 count_end([cowboy, _, stop], _Measurements, #{error := _, resp_status := undefined}, _Counters, _PerMillisecond) ->
@@ -320,8 +324,9 @@ count_end(Event, Measurements, Metadata, Counters, PerMillisecond) ->
     Status = status(Event, Metadata),
     HasFailed = Status =/= unanswered andalso Status >= 500,
     IsCheck = Status =/= unanswered andalso is_health_check(Metadata),
-    [counters:add(Counters, Index, 1)
-     || {Index, true} <- [{?SERVER_ERRORS, HasFailed}, {?HEALTH_CHECKS, IsCheck}, {?FAILED_CHECKS, HasFailed andalso IsCheck}]].
+    _ = HasFailed andalso counters:add(Counters, ?SERVER_ERRORS, 1),
+    _ = IsCheck andalso counters:add(Counters, ?HEALTH_CHECKS, 1),
+    HasFailed andalso IsCheck andalso counters:add(Counters, ?FAILED_CHECKS, 1).
 
 %% Whether and how Bandit logs an exception depends on its version and options. Cowboy's are left to proc_lib's report,
 %% because its events come from another process.
@@ -337,25 +342,40 @@ follow_bandit(_Event, _Metadata, _Counters) ->
     ok.
 
 is_health_check(#{conn := #{request_path := Path, req_headers := Headers}}) ->
-    is_health_check(Path, fun(Name) -> case lists:keyfind(Name, 1, Headers) of {_, Value} -> Value; false -> <<>> end end);
+    is_health_check(Path, Headers);
 is_health_check(#{req := #{path := Path, headers := Headers}}) ->
-    is_health_check(Path, fun(Name) -> maps:get(Name, Headers, <<>>) end);
+    is_health_check(Path, Headers);
 is_health_check(_Metadata) ->
     false.
 
 %% Many load balancers send no user agent, but use the same path as relupd. Users request `/` too, and relupd's own checks
 %% pass through no proxy.
-is_health_check(Path, Header) ->
-    Agent = Header(<<"user-agent">>),
-    Begins = fun(Prefix) -> binary:longest_common_prefix([Agent, Prefix]) =:= byte_size(Prefix) end,
-    Hash = erlang:phash2(Path),
-    case Begins(<<"relupd/">>) andalso Header(<<"x-forwarded-for">>) =:= <<>> of
-        true ->
-            _ = Path =/= <<"/">> andalso ets:info(?PATHS, size) < ?MOST_PATHS andalso ets:insert(?PATHS, {Hash}),
-            true;
-        false ->
-            is_map_key(Path, ?USUAL_PATHS) orelse ets:member(?PATHS, Hash) orelse lists:any(Begins, ?CHECKERS)
+is_health_check(Path, Headers) ->
+    case checker(header(<<"user-agent">>, Headers)) of
+        relupd -> (header(<<"x-forwarded-for">>, Headers) =:= <<>> andalso remember(Path)) orelse is_checked(Path);
+        other -> true;
+        none -> is_checked(Path)
     end.
+
+remember(Path) ->
+    _ = Path =/= <<"/">> andalso ets:info(?PATHS, size) < ?MOST_PATHS andalso ets:insert(?PATHS, {erlang:phash2(Path)}),
+    true.
+
+is_checked(Path) ->
+    is_map_key(Path, ?USUAL_PATHS) orelse ets:member(?PATHS, erlang:phash2(Path)).
+
+%% This runs for every request, and clauses are several times as fast as a search through a list.
+checker(<<"relupd/", _/binary>>) -> relupd;
+checker(<<"ELB-HealthChecker/", _/binary>>) -> other;
+checker(<<"Amazon-Route53-Health-Check-Service", _/binary>>) -> other;
+checker(<<"GoogleHC/", _/binary>>) -> other;
+checker(<<"kube-probe/", _/binary>>) -> other;
+checker(<<"Consul Health Check", _/binary>>) -> other;
+checker(<<"Envoy/HC", _/binary>>) -> other;
+checker(<<"Edge Health Probe", _/binary>>) -> other;
+checker(<<"Load Balancer Agent", _/binary>>) -> other;
+checker(<<"Mozilla/5.0 (compatible; Cloudflare-Traffic-Manager/", _/binary>>) -> other;
+checker(_Agent) -> none.
 
 bucket(Milliseconds, Index) when Milliseconds =< 0; Index =:= ?LAST_BUCKET -> Index;
 bucket(Milliseconds, Index) -> bucket(Milliseconds bsr 1, Index + 1).
