@@ -1,7 +1,7 @@
 //! The gates, with real VMs and with recorded signals.
 
-use crate::support::assert_says;
-use chaos_tests::artifacts::Binaries;
+use crate::support::{TestCluster, assert_says, quick};
+use chaos_tests::artifacts::{Binaries, Samples};
 use chaos_tests::canary::alone::Alone;
 use chaos_tests::canary::cases;
 use chaos_tests::canary::recordings::Recordings;
@@ -11,6 +11,7 @@ use chaos_tests::canary::stage::{NO_BAKE, Stage};
 use chaos_tests::canary::traffic::{CRASHES, Request, Traffic};
 use chaos_tests::cluster::APP;
 use chaos_tests::ctl::RolloutJson;
+use chaos_tests::http;
 use chaos_tests::report::RunReport;
 use chaos_tests::wait;
 use relupd_core::gates::{Cause, Sample};
@@ -207,4 +208,26 @@ async fn a_new_crash_rolls_the_canary_back_whatever_the_method() {
     {
         assert!(errors.lines().any(|line| line.contains(crash) && line.contains(first)), "{errors}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
+async fn each_crash_in_a_request_to_cowboy_counts_once() {
+    let mut test = TestCluster::formed(1).await;
+    test.samples = Samples::behind_cowboy().await.unwrap();
+    test.install(&["1.0.0"], &quick()).await;
+    let (ctl, app) = (test.ctl(), test.cluster.apps()[0].1);
+    for _ in 0..5 {
+        assert_eq!(http::get(app, "/wake/no-such-process").await.unwrap().status, 500);
+    }
+    let listed = async || {
+        let list: serde_json::Value = ctl.json(&["app", "errors", APP]).await?;
+        Ok((list["errors"][0]["count"].as_u64() >= Some(5)).then(|| list["errors"].clone()))
+    };
+    let errors = wait::until("the crashes are listed", PATIENCE, listed).await.unwrap();
+    assert_eq!((errors.as_array().unwrap().len(), errors[0]["count"].as_u64()), (1, Some(5)), "{errors}");
+    assert_says(
+        &ctl.run(&["app", "errors", APP]).await.unwrap().stdout,
+        &["badarg in shop_routes:respond/1"],
+    );
 }
