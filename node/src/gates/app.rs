@@ -6,6 +6,7 @@ use crate::cluster::{Cluster, node_variables};
 use crate::config::Settings;
 use crate::releases::NodeReleases;
 use crate::telemetry::Metrics;
+use futures::FutureExt as _;
 use futures::future::join_all;
 use relupd_core::chain;
 use relupd_core::gates::{Activity, History, Judgement, Monitor, PeerBaseline, Sample, Subject};
@@ -28,6 +29,7 @@ use tokio::time::{sleep, timeout};
 
 const SAVE_EVERY: Duration = Duration::from_secs(60);
 const SAMPLE_WITHIN: Duration = Duration::from_secs(3);
+const COMPARED_WITHIN: Duration = Duration::from_secs(1);
 
 const MISSES_CRASHES: &str =
     "an older relupd started the VM, and misses crashes in requests with Bandit before 1.6";
@@ -178,7 +180,10 @@ impl AppMonitor {
     ) {
         let checks = subject.gates.prometheus.iter().filter(|check| check.action != GateAction::Ignore);
         let queries = join_all(checks.map(|check| self.follow_check(check, subject)));
+        let compared = Box::pin(self.compare_releases(subject)).shared();
         let judging = async {
+            // The first judgement can be final, and needs to know which code has changed.
+            let _late = timeout(COMPARED_WITHIN, compared.clone()).await;
             loop {
                 if let Some(judgement) = self.judge(subject).await {
                     self.context.metrics.apps.judged(&self.app, &judgement);
@@ -187,7 +192,7 @@ impl AppMonitor {
                 sleep(interval).await;
             }
         };
-        tokio::join!(Box::pin(self.compare_releases(subject)), queries, judging);
+        tokio::join!(compared.clone(), queries, judging);
     }
 
     async fn judge(&self, subject: &Subject) -> Option<Judgement> {

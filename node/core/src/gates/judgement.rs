@@ -161,12 +161,14 @@ impl Judgement {
 
 /// Counts with a gap are unknown, because they would look better than they were.
 fn observed(trial: &Trial) -> Observed {
-    let Rates { span, health_checks, .. } = trial.rates;
+    let (span, health_checks) = (trial.rates.span.saturating_sub(trial.loaded_at), trial.rates.health_checks);
     let is_complete = trial.sees_requests.is_some() && trial.lost.is_none() && !trial.has_gap;
     let requests = Requests { count: trial.rates.received(), failed: trial.rates.with_5xx(), health_checks };
+    // Requests count from the end of the installation, and a verdict can come at that very moment.
+    let is_counted = trial.sees_requests == Some(true) && !span.is_zero();
     Observed {
         span,
-        requests: Some(requests).filter(|_| is_complete && trial.sees_requests == Some(true)),
+        requests: Some(requests).filter(|_| is_complete && is_counted),
         crashes: Some(trial.crash_count).filter(|_| is_complete && !trial.misses_crashes),
     }
 }

@@ -122,3 +122,11 @@ fn a_bake_waits_briefly_for_a_vm_that_has_not_reported_since_the_load() {
     assert!(node.play_both(7, Err("it is busy"), &quiet()).judged().is_pending);
     assert!(!node.play_both(1, Err("it is busy"), &quiet()).judged().is_pending);
 }
+
+#[test]
+fn a_verdict_at_the_load_does_not_claim_that_there_was_no_traffic() {
+    let mut node = settled().loaded(&sessions("cart", Cause::Code, 50), |_| ());
+    node.monitor.hear(Vec::new(), node.now);
+    let observed = node.monitor.judge(node.now).unwrap().observed.unwrap();
+    assert_eq!((observed.span, observed.requests, observed.crashes), (Duration::ZERO, None, Some(50)));
+}
