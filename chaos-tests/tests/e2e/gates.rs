@@ -11,7 +11,7 @@ use chaos_tests::canary::stage::{NO_BAKE, Stage};
 use chaos_tests::canary::traffic::{CRASHES, Request, Traffic};
 use chaos_tests::cluster::APP;
 use chaos_tests::ctl::RolloutJson;
-use chaos_tests::http;
+
 use chaos_tests::report::RunReport;
 use chaos_tests::wait;
 use relupd_core::gates::{Cause, Sample};
@@ -217,9 +217,11 @@ async fn each_crash_in_a_request_to_cowboy_counts_once() {
     test.samples = Samples::behind_cowboy().await.unwrap();
     test.install(&["1.0.0"], &quick()).await;
     let (ctl, app) = (test.ctl(), test.cluster.apps()[0].1);
-    for _ in 0..5 {
-        assert_eq!(http::get(app, "/wake/no-such-process").await.unwrap().status, 500);
-    }
+    // Cowboy keeps the connection open after a crash, and the harness's own client would wait for it to close.
+    let url = format!("http://{app}/wake/no-such-process");
+    let mut curl = tokio::process::Command::new("curl");
+    curl.args(["--silent", "--noproxy", "*", "--write-out", "%{http_code} "]).args([&url; 5]);
+    assert_eq!(String::from_utf8(curl.output().await.unwrap().stdout).unwrap(), "500 ".repeat(5));
     let listed = async || {
         let list: serde_json::Value = ctl.json(&["app", "errors", APP]).await?;
         Ok((list["errors"][0]["count"].as_u64() >= Some(5)).then(|| list["errors"].clone()))
