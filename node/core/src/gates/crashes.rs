@@ -50,7 +50,7 @@ impl<'r> Reference<'r> {
         let baselines: Vec<_> =
             own.into_iter().chain(trial.peers.values().map(|peer| &peer.baseline)).collect();
         let totals = baselines.iter().fold(Rates::default(), |sum, one| sum.plus(&one.totals));
-        // An older daemon does not say so, but its VM has the same libraries as this node's.
+        // A peer with an older daemon does not report missed crashes, but it runs the same release as this node.
         let missed =
             own.map_or_else(|| baselines.iter().any(|one| one.misses_crashes), |own| own.misses_crashes);
         Self { baselines, totals, history, saw_less: missed && !trial.misses_crashes }
