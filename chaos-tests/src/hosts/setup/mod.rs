@@ -223,7 +223,9 @@ async fn through_tunnel(hosts: &ContainerHosts, laptop: &Laptop) -> anyhow::Resu
 async fn fail_over(hosts: &mut ContainerHosts, laptop: &Laptop) -> anyhow::Result<()> {
     laptop.says(0, &format!("setup --yes {}", roots(&[1, 2])), &[]).await?;
     hosts.all()[0].run(&["systemctl", "stop", "relupd"]).await?;
-    laptop.says(0, "cluster status", &["reported by  n2"]).await?;
+    // Tunnels race, so any of the remaining hosts may respond first.
+    let status = laptop.says(0, "cluster status", &[]).await?;
+    ensure!((2..=4).any(|node| status.contains(&format!("reported by  n{node}"))), "{status}");
     hosts.host_mut(0).cut_power();
     let has_leader = async || Ok(laptop.says(0, "operator list", &["admin"]).await.ok());
     wait::until("the others have a leader", laptop::PATIENCE, has_leader).await?;
