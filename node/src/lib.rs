@@ -14,6 +14,7 @@ pub mod history;
 pub mod launcher;
 mod notify;
 pub mod preflight;
+pub mod proxy;
 pub mod query;
 pub mod reconciler;
 pub mod releases;

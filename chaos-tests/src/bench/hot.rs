@@ -270,6 +270,7 @@ fn open_driver(bench: &Benchmarks, directory: &Path) -> anyhow::Result<ErlangDri
         safe_modules: Default::default(),
         restart_children: Default::default(),
         comparisons: None,
+        proxy: None,
         variables: None,
         hooks: None,
     };

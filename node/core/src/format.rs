@@ -119,6 +119,10 @@ pub enum Change {
     Outages,
     /// Nodes report new crashes after a deploy.
     LateCrashes,
+    /// Apps can be behind the proxy, and in maintenance.
+    Proxy,
+    /// Hosts serve the digested assets of both releases of a rollout.
+    SharedAssets,
 }
 
 impl Change {
@@ -154,7 +158,9 @@ impl Change {
             | Self::Retries
             | Self::WritablePaths
             | Self::Outages
-            | Self::LateCrashes => Format::OF_0_4,
+            | Self::LateCrashes
+            | Self::Proxy
+            | Self::SharedAssets => Format::OF_0_4,
         }
     }
 }

@@ -12,6 +12,7 @@ pub mod ids;
 pub mod message;
 pub mod notify;
 pub mod rollout;
+pub mod route;
 #[cfg(any(test, feature = "testing"))]
 pub mod samples;
 pub mod slots;

@@ -158,6 +158,7 @@ pub fn spec() -> AppSpec {
         keep: None,
         distribution: Box::default(),
         listen: None,
+        proxy: None,
         secrets: BTreeMap::new(),
     }
 }
@@ -291,6 +292,7 @@ pub fn cluster_with(rollout: Rollout) -> ClusterState {
         removal: None,
         freeze: None,
         late_crashes: Vec::new(),
+        maintenance: None,
         cluster: None,
         secrets: BTreeMap::new(),
         task: None,

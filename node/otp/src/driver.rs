@@ -19,6 +19,7 @@ use crate::observe::digests::ModuleDigests;
 use crate::observe::observer::Observer;
 use crate::overlap::steering::Steering;
 use crate::overlap::steps::OverlapSteps;
+use crate::overlap::traffic::Traffic;
 use crate::preflight::checker::Checker;
 use crate::preflight::data::DataChecks;
 use crate::preflight::host::HostChecks;
@@ -71,6 +72,7 @@ pub struct ErlangDriver {
     instance: Arc<AppInstance>,
     pub store: Arc<dyn ReleaseStore>,
     pub steering: Arc<Steering>,
+    pub traffic: Arc<Traffic>,
     overlap: Arc<OverlapSteps>,
     pub checks: Arc<dyn Preflight>,
     hot: Arc<HotInstaller>,
@@ -105,11 +107,13 @@ impl ErlangDriver {
         let relups = part!(Relups { settings, vm, root });
         let renderer = part!(Renderer { settings, vm, service, root }, rendering);
         let slots = part!(SlotRecord { settings, vm, both, record });
-        let instance = part!(AppInstance { settings, vm, service, start_settings, root, observer, slots });
+        let traffic = part!(Traffic { settings, vm, slots }, stopping, is_direct, routing);
+        let instance =
+            part!(AppInstance { settings, vm, service, start_settings, root, observer, slots, traffic });
         let store = part!(Placer { settings, vm, start_settings, root, digests, observer, slots });
-        let steering = part!(Steering { settings, vm, root, slots }, steered, redirect_failure);
+        let steering = part!(Steering { settings, vm, root, slots, traffic }, steered, redirect_failure);
         let app_vm = AppVm::new(&settings, &vm.link, service.clone(), &steering);
-        let overlap = part!(OverlapSteps { settings, vm, root, slots, steering });
+        let overlap = part!(OverlapSteps { settings, vm, root, slots, steering, traffic });
         let hot_checks = part!(HotChecks { settings, vm, root, digests, relups });
         let host = part!(HostChecks { settings, service, root });
         let start = part!(StartChecks { vm, app_vm, renderer });
@@ -146,6 +150,7 @@ impl ErlangDriver {
             instance,
             store,
             steering,
+            traffic,
             overlap,
             checks,
             hot,
@@ -213,6 +218,7 @@ impl Process for ErlangDriver {
         }
         self.instance.halt().await?;
         // Another app may need the address.
+        self.traffic.expect(false).await;
         if let Err(error) = self.steering.redirect_to(None).await {
             tracing::warn!(app = %self.settings.app, error = relupd_core::chain(&error), "cannot remove the app's redirect");
         }

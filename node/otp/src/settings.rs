@@ -1,5 +1,6 @@
 //! The settings that an app's driver is opened with.
 
+use crate::overlap::traffic::AppProxy;
 use crate::relup::comparisons::Comparisons;
 use relupd_core::ids::{AppName, ReleaseName};
 use relupd_host::driver::hooks::AppHooks;
@@ -45,6 +46,8 @@ pub struct ErlangSettings {
     /// The app's host variables; `None` if systemd adds them.
     pub variables: Option<HostVariables>,
     pub hooks: Option<Arc<AppHooks>>,
+    /// `None` if the driver runs without a cluster.
+    pub proxy: Option<Arc<dyn AppProxy>>,
 }
 
 impl ErlangSettings {

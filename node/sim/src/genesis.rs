@@ -196,6 +196,7 @@ pub fn spec(name: &str, random: &mut Random) -> AppSpec {
         keep: None,
         distribution: Box::default(),
         listen: None,
+        proxy: None,
         secrets: BTreeMap::new(),
     }
 }

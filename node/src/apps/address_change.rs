@@ -126,6 +126,7 @@ mod tests {
             removal: None,
             freeze: None,
             late_crashes: Vec::new(),
+            maintenance: None,
             cluster: None,
             secrets: BTreeMap::new(),
             task: None,

@@ -14,6 +14,8 @@ use crate::cluster::{Cluster, QuorumContact};
 use crate::config::Settings;
 use crate::gates::{AppMonitor, MonitorContext};
 use crate::health::{RunningHealth, after_start};
+use crate::proxy::keeper::keep_route;
+use crate::proxy::route::AppRoute;
 use crate::releases::NodeReleases;
 use crate::telemetry::Metrics;
 use async_trait::async_trait;
@@ -101,7 +103,16 @@ impl HostContext {
         let app = ResolvedSpec { may_leave_children, ..app };
         self.node.prepare_redactor(spec);
         uninstall_removed(&self.cluster.state(), self.cluster.me(), &app, &self.settings)?;
-        let OpenedDriver { backend, erlang, runner, hooks } = self.drivers.open(&app)?;
+        let (checked, proxy) = (Arc::new(RunningHealth::default()), self.monitoring.proxy.clone());
+        let route = AppRoute::open(
+            app.name.clone(),
+            Arc::clone(&self.settings),
+            self.cluster.clone(),
+            proxy,
+            Arc::clone(&checked),
+        );
+        let route = Arc::new(route);
+        let OpenedDriver { backend, erlang, runner, hooks } = self.drivers.open(&app, route.clone())?;
         let local = Arc::new(LocalSettings {
             node: self.node.clone(),
             runner,
@@ -110,7 +121,7 @@ impl HostContext {
             liveness: backend.liveness(),
             vm: erlang.as_ref().map(|erlang| Arc::new(erlang.app_vm.clone())),
             metrics: self.metrics.clone(),
-            health: RunningHealth::default(),
+            health: checked,
             variables: VariablesWatch::default(),
         });
         self.local.send_modify(|open| {
@@ -144,6 +155,11 @@ impl HostContext {
             let redirect =
                 keep_redirect(app.name.clone(), Arc::downgrade(&erlang.steering), backend.liveness());
             tokio::spawn(open.clone().run_until_cancelled_owned(redirect));
+            let (troubles, name) = (self.troubles.clone(), app.name.clone());
+            let report = move |problem| problems::change(&troubles, &name, |own| own.proxy = problem);
+            let (traffic, store) = (Arc::downgrade(&erlang.traffic), self.releases.store().clone());
+            let routing = keep_route(route, traffic, backend.liveness(), store, report);
+            tokio::spawn(open.clone().run_until_cancelled_owned(routing));
             let peer_list = keep_peer_list(self.node.clone(), app.name.clone(), Arc::downgrade(erlang));
             tokio::spawn(open.clone().run_until_cancelled_owned(peer_list));
         }

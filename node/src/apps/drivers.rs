@@ -18,6 +18,7 @@ use relupd_host::service::{Service, home};
 use relupd_host::settings::host_variables::HostVariables;
 use relupd_host::tasks::TaskHost;
 use relupd_otp::driver::ErlangDriver;
+use relupd_otp::overlap::traffic::AppProxy;
 use relupd_otp::settings::{ErlangSettings, Timeouts};
 use relupd_sys::program::{self, is_unit};
 use std::path::Path;
@@ -58,7 +59,11 @@ impl Drivers {
         Self { settings, releases, bus, is_unit: is_unit() }
     }
 
-    pub(super) fn open(&self, app: &ResolvedSpec) -> Result<OpenedDriver, AnyError> {
+    pub(super) fn open(
+        &self,
+        app: &ResolvedSpec,
+        proxy: Arc<dyn AppProxy>,
+    ) -> Result<OpenedDriver, AnyError> {
         if app.driver == DriverKind::Fake {
             let ResolvedSpec { environment, root: directory, user, .. } = app.clone();
             let runner = Arc::new(ProgramContext { environment, directory, user });
@@ -77,7 +82,7 @@ impl Drivers {
             let backend = self.restart(app, command, service, hooks.clone())?;
             return Ok(OpenedDriver { backend, erlang: None, runner, hooks });
         }
-        let erlang = self.erlang(app, service, hooks.clone())?;
+        let erlang = self.erlang(app, service, hooks.clone(), proxy)?;
         Ok(OpenedDriver { backend: erlang.clone(), erlang: Some(erlang), runner, hooks })
     }
 
@@ -99,6 +104,7 @@ impl Drivers {
         app: &ResolvedSpec,
         service: Arc<dyn Service>,
         hooks: Option<Arc<AppHooks>>,
+        proxy: Arc<dyn AppProxy>,
     ) -> OpenResult<ErlangDriver> {
         let settings = ErlangSettings {
             app: app.name.clone(),
@@ -122,6 +128,7 @@ impl Drivers {
             })),
             variables: self.variables(app),
             hooks,
+            proxy: Some(proxy),
         };
         Ok(Arc::new(ErlangDriver::open(settings, service)?))
     }

@@ -24,6 +24,8 @@ pub(crate) struct AppProblems {
     retry: Option<Timestamp>,
     /// Problems with the app's host variables.
     pub(super) variables: Vec<String>,
+    /// Why the proxy does not serve the app as it should.
+    pub(super) proxy: Option<Message>,
 }
 
 /// The problems on this host, by app.
@@ -70,7 +72,11 @@ impl AppProblems {
     }
 
     const fn is_unhealthy(&self) -> bool {
-        self.health.is_some() || self.step.is_some() || self.crashes.is_some() || !self.variables.is_empty()
+        self.health.is_some()
+            || self.step.is_some()
+            || self.crashes.is_some()
+            || !self.variables.is_empty()
+            || self.proxy.is_some()
     }
 
     /// The number of crashes, and of consecutive failed steps.
@@ -107,7 +113,7 @@ impl AppProblems {
         });
         let retry = self.retry.map(|at| message!("retrying at {}", time(at)));
         let output = self.last_lines.as_ref().map(|lines| message!("last output: {lines}"));
-        let parts = [self.health.as_ref().map(head), crashes, step, retry, output];
+        let parts = [self.health.as_ref().map(head), crashes, step, retry, output, self.proxy.clone()];
         let text = Message::join(
             parts.into_iter().flatten().chain(self.variables.iter().map(|line| Message::from_line(line))),
             "; ",

@@ -125,7 +125,7 @@ pub(super) struct LocalSettings {
     /// `None` if the driver has no link to a VM.
     pub(super) vm: Option<Arc<AppVm>>,
     pub(super) metrics: Metrics,
-    pub(super) health: RunningHealth,
+    pub(super) health: Arc<RunningHealth>,
     pub(super) variables: VariablesWatch,
 }
 

@@ -56,6 +56,7 @@ fn settings(root: &mut Section<'_, '_>, hostname: &str, overrides: &Overrides) -
         run_dir,
         app_variables: PathBuf::from("/etc/relupd/apps"),
         metrics: metrics(root),
+        proxy_listen: proxy_listen(root),
         log: log(root),
         raft: raft(root),
         release_roots: release_roots(root),
@@ -163,6 +164,22 @@ fn api_socket(root: &mut Section<'_, '_>, run_dir: &Path) -> PathBuf {
     }
     api.finish();
     socket
+}
+
+fn proxy_listen(root: &mut Section<'_, '_>) -> Option<SocketAddr> {
+    let mut section = root.section("proxy");
+    let address = section.string("listen").and_then(|text| {
+        let address = text.parse().ok().filter(|address: &SocketAddr| address.port() != 0);
+        if address.is_none() {
+            section.reject(
+                "listen",
+                format_args!("{text:?} is not an IP address with a port; use e.g. \"127.0.0.1:8080\""),
+            );
+        }
+        address
+    });
+    section.finish();
+    address
 }
 
 fn metrics(root: &mut Section<'_, '_>) -> Option<SocketAddr> {

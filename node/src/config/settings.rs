@@ -29,6 +29,8 @@ pub struct Settings {
     pub api_socket: PathBuf,
     /// The address for Prometheus; `None` turns metrics off.
     pub metrics: Option<SocketAddr>,
+    /// The proxy's only address; `None` means ports 80 and 443.
+    pub proxy_listen: Option<SocketAddr>,
     pub log: LogSettings,
     pub raft: RaftSettings,
     /// The directories below which a spec may put a release root.

@@ -25,6 +25,7 @@ use crate::gates::MonitorContext;
 use crate::history::EventHistory;
 use crate::notify::Notifier;
 use crate::preflight::{PreflightServer, QuicPeers};
+use crate::proxy::host::HostProxy;
 use crate::query::QueryRouter;
 use crate::releases::NodeReleases;
 use crate::store::StoreError;
@@ -170,6 +171,7 @@ impl RunningMember {
         let placement = PlanPlacement::new(cluster.clone(), Arc::clone(&releases), open.clone());
         let node =
             NodeSettings { node: Arc::clone(settings), cluster: cluster.clone(), secrets: secrets.clone() };
+        let proxy = HostProxy::open(settings, is_unit());
         let responder =
             LocalResponder { node: node.clone(), open: open.clone(), placement: placement.clone() };
         let preflight = PreflightServer::new(Arc::new(responder));
@@ -241,10 +243,12 @@ impl RunningMember {
         };
         tasks.spawn(upkeep.run());
         tasks.spawn(placement.clean_up());
+        tasks.spawn(proxy.clone().run(cluster.clone()));
         let (outdated, outdated_apps) = watch::channel(OutdatedApps::new());
         tasks.spawn(restart_outdated_apps(cluster.clone(), settings.listen.ip(), open.clone(), outdated));
 
         let monitoring = MonitorContext {
+            proxy,
             settings: Arc::clone(settings),
             cluster: cluster.clone(),
             releases: Arc::clone(&releases),

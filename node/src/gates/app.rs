@@ -38,6 +38,7 @@ const HAS_GAP: &str = "the collector exited within the last 24 hours, and some c
 
 #[derive(Clone)]
 pub(crate) struct MonitorContext {
+    pub(crate) proxy: crate::proxy::host::HostProxy,
     pub(crate) settings: Arc<Settings>,
     pub(crate) cluster: Cluster,
     pub(crate) releases: Arc<NodeReleases>,

@@ -51,6 +51,14 @@ impl RunningHealth {
         self.judging.borrow().as_ref().map(|judging| judging.judged)
     }
 
+    /// The health result, and the settings whose checks it comes from.
+    #[must_use]
+    pub fn now(&self) -> Option<(SettingsId, Health)> {
+        // The result is reset under this lock when the settings change.
+        let judging = self.judging.borrow();
+        Some((judging.as_ref()?.judged.0, self.verdicts.published.borrow().clone()))
+    }
+
     /// Switches to the checks of these settings for this slot. No result of earlier checks is published afterwards.
     pub fn judge_by(&self, judged: (SettingsId, Slot), monitor: impl FnOnce() -> Option<Monitor>) {
         self.judging.send_if_modified(|judging| {

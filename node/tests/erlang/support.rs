@@ -304,6 +304,7 @@ fn settings(directory: &Path, port: u16) -> ErlangSettings {
         comparisons: Some(Arc::new(PlacedReleases { root: directory.join("root") })),
         variables: None,
         hooks: None,
+        proxy: None,
     }
 }
 

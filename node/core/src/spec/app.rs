@@ -1,7 +1,7 @@
 //! An app's spec, as it is stored.
 
 use super::distribution::Distribution;
-use super::listen::Listen;
+use super::listen::{Listen, ListenBy, Proxy};
 use super::programs::Programs;
 use super::upgrade::UpgradePolicy;
 use crate::ids::{AppName, ReleaseName};
@@ -49,6 +49,9 @@ pub struct AppSpec {
     /// Since format 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listen: Option<Box<Listen>>,
+    /// Since format 13.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxy: Option<Box<Proxy>>,
 }
 
 /// Paths inside a release. `*` matches any part of a name.
@@ -80,6 +83,12 @@ impl AppSpec {
         let overlap =
             self.upgrade.overlap.as_ref().map(|overlap| overlap.drain + self.stop_grace).unwrap_or_default();
         self.upgrade.progress_deadline + self.upgrade.bake + self.health.start_grace + overlap
+    }
+
+    /// Whether an instance with these settings gets its requests from the proxy.
+    #[must_use]
+    pub fn is_behind_proxy(&self) -> bool {
+        self.listen.as_ref().is_some_and(|listen| listen.by == ListenBy::Proxy)
     }
 
     /// Warnings about settings that have no effect, with what to set instead.

@@ -6,7 +6,7 @@ use crate::slots::Slot;
 use crate::toml_reader::{NOT_NEGATIVE, Section};
 use regex::Regex;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -30,10 +30,10 @@ const DEFAULT_DRAIN: Duration = Duration::from_secs(30);
 /// Takes effect with a rollout. Since format 11.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listen {
-    /// Where clients connect. May use node variables.
+    /// Where clients connect; behind the proxy, the address of slot a. May use node variables.
     pub address: String,
     pub by: ListenBy,
-    /// `{{app.port}}` in slots a and b.
+    /// `{{app.port}}` in slots a and b. They are equal for an app with a fixed port behind the proxy.
     pub ports: [u16; 2],
 }
 
@@ -44,6 +44,17 @@ pub enum ListenBy {
     Socket,
     /// The kernel redirects the address to the serving instance's port.
     Redirect,
+    /// The host's proxy forwards requests to the serving instance's port. Written as `[proxy]`. Since format 13.
+    Proxy,
+}
+
+/// The part of `[proxy]` that takes effect as soon as it is applied. Since format 13.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Proxy {
+    /// If empty, the app gets the requests that no other app claims.
+    pub domains: BTreeSet<String>,
+    /// The networks of load balancers, whose `X-Forwarded-For` and `X-Forwarded-Proto` are believed.
+    pub trusted: BTreeSet<String>,
 }
 
 /// `restart = "overlap"`. Since format 11.
@@ -86,8 +97,14 @@ impl Listening {
     pub const fn port_of_clients(&self, slot: Slot) -> u16 {
         match self.by {
             ListenBy::Socket => self.address.port(),
-            ListenBy::Redirect => *slot.of(&self.ports),
+            ListenBy::Redirect | ListenBy::Proxy => *slot.of(&self.ports),
         }
+    }
+
+    /// Where the proxy reaches the instance in this slot.
+    #[must_use]
+    pub const fn of_slot(&self, slot: Slot) -> SocketAddr {
+        SocketAddr::new(self.address.ip(), *slot.of(&self.ports))
     }
 }
 

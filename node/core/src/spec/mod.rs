@@ -9,6 +9,7 @@ mod listen;
 mod overlap;
 mod parse;
 mod programs;
+mod proxy;
 pub(crate) mod resolve;
 mod settings;
 mod setup;
@@ -20,7 +21,9 @@ mod write;
 pub use check::{InvalidSecret, check_secret, check_variable_size, is_https};
 pub use distribution::{Distribution, DistributionMode, MODE_VARIABLE};
 pub use gates::{GateAction, Gates, PrometheusCheck, Signal, Threshold};
-pub use listen::{LISTEN_VARIABLE, Listen, ListenBy, Listening, Overlap, SOCKET_DESCRIPTOR, SOCKET_VARIABLE};
+pub use listen::{
+    LISTEN_VARIABLE, Listen, ListenBy, Listening, Overlap, Proxy, SOCKET_DESCRIPTOR, SOCKET_VARIABLE,
+};
 pub use parse::{SpecErrors, parse, trimmed};
 pub use programs::{AFTER_START, Hooks, IfUnknown, Programs, Task};
 pub use resolve::{Network, ResolveError, ResolvedSpec, resolve, resolve_for, root_on, secret_variables};

@@ -28,7 +28,10 @@ impl AppSpec {
     pub fn against_overlap(&self, next: &Self) -> Option<&'static str> {
         let tells_slots_apart = |spec: &Self| spec.health.checks.iter().all(HealthCheck::names_port);
         if self.listen.is_none() || self.listen != next.listen {
-            Some("the running VM was not started with this [listen]")
+            Some(match next.is_behind_proxy() {
+                true => "the running VM was not started with this [proxy]",
+                false => "the running VM was not started with this [listen]",
+            })
         } else if self.user != next.user {
             Some("the user changes")
         } else if self.distribution.mode != next.distribution.mode {
@@ -44,7 +47,9 @@ impl AppSpec {
     pub(super) fn port_stays_text(&self) -> Option<String> {
         let (name, _) =
             self.environment.iter().find(|(_, value)| self.listen.is_none() && names_port(value))?;
-        Some(format!("`{{{{app.port}}}}` in {name} is not expanded, because the spec has no `[listen]`"))
+        Some(format!(
+            "`{{{{app.port}}}}` in {name} is not expanded, because the spec has no `[proxy]` or `[listen]`"
+        ))
     }
 }
 
@@ -55,21 +60,23 @@ pub(super) fn check_together(root: &Section<'_, '_>, spec: &AppSpec) {
         if overlap.is_some() {
             root.reject(
                 "upgrade",
-                "`restart = \"overlap\"` needs `[listen]`, which gives each slot its own port",
+                "`restart = \"overlap\"` needs `[proxy]` or `[listen]`, which gives each slot its own port",
             );
         }
         return;
     };
+    let section = if spec.is_behind_proxy() { "proxy" } else { "listen" };
+    let has_two_ports = listen.ports[0] != listen.ports[1];
     if matches!(spec.driver, DriverKind::Restart { .. }) {
-        root.reject("listen", "needs `driver = \"erlang\"`: other drivers have no link to the app");
+        root.reject(section, "needs `driver = \"erlang\"`: other drivers have no link to the app");
     }
     match &spec.service {
         ServiceKind::Child if listen.by == ListenBy::Redirect => root.reject(
             "listen",
             "`by = \"redirect\"` needs `service.kind = \"systemd\"`: only a unit running as root can redirect a port",
         ),
-        ServiceKind::Systemd { unit } if *unit != format!("relupd-app@{}.service", spec.name) => {
-            root.reject("listen", format_args!("needs relupd's own units: {unit} does not support slot b"));
+        ServiceKind::Systemd { unit } if has_two_ports && *unit != format!("relupd-app@{}.service", spec.name) => {
+            root.reject(section, format_args!("needs relupd's own units: {unit} does not support slot b"));
         }
         ServiceKind::Child | ServiceKind::Systemd { .. } => {}
     }
@@ -81,7 +88,19 @@ pub(super) fn check_together(root: &Section<'_, '_>, spec: &AppSpec) {
             format_args!("{name}: a variable cannot contain both a secret and {{{{app.port}}}}"),
         );
     }
+    if spec.is_behind_proxy() && has_two_ports && !spec.environment.values().any(|text| names_port(text)) {
+        root.reject(
+            "proxy",
+            "has two ports, but no variable passes {{app.port}} to the app; add `PORT = \"{{app.port}}\"` to `[environment]`",
+        );
+    }
     let Some(Overlap { drain }) = overlap else { return };
+    if spec.is_behind_proxy() && !has_two_ports {
+        return root.reject(
+            "upgrade",
+            "`restart = \"overlap\"` needs two ports; use {{app.port}} in `[environment]` and in the health checks instead of a fixed port",
+        );
+    }
     for check in spec.health.checks.iter().filter(|check| !check.names_port()) {
         let name = &check.name;
         root.reject(

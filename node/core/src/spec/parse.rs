@@ -9,6 +9,7 @@ use super::gates::gates;
 use super::listen::{listen, names_port, overlap, with_port};
 use super::overlap::check_together;
 use super::programs::programs;
+use super::proxy::proxy;
 use super::template::{self, check_text};
 use super::upgrade::{
     AlreadyUnhealthy, ExplicitRefusals, HotPolicy, MethodPolicy, OldCode, OnFailure, Orphan, Permanent,
@@ -72,8 +73,12 @@ fn app(root: &mut Section<'_, '_>) -> Option<AppSpec> {
     let (driver, arguments) = driver(root);
     let (service, stop_grace) = service(root, name.as_ref(), follows_setup);
     let environment = environment(root);
-    let listen = listen(root).map(Box::new);
-    let health = health(root, listen.is_some());
+    let direct = listen(root);
+    let health = health(root, direct.is_some() || root.has("proxy"));
+    let (proxy, proxied) = proxy(root, name.as_ref(), &environment, &health).unzip();
+    if direct.is_some() && proxy.is_some() {
+        root.reject("listen", "serves clients directly, and `[proxy]` through the proxy; remove one of them");
+    }
     let upgrade = upgrade(root);
     let paths = Box::new(Paths { writable: writable(root) });
     let programs = Box::new(programs(root));
@@ -96,7 +101,8 @@ fn app(root: &mut Section<'_, '_>) -> Option<AppSpec> {
         secrets: BTreeMap::new(),
         keep,
         distribution,
-        listen,
+        listen: proxied.or(direct).map(Box::new),
+        proxy: proxy.map(Box::new),
     };
     check_together(root, &spec);
     Some(spec)
@@ -279,7 +285,7 @@ fn probe(section: &mut Section<'_, '_>, has_ports: bool) -> Option<Probe> {
     let body = section.string("body");
     // Without `[listen]`, an exec check passes it to its program literally.
     if !has_ports && http.iter().chain(&tcp).any(|text| names_port(text)) {
-        section.reject("", "{{app.port}} needs `[listen]`, which defines the ports");
+        section.reject("", "{{app.port}} needs `[proxy]` or `[listen]`, which defines the ports");
     }
     match (http, tcp, exec) {
         (Some(url), None, None) => {

@@ -18,6 +18,8 @@ impl AppSpec {
             user: other.user.clone(),
             health: other.health.clone(),
             listen: other.listen.clone(),
+            // An instance that still runs behind the proxy keeps its domains after the section was removed.
+            proxy: other.proxy.as_ref().map(|earlier| self.proxy.as_ref().unwrap_or(earlier).clone()),
             distribution: Box::new(Distribution {
                 mode: other.distribution.mode,
                 ..*self.distribution.clone()
@@ -88,7 +90,8 @@ impl AppSpec {
         let keys = if self.is_unit() { Vec::new() } else { self.changed_keys(other) };
         let mode =
             (self.distribution.mode != other.distribution.mode).then(|| "distribution.mode".to_owned());
-        let listen = (self.listen != other.listen).then(|| "listen".to_owned());
+        let section = if self.is_behind_proxy() || other.is_behind_proxy() { "proxy" } else { "listen" };
+        let listen = (self.listen != other.listen).then(|| section.to_owned());
         variables.cloned().chain(keys).chain(mode).chain(listen).collect()
     }
 }

@@ -3,7 +3,7 @@
 use super::app::{AppSpec, DriverKind, HealthCheck, HealthPolicy, Probe, ServiceKind};
 use super::distribution::Distribution;
 use super::gates::{Gates, Signal};
-use super::listen::Listen;
+use super::listen::{Listen, Proxy};
 use super::programs::{Hooks, Task};
 use super::upgrade::{Orphan, UpgradePolicy};
 use crate::format::{Change, Format};
@@ -73,7 +73,9 @@ fn write(spec: &AppSpec, upgrade: Table) -> String {
     if !spec.distribution.is_default() {
         set(&mut root, "distribution", distribution(&spec.distribution));
     }
-    if let Some(Listen { address, by, ports }) = spec.listen.as_deref() {
+    if let Some((policy, listen)) = spec.proxy.as_deref().zip(spec.listen.as_deref()) {
+        set(&mut root, "proxy", proxy(policy, listen.ports));
+    } else if let Some(Listen { address, by, ports }) = spec.listen.as_deref() {
         let mut listen = Table::new();
         set(&mut listen, "address", address.as_str());
         set(&mut listen, "by", word(by));
@@ -81,6 +83,14 @@ fn write(spec: &AppSpec, upgrade: Table) -> String {
         set(&mut root, "listen", listen);
     }
     root.to_string()
+}
+
+fn proxy(proxy: &Proxy, [a, b]: [u16; 2]) -> Table {
+    let mut table = Table::new();
+    set(&mut table, "domains", Vec::from_iter(proxy.domains.iter().cloned()));
+    set(&mut table, "trusted", Vec::from_iter(proxy.trusted.iter().cloned()));
+    set(&mut table, "ports", Vec::from_iter([a].into_iter().chain((a != b).then_some(b)).map(u32::from)));
+    table
 }
 
 fn distribution(distribution: &Distribution) -> Table {

@@ -61,6 +61,16 @@ pub struct App {
     /// New crashes since the last deploy. Since format 13.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub late_crashes: Vec<CrashReport>,
+    /// Since format 13.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub maintenance: Option<Arc<Maintenance>>,
+}
+
+/// The proxy responds to the app's requests with the 503 page.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Maintenance {
+    pub by: Actor,
+    pub since: Timestamp,
 }
 
 /// Keeps rollouts from starting, except for rollbacks and catch-ups.
@@ -174,6 +184,16 @@ impl App {
     pub fn ends_on(&self, node: NodeId) -> bool {
         let instance = self.instances.get(&node);
         instance.is_some_and(|instance| self.removal.is_some() || instance.leaves)
+    }
+
+    /// Whether the app is behind the proxy on any node, or will be after the next rollout.
+    #[must_use]
+    pub fn uses_proxy(&self) -> bool {
+        let mut settled = self.instances.values().filter_map(|instance| instance.settled.as_ref());
+        self.spec.is_behind_proxy()
+            || settled.any(|revision| {
+                self.settings.get(&revision.settings).is_some_and(|spec| spec.is_behind_proxy())
+            })
     }
 
     /// Whether the instance is already settled on `revision`, or on an equivalent one.

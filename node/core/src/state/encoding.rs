@@ -18,6 +18,10 @@ impl Command {
     #[must_use]
     pub fn since(&self) -> Format {
         match self {
+            Self::ApplyApp { spec } if spec.proxy.is_some() => Change::Proxy.since(),
+            Self::SavePlan { proposal: Some(proposal), .. } if proposal.spec.proxy.is_some() => {
+                Change::Proxy.since()
+            }
             Self::ApplyApp { spec } if !spec.upgrade.explicit.is_empty() => Change::FailingFirst.since(),
             Self::SavePlan { proposal: Some(proposal), .. } if !proposal.spec.upgrade.explicit.is_empty() => {
                 Change::FailingFirst.since()

@@ -6,11 +6,13 @@ use crate::error::{Result, from_link};
 use crate::link::LinkError;
 use crate::observe::classify::VmState;
 use crate::observe::observer::Observer;
+use crate::overlap::traffic::Traffic;
 use crate::root::release_root::ReleaseRoot;
 use crate::settings::ErlangSettings;
 use crate::vm::VmClient;
 use relupd_core::driver::DriverError;
 use relupd_core::ids::{BootNonce, ReleaseVersion, SettingsId};
+use relupd_core::spec::{ListenBy, Listening};
 use relupd_core::{Message, message};
 use relupd_host::driver::start::{Direction, clear_stopped, foreign_vm, prepare_run_directory};
 use relupd_host::files::{AtPath as _, blocking};
@@ -33,6 +35,7 @@ pub(crate) struct AppInstance {
     pub(crate) root: Arc<ReleaseRoot>,
     pub(crate) observer: Arc<Observer>,
     pub(crate) slots: Arc<SlotRecord>,
+    pub(crate) traffic: Arc<Traffic>,
 }
 
 impl AppInstance {
@@ -120,6 +123,8 @@ impl AppInstance {
             hooks.runs(version);
             hooks.mark_pending().await?;
         }
+        let listening = Listening::of(&launch.environment);
+        self.traffic.expect(listening.is_some_and(|listening| listening.by == ListenBy::Proxy)).await;
         self.service.start(&launch).await?;
         self.wait_until_connected(what).await
     }
@@ -170,6 +175,7 @@ impl AppInstance {
         if let Some(hooks) = &self.settings.hooks {
             hooks.before_stop(&*self.service, self.settings.app.as_str()).await?;
         }
+        let _closed = self.traffic.close(self.slots.record.current()).await;
         self.service.stop(self.settings.app.as_str(), self.settings.stop_grace).await?;
         if let Some(found) = self.unmanaged_vm().await? {
             self.stop_process("stop", &found).await?;

@@ -100,6 +100,10 @@ impl Link {
         self.board.liveness.subscribe()
     }
 
+    pub(crate) fn liveness_of(&self, slot: Slot) -> Liveness {
+        slot.of(&self.board.vms.borrow().each).1.clone()
+    }
+
     #[must_use]
     pub fn boot_nonce(&self) -> Option<BootNonce> {
         self.connection(&self.board.vms.borrow()).map(|connection| connection.boot_nonce.clone())

@@ -1,6 +1,7 @@
-//! Restarts an app without downtime: the new instance starts in the other slot, and the kernel switches the traffic.
+//! Restarts an app without downtime: the new instance starts in the other slot, and the kernel or the proxy switches the traffic.
 
 pub mod keeper;
 pub mod redirect;
 pub mod steering;
 pub(crate) mod steps;
+pub mod traffic;

@@ -1,4 +1,4 @@
-//! Makes the kernel send new connections to the serving instance. Traffic never passes through relupd.
+//! Makes the kernel, or the proxy, send new connections to the serving instance. Traffic never passes through relupd.
 //!
 //! By socket: each instance has its own listening socket on the same address (`SO_REUSEPORT`), and a one-line BPF
 //! program selects which one gets a connection (socket(7)). An instance that is still being checked gets none, and a
@@ -6,6 +6,7 @@
 
 use super::redirect;
 use super::redirect::permit::Permit;
+use super::traffic::Traffic;
 use crate::error::{Result, from_link};
 use crate::instance::slots::SlotRecord;
 use crate::root::release_root::ReleaseRoot;
@@ -44,6 +45,7 @@ pub struct Steering {
     pub(crate) vm: VmClient,
     pub(crate) root: Arc<ReleaseRoot>,
     pub(crate) slots: Arc<SlotRecord>,
+    pub(crate) traffic: Arc<Traffic>,
     /// The slot that the kernel was last configured to send new connections to, if known.
     pub(crate) steered: Mutex<Option<Slot>>,
     /// The error from the last redirect step (which runs as root), if it failed.
@@ -70,6 +72,10 @@ impl Steering {
                 self.redirect_failure.send_replace(redirected.as_ref().err().map(|error| chain(error)));
                 redirected?;
                 vm.serve(None).await.map_err(link_error)?;
+            }
+            Some(Listening { by: ListenBy::Proxy, .. }) => {
+                self.redirect_to(None).await?;
+                self.traffic.follow().await?;
             }
             None => self.redirect_to(None).await?,
         }

@@ -2,6 +2,7 @@
 //! in line with it. This lets the next step, or the next daemon, finish a step that was interrupted.
 
 use super::steering::Steering;
+use super::traffic::Traffic;
 use crate::error::{Result, from_link};
 use crate::instance::slots::SlotRecord;
 use crate::link::LinkError;
@@ -11,6 +12,7 @@ use crate::vm::VmClient;
 use async_trait::async_trait;
 use relupd_core::driver::{DriverError, Revision};
 use relupd_core::slots::{OldInstance, Role};
+use relupd_core::spec::ListenBy;
 use relupd_host::driver::backend::Overlap;
 use relupd_host::service::ServiceState;
 use relupd_host::service::slots::instance;
@@ -26,6 +28,7 @@ pub(crate) struct OverlapSteps {
     pub(crate) root: Arc<ReleaseRoot>,
     pub(crate) slots: Arc<SlotRecord>,
     pub(crate) steering: Arc<Steering>,
+    pub(crate) traffic: Arc<Traffic>,
 }
 
 impl OverlapSteps {
@@ -72,16 +75,20 @@ impl Overlap for OverlapSteps {
         self.steer_away().await?;
         let old = self.slots.read().await?.current.other();
         let (vm, mut idle_polls) = (self.vm.of(old), 0);
-        let port = match vm.listening().await {
-            Ok(listening) => listening.map(|listening| listening.port_of_clients(old)),
+        let listening = match vm.listening().await {
+            Ok(listening) => listening,
             // It never started, or has crashed.
             Err(LinkError::Absent) if self.slots.state_of(old).await? == ServiceState::Stopped => None,
             Err(error) => return Err(from_link(WHAT, error)),
         };
-        let Some(port) = port else { return Ok(()) };
+        let Some(listening) = listening else { return Ok(()) };
         while idle_polls < 2 {
             tokio::time::sleep(POLL_INTERVAL).await;
-            let is_busy = vm.drain(port).await.map_err(|error| from_link(WHAT, error))?;
+            let has_clients =
+                vm.drain(listening.port_of_clients(old)).await.map_err(|error| from_link(WHAT, error))?;
+            // The proxy's connections include idle ones, and websockets that only the stop will close.
+            let is_busy =
+                if listening.by == ListenBy::Proxy { self.traffic.is_busy(old).await } else { has_clients };
             idle_polls = if is_busy { 0 } else { idle_polls + 1 };
         }
         Ok(())
@@ -98,6 +105,7 @@ impl Overlap for OverlapSteps {
             return Ok(());
         }
         let old = slots.current.other();
+        let _closed = self.traffic.close(old).await;
         self.slots.write(slots.with_role(Role::Ending)).await?;
         self.slots.both.stop(&instance(self.settings.app.as_str(), old), self.settings.stop_grace).await?;
         // An instance that is still connected would look like one without a record.

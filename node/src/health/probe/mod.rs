@@ -45,26 +45,34 @@ pub struct Listener {
 
 impl Listener {
     pub(super) fn as_check(&self) -> HealthCheck {
-        let probe = Probe::Tcp { address: self.listening.address.to_string() };
-        HealthCheck { name: "[listen]".to_owned(), timeout: Duration::from_secs(5), probe }
+        let name = if self.listening.by == ListenBy::Proxy { "[proxy]" } else { "[listen]" };
+        let probe = Probe::Tcp { address: self.address().to_string() };
+        HealthCheck { name: name.to_owned(), timeout: Duration::from_secs(5), probe }
+    }
+
+    fn address(&self) -> std::net::SocketAddr {
+        match self.listening.by {
+            ListenBy::Socket | ListenBy::Redirect => self.listening.address,
+            ListenBy::Proxy => self.listening.of_slot(self.slot),
+        }
     }
 
     async fn ask(&self) -> Result<(), Mismatch> {
         match (self.vm.listens(self.listening.port_of_clients(self.slot)).await?, self.listening.by) {
-            (true, ListenBy::Socket) => Ok(()),
+            (true, ListenBy::Socket | ListenBy::Proxy) => Ok(()),
             (true, ListenBy::Redirect) => self
                 .vm
                 .redirect_failure()
                 .map_or(Ok(()), |why| Err(Mismatch::NotRedirected(Message::from_line(&why)))),
             (false, ListenBy::Socket) => Err(Mismatch::SocketNotTaken),
-            (false, ListenBy::Redirect) => Err(Mismatch::PortNotTaken),
+            (false, ListenBy::Redirect | ListenBy::Proxy) => Err(Mismatch::PortNotTaken),
         }
     }
 }
 
 impl fmt::Debug for Listener {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.listening.address.fmt(f)
+        self.address().fmt(f)
     }
 }
 

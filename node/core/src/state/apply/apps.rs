@@ -239,6 +239,7 @@ fn new_app(spec: &AppSpec) -> App {
         removal: None,
         freeze: None,
         late_crashes: Vec::new(),
+        maintenance: None,
         cluster: None,
         secrets: BTreeMap::new(),
         task: None,

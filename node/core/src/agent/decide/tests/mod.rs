@@ -153,6 +153,7 @@ impl Case {
                 removal: None,
                 freeze: None,
                 late_crashes: Vec::new(),
+                maintenance: None,
                 cluster: None,
                 secrets: BTreeMap::new(),
                 task: None,

@@ -1,0 +1,297 @@
+//! Decides what the proxy does with an app's requests on one host.
+//!
+//! The route follows from what runs now, not from the steps that led there. So it is correct again after any crash, as
+//! soon as it is decided once more.
+
+use crate::clock::Monotonic;
+use crate::driver::Liveness;
+use crate::health::Health;
+use crate::ids::BootNonce;
+use crate::slots::Slot;
+use crate::spec::{AppSpec, Listening};
+use serde::{Deserialize, Serialize};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+/// How long an instance may take to finish its requests while new ones are held.
+pub const HOLD_DRAIN: Duration = Duration::from_secs(10);
+
+/// A hold ends this long after the daemon last renewed it. Requests then go to the serving slot, so that a dead daemon
+/// cannot keep them from a running app.
+pub const HOLD_LEASE: Duration = Duration::from_secs(15);
+
+/// No client waits this long.
+pub const MAX_HOLD: Duration = Duration::from_secs(300);
+
+/// How long requests are held: enough to drain and stop an instance, and to find out whether the next one is healthy.
+#[must_use]
+pub fn hold_limit(spec: &AppSpec) -> Duration {
+    let verdict = spec.health.interval.saturating_mul(spec.health.unhealthy_after);
+    let parts = [HOLD_DRAIN, spec.stop_grace, spec.health.start_grace, verdict];
+    parts.into_iter().fold(Duration::ZERO, Duration::saturating_add).min(MAX_HOLD)
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Route {
+    pub action: Action,
+    /// The serving slot.
+    pub slot: Slot,
+    /// Where the instance in that slot listens.
+    pub address: SocketAddr,
+    /// Whether a load balancer should send requests to this host.
+    pub is_ready: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    Forward,
+    Hold,
+    /// Holds all requests except HTTP/2 uploads. A held upload blocks its connection, and with it any earlier request
+    /// that the instance is still waiting for.
+    HoldExceptUploads,
+    /// Responds with the 503 page.
+    Refuse,
+}
+
+/// An app's instances on one host.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Instances {
+    pub serving: Slot,
+    /// The VMs in slots a and b.
+    pub vms: [Liveness; 2],
+    pub stopping: Option<Stopping>,
+    /// Whether the app was last started without the proxy, or was removed. It may need the proxy's ports.
+    pub is_direct: bool,
+}
+
+/// An instance that relupd is draining or stopping.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Stopping {
+    pub slot: Slot,
+    pub takes_uploads: bool,
+}
+
+pub struct Facts<'a> {
+    pub instances: &'a Instances,
+    /// The health of the instance in the current slot.
+    pub health: &'a Health,
+    /// The ports of the settings that this health is checked with.
+    pub listening: &'a Listening,
+    /// Whether the app should run on this host.
+    pub should_run: bool,
+    pub limit: Duration,
+    pub now: Monotonic,
+}
+
+/// What earlier decisions found. Only the instances that have been healthy are kept when the daemon restarts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Router {
+    /// By slot. An instance that becomes unhealthy later keeps its traffic, because there is nowhere else to send it.
+    admitted: [Option<Admitted>; 2],
+    /// Earlier health checks say nothing about an instance that was asked to stop.
+    #[serde(skip)]
+    stopped_at: Monotonic,
+    #[serde(skip)]
+    gap: Option<Gap>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Admitted {
+    boot: BootNonce,
+    address: SocketAddr,
+}
+
+/// A time in which the app should run, but no instance may get requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Gap {
+    since: Monotonic,
+    is_restart: bool,
+}
+
+impl Router {
+    pub fn route(&mut self, facts: &Facts<'_>) -> Route {
+        let (Facts { instances, health, now, .. }, slot) = (facts, facts.instances.serving);
+        self.admit(facts);
+        let stopping = instances.stopping.filter(|stopping| stopping.slot == slot);
+        if let Some(Admitted { boot, address }) = slot.of(&self.admitted) {
+            self.gap = None;
+            let is_unhealthy = health.boot_nonce.as_ref() == Some(boot) && health.flag() == Some(false);
+            let is_ready = facts.should_run && !is_unhealthy;
+            return Route { action: Action::Forward, slot, address: *address, is_ready };
+        }
+        let refused =
+            Route { action: Action::Refuse, slot, address: facts.listening.of_slot(slot), is_ready: false };
+        if !facts.should_run {
+            self.gap = None;
+            return refused;
+        }
+        let gap = self.gap.get_or_insert(Gap { since: *now, is_restart: stopping.is_some() });
+        if now.since(gap.since) >= facts.limit {
+            return refused;
+        }
+        let action = match stopping {
+            Some(Stopping { takes_uploads: true, .. }) => Action::HoldExceptUploads,
+            Some(_) | None => Action::Hold,
+        };
+        // A balancer with no other host would fail the requests that a restart only delays.
+        Route { action, is_ready: gap.is_restart, ..refused }
+    }
+
+    fn admit(&mut self, Facts { instances, health, listening, now, .. }: &Facts<'_>) {
+        for slot in Slot::BOTH {
+            let admitted = &mut self.admitted[slot as usize];
+            match slot.of(&instances.vms) {
+                _ if instances.stopping.is_some_and(|stopping| stopping.slot == slot) => {
+                    (*admitted, self.stopped_at) = (None, *now);
+                }
+                // The VM reconnects to a restarted daemon within a second, and keeps serving meanwhile.
+                Liveness::Unknown => {}
+                Liveness::Down => *admitted = None,
+                Liveness::Up { boot_nonce } if health.proves(boot_nonce, self.stopped_at).is_some() => {
+                    *admitted = Some(Admitted { boot: boot_nonce.clone(), address: listening.of_slot(slot) });
+                }
+                Liveness::Up { boot_nonce } => drop(admitted.take_if(|known| known.boot != *boot_nonce)),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::health::Verdict;
+    use crate::spec::ListenBy;
+
+    const LIMIT: u64 = 60;
+
+    struct Host {
+        router: Router,
+        instances: Instances,
+        health: Health,
+        should_run: bool,
+        seconds: u64,
+    }
+
+    impl Host {
+        /// The instance "old" serves in slot a.
+        fn serving() -> Self {
+            let vms = [Liveness::Down, Liveness::Down];
+            let instances = Instances { serving: Slot::A, vms, stopping: None, is_direct: false };
+            let (router, health) = (Router::default(), Health::UNKNOWN);
+            let mut host = Self { router, instances, health, should_run: true, seconds: 0 };
+            host.boot(Slot::A, "old");
+            host.pass_checks();
+            assert_eq!(host.route(), (Action::Forward, 4001, true));
+            host
+        }
+
+        fn now(&self) -> Monotonic {
+            Monotonic::from_start(Duration::from_secs(self.seconds))
+        }
+
+        fn boot(&mut self, slot: Slot, name: &str) {
+            let boot_nonce = BootNonce(name.to_owned());
+            self.health = Health { boot_nonce: Some(boot_nonce.clone()), ..Health::UNKNOWN };
+            self.instances.vms[slot as usize] = Liveness::Up { boot_nonce };
+        }
+
+        fn pass_checks(&mut self) {
+            (self.health.judged_at, self.health.verdict) =
+                (self.now(), Verdict::Healthy { since: self.now() });
+        }
+
+        fn begin_stop(&mut self, slot: Slot) {
+            self.instances.stopping = Some(Stopping { slot, takes_uploads: false });
+        }
+
+        fn exit(&mut self, slot: Slot) {
+            (self.instances.stopping, self.instances.vms[slot as usize]) = (None, Liveness::Down);
+        }
+
+        /// The route one second later.
+        fn route(&mut self) -> (Action, u16, bool) {
+            self.seconds += 1;
+            let address = "127.0.0.1:4001".parse().unwrap();
+            let listening = &Listening { address, by: ListenBy::Proxy, ports: [4001, 4002], of_b: [].into() };
+            let (instances, health, should_run, now) =
+                (&self.instances, &self.health, self.should_run, self.now());
+            let limit = Duration::from_secs(LIMIT);
+            let route = self.router.route(&Facts { instances, health, listening, should_run, limit, now });
+            (route.action, route.address.port(), route.is_ready)
+        }
+    }
+
+    #[test]
+    fn a_restart_holds_requests_until_the_new_instance_is_healthy() {
+        let mut host = Host::serving();
+        host.begin_stop(Slot::A);
+        assert_eq!(host.route(), (Action::Hold, 4001, true));
+        host.exit(Slot::A);
+        assert_eq!(host.route(), (Action::Hold, 4001, true));
+        host.boot(Slot::A, "new");
+        assert_eq!(host.route(), (Action::Hold, 4001, true));
+        host.pass_checks();
+        assert_eq!(host.route(), (Action::Forward, 4001, true));
+    }
+
+    #[test]
+    fn an_overlap_and_its_rollback_hold_nothing() {
+        let mut host = Host::serving();
+        host.boot(Slot::B, "new");
+        host.pass_checks();
+        assert_eq!(host.route(), (Action::Forward, 4001, true));
+        host.instances.serving = Slot::B;
+        assert_eq!(host.route(), (Action::Forward, 4002, true));
+        (host.instances.serving, host.health) = (Slot::A, Health::UNKNOWN);
+        host.begin_stop(Slot::B);
+        assert_eq!(host.route(), (Action::Forward, 4001, true));
+    }
+
+    #[test]
+    fn a_crash_loop_does_not_extend_the_hold() {
+        let mut host = Host::serving();
+        host.exit(Slot::A);
+        for attempt in 0..LIMIT {
+            assert_eq!(host.route(), (Action::Hold, 4001, false));
+            host.boot(Slot::A, &attempt.to_string());
+        }
+        assert_eq!(host.route(), (Action::Refuse, 4001, false));
+        host.pass_checks();
+        assert_eq!(host.route(), (Action::Forward, 4001, true));
+    }
+
+    #[test]
+    fn a_restarted_daemon_does_not_interrupt_a_serving_instance() {
+        let mut host = Host::serving();
+        host.router = serde_json::from_str(&serde_json::to_string(&host.router).unwrap()).unwrap();
+        (host.instances.vms, host.health) = ([Liveness::Unknown, Liveness::Unknown], Health::UNKNOWN);
+        assert_eq!(host.route().0, Action::Forward);
+        host.boot(Slot::A, "old");
+        assert_eq!(host.route().0, Action::Forward);
+        host.boot(Slot::A, "started by systemd");
+        assert_eq!(host.route().0, Action::Hold);
+    }
+
+    #[test]
+    fn an_instance_that_survives_its_stop_must_pass_its_checks_again() {
+        let mut host = Host::serving();
+        host.begin_stop(Slot::A);
+        host.route();
+        host.instances.stopping = None;
+        assert_eq!(host.route().0, Action::Hold);
+        host.pass_checks();
+        assert_eq!(host.route().0, Action::Forward);
+    }
+
+    #[test]
+    fn a_drained_or_unhealthy_host_serves_but_is_not_ready() {
+        let mut host = Host::serving();
+        host.health.verdict = Verdict::Unhealthy { check: "http".to_owned(), reason: "500".to_owned() };
+        assert_eq!(host.route(), (Action::Forward, 4001, false));
+        host.pass_checks();
+        host.should_run = false;
+        assert_eq!(host.route(), (Action::Forward, 4001, false));
+        host.begin_stop(Slot::A);
+        assert_eq!(host.route(), (Action::Refuse, 4001, false));
+    }
+}

@@ -1,0 +1,226 @@
+//! `[proxy]`, which puts an app behind the reverse proxy of each host.
+//!
+//! The section has two parts. The app's ports are a setting, stored as a [`Listen`], so that slots and rollbacks treat
+//! them like those of `[listen]`. The rest is policy, and takes effect as soon as it is applied.
+
+use super::app::{HealthPolicy, Probe};
+use super::listen::{Listen, ListenBy, Proxy, names_port};
+use crate::ids::{AppName, Digest};
+use crate::toml_reader::Section;
+use crate::{Message, message};
+use ipnet::IpNet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+use url::Host;
+
+/// Default ports are taken from here. They are below the range that Linux uses for outgoing connections.
+const FIRST_DEFAULT_PORT: u16 = 20_000;
+const DEFAULT_PAIRS: u16 = 6_000;
+
+/// Each entry is a line of the proxy's configuration, and each domain is compared with every request.
+const MAX_ENTRIES: usize = 200;
+
+/// Reads `[proxy]`. The app's address follows from its environment and its health checks, unless `ports` is set.
+pub(super) fn proxy(
+    root: &mut Section<'_, '_>,
+    app: Option<&AppName>,
+    environment: &BTreeMap<String, String>,
+    health: &HealthPolicy,
+) -> Option<(Proxy, Listen)> {
+    let is_present = root.has("proxy");
+    let mut section = root.section("proxy");
+    if !is_present {
+        return None;
+    }
+    let proxy = Proxy {
+        domains: entries(&mut section, "domains", domain),
+        trusted: entries(&mut section, "trusted", network),
+    };
+    let checked = health.checks.iter().find_map(|check| checked_address(&check.probe));
+    let ports = match section.integers("ports", 1..=u16::MAX).as_deref() {
+        Some(&[port]) => Ok([port, port]),
+        Some(&[a, b]) if a != b => Ok([a, b]),
+        Some(_) => Err("expected the app's port, or two different ports for {{app.port}}, e.g. [4001, 4002]"),
+        None if environment.values().any(|value| names_port(value)) => Ok(app.map_or([1, 2], default_ports)),
+        None => checked.and_then(|(_, port)| port.parse().ok()).map(|port| [port, port]).ok_or(
+            "the app's port is unknown; pass one in `[environment]`, as in `PORT = \"{{app.port}}\"`, or set \
+             the port that the app listens on, as in `ports = [4000]`",
+        ),
+    };
+    let ports = ports.and_then(|ports| match ports.iter().any(|port| [80, 443].contains(port)) {
+        true => Err("the proxy listens on ports 80 and 443; make the app listen on another port"),
+        false => Ok(ports),
+    });
+    let ports = ports.map_err(|problem| section.reject("ports", problem)).unwrap_or([1, 2]);
+    section.finish();
+    let address = format!("{}:{}", app_host(checked.map(|(host, _)| host)), ports[0]);
+    Some((proxy, Listen { address, by: ListenBy::Proxy, ports }))
+}
+
+fn entries(
+    section: &mut Section<'_, '_>,
+    key: &'static str,
+    parse: fn(&str) -> Result<String, Message>,
+) -> BTreeSet<String> {
+    let texts = section.strings(key).unwrap_or_default();
+    if texts.len() > MAX_ENTRIES {
+        section.reject(key, format_args!("has {} entries; use at most {MAX_ENTRIES}", texts.len()));
+    }
+    texts.iter().filter_map(|text| parse(text).map_err(|why| section.reject(key, why)).ok()).collect()
+}
+
+/// The name as clients send it: in lower case and in ASCII, without a final dot.
+fn domain(text: &str) -> Result<String, Message> {
+    let is_label = |label: &str| {
+        (1..=63).contains(&label.len())
+            && label.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
+            && !label.starts_with('-')
+            && !label.ends_with('-')
+    };
+    match Host::parse(text.strip_suffix('.').unwrap_or(text)) {
+        Ok(Host::Domain(name))
+            if name.len() <= 253 && name.split('.').all(is_label) && !text.contains('%') =>
+        {
+            Ok(name)
+        }
+        Ok(Host::Ipv4(_) | Host::Ipv6(_)) => Err(message!(
+            "{text:?} is an IP address; to serve the app at the addresses of its hosts, remove `domains`"
+        )),
+        _ if text.contains('*') => {
+            Err(message!("{text:?} is a wildcard; list each domain, or remove `domains` to serve them all"))
+        }
+        _ => Err(message!(
+            "{text:?} is not a domain name; write it without a scheme, port or path, e.g. \"shop.example.com\""
+        )),
+    }
+}
+
+fn network(text: &str) -> Result<String, Message> {
+    let network = text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
+    match network {
+        Ok(network) if network.prefix_len() > 0 => Ok(network.trunc().to_string()),
+        Ok(_) => {
+            Err(message!("{text:?} would let every client forge its address; list only your load balancers"))
+        }
+        Err(_) => Err(message!(
+            "{text:?} is not an IP address or network; use e.g. \"10.0.0.9\" or \"10.0.0.0/24\""
+        )),
+    }
+}
+
+/// The host and the port of a check that reaches the app without TLS, as the proxy does.
+fn checked_address(probe: &Probe) -> Option<(&str, &str)> {
+    match probe {
+        Probe::Http { url, .. } => {
+            url.strip_prefix("http://")?.split(['/', '?', '#']).next()?.rsplit_once(':')
+        }
+        Probe::Tcp { address } => address.rsplit_once(':'),
+        Probe::Exec { .. } => None,
+    }
+}
+
+/// An app that is checked at an address of its own may listen only there.
+fn app_host(checked: Option<&str>) -> String {
+    let is_own = |host: &&str| {
+        let literal = host.trim_matches(['[', ']']).parse::<IpAddr>();
+        literal.is_ok_and(|ip| ip.is_loopback()) || host.replace(' ', "") == "{{node.address}}"
+    };
+    checked.filter(is_own).map_or_else(|| Ipv4Addr::LOCALHOST.to_string(), str::to_owned)
+}
+
+/// Depends only on the name, because other ports would mean other settings, and so a restart.
+fn default_ports(app: &AppName) -> [u16; 2] {
+    let digest = Digest::of(app.as_str().as_bytes());
+    let [high, low, ..] = *digest.as_bytes();
+    let first = FIRST_DEFAULT_PORT + u16::from_be_bytes([high, low]) % DEFAULT_PAIRS * 2;
+    [first, first + 1]
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::spec::{AppSpec, SpecErrors, parse, to_toml};
+
+    const BY_VARIABLE: &str = "[environment]\nPORT = \"{{app.port}}\"\n";
+
+    fn spec(proxy: &str, rest: &str) -> Result<AppSpec, SpecErrors> {
+        parse(&format!("name = \"shop\"\n[proxy]\n{proxy}\n{rest}"))
+    }
+
+    fn checking(url: &str) -> String {
+        format!("[[health.check]]\nhttp = \"{url}\"\n")
+    }
+
+    #[test]
+    fn the_address_follows_from_the_environment_or_the_first_check() {
+        let listen = |proxy, rest: &str| {
+            let spec = spec(proxy, rest).unwrap();
+            assert_eq!(parse(&to_toml(&spec)).unwrap(), spec);
+            let listen = spec.listen.unwrap();
+            (listen.address, listen.ports)
+        };
+        assert_eq!(
+            listen("", &checking("http://localhost:4000/up")),
+            ("127.0.0.1:4000".into(), [4000, 4000])
+        );
+        assert_eq!(listen("", &checking("http://[::1]:4000")).0, "[::1]:4000");
+        assert_eq!(listen("", &checking("http://{{node.address}}:81/a:b")).0, "{{node.address}}:81");
+        assert_eq!(listen("ports = [4000]", &checking("http://127.0.0.1:9000/")).1, [4000, 4000]);
+        assert_eq!(listen("ports = [4001, 4002]", BY_VARIABLE).1, [4001, 4002]);
+        let [a, b] = listen("", BY_VARIABLE).1;
+        assert!((20_000..32_000).contains(&a) && b == a + 1);
+    }
+
+    #[test]
+    fn domains_and_networks_are_stored_in_one_spelling() {
+        let written =
+            "domains = [\"Shop.Example.com.\", \"bücher.example\"]\ntrusted = [\"10.0.0.9/24\", \"::1\"]";
+        let proxy = spec(written, BY_VARIABLE).unwrap().proxy.unwrap();
+        assert_eq!(Vec::from_iter(proxy.domains), ["shop.example.com", "xn--bcher-kva.example"]);
+        assert_eq!(Vec::from_iter(proxy.trusted), ["10.0.0.0/24", "::1/128"]);
+    }
+
+    #[test]
+    fn no_value_can_add_configuration() {
+        for text in [
+            "",
+            "a b",
+            "a\\nbind :22",
+            "a#b",
+            "a}",
+            "$HOME",
+            "a'b",
+            "-f",
+            "a..b",
+            "a:80",
+            "a%2eb",
+            "http://a",
+        ] {
+            for key in ["domains", "trusted"] {
+                assert!(spec(&format!("{key} = [\"{text}\"]"), BY_VARIABLE).is_err(), "{key}: {text}");
+            }
+        }
+    }
+
+    #[test]
+    fn mistakes_are_explained() {
+        let overlapping = format!("{BY_VARIABLE}[upgrade]\nrestart = \"overlap\"");
+        for (proxy, rest, expected) in [
+            ("", "", "the app's port is unknown"),
+            ("ports = [80]", "", "the proxy listens on ports 80 and 443"),
+            ("ports = [4000, 4000]", BY_VARIABLE, "two different ports"),
+            ("ports = [4000, 4001]", "", "no variable"),
+            ("ports = [4000]", &overlapping, "needs two ports"),
+            ("domains = [\"*.example.com\"]", BY_VARIABLE, "is a wildcard"),
+            ("domains = [\"203.0.113.7\"]", BY_VARIABLE, "is an IP address"),
+            ("trusted = [\"0.0.0.0/0\"]", BY_VARIABLE, "every client"),
+            (
+                "ports = [4000]",
+                "[listen]\naddress = \"0.0.0.0:81\"\nby = \"socket\"\nports = [8081, 8082]",
+                "remove one",
+            ),
+        ] {
+            let error = spec(proxy, rest).unwrap_err().to_string();
+            assert!(error.contains(expected), "{proxy}: {error}");
+        }
+    }
+}

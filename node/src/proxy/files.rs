@@ -1,0 +1,141 @@
+//! The proxy's files. Only the daemon writes them, and the proxy can start from them without the daemon.
+
+use super::config::{Config, SCRIPT, read_map, script_name, write_map};
+use super::process;
+use relupd_core::ids::AppName;
+use relupd_core::spec::Proxy;
+use relupd_core::{Message, message};
+use relupd_sys::durable::{self, blocking, if_found};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+const CONFIG: &str = "haproxy.cfg";
+const CANDIDATE: &str = "candidate.cfg";
+const LAST_GOOD: &str = "last-good.cfg";
+const SITES: &str = "sites.json";
+
+/// The proxy reads through its group, which the directory passes on.
+const MODE: u32 = 0o640;
+
+/// What the proxy needs to know about an app after a reboot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Site {
+    pub(super) proxy: Proxy,
+    /// The route until the daemon has decided one.
+    pub(super) boot_route: String,
+}
+
+#[derive(Clone)]
+pub(super) struct Files {
+    /// HAProxy's working directory.
+    pub(super) directory: PathBuf,
+    /// In the run directory, because no route survives a reboot.
+    pub(super) routes: PathBuf,
+}
+
+impl Files {
+    /// A new daemon starts from these, so that an app keeps its domains until its driver is open.
+    pub(super) fn read(&self) -> (BTreeMap<AppName, Site>, BTreeMap<AppName, String>) {
+        let sites =
+            fs::read(self.directory.join(SITES)).ok().and_then(|text| serde_json::from_slice(&text).ok());
+        (sites.unwrap_or_default(), read_map(&fs::read_to_string(&self.routes).unwrap_or_default()))
+    }
+
+    pub(super) async fn write_routes(&self, routes: &BTreeMap<AppName, String>) -> Result<(), Message> {
+        let (path, text) = (self.routes.clone(), write_map(routes));
+        self.change(move |_| update(&path, text.as_bytes(), 0o644)).await
+    }
+
+    /// Writes everything that a configuration refers to.
+    pub(super) async fn write_sites(&self, sites: &BTreeMap<AppName, Site>) -> Result<(), Message> {
+        let boot =
+            write_map(&sites.iter().map(|(app, site)| (app.clone(), site.boot_route.clone())).collect());
+        let sites = serde_json::to_vec(sites).expect("it contains only strings");
+        let routes = self.routes.clone();
+        self.change(move |directory| {
+            fs::create_dir_all(directory)?;
+            update(&directory.join(SITES), &sites, MODE)?;
+            update(&directory.join("boot.map"), boot.as_bytes(), MODE)?;
+            update(&directory.join(script_name()), SCRIPT.as_bytes(), MODE)?;
+            let (certificates, link) = (directory.join("certificates.list"), directory.join("routes.map"));
+            if !certificates.exists() {
+                durable::replace(&certificates, b"", MODE)?;
+            }
+            if fs::read_link(&link).is_ok_and(|to| to == routes) {
+                Ok(())
+            } else {
+                durable::link(&link, &routes)
+            }
+        })
+        .await
+    }
+
+    /// Sets an app's own 503 page, or removes it.
+    pub(super) async fn write_page(&self, app: &AppName, page: Option<Vec<u8>>) -> Result<(), Message> {
+        let path = self.directory.join(format!("{app}.html"));
+        self.change(move |_| match page {
+            Some(page) => update(&path, &page, MODE),
+            None => durable::remove_if_exists(&path),
+        })
+        .await
+    }
+
+    /// Replaces the configuration only if HAProxy accepts the new one.
+    pub(super) async fn install(&self, config: &Config) -> Result<(), Message> {
+        if fs::read(self.directory.join(CONFIG)).is_ok_and(|found| found == config.text.as_bytes()) {
+            return Ok(());
+        }
+        let text = config.text.clone();
+        self.change(move |directory| durable::replace(&directory.join(CANDIDATE), text.as_bytes(), MODE))
+            .await?;
+        process::validate(&self.directory, CANDIDATE).await?;
+        self.change(|directory| {
+            fs::rename(directory.join(CANDIDATE), directory.join(CONFIG))?;
+            durable::sync_directory(directory)
+        })
+        .await
+    }
+
+    /// Call this once a worker runs with the installed configuration.
+    pub(super) async fn keep_as_good(&self) -> Result<(), Message> {
+        self.change(|directory| {
+            update(&directory.join(LAST_GOOD), &fs::read(directory.join(CONFIG))?, MODE)?;
+            let current = script_name();
+            let names = fs::read_dir(directory)?.flatten().map(|entry| entry.file_name());
+            let mut earlier =
+                names.filter(|name| name.to_string_lossy().ends_with(".lua") && *name != *current);
+            earlier.try_for_each(|name| fs::remove_file(directory.join(name)))
+        })
+        .await
+    }
+
+    /// A valid configuration can still fail to load, and the proxy must be able to start again after a crash.
+    pub(super) async fn restore_good(&self) -> Result<(), Message> {
+        self.change(|directory| match if_found(fs::read(directory.join(LAST_GOOD)))? {
+            Some(good) => update(&directory.join(CONFIG), &good, MODE),
+            None => Ok(()),
+        })
+        .await
+    }
+
+    async fn change(
+        &self,
+        work: impl FnOnce(&Path) -> io::Result<()> + Send + 'static,
+    ) -> Result<(), Message> {
+        let directory = self.directory.clone();
+        let changed = blocking(move || work(&directory)).await;
+        changed.map_err(|error| {
+            message!("cannot write the proxy's files for {}: {error}", self.directory.display())
+        })
+    }
+}
+
+/// Skips an unchanged file, so that a full disk matters only when something changes.
+fn update(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
+    match fs::read(path) {
+        Ok(found) if found == content => Ok(()),
+        Ok(_) | Err(_) => durable::replace(path, content, mode),
+    }
+}

@@ -1,0 +1,91 @@
+//! Runs the `haproxy` program: to validate a configuration, and as the proxy itself where systemd does not run it.
+
+use relupd_core::{Message, message};
+use rustix::process::{Pid, Signal, kill_process};
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+use std::{env, io};
+use tokio::process::{Child, Command};
+use tokio::time::timeout;
+
+const VALIDATION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// `haproxy -c` exits with this for a valid configuration that listens nowhere.
+const NO_LISTENER: i32 = 2;
+
+/// Debian installs it in /usr/sbin, which is not in the PATH of most users.
+#[must_use]
+pub fn haproxy() -> Option<PathBuf> {
+    let path = env::var_os("PATH").unwrap_or_default();
+    let directories = env::split_paths(&path).chain([PathBuf::from("/usr/sbin")]);
+    directories.map(|directory| directory.join("haproxy")).find(|file| file.is_absolute() && file.is_file())
+}
+
+pub(super) fn installed() -> Result<PathBuf, Message> {
+    haproxy().ok_or_else(
+        || message!("haproxy is not installed"; hint: "run `relupctl setup` in the app's project"),
+    )
+}
+
+pub(super) async fn validate(directory: &Path, file: &str) -> Result<(), Message> {
+    let mut command = Command::new(installed()?);
+    command.args(["-c", "-f", file]).current_dir(directory).stdin(Stdio::null()).kill_on_drop(true);
+    let output = timeout(VALIDATION_TIMEOUT, command.output()).await.unwrap_or_else(|late| Err(late.into()));
+    let output = output.map_err(|error| message!("cannot validate the proxy's configuration: {error}"))?;
+    if matches!(output.status.code(), Some(0 | NO_LISTENER)) {
+        return Ok(());
+    }
+    let printed = String::from_utf8_lossy(&output.stderr);
+    let alert = printed.lines().find(|line| line.starts_with("[ALERT]")).map(str::to_owned);
+    Err(message!(
+        "haproxy rejected {}: {}", directory.join(file).display(), alert.unwrap_or_else(|| output.status.to_string());
+        hint: "the proxy needs HAProxy 2.6 or later with Lua"
+    ))
+}
+
+/// A proxy that the daemon starts. Like an app, it outlives the daemon.
+pub(super) struct ChildProxy {
+    pid_file: PathBuf,
+    child: Option<Child>,
+}
+
+impl ChildProxy {
+    pub(super) const fn new(pid_file: PathBuf) -> Self {
+        Self { pid_file, child: None }
+    }
+
+    /// The master process, unless its number now belongs to another program.
+    fn master(&mut self) -> Option<Pid> {
+        let own =
+            self.child.as_mut().and_then(|child| child.try_wait().ok()?.is_none().then(|| child.id())?);
+        let pid = own.or_else(|| {
+            let pid = fs::read_to_string(&self.pid_file).ok()?.trim().parse().ok()?;
+            let arguments = relupd_host::service::process::arguments(pid);
+            arguments.iter().any(|argument| *argument == *self.pid_file).then_some(pid)
+        });
+        Pid::from_raw(pid?.try_into().ok()?)
+    }
+
+    pub(super) fn start(&mut self, directory: &Path, socket: &Path) -> Result<(), Message> {
+        if self.master().is_some() {
+            return Ok(());
+        }
+        let mut command = Command::new(installed()?);
+        command.args(["-W", "-f", "haproxy.cfg", "-S"]).arg(format!("{},mode,600", socket.display()));
+        command.arg("-p").arg(&self.pid_file).current_dir(directory).env_clear().process_group(0);
+        let mut spawn = || -> io::Result<Child> {
+            let log = File::create(directory.join("haproxy.log"))?;
+            command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()
+        };
+        self.child = Some(spawn().map_err(|error| message!("cannot start haproxy: {error}"))?);
+        Ok(())
+    }
+
+    pub(super) fn stop(&mut self) {
+        if let Some(master) = self.master() {
+            let _exited = kill_process(master, Signal::TERM);
+        }
+    }
+}

@@ -1,0 +1,85 @@
+-- The parts of relupd's proxy that HAProxy's configuration cannot express. None runs for a forwarded request.
+-- A route is STATE/SLOT/IP/PORT/UNTIL/READY; see docs/internals/proxy.md.
+
+local routes, boot_routes = Map.new("routes.map", Map._str), Map.new("boot.map", Map._str)
+
+local function route_of(app)
+    local line = routes:lookup(app) or boot_routes:lookup(app) or ""
+    local state, slot, ip, port, lease, ready = line:match("^(%a+)/(%a)/(.+)/(%d+)/(%d+)/(%d)$")
+    if not state then return { state = "down" } end
+    -- The daemon renews a hold for as long as it lives.
+    if (state == "hold" or state == "drain") and os.time() > tonumber(lease) then state = "up" end
+    return { state = state, slot = slot, ip = ip, port = port, is_ready = ready == "1" }
+end
+
+core.register_action("hold", { "http-req" }, function(txn, limit)
+    local app, method = txn:get_var("txn.app"), txn.f:method()
+    local is_upload = txn.f:fc_http_major() == 2 and method ~= "GET" and method ~= "HEAD"
+    for _ = 1, tonumber(limit) * 10 do
+        local route = route_of(app)
+        if route.state == "up" or (route.state == "drain" and is_upload) then
+            txn:set_var("txn.route", table.concat({ "up", route.slot, route.ip, route.port }, "/"))
+            return
+        elseif route.state ~= "hold" and route.state ~= "drain" then
+            return
+        end
+        core.msleep(100)
+    end
+end, 1)
+
+local function respond(applet, status, content_type, body)
+    applet:set_status(status)
+    applet:add_header("content-type", content_type)
+    applet:add_header("content-length", tostring(#body))
+    applet:add_header("cache-control", "no-store")
+    if status == 503 then applet:add_header("retry-after", "30") end
+    applet:start_response()
+    if applet.method ~= "HEAD" then applet:send(body) end
+end
+
+local default_page = [[
+<!doctype html>
+<html lang="en">
+<meta charset="utf-8">
+<meta name="viewport" content="width=device-width, initial-scale=1">
+<meta name="color-scheme" content="light dark">
+<title>Temporarily unavailable</title>
+<body style="font-family: system-ui, sans-serif; max-width: 32em; margin: 20vh auto; padding: 0 1em">
+<h1>Temporarily unavailable</h1>
+<p>This site will be back soon. Please try again in a few minutes.</p>
+]]
+
+-- Reading a file blocks the proxy, so each page is read at most once a second.
+local pages = {}
+
+local function page_of(app)
+    local now = os.time()
+    if not pages[app] or pages[app].read_at ~= now then
+        local file = io.open(app .. ".html", "rb")
+        pages[app] = { read_at = now, text = file and file:read("a") or default_page }
+        if file then file:close() end
+    end
+    return pages[app].text
+end
+
+core.register_service("unavailable", "http", function(applet)
+    respond(applet, 503, "text/html; charset=utf-8", page_of(applet:get_var("txn.app")))
+end)
+
+-- Without the daemon, only a connection shows whether the app is running.
+local function is_listening(route)
+    local socket = core.tcp()
+    socket:settimeout(2)
+    local connected = socket:connect(route.ip:find(":") and "ipv6@" .. route.ip or route.ip, tonumber(route.port))
+    socket:close()
+    return connected ~= nil
+end
+
+core.register_service("health", "http", function(applet)
+    local route = route_of(applet.path:match("[^/]*$"))
+    if route.is_ready and (route.state ~= "up" or is_listening(route)) then
+        respond(applet, 200, "text/plain", "ready\n")
+    else
+        respond(applet, 503, "text/plain", "not ready\n")
+    end
+end)

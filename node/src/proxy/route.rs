@@ -1,0 +1,131 @@
+//! Gathers the facts about one app, has its route decided, and passes that to the host's proxy.
+
+use super::config::route_entry;
+use super::files::Site;
+use super::host::HostProxy;
+use crate::cluster::{Cluster, node_variables};
+use crate::config::Settings;
+use crate::health::RunningHealth;
+use async_trait::async_trait;
+use relupd_core::driver::DriverError;
+use relupd_core::ids::{AppName, SettingsId};
+use relupd_core::route::{Action, Facts, Instances, Route, Router, hold_limit};
+use relupd_core::slots::Slot;
+use relupd_core::spec::{AppSpec, Listening, resolve};
+use relupd_core::state::ClusterState;
+use relupd_core::state::app::App;
+use relupd_core::state::node::NodeRecord;
+use relupd_core::{Message, chain};
+use relupd_otp::overlap::traffic::AppProxy;
+use relupd_sys::clock::{monotonic, wall};
+use relupd_sys::durable::{self, blocking};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::{fmt, fs};
+use tokio::sync::Mutex;
+
+pub(crate) struct AppRoute {
+    pub(super) app: AppName,
+    pub(super) cluster: Cluster,
+    pub(super) proxy: HostProxy,
+    pub(super) health: Arc<RunningHealth>,
+    settings: Arc<Settings>,
+    /// In the run directory, so that it survives the daemon but not a reboot.
+    record: PathBuf,
+    router: Mutex<Router>,
+}
+
+impl AppRoute {
+    pub(crate) fn open(
+        app: AppName,
+        settings: Arc<Settings>,
+        cluster: Cluster,
+        proxy: HostProxy,
+        health: Arc<RunningHealth>,
+    ) -> Self {
+        let record = settings.run_dir.join(app.as_str()).join("admitted");
+        let router = fs::read(&record).ok().and_then(|text| serde_json::from_slice(&text).ok());
+        Self { app, cluster, proxy, health, settings, record, router: Mutex::new(router.unwrap_or_default()) }
+    }
+
+    /// The app's spec and ports with these settings, if they put it behind the proxy.
+    fn proxied(
+        &self,
+        state: &ClusterState,
+        app: &App,
+        settings: SettingsId,
+    ) -> Result<Option<(AppSpec, Listening)>, Message> {
+        let spec = app.spec_with(settings);
+        if !spec.is_behind_proxy() {
+            return Ok(None);
+        }
+        let node = node_variables(&self.settings, state, self.cluster.me());
+        let resolved = self.settings.complete(&spec).and_then(|spec| resolve(&spec, &node));
+        let listening = resolved.map_err(|error| Message::of(&error))?.network.listening;
+        Ok(listening.map(|listening| (spec, listening)))
+    }
+
+    async fn decide(&self, facts: &Facts<'_>) -> Route {
+        let mut router = self.router.lock().await;
+        let stored = |router: &Router| serde_json::to_vec(router).expect("it contains only strings");
+        let (before, route) = (stored(&router), router.route(facts));
+        let (after, record) = (stored(&router), self.record.clone());
+        // Without the record, the next daemon only holds requests until it has checked the app's health.
+        if after != before
+            && let Err(error) = blocking(move || durable::replace(&record, &after, 0o600)).await
+        {
+            tracing::warn!(app = %self.app, error = chain(&error), "cannot record which instance gets requests");
+        }
+        route
+    }
+
+    async fn update(&self, instances: &Instances) -> Result<Option<Route>, Message> {
+        let (state, me) = (self.cluster.state(), self.cluster.me());
+        let (Some(app), Some((settings, health))) = (state.apps.get(&self.app), self.health.now()) else {
+            return Ok(None);
+        };
+        let proxied = self.proxied(&state, app, settings)?.filter(|_| !instances.is_direct);
+        let Some(((spec, listening), instance)) = proxied.zip(app.instances.get(&me)) else {
+            return self.proxy.set(&self.app, None).await.map(|()| None);
+        };
+        let is_in_service = !app.ends_on(me) && !state.present(me).is_ok_and(NodeRecord::stops_apps);
+        let (should_run, limit) = (app.running && is_in_service, hold_limit(&spec));
+        let facts =
+            Facts { instances, health: &health, listening: &listening, should_run, limit, now: monotonic() };
+        let route = self.decide(&facts).await;
+
+        // After a reboot the permanent revision starts in slot a, with or without the daemon.
+        let permanent = instance.settled.as_ref().map_or(settings, |revision| revision.settings);
+        let boots = self.proxied(&state, app, permanent)?.map_or(listening, |(_, listening)| listening);
+        let action = if should_run { Action::Forward } else { Action::Refuse };
+        let after_boot =
+            Route { action, slot: Slot::A, address: boots.of_slot(Slot::A), is_ready: should_run };
+
+        let (is_maintenance, now) = (app.maintenance.is_some(), wall().as_second().unsigned_abs());
+        // A load balancer must pass the maintenance page on, also while the app is stopped.
+        let entry = |route: Route| {
+            let is_ready = if is_maintenance { is_in_service } else { route.is_ready };
+            route_entry(&Route { is_ready, ..route }, is_maintenance, now)
+        };
+        let site = Site { proxy: *spec.proxy.unwrap_or_default(), boot_route: entry(after_boot) };
+        self.proxy.set(&self.app, Some((site, entry(route)))).await.map(|()| Some(route))
+    }
+}
+
+#[async_trait]
+impl AppProxy for AppRoute {
+    async fn route(&self, instances: &Instances) -> Result<Option<Route>, DriverError> {
+        self.update(instances).await.map_err(|reason| DriverError::Failed { what: "route requests", reason })
+    }
+
+    async fn open_requests(&self, slot: Slot) -> Result<u64, DriverError> {
+        let counted = self.proxy.open_requests(&self.app, slot).await;
+        counted.map_err(|reason| DriverError::Failed { what: "count open requests", reason })
+    }
+}
+
+impl fmt::Debug for AppRoute {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("AppRoute").field(&self.app).finish()
+    }
+}
