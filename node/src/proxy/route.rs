@@ -7,6 +7,7 @@ use crate::cluster::{Cluster, node_variables};
 use crate::config::Settings;
 use crate::health::RunningHealth;
 use async_trait::async_trait;
+use relupd_core::Message;
 use relupd_core::driver::DriverError;
 use relupd_core::ids::{AppName, SettingsId};
 use relupd_core::route::{Action, Facts, Instances, Route, Router, hold_limit};
@@ -15,7 +16,6 @@ use relupd_core::spec::{AppSpec, Listening, resolve};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
 use relupd_core::state::node::NodeRecord;
-use relupd_core::{Message, chain};
 use relupd_otp::overlap::traffic::AppProxy;
 use relupd_sys::clock::{monotonic, wall};
 use relupd_sys::durable::{self, blocking};
@@ -74,7 +74,7 @@ impl AppRoute {
         if after != before
             && let Err(error) = blocking(move || durable::replace(&record, &after, 0o600)).await
         {
-            tracing::warn!(app = %self.app, error = chain(&error), "cannot record which instance gets requests");
+            tracing::warn!(app = %self.app, %error, "cannot record which instance gets requests");
         }
         route
     }
