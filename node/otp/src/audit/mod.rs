@@ -7,6 +7,7 @@ pub mod runtime;
 pub mod sockets;
 
 use crate::launcher::inspect::ProcessFacts;
+use relupd_core::spec::{ListenBy, Listening};
 use sockets::ListeningSocket;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -22,6 +23,8 @@ pub struct VmFacts {
     pub process: ProcessFacts,
     /// The error explains why the VM did not report it.
     pub distribution: Result<DistributionFacts, String>,
+    /// The `[listen]` or `[proxy]` that the VM was started with. The error explains why it did not report that.
+    pub listening: Result<Option<Listening>, String>,
 }
 
 #[derive(Clone, Debug)]
@@ -94,6 +97,25 @@ impl VmFacts {
         found
     }
 
+    /// The sockets at which clients can reach a proxied app directly.
+    fn open_past_proxy(&self) -> Vec<Exposure> {
+        let Ok(Some(Listening { by: ListenBy::Proxy, ports, .. })) = &self.listening else {
+            return Vec::new();
+        };
+        let remedy = "make the app listen on 127.0.0.1 (in Phoenix: `ip: {127, 0, 0, 1}`) and check its health there, \
+                      or block its ports in a firewall, which the audit does not inspect";
+        let open =
+            self.process.sockets.iter().filter(|socket| ports.iter().any(|port| socket.is_open_on(*port)));
+        open.map(|ListeningSocket { address, .. }| {
+            let text = format!(
+                "the app is reachable past the proxy on {address}, where clients can forge X-Forwarded-* headers and \
+                 bypass maintenance"
+            );
+            Exposure::new("proxy-bypass", text, remedy)
+        })
+        .collect()
+    }
+
     /// Files that other users on the host can read.
     #[must_use]
     pub fn open_files(&self) -> Vec<Exposure> {
@@ -128,4 +150,38 @@ pub fn open_epmd(sockets: &[ListeningSocket]) -> Option<Exposure> {
     let remedy =
         "stop it with `pkill -x epmd` once no app needs it, or start it with ERL_EPMD_ADDRESS=127.0.0.1";
     Some(Exposure::new("open-epmd", format!("epmd exposes node names and ports on {open}"), remedy))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeMap;
+
+    #[test]
+    fn only_a_proxied_apps_own_port_on_a_reachable_address_bypasses_the_proxy() {
+        for (by, address, expected) in [
+            (ListenBy::Proxy, "0.0.0.0:4001", 1),
+            (ListenBy::Proxy, "[::]:4002", 1),
+            (ListenBy::Proxy, "10.0.0.5:4001", 1),
+            (ListenBy::Proxy, "127.0.0.1:4001", 0),
+            (ListenBy::Proxy, "[::1]:4001", 0),
+            (ListenBy::Proxy, "0.0.0.0:9568", 0),
+            (ListenBy::Redirect, "0.0.0.0:4001", 0),
+        ] {
+            let socket =
+                ListeningSocket { is_udp: false, address: address.parse().unwrap(), uid: 0, inode: 0 };
+            let listening = Listening {
+                address: "127.0.0.1:4001".parse().unwrap(),
+                by,
+                ports: [4001, 4002],
+                of_b: BTreeMap::new(),
+            };
+            let facts = VmFacts {
+                process: ProcessFacts { sockets: vec![socket], ..ProcessFacts::default() },
+                distribution: Err(String::new()),
+                listening: Ok(Some(listening)),
+            };
+            assert_eq!(facts.open_past_proxy().len(), expected, "{by:?} on {address}");
+        }
+    }
 }

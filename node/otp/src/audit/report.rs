@@ -48,9 +48,9 @@ fn of_vm(app: &str, facts: &Result<VmFacts, String>) -> Vec<v1::AuditFinding> {
         Ok(facts) => facts,
         Err(why) => return vec![unknown(why)],
     };
-    let open = facts.open_distribution().into_iter().chain(facts.open_files());
+    let open = facts.open_distribution().into_iter().chain(facts.open_files()).chain(facts.open_past_proxy());
     let mut found: Vec<_> = open.map(|open| finding(app, FindingKind::Open, open)).collect();
-    found.extend(facts.distribution.as_ref().err().map(unknown));
+    found.extend(facts.distribution.as_ref().err().or(facts.listening.as_ref().err()).map(unknown));
     match runtime::advice(&facts.process.programs) {
         Ok(advice) => {
             found.extend(advice.into_iter().map(|advice| finding(app, FindingKind::Advice, advice)))
