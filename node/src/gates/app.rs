@@ -4,12 +4,13 @@ use super::recent::Recent;
 use super::{peers, prometheus};
 use crate::cluster::{Cluster, node_variables};
 use crate::config::Settings;
+use crate::proxy::host::HostProxy;
 use crate::releases::NodeReleases;
 use crate::telemetry::Metrics;
 use futures::FutureExt as _;
 use futures::future::join_all;
 use relupd_core::chain;
-use relupd_core::gates::{Activity, History, Judgement, Monitor, PeerBaseline, Sample, Subject};
+use relupd_core::gates::{Activity, History, Judgement, Monitor, PeerBaseline, ProxyTotals, Sample, Subject};
 use relupd_core::ids::AppName;
 use relupd_core::spec::{GateAction, PrometheusCheck};
 use relupd_core::state::actor::Actor;
@@ -30,6 +31,10 @@ use tokio::time::{sleep, timeout};
 const SAVE_EVERY: Duration = Duration::from_secs(60);
 const SAMPLE_WITHIN: Duration = Duration::from_secs(3);
 const COMPARED_WITHIN: Duration = Duration::from_secs(1);
+const EXPORT_EVERY: Duration = Duration::from_secs(2);
+
+/// The proxy does not report while it reloads, which must not hold up a judgement.
+const COUNTED_WITHIN: Duration = Duration::from_secs(1);
 
 const MISSES_CRASHES: &str =
     "an older relupd started the VM, and misses crashes in requests with Bandit before 1.6";
@@ -38,7 +43,7 @@ const HAS_GAP: &str = "the collector exited within the last 24 hours, and some c
 
 #[derive(Clone)]
 pub(crate) struct MonitorContext {
-    pub(crate) proxy: crate::proxy::host::HostProxy,
+    pub(crate) proxy: HostProxy,
     pub(crate) settings: Arc<Settings>,
     pub(crate) cluster: Cluster,
     pub(crate) releases: Arc<NodeReleases>,
@@ -91,6 +96,30 @@ impl AppMonitor {
     /// Runs for as long as the app is open.
     pub(crate) async fn run(
         self: Arc<Self>,
+        activities: watch::Receiver<Activity>,
+        judged: watch::Sender<Option<Arc<Judgement>>>,
+    ) {
+        tokio::select! {
+            () = self.follow_activities(activities, judged) => {}
+            () = self.export_proxy_counts() => {}
+        }
+    }
+
+    /// Unlike samples, this covers both slots, and goes on while the app changes or its VM is down.
+    async fn export_proxy_counts(&self) {
+        loop {
+            if let Some([a, b]) = self.context.proxy.counts(&self.app).await {
+                self.context
+                    .metrics
+                    .apps
+                    .proxied(&self.app, [a.responses + b.responses, a.errors + b.errors]);
+            }
+            sleep(EXPORT_EVERY).await;
+        }
+    }
+
+    async fn follow_activities(
+        &self,
         mut activities: watch::Receiver<Activity>,
         judged: watch::Sender<Option<Arc<Judgement>>>,
     ) {
@@ -243,13 +272,29 @@ impl AppMonitor {
     }
 
     async fn sample(&self, monitor: &mut Monitor) -> Option<String> {
-        let sample = self.ask(self.vm.as_ref()?).await;
-        monitor.record(sample.as_ref().map_err(String::as_str), wall());
+        let vm = self.vm.as_ref()?;
+        // The proxy comes first: a caller that is cancelled while it waits for the proxy would lose the VM's sample.
+        let totals = self.proxy_totals(vm).await;
+        let mut sample = self.ask(vm).await;
+        // The proxy has metrics of its own.
         self.context.metrics.apps.sampled(&self.app, sample.as_ref().ok());
+        if let Ok(sample) = &mut sample {
+            monitor.fill_requests(sample, totals);
+        }
+        monitor.record(sample.as_ref().map_err(String::as_str), wall());
         if let Ok(sample) = &sample {
             self.recent.lock().await.add(sample, wall());
         }
         sample.map_or_else(Some, |sample| sample.misses_crashes.then(|| MISSES_CRASHES.to_owned()))
+    }
+
+    async fn proxy_totals(&self, vm: &AppVm) -> Option<ProxyTotals> {
+        // The proxy's lock is shared, so an app that is not behind it must not wait there.
+        self.context.cluster.state().apps.get(&self.app).filter(|app| app.uses_proxy())?;
+        let counts = timeout(COUNTED_WITHIN, self.context.proxy.counts(&self.app)).await.ok()??;
+        let slot = vm.slot();
+        let own = slot.of(&counts);
+        Some(ProxyTotals { slot, responses: own.responses, server_errors: own.errors })
     }
 
     /// The VM forgets what it has reported, and is slowest just when much crashes. So a request outlives a caller that

@@ -31,7 +31,8 @@ impl Recent {
             self.samples.pop_front();
         }
         let Rates { span, errors, requests, server_errors, .. } = self.last;
-        let p95 = (0..LATENCY_BUCKETS).find(|exponent| self.last.slower_than(*exponent) <= requests / 20);
+        let timed = self.last.timed();
+        let p95 = (0..LATENCY_BUCKETS).find(|exponent| self.last.slower_than(*exponent) <= timed / 20);
         self.samples.push_back(v1::Sample {
             node_name: String::new(),
             until: Some(SystemTime::from(at).into()),
@@ -39,7 +40,7 @@ impl Recent {
             requests,
             server_errors,
             error_logs: errors,
-            p95_ms: p95.filter(|_| requests > 0).map_or(0, |exponent| 1 << exponent),
+            p95_ms: p95.filter(|_| timed > 0).map_or(0, |exponent| 1 << exponent),
             memory_bytes: sample.memory,
         });
     }

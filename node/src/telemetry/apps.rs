@@ -1,4 +1,4 @@
-//! Metrics from inside the VMs on this host, and about the gates that judge them.
+//! Metrics from inside the VMs on this host, from its proxy, and about the gates that judge the apps.
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -29,11 +29,19 @@ const GAUGES: [Reading; 3] = [
     ("app_run_queue", "Processes and ports that wait for a scheduler", |sample| sample.run_queue),
 ];
 
+const PROXY_COUNTERS: [(&str, &str); 2] = [
+    ("proxy_responses", "HTTP responses through the proxy, without its own pages"),
+    ("proxy_errors", "HTTP responses through the proxy with a 5xx status, without its own pages"),
+];
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AppMetrics {
     counters: [Family<Labels, Counter>; COUNTERS.len()],
     gauges: [Family<Labels, Gauge>; GAUGES.len()],
     slow_requests: Family<Labels, Counter>,
+    proxy_counters: [Family<Labels, Counter>; PROXY_COUNTERS.len()],
+    /// The last totals of each app that has series in `proxy_counters`.
+    proxy_totals: watch::Sender<BTreeMap<AppName, [u64; 2]>>,
     findings: Family<Labels, Gauge>,
     /// Each app's series in `findings`.
     shown: watch::Sender<BTreeMap<AppName, Vec<Labels>>>,
@@ -59,6 +67,29 @@ impl AppMetrics {
             let labels = [labels.clone(), vec![("at_least_ms", (1 << exponent).to_string())]].concat();
             self.slow_requests.get_or_create(&labels).inc_by(sample.rates.slower_than(exponent));
         }
+    }
+
+    /// Takes the proxy's totals of responses and errors. The proxy outlives the daemon, and Prometheus expects a counter
+    /// to restart from zero, so the first totals are only a starting point.
+    pub(crate) fn proxied(&self, app: &AppName, totals: [u64; 2]) {
+        self.proxy_totals.send_modify(|all| {
+            let before = all.insert(app.clone(), totals).unwrap_or(totals);
+            for ((counter, now), before) in self.proxy_counters.iter().zip(totals).zip(before) {
+                counter.get_or_create(&vec![("app", app.to_string())]).inc_by(now.saturating_sub(before));
+            }
+        });
+    }
+
+    /// Drops the proxy's series of all other apps.
+    pub(super) fn retain_proxied(&self, is_proxied: impl Fn(&AppName) -> bool) {
+        self.proxy_totals.send_modify(|all| {
+            for app in all.keys().filter(|app| !is_proxied(app)) {
+                for counter in &self.proxy_counters {
+                    counter.remove(&vec![("app", app.to_string())]);
+                }
+            }
+            all.retain(|app, _| is_proxied(app));
+        });
     }
 
     /// The findings stay until the app's next trial, so that a scrape after a rollback still sees them.
@@ -90,6 +121,9 @@ impl AppMetrics {
         }
         for (gauge, (name, help, _)) in self.gauges.iter().zip(GAUGES) {
             registry.register(name, help, gauge.clone());
+        }
+        for (counter, (name, help)) in self.proxy_counters.iter().zip(PROXY_COUNTERS) {
+            registry.register(name, help, counter.clone());
         }
         registry.register(
             "app_slow_requests",

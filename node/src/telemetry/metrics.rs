@@ -15,7 +15,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::slots::Slot;
-use relupd_core::state::app::Order;
+use relupd_core::state::app::{App, Order};
 use relupd_core::state::node::NodeRecord;
 use relupd_core::state::{ClusterState, Outcome};
 use relupd_raft::ProposeError;
@@ -146,6 +146,7 @@ impl Metrics {
     pub fn count_instances(&self, state: &ClusterState, is_reachable: impl Fn(NodeId) -> bool) {
         // Drop the series of removed apps.
         self.instances.clear();
+        self.apps.retain_proxied(|app| state.apps.get(app).is_some_and(App::uses_proxy));
         for app in state.apps.values() {
             let is_due = |node: NodeId| {
                 app.running && !app.ends_on(node) && !state.present(node).is_ok_and(NodeRecord::stops_apps)
@@ -278,6 +279,21 @@ mod tests {
         ] {
             assert!(text.lines().any(|shown| shown == line), "{line} not in\n{text}");
         }
+    }
+
+    #[test]
+    fn the_proxys_counters_start_at_zero_and_end_with_the_app() {
+        let (metrics, app) = (Metrics::new(), samples::app());
+        for totals in [[900, 40], [905, 41], [912, 42]] {
+            metrics.apps.proxied(&app, totals);
+        }
+        metrics.apps.retain_proxied(|_| true);
+        let text = metrics.encode();
+        assert!(text.contains("relupd_proxy_responses_total{app=\"shop\"} 12\n"), "{text}");
+        assert!(text.contains("relupd_proxy_errors_total{app=\"shop\"} 2\n"), "{text}");
+        let without_proxy = samples::cluster_with(samples::rollout(Phase::Completed, [Step::Committed]));
+        metrics.count_instances(&without_proxy, |_| true);
+        assert!(!metrics.encode().contains("relupd_proxy_responses_total{"));
     }
 
     #[tokio::test]

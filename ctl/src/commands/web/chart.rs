@@ -18,7 +18,7 @@ const SIGNALS: [(&str, &str, Signal); 5] = [
     ("5xx responses", "%", |sample| {
         (sample.requests > 0).then(|| sample.server_errors as f64 * 100.0 / sample.requests as f64)
     }),
-    ("Latency, p95", " ms", |sample| (sample.requests > 0).then_some(sample.p95_ms as f64)),
+    ("Latency, p95", " ms", |sample| (sample.p95_ms > 0).then_some(sample.p95_ms as f64)),
     ("Logged errors", "/s", |sample| per_second(sample.error_logs, sample)),
     ("Memory", " MB", |sample| Some(sample.memory_bytes as f64 / 1e6)),
 ];

@@ -134,8 +134,12 @@ impl Judgement {
             .map(|signal| gates.action(signal))
             .contains(&GateAction::Fail);
         if !trial.subject.has_vm || trial.sees_requests == Some(false) {
-            self.warnings.extend((wanted > 0 || can_fail).then_some(Finding::NoTelemetry));
-        } else if trial.lost.is_none() && served < wanted.into() {
+            return self.warnings.extend((wanted > 0 || can_fail).then_some(Finding::NoTelemetry));
+        }
+        if trial.is_counted_by_proxy && gates.action(Signal::Latency) == GateAction::Fail {
+            self.warnings.push(Finding::NoTelemetry);
+        }
+        if trial.lost.is_none() && served < wanted.into() {
             self.is_pending = true;
             // Before that, too few requests are normal.
             let is_due = trial.rates.span >= trial.subject.bake;

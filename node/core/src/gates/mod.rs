@@ -29,6 +29,6 @@ pub use judgement::Judgement;
 pub use monitor::Monitor;
 pub use narrowing::Narrowed;
 pub use prometheus::evaluate;
-pub use sample::{Crashes, LATENCY_BUCKETS, Rates, Sample};
+pub use sample::{Crashes, LATENCY_BUCKETS, ProxyTotals, Rates, Sample};
 pub use signature::{Cause, Signature};
 pub use watch::LateCrash;

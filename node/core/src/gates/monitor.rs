@@ -4,7 +4,7 @@
 use super::activity::Activity;
 use super::history::{Baseline, History, PeerBaseline};
 use super::judgement::Judgement;
-use super::sample::Sample;
+use super::sample::{ProxyTotals, Sample};
 use super::trial::Trial;
 use super::watch::{LateCrash, Watch};
 use crate::clock::Monotonic;
@@ -30,6 +30,8 @@ pub struct Monitor {
     activity: Activity,
     /// Whether the last attempt to take a sample succeeded.
     is_sampling: bool,
+    /// The proxy's totals at the last sample, unless that had telemetry or the app has changed since.
+    proxy: Option<ProxyTotals>,
     /// The current trial, or the last one until its outcome is known.
     trial: Option<Trial>,
     began: Monotonic,
@@ -93,7 +95,8 @@ impl Monitor {
                 self.trial = Some(Trial::new(subject.clone()));
                 (self.began, self.asked_at, self.published) = (now, None, None);
             }
-            Activity::Unknown | Activity::Changing(_) => {}
+            // A restart keeps the slot, so the proxy's next totals may include responses of two instances.
+            Activity::Unknown | Activity::Changing(_) => self.proxy = None,
         }
         self.activity = next;
     }
@@ -116,6 +119,21 @@ impl Monitor {
             let peers = trial.peers.into_values();
             watch.elsewhere =
                 peers.flat_map(|peer| peer.baseline.crashes.into_keys().chain(peer.earlier)).collect();
+        }
+    }
+
+    /// Gives a sample without telemetry the requests that the proxy has counted since the last one. Call it for every
+    /// sample, before [`Self::record`]. `totals` are those of the current slot; the first ones are only a starting point.
+    pub fn fill_requests(&mut self, sample: &mut Sample, totals: Option<ProxyTotals>) {
+        if sample.sees_requests {
+            self.proxy = None;
+        } else if let Some(now) = totals {
+            sample.sees_requests = true;
+            if let Some(before) = self.proxy.replace(now).filter(|before| before.slot == now.slot) {
+                let (rates, responses) = (&mut sample.rates, now.responses.saturating_sub(before.responses));
+                (rates.started, rates.requests) = (responses, responses);
+                rates.server_errors = now.server_errors.saturating_sub(before.server_errors);
+            }
         }
     }
 
@@ -144,6 +162,7 @@ impl Monitor {
             (Activity::Trial(subject), Ok(sample), Some(trial)) => {
                 self.history.note(sample, &subject.to.version, at);
                 trial.add(sample);
+                trial.is_counted_by_proxy = self.proxy.is_some();
             }
             (Activity::Trial(_), Err(reason), Some(trial)) => trial.lost = Some(reason.to_owned()),
             _ => {}

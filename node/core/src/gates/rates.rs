@@ -32,8 +32,10 @@ const STEADY: f64 = 0.01;
 /// `before` is this node's recent time with the previous release.
 pub(super) fn worse(signal: Signal, trial: &Trial, before: Option<Rates>) -> Option<WorseRate> {
     let needs_requests = matches!(signal, Signal::ServerErrors | Signal::Latency);
+    // Requests without a duration would pass for fast ones.
+    let requests = |rates: &Rates| if signal == Signal::Latency { rates.timed() } else { rates.requests };
     let is_enough = |rates: &Rates| {
-        if needs_requests { rates.requests >= FEWEST_REQUESTS } else { rates.span >= SHORTEST }
+        if needs_requests { requests(rates) >= FEWEST_REQUESTS } else { rates.span >= SHORTEST }
     };
     // A node that has been upgraded since still shows which problems it shared until then.
     let elsewhere = Some(meanwhile(trial.peers.values())).filter(is_enough);
@@ -41,10 +43,10 @@ pub(super) fn worse(signal: Signal, trial: &Trial, before: Option<Rates>) -> Opt
     let is_early =
         trial.untouched().next().is_some() && elsewhere.is_none() && trial.rates.span < 2 * SHORTEST;
     let periods = Periods { now: trial.rates, before: before.filter(is_enough), elsewhere };
-    let per_request = |now: &Rates, then: &Rates| now.requests as f64 / then.requests as f64;
+    let per_request = |now: &Rates, then: &Rates| requests(now) as f64 / requests(then) as f64;
     let found = |slower_than, count: &dyn Fn(&Rates) -> u64| {
         let measure =
-            |rates: Rates| Measure { count: count(&rates), requests: rates.requests, span: rates.span };
+            |rates: Rates| Measure { count: count(&rates), requests: requests(&rates), span: rates.span };
         WorseRate {
             signal,
             slower_than,

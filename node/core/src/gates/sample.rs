@@ -1,6 +1,7 @@
-//! What the collector in a VM counts.
+//! What the collector in a VM counts, and the proxy for an app without telemetry.
 
 use super::signature::Signature;
+use crate::slots::Slot;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ pub struct Sample {
     pub memory: u64,
     pub processes: u64,
     pub run_queue: u64,
-    /// Whether the app has a library that reports its requests.
+    /// Whether a library in the app, or else the proxy, reports its requests.
     pub sees_requests: bool,
     /// The collector had exited, and its counts were lost.
     pub follows_gap: bool,
@@ -39,6 +40,14 @@ pub struct Crashes {
     pub client: Option<u64>,
     /// How many of them ended a process that had lived since the last installation or boot.
     pub long_lived: u64,
+}
+
+/// The responses that the proxy has passed on from one slot, since an unknown time. Health checks do not pass the proxy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ProxyTotals {
+    pub slot: Slot,
+    pub responses: u64,
+    pub server_errors: u64,
 }
 
 /// Counts over a period.
@@ -101,6 +110,12 @@ impl Rates {
     #[must_use]
     pub fn slower_than(&self, exponent: usize) -> u64 {
         self.latencies.iter().skip(exponent + 1).fold(0, |sum, count| sum.saturating_add(*count))
+    }
+
+    /// The requests whose duration is known, which excludes those that the proxy counted.
+    #[must_use]
+    pub fn timed(&self) -> u64 {
+        self.slower_than(0).saturating_add(self.latencies[0]).min(self.requests)
     }
 
     /// The requests that began, without health checks. An older relupd only counted those that ended.

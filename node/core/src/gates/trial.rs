@@ -39,6 +39,8 @@ pub(super) struct Trial {
     pub(super) memory: MemoryTrend,
     /// Whether requests are reported. `None` before the first sample.
     pub(super) sees_requests: Option<bool>,
+    /// Whether the proxy reports them, which does not know their durations.
+    pub(super) is_counted_by_proxy: bool,
     /// Why the last attempt to take a sample failed.
     pub(super) lost: Option<String>,
     /// Whether some events were lost.
@@ -135,6 +137,7 @@ impl Trial {
             outage: None,
             memory,
             sees_requests: None,
+            is_counted_by_proxy: false,
             lost: None,
             has_gap: false,
             misses_crashes: false,
