@@ -5,12 +5,15 @@ use crate::error::Context as _;
 use crate::output::OutputFormat;
 use crate::project::tool::Tool;
 use crate::project::{Project, Selected, merged};
+use regex::Regex;
 use relupd_core::{bail, ensure, message};
 use relupd_proto::api::v1;
 use relupd_release::Digest;
-use rustix::process::Pid;
+use relupd_sys::program::haproxy;
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, DirBuilder, File};
-use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -20,6 +23,8 @@ use tokio::net::UnixStream;
 use toml::{Table, Value, toml};
 
 pub(crate) const POLL: Duration = Duration::from_millis(50);
+
+const CONFIGURATION: &str = "relupd.toml";
 
 #[derive(Clone, Debug)]
 pub(crate) struct Local {
@@ -60,19 +65,59 @@ impl Local {
         peer.pid().filter(|_| peer.uid() == rustix::process::geteuid().as_raw())
     }
 
-    /// Leaves out whatever belongs to real hosts or could reach them, and does not keep the user waiting.
+    /// Where the daemon's proxy listens while an app is behind it.
+    pub(crate) fn proxy_address(&self) -> Option<SocketAddr> {
+        let configuration: Table =
+            fs::read_to_string(self.directory.join(CONFIGURATION)).ok()?.parse().ok()?;
+        configuration.get("proxy")?.get("listen")?.as_str()?.parse().ok()
+    }
+
+    /// The proxy's master process, unless its number now belongs to another program.
+    pub(crate) fn proxy(&self) -> Option<Pid> {
+        let file = self.run.join("proxy.pid");
+        let pid: i32 = fs::read_to_string(&file).ok()?.trim().parse().ok()?;
+        let arguments = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+        let is_own =
+            arguments.split(|byte| *byte == 0).any(|word| word == file.as_os_str().as_encoded_bytes());
+        Pid::from_raw(pid).filter(|_| is_own)
+    }
+
+    /// The spec that the local cluster gets.
     pub(crate) fn select(&self, project: &Project) -> anyhow::Result<Selected> {
+        let selected = self.adapt(project)?;
+        if haproxy().is_some() { Ok(selected) } else { without_proxy(selected) }
+    }
+
+    /// Whether the project asks for the proxy on this machine, even if it cannot have it.
+    pub(crate) fn wants_proxy(&self, project: &Project) -> bool {
+        self.adapt(project).is_ok_and(|selected| selected.spec.is_behind_proxy())
+    }
+
+    /// Leaves out whatever belongs to real hosts or could reach them, and does not keep the user waiting.
+    fn adapt(&self, project: &Project) -> anyhow::Result<Selected> {
         let root = self.directory.join("root").display().to_string();
         project.select_local(|mut spec| {
             for key in ["user", "nodes", "service", "hooks", "distribution"] {
                 spec.remove(key);
             }
-            let nested =
-                [("build", "host"), ("upgrade", "gates"), ("upgrade", "promote"), ("upgrade", "window")];
+            let nested = [
+                ("build", "host"),
+                ("upgrade", "gates"),
+                ("upgrade", "promote"),
+                ("upgrade", "window"),
+                ("proxy", "domains"),
+                ("proxy", "trusted"),
+            ];
             for (section, key) in nested {
                 if let Some(Value::Table(section)) = spec.get_mut(section) {
                     section.remove(key);
                 }
+            }
+            // Phoenix rejects the websockets of pages from any other host.
+            if spec.contains_key("proxy")
+                && let Some(host) = spec.get_mut("environment").and_then(|all| all.get_mut("PHX_HOST"))
+            {
+                *host = "localhost".into();
             }
             let own = toml! {
                 root = root
@@ -97,8 +142,14 @@ impl Local {
             let is_own = fs::symlink_metadata(directory)?.uid() == rustix::process::geteuid().as_raw();
             ensure!(is_own, "{} belongs to another user", directory.display(); hint: "have it removed");
         }
-        let is_started = self.daemon().await.is_none();
-        if is_started {
+        let daemon = self.daemon().await.and_then(Pid::from_raw);
+        let is_started = daemon.is_none();
+        // A daemon reads its configuration only when it starts. Its apps keep running meanwhile.
+        let outdated = daemon.filter(|_| haproxy().is_some() && self.proxy_address().is_none());
+        if let Some(daemon) = outdated {
+            terminate(daemon).await?;
+        }
+        if is_started || outdated.is_some() {
             self.spawn(&program).await?;
         }
         let session = Session::open(Target::Socket(self.socket()), format, false, None).await?;
@@ -117,7 +168,7 @@ impl Local {
     }
 
     async fn spawn(&self, program: &Path) -> anyhow::Result<()> {
-        let (configuration, log) = (self.directory.join("relupd.toml"), self.directory.join("relupd.log"));
+        let (configuration, log) = (self.directory.join(CONFIGURATION), self.directory.join("relupd.log"));
         fs::write(&configuration, self.configuration()?.to_string())?;
         let mut command = Command::new(program);
         command.arg("--config").arg(configuration).current_dir(&self.directory).stdin(Stdio::null());
@@ -139,22 +190,59 @@ impl Local {
     }
 
     fn configuration(&self) -> anyhow::Result<Table> {
-        let is_free = |listener: &TcpListener| {
-            listener.local_addr().is_ok_and(|address| UdpSocket::bind(address).is_ok())
-        };
-        let free = (0..100).filter_map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).ok()).find(is_free);
-        let listen = free.context("cannot find a free port on 127.0.0.1")?.local_addr()?.to_string();
+        // The proxy keeps its address, and so the app its URL, unless another program has taken it.
+        let kept = self
+            .proxy_address()
+            .filter(|address| self.proxy().is_some() || TcpListener::bind(address).is_ok());
+        let mut free = (0..100)
+            .filter_map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).ok()?.local_addr().ok())
+            .filter(|address| Some(*address) != kept && UdpSocket::bind(address).is_ok());
+        let own = free.next().context("cannot find a free port on 127.0.0.1")?;
+        let proxy = kept.or_else(|| haproxy().and_then(|_| free.find(|address| *address != own)));
+        let listen = own.to_string();
         let [state, run, roots] = [self.directory.join("state"), self.run.clone(), self.directory.clone()]
             .map(|path| path.display().to_string());
-        Ok(toml! {
+        let mut configuration = toml! {
             listen = listen
             state_dir = state
             run_dir = run
             node.name = "local"
             metrics.listen = "off"
             releases.roots = [roots]
-        })
+        };
+        if let Some(address) = proxy.map(|address| address.to_string()) {
+            configuration.extend(toml! { proxy.listen = address });
+        }
+        Ok(configuration)
     }
+}
+
+/// Makes an app that is behind the proxy serve directly, on the port of slot a.
+fn without_proxy(selected: Selected) -> anyhow::Result<Selected> {
+    let listen = selected.spec.listen.as_ref().filter(|_| selected.spec.is_behind_proxy());
+    let Some(port) = listen.map(|listen| listen.ports[0]) else { return Ok(selected) };
+    let mut table: Table = selected.text.parse()?;
+    table.remove("proxy");
+    if let Some(Value::Table(upgrade)) = table.get_mut("upgrade") {
+        upgrade.remove("restart");
+        upgrade.remove("drain");
+    }
+    let text = Regex::new(r"\{\{\s*app\.port\s*\}\}")?
+        .replace_all(&table.to_string(), port.to_string())
+        .into_owned();
+    Ok(Selected { spec: relupd_core::spec::parse(&text)?, text, build: selected.build })
+}
+
+/// Returns once the process has exited.
+pub(crate) async fn terminate(process: Pid) -> anyhow::Result<()> {
+    match kill_process(process, Signal::TERM) {
+        Ok(()) | Err(Errno::SRCH) => {}
+        Err(error) => return Err(error.into()),
+    }
+    while is_running(process) {
+        tokio::time::sleep(POLL).await;
+    }
+    Ok(())
 }
 
 fn all_directory() -> anyhow::Result<PathBuf> {
@@ -187,12 +275,12 @@ fn program() -> anyhow::Result<PathBuf> {
 
 /// Whether the process runs. Unlike a signal, this does not count a zombie.
 #[cfg(target_os = "linux")]
-pub(crate) fn is_running(process: Pid) -> bool {
+fn is_running(process: Pid) -> bool {
     fs::read_link(format!("/proc/{}/exe", process.as_raw_nonzero())).is_ok()
 }
 
 #[cfg(not(target_os = "linux"))]
-pub(crate) fn is_running(process: Pid) -> bool {
+fn is_running(process: Pid) -> bool {
     rustix::process::test_kill_process(process).is_ok()
 }
 
@@ -222,5 +310,42 @@ mod tests {
         );
         assert!(spec.upgrade.window.is_empty());
         assert_eq!(spec.upgrade.bake.as_secs(), 7);
+    }
+
+    const PROXIED: &str = "proxy = { domains = ['shop.org'], ports = [4001, 4002] }\n\
+        environment = { PHX_HOST = 'shop.org', PORT = '{{ app.port }}' }\n\
+        health.check = [{ tcp = '127.0.0.1:{{app.port}}' }]\nupgrade = { restart = 'overlap', drain = '5s' }";
+
+    #[test]
+    fn a_proxied_app_is_served_as_localhost() {
+        let Selected { spec, .. } = Local::at("/state".into()).adapt(&project(PROXIED)).unwrap();
+        assert_eq!(spec.environment["PHX_HOST"], "localhost");
+        assert!(spec.upgrade.overlap.is_some() && spec.proxy.unwrap().domains.is_empty());
+    }
+
+    #[test]
+    fn without_haproxy_the_app_serves_on_its_first_port() {
+        let proxied = Local::at("/state".into()).adapt(&project(PROXIED)).unwrap();
+        let Selected { spec, text, .. } = without_proxy(proxied).unwrap();
+        assert_eq!(spec.environment["PORT"], "4001");
+        assert!(spec.listen.is_none() && text.contains("127.0.0.1:4001"), "{text}");
+    }
+
+    #[test]
+    fn the_proxy_keeps_its_address_unless_that_is_taken() {
+        let directory = tempfile::tempdir().unwrap();
+        let local = Local::at(directory.path().to_owned());
+        let next = |address: SocketAddr| {
+            let file = directory.path().join(CONFIGURATION);
+            fs::write(&file, format!("proxy.listen = '{address}'")).unwrap();
+            fs::write(&file, local.configuration().unwrap().to_string()).unwrap();
+            local.proxy_address()
+        };
+        let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let address = taken.local_addr().unwrap();
+        assert_ne!(next(address), Some(address));
+        // Port 0 can always be bound, so this does not race with other tests.
+        let free = (Ipv4Addr::LOCALHOST, 0).into();
+        assert_eq!(next(free), Some(free));
     }
 }

@@ -2,11 +2,12 @@
 
 use crate::support::{TestCluster, assert_says};
 use chaos_tests::artifacts::Binaries;
-use chaos_tests::checkout::{Checkout, GREETING, SPEC, Visitor, quick_spec};
+use chaos_tests::checkout::{Checkout, GREETING, SPEC, Stopper, Visitor, quick_spec};
+use chaos_tests::cluster::free_port;
 use chaos_tests::report::Show;
 use chaos_tests::{scenes, wait};
 use rustix::process::{Pid, Signal, kill_process};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -288,4 +289,33 @@ async fn init_says_what_a_project_lacks() {
     checkout.shell("rm mix.exs relupd.app.toml").await.unwrap();
     checkout.write("rebar.config", "{relx, [{release, {web, git}, [web]}, {mode, dev}]}.").unwrap();
     says(&checkout, 0, "init", &["- sasl, without which", "- a self-contained release"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_local_web_app_keeps_its_url_and_its_proxy_stops_with_the_cluster() {
+    let (home, relupctl) = (tempfile::tempdir().unwrap(), Binaries::of_this_build().unwrap().relupctl);
+    let checkout = Checkout::of_hello(home.path(), &relupctl).await.unwrap();
+    let _stopper = Stopper(&checkout);
+    let response = r#""HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok""#;
+    checkout.edit("lib/server.ex", "[Hello.Greeting.text(visit), ?\\n]", response).unwrap();
+    checkout.edit("lib/server.ex", "packet: :line", "packet: :raw").unwrap();
+    let ports = [(); 2].map(|()| free_port(&[Ipv4Addr::LOCALHOST]).unwrap());
+    let rest = "environment.PORT = '{{app.port}}'\nhealth.check = [{ tcp = '127.0.0.1:{{app.port}}' }]";
+    let proxy = format!("proxy = {{ domains = ['hello.example.com'], ports = {ports:?} }}");
+    checkout.write(SPEC, &format!("name = 'hello'\n{proxy}\n{rest}\nupgrade.restart = 'overlap'\n")).unwrap();
+    checkout.commit("Serve HTTP").await.unwrap();
+
+    let deployed = checkout.expect(0, "deploy --local --yes").await.unwrap();
+    let url = deployed.lines().find_map(|line| line.strip_prefix("hello is running at ")).unwrap();
+    let port: u16 = url.strip_prefix("http://localhost:").unwrap().parse().unwrap();
+    assert!(!ports.contains(&port), "{deployed}");
+    let request = format!("curl -fsS --max-time 60 {url}");
+    assert_eq!(checkout.shell(&request).await.unwrap(), "ok");
+
+    // The next daemon must give the proxy the same address.
+    checkout.expect(0, "local stop").await.unwrap();
+    assert!(Visitor::connect((Ipv4Addr::LOCALHOST, port).into()).await.is_err(), "the proxy still listens");
+    says(&checkout, 0, "deploy --local --yes", &[url]).await;
+    let is_served = async || anyhow::Ok(checkout.shell(&request).await.ok());
+    assert_eq!(wait::until("the app is served", Duration::from_secs(60), is_served).await.unwrap(), "ok");
 }

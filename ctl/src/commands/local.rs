@@ -3,12 +3,12 @@
 use crate::connection::{Session, Target, answer};
 use crate::error::Context as _;
 use crate::exit::Exit;
-use crate::local::{Local, POLL, is_running};
+use crate::local::{Local, POLL, terminate};
 use crate::output::OutputFormat;
 use crate::project::Project;
 use clap::Subcommand;
 use relupd_proto::api::v1;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Pid;
 use std::fs;
 use tokio::time::sleep;
 
@@ -56,9 +56,10 @@ async fn stop(local: &Local, purge: bool, format: OutputFormat) -> anyhow::Resul
         local.start(OutputFormat::Json).await?;
         stop_apps(&Session::open(Target::Socket(local.socket()), format, false, None).await?).await?;
         let daemon = local.daemon().await.and_then(Pid::from_raw).context("the local relupd has exited")?;
-        kill_process(daemon, Signal::TERM)?;
-        while is_running(daemon) {
-            sleep(POLL).await;
+        terminate(daemon).await?;
+        // The proxy outlives the daemon, which would have started it again.
+        if let Some(proxy) = local.proxy() {
+            terminate(proxy).await?;
         }
         fs::remove_dir_all(&local.run)?;
     }

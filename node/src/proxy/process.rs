@@ -1,12 +1,13 @@
 //! Runs the `haproxy` program: to validate a configuration, and as the proxy itself where systemd does not run it.
 
 use relupd_core::{Message, message};
+pub use relupd_sys::program::haproxy;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
-use std::{env, io};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
@@ -14,14 +15,6 @@ const VALIDATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// `haproxy -c` exits with this for a valid configuration that listens nowhere.
 const NO_LISTENER: i32 = 2;
-
-/// Debian installs it in /usr/sbin, which is not in the PATH of most users.
-#[must_use]
-pub fn haproxy() -> Option<PathBuf> {
-    let path = env::var_os("PATH").unwrap_or_default();
-    let directories = env::split_paths(&path).chain([PathBuf::from("/usr/sbin")]);
-    directories.map(|directory| directory.join("haproxy")).find(|file| file.is_absolute() && file.is_file())
-}
 
 pub(super) fn installed() -> Result<PathBuf, Message> {
     haproxy().ok_or_else(

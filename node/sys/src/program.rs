@@ -1,4 +1,4 @@
-//! The version and the package of this relupd.
+//! The version and the package of this relupd, and the proxy that it runs.
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -19,6 +19,14 @@ pub struct Program {
 pub fn path() -> &'static Path {
     static PATH: OnceLock<PathBuf> = OnceLock::new();
     PATH.get_or_init(|| std::env::current_exe().unwrap_or_else(|_| "/usr/bin/relupd".into()))
+}
+
+/// The `haproxy` program. Debian installs it in /usr/sbin, which is not in the PATH of most users.
+#[must_use]
+pub fn haproxy() -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let directories = std::env::split_paths(&path).chain([PathBuf::from("/usr/sbin")]);
+    directories.map(|directory| directory.join("haproxy")).find(|file| file.is_absolute() && file.is_file())
 }
 
 /// The version and package of this process. Call this early, because a later package upgrade replaces the file.

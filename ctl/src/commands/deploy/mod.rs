@@ -1,6 +1,7 @@
 //! `relupctl deploy`: builds, pushes, plans, asks and rolls out. Until the rollout starts, only the catalog of releases
 //! changes.
 
+mod address;
 mod assets;
 mod build;
 mod cookie;
@@ -129,7 +130,9 @@ pub(super) async fn run(args: DeployArgs, scope: &Scope) -> anyhow::Result<Exit>
         }
         prepared = Box::pin(prepared) => prepared?,
     };
-    let format = session.format;
+    let (format, is_local) = (session.format, scope.global.target.local);
+    let is_idle = matches!(next, Next::End);
+    let served = if is_local || is_idle { None } else { address::proxied(&session, &selected.spec).await };
     let exit = match next {
         Next::Start { plan, changes_spec } => {
             let exit = rollout::start(session, plan, true, args.exception.clone()).await?;
@@ -145,8 +148,10 @@ pub(super) async fn run(args: DeployArgs, scope: &Scope) -> anyhow::Result<Exit>
         }
         Next::End => Exit::Done,
     };
-    if scope.global.target.local {
-        format.note(text::local(&selected.spec, exit == Exit::Done && !args.dry_run));
+    if is_local {
+        format.note(address::local(scope.project()?, &selected.spec, exit == Exit::Done && !args.dry_run)?);
+    } else if let Some(served) = served.filter(|_| exit == Exit::Done) {
+        format.note(served);
     }
     Ok(exit)
 }

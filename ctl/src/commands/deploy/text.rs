@@ -3,7 +3,6 @@
 use crate::commands::{plan, plan_nodes};
 use crate::human;
 use crate::output::with_hints;
-use relupd_core::spec::{AppSpec, Probe};
 use relupd_proto::api::v1;
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -77,22 +76,6 @@ fn headline(plan: &v1::Plan) -> String {
         _ => format!("Upgrade from {from} on {nodes}{}", plan::methods(plan)),
     };
     format!("{what}{}{}", plan::pace(plan), plan::verdict(plan))
-}
-
-/// How to reach and stop the local cluster.
-pub(super) fn local(spec: &AppSpec, is_running: bool) -> String {
-    let checked = spec.health.checks.iter().find_map(|check| match &check.probe {
-        Probe::Http { url, .. } => url.split('/').nth(2),
-        Probe::Tcp { address } => Some(address.as_str()),
-        Probe::Exec { .. } => None,
-    });
-    let address = spec.listen.as_ref().map(|listen| listen.address.as_str()).or(checked);
-    let port = address.and_then(|address| address.rsplit_once(':'));
-    let at = port.map(|(_, port)| format!(" at http://localhost:{port}")).unwrap_or_default();
-    let runs = if is_running { format!("{} is running{at}\n", spec.name) } else { String::new() };
-    format!(
-        "\n{runs}add --local to any command, as in `relupctl status --local`; stop everything with `relupctl local stop`"
-    )
 }
 
 #[cfg(test)]

@@ -1,0 +1,103 @@
+//! The last lines of a deploy, which say where clients reach the app.
+
+use crate::connection::{Session, answer};
+use crate::local::Local;
+use crate::project::Project;
+use relupd_core::spec::{AppSpec, Probe};
+use relupd_proto::api::v1;
+use std::net::SocketAddr;
+
+/// How to reach and stop the local cluster.
+pub(super) fn local(project: &Project, spec: &AppSpec, is_running: bool) -> anyhow::Result<String> {
+    let local = Local::of(Some(project))?;
+    let mut lines = vec![String::new()];
+    if !spec.is_behind_proxy() && local.wants_proxy(project) {
+        lines.push(
+            "note: haproxy is not installed, so the app runs without [proxy], and a restart has downtime"
+                .to_owned(),
+        );
+    }
+    if is_running {
+        let at = local_url(spec, local.proxy_address()).map(|url| format!(" at {url}"));
+        lines.push(format!("{} is running{}", spec.name, at.unwrap_or_default()));
+    }
+    lines.push(
+        "add --local to any command, as in `relupctl status --local`; stop everything with `relupctl local stop`".to_owned(),
+    );
+    Ok(lines.join("\n"))
+}
+
+fn local_url(spec: &AppSpec, proxy: Option<SocketAddr>) -> Option<String> {
+    if let Some(own) = &spec.proxy {
+        return Some(format!(
+            "http://{}:{}",
+            own.domains.first().map_or("localhost", String::as_str),
+            proxy?.port()
+        ));
+    }
+    let checked = spec.health.checks.iter().find_map(|check| match &check.probe {
+        Probe::Http { url, .. } => url.split('/').nth(2),
+        Probe::Tcp { address } => Some(address.as_str()),
+        Probe::Exec { .. } => None,
+    });
+    let address = spec.listen.as_ref().map(|listen| listen.address.as_str()).or(checked)?;
+    Some(format!("http://localhost:{}", address.rsplit_once(':')?.1))
+}
+
+/// Where the proxies of real hosts serve the app. `None` if it is not behind them.
+pub(super) async fn proxied(session: &Session, spec: &AppSpec) -> Option<String> {
+    spec.proxy.as_ref()?;
+    let list = answer(session.nodes().list_nodes(v1::ListNodesRequest {}).await);
+    Some(served_at(spec, &list.map(|list| list.nodes).unwrap_or_default()))
+}
+
+fn served_at(spec: &AppSpec, nodes: &[v1::Node]) -> String {
+    let name = &spec.name;
+    if let Some(domain) = spec.proxy.as_ref().and_then(|proxy| proxy.domains.first()) {
+        return format!("{name} is served at http://{domain}");
+    }
+    // The cluster knows only the addresses that its nodes use with each other. A single server's is on loopback.
+    let host = nodes
+        .iter()
+        .filter(|node| spec.placement.iter().all(|(label, value)| node.labels.get(label) == Some(value)))
+        .filter(|node| node.address.parse().is_ok_and(|address: SocketAddr| !address.ip().is_loopback()))
+        .find_map(|node| node.address.rsplit_once(':'));
+    let example = host.map(|(host, _)| format!(", such as http://{host}")).unwrap_or_default();
+    format!("{name} is served on port 80 at every address of its hosts{example}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn spec(more: &str) -> AppSpec {
+        let check = "health.check = [{ tcp = '127.0.0.1:4000' }]";
+        relupd_core::spec::parse(&format!("name = 'shop'\n{check}\n{more}")).unwrap()
+    }
+
+    #[test]
+    fn the_local_url_of_a_proxied_app_has_the_port_of_the_proxy() {
+        let url = |more| local_url(&spec(more), "127.0.0.1:9000".parse().ok()).unwrap();
+        assert_eq!(url(""), "http://localhost:4000");
+        assert_eq!(url("[proxy]"), "http://localhost:9000");
+        assert_eq!(url("proxy.domains = ['shop.localhost']"), "http://shop.localhost:9000");
+    }
+
+    #[test]
+    fn a_proxied_app_is_served_at_its_domain_or_by_one_of_its_hosts() {
+        let node = |address: &str, role: &str| v1::Node {
+            address: address.to_owned(),
+            labels: [("role".to_owned(), role.to_owned())].into(),
+            ..Default::default()
+        };
+        let nodes =
+            [node("127.0.0.1:7400", "web"), node("10.0.0.1:7400", "db"), node("[fd00::2]:7400", "web")];
+        assert_eq!(
+            served_at(&spec("proxy.domains = ['shop.org']"), &nodes),
+            "shop is served at http://shop.org"
+        );
+        let anywhere = spec("nodes.labels.role = 'web'\n[proxy]");
+        assert!(served_at(&anywhere, &nodes).ends_with("such as http://[fd00::2]"));
+        assert!(served_at(&anywhere, &nodes[..2]).ends_with("its hosts"));
+    }
+}
