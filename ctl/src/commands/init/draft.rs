@@ -1,15 +1,30 @@
 //! Drafts a spec from the facts about a project.
 
 use super::facts::Facts;
+use super::web::{self, Port};
 use crate::project::tool::Tool;
-use regex::Regex;
 use relupd_core::ids::AppName;
 use serde::Serialize;
 use std::collections::BTreeSet;
 
 /// Two instances cannot share the files of these.
-const LOCAL_DATABASES: [&str; 7] =
-    ["cubdb", "ecto_sqlite3", "esqlite", "exqlite", "memento", "mnesia", "sqlite3"];
+const LOCAL_DATABASES: [&str; 10] = [
+    "cubdb",
+    "ecto_sqlite3",
+    "eleveldb",
+    "esqlite",
+    "exqlite",
+    "khepri",
+    "memento",
+    "mnesia",
+    "rocksdb",
+    "sqlite3",
+];
+
+const OVERLAP: &str = "\
+# Two instances run briefly during a restart, so a scheduled job may run twice.
+# If it must not, remove the next line. The proxy then holds requests instead.
+restart = \"overlap\"";
 
 /// The paths that projects use for health checks, best first.
 const HEALTH_PATHS: [&str; 5] = ["/health", "/healthz", "/up", "/ping", "/"];
@@ -25,13 +40,17 @@ pub(super) struct Draft {
 impl Draft {
     pub(super) fn of(facts: &Facts) -> Self {
         let mut draft = Self { lacks: facts.lacks.clone(), ..Self::default() };
-        let is_phoenix = facts.uses.contains("phoenix");
-        let port = port(facts);
-        let overlaps = draft.may_overlap(facts, port);
-        let own_port = if overlaps { "{{app.port}}".to_owned() } else { port.to_string() };
+        let is_web = web::has_server(facts);
+        let port = match is_web {
+            true => web::port(facts),
+            false => draft.may_overlap_by_socket(facts).then_some(Port::Variable("PORT")),
+        };
         draft.names(facts);
-        let mut variables = if is_phoenix { draft.phoenix_variables(facts) } else { Vec::new() };
-        variables.extend((is_phoenix || overlaps).then(|| format!("PORT = \"{own_port}\"")));
+        let mut variables =
+            if facts.uses.contains("phoenix") { draft.phoenix_variables(facts) } else { Vec::new() };
+        if let Some(Port::Variable(name)) = port {
+            variables.push(format!("{name} = \"{{{{app.port}}}}\""));
+        }
         let is_set = |name: &&str| variables.iter().any(|line| line.starts_with(&format!("{name} = ")));
         let required = Vec::from_iter(required_variables(facts).into_iter().filter(|name| !is_set(name)));
         variables.extend(required.into_iter().map(|name| match name {
@@ -41,9 +60,16 @@ impl Draft {
         }));
         draft.section("[environment]", &variables);
         draft.section("[[task]]", &migration(facts));
-        draft.health_check(facts, (is_phoenix || overlaps).then_some(&own_port));
-        if overlaps {
-            draft.spec += &format!("\n{}\n", overlap_lines(port));
+        draft.health_check(facts, port);
+        match port {
+            Some(port) if is_web => draft.proxy(facts, port),
+            Some(_) => draft.spec += &format!("\n{}\n", listen_lines(facts)),
+            None if is_web => draft.notes.push(
+                "the web server's port is unknown. To restart without downtime, add [proxy] to the spec, and a health \
+                 check on that port, which cannot be 80 or 443"
+                    .to_owned(),
+            ),
+            None => {}
         }
         draft
     }
@@ -84,19 +110,23 @@ impl Draft {
     }
 
     /// The request looks as if it came through a TLS proxy, so `force_ssl` does not redirect it.
-    fn health_check(&mut self, facts: &Facts, port: Option<&str>) {
+    fn health_check(&mut self, facts: &Facts, port: Option<Port<'_>>) {
         let Some(port) = port else {
             self.spec += "\n# [[health.check]]\n# http = \"http://127.0.0.1:8080/health\"\n";
             return self
                 .notes
                 .push("without a health check, only the VM is watched; add one to the spec".to_owned());
         };
+        let port = match port {
+            Port::Variable(_) => "{{app.port}}".to_owned(),
+            Port::Fixed(port) => port.to_string(),
+        };
         let path = HEALTH_PATHS.into_iter().find(|path| routes(facts).contains(*path));
         let mut lines = vec![match path {
             Some(path) => format!("http = \"http://127.0.0.1:{port}{path}\""),
             None => format!("tcp = \"127.0.0.1:{port}\""),
         }];
-        if path.is_some() && !facts.find("", "force_ssl|Plug\\.SSL").is_empty() {
+        if path.is_some() && forces_tls(facts) {
             lines.push("headers = { x-forwarded-proto = \"https\" }".to_owned());
         }
         if path.is_none() {
@@ -105,11 +135,33 @@ impl Draft {
         self.section("[[health.check]]", &lines);
     }
 
-    fn may_overlap(&mut self, facts: &Facts, port: u16) -> bool {
-        let used = LOCAL_DATABASES.into_iter().find(|name| facts.uses.contains(*name));
-        let database = used
-            .or_else(|| facts.find("", r"\b(mnesia|dets)[:.](?:open_file|create_table)").first().copied());
-        if let Some(database) = database {
+    fn proxy(&mut self, facts: &Facts, port: Port<'_>) {
+        let domains = match web::domain(facts) {
+            Some(domain) => format!("domains = [\"{domain}\"] # other names get a 404"),
+            None => "# domains = [\"example.com\"] # without this, the app gets all requests".to_owned(),
+        };
+        self.section("[proxy]", &[domains]);
+        let holds = "the proxy holds requests during a restart";
+        match (local_database(facts), port) {
+            (Some(database), _) => {
+                self.notes.push(format!("{holds}: two instances cannot share the files of {database}"))
+            }
+            (None, Port::Fixed(port)) => {
+                self.notes.push(format!("{holds}: two instances cannot share port {port}"))
+            }
+            (None, Port::Variable(_)) => self.section("[upgrade]", &[OVERLAP.to_owned()]),
+        }
+        if forces_tls(facts) {
+            self.notes.push(
+                "force_ssl redirects to HTTPS, but the proxy has no certificates yet. On real hosts, end TLS at a load \
+                 balancer or CDN and list its addresses as `trusted` in [proxy], or remove force_ssl"
+                    .to_owned(),
+            );
+        }
+    }
+
+    fn may_overlap_by_socket(&mut self, facts: &Facts) -> bool {
+        if let Some(database) = local_database(facts) {
             self.notes.push(format!(
                 "a restart takes each host down briefly: two instances cannot share the files of {database}"
             ));
@@ -118,30 +170,27 @@ impl Draft {
         let reads_socket = !facts.find("", "RELUPD_SOCKET").is_empty();
         if !reads_socket {
             self.notes.push(format!(
-                "a restart takes each host down briefly. To start the new instance before the old one stops, {}\n\n\
+                "a restart takes each host down briefly. To start the new instance before the old one stops, also accept \
+                 connections on this socket:\n\n{}\n\n\
                  Then use {{{{app.port}}}} for the app's own port in the spec, and add:\n\n{}",
-                second_listener(facts),
-                indented(&overlap_lines(port))
+                indented(second_listener(facts.tool)),
+                indented(&listen_lines(facts))
             ));
         }
         reads_socket
     }
 }
 
-impl Facts {
-    /// The matches in the files whose path has this ending: the first group that took part, or else the whole match.
-    fn find(&self, ending: &str, pattern: &str) -> Vec<&str> {
-        let pattern = Regex::new(pattern).expect("the patterns are constants");
-        let texts = self.sources.iter().filter(|(path, _)| path.ends_with(ending)).map(|(_, text)| text);
-        let found = texts.flat_map(|text| Vec::from_iter(pattern.captures_iter(text)));
-        found
-            .filter_map(|groups| groups.iter().skip(1).flatten().next().or(groups.get(0)))
-            .map(|found| found.as_str())
-            .collect()
-    }
+fn local_database(facts: &Facts) -> Option<&str> {
+    let used = LOCAL_DATABASES.into_iter().find(|name| facts.uses.contains(*name));
+    used.or_else(|| facts.find("", r"\b(mnesia|dets)[:.](?:open_file|create_table)").first().copied())
 }
 
-fn port(facts: &Facts) -> u16 {
+fn forces_tls(facts: &Facts) -> bool {
+    !facts.find("", r"force_ssl|Plug\.SSL").is_empty()
+}
+
+fn public_port(facts: &Facts) -> u16 {
     let ports = facts.find("runtime.exs", r#"get_env\("PORT"(?:,|\)\s*\|\|)\s*"?(\d+)"#);
     let found = ports.first().and_then(|port| port.parse().ok());
     found.filter(|port| *port < u16::MAX - 1).unwrap_or(if facts.tool == Tool::Mix { 4000 } else { 8080 })
@@ -181,63 +230,23 @@ fn migration(facts: &Facts) -> Vec<String> {
     vec!["name = \"migrate\"".to_owned(), format!("run = [\"bin/{}\", \"eval\", \"{code}\"]", facts.release)]
 }
 
-fn overlap_lines(port: u16) -> String {
+fn listen_lines(facts: &Facts) -> String {
+    let port = public_port(facts);
     let ports = if port < 1024 { [8081, 8082] } else { [port + 1, port + 2] };
     format!(
         "[listen]\naddress = \"0.0.0.0:{port}\"\nby = \"socket\"\nports = {ports:?}\n\n[upgrade]\nrestart = \"overlap\""
     )
 }
 
-fn second_listener(facts: &Facts) -> String {
-    let endpoint = facts.find("endpoint.ex", r"defmodule ([\w.]+)").first().copied().unwrap_or("YourPlug");
-    let (what, code) = match facts.tool {
-        Tool::Mix if facts.uses.contains("plug_cowboy") => (
-            "append this to the application's children",
-            format!("for fd <- List.wrap(System.get_env(\"RELUPD_SOCKET\")),\n  do: {{Plug.Cowboy, scheme: :http, plug: {endpoint}, options: [ref: :clients, port: 0, fd: String.to_integer(fd)]}}"),
-        ),
-        Tool::Mix if facts.uses.contains("bandit") => ("append this to the application's children", bandit_listener(facts, endpoint)),
-        Tool::Mix if facts.uses.contains("cowboy") => (
-            "start a second listener",
-            "for fd <- List.wrap(System.get_env(\"RELUPD_SOCKET\")),\n  do: {:ok, _} = :cowboy.start_clear(:clients, [fd: String.to_integer(fd)], options)".to_owned(),
-        ),
-        Tool::Mix => (
-            "also accept connections on this socket",
-            "for fd <- List.wrap(System.get_env(\"RELUPD_SOCKET\")),\n  do: :gen_tcp.listen(0, [{:fd, String.to_integer(fd)} | options])".to_owned(),
-        ),
-        Tool::Rebar3 if facts.uses.contains("cowboy") => (
-            "start a second listener",
-            "[{ok, _} = cowboy:start_clear(clients, [{fd, list_to_integer(Fd)}], Options)\n || Fd <- [os:getenv(\"RELUPD_SOCKET\")], Fd =/= false]".to_owned(),
-        ),
-        Tool::Rebar3 => (
-            "also accept connections on this socket",
-            "[gen_tcp:listen(0, [{fd, list_to_integer(Fd)} | Options]) || Fd <- [os:getenv(\"RELUPD_SOCKET\")], Fd =/= false]".to_owned(),
-        ),
-    };
-    format!("{what}:\n\n{}", indented(&code))
-}
-
-/// Children stop in reverse order. Unless Phoenix's drainers stop before the listener does, it closes their websockets
-/// with the code 1000, after which clients do not reconnect.
-fn bandit_listener(facts: &Facts, endpoint: &str) -> String {
-    let each = "for fd <- List.wrap(System.get_env(\"RELUPD_SOCKET\"))";
-    let listener = format!(
-        "{{Bandit, plug: {endpoint}, port: 0, thousand_island_options: [transport_options: [fd: String.to_integer(fd)]]}}"
-    );
-    let mounted = facts.find("endpoint.ex", r#"(?m)^\s*socket[ (]"[^"]*",\s*([\w.]+)"#);
-    // Other transports need not have a drainer.
-    let own = facts.find(".ex", r"(?s)defmodule ([\w.]+) do.*?\buse Phoenix\.Socket[\s,]");
-    let drainers: Vec<String> = std::iter::once("Phoenix.LiveView.Socket")
-        .chain(own)
-        .filter(|socket| mounted.contains(socket))
-        .map(|socket| format!(",\n      {socket}.drainer_spec(endpoint: {endpoint})"))
-        .collect();
-    if drainers.is_empty() {
-        return format!("{each},\n  do: {listener}");
+const fn second_listener(tool: Tool) -> &'static str {
+    match tool {
+        Tool::Mix => {
+            "for fd <- List.wrap(System.get_env(\"RELUPD_SOCKET\")),\n  do: :gen_tcp.listen(0, [{:fd, String.to_integer(fd)} | options])"
+        }
+        Tool::Rebar3 => {
+            "[gen_tcp:listen(0, [{fd, list_to_integer(Fd)} | Options]) || Fd <- [os:getenv(\"RELUPD_SOCKET\")], Fd =/= false]"
+        }
     }
-    format!(
-        "{each},\n    child <- [\n      {listener}{}\n    ],\n    child != :ignore,\n    do: child",
-        drainers.concat()
-    )
 }
 
 fn indented(text: &str) -> String {
@@ -266,16 +275,16 @@ mod tests {
             ("config/prod.exs", "force_ssl: []"),
             ("lib/router.ex", router),
         ];
+        draft(&format!("phoenix {uses}"), &[&files[..], more].concat())
+    }
+
+    fn draft(uses: &str, files: &[(&str, &str)]) -> Draft {
         let draft = Draft::of(&Facts {
             tool: Tool::Mix,
             release: "shop".to_owned(),
             applications: vec!["shop".to_owned()],
-            uses: uses.split(' ').chain(["phoenix"]).map(str::to_owned).collect(),
-            sources: files
-                .iter()
-                .chain(more)
-                .map(|(path, text)| ((*path).to_owned(), (*text).to_owned()))
-                .collect(),
+            uses: uses.split(' ').map(str::to_owned).collect(),
+            sources: files.iter().map(|(path, text)| ((*path).to_owned(), (*text).to_owned())).collect(),
             lacks: Vec::new(),
         });
         parse(&draft.spec).unwrap();
@@ -288,53 +297,68 @@ mod tests {
             phoenix("bandit ecto_sql", &[("lib/release.ex", "defmodule Shop.Release do\n def migrate do")]);
         insta::assert_snapshot!(format!("{}\n{}", draft.spec, draft.notes.join("\n")));
         let stock = phoenix("ecto_sql", &[]).spec;
-        assert!(stock.lines().count() <= 20 && stock.contains("fetch_env!(:shop, :ecto_repos)"), "{stock}");
+        assert!(stock.lines().count() <= 25 && stock.contains("fetch_env!(:shop, :ecto_repos)"), "{stock}");
     }
 
     #[test]
-    fn the_second_listener_uses_the_server_that_the_project_has() {
-        for (uses, code) in [
-            ("plug_cowboy", "{Plug.Cowboy,"),
-            ("cowboy", ":cowboy.start_clear("),
-            ("jason", ":gen_tcp.listen("),
+    fn with_a_local_database_the_proxy_holds_requests() {
+        for (uses, more, overlaps) in [
+            ("ecto_sql", ("", ""), true),
+            ("ecto_sqlite3", ("", ""), false),
+            ("ecto_sql", ("lib/cache.ex", ":dets.open_file(:cache, [])"), false),
         ] {
-            let notes = phoenix(uses, &[]).notes.concat();
-            assert!(notes.contains(code) && !notes.contains("Bandit"), "{notes}");
+            let spec = parse(&phoenix(uses, &[more]).spec).unwrap();
+            assert!(spec.is_behind_proxy());
+            assert_eq!(spec.upgrade.overlap.is_some(), overlaps, "{uses}");
         }
     }
 
     #[test]
-    fn overlap_needs_the_socket_and_no_local_database() {
-        let socket = ("lib/application.ex", "System.get_env(\"RELUPD_SOCKET\")");
-        let overlaps =
-            |uses, more| parse(&phoenix(uses, &[socket, more]).spec).unwrap().upgrade.overlap.is_some();
-        assert!(overlaps("ecto_sql", ("", "")));
-        assert!(
-            !overlaps("ecto_sqlite3", ("", ""))
-                && !overlaps("ecto_sql", ("lib/cache.ex", ":dets.open_file(:cache, [])"))
-        );
+    fn a_web_app_goes_behind_the_proxy_if_its_port_is_known() {
+        let (overlap, fixed) = ("restart = \"overlap\"", "tcp = \"127.0.0.1:8081\"\n\n[proxy]");
+        for (path, text, expected) in [
+            ("src/a.erl", r#"os:getenv("HTTP_PORT", "80")"#, Some("HTTP_PORT = \"{{app.port}}\"")),
+            ("config/sys.config.src", "{port, ${PORT:-80}}", Some(overlap)),
+            ("src/a.erl", "cowboy:start_clear(http, [{ip, {0,0,0,0}}, {port, 8081}], #{})", Some(fixed)),
+            ("lib/a.ex", "{Bandit, plug: {A, :b}, port: 8081}", Some(fixed)),
+            ("config/prod.exs", "url: [port: 443], http: [ip: {0, 0, 0, 0}, port: 8081]", Some(fixed)),
+            ("lib/a.ex", "{Bandit, plug: A}, {Redix, port: 6379}", None),
+            ("lib/a.ex", "{Bandit, plug: A, port: 80}", None),
+            ("lib/a.ex", r#"@port System.get_env("PORT")"#, None),
+            ("config/prod.exs", r#"System.get_env("PORT")"#, None),
+            ("config/runtime.exs", r#"System.get_env("SMTP_PORT")"#, None),
+        ] {
+            let Draft { spec, notes, .. } = draft("cowboy", &[(path, text)]);
+            assert_eq!(spec.contains("[proxy]"), expected.is_some(), "{text}");
+            assert!(expected.is_none_or(|part| spec.contains(part)), "{text}: {spec}");
+            assert!(!notes.concat().contains("[listen]"), "{text}");
+        }
     }
 
     #[test]
-    fn each_socket_of_the_endpoint_is_drained_before_the_second_listener_stops() {
-        let endpoint = r#"defmodule ShopWeb.Endpoint do
-            socket "/live", Phoenix.LiveView.Socket, websocket: true
-            # socket "/old", ShopWeb.OldSocket
-            socket("/socket", ShopWeb.UserSocket)
-            socket "/v2", ShopWeb.UserSocket
-            socket "/raw", ShopWeb.Raw
-            if code_reloading? do
-              socket "/phoenix/live_reload/socket", Phoenix.LiveReloader.Socket"#;
-        let sources = [
-            ("lib/endpoint.ex", endpoint),
-            ("lib/old_socket.ex", "defmodule ShopWeb.OldSocket do use Phoenix.Socket end"),
-            ("lib/user_socket.ex", "defmodule ShopWeb.UserSocket do use Phoenix.Socket end"),
-            ("lib/raw.ex", "defmodule ShopWeb.Raw do @behaviour Phoenix.Socket.Transport end"),
-        ];
-        let notes = phoenix("bandit", &sources).notes.concat();
-        let (_, after_listener) = notes.split_once("{Bandit").unwrap();
-        let drained =
-            after_listener.lines().filter_map(|line| Some(line.trim().split_once(".drainer_spec(")?.0));
-        assert_eq!(Vec::from_iter(drained), ["Phoenix.LiveView.Socket", "ShopWeb.UserSocket"]);
+    fn only_a_certain_domain_is_written() {
+        let domains = |production: &str| {
+            let files =
+                [("config/runtime.exs", r#"System.get_env("PORT")"#), ("config/prod.exs", production)];
+            Vec::from_iter(parse(&draft("phoenix", &files).spec).unwrap().proxy.unwrap().domains)
+        };
+        assert_eq!(domains(r#"url: [scheme: "https", host: "my-shop.org"]"#), ["my-shop.org"]);
+        for text in [
+            r#"url: [host: "example.com"]"#,
+            r#"url: [host: "localhost"]"#,
+            r#"url: [host: "a.org"], url: [host: "b.org"]"#,
+            r#"url: [host: "a.org"], System.get_env("PHX_HOST")"#,
+        ] {
+            assert!(domains(text).is_empty(), "{text}");
+        }
+    }
+
+    #[test]
+    fn another_protocol_overlaps_if_it_accepts_the_socket() {
+        let socket = [("lib/application.ex", "System.get_env(\"RELUPD_SOCKET\")")];
+        assert!(draft("ranch", &socket).spec.contains("[listen]"));
+        assert!(!draft("ranch mnesia", &socket).spec.contains("[listen]"));
+        let Draft { spec, notes, .. } = draft("ranch", &[("config/runtime.exs", RUNTIME)]);
+        assert!(!spec.contains("[proxy]") && notes.concat().contains("[listen]"));
     }
 }

@@ -1,6 +1,7 @@
 //! What `init` knows about a project.
 
 use crate::project::tool::{Tool, code_of};
+use regex::Regex;
 use relupd_core::bail;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -18,6 +19,19 @@ pub(super) struct Facts {
     pub(super) sources: BTreeMap<String, String>,
     /// What the project must add, each with how.
     pub(super) lacks: Vec<String>,
+}
+
+impl Facts {
+    /// The matches in the files whose path has this ending: the first group that took part, or else the whole match.
+    pub(super) fn find(&self, ending: &str, pattern: &str) -> Vec<&str> {
+        let pattern = Regex::new(pattern).expect("the patterns are constants");
+        let texts = self.sources.iter().filter(|(path, _)| path.ends_with(ending)).map(|(_, text)| text);
+        let found = texts.flat_map(|text| Vec::from_iter(pattern.captures_iter(text)));
+        found
+            .filter_map(|groups| groups.iter().skip(1).flatten().next().or(groups.get(0)))
+            .map(|found| found.as_str())
+            .collect()
+    }
 }
 
 pub(super) fn choose_release<'r>(all: &[&'r str], wanted: Option<&str>) -> anyhow::Result<&'r str> {

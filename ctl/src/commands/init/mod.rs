@@ -4,6 +4,7 @@ mod draft;
 mod facts;
 mod mix;
 mod rebar3;
+mod web;
 
 use crate::error::Context as _;
 use crate::exit::Exit;
