@@ -219,6 +219,11 @@ pub enum Command {
     SetAlerts {
         alerts: BTreeSet<Alert>,
     },
+    /// Since format 13.
+    SetMaintenance {
+        app: AppName,
+        on: bool,
+    },
     /// Stops the rollout from advancing until it is resumed.
     Pause {
         rollout: RolloutId,

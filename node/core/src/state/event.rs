@@ -80,6 +80,10 @@ pub enum EventDetail {
         crash: RepeatedCrash,
         commit: Option<Box<Commit>>,
     },
+    /// Since format 13.
+    Maintenance {
+        on: bool,
+    },
     AppCreated,
     SpecChanged,
     /// The app's removal was requested.

@@ -104,6 +104,7 @@ impl Command {
             | Self::SettleTask { .. }
             | Self::OverrideAndStart { .. }
             | Self::SetFreeze { .. }
+            | Self::SetMaintenance { .. }
             | Self::SetWebhook { .. }
             | Self::TestWebhook { .. }
             | Self::Pause { .. }

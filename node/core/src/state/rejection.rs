@@ -133,6 +133,18 @@ pub enum Rejection {
         node: NodeId,
         root: String,
     },
+    /// Another app claims this domain or, if it is `None`, has no domains either. This and the next two are since
+    /// format 13.
+    DomainTaken {
+        app: AppName,
+        domain: Option<String>,
+    },
+    /// A slot of another app has this port.
+    PortTaken {
+        app: AppName,
+        port: u16,
+    },
+    NotBehindProxy(AppName),
     /// The app is being removed, and is still present on these nodes.
     BeingRemoved {
         app: AppName,

@@ -47,6 +47,8 @@ fn happened(event: &Event, what: &EventDetail, names: &dyn Names) -> String {
         EventDetail::ConsoleRight { name, console: false } => format!("operator {name} lost console access"),
         EventDetail::Freeze { reason: Some(reason) } => format!("app {app} frozen: {reason}"),
         EventDetail::Freeze { reason: None } => format!("app {app} unfrozen"),
+        EventDetail::Maintenance { on: true } => format!("maintenance of app {app} turned on"),
+        EventDetail::Maintenance { on: false } => format!("maintenance of app {app} turned off"),
         EventDetail::Overridden { reason } => format!("any freeze or deploy window was overridden: {reason}"),
         EventDetail::Alert(raised) => alert(raised, names),
         EventDetail::LateCrash { crash, commit: of } => {

@@ -170,6 +170,22 @@ pub fn rejection(rejection: &Rejection, names: &dyn Names) -> Message {
             "app {app} already runs from {root} on node {}", name(*node);
             hint: "give this app its own `root`, or stop the other app with `relupctl app stop {app}`"
         ),
+        Rejection::DomainTaken { app, domain: Some(domain) } => message!(
+            "domain {domain} belongs to app {app}";
+            hint: "use another domain, or first deploy app {app} without it"
+        ),
+        Rejection::DomainTaken { app, domain: None } => message!(
+            "app {app} already gets the requests that no other app claims";
+            hint: "set `domains` under `[proxy]` for this app, or first for app {app}"
+        ),
+        Rejection::PortTaken { app, port } => message!(
+            "port {port} belongs to app {app}";
+            hint: "set `ports` to two other ports for this app, or first deploy app {app} with others"
+        ),
+        Rejection::NotBehindProxy(app) => message!(
+            "app {app} is not behind the proxy, which serves the maintenance page";
+            hint: "add `[proxy]` to its spec, then run `relupctl setup` and `relupctl deploy`"
+        ),
         Rejection::BeingRemoved { app, nodes } => message!(
             "app {app} is still being removed from node {}", list(names, nodes);
             hint: "wait for the node, or if it is permanently lost, run `relupctl node remove NODE`"

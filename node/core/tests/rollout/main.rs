@@ -17,6 +17,7 @@ mod limits;
 mod placement;
 mod planning;
 mod proposals;
+mod proxy;
 mod recorded;
 mod remembered;
 mod removals;

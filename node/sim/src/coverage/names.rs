@@ -244,6 +244,7 @@ names! {
         Command::StartRollout { .. } => "start rollout",
         Command::OverrideAndStart { .. } => "override and start",
         Command::SetFreeze { .. } => "set freeze",
+        Command::SetMaintenance { .. } => "set maintenance",
         Command::SetWebhook { .. } => "set webhook",
         Command::TestWebhook { .. } => "test webhook",
         Command::ReportDelivery { .. } => "report delivery",

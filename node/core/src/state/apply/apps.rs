@@ -52,6 +52,7 @@ impl ClusterState {
         if self.apps.get(name).is_none_or(moves) {
             self.refuse_shared_root(spec)?;
         }
+        self.refuse_claimed(spec)?;
         let cluster = self.cluster_for(spec)?;
         let event = match self.apps.get_mut(name) {
             None => {
@@ -75,6 +76,7 @@ impl ClusterState {
                     }
                 }
                 app.spec = spec.clone();
+                app.keep_proxy_policy();
                 app.cluster = cluster;
                 app.basis += 1;
                 EventDetail::SpecChanged

@@ -34,6 +34,7 @@ pub(super) fn event(about: &About<'_>, what: &EventDetail) -> String {
         | EventDetail::Overridden { .. }
         | EventDetail::Alert(_)
         | EventDetail::LateCrash { .. }
+        | EventDetail::Maintenance { .. }
         | EventDetail::OperatorRenewed { .. }
         | EventDetail::RotationStarted { .. }
         | EventDetail::RotationStep(_)

@@ -16,6 +16,7 @@ mod late_crashes;
 mod operators;
 mod placement;
 mod proposals;
+mod proxy;
 mod releases;
 mod reports;
 mod restore;
@@ -158,6 +159,7 @@ impl ClusterState {
             }
             Command::OverrideAndStart { plan, reason } => self.override_and_start(context, *plan, reason),
             Command::SetFreeze { app, reason } => self.set_freeze(context, app, reason.as_ref()),
+            Command::SetMaintenance { app, on } => self.set_maintenance(context, app, *on),
             Command::SetWebhook { name, settings } => self.set_webhook(context, name, settings.as_ref()),
             Command::TestWebhook { name } => self.test_webhook(context, name),
             Command::ReportDelivery { name, delivery } => self.report_delivery(name, delivery),

@@ -24,6 +24,7 @@ impl ClusterState {
         self.refuse_stale(&plan)?;
         let (id, to) = (plan.id, &plan.to);
         self.refuse_quarantined_target(&plan)?;
+        self.refuse_claimed_target(&plan)?;
         if self.removed_release(&to.name, &to.version).is_some() {
             return Err(Rejection::NoSuchRelease { name: to.name.clone(), version: to.version.clone() });
         }
@@ -42,6 +43,7 @@ impl ClusterState {
         }
         self.refuse_stale(&plan)?;
         self.refuse_quarantined_target(&plan)?;
+        self.refuse_claimed_target(&plan)?;
         self.apply_proposal(context, &plan)?;
         self.keep_settings(context, &plan);
         let app = self.app(&plan.app)?;

@@ -172,7 +172,7 @@ impl App {
 }
 
 /// The settings that a node runs with or may need.
-fn settings_of(instance: &Instance) -> Vec<SettingsId> {
+pub(super) fn settings_of(instance: &Instance) -> Vec<SettingsId> {
     let ordered = instance.assignment.iter().flat_map(|order| order.from.iter().chain([&order.to]));
     let revisions = instance.settled.iter().chain(&instance.catch_up_failed).chain(ordered);
     let observed = instance.observed.iter().flat_map(|seen| seen.permanent.iter().chain(seen.revision()));
