@@ -129,6 +129,7 @@ service! { AppService {
     stop_app(StopAppRequest) -> StopAppResponse,
     diff_app(DiffAppRequest) -> DiffAppResponse,
     set_freeze(SetFreezeRequest) -> SetFreezeResponse,
+    set_maintenance(SetMaintenanceRequest) -> SetMaintenanceResponse,
     list_samples(ListSamplesRequest) -> ListSamplesResponse,
     remove_app(RemoveAppRequest) -> RemoveAppResponse,
     list_peers(ListPeersRequest) -> ListPeersResponse,

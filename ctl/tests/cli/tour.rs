@@ -355,6 +355,21 @@ async fn an_app_is_described_started_and_stopped() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn maintenance_names_the_nodes_that_may_have_missed_it() {
+    let on =
+        v1::Maintenance { text: "app shop is in maintenance; hint: end it".to_owned(), ..Default::default() };
+    let off = "app shop is not in maintenance; unreachable nodes may still show the 503 page: web-2\n";
+    for (state, maintenance, expected) in
+        [("on", Some(on), "app shop is in maintenance\nhint: end it\n"), ("off", None, off)]
+    {
+        let (app, unreachable) = (Some(v1::App { maintenance, ..app() }), vec!["web-2".to_owned()]);
+        let daemon = Prepared::default().with(v1::SetMaintenanceResponse { app, unreachable }).listen();
+        let ended = daemon.run(&["app", "maintenance", state, "shop"]).await;
+        assert_eq!(text(&ended.get_output().stdout), expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_plan_starts_with_its_summary() {
     let daemon = plan((1..=3).map(|number| step(number, passed())).collect()).listen();
     snapshot(&daemon, "plan", "plan shop 0.2.0").await;

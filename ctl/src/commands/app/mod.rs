@@ -6,6 +6,7 @@ mod dumps;
 mod errors;
 mod freeze;
 mod logs;
+mod maintenance;
 mod peers;
 mod reference;
 mod rpc;
@@ -187,6 +188,18 @@ pub(crate) enum DaemonCommand {
         /// Name of the app
         app: String,
     },
+    /// Serve a 503 page instead of an app
+    ///
+    /// Use this during work that clients must not interfere with. The app must be behind the proxy. It keeps running,
+    /// and deploys work as usual. The page is the release's priv/static/503.html, if it has one.
+    #[command(after_long_help = "Example:\n  relupctl app maintenance on shop")]
+    Maintenance {
+        /// Whether to serve the page
+        #[arg(value_enum)]
+        state: maintenance::Switch,
+        /// Name of the app
+        app: String,
+    },
     /// Stop an app on all of its nodes
     ///
     /// The app stays stopped, even across reboots, until you run `relupctl app start`.
@@ -282,6 +295,7 @@ pub(super) async fn run(command: DaemonCommand, scope: &Scope) -> anyhow::Result
         }
         DaemonCommand::Freeze { app, reason } => freeze::set(&session, app, reason).await?,
         DaemonCommand::Unfreeze { app } => freeze::set(&session, app, String::new()).await?,
+        DaemonCommand::Maintenance { state, app } => maintenance::set(&session, app, state).await?,
         DaemonCommand::Stop { app } => {
             let stopped = answer(apps.stop_app(v1::StopAppRequest { name: app }).await)?;
             print_request(&session, &present(stopped.app)?, "stop")?;
@@ -376,7 +390,9 @@ pub(super) fn apps_table(apps: &[v1::App]) -> String {
 const fn desired(app: &v1::App) -> &'static str {
     match app {
         v1::App { being_removed: true, .. } => "removed",
+        v1::App { running: true, maintenance: Some(_), .. } => "running, in maintenance",
         v1::App { running: true, .. } => "running",
+        v1::App { maintenance: Some(_), .. } => "stopped, in maintenance",
         v1::App { .. } => "stopped",
     }
 }
@@ -403,6 +419,9 @@ fn app_text(app: &v1::App, verbose: bool) -> String {
     ];
     head.extend(app.commit.as_ref().map(|commit| ("commit", human::commit(commit))));
     head.extend([("desired", desired(app).to_owned()), ("rollout", human::or_dash(&app.rollout))]);
+    if let Some(v1::Maintenance { by, since, .. }) = &app.maintenance {
+        head.push(("maintenance", format!("turned on by {by} {}", human::ago(since.as_ref(), human::now()))));
+    }
     let head = fields(&head);
     let nodes = if app.instances.is_empty() {
         "no nodes match this app's labels".to_owned()

@@ -205,7 +205,8 @@ async fn prepare(
     let reverts = commit.filter(|_| !target.local).and_then(|commit| {
         reverts::warning(project, target.env.as_deref(), selected, commit, &created.changed_keys)
     });
-    let own = [cookie.map(Message::from), missing_work, reverts.map(Message::from), incomplete];
+    let maintenance = app.and_then(|app| Some(Message::from_line(&app.maintenance.as_ref()?.text)));
+    let own = [cookie.map(Message::from), missing_work, reverts.map(Message::from), incomplete, maintenance];
     let warnings = created.unheeded.into_iter().chain(own.iter().flatten().map(Message::line)).collect();
     let preview = Preview { release, plan: created.plan, changed_keys: created.changed_keys, warnings };
     session.format.print_next(&preview, |preview| text::preview(preview, app, session.verbose))?;

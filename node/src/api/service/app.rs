@@ -203,6 +203,22 @@ impl v1::app_service_server::AppService for AppApi {
         Ok(Response::new(v1::SetFreezeResponse { app: Some(self.view(&name)?) }))
     }
 
+    async fn set_maintenance(
+        &self,
+        request: Request<v1::SetMaintenanceRequest>,
+    ) -> Rpc<v1::SetMaintenanceResponse> {
+        let actor = self.0.admit(&request, Role::Operator)?;
+        let v1::SetMaintenanceRequest { app: name, on } = request.into_inner();
+        // An older format has no maintenance, so it is off already.
+        if on || self.0.fresh_state().await?.format.has(Change::Proxy) {
+            self.0.propose(actor, Command::SetMaintenance { app: resolve::parse(&name)?, on }).await?;
+        }
+        let state = self.0.local_state()?;
+        let unreachable =
+            view::maintenance::unreachable(&state, &self.0.observed(), resolve::app(&state, &name)?);
+        Ok(Response::new(v1::SetMaintenanceResponse { app: Some(self.view(&name)?), unreachable }))
+    }
+
     async fn list_samples(&self, request: Request<v1::ListSamplesRequest>) -> Rpc<v1::ListSamplesResponse> {
         self.0.admit(&request, Role::Viewer)?;
         queries::list_samples(&self.0, request.into_inner()).await.map(Response::new)

@@ -1,6 +1,7 @@
 //! The cluster's status, with notes on fault tolerance and problems, and its operators and events.
 
 use super::gates::late_crash_note;
+use super::maintenance::maintenance;
 use super::node::{app, node};
 use super::notes::{app_notes, drain_notes, freeze_notes, webhook_notes};
 use super::quorum::tolerance;
@@ -135,6 +136,8 @@ fn notes(input: &StatusInput<'_>, state: &ClusterState) -> Vec<Message> {
     notes.extend(super::uninstalled::notes(state));
     notes.extend(drain_notes(state));
     notes.extend(webhook_notes(state).chain(freeze_notes(state)));
+    let maintained = state.apps.values().filter_map(|app| maintenance(state, input.observed, app));
+    notes.extend(maintained.map(|maintenance| Message::from_line(&maintenance.text)));
     notes.extend(app_notes(state));
     notes.extend(super::libraries::notes(state, input.observed));
     notes.extend(versions(input, state));

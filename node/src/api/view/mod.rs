@@ -6,6 +6,7 @@ pub(crate) mod authority;
 pub(crate) mod cluster;
 pub(crate) mod gates;
 mod libraries;
+pub(crate) mod maintenance;
 pub(crate) mod node;
 mod notes;
 pub(crate) mod plan;

@@ -1,0 +1,42 @@
+//! `relupctl app maintenance`.
+
+use crate::connection::{Session, answer, present};
+use clap::ValueEnum;
+use relupd_core::{Message, message};
+use relupd_proto::api::v1;
+use serde::Serialize;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Switch {
+    On,
+    Off,
+}
+
+/// The updated app, and its nodes that may have missed the change.
+#[derive(Serialize)]
+struct Switched {
+    #[serde(flatten)]
+    app: v1::App,
+    unreachable: Vec<String>,
+}
+
+pub(super) async fn set(session: &Session, app: String, switch: Switch) -> anyhow::Result<()> {
+    let request = v1::SetMaintenanceRequest { app, on: switch == Switch::On };
+    let response = answer(session.apps().set_maintenance(request).await)?;
+    let switched = Switched { app: present(response.app)?, unreachable: response.unreachable };
+    session.format.print(&switched, |Switched { app, unreachable }| match &app.maintenance {
+        Some(maintenance) => Message::from_line(&maintenance.text).lines(""),
+        None if unreachable.is_empty() => format!("app {} is not in maintenance", app.name),
+        None => format!(
+            "app {} is not in maintenance; unreachable nodes may still show the 503 page: {}",
+            app.name,
+            unreachable.join(", ")
+        ),
+    })?;
+    // A proxy that does not run, or does not accept the change, is one of these problems.
+    for instance in switched.app.instances.iter().filter(|instance| !instance.trouble.is_empty()) {
+        let context = message!("warning: on {}", instance.node_name);
+        session.format.note(Message::from_line(&instance.trouble).context(context));
+    }
+    Ok(())
+}
