@@ -32,6 +32,7 @@ pub(super) async fn try_newer_formats(
         webhook.is_err_and(|error| error.to_string().contains("raise-format")),
         "a webhook takes new crashes"
     );
+    try_proxy(hosts, &ctl).await?;
     let developer = if format.has(Change::Deploys) {
         Some(try_deploys_of_format_13(hosts, next, show).await?)
     } else {
@@ -40,6 +41,17 @@ pub(super) async fn try_newer_formats(
     };
     show.confirmed(&format!("what needs a format after {format} is refused, with a hint to raise it"));
     Ok(developer)
+}
+
+async fn try_proxy(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result<()> {
+    let path = hosts.directory().join("early.toml").to_string_lossy().into_owned();
+    fs::write(&path, "name = \"early\"\nroot = \"/opt/early\"\n[proxy]\nports = [4000]\n")?;
+    for arguments in [&["app", "apply", &path][..], &["app", "maintenance", "on", APP]] {
+        let refusal = ctl.expect_refusal(arguments).await?;
+        ensure!(refusal.contains("raise-format"), "{arguments:?}: {refusal}");
+    }
+    ctl.run(&["app", "maintenance", "off", APP]).await?;
+    Ok(())
 }
 
 /// Ordinary deploys and rollbacks work. Retrying a quarantined build, skipping a node, and deploying to one whose app
