@@ -145,6 +145,7 @@ pub(super) fn details(plan: &v1::Plan, verbose: bool) -> Vec<String> {
     let mut parts = plan_nodes::failing_and_skipped(plan);
     if !plan.steps.is_empty() {
         parts.extend(methods_text(&plan.steps, verbose));
+        parts.extend(plan_nodes::holds_and_gaps(plan));
         parts.extend(reasons_text(&plan.steps, verbose));
         parts.extend(tasks(plan));
         if !plan.leaving.is_empty() {
@@ -235,9 +236,10 @@ fn headline(plan: &v1::Plan) -> String {
     };
     let nodes = human::count(plan.steps.len(), "node");
     // For a plain restart, the purpose already states the method.
-    let overlaps = plan.steps.iter().any(|step| step.method() == v1::Method::Overlap);
+    let is_plain =
+        plan.steps.iter().all(|step| step.method() != v1::Method::Overlap && step.hold_limit.is_none());
     let methods =
-        if plan.goal() == v1::PlanGoal::Restart && !overlaps { String::new() } else { methods(plan) };
+        if plan.goal() == v1::PlanGoal::Restart && is_plain { String::new() } else { methods(plan) };
     format!("plan {id}: {purpose} on {nodes}{methods}{}{}", pace(plan), verdict(plan))
 }
 
@@ -252,6 +254,8 @@ pub(super) fn methods(plan: &v1::Plan) -> String {
             v1::Method::Unspecified => continue,
             v1::Method::Hot if step.method_unknown => "by a method that is not known yet",
             v1::Method::Hot => "hot",
+            v1::Method::Restart if step.hold_limit.is_some() => "by restart with requests held",
+            v1::Method::Restart if !step.gap.is_empty() => "by restart with a gap",
             v1::Method::Restart => "by restart",
             v1::Method::Overlap => "by overlap",
             v1::Method::First => "installed for the first time",

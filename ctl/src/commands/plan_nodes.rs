@@ -1,6 +1,10 @@
-//! What a plan says about failing and skipped nodes.
+//! What a plan says about failing and skipped nodes, and about holds and gaps.
 
+use super::checks::Grouped;
+use crate::human;
+use crate::output::with_hints;
 use relupd_proto::api::v1;
+use std::time::Duration;
 
 pub(super) fn failing_and_skipped(plan: &v1::Plan) -> Vec<String> {
     let failing = plan.steps.iter().filter_map(|step| {
@@ -24,4 +28,48 @@ pub(super) fn failing_and_skipped(plan: &v1::Plan) -> Vec<String> {
 /// Whether the node may be upgraded during another node's bake.
 pub(super) fn skips_the_queue(plan: &v1::Plan, step: &v1::PlanStep) -> bool {
     plan.failing_first && step.failing() == v1::Failing::Down
+}
+
+/// What the restarts mean for clients of the proxy; `None` if the app is not behind it, before or afterwards.
+pub(super) fn holds_and_gaps(plan: &v1::Plan) -> Option<String> {
+    let mut lines = Grouped::default();
+    for step in plan.steps.iter().filter(|step| step.method() == v1::Method::Restart) {
+        if let Some(limit) = step.hold_limit.and_then(|limit| Duration::try_from(limit).ok()) {
+            let why = human::prefixed("; an overlap is not safe: ", &with_hints(&step.hold_reason));
+            let text = format!(
+                "the proxy holds requests during the restart, for at most {}{why}",
+                human::span(limit)
+            );
+            lines.add(text, &step.node_name);
+        } else if !step.gap.is_empty() {
+            lines.add(format!("there is a gap: {}", step.gap), &step.node_name);
+        }
+    }
+    lines.text()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restart_names_its_hold_or_its_gap() {
+        let step = |name: &str, method: v1::Method| v1::PlanStep {
+            node_name: name.to_owned(),
+            method: method.into(),
+            hold_limit: Duration::from_secs(30).try_into().ok(),
+            ..Default::default()
+        };
+        let steps = vec![
+            step("n1", v1::Method::Overlap),
+            v1::PlanStep { hold_reason: "no memory".to_owned(), ..step("n2", v1::Method::Restart) },
+            v1::PlanStep { hold_limit: None, gap: "it moves".to_owned(), ..step("n3", v1::Method::Restart) },
+            v1::PlanStep { hold_limit: None, ..step("n4", v1::Method::Restart) },
+        ];
+        assert_eq!(
+            holds_and_gaps(&v1::Plan { steps, ..Default::default() }).unwrap(),
+            "- n2: the proxy holds requests during the restart, for at most 30s; an overlap is not safe: no memory\n\
+             - n3: there is a gap: it moves"
+        );
+    }
 }

@@ -4,10 +4,11 @@ use super::open::OpenDrivers;
 use super::plan_placement::PlanPlacement;
 use super::settings::NodeSettings;
 use crate::preflight::{PreflightAnswer, PreflightQuestion, Responder, with_policy};
+use crate::proxy::host::HostProxy;
 use async_trait::async_trait;
 use relupd_core::checks::CheckId;
 use relupd_core::driver::{
-    Check, CheckResult, CheckStatus, DriverError, Method, PlannedCheck, Revision, Transition,
+    Check, CheckResult, CheckStatus, DriverError, Method, PlannedCheck, Revision, Running, Transition,
 };
 use relupd_core::format::Change;
 use relupd_core::ids::{PlanId, SettingsId};
@@ -18,6 +19,9 @@ use relupd_core::state::purpose::Purpose;
 use relupd_core::{Message, message};
 use relupd_host::driver::backend::{FinishedChecks, NextStart, PlannedTransition};
 use relupd_host::driver::checks::host_setup;
+use relupd_otp::audit::sockets::ListeningSocket;
+use relupd_otp::preflight::proxy::{ProxyFacts, check_proxy};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -31,6 +35,7 @@ pub(crate) struct LocalResponder {
     pub(crate) node: NodeSettings,
     pub(crate) open: OpenDrivers,
     pub(crate) placement: PlanPlacement,
+    pub(crate) proxy: HostProxy,
 }
 
 impl LocalResponder {
@@ -66,10 +71,15 @@ impl Responder for LocalResponder {
         let app = state.apps.get(&question.app);
         let app =
             app.ok_or_else(|| message!("app {} is not known here yet", question.app; hint: "plan again"))?;
+        let [from, to] = question.settings.unwrap_or([SettingsId::UNNUMBERED; 2]);
+        let proxy = proxy_check(&self.node, &self.open, &self.proxy, app, to).await.map(PlannedCheck::from);
         let driver = self.open.get(&question.app);
         if question.proposed_in.is_some() && (driver.is_none() || self.starts_over(app)) {
             // Opening the driver of an app that this node does not have yet would create files.
-            return Ok(host_setup(self.node.resolve_to_open(&app.spec).err()));
+            return Ok(host_setup(self.node.resolve_to_open(&app.spec).err())
+                .into_iter()
+                .chain(proxy)
+                .collect());
         }
         let driver = driver.ok_or_else(|| {
             message!(
@@ -77,7 +87,6 @@ impl Responder for LocalResponder {
                 hint: "see `relupctl app show {0}` for the reason", question.app
             )
         })?;
-        let [from, to] = question.settings.unwrap_or([SettingsId::UNNUMBERED; 2]);
         let transition = Transition {
             from: question.from.clone().map(|version| Revision { version, settings: from }),
             to: Revision { version: question.to.version.clone(), settings: to },
@@ -102,6 +111,7 @@ impl Responder for LocalResponder {
                 Err(status) => report_missing(&mut found, &status),
             }
         }
+        found.extend(proxy);
         planned.finished.set(found.clone());
         // A hot upgrade may turn out to need a restart. If it does not, the requesting node drops these checks.
         let may_restart = question.method == Method::Hot && question.settings.is_some();
@@ -128,6 +138,48 @@ impl Responder for LocalResponder {
         let in_format = |check: Check| check.with_effective_severity(&Purpose::Roll, state.format);
         Ok(found.into_iter().map(|found| with_policy(&app.spec, found).map(in_format)).collect())
     }
+}
+
+/// Runs the `proxy` check, if these settings put the app behind the proxy. A plan and a rollout both use it.
+pub(super) async fn proxy_check(
+    node: &NodeSettings,
+    open: &OpenDrivers,
+    proxy: &HostProxy,
+    app: &App,
+    settings: SettingsId,
+) -> Option<Check> {
+    let spec = Some(app.spec_with(settings)).filter(AppSpec::is_behind_proxy)?;
+    let address = node.resolve(&spec).ok()?.network.listening?.address;
+    let (state, me) = (node.cluster.state(), node.cluster.me());
+    let instance = app.instances.get(&me);
+    let settled = instance.and_then(|instance| app.deployed_settings(instance.settled.as_ref()?.settings));
+    let is_behind_proxy = settled.is_some_and(AppSpec::is_behind_proxy);
+    let is_bound = is_behind_proxy
+        || state.apps.values().any(|other| {
+            let is_here = other.instances.get(&me).is_some_and(|instance| !instance.is_empty());
+            other.name() != app.name() && is_here && other.uses_proxy()
+        });
+    let unbound = match node.node.proxy_listen {
+        _ if is_bound => Vec::new(),
+        Some(address) => vec![address],
+        None => [80, 443].map(|port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))).to_vec(),
+    };
+    let seen = instance.and_then(|instance| instance.observed.as_ref());
+    let is_down = seen.is_none_or(|seen| seen.running == Running::Down);
+    let vm = open.erlang(app.name()).map(|erlang| erlang.app_vm.clone());
+    let facts = match vm {
+        Some(vm) => vm.facts().await.ok().flatten(),
+        None => None,
+    };
+    let mut others = ListeningSocket::all().unwrap_or_default();
+    match facts {
+        Some(facts) => others.retain(|socket| !facts.process.sockets.contains(socket)),
+        None if is_down => {}
+        // Any socket may be the app's own.
+        None => others.clear(),
+    }
+    let available = proxy.check_available().await;
+    Some(check_proxy(&ProxyFacts { available, unbound, app: address, others, is_behind_proxy }))
 }
 
 /// Whether both specs put a release in the same place, for the same user and service manager.

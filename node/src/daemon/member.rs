@@ -172,8 +172,12 @@ impl RunningMember {
         let node =
             NodeSettings { node: Arc::clone(settings), cluster: cluster.clone(), secrets: secrets.clone() };
         let proxy = HostProxy::open(settings, is_unit());
-        let responder =
-            LocalResponder { node: node.clone(), open: open.clone(), placement: placement.clone() };
+        let responder = LocalResponder {
+            node: node.clone(),
+            open: open.clone(),
+            placement: placement.clone(),
+            proxy: proxy.clone(),
+        };
         let preflight = PreflightServer::new(Arc::new(responder));
         transport.register(Protocol::Preflight, Arc::new(preflight.clone()));
         let preflight_peers = QuicPeers::new(identity.node, preflight, peers.clone());

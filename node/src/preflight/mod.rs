@@ -6,6 +6,7 @@
 pub(crate) mod ask;
 mod plan;
 mod quic;
+pub(crate) mod rollback;
 mod runs;
 mod wire;
 
@@ -13,5 +14,7 @@ pub use ask::{
     Budget, NoAnswer, PreflightAnswer, PreflightPeers, PreflightQuestion, Responder, TIME_LIMIT, ask_all,
 };
 
-pub(crate) use plan::{ask_plan, emulator_restarts, expected_method, is_hot_confirmed, with_policy};
+pub(crate) use plan::{
+    ask_plan, emulator_restarts, expected_method, is_hot_confirmed, unsafe_overlaps, with_policy,
+};
 pub use quic::{PreflightServer, QuicPeers};

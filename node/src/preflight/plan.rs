@@ -7,6 +7,7 @@ use relupd_core::checks::{CheckId, CheckName, verdict};
 use relupd_core::driver::{Check, CheckResult, CheckStatus, Method, PlannedCheck, Running};
 use relupd_core::format::FactOrText;
 use relupd_core::ids::{NodeId, ReleaseVersion, SettingsId};
+use relupd_core::rollout::hold::unsafe_overlap;
 use relupd_core::rollout::method::restart_method;
 use relupd_core::spec::{AppSpec, MethodPolicy};
 use relupd_core::state::ClusterState;
@@ -57,7 +58,8 @@ pub(crate) async fn ask_plan(
                 .map(|check| check.with_effective_severity(&plan.purpose, state.format))
         };
         *answer = answer.drain(..).map(judged).collect();
-        let overlaps = expected_method(app, plan, step, answer) == Method::Overlap;
+        // The checks that turn an overlap into a hold are kept, because they are its reason.
+        let overlaps = intended_method(app, plan, step, answer) == Method::Overlap;
         answer.retain(|found| overlaps || !found.name.is_about_overlap());
     }
     answers
@@ -84,6 +86,21 @@ async fn complete_older_answer(
 
 /// The method that the node will use if its checks stay as they are.
 pub(crate) fn expected_method(app: &App, plan: &Plan, step: &PlanStep, checks: &[PlannedCheck]) -> Method {
+    match intended_method(app, plan, step, checks) {
+        Method::Overlap if !unsafe_overlaps(app, plan, checks).is_empty() => Method::Restart,
+        method => method,
+    }
+}
+
+/// Why the checks turn an overlap into a hold.
+pub(crate) fn unsafe_overlaps(app: &App, plan: &Plan, checks: &[PlannedCheck]) -> Vec<String> {
+    let next = app.spec_with(plan.to.settings);
+    let reason = |found: &PlannedCheck| unsafe_overlap(&next, &found.clone().into()).map(str::to_owned);
+    checks.iter().filter_map(reason).collect()
+}
+
+/// The method that the node will use if an overlap is safe.
+fn intended_method(app: &App, plan: &Plan, step: &PlanStep, checks: &[PlannedCheck]) -> Method {
     let is_not_hot =
         checks.iter().any(|found| matches!(found.status, CheckStatus::Known(CheckResult::NotHot { .. })));
     let method = match step.method {

@@ -84,6 +84,7 @@ checks! {
     AdoptedVariables: "P23", "adopted-variables", None, FIRST;
     DerivedRelup: "P24", "derived-relup", None, FIRST;
     HostSetup: "P25", "host-setup", None, FIRST;
+    Proxy: "P26", "proxy", None, FIRST;
 }
 
 impl CheckId {

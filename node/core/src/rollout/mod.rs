@@ -6,6 +6,7 @@ pub(crate) mod assessment;
 mod back;
 mod failing;
 mod forward;
+pub mod hold;
 pub mod method;
 pub mod plan;
 mod prepare;

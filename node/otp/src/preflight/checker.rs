@@ -146,7 +146,7 @@ impl Preflight for Checker {
     }
 
     async fn overlap_checks(&self) -> Result<Vec<PlannedCheck>> {
-        self.second_slot.run().await
+        self.second_slot.run(&self.app_vm).await
     }
 
     async fn data_checks(&self, next: &NextStart<'_>) -> Result<Vec<Check>> {

@@ -39,7 +39,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Both are long, because a busy host must not turn a check off.
-const INSPECT_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const INSPECT_TIMEOUT: Duration = Duration::from_secs(30);
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Longer reasons are truncated, so a long list of variables is split across several.

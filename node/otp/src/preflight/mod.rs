@@ -10,6 +10,7 @@ pub(crate) mod host;
 pub mod hot;
 mod listen;
 pub(crate) mod overlap;
+pub mod proxy;
 pub(crate) mod start;
 mod state;
 

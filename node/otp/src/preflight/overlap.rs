@@ -1,23 +1,30 @@
 //! The `memory` and `second-slot` checks: whether there is memory, a port and a name for a second instance.
 
+use super::data::INSPECT_TIMEOUT;
+use crate::audit::sockets::ListeningSocket;
 use crate::error::{Result, from_link};
 use crate::instance::slots::SlotRecord;
 use crate::launcher::distribution::LOOPBACK;
 use crate::launcher::managed::ADDRESS_FLAG;
+use crate::queries::app_vm::AppVm;
 use crate::root::peer_list::OwnAppIdentity;
 use crate::root::release_root::ReleaseRoot;
 use crate::settings::ErlangSettings;
 use crate::vm::VmClient;
+use relupd_core::chain;
 use relupd_core::checks::CheckName;
 use relupd_core::driver::{CheckResult, CheckStatus, PlannedCheck};
 use relupd_core::slots::Slot;
-use relupd_host::driver::checks::{check, failed};
+use relupd_core::spec::ListenBy;
+use relupd_host::driver::checks::{check, failed, warning};
 use relupd_host::service::{Service, ServiceState};
 use socket2::{Domain, Socket, Type};
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
+
+const EPHEMERAL_PORTS: &str = "/proc/sys/net/ipv4/ip_local_port_range";
 
 pub(crate) struct OverlapChecks {
     pub(crate) settings: Arc<ErlangSettings>,
@@ -28,19 +35,33 @@ pub(crate) struct OverlapChecks {
 }
 
 impl OverlapChecks {
-    /// Returns no checks if the app is not running, because there is nothing to overlap.
-    pub(crate) async fn run(&self) -> Result<Vec<PlannedCheck>> {
+    /// Returns no checks if the app is not running or has only one port, because it cannot overlap then.
+    pub(crate) async fn run(&self, app_vm: &AppVm) -> Result<Vec<PlannedCheck>> {
         let ServiceState::Running { pid, .. } = self.service.state(self.settings.app.as_str()).await? else {
             return Ok(Vec::new());
         };
         let listening = self.vm.listening().await.map_err(|error| from_link("preflight", error))?;
-        let Some(listening) = listening else { return Ok(Vec::new()) };
+        let Some(listening) = listening.filter(|own| own.ports[0] != own.ports[1]) else {
+            return Ok(Vec::new());
+        };
         let slot = self.slots.read().await?.current;
         let line = String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default())
             .into_owned();
-        let lacking = taken_port(listening.address.ip(), *slot.other().of(&listening.ports))
+        let mut lacking = taken_port(listening.address.ip(), *slot.other().of(&listening.ports))
             .or_else(|| lacks_name(&line.split('\0').collect::<Vec<_>>(), *slot.of(&listening.ports)))
             .or_else(|| self.taken_identity(&line, slot));
+        if lacking.is_none() && listening.by == ListenBy::Proxy {
+            lacking = match fixed_port_of(app_vm, pid, *slot.of(&listening.ports), &line).await {
+                Ok(port) => port.map(|port| {
+                    warning(format!(
+                        "the VM also listens on port {port}, which a second instance could not use"
+                    ))
+                }),
+                Err(error) => {
+                    Some(warning(format!("cannot tell which ports the VM listens on: {}", chain(&error))))
+                }
+            };
+        }
         let used = kilobytes(&format!("/proc/{pid}/status"), "VmRSS:");
         let status = match used.zip(kilobytes("/proc/meminfo", "MemAvailable:")) {
             Some((used, free)) => headroom(used, free),
@@ -58,6 +79,25 @@ impl OverlapChecks {
             .ok()?;
         taken_port(identity.address, identity.port)
     }
+}
+
+async fn fixed_port_of(app_vm: &AppVm, pid: u32, own: u16, line: &str) -> Result<Option<u16>> {
+    let sockets = app_vm.inspect(pid, INSPECT_TIMEOUT).await?.sockets;
+    let distribution = app_vm.distribution().await?;
+    let range = fs::read_to_string(EPHEMERAL_PORTS).unwrap_or_default();
+    let ephemeral = range.split_whitespace().next().and_then(|port| port.parse().ok()).unwrap_or(32_768);
+    // relupd gives each slot its own port for distribution over TLS.
+    let mut differing = [distribution.plain, distribution.tls].concat();
+    differing.retain(|port| *port >= ephemeral || line.contains(ADDRESS_FLAG));
+    differing.push(own);
+    Ok(fixed_port(&sockets, &differing, ephemeral))
+}
+
+/// A port that would be the same in the other slot. A UDP socket on an ephemeral port is taken for a client's. A TCP
+/// listener there is not, because fixed ports such as gRPC's 50051 are in that range.
+fn fixed_port(sockets: &[ListeningSocket], differing: &[u16], ephemeral: u16) -> Option<u16> {
+    let servers = sockets.iter().filter(|socket| !socket.is_udp || socket.address.port() < ephemeral);
+    servers.map(|socket| socket.address.port()).find(|port| !differing.contains(port))
 }
 
 /// Checks the port on the app's address. If the app listens on all addresses, a listener on any of them conflicts.
@@ -129,6 +169,17 @@ mod tests {
         assert_eq!(taken_port(address.ip(), address.port()), None);
         let _instance = TcpListener::bind(address).unwrap();
         assert!(taken_port(address.ip(), address.port()).is_some());
+    }
+
+    #[test]
+    fn any_other_server_has_a_fixed_port() {
+        let fixed = |is_udp, port: u16| {
+            let socket =
+                ListeningSocket { is_udp, address: (Ipv6Addr::LOCALHOST, port).into(), uid: 0, inode: 1 };
+            fixed_port(&[socket], &[4001], 32_768).is_some()
+        };
+        assert!(fixed(false, 9568) && fixed(false, 50_051) && fixed(true, 8125));
+        assert!(!fixed(false, 4001) && !fixed(true, 50_051));
     }
 
     #[test]

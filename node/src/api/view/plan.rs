@@ -2,24 +2,26 @@
 
 use super::release::restart_reason;
 use super::{node_name, node_names, settings, time};
-use crate::preflight::{PreflightAnswer, expected_method, is_hot_confirmed};
-use relupd_core::chain;
+use crate::preflight::{PreflightAnswer, expected_method, is_hot_confirmed, unsafe_overlaps};
 use relupd_core::checks::CheckName;
 use relupd_core::driver::{Check, CheckResult, CheckStatus, Method, PlannedCheck, RollbackStrategy};
 use relupd_core::ids::{NodeId, ReleaseVersion, RolloutId};
+use relupd_core::rollout::hold::gap;
 use relupd_core::rollout::method::rollback;
 use relupd_core::rollout::plan::drained;
+use relupd_core::route::hold_limit;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
 use relupd_core::state::failing::Failing;
 use relupd_core::state::purpose::Purpose;
 use relupd_core::state::release::RevisionId;
 use relupd_core::state::rollout::{Plan, PlanStep, Rollout};
-use relupd_core::words;
+use relupd_core::{Message, chain, words};
 use relupd_proto::api::v1;
 use relupd_release::compare::{Reason, RestartCause};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// `answers` holds the check results of the nodes that were just queried. `emulator_restarts` holds the versions whose
 /// relup to the plan's release restarts the emulator.
@@ -37,13 +39,21 @@ pub(crate) fn plan(
         }
         let Some(answer) = answers.get(&one.node) else { return shown };
         if let Some((app, checks)) = state.apps.get(&plan.app).zip(answer.as_ref().ok()) {
+            let reasons = unsafe_overlaps(app, plan, checks);
+            shown.hold_reason =
+                Message::join(reasons.iter().map(|line| Message::from_line(line)), "; ").line();
             show_expected_method(&mut shown, app, expected_method(app, plan, one, checks), checks);
         }
         let verdict = answer.iter().flatten().find_map(verdict).unwrap_or_default();
         let keeps_code = one.from.as_ref().is_some_and(|from| from.is_of(&plan.to.release()));
         let method_unknown = shown.method() == v1::Method::Hot && !keeps_code && !is_hot_confirmed(answer);
         let reasons = answer.iter().flatten().flat_map(restart_reasons).collect();
-        v1::PlanStep { preflight: Some(preflight(answer)), verdict, reasons, method_unknown, ..shown }
+        let mut preflight = preflight(answer);
+        // A hold needs none of the checks of an overlap.
+        if !shown.hold_reason.is_empty() {
+            preflight.checks.retain(|check| !CheckName::from(check.name.as_str()).is_about_overlap());
+        }
+        v1::PlanStep { preflight: Some(preflight), verdict, reasons, method_unknown, ..shown }
     };
     let steps = (1..).zip(plan.steps.iter().filter(|step| step.skip.is_none())).map(step).collect();
     let skipped = plan.steps.iter().filter_map(|step| {
@@ -118,8 +128,13 @@ fn show_expected_method(shown: &mut v1::PlanStep, app: &App, expected: Method, c
         CheckStatus::Known(CheckResult::NotHot { reason, .. }) => Some(reason.clone()),
         _ => None,
     });
-    shown.because = not_hot
-        .unwrap_or_else(|| format!("{}; cannot overlap because the app is not running", shown.because));
+    match not_hot {
+        Some(reason) => shown.because = reason,
+        None if shown.hold_reason.is_empty() => {
+            shown.because += "; cannot overlap because the app is not running"
+        }
+        None => {}
+    }
     shown.set_method(method(expected));
     shown.way_back = rollback(app, expected).into_iter().map(|found| strategy(found).into()).collect();
 }
@@ -130,6 +145,7 @@ fn task_names(app: &App) -> Vec<String> {
 
 fn plan_step(state: &ClusterState, plan: &Plan, order: u32, step: &PlanStep) -> v1::PlanStep {
     let checked = last_preflight(state, plan, step);
+    let (hold_limit, gap) = hold_or_gap(state, plan, step).unwrap_or_default();
     v1::PlanStep {
         order,
         node_id: step.node.to_string(),
@@ -143,8 +159,22 @@ fn plan_step(state: &ClusterState, plan: &Plan, order: u32, step: &PlanStep) -> 
         checks: checked.map(|(_, checks)| checks.iter().map(check).collect()).unwrap_or_default(),
         checked_by: checked.map(|(rollout, _)| rollout.to_string()).unwrap_or_default(),
         failing: failing(state, plan, step.node).into(),
+        hold_limit: hold_limit.and_then(|limit| limit.try_into().ok()),
+        gap: gap.unwrap_or_default(),
         ..Default::default()
     }
+}
+
+/// How long the proxy would hold requests during a restart, or else who is refused. `None` for a first installation.
+fn hold_or_gap(
+    state: &ClusterState,
+    plan: &Plan,
+    step: &PlanStep,
+) -> Option<(Option<Duration>, Option<String>)> {
+    let (app, from) = state.apps.get(&plan.app).zip(step.from.as_ref())?;
+    let next = app.spec_with(plan.to.settings);
+    let gap = gap(app.deployed_settings(from.settings), &next);
+    Some(((next.is_behind_proxy() && gap.is_none()).then(|| hold_limit(&next)), gap))
 }
 
 fn failing(state: &ClusterState, plan: &Plan, node: NodeId) -> v1::Failing {

@@ -14,6 +14,7 @@ use crate::driver::{Check, CheckResult, Condition, Liveness, Method, Observation
 use crate::format::FactOrText;
 use crate::health::Verdict;
 use crate::ids::BootNonce;
+use crate::rollout::hold::unsafe_overlap;
 use crate::rollout::method::restart_method;
 use crate::spec::{AppSpec, MethodPolicy, OldCode};
 use crate::state::app::Order;
@@ -82,11 +83,27 @@ fn report_of(input: &Input<'_>, order: &Ordered<'_>, checks: &[Check]) -> Report
     };
     // A node with a planned hot upgrade also ran the overlap checks, in case it has to fall back.
     checks.retain(|check| method == Some(Method::Overlap) || !check.name.is_about_overlap());
+    let method = method.map(|method| hold_if_unsafe(input, order, method, &mut checks));
     let failed = checks.iter().any(|check| matches!(check.result, CheckResult::Failed { .. }));
     match method {
         Some(method) if !failed => Report::Prepared { method, checks },
         Some(_) | None => Report::PrepareFailed { checks },
     }
+}
+
+/// Behind the proxy, an overlap that is not safe becomes a hold. The checks that say why are kept as warnings.
+fn hold_if_unsafe(input: &Input<'_>, order: &Ordered<'_>, method: Method, checks: &mut [Check]) -> Method {
+    if method != Method::Overlap {
+        return method;
+    }
+    let (next, mut method) = (input.app.spec_with(order.to().settings), method);
+    for check in checks {
+        if let Some(reason) = unsafe_overlap(&next, check) {
+            let reason = format!("the proxy holds requests, because an overlap is not safe: {reason}");
+            (method, check.result) = (Method::Restart, CheckResult::Warning { reason });
+        }
+    }
+    method
 }
 
 /// Whether this is a failing node with nothing to upgrade hot or to overlap with.
@@ -237,7 +254,9 @@ fn switch_to_restart(input: &Input<'_>, order: &Ordered<'_>, reason: &str) -> Ac
     let Some(checks) = &input.memory.checks else {
         return Attempt::Preflight { transition: order.transition(method, "preflight") }.into();
     };
-    let failure = checks.iter().find_map(|check| match apply_check_policy(order.spec, check).result {
+    let mut checks: Vec<Check> = checks.iter().map(|check| apply_check_policy(order.spec, check)).collect();
+    let method = hold_if_unsafe(input, order, method, &mut checks);
+    let failure = checks.into_iter().find_map(|check| match check.result {
         CheckResult::Failed { reason, .. } => Some(reason),
         CheckResult::Passed | CheckResult::NotHot { .. } | CheckResult::Warning { .. } => None,
     });

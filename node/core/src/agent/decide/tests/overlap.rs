@@ -1,12 +1,15 @@
 //! A host with two instances.
 
 use super::{Case, GENERATION, at, healthy, seen, unhealthy};
-use crate::driver::{Method, Observation};
+use crate::agent::action::{Action, Attempt};
+use crate::checks::CheckName;
+use crate::driver::{Check, CheckResult, Method, Observation};
 use crate::health::Verdict;
 use crate::samples::version;
 use crate::slots::{OldInstance, Role};
-use crate::spec::Overlap;
+use crate::spec::{Listen, ListenBy, Overlap};
 use crate::state::app::Order;
+use crate::state::command::Report;
 use crate::state::rollout::{Step, Turn};
 use std::time::Duration;
 
@@ -89,4 +92,37 @@ fn without_an_order_the_serving_instance_stays() {
     assert_eq!(left(Role::Draining), "drainold");
     let died = overlapping(Case::idle()).sees(two_instances(None, "0.1.0", Role::Draining));
     assert_eq!(died.name(), "swapslots", "the only running VM is not stopped");
+}
+
+#[test]
+fn an_unsafe_overlap_becomes_a_hold_only_behind_the_proxy() {
+    let failed = || CheckResult::Failed { reason: "no".to_owned(), remedy: String::new() };
+    let warning = || CheckResult::Warning { reason: "no".to_owned() };
+    for (by, name, result, expected) in [
+        (ListenBy::Proxy, CheckName::MEMORY, CheckResult::Passed, Some(Method::Overlap)),
+        (ListenBy::Proxy, CheckName::MEMORY, failed(), Some(Method::Restart)),
+        (ListenBy::Proxy, CheckName::SECOND_INSTANCE, failed(), Some(Method::Restart)),
+        (ListenBy::Proxy, CheckName::SHARES_NO_FILES, warning(), Some(Method::Restart)),
+        (ListenBy::Proxy, CheckName::PROXY, warning(), Some(Method::Overlap)),
+        (ListenBy::Proxy, CheckName::PROXY, failed(), None),
+        (ListenBy::Socket, CheckName::MEMORY, failed(), None),
+        (ListenBy::Socket, CheckName::SHARES_NO_FILES, warning(), Some(Method::Overlap)),
+    ] {
+        let mut case = overlapping(Case::ordered(Order::Prepare)).by(Method::Overlap);
+        case.app.spec.listen =
+            Some(Listen { address: "127.0.0.1:4000".to_owned(), by, ports: [4001, 4002] }.into());
+        (case.memory.placed, case.memory.checks) = (true, Some(vec![Check { name, result }]));
+        let method = match case.decide() {
+            Action::Attempt(Attempt::Report { report: Report::Prepared { method, .. }, .. }) => Some(method),
+            Action::Attempt(Attempt::Report { report: Report::PrepareFailed { .. }, .. }) => None,
+            other => panic!("{other:?}"),
+        };
+        assert_eq!(method, expected, "{by:?}: {:?}", case.memory.checks);
+    }
+}
+
+#[test]
+fn a_hold_is_rolled_back_by_a_hold() {
+    let case = reverting(seen(Some(("0.2.0", "a")), Some("0.1.0"))).by(Method::Restart);
+    assert_eq!(case.name(), "roll back by restart");
 }
