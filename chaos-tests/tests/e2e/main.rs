@@ -5,6 +5,7 @@
 mod adopting;
 mod answers;
 mod apps;
+mod assets;
 mod changes;
 mod console;
 mod crash_cells;

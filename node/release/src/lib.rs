@@ -4,6 +4,7 @@
 
 pub mod appup;
 pub mod archive;
+pub mod assets;
 pub mod beam;
 pub mod compare;
 pub mod elf;

@@ -1,5 +1,5 @@
 //! Runs the preflight checks of a rollout, and adds `release-intact`, which verifies that the files of both versions are
-//! complete and unmodified.
+//! complete and unmodified. Then shares their assets.
 //!
 //! `release-intact` reads every file, which may take longer than the interval at which the agent observes the app. If
 //! the attempt is cancelled, the check keeps running and the next attempt waits for it.
@@ -9,7 +9,7 @@ use relupd_core::chain;
 use relupd_core::driver::{Check, DriverError, Transition};
 use relupd_core::state::purpose::Purpose;
 use relupd_core::state::release::ReleaseId;
-use relupd_host::driver::checks::{Side, for_app, release_intact};
+use relupd_host::driver::checks::{Side, for_app, release_intact, unshared_assets};
 use relupd_release::verify::{Difference, DifferenceKind};
 use std::sync::Arc;
 
@@ -30,6 +30,12 @@ impl ActionExecutor {
         checks.extend(self.driver.preflight(transition).await?);
         let state = self.context.state().borrow().clone();
         let rollout = state.apps.get(&self.app).and_then(|app| state.rollout(app.rollout?).ok());
+        if let Some(rollout) = rollout {
+            for problem in self.share_assets(&state, rollout).await {
+                tracing::warn!(app = %self.app, error = problem.line(), "cannot share assets");
+                checks.push(unshared_assets(problem));
+            }
+        }
         let purpose = rollout.map_or(Purpose::Roll, |rollout| rollout.plan.purpose.clone());
         let named = |Check { name, result }| Check { name, result: for_app(result, &self.app) };
         Ok(checks

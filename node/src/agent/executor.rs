@@ -228,7 +228,7 @@ impl ActionExecutor {
         restored.map_err(PlaceError::Driver)
     }
 
-    async fn stage(&self, release: &ReleaseId) -> Result<StagedRelease, PlaceError> {
+    pub(super) async fn stage(&self, release: &ReleaseId) -> Result<StagedRelease, PlaceError> {
         let is_consistent = self.context.state().borrow().format.has(Change::WholeReleases);
         let parent = if is_consistent {
             self.driver.files.staging_directory().await.map_err(PlaceError::Driver)?
@@ -244,7 +244,7 @@ impl ActionExecutor {
 }
 
 /// The driver has moved most of the tree away. Anything that cannot be removed is cleaned up at the next daemon start.
-async fn remove_staged(staged: &StagedRelease) {
+pub(super) async fn remove_staged(staged: &StagedRelease) {
     let _left = tokio::fs::remove_dir_all(&staged.tree).await;
 }
 

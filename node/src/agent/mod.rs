@@ -2,6 +2,7 @@
 //! it in the ledger, has the driver execute it, observes the result, and repeats. Stopping or killing the agent never
 //! stops an app.
 
+mod assets;
 pub mod checks;
 pub(crate) mod context;
 mod executor;

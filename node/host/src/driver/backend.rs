@@ -3,6 +3,7 @@
 //! Every method is idempotent and may be interrupted at any point; the next observation shows what it left.
 //! Implementations do not lock, because [`Driver`](super::Driver) runs one step at a time.
 
+use super::assets::Neighbor;
 use super::removal::{PlacedReleases, Removal};
 use crate::settings::pointers::Pointers;
 use crate::settings::start::{Environment, StartSettings};
@@ -116,6 +117,16 @@ pub trait ReleaseStore: Send + Sync {
     /// Restores the missing files of a placed release, and leaves the others unchanged.
     async fn mend(&self, release: &StagedRelease) -> Result<(), DriverError> {
         self.place(release).await
+    }
+
+    /// Gives a placed release the digested assets of these neighbors, and removes those of any others.
+    async fn share_assets(
+        &self,
+        _: &ReleaseVersion,
+        _: Arc<Manifest>,
+        _: Vec<Neighbor>,
+    ) -> Result<(), DriverError> {
+        Ok(())
     }
 
     /// Removes releases that were placed for plans and are no longer needed. Returns whether any remain.

@@ -134,6 +134,13 @@ pub fn release_intact(
     check(CheckName::unmodified(version), result)
 }
 
+/// Only warns, because a rollout may be the fix for something worse than a missing stylesheet.
+#[must_use]
+pub fn unshared_assets(problem: Message) -> Check {
+    let reason = problem.context("pages may not find their assets during this rollout");
+    check(CheckName::PLACE_RELEASE, warning(reason))
+}
+
 fn join_differences(found: &[Difference]) -> String {
     let mut named: Vec<String> = found.iter().take(MAX_LISTED).map(ToString::to_string).collect();
     named.extend((found.len() > MAX_LISTED).then(|| format!("and {} more", found.len() - MAX_LISTED)));

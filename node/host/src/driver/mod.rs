@@ -1,5 +1,6 @@
 //! The driver of one app on this host. It knows nothing of rollouts: it observes the app, and runs one step at a time.
 
+pub mod assets;
 pub mod backend;
 pub mod checks;
 #[cfg(any(test, feature = "testing"))]

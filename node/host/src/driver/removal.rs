@@ -1,7 +1,8 @@
 //! Deletes a removed release from its release root. The driver first moves its directories to
 //! `versions/.removed/MANIFEST`, so that a partial release is never mistaken for a complete one. The files listed in
-//! the manifest are then deleted. Any others may be user data, and are moved to `versions/.left`.
+//! the manifest and the shared assets are then deleted. Any others may be user data, and are moved to `versions/.left`.
 
+use super::assets;
 use crate::files::{AtPath as _, PathError, blocking, directories, ensure_directory, exists, read_optional};
 use relupd_core::driver::DriverError;
 use relupd_core::ids::{Digest, ReleaseVersion};
@@ -134,6 +135,7 @@ pub fn move_aside(directory: &Path, to: &Path) -> Result<(), PathError> {
 
 /// Does not follow links, because those of `[paths] writable` point to the app's data.
 fn delete_listed(directory: &Path, is_listed: &dyn Fn(&Path) -> bool) -> Result<(), PathError> {
+    assets::share(directory, &BTreeMap::new())?;
     let entries = match fs::read_dir(directory) {
         // Another user created it.
         Err(error) if error.kind() == ErrorKind::PermissionDenied => return Ok(()),
@@ -171,6 +173,18 @@ mod tests {
         std::os::unix::fs::symlink(&data, tree.join("priv")).unwrap();
         delete_listed(&tree, &|_| true).unwrap();
         assert!(!tree.exists() && data.join("rows").exists());
+    }
+
+    #[test]
+    fn shared_assets_are_deleted_with_the_release() {
+        let root = tempfile::tempdir().unwrap();
+        let (tree, source) = (root.path().join("tree"), root.path().join("source"));
+        fs::create_dir_all(tree.join("lib/shop-1")).unwrap();
+        fs::write(&source, "").unwrap();
+        let wanted = BTreeMap::from([("priv/static/app-1111aaaa.css", Some(source.clone()))]);
+        assets::share(&tree.join("lib/shop-1"), &wanted).unwrap();
+        delete_listed(&tree, &|_| false).unwrap();
+        assert!(!tree.exists() && source.exists());
     }
 
     #[tokio::test]

@@ -1,5 +1,6 @@
 //! The release root on disk.
 
+pub(crate) mod assets;
 pub(crate) mod disk;
 pub mod layout;
 pub mod peer_list;

@@ -6,6 +6,7 @@ use crate::error::{Result, from_link};
 use crate::instance::slots::SlotRecord;
 use crate::observe::digests::ModuleDigests;
 use crate::observe::observer::Observer;
+use crate::root::assets;
 use crate::root::disk::{self, RegisteredRelease, RegisteredReleases, ReleasesFile};
 use crate::root::layout::{SCRIPT_IS_OURS, built_as, script_tree};
 use crate::root::release_root::{PLACE, ReleaseRoot};
@@ -16,12 +17,13 @@ use async_trait::async_trait;
 use relupd_core::Message;
 use relupd_core::driver::DriverError;
 use relupd_core::ids::ReleaseVersion;
+use relupd_host::driver::assets::Neighbor;
 use relupd_host::driver::backend::{ReleaseFiles as _, ReleaseStore, StagedRelease, Wanted};
 use relupd_host::driver::removal::{MARKER, Removal, marker};
 use relupd_host::files::{AtPath as _, blocking, read_optional};
 use relupd_host::settings::app::AppSettings;
-use relupd_release::Digest;
 use relupd_release::rel::Rel;
+use relupd_release::{Digest, Manifest};
 use relupd_sys::durable;
 use std::fs;
 use std::path::Path;
@@ -154,6 +156,20 @@ impl ReleaseStore for Placer {
             blocking(PLACE, move || planned.add(&version)).await?;
         }
         self.place(release).await
+    }
+
+    async fn share_assets(
+        &self,
+        version: &ReleaseVersion,
+        manifest: Arc<Manifest>,
+        neighbors: Vec<Neighbor>,
+    ) -> Result<()> {
+        let (layout, version, settings) =
+            (self.root.layout.clone(), version.clone(), Arc::clone(&self.settings));
+        blocking("share assets", move || {
+            assets::share(&layout, &version, &manifest, &neighbors, &settings.writable)
+        })
+        .await
     }
 
     async fn remove_unplanned(&self, is_wanted: &Wanted) -> Result<bool> {

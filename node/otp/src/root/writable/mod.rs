@@ -23,7 +23,7 @@ pub(crate) fn find_links(tree: &Path, patterns: &BTreeSet<String>) -> Result<Vec
     Ok(all_matches(tree, patterns)?.into_iter().filter(|path| tree.join(path).is_symlink()).collect())
 }
 
-fn all_matches(tree: &Path, patterns: &BTreeSet<String>) -> Result<BTreeSet<PathBuf>, PathError> {
+pub(crate) fn all_matches(tree: &Path, patterns: &BTreeSet<String>) -> Result<BTreeSet<PathBuf>, PathError> {
     let mut paths: BTreeSet<PathBuf> = BTreeSet::new();
     for pattern in patterns {
         paths.extend(find_matches(tree, pattern)?);
