@@ -25,6 +25,7 @@ pub mod load;
 pub mod manual;
 pub mod needs;
 pub mod overlap;
+pub mod proxy;
 pub mod report;
 pub mod scenes;
 pub mod variables;

@@ -12,6 +12,7 @@ pub(super) struct NodeConfig {
     pub(super) state_dir: PathBuf,
     pub(super) run_dir: PathBuf,
     pub(super) roots: PathBuf,
+    pub(super) proxy_port: Option<u16>,
 }
 
 impl NodeConfig {
@@ -20,14 +21,32 @@ impl NodeConfig {
     }
 
     pub(super) fn text(&self) -> String {
+        let proxy =
+            self.proxy_port.map(|port| format!("[proxy]\nlisten = \"{}:{port}\"\n\n", self.listen.ip()));
         format!(
             "listen = \"{}\"\nstate_dir = {:?}\nrun_dir = {:?}\n\n\
              [node]\nname = {:?}\nlabels = {{ role = \"web\" }}\n\n\
              [releases]\nroots = [{:?}]\n\n\
-             [metrics]\nlisten = \"off\"\n",
-            self.listen, self.state_dir, self.run_dir, self.name, self.roots,
+             {}[metrics]\nlisten = \"off\"\n",
+            self.listen,
+            self.state_dir,
+            self.run_dir,
+            self.name,
+            self.roots,
+            proxy.unwrap_or_default(),
         )
     }
+}
+
+/// The section `[proxy]` of the sample app.
+#[derive(Clone, Copy, Debug)]
+pub struct ProxyConfig {
+    /// Ports of the two slots.
+    pub ports: [u16; 2],
+    /// Whether restarts overlap. Otherwise the proxy holds requests.
+    pub overlaps: bool,
+    /// More lines of the section.
+    pub lines: &'static str,
 }
 
 /// Settings in which the specs of tests differ.
@@ -52,6 +71,8 @@ pub struct SpecConfig {
     pub port: Option<u16>,
     /// Ports of the two slots: the app takes its socket from relupd, and its restarts overlap.
     pub slots: Option<[u16; 2]>,
+    /// Takes the place of `port` and `slots`.
+    pub proxy: Option<ProxyConfig>,
     pub start_grace: Duration,
     /// `revert` or `hold`.
     pub on_failure: &'static str,
@@ -71,6 +92,7 @@ impl Default for SpecConfig {
             environment: "",
             port: None,
             slots: None,
+            proxy: None,
             start_grace: Duration::from_secs(30),
             on_failure: "revert",
         }
@@ -80,12 +102,15 @@ impl Default for SpecConfig {
 impl SpecConfig {
     pub(super) fn text(&self, directory: &Path, port: u16) -> String {
         let port = self.port.unwrap_or(port);
-        let (port, listen, restart) = match self.slots {
-            None => (port.to_string(), String::new(), ""),
-            Some(ports) => {
-                ("{{app.port}}".to_owned(), listen_by_socket(port, ports), "restart = \"overlap\"\n")
+        let (listen, overlaps) = match (self.proxy, self.slots) {
+            (Some(ProxyConfig { ports, overlaps, lines }), _) => {
+                (format!("[proxy]\nports = {ports:?}\n{lines}\n"), overlaps)
             }
+            (None, Some(ports)) => (listen_by_socket(port, ports), true),
+            (None, None) => (String::new(), false),
         };
+        let port = if listen.is_empty() { port.to_string() } else { "{{app.port}}".to_owned() };
+        let restart = if overlaps { "restart = \"overlap\"\n" } else { "" };
         format!(
             r#"name = "shop"
 root = "{directory}/{{{{node.name}}}}/opt/shop"

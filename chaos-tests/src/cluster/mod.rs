@@ -1,13 +1,14 @@
 //! A cluster of real daemons as child processes, each with its own directories and log, on loopback addresses. Dropping
-//! it stops all daemons and app VMs, unless it is kept.
+//! it stops all daemons, proxies and app VMs, unless it is kept.
 
 mod config;
 
 pub(crate) use config::listen_by_socket;
-pub use config::{SpecConfig, free_port};
+pub use config::{ProxyConfig, SpecConfig, free_port};
 
 use crate::artifacts::Binaries;
 use crate::ctl::{Ctl, StatusJson};
+use crate::proxy::{self, LocalProxy};
 use crate::wait;
 use crate::witness::{self, ProcessId};
 use anyhow::{Context as _, bail};
@@ -117,6 +118,7 @@ impl LocalCluster {
                 state_dir: at.join("state"),
                 run_dir: run.join(&name),
                 roots: at.join("opt"),
+                proxy_port: None,
                 name,
             };
             fs::create_dir_all(&config.roots)?;
@@ -174,6 +176,24 @@ impl LocalCluster {
             fs::write(member.config(), member.config.text())?;
         }
         Ok(())
+    }
+
+    /// Gives each daemon that is not started yet the address of [`Self::apps`] for its proxy. The proxy takes it only
+    /// while an app has `[proxy]`.
+    pub fn enable_proxies(&mut self) -> anyhow::Result<()> {
+        relupd::proxy::haproxy().context("haproxy is missing: install it with `deploy/setup.sh`")?;
+        for member in &mut self.members {
+            member.config.proxy_port = Some(self.app_port);
+            fs::write(member.config(), member.config.text())?;
+        }
+        Ok(())
+    }
+
+    /// Call [`Self::enable_proxies`] first.
+    #[must_use]
+    pub fn proxy(&self, index: usize) -> LocalProxy {
+        let member = &self.members[index];
+        LocalProxy { address: member.app(self.app_port), run_dir: member.run_dir().to_owned() }
     }
 
     /// For daemons started from now on.
@@ -373,7 +393,7 @@ impl Drop for LocalCluster {
     }
 }
 
-/// Stops the daemons and app VMs that an earlier run has left below a directory.
+/// Stops the daemons, proxies and app VMs that an earlier run has left below a directory.
 pub fn clean_up(directory: &Path) {
     let Ok(entries) = fs::read_dir(directory) else { return };
     let nodes: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
@@ -389,6 +409,9 @@ pub fn clean_up(directory: &Path) {
     }
     for left in states.iter().flat_map(|state| witness::leftover_processes(state)) {
         left.signal(Signal::KILL, false);
+    }
+    for state in &states {
+        proxy::stop(state);
     }
 }
 
