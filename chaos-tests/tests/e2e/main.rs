@@ -30,6 +30,7 @@ mod overlaps;
 mod planning;
 mod prometheus;
 mod proposed_spec;
+mod proxy;
 mod pushes;
 mod recovery;
 mod refusals;
