@@ -110,6 +110,8 @@ pub struct CellTransition {
     /// Method that the plan must choose.
     pub method: &'static str,
     pub direction: Direction,
+    /// Whether the app is behind the proxy, before and after.
+    pub is_proxied: bool,
 }
 
 /// Where the rollout goes if nothing breaks.
@@ -123,6 +125,8 @@ pub enum Direction {
     AfterPush,
     /// To a version whose removal was broken, and that was pushed again.
     AfterRemoval,
+    /// Nowhere: the app's domains change without a rollout, and the proxy reloads.
+    Reload,
 }
 
 /// The cause of the rollback.
@@ -139,7 +143,7 @@ pub enum RevertedBy {
 pub(super) const OVERLAP: &str = "overlap";
 
 /// 0.1.0 and 0.2.0 have relups for each other, 0.3.0 has one for 0.2.0, and 0.4.0 has none.
-pub(super) const TRANSITIONS: [CellTransition; 17] = [
+pub(super) const TRANSITIONS: [CellTransition; 22] = [
     forward("first", None, "0.1.0", "first"),
     forward("hot-up", Some("0.1.0"), "0.2.0", "hot"),
     forward("hot-down", Some("0.2.0"), "0.1.0", "hot"),
@@ -167,11 +171,24 @@ pub(super) const TRANSITIONS: [CellTransition; 17] = [
         settings: CellSettings::Old,
         method: "first",
         direction: Direction::AfterPush,
+        is_proxied: false,
     },
     CellTransition {
         direction: Direction::AfterRemoval,
         ..forward("removal", Some("0.4.0"), "0.1.0", "restart")
     },
+    // Behind the proxy: a hold, an overlap, their rollbacks, and a change of domains.
+    proxied(forward("proxy-hold", Some("0.2.0"), "0.4.0", "restart")),
+    proxied(backward("proxy-hold-back", Some("0.4.0"), "restart", RevertedBy::Operator)),
+    proxied(forward("proxy-overlap", Some("0.2.0"), "0.4.0", OVERLAP)),
+    proxied(CellTransition {
+        to: "0.4.0",
+        ..backward("proxy-overlap-back", Some("0.2.0"), OVERLAP, RevertedBy::LateOperator)
+    }),
+    proxied(CellTransition {
+        direction: Direction::Reload,
+        ..forward("proxy-reload", Some("0.1.0"), "0.1.0", "nothing")
+    }),
 ];
 
 const fn forward(
@@ -181,7 +198,7 @@ const fn forward(
     method: &'static str,
 ) -> CellTransition {
     let settings = CellSettings::Old;
-    CellTransition { name, from, to, settings, method, direction: Direction::Forward }
+    CellTransition { name, from, to, settings, method, direction: Direction::Forward, is_proxied: false }
 }
 
 const fn backward(
@@ -191,11 +208,23 @@ const fn backward(
     by: RevertedBy,
 ) -> CellTransition {
     let settings = CellSettings::Old;
-    CellTransition { name, from, to: UNHEALTHY, settings, method, direction: Direction::Backward(by) }
+    CellTransition {
+        name,
+        from,
+        to: UNHEALTHY,
+        settings,
+        method,
+        direction: Direction::Backward(by),
+        is_proxied: false,
+    }
 }
 
 const fn with_new_settings(transition: CellTransition) -> CellTransition {
     CellTransition { settings: CellSettings::New, ..transition }
+}
+
+const fn proxied(transition: CellTransition) -> CellTransition {
+    CellTransition { is_proxied: true, ..transition }
 }
 
 impl CellTransition {
@@ -206,10 +235,33 @@ impl CellTransition {
 
     /// Releases that share a `lib/` belong to a cluster of format 1, where settings have no numbers and releases stay.
     pub(super) fn is_possible_with(&self, layout: ReleaseLayout) -> bool {
+        // The proxy does not depend on the layout, so one is enough.
+        if self.is_proxied {
+            return layout == ReleaseLayout::Whole;
+        }
         (self.settings == CellSettings::Old
             && self.direction != Direction::AfterRemoval
             && self.method != OVERLAP)
             || layout != ReleaseLayout::Shared
+    }
+
+    /// Whether faults strike at this passage. Behind the proxy, that leaves out what other transitions cover.
+    pub(super) fn breaks_at(&self, point: &str, passage: usize) -> bool {
+        if !self.is_proxied {
+            return true;
+        }
+        // The daemon also renews a hold by the clock, so only the passages that change the route are certain. A hold
+        // changes it twice. Its rollback starts with requests held already.
+        let certain = if self.direction == Direction::Forward && self.method != OVERLAP { 2 } else { 1 };
+        let is_of_proxy = match point.split_once(' ').unwrap_or_default() {
+            ("proxy" | "stopped" | "spawned", _) | ("begin" | "end", "hand_over") => true,
+            // Each file is replaced atomically, so one of its operations stands for all.
+            ("write", file) => {
+                file.starts_with("proxy/") || file.ends_with("/proxy.map") || file.ends_with("/admitted")
+            }
+            _ => false,
+        };
+        is_of_proxy && passage <= certain
     }
 
     /// None if nothing is installed.
@@ -224,7 +276,7 @@ impl CellTransition {
     /// The revision that the node ends on if nothing breaks.
     pub(super) fn ends_on(&self) -> Option<CellRevision> {
         match self.direction {
-            Direction::Forward | Direction::AfterPush | Direction::AfterRemoval => {
+            Direction::Forward | Direction::AfterPush | Direction::AfterRemoval | Direction::Reload => {
                 Some(self.revision_after())
             }
             Direction::Backward(_) => self.revision_before(),
@@ -234,7 +286,7 @@ impl CellTransition {
     /// Faults strike only after the first passage of this point. None: from the start.
     pub(super) const fn broken_from(&self) -> Option<&'static str> {
         match self.direction {
-            Direction::Forward | Direction::AfterPush | Direction::AfterRemoval => None,
+            Direction::Forward | Direction::AfterPush | Direction::AfterRemoval | Direction::Reload => None,
             Direction::Backward(_) => Some("begin roll_back"),
         }
     }
@@ -354,7 +406,7 @@ impl CrashFault {
     pub(super) fn fits(self, point: &str) -> bool {
         let operation = point.split(' ').next().unwrap_or_default();
         let on_disk =
-            !["begin", "end", "ask", "answered", "lose", "spawn", "spawned", "terminate", "stopped"]
+            !["begin", "end", "ask", "answered", "lose", "spawn", "spawned", "terminate", "stopped", "proxy"]
                 .contains(&operation);
         match self {
             Self::KillDaemon | Self::KillVm | Self::KillBoth | Self::PowerCut => operation != "lose",

@@ -127,9 +127,7 @@ impl Matrix {
         let layout = self.layout;
         let possible = |transition: &CellTransition| transition.is_possible_with(layout);
         for transition in cell::TRANSITIONS.into_iter().filter(possible) {
-            let name = format!("{}:", transition.name);
-            if selection.matching.as_ref().is_some_and(|text| text.contains(": ") && !text.starts_with(&name))
-            {
+            if selection.matching.as_ref().is_some_and(|text| names_others(text, transition.name)) {
                 continue;
             }
             let trace = self.node.record(&transition).await?;
@@ -147,6 +145,9 @@ impl Matrix {
     fn cells_of(&self, transition: CellTransition, trace: &[String]) -> Vec<CrashCell> {
         let mut cells = Vec::new();
         for Passage { point, number, with_vm } in passages(transition, trace) {
+            if !transition.breaks_at(&point, number) {
+                continue;
+            }
             for fault in CrashFault::ALL {
                 let has_target = transition.method == cell::OVERLAP || !fault.needs_two_instances();
                 if has_target
@@ -185,6 +186,16 @@ impl Matrix {
         self.report().write(&self.directory.join("report.json"))?;
         let cells = serde_json::to_string_pretty(&self.outcomes)?;
         fs::write(self.directory.join("cells.json"), cells + "\n").context("cells.json")
+    }
+}
+
+/// Whether the text selects only other transitions, as "hot-up: hang" or "proxy-" do. This one then needs no recording.
+fn names_others(text: &str, name: &str) -> bool {
+    let is_group = text.ends_with('-') && cell::TRANSITIONS.iter().any(|one| one.name.starts_with(text));
+    if is_group {
+        !name.contains(text)
+    } else {
+        text.contains(": ") && !text.starts_with(&format!("{name}:"))
     }
 }
 

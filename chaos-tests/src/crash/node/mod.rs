@@ -1,6 +1,7 @@
 //! The node that is broken again and again, each time from the same snapshot.
 
 mod play;
+mod proxied;
 mod removal;
 
 use super::cell::{
@@ -13,6 +14,7 @@ use super::points::FailPoints;
 use crate::artifacts::{Binaries, Samples};
 use crate::cluster::{APP, LocalCluster, SpecConfig};
 use crate::ctl::{Ctl, PlanJson, RolloutJson};
+use crate::proxy;
 use crate::wait;
 use crate::witness::{self, ProcessId};
 use anyhow::{Context as _, bail, ensure};
@@ -57,6 +59,8 @@ pub(super) struct TestNode {
     slots: [u16; 2],
     /// Releases that share a `lib/` belong to a cluster of format 1, which has no tasks and hooks.
     has_programs: bool,
+    /// Whether the app has moved behind the proxy since a snapshot was last restored.
+    is_proxied: bool,
     running_code: BTreeMap<&'static str, RunningCode>,
     samples: Samples,
     shipped: ReleaseArchives,
@@ -74,15 +78,26 @@ impl TestNode {
         fs::create_dir_all(directory)?;
         let directory = directory.canonicalize()?;
         let disk = NodeDisk::make(&directory.join("n1"))?;
-        let cluster = LocalCluster::prepare(&directory, binaries, 1)?;
+        let mut cluster = LocalCluster::prepare(&directory, binaries, 1)?;
+        cluster.enable_proxies()?;
         let points = FailPoints::new(&directory.join("points"))?;
         let shipped = ReleaseArchives::read(&samples, VERSIONS.iter().chain([&PUSHED_LATER]))?;
         fs::write(cluster.unhealthy_file(0), "")?;
         let has_programs = layout == ReleaseLayout::Whole;
         let running_code = BTreeMap::new();
         let slots = [cluster.another_app_port()?, cluster.another_app_port()?];
-        let mut node =
-            Self { cluster, disk, points, boots: 0, slots, has_programs, running_code, samples, shipped };
+        let mut node = Self {
+            cluster,
+            disk,
+            points,
+            boots: 0,
+            slots,
+            has_programs,
+            is_proxied: false,
+            running_code,
+            samples,
+            shipped,
+        };
         let (name, value) = node.points.variable();
         node.cluster.set_environment(&name, &value);
         if layout != ReleaseLayout::Whole {
@@ -159,6 +174,9 @@ impl TestNode {
         if transition.direction == Direction::AfterRemoval {
             return self.record_removal(transition.to).await;
         }
+        if transition.direction == Direction::Reload {
+            return self.record_reload(transition).await;
+        }
         let plan = self.plan(transition, PEACE).await?;
         self.points.record()?;
         let id = self.start(transition, &plan).await?;
@@ -194,6 +212,9 @@ impl TestNode {
         }
         if cell.transition.direction == Direction::AfterRemoval {
             return self.play_removal(cell).await;
+        }
+        if cell.transition.direction == Direction::Reload {
+            return self.play_reload(cell).await;
         }
         // Planning passes points, too, so they are armed afterwards.
         let plan = self.plan(&cell.transition, deadline).await?;
@@ -233,6 +254,7 @@ impl TestNode {
     async fn restore(&mut self, snapshot: Option<&'static str>) -> anyhow::Result<()> {
         self.end_everything().await?;
         self.disk.restore(snapshot_name(snapshot))?;
+        self.is_proxied = false;
         self.boot_host()?;
         fs::File::create(self.log())?;
         self.cluster.start_daemon(0).await?;
@@ -261,14 +283,17 @@ impl TestNode {
         Ok(fs::create_dir_all(&run)?)
     }
 
-    async fn plan(&self, transition: &CellTransition, deadline: Duration) -> anyhow::Result<PlanJson> {
+    async fn plan(&mut self, transition: &CellTransition, deadline: Duration) -> anyhow::Result<PlanJson> {
         let slots = (transition.method == OVERLAP).then_some(self.slots);
-        if slots.is_some() {
+        let proxy = transition.is_proxied.then(|| self.proxy_config(transition, ""));
+        if let Some(proxy) = proxy {
+            self.move_behind_proxy(proxy).await?;
+        } else if slots.is_some() {
             // Only a VM that was started with `[listen]` can be overlapped.
             self.apply(&SpecConfig { slots, ..self.spec(CellSettings::Old, PEACE) }).await?;
             self.ctl().carry_out(&self.ctl().plan_settings(APP).await?).await?;
         }
-        let mut spec = SpecConfig { slots, ..self.spec(transition.settings, deadline) };
+        let mut spec = SpecConfig { slots, proxy, ..self.spec(transition.settings, deadline) };
         if transition.direction == Direction::Backward(RevertedBy::LateOperator) {
             spec.bake = PEACE;
         }
@@ -305,6 +330,7 @@ impl TestNode {
         if self.cluster.members()[0].pid().is_some() {
             self.cluster.kill_daemon(0)?;
         }
+        proxy::stop(self.cluster.members()[0].state_dir());
         // The daemon may just have started another one.
         loop {
             let vms = self.vms();

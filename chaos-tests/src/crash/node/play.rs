@@ -220,6 +220,11 @@ impl TestNode {
         let mut wrong = mismatches(&root, &trial, self.app(), Expected { revision: on, code, booted }).await;
         let Some(CellRevision { version, .. }) = on else { return wrong };
         wrong.extend((self.instances().len() > 1).then(|| "the app has two instances".to_owned()));
+        if self.is_proxied {
+            wrong.extend(
+                self.cluster.proxy(0).expect_forwarding(APP).await.err().map(|error| format!("{error:#}")),
+            );
+        }
         if self.has_programs {
             wrong.extend(mistakes_of_programs(&root, version));
         }
