@@ -4,12 +4,15 @@
 #
 # Debian's rebar3 depends on all of Erlang, and so on GTK. It is a single file that needs a tenth of it, so its package is
 # unpacked into target/tools, and the libraries that it does need are installed. So is devscripts, for hardening-check, and so are
-# Prometheus, sshd, etcd and serf, because their packages would start a server. What Debian lacks goes to target/tools, too.
+# Prometheus, sshd, HAProxy, etcd and serf, because their packages would start a server. What Debian lacks goes to
+# target/tools, too.
 set -eu
 cd "$(dirname "$0")/.."
 tools=target/tools/usr/bin
 PATH=$PWD/$tools:$PATH
 
+run=
+[ "$(id -u)" = 0 ] || run=sudo
 missing=
 need() { # need COMMAND PACKAGE...
     command=$1
@@ -74,8 +77,6 @@ if [ -n "$missing" ]; then
         echo "these Debian packages are missing, and there is no apt-get here:$missing" >&2
         exit 1
     }
-    run=
-    [ "$(id -u)" = 0 ] || run=sudo
     echo "installing with apt:$missing"
     $run apt-get update -qq
     # shellcheck disable=SC2086 # a list of words
@@ -107,6 +108,14 @@ if is_for test test-all; then
     command -v sshd >/dev/null 2>&1 || ln -s ../sbin/sshd "$tools/sshd"
     # As root, sshd refuses to start without the user that its package would have added.
     [ "$(id -u)" != 0 ] || id sshd >/dev/null 2>&1 || useradd --system --home-dir /run/sshd --shell /usr/sbin/nologin sshd
+    if ! command -v haproxy >/dev/null 2>&1; then
+        unpack haproxy haproxy
+        # Its libraries differ between Debian releases.
+        libraries=$(apt-cache depends haproxy | awk '$1 ~ /Depends:$/ && $2 ~ /^lib/ { print $2 }')
+        install="$run env DEBIAN_FRONTEND=noninteractive apt-get install -qq -y --no-install-recommends --no-upgrade $libraries"
+        { $install || { $run apt-get update -qq && $install; }; } >/dev/null
+        ln -s ../sbin/haproxy "$tools/haproxy"
+    fi
     cargo_tool cargo-nextest
 fi
 if is_for lint; then

@@ -54,6 +54,7 @@ sed -e 's/^Description=.*/&, in slot b/' -e '/^\[Install\]/,$d' -e '/^AssertPath
     "$deploy/systemd/relupd-app@.service" >"$work/relupd-app-b@.service"
 file "$work/relupd-app-b@.service" usr/lib/systemd/system/relupd-app-b@.service
 file "$deploy/systemd/relupd-redirect@.service" usr/lib/systemd/system/relupd-redirect@.service
+file "$deploy/systemd/relupd-proxy.service" usr/lib/systemd/system/relupd-proxy.service
 file "$deploy/systemd/relupd-run@.service" usr/lib/systemd/system/relupd-run@.service
 file "$deploy/systemd/relupd.sysusers" usr/lib/sysusers.d/relupd.conf
 file "$deploy/systemd/relupd.tmpfiles" usr/lib/tmpfiles.d/relupd.conf

@@ -32,6 +32,8 @@ relupd_first: "{{ groups['relupd'] | first }}"
 # Extra arguments for `relupctl app setup`, and the app's host variables, which override `[environment]` in its spec.
 relupd_app_setup: []
 relupd_app_environment: {}
+# Set to `true` if the app's spec has `[proxy]`. Installs HAProxy, and starts relupd-proxy.service.
+relupd_proxy: false
 
 # The operator for the deploy phase, and where to save its identity on the control machine. The identity includes a
 # private key. If the name is empty, no operator is created.

@@ -1,7 +1,9 @@
 ---
 - name: Create the app's user, release root and unit
   ansible.builtin.command:
-    argv: "{{ ['relupctl', 'app', 'setup', relupd_app] + relupd_app_setup + ['--output', 'json'] }}"
+    argv: "{{ ['relupctl', 'app', 'setup', relupd_app] + relupd_proxy_flag + relupd_app_setup + ['--output', 'json'] }}"
+  vars:
+    relupd_proxy_flag: "{{ ['--proxy'] if relupd_proxy | bool else [] }}"
   register: relupd_set_up
   changed_when: (relupd_set_up.stdout | from_json).changed
 
