@@ -1,11 +1,11 @@
 //! Carries out the plan. Every step can be repeated, and a host that fails one skips the rest.
 
 use super::access::Access;
-use super::ci;
 use super::facts::Status;
 use super::package::Package;
 use super::plan::{Failure, Node, Plan};
 use super::shell::Shell;
+use super::{ci, proxy};
 use crate::commands::operator::RoleArg;
 use crate::error::{Context as _, describe};
 use crate::output::OutputFormat;
@@ -35,7 +35,11 @@ pub(super) struct Work {
 impl Work {
     pub(super) fn changes_anything(&self) -> bool {
         self.plan.nodes.iter().any(|node| {
-            node.installs || node.joins || node.app_setup.is_some() || !node.other_app_setups.is_empty()
+            node.installs
+                || node.joins
+                || node.starts_proxy
+                || node.app_setup.is_some()
+                || !node.other_app_setups.is_empty()
         }) || self.operator.is_some()
             || self.ci_keys.is_some()
             || self.trusts_upgrade_key
@@ -167,7 +171,11 @@ impl Work {
             shell.relupctl(&arguments, &[]).await.with_context(|| format!("cannot prepare app {app}"))?;
             self.report(node, &format!("prepared the user and unit of {app}"));
         }
-        Ok(())
+        if node.starts_proxy {
+            shell.run(proxy::START_SCRIPT, &[], &[]).await.context("cannot set up the proxy")?;
+            self.report(node, "started the proxy");
+        }
+        node.proxy_conflict.clone().map_or(Ok(()), |problem| Err(problem.into()))
     }
 
     fn shell(&self, node: &Node) -> &Shell {

@@ -1,5 +1,6 @@
 //! What inspecting a host finds, and whether relupd can run there.
 
+use super::proxy::{self, Holder};
 use crate::error::Context as _;
 use crate::human;
 use ipnet::IpNet;
@@ -11,7 +12,12 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-pub(super) const SCRIPT: &str = include_str!("scripts/inspect.sh");
+pub(super) const SCRIPT: &str = concat!(
+    "listeners() {\n",
+    include_str!("scripts/listeners.sh"),
+    "}\n",
+    include_str!("scripts/inspect.sh")
+);
 
 /// As the package requires.
 const OLDEST_SYSTEMD: u32 = 252;
@@ -40,6 +46,9 @@ pub(super) struct Facts {
     /// The names of the apps that `relupctl app setup` has run for.
     pub(super) prepared_apps: Vec<String>,
     pub(super) app: AppFacts,
+    /// Whether relupd-proxy.service is enabled and active.
+    pub(super) proxy_runs: bool,
+    pub(super) port_holders: Vec<Holder>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -132,6 +141,8 @@ impl Facts {
                 setup: toml::from_str(fact("app-setup")).ok(),
                 has_low_ports: optional("app-low-ports").is_some(),
             },
+            proxy_runs: optional("proxy-runs").is_some(),
+            port_holders: proxy::holders(fact("listeners"), fact("configuration")),
         })
     }
 

@@ -10,6 +10,7 @@ mod package;
 mod plan;
 pub(super) mod posix;
 mod probe;
+pub(super) mod proxy;
 mod shell;
 mod survey;
 mod text;
@@ -110,7 +111,9 @@ async fn set_up(args: &SetupArgs, scope: &Scope, unshown: &mut Vec<Failure>) -> 
     let left_out = std::mem::take(unshown);
     let is_named = |failure: &&Failure| args.hosts.contains(&failure.host);
     if args.dry_run {
-        let is_complete = work.plan.unplaced.is_none() && !left_out.iter().any(|failure| is_named(&failure));
+        let is_complete = work.plan.unplaced.is_none()
+            && !work.plan.has_proxy_conflict()
+            && !left_out.iter().any(|failure| is_named(&failure));
         return Ok(if is_complete { Exit::Done } else { Exit::Incomplete });
     }
     let changes = work.changes_anything();
@@ -123,7 +126,7 @@ async fn set_up(args: &SetupArgs, scope: &Scope, unshown: &mut Vec<Failure>) -> 
     let failures: Vec<&Failure> = left_out.iter().filter(is_named).chain(unshown.iter()).collect();
     let result = json!({ "cluster": cluster, "context": access.context, "ready": ready, "changed": changes, "failures": failures, "unplaced": work.plan.unplaced });
     format.print_next(&result, |_| {
-        let unchanged = if changes { "" } else { "nothing to do; " };
+        let unchanged = if changes || work.plan.has_proxy_conflict() { "" } else { "nothing to do; " };
         let but = if work.plan.unplaced.is_some() { ", but none for this app" } else { "" };
         format!("{unchanged}{} ready in context {}{but}", human::count(ready, "host"), access.context)
     })?;

@@ -1,11 +1,11 @@
 //! Decides which cluster the hosts form, and what each of them needs.
 
-use super::app;
 use super::facts::{AppFacts, Configured, Facts, Status};
 use super::network::{self, Network};
+use super::{app, proxy};
 use crate::ssh::Host;
 use ipnet::IpNet;
-use relupd_core::spec::AppSpec;
+use relupd_core::spec::{AppSpec, ServiceKind};
 use relupd_core::{Message, bail, ensure, message};
 use serde::Serialize;
 use std::cmp::Reverse;
@@ -40,6 +40,12 @@ pub(super) struct Plan {
     pub(super) unplaced: Option<Message>,
 }
 
+impl Plan {
+    pub(super) fn has_proxy_conflict(&self) -> bool {
+        self.nodes.iter().any(|node| node.proxy_conflict.is_some())
+    }
+}
+
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Node {
     pub(super) host: Host,
@@ -51,6 +57,9 @@ pub(super) struct Node {
     pub(super) app_setup: Option<Vec<String>>,
     /// The same for the cluster's other apps, by name.
     pub(super) other_app_setups: BTreeMap<String, Vec<String>>,
+    pub(super) starts_proxy: bool,
+    /// Why it does not get the proxy that an app needs. Its other steps still run.
+    pub(super) proxy_conflict: Option<Message>,
     pub(super) labels: BTreeMap<String, String>,
     #[serde(skip)]
     pub(super) configuration: String,
@@ -106,6 +115,8 @@ pub(super) fn make(
             joins: facts.cluster().is_none(),
             app_setup: request.spec.and_then(|spec| app::arguments(spec, &facts.app)),
             other_app_setups: BTreeMap::new(),
+            starts_proxy: false,
+            proxy_conflict: None,
             labels,
             host,
             name,
@@ -121,7 +132,11 @@ pub(super) fn make(
         why.is_none()
     });
     let others = apps.iter().filter(|other| request.spec.is_none_or(|spec| spec.name != other.name));
-    let mut notes = add_other_apps(&mut nodes, &Vec::from_iter(others));
+    let others = Vec::from_iter(others);
+    let mut notes = add_other_apps(&mut nodes, &others);
+    for node in &mut nodes {
+        add_proxy(node, request.spec, &others);
+    }
     let mut unplaced = None;
     if let Some(spec) = request.spec {
         let members = cluster.iter().flat_map(|cluster| &cluster.nodes).map(|node| &node.labels);
@@ -176,6 +191,26 @@ fn add_other_apps(nodes: &mut [Node], apps: &[&AppSpec]) -> Vec<Message> {
         }
     }
     notes
+}
+
+/// A node needs the proxy if any app with `[proxy]` selects it. `own` is the project's spec.
+fn add_proxy(node: &mut Node, own: Option<&AppSpec>, others: &[&AppSpec]) {
+    let adopted = node.facts.app.setup.as_ref().map(|setup| setup.unit.as_str());
+    let apps = own.map(|spec| (spec, adopted)).into_iter().chain(others.iter().map(|spec| (*spec, None)));
+    let units: Vec<String> = apps
+        .filter(|(spec, _)| spec.is_behind_proxy() && selects(spec, &node.labels))
+        .flat_map(|(spec, adopted)| {
+            let named = match &spec.service {
+                ServiceKind::Systemd { unit } => Some(unit.as_str()),
+                ServiceKind::Child => None,
+            };
+            proxy::units_of(spec.name.as_str(), adopted.or(named))
+        })
+        .collect();
+    if !units.is_empty() {
+        node.proxy_conflict = proxy::conflict(&node.facts.port_holders, &units);
+        node.starts_proxy = node.proxy_conflict.is_none() && !node.facts.proxy_runs;
+    }
 }
 
 fn cluster_of(request: &Request<'_>, hosts: &[(Host, Facts)]) -> anyhow::Result<Option<Status>> {
@@ -353,6 +388,26 @@ mod tests {
         assert!(
             matches!(&plan.notes[..], [note] if note.text.starts_with("app old ") && note.text.ends_with("on h2"))
         );
+    }
+
+    #[test]
+    fn only_the_hosts_of_an_app_with_a_proxy_get_one_unless_it_runs_or_a_port_is_held() {
+        let steps = |spec: &str, other: &str| {
+            let mut hosts = vec![host(1, "A"), host(2, ""), host(3, ""), host(4, "")];
+            hosts[0].1.apps =
+                Some(vec![relupd_core::spec::parse(&format!("name = 'blog'\n{other}")).unwrap()]);
+            hosts[2].1.proxy_runs = true;
+            hosts[3].1.port_holders = proxy::holders("*:80\tnginx\tnginx.service", "");
+            let nodes = plan_for(spec, hosts).0.nodes;
+            Vec::from_iter(nodes.iter().map(|node| (node.starts_proxy, node.proxy_conflict.is_some())))
+        };
+        let (starts, nothing, held) = ((true, false), (false, false), (false, true));
+        assert_eq!(steps("", ""), [nothing; 4]);
+        assert_eq!(
+            steps("proxy.ports = [4000]\nnodes.labels.role = 'web'", ""),
+            [nothing, starts, nothing, held]
+        );
+        assert_eq!(steps("", "proxy.ports = [4000]"), [starts, starts, nothing, held]);
     }
 
     #[test]

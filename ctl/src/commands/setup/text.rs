@@ -31,6 +31,9 @@ pub(super) fn plan(work: &Work, context: &str, spec: Option<&AppSpec>) -> String
         work.ci_keys.as_ref().map(|_| {
             format!("sshd will let the CI key log in as {}, only to forward to the API. It replaces earlier keys.", ci::USER)
         }),
+        plan.nodes.iter().any(|node| node.starts_proxy).then(|| {
+            "The proxy is HAProxy. Where it is missing, apt installs it, with haproxy.service masked.".to_owned()
+        }),
         work.trusts_upgrade_key.then(|| "The hosts will install relupd packages that your identity signs.".to_owned()),
     ];
     let notes = notes(work, spec).into_iter().map(|note| format!("note: {}", note.lines("  ")));
@@ -45,7 +48,8 @@ fn steps(node: &Node, is_first: bool, spec: Option<&AppSpec>) -> String {
         node.app_setup.as_ref().and(spec).map(|spec| format!("prepare {}", spec.name)),
     ];
     let others = node.other_app_setups.keys().map(|app| format!("prepare {app}"));
-    let steps: Vec<String> = steps.into_iter().flatten().chain(others).collect();
+    let proxy = node.starts_proxy.then(|| "start proxy".to_owned());
+    let steps: Vec<String> = steps.into_iter().flatten().chain(others).chain(proxy).collect();
     if steps.is_empty() { "none".to_owned() } else { steps.join(", ") }
 }
 
@@ -53,6 +57,9 @@ fn notes(work: &Work, spec: Option<&AppSpec>) -> Vec<Message> {
     let nodes = &work.plan.nodes;
     let new = || nodes.iter().filter(|node| node.joins).map(|node| node.address.ip());
     let mut notes: Vec<Message> = work.plan.unplaced.iter().chain(&work.plan.notes).cloned().collect();
+    notes.extend(
+        nodes.iter().filter_map(|node| Some(node.proxy_conflict.clone()?.context(node.host.to_string()))),
+    );
     if work.role.is_some() && work.operator.is_none() {
         notes.push("you already have an identity, so --role changes nothing".into());
     }

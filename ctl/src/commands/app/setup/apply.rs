@@ -2,8 +2,8 @@
 
 use super::args::SetupArgs;
 use super::host::{self, HostFile};
-use super::listen;
 use super::plan::{DAEMON_USER, Setup, Step};
+use super::{listen, proxy};
 use crate::error::{Context as _, describe};
 use crate::exit::Exit;
 use crate::output::OutputFormat;
@@ -26,12 +26,13 @@ pub(crate) fn run(args: SetupArgs, format: OutputFormat) -> anyhow::Result<Exit>
     host::ensure_root()?;
     if !args.all {
         let has_default_user = args.user.is_none() && args.unit.is_none();
+        let wants_proxy = args.proxy;
         let setup = Setup::check(args, host::user_of_unit)?;
         if has_default_user {
             let earlier = host::recover(&setup.app).ok().map(|earlier| earlier.user);
             refuse_login_account(&setup.app, host::uid_of(&setup.user)?, earlier.as_deref())?;
         }
-        return set_up(&setup, format);
+        return set_up(&setup, wants_proxy, format);
     }
     let mut failed = Vec::new();
     for app in host::apps()? {
@@ -62,7 +63,7 @@ fn set_up_again(setup: &Setup, format: OutputFormat) -> anyhow::Result<Exit> {
     report(setup, steps, format)
 }
 
-fn set_up(setup: &Setup, format: OutputFormat) -> anyhow::Result<Exit> {
+fn set_up(setup: &Setup, wants_proxy: bool, format: OutputFormat) -> anyhow::Result<Exit> {
     refuse_root_in_use(setup)?;
     let earlier = host::recover(&setup.app).ok().filter(|earlier| earlier.unit != setup.unit);
     if let Some(Setup { app, unit, .. }) = &earlier {
@@ -77,6 +78,9 @@ fn set_up(setup: &Setup, format: OutputFormat) -> anyhow::Result<Exit> {
     let mut steps = disable_others(setup, earlier.map(|earlier| earlier.unit))?;
     steps.extend(make(setup)?);
     steps.push(host::ensure_starts_at_boot(&setup.unit, true)?);
+    if wants_proxy {
+        steps.extend(proxy::make(setup)?);
+    }
     report(setup, steps, format)
 }
 
@@ -155,7 +159,7 @@ impl Setup {
         args: SetupArgs,
         user_of: impl FnOnce(&str) -> anyhow::Result<Option<String>>,
     ) -> anyhow::Result<Self> {
-        let SetupArgs { app, all: _, user, root, unit, program, arguments, listen } = args;
+        let SetupArgs { app, all: _, proxy: _, user, root, unit, program, arguments, listen } = args;
         listen.check()?;
         let app = app.unwrap_or_default();
         ensure!(
@@ -225,6 +229,7 @@ mod tests {
         SetupArgs {
             app: Some(app.to_owned()),
             all: false,
+            proxy: false,
             user: None,
             root: None,
             unit: None,

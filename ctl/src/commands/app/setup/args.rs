@@ -24,6 +24,9 @@ pub(crate) struct SetupArgs {
     /// Program to run if the spec has driver = "restart"; must match `restart.command`
     #[arg(long, value_name = "PATH")]
     pub(super) program: Option<PathBuf>,
+    /// Install HAProxy if it is missing, and start the proxy for a spec with `[proxy]`
+    #[arg(long, conflicts_with = "all")]
+    pub(super) proxy: bool,
     #[command(flatten)]
     pub(super) listen: ListenArgs,
     /// Arguments to pass to the program

@@ -12,6 +12,8 @@ mod host;
 mod listen;
 #[cfg(target_os = "linux")]
 mod plan;
+#[cfg(target_os = "linux")]
+mod proxy;
 
 #[cfg(target_os = "linux")]
 pub(crate) use apply::run;

@@ -1,5 +1,6 @@
 #!/bin/sh
 # inspect.sh APP: prints facts about this host as NAME, NUL, VALUE, NUL. A missing fact is empty. Changes nothing.
+# relupctl puts listeners.sh in front of it, as the function `listeners`.
 fact() {
     printf '%s\0' "$1"
     shift
@@ -25,6 +26,9 @@ prepared() {
     fi
     echo yes
 }
+proxy_runs() {
+    systemctl is-enabled --quiet relupd-proxy.service && systemctl is-active --quiet relupd-proxy.service && echo yes
+}
 fact hostname uname -n
 fact system sed -n 's/^PRETTY_NAME="\{0,1\}\([^"]*\).*/\1/p' /etc/os-release
 fact architecture dpkg --print-architecture
@@ -42,4 +46,6 @@ fact app-namesake id -u "$1"
 fact app-prepared prepared "$1"
 fact app-setup cat "/etc/relupd/apps/$1.setup"
 fact app-low-ports ls "/etc/systemd/system/relupd-run@$1.service.d/20-listen.conf"
+fact listeners listeners
+fact proxy-runs proxy_runs
 fact clock date +%s

@@ -1,0 +1,29 @@
+//! `--proxy`: the root-only setup for an app with `[proxy]`.
+
+use super::plan::{Setup, Step};
+use crate::commands::setup::proxy::{START_SCRIPT, conflict, holders, units_of};
+use crate::error::Context as _;
+use crate::files::read_optional_text;
+use relupd_core::{Message, message};
+use std::path::Path;
+use std::process::Command;
+
+pub(super) fn make(setup: &Setup) -> anyhow::Result<Vec<Step>> {
+    let listeners = run(include_str!("../../setup/scripts/listeners.sh"))
+        .context(message!("cannot list the ports in use"; hint: "install iproute2"))?;
+    let configuration = read_optional_text(Path::new("/etc/relupd/relupd.toml"))?.unwrap_or_default();
+    let own_units = units_of(&setup.app, Some(&setup.unit));
+    if let Some(problem) = conflict(&holders(&listeners, &configuration), &own_units) {
+        return Err(problem.into());
+    }
+    let changes = run(START_SCRIPT).context("cannot set up the proxy")?;
+    Ok(changes.lines().map(|what| Step { what: what.to_owned(), changed: true }).collect())
+}
+
+fn run(script: &str) -> anyhow::Result<String> {
+    let output = Command::new("sh").args(["-ec", script]).output().context("cannot run sh")?;
+    if !output.status.success() {
+        return Err(Message::from_line(String::from_utf8_lossy(&output.stderr).trim()).into());
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
