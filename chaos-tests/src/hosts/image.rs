@@ -78,6 +78,18 @@ const BUILD_PACKAGES: [&str; 11] = [
     "erlang-tools",
 ];
 
+/// Hosts have no network, so their only apt source is a local one, with haproxy and the libraries that the image lacks.
+const LOCAL_REPOSITORY: &str = r#"
+mkdir -p /srv/packages/partial && cd /srv/packages
+apt-get -qq update
+apt-get -qq install --download-only --no-install-recommends -o Dir::Cache::archives=/srv/packages haproxy
+for deb in *.deb; do
+    dpkg-deb --field "$deb"
+    printf 'Filename: ./%s\nSize: %s\nSHA256: %s\n\n' "$deb" "$(wc -c <"$deb")" "$(sha256sum "$deb" | cut -c -64)"
+done >Packages
+echo 'deb [trusted=yes] file:/srv/packages ./' >/etc/apt/sources.list
+apt-get -qq update"#;
+
 /// An installed system below a directory.
 #[derive(Debug)]
 pub struct Image(PathBuf);
@@ -85,7 +97,7 @@ pub struct Image(PathBuf);
 impl Image {
     /// The image for hosts. Creating it the first time takes a minute, and the network.
     pub fn ensure(suite: Suite, hosts: &Path) -> anyhow::Result<Self> {
-        install_debian(suite, &PACKAGES, hosts, |root| {
+        install_debian(suite, &PACKAGES, LOCAL_REPOSITORY, hosts, |root| {
             let path = root.to_str().context("the image's path is not UTF-8")?;
             sandbox::run_tool("chroot", &[path, "systemctl", "enable", "systemd-networkd.service"])?;
             // Started only where it is needed: other tests look for open ports.
@@ -94,7 +106,7 @@ impl Image {
             fs::create_dir_all(root.join("var/log/journal"))?;
             // The console needs no login.
             sandbox::run_tool("chroot", &[path, "systemctl", "mask", "console-getty.service"])?;
-            Ok(())
+            sandbox::run_tool("chroot", &[path, "sh", "-ec", LOCAL_REPOSITORY]).map(drop)
         })
         .map(Self)
     }
@@ -107,7 +119,7 @@ impl Image {
 
 /// Root of a system that can build releases.
 pub fn build_root(suite: Suite, directory: &Path) -> anyhow::Result<PathBuf> {
-    install_debian(suite, &BUILD_PACKAGES, directory, |root| {
+    install_debian(suite, &BUILD_PACKAGES, "", directory, |root| {
         let path = root.to_str().context("the image's path is not UTF-8")?;
         fs::copy("/etc/resolv.conf", root.join("etc/resolv.conf")).context("cannot copy resolv.conf")?;
         let unpack = "cd /tmp && apt-get -qq update && apt-get download -qq rebar3 && dpkg -x rebar3_*.deb / && rm rebar3_*.deb";
@@ -115,16 +127,18 @@ pub fn build_root(suite: Suite, directory: &Path) -> anyhow::Result<PathBuf> {
     })
 }
 
-/// Installs a Debian with these packages below `directory`, unless it is there already.
+/// Installs a Debian with these packages below `directory`, unless it is there already. `variant` identifies what
+/// `finish` adds.
 fn install_debian(
     suite: Suite,
     packages: &[&str],
+    variant: &str,
     directory: &Path,
     finish: impl FnOnce(&Path) -> anyhow::Result<()>,
 ) -> anyhow::Result<PathBuf> {
     let directory = &directory.canonicalize()?;
-    // Another list of packages makes another image.
-    let list = blake3::hash(packages.join(" ").as_bytes()).to_hex();
+    // Another list of packages, or another variant, makes another image.
+    let list = blake3::hash((packages.join(" ") + variant).as_bytes()).to_hex();
     let root = directory.join(format!("debian-{}-{}", suite.name(), &list[..8]));
     let lock = File::options().create(true).append(true).open(directory.join("image.lock"))?;
     flock(&lock, FlockOperation::LockExclusive)?;

@@ -2,6 +2,7 @@
 
 mod ci;
 mod laptop;
+mod proxy;
 
 use super::{ContainerHosts, network};
 use crate::artifacts::Samples;
@@ -51,6 +52,10 @@ pub async fn play(hosts: &mut ContainerHosts, show: Show) -> anyhow::Result<Vec<
     ci::play(hosts, &laptop, show).await?;
     fail_over(hosts, &laptop).await?;
     show.confirmed("the tunnel fails over, and a revoked certificate is refused until setup replaces it");
+    proxy::play(&hosts.all()[4], &laptop).await?;
+    show.confirmed(
+        "setup names the program that holds port 80; without it, the app responds through the proxy",
+    );
 
     let arguments = laptop.checkout.shell("cat ~/ssh.log").await?;
     ensure!(arguments.contains("'join' '-'"), "ssh's arguments were not recorded");
