@@ -67,6 +67,9 @@ impl Shape {
             let mut random = Random::new(seed, "lives");
             apps.iter_mut().for_each(|app| *app = with_overlap(app.clone(), &mut random));
         }
+        if format.has(Change::Proxy) && Random::new(seed, "proxy").chance(500) {
+            apps = apps.into_iter().map(behind_proxy).collect();
+        }
         Self {
             hosts: 5,
             voters: if random.chance(700) { 5 } else { 3 },
@@ -224,6 +227,21 @@ pub fn with_overlap(mut app: AppSpec, random: &mut Random) -> AppSpec {
         app.upgrade.overlap =
             Some(Box::new(Overlap { drain: Duration::from_secs(pick(random, &[0, 5, 15])) }));
     }
+    app
+}
+
+/// Puts the app behind the proxy. Unless it restarts by overlap, it has one port, and its restarts are holds.
+#[must_use]
+pub fn behind_proxy(mut app: AppSpec) -> AppSpec {
+    // The names of the apps start with different letters.
+    let port = 4000 + 2 * u16::from(app.name.as_str().as_bytes()[0]);
+    let ports = [port, port + u16::from(app.upgrade.overlap.is_some())];
+    app.listen = Some(Box::new(Listen { address: format!("127.0.0.1:{port}"), by: ListenBy::Proxy, ports }));
+    for check in &mut app.health.checks {
+        check.probe = Probe::Tcp { address: "127.0.0.1:{{app.port}}".to_owned() };
+    }
+    let domains = BTreeSet::from([format!("{}.example.com", app.name)]);
+    app.proxy = Some(Box::new(Proxy { domains, trusted: BTreeSet::new() }));
     app
 }
 

@@ -51,7 +51,7 @@ const FULL_COVERAGE_SEEDS: u64 = 10_000;
 /// The target, in seeds per second.
 const SEEDS_PER_CORE: f64 = 25.0;
 
-/// Simulate clusters that run the daemon's own code, one per seed, and check the promises S1 to S15
+/// Simulate clusters that run the daemon's own code, one per seed, and check the promises S1 to S16
 #[derive(Debug, Parser)]
 struct Arguments {
     /// Run only this seed, and print its trace

@@ -2,10 +2,11 @@
 //! JSON report, and those of attempts and effects are part of the trace digest.
 
 use super::{Coverage, Named};
-use crate::host::HostFault;
+use crate::host::{HostFault, ProxyEvent};
 use relupd_core::agent::action::{Attempt, Authority, Effect};
 use relupd_core::driver::{CheckResult, Condition, RollbackStrategy, Running};
 use relupd_core::rollout::Waiting;
+use relupd_core::route::Action;
 use relupd_core::state::app::Order;
 use relupd_core::state::command::{Command, Decision, Report};
 use relupd_core::state::rollout::{AbortMode, Failure, HaltReason, Phase, Stage, Step};
@@ -277,6 +278,18 @@ names! {
         KeyCommand::Reseal { .. } => "reseal",
         KeyCommand::RenewOperator { .. } => "renew operator",
         KeyCommand::ConfirmOperator { .. } => "confirm operator",
+    }
+    ProxyEvent as "proxy" {
+        ProxyEvent::Stop { action: Action::Forward, .. } => "stop the other slot",
+        ProxyEvent::Stop { action: Action::Hold | Action::HoldExceptUploads, .. } => "stop during a hold",
+        ProxyEvent::Stop { action: Action::Refuse, .. } => "stop while refusing",
+        ProxyEvent::Forward { .. } => "forward",
+        ProxyEvent::Held { then: Action::Hold | Action::HoldExceptUploads, .. } => "renew a hold",
+        ProxyEvent::Held { then: Action::Forward, .. } => "forward after a hold",
+        ProxyEvent::Held { then: Action::Refuse, .. } => "refuse after a hold",
+        ProxyEvent::Abandoned { .. } => "the daemon dies during a hold",
+        ProxyEvent::Overlap { .. } => "overlap",
+        ProxyEvent::Reboot => "boot route",
     }
     HostFault as "accident" {
         HostFault::VmKilled => "vm killed",

@@ -176,6 +176,9 @@ impl Daemon {
             if !stays {
                 agent.drop_task(&mut context);
             }
+            if !here && let Some(host) = context.apps.get_mut(app) {
+                host.remove_route();
+            }
             stays
         });
         for (name, app) in &state.apps {

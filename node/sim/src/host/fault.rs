@@ -115,6 +115,7 @@ impl SimulatedApp {
                     }
                 }
             }
+            state.follow();
         }
         self.poll_operations();
     }
@@ -133,6 +134,7 @@ impl SimulatedApp {
         state.unsynced = None;
         state.blocking.clear();
         state.events.clear();
+        state.proxy.daemon_died(now);
     }
 
     /// A running VM connects to the new daemon within a second.
@@ -150,6 +152,7 @@ impl SimulatedApp {
     pub fn power_lost(&mut self, now: Duration) {
         self.advance_to(now);
         self.state.borrow_mut().lose_unsynced();
+        self.state.borrow_mut().proxy.power_lost();
         self.daemon_died(now);
         let mut state = self.state.borrow_mut();
         (state.process, state.other) = (ProcessState::None, ProcessState::None);

@@ -27,9 +27,12 @@ impl SimulatedApp {
         if let Some(vm) = state.vm_mut() {
             if failures.is_empty() {
                 vm.rounds_passed += 1;
+                vm.rounds_passed_in_a_row += 1;
+                vm.has_passed = true;
                 vm.rounds_failed_in_a_row = 0;
             } else {
                 vm.rounds_failed_in_a_row += 1;
+                vm.rounds_passed_in_a_row = 0;
             }
         }
         failures

@@ -7,7 +7,9 @@ mod disk;
 mod driver;
 mod fault;
 mod health;
+mod proxy;
 mod release;
+mod routing;
 mod settings;
 mod signals;
 mod slots;
@@ -18,6 +20,7 @@ mod vm;
 
 pub use fault::HostFault;
 pub use health::HealthMonitor;
+pub use proxy::{HOLD_RENEWAL, ProxyEvent, RouteInputs};
 pub use release::{
     BootBehaviour, Catalog, HealthBehaviour, Release, ReleaseBehaviour, ReleaseOdds, RelupBehaviour,
 };
@@ -31,6 +34,7 @@ use relupd_core::driver::{
     Check, Drained, DriverError, Liveness, Observation, Purge, Revision, RollbackStrategy, Transition,
 };
 use relupd_core::ids::{AppName, BootNonce, Digest, ReleaseName, ReleaseVersion, SettingsId};
+use relupd_core::route::Action;
 use relupd_core::spec::AppSpec;
 use state::{HostState, ProcessState};
 use std::cell::RefCell;
@@ -264,6 +268,8 @@ pub struct Truth {
     pub process: ProcessTruth,
     /// Whether the old instance gets the new connections; `None` if there is no old instance.
     pub old_instance: Option<bool>,
+    /// What the proxy does with a request, and whether its route names the current slot.
+    pub route: Option<(Action, bool)>,
     /// relupd took it down, and it is not up again.
     pub down_by_us: bool,
 }
@@ -292,6 +298,8 @@ pub struct VmTruth {
     pub ran_for: Duration,
     /// Passing health check rounds since then.
     pub rounds_passed: u64,
+    /// Passing rounds since the last one that failed.
+    pub rounds_passed_in_a_row: u64,
     /// Failed rounds since the last one that passed.
     pub rounds_failed_in_a_row: u64,
 }
@@ -311,6 +319,7 @@ impl Truth {
                 unmigrated: vm.unmigrated,
                 ran_for: state.now.saturating_sub(vm.since),
                 rounds_passed: vm.rounds_passed,
+                rounds_passed_in_a_row: vm.rounds_passed_in_a_row,
                 rounds_failed_in_a_row: vm.rounds_failed_in_a_row,
             }),
         };
@@ -323,6 +332,10 @@ impl Truth {
             process,
             old_instance: (!matches!(state.other, ProcessState::None))
                 .then(|| state.slots.serving() != state.slots.current),
+            route: state
+                .proxy
+                .route_at(state.now)
+                .map(|(action, slot)| (action, slot == state.slots.current)),
             down_by_us: state.down_by_us,
         }
     }

@@ -20,6 +20,7 @@ impl HostState {
 
     /// Makes the other process the current one. `running`: the revision of the outgoing process.
     pub(super) fn swap_slots(&mut self, running: Option<Revision>, by: OperationId) {
+        self.proxy.note_overlap();
         self.slots = self.slots.swapped(running);
         std::mem::swap(&mut self.process, &mut self.other);
         self.disconnect(Liveness::Down);
@@ -43,7 +44,10 @@ impl HostState {
         match &mut self.other {
             ProcessState::None => {}
             ProcessState::Booting(boot) => boot.stops_at = boot.stops_at.or(at),
-            ProcessState::Up(vm) => vm.stops_at = vm.stops_at.or(at),
+            ProcessState::Up(vm) => {
+                vm.stops_at = vm.stops_at.or(at);
+                self.proxy.note_stop(self.slots.current.other(), self.now);
+            }
         }
     }
 

@@ -2,6 +2,7 @@
 //! restarted, and relups continue.
 
 use super::disk::{Disk, FileContent, VersionFiles};
+use super::proxy::AppProxy;
 use super::release::{BootBehaviour, Catalog, HealthBehaviour, RelupBehaviour};
 use super::settings::SettingsBehaviour;
 use super::vm::{BootedVm, JobStep, ReleaseHandler, RelupJob};
@@ -63,6 +64,7 @@ pub(super) struct HostState {
     /// When the old instance has no connections left.
     pub idle_at: Duration,
     pub link: VmLink,
+    pub proxy: AppProxy,
     /// Whether the service manager is asked to keep it running.
     pub wanted: bool,
     pub starts: u32,
@@ -114,6 +116,7 @@ impl HostState {
             other: ProcessState::None,
             idle_at: Duration::ZERO,
             link: VmLink { daemon_up: false, dials_at: None, connected: None, known: Liveness::Unknown },
+            proxy: AppProxy::default(),
             wanted: false,
             starts: 0,
             restarts_at: None,
@@ -164,7 +167,14 @@ impl HostState {
             ProcessState::Up(vm) => vm.next_due(self.now),
         };
         let alarm = self.alarms.first().copied();
-        earliest([process, self.old_ends_at(), alarm, self.restarts_at, self.link.dials_at])
+        earliest([
+            process,
+            self.old_ends_at(),
+            alarm,
+            self.restarts_at,
+            self.link.dials_at,
+            self.proxy.next_due(),
+        ])
     }
 
     /// Processes the events that are due.
@@ -190,6 +200,7 @@ impl HostState {
                 self.report_liveness(Liveness::Up { boot_nonce: nonce });
             }
         }
+        self.follow();
     }
 
     fn tick_process(&mut self) {
@@ -363,7 +374,10 @@ impl HostState {
         match &mut self.process {
             ProcessState::None => {}
             ProcessState::Booting(boot) => boot.stops_at = boot.stops_at.or(at),
-            ProcessState::Up(vm) => vm.stops_at = vm.stops_at.or(at),
+            ProcessState::Up(vm) => {
+                vm.stops_at = vm.stops_at.or(at);
+                self.proxy.note_stop(self.slots.current, self.now);
+            }
         }
     }
 

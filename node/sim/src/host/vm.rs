@@ -33,6 +33,10 @@ pub(super) struct BootedVm {
     pub rounds_passed: u64,
     /// Failed rounds since the last one that passed.
     pub rounds_failed_in_a_row: u64,
+    /// Passing rounds since the last one that failed.
+    pub rounds_passed_in_a_row: u64,
+    /// Whether any round has passed since the boot.
+    pub has_passed: bool,
     pub job: Option<RelupJob>,
     /// Finished relups by id, with the reason if they failed. Another call with the same id returns the same result.
     pub done: BTreeMap<String, Option<&'static str>>,
@@ -100,6 +104,8 @@ impl BootedVm {
             sampled_at: now,
             rounds_passed: 0,
             rounds_failed_in_a_row: 0,
+            rounds_passed_in_a_row: 0,
+            has_passed: false,
             job: None,
             done: BTreeMap::new(),
             stops_at: None,

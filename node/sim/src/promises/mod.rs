@@ -1,9 +1,10 @@
-//! Checks for the promises S1 to S15. Each is a function whose name states the promise. They compare replicated states,
+//! Checks for the promises S1 to S16. Each is a function whose name states the promise. They compare replicated states,
 //! the true state of hosts, and history. [`Auditor`] keeps the history and calls each check whenever its promise could
 //! have been broken.
 
 mod agents;
 mod in_flight;
+mod proxy;
 mod replicas;
 mod rollouts;
 mod settings;
@@ -16,6 +17,7 @@ mod tests;
 
 pub use agents::{AgentReport, BegunEffect};
 pub use in_flight::{an_effect_does_not_outlast_a_newer_order, an_effect_has_half_a_minute_to_end};
+pub use proxy::should_run;
 pub use relupd_core::state::invariants::Violation;
 pub use replicas::{
     ContactAttempt, a_revoked_peer_changes_nothing_and_learns_nothing, acks_and_votes_are_on_disk,
@@ -25,7 +27,7 @@ pub use rollouts::a_gate_fails_only_a_new_release_that_crashes;
 pub use settled::{Survivor, every_rotation_has_ended, has_pending_work, pending_order};
 pub use slow_steps::{StepInputs, a_step_is_not_canceled_for_being_slow};
 
-use crate::host::{ChangeCause, ChangedVersion, OperationId, Truth, VersionChange};
+use crate::host::{ChangeCause, ChangedVersion, OperationId, ProxyEvent, Truth, VersionChange};
 use agents::{
     BegunInstallations, OperationPurpose, OrderHistory, a_repair_writes_what_was_decided,
     a_report_applies_only_to_the_newest_order, a_report_matches_the_host,
@@ -275,6 +277,10 @@ impl Auditor {
         self.found.extend(slots::a_finished_node_has_one_instance(report));
     }
 
+    pub fn routed(&mut self, node: NodeId, app: &AppName, event: ProxyEvent) {
+        self.found.extend(proxy::requests_reach_a_serving_instance_or_wait_briefly(node, app, event));
+    }
+
     /// A revision changed on a host.
     pub fn changed(&mut self, node: NodeId, app: &AppName, change: &VersionChange) {
         let (to, is_pointer) = match &change.what {
@@ -333,6 +339,7 @@ impl Auditor {
             self.found.extend(slots::no_second_slot_is_left(state, survivors, hosts));
             self.found.extend(a_mix_of_two_versions_is_known_and_repaired(state, hosts));
             self.found.extend(every_vm_has_the_settings_of_its_revision(state, hosts, &self.settings));
+            self.found.extend(proxy::every_route_matches_its_app(state, survivors, hosts));
         }
     }
 }

@@ -335,7 +335,7 @@ impl World {
         }
     }
 
-    /// Reports the host's version changes, and apps that relupd took down, to the witness.
+    /// Reports the host's version changes, its proxy's events, and apps that relupd took down, to the witness.
     fn record_version_changes(&mut self, place: usize) {
         let (now, node) = (self.now, &mut self.nodes[place]);
         for (name, app) in &mut node.apps {
@@ -349,6 +349,11 @@ impl World {
                 self.trace
                     .mix_text(&format_args!("Change {{ at: {at:?}, what: {what:?}, cause: {cause:?} }}"));
                 self.witness.changed(node.id, name, &change);
+            }
+            for event in app.take_proxy_events() {
+                self.trace.log(now, place, || format!("{name}: proxy: {event:?}"));
+                self.coverage.reach(&event);
+                self.witness.routed(node.id, name, event);
             }
         }
     }

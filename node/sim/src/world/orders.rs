@@ -9,6 +9,7 @@ use relupd_core::format::{Change, Format};
 use relupd_core::ids::{AppName, CommandId, NodeId, RolloutId};
 use relupd_core::rollout::arrange::Skips;
 use relupd_core::rollout::plan::{self, Draft, Goal};
+use relupd_core::spec::{AppSpec, UpgradePolicy};
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::{Admission, Command};
 use relupd_core::state::node::Drain;
@@ -109,9 +110,16 @@ pub(super) fn command_for(
         }
         OperatorOrder::Apply { app } => {
             // `basis` increases with each change, so every spec is different.
-            let basis = state.apps.get(app)?.basis;
+            let known = state.apps.get(app)?;
+            let basis = known.basis;
             let spec = genesis::spec(app.as_str(), &mut Random::new(basis, "another policy"));
             let spec = match state.format.has(Change::Slots) {
+                // An app stays behind the proxy, and keeps its way of restarting.
+                _ if known.spec.is_behind_proxy() => {
+                    let upgrade =
+                        UpgradePolicy { overlap: known.spec.upgrade.overlap.clone(), ..spec.upgrade };
+                    genesis::behind_proxy(AppSpec { upgrade, ..spec })
+                }
                 true => genesis::with_overlap(spec, &mut Random::new(basis, "lives")),
                 false => spec,
             };

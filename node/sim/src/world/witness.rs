@@ -2,7 +2,7 @@
 
 use super::node::Node;
 use crate::coverage::Coverage;
-use crate::host::{OperationId, SimulatedApp, Truth, VersionChange};
+use crate::host::{OperationId, ProxyEvent, SimulatedApp, Truth, VersionChange};
 use crate::machine::{DIGEST_EVERY, MachineRecord, RecordedEntry};
 use crate::promises::{
     AgentReport, Auditor, BegunEffect, ContactAttempt, GroundTruth, Survivor, Violation,
@@ -249,6 +249,10 @@ impl Witness {
     pub fn changed(&mut self, node: NodeId, app: &AppName, change: &VersionChange) {
         self.has_changed = true;
         self.auditor.changed(node, app, change);
+    }
+
+    pub fn routed(&mut self, node: NodeId, app: &AppName, event: ProxyEvent) {
+        self.auditor.routed(node, app, event);
     }
 
     pub fn contact(&mut self, contact: ContactAttempt) {

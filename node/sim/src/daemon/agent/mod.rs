@@ -1,6 +1,7 @@
 //! The agent of one app on one host. Runs the daemon's own [`Work`], whose tasks complete as events instead of futures.
 
 mod gates;
+mod route;
 mod tasks;
 
 use super::DaemonOutput;
@@ -26,6 +27,7 @@ use relupd_core::spec::{AppSpec, HealthPolicy};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::{App, Instance};
 use relupd_sys::clock::Monotonic;
+use route::RouteKeeper;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,6 +42,8 @@ pub struct Agent {
     running: Option<RunningTask>,
     monitor: HealthMonitor,
     gates: Gates,
+    /// `None` if the app is not behind the proxy.
+    route: Option<RouteKeeper>,
     /// When the current round of health checks completes.
     probe_ends: Option<Monotonic>,
     seen: Option<(Arc<ClusterState>, Health)>,
@@ -78,6 +82,7 @@ impl Agent {
             running: None,
             monitor,
             gates: Gates::default(),
+            route: spec.is_behind_proxy().then(RouteKeeper::default),
             probe_ends: None,
             seen: None,
             evidence: EffectEvidence::default(),
@@ -110,6 +115,9 @@ impl Agent {
     /// Runs until the agent has to wait.
     pub fn step(&mut self, state: &Arc<ClusterState>, context: &mut Context<'_>) {
         self.run_health_checks(context);
+        if let Some(route) = &mut self.route {
+            route.step(&self.app, state, self.monitor.health(), context);
+        }
         if self.gates.step(&self.app, context) {
             self.seen = None;
         }

@@ -6,6 +6,7 @@ mod backend;
 mod commit;
 mod install;
 mod slots;
+mod traffic;
 
 use super::disk::{FileContent, RegisteredVersions};
 use super::state::{HostState, ProcessState};
@@ -247,6 +248,7 @@ impl Driver {
     /// Stops the app and waits until it has exited. `ours`: the stop is part of a version change, not an operator's
     /// order.
     async fn halt(&self, ours: bool) -> Result<(), DriverError> {
+        let _closed = self.close(self.with(|state| state.slots.current)).await;
         self.with(|state| state.order_stop(ours));
         let gone = |state: &mut HostState| matches!(state.process, ProcessState::None).then_some(());
         let _in_time = until(&self.state, START, gone).await;

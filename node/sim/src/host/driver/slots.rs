@@ -15,6 +15,11 @@ impl Driver {
         self.pause(1, 20).await;
         self.connected_vm().ok_or(DriverError::VmGone { what: "steer connections" })?;
         self.with(|state| state.slots = state.slots.with_role(Role::Draining));
+        if self.with(|state| state.proxy.inputs.is_some()) {
+            // The daemon may die after it has written the record, and before the proxy follows it.
+            self.pause(1, 20).await;
+            self.with(HostState::follow);
+        }
         Ok(())
     }
 
@@ -29,6 +34,7 @@ impl Driver {
         if self.with(|state| state.slots.old_instance.is_none()) {
             return;
         }
+        let _closed = self.close(self.with(|state| state.slots.current.other())).await;
         self.pause(1, 3).await;
         self.with(HostState::order_stop_old);
         until(&self.state, START, has_ended).await;

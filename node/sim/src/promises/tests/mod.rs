@@ -2,6 +2,7 @@
 //! fault passes.
 
 mod nodes;
+mod proxy;
 mod rollouts;
 mod settings;
 
@@ -133,6 +134,7 @@ impl GroundTruth for Fleet {
 fn truth(permanent: &str, runs: &str) -> Truth {
     Truth {
         old_instance: None,
+        route: None,
         permanent: Some(version(permanent).into()),
         pointer_torn_for: None,
         since_patch: None,
@@ -146,7 +148,8 @@ fn truth(permanent: &str, runs: &str) -> Truth {
             changing: false,
             unmigrated: false,
             ran_for: Duration::from_secs(60),
-            rounds_passed: 9,
+            rounds_passed: 12,
+            rounds_passed_in_a_row: 12,
             rounds_failed_in_a_row: 0,
         }),
         down_by_us: false,
