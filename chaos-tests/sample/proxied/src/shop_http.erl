@@ -1,0 +1,67 @@
+%% The routes, and a middleware that logs each request's id and names the VM in its response.
+-module(shop_http).
+-export([execute/2, init/2, websocket_handle/2, websocket_info/2]).
+
+%% The id is logged before the body is read, so an upload that was cut off and sent again appears twice.
+execute(Request, Env) ->
+    case cowboy_req:header(<<"x-request-id">>, Request) of
+        undefined -> ok;
+        Id -> shop_app:log("requests.log", Id)
+    end,
+    Headers = #{<<"x-vm">> => shop_app:vm(), <<"x-version">> => version()},
+    {ok, cowboy_req:set_resp_headers(Headers, Request), Env}.
+
+init(#{path := <<"/echo">>} = Request, State) ->
+    {cowboy_websocket, Request, State, #{idle_timeout => infinity}};
+init(#{path := <<"/stream">>} = Request, State) ->
+    Streaming = cowboy_req:stream_reply(200, Request),
+    [begin cowboy_req:stream_body(Part, nofin, Streaming), timer:sleep(100) end || Part <- ["one\n", "two\n"]],
+    cowboy_req:stream_body("three\n", fin, Streaming),
+    {ok, Streaming, State};
+init(#{path := <<"/upload">>, method := <<"POST">>} = Request, State) ->
+    {Received, Read} = checksum(Request, 0, 0),
+    Status = case cowboy_req:header(<<"x-checksum">>, Read) of
+                 Received -> 200;
+                 _ -> 422
+             end,
+    {ok, cowboy_req:reply(Status, #{}, Received, Read), State};
+init(#{path := Path} = Request, State) ->
+    {Status, Body} = page(Path),
+    {ok, cowboy_req:reply(Status, #{}, Body, Request), State}.
+
+page(<<"/hello">>) ->
+    {200, "hello\n"};
+page(<<"/slow">>) ->
+    timer:sleep(300),
+    {200, "hello\n"};
+page(<<"/port">>) ->
+    {200, os:getenv("PORT")};
+page(<<"/health">>) ->
+    case filelib:is_file(shop_app:data("unhealthy-" ++ version())) of
+        true -> {500, "unhealthy\n"};
+        false -> {200, "healthy\n"}
+    end;
+page(<<"/">>) ->
+    {ok, Manifest} = file:read_file(filename:join(code:priv_dir(shop), "static/cache_manifest.json")),
+    {match, [Path]} = re:run(Manifest, "\"assets/app.css\": \"([^\"]+)\"", [{capture, all_but_first, binary}]),
+    {200, ["<!doctype html><link rel=\"stylesheet\" href=\"/", Path, "\">\n"]};
+page(_Path) ->
+    {404, "not found\n"}.
+
+%% The body's length and CRC-32.
+checksum(Request, Length, Crc) ->
+    {More, Data, Read} = cowboy_req:read_body(Request),
+    {NewLength, NewCrc} = {Length + byte_size(Data), erlang:crc32(Crc, Data)},
+    case More of
+        more -> checksum(Read, NewLength, NewCrc);
+        ok -> {iolist_to_binary([integer_to_list(NewLength), $-, integer_to_list(NewCrc)]), Read}
+    end.
+
+version() ->
+    {ok, Version} = application:get_key(shop, vsn),
+    Version.
+
+websocket_handle({text, Frame}, State) -> {[{text, Frame}], State};
+websocket_handle(_Other, State) -> {[], State}.
+
+websocket_info(_Message, State) -> {[], State}.
