@@ -134,10 +134,14 @@ distribution: setup hosts
 	mkdir -p target/bench
 	$(HOSTS) $(MEASURE) --hosts 3 --report target/bench/report.json distribution $(if $(OTP),--otp $(OTP)) $(if $(IPV6),--ipv6)
 
-# Tests overlaps on real systemd hosts under load, with a passed socket and with a redirect. Needs root.
+# Tests restarts on real systemd hosts under load: with a passed socket and a redirect, then behind the proxy. Needs root.
+# To select one: make overlap SCENES=proxy
+SCENES ?= overlap proxy
 overlap: setup hosts
 	mkdir -p target/bench
-	$(HOSTS) $(MEASURE) --hosts 3 --report target/bench/report.json overlap
+	ended=0; for scene in $(SCENES); do \
+		$(HOSTS) $(MEASURE) --hosts 3 --report target/bench/report.json $$scene || ended=1; \
+	done; exit $$ended
 
 # Compares relupd with Ansible, a script, etcd and serf, and prints the tables for benchmarks.md. Needs root.
 # To select parts: make compare ONLY="hot commits"

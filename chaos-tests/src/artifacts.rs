@@ -66,6 +66,11 @@ impl Samples {
         build(COWBOY_SOURCES, &Path::new(SHARED).join("cowboy")).await.map(Self)
     }
 
+    /// A Cowboy app with no code for relupd, in versions 1.0.0, 1.1.0, 2.0.0 and 3.0.0.
+    pub async fn proxied() -> anyhow::Result<Self> {
+        build(&format!("{SOURCES}/proxied"), &Path::new(SHARED).join("proxied")).await.map(Self)
+    }
+
     #[must_use]
     pub fn archive(&self, version: &str) -> PathBuf {
         self.0.join(format!("shop-{version}.tar.gz"))

@@ -22,6 +22,7 @@ pub mod moves;
 pub mod network;
 pub mod overlap;
 mod programs;
+pub mod proxy;
 pub mod recovery;
 pub mod rotation;
 pub mod sandbox;
@@ -184,11 +185,12 @@ impl ContainerHosts {
         .await
     }
 
-    /// The last journal lines of relupd and the app, for hosts that are on.
+    /// The last journal lines of relupd, the proxy and the app, for hosts that are on.
     pub async fn journals(&self) -> String {
         let mut text = String::new();
         for host in self.hosts.iter().filter(|host| host.is_on()) {
-            for unit in ["relupd", "relupd-app@shop", "relupd-app-b@shop", "relupd-app@hello"] {
+            for unit in ["relupd", "relupd-proxy", "relupd-app@shop", "relupd-app-b@shop", "relupd-app@hello"]
+            {
                 text += &format!("-- {} {unit}\n{}\n", host.name(), host.journal(unit).await);
             }
         }

@@ -12,8 +12,8 @@ use chaos_tests::hosts::incidents::{self, Incident};
 use chaos_tests::hosts::sandbox;
 use chaos_tests::hosts::walk::{self, WalkOptions};
 use chaos_tests::hosts::{
-    ContainerHosts, ansible, audit, distribution, moves, overlap, recovery, rotation, servicing, setup,
-    smoke, upgrade,
+    ContainerHosts, ansible, audit, distribution, moves, overlap, proxy, recovery, rotation, servicing,
+    setup, smoke, upgrade,
 };
 use chaos_tests::needs;
 use chaos_tests::report::{RunReport, Show};
@@ -100,6 +100,12 @@ enum Scene {
         #[arg(long, default_value_t = 100_000)]
         requests: u64,
     },
+    /// Restart, roll back and reload behind the proxy, under load, and measure its throughput; on three hosts
+    Proxy {
+        /// Requests to send during the rollouts; 0 plays every step once
+        #[arg(long, default_value_t = 100_000)]
+        requests: u64,
+    },
     /// Adopt another user's VM and a unit, allow a low port, and crash at boot; on two hosts
     Takeover,
     /// Misconfigure one host, and check that the audit finds each exposure
@@ -168,6 +174,9 @@ fn prepare(arguments: &Arguments) -> anyhow::Result<()> {
     runtime.block_on(async {
         Samples::shared().await?;
         arguments.choirs().await?;
+        if matches!(arguments.scene, Scene::Proxy { .. }) {
+            Samples::proxied().await?;
+        }
         ElixirSamples::shared().await.map(drop)
     })
 }
@@ -233,6 +242,9 @@ async fn play(
         Scene::Moves => report.extend(moves::play(hosts, samples, Show::Stdout).await?),
         Scene::Overlap { requests } => {
             report.extend(overlap::play(hosts, samples, *requests, Show::Stdout).await?)
+        }
+        Scene::Proxy { requests } => {
+            report.extend(proxy::play(hosts, &Samples::proxied().await?, *requests, Show::Stdout).await?)
         }
         Scene::Servicing => report.extend(servicing::play(hosts, samples, Show::Stdout).await?),
         Scene::Distribution { ipv6, .. } => {

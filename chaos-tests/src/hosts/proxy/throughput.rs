@@ -1,0 +1,91 @@
+//! Compares relupd's proxy with a minimal HAProxy configuration, on one host and in front of the same app.
+
+use super::app::PATIENCE;
+use super::client::{DOMAIN, connect, get};
+use crate::hosts::ContainerHosts;
+use crate::report::Show;
+use crate::wait;
+use anyhow::{Context as _, ensure};
+use futures::future::try_join_all;
+use relupd_sys::clock::{Monotonic, monotonic};
+use std::net::SocketAddr;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+const CONNECTIONS: usize = 16;
+
+/// Many short rounds expose both proxies to the same noise.
+const PAIRS: usize = 32;
+const ROUND: Duration = Duration::from_millis(500);
+
+const CONTROL_UNIT: &str = "minimal-haproxy";
+const CONTROL_CONFIG: &str = "/etc/minimal-haproxy.cfg";
+const CONTROL_PORT: u16 = 8080;
+
+/// Returns the requests per second through relupd's proxy, relative to the minimal one.
+pub(super) async fn ratio(hosts: &ContainerHosts, show: Show) -> anyhow::Result<f64> {
+    let (host, ours) = (&hosts.all()[0], hosts.apps()[0].1);
+    let control = SocketAddr::new(ours.ip(), CONTROL_PORT);
+    host.write(CONTROL_CONFIG, &minimal_config(&get(ours, DOMAIN, "/port").await?.body))?;
+    host.run(&["systemd-run", "--unit", CONTROL_UNIT, "/usr/sbin/haproxy", "-f", CONTROL_CONFIG]).await?;
+    let is_up = async || get(control, DOMAIN, "/hello").await.map(Some);
+    wait::until("the minimal proxy responds", PATIENCE, is_up).await?;
+    let rates = alternate([ours, control]).await;
+    host.run(&["systemctl", "stop", CONTROL_UNIT]).await?;
+    let [ours, control] = rates?;
+    show.block(&format!("{ours:.0} requests/s through relupd's proxy, {control:.0} through the minimal one"));
+    Ok(ours / control)
+}
+
+fn minimal_config(app_port: &str) -> String {
+    format!(
+        "defaults
+    mode http
+    timeout connect 5s
+    timeout client 60s
+    timeout server 60s
+    http-reuse always
+listen app
+    bind :{CONTROL_PORT}
+    server app 127.0.0.1:{app_port}
+"
+    )
+}
+
+/// Returns the mean requests per second of each address. They take turns to go first.
+async fn alternate(addresses: [SocketAddr; 2]) -> anyhow::Result<[f64; 2]> {
+    let mut rates = [0.0; 2];
+    for pair in 0..PAIRS {
+        for side in [pair % 2, 1 - pair % 2] {
+            let rate = timeout(PATIENCE, round(addresses[side])).await.context("no response")??;
+            rates[side] += rate / PAIRS as f64;
+        }
+    }
+    Ok(rates)
+}
+
+async fn round(address: SocketAddr) -> anyhow::Result<f64> {
+    let streams = try_join_all((0..CONNECTIONS).map(|_| connect(address))).await?;
+    let began = monotonic();
+    let counts = try_join_all(streams.into_iter().map(|stream| repeat(stream, began))).await?;
+    Ok(f64::from(counts.iter().sum::<u32>()) / monotonic().since(began).as_secs_f64())
+}
+
+/// Parses as little as possible: a slow client would be the bottleneck, and make any two proxies look equal.
+async fn repeat(mut stream: TcpStream, began: Monotonic) -> anyhow::Result<u32> {
+    let request = format!("GET /hello HTTP/1.1\r\nhost: {DOMAIN}\r\n\r\n");
+    let (mut response, mut count) = (Vec::<u8>::with_capacity(1024), 0);
+    while monotonic().since(began) < ROUND {
+        stream.write_all(request.as_bytes()).await?;
+        response.clear();
+        while !response.ends_with(b"\r\n\r\nhello\n") {
+            ensure!(stream.read_buf(&mut response).await? > 0, "the connection was closed");
+            let is_success = response.len() < 12 || response.starts_with(b"HTTP/1.1 200");
+            ensure!(is_success, "unexpected response {:?}", String::from_utf8_lossy(&response));
+        }
+        count += 1;
+    }
+    Ok(count)
+}

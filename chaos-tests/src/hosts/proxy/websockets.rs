@@ -1,0 +1,68 @@
+//! Websockets that stay open for as long as they can, and reconnect.
+
+use super::app::{VMS_LOG, read_log};
+use super::client::{DOMAIN, REQUEST_PATIENCE, connect};
+use super::tally::Tally;
+use anyhow::{Context as _, bail, ensure};
+use futures::{SinkExt as _, StreamExt as _};
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::sync::Mutex;
+use tokio::time::{sleep, timeout};
+use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::{WebSocketStream, client_async};
+
+/// Between two frames, and before a reconnect.
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// A hold does not delay the frames of an open websocket.
+const ECHO_PATIENCE: Duration = Duration::from_secs(20);
+
+/// Runs until it is dropped. `data` is the app's directory on that host.
+pub(super) async fn keep_open(host: String, address: SocketAddr, data: PathBuf, tally: Arc<Mutex<Tally>>) {
+    loop {
+        let attempt = tally.lock().await.attempt(format!("a websocket to {host}"));
+        let opened = timeout(REQUEST_PATIENCE, Box::pin(open(address))).await.context("no response");
+        match opened.flatten() {
+            Ok((mut socket, vm)) => {
+                tally.lock().await.websockets_opened += 1;
+                let Err(error) = echo(&mut socket).await;
+                // The VM logs its stop before it closes a connection, so a later stop is no excuse.
+                let is_stopping =
+                    read_log(&data, VMS_LOG).is_ok_and(|log| log.contains(&format!("stop {vm}\n")));
+                if !is_stopping {
+                    tally.lock().await.count_closed_needlessly(&attempt, &error);
+                }
+            }
+            Err(error) => tally.lock().await.count_lost(&attempt, &error),
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+/// Also returns the VM at the other end.
+async fn open(address: SocketAddr) -> anyhow::Result<(WebSocketStream<TcpStream>, String)> {
+    let stream = connect(address).await?;
+    let (socket, response) = client_async(format!("ws://{DOMAIN}/echo"), stream).await?;
+    let vm = response.headers().get("x-vm").context("the response names no VM")?.to_str()?;
+    Ok((socket, vm.to_owned()))
+}
+
+async fn echo(socket: &mut WebSocketStream<TcpStream>) -> anyhow::Result<Infallible> {
+    let mut number = 0_u64;
+    loop {
+        number += 1;
+        let frame = Message::text(number.to_string());
+        socket.send(frame.clone()).await?;
+        let echoed = timeout(ECHO_PATIENCE, socket.next()).await.context("no echo")?.context("closed")??;
+        ensure!(echoed == frame, "got {echoed:?} instead of an echo");
+        // Reading during the pause notices a close at once.
+        if let Ok(event) = timeout(PAUSE, socket.next()).await {
+            bail!("got {event:?} between two frames");
+        }
+    }
+}
