@@ -111,5 +111,6 @@ fn notes(plan: &v1::Plan) -> Vec<String> {
         notes.extend(plan::passed_over(plan));
     }
     notes.extend(plan_nodes::failing_and_skipped(plan));
+    notes.extend(plan_nodes::holds_and_gaps(plan));
     notes
 }

@@ -25,7 +25,9 @@ impl SkipArgs {
 
     /// The risks of a plan that no flag has accepted. `dead` holds the nodes that it skips without being told to.
     pub(super) fn risks(&self, plan: &v1::Plan, dead: &[String]) -> Vec<Risk> {
-        let goes_down = |step: &v1::PlanStep| step.method() == v1::Method::Restart || step.method_unknown;
+        let goes_down = |step: &v1::PlanStep| {
+            step.hold_limit.is_none() && (step.method() == v1::Method::Restart || step.method_unknown)
+        };
         let is_lost =
             |node: &String| plan.steps.iter().any(|step| step.node_name == *node && goes_down(step));
         let has_downtime = !plan.last_healthy.is_empty() && plan.last_healthy.iter().all(is_lost);
@@ -115,6 +117,9 @@ mod tests {
         assert_eq!(flags(&plain, &plan(Hot, true), &[]), ["--allow-downtime"]);
         assert!(flags(&plain, &plan(Hot, false), &[]).is_empty());
         assert!(flags(&plain, &plan(Overlap, false), &[]).is_empty());
+        let mut held = plan(Restart, false);
+        held.steps[0].hold_limit = Some(Default::default());
+        assert!(flags(&plain, &held, &[]).is_empty());
         let allowed = SkipArgs { allow_downtime: true, ..plain };
         assert!(flags(&allowed, &plan(Restart, false), &[]).is_empty());
     }

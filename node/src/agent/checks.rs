@@ -28,6 +28,7 @@ impl ActionExecutor {
             }
         }
         checks.extend(self.driver.preflight(transition).await?);
+        checks.extend(self.context.proxy_check(&self.app, transition.to.settings).await);
         let state = self.context.state().borrow().clone();
         let rollout = state.apps.get(&self.app).and_then(|app| state.rollout(app.rollout?).ok());
         if let Some(rollout) = rollout {

@@ -4,8 +4,9 @@ use crate::health::Health;
 use crate::telemetry::Metrics;
 use async_trait::async_trait;
 use relupd_core::agent::{ContextError, Trouble};
+use relupd_core::driver::Check;
 use relupd_core::gates::{Activity, Judgement};
-use relupd_core::ids::{AppName, NodeId};
+use relupd_core::ids::{AppName, NodeId, SettingsId};
 use relupd_core::spec::AppSpec;
 use relupd_core::state::command::Command;
 use relupd_core::state::release::ReleaseId;
@@ -54,6 +55,11 @@ pub trait AgentContext: Send + Sync + 'static {
 
     /// The manifest of a release, if this host has it.
     async fn manifest(&self, _release: &ReleaseId) -> Option<Arc<Manifest>> {
+        None
+    }
+
+    /// The `proxy` check, if these settings put the app behind the proxy.
+    async fn proxy_check(&self, _app: &AppName, _settings: SettingsId) -> Option<Check> {
         None
     }
 

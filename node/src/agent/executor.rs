@@ -1,11 +1,12 @@
 //! Executes actions: the driver does the work on this host, and the context proposes commands to the cluster.
 
 use super::context::AgentContext;
+use crate::preflight::rollback::expect_safe_overlap;
 use crate::telemetry::Metrics;
 use relupd_core::agent::action::{Action, Attempt, Effect};
 use relupd_core::agent::ledger::Trial;
 use relupd_core::agent::outcome::{Ended, PlaceError};
-use relupd_core::driver::{Drained, DriverError, Revision, Transition};
+use relupd_core::driver::{Drained, DriverError, Revision, RollbackStrategy, Transition};
 use relupd_core::format::Change;
 use relupd_core::ids::{AppName, NodeId, ReleaseVersion};
 use relupd_core::state::command::{Command, Report};
@@ -91,6 +92,10 @@ impl ActionExecutor {
             Effect::Install { transition, trial } => self.install(transition, trial).await,
             Effect::Commit { transition } => driver.steps().await.commit(transition).await,
             Effect::RollBack { transition, strategy, unhealthy, .. } => {
+                let state = self.context.state().borrow().clone();
+                if let (RollbackStrategy::Overlap, Some(app)) = (strategy, state.apps.get(&self.app)) {
+                    expect_safe_overlap(driver, app, transition).await?;
+                }
                 let steps = driver.steps_for(HookTrigger::Rollback).await;
                 if *unhealthy {
                     // The right version is already running, so the rollback would do nothing without a stop.

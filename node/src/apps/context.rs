@@ -5,6 +5,7 @@ use super::incidents::IncidentReporter;
 use super::libraries::{HostLibraries, watch_libraries};
 use super::open::{OpenApp, OpenDrivers};
 use super::peer_lists::keep_peer_list;
+use super::preflight::proxy_check;
 use super::problems::{self, HostProblems};
 use super::reinstall::uninstall_removed;
 use super::settings::{LocalSettings, NodeSettings, VariablesWatch, follow_checks};
@@ -19,7 +20,7 @@ use crate::proxy::route::AppRoute;
 use crate::releases::NodeReleases;
 use crate::telemetry::Metrics;
 use async_trait::async_trait;
-use relupd_core::driver::DriverError;
+use relupd_core::driver::{Check, DriverError};
 use relupd_core::format::Change;
 use relupd_core::gates::Activity;
 use relupd_core::ids::{AppName, NodeId, SettingsId};
@@ -290,6 +291,11 @@ impl AgentContext for HostContext {
 
     async fn manifest(&self, release: &ReleaseId) -> Option<Arc<Manifest>> {
         self.releases.store().manifest(release.manifest).await.ok().map(Arc::new)
+    }
+
+    async fn proxy_check(&self, app: &AppName, settings: SettingsId) -> Option<Check> {
+        let state = self.cluster.state();
+        proxy_check(&self.node, &self.open, &self.monitoring.proxy, state.apps.get(app)?, settings).await
     }
 
     fn contact_age(&self, now: Monotonic) -> Duration {

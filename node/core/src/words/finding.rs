@@ -25,7 +25,8 @@ pub fn finding(finding: &Finding) -> String {
         }
         Finding::NoCollector { reason } => format!("crashes and rates are unknown: {reason}"),
         Finding::NoTelemetry => {
-            "requests are unknown: the app emits no telemetry from Phoenix, Bandit, Plug or Cowboy".to_owned()
+            "latency is unknown, as are requests that the proxy does not count: the app emits no telemetry from \
+             Phoenix, Bandit, Plug or Cowboy".to_owned()
         }
         Finding::TooFewRequests { served, wanted } => {
             format!("the bake waits for {wanted} requests (`min_requests`), {served} so far")

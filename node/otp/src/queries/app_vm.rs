@@ -150,10 +150,16 @@ impl AppVm {
     pub async fn facts(&self) -> Result<Option<VmFacts>> {
         let Some(pid) = self.pid().await? else { return Ok(None) };
         let (process, distribution) = tokio::join!(self.inspect(pid, TIMEOUT), self.distribution());
-        Ok(Some(VmFacts { process: process?, distribution: distribution.map_err(|error| chain(&error)) }))
+        // A VM that has not responded is not asked again.
+        let listening = match &distribution {
+            Ok(_) => VmClient::new(self.link.clone()).listening().await.map_err(|error| error.to_string()),
+            Err(error) => Err(chain(error)),
+        };
+        let distribution = distribution.map_err(|error| chain(&error));
+        Ok(Some(VmFacts { process: process?, distribution, listening }))
     }
 
-    async fn distribution(&self) -> Result<DistributionFacts> {
+    pub(crate) async fn distribution(&self) -> Result<DistributionFacts> {
         self.ask(Term::atom("exposure"), TIMEOUT, |answer| {
             let port = |port: &Term| u16::try_from(port.as_tuple()?.first()?.as_u64()?).ok();
             Some(DistributionFacts {
