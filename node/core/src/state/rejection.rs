@@ -163,7 +163,7 @@ pub enum Rejection {
         port: u16,
     },
     /// This app's Erlang cluster already uses the port.
-    PortTaken {
+    SlotPortTaken {
         port: u16,
         app: AppName,
     },

@@ -53,7 +53,7 @@ fn a_domain_a_pair_of_ports_and_the_unclaimed_requests_belong_to_one_app() {
     assert_eq!(apply(&mut world, "blog", SAME_DOMAIN), Err(taken("shop")));
     let listen = "listen = { address = '0.0.0.0:8080', by = 'socket', ports = [4002, 4003] }";
     for keys in ["proxy.ports = [4002, 4003]", listen] {
-        assert_eq!(apply(&mut world, "blog", keys), Err(Rejection::PortTaken { app: app(), port: 4002 }));
+        assert_eq!(apply(&mut world, "blog", keys), Err(Rejection::SlotPortTaken { app: app(), port: 4002 }));
     }
     apply(&mut world, "blog", "proxy.ports = [5001, 5002]").unwrap();
     let rest = Rejection::DomainTaken { app: "blog".parse().unwrap(), domain: None };
