@@ -137,6 +137,18 @@ impl Router {
         Route { action, is_ready: gap.is_restart, ..refused }
     }
 
+    /// Whether the instance that last got the requests may still be running.
+    #[must_use]
+    pub fn may_be_serving(&self, instances: &Instances) -> bool {
+        instances.serving.of(&self.admitted).as_ref().is_some_and(|admitted| {
+            match instances.serving.of(&instances.vms) {
+                Liveness::Unknown => true,
+                Liveness::Up { boot_nonce } => *boot_nonce == admitted.boot,
+                Liveness::Down => false,
+            }
+        })
+    }
+
     fn admit(&mut self, Facts { instances, health, listening, now, .. }: &Facts<'_>) {
         for slot in Slot::BOTH {
             let admitted = &mut self.admitted[slot as usize];
@@ -268,7 +280,9 @@ mod tests {
         assert_eq!(host.route().0, Action::Forward);
         host.boot(Slot::A, "old");
         assert_eq!(host.route().0, Action::Forward);
+        assert!(host.router.may_be_serving(&host.instances));
         host.boot(Slot::A, "started by systemd");
+        assert!(!host.router.may_be_serving(&host.instances));
         assert_eq!(host.route().0, Action::Hold);
     }
 

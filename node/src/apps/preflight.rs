@@ -150,15 +150,10 @@ pub(super) async fn proxy_check(
 ) -> Option<Check> {
     let spec = Some(app.spec_with(settings)).filter(AppSpec::is_behind_proxy)?;
     let address = node.resolve(&spec).ok()?.network.listening?.address;
-    let (state, me) = (node.cluster.state(), node.cluster.me());
-    let instance = app.instances.get(&me);
+    let instance = app.instances.get(&node.cluster.me());
     let settled = instance.and_then(|instance| app.deployed_settings(instance.settled.as_ref()?.settings));
     let is_behind_proxy = settled.is_some_and(AppSpec::is_behind_proxy);
-    let is_bound = is_behind_proxy
-        || state.apps.values().any(|other| {
-            let is_here = other.instances.get(&me).is_some_and(|instance| !instance.is_empty());
-            other.name() != app.name() && is_here && other.uses_proxy()
-        });
+    let is_bound = is_behind_proxy || proxy.is_listening().await;
     let unbound = match node.node.proxy_listen {
         _ if is_bound => Vec::new(),
         Some(address) => vec![address],

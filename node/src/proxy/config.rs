@@ -5,12 +5,15 @@ use relupd_core::route::{Action, HOLD_LEASE, MAX_HOLD, Route};
 use relupd_core::slots::Slot;
 use relupd_core::spec::Proxy;
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 pub(super) const SCRIPT: &str = include_str!("relupd.lua");
 
 /// A load balancer checks this path, followed by the name of an app.
 const HEALTH_PATH: &str = "/.relupd/health/";
+
+/// Replaces the route of a removed app in running workers. Without an entry, they would use its boot route.
+pub(super) const REMOVED: &str = "down/a/127.0.0.1/0/0/0";
 
 /// The most trusted proxies that a request may pass before it reaches a host.
 const TRUSTED_HOPS: usize = 4;
@@ -29,6 +32,8 @@ defaults
     timeout client-fin 30s
     # After a reload, an idle client gets one more response instead of a reset.
     option idle-close-on-response
+    # A client that gives up during a hold may send its request again, so the held one must not reach the app.
+    option abortonclose
     # Idle connections to an app must close long before the app closes them, or a request is lost.
     http-reuse always
     default-server pool-purge-delay 500ms
@@ -47,9 +52,9 @@ const FORWARDING: &str = "
     http-request set-dst var(txn.route),field(3,/)
     http-request set-dst-port var(txn.route),field(4,/)
     # A drain does not wait for connections that never end.
-    acl endless req.hdr(upgrade) -i websocket
-    acl endless req.hdr(accept) -i text/event-stream
-    use_backend %[var(txn.app)].%[var(txn.route),field(2,/)].endless if endless
+    acl websocket req.hdr(upgrade) -i websocket
+    acl event_stream req.hdr(accept) -i text/event-stream
+    use_backend %[var(txn.app)].%[var(txn.route),field(2,/)].endless if websocket || METH_GET event_stream
     use_backend %[var(txn.app)].%[var(txn.route),field(2,/)]
 ";
 
@@ -184,7 +189,7 @@ pub(super) fn route_entry(route: &Route, is_maintenance: bool, now: u64) -> Stri
         Action::HoldExceptUploads => ("drain", lease),
         Action::Refuse => ("down", 0),
     };
-    let ip: IpAddr = route.address.ip();
+    let ip = route.address.ip();
     format!("{state}/{}/{ip}/{}/{until}/{}", route.slot, route.address.port(), u8::from(route.is_ready))
 }
 

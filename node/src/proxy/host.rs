@@ -1,6 +1,6 @@
 //! Brings the host's HAProxy in line with the routes and domains of its apps.
 
-use super::config::{Binding, Config, backends, render};
+use super::config::{Binding, Config, REMOVED, backends, render};
 use super::files::{Files, Site};
 use super::master::{Backend, Master, Processes};
 use super::process::{self, ChildProxy};
@@ -92,7 +92,7 @@ impl HostProxy {
             statistics: BTreeMap::new(),
             totals: BTreeMap::new(),
         };
-        let (master, state) = (Arc::new(Master(socket)), Arc::new(Mutex::new(state)));
+        let (master, state) = (Arc::new(Master::new(socket)), Arc::new(Mutex::new(state)));
         Self {
             files,
             master,
@@ -160,6 +160,11 @@ impl HostProxy {
         self.problem.borrow().clone()
     }
 
+    /// Whether the proxy has its ports, which it takes only for its first app.
+    pub(crate) async fn is_listening(&self) -> bool {
+        !self.state.lock().await.sites.is_empty() && self.problem().is_none()
+    }
+
     /// Checks that an app could move behind the proxy on this host.
     pub(crate) async fn check_available(&self) -> Result<(), Message> {
         process::installed()?;
@@ -223,6 +228,8 @@ impl HostProxy {
 
     /// Routes come first, because they are urgent and must not depend on a valid configuration or on free disk space.
     async fn apply(&self, state: &mut State) -> Result<(), Message> {
+        // The caller may give up while this waits.
+        state.is_routed = false;
         let routed = self.route(state).await;
         state.is_routed = routed.is_ok();
         let problem = routed.clone().and(self.configure(state).await).err();
@@ -263,7 +270,7 @@ impl HostProxy {
         let removed = known.keys().filter(|app| !routes.contains_key(*app));
         for app in routes.keys().filter(|app| known.get(*app) != routes.get(*app)).chain(removed) {
             fail_point::step("proxy", "route").await;
-            self.master.set_route(worker, app, routes.get(app).map(String::as_str)).await?;
+            self.master.set_route(worker, app, routes.get(app).map_or(REMOVED, String::as_str)).await?;
         }
         Ok(())
     }
@@ -334,7 +341,7 @@ impl HostProxy {
     }
 
     async fn start_child(&self, state: &mut State) -> Result<Processes, Message> {
-        state.child.start(&self.files.directory, &self.master.0)?;
+        state.child.start(&self.files.directory, &self.master.socket)?;
         for _ in 0..START_POLLS {
             sleep(START_POLL_INTERVAL).await;
             if let Ok(Some(processes)) = self.master.processes().await {

@@ -5,6 +5,7 @@ use relupd_core::{Message, message};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
@@ -14,7 +15,13 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-pub(super) struct Master(pub(super) PathBuf);
+/// The socket also refuses connections during a reload, which an operator can start at any time.
+const RELOAD_POLLS: u32 = 40;
+
+pub(super) struct Master {
+    pub(super) socket: PathBuf,
+    was_running: AtomicBool,
+}
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Processes {
@@ -32,23 +39,42 @@ pub(super) struct Backend {
 }
 
 impl Master {
-    /// `None` if the proxy is not running.
+    pub(super) const fn new(socket: PathBuf) -> Self {
+        Self { socket, was_running: AtomicBool::new(false) }
+    }
+
+    /// `None` if the proxy is not running. The command must be safe to repeat.
     async fn ask(&self, command: &str) -> Result<Option<String>, Message> {
+        let mut response = self.ask_once(command).await?;
+        for _ in 0..RELOAD_POLLS {
+            if response.is_some() || !self.was_running.load(Ordering::Relaxed) {
+                break;
+            }
+            sleep(POLL_INTERVAL).await;
+            response = self.ask_once(command).await?;
+        }
+        self.was_running.store(response.is_some(), Ordering::Relaxed);
+        Ok(response)
+    }
+
+    async fn ask_once(&self, command: &str) -> Result<Option<String>, Message> {
+        use io::ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset, NotFound};
         let exchange = async {
-            let mut socket = UnixStream::connect(&self.0).await?;
+            let mut socket = UnixStream::connect(&self.socket).await?;
             socket.write_all(format!("{command}\n").as_bytes()).await?;
             socket.shutdown().await?;
             let mut response = String::new();
             socket.read_to_string(&mut response).await.map(|_| response)
         };
         match timeout(TIMEOUT, exchange).await {
-            Ok(Ok(response)) => Ok(Some(response)),
+            // Every response has at least a line break, so an empty one was cut off.
+            Ok(Ok(response)) => Ok(Some(response).filter(|response| !response.is_empty())),
             Ok(Err(error))
-                if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused) =>
+                if matches!(error.kind(), NotFound | ConnectionRefused | ConnectionReset | BrokenPipe) =>
             {
                 Ok(None)
             }
-            Ok(Err(error)) => Err(message!("cannot talk to the proxy at {}: {error}", self.0.display())),
+            Ok(Err(error)) => Err(message!("cannot talk to the proxy at {}: {error}", self.socket.display())),
             Err(_) => {
                 Err(message!("the proxy did not respond to `{command}` within {} s", TIMEOUT.as_secs()))
             }
@@ -56,7 +82,7 @@ impl Master {
     }
 
     async fn ask_worker(&self, worker: u32, command: &str) -> Result<String, Message> {
-        Ok(self.ask(&format!("@!{worker} {command}")).await?.unwrap_or_default())
+        self.ask(&format!("@!{worker} {command}")).await?.ok_or_else(|| message!("the proxy has exited"))
     }
 
     /// `None` if the proxy is not running.
@@ -73,7 +99,7 @@ impl Master {
     /// Returns the processes afterwards. If HAProxy cannot use the configuration, the workers are the same as before.
     pub(super) async fn reload(&self, before: &Processes) -> Result<Processes, Message> {
         // HAProxy closes the connection in the middle of the command, and refuses new ones until it is done.
-        let _interrupted = self.ask("reload").await;
+        let _interrupted = self.ask_once("reload").await;
         let reloaded = async {
             loop {
                 sleep(POLL_INTERVAL).await;
@@ -86,16 +112,7 @@ impl Master {
         timeout(RELOAD_TIMEOUT, reloaded).await.map_err(|_| message!("the proxy did not finish its reload"))
     }
 
-    /// Sets an app's route, or removes it.
-    pub(super) async fn set_route(
-        &self,
-        worker: u32,
-        app: &AppName,
-        entry: Option<&str>,
-    ) -> Result<(), Message> {
-        let Some(entry) = entry else {
-            return self.ask_worker(worker, &format!("del map routes.map {app}")).await.map(drop);
-        };
+    pub(super) async fn set_route(&self, worker: u32, app: &AppName, entry: &str) -> Result<(), Message> {
         let mut response = self.ask_worker(worker, &format!("set map routes.map {app} {entry}")).await?;
         if response.contains("entry not found") {
             response = self.ask_worker(worker, &format!("add map routes.map {app} {entry}")).await?;
@@ -103,6 +120,8 @@ impl Master {
         match response.trim() {
             // An old worker exits with its last client.
             done if done.is_empty() || done.contains("Can't find the target PID") => Ok(()),
+            // The configuration that the package starts with has no map, and serves nothing.
+            done if done.starts_with("Unknown map") => Ok(()),
             refusal => Err(message!("the proxy did not accept the route of {app}: {refusal}")),
         }
     }

@@ -8,7 +8,7 @@ use crate::config::Settings;
 use crate::health::RunningHealth;
 use async_trait::async_trait;
 use relupd_core::Message;
-use relupd_core::driver::DriverError;
+use relupd_core::driver::{DriverError, Liveness};
 use relupd_core::ids::{AppName, SettingsId};
 use relupd_core::route::{Action, Facts, Instances, Route, Router, hold_limit};
 use relupd_core::slots::Slot;
@@ -85,7 +85,14 @@ impl AppRoute {
             return Ok(None);
         };
         let proxied = self.proxied(&state, app, settings)?.filter(|_| !instances.is_direct);
-        let Some(((spec, listening), instance)) = proxied.zip(app.instances.get(&me)) else {
+        // Until a new daemon has observed the VM, its settings are only a guess.
+        if proxied.is_none() && !instances.is_direct && self.router.lock().await.may_be_serving(instances) {
+            return Ok(None);
+        }
+        // An app takes no port and no domain before its first start on this host.
+        let is_up = instances.vms.iter().any(|vm| matches!(vm, Liveness::Up { .. }));
+        let instance = app.instances.get(&me).filter(|instance| is_up || instance.settled.is_some());
+        let Some(((spec, listening), instance)) = proxied.zip(instance) else {
             return self.proxy.set(&self.app, None).await.map(|()| None);
         };
         let is_in_service = !app.ends_on(me) && !state.present(me).is_ok_and(NodeRecord::stops_apps);

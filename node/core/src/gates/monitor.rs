@@ -134,6 +134,9 @@ impl Monitor {
                 (rates.started, rates.requests) = (responses, responses);
                 rates.server_errors = now.server_errors.saturating_sub(before.server_errors);
             }
+        } else {
+            // The proxy is late, and its next totals include these requests. The bake must still wait for them.
+            sample.sees_requests = self.proxy.is_some();
         }
     }
 

@@ -140,7 +140,7 @@ pub enum Rejection {
         domain: Option<String>,
     },
     /// A slot of another app has this port.
-    PortTaken {
+    SlotPortTaken {
         app: AppName,
         port: u16,
     },
@@ -163,7 +163,7 @@ pub enum Rejection {
         port: u16,
     },
     /// This app's Erlang cluster already uses the port.
-    SlotPortTaken {
+    PortTaken {
         port: u16,
         app: AppName,
     },

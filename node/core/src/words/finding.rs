@@ -25,8 +25,8 @@ pub fn finding(finding: &Finding) -> String {
         }
         Finding::NoCollector { reason } => format!("crashes and rates are unknown: {reason}"),
         Finding::NoTelemetry => {
-            "latency is unknown, as are requests that the proxy does not count: the app emits no telemetry from \
-             Phoenix, Bandit, Plug or Cowboy".to_owned()
+            "requests are unknown: the app emits no telemetry from Phoenix, Bandit, Plug or Cowboy (behind the \
+             proxy, only their latency is unknown)".to_owned()
         }
         Finding::TooFewRequests { served, wanted } => {
             format!("the bake waits for {wanted} requests (`min_requests`), {served} so far")

@@ -65,43 +65,48 @@ impl Traffic {
         proxy.route(&Instances { serving, vms, stopping, is_direct }).await
     }
 
-    /// A broken proxy must not keep operators from starting or stopping the app.
-    async fn follow_if_possible(&self) -> Option<Route> {
-        let warn = |error| tracing::warn!(app = %self.settings.app, error = chain(&error), "continuing without the proxy");
-        self.follow().await.map_err(warn).ok().flatten()
+    /// The error is only logged, because a broken proxy must not keep operators from starting or stopping the app.
+    async fn follow_or_warn(&self) -> Result<Option<Route>> {
+        self.follow().await.inspect_err(|error| {
+            tracing::warn!(app = %self.settings.app, error = chain(error), "cannot update the app's route");
+        })
     }
 
     /// Call this before a start and after a removal. Without the proxy, the app may need the proxy's ports.
     pub(crate) async fn expect(&self, is_behind_proxy: bool) {
         self.is_direct.store(!is_behind_proxy, Ordering::Relaxed);
-        self.follow_if_possible().await;
+        let _logged = self.follow_or_warn().await;
     }
 
     /// Call this before stopping an instance. If it is serving, new requests are held and it finishes the open ones.
     pub(crate) async fn close(&self, slot: Slot) -> Closed<'_> {
         let closed = Closed(self);
-        if let Some(route) = self.announce(slot, false).await.filter(|route| route.slot == slot) {
-            fail_point::step("proxy", "held").await;
-            if timeout(HOLD_DRAIN, self.drain(slot, route.action == Action::Hold)).await.is_err() {
-                tracing::warn!(app = %self.settings.app, "stopping the app although requests are still open");
-                self.announce(slot, false).await;
-            }
-            fail_point::step("proxy", "drained").await;
+        let is_holding = match self.announce(slot, false).await {
+            Ok(Some(route)) if route.slot == slot => route.action == Action::Hold,
+            Ok(_) => return closed,
+            // Some workers may be holding, and the drain tries again to tell the others.
+            Err(_) => true,
+        };
+        fail_point::step("proxy", "held").await;
+        if timeout(HOLD_DRAIN, self.drain(slot, is_holding)).await.is_err() {
+            tracing::warn!(app = %self.settings.app, "stopping the app although requests may be open");
+            let _logged = self.announce(slot, false).await;
         }
+        fail_point::step("proxy", "drained").await;
         closed
     }
 
-    async fn announce(&self, slot: Slot, takes_uploads: bool) -> Option<Route> {
+    async fn announce(&self, slot: Slot, takes_uploads: bool) -> Result<Option<Route>> {
         self.stopping.send_replace(Some(Stopping { slot, takes_uploads }));
-        self.follow_if_possible().await
+        self.follow_or_warn().await
     }
 
     async fn drain(&self, slot: Slot, is_holding: bool) {
         while timeout(UPLOADS_HELD, self.until_idle(slot)).await.is_err() {
             if is_holding {
-                self.announce(slot, true).await;
+                let _logged = self.announce(slot, true).await;
                 sleep(UPLOADS_RELEASED).await;
-                self.announce(slot, false).await;
+                let _logged = self.announce(slot, false).await;
             }
         }
     }

@@ -34,10 +34,12 @@ pub fn activity(input: &Input<'_>) -> Activity {
         (_, _, Some(from)) if is_judged(input, &order) => {
             let releases = [from.release(), order.assignment.to.release()];
             let is_hot = trial.is_some_and(|trial| trial.method == Method::Hot);
-            Activity::Trial(Arc::new(Subject {
-                is_hot,
-                ..Subject::new(id, releases, order.spec, input.format)
-            }))
+            let mut subject = Subject { is_hot, ..Subject::new(id, releases, order.spec, input.format) };
+            if input.app.maintenance.is_some() {
+                // No client reaches the app, which must not fail its release.
+                subject.gates.min_requests = 0;
+            }
+            Activity::Trial(Arc::new(subject))
         }
         _ => Activity::Running(order.to().version.clone()),
     }

@@ -56,10 +56,11 @@ fn only_what_the_current_instance_answered_since_the_last_sample_counts() {
 }
 
 #[test]
-fn requests_are_unknown_while_the_proxy_does_not_respond_and_are_counted_afterwards() {
+fn requests_that_the_proxy_reports_late_are_counted_afterwards() {
     let monitor = &mut Monitor::default();
-    assert_eq!(filled(monitor, silent(), Some((Slot::A, 100, 0))), Some((0, 0)));
     assert_eq!(filled(monitor, silent(), None), None);
+    assert_eq!(filled(monitor, silent(), Some((Slot::A, 100, 0))), Some((0, 0)));
+    assert_eq!(filled(monitor, silent(), None), Some((0, 0)));
     assert_eq!(filled(monitor, silent(), Some((Slot::A, 140, 2))), Some((40, 2)));
 }
 
