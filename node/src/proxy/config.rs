@@ -49,6 +49,10 @@ const FORWARDING: &str = "
     http-request del-header x-forwarded- -m beg
     http-request set-header x-forwarded-for %[var(txn.client)]
     http-request set-header x-forwarded-proto %[var(txn.scheme)]
+    # After a body of 64 kB, Cowboy before 2.13 may stop reading the connection, and the next request would hang.
+    acl small_body req.hdr_val(content-length) lt 65535
+    acl sends_body method POST PUT PATCH
+    http-request set-header connection close if sends_body !small_body
     http-request set-dst var(txn.route),field(3,/)
     http-request set-dst-port var(txn.route),field(4,/)
     # A drain does not wait for connections that never end.
