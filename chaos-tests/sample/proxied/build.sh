@@ -28,7 +28,7 @@ digest() {
     md5=$(md5sum <$css | cut -c1-32)
     cp $css "priv/static/assets/app-$md5.css"
     cat >priv/static/cache_manifest.json <<EOF
-{"version": 1,
+{"version": 1, "release": "$1",
  "latest": {"assets/app.css": "assets/app-$md5.css"},
  "digests": {"assets/app-$md5.css":
    {"logical_path": "assets/app.css", "digest": "$md5", "size": $(wc -c <$css), "mtime": 63900000000}}}

@@ -34,6 +34,7 @@ mod needs_mounts {
                 ("hot-down", CrashFault::LostReply, "lose run", 1),
                 ("restart-up", CrashFault::KillBoth, "create releases/RELEASES", 1),
                 ("overlap-up", CrashFault::KillDaemon, "spawned shop.b", 1),
+                ("proxy-hold", CrashFault::KillDaemon, "proxy drained", 1),
                 // The pointers to the version and to its settings cannot be updated atomically.
                 ("pair-up", CrashFault::PowerCut, "rename versions/.settings", 1),
                 ("push", CrashFault::DiskFull, "write store/incoming", 2),

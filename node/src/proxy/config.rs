@@ -47,8 +47,8 @@ const FORWARDING: &str = "
     http-request del-header forwarded
     http-request del-header x-real-ip
     http-request del-header x-forwarded- -m beg
-    http-request set-header x-forwarded-for %[var(txn.client)]
-    http-request set-header x-forwarded-proto %[var(txn.scheme)]
+    http-request add-header x-forwarded-for %[var(txn.client)]
+    http-request add-header x-forwarded-proto %[var(txn.scheme)]
     # After a body of 64 kB, Cowboy before 2.13 may stop reading the connection, and the next request would hang.
     acl small_body req.hdr_val(content-length) lt 65535
     acl sends_body method POST PUT PATCH

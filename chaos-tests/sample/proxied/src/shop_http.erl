@@ -44,7 +44,9 @@ page(<<"/health">>) ->
 page(<<"/">>) ->
     {ok, Manifest} = file:read_file(filename:join(code:priv_dir(shop), "static/cache_manifest.json")),
     {match, [Path]} = re:run(Manifest, "\"assets/app.css\": \"([^\"]+)\"", [{capture, all_but_first, binary}]),
-    {200, ["<!doctype html><link rel=\"stylesheet\" href=\"/", Path, "\">\n"]};
+    %% During a hot upgrade, the application's version and its directory do not change at the same moment.
+    {match, [Version]} = re:run(Manifest, "\"release\": \"([^\"]+)\"", [{capture, all_but_first, binary}]),
+    {200, ["<!doctype html><link rel=\"stylesheet\" href=\"/", Path, "\" title=\"", Version, "\">\n"]};
 page(_Path) ->
     {404, "not found\n"}.
 

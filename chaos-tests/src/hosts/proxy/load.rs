@@ -143,15 +143,17 @@ async fn visit(shared: Arc<Shared>, host: usize, protocol: Protocol, draw: u32) 
     };
     let reply = shared.call(host, protocol, &call).await;
     if let Some(page) = reply
-        && let Some(path) = stylesheet(&page.body)
+        && let Some((path, version)) = stylesheet(&page.body)
     {
-        let call = Call::Stylesheet { path, version: &page.version };
+        let call = Call::Stylesheet { path, version };
         shared.call((host + 1) % shared.targets.len(), protocol, &call).await;
     }
 }
 
-fn stylesheet(page: &str) -> Option<&str> {
-    page.split_once("href=\"")?.1.split('"').next()
+/// The stylesheet's path, and the version that it belongs to.
+fn stylesheet(page: &str) -> Option<(&str, &str)> {
+    let attribute = |start: &str| page.split_once(start)?.1.split('"').next();
+    attribute("href=\"").zip(attribute("title=\""))
 }
 
 impl Shared {

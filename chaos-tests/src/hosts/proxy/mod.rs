@@ -37,9 +37,11 @@ pub async fn play(
 
     let mut figures = Box::pin(roll_under_load(hosts, requests, &mut checks)).await?;
 
-    let ratio = throughput::ratio(hosts, show).await;
-    let ratio = checks.record(hosts, "the throughput is measured", ratio).await;
-    figures.push(Figure::at_least_ratio("proxy_throughput_ratio", ratio.unwrap_or(0.0), THROUGHPUT_RATIO));
+    let ratios = throughput::ratios(hosts, show).await;
+    let [minimal, bare] =
+        checks.record(hosts, "the throughput is measured", ratios).await.unwrap_or_default();
+    figures.push(Figure::at_least_ratio("proxy_throughput_ratio", minimal, THROUGHPUT_RATIO));
+    figures.push(Figure::measured("proxy_throughput_ratio_to_bare", bare, "ratio"));
 
     let killed = faults::kill_proxy(hosts).await;
     checks.record(hosts, "the proxy returns after SIGKILL", killed).await;

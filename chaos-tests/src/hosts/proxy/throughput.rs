@@ -16,30 +16,34 @@ use tokio::time::timeout;
 
 const CONNECTIONS: usize = 16;
 
-/// Many short rounds expose both proxies to the same noise.
-const PAIRS: usize = 32;
+/// Many short rounds expose all proxies to the same noise.
+const TURNS: usize = 48;
 const ROUND: Duration = Duration::from_millis(500);
 
 const CONTROL_UNIT: &str = "minimal-haproxy";
 const CONTROL_CONFIG: &str = "/etc/minimal-haproxy.cfg";
-const CONTROL_PORT: u16 = 8080;
+const MINIMAL_PORT: u16 = 8080;
+const BARE_PORT: u16 = 8081;
 
-/// Returns the requests per second through relupd's proxy, relative to the minimal one.
-pub(super) async fn ratio(hosts: &ContainerHosts, show: Show) -> anyhow::Result<f64> {
+/// Returns the requests per second through relupd's proxy, relative to a minimal one that also tells the app the
+/// client's address and scheme, and relative to a bare one that does not.
+pub(super) async fn ratios(hosts: &ContainerHosts, show: Show) -> anyhow::Result<[f64; 2]> {
     let (host, ours) = (&hosts.all()[0], hosts.apps()[0].1);
-    let control = SocketAddr::new(ours.ip(), CONTROL_PORT);
-    host.write(CONTROL_CONFIG, &minimal_config(&get(ours, DOMAIN, "/port").await?.body))?;
+    let [minimal, bare] = [MINIMAL_PORT, BARE_PORT].map(|port| SocketAddr::new(ours.ip(), port));
+    host.write(CONTROL_CONFIG, &control_config(&get(ours, DOMAIN, "/port").await?.body))?;
     host.run(&["systemd-run", "--unit", CONTROL_UNIT, "/usr/sbin/haproxy", "-f", CONTROL_CONFIG]).await?;
-    let is_up = async || get(control, DOMAIN, "/hello").await.map(Some);
+    let is_up = async || get(bare, DOMAIN, "/hello").await.map(Some);
     wait::until("the minimal proxy responds", PATIENCE, is_up).await?;
-    let rates = alternate([ours, control]).await;
+    let rates = alternate([ours, minimal, bare]).await;
     host.run(&["systemctl", "stop", CONTROL_UNIT]).await?;
-    let [ours, control] = rates?;
-    show.block(&format!("{ours:.0} requests/s through relupd's proxy, {control:.0} through the minimal one"));
-    Ok(ours / control)
+    let [ours, minimal, bare] = rates?;
+    show.block(&format!(
+        "requests/s: {ours:.0} through relupd's proxy, {minimal:.0} minimal, {bare:.0} bare"
+    ));
+    Ok([ours / minimal, ours / bare])
 }
 
-fn minimal_config(app_port: &str) -> String {
+fn control_config(app_port: &str) -> String {
     format!(
         "defaults
     mode http
@@ -47,20 +51,25 @@ fn minimal_config(app_port: &str) -> String {
     timeout client 60s
     timeout server 60s
     http-reuse always
-listen app
-    bind :{CONTROL_PORT}
+listen minimal
+    bind :{MINIMAL_PORT}
+    option forwardfor
+    http-request set-header x-forwarded-proto http
+    server app 127.0.0.1:{app_port}
+listen bare
+    bind :{BARE_PORT}
     server app 127.0.0.1:{app_port}
 "
     )
 }
 
 /// Returns the mean requests per second of each address. They take turns to go first.
-async fn alternate(addresses: [SocketAddr; 2]) -> anyhow::Result<[f64; 2]> {
-    let mut rates = [0.0; 2];
-    for pair in 0..PAIRS {
-        for side in [pair % 2, 1 - pair % 2] {
+async fn alternate(addresses: [SocketAddr; 3]) -> anyhow::Result<[f64; 3]> {
+    let mut rates = [0.0; 3];
+    for turn in 0..TURNS {
+        for side in (turn..turn + rates.len()).map(|side| side % addresses.len()) {
             let rate = timeout(PATIENCE, round(addresses[side])).await.context("no response")??;
-            rates[side] += rate / PAIRS as f64;
+            rates[side] += rate / TURNS as f64;
         }
     }
     Ok(rates)

@@ -1,22 +1,25 @@
-//! The last lines of a deploy, which say where clients reach the app.
+//! What a deploy says about where clients reach the app.
 
 use crate::connection::{Session, answer};
 use crate::local::Local;
 use crate::project::Project;
 use relupd_core::spec::{AppSpec, Probe};
+use relupd_core::{Message, message};
 use relupd_proto::api::v1;
 use std::net::SocketAddr;
+
+/// A warning for the plan, if the local cluster cannot run the app behind the proxy.
+pub(super) fn missing_proxy(project: &Project, spec: &AppSpec) -> Option<Message> {
+    let is_missing = !spec.is_behind_proxy() && Local::of(Some(project)).ok()?.wants_proxy(project);
+    is_missing.then(|| {
+        message!("haproxy is not installed, so the app runs without [proxy], and a restart has downtime")
+    })
+}
 
 /// How to reach and stop the local cluster.
 pub(super) fn local(project: &Project, spec: &AppSpec, is_running: bool) -> anyhow::Result<String> {
     let local = Local::of(Some(project))?;
     let mut lines = vec![String::new()];
-    if !spec.is_behind_proxy() && local.wants_proxy(project) {
-        lines.push(
-            "note: haproxy is not installed, so the app runs without [proxy], and a restart has downtime"
-                .to_owned(),
-        );
-    }
     if is_running {
         let at = local_url(spec, local.proxy_address()).map(|url| format!(" at {url}"));
         lines.push(format!("{} is running{}", spec.name, at.unwrap_or_default()));

@@ -211,7 +211,15 @@ async fn prepare(
         reverts::warning(project, target.env.as_deref(), selected, commit, &created.changed_keys)
     });
     let maintenance = app.and_then(|app| Some(Message::from_line(&app.maintenance.as_ref()?.text)));
-    let own = [cookie.map(Message::from), missing_work, reverts.map(Message::from), incomplete, maintenance];
+    let no_proxy = target.local.then(|| address::missing_proxy(project, &selected.spec)).flatten();
+    let own = [
+        cookie.map(Message::from),
+        missing_work,
+        reverts.map(Message::from),
+        incomplete,
+        maintenance,
+        no_proxy,
+    ];
     let warnings = created.unheeded.into_iter().chain(own.iter().flatten().map(Message::line)).collect();
     let preview = Preview { release, plan: created.plan, changed_keys: created.changed_keys, warnings };
     session.format.print_next(&preview, |preview| text::preview(preview, app, session.verbose))?;

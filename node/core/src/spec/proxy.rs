@@ -37,7 +37,8 @@ pub(super) fn proxy(
         trusted: entries(&mut section, "trusted", network),
     };
     let checked = health.checks.iter().find_map(|check| checked_address(&check.probe));
-    let ports = match section.integers("ports", 1..=u16::MAX).as_deref() {
+    let is_set = section.has("ports");
+    let ports = match section.integers("ports", 1..=u16::MAX).or_else(|| is_set.then(Vec::new)).as_deref() {
         Some(&[port]) => Ok([port, port]),
         Some(&[a, b]) if a != b => Ok([a, b]),
         Some(_) => Err("expected the app's port, or two different ports for {{app.port}}, e.g. [4001, 4002]"),
@@ -207,6 +208,7 @@ mod tests {
         for (proxy, rest, expected) in [
             ("", "", "the app's port is unknown"),
             ("ports = [80]", "", "the proxy listens on ports 80 and 443"),
+            ("ports = [70000, 1]", BY_VARIABLE, "proxy.ports"),
             ("ports = [4000, 4000]", BY_VARIABLE, "two different ports"),
             ("ports = [4000, 4001]", "", "no variable"),
             ("ports = [4000]", &overlapping, "needs two ports"),
