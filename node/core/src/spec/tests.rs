@@ -345,7 +345,7 @@ fn each_slot_has_its_own_port() {
 
 #[test]
 fn refuses_specs_that_cannot_overlap() {
-    one_problem(OVERLAP, "upgrade", &["needs `[listen]`"]);
+    one_problem(OVERLAP, "upgrade", &["needs `[proxy]` or `[listen]`"]);
     one_problem("upgrade.drain = \"5s\"", "upgrade.drain", &["only with"]);
     let common = "health.check = [{ name = \"front\", tcp = \"localhost:80\" }]\n";
     one_problem(&format!("{LISTEN}{OVERLAP}{common}"), "health", &["\"front\" cannot tell", "{{app.port}}"]);
