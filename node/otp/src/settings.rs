@@ -1,6 +1,6 @@
 //! The settings that an app's driver is opened with.
 
-use crate::overlap::traffic::AppProxy;
+use crate::overlap::proxy::AppProxy;
 use crate::relup::comparisons::Comparisons;
 use relupd_core::ids::{AppName, ReleaseName};
 use relupd_host::driver::hooks::AppHooks;

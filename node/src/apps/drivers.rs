@@ -18,7 +18,7 @@ use relupd_host::service::{Service, home};
 use relupd_host::settings::host_variables::HostVariables;
 use relupd_host::tasks::TaskHost;
 use relupd_otp::driver::ErlangDriver;
-use relupd_otp::overlap::traffic::AppProxy;
+use relupd_otp::overlap::proxy::AppProxy;
 use relupd_otp::settings::{ErlangSettings, Timeouts};
 use relupd_sys::program::{self, is_unit};
 use std::path::Path;

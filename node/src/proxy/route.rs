@@ -16,7 +16,7 @@ use relupd_core::spec::{AppSpec, Listening, resolve};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
 use relupd_core::state::node::NodeRecord;
-use relupd_otp::overlap::traffic::AppProxy;
+use relupd_otp::overlap::proxy::AppProxy;
 use relupd_sys::clock::{monotonic, wall};
 use relupd_sys::durable::{self, blocking};
 use std::path::PathBuf;

@@ -52,7 +52,7 @@ pub(super) fn proxy(
         true => Err("the proxy listens on ports 80 and 443; make the app listen on another port"),
         false => Ok(ports),
     });
-    let ports = ports.map_err(|problem| section.reject("ports", problem)).unwrap_or([1, 2]);
+    let ports = ports.map_err(|problem| section.reject("ports", problem)).unwrap_or([1, 1]);
     section.finish();
     let address = format!("{}:{}", app_host(checked.map(|(host, _)| host)), ports[0]);
     Some((proxy, Listen { address, by: ListenBy::Proxy, ports }))

@@ -4,12 +4,10 @@ use crate::error::Result;
 use crate::instance::slots::SlotRecord;
 use crate::settings::ErlangSettings;
 use crate::vm::VmClient;
-use async_trait::async_trait;
 use relupd_core::chain;
 use relupd_core::route::{Action, HOLD_DRAIN, Instances, Route, Stopping};
 use relupd_core::slots::Slot;
 use relupd_sys::fail_point;
-use std::fmt::Debug;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -23,16 +21,6 @@ const UPLOADS_HELD: Duration = Duration::from_secs(1);
 
 /// Held requests check their route every 100 ms.
 const UPLOADS_RELEASED: Duration = Duration::from_millis(250);
-
-/// The host's proxy, for one app.
-#[async_trait]
-pub trait AppProxy: Debug + Send + Sync {
-    /// Decides the route, and returns once the proxy follows it. `None` if the app is not behind the proxy.
-    async fn route(&self, instances: &Instances) -> Result<Option<Route>>;
-
-    /// The requests that this slot has not answered yet. Websockets and event streams do not count.
-    async fn open_requests(&self, slot: Slot) -> Result<u64>;
-}
 
 pub struct Traffic {
     pub(crate) settings: Arc<ErlangSettings>,
