@@ -44,6 +44,7 @@ pub struct Entry {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::large_enum_variant, reason = "a command lives only until it is applied")]
 pub enum Command {
     IssueToken {
         token: TokenRecord,
