@@ -102,6 +102,12 @@ impl Chore {
                 spec.distribution.mode = DistributionMode::Tls;
                 Command::ApplyApp { spec }
             }
+            // Sharing these chores keeps the schedules of seeds in released formats as they are.
+            Self::Freeze | Self::Unfreeze
+                if spec.is_some_and(|spec| spec.is_behind_proxy() && spec.upgrade.overlap.is_none()) =>
+            {
+                Command::SetMaintenance { app, on: matches!(self, Self::Freeze) }
+            }
             Self::Freeze => Command::SetFreeze { app, reason: Some("holidays".to_owned()) },
             Self::Override => {
                 let plan = state.plans.values().rfind(|plan| plan.app == app)?.id;
