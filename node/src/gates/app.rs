@@ -105,7 +105,7 @@ impl AppMonitor {
         }
     }
 
-    /// Unlike samples, this covers both slots, and goes on while the app changes or its VM is down.
+    /// Unlike samples, this covers both slots, and continues while the app changes or its VM is down.
     async fn export_proxy_counts(&self) {
         loop {
             if let Some([a, b]) = self.context.proxy.counts(&self.app).await {
