@@ -1,4 +1,4 @@
-//! Checks the proxy's unit, and that the proxy restarts automatically. These faults lose requests, so they run without load.
+//! Checks the proxy's unit, and that it restarts automatically. These faults lose requests, so they run without load.
 
 use super::app::{self, PATIENCE};
 use super::client::{DOMAIN, get};
