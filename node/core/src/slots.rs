@@ -60,7 +60,7 @@ impl fmt::Display for Slot {
 /// The instance in the slot that is not current.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OldInstance {
-    /// `None` if the host has no record of it.
+    /// `None` if the host has no record of it, or if a repair replaces it.
     #[serde(rename = "pair")]
     pub revision: Option<Revision>,
     pub role: Role,

@@ -1,7 +1,7 @@
 //! Executes actions: the driver does the work on this host, and the context proposes commands to the cluster.
 
 use super::context::AgentContext;
-use crate::preflight::rollback::expect_safe_overlap;
+use crate::preflight::overlap::expect_safe_overlap;
 use crate::telemetry::Metrics;
 use relupd_core::agent::action::{Action, Attempt, Effect};
 use relupd_core::agent::ledger::Trial;
@@ -92,9 +92,8 @@ impl ActionExecutor {
             Effect::Install { transition, trial } => self.install(transition, trial).await,
             Effect::Commit { transition } => driver.steps().await.commit(transition).await,
             Effect::RollBack { transition, strategy, unhealthy, .. } => {
-                let state = self.context.state().borrow().clone();
-                if let (RollbackStrategy::Overlap, Some(app)) = (strategy, state.apps.get(&self.app)) {
-                    expect_safe_overlap(driver, app, transition).await?;
+                if *strategy == RollbackStrategy::Overlap {
+                    self.expect_safe_overlap(&transition.to).await?;
                 }
                 let steps = driver.steps_for(HookTrigger::Rollback).await;
                 if *unhealthy {
@@ -103,7 +102,7 @@ impl ActionExecutor {
                 }
                 steps.roll_back(transition, *strategy).await
             }
-            Effect::Repair { decided, .. } => self.repair(decided.as_ref()).await,
+            Effect::Repair { decided, overlaps, .. } => self.repair(decided.as_ref(), *overlaps).await,
             Effect::HandOver { .. } => driver.steps().await.overlap()?.hand_over().await,
             Effect::SwapSlots => driver.steps_for(HookTrigger::Rollback).await.swap_slots().await,
             Effect::EndOld => driver.steps().await.overlap()?.end_old().await,
@@ -166,7 +165,7 @@ impl ActionExecutor {
     }
 
     /// A repair may stop a VM that is still serving, so it requires a version that can boot.
-    async fn repair(&self, decided: Option<&Revision>) -> Result<(), DriverError> {
+    async fn repair(&self, decided: Option<&Revision>, overlaps: bool) -> Result<(), DriverError> {
         if let Some(release) = decided.and_then(|decided| self.in_catalog(&decided.version)) {
             self.restore_if_deleted(&release).await.map_err(|error| {
                 DriverError::refused(
@@ -176,7 +175,23 @@ impl ActionExecutor {
                 )
             })?;
         }
+        if let Some(decided) = decided.filter(|_| overlaps) {
+            match self.expect_safe_overlap(decided).await {
+                Ok(()) => {
+                    return self.driver.steps_for(HookTrigger::Repair).await.repair_by_overlap(decided).await;
+                }
+                Err(error) => {
+                    tracing::info!(app = %self.app, error = chain(&error), "the repair holds requests")
+                }
+            }
+        }
         self.driver.steps_for(HookTrigger::Repair).await.repair(decided).await
+    }
+
+    async fn expect_safe_overlap(&self, running: &Revision) -> Result<(), DriverError> {
+        let state = self.context.state().borrow().clone();
+        let Some(app) = state.apps.get(&self.app) else { return Ok(()) };
+        expect_safe_overlap(&self.driver, app, running).await
     }
 
     /// Places the release again if it was deleted.

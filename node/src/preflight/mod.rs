@@ -4,9 +4,9 @@
 //! informational: a rollout runs the checks again when it prepares, and only those results are binding.
 
 pub(crate) mod ask;
+pub(crate) mod overlap;
 mod plan;
 mod quic;
-pub(crate) mod rollback;
 mod runs;
 mod wire;
 

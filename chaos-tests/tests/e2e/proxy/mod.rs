@@ -51,6 +51,23 @@ async fn no_request_is_lost_or_repeated_in_a_hold_an_overlap_or_their_rollbacks(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_repair_overlaps_where_that_is_safe_and_loses_no_request() {
+    let shop = Shop::installed("").await;
+    // Loaded modules are compared only if two releases differ.
+    shop.push("0.4.0", "healthy").await;
+    shop.test.apply(&shop.spec(true, "")).await;
+    shop.roll("0.4.0", "completed").await;
+    let clients = shop.clients();
+    shop.patch_and_repair().await;
+    assert_eq!(shop.vms_at_last_start(), 1);
+
+    shop.wait_for_status(DOMAIN, "/open-database", 200).await;
+    shop.patch_and_repair().await;
+    assert_eq!(shop.vms_at_last_start(), 0);
+    clients.expect_no_loss().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn apps_share_a_host_by_domain_and_clients_get_a_page_while_one_is_unavailable() {
     let shop = Shop::installed("domains = [\"shop.example.com\"]").await;
     install_greeter(&shop).await;

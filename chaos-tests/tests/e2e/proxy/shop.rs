@@ -68,6 +68,22 @@ impl Shop {
         self.test.ctl().run(&["release", "push", &tree.path().to_string_lossy()]).await.unwrap();
     }
 
+    /// Loads code that belongs to no release, and waits until a new VM serves alone.
+    pub(super) async fn patch_and_repair(&self) {
+        let flags = ["-DBEHAVIOUR=healthy", "+export_all", SERVER];
+        run(Command::new("erlc").args(flags).current_dir(self.test.path()));
+        let starts = || fs::read_to_string(self.test.path().join("starts")).unwrap();
+        let before = starts();
+        self.wait_for_status(DOMAIN, "/patch", 200).await;
+        let is_repaired = async || {
+            let ended = before.lines().next_back().and_then(|line| line.split(' ').next()).unwrap();
+            Ok((starts() != before && fs::read_link(format!("/proc/{ended}/exe")).is_err()).then_some(()))
+        };
+        wait::until("another VM has replaced the patched one", PATIENCE, is_repaired).await.unwrap();
+        self.test.wait_until_healthy(0).await.unwrap();
+        self.wait_until_forwarding().await;
+    }
+
     /// Expects that the rollout ends in this phase.
     pub(super) async fn roll(&self, version: &str, phase: &str) -> RolloutJson {
         let rolled = self.test.ctl().roll(APP, version).await.unwrap();

@@ -72,6 +72,9 @@ respond(_Behaviour, <<"/open-database">>, _Headers, _Body) ->
     Caller = self(),
     spawn(fun() -> Caller ! file:open(path("stock.db"), [write]), timer:sleep(infinity) end),
     receive {ok, _File} -> {200, "open"} end;
+respond(_Behaviour, <<"/patch">>, _Headers, _Body) ->
+    {module, ?MODULE} = code:load_abs(path(?MODULE_STRING)),
+    {200, "patched"};
 respond(_Behaviour, Path, _Headers, _Body) ->
     shop_routes:respond(Path).
 

@@ -91,6 +91,8 @@ pub enum Effect {
         decided: Option<Revision>,
         ordered: Option<u64>,
         by: Option<Generation>,
+        /// Start `decided` alongside the running instance, if the host finds that safe.
+        overlaps: bool,
     },
     /// Send new connections to the current instance. In a rollback, this is part of a strategy already in progress.
     HandOver {

@@ -43,6 +43,8 @@ pub struct Memory {
     pub handed_over: Monotonic,
     /// The old instance has had no connections since the last effect.
     pub old_is_idle: bool,
+    /// The last repair was by overlap, and its instance has not received the traffic.
+    pub repair_overlapped: bool,
     /// Consecutive observations that could not determine what is running.
     pub unknown_observations: u32,
     /// When the first of them began.
@@ -110,6 +112,7 @@ impl Memory {
         self.generation = generation;
         self.boot_seen = old.boot_seen;
         self.handed_over = old.handed_over;
+        self.repair_overlapped = old.repair_overlapped;
         self.unknown_observations = old.unknown_observations;
         self.unknown_since = old.unknown_since;
         self.last_permanent = old.last_permanent;

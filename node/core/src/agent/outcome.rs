@@ -103,6 +103,7 @@ impl Core {
             (action, Ended::Done(result)) => {
                 if matches!(action, Action::Effect(Effect::HandOver { .. })) {
                     self.memory.handed_over = now;
+                    self.memory.repair_overlapped &= result.is_err();
                 }
                 if matches!(action, Action::Effect(Effect::Stop)) {
                     // As after a reboot, an order may be the next thing that needs the app started.
@@ -394,9 +395,13 @@ impl Core {
     /// Delays the next attempt even after a success: if the same effect is needed again, it did not last.
     fn done(&mut self, action: &Action, result: Result<(), DriverError>, now: Monotonic) {
         self.backoff.failed(Kind::of(action), now);
-        if matches!(action, Action::Effect(Effect::Repair { .. })) {
+        if let Action::Effect(Effect::Repair { overlaps, .. }) = *action {
             // The repair may have removed the obstacle.
             self.memory.place_failed = None;
+            self.memory.repair_overlapped = overlaps;
+            if overlaps {
+                self.memory.discard_earlier_health(now);
+            }
         }
         self.memory.stays_stopped |= result.is_ok() && matches!(action, Action::Effect(Effect::Stop));
         self.memory.retired |= result.is_ok() && matches!(action, Action::Effect(Effect::Retire { .. }));

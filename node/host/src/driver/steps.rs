@@ -248,6 +248,13 @@ impl Steps {
         }
     }
 
+    /// Starts the permanent revision in the other slot. The running instance serves until the agent hands over.
+    pub async fn repair_by_overlap(&self, permanent: &Revision) -> Result<(), DriverError> {
+        self.overlap()?.swap(None).await?;
+        self.repair(Some(permanent)).await?;
+        self.start().await
+    }
+
     /// Restores the decided revision on a host that boots another version. An intact host is left to a rollout.
     async fn repair_version(
         &self,

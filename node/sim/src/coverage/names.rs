@@ -180,6 +180,7 @@ names! {
         Effect::HandOver { by_order: false } => "hand back",
         Effect::SwapSlots => "give a life up",
         Effect::EndOld => "end the life beside",
+        Effect::Repair { overlaps: true, .. } => "repair by overlap",
         Effect::Repair { ordered: None, .. } => "repair by itself",
         Effect::Repair { ordered: Some(_), .. } => "repair by order",
         Effect::Start => "start",

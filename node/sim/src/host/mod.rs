@@ -82,6 +82,7 @@ pub enum Operation {
     Commit(Transition),
     RollBack(Transition, RollbackStrategy),
     Repair(Option<Revision>),
+    RepairByOverlap(Revision),
     HandOver,
     SwapSlots,
     DrainOld,

@@ -77,7 +77,8 @@ pub(super) fn decide(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> {
 }
 
 fn repair(order: &Ordered<'_>) -> Action {
-    Effect::Repair { decided: Some(order.to().clone()), ordered: None, by: Some(order.generation()) }.into()
+    let (decided, by) = (Some(order.to().clone()), Some(order.generation()));
+    Effect::Repair { decided, ordered: None, by, overlaps: false }.into()
 }
 
 /// Failures that can still halt the rollout before it ends: a failed health check, or an app that does not stay up. An

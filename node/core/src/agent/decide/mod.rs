@@ -7,6 +7,7 @@ mod forward;
 mod gates;
 pub(crate) mod input;
 mod overlap;
+mod repair;
 mod revert;
 #[cfg(test)]
 pub(super) mod tests;
@@ -74,14 +75,14 @@ fn decide_without_order(input: &Input<'_>, order: Option<&Ordered<'_>>) -> Actio
     let seen = known(input).or_else(|| repairable(input));
     // A requested repair runs even if the VM is hung.
     if input.instance.repair > input.ledger.repaired && (seen.is_some() || is_hung(input)) {
-        return Effect::Repair { decided, ordered: Some(input.instance.repair), by: None }.into();
+        return repair::begin(input, seen, decided, Some(input.instance.repair));
     }
     let Some(seen) = seen else { return Attempt::Observe.into() };
     // During a rollout, its orders decide what happens to a trial; afterwards, an operator does. Nothing is repaired
     // automatically in either case.
     let held = order.is_some_and(|order| matches!(order.assignment.order, Order::Upgrade | Order::Drain));
     if seen.condition.is_torn() && decided.is_some() && !held && input.app.rollout.is_none() {
-        return Effect::Repair { decided, ordered: None, by: None }.into();
+        return repair::begin(input, Some(seen), decided, None);
     }
     match &seen.running {
         Running::Down if input.waits_for_catch_up => wait(WaitingFor::Order),

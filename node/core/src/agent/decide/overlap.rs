@@ -2,6 +2,7 @@
 //! is the other one drained and stopped. Every step follows from the observation, so an agent can resume at any point.
 
 use super::input::{Input, Ordered, announce, is_hung, known, up, wait};
+use super::repair;
 use crate::agent::action::{Action, Attempt, Effect, WaitingFor};
 use crate::clock::Monotonic;
 use crate::driver::Running;
@@ -30,11 +31,14 @@ pub(super) fn forward(input: &Input<'_>, order: &Ordered<'_>, is_healthy: bool) 
     })
 }
 
-/// No order is evaluating the current instance, so the one that is serving stays. If that one has crashed, the
-/// permanent version in the other slot serves again.
+/// No order is evaluating the current instance, so the one that is serving stays, unless a repair replaces it. If that
+/// one has crashed, the permanent version in the other slot serves again.
 pub(super) fn settle(input: &Input<'_>, order: Option<&Ordered<'_>>) -> Option<Action> {
     let (seen, old_instance) = (input.observation?, old_instance(input)?);
     match old_instance.role {
+        Role::Serving if old_instance.revision.is_none() && input.app.spec.is_behind_proxy() => {
+            Some(repair::take_over(input))
+        }
         Role::Serving => Some(Effect::SwapSlots.into()),
         Role::Draining if seen.running == Running::Down && old_instance.revision == seen.permanent => {
             Some(Effect::SwapSlots.into())

@@ -228,6 +228,9 @@ impl Agent {
             Effect::RollBack { transition, strategy, .. } => {
                 Operation::RollBack(transition.clone(), *strategy)
             }
+            Effect::Repair { decided: Some(decided), overlaps: true, .. } => {
+                Operation::RepairByOverlap(decided.clone())
+            }
             Effect::Repair { decided, .. } => Operation::Repair(decided.clone()),
             Effect::HandOver { .. } => Operation::HandOver,
             Effect::SwapSlots => Operation::SwapSlots,

@@ -97,6 +97,7 @@ impl Driver {
             Operation::Commit(transition) => self.steps().commit(&transition).await,
             Operation::RollBack(transition, strategy) => self.steps().roll_back(&transition, strategy).await,
             Operation::Repair(decided) => self.steps().repair(decided.as_ref()).await,
+            Operation::RepairByOverlap(decided) => self.steps().repair_by_overlap(&decided).await,
             Operation::HandOver => self.hand_over().await,
             Operation::SwapSlots => self.steps().swap_slots().await,
             Operation::EndOld => {

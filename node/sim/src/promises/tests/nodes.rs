@@ -273,8 +273,12 @@ fn s4_an_orphan_finishes_a_rollback_that_it_has_started() {
 
 #[test]
 fn s4_a_repair_to_an_undecided_revision_is_found() {
-    let repair =
-        |text| action::Effect::Repair { decided: Some(version(text).into()), ordered: None, by: None };
+    let repair = |text| action::Effect::Repair {
+        decided: Some(version(text).into()),
+        ordered: None,
+        by: None,
+        overlaps: false,
+    };
     let found = |text| {
         let mut auditor = ordered_twice();
         let mut applied = state(Phase::Rolling, &healthy());

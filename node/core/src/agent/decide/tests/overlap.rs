@@ -95,6 +95,22 @@ fn without_an_order_the_serving_instance_stays() {
 }
 
 #[test]
+fn the_instance_of_a_repair_gets_the_traffic_only_if_it_is_healthy() {
+    let repairing = |current: Option<&str>| {
+        let old_instance = Some(OldInstance { revision: None, role: Role::Serving }.into());
+        let mut case = overlapping(Case::idle());
+        let listen =
+            Listen { address: "127.0.0.1:4000".to_owned(), by: ListenBy::Proxy, ports: [4001, 4002] };
+        case.app.spec.listen = Some(listen.into());
+        case.sees(Observation { old_instance, ..two_instances(current, "0.1.0", Role::Serving) })
+    };
+    assert_eq!(repairing(Some("0.1.0")).with_health(healthy(60)).name(), "handover");
+    assert_eq!(repairing(Some("0.1.0")).with_health(unhealthy()).name(), "swapslots");
+    assert_eq!(repairing(Some("0.2.0")).with_health(healthy(60)).name(), "swapslots");
+    assert_eq!(repairing(None).name(), "swapslots");
+}
+
+#[test]
 fn an_unsafe_overlap_becomes_a_hold_only_behind_the_proxy() {
     let failed = || CheckResult::Failed { reason: "no".to_owned(), remedy: String::new() };
     let warning = || CheckResult::Warning { reason: "no".to_owned() };

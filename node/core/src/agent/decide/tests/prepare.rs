@@ -151,7 +151,10 @@ fn a_repair_is_carried_out_once_for_each_order() {
     let mut case = Case::idle();
     case.instance.repair = 2;
     let decided = Some(version("0.1.0").into());
-    assert_eq!(case.decide(), Action::Effect(Effect::Repair { decided, ordered: Some(2), by: None }));
+    assert_eq!(
+        case.decide(),
+        Action::Effect(Effect::Repair { decided, ordered: Some(2), by: None, overlaps: false })
+    );
     case.ledger.repaired = 2;
     assert_eq!(case.name(), "wait for Nothing");
 }

@@ -1,0 +1,62 @@
+//! Repairs outside a rollout. Behind the proxy, one that restarts the app does so by overlap if the spec asks for that.
+
+use super::input::{Input, is_hung, known, up};
+use crate::agent::action::{Action, Attempt, Effect, WaitingFor};
+use crate::driver::{Condition, Method, Observation, Revision};
+use crate::health::Verdict;
+
+/// `seen` is `None` if the VM is hung.
+pub(super) fn begin(
+    input: &Input<'_>,
+    seen: Option<&Observation>,
+    decided: Option<Revision>,
+    ordered: Option<u64>,
+) -> Action {
+    let overlaps = seen.zip(decided.as_ref()).is_some_and(|(seen, decided)| {
+        needs_restart(input, seen, decided) && may_overlap(input, seen, decided)
+    });
+    Effect::Repair { decided, ordered, by: None, overlaps }.into()
+}
+
+/// A hot upgrade that is still on trial is undone by its relup.
+fn needs_restart(input: &Input<'_>, seen: &Observation, decided: &Revision) -> bool {
+    let is_other = seen.revision().is_some_and(|running| running != decided);
+    let was_hot = input.ledger.trial.as_ref().is_some_and(|trial| trial.method == Method::Hot);
+    match seen.condition {
+        Condition::HalfEnvironment { .. } | Condition::MixedCode { .. } => true,
+        Condition::Trial | Condition::TornPointers { .. } | Condition::HandlerLies { .. } => {
+            is_other && !was_hot
+        }
+        _ => false,
+    }
+}
+
+fn may_overlap(input: &Input<'_>, seen: &Observation, decided: &Revision) -> bool {
+    let (app, next) = (input.app, input.app.spec_with(decided.settings));
+    let running = seen.revision().or(input.memory.last_running.as_ref()).unwrap_or(decided);
+    app.running
+        && app.spec.upgrade.overlap.is_some()
+        && next.is_behind_proxy()
+        && app.against_overlap(running.settings, &next).is_none()
+        && seen.permanent.as_ref() == Some(decided)
+        && !input.memory.repair_overlapped
+}
+
+/// Gives the traffic to the instance that a repair has started, once it is healthy. If it fails, the instance that is
+/// serving stays, and the next repair holds requests.
+pub(super) fn take_over(input: &Input<'_>) -> Action {
+    let until = input.memory.health_from + input.app.spec.upgrade.progress_deadline;
+    let Some(seen) = known(input) else {
+        let may_be_booting = input.now < until || !is_hung(input);
+        return if may_be_booting { Attempt::Observe.into() } else { Effect::SwapSlots.into() };
+    };
+    let repaired = up(&seen.running)
+        .filter(|(running, _)| seen.is_consistent() && seen.permanent.as_ref() == Some(running));
+    match repaired.map(|(_, boot)| input.health.of(boot, input.memory.health_from)) {
+        Some(Verdict::Healthy { .. }) => Effect::HandOver { by_order: false }.into(),
+        Some(Verdict::Unknown) if input.now < until => {
+            Action::Wait { until: Some(until), reason: WaitingFor::Recovery }
+        }
+        Some(Verdict::Unknown | Verdict::Unhealthy { .. }) | None => Effect::SwapSlots.into(),
+    }
+}
