@@ -1,4 +1,4 @@
-%% Listens on PORT, and logs to the directory DATA when this VM starts and stops.
+%% Listens on IP and PORT, and logs to the directory DATA when this VM starts and stops.
 -module(shop_app).
 -behaviour(application).
 -behaviour(supervisor).
@@ -10,7 +10,8 @@ start(_Type, _Arguments) ->
     Routes = [{"/assets/[...]", cowboy_static, {priv_dir, shop, "static/assets"}}, {'_', shop_http, []}],
     Options = #{env => #{dispatch => cowboy_router:compile([{'_', Routes}])},
                 middlewares => [shop_http, cowboy_router, cowboy_handler]},
-    {ok, _} = cowboy:start_clear(http, [{ip, {127, 0, 0, 1}}, {port, list_to_integer(os:getenv("PORT"))}], Options),
+    {ok, Ip} = inet:parse_address(os:getenv("IP", "127.0.0.1")),
+    {ok, _} = cowboy:start_clear(http, [{ip, Ip}, {port, list_to_integer(os:getenv("PORT"))}], Options),
     supervisor:start_link(?MODULE, []).
 
 %% Ranch stops after this application, so the line is written before any connection closes.

@@ -26,6 +26,7 @@ pub(super) const VMS_LOG: &str = "vms.log";
 /// The id of each request that has reached the app.
 pub(super) const REQUESTS_LOG: &str = "requests.log";
 
+/// The app serves port 80 itself afterwards.
 pub(super) async fn install(hosts: &ContainerHosts, samples: &Samples) -> anyhow::Result<()> {
     hosts.form().await?;
     let setups = hosts.all().iter().map(set_up);
@@ -34,7 +35,7 @@ pub(super) async fn install(hosts: &ContainerHosts, samples: &Samples) -> anyhow
     for version in [BASE, HOT, RESTARTED, UNHEALTHY] {
         ctl.run(&["release", "push", &samples.archive(version).to_string_lossy()]).await?;
     }
-    hosts.apply(&spec("overlap", &alias(0))).await?;
+    hosts.apply(&direct_spec()).await?;
     let rolled = ctl.roll(APP, BASE).await?.summary;
     ensure!(rolled.phase == "completed", "the first rollout is {}: {}", rolled.phase, rolled.reason);
     wait_until_healthy(hosts).await?;
@@ -42,6 +43,7 @@ pub(super) async fn install(hosts: &ContainerHosts, samples: &Samples) -> anyhow
 }
 
 async fn set_up(host: &ContainerHost) -> anyhow::Result<()> {
+    host.run(&["sh", "-c", "echo 80 >/proc/sys/net/ipv4/ip_unprivileged_port_start"]).await?;
     host.run(&["relupctl", "app", "setup", APP, "--proxy"]).await?;
     let socket = host.path("/run/relupd-proxy/master.sock")?;
     let what = format!("the proxy runs on {}", host.name());
@@ -74,6 +76,11 @@ restart = "{restart}"
 bake = "500ms"
 "#
     )
+}
+
+fn direct_spec() -> String {
+    let spec = spec("stop", "").replace("{{app.port}}", "80").replace("{ PORT", "{ IP = \"0.0.0.0\", PORT");
+    Vec::from_iter(spec.lines().filter(|line| !line.starts_with("proxy"))).join("\n")
 }
 
 /// Returns the version that each host serves.

@@ -5,6 +5,7 @@ mod app;
 mod client;
 mod faults;
 mod load;
+mod moving;
 mod steps;
 mod tally;
 mod throughput;
@@ -30,6 +31,8 @@ pub async fn play(
     ensure!(hosts.all().len() == 3, "this scene needs three hosts");
     Box::pin(app::install(hosts, samples)).await?;
     let mut checks = Checks { show, failed: 0 };
+    Box::pin(moving::play(hosts)).await?;
+    show.confirmed("the app moves from port 80 behind the proxy, and a rollback gives the port back");
     let is_confined = faults::expect_own_unit(hosts).await;
     checks
         .record(hosts, "the proxy runs as its own user, and haproxy.service is inactive", is_confined)
