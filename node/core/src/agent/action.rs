@@ -265,6 +265,8 @@ impl LedgerEntry {
                     entry.orphan = Some(OrphanRevert { rollout: *rollout, fallback: fallback.clone() });
                 }
             },
+            // An overlap may fail, so the request stays open. If it succeeds, the next repair finds nothing to do.
+            Effect::Repair { overlaps: true, .. } => {}
             Effect::Repair { ordered: Some(count), .. } => entry.repaired = *count,
             // An app with this name may be created again.
             Effect::Retire { .. } => return Self { lost_up_to: entry.lost_up_to, ..Self::default() },

@@ -43,7 +43,7 @@ pub struct Memory {
     pub handed_over: Monotonic,
     /// The old instance has had no connections since the last effect.
     pub old_is_idle: bool,
-    /// The last repair was by overlap, and its instance has not received the traffic.
+    /// The last repair was by overlap, and the host has not been intact since.
     pub repair_overlapped: bool,
     /// Consecutive observations that could not determine what is running.
     pub unknown_observations: u32,

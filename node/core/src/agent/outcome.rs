@@ -103,7 +103,6 @@ impl Core {
             (action, Ended::Done(result)) => {
                 if matches!(action, Action::Effect(Effect::HandOver { .. })) {
                     self.memory.handed_over = now;
-                    self.memory.repair_overlapped &= result.is_err();
                 }
                 if matches!(action, Action::Effect(Effect::Stop)) {
                     // As after a reboot, an order may be the next thing that needs the app started.
@@ -138,6 +137,8 @@ impl Core {
             self.memory.seen_up |= matches!(seen.running, Running::Up { .. });
             self.backoff.succeeded(Kind::Observe);
             self.logged.remove(CANNOT_OBSERVE);
+            self.memory.repair_overlapped &=
+                seen.condition != Condition::Clean || seen.old_instance.is_some();
             if matches!(seen.condition, Condition::Clean | Condition::Trial) {
                 self.backoff.succeeded(Kind::Repair);
             }

@@ -35,10 +35,12 @@ pub(super) fn forward(input: &Input<'_>, order: &Ordered<'_>, is_healthy: bool) 
 /// one has crashed, the permanent version in the other slot serves again.
 pub(super) fn settle(input: &Input<'_>, order: Option<&Ordered<'_>>) -> Option<Action> {
     let (seen, old_instance) = (input.observation?, old_instance(input)?);
+    let permanent = seen.permanent.as_ref().map(|revision| input.app.spec_with(revision.settings));
+    let is_repair = old_instance.revision.is_none() && permanent.is_some_and(|spec| spec.is_behind_proxy());
     match old_instance.role {
-        Role::Serving if old_instance.revision.is_none() && input.app.spec.is_behind_proxy() => {
-            Some(repair::take_over(input))
-        }
+        Role::Serving if is_repair => Some(repair::take_over(input)),
+        // The crashed instance is not started again while there are two.
+        Role::Draining if is_repair && seen.running == Running::Down => Some(Effect::EndOld.into()),
         Role::Serving => Some(Effect::SwapSlots.into()),
         Role::Draining if seen.running == Running::Down && old_instance.revision == seen.permanent => {
             Some(Effect::SwapSlots.into())

@@ -24,8 +24,9 @@ fn needs_restart(input: &Input<'_>, seen: &Observation, decided: &Revision) -> b
     let was_hot = input.ledger.trial.as_ref().is_some_and(|trial| trial.method == Method::Hot);
     match seen.condition {
         Condition::HalfEnvironment { .. } | Condition::MixedCode { .. } => true,
-        Condition::Trial | Condition::TornPointers { .. } | Condition::HandlerLies { .. } => {
-            is_other && !was_hot
+        Condition::Trial => is_other && !was_hot,
+        Condition::TornPointers { .. } | Condition::HandlerLies { .. } => {
+            is_other && (!was_hot || seen.version() != Some(&decided.version))
         }
         _ => false,
     }
@@ -34,7 +35,9 @@ fn needs_restart(input: &Input<'_>, seen: &Observation, decided: &Revision) -> b
 fn may_overlap(input: &Input<'_>, seen: &Observation, decided: &Revision) -> bool {
     let (app, next) = (input.app, input.app.spec_with(decided.settings));
     let running = seen.revision().or(input.memory.last_running.as_ref()).unwrap_or(decided);
+    // A rollout that has prepared this node expects a single instance.
     app.running
+        && app.rollout.is_none()
         && app.spec.upgrade.overlap.is_some()
         && next.is_behind_proxy()
         && app.against_overlap(running.settings, &next).is_none()
