@@ -106,6 +106,7 @@ impl Local {
                 ("upgrade", "promote"),
                 ("upgrade", "window"),
                 ("proxy", "domains"),
+                ("proxy", "https"),
                 ("proxy", "trusted"),
             ];
             for (section, key) in nested {
@@ -312,7 +313,7 @@ mod tests {
         assert_eq!(spec.upgrade.bake.as_secs(), 7);
     }
 
-    const PROXIED: &str = "proxy = { domains = ['shop.org'], ports = [4001, 4002] }\n\
+    const PROXIED: &str = "proxy = { domains = ['shop.org'], ports = [4001, 4002], https.accept_terms = true }\n\
         environment = { PHX_HOST = 'shop.org', PORT = '{{ app.port }}' }\n\
         health.check = [{ tcp = '127.0.0.1:{{app.port}}' }]\nupgrade = { restart = 'overlap', drain = '5s' }";
 

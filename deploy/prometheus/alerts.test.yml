@@ -49,13 +49,16 @@ tests:
       - { series: 'relupd_app_last_rollout{job="relupd",instance="a",app="b",phase="reverted"}', values: _ _ 1x28 }
       - { series: 'relupd_certificate_expiry_timestamp_seconds{job="relupd",instance="a"}', values: 0 2592000 86400x28 }
       - { series: 'relupd_webhook_failing{job="relupd",instance="a",webhook="ops"}', values: 0 0 1x28 }
+      - { series: 'relupd_https_certificate_failures{job="relupd",app="a",domain="a"}', values: 0 0 1x28 }
+      - { series: 'relupd_https_certificate_expiry_timestamp_seconds{job="relupd",app="a",domain="a",source="acme"}', values: 259200x30 }
+      - { series: 'relupd_https_certificate_expiry_timestamp_seconds{job="relupd",app="a",domain="b",source="own"}', values: 259200x30 }
     promql_expr_test:
       - expr: count(ALERTS{alertstate="firing"}) or vector(0)
         eval_time: 1m
         exp_samples: [{ labels: "{}", value: 0 }]
       - expr: count(ALERTS{alertstate="firing"}) or vector(0)
         eval_time: 20m
-        exp_samples: [{ labels: "{}", value: 6 }]
+        exp_samples: [{ labels: "{}", value: 8 }]
       - expr: count(ALERTS{alertname="RelupdNodeDown",alertstate="firing"})
         eval_time: 20m
         exp_samples: [{ labels: "{}", value: 1 }]
@@ -72,5 +75,11 @@ tests:
         eval_time: 20m
         exp_samples: [{ labels: "{}", value: 1 }]
       - expr: count(ALERTS{alertname="RelupdWebhookFailing",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: "{}", value: 1 }]
+      - expr: count(ALERTS{alertname="RelupdHttpsRenewalFailing",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: "{}", value: 1 }]
+      - expr: count(ALERTS{alertname="RelupdHttpsCertificateExpiring",alertstate="firing"})
         eval_time: 20m
         exp_samples: [{ labels: "{}", value: 1 }]

@@ -43,6 +43,20 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The certificate of {{ $labels.instance }} was not renewed, and expires within a week."
+      - alert: RelupdHttpsRenewalFailing
+        expr: max by (job, app, domain) (relupd_https_certificate_failures) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "relupd cannot get a certificate for {{ $labels.domain }}. Run relupctl app certificate list."
+      - alert: RelupdHttpsCertificateExpiring
+        expr: >-
+          max by (job, app, domain) (relupd_https_certificate_expiry_timestamp_seconds{source="own"}) - time() < 21 * 86400
+          or max by (job, app, domain) (relupd_https_certificate_expiry_timestamp_seconds) - time() < 86400
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: "The certificate for {{ $labels.domain }} expires soon. Run relupctl app certificate list."
       - alert: RelupdWebhookFailing
         expr: max by (job, webhook) (relupd_webhook_failing) == 1
         for: 15m

@@ -11,6 +11,7 @@ pub mod daemon;
 mod gates;
 pub mod health;
 pub mod history;
+mod https;
 pub mod launcher;
 mod notify;
 pub mod preflight;

@@ -1,6 +1,7 @@
 //! `relupctl status` and `relupctl events`.
 
 use super::app::apps_table;
+use super::app::certificate::certificates_table;
 use super::cluster::cluster_text;
 use super::release::quarantines_text;
 use super::rollout_text::rollouts_text;
@@ -44,6 +45,7 @@ fn status_text(status: &v1::GetStatusResponse, now: Timestamp, verbose: bool) ->
     if !status.apps.is_empty() {
         parts.push(apps_table(&status.apps));
     }
+    parts.extend(certificates_table(&status.apps, now));
     if !status.rollouts.is_empty() {
         parts.push(rollouts_text(&status.rollouts, now));
     }

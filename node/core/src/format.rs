@@ -119,7 +119,7 @@ pub enum Change {
     Outages,
     /// Nodes report new crashes after a deploy.
     LateCrashes,
-    /// Apps can be behind the proxy, and in maintenance.
+    /// Apps can be behind the proxy, with certificates, and in maintenance.
     Proxy,
     /// Hosts serve the digested assets of both releases of a rollout.
     SharedAssets,

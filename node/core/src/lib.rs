@@ -8,6 +8,7 @@ pub mod driver;
 pub mod format;
 pub mod gates;
 pub mod health;
+pub mod https;
 pub mod ids;
 pub mod message;
 pub mod notify;

@@ -293,6 +293,7 @@ pub fn cluster_with(rollout: Rollout) -> ClusterState {
         freeze: None,
         late_crashes: Vec::new(),
         maintenance: None,
+        https: Arc::default(),
         cluster: None,
         secrets: BTreeMap::new(),
         task: None,

@@ -248,6 +248,8 @@ impl Installer for ErlangDriver {
     }
 
     async fn verify(&self, transition: &Transition) -> Result<Option<Measured>> {
+        // A new host must serve the app's domains and certificates before it can be reported as healthy.
+        let _logged = self.traffic.follow_or_warn().await;
         self.verifier.verify_installed(transition).await
     }
 

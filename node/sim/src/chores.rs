@@ -9,6 +9,7 @@ use relupd_core::ids::{AppName, Digest, NodeId};
 use relupd_core::spec::DistributionMode;
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::Command;
+use relupd_core::state::https::{Chain, HttpsChange, SealedKey};
 use relupd_core::state::incident::{Incident, VmSession};
 use relupd_core::state::late_crash::RepeatedCrash;
 use relupd_core::state::node::{Certificate, OperatorRecord, Role};
@@ -84,6 +85,24 @@ impl Chore {
         let certificate =
             Certificate { serial: format!("ff{:08x}", state.next.event), not_after: Timestamp::MAX };
         Some(match self {
+            // Behind the proxy, half of the secrets are the keys of certificates.
+            Self::SetSecret
+                if spec.is_some_and(|spec| spec.is_behind_proxy()) && state.next.event.is_multiple_of(2) =>
+            {
+                let (pem, names, issuer) = Default::default();
+                let chain = Chain {
+                    pem,
+                    names,
+                    issuer,
+                    not_before: Timestamp::UNIX_EPOCH,
+                    not_after: Timestamp::MAX,
+                };
+                let key = SealedKey { value: Vec::new(), keys: state.authority.sealed_keys.clone() };
+                state.fenced(Command::ChangeHttps {
+                    app,
+                    change: Box::new(HttpsChange::SetOwn { chain, key }),
+                })
+            }
             // Sealed for the voters only, as if the other nodes had joined since.
             Self::SetSecret => state.fenced(Command::SetSecret {
                 app,

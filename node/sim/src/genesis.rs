@@ -241,7 +241,7 @@ pub fn behind_proxy(mut app: AppSpec) -> AppSpec {
         check.probe = Probe::Tcp { address: "127.0.0.1:{{app.port}}".to_owned() };
     }
     let domains = BTreeSet::from([format!("{}.example.com", app.name)]);
-    app.proxy = Some(Box::new(Proxy { domains, trusted: BTreeSet::new() }));
+    app.proxy = Some(Box::new(Proxy { domains, ..Proxy::default() }));
     app
 }
 

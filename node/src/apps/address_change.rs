@@ -127,6 +127,7 @@ mod tests {
             freeze: None,
             late_crashes: Vec::new(),
             maintenance: None,
+            https: Default::default(),
             cluster: None,
             secrets: BTreeMap::new(),
             task: None,

@@ -111,6 +111,7 @@ impl HostContext {
             self.cluster.clone(),
             proxy,
             Arc::clone(&checked),
+            self.node.secrets.clone(),
         );
         let route = Arc::new(route);
         let OpenedDriver { backend, erlang, runner, hooks } = self.drivers.open(&app, route.clone())?;

@@ -4,6 +4,7 @@ use relupd_core::ids::{AppName, NodeId, RaftId, SettingsId};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
 use relupd_core::state::app_cluster::AppCredentials;
+use relupd_core::state::https::{KEYS, KeyId, SealedKey};
 use relupd_core::state::secret::{SealedFor, SecretVersion};
 use relupd_core::{Message, causes, ensure, message};
 use relupd_net::identity::{CredentialSecrets, Keyring, SealError, SealingPublic, SealingSecret, random};
@@ -46,6 +47,25 @@ impl SecretKeeper {
             }
         }
         Ok(Sealed { value: own.public().seal_bytes(value)?, keys })
+    }
+
+    /// Seals a private key of the proxy for the nodes that may read the app's secrets.
+    pub(crate) fn seal_https_key(
+        state: &ClusterState,
+        app: &AppName,
+        pem: &str,
+        voters: &BTreeSet<RaftId>,
+    ) -> Result<SealedKey, Message> {
+        let sealed = Self::seal(state, pem.as_bytes(), &state.keepers(app, voters));
+        let Sealed { value, keys } =
+            sealed.map_err(|error| causes(&error).context("cannot encrypt the key"))?;
+        Ok(SealedKey { value, keys })
+    }
+
+    pub(crate) fn open_https_key(&self, app: &App, key: KeyId) -> Result<String, Message> {
+        let sealed = app.secrets.get(KEYS).and_then(|keys| keys.get(&key));
+        let pem = sealed.and_then(|sealed| String::from_utf8(self.open(sealed).ok()?).ok());
+        pem.ok_or_else(|| message!("a key of app {} is not sealed for this node yet", app.name()))
     }
 
     /// Seals the keys that this node has for the nodes that lack them.

@@ -23,6 +23,7 @@ use crate::cluster::{Cluster, QuorumContact, Replicated, SecretKeeper, keep_cont
 use crate::config::Settings;
 use crate::gates::MonitorContext;
 use crate::history::EventHistory;
+use crate::https::{self, issuer::Issuer};
 use crate::notify::Notifier;
 use crate::preflight::{PreflightServer, QuicPeers};
 use crate::proxy::host::HostProxy;
@@ -229,6 +230,7 @@ impl RunningMember {
         tasks.spawn(
             Notifier { cluster: cluster.clone(), signer: signer.clone(), gossip: gossip.views() }.run(),
         );
+        tasks.spawn(https::run(Issuer::new(cluster.clone(), secrets.clone())));
         tasks.spawn(keep_contact(cluster.clone(), contact.clone()));
         let rejoiner = Rejoiner {
             cluster: cluster.clone(),

@@ -1,5 +1,7 @@
 //! Renders HAProxy's configuration. It changes only with the apps and their domains; routes are in maps.
 
+use super::site::Site;
+use super::tls;
 use relupd_core::ids::{AppName, Digest};
 use relupd_core::route::{Action, HOLD_LEASE, MAX_HOLD, Route};
 use relupd_core::slots::Slot;
@@ -75,6 +77,9 @@ pub(super) struct Config {
     pub(super) text: String,
     /// A worker reports it as its description.
     pub(super) id: String,
+    /// The name of the file with `certificates`. Like the script's, it changes with the content.
+    pub(super) list: String,
+    pub(super) certificates: String,
 }
 
 /// The name changes with the content, so that the last good configuration keeps its own script.
@@ -83,12 +88,16 @@ pub(super) fn script_name() -> String {
 }
 
 /// Without an app the proxy listens nowhere, which leaves the ports to an app that serves directly.
-pub(super) fn render(binding: Binding, apps: &BTreeMap<AppName, Proxy>) -> Config {
+pub(super) fn render(binding: Binding, apps: &BTreeMap<AppName, Site>) -> Config {
+    let certificates = tls::certificate_list(apps);
+    let list = format!("certificates-{}.list", Digest::of(certificates.as_bytes()).short());
     let mut lines = vec![format!("    lua-load {}", script_name()), "    fd-hard-limit 131072".to_owned()];
     lines.push(DEFAULTS.to_owned());
     if !apps.is_empty() {
         lines.push("frontend web".to_owned());
-        lines.extend(frontend(binding, apps).into_iter().map(|line| format!("    {line}")));
+        lines.extend(
+            binds(binding, &list).into_iter().chain(frontend(apps)).map(|line| format!("    {line}")),
+        );
         lines.push(FORWARDING.to_owned());
     }
     for (app, slot) in apps.keys().flat_map(|app| Slot::BOTH.map(|slot| (app, slot))) {
@@ -102,6 +111,8 @@ pub(super) fn render(binding: Binding, apps: &BTreeMap<AppName, Proxy>) -> Confi
             "# Written by relupd, which overwrites changes.\nglobal\n    description {id}\n{body}\n"
         ),
         id,
+        list,
+        certificates,
     }
 }
 
@@ -110,21 +121,26 @@ pub(super) fn backends(app: &AppName, slot: Slot) -> [String; 2] {
     [format!("{app}.{slot}"), format!("{app}.{slot}.endless")]
 }
 
-fn frontend(binding: Binding, apps: &BTreeMap<AppName, Proxy>) -> Vec<String> {
-    let mut lines = binds(binding);
-    lines.push(format!("http-request use-service lua.health if {{ path_beg {HEALTH_PATH} }}"));
+fn frontend(apps: &BTreeMap<AppName, Site>) -> Vec<String> {
+    let mut lines = vec![format!("http-request use-service lua.health if {{ path_beg {HEALTH_PATH} }}")];
     lines.push("http-request set-var(txn.host) req.hdr(host),field(1,:),lower,rtrim(.)".to_owned());
-    for (app, proxy) in apps {
+    for (app, Site { proxy, .. }) in apps {
         let domains = proxy.domains.iter().filter(|domain| is_word(domain));
         lines.extend(domains.map(|domain| format!("acl for.{app} var(txn.host) -m str -- {domain}")));
         if proxy.domains.iter().any(|domain| is_word(domain)) {
             lines.push(format!("http-request set-var(txn.app) str({app}) if for.{app}"));
         }
     }
-    lines.push(match apps.iter().find(|(_, proxy)| proxy.domains.is_empty()) {
+    lines.push(match apps.iter().find(|(_, site)| site.proxy.domains.is_empty()) {
         Some((app, _)) => format!("http-request set-var(txn.app,ifnotset) str({app})"),
         None => r#"http-request return status 404 content-type text/plain string "No app has this domain.\n" unless { var(txn.app) -m found }"#.to_owned(),
     });
+    lines.push("http-request set-var(txn.client) src".to_owned());
+    lines.push("http-request set-var(txn.scheme) ssl_fc,iif(https,http)".to_owned());
+    // Challenges and redirects are answered during a hold and in maintenance, too.
+    lines.extend(
+        apps.iter().flat_map(|(app, site)| [trust(app, &site.proxy), tls::rules(app, site)].concat()),
+    );
     let limit = MAX_HOLD.as_secs();
     lines.extend([
         "http-request set-var(txn.route) var(txn.app),map_str(routes.map)".to_owned(),
@@ -132,22 +148,19 @@ fn frontend(binding: Binding, apps: &BTreeMap<AppName, Proxy>) -> Vec<String> {
             .to_owned(),
         format!("http-request lua.hold {limit} if {{ var(txn.route) -m beg hold/ drain/ }}"),
         "http-request use-service lua.unavailable unless { var(txn.route) -m beg up/ }".to_owned(),
-        "http-request set-var(txn.client) src".to_owned(),
-        "http-request set-var(txn.scheme) ssl_fc,iif(https,http)".to_owned(),
     ]);
-    lines.extend(apps.iter().flat_map(|(app, proxy)| trust(app, proxy)));
     lines
 }
 
-fn binds(binding: Binding) -> Vec<String> {
-    const TLS: &str = "ssl crt-list certificates.list strict-sni alpn h2,http/1.1";
+fn binds(binding: Binding, list: &str) -> Vec<String> {
+    let tls = format!("ssl crt-list {list} strict-sni alpn h2,http/1.1");
     match binding {
         Binding::Only(SocketAddr::V4(address)) => vec![format!("bind {address}")],
         Binding::Only(SocketAddr::V6(address)) => vec![format!("bind {}:{}", address.ip(), address.port())],
         Binding::Public { has_ipv6 } => {
             let ipv6 =
-                has_ipv6.then(|| ["bind :::80 v6only".to_owned(), format!("bind :::443 v6only {TLS}")]);
-            ["bind :80".to_owned(), format!("bind :443 {TLS}")]
+                has_ipv6.then(|| ["bind :::80 v6only".to_owned(), format!("bind :::443 v6only {tls}")]);
+            ["bind :80".to_owned(), format!("bind :443 {tls}")]
                 .into_iter()
                 .chain(ipv6.into_iter().flatten())
                 .collect()
@@ -209,10 +222,14 @@ pub(super) fn read_map(text: &str) -> BTreeMap<AppName, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::proxy::site::Served;
 
-    fn apps(domain: &str, trusted: &str) -> BTreeMap<AppName, Proxy> {
-        let proxy = Proxy { domains: [domain.to_owned()].into(), trusted: [trusted.to_owned()].into() };
-        [("shop".parse().unwrap(), proxy)].into()
+    fn apps(domain: &str, trusted: &str) -> BTreeMap<AppName, Site> {
+        let proxy =
+            Proxy { domains: [domain.to_owned()].into(), trusted: [trusted.to_owned()].into(), https: None };
+        let served = Served { domain: domain.to_owned(), is_valid: true, key: 1, pem: None };
+        let (thumbprint, certificates) = (Some(domain.to_owned()), [("a.pem".to_owned(), served)].into());
+        [("shop".parse().unwrap(), Site { proxy, thumbprint, certificates, ..Site::default() })].into()
     }
 
     #[test]
@@ -220,6 +237,7 @@ mod tests {
         let config =
             render(Binding::Public { has_ipv6: true }, &apps("a\n    bind :22", "::1 }\n    bind :23"));
         assert!(!config.text.contains(":22") && !config.text.contains(":23"), "{}", config.text);
+        assert_eq!(config.certificates, "");
     }
 
     #[test]

@@ -2,11 +2,10 @@
 
 use super::config::{Config, SCRIPT, read_map, script_name, write_map};
 use super::process;
+use super::site::Site;
 use relupd_core::ids::AppName;
-use relupd_core::spec::Proxy;
 use relupd_core::{Message, message};
 use relupd_sys::durable::{self, blocking, if_found};
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -14,18 +13,11 @@ use std::{fs, io};
 const CONFIG: &str = "haproxy.cfg";
 const CANDIDATE: &str = "candidate.cfg";
 const LAST_GOOD: &str = "last-good.cfg";
+const CANDIDATE_CERTIFICATE: &str = "candidate.pem";
 const SITES: &str = "sites.json";
 
 /// The proxy reads through its group, which the directory passes on.
 const MODE: u32 = 0o640;
-
-/// What the proxy needs to know about an app after a reboot.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Site {
-    pub(super) proxy: Proxy,
-    /// The route until the daemon has decided one.
-    pub(super) boot_route: String,
-}
 
 #[derive(Clone)]
 pub(super) struct Files {
@@ -59,10 +51,7 @@ impl Files {
             update(&directory.join(SITES), &sites, MODE)?;
             update(&directory.join("boot.map"), boot.as_bytes(), MODE)?;
             update(&directory.join(script_name()), SCRIPT.as_bytes(), MODE)?;
-            let (certificates, link) = (directory.join("certificates.list"), directory.join("routes.map"));
-            if !certificates.exists() {
-                durable::replace(&certificates, b"", MODE)?;
-            }
+            let link = directory.join("routes.map");
             if fs::read_link(&link).is_ok_and(|to| to == routes) {
                 Ok(())
             } else {
@@ -82,8 +71,38 @@ impl Files {
         .await
     }
 
+    pub(super) fn has(&self, file: &str) -> bool {
+        self.directory.join(file).exists()
+    }
+
+    /// Replaces the file only if HAProxy accepts the new one, because the last good configuration uses it too.
+    pub(super) async fn write_certificate(&self, file: &str, pem: &str) -> Result<(), Message> {
+        let path = self.directory.join(file);
+        if fs::read(&path).is_ok_and(|found| found == pem.as_bytes()) {
+            return Ok(());
+        }
+        let pem = pem.to_owned();
+        self.change(move |directory| {
+            let check = format!("frontend check\n    bind 127.0.0.1:443 ssl crt {CANDIDATE_CERTIFICATE}\n");
+            durable::replace(&directory.join(CANDIDATE_CERTIFICATE), pem.as_bytes(), MODE)?;
+            durable::replace(&directory.join(CANDIDATE), check.as_bytes(), MODE)
+        })
+        .await?;
+        let checked = process::validate(&self.directory, CANDIDATE).await;
+        checked.map_err(|error| {
+            message!("the proxy cannot use the new certificate for {file}: {}", error.text)
+        })?;
+        self.change(move |directory| {
+            fs::rename(directory.join(CANDIDATE_CERTIFICATE), path)?;
+            durable::sync_directory(directory)
+        })
+        .await
+    }
+
     /// Replaces the configuration only if HAProxy accepts the new one.
     pub(super) async fn install(&self, config: &Config) -> Result<(), Message> {
+        let (list, certificates) = (config.list.clone(), config.certificates.clone());
+        self.change(move |directory| update(&directory.join(list), certificates.as_bytes(), MODE)).await?;
         if fs::read(self.directory.join(CONFIG)).is_ok_and(|found| found == config.text.as_bytes()) {
             return Ok(());
         }
@@ -98,14 +117,18 @@ impl Files {
         .await
     }
 
-    /// Call this once a worker runs with the installed configuration.
-    pub(super) async fn keep_as_good(&self) -> Result<(), Message> {
-        self.change(|directory| {
+    /// Call this once a worker runs with the installed configuration. Removes the files that only earlier ones used.
+    pub(super) async fn keep_as_good(&self, config: &Config) -> Result<(), Message> {
+        let certificates = config.certificates.lines().filter_map(|line| line.split(' ').next());
+        let used =
+            Vec::from_iter(certificates.map(str::to_owned).chain([script_name(), config.list.clone()]));
+        self.change(move |directory| {
             update(&directory.join(LAST_GOOD), &fs::read(directory.join(CONFIG))?, MODE)?;
-            let current = script_name();
-            let names = fs::read_dir(directory)?.flatten().map(|entry| entry.file_name());
-            let mut earlier =
-                names.filter(|name| name.to_string_lossy().ends_with(".lua") && *name != *current);
+            let names =
+                fs::read_dir(directory)?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
+            let is_versioned =
+                |name: &String| [".lua", ".list", ".pem"].iter().any(|end| name.ends_with(end));
+            let mut earlier = names.filter(|name| is_versioned(name) && !used.contains(name));
             earlier.try_for_each(|name| fs::remove_file(directory.join(name)))
         })
         .await

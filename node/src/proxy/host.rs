@@ -1,9 +1,11 @@
 //! Brings the host's HAProxy in line with the routes and domains of its apps.
 
+use super::certificates::Certificates;
 use super::config::{Binding, Config, REMOVED, backends, render};
-use super::files::{Files, Site};
+use super::files::Files;
 use super::master::{Backend, Master, Processes};
 use super::process::{self, ChildProxy};
+use super::site::Site;
 use crate::cluster::Cluster;
 use crate::config::Settings;
 use relupd_core::ids::AppName;
@@ -27,7 +29,7 @@ const UNIT_ENABLED: &str = "/etc/systemd/system/multi-user.target.wants/relupd-p
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A failed reload briefly pauses the proxy's listeners, so it is not repeated at every check.
-const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long a proxy that the daemon has started may take to open its socket.
 const START_POLLS: u32 = 40;
@@ -65,6 +67,7 @@ struct State {
     loaded: Option<(u32, String)>,
     /// The configuration that failed last, when it did, and why.
     failed: Option<(String, Monotonic, Message)>,
+    certificates: Certificates,
     child: ChildProxy,
     /// The last statistics of each worker. A new worker counts from zero.
     statistics: BTreeMap<u32, BTreeMap<String, Backend>>,
@@ -88,6 +91,7 @@ impl HostProxy {
             written: None,
             loaded: None,
             failed: None,
+            certificates: Certificates::default(),
             child: ChildProxy::new(settings.run_dir.join("proxy.pid")),
             statistics: BTreeMap::new(),
             totals: BTreeMap::new(),
@@ -160,9 +164,15 @@ impl HostProxy {
         self.problem.borrow().clone()
     }
 
+    /// `proxy.listen` has no port for HTTPS.
+    pub(super) const fn serves_https(&self) -> bool {
+        self.listen.is_none()
+    }
+
     /// Whether the proxy has its ports, which it takes only for its first app.
     pub(crate) async fn is_listening(&self) -> bool {
-        !self.state.lock().await.sites.is_empty() && self.problem().is_none()
+        let state = self.state.lock().await;
+        !state.sites.is_empty() && state.loaded.is_some() && state.failed.is_none()
     }
 
     /// Checks that an app could move behind the proxy on this host.
@@ -284,29 +294,37 @@ impl HostProxy {
             state.child.stop();
             return Ok(());
         }
-        let apps = state.sites.iter().map(|(app, site)| (app.clone(), site.proxy.clone())).collect();
-        let config = render(self.binding()?, &apps);
+        let config = render(self.binding()?, &state.certificates.write(&self.files, &state.sites).await);
+        // This comes first, so that a configuration that fails does not keep a renewal from the worker.
+        let processes = self.master.processes().await?;
+        let has_certificates = match processes.as_ref().and_then(|processes| processes.workers.first()) {
+            Some(worker) => state.certificates.send(&self.master, *worker).await?,
+            None => true,
+        };
         if let Some((id, at, why)) = &state.failed
             && *id == config.id
             && monotonic().since(*at) < RETRY_INTERVAL
         {
             return Err(why.clone());
         }
-        let processes = self.master.processes().await?;
-        let loaded = self.load(state, &config, processes).await;
+        let loaded = self.load(state, &config, processes, has_certificates).await;
         state.failed = loaded.as_ref().err().map(|why| (config.id, monotonic(), why.clone()));
-        loaded?.then_some(()).ok_or_else(|| self.not_running())
+        loaded?.then_some(()).ok_or_else(|| self.not_running())?;
+        state.certificates.problem().map_or(Ok(()), Err)
     }
 
-    /// Returns whether the proxy is running.
+    /// Returns whether the proxy is running. A worker lacks a certificate that is new to it, or too long for a command.
     async fn load(
         &self,
         state: &mut State,
         config: &Config,
         processes: Option<Processes>,
+        has_certificates: bool,
     ) -> Result<bool, Message> {
         let current = processes.as_ref().and_then(|processes| processes.workers.first());
-        if state.loaded.as_ref().is_some_and(|(worker, id)| Some(worker) == current && *id == config.id) {
+        let is_loaded =
+            state.loaded.as_ref().is_some_and(|(worker, id)| Some(worker) == current && *id == config.id);
+        if is_loaded && has_certificates {
             return Ok(true);
         }
         self.files.install(config).await?;
@@ -315,11 +333,21 @@ impl HostProxy {
             None if self.is_unit => return Ok(false),
             None => self.start_child(state).await?,
         };
-        if !self.has_loaded(&processes, config).await? {
+        if !has_certificates || !self.has_loaded(&processes, config).await? {
             fail_point::step("proxy", "reload").await;
             let reloaded = self.master.reload(&processes).await;
             match reloaded {
-                Ok(after) if self.has_loaded(&after, config).await? => processes = after,
+                Ok(after)
+                    if after.workers.first() != processes.workers.first()
+                        && self.has_loaded(&after, config).await? =>
+                {
+                    after
+                        .workers
+                        .first()
+                        .into_iter()
+                        .for_each(|worker| state.certificates.assume_loaded(*worker));
+                    processes = after;
+                }
                 failed => {
                     self.files.restore_good().await?;
                     failed?;
@@ -330,7 +358,7 @@ impl HostProxy {
                 }
             }
         }
-        self.files.keep_as_good().await?;
+        self.files.keep_as_good(config).await?;
         state.loaded = processes.workers.first().map(|worker| (*worker, config.id.clone()));
         Ok(true)
     }

@@ -76,6 +76,8 @@ impl Master {
             }
             Ok(Err(error)) => Err(message!("cannot talk to the proxy at {}: {error}", self.socket.display())),
             Err(_) => {
+                // The other lines may be a private key.
+                let command = command.lines().next().unwrap_or_default();
                 Err(message!("the proxy did not respond to `{command}` within {} s", TIMEOUT.as_secs()))
             }
         }
@@ -124,6 +126,13 @@ impl Master {
             done if done.starts_with("Unknown map") => Ok(()),
             refusal => Err(message!("the proxy did not accept the route of {app}: {refusal}")),
         }
+    }
+
+    /// Returns whether the worker has accepted it. Its responses are dropped, because they may quote the key.
+    pub(super) async fn set_certificate(&self, worker: u32, file: &str, pem: &str) -> Result<bool, Message> {
+        let begun = self.ask_once(&format!("@!{worker} set ssl cert {file} <<\n{pem}")).await?;
+        Ok(begun.is_some_and(|begun| begun.contains("Transaction"))
+            && self.ask_worker(worker, &format!("commit ssl cert {file}")).await?.contains("Success!"))
     }
 
     pub(super) async fn backends(&self, worker: u32) -> Result<BTreeMap<String, Backend>, Message> {

@@ -1,9 +1,10 @@
 //! Gathers the facts about one app, has its route decided, and passes that to the host's proxy.
 
 use super::config::route_entry;
-use super::files::Site;
 use super::host::HostProxy;
-use crate::cluster::{Cluster, node_variables};
+use super::opened::OpenedCertificates;
+use super::site::Site;
+use crate::cluster::{Cluster, SecretKeeper, node_variables};
 use crate::config::Settings;
 use crate::health::RunningHealth;
 use async_trait::async_trait;
@@ -12,13 +13,14 @@ use relupd_core::driver::{DriverError, Liveness};
 use relupd_core::ids::{AppName, SettingsId};
 use relupd_core::route::{Action, Facts, Instances, Route, Router, hold_limit};
 use relupd_core::slots::Slot;
-use relupd_core::spec::{AppSpec, Listening, resolve};
+use relupd_core::spec::{AppSpec, Listening, Proxy, resolve};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
 use relupd_core::state::node::NodeRecord;
 use relupd_otp::overlap::proxy::AppProxy;
 use relupd_sys::clock::{monotonic, wall};
 use relupd_sys::durable::{self, blocking};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::{fmt, fs};
@@ -33,6 +35,7 @@ pub(crate) struct AppRoute {
     /// In the run directory, so that it survives the daemon but not a reboot.
     record: PathBuf,
     router: Mutex<Router>,
+    certificates: Mutex<OpenedCertificates>,
 }
 
 impl AppRoute {
@@ -42,10 +45,27 @@ impl AppRoute {
         cluster: Cluster,
         proxy: HostProxy,
         health: Arc<RunningHealth>,
+        secrets: SecretKeeper,
     ) -> Self {
         let record = settings.run_dir.join(app.as_str()).join("admitted");
         let router = fs::read(&record).ok().and_then(|text| serde_json::from_slice(&text).ok());
-        Self { app, cluster, proxy, health, settings, record, router: Mutex::new(router.unwrap_or_default()) }
+        let (router, certificates) =
+            (Mutex::new(router.unwrap_or_default()), Mutex::new(OpenedCertificates::new(secrets)));
+        Self { app, cluster, proxy, health, settings, record, router, certificates }
+    }
+
+    async fn site(&self, app: &App, proxy: Proxy, boot_route: String) -> Site {
+        let account = app.https.account.as_ref().filter(|_| proxy.https.is_some());
+        let certificates = match self.proxy.serves_https() {
+            true => self.certificates.lock().await.of(app, &proxy, wall()),
+            false => BTreeMap::new(),
+        };
+        Site {
+            proxy,
+            boot_route,
+            thumbprint: account.map(|account| account.thumbprint.clone()),
+            certificates,
+        }
     }
 
     /// The app's spec and ports with these settings, if they put it behind the proxy.
@@ -114,7 +134,7 @@ impl AppRoute {
             let is_ready = if is_maintenance { is_in_service } else { route.is_ready };
             route_entry(&Route { is_ready, ..route }, is_maintenance, now)
         };
-        let site = Site { proxy: *spec.proxy.unwrap_or_default(), boot_route: entry(after_boot) };
+        let site = self.site(app, *spec.proxy.unwrap_or_default(), entry(after_boot)).await;
         self.proxy.set(&self.app, Some((site, entry(route)))).await.map(|()| Some(route))
     }
 }

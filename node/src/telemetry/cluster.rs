@@ -3,10 +3,12 @@
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use relupd_core::https;
 use relupd_core::ids::NodeId;
 use relupd_core::state::ClusterState;
 use relupd_core::state::purpose::Purpose;
 use relupd_core::state::rollout::Phase;
+use relupd_sys::clock::wall;
 use std::collections::BTreeMap;
 
 type Labelled = Family<Vec<(&'static str, String)>, Gauge>;
@@ -17,6 +19,8 @@ pub(crate) struct ClusterMetrics {
     certificate_expiry: Gauge,
     last_rollouts: Labelled,
     failing_webhooks: Labelled,
+    site_expiry: Labelled,
+    site_failures: Labelled,
 }
 
 impl ClusterMetrics {
@@ -29,6 +33,10 @@ impl ClusterMetrics {
         registry.register("app_last_rollout", help, self.last_rollouts.clone());
         let help = "1 while deliveries to a webhook fail";
         registry.register("webhook_failing", help, self.failing_webhooks.clone());
+        let help = "When the certificate of a domain expires";
+        registry.register("https_certificate_expiry_timestamp_seconds", help, self.site_expiry.clone());
+        let help = "Consecutive failures to get a certificate for a domain";
+        registry.register("https_certificate_failures", help, self.site_failures.clone());
     }
 
     pub(crate) fn record(&self, state: &ClusterState, me: NodeId, is_alive: impl Fn(NodeId) -> bool) {
@@ -54,6 +62,22 @@ impl ClusterMetrics {
             self.failing_webhooks
                 .get_or_create(&vec![("webhook", name.clone())])
                 .set(webhook.failure.is_some().into());
+        }
+        self.record_domains(state);
+    }
+
+    fn record_domains(&self, state: &ClusterState) {
+        self.site_expiry.clear();
+        self.site_failures.clear();
+        for (name, app) in &state.apps {
+            for domain in https::domains_of(app, wall()) {
+                let mut labels = vec![("app", name.to_string()), ("domain", domain.name.to_owned())];
+                self.site_failures.get_or_create(&labels).set(domain.failures().into());
+                if let Some(served) = domain.served {
+                    labels.push(("source", if domain.is_own { "own" } else { "acme" }.to_owned()));
+                    self.site_expiry.get_or_create(&labels).set(served.chain.not_after.as_second());
+                }
+            }
         }
     }
 }

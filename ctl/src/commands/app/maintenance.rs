@@ -1,6 +1,7 @@
 //! `relupctl app maintenance`.
 
 use crate::connection::{Session, answer, present};
+use crate::output::OutputFormat;
 use clap::ValueEnum;
 use relupd_core::{Message, message};
 use relupd_proto::api::v1;
@@ -33,10 +34,14 @@ pub(super) async fn set(session: &Session, app: String, switch: Switch) -> anyho
             unreachable.join(", ")
         ),
     })?;
-    // A proxy that does not run, or does not accept the change, is one of these problems.
-    for instance in switched.app.instances.iter().filter(|instance| !instance.trouble.is_empty()) {
-        let context = message!("warning: on {}", instance.node_name);
-        session.format.note(Message::from_line(&instance.trouble).context(context));
-    }
+    note_troubles(session.format, &switched.app);
     Ok(())
+}
+
+/// A proxy that does not run, or does not accept a change, is one of these problems.
+pub(super) fn note_troubles(format: OutputFormat, app: &v1::App) {
+    for instance in app.instances.iter().filter(|instance| !instance.trouble.is_empty()) {
+        let context = message!("warning: on {}", instance.node_name);
+        format.note(Message::from_line(&instance.trouble).context(context));
+    }
 }

@@ -1,5 +1,6 @@
 //! `relupctl app`.
 
+pub(super) mod certificate;
 mod console;
 mod dotenv;
 mod dumps;
@@ -123,6 +124,12 @@ pub(crate) enum DaemonCommand {
     /// displays their values.
     #[command(subcommand, after_long_help = "Example:\n  relupctl app secret set shop DB_PASSWORD")]
     Secret(secret::Command),
+    /// Manage the HTTPS certificates of an app's domains
+    ///
+    /// With `https` in the spec's [proxy], the cluster gets and renews certificates automatically. Use these commands to
+    /// check on them, or to serve your own.
+    #[command(subcommand, after_long_help = "Example:\n  relupctl app certificate list shop")]
+    Certificate(certificate::Command),
     /// Start an app on all of its nodes
     ///
     /// Use this after `relupctl app stop`. Crashed apps restart automatically.
@@ -275,6 +282,7 @@ pub(super) async fn run(command: DaemonCommand, scope: &Scope) -> anyhow::Result
             let own = scope.project.as_ref().and_then(|project| project.app(environment));
             secret::run(command, &session, own).await?;
         }
+        DaemonCommand::Certificate(command) => certificate::run(command, &session).await?,
         DaemonCommand::Start { app } => {
             let started = answer(apps.start_app(v1::StartAppRequest { name: app }).await)?;
             print_request(&session, &present(started.app)?, "start")?;

@@ -4,6 +4,7 @@ use crate::commands::confirm::confirmed;
 use crate::connection::{Session, Target, answer, present};
 use crate::human;
 use relupd_core::format::Change;
+use relupd_core::state::https::KEYS;
 use relupd_core::{Message, bail, ensure, message};
 use relupd_proto::api::v1;
 use std::io::{self, IsTerminal as _};
@@ -133,6 +134,10 @@ fn exposed_text(exposed: &[v1::ExposedSecret]) -> Message {
     }
     let line = |v1::ExposedSecret { app, name, nodes }: &v1::ExposedSecret| match app.as_str() {
         "" => format!("\n  the URL and signing secret of webhook {name} (on {})", nodes.join(", ")),
+        app if name == KEYS => format!(
+            "\n  the HTTPS keys of app {app} (on {}); replace them with `relupctl app certificate renew {app} --force`, or `set`",
+            nodes.join(", ")
+        ),
         app => format!("\n  secret {name} of app {app} (on {})", nodes.join(", ")),
     };
     message!(

@@ -47,11 +47,20 @@ fn local_url(spec: &AppSpec, proxy: Option<SocketAddr>) -> Option<String> {
     Some(format!("http://localhost:{}", address.rsplit_once(':')?.1))
 }
 
-/// Where the proxies of real hosts serve the app. `None` if it is not behind them.
-pub(super) async fn proxied(session: &Session, spec: &AppSpec) -> Option<String> {
-    spec.proxy.as_ref()?;
+/// Where the proxies of real hosts serve the app.
+pub(super) async fn proxied(
+    session: &Session,
+    spec: &AppSpec,
+    certificates: &[v1::SiteCertificate],
+) -> String {
+    let is_secure = |one: &&v1::SiteCertificate| {
+        one.state() == v1::CertificateState::Valid && !one.domain.starts_with('*')
+    };
+    if let Some(secure) = certificates.iter().find(is_secure) {
+        return format!("{} is served at https://{}", spec.name, secure.domain);
+    }
     let list = answer(session.nodes().list_nodes(v1::ListNodesRequest {}).await);
-    Some(served_at(spec, &list.map(|list| list.nodes).unwrap_or_default()))
+    served_at(spec, &list.map(|list| list.nodes).unwrap_or_default())
 }
 
 fn served_at(spec: &AppSpec, nodes: &[v1::Node]) -> String {

@@ -6,6 +6,7 @@ mod assets;
 mod build;
 mod cookie;
 mod deployed;
+mod https;
 mod ignored;
 mod output;
 mod quarantine;
@@ -17,6 +18,7 @@ mod text;
 mod upload;
 mod version;
 
+use super::app::certificate::note_problems;
 use super::confirm::agrees;
 use super::release::push::Offer;
 use super::risk::{self, Risk};
@@ -132,17 +134,16 @@ pub(super) async fn run(args: DeployArgs, scope: &Scope) -> anyhow::Result<Exit>
     };
     let (format, is_local) = (session.format, scope.global.target.local);
     let is_idle = matches!(next, Next::End);
-    let served = if is_local || is_idle { None } else { address::proxied(&session, &selected.spec).await };
     let exit = match next {
         Next::Start { plan, changes_spec } => {
-            let exit = rollout::start(session, plan, true, args.exception.clone()).await?;
+            let exit = rollout::start(session.clone(), plan, true, args.exception.clone()).await?;
             if changes_spec && matches!(exit, Exit::Refused | Exit::Halted) {
                 format.note("note: the cluster keeps the new spec for the next rollout; fix it or undo it, and deploy again");
             }
             exit
         }
         Next::ApplySpec => {
-            answer(session.apps().apply_app(v1::ApplyAppRequest { spec: selected.text }).await)?;
+            answer(session.apps().apply_app(v1::ApplyAppRequest { spec: selected.text.clone() }).await)?;
             format.note("spec applied");
             Exit::Done
         }
@@ -150,8 +151,10 @@ pub(super) async fn run(args: DeployArgs, scope: &Scope) -> anyhow::Result<Exit>
     };
     if is_local {
         format.note(address::local(scope.project()?, &selected.spec, exit == Exit::Done && !args.dry_run)?);
-    } else if let Some(served) = served.filter(|_| exit == Exit::Done) {
-        format.note(served);
+    } else if selected.spec.proxy.is_some() && exit == Exit::Done && !is_idle {
+        let app = https::wait(&session, &selected.spec).await;
+        note_problems(format, &app);
+        format.note(address::proxied(&session, &selected.spec, &app.certificates).await);
     }
     Ok(exit)
 }

@@ -21,6 +21,8 @@ const LOCAL_DATABASES: [&str; 10] = [
     "sqlite3",
 ];
 
+const HTTPS: &str = "# https = { accept_terms = true } # certificates from Let's Encrypt: https://letsencrypt.org/repository/";
+
 const OVERLAP: &str = "\
 # Two instances run briefly during a restart, so a scheduled job may run twice.
 # If it must not, remove the next line. The proxy then holds requests instead.
@@ -140,7 +142,7 @@ impl Draft {
             Some(domain) => format!("domains = [\"{domain}\"] # other names get a 404"),
             None => "# domains = [\"example.com\"] # without this, the app gets all requests".to_owned(),
         };
-        self.section("[proxy]", &[domains]);
+        self.section("[proxy]", &[domains, HTTPS.to_owned()]);
         let holds = "the proxy holds requests during a restart";
         match (local_database(facts), port) {
             (Some(database), _) => {
@@ -153,8 +155,8 @@ impl Draft {
         }
         if forces_tls(facts) {
             self.notes.push(
-                "force_ssl redirects to HTTPS, but the proxy has no certificates yet. On real hosts, end TLS at a load \
-                 balancer or CDN and list its addresses as `trusted` in [proxy], or remove force_ssl"
+                "force_ssl redirects to HTTPS, so set `domains` and `https` in [proxy]. If a load balancer or CDN ends TLS \
+                 instead, list its addresses as `trusted`"
                     .to_owned(),
             );
         }

@@ -1,5 +1,6 @@
 //! The small parts that all pages share.
 
+use crate::commands::app::certificate::state_text;
 use crate::commands::node::running;
 use crate::human;
 use askama::Template;
@@ -68,6 +69,16 @@ impl Badge {
             (v1::RunState::Up, v1::Health::Healthy) => Self::new(Tone::Good, "healthy"),
             _ => Self::new(Tone::Warn, "unknown"),
         }
+    }
+
+    pub(super) fn of_certificate(certificate: &v1::SiteCertificate) -> Self {
+        let tone = match certificate.state() {
+            v1::CertificateState::Valid if certificate.text.is_empty() => Tone::Good,
+            v1::CertificateState::Pending if certificate.error.is_empty() => Tone::Busy,
+            v1::CertificateState::Expired => Tone::Bad,
+            _ => Tone::Warn,
+        };
+        Self::new(tone, state_text(certificate))
     }
 
     pub(super) fn of_app(app: &v1::App) -> Self {

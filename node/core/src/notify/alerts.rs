@@ -1,6 +1,7 @@
 //! Finds lasting problems in the state and in gossip.
 
 use crate::driver::Running;
+use crate::https;
 use crate::ids::{AppName, NodeId};
 use crate::state::ClusterState;
 use crate::state::alert::Alert;
@@ -69,6 +70,13 @@ pub fn current(
     let expiring =
         operators.filter(|operator| operator.certificate.not_after.duration_since(now) < OPERATOR_NOTICE);
     alerts.extend(expiring.map(|operator| Alert::OperatorCertificate { name: operator.name.clone() }));
+    for (name, app) in &state.apps {
+        let domains = https::domains_of(app, now).into_iter().filter(|domain| domain.needs_attention(now));
+        alerts.extend(
+            domains
+                .map(|domain| Alert::SiteCertificate { app: name.clone(), domain: domain.name.to_owned() }),
+        );
+    }
     alerts
 }
 

@@ -36,7 +36,7 @@ pub fn due(webhook: &Webhook, now: Timestamp) -> Due {
     if is_complete { Due::NewMessage } else { Due::Nothing }
 }
 
-/// `retry_after` is the response's header: seconds, which may have a fraction, or a date.
+/// `retry_after` is the response's header.
 #[must_use]
 pub fn failure(
     earlier: Option<&DeliveryFailure>,
@@ -46,14 +46,18 @@ pub fn failure(
 ) -> DeliveryFailure {
     let attempts = earlier.map_or(1, |failure| failure.attempts.saturating_add(1));
     let backoff = SignedDuration::from_secs(1 << attempts.min(16)).min(LONGEST_BACKOFF);
-    let asked = retry_after.map(str::trim).and_then(|text| {
-        let date = || Some(DateTimeParser::new().parse_timestamp(text).ok()?.duration_since(now));
-        let seconds = text.parse::<f64>().ok().filter(|seconds| seconds.is_finite());
-        let seconds = seconds.map(|seconds| seconds.ceil().clamp(0.0, LONGEST_RETRY_AFTER.as_secs_f64()));
-        seconds.map(SignedDuration::from_secs_f64).or_else(date)
-    });
-    let wait = backoff.max(asked.unwrap_or_default().min(LONGEST_RETRY_AFTER));
+    let asked = retry_after.and_then(|text| self::retry_after(text, LONGEST_RETRY_AFTER, now));
+    let wait = backoff.max(asked.unwrap_or_default());
     DeliveryFailure { reason, attempts, retry_at: now.saturating_add(wait).unwrap_or(now) }
+}
+
+/// Reads a `Retry-After` header: seconds, which may have a fraction, or a date.
+#[must_use]
+pub fn retry_after(text: &str, longest: SignedDuration, now: Timestamp) -> Option<SignedDuration> {
+    let date = || Some(DateTimeParser::new().parse_timestamp(text.trim()).ok()?.duration_since(now));
+    let seconds = text.trim().parse::<f64>().ok().filter(|seconds| seconds.is_finite());
+    let seconds = seconds.map(|seconds| seconds.ceil().clamp(0.0, longest.as_secs_f64()));
+    Some(seconds.map(SignedDuration::from_secs_f64).or_else(date)?.clamp(SignedDuration::ZERO, longest))
 }
 
 /// The receiver responded with 410, which asks the sender to stop. One attempt a day finds out if that was a mistake.

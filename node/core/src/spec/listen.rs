@@ -55,6 +55,15 @@ pub struct Proxy {
     pub domains: BTreeSet<String>,
     /// The networks of load balancers, whose `X-Forwarded-For` and `X-Forwarded-Proto` are believed.
     pub trusted: BTreeSet<String>,
+    /// Turns on automatic certificates.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub https: Option<Acme>,
+}
+
+/// A CA whose terms the operator has accepted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Acme {
+    pub directory: String,
 }
 
 /// `restart = "overlap"`. Since format 11.

@@ -22,7 +22,7 @@ pub use check::{InvalidSecret, check_secret, check_variable_size, is_https};
 pub use distribution::{Distribution, DistributionMode, MODE_VARIABLE};
 pub use gates::{GateAction, Gates, PrometheusCheck, Signal, Threshold};
 pub use listen::{
-    LISTEN_VARIABLE, Listen, ListenBy, Listening, Overlap, Proxy, SOCKET_DESCRIPTOR, SOCKET_VARIABLE,
+    Acme, LISTEN_VARIABLE, Listen, ListenBy, Listening, Overlap, Proxy, SOCKET_DESCRIPTOR, SOCKET_VARIABLE,
 };
 pub use parse::{SpecErrors, parse, trimmed};
 pub use programs::{AFTER_START, Hooks, IfUnknown, Programs, Task};

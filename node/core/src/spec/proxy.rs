@@ -4,18 +4,20 @@
 //! them like those of `[listen]`. The rest is policy, and takes effect as soon as it is applied.
 
 use super::app::{HealthPolicy, Probe};
-use super::listen::{Listen, ListenBy, Proxy, names_port};
+use super::listen::{Acme, Listen, ListenBy, Proxy, names_port};
 use crate::ids::{AppName, Digest};
 use crate::toml_reader::Section;
 use crate::{Message, message};
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
-use url::Host;
+use url::{Host, Url};
 
 /// Default ports are taken from here. They are below the range that Linux uses for outgoing connections.
 const FIRST_DEFAULT_PORT: u16 = 20_000;
 const DEFAULT_PAIRS: u16 = 6_000;
+
+const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 
 /// Each entry is a line of the proxy's configuration, and each domain is compared with every request.
 const MAX_ENTRIES: usize = 200;
@@ -32,10 +34,19 @@ pub(super) fn proxy(
     if !is_present {
         return None;
     }
+    let domains = section.strings("domains").unwrap_or_default();
+    let trusted = section.strings("trusted").unwrap_or_default();
     let proxy = Proxy {
-        domains: entries(&mut section, "domains", domain),
-        trusted: entries(&mut section, "trusted", network),
+        domains: entries(&section, "domains", &domains, domain),
+        trusted: entries(&section, "trusted", &trusted, network),
+        https: https(&mut section),
     };
+    if proxy.https.is_some() && domains.is_empty() {
+        section.reject(
+            "https",
+            "a certificate needs a domain; add `domains = [\"shop.example.com\"]` to [proxy]",
+        );
+    }
     let checked = health.checks.iter().find_map(|check| checked_address(&check.probe));
     let is_set = section.has("ports");
     let ports = match section.integers("ports", 1..=u16::MAX).or_else(|| is_set.then(Vec::new)).as_deref() {
@@ -58,12 +69,38 @@ pub(super) fn proxy(
     Some((proxy, Listen { address, by: ListenBy::Proxy, ports }))
 }
 
+fn https(proxy: &mut Section<'_, '_>) -> Option<Acme> {
+    const TERMS: &str = "write `https = { accept_terms = true }` to agree to the terms of the CA; those of Let's \
+                         Encrypt are at https://letsencrypt.org/repository/";
+    if proxy.has("https") && !proxy.has_table("https") {
+        proxy.refuse("https", TERMS);
+        return None;
+    }
+    let is_present = proxy.has("https");
+    let mut section = proxy.section("https");
+    if section.boolean("accept_terms") != Some(true) && is_present {
+        section.reject("accept_terms", TERMS);
+    }
+    let directory = section.string("directory").unwrap_or_else(|| LETS_ENCRYPT.to_owned());
+    let is_usable =
+        |url: &Url| url.scheme() == "https" && url.username().is_empty() && url.password().is_none();
+    let url = Url::parse(&directory).ok().filter(is_usable);
+    if url.is_none() {
+        section.reject(
+            "directory",
+            format_args!("expected an https URL without credentials, e.g. {LETS_ENCRYPT:?}"),
+        );
+    }
+    section.finish();
+    url.filter(|_| is_present).map(|url| Acme { directory: url.into() })
+}
+
 fn entries(
-    section: &mut Section<'_, '_>,
+    section: &Section<'_, '_>,
     key: &'static str,
+    texts: &[String],
     parse: fn(&str) -> Result<String, Message>,
 ) -> BTreeSet<String> {
-    let texts = section.strings(key).unwrap_or_default();
     if texts.len() > MAX_ENTRIES {
         section.reject(key, format_args!("has {} entries; use at most {MAX_ENTRIES}", texts.len()));
     }
@@ -145,6 +182,24 @@ mod tests {
 
     fn spec(proxy: &str, rest: &str) -> Result<AppSpec, SpecErrors> {
         parse(&format!("name = \"shop\"\n[proxy]\n{proxy}\n{rest}"))
+    }
+
+    #[test]
+    fn https_needs_a_domain_and_consent_to_the_terms() {
+        let with = |https: &str| spec(&format!("domains = ['shop.org']\nhttps = {https}"), BY_VARIABLE);
+        let accepted = with("{ accept_terms = true }").unwrap();
+        assert_eq!(parse(&to_toml(&accepted)).unwrap(), accepted);
+        assert_eq!(accepted.proxy.unwrap().https.unwrap().directory, super::LETS_ENCRYPT);
+        for (refused, expected) in [
+            (with("true"), "accept_terms = true"),
+            (with("{}"), "accept_terms = true"),
+            (with("{ accept_terms = false }"), "accept_terms = true"),
+            (with("{ accept_terms = true, directory = 'http://ca.example' }"), "an https URL"),
+            (spec("https.accept_terms = true", BY_VARIABLE), "needs a domain"),
+        ] {
+            let refusal = refused.unwrap_err().to_string();
+            assert!(refusal.contains(expected), "{refusal}");
+        }
     }
 
     fn checking(url: &str) -> String {

@@ -90,6 +90,12 @@ fn proxy(proxy: &Proxy, [a, b]: [u16; 2]) -> Table {
     set(&mut table, "domains", Vec::from_iter(proxy.domains.iter().cloned()));
     set(&mut table, "trusted", Vec::from_iter(proxy.trusted.iter().cloned()));
     set(&mut table, "ports", Vec::from_iter([a].into_iter().chain((a != b).then_some(b)).map(u32::from)));
+    if let Some(acme) = &proxy.https {
+        let mut https = Table::new();
+        set(&mut https, "accept_terms", true);
+        set(&mut https, "directory", acme.directory.as_str());
+        set(&mut table, "https", https);
+    }
     table
 }
 

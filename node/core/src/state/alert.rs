@@ -7,12 +7,31 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Alert {
-    InstanceDown { app: AppName, node: NodeId },
-    CrashLoop { app: AppName, node: NodeId },
-    HostLost { node: NodeId },
-    DiskLow { node: NodeId },
-    NodeCertificate { node: NodeId },
-    OperatorCertificate { name: String },
+    InstanceDown {
+        app: AppName,
+        node: NodeId,
+    },
+    CrashLoop {
+        app: AppName,
+        node: NodeId,
+    },
+    HostLost {
+        node: NodeId,
+    },
+    DiskLow {
+        node: NodeId,
+    },
+    NodeCertificate {
+        node: NodeId,
+    },
+    OperatorCertificate {
+        name: String,
+    },
+    /// Since format 13.
+    SiteCertificate {
+        app: AppName,
+        domain: String,
+    },
 }
 
 impl Alert {
@@ -24,6 +43,7 @@ impl Alert {
                 (None, Some(*node))
             }
             Self::OperatorCertificate { .. } => (None, None),
+            Self::SiteCertificate { app, .. } => (Some(app), None),
         }
     }
 }

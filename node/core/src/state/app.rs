@@ -3,6 +3,7 @@
 use super::actor::Actor;
 use super::app_cluster::AppCluster;
 use super::failing::Failing;
+use super::https::Https;
 use super::late_crash::CrashReport;
 use super::release::RevisionId;
 use super::secret::Secrets;
@@ -10,7 +11,7 @@ use super::task::TaskOrder;
 use crate::driver::{Method, Observation, Running};
 use crate::format::FactOrText;
 use crate::ids::{AppName, Generation, NodeId, ReleaseVersion, RolloutId, SettingsId};
-use crate::spec::AppSpec;
+use crate::spec::{AppSpec, Proxy};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,6 +65,9 @@ pub struct App {
     /// Since format 13.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub maintenance: Option<Arc<Maintenance>>,
+    /// Since format 13.
+    #[serde(default, skip_serializing_if = "Https::is_empty")]
+    pub https: Arc<Https>,
 }
 
 /// The proxy responds to the app's requests with the 503 page.
@@ -116,6 +120,13 @@ impl App {
     #[must_use]
     pub fn name(&self) -> &AppName {
         &self.spec.name
+    }
+
+    /// The applied `[proxy]`, or else the one that the app still runs with.
+    #[must_use]
+    pub fn proxy(&self) -> Option<&Proxy> {
+        let running = || self.settings.get(&self.current.as_ref()?.settings)?.proxy.as_deref();
+        self.spec.proxy.as_deref().or_else(running)
     }
 
     /// The most recently applied spec, with these settings.

@@ -7,6 +7,7 @@ use super::app::{Order, Removal};
 use super::app_cluster::AppCredentials;
 use super::delivery::{Delivery, WebhookSettings};
 use super::failing::Failing;
+use super::https::HttpsChange;
 use super::incident::{Incident, VmSession};
 use super::late_crash::RepeatedCrash;
 use super::node::{Certificate, Drain, Membership, NodeRecord, OperatorRecord, TokenRecord};
@@ -224,6 +225,11 @@ pub enum Command {
     SetMaintenance {
         app: AppName,
         on: bool,
+    },
+    /// Since format 13.
+    ChangeHttps {
+        app: AppName,
+        change: Box<HttpsChange>,
     },
     /// Stops the rollout from advancing until it is resumed.
     Pause {

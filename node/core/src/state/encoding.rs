@@ -52,7 +52,7 @@ impl Command {
             Self::Observe { noted: Some(noted), .. } if !noted.notes.warnings.is_empty() => {
                 noted.notes.warnings.iter().map(Finding::since).fold(Format::FIRST, Format::max)
             }
-            Self::SetMaintenance { .. } => Change::Proxy.since(),
+            Self::SetMaintenance { .. } | Self::ChangeHttps { .. } => Change::Proxy.since(),
             Self::ReportLateCrash { .. } => Change::LateCrashes.since(),
             Self::SetWebhook { settings: Some(settings), .. }
                 if settings.topics.contains(&Topic::NewCrash) =>

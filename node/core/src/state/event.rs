@@ -5,6 +5,7 @@ use super::alert::Alert;
 use super::app::Order;
 use super::command::{Report, TurnLoss};
 use super::failure::Failure;
+use super::https::HttpsEvent;
 use super::incident::{Incident, VmSession};
 use super::late_crash::RepeatedCrash;
 use super::release::ReleaseId;
@@ -84,6 +85,8 @@ pub enum EventDetail {
     Maintenance {
         on: bool,
     },
+    /// Since format 13.
+    Https(HttpsEvent),
     AppCreated,
     SpecChanged,
     /// The app's removal was requested.

@@ -1,6 +1,7 @@
 //! Which keys a node has, which it may keep, and what it was ever able to read.
 
 use super::ClusterState;
+use super::https::KEYS;
 use super::node::NodeRecord;
 use super::sealed::SealedItems;
 use super::secret::SecretVersion;
@@ -91,7 +92,8 @@ impl ClusterState {
     pub fn ever_readable_by(&self, node: NodeId) -> impl Iterator<Item = StoredSecret<'_>> {
         self.all_secrets().filter(move |found| {
             (found.secret.keys.contains_key(&node) || found.secret.former_readers.contains(&node))
-                && self.secret_versions(found.app).get(found.name) == Some(&found.version)
+                && (found.name == KEYS
+                    || self.secret_versions(found.app).get(found.name) == Some(&found.version))
         })
     }
 }

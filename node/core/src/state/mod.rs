@@ -16,6 +16,7 @@ pub mod event;
 pub mod failing;
 pub mod failure;
 pub mod finding;
+pub mod https;
 pub mod incident;
 pub mod invariants;
 pub mod key_access;

@@ -81,7 +81,11 @@ impl Command {
             | Self::Certify { .. }
             | Self::UndrainNode { due: Some(_), .. }
             | Self::SealSecrets { .. } => Source::AnyDaemon,
-            Self::Decide { .. } | Self::ReportDelivery { .. } | Self::SetAlerts { .. } => Source::Reconciler,
+            Self::ChangeHttps { change, .. } if change.is_by_operator() => Source::Person,
+            Self::ChangeHttps { .. }
+            | Self::Decide { .. }
+            | Self::ReportDelivery { .. }
+            | Self::SetAlerts { .. } => Source::Reconciler,
             Self::SavePlan { .. } | Self::StartRollout { .. } => Source::PersonOrReconciler,
             Self::IssueToken { .. }
             | Self::RemoveNode { .. }

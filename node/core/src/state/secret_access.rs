@@ -2,6 +2,7 @@
 
 use super::ClusterState;
 use super::app::App;
+use super::https::KEYS;
 use super::secret::{SecretVersion, Secrets};
 use crate::ids::{AppName, NodeId, RaftId, SettingsId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,10 +16,15 @@ impl App {
         used.filter_map(|(name, version)| self.secrets.get(name)?.get(&version?))
     }
 
-    /// Whether this node can unseal every secret that these settings need, including its certificate's key.
+    /// Whether this node can unseal every secret that these settings need, and the keys of its certificates.
     #[must_use]
     pub fn opens_on(&self, node: NodeId, settings: SettingsId) -> bool {
-        self.secrets_of(settings).all(|secret| secret.keys.contains_key(&node))
+        let issued = self.https.issued.values().map(|issued| &issued.certificate);
+        let served =
+            issued.chain(self.https.own.as_deref()).filter_map(|one| self.secrets.get(KEYS)?.get(&one.key));
+        // A key that no node has must not keep the app from being deployed.
+        let of_proxy = served.filter(|secret| !secret.keys.is_empty());
+        self.secrets_of(settings).chain(of_proxy).all(|secret| secret.keys.contains_key(&node))
             && self.is_certified_on(node, settings)
     }
 
@@ -37,7 +43,8 @@ impl App {
         });
         // A later spec may use secrets that are already set.
         let set = self.spec.secrets.iter().map(|(name, version)| (name.clone(), *version));
-        let needed: BTreeSet<(String, u64)> = used.chain(set).collect();
+        let keys = self.https.keys().map(|key| (KEYS.to_owned(), key));
+        let needed: BTreeSet<(String, u64)> = used.chain(set).chain(keys).collect();
         for (name, versions) in &mut self.secrets {
             versions.retain(|version, _| needed.contains(&(name.clone(), *version)));
         }

@@ -52,9 +52,11 @@ impl Topic {
             EventDetail::Alert(Alert::CrashLoop { .. }) => Self::CrashLoop,
             EventDetail::Alert(Alert::HostLost { .. }) => Self::HostLost,
             EventDetail::Alert(Alert::DiskLow { .. }) => Self::DiskLow,
-            EventDetail::Alert(Alert::NodeCertificate { .. } | Alert::OperatorCertificate { .. }) => {
-                Self::CertificateExpiring
-            }
+            EventDetail::Alert(
+                Alert::NodeCertificate { .. }
+                | Alert::OperatorCertificate { .. }
+                | Alert::SiteCertificate { .. },
+            ) => Self::CertificateExpiring,
             EventDetail::LateCrash { .. } => Self::NewCrash,
             EventDetail::WebhookTested { .. } => Self::Test,
             _ => return None,

@@ -217,6 +217,24 @@ impl<'t, 'p> Section<'t, 'p> {
         texts
     }
 
+    pub fn boolean(&mut self, key: &'static str) -> Option<bool> {
+        match self.take(key)? {
+            DeValue::Boolean(value) => Some(value),
+            other => self.wrong_type(key, "true or false", &other),
+        }
+    }
+
+    #[must_use]
+    pub fn has_table(&self, key: &str) -> bool {
+        self.rest.get(key).is_some_and(|entry| matches!(entry.value, DeValue::Table(_)))
+    }
+
+    /// Reports an error for a key that is not read otherwise.
+    pub fn refuse(&mut self, key: &'static str, message: impl Display) {
+        self.take(key);
+        self.reject(key, message);
+    }
+
     /// A table; empty if it is missing.
     pub fn section(&mut self, key: &'static str) -> Section<'t, 'p> {
         let table = match self.take(key) {

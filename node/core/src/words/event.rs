@@ -9,6 +9,7 @@ use crate::state::alert::Alert;
 use crate::state::app::Order;
 use crate::state::command::TurnLoss;
 use crate::state::event::{Answer, Ending, Event, EventDetail};
+use crate::state::https::HttpsEvent;
 use crate::state::incident::{Incident, VmSession};
 use crate::state::late_crash::RepeatedCrash;
 use crate::state::release::Commit;
@@ -49,6 +50,7 @@ fn happened(event: &Event, what: &EventDetail, names: &dyn Names) -> String {
         EventDetail::Freeze { reason: None } => format!("app {app} unfrozen"),
         EventDetail::Maintenance { on: true } => format!("maintenance of app {app} turned on"),
         EventDetail::Maintenance { on: false } => format!("maintenance of app {app} turned off"),
+        EventDetail::Https(what) => https(what),
         EventDetail::Overridden { reason } => format!("any freeze or deploy window was overridden: {reason}"),
         EventDetail::Alert(raised) => alert(raised, names),
         EventDetail::LateCrash { crash, commit: of } => {
@@ -157,6 +159,24 @@ fn alert(alert: &Alert, names: &dyn Names) -> String {
         Alert::OperatorCertificate { name } => {
             format!("the certificate of operator {name} expires within 30 days")
         }
+        Alert::SiteCertificate { app, domain } => {
+            format!("{domain} needs a new certificate; see `relupctl app certificate list {app}`")
+        }
+    }
+}
+
+fn https(event: &HttpsEvent) -> String {
+    let day = |at: &jiff::Timestamp| at.strftime("%F").to_string();
+    match event {
+        HttpsEvent::AccountCreated => "key of the ACME account created".to_owned(),
+        HttpsEvent::Requested { domain } => format!("ordering a certificate for {domain}"),
+        HttpsEvent::Issued { domain, not_after } => {
+            format!("certificate for {domain} issued, valid until {}", day(not_after))
+        }
+        HttpsEvent::Failed { domain, reason } => format!("cannot get a certificate for {domain}: {reason}"),
+        HttpsEvent::OwnSet { not_after } => format!("certificate set, valid until {}", day(not_after)),
+        HttpsEvent::OwnRemoved => "certificate removed".to_owned(),
+        HttpsEvent::RenewalRequested => "renewal of certificates requested".to_owned(),
     }
 }
 

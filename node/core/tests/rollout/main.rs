@@ -11,6 +11,7 @@ mod deliveries;
 mod derived;
 mod drains;
 mod freezes;
+mod https;
 mod identities;
 mod late_crashes;
 mod limits;

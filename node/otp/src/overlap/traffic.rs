@@ -54,7 +54,7 @@ impl Traffic {
     }
 
     /// The error is only logged, because a broken proxy must not keep operators from starting or stopping the app.
-    async fn follow_or_warn(&self) -> Result<Option<Route>> {
+    pub(crate) async fn follow_or_warn(&self) -> Result<Option<Route>> {
         self.follow().await.inspect_err(|error| {
             tracing::warn!(app = %self.settings.app, error = chain(error), "cannot update the app's route");
         })

@@ -247,6 +247,7 @@ names! {
         Command::OverrideAndStart { .. } => "override and start",
         Command::SetFreeze { .. } => "set freeze",
         Command::SetMaintenance { .. } => "set maintenance",
+        Command::ChangeHttps { .. } => "change https",
         Command::SetWebhook { .. } => "set webhook",
         Command::TestWebhook { .. } => "test webhook",
         Command::ReportDelivery { .. } => "report delivery",

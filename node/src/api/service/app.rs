@@ -1,5 +1,6 @@
 //! Apps and their secrets.
 
+use super::certificates;
 use super::queries::{self, nodes_of, send_logs};
 use crate::api::context::{Answers, ApiContext, Follower, Rpc, peer};
 use crate::api::error::{internal, invalid, not_found};
@@ -217,6 +218,34 @@ impl v1::app_service_server::AppService for AppApi {
         let unreachable =
             view::maintenance::unreachable(&state, &self.0.observed(), resolve::app(&state, &name)?);
         Ok(Response::new(v1::SetMaintenanceResponse { app: Some(self.view(&name)?), unreachable }))
+    }
+
+    async fn set_certificate(
+        &self,
+        request: Request<v1::SetCertificateRequest>,
+    ) -> Rpc<v1::SetCertificateResponse> {
+        let actor = self.0.admit(&request, Role::Operator)?;
+        certificates::set(&self.0, actor, request.get_ref()).await?;
+        Ok(Response::new(v1::SetCertificateResponse { app: Some(self.view(&request.get_ref().app)?) }))
+    }
+
+    async fn remove_certificate(
+        &self,
+        request: Request<v1::RemoveCertificateRequest>,
+    ) -> Rpc<v1::RemoveCertificateResponse> {
+        let (actor, app) = (self.0.admit(&request, Role::Operator)?, request.into_inner().app);
+        certificates::remove(&self.0, actor, &app).await?;
+        Ok(Response::new(v1::RemoveCertificateResponse { app: Some(self.view(&app)?) }))
+    }
+
+    async fn renew_certificates(
+        &self,
+        request: Request<v1::RenewCertificatesRequest>,
+    ) -> Rpc<v1::RenewCertificatesResponse> {
+        let actor = self.0.admit(&request, Role::Operator)?;
+        let v1::RenewCertificatesRequest { app, force } = request.into_inner();
+        certificates::renew(&self.0, actor, &app, force).await?;
+        Ok(Response::new(v1::RenewCertificatesResponse { app: Some(self.view(&app)?) }))
     }
 
     async fn list_samples(&self, request: Request<v1::ListSamplesRequest>) -> Rpc<v1::ListSamplesResponse> {

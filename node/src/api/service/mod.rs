@@ -2,6 +2,7 @@
 
 mod app;
 mod authority;
+mod certificates;
 mod cluster;
 mod console;
 mod event;

@@ -64,6 +64,8 @@ pub(crate) fn replaced(before: &ClusterState, after: &ClusterState) -> v1::Repla
             exposed.entry(secret).or_default().push(node_name(after, *node));
         }
     }
+    // An app has several HTTPS keys under one name.
+    exposed.values_mut().for_each(Vec::dedup);
     let now_removed = before.present_nodes().filter(|node| removed.contains(&node.id));
     let revoked =
         before.authority.operators.keys().filter(|name| !after.authority.operators.contains_key(*name));

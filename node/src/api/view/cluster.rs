@@ -138,6 +138,7 @@ fn notes(input: &StatusInput<'_>, state: &ClusterState) -> Vec<Message> {
     notes.extend(webhook_notes(state).chain(freeze_notes(state)));
     let maintained = state.apps.values().filter_map(|app| maintenance(state, input.observed, app));
     notes.extend(maintained.map(|maintenance| Message::from_line(&maintenance.text)));
+    notes.extend(state.apps.values().flat_map(|app| super::certificates::notes(app, input.observed.wall)));
     notes.extend(app_notes(state));
     notes.extend(super::libraries::notes(state, input.observed));
     notes.extend(versions(input, state));

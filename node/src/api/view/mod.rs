@@ -3,6 +3,7 @@
 
 mod activity;
 pub(crate) mod authority;
+mod certificates;
 pub(crate) mod cluster;
 pub(crate) mod gates;
 mod libraries;

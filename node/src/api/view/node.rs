@@ -110,6 +110,7 @@ pub(crate) fn app(state: &ClusterState, observed: &Observed, app: &App) -> v1::A
         being_removed: app.removal.is_some(),
         late_crashes: super::gates::late_crashes(state, app, observed.wall),
         restriction: crate::window::restriction(app, observed.wall),
+        certificates: super::certificates::certificates(app, observed.wall),
         maintenance: super::maintenance::maintenance(state, observed, app),
         freeze: app.freeze.as_ref().map(|freeze| v1::Freeze {
             reason: freeze.reason.clone(),

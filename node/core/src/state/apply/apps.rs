@@ -242,6 +242,7 @@ fn new_app(spec: &AppSpec) -> App {
         freeze: None,
         late_crashes: Vec::new(),
         maintenance: None,
+        https: Arc::default(),
         cluster: None,
         secrets: BTreeMap::new(),
         task: None,

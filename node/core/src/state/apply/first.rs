@@ -35,6 +35,7 @@ pub(super) fn event(about: &About<'_>, what: &EventDetail) -> String {
         | EventDetail::Alert(_)
         | EventDetail::LateCrash { .. }
         | EventDetail::Maintenance { .. }
+        | EventDetail::Https(_)
         | EventDetail::OperatorRenewed { .. }
         | EventDetail::RotationStarted { .. }
         | EventDetail::RotationStep(_)

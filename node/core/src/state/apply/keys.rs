@@ -53,6 +53,7 @@ impl ClusterState {
     pub(super) fn count_epoch(&mut self, command: &Command) {
         let uses_keys = match command {
             Command::Keys(command) => !matches!(**command, KeyCommand::Confirm { .. }),
+            Command::ChangeHttps { change, .. } => change.has_sealed_key(),
             Command::RenewCertificate { .. }
             | Command::SealAuthorityKey { .. }
             | Command::AddOperator { .. }

@@ -10,6 +10,7 @@ mod decisions;
 mod drains;
 mod first;
 mod freezes;
+mod https;
 mod identities;
 mod keys;
 mod late_crashes;
@@ -160,6 +161,7 @@ impl ClusterState {
             Command::OverrideAndStart { plan, reason } => self.override_and_start(context, *plan, reason),
             Command::SetFreeze { app, reason } => self.set_freeze(context, app, reason.as_ref()),
             Command::SetMaintenance { app, on } => self.set_maintenance(context, app, *on),
+            Command::ChangeHttps { app, change } => self.change_https(context, app, change),
             Command::SetWebhook { name, settings } => self.set_webhook(context, name, settings.as_ref()),
             Command::TestWebhook { name } => self.test_webhook(context, name),
             Command::ReportDelivery { name, delivery } => self.report_delivery(name, delivery),

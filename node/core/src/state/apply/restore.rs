@@ -75,6 +75,7 @@ impl ClusterState {
     /// whereas a plan names the secrets that are not set.
     fn unset_unreadable_secrets(&mut self, node: NodeId) {
         for app in self.apps.values_mut() {
+            app.forget_unreadable_keys(node);
             let stored = &app.secrets;
             app.spec.secrets.retain(|name, version| {
                 let secret = stored.get(name).and_then(|versions| versions.get(&*version));

@@ -154,6 +154,7 @@ impl Case {
                 freeze: None,
                 late_crashes: Vec::new(),
                 maintenance: None,
+                https: Default::default(),
                 cluster: None,
                 secrets: BTreeMap::new(),
                 task: None,

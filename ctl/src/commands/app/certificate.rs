@@ -1,0 +1,131 @@
+//! `relupctl app certificate`.
+
+use super::maintenance::note_troubles;
+use crate::connection::{Session, answer, present};
+use crate::output::{OutputFormat, table};
+use crate::{files, human};
+use clap::Subcommand;
+use jiff::Timestamp;
+use relupd_core::Message;
+use relupd_proto::api::v1;
+use std::path::{Path, PathBuf};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// List the certificates of an app's domains
+    ///
+    /// Shows when each expires and is renewed, and why one is missing.
+    #[command(after_long_help = "Example:\n  relupctl app certificate list shop")]
+    List {
+        /// Name of the app
+        app: String,
+    },
+    /// Serve your own certificate
+    ///
+    /// Use this for a wildcard, or for a CDN's origin certificate. It replaces the previous one without a restart, and
+    /// takes the place of automatic certificates for the domains that it covers. relupd does not renew it.
+    #[command(
+        after_long_help = "Example:\n  relupctl app certificate set shop --certificate chain.pem --key key.pem"
+    )]
+    Set {
+        /// Name of the app
+        app: String,
+        /// PEM file with the certificate and its intermediates, or `-` for stdin
+        #[arg(long, value_name = "FILE")]
+        certificate: PathBuf,
+        /// PEM file with the private key, or `-` for stdin [default: the certificate's file]
+        #[arg(long, value_name = "FILE")]
+        key: Option<PathBuf>,
+    },
+    /// Stop serving your own certificate
+    ///
+    /// Its domains get automatic certificates if the spec turns them on. Otherwise they are served over HTTP only.
+    #[command(after_long_help = "Example:\n  relupctl app certificate remove shop")]
+    Remove {
+        /// Name of the app
+        app: String,
+    },
+    /// Order missing or due certificates now
+    ///
+    /// Use this after you have fixed DNS or a firewall. relupd keeps trying without it, but waits longer after each
+    /// failure. Without --force, a wait that the CA has asked for is kept.
+    #[command(after_long_help = "Example:\n  relupctl app certificate renew shop")]
+    Renew {
+        /// Name of the app
+        app: String,
+        /// Replace all automatic certificates and the ACME account, as after a stolen key
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+pub(super) async fn run(command: Command, session: &Session) -> anyhow::Result<()> {
+    let mut apps = session.apps();
+    let (app, note) = match command {
+        Command::List { app } => (answer(apps.get_app(v1::GetAppRequest { name: app }).await)?.app, None),
+        Command::Set { app, certificate, key } => {
+            let chain = read(&certificate)?;
+            let key =
+                key.filter(|key| *key != certificate).map_or_else(|| Ok(chain.clone()), |key| read(&key))?;
+            let set = answer(
+                apps.set_certificate(v1::SetCertificateRequest { app, certificate: chain, key }).await,
+            )?;
+            (set.app, Some("certificate set; the hosts load it within seconds"))
+        }
+        Command::Remove { app } => {
+            let removed = answer(apps.remove_certificate(v1::RemoveCertificateRequest { app }).await)?;
+            (removed.app, Some("certificate removed"))
+        }
+        Command::Renew { app, force } => {
+            let renewed = answer(apps.renew_certificates(v1::RenewCertificatesRequest { app, force }).await)?;
+            (renewed.app, Some("renewal requested; see its result with `relupctl app certificate list`"))
+        }
+    };
+    let app = present(app)?;
+    session.format.print(&app.certificates, |_| {
+        certificates_table(std::slice::from_ref(&app), human::now())
+            .unwrap_or_else(|| format!("app {} has no certificates", app.name))
+    })?;
+    note_problems(session.format, &app);
+    note.into_iter().for_each(|note| session.format.note(note));
+    Ok(())
+}
+
+fn read(file: &Path) -> anyhow::Result<Vec<u8>> {
+    let text = if file == Path::new("-") { files::read_stdin()? } else { files::read_text(file)? };
+    Ok(text.into_bytes())
+}
+
+pub(crate) fn note_problems(format: OutputFormat, app: &v1::App) {
+    note_troubles(format, app);
+    for certificate in app.certificates.iter().filter(|certificate| !certificate.text.is_empty()) {
+        format.note(Message::from_line(&certificate.text).context("warning"));
+    }
+}
+
+/// `None` if no app uses HTTPS.
+pub(crate) fn certificates_table(apps: &[v1::App], now: Timestamp) -> Option<String> {
+    let mut rows = table(&["DOMAIN", "APP", "CERTIFICATE", "ISSUER", "EXPIRES", "RENEWS"]);
+    let all = Vec::from_iter(apps.iter().flat_map(|app| app.certificates.iter().map(move |one| (app, one))));
+    for (app, certificate) in &all {
+        let renews = certificate.retry_at.or(certificate.renews_at);
+        rows.add_row([
+            certificate.domain.clone(),
+            app.name.clone(),
+            state_text(certificate),
+            human::or_dash(&certificate.issuer),
+            human::ago(certificate.expires_at.as_ref(), now),
+            human::ago(renews.as_ref(), now),
+        ]);
+    }
+    (!all.is_empty()).then(|| rows.text())
+}
+
+pub(crate) fn state_text(certificate: &v1::SiteCertificate) -> String {
+    let state = human::label(certificate.state());
+    match (certificate.error.is_empty(), certificate.own) {
+        (false, _) => format!("{state}, failing"),
+        (true, true) => format!("{state}, your own"),
+        (true, false) => state,
+    }
+}

@@ -1,0 +1,174 @@
+//! Carries out one duty, and records its result.
+
+use super::acme::{Ca, Setback, SetbackKind, thumbprint};
+use super::{pem, reachability};
+use crate::cluster::{Cluster, SecretKeeper};
+use rcgen::KeyPair;
+use relupd_core::https::schedule::{self, Advice};
+use relupd_core::https::{self, Domain, Duty};
+use relupd_core::ids::AppName;
+use relupd_core::state::ClusterState;
+use relupd_core::state::actor::Actor;
+use relupd_core::state::app::App;
+use relupd_core::state::command::Command;
+use relupd_core::state::https::{Account, Chain, HttpsChange, Issued, KeyId, Request};
+use relupd_core::{Message, causes, message};
+use relupd_sys::clock::wall;
+use tokio::sync::Mutex;
+
+/// An order that neither fails nor finishes is replaced after this many, which takes about two hours.
+const ATTEMPTS_PER_ORDER: u32 = 8;
+
+pub(crate) struct Issuer {
+    pub(super) cluster: Cluster,
+    secrets: SecretKeeper,
+    /// Each new key changes the epoch that the next one is fenced with.
+    sealing: Mutex<()>,
+}
+
+/// What an attempt has found out so far.
+struct Attempt<'a> {
+    app: &'a App,
+    domain: &'a Domain<'a>,
+    request: Request,
+}
+
+impl Issuer {
+    pub(crate) fn new(cluster: Cluster, secrets: SecretKeeper) -> Self {
+        Self { cluster, secrets, sealing: Mutex::new(()) }
+    }
+
+    /// Fails only if it could not record a result.
+    pub(super) async fn perform(&self, name: &AppName, duty: &Duty) -> Result<(), Message> {
+        let creates_key = matches!(duty, Duty::CreateAccount | Duty::Request(_));
+        let _turn = if creates_key { Some(self.sealing.lock().await) } else { None };
+        // A new leader may not have applied the last one's order yet, and one without a quorum could record nothing.
+        self.cluster.read_barrier().await.map_err(|error| Message::of(&error))?;
+        let (state, now) = (self.cluster.state(), wall());
+        let Some(app) = state.apps.get(name).filter(|app| https::duties(app, now).contains(duty)) else {
+            return Ok(());
+        };
+        let domains = https::domains_of(app, now);
+        let domain = domains.iter().find(|domain| Some(domain.name) == duty.domain());
+        let change = match (duty, domain, &app.https.account) {
+            (Duty::Order(_), Some(domain @ Domain { request: Some(request), .. }), Some(account)) => {
+                self.order(Attempt { app, domain, request: (*request).clone() }, account).await
+            }
+            (Duty::Ask(name), Some(Domain { issued: Some(issued), .. }), _) => ask(name, issued).await,
+            _ => return self.record(state.fenced(command(app, self.new_key(&state, app, domain)?))).await,
+        };
+        self.record(command(app, change)).await
+    }
+
+    /// The key of the domain's next certificate, or else of the account.
+    fn new_key(
+        &self,
+        state: &ClusterState,
+        app: &App,
+        domain: Option<&Domain<'_>>,
+    ) -> Result<HttpsChange, Message> {
+        let pair = KeyPair::generate().map_err(|error| causes(&error))?;
+        let voters = self.cluster.raft_status().membership.voters.clone();
+        let key = SecretKeeper::seal_https_key(state, app.name(), &pair.serialize_pem(), &voters)?;
+        Ok(match domain.and_then(|domain| Some((domain.name, domain.acme?))) {
+            Some((domain, acme)) => {
+                HttpsChange::Request { domain: domain.to_owned(), directory: acme.directory.clone(), key }
+            }
+            None => HttpsChange::CreateAccount { thumbprint: thumbprint(&pair), key },
+        })
+    }
+
+    async fn order(&self, mut attempt: Attempt<'_>, account: &Account) -> HttpsChange {
+        let (domain, key) = (attempt.domain.name.to_owned(), attempt.request.key);
+        let checked = reachability::check(&domain, &account.thumbprint).await;
+        attempt.request.warning = checked.as_ref().err().map(Message::line);
+        let setback = match self.obtain(&mut attempt, account.key).await {
+            Ok(chain) => {
+                tracing::info!(domain, expires = %chain.not_after, "the CA has issued a certificate");
+                return HttpsChange::Issue {
+                    domain,
+                    key,
+                    renew_at: schedule::renew_at(&chain, wall()),
+                    chain,
+                };
+            }
+            Err(setback) => setback,
+        };
+        let (Setback { reason, retry_after, kind }, mut request) = (setback, attempt.request);
+        tracing::warn!(domain, reason = reason.line(), "cannot get a certificate; retrying later");
+        let order = request.order.clone();
+        let is_stuck = (attempt.domain.failures() + 1).is_multiple_of(ATTEMPTS_PER_ORDER);
+        request.order.take_if(|_| kind != SetbackKind::Interrupted || is_stuck);
+        request.warning = request
+            .warning
+            .or_else(|| checked.ok().filter(|_| kind == SetbackKind::Invalid).map(|found| found.line()));
+        request.failure =
+            Some(schedule::failure(request.failure.as_ref(), reason.line(), retry_after, wall()));
+        HttpsChange::Fail { domain, order, request }
+    }
+
+    /// No challenge is accepted before the order is in the state, so two leaders cannot get two certificates.
+    async fn obtain(&self, attempt: &mut Attempt<'_>, account: KeyId) -> Result<Chain, Setback> {
+        let Attempt { app, domain: Domain { name, issued, .. }, request } = attempt;
+        let (account, key) = (&self.key(app, account)?, &self.key(app, request.key)?);
+        let ca = Ca::connect(&request.directory, account).await?;
+        let order = match &request.order {
+            Some(url) => ca.resume(url).await?,
+            None => {
+                let replaces = issued.filter(|issued| issued.directory == request.directory);
+                let order = ca.place(name, replaces.map(|issued| &issued.certificate.chain)).await?;
+                let (url, warning) = (order.url().to_owned(), request.warning.clone());
+                let placed = HttpsChange::Order {
+                    domain: (*name).to_owned(),
+                    key: request.key,
+                    url: url.clone(),
+                    warning,
+                };
+                let recorded = self.record(command(app, placed)).await;
+                recorded.map_err(|error| {
+                    Setback::new(SetbackKind::Interrupted, error.context("cannot record the order"))
+                })?;
+                request.order = Some(url);
+                order
+            }
+        };
+        let chain = ca.complete(order, name, key).await?;
+        let read = pem::read(chain.as_bytes(), key.serialize_pem().as_bytes(), wall()).map(|read| read.chain);
+        match read {
+            Ok(chain) if chain.covers(name) => Ok(chain),
+            unusable => {
+                let reason =
+                    unusable.map_or_else(|error| error.text, |_| "it is for another domain".to_owned());
+                Err(Setback::new(
+                    SetbackKind::Interrupted,
+                    message!("cannot use what the CA has issued: {reason}"),
+                ))
+            }
+        }
+    }
+
+    fn key(&self, app: &App, key: KeyId) -> Result<KeyPair, Setback> {
+        let pem = self.secrets.open_https_key(app, key);
+        let pair =
+            pem.and_then(|pem| KeyPair::from_pem(&pem).map_err(|_| message!("a stored key is damaged")));
+        pair.map_err(|error| Setback::new(SetbackKind::Interrupted, error))
+    }
+
+    async fn record(&self, command: Command) -> Result<(), Message> {
+        let proposed = self.cluster.propose(Actor::Reconciler(self.cluster.me()), command).await;
+        proposed.map_err(|error| Message::of(&error))?.map(drop).map_err(|rejection| Message::of(&rejection))
+    }
+}
+
+async fn ask(domain: &str, issued: &Issued) -> HttpsChange {
+    let advice = match Ca::anonymous(&issued.directory).await {
+        Ok(ca) => ca.advice(&issued.certificate.chain).await,
+        Err(setback) => Advice::Unavailable { retry_after: setback.retry_after },
+    };
+    let renewal = schedule::advised(issued, &advice, wall());
+    HttpsChange::Schedule { domain: domain.to_owned(), key: issued.certificate.key, renewal }
+}
+
+fn command(app: &App, change: HttpsChange) -> Command {
+    Command::ChangeHttps { app: app.name().clone(), change: Box::new(change) }
+}
