@@ -7,7 +7,7 @@ export CARGO_PROFILE_DEV_INCREMENTAL ?= false
 export PATH := $(PATH):$(CURDIR)/target/tools/usr/bin
 
 .PHONY: all setup demo clean-demo test test-slow test-all lint debug harness bench sim sim-bugs hosts programs chaos upgrade \
-	rehearsals zoo changes distribution overlap compare walk crash-matrix fuzz deb dist arm64 link
+	rehearsals zoo changes distribution overlap https compare walk crash-matrix fuzz deb dist arm64 link
 
 # A suite also fails if it misses a target for time, memory or CPU. With MEASURE= it only reports the miss.
 MEASURE ?= --measure
@@ -95,7 +95,13 @@ chaos: setup hosts
 	$(HOSTS) $(MEASURE) --hosts 3 --report target/chaos/report.json incidents
 	$(HOSTS) $(MEASURE) --hosts 1 --report target/chaos/report.json incidents --incident lost-hosts
 	$(HOSTS) $(MEASURE) --hosts 1 --report target/chaos/report.json audit
+	$(MAKE) https
 	$(if $(FULL),$(MAKE) distribution overlap upgrade rehearsals)
+
+# Gets certificates from pebble on real systemd hosts, through faults, and renews them under load. Needs root.
+https: setup hosts
+	mkdir -p target/chaos
+	$(HOSTS) $(MEASURE) --hosts 3 --report target/chaos/report.json https --full
 
 # Upgrades relupd itself on real systemd hosts that serve an app: from each released version to this one and back, to
 # a version that fails to start, and through a power cut. Needs root.

@@ -4,7 +4,7 @@
 #
 # Debian's rebar3 depends on all of Erlang, and so on GTK. It is a single file that needs a tenth of it, so its package is
 # unpacked into target/tools, and the libraries that it does need are installed. So is devscripts, for hardening-check, and so are
-# Prometheus, sshd, HAProxy, etcd and serf, because their packages would start a server. What Debian lacks goes to
+# pebble, Prometheus, sshd, HAProxy, etcd and serf, because their packages would start a server. What Debian lacks goes to
 # target/tools, too.
 set -eu
 cd "$(dirname "$0")/.."
@@ -104,6 +104,7 @@ is_for lint fuzz sim-bugs || unpack rebar3 rebar3
 if is_for test test-all; then
     unpack hardening-check devscripts
     unpack prometheus prometheus
+    unpack pebble pebble
     unpack sshd openssh-server
     command -v sshd >/dev/null 2>&1 || ln -s ../sbin/sshd "$tools/sshd"
     # As root, sshd refuses to start without the user that its package would have added.

@@ -29,6 +29,11 @@ mod needs_hosts {
     }
 
     #[test]
+    fn every_host_serves_the_certificates_that_one_has_ordered() {
+        run(&["hosts", "--hosts", "3", "https"]);
+    }
+
+    #[test]
     fn adoption_low_ports_and_crashes_at_boot_work_under_systemd() {
         run(&["hosts", "--hosts", "2", "takeover"]);
     }

@@ -46,7 +46,13 @@ pub(super) async fn try_newer_formats(
 async fn try_proxy(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result<()> {
     let path = hosts.directory().join("early.toml").to_string_lossy().into_owned();
     fs::write(&path, "name = \"early\"\nroot = \"/opt/early\"\n[proxy]\nports = [4000]\n")?;
-    for arguments in [&["app", "apply", &path][..], &["app", "maintenance", "on", APP]] {
+    for arguments in [
+        &["app", "apply", &path][..],
+        &["app", "maintenance", "on", APP],
+        &["app", "certificate", "set", APP, "--certificate", &path],
+        &["app", "certificate", "remove", APP],
+        &["app", "certificate", "renew", APP],
+    ] {
         let refusal = ctl.expect_refusal(arguments).await?;
         ensure!(refusal.contains("raise-format"), "{arguments:?}: {refusal}");
     }

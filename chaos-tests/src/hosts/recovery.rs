@@ -206,7 +206,7 @@ pub(super) async fn make_backup(hosts: &ContainerHosts, index: usize) -> anyhow:
 }
 
 /// Boots a host with the same name and address, but an empty state.
-async fn boot_fresh(hosts: &mut ContainerHosts, index: usize) -> anyhow::Result<()> {
+pub(super) async fn boot_fresh(hosts: &mut ContainerHosts, index: usize) -> anyhow::Result<()> {
     let host = hosts.host_mut(index);
     host.replace_state().await?;
     host.power_on()?;
@@ -214,7 +214,7 @@ async fn boot_fresh(hosts: &mut ContainerHosts, index: usize) -> anyhow::Result<
 }
 
 /// Lets a fresh host join in place of a lost one.
-async fn replace(
+pub(super) async fn replace(
     hosts: &mut ContainerHosts,
     index: usize,
     by: usize,

@@ -106,6 +106,12 @@ enum Scene {
         #[arg(long, default_value_t = 100_000)]
         requests: u64,
     },
+    /// Get certificates from pebble, and serve an operator's own; on three hosts
+    Https {
+        /// Also break the CA, the leader and the whole cluster, and renew under load
+        #[arg(long)]
+        full: bool,
+    },
     /// Adopt another user's VM and a unit, allow a low port, and crash at boot; on two hosts
     Takeover,
     /// Misconfigure one host, and check that the audit finds each exposure
@@ -174,7 +180,7 @@ fn prepare(arguments: &Arguments) -> anyhow::Result<()> {
     runtime.block_on(async {
         Samples::shared().await?;
         arguments.choirs().await?;
-        if matches!(arguments.scene, Scene::Proxy { .. }) {
+        if matches!(arguments.scene, Scene::Proxy { .. } | Scene::Https { .. }) {
             Samples::proxied().await?;
         }
         ElixirSamples::shared().await.map(drop)
@@ -246,6 +252,9 @@ async fn play(
         Scene::Proxy { requests } => {
             report.extend(proxy::play(hosts, &Samples::proxied().await?, *requests, Show::Stdout).await?)
         }
+        Scene::Https { full } => report.extend(
+            Box::pin(proxy::https::play(hosts, &Samples::proxied().await?, *full, Show::Stdout)).await?,
+        ),
         Scene::Servicing => report.extend(servicing::play(hosts, samples, Show::Stdout).await?),
         Scene::Distribution { ipv6, .. } => {
             report.extend(distribution::play(hosts, &arguments.choirs().await?, *ipv6, Show::Stdout).await?)

@@ -26,17 +26,27 @@ pub(super) const VMS_LOG: &str = "vms.log";
 /// The id of each request that has reached the app.
 pub(super) const REQUESTS_LOG: &str = "requests.log";
 
-/// The app serves port 80 itself afterwards.
-pub(super) async fn install(hosts: &ContainerHosts, samples: &Samples) -> anyhow::Result<()> {
+/// Forms the cluster, starts the proxies, and pushes these versions.
+pub(super) async fn prepare(
+    hosts: &ContainerHosts,
+    samples: &Samples,
+    versions: &[&str],
+) -> anyhow::Result<()> {
     hosts.form().await?;
     let setups = hosts.all().iter().map(set_up);
     futures::future::try_join_all(setups).await?;
     let ctl = hosts.ctl(0)?;
-    for version in [BASE, HOT, RESTARTED, UNHEALTHY] {
+    for version in versions {
         ctl.run(&["release", "push", &samples.archive(version).to_string_lossy()]).await?;
     }
+    Ok(())
+}
+
+/// The app serves port 80 itself afterwards.
+pub(super) async fn install(hosts: &ContainerHosts, samples: &Samples) -> anyhow::Result<()> {
+    prepare(hosts, samples, &[BASE, HOT, RESTARTED, UNHEALTHY]).await?;
     hosts.apply(&direct_spec()).await?;
-    let rolled = ctl.roll(APP, BASE).await?.summary;
+    let rolled = hosts.ctl(0)?.roll(APP, BASE).await?.summary;
     ensure!(rolled.phase == "completed", "the first rollout is {}: {}", rolled.phase, rolled.reason);
     wait_until_healthy(hosts).await?;
     Ok(fs::write(data(&hosts.all()[1])?.join(format!("unhealthy-{UNHEALTHY}")), "")?)

@@ -1,6 +1,7 @@
 //! An HTTP client that never sends a request twice. It manages hyper's connections itself, because the pooling clients
 //! retry some requests.
 
+use super::tls::{Stream, Trust, connect};
 use anyhow::{Context as _, bail, ensure};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::{Bytes, Incoming};
@@ -11,7 +12,6 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::time::Duration;
-use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
@@ -31,7 +31,7 @@ pub(super) enum Protocol {
     KeepAlive,
     /// HTTP/1.1, with `connection: close`.
     NewConnection,
-    /// With prior knowledge. All requests to a host share one connection.
+    /// With prior knowledge or ALPN. All requests to a host share one connection.
     Http2,
 }
 
@@ -40,6 +40,7 @@ pub(super) struct Reply {
     pub(super) status: u16,
     /// Empty if the proxy has responded itself.
     pub(super) version: String,
+    pub(super) location: String,
     pub(super) body: String,
 }
 
@@ -53,10 +54,13 @@ impl Reply {
     async fn read(response: Response<Incoming>) -> anyhow::Result<Self> {
         let (head, body) = response.into_parts();
         let body = body.collect().await.context("cannot read the body")?.to_bytes();
-        let version = head.headers.get("x-version").and_then(|version| version.to_str().ok());
+        let header = |name| {
+            head.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned()
+        };
         Ok(Self {
             status: head.status.as_u16(),
-            version: version.unwrap_or_default().to_owned(),
+            version: header("x-version"),
+            location: header("location"),
             body: String::from_utf8_lossy(&body).into_owned(),
         })
     }
@@ -64,14 +68,24 @@ impl Reply {
 
 /// The connections to one host.
 pub(super) struct Client {
-    pub(super) address: SocketAddr,
+    address: SocketAddr,
+    /// With it, the client uses HTTPS.
+    trust: Option<Trust>,
     idle: Mutex<VecDeque<http1::SendRequest<Body>>>,
     shared: Mutex<Option<http2::SendRequest<Body>>>,
 }
 
 impl Client {
-    pub(super) fn new(address: SocketAddr) -> Self {
-        Self { address, idle: Mutex::default(), shared: Mutex::default() }
+    pub(super) fn new(address: SocketAddr, trust: Option<&Trust>) -> Self {
+        Self { address, trust: trust.cloned(), idle: Mutex::default(), shared: Mutex::default() }
+    }
+
+    /// `protocol` is its name in ALPN.
+    pub(super) async fn connect(&self, protocol: &str) -> anyhow::Result<Box<Stream>> {
+        Ok(Box::new(match &self.trust {
+            Some(trust) => Stream::Right(trust.connect(self.address, DOMAIN, protocol).await?),
+            None => Stream::Left(connect(self.address).await?),
+        }))
     }
 
     /// The request has a path as its URI, and a `host` header.
@@ -118,7 +132,12 @@ impl Client {
 
     async fn send_shared(&self, mut request: Request<Body>) -> anyhow::Result<Reply> {
         let host = request.headers_mut().remove(HOST).context("the request has no host")?;
-        let uri = format!("http://{}{}", host.to_str()?, request.uri());
+        let uri = format!(
+            "{}://{}{}",
+            if self.trust.is_some() { "https" } else { "http" },
+            host.to_str()?,
+            request.uri()
+        );
         *request.uri_mut() = uri.parse()?;
         // hyper notices that the server has closed a connection gracefully only when it gets the next request.
         for _ in 0..2 {
@@ -137,7 +156,7 @@ impl Client {
         if let Some(sender) = shared.as_ref().filter(|sender| !sender.is_closed()) {
             return Ok(sender.clone());
         }
-        let stream = TokioIo::new(connect(self.address).await?);
+        let stream = TokioIo::new(self.connect("h2").await?);
         let (sender, connection) = http2::handshake::<_, _, Body>(TokioExecutor::new(), stream).await?;
         tokio::spawn(connection);
         *shared = Some(sender.clone());
@@ -145,7 +164,7 @@ impl Client {
     }
 
     async fn connect_http1(&self) -> anyhow::Result<http1::SendRequest<Body>> {
-        let stream = TokioIo::new(connect(self.address).await?);
+        let stream = TokioIo::new(self.connect("http/1.1").await?);
         let (sender, connection) = http1::handshake::<_, Body>(stream).await?;
         tokio::spawn(connection);
         Ok(sender)
@@ -160,15 +179,9 @@ fn unsent(mut error: TrySendError<Request<Body>>) -> anyhow::Result<Request<Body
     }
 }
 
-pub(super) async fn connect(address: SocketAddr) -> anyhow::Result<TcpStream> {
-    let stream = TcpStream::connect(address).await.context("cannot connect")?;
-    stream.set_nodelay(true)?;
-    Ok(stream)
-}
-
 /// One request outside the counted load, which must succeed.
 pub(super) async fn get(address: SocketAddr, domain: &str, path: &str) -> anyhow::Result<Reply> {
     let request = Request::get(path).header(HOST, domain).body(Body::default())?;
-    let client = Client::new(address);
+    let client = Client::new(address, None);
     client.send(Protocol::NewConnection, request).await?.expect_success()
 }

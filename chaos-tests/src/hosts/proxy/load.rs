@@ -2,10 +2,11 @@
 
 use super::app::{self, REQUESTS_LOG};
 use super::client::{Body, Client, DOMAIN, Protocol, Reply};
-use super::tally::{Tally, WEBSOCKETS};
+use super::tally::{Figures, Tally, WEBSOCKETS};
+use super::tls::Trust;
 use super::websockets;
 use crate::hosts::ContainerHosts;
-use crate::report::{Figure, Show};
+use crate::report::Show;
 use anyhow::{Context as _, ensure};
 use hyper::Request;
 use hyper::body::Bytes;
@@ -61,21 +62,23 @@ enum Call<'a> {
 }
 
 impl Load {
-    pub(super) fn start(hosts: &ContainerHosts, show: Show) -> anyhow::Result<Self> {
+    pub(super) fn start(hosts: &ContainerHosts, trust: Option<&Trust>, show: Show) -> anyhow::Result<Self> {
         // Each held HTTP/1.1 request has a connection, and a long hold has more than the usual limit of 1,024.
         let maximum = getrlimit(Resource::Nofile).maximum;
         setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
 
         let mut targets = Vec::new();
         for (host, (name, address)) in hosts.all().iter().zip(hosts.apps()) {
-            targets.push(Target { name, client: Client::new(address), data: app::data(host)? });
+            targets.push(Target { name, client: Client::new(address, trust), data: app::data(host)? });
         }
         let (uploads, tally) = (UPLOAD_SIZES.map(Upload::new), Arc::new(Mutex::new(Tally::new(show))));
         let (mut requests, mut websockets) = (JoinSet::new(), JoinSet::new());
-        for (_, Target { name, client, data }) in (0..WEBSOCKETS).zip(targets.iter().cycle()) {
+        for (_, (Target { name, data, .. }, (_, address))) in
+            (0..WEBSOCKETS).zip(targets.iter().zip(hosts.apps()).cycle())
+        {
             websockets.spawn(websockets::keep_open(
                 name.clone(),
-                client.address,
+                Client::new(address, trust),
                 data.clone(),
                 Arc::clone(&tally),
             ));
@@ -91,7 +94,7 @@ impl Load {
     }
 
     /// Waits for the open requests. There must have been `at_least` requests in all.
-    pub(super) async fn stop(self, at_least: u64) -> anyhow::Result<Vec<Figure>> {
+    pub(super) async fn stop(self, prefix: &str, at_least: u64) -> anyhow::Result<Figures> {
         let Self { shared, stopping, requests, mut websockets } = self;
         stopping.cancel();
         requests.join_all().await;
@@ -99,7 +102,7 @@ impl Load {
         let logs = shared.targets.iter().map(|target| app::read_log(&target.data, REQUESTS_LOG));
         let logged = logs.collect::<anyhow::Result<String>>()?;
         let tally = shared.tally.lock().await;
-        tally.figures(&logged, at_least)
+        tally.figures(prefix, &logged, at_least)
     }
 }
 

@@ -4,11 +4,13 @@
 mod app;
 mod client;
 mod faults;
+pub mod https;
 mod load;
 mod moving;
 mod steps;
 mod tally;
 mod throughput;
+mod tls;
 mod websockets;
 
 use super::ContainerHosts;
@@ -59,7 +61,7 @@ async fn roll_under_load(
     requests: u64,
     checks: &mut Checks,
 ) -> anyhow::Result<Vec<Figure>> {
-    let (load, mut steps) = (Load::start(hosts, checks.show)?, Steps::new(hosts));
+    let (load, mut steps) = (Load::start(hosts, None, checks.show)?, Steps::new(hosts));
     for (number, step) in ROUND.into_iter().cycle().enumerate() {
         if number >= ROUND.len() && load.tally().await.requests >= requests {
             break;
@@ -70,7 +72,7 @@ async fn roll_under_load(
         let (took, sent) = (monotonic().since(began), load.tally().await.requests);
         checks.record(hosts, &format!("{phase}: {took:.1?}, {sent} requests so far"), played).await;
     }
-    load.stop(requests).await
+    load.stop("proxy", requests).await.map(|figures| [figures.requests, figures.assets].concat())
 }
 
 struct Checks {

@@ -24,6 +24,12 @@ pub(super) struct Tally {
     websockets_closed_needlessly: u64,
 }
 
+pub(super) struct Figures {
+    pub(super) requests: Vec<Figure>,
+    /// They say something only if releases have changed.
+    pub(super) assets: Vec<Figure>,
+}
+
 /// A request or a websocket that has been started.
 #[derive(Debug)]
 pub(super) struct Attempt {
@@ -89,23 +95,30 @@ impl Tally {
     }
 
     /// `logged` has the ids that reached the app on any host, one on each line.
-    pub(super) fn figures(&self, logged: &str, at_least: u64) -> anyhow::Result<Vec<Figure>> {
+    pub(super) fn figures(&self, prefix: &str, logged: &str, at_least: u64) -> anyhow::Result<Figures> {
         let (repeated, unlogged) = compare(&self.answered, logged)?;
         for (verdict, ids) in
             [("REPEATED", &repeated), ("LOST, answered but not in the app's log", &unlogged)]
         {
             ids.iter().for_each(|id| self.show.block(&format!("{verdict}: request {id}")));
         }
-        Ok(vec![
-            Figure::at_least("proxy_requests", self.requests, at_least),
-            Figure::exactly("proxy_requests_lost", self.lost + unlogged.len() as u64, 0),
-            Figure::exactly("proxy_requests_repeated", repeated.len() as u64, 0),
-            Figure::seconds("proxy_slowest_request_s", self.slowest, None),
-            Figure::at_least("proxy_websockets_opened", self.websockets_opened, WEBSOCKETS),
-            Figure::exactly("proxy_websockets_closed_needlessly", self.websockets_closed_needlessly, 0),
+        let requests = vec![
+            Figure::at_least(&format!("{prefix}_requests"), self.requests, at_least),
+            Figure::exactly(&format!("{prefix}_requests_lost"), self.lost + unlogged.len() as u64, 0),
+            Figure::exactly(&format!("{prefix}_requests_repeated"), repeated.len() as u64, 0),
+            Figure::seconds(&format!("{prefix}_slowest_request_s"), self.slowest, None),
+            Figure::at_least(&format!("{prefix}_websockets_opened"), self.websockets_opened, WEBSOCKETS),
+            Figure::exactly(
+                &format!("{prefix}_websockets_closed_needlessly"),
+                self.websockets_closed_needlessly,
+                0,
+            ),
+        ];
+        let assets = vec![
             Figure::some("assets_from_another_version", self.assets_from_another_version),
             Figure::exactly("assets_not_found_in_rollout", self.assets_not_found, 0),
-        ])
+        ];
+        Ok(Figures { requests, assets })
     }
 }
 

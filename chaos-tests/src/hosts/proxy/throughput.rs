@@ -1,7 +1,8 @@
 //! Compares relupd's proxy with a minimal HAProxy configuration, on one host and in front of the same app.
 
 use super::app::PATIENCE;
-use super::client::{DOMAIN, connect, get};
+use super::client::{DOMAIN, get};
+use super::tls::connect;
 use crate::hosts::ContainerHosts;
 use crate::report::Show;
 use crate::wait;

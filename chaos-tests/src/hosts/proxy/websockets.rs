@@ -1,16 +1,15 @@
 //! Websockets that stay open for as long as they can, and reconnect.
 
 use super::app::{VMS_LOG, read_log};
-use super::client::{DOMAIN, REQUEST_PATIENCE, connect};
+use super::client::{Client, DOMAIN, REQUEST_PATIENCE};
 use super::tally::Tally;
+use super::tls::Stream;
 use anyhow::{Context as _, bail, ensure};
 use futures::{SinkExt as _, StreamExt as _};
 use std::convert::Infallible;
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 use tokio_tungstenite::tungstenite::Message;
@@ -23,10 +22,10 @@ const PAUSE: Duration = Duration::from_millis(250);
 const ECHO_PATIENCE: Duration = Duration::from_secs(20);
 
 /// Runs until it is dropped. `data` is the app's directory on that host.
-pub(super) async fn keep_open(host: String, address: SocketAddr, data: PathBuf, tally: Arc<Mutex<Tally>>) {
+pub(super) async fn keep_open(host: String, client: Client, data: PathBuf, tally: Arc<Mutex<Tally>>) {
     loop {
         let attempt = tally.lock().await.attempt(format!("a websocket to {host}"));
-        let opened = timeout(REQUEST_PATIENCE, Box::pin(open(address))).await.context("no response");
+        let opened = timeout(REQUEST_PATIENCE, Box::pin(open(&client))).await.context("no response");
         match opened.flatten() {
             Ok((mut socket, vm)) => {
                 tally.lock().await.websockets_opened += 1;
@@ -45,14 +44,14 @@ pub(super) async fn keep_open(host: String, address: SocketAddr, data: PathBuf, 
 }
 
 /// Also returns the VM at the other end.
-async fn open(address: SocketAddr) -> anyhow::Result<(WebSocketStream<TcpStream>, String)> {
-    let stream = connect(address).await?;
+async fn open(client: &Client) -> anyhow::Result<(WebSocketStream<Box<Stream>>, String)> {
+    let stream = client.connect("http/1.1").await?;
     let (socket, response) = client_async(format!("ws://{DOMAIN}/echo"), stream).await?;
     let vm = response.headers().get("x-vm").context("the response names no VM")?.to_str()?;
     Ok((socket, vm.to_owned()))
 }
 
-async fn echo(socket: &mut WebSocketStream<TcpStream>) -> anyhow::Result<Infallible> {
+async fn echo(socket: &mut WebSocketStream<Box<Stream>>) -> anyhow::Result<Infallible> {
     let mut number = 0_u64;
     loop {
         number += 1;
