@@ -30,7 +30,7 @@ pub(crate) fn read(certificates: &[u8], key: &[u8], now: Timestamp) -> Result<Ke
     let leaf = parsed.first().ok_or_else(|| {
         message!(
             "the certificate is not in PEM format, or is damaged";
-            hint: "use the file that contains `-----BEGIN CERTIFICATE-----`"
+            hint: "use the file that contains `-----BEGIN CERTIFICATE-----`; `openssl x509 -inform der` converts a binary one"
         )
     })?;
     let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| {

@@ -8,7 +8,10 @@ use clap::Subcommand;
 use jiff::Timestamp;
 use relupd_core::Message;
 use relupd_proto::api::v1;
+use relupd_release::saved;
 use std::path::{Path, PathBuf};
+
+const MAX_MIB: u64 = 1;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -60,7 +63,7 @@ pub(crate) enum Command {
 }
 
 pub(super) async fn run(command: Command, session: &Session) -> anyhow::Result<()> {
-    let mut apps = session.apps();
+    let (mut apps, is_renewal) = (session.apps(), matches!(command, Command::Renew { .. }));
     let (app, note) = match command {
         Command::List { app } => (answer(apps.get_app(v1::GetAppRequest { name: app }).await)?.app, None),
         Command::Set { app, certificate, key } => {
@@ -78,7 +81,7 @@ pub(super) async fn run(command: Command, session: &Session) -> anyhow::Result<(
         }
         Command::Renew { app, force } => {
             let renewed = answer(apps.renew_certificates(v1::RenewCertificatesRequest { app, force }).await)?;
-            (renewed.app, Some("renewal requested; see its result with `relupctl app certificate list`"))
+            (renewed.app, Some("renewal requested; see its result with `relupctl status`"))
         }
     };
     let app = present(app)?;
@@ -86,14 +89,21 @@ pub(super) async fn run(command: Command, session: &Session) -> anyhow::Result<(
         certificates_table(std::slice::from_ref(&app), human::now())
             .unwrap_or_else(|| format!("app {} has no certificates", app.name))
     })?;
-    note_problems(session.format, &app);
+    // The errors from before a renewal would look like its result.
+    if !is_renewal {
+        note_problems(session.format, &app);
+    }
     note.into_iter().for_each(|note| session.format.note(note));
     Ok(())
 }
 
 fn read(file: &Path) -> anyhow::Result<Vec<u8>> {
-    let text = if file == Path::new("-") { files::read_stdin()? } else { files::read_text(file)? };
-    Ok(text.into_bytes())
+    if file == Path::new("-") {
+        return Ok(files::read_stdin()?.into_bytes());
+    }
+    // The daemon explains a binary format better than a text decoder would.
+    let bytes = files::read(file, MAX_MIB)?;
+    Ok(saved::text(&bytes).map_or(bytes, String::into_bytes))
 }
 
 pub(crate) fn note_problems(format: OutputFormat, app: &v1::App) {
@@ -105,7 +115,7 @@ pub(crate) fn note_problems(format: OutputFormat, app: &v1::App) {
 
 /// `None` if no app uses HTTPS.
 pub(crate) fn certificates_table(apps: &[v1::App], now: Timestamp) -> Option<String> {
-    let mut rows = table(&["DOMAIN", "APP", "CERTIFICATE", "ISSUER", "EXPIRES", "RENEWS"]);
+    let mut rows = table(&["domain", "app", "certificate", "issuer", "expires", "next order"]);
     let all = Vec::from_iter(apps.iter().flat_map(|app| app.certificates.iter().map(move |one| (app, one))));
     for (app, certificate) in &all {
         let renews = certificate.retry_at.or(certificate.renews_at);

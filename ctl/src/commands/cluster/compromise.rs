@@ -135,7 +135,7 @@ fn exposed_text(exposed: &[v1::ExposedSecret]) -> Message {
     let line = |v1::ExposedSecret { app, name, nodes }: &v1::ExposedSecret| match app.as_str() {
         "" => format!("\n  the URL and signing secret of webhook {name} (on {})", nodes.join(", ")),
         app if name == KEYS => format!(
-            "\n  the HTTPS keys of app {app} (on {}); replace them with `relupctl app certificate renew {app} --force`, or `set`",
+            "\n  the HTTPS keys of app {app} (on {}); run `relupctl app certificate renew {app} --force`, and replace your own",
             nodes.join(", ")
         ),
         app => format!("\n  secret {name} of app {app} (on {})", nodes.join(", ")),

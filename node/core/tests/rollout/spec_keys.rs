@@ -39,6 +39,12 @@ const KEYS: &[(&str, &str, &str, Effect)] = &[
     ("proxy.ports", "", "proxy.ports = [4000]", Restart),
     ("proxy.ports", "proxy.ports = [4000]", "proxy.ports = [4001]", Restart),
     ("proxy.domains", "proxy.ports = [4000]", "proxy.domains = ['shop.example.com']", Policy),
+    (
+        "proxy.https",
+        "proxy.ports = [4000]\nproxy.domains = ['a.example']",
+        "proxy.https.accept_terms = true",
+        Policy,
+    ),
     ("proxy.trusted", "proxy.ports = [4000]", "proxy.trusted = ['10.0.0.9']", Policy),
     ("paths.writable", "", "paths.writable = ['data']", Restart),
     ("paths.writable", "paths.writable = ['data']", "paths.writable = []", Restart),

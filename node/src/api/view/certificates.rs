@@ -44,7 +44,7 @@ fn problem(app: &App, domain: &Domain<'_>, now: Timestamp) -> Option<Message> {
     });
     if domain.acme.is_none() {
         let set = format!(
-            "run `relupctl app certificate set {app_name}` with a certificate for it, or turn on `https` in [proxy]"
+            "run `relupctl app certificate set {app_name} --certificate FILE --key FILE`, or turn on `https` in [proxy]"
         );
         let problem = match expiry {
             Some(expiry) => {
@@ -67,10 +67,12 @@ fn problem(app: &App, domain: &Domain<'_>, now: Timestamp) -> Option<Message> {
         let why = Message::join(warning.into_iter().chain([waits.into()]), "; ");
         return (!domain.is_valid(now)).then(|| why.context(subject));
     };
-    let mut retry = message!("relupd tries again at {}", failure.retry_at.strftime("%F %TZ"));
-    if failure.not_before.is_none_or(|asked| asked <= now) {
-        retry = retry.with_hint(format!("to try now, run `relupctl app certificate renew {app_name}`"));
-    }
+    let later = message!("relupd tries again at {}", failure.retry_at.strftime("%F %TZ"));
+    let retry = match failure.not_before {
+        _ if failure.retry_at <= now => message!("relupd is trying again"),
+        Some(asked) if now < asked => later,
+        _ => later.with_hint(format!("to try now, run `relupctl app certificate renew {app_name}`")),
+    };
     let parts = warning.into_iter().chain([Message::from_line(&failure.reason), retry]);
     Some(Message::join(parts, "; ").context(subject))
 }

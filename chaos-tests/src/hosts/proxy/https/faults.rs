@@ -90,7 +90,7 @@ async fn kill_leader_during_order(
 
 /// Two hosts are lost, the third recovers the cluster and makes a backup, and is lost too.
 async fn lose_all_hosts(hosts: &mut ContainerHosts, samples: &Samples) -> anyhow::Result<()> {
-    let wipe = "systemctl stop relupd 'relupd-app*'; rm -rf /var/lib/relupd-proxy/* /opt/shop/*; sync";
+    let wipe = "systemctl stop relupd 'relupd-app*'; rm -rf /var/lib/relupd-proxy/* /opt/shop/*; relupctl app setup shop; sync";
     for index in [1, 2] {
         hosts.all()[index].run(&["sh", "-ec", wipe]).await?;
         hosts.host_mut(index).cut_power();
