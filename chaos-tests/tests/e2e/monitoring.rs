@@ -55,6 +55,7 @@ async fn every_query_finds_its_series_and_a_lost_quorum_alerts() {
         .run_with_input(&["notify", "set", "ops", "--event", "disk-low"], "http://127.0.0.1:9/")
         .await
         .unwrap();
+    set_certificate(&test).await;
 
     let client = reqwest::Client::builder().no_proxy().build().unwrap();
     let get = async |path: &str, query: &str| {
@@ -95,4 +96,17 @@ async fn every_query_finds_its_series_and_a_lost_quorum_alerts() {
         test.cluster.kill_daemon(follower).unwrap();
     }
     has_series(lost).await;
+}
+
+/// The app is never deployed, so it needs no proxy.
+async fn set_certificate(test: &TestCluster) {
+    let (root, file) = (test.path().join("site"), test.path().join("site.toml"));
+    fs::write(&file, format!("name = 'site'\nroot = {root:?}\nproxy.ports = [4000]")).unwrap();
+    test.ctl().run(&["app", "apply", &file.to_string_lossy()]).await.unwrap();
+    let own = rcgen::generate_simple_self_signed(["example.com".to_owned()]).unwrap();
+    let pem = own.cert.pem() + &own.signing_key.serialize_pem();
+    test.ctl()
+        .run_with_input(&["app", "certificate", "set", "site", "--certificate", "-"], &pem)
+        .await
+        .unwrap();
 }

@@ -151,10 +151,12 @@ pub(super) async fn run(args: DeployArgs, scope: &Scope) -> anyhow::Result<Exit>
     };
     if is_local {
         format.note(address::local(scope.project()?, &selected.spec, exit == Exit::Done && !args.dry_run)?);
-    } else if selected.spec.proxy.is_some() && exit == Exit::Done && !is_idle {
+    } else if selected.spec.proxy.is_some() && exit == Exit::Done && !args.dry_run {
         let app = https::wait(&session, &selected.spec).await;
         note_problems(format, &app);
-        format.note(address::proxied(&session, &selected.spec, &app.certificates).await);
+        if !is_idle {
+            format.note(address::proxied(&session, &selected.spec, &app.certificates).await);
+        }
     }
     Ok(exit)
 }

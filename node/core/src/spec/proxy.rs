@@ -70,16 +70,16 @@ pub(super) fn proxy(
 }
 
 fn https(proxy: &mut Section<'_, '_>) -> Option<Acme> {
-    const TERMS: &str = "write `https = { accept_terms = true }` to agree to the terms of the CA; those of Let's \
-                         Encrypt are at https://letsencrypt.org/repository/";
+    const TERMS: &str =
+        "to agree to the terms of the CA; those of Let's Encrypt are at https://letsencrypt.org/repository/";
     if proxy.has("https") && !proxy.has_table("https") {
-        proxy.refuse("https", TERMS);
+        proxy.refuse("https", format_args!("write `https = {{ accept_terms = true }}` {TERMS}"));
         return None;
     }
     let is_present = proxy.has("https");
     let mut section = proxy.section("https");
     if section.boolean("accept_terms") != Some(true) && is_present {
-        section.reject("accept_terms", TERMS);
+        section.reject("accept_terms", format_args!("add `accept_terms = true` {TERMS}"));
     }
     let directory = section.string("directory").unwrap_or_else(|| LETS_ENCRYPT.to_owned());
     let is_usable =
@@ -124,9 +124,9 @@ fn domain(text: &str) -> Result<String, Message> {
         Ok(Host::Ipv4(_) | Host::Ipv6(_)) => Err(message!(
             "{text:?} is an IP address; to serve the app at the addresses of its hosts, remove `domains`"
         )),
-        _ if text.contains('*') => {
-            Err(message!("{text:?} is a wildcard; list each domain, or remove `domains` to serve them all"))
-        }
+        _ if text.contains('*') => Err(message!(
+            "{text:?} is a wildcard; list each domain, or remove `domains` to serve them all, which needs your own certificate for HTTPS"
+        )),
         _ => Err(message!(
             "{text:?} is not a domain name; write it without a scheme, port or path, e.g. \"shop.example.com\""
         )),
