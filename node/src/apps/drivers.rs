@@ -4,7 +4,7 @@ use crate::config::Settings;
 use crate::releases::NodeReleases;
 use crate::releases::compare::AppComparisons;
 use relupd_core::spec::{DriverKind, Hooks, HotPolicy, ResolvedSpec, ServiceKind};
-use relupd_core::{AnyError, causes, message};
+use relupd_core::{AnyError, message};
 use relupd_host::driver::Backend;
 use relupd_host::driver::hooks::AppHooks;
 use relupd_host::driver::start::AppUser;
@@ -161,7 +161,9 @@ impl Drivers {
     #[cfg(feature = "testing")]
     fn fake(&self, app: &ResolvedSpec) -> OpenResult<dyn Backend> {
         let path = self.settings.state_dir.join(format!("fake-{}.json", app.name));
-        Ok(relupd_host::driver::fake::FakeHost::at(&path).map_err(|error| causes(&error))?.driver())
+        Ok(relupd_host::driver::fake::FakeHost::at(&path)
+            .map_err(|error| relupd_core::causes(&error))?
+            .driver())
     }
 
     #[cfg(not(feature = "testing"))]
