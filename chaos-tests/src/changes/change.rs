@@ -8,8 +8,8 @@ use std::path::Path;
 
 pub(crate) const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/changes");
 
-/// Each has a project, and a file of changes to it.
-pub const LANGUAGES: [&str; 2] = ["erlang", "elixir"];
+/// Each has a project, and a file of changes to it. The last one has what only a running VM can show.
+pub const LANGUAGES: [&str; 3] = ["erlang", "elixir", "evidence"];
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -47,7 +47,8 @@ async fn expect_answers_by(requests: Vec<JoinHandle<anyhow::Result<HttpResponse>
 
 #[tokio::test(flavor = "multi_thread")]
 async fn long_requests_survive_hot_upgrades_up_and_down() {
-    let test = TestCluster::installed(1, &["0.1.0", "0.2.0"]).await;
+    let waits = SpecConfig { upgrade: "old_code = \"wait\"", ..quick() };
+    let test = TestCluster::installed_as(1, &["0.1.0", "0.2.0"], &waits).await;
     let ctl = test.ctl();
     for (from, to) in [("0.1.0", "0.2.0"), ("0.2.0", "0.1.0")] {
         let requests = start_long_requests(&test).await;
@@ -118,6 +119,21 @@ async fn a_process_lingering_in_old_code_causes_a_rollback_if_the_policy_says_so
     let upgrade = "old_code = \"revert\"\nold_code_wait = \"2s\"";
     let reason = reverted_rollout(upgrade, "/linger").await;
     assert_says(&reason, &["old code still in use after 2s", "shop_lingering", "shop_routes"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_process_lingering_in_old_code_causes_a_restart_into_the_new_release_by_default() {
+    let upgrade = "old_code_wait = \"2s\"";
+    let test = TestCluster::installed_as(1, &["0.1.0", "0.2.0"], &SpecConfig { upgrade, ..quick() }).await;
+    let (_, app) = test.cluster.apps().remove(0);
+    http::get(app, "/linger").await.unwrap();
+    let ended = test.ctl().roll(APP, "0.2.0").await.unwrap();
+    assert_eq!(ended.summary.phase, "completed", "{}", ended.summary.reason);
+    test.wait_until_all_run("0.2.0").await.unwrap();
+    let shown = test.ctl().run(&["rollout", "show", &ended.summary.id, "--verbose"]).await.unwrap().stdout;
+    assert_says(&shown, &["restart", "still ran old code", "shop_lingering"]);
+    let lingers = test.ctl().run(&["app", "rpc", APP, "whereis(shop_lingering)"]).await.unwrap().stdout;
+    assert_says(&lingers, &["undefined"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

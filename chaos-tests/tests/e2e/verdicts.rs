@@ -23,11 +23,7 @@ fn recording<'s>(
 /// `upgrade` holds the lines of the spec's `[upgrade]`.
 fn verdict(changes: &Changes, seen: Option<&Inspection>, upgrade: &str) -> UpgradeVerdict {
     let policy = spec::parse(&format!("name = 'shop'\n[upgrade]\n{upgrade}")).unwrap().upgrade;
-    under_policy(
-        UpgradeVerdict::of(changes, seen, &policy.hot.safe_modules),
-        &policy.preflight,
-        Format::NEWEST,
-    )
+    under_policy(UpgradeVerdict::of(changes, seen, &policy.hot.accepted()), &policy.preflight, Format::NEWEST)
 }
 
 /// The verdict's line, and everything that `--verbose` adds.
@@ -87,6 +83,11 @@ fn every_erlang_change_keeps_its_verdict() {
 #[test]
 fn every_elixir_change_keeps_its_verdict() {
     insta::assert_snapshot!("elixir", verdicts_on_changes("elixir"));
+}
+
+#[test]
+fn every_change_that_needs_evidence_keeps_its_verdict() {
+    insta::assert_snapshot!("evidence", verdicts_on_changes("evidence"));
 }
 
 #[test]

@@ -30,7 +30,7 @@ pub(super) fn skips_the_queue(plan: &v1::Plan, step: &v1::PlanStep) -> bool {
     plan.failing_first && step.failing() == v1::Failing::Down
 }
 
-/// What the restarts mean for clients of the proxy; `None` if the app is not behind it, before or afterwards.
+/// What the restarts mean for clients; `None` if no node restarts without an overlap.
 pub(super) fn holds_and_gaps(plan: &v1::Plan) -> Option<String> {
     let mut lines = Grouped::default();
     for step in plan.steps.iter().filter(|step| step.method() == v1::Method::Restart) {
@@ -43,6 +43,8 @@ pub(super) fn holds_and_gaps(plan: &v1::Plan) -> Option<String> {
             lines.add(text, &step.node_name);
         } else if !step.gap.is_empty() {
             lines.add(format!("there is a gap: {}", step.gap), &step.node_name);
+        } else if !step.from.is_empty() && step.failing() != v1::Failing::Down {
+            lines.add("downtime: the app answers no requests while it restarts".to_owned(), &step.node_name);
         }
     }
     lines.text()

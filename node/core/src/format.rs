@@ -123,6 +123,10 @@ pub enum Change {
     Proxy,
     /// Hosts serve the digested assets of both releases of a rollout.
     SharedAssets,
+    /// A node whose processes stay in old code restarts into the new release.
+    RestartsForward,
+    /// A spec can set an expression to evaluate after each hot load.
+    AfterLoad,
 }
 
 impl Change {
@@ -160,7 +164,9 @@ impl Change {
             | Self::Outages
             | Self::LateCrashes
             | Self::Proxy
-            | Self::SharedAssets => Format::OF_0_4,
+            | Self::SharedAssets
+            | Self::RestartsForward
+            | Self::AfterLoad => Format::OF_0_4,
         }
     }
 }

@@ -3,6 +3,7 @@
 use crate::overlap::proxy::AppProxy;
 use crate::relup::comparisons::Comparisons;
 use relupd_core::ids::{AppName, ReleaseName};
+use relupd_core::spec::HotPolicy;
 use relupd_host::driver::hooks::AppHooks;
 use relupd_host::driver::start::AppUser;
 use relupd_host::service::Launch;
@@ -37,10 +38,7 @@ pub struct ErlangSettings {
     pub required_hardening: BTreeSet<String>,
     /// Whether a hot upgrade may leave new children unstarted until the next restart (`relup-children = "warn"`).
     pub may_leave_children: bool,
-    /// The modules whose changes never call for a restart (`upgrade.safe_modules`).
-    pub safe_modules: BTreeSet<String>,
-    /// The children to restart after each hot upgrade (`upgrade.restart_children`).
-    pub restart_children: BTreeSet<String>,
+    pub hot: HotPolicy,
     /// `None` if the driver runs without a cluster, and therefore cannot compare releases.
     pub comparisons: Option<Arc<dyn Comparisons>>,
     /// The app's host variables; `None` if systemd adds them.

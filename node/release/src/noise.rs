@@ -10,6 +10,8 @@ pub(crate) struct Noise<'d> {
     pub(crate) build_directory: Option<&'d str>,
     /// Compare every absolute path by its last component only.
     pub(crate) ignores_directories: bool,
+    /// Compare lists of atoms as sets. A macro that calls `Map.keys/1` gets another order in each compiler run.
+    pub(crate) ignores_order: bool,
 }
 
 impl Noise<'_> {
@@ -28,7 +30,11 @@ impl Noise<'_> {
             Term::List(items) => {
                 let keys: Vec<_> = items.iter().map(keyword).collect();
                 let kept = items.iter().filter(|item| !is_position(keyword(item), &keys));
-                Term::List(kept.map(|item| self.removed(item)).collect())
+                let mut kept = Vec::from_iter(kept.map(|item| self.removed(item)));
+                if self.ignores_order && kept.iter().all(|item| item.as_atom().is_some()) {
+                    kept.sort_by(|one, other| one.as_atom().cmp(&other.as_atom()));
+                }
+                Term::List(kept)
             }
             Term::Tuple(parts) => Term::Tuple(all(parts)),
             Term::String(text) => Term::String(self.path(text).to_owned()),

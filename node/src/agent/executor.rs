@@ -119,8 +119,9 @@ impl ActionExecutor {
         let report = Report::Stage { stage: Stage::Installing };
         let reporting =
             self.context.propose(Command::Report { node, app, generation: trial.generation, report });
-        let installing =
-            async { self.driver.steps_for(HookTrigger::Restart).await.install(transition).await };
+        let installing = async {
+            self.driver.steps_for(HookTrigger::Restart).await.install_trial(transition, trial).await
+        };
         tokio::pin!(reporting, installing);
         tokio::select! {
             biased;

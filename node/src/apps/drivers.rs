@@ -120,8 +120,7 @@ impl Drivers {
             writable: app.writable.clone(),
             required_hardening: app.required_hardening.clone(),
             may_leave_children: app.may_leave_children,
-            safe_modules: app.hot.safe_modules.clone(),
-            restart_children: app.hot.restart_children.clone(),
+            hot: HotPolicy::clone(&app.hot),
             comparisons: Some(Arc::new(AppComparisons {
                 releases: Arc::clone(&self.releases),
                 name: app.release.clone(),

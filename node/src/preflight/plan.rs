@@ -15,7 +15,7 @@ use relupd_core::state::app::App;
 use relupd_core::state::release::ReleaseId;
 use relupd_core::state::rollout::{Because, Plan, PlanStep};
 use relupd_host::driver::checks::for_app;
-use relupd_release::compare::UpgradeVerdict;
+use relupd_release::compare::{Accepted, UpgradeVerdict};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -77,7 +77,7 @@ async fn complete_older_answer(
     }
     let compared = async { releases.shipped(from, to, releases.scripts(from, to).await.ok()??).await.ok() };
     let mut checks = match timeout(COMPARE_TIMEOUT, compared).await.ok().flatten() {
-        Some(changes) => verdict::checks(&UpgradeVerdict::of(&changes, None, &BTreeSet::new())),
+        Some(changes) => verdict::checks(&UpgradeVerdict::of(&changes, None, &Accepted::default())),
         None => vec![verdict::not_compared()],
     };
     checks.retain(|check| answer.iter().all(|known| known.name != check.name));

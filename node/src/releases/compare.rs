@@ -84,8 +84,12 @@ impl NodeReleases {
     ) -> Result<Derivation, RequestError> {
         self.fetch_own_modules([from, to]).await?;
         let by_appup = appups.applications.clone();
-        let relup =
+        let mut relup =
             self.compare(from, to, move |pair, read| DerivedRelup::between(pair, &appups, read)).await?;
+        // Waiting for a long request is only harmless if a node can still restart when it turns out to be a loop.
+        if !self.cluster.state().format.has(Change::RestartsForward) {
+            (relup.up.changes.recursive, relup.down.changes.recursive) = (None, None);
+        }
         Ok(Derivation { relup, by_appup })
     }
 

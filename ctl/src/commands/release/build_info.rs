@@ -29,9 +29,12 @@ impl Collector {
         let around = release.ancestors().find(|path| path.ends_with(BUILD));
         let profiles = fs::read_dir(around.unwrap_or(Path::new(BUILD))).into_iter().flatten().flatten();
         let directory = around.and_then(|build| Some(build.parent()?.to_str()?.to_owned()));
+        let project = around.and_then(Path::parent).unwrap_or(Path::new("."));
+        let fetched = fs::read_dir(project.join("deps")).into_iter().flatten().flatten();
+        let dependencies = fetched.filter_map(|entry| entry.file_name().into_string().ok()).collect();
         Self {
             libraries: profiles.map(|profile| profile.path().join("lib")).collect(),
-            info: BuildInfo { directory, ..BuildInfo::default() },
+            info: BuildInfo { directory, dependencies, ..BuildInfo::default() },
             platform: None,
             cookie: None,
             asset_lists: BTreeMap::new(),
@@ -43,7 +46,12 @@ impl Collector {
         let modules = self.info.records.into_iter().map(|(module, records)| {
             (module, v1::ModuleRecords { records: records.into_iter().map(definition).collect() })
         });
-        v1::BuildInfo { directory: self.info.directory.unwrap_or_default(), modules: modules.collect() }
+        let dependencies = self.info.dependencies.into_iter().collect();
+        v1::BuildInfo {
+            directory: self.info.directory.unwrap_or_default(),
+            modules: modules.collect(),
+            dependencies,
+        }
     }
 }
 

@@ -83,6 +83,14 @@ pub struct Trial {
     pub measured: Option<Box<Measured>>,
 }
 
+impl Trial {
+    /// Whether this is a restart that has to end this VM boot, whichever version it runs.
+    #[must_use]
+    pub fn replaces(&self, boot: &BootNonce) -> bool {
+        self.method == Method::Restart && self.attempt == 1 && self.boot_before.as_ref() == Some(boot)
+    }
+}
+
 /// The known progress of an installation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TrialProgress {

@@ -301,6 +301,8 @@ impl Core {
             Ok(measured) => {
                 self.backoff.succeeded(Kind::Prove);
                 self.memory.discard_earlier_health(now);
+                // Both are about an installation that is over. A restart may follow it under the same order.
+                (self.memory.installed, self.memory.lingering) = (false, None);
                 let progress = TrialProgress::Verified { boot_nonce: boot.clone() };
                 let measured = measured.map(Box::new);
                 self.entry.trial = Some(Trial { progress, measured, ..trial.clone() });

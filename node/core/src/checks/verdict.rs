@@ -35,7 +35,7 @@ const fn check_of(cause: &RestartCause) -> CheckName {
         }
         RestartCause::Processes { .. } => CheckName::CHILDREN,
         RestartCause::RestartsApplication { .. } => CheckName::KEEPS_STATE,
-        RestartCause::Configuration { .. } => CheckName::SAME_CONFIGURATION,
+        RestartCause::Configuration { .. } | RestartCause::File { .. } => CheckName::SAME_CONFIGURATION,
         // No policy can relax this check.
         _ => CheckName::RELUP_UP,
     }
@@ -116,14 +116,13 @@ pub fn under_policy(mut verdict: UpgradeVerdict, policy: &PreflightPolicy, forma
 mod tests {
     use super::*;
     use relupd_release::compare::Changes;
-    use std::collections::BTreeSet;
 
     fn shipped(causes: impl IntoIterator<Item = RestartCause>) -> UpgradeVerdict {
         let restart = causes.into_iter().map(Reason::from).collect();
         UpgradeVerdict::of(
             &Changes { is_shipped: true, restart, ..Changes::default() },
             None,
-            &BTreeSet::new(),
+            &relupd_release::compare::Accepted::default(),
         )
     }
 

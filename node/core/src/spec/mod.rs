@@ -34,8 +34,8 @@ pub use write::{to_toml, to_toml_in};
 
 pub use app::{AppSpec, DriverKind, HealthCheck, HealthPolicy, Paths, Probe, ServiceKind};
 pub use upgrade::{
-    AlreadyUnhealthy, ExplicitRefusals, HotPolicy, MethodPolicy, OldCode, OnFailure, Orphan, Permanent,
-    PreflightPolicy, Promote, Unreachable, UpgradePolicy,
+    AfterLoad, AlreadyUnhealthy, ExplicitRefusals, HotPolicy, MethodPolicy, OldCode, OnFailure, Orphan,
+    Permanent, PreflightPolicy, Promote, Unreachable, UpgradePolicy,
 };
 
 #[cfg(test)]

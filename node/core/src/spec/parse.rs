@@ -12,8 +12,8 @@ use super::programs::programs;
 use super::proxy::proxy;
 use super::template::{self, check_text};
 use super::upgrade::{
-    AlreadyUnhealthy, ExplicitRefusals, HotPolicy, MethodPolicy, OldCode, OnFailure, Orphan, Permanent,
-    PreflightPolicy, Promote, Unreachable, UpgradePolicy,
+    AfterLoad, AlreadyUnhealthy, ExplicitRefusals, HotPolicy, MethodPolicy, OldCode, OnFailure, Orphan,
+    Permanent, PreflightPolicy, Promote, Unreachable, UpgradePolicy,
 };
 use super::window::Window;
 use crate::chain;
@@ -412,8 +412,28 @@ fn hot(upgrade: &mut Section<'_, '_>) -> HotPolicy {
         max_suspend: limited.then_some(max_suspend),
         safe_modules: atoms(upgrade, "safe_modules"),
         restart_children: atoms(upgrade, "restart_children"),
+        after_load: after_load(upgrade),
     }
 }
+
+fn after_load(upgrade: &mut Section<'_, '_>) -> Option<AfterLoad> {
+    let is_given = upgrade.has("after_load");
+    let mut section = upgrade.section("after_load");
+    let eval = section.string("eval").filter(|eval| !eval.trim().is_empty());
+    if is_given && eval.is_none() {
+        section.reject("eval", "must be an expression, such as \"Shop.Routes.reload()\"");
+    }
+    let (covers, timeout) =
+        (atoms(&mut section, "covers"), section.duration("timeout", POSITIVE, 30 * SECOND));
+    if timeout > LONGEST_AFTER_LOAD {
+        section.reject("timeout", "must be at most 2m");
+    }
+    section.finish();
+    Some(AfterLoad { eval: eval?, covers, timeout })
+}
+
+/// It has to end well within the time that a whole installation may take.
+const LONGEST_AFTER_LOAD: Duration = Duration::from_secs(120);
 
 /// Names as they are written in Erlang or Elixir source.
 fn atoms(section: &mut Section<'_, '_>, key: &'static str) -> BTreeSet<String> {

@@ -5,6 +5,7 @@ use super::listen::Overlap;
 use super::window::Window;
 use crate::checks::{CheckId, CheckName, CheckPolicy};
 use crate::format::Format;
+use relupd_release::compare::Accepted;
 use relupd_release::saved;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -68,13 +69,21 @@ impl UpgradePolicy {
     pub fn chosen_for_unreachable(&self) -> Option<Unreachable> {
         (self.explicit.unreachable || self.unreachable != Unreachable::Refuse).then_some(self.unreachable)
     }
+
+    /// `None` if the spec leaves it to relupd.
+    #[must_use]
+    pub fn chosen_for_old_code(&self) -> Option<OldCode> {
+        (self.explicit.old_code || self.hot.old_code != OldCode::Wait).then_some(self.hot.old_code)
+    }
 }
 
-/// The keys that the spec's file sets to `"refuse"`. That is also their stored default, so the value does not show it.
+/// The keys that the spec's file sets to their stored default, so that the value does not show it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExplicitRefusals {
     pub already_unhealthy: bool,
     pub unreachable: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub old_code: bool,
 }
 
 impl ExplicitRefusals {
@@ -82,19 +91,19 @@ impl ExplicitRefusals {
     #[must_use]
     pub fn in_text(text: &str) -> Self {
         let spec: toml::Table = saved::unix_lines(text.to_owned()).parse().unwrap_or_default();
-        let refuses = |key| {
-            spec.get("upgrade").and_then(|upgrade| upgrade.get(key)).and_then(toml::Value::as_str)
-                == Some("refuse")
-        };
+        let value =
+            |key| spec.get("upgrade").and_then(|upgrade| upgrade.get(key)).and_then(toml::Value::as_str);
+        let refuses = |key| value(key) == Some("refuse");
         Self {
             already_unhealthy: refuses("already_unhealthy") || refuses("already_sick"),
             unreachable: refuses("unreachable"),
+            old_code: value("old_code") == Some("wait"),
         }
     }
 
     #[must_use]
     pub const fn is_empty(&self) -> bool {
-        !self.already_unhealthy && !self.unreachable
+        !self.already_unhealthy && !self.unreachable && !self.old_code
     }
 }
 
@@ -112,6 +121,26 @@ pub struct HotPolicy {
     /// The ids of the children to restart after each hot upgrade. Since format 12.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub restart_children: BTreeSet<String>,
+    /// Since format 13.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub after_load: Option<AfterLoad>,
+}
+
+impl HotPolicy {
+    #[must_use]
+    pub fn accepted(&self) -> Accepted {
+        let reloaded = self.after_load.iter().flat_map(|one| one.covers.iter().cloned()).collect();
+        Accepted { safe_modules: self.safe_modules.clone(), reloaded }
+    }
+}
+
+/// An expression that the VM evaluates after each hot upgrade and hot rollback.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AfterLoad {
+    pub eval: String,
+    /// The modules whose start-up code it runs again, and the paths in `priv` that it reads again.
+    pub covers: BTreeSet<String>,
+    pub timeout: Duration,
 }
 
 impl Default for HotPolicy {
@@ -122,6 +151,7 @@ impl Default for HotPolicy {
             max_suspend: None,
             safe_modules: BTreeSet::new(),
             restart_children: BTreeSet::new(),
+            after_load: None,
         }
     }
 }

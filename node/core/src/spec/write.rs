@@ -26,6 +26,7 @@ pub fn to_toml_in(spec: &AppSpec, format: Format) -> String {
     let unset = [
         ("already_sick", policy.chosen_for_unhealthy().is_none()),
         ("unreachable", policy.chosen_for_unreachable().is_none()),
+        ("old_code", policy.chosen_for_old_code().is_none()),
     ];
     table.retain(|key, _| !(format.has(Change::FailingFirst) && unset.contains(&(key, true))));
     if let (Some(Value::Table(written)), Some(gates)) = (table.get_mut("gates"), &policy.gates) {
@@ -192,6 +193,13 @@ fn upgrade(policy: &UpgradePolicy) -> Table {
     set_some(&mut table, "max_suspend", policy.hot.max_suspend.map(duration));
     set_list(&mut table, "safe_modules", policy.hot.safe_modules.clone());
     set_list(&mut table, "restart_children", policy.hot.restart_children.clone());
+    if let Some(after_load) = &policy.hot.after_load {
+        let mut keys = Table::new();
+        set(&mut keys, "eval", after_load.eval.as_str());
+        set_list(&mut keys, "covers", after_load.covers.clone());
+        set(&mut keys, "timeout", duration(after_load.timeout));
+        set(&mut table, "after_load", keys);
+    }
     set_list(&mut table, "window", policy.window.iter().map(|window| window.text.as_str()));
     if !policy.preflight.checks.is_empty() {
         let words = policy.preflight.checks.iter().map(|(key, policy)| (key.clone(), word(*policy)));

@@ -22,6 +22,12 @@ impl Command {
             Self::SavePlan { proposal: Some(proposal), .. } if proposal.spec.proxy.is_some() => {
                 Change::Proxy.since()
             }
+            Self::ApplyApp { spec } if spec.upgrade.hot.after_load.is_some() => Change::AfterLoad.since(),
+            Self::SavePlan { proposal: Some(proposal), .. }
+                if proposal.spec.upgrade.hot.after_load.is_some() =>
+            {
+                Change::AfterLoad.since()
+            }
             Self::ApplyApp { spec } if !spec.upgrade.explicit.is_empty() => Change::FailingFirst.since(),
             Self::SavePlan { proposal: Some(proposal), .. } if !proposal.spec.upgrade.explicit.is_empty() => {
                 Change::FailingFirst.since()

@@ -66,6 +66,19 @@ const KEYS: &[(&str, &str, &str, Effect)] = &[
     ("upgrade.restart_children", "", "upgrade.restart_children = ['shop_cart']", Policy),
     ("upgrade.max_suspend", "", "upgrade.max_suspend = '2s'", Policy),
     ("upgrade.old_code", "", "upgrade.old_code = 'kill'", Policy),
+    ("upgrade.after_load.eval", "", "upgrade.after_load.eval = 'shop:reload()'", Policy),
+    (
+        "upgrade.after_load.covers",
+        "upgrade.after_load.eval = 'ok'",
+        "upgrade.after_load = { eval = 'ok', covers = ['shop'] }",
+        Policy,
+    ),
+    (
+        "upgrade.after_load.timeout",
+        "upgrade.after_load.eval = 'ok'",
+        "upgrade.after_load = { eval = 'ok', timeout = '5s' }",
+        Policy,
+    ),
     ("upgrade.old_code_wait", "", "upgrade.old_code_wait = '7s'", Policy),
 ];
 

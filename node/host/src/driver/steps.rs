@@ -12,6 +12,7 @@ use crate::settings::pointers::Pointers;
 use crate::settings::start::StartSettings;
 use jiff::Timestamp;
 use relupd_core::agent::action::RootPolicy;
+use relupd_core::agent::ledger::Trial;
 use relupd_core::driver::{
     Condition, DriverError, Measured, Method, Observation, Revision, RollbackStrategy, Running, Transition,
 };
@@ -53,6 +54,18 @@ impl Steps {
         let permanent = permanent.map(|permanent| pointers.revision(&permanent.version));
         let condition = pointers.condition(permanent.as_ref(), &running, condition);
         Ok(Observation { permanent, running, condition, old_instance })
+    }
+
+    /// Like `install`, but a restart that follows a hot upgrade first stops the VM, which already runs the new version.
+    pub async fn install_trial(&self, transition: &Transition, trial: &Trial) -> Result<(), DriverError> {
+        if trial.method == Method::Restart
+            && let Running::Up { version, boot_nonce } = self.observe().await?.running
+            && version == transition.to
+            && trial.replaces(&boot_nonce)
+        {
+            self.process.stop().await?;
+        }
+        self.install(transition).await
     }
 
     pub async fn install(&self, transition: &Transition) -> Result<(), DriverError> {

@@ -4,8 +4,8 @@ use super::hot::HotInstaller;
 use crate::error::{Result, from_link};
 use crate::link::LinkError;
 use crate::root::layout::Layout;
-use crate::vm::inspection::{binaries, boolean, map, names, shapes, system_loops};
-use crate::vm::{Installed, install_options, millis, path};
+use crate::vm::inspection::{binaries, boolean, map, names, replaced_at_boot, shapes, system_loops};
+use crate::vm::{Installed, after_load, install_options, millis, path};
 use relupd_core::driver::DriverError;
 use relupd_core::ids::ReleaseVersion;
 use relupd_host::files::{AtPath as _, PathError, blocking, ensure_directory, remove_tree};
@@ -62,7 +62,7 @@ impl HotInstaller {
         let (changes, timeouts) = (&upgrade.changes, &self.settings.timeouts);
         let layout = &self.root.layout;
         let (old, new) = (layout.tree(from), layout.tree(to));
-        let (kept, loads): (Vec<&Load>, _) =
+        let (kept, loads): (Vec<&Load>, Vec<_>) =
             changes.loads.iter().partition(|load| kept.contains(&load.module));
         let file = |load: &Load| vec![Term::atom(&load.module), path(&new.root().join(&load.path))];
         let previous = |load: &Load| {
@@ -73,6 +73,7 @@ impl HotInstaller {
         };
         let both = |of: &dyn Fn(&ReleaseVersion) -> PathBuf| Term::List(vec![path(&of(from)), path(&of(to))]);
         let timeout = timeouts.abandon.unwrap_or(timeouts.code_change);
+        let without_funs = loads.iter().filter(|load| load.funs.is_some_and(|funs| !funs.may_be_kept));
         map([
             ("version", Term::string(to.as_str())),
             ("options", install_options(timeouts.code_change, timeout)),
@@ -91,7 +92,10 @@ impl HotInstaller {
             ("timeout", millis(timeout)),
             ("configurations", both(&|version| layout.config(version).with_added_extension("config"))),
             ("protocols", both(&|version| layout.tree(version).release(version).join("consolidated"))),
-            ("children", binaries(&self.settings.restart_children)),
+            ("children", binaries(&self.settings.hot.restart_children)),
+            ("after_load", after_load(self.settings.hot.after_load.as_ref())),
+            ("boot", replaced_at_boot(changes)),
+            ("without_funs", names(without_funs.map(|load| &load.module))),
         ])
     }
 }

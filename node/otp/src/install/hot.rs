@@ -84,7 +84,7 @@ impl HotInstaller {
         let timeouts = self.settings.timeouts;
         match self.vm.install(operation, to.as_str(), &replaced, &timeouts).await {
             // The version in the response depends on the direction, so rely on the next observation instead.
-            Ok(_) => self.restart_children(what, operation).await,
+            Ok(_) => self.follow_up(what, operation).await,
             Err(LinkError::Failed(answer, kind @ FailureKind::Stuck)) if timeouts.abandon.is_some() => {
                 let abandoned =
                     self.instance.abandon(what, "processes stayed suspended past `max_suspend`").await;
@@ -98,18 +98,27 @@ impl HotInstaller {
         }
     }
 
-    /// A derived relup does this itself.
-    async fn restart_children(&self, what: &'static str, operation: &str) -> Result<()> {
-        let ErlangSettings { restart_children: children, timeouts, .. } = &*self.settings;
-        if children.is_empty() {
-            return Ok(());
+    /// Restarts the listed children, and evaluates `after_load`. A derived relup does this itself.
+    async fn follow_up(&self, what: &'static str, operation: &str) -> Result<()> {
+        let ErlangSettings { hot, timeouts, .. } = &*self.settings;
+        let (mut failures, link) = (Vec::new(), |error| from_link(what, error));
+        if !hot.restart_children.is_empty() {
+            let operation = format!("{operation}/children");
+            failures = self
+                .vm
+                .restart_children(&operation, &hot.restart_children, timeouts.install)
+                .await
+                .map_err(link)?;
         }
-        let failures =
-            self.vm.restart_children(&format!("{operation}/children"), children, timeouts.install).await;
-        match failures.map_err(|error| from_link(what, error))?.into_iter().next() {
-            Some(reason) => Err(DriverError::Failed { what, reason: reason.into() }),
-            None => Ok(()),
+        if let Some(expression) = &hot.after_load {
+            failures.extend(
+                self.vm.after_load(&format!("{operation}/after-load"), expression).await.map_err(link)?,
+            );
         }
+        failures
+            .into_iter()
+            .next()
+            .map_or(Ok(()), |reason| Err(DriverError::Failed { what, reason: reason.into() }))
     }
 
     /// After a crash past the point of no return, OTP responds first and then restarts the VM. Waits for that restart,

@@ -1,4 +1,4 @@
-//! Starts the collector from the boot script. An `-eval` only runs after the boot, and would miss its crashes.
+//! Starts the collector and the record of the boot from the boot script. An `-eval` only runs after the boot.
 
 use relupd_release::terms::{Term, external};
 use std::fs;

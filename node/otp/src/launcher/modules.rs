@@ -1,6 +1,7 @@
 //! The modules that relupd injects into each VM, and the expressions that load them.
 
 use relupd_host::launcher::error::{LaunchError, io_error};
+use relupd_release::compare::PLATFORM;
 use rustix::fs::{MemfdFlags, SealFlags};
 use std::fs::File;
 use std::io::{self, Write};
@@ -8,7 +9,7 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 
 /// Compiled from the `.erl` files in the same directory.
-const MODULES: [(&str, &[u8]); 18] = [
+const MODULES: [(&str, &[u8]); 22] = [
     ("relupd_clients", include_bytes!("../vm/relupd_clients.beam")),
     ("relupd_console", include_bytes!("../vm/relupd_console.beam")),
     ("relupd_shells", include_bytes!("../vm/relupd_shells.beam")),
@@ -20,6 +21,10 @@ const MODULES: [(&str, &[u8]); 18] = [
     ("relupd_terms", include_bytes!("../vm/relupd_terms.beam")),
     ("relupd_sys", include_bytes!("../vm/relupd_sys.beam")),
     ("relupd_children", include_bytes!("../vm/relupd_children.beam")),
+    ("relupd_boot", include_bytes!("../vm/relupd_boot.beam")),
+    ("relupd_stack", include_bytes!("../vm/relupd_stack.beam")),
+    ("relupd_tables", include_bytes!("../vm/relupd_tables.beam")),
+    ("relupd_reload", include_bytes!("../vm/relupd_reload.beam")),
     ("relupd_inspect", include_bytes!("../vm/relupd_inspect.beam")),
     ("relupd_convert", include_bytes!("../vm/relupd_convert.beam")),
     ("relupd_load", include_bytes!("../vm/relupd_load.beam")),
@@ -42,12 +47,16 @@ impl LinkCode {
         let unprepared = |source| io_error("prepare", Path::new("the link's modules"), source);
         let modules = MODULES.iter().map(|(name, code)| Ok((*name, sealed(name, code)?)));
         let modules: Vec<_> = modules.collect::<io::Result<_>>().map_err(unprepared)?;
-        let hook = format!("{},relupd_collector:booting().\n", loading(&modules));
+        let hook = format!(
+            "{},relupd_collector:booting(),relupd_boot:start([{}]).\n",
+            loading(&modules),
+            PLATFORM.join(",")
+        );
         let boot_hook = sealed("relupd_boot_hook", hook.as_bytes()).map_err(unprepared)?;
         Ok(Self { modules, boot_hook, tls_options: None })
     }
 
-    /// The path of the expressions that start the collector during the boot.
+    /// The path of the expressions that start the collector and the record during the boot.
     pub(super) fn boot_hook(&self) -> String {
         path_of(&self.boot_hook)
     }

@@ -17,7 +17,7 @@ use relupd_core::{chain, message};
 use relupd_host::driver::checks::{check, not_hot};
 use relupd_host::driver::checks::{reason_and_remedy, warning};
 
-use relupd_release::compare::{Changes, RestartCause, UpgradeVerdict, is_platform};
+use relupd_release::compare::{Accepted, Changes, RestartCause, UpgradeVerdict, is_platform};
 use relupd_release::relup::Scripts;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -59,28 +59,29 @@ impl HotChecks {
 
     /// The part of the verdict that can change from one moment to the next.
     pub(crate) async fn inspect(&self, changes: &Changes, hot: Option<&HotPolicy>) -> Result<UpgradeVerdict> {
-        let own = (&self.settings.safe_modules, &self.settings.restart_children);
-        let (safe_modules, children) = hot.map_or(own, |hot| (&hot.safe_modules, &hot.restart_children));
-        let is_older =
-            self.vm.facts().await.map_err(|error| from_link(WHAT, error))?.link < LinkVersion::DERIVES;
-        if is_older && !(changes.is_shipped && children.is_empty()) {
-            return Ok(UpgradeVerdict::without_vm(changes, RestartCause::OlderVm, safe_modules));
+        let hot = hot.unwrap_or(&self.settings.hot);
+        let (accepted, children) = (&hot.accepted(), &hot.restart_children);
+        let link = self.vm.facts().await.map_err(|error| from_link(WHAT, error))?.link;
+        let is_older = link < LinkVersion::DERIVES;
+        let cannot_reload = link < LinkVersion::RELOADS && hot.after_load.is_some();
+        if cannot_reload || (is_older && !(changes.is_shipped && children.is_empty())) {
+            return Ok(UpgradeVerdict::without_vm(changes, RestartCause::OlderVm, accepted));
         }
         // For a shipped relup, nothing but a changed shape depends on the VM.
         if is_older || (changes.is_shipped && changes.shapes.is_empty()) {
-            return Ok(UpgradeVerdict::of(changes, None, safe_modules));
+            return Ok(UpgradeVerdict::of(changes, None, accepted));
         }
         Ok(match self.vm.inspect(changes, children).await {
             Ok(seen) => {
                 // This lets a verdict be reproduced without the VM. It holds names and counts, and no values.
                 let inspection = serde_json::json!(seen);
                 tracing::debug!(target: "relupd::inspection", app = %self.settings.app, %inspection, "inspected the VM");
-                UpgradeVerdict::of(changes, Some(&seen), safe_modules)
+                UpgradeVerdict::of(changes, Some(&seen), accepted)
             }
             Err(error) => UpgradeVerdict::without_vm(
                 changes,
                 RestartCause::NotInspected { error: error.to_string() },
-                safe_modules,
+                accepted,
             ),
         })
     }
@@ -98,7 +99,7 @@ impl HotChecks {
             Err(DriverError::NeedsRestart { reason }) => Some(UpgradeVerdict::without_vm(
                 &Changes::default(),
                 RestartCause::NotCompared { error: reason.text },
-                &BTreeSet::new(),
+                &Accepted::default(),
             )),
             Err(error) => return Err(error),
         };
@@ -160,11 +161,11 @@ impl HotChecks {
         hot: Option<&HotPolicy>,
     ) -> Result<UpgradeVerdict> {
         if !matches!(raw.process, VmState::Answers(_)) {
-            let safe_modules = hot.map_or(&self.settings.safe_modules, |hot| &hot.safe_modules);
+            let accepted = &hot.unwrap_or(&self.settings.hot).accepted();
             return Ok(match changes.is_shipped {
                 // `release-handler` reports it.
-                true => UpgradeVerdict::of(changes, None, safe_modules),
-                false => UpgradeVerdict::without_vm(changes, RestartCause::NotRunning, safe_modules),
+                true => UpgradeVerdict::of(changes, None, accepted),
+                false => UpgradeVerdict::without_vm(changes, RestartCause::NotRunning, accepted),
             });
         }
         self.verdict(running, changes, hot).await

@@ -49,6 +49,9 @@ impl LinkVersion {
 
     /// The first version that tags errors and suspended processes.
     pub(crate) const TAGS: Self = Self(5);
+
+    /// The first version that evaluates `after_load`.
+    pub(crate) const RELOADS: Self = Self(6);
 }
 
 impl VmDescription {

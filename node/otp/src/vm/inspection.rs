@@ -1,9 +1,10 @@
 //! The request for an inspection of the VM (`relupd_inspect`), and its response.
 
 use super::answers::{as_name, as_text, atoms};
-use relupd_release::beam::source_name;
+use relupd_release::beam::{FunctionId, Kind, key_term, source_name};
 use relupd_release::compare::{
-    Changes, HeldFun, HeldShape, Holder, Inspection, PLATFORM, Shape, ShapeChange,
+    BootFact, BootRecord, Changes, Funs, HeldFun, HeldShape, Holder, Inspection, Load, PLATFORM, Shape,
+    ShapeChange, Store,
 };
 use relupd_release::terms::Term;
 use std::collections::BTreeSet;
@@ -24,44 +25,84 @@ pub(crate) fn boolean(value: bool) -> Term {
     Term::atom(if value { "true" } else { "false" })
 }
 
+fn tagged<const N: usize>(tag: &str, parts: [Term; N]) -> Term {
+    Term::Tuple([Term::atom(tag)].into_iter().chain(parts).collect())
+}
+
+fn function(FunctionId { module, name, arity }: &FunctionId) -> Term {
+    Term::Tuple(vec![Term::atom(module), Term::atom(name), Term::Integer((*arity).into())])
+}
+
+fn functions(all: &BTreeSet<FunctionId>) -> Term {
+    Term::List(all.iter().map(function).collect())
+}
+
 pub(super) fn request(changes: &Changes, children: &BTreeSet<String>) -> Term {
-    let changed = changes.loads.iter().map(|load| &load.module).chain(&changes.removes);
-    let watched = changes.startup.iter().map(|change| &change.module).chain(&changes.conversions);
-    map([
-        ("changed", names(changed)),
-        ("watched", names(watched)),
+    let loaded = |is_wanted: fn(Funs) -> bool| {
+        let replaced = changes.loads.iter().filter(|load| !load.is_rebuilt);
+        let wanted = replaced.filter(|load: &&Load| load.funs.is_none_or(is_wanted));
+        names(wanted.map(|load| &load.module).chain(&changes.removes))
+    };
+    let starters =
+        changes.boot.iter().flat_map(|one| one.starters.processes.iter().chain(&one.starters.converted));
+    let watched =
+        changes.startup.iter().map(|change| &change.module).chain(&changes.conversions).chain(starters);
+    let facts =
+        (0..).zip(&changes.boot).map(|(id, one)| Term::Tuple(vec![Term::Integer(id), fact(&one.fact)]));
+    let near = changes.near.iter().map(|(module, near)| (Term::atom(module), names(near)));
+    let recursive = changes.recursive.as_ref().map(|recursive| ("recursive", functions(recursive)));
+    let request = [
+        ("changed", loaded(|_| true)),
+        ("watched", names(BTreeSet::from_iter(watched))),
         ("shapes", shapes(changes, |_| true)),
         ("loops", system_loops(changes)),
         ("remounts", names(&changes.remounts)),
         ("children", binaries(children)),
         ("platform", atoms(PLATFORM)),
         ("names_holders", boolean(true)),
-    ])
+        ("boot", Term::List(facts.collect())),
+        ("kept_funs", loaded(|funs| funs.kept_one_changed)),
+        ("changed_funs", loaded(|funs| funs.any_changed)),
+        ("near", Term::Map(near.collect())),
+        ("timed", names(&changes.timed_servers)),
+    ];
+    Term::Map(request.into_iter().chain(recursive).map(|(key, value)| (Term::atom(key), value)).collect())
 }
 
 pub(crate) fn system_loops(changes: &Changes) -> Term {
-    let functions = changes.system_loops.iter();
-    let call = functions
-        .map(|one| vec![Term::atom(&one.module), Term::atom(&one.name), Term::Integer(one.arity.into())]);
-    Term::List(call.map(Term::Tuple).collect())
+    functions(&changes.system_loops)
+}
+
+/// The argument of `relupd_boot:replaced/1`. A relup that relupd 0.3.0 has derived does not say what it replaces.
+pub(crate) fn replaced_at_boot(changes: &Changes) -> Term {
+    if changes.loads.iter().any(|load| load.funs.is_none()) {
+        return Term::atom("unknown");
+    }
+    let replaced =
+        changes.boot.iter().map(|one| Term::Tuple(vec![fact(&one.fact), functions(&one.new_callees)]));
+    Term::List(replaced.collect())
+}
+
+fn fact(fact: &BootFact) -> Term {
+    match fact {
+        BootFact::Ran(one) => tagged("ran", [function(one)]),
+        BootFact::Probed(one) => tagged("probed", [function(one)]),
+        BootFact::Attributes(module) => tagged("attributes", [Term::atom(module)]),
+        BootFact::Module(application, module) => {
+            tagged("module", [Term::atom(application.as_str()), Term::atom(module)])
+        }
+        BootFact::File(application, path) => {
+            tagged("file", [Term::atom(application.as_str()), Term::Binary(path.as_str().into())])
+        }
+    }
 }
 
 pub(crate) fn shapes(changes: &Changes, is_wanted: impl Fn(&ShapeChange) -> bool) -> Term {
-    let wanted = (0..).zip(&changes.shapes).filter(|(_, change)| is_wanted(change));
+    let wanted = (0..).zip(changes.all_shapes()).filter(|(_, change)| is_wanted(change));
     let described = wanted.map(|(id, change)| {
-        let pattern = match &change.shape {
-            Shape::Struct { module, keys } => [Term::atom("struct"), Term::atom(module), names(keys)],
-            Shape::Tuple { tag, size } => {
-                [Term::atom("tuple"), Term::atom(tag), Term::Integer((*size).into())]
-            }
-            Shape::Plain { size, tables } => {
-                [Term::atom("plain"), Term::Integer((*size).into()), names(tables)]
-            }
-            Shape::Map { has, lacks } => [Term::atom("map"), names(has), Term::atom(lacks)],
-        };
         map([
             ("id", Term::Integer(id)),
-            ("pattern", Term::Tuple(pattern.into())),
+            ("pattern", pattern(&change.shape)),
             ("modules", names(&change.modules)),
             ("is_local", boolean(change.is_local)),
         ])
@@ -69,19 +110,66 @@ pub(crate) fn shapes(changes: &Changes, is_wanted: impl Fn(&ShapeChange) -> bool
     Term::List(described.collect())
 }
 
+fn pattern(shape: &Shape) -> Term {
+    let keys = |names: &BTreeSet<String>| Term::List(names.iter().map(|name| key_term(name)).collect());
+    let number = |size: &u64| Term::Integer((*size).into());
+    match shape {
+        Shape::Struct { module, keys } => tagged("struct", [Term::atom(module), names(keys)]),
+        Shape::Tuple { tag, size } => tagged("tuple", [Term::atom(tag), number(size)]),
+        Shape::Plain { size, tables } => tagged("plain", [number(size), names(tables)]),
+        Shape::Map { has, lacks } => tagged("map", [keys(has), key_term(lacks)]),
+        Shape::Atom { name, counts_as_key } => tagged("atom", [Term::atom(name), boolean(*counts_as_key)]),
+        Shape::Module(name) => tagged("atom", [Term::atom(name), boolean(true)]),
+        Shape::Field { of, key, kind } => {
+            let kind = match kind {
+                Kind::Number => Term::atom("number"),
+                Kind::Binary => Term::atom("binary"),
+                Kind::List => Term::atom("list"),
+                Kind::Map => Term::atom("map"),
+                Kind::Tuple(size) => tagged("tuple", [number(size)]),
+                Kind::Struct(module) => tagged("struct", [Term::atom(module)]),
+            };
+            tagged("field", [Term::atom(of.as_deref().unwrap_or("none")), key_term(key), kind])
+        }
+        Shape::Values { size, fixed_keys } => tagged("values", [number(size), keys(fixed_keys)]),
+        Shape::Function { function: one, is_scheduled } => {
+            tagged("function", [function(one), boolean(*is_scheduled)])
+        }
+        Shape::Path { application, paths } => {
+            tagged("path", [Term::Binary(application.as_str().into()), binaries(paths)])
+        }
+        Shape::Stored { store, names: all } => {
+            let store = match store {
+                Store::PersistentTerm => "persistent_term",
+                Store::Environment => "environment",
+                Store::Table => "table",
+            };
+            tagged("stored", [Term::atom(store), names(all)])
+        }
+    }
+}
+
 /// The response is a list of findings, each with a count.
 pub(super) fn parse(answer: &Term) -> Option<Inspection> {
-    let mut seen = Inspection::default();
+    let (mut seen, mut record, mut has_record) = (Inspection::default(), BootRecord::default(), false);
     for entry in answer.as_list()? {
         let [finding, count] = entry.as_tuple()? else { return None };
         let (kind, details) = finding.as_tuple()?.split_first()?;
-        add(&mut seen, kind.as_atom()?, details, count.as_u64()?)?;
+        has_record |= kind.as_atom()? == "boot_record";
+        add(&mut seen, &mut record, kind.as_atom()?, details, count.as_u64()?)?;
     }
+    seen.boot = has_record.then_some(record);
     seen.skipped.sort();
     Some(seen)
 }
 
-fn add(seen: &mut Inspection, kind: &str, details: &[Term], count: u64) -> Option<()> {
+fn add(
+    seen: &mut Inspection,
+    record: &mut BootRecord,
+    kind: &str,
+    details: &[Term],
+    count: u64,
+) -> Option<()> {
     match (kind, details) {
         ("process", [module]) => seen.processes.extend([(as_name(module)?, count)]),
         ("loop", [module]) => seen.loops.extend([(as_name(module)?, count)]),
@@ -91,15 +179,26 @@ fn add(seen: &mut Inspection, kind: &str, details: &[Term], count: u64) -> Optio
         ("old_code", [module]) => seen.old_code.extend([as_name(module)?]),
         ("unknown_child", [child]) => seen.unknown_children.push(as_text(child)?),
         ("view", []) => seen.views = count,
-        ("late", [process]) => seen.skipped.push(format!("the unresponsive process {}", as_text(process)?)),
-        ("too_large", [place]) => seen.skipped.push(match holder(place)? {
-            Holder::State(module) | Holder::ProcessOf(module) => {
-                format!("the large state of {}", source_name(&module))
-            }
-            Holder::Process => "the large state of a process".to_owned(),
-            Holder::Table(table) => format!("the large ETS table {}", source_name(&table)),
-            Holder::PersistentTerm | Holder::PersistentKey(_) => "a large persistent term".to_owned(),
-        }),
+        ("late" | "too_large", [what]) => seen.skipped.push(place(kind, what)?),
+        ("unsearched" | "closure" | "stack_fun", [name, why]) => {
+            let places = match kind {
+                "unsearched" => &mut seen.unsearched,
+                "closure" => &mut seen.closures,
+                _ => &mut seen.stack_funs,
+            };
+            let [kind, what] = why.as_tuple()? else { return None };
+            let (name, place) = (as_name(name)?, place(kind.as_atom()?, what)?);
+            // The findings come in no particular order.
+            let known = places.entry(name).or_insert_with(|| place.clone());
+            *known = place.min(known.clone());
+        }
+        ("thorough", []) => seen.is_thorough = true,
+        ("old_funs", [module]) => seen.with_old_funs.extend([as_name(module)?]),
+        ("idle_child", [module]) => seen.idle_children.extend([as_name(module)?]),
+        ("boot_record", [is_complete]) => record.is_complete = *is_complete == boolean(true),
+        ("at_boot", [id]) => record.found.extend([usize::try_from(id.as_u64()?).ok()?]),
+        ("unfinished", [module]) => record.unfinished.extend([as_name(module)?]),
+        ("started_later", [module]) => record.started_later.extend([as_name(module)?]),
         ("shape", [id, place]) => {
             seen.shapes.push(HeldShape {
                 shape: id.as_u64()?.try_into().ok()?,
@@ -120,6 +219,24 @@ fn add(seen: &mut Inspection, kind: &str, details: &[Term], count: u64) -> Optio
     Some(())
 }
 
+/// Something that could not be searched, in words.
+fn place(kind: &str, what: &Term) -> Option<String> {
+    Some(match kind {
+        "late" => format!("the unresponsive process {}", as_text(what)?),
+        "process" => format!("a process in {}", source_name(&as_name(what)?)),
+        _ => match holder(what)? {
+            Holder::State(module) | Holder::ProcessOf(module) => {
+                format!("the large state of {}", source_name(&module))
+            }
+            Holder::Process | Holder::Timer => "the large state of a process".to_owned(),
+            Holder::Table(table) => format!("the large ETS table {}", source_name(&table)),
+            Holder::Dets(table) => format!("the large DETS table {}", source_name(&table)),
+            Holder::Environment => "the large application environment".to_owned(),
+            Holder::PersistentTerm | Holder::PersistentKey(_) => "a large persistent term".to_owned(),
+        },
+    })
+}
+
 fn holder(term: &Term) -> Option<Holder> {
     match (term.as_atom(), term.as_tuple()) {
         (Some("process"), _) => Some(Holder::Process),
@@ -128,6 +245,9 @@ fn holder(term: &Term) -> Option<Holder> {
             "state" => as_name(name).map(Holder::State),
             "process" => as_name(name).map(Holder::ProcessOf),
             "persistent_term" => key(name).map(Holder::PersistentKey),
+            "dets" => key(name).map(Holder::Dets),
+            "environment" => Some(Holder::Environment),
+            "timer" => Some(Holder::Timer),
             _ => as_name(name).map(Holder::Table),
         },
         _ => None,

@@ -16,7 +16,7 @@ use answers::{
     loaded_module, named, parse_list,
 };
 use relupd_core::slots::Slot;
-use relupd_core::spec::{LISTEN_VARIABLE, Listening, SOCKET_DESCRIPTOR};
+use relupd_core::spec::{AfterLoad, LISTEN_VARIABLE, Listening, SOCKET_DESCRIPTOR};
 use relupd_release::compare::{Changes, Inspection};
 use relupd_release::terms::Term;
 use std::collections::{BTreeMap, BTreeSet};
@@ -265,10 +265,29 @@ impl VmClient {
         children: &BTreeSet<String>,
         limit: Duration,
     ) -> Result<Vec<String>, LinkError> {
-        let work = Term::Tuple(vec![Term::atom("restart_children"), inspection::binaries(children)]);
-        let answer = self.run(operation, work, limit).await?;
+        self.run_for_problems(operation, "restart_children", inspection::binaries(children), limit).await
+    }
+
+    /// Returns a message if the expression fails.
+    pub(super) async fn after_load(
+        &self,
+        operation: &str,
+        expression: &AfterLoad,
+    ) -> Result<Vec<String>, LinkError> {
+        let limit = expression.timeout + QUERY_TIMEOUT;
+        self.run_for_problems(operation, "after_load", after_load(Some(expression)), limit).await
+    }
+
+    async fn run_for_problems(
+        &self,
+        operation: &str,
+        name: &'static str,
+        argument: Term,
+        limit: Duration,
+    ) -> Result<Vec<String>, LinkError> {
+        let answer = self.run(operation, Term::Tuple(vec![Term::atom(name), argument]), limit).await?;
         let message = |text: &Term| Some(self.link.redactor.mask(&as_text(text)?));
-        parse_list(&answer, message).ok_or_else(|| malformed("restart_children", &answer))
+        parse_list(&answer, message).ok_or_else(|| malformed(name, &answer))
     }
 
     /// Purges old code of these modules and kills the processes that run it. Returns the modules that had any.
@@ -356,6 +375,12 @@ pub(super) fn path(path: &Path) -> Term {
 
 pub(super) fn millis(time: Duration) -> Term {
     Term::Integer(i32::try_from(time.as_millis()).unwrap_or(i32::MAX).into())
+}
+
+/// The argument of `relupd_reload:run/1`.
+pub(super) fn after_load(expression: Option<&AfterLoad>) -> Term {
+    let parts = |one: &AfterLoad| vec![Term::Binary(one.eval.as_str().into()), millis(one.timeout)];
+    expression.map_or(Term::atom("none"), |one| Term::Tuple(parts(one)))
 }
 
 /// The options of `release_handler:install_release/2`. OTP silently skips a process that does not suspend in time. That

@@ -1,6 +1,6 @@
-%% Finds and restarts the children that an app's spec lists in `restart_children`.
+%% Asks supervisors for their children, and restarts those that an app's spec lists in `restart_children`.
 -module(relupd_children).
--export([find/1, processes/1, restart/1]).
+-export([find/1, idle/1, processes/1, restart/1]).
 -export_type([child/0]).
 
 -define(PATIENCE_MS, 5000).
@@ -17,6 +17,15 @@ find(Names) ->
         {Id, Pid, _Type, _Modules} <- children(Supervisor), is_atom(Id),
         Name <- Names, lists:member(atom_to_binary(Id), [Name, iolist_to_binary(["Elixir.", Name])]),
         can_restart(Supervisor, Id)].
+
+%% The modules of the children that have no process, apart from the listed ones. Their start function has still run.
+%% A large supervisor has dynamic children, which it forgets when they exit.
+-spec idle([binary()]) -> [module()].
+idle(Listed) ->
+    Restarted = [{Supervisor, Id} || #{supervisor := Supervisor, id := Id} <- find(Listed)],
+    lists:usort([Module || Supervisor <- erlang:processes(), not relupd_sys:is_large(Supervisor), is_supervisor(Supervisor),
+                           {Id, Pid, _Type, [_ | _] = Modules} <- children(Supervisor), not is_pid(Pid),
+                           not lists:member({Supervisor, Id}, Restarted), Module <- Modules]).
 
 %% A supervisor does not keep the arguments of a temporary child.
 can_restart(Supervisor, Id) ->

@@ -365,16 +365,15 @@ is_checked(Path) ->
     is_map_key(Path, ?USUAL_PATHS) orelse ets:member(?PATHS, erlang:phash2(Path)).
 
 %% This runs for every request, and clauses are several times as fast as a search through a list.
-checker(<<"relupd/", _/binary>>) -> relupd;
-checker(<<"ELB-HealthChecker/", _/binary>>) -> other;
-checker(<<"Amazon-Route53-Health-Check-Service", _/binary>>) -> other;
-checker(<<"GoogleHC/", _/binary>>) -> other;
-checker(<<"kube-probe/", _/binary>>) -> other;
-checker(<<"Consul Health Check", _/binary>>) -> other;
-checker(<<"Envoy/HC", _/binary>>) -> other;
-checker(<<"Edge Health Probe", _/binary>>) -> other;
-checker(<<"Load Balancer Agent", _/binary>>) -> other;
-checker(<<"Mozilla/5.0 (compatible; Cloudflare-Traffic-Manager/", _/binary>>) -> other;
+checker(Agent) when is_binary(Agent) ->
+    Begins = fun(Name) -> binary:longest_common_prefix([Agent, Name]) =:= byte_size(Name) end,
+    Others = [<<"ELB-HealthChecker/">>, <<"Amazon-Route53-Health-Check-Service">>, <<"GoogleHC/">>, <<"kube-probe/">>,
+              <<"Consul Health Check">>, <<"Envoy/HC">>, <<"Edge Health Probe">>, <<"Load Balancer Agent">>,
+              <<"Mozilla/5.0 (compatible; Cloudflare-Traffic-Manager/">>],
+    case Begins(<<"relupd/">>) of
+        true -> relupd;
+        false -> case lists:any(Begins, Others) of true -> other; false -> none end
+    end;
 checker(_Agent) -> none.
 
 bucket(Milliseconds, Index) when Milliseconds =< 0; Index =:= ?LAST_BUCKET -> Index;

@@ -84,11 +84,14 @@ convert(#suspended{servers = Servers}, #{versions := Versions, timeout := Timeou
 
 %% On the way down, a state that is exactly as before still has the new shape, even if no check can see that.
 unconverted(Servers, #{shapes := Shapes, is_downgrade := IsDowngrade}) ->
-    {Asker, Tag, Query} = {self(), make_ref(), relupd_terms:query(Shapes, [])},
-    Check = fun(Module) -> fun(State) ->
-        IsOutdated = lists:keymember(shape, 1, relupd_terms:find_in_state(State, Module, Query)),
-        [Asker ! {Tag, Module} || IsOutdated orelse (IsDowngrade andalso State =:= get(?SAVED))]
-    end end,
+    {Asker, Tag, Search} = {self(), make_ref(), relupd_terms:search(Shapes, [], #{})},
+    Check = fun(Module) ->
+        Query = relupd_terms:query([Module], Search),
+        fun(State) ->
+            IsOutdated = Query =/= none andalso lists:keymember(shape, 1, relupd_terms:find_in_state(State, [Module], Query)),
+            [Asker ! {Tag, Module} || IsOutdated orelse (IsDowngrade andalso State =:= get(?SAVED))]
+        end
+    end,
     Requests = [{Pid, relupd_sys:inside(Check(Module))} || {Pid, Module} <- Servers],
     _ = relupd_sys:ask(Requests, ?TOTAL_MS, relupd_sys:now_ms() + ?TOTAL_MS),
     relupd_sys:received(Tag).

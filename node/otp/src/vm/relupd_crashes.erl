@@ -76,8 +76,7 @@ from_event(_Event) ->
 %% Bandit's connection process ends with these when a client resets the connection, or breaks the WebSocket protocol.
 is_clients_fault(#{'__struct__' := 'Elixir.Bandit.TransportError'}) -> true;
 is_clients_fault({deserializing, _}) -> true;
-is_clients_fault(<<"Received ", _/binary>>) -> true;
-is_clients_fault(<<"Inflation error">>) -> true;
+is_clients_fault(Text) when is_binary(Text) -> Text =:= <<"Inflation error">> orelse binary:longest_common_prefix([Text, <<"Received ">>]) =:= 9;
 is_clients_fault(_Reason) -> false.
 
 %% Takes the metadata of Bandit's exception event. Later versions unwrap the exception themselves.

@@ -1,27 +1,24 @@
 %% Observes what a hot upgrade would run into: outdated values, funs of changed modules, and processes that stay in them.
-%% This changes nothing, and the daemon draws the conclusions.
+%% This changes nothing, and the daemon draws the conclusions. Only what may hold something is searched.
 -module(relupd_inspect).
 -export([observe/1, views/2]).
 
 %% For one process to answer, and for the whole observation.
 -define(PATIENCE_MS, 2000).
 -define(TOTAL_MS, 10000).
-%% A process loops in a module if it is there in each of these samples. One that only passes through soon drops out.
+%% A process stays in a module if it is there in each of these samples. One that only passes through soon drops out.
 -define(SAMPLES, 12).
 -define(SAMPLE_MS, 80).
 %% So many processes in one place are no coincidence, and sampling them again would be expensive.
--define(CROWD, 5000).
+-define(CROWD, 1000).
 %% Processes that are described at a time. Their dictionaries are in memory meanwhile.
 -define(BATCH, 500).
--define(ROWS_AT_ONCE, 500).
-%% The owner of a private table is blocked while it searches the table.
--define(MAX_PRIVATE_ROWS, 100000).
 %% Collecting a heap of this size takes microseconds.
 -define(SMALL_HEAP_WORDS, 10000).
-%% Further persistent terms are counted without their keys, and a larger tuple is not shown as a key.
--define(MAX_NAMED_KEYS, 20).
--define(MAX_KEY_SIZE, 8).
+%% The findings that relupd 0.3.0 can parse.
+-define(OF_0_3, [process, loop, opaque, restarted, unconvertible, old_code, unknown_child, view, late, too_large, shape, function]).
 
+%% relupd 0.3.0 sends none of the optional keys.
 -type request() :: #{changed := [module()],
                      %% The modules whose processes are counted.
                      watched := [module()],
@@ -30,47 +27,66 @@
                      remounts := [module()],
                      children := [binary()],
                      platform := [atom()],
-                     %% relupd 0.3.0 does not send this, and would take a named holder for a table.
-                     names_holders => boolean()}.
+                     names_holders => boolean(),
+                     boot => [{non_neg_integer(), relupd_boot:fact()}],
+                     %% The modules with a changed fun that may be kept, and those with any changed fun.
+                     kept_funs => [module()],
+                     changed_funs => [module()],
+                     near => #{module() => [atom()]},
+                     recursive => [mfa()],
+                     timed => [module()]}.
 %% What was found, and how often.
 -type tally() :: #{tuple() => pos_integer()}.
 
 -record(context, {changed :: #{module() => true},
                   watched :: #{module() => true},
-                  %% The modules of all applications but those of OTP and Elixir.
-                  own :: #{module() => true},
+                  %% The modules of all applications but those of OTP and Elixir, each with its application.
+                  own :: #{module() => atom()},
                   loops :: relupd_sys:loops(),
-                  query :: relupd_terms:query(),
+                  search :: relupd_terms:search() | none,
+                  near :: #{module() => [atom()]},
+                  %% The modules whose funs matter on a stack, and the names near those whose funs matter anywhere.
+                  stack_funs :: #{module() => true},
+                  near_funs :: #{atom() => true},
+                  recursive :: #{mfa() => true} | all,
+                  timed :: #{module() => true},
                   %% The processes that the upgrade replaces anyway.
                   replaced :: #{pid() => view | child},
-                  private_tables :: #{pid() => [ets:table()]},
                   names_holders :: boolean(),
                   until :: integer()}).
 
 -spec observe(request()) -> [{tuple(), pos_integer()}].
-observe(#{changed := Changed, children := Names} = Request) ->
+observe(#{changed := Changed, watched := Watched, children := Names, shapes := Shapes, platform := Platform} = Request) ->
     Children = relupd_children:find(Names),
-    Context = context(Request, Children),
-    Others = lists:delete(self(), erlang:processes()),
+    OldFuns = lists:filter(fun relupd_load:may_have_old_funs/1, Changed),
     Found = [{unknown_child, Name} || Name <- Names -- [Name || #{name := Name} <- Children]]
         ++ [{old_code, Module} || {Module, _Runners} <- relupd_processes:lingering(Changed)]
-        ++ in_persistent_terms(Context),
-    Tally = sample([{Pid, first} || Pid <- Others], 1, Context, add(Found, #{})),
-    maps:to_list(lists:foldl(fun(Table, Acc) -> add(in_table(Table, Context), Acc) end, Tally, ets:all())).
+        ++ [{thorough} | [{old_funs, Module} || Module <- OldFuns]]
+        ++ [{idle_child, Module} || Watched =/= [], Module <- relupd_children:idle(Names), lists:member(Module, Watched)]
+        ++ relupd_boot:evidence(maps:get(boot, Request, []))
+        ++ relupd_tables:stored(Shapes, Platform),
+    Context = context(Request, Children, lists:usort(OldFuns ++ maps:get(kept_funs, Request, Changed))),
+    Tally = sample([{Pid, first} || Pid <- erlang:processes(), Pid =/= self()], 1, Context, add(Found, #{})),
+    [One || {Finding, _Count} = One <- maps:to_list(add(in_tables(Context), Tally)),
+            is_map_key(boot, Request) orelse lists:member(element(1, Finding), ?OF_0_3)].
 
 context(#{changed := Changed, watched := Watched, shapes := Shapes, loops := Loops, remounts := Remounts,
-          platform := Platform} = Request, Children) ->
-    Own = [Module || {Application, _, _} <- application:loaded_applications(), not lists:member(Application, Platform),
-                     {ok, Modules} <- [application:get_key(Application, modules)], Module <- Modules],
+          platform := Platform} = Request, Children, Funs) ->
+    Own = [{Module, Application} || {Application, _, _} <- application:loaded_applications(), not lists:member(Application, Platform),
+                                    {ok, Modules} <- [application:get_key(Application, modules)], Module <- Modules],
     Restarted = [{Pid, child} || Child <- Children, Pid <- relupd_children:processes(Child)],
-    Private = [Table || Table <- ets:all(), ets:info(Table, protection) =:= private],
-    #context{changed = maps:from_keys(Changed, true),
-             watched = maps:from_keys(Watched, true),
-             own = maps:from_keys(Own, true),
-             loops = maps:from_keys(Loops, true),
-             query = relupd_terms:query(Shapes, []),
+    {Near, Set} = {maps:get(near, Request, #{}), fun(Keys) -> maps:from_keys(Keys, true) end},
+    #context{changed = Set(Changed),
+             watched = Set(Watched),
+             own = maps:from_list(Own),
+             loops = Set(Loops),
+             search = case Shapes ++ Funs of [] -> none; _ -> relupd_terms:search(Shapes, Funs, Near) end,
+             near = Near,
+             stack_funs = Set(maps:get(changed_funs, Request, []) ++ lists:filter(fun erlang:check_old_code/1, Changed)),
+             near_funs = Set([Name || Module <- Funs, Name <- maps:get(Module, Near, [])]),
+             recursive = case Request of #{recursive := Functions} -> Set(Functions); #{} -> all end,
+             timed = Set(maps:get(timed, Request, [])),
              replaced = maps:from_list([{Pid, view} || Pid <- views(Remounts, ?PATIENCE_MS)] ++ Restarted),
-             private_tables = maps:groups_from_list(fun(Table) -> ets:info(Table, owner) end, Private),
              names_holders = maps:get(names_holders, Request, false),
              until = relupd_sys:now_ms() + ?TOTAL_MS}.
 
@@ -84,17 +100,19 @@ views(Modules, Patience) ->
     {Own, Others} = lists:partition(fun({_Pid, Module}) -> lists:member(Module, Modules) end, All),
     [Pid || {Pid, _} <- Own] ++ users([Module || Module <- Modules, not erlang:function_exported(Module, mount, 3)], Others, Patience).
 
+%% A view that cannot be searched counts as a user.
 users([], _Views, _Patience) ->
     [];
 users(Parts, Views, Patience) ->
-    {Asker, Tag, Query} = {self(), make_ref(), relupd_terms:query([], Parts)},
-    Search = fun(State) -> [Asker ! {Tag, self()} || {atom, _} <- relupd_terms:find(State, undefined, Query)] end,
-    {_Replies, Late} = relupd_sys:ask([{Pid, relupd_sys:inside(Search)} || {Pid, _} <- Views], Patience,
-                                      relupd_sys:now_ms() + ?TOTAL_MS),
-    lists:usort(Late ++ relupd_sys:received(Tag)).
+    Shapes = [#{id => 0, pattern => {atom, Part, true}, modules => [], is_local => false} || Part <- Parts],
+    {Asker, Tag, Query} = {self(), make_ref(), relupd_terms:query([], relupd_terms:search(Shapes, [], #{}))},
+    Search = fun(State) -> [Asker ! {Tag, self()} || _ <- relupd_terms:find(State, state, Query)] end,
+    {Large, Small} = lists:partition(fun relupd_sys:is_large/1, [Pid || {Pid, _} <- Views]),
+    {_Replies, Late} = relupd_sys:ask([{Pid, relupd_sys:inside(Search)} || Pid <- Small], Patience, relupd_sys:now_ms() + ?TOTAL_MS),
+    lists:usort(Large ++ Late ++ relupd_sys:received(Tag)).
 
-%% Pending are the processes that need another look, each with the changed modules that it has been in all along.
--spec sample([{pid(), first | [module()]}], pos_integer(), #context{}, tally()) -> tally().
+%% Pending are the processes that need another look, each with what has been true of it all along.
+-spec sample([{pid(), first | second | [tuple()]}], pos_integer(), #context{}, tally()) -> tally().
 sample(Pending, Number, Context, Tally) ->
     IsLast = Number >= ?SAMPLES orelse (Number >= 3 andalso length(Pending) > ?CROWD),
     case in_batches(Pending, IsLast, Context, [], Tally) of
@@ -106,35 +124,64 @@ in_batches([], _IsLast, _Context, Again, Tally) ->
     {Again, Tally};
 in_batches(Pending, IsLast, Context, Again, Tally) ->
     {Now, Later} = try lists:split(?BATCH, Pending) catch error:badarg -> {Pending, []} end,
-    Looks = [look(Process, Stayed, IsLast, Context)
-             || {Pid, Stayed} <- Now, #{} = Process <- [relupd_sys:describe(Pid, Context#context.loops)]],
+    Looks = [look(Process, Before, IsLast, Context)
+             || {Pid, Before} <- Now, may_matter(Pid, Context), #{} = Process <- [relupd_sys:describe(Pid, Context#context.loops)]],
     Found = [One || {Some, _Next} <- Looks, One <- Some] ++ in_states([Process || {_, {ask, Process}} <- Looks], Context),
     in_batches(Later, IsLast, Context, [Next || {_, {again, Next}} <- Looks] ++ Again, add(Found, Tally)).
 
+may_matter(Pid, #context{search = none, watched = Watched, replaced = Replaced}) when map_size(Watched) =:= 0 ->
+    is_map_key(Pid, Replaced) orelse not relupd_sys:is_idle(Pid);
+may_matter(_Pid, _Context) ->
+    true.
+
 %% What one look at a process shows, and what to do with it next.
-look(#{pid := Pid} = Process, _Stayed, _IsLast, #context{replaced = Replaced}) when is_map_key(Pid, Replaced) ->
+look(#{pid := Pid} = Process, _Before, _IsLast, #context{replaced = Replaced}) when is_map_key(Pid, Replaced) ->
     case map_get(Pid, Replaced) of
         view -> {[{view}], done};
         child -> {[{restarted, Module} || Module <- names(Process)], done}
     end;
-look(#{stack := Stack, dictionary := Dictionary} = Process, first, IsLast, #context{changed = Changed} = Context) ->
+look(#{pid := Pid, dictionary := Dictionary} = Process, first, IsLast, Context) ->
     Watched = [Module || Module <- names(Process), is_map_key(Module, Context#context.watched)],
-    Counted = [{process, Module} || Module <- Watched] ++ [{unconvertible, Module} || Module <- Watched, is_wrapped(Module, Process)],
-    Held = held(relupd_terms:find(Dictionary, undefined, Context#context.query), other_holder(Process, Context), Context),
+    Counted = [{process, Module} || Module <- Watched]
+        ++ [{started_later, Module} || Module <- Watched, not relupd_boot:knows(Pid)]
+        ++ [{unconvertible, Module} || Module <- Watched, is_wrapped(Module, Process)],
+    Held = [One || Dictionary =/= [], Query <- query(Process, Context),
+                   One <- held(other_holder(Process, Context), names(Process), relupd_terms:find(Dictionary, shared, Query), Context)],
     {Found, Next} = case Process of
         %% Most of these handle one request, and are gone by the next look.
-        #{kind := other, pid := Pid} -> {[], {again, {Pid, [Module || Module <- Stack, is_map_key(Module, Changed)]}}};
-        #{} -> look(Process, [Module || Module <- Stack, is_map_key(Module, Changed)], IsLast, Context)
+        #{kind := other} -> {[], {again, {Pid, second}}};
+        #{} -> look(Process, second, IsLast, Context)
     end,
     {Counted ++ Held ++ Found, Next};
-look(#{pid := Pid, kind := Kind, stack := Stack} = Process, Before, IsLast, Context) ->
-    case {Kind, [Module || Module <- Before, lists:member(Module, Stack)]} of
-        {server, _} -> {[], {ask, Process}};
+look(#{kind := server} = Process, _Before, _IsLast, _Context) ->
+    {[], {ask, Process}};
+look(#{pid := Pid, kind := Kind} = Process, Before, IsLast, Context) ->
+    case {Kind, [One || One <- on_stack(Process, Context), Before =:= second orelse lists:member(One, Before)]} of
         {special, []} -> {[], {ask, Process}};
         {other, []} -> {opaque(Process, Context), done};
-        {_, Stayed} when IsLast -> {[{loop, Module} || Module <- Stayed] ++ opaque(Process, Context), done};
+        {_, Stayed} when IsLast -> {Stayed ++ opaque(Process, Context), done};
         {_, Stayed} -> {[], {again, {Pid, Stayed}}}
     end.
+
+%% The changed modules that a process is not likely to leave, and the closures that may be or hide an outdated fun.
+on_stack(#{pid := Pid, kind := Kind, module := Initial, stack := Modules}, Context) ->
+    #context{changed = Changed, recursive = Recursive, own = Own, stack_funs = StackFuns, near_funs = NearFuns} = Context,
+    {Frames, Closures} = case Kind =:= special orelse relupd_stack:read(Pid) of
+        {_, _} = Whole -> Whole;
+        true -> {[{Module, unknown, 0} || Module <- Modules], []};
+        too_large -> {[{Module, unknown, 0} || Module <- Modules], [Initial | Modules]}
+    end,
+    %% A process that is as old as the app is no request.
+    Stays = fun({_, Name, _} = Frame) ->
+        Recursive =:= all orelse Name =:= unknown orelse relupd_boot:knows(Pid) orelse is_map_key(relupd_boot:enclosing(Frame), Recursive)
+    end,
+    Involved = [Module || Module <- lists:usort([Initial | Closures] ++ [Module || {Module, _, _} <- Frames]), is_map_key(Module, Own)],
+    Place = {process, hd([Module || Module <- [Initial | Modules], is_map_key(Module, Own)] ++ [Initial])},
+    Wrappers = [Name || Module <- Closures, Name <- [Module | [map_get(Module, Own) || is_map_key(Module, Own)]]]
+        ++ [elixir || Involved =:= [], Closures -- ['Elixir.Enum', 'Elixir.Stream'] =/= Closures],
+    lists:usort([{loop, Module} || {Module, _, _} = Frame <- Frames, is_map_key(Module, Changed), Stays(Frame)]
+                ++ [{stack_fun, Module, Place} || Closures =/= [], Module <- Involved, is_map_key(Module, StackFuns)]
+                ++ [{closure, Name, Place} || Name <- Wrappers, is_map_key(Name, NearFuns)]).
 
 names(#{module := Module, name := Name}) ->
     [Module | [Name || is_atom(Name), Name =/= Module]].
@@ -148,16 +195,27 @@ is_wrapped(Module, #{name := Name}) ->
 opaque(#{module := Module, stack := Stack}, #context{own = Own}) ->
     lists:sublist([{opaque, One} || One <- [Module | Stack], is_map_key(One, Own)], 1).
 
-in_states(Processes, #context{query = Query, private_tables = Tables, until = Until} = Context) ->
+%% Empty if there is nothing to find in this process. The two of OTP list every module and directory.
+query(#{name := Name} = Process, #context{search = Search}) ->
+    [Query || Search =/= none, Name =/= release_handler, Name =/= application_controller,
+              Query <- [relupd_terms:query(names(Process), Search)], Query =/= none].
+
+%% A message would restart an idle timeout, and a search could make a large process collect its heap.
+in_states(Processes, #context{timed = Timed, until = Until} = Context) ->
+    MayHold = fun({#{pid := Pid}, Query}) -> relupd_stack:may_hold(Pid, relupd_terms:needles(Query)) end,
+    Wanted = [{Process, Query} || #{module := Module} = Process <- Processes, Query <- query(Process, Context),
+                                  not is_map_key(Module, Timed) orelse MayHold({Process, Query})],
+    {Large, Small} = lists:partition(fun({#{pid := Pid}, _}) -> relupd_sys:is_large(Pid) end, Wanted),
     Tag = make_ref(),
-    Requests = [{Pid, search(self(), Tag, Module, holder(Process, Context), maps:get(Pid, Tables, []), Query)}
-                || #{pid := Pid, module := Module} = Process <- Processes],
-    {_Replies, Late} = relupd_sys:ask(Requests, ?PATIENCE_MS, Until),
-    [{late, relupd_processes:printed(relupd_processes:name(Pid))} || Pid <- Late]
+    {_Replies, Silent} = relupd_sys:ask([{Pid, search(Tag, Process, Query, Context)} || {#{pid := Pid} = Process, Query} <- Small],
+                                        ?PATIENCE_MS, Until),
+    Late = [Process || {#{pid := Pid} = Process, _} = One <- Small, lists:member(Pid, Silent), MayHold(One)],
+    Results = [{holder(Process, Context), names(Process), [too_large]} || {Process, _} <- Large] ++ relupd_sys:received(Tag),
+    [One || #{pid := Pid} = Process <- Late, Name <- [relupd_processes:printed(relupd_processes:name(Pid))],
+            One <- [{late, Name} | unsearched(names(Process), {late, Name}, Context)]]
         %% A server that never gets back to its messages loops in one of its callbacks.
-        ++ [{loop, Module} || #{pid := Pid, module := Module} <- Processes, Late =/= [],
-                              is_map_key(Module, Context#context.changed), lists:member(Pid, Late)]
-        ++ [One || {Holder, Findings} <- relupd_sys:received(Tag), One <- held(Findings, Holder, Context)].
+        ++ [{loop, Module} || #{module := Module} <- Late, is_map_key(Module, Context#context.changed), Context#context.recursive =:= all]
+        ++ [One || {Holder, Names, Findings} <- Results, One <- held(Holder, Names, Findings, Context)].
 
 %% Only these have a code_change that could convert the state.
 holder(#{kind := server, module := Module, started_in := init}, _Context) -> {state, Module};
@@ -166,78 +224,39 @@ holder(Process, Context) -> other_holder(Process, Context).
 other_holder(#{module := Module}, #context{names_holders = true, own = Own}) when is_map_key(Module, Own) -> {process, Module};
 other_holder(_Process, _Context) -> process.
 
-%% All terms share one budget. They are searched again one by one only if they fit in it and hold something.
-in_persistent_terms(#context{query = Query, names_holders = NamesHolders} = Context) ->
-    Terms = persistent_term:get(),
-    Found = held(relupd_terms:find(Terms, undefined, Query), persistent_term, Context),
-    case NamesHolders andalso Found =/= [] andalso not lists:member({too_large, persistent_term}, Found) of
-        true ->
-            Holding = [{masked(Key), Findings} || {Key, _} = Term <- Terms, Findings <- [relupd_terms:find(Term, undefined, Query)],
-                                                  held(Findings, persistent_term, Context) =/= []],
-            Named = maps:from_list([{Key, {persistent_term, Key}} || {Key, _} <- lists:sublist(lists:ukeysort(1, Holding), ?MAX_NAMED_KEYS)]),
-            [One || {Key, Findings} <- Holding, One <- held(Findings, maps:get(Key, Named, persistent_term), Context)];
-        false -> Found
-    end.
-
-%% A key may contain a secret, such as a token, so only its atoms leave the VM.
-masked(Key) when is_atom(Key) -> Key;
-masked(Key) when tuple_size(Key) =< ?MAX_KEY_SIZE ->
-    list_to_tuple([if is_atom(Part) -> Part; true -> '_' end || Part <- tuple_to_list(Key)]);
-masked(_Key) -> '_'.
-
-search(Asker, Tag, Module, Holder, Tables, Query) ->
+%% The request is copied into each process, so it captures as little as it can.
+search(Tag, #{module := Module} = Process, Query, #context{near = Near} = Context) ->
+    {Asker, Holder, Names} = {self(), holder(Process, Context), names(Process)},
+    Related = [Module | [Changed || {Changed, Neighbors} <- maps:to_list(Near), lists:member(Module, Neighbors)]],
     relupd_sys:inside(fun(State) ->
-        InTables = [{table_name(Table), in_private_table(Table, Query)} || Table <- Tables],
-        _ = [Asker ! {Tag, Found} || {_, [_ | _]} = Found <- [{Holder, relupd_terms:find_in_state(State, Module, Query)} | InTables]],
+        Findings = relupd_terms:find_in_state(State, Related, Query),
+        _ = [Asker ! {Tag, {Holder, Names, Findings}} || Findings =/= []],
         %% An idle process would keep the heap that the search has grown, and a VM may have a million of them.
         {_, Words} = erlang:process_info(self(), total_heap_size),
         Words > ?SMALL_HEAP_WORDS orelse erlang:garbage_collect()
     end).
 
-in_private_table(Table, Query) ->
-    case ets:info(Table, size) =< ?MAX_PRIVATE_ROWS of
-        true -> in_rows(Table, Query, relupd_sys:now_ms() + ?PATIENCE_MS);
-        false -> [too_large]
-    end.
-
-in_table(Table, #context{query = Query, replaced = Replaced, until = Until} = Context) ->
-    case ets:info(Table, protection) =:= private orelse is_map_key(ets:info(Table, owner), Replaced) of
-        true -> [];
-        false -> held(in_rows(Table, Query, Until), table_name(Table), Context)
-    end.
-
-table_name(Table) ->
-    {table, ets:info(Table, name)}.
-
-in_rows(Table, Query, Until) ->
-    try
-        %% Otherwise a table that is resized meanwhile could hide rows.
-        ets:safe_fixtable(Table, true),
-        try in_rows(ets:select(Table, [{'_', [], ['$_']}], ?ROWS_AT_ONCE), ets:info(Table, name), Query, Until, [])
-        after ets:safe_fixtable(Table, false)
+in_tables(#context{search = none}) ->
+    [];
+in_tables(#context{search = Search, replaced = Replaced, loops = Loops, names_holders = NamesKeys, until = Until} = Context) ->
+    Owners = fun(Pid) ->
+        case is_map_key(Pid, Replaced) orelse relupd_sys:describe(Pid, Loops) of
+            #{kind := Kind} = Owner -> {names(Owner), Kind =:= server orelse Kind =:= special};
+            _ReplacedOrGone -> ignored
         end
-    catch
-        %% The table may have been deleted.
-        error:badarg -> [too_large || ets:info(Table, size) =/= undefined]
-    end.
+    end,
+    [One || {Holder, Names, Findings} <- relupd_tables:search(Search, Owners, NamesKeys, Until),
+            One <- held(Holder, Names, Findings, Context)].
 
-in_rows('$end_of_table', _Name, _Query, _Until, Found) ->
-    Found;
-in_rows({Rows, Continuation}, Name, Query, Until, Found) ->
-    case relupd_sys:now_ms() < Until of
-        true -> in_rows(ets:select(Continuation), Name, Query, Until,
-                        lists:usort(relupd_terms:find_in_rows(Rows, Name, Query) ++ Found));
-        false -> [too_large | Found]
-    end.
-
-held(Findings, Holder, #context{changed = Changed}) ->
+held(Holder, Names, Findings, Context) ->
     lists:append([case Finding of
                       {shape, Id} -> [{shape, Id, Holder}];
-                      {function, Module, Name, Md5} when is_map_key(Module, Changed) ->
-                          [{function, Module, Name, Md5 =/= loaded_md5(Module), Holder}];
-                      too_large -> [{too_large, Holder}];
-                      _ -> []
+                      {function, Module, Name, Md5} -> [{function, Module, Name, Md5 =/= loaded_md5(Module), Holder}];
+                      too_large -> [{too_large, Holder} | unsearched(Names, {too_large, Holder}, Context)]
                   end || Finding <- Findings]).
+
+unsearched(Names, Why, #context{own = Own}) ->
+    [{unsearched, Name, Why} || Name <- Names ++ [map_get(Module, Own) || Module <- Names, is_map_key(Module, Own)], is_atom(Name)].
 
 loaded_md5(Module) ->
     erlang:module_loaded(Module) andalso erlang:get_module_info(Module, md5).

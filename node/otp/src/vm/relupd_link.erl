@@ -26,8 +26,8 @@
 -define(PROTOCOL, 1).
 %% What this link can do beyond the first one, which says nothing of itself: 2 looks at processes without harm, and
 %% installs with the modules that it is to hold; 3 installs with a limit for suspensions; 4 installs derived relups,
-%% and restarts children; 5 tags errors and suspended processes.
--define(REVISION, 5).
+%% and restarts children; 5 tags errors and suspended processes; 6 evaluates an expression after a load.
+-define(REVISION, 6).
 -define(FIRST_PAUSE_MS, 50).
 -define(LONGEST_PAUSE_MS, 1000).
 %% After a connection ended: short, because the daemon may just have restarted, but not so short
@@ -43,6 +43,7 @@ start(SocketPath) ->
     case whereis(?MODULE) of
         undefined ->
             relupd_collector:booted(),
+            relupd_boot:finish(),
             Starter = self(),
             Keeper = spawn(?MODULE, keeper, [Starter, SocketPath]),
             receive {Keeper, started} -> ok after 5000 -> {error, timeout} end;
@@ -152,6 +153,7 @@ spawn_dialler(Path, Nonce, Delay) ->
 
 dialler(Path, Nonce, Delay) ->
     timer:sleep(Delay),
+    relupd_boot:await(),
     dial(Path, Nonce, ?FIRST_PAUSE_MS).
 
 dial(Path, Nonce, Pause) ->
@@ -249,9 +251,12 @@ work(Operation, {install_derived, Job}) ->
     end;
 work(_Operation, {restart_children, Names}) ->
     relupd_children:restart(Names);
+work(_Operation, {after_load, Expression}) ->
+    relupd_reload:run(Expression);
 work(Operation, {install, Version, Options, Modules, Limit}) ->
     installing(Version),
     persistent_term:put({?MODULE, has_run_appups}, true),
+    relupd_boot:replaced(unknown),
     Before = whole_environment(),
     Ran = running(),
     Children = relupd_processes:children(Modules),

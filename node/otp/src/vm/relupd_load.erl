@@ -1,6 +1,6 @@
 %% Replaces all changed modules in one step, and converts the state of their servers.
 -module(relupd_load).
--export([load/1, remove/1, md5/1]).
+-export([load/1, remove/1, md5/1, may_have_old_funs/1]).
 -export_type([job/0, outcome/0]).
 
 %% For the last process to leave old code.
@@ -22,6 +22,9 @@
                  has_new_assets := boolean(),
                  is_downgrade := boolean(),
                  timeout := pos_integer(),
+                 %% relupd 0.3.0 sends neither of these. The first lists the modules whose funs nothing can keep.
+                 without_funs => [module()],
+                 boot => [{relupd_boot:fact(), [mfa()]}],
                  atom() => term()}.
 %% restart and failed: the VM is as it was. stuck: it is neither as it was nor upgraded.
 -type outcome() :: {ok, Measurements :: map()} | {restart | failed | stuck, Reason :: unicode:chardata()}.
@@ -69,7 +72,8 @@ switch(Prepared, Suspended, #{is_downgrade := IsDowngrade} = Job) ->
             go_back(Reached, Suspended, Path, Job, describe(Problem, IsDowngrade))
     end.
 
-finish(Prepared, #{paths := Paths}) ->
+finish(Prepared, #{paths := Paths} = Job) ->
+    _ = [persistent_term:put({?MODULE, without_old_funs, Module}, false) || Module <- modules(Job)],
     lists:foreach(fun({Application, Directory}) -> code:replace_path(Application, Directory) end, Paths),
     code:finish_loading(Prepared).
 
@@ -121,7 +125,9 @@ version(File) ->
     end.
 
 %% What has to follow the load at once. Returns what went wrong.
-follow_up(#{kept := Kept, remounts := Remounts, has_new_assets := HasNewAssets}) ->
+follow_up(#{kept := Kept, remounts := Remounts, has_new_assets := HasNewAssets} = Job) ->
+    _ = [persistent_term:put({?MODULE, without_old_funs, Module}, loaded_version(Module)) || Module <- maps:get(without_funs, Job, [])],
+    relupd_boot:replaced(maps:get(boot, Job, unknown)),
     Errors = [Error || HasNewAssets, Name <- erlang:registered(), is_endpoint(Name), Error <- reload_assets(Name)],
     %% The client of a LiveView that exits with this reason rejoins, and nothing is logged as a crash.
     Remount = [{Pid, {terminate, {shutdown, remount}}} || Pid <- relupd_inspect:views(Remounts, ?PATIENCE_MS)],
@@ -164,6 +170,15 @@ wait(Condition, Until) ->
 md5(Module) ->
     Loaded = erlang:get_module_info(Module, md5),
     case persistent_term:get({?MODULE, Module}, none) of {Loaded, OfFile} -> OfFile; _ -> Loaded end.
+
+%% Whether the next load of the module would purge code whose funs something may still hold.
+-spec may_have_old_funs(module()) -> boolean().
+may_have_old_funs(Module) ->
+    erlang:check_old_code(Module) andalso persistent_term:get({?MODULE, without_old_funs, Module}, false) =/= loaded_version(Module).
+
+%% Replacing a small integer in a persistent term makes no process collect its heap.
+loaded_version(Module) ->
+    erlang:phash2(erlang:module_loaded(Module) andalso erlang:get_module_info(Module, md5)).
 
 stand_in({Module, File}) ->
     case erlang:module_loaded(Module) andalso beam_lib:md5(File) of

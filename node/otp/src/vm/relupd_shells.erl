@@ -2,7 +2,7 @@
 %% ends an evaluation that eats the VM's memory.
 -module(relupd_shells).
 
--export([language/1, start/2, complete/3, memory_limit/0]).
+-export([language/1, start/2, evaluate/2, complete/3, memory_limit/0]).
 -export([divert/1]).
 
 -define(WATCH_MS, 50).
@@ -114,16 +114,20 @@ run(elixir, shell) ->
         {ok, _} -> 'Elixir.IEx.Server':run([{register, false}]), {ok, <<>>};
         {error, _} -> {error, <<"the release has no IEx; --erlang opens Erlang's shell">>}
     end;
-run(elixir, {evaluate, Text}) ->
-    {ok, printed(elixir, element(1, 'Elixir.Code':eval_string(Text)))};
-run(erlang, {evaluate, Text}) ->
+run(Language, {evaluate, Text}) ->
+    case evaluate(Language, Text) of {ok, Value} -> {ok, printed(Language, Value)}; Error -> Error end.
+
+-spec evaluate(erlang | elixir, binary()) -> {ok, term()} | {error, binary()}.
+evaluate(elixir, Text) ->
+    {ok, element(1, 'Elixir.Code':eval_string(Text))};
+evaluate(erlang, Text) ->
     IsDot = fun(Token) -> element(1, Token) =:= dot end,
     Parsed = case erl_scan:string(unicode:characters_to_list(Text) ++ "\n") of
         {ok, Tokens, End} -> erl_parse:parse_exprs(lists:reverse([{dot, End} | lists:dropwhile(IsDot, lists:reverse(Tokens))]));
         {error, Why, _} -> {error, Why}
     end,
     case Parsed of
-        {ok, Expressions} -> {ok, printed(erlang, element(2, erl_eval:exprs(Expressions, erl_eval:new_bindings())))};
+        {ok, Expressions} -> {ok, element(2, erl_eval:exprs(Expressions, erl_eval:new_bindings()))};
         {error, {_Line, Module, Mistake}} -> {error, short(Module:format_error(Mistake))}
     end.
 

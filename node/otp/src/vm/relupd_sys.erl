@@ -3,13 +3,15 @@
 %% Any other process would treat a system message as one of its own, so a process is only asked while it is seen in a
 %% loop that is known to handle them.
 -module(relupd_sys).
--export([describe/2, is_server/1, ask/3, inside/1, received/1, now_ms/0]).
+-export([describe/2, is_idle/1, is_at_work/1, is_large/1, is_server/1, ask/3, inside/1, received/1, now_ms/0]).
 -export_type([process/0, loops/0]).
 
 %% More would fill the run queues, and delay the app's own work.
 -define(AT_ONCE, 500).
 %% An idle server replies within this time.
 -define(PROMPT_MS, 2).
+%% Collecting a larger heap takes more than about 20 ms, and doubles its memory meanwhile.
+-define(LARGE_HEAP_WORDS, 1000000).
 
 %% server: a generic server. special: in one of the given loops. busy: a generic server that waits inside a callback.
 -type kind() :: server | special | busy | other.
@@ -29,7 +31,7 @@ describe(Pid, Loops) ->
     case erlang:process_info(Pid, [current_function, dictionary, registered_name]) of
         [{_, Function}, {_, Dictionary}, {_, Name}] ->
             Initial = initial_call(Pid, Dictionary),
-            {Kind, Stack} = case is_idle(Function) of
+            {Kind, Stack} = case is_idle_in(Function) of
                 true -> {server, []};
                 false -> classify(erlang:process_info(Pid, [current_stacktrace, status]), Function, Initial, Loops)
             end,
@@ -48,12 +50,35 @@ initial_call(Pid, Dictionary) ->
             case erlang:process_info(Pid, initial_call) of {_, Call} -> Call; undefined -> {erlang, apply, 2} end
     end.
 
-is_idle({gen_server, Function, _}) -> Function =:= loop orelse Function =:= loop_hibernate;
-is_idle({gen_statem, _, _} = Function) -> is_dispatch(Function);
-is_idle({gen_event, _, _} = Function) -> is_dispatch(Function);
-is_idle({gen_fsm, loop, _}) -> true;
-is_idle({sys, suspend_loop, _}) -> true;
-is_idle(_Function) -> false.
+%% Whether it is a generic server that waits for its next message.
+-spec is_idle(pid()) -> boolean().
+is_idle(Pid) ->
+    case erlang:process_info(Pid, current_function) of {_, Function} -> is_idle_in(Function); undefined -> false end.
+
+%% Whether it runs, waits for a reply, or is a generic server inside a callback.
+-spec is_at_work(pid()) -> boolean().
+is_at_work(Pid) ->
+    case erlang:process_info(Pid, [status, current_function]) of
+        [{_, waiting}, {_, Function}] -> not is_idle_in(Function) andalso waits_within_work(erlang:process_info(Pid, current_stacktrace));
+        [{_, Status}, _] -> Status =/= suspended;
+        undefined -> false
+    end.
+
+waits_within_work({_, Trace}) ->
+    lists:any(fun({M, F, A, _}) -> is_dispatch({M, F, A}) orelse lists:member(F, [do_call, init_it, start_it_old]) end, Trace);
+waits_within_work(undefined) ->
+    false.
+
+-spec is_large(pid()) -> boolean().
+is_large(Pid) ->
+    case erlang:process_info(Pid, total_heap_size) of {_, Words} -> Words > ?LARGE_HEAP_WORDS; undefined -> false end.
+
+is_idle_in({gen_server, Function, _}) -> Function =:= loop orelse Function =:= loop_hibernate;
+is_idle_in({gen_statem, _, _} = Function) -> is_dispatch(Function);
+is_idle_in({gen_event, _, _} = Function) -> is_dispatch(Function);
+is_idle_in({gen_fsm, loop, _}) -> true;
+is_idle_in({sys, suspend_loop, _}) -> true;
+is_idle_in(_Function) -> false.
 
 classify(undefined, _Function, _Initial, _Loops) ->
     {other, []};

@@ -18,6 +18,7 @@
                  configurations := [file:filename()],
                  protocols := [file:filename()],
                  children := [binary()],
+                 after_load => relupd_reload:expression(),
                  atom() => term()}.
 
 %% The job also has the keys of relupd_load:job().
@@ -76,7 +77,8 @@ finish(#{configurations := [Old, New], protocols := [OldProtocols, NewProtocols]
     _ = code:del_path(OldProtocols) andalso code:add_patha(NewProtocols),
     lists:foreach(fun update_resource/1, application:loaded_applications()),
     update_environment(parameters(Old), parameters(New)),
-    Errors = relupd_children:restart(Children),
+    _ = [relupd_boot:replaced(unknown) || map_get(by_appup, Job) =/= []],
+    Errors = relupd_children:restart(Children) ++ relupd_reload:run(maps:get(after_load, Job, none)),
     relupd_load:remove(Job),
     Errors.
 

@@ -2,7 +2,9 @@
 
 use super::calls::reachable;
 use super::code::{FunctionCode, ModuleCode, Resolved};
-use super::digest::digest;
+use super::digest::{digest, digest_of_parts};
+use super::effects::{Effects, key_name};
+use super::flow::{self, Place};
 use super::instructions::{BeamInstruction, Operand, opcode};
 use super::name::FunctionId;
 use crate::ids::Digest;
@@ -12,9 +14,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Longer texts are not file names.
 const MAX_TEXT: usize = 256;
-
-/// How many instructions before a call may set up its arguments.
-const ARGUMENT_SETUP: usize = 6;
 
 /// Functions with these names take a module and a function, and run it once.
 const STARTERS: [&str; 9] = [
@@ -45,9 +44,9 @@ pub(crate) struct Body {
     pub(crate) local_calls: BTreeSet<FunctionId>,
     /// The modules and functions that it starts by name: in a child spec, or as the arguments of a call.
     pub(crate) starts: BTreeSet<(String, String)>,
-    /// The atom keys of each plain map that it builds, and of all its map updates together.
+    /// The atom and string keys of each plain map that it builds, and of all its map updates together.
     pub(crate) built_maps: BTreeSet<Keys>,
-    /// The atom keys that it looks up without a default.
+    /// The keys that it looks up without a default.
     pub(crate) required_keys: Keys,
     /// The tags and sizes of the tuples that it matches. A record is such a tuple.
     pub(crate) tagged_tuples: BTreeSet<(String, u64)>,
@@ -57,6 +56,14 @@ pub(crate) struct Body {
     pub(crate) uses_records: bool,
     /// Whether it does no more than return its arguments in one tuple.
     pub(crate) is_trivial: bool,
+    pub(crate) effects: Effects,
+}
+
+/// The code in a server's callback that handles one message.
+#[derive(Debug)]
+pub(crate) struct Clause {
+    pub(crate) digest: Digest,
+    pub(crate) callees: BTreeSet<FunctionId>,
 }
 
 /// The bodies of a module's functions.
@@ -68,6 +75,10 @@ pub(crate) struct Bodies {
     /// The fields of the Elixir struct that the module defines.
     pub(crate) struct_fields: Option<Keys>,
     pub(crate) has_on_load: bool,
+    /// The names of the funs that it creates, each with whether it may be kept after the call that it is passed to.
+    pub(crate) created_funs: BTreeMap<String, bool>,
+    /// By callback and tag, for the messages that the module itself sends.
+    pub(crate) clauses: BTreeMap<(FunctionId, String), Clause>,
 }
 
 impl Bodies {
@@ -80,8 +91,34 @@ impl Bodies {
                 true => bodies.funs.insert(function.name.to_owned(), body),
                 false => bodies.functions.insert(code.id(index), body),
             };
+            for (position, instruction) in function.instructions.iter().enumerate() {
+                let creates =
+                    opcode::FUNS.contains(&instruction.number) && !opcode::is_call(instruction.number);
+                if creates && let Resolved::Function(fun) = code.operand(index, instruction, 0)? {
+                    let may_be_kept = Place { code, function: index, position }.fun_may_be_kept();
+                    *bodies.created_funs.entry(code.functions[fun].name.to_owned()).or_default() |=
+                        may_be_kept;
+                }
+            }
+        }
+        let tags = bodies.functions.values().flat_map(|body| &body.effects.sent).map(|message| &message.tag);
+        for tag in BTreeSet::from_iter(tags) {
+            for index in ["handle_info", "handle_cast"].into_iter().filter_map(|name| code.find(name, 2)) {
+                let clause = Clause::of(code, index, tag, noise);
+                bodies.clauses.extend(clause.map(|clause| ((code.id(index), tag.clone()), clause)));
+            }
         }
         Some(bodies)
+    }
+
+    /// Every atom in the module's functions.
+    pub(crate) fn atoms(&self) -> BTreeSet<&String> {
+        self.functions.values().flat_map(|body| &body.atoms).collect()
+    }
+
+    /// The bodies of this function, and of those that it reaches within the module.
+    pub(crate) fn below<'a>(&'a self, function: &'a FunctionId) -> impl Iterator<Item = &'a Body> {
+        self.reached([function]).into_iter().filter_map(|one| self.functions.get(one))
     }
 
     /// These functions, and those that they reach within the module.
@@ -92,6 +129,33 @@ impl Bodies {
         reachable(from, |function| {
             self.functions.get(function).into_iter().flat_map(|body| &body.local_calls)
         })
+    }
+}
+
+impl Clause {
+    /// `None` if the function has no clause for this tag.
+    fn of(code: &ModuleCode<'_>, function: usize, tag: &str, noise: Noise<'_>) -> Option<Self> {
+        let instructions = Some(flow::clause(code, function, tag)).filter(|found| !found.is_empty())?;
+        let part = |index: usize| match index == function {
+            true => instructions.clone(),
+            false => code.functions[index].instructions.iter().collect(),
+        };
+        let (mut parts, mut callees, mut next) = (vec![function], BTreeSet::new(), 0);
+        while let Some(&index) = parts.get(next) {
+            for operand in part(index).into_iter().filter_map(|one| code.operands(index, one)).flatten() {
+                match operand {
+                    Resolved::Import(module, name, arity) => {
+                        callees.insert(FunctionId::new(module, name, arity));
+                    }
+                    Resolved::Function(callee) if parts.contains(&callee) => {}
+                    Resolved::Function(callee) if code.functions[callee].is_generated() => parts.push(callee),
+                    Resolved::Function(callee) => callees.extend([code.id(callee)]),
+                    _ => {}
+                }
+            }
+            next += 1;
+        }
+        Some(Self { digest: digest_of_parts(code, &parts, part, noise)?, callees })
     }
 }
 
@@ -110,13 +174,19 @@ impl Body {
             tagged_tuples: BTreeSet::new(),
             uses_records: false,
             is_trivial: is_trivial(&code.functions[*functions.first()?]),
+            effects: Effects::default(),
         };
         let (mut updated, mut triples) = (Keys::new(), Vec::new());
         for &index in functions {
             let instructions = &code.functions[index].instructions;
             for (position, instruction) in instructions.iter().enumerate() {
                 let operands = code.operands(index, instruction)?;
-                let argument = |register| atom_in(code, index, &instructions[..position], register);
+                let place = Place { code, function: index, position };
+                let argument = |number| match place.argument(number)? {
+                    flow::Value::Constant(term) => key_name(&term),
+                    flow::Value::Tuple(..) | flow::Value::Other(_) => None,
+                };
+                body.effects.note(place, instruction.number, &operands);
                 operands.iter().for_each(|operand| body.mention(code, operand));
                 body.inspect(instruction.number, &operands, argument, &mut updated);
                 triples.extend(named_functions(instruction.number, &operands));
@@ -147,8 +217,9 @@ impl Body {
                         }
                         Term::String(text) => self.add_text(text.as_bytes()),
                         Term::Binary(text) => self.add_text(text),
-                        Term::Map(_) => {
+                        Term::Map(pairs) => {
                             self.built_maps.insert(keys_of(part));
+                            self.effects.note_map(pairs);
                         }
                         _ => {}
                     }
@@ -162,7 +233,7 @@ impl Body {
         self.texts.extend(str::from_utf8(text).ok().filter(|text| text.len() <= MAX_TEXT).map(str::to_owned));
     }
 
-    /// Notes what an instruction does with maps and tuples. `argument` returns the atom in an X register.
+    /// Notes what an instruction does with maps and tuples. `argument` returns the atom or string in an X register.
     fn inspect(
         &mut self,
         number: u8,
@@ -185,6 +256,9 @@ impl Body {
                 self.required_keys.extend(keys_in(pairs));
             }
             (opcode::GET_MAP_ELEMENTS, [_, _, _, pairs @ ..]) => self.required_keys.extend(keys_in(pairs)),
+            (opcode::HAS_MAP_FIELDS, [_, _, _, keys @ ..]) => {
+                self.required_keys.extend(keys.iter().filter_map(key_in))
+            }
             (opcode::IS_TAGGED_TUPLE, [_, _, Resolved::Other(size), Resolved::Atom(tag)]) => {
                 self.tagged_tuples.extend(size.number().map(|size| ((*tag).to_owned(), size)));
             }
@@ -199,9 +273,7 @@ impl Body {
             (opcode::BADRECORD, _) => self.uses_records = true,
             (_, [_, Resolved::Import(module, name, arity), rest @ ..]) => match (*module, *name, arity, rest)
             {
-                ("erlang", "map_get", 2, [Resolved::Atom(key), ..]) => {
-                    self.required_keys.insert((*key).to_owned());
-                }
+                ("erlang", "map_get", 2, [key, ..]) => self.required_keys.extend(key_in(key)),
                 ("maps", "get", 2, _) | ("maps", "update", 3, _) => self.required_keys.extend(argument(0)),
                 ("Elixir.Map", "fetch!" | "update!", _, _) => self.required_keys.extend(argument(1)),
                 ("maps", "put", 3, _) => updated.extend(argument(0)),
@@ -238,31 +310,21 @@ fn is_trivial(function: &FunctionCode<'_>) -> bool {
     matches!(work.as_slice(), [only] if only.number == opcode::PUT_TUPLE2 && !has_literal(only))
 }
 
-/// The atom that the last of these instructions put into an X register.
-fn atom_in<'b>(
-    code: &ModuleCode<'b>,
-    index: usize,
-    before: &[BeamInstruction<'b>],
-    register: u64,
-) -> Option<String> {
-    let sets = |one: &&BeamInstruction<'_>| {
-        one.number == opcode::MOVE && one.operands.last().is_some_and(|to| to.x_register() == Some(register))
-    };
-    match code.operand(index, before.iter().rev().take(ARGUMENT_SETUP).find(sets)?, 0)? {
-        Resolved::Atom(name) => Some(name.to_owned()),
+fn key_in(operand: &Resolved<'_>) -> Option<String> {
+    match operand {
+        Resolved::Atom(name) => Some((*name).to_owned()),
+        Resolved::Literal(literal) => key_name(literal.term()?),
         _ => None,
     }
 }
 
 fn keys_in(pairs: &[Resolved<'_>]) -> Keys {
-    let name =
-        |key: &Resolved<'_>| if let Resolved::Atom(name) = key { Some((*name).to_owned()) } else { None };
-    pairs.iter().step_by(2).filter_map(name).collect()
+    pairs.iter().step_by(2).filter_map(key_in).collect()
 }
 
 fn keys_of(term: &Term) -> Keys {
     let Term::Map(pairs) = term else { return Keys::new() };
-    pairs.iter().filter_map(|(key, _)| key.as_atom().map(str::to_owned)).collect()
+    pairs.iter().filter_map(|(key, _)| key_name(key)).collect()
 }
 
 /// `__struct__/0` returns the struct with its defaults, as a literal.

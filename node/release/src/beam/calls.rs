@@ -53,8 +53,13 @@ impl Calls {
         if self.waiting.is_empty() {
             return false;
         }
-        let reached = reachable(self.of_function(function), |caller| self.of_function(caller));
+        let reached = self.below(function);
         reached.contains(&function) && !reached.is_disjoint(&self.waiting)
+    }
+
+    /// What a function calls, directly or through other functions of its module.
+    pub(crate) fn below(&self, function: Symbol) -> BTreeSet<Symbol> {
+        reachable(self.of_function(function), |caller| self.of_function(caller))
     }
 
     /// The callees of a function; none for a function of another module.

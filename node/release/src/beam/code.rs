@@ -11,8 +11,6 @@ use std::cell::OnceCell;
 /// table index.
 const IMPORTS: [(u8, usize); 10] =
     [(7, 1), (8, 1), (9, 0), (10, 1), (11, 1), (78, 1), (124, 2), (125, 2), (152, 2), (185, 1)];
-/// Opcodes whose first operand is the index of a fun in the lambda table.
-const FUNS: [u8; 3] = [103, 171, 178];
 /// The number of operands before the segments of `bs_create_bin`, and in each segment.
 const HEAD: usize = 6;
 const SEGMENT: usize = 6;
@@ -83,7 +81,9 @@ impl<'b> ModuleCode<'b> {
             is_at_entry |= number == opcode::FUNC_INFO;
             (number == opcode::LABEL && std::mem::take(&mut is_at_entry))
                 || number == opcode::FUNC_INFO
-                || [&opcode::CALLS[..], &opcode::WAITS, &FUNS].iter().any(|kind| kind.contains(&number))
+                || [&opcode::CALLS[..], &opcode::WAITS, &opcode::FUNS]
+                    .iter()
+                    .any(|kind| kind.contains(&number))
                 || IMPORTS.iter().any(|(import, _)| *import == number)
                 || operands.iter().any(|operand| matches!(operand, Operand::Literal(_)))
         };
@@ -168,7 +168,7 @@ impl<'b> ModuleCode<'b> {
                 let [module, name, arity] = *self.imports.get(row()?)?;
                 Resolved::Import(self.atom(module.into())?, self.atom(name.into())?, arity.into())
             }
-            Operand::Plain(_) if place == 0 && FUNS.contains(&number) => {
+            Operand::Plain(_) if place == 0 && opcode::FUNS.contains(&number) => {
                 let [_name, _arity, label, ..] = *self.lambdas.get(row()?)?;
                 Resolved::Function(*self.owners.get(&label.into())?)
             }
@@ -188,7 +188,7 @@ impl<'b> ModuleCode<'b> {
         let (mut found, mut next) = (vec![index], 0);
         while let Some(&caller) = found.get(next) {
             let refers = |one: &&BeamInstruction<'_>| {
-                opcode::CALLS.contains(&one.number) || FUNS.contains(&one.number)
+                opcode::CALLS.contains(&one.number) || opcode::FUNS.contains(&one.number)
             };
             for instruction in self.functions[caller].instructions.iter().filter(refers) {
                 for operand in self.operands(caller, instruction).into_iter().flatten() {

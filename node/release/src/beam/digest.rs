@@ -2,7 +2,7 @@
 //! have the same instructions. Their position in the module and in the source is ignored.
 
 use super::code::{ModuleCode, Resolved};
-use super::instructions::Operand;
+use super::instructions::{BeamInstruction, Operand};
 use crate::ids::Digest;
 use crate::noise::Noise;
 use crate::terms::external;
@@ -10,10 +10,21 @@ use crate::terms::external;
 /// The digest of these functions together. They refer to each other by their position in the list, and to all other
 /// functions by name. `None` if the code is corrupt.
 pub(super) fn digest(code: &ModuleCode<'_>, functions: &[usize], noise: Noise<'_>) -> Option<Digest> {
+    let whole = |index: usize| code.functions[index].instructions.iter().collect();
+    digest_of_parts(code, functions, whole, noise)
+}
+
+/// The same for the instructions that `part` selects from each function.
+pub(super) fn digest_of_parts<'c, 'b: 'c>(
+    code: &ModuleCode<'b>,
+    functions: &[usize],
+    part: impl Fn(usize) -> Vec<&'c BeamInstruction<'b>>,
+    noise: Noise<'_>,
+) -> Option<Digest> {
     let mut bytes = Vec::new();
     for &index in functions {
         let mut labels = Vec::new();
-        for instruction in &code.functions[index].instructions {
+        for instruction in part(index) {
             bytes.push(instruction.number);
             for operand in code.operands(index, instruction)? {
                 let mut add = |kind: u8, part: &[u8]| {

@@ -22,13 +22,21 @@ pub(super) mod opcode {
     pub(crate) const CALLS: [u8; 3] = [4, 5, 6];
     /// `wait` and `wait_timeout`, which a `receive` compiles to.
     pub(crate) const WAITS: [u8; 2] = [25, 26];
+    pub(crate) const RETURN: u8 = 19;
+    pub(crate) const SEND: u8 = 20;
+    pub(crate) const IS_EQ_EXACT: u8 = 43;
+    pub(crate) const SELECT_VAL: u8 = 59;
     pub(crate) const TEST_ARITY: u8 = 58;
     pub(crate) const SELECT_TUPLE_ARITY: u8 = 60;
     pub(crate) const MOVE: u8 = 64;
+    pub(crate) const PUT_LIST: u8 = 69;
+    pub(crate) const TRIM: u8 = 136;
+    pub(crate) const SWAP: u8 = 169;
     pub(crate) const BS_MATCH_STRING: u8 = 132;
     pub(crate) const ON_LOAD: u8 = 149;
     pub(crate) const PUT_MAP_ASSOC: u8 = 154;
     pub(crate) const PUT_MAP_EXACT: u8 = 155;
+    pub(crate) const HAS_MAP_FIELDS: u8 = 157;
     pub(crate) const GET_MAP_ELEMENTS: u8 = 158;
     pub(crate) const IS_TAGGED_TUPLE: u8 = 159;
     pub(crate) const PUT_TUPLE2: u8 = 164;
@@ -38,12 +46,34 @@ pub(super) mod opcode {
     pub(crate) const BOOKKEEPING: [u8; 3] = [1, 16, 19];
     /// These only hold a position in the source.
     pub(crate) const POSITIONS: [u8; 3] = [153, 183, 184];
+    /// Their first operand is the index of a fun in the lambda table.
+    pub(crate) const FUNS: [u8; 3] = [103, 171, 178];
+    /// Tail calls, jumps, `return` and errors, none of which continues with the next instruction.
+    pub(crate) const ENDS: [u8; 13] = [5, 6, 8, 19, 59, 60, 61, 72, 73, 74, 78, 113, 180];
+
+    /// Whether it calls a function or a fun, which overwrites the X registers.
+    pub(crate) const fn is_call(number: u8) -> bool {
+        matches!(number, 4..=8 | SEND | 75 | 78 | 112 | 113 | 178)
+    }
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct BeamInstruction<'b> {
     pub(super) number: u8,
     pub(super) operands: SmallVec<[Operand<'b>; 3]>,
+}
+
+impl BeamInstruction<'_> {
+    pub(super) fn register(&self, place: usize) -> Option<Register> {
+        self.operands.get(place)?.register()
+    }
+}
+
+/// A call takes its arguments from the X registers, starting at 0. The Y registers are on the stack.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Register {
+    X(u64),
+    Y(u64),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -69,10 +99,10 @@ impl Operand<'_> {
         }
     }
 
-    /// The number of an X register. A call takes its arguments from these, starting at 0.
-    pub(super) fn x_register(&self) -> Option<u64> {
+    pub(super) fn register(&self) -> Option<Register> {
         match *self {
-            Self::Packed(X_REGISTER, bytes) => Reader { rest: bytes }.value()?.1,
+            Self::Packed(X_REGISTER, bytes) => Reader { rest: bytes }.value()?.1.map(Register::X),
+            Self::Packed(Y_REGISTER, bytes) => Reader { rest: bytes }.value()?.1.map(Register::Y),
             _ => None,
         }
     }
@@ -89,6 +119,7 @@ impl Operand<'_> {
 /// The tags of operands.
 const INTEGER: u8 = 1;
 const X_REGISTER: u8 = 3;
+const Y_REGISTER: u8 = 4;
 
 /// Decodes the instructions that `keeps` selects by their opcode and operands. Returns `None` if any instruction is
 /// unknown, or the content is corrupt.

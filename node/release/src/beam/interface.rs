@@ -96,7 +96,12 @@ impl Interface {
 
     /// Whether it is a `gen_event` handler or a GenStage, whose process the VM attributes to another module.
     pub(crate) fn is_hosted(&self) -> bool {
+        // A server's client functions may have any name.
+        let is_server = ["gen_server", "Elixir.GenServer"]
+            .iter()
+            .any(|name| self.behaviours.contains(*name) || self.calls(name, "start_link"));
         self.exports("init", 1)
+            && (!is_server || self.behaviours.contains("gen_event"))
             && [("handle_event", 2), ("handle_events", 3), ("handle_demand", 2)]
                 .iter()
                 .any(|(name, arity)| self.exports(name, *arity))

@@ -7,6 +7,8 @@ mod children;
 pub(crate) mod chunks;
 mod code;
 mod digest;
+mod effects;
+mod flow;
 mod instructions;
 mod interface;
 mod name;
@@ -17,6 +19,9 @@ pub(crate) use body::{Bodies, Body, Keys};
 pub(crate) use calls::{Calls, reachable};
 pub use children::Function;
 pub use chunks::BeamError;
+pub(crate) use effects::Message;
+pub use effects::key_term;
+pub use flow::Kind;
 pub use interface::Interface;
 pub(crate) use name::is_elixir;
 pub use name::{FunctionId, source_name};
@@ -25,6 +30,7 @@ pub(crate) use symbols::{BySymbol, Symbol, Symbols};
 
 use crate::ids::Digest;
 use crate::noise::Noise;
+use crate::terms::{Term, external};
 use chunks::{Chunks, atoms, chunks, unpack};
 use code::ModuleCode;
 
@@ -74,6 +80,21 @@ impl Beam {
 /// The value of [`Beam::code`] alone.
 pub(crate) fn code_digest(content: &[u8]) -> Result<Digest, BeamError> {
     with_chunks(content, |chunks| Ok(digest_of(chunks, &CODE_CHUNKS)))
+}
+
+/// The digest of the attributes that `module_info/1` returns. The version is a digest of the code unless the author sets it.
+pub(crate) fn attributes_digest(content: &[u8], noise: Noise<'_>) -> Result<Digest, BeamError> {
+    const OF_THE_BUILD: [&str; 4] = ["vsn", "external_resource", "dialyzer", "deprecated"];
+    with_chunks(content, |chunks| {
+        let attributes = chunks.get(b"Attr").and_then(|content| external::decode(content).ok());
+        let name = |attribute: &Term| Some(attribute.as_tuple()?.first()?.as_atom()?.to_owned());
+        let all = attributes.iter().filter_map(Term::as_list).flatten();
+        let mut kept = Vec::from_iter(
+            all.filter(|one| name(one).is_none_or(|name| !OF_THE_BUILD.contains(&&*name))).cloned(),
+        );
+        kept.sort_by_cached_key(name);
+        Ok(Digest::of(&external::encode(&noise.removed(&Term::List(kept)))))
+    })
 }
 
 pub(crate) fn interface(content: &[u8]) -> Result<Interface, BeamError> {

@@ -2,7 +2,7 @@
 
 use crate::beam::{self, Records, is_elixir};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Collected when a release is pushed, and stored beside it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -12,6 +12,8 @@ pub struct BuildInfo {
     pub directory: Option<String>,
     /// The record definitions of each Erlang module whose debug information was found.
     pub records: BTreeMap<String, Records>,
+    /// The applications that the build tool has fetched. Their source only changes with their version.
+    pub dependencies: BTreeSet<String>,
 }
 
 impl BuildInfo {

@@ -1,6 +1,6 @@
 //! What the files of two releases show about a hot upgrade in one direction.
 
-use super::children;
+use super::boot::{BootChange, BootFact};
 use super::environment::{Environment, PrivateFile, applications};
 use super::graph::Graph;
 use super::modules::{self, ChangedModule, Conversion};
@@ -9,7 +9,8 @@ use super::reason::{Reason, RestartCause, StartupSubject};
 use super::script::{converted_by, left_out, left_unstarted};
 use super::shapes::{Shape, ShapeChange, Shapes};
 use super::startup::{Startup, StartupChange};
-use crate::beam::FunctionId;
+use super::{children, files, values};
+use crate::beam::{FunctionId, Symbol};
 use crate::ids::ApplicationName;
 use crate::info::ReleaseError;
 use crate::relup::RelupScript;
@@ -47,6 +48,27 @@ pub struct Changes {
     /// The functions in which a process that is not a generic server waits for system messages.
     pub system_loops: BTreeSet<FunctionId>,
     pub has_new_assets: bool,
+    /// What the VM has missed if its boot did a certain thing.
+    pub boot: Vec<BootChange>,
+    /// More shapes, of the kinds that relupd 0.3.0 does not know.
+    pub outdated: Vec<ShapeChange>,
+    /// For each changed module, the modules, applications and tables that it exchanges values with.
+    pub near: BTreeMap<String, BTreeSet<String>>,
+    /// The functions of changed modules that call themselves. A process that stays in any other is likely to finish. If
+    /// this is `None`, none is expected to.
+    pub recursive: Option<BTreeSet<FunctionId>>,
+    /// The servers that may have an idle timeout, which a system message would restart.
+    pub timed_servers: BTreeSet<String>,
+}
+
+/// What the funs of a module's old version may run into.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Funs {
+    /// One of them may outlive the call that it is passed to.
+    pub may_be_kept: bool,
+    /// One of those has changed.
+    pub kept_one_changed: bool,
+    pub any_changed: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,13 +79,22 @@ pub struct Load {
     /// Its file within the old release; `None` if it is new.
     pub previous: Option<String>,
     pub is_protocol: bool,
-    /// It differs only in source positions and build paths, so the loaded code may stay.
+    /// It differs only in what two builds of one source do, so the loaded code stays.
     pub is_rebuilt: bool,
     /// It has an `on_load` function, which rules out loading it together with others.
     pub has_on_load: bool,
     /// The names of the old version's funs whose behaviour changed.
     pub changed_funs: BTreeSet<String>,
+    /// `None` if relupd 0.3.0 has derived the relup.
+    #[serde(default)]
+    pub funs: Option<Funs>,
 }
+
+/// More functions than this are not added to the record of a boot. The static rules still cover them.
+const MAX_NEW_CALLEES: usize = 500;
+
+/// The modules whose functions take the name of a table or a key.
+const STORAGE: [&str; 4] = ["dets", "ets", "mnesia", "persistent_term"];
 
 /// The part of an upgrade that appups describe.
 #[derive(Clone, Copy)]
@@ -85,6 +116,9 @@ impl Changes {
         if from.info.erts != to.info.erts {
             return Ok(changes);
         }
+        changes.refuse(
+            files::unexplained([from, to], true)?.into_iter().map(|path| RestartCause::File { path }),
+        );
         let modules = modules::changed(from, to)?;
         let has_appup = |module: &&ChangedModule<'_>| {
             module.application.as_ref().is_some_and(|one| appups.applications.contains(one))
@@ -109,7 +143,10 @@ impl Changes {
             }
             changes.startup.push(change);
         }
-        changes.remounts = startup.remounts;
+        (changes.remounts, changes.boot, changes.outdated) = (startup.remounts, startup.boot, startup.stored);
+        changes.add_new_callees([from, to])?;
+        changes.add_surroundings(from, &graph, &modules)?;
+        changes.outdated.extend(values::outdated(to, &analyzed, &changes.near)?);
         changes.conversions.extend(converted_by(appups.script, [from, to], &written, is_downgrade)?);
         changes.add_shapes(Shapes::compare([from, to], &modules, true)?, &graph);
         changes.add_system_loops(from, &graph)?;
@@ -130,6 +167,71 @@ impl Changes {
             changes.refuse(children::pending(appups.script, &applications(from, to), &supervisors));
         }
         Ok(changes)
+    }
+
+    /// Everything to search the VM for. An inspection refers to them by their position.
+    pub fn all_shapes(&self) -> impl Iterator<Item = &ShapeChange> {
+        self.shapes.iter().chain(&self.outdated)
+    }
+
+    fn add_new_callees(&mut self, [from, to]: [&Program<'_, '_>; 2]) -> Result<(), ReleaseError> {
+        let symbols = &from.files.symbols;
+        for change in &mut self.boot {
+            let BootFact::Ran(function) = &change.fact else { continue };
+            let symbol = symbols.borrow_mut().of_id(function);
+            let old = BTreeSet::from_iter(from.calls(&function.module)?.of_function(symbol));
+            let mut next: Vec<Symbol> =
+                to.calls(&function.module)?.of_function(symbol).filter(|one| !old.contains(one)).collect();
+            while let Some(symbol) = next.pop().filter(|_| change.new_callees.len() < MAX_NEW_CALLEES) {
+                let callee = symbols.borrow().id(symbol);
+                if to.modules.contains_key(callee.module.as_str()) && !change.new_callees.contains(&callee) {
+                    next.splice(..0, to.calls(&callee.module)?.of_function(symbol));
+                    change.new_callees.insert(callee);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds what tells an inspection where to look, and where it need not.
+    fn add_surroundings(
+        &mut self,
+        from: &Program<'_, '_>,
+        graph: &Graph<'_, '_, '_>,
+        modules: &[ChangedModule<'_>],
+    ) -> Result<(), ReleaseError> {
+        let mut recursive = BTreeSet::new();
+        for module in modules.iter().filter(|module| !module.is_rebuilt()) {
+            let Some(interface) = graph.interfaces.get(module.name) else { continue };
+            let application = |name: &str| from.modules.get(name)?.application.as_ref();
+            let callees = BTreeSet::from_iter(interface.imports().map(|(callee, ..)| callee));
+            let libraries = callees
+                .iter()
+                .filter_map(|callee| application(callee))
+                .filter(|one| Some(*one) != application(module.name));
+            // A closure of Elixir's on the stack of a process that nothing else identifies may be from any spawner.
+            let spawns =
+                interface.imports().any(|(_, name, _)| name.starts_with("spawn")).then_some("elixir");
+            let tables =
+                module.before.atoms().into_iter().filter(|_| STORAGE.iter().any(|one| callees.contains(one)));
+            let tables = tables
+                .map(String::as_str)
+                .filter(|name| application(module.name).is_none_or(|own| own.as_str() != *name));
+            let near = graph.neighbors(module.name).into_iter().chain(libraries.map(ApplicationName::as_str));
+            let near = near.chain(spawns).chain(tables).chain([module.name]);
+            self.near.insert(module.name.to_owned(), near.map(str::to_owned).collect());
+            let (calls, symbols) = (from.calls(module.name)?, from.files.symbols.borrow());
+            let calling_itself =
+                calls.callees.keys().filter(|function| calls.below(**function).contains(function));
+            recursive.extend(calling_itself.map(|function| symbols.id(*function)));
+        }
+        self.recursive = Some(recursive);
+        let timed = graph
+            .interfaces
+            .iter()
+            .filter(|(_, one)| one.exports("handle_info", 2) && one.mentions("timeout"));
+        self.timed_servers = timed.map(|(name, _)| (*name).to_owned()).collect();
+        Ok(())
     }
 
     fn refuse(&mut self, causes: impl IntoIterator<Item = RestartCause>) {
@@ -163,6 +265,7 @@ impl Changes {
                 is_protocol: module.application.is_none(),
                 is_rebuilt: module.is_rebuilt(),
                 has_on_load,
+                funs: Some(module.funs()),
                 changed_funs: module.changed_funs(),
             }),
         }
@@ -182,16 +285,11 @@ impl Changes {
             (Some(_), _) if is_hosted => {
                 self.refuse([RestartCause::HostedConversion { module: module.name.to_owned() }])
             }
-            (Some(Conversion::Up), true) => self.startup.push(StartupChange {
-                module: module.name.to_owned(),
-                cause: module.name.to_owned(),
-                description: RestartCause::NoDowngrade { module: module.name.to_owned() }.to_string(),
-                runs_at_boot: false,
-                is_restartable: true,
-                path: Vec::new(),
-                lacks_downgrade: true,
-                subject: StartupSubject::Code,
-            }),
+            (Some(Conversion::Up), true) => {
+                let description = RestartCause::NoDowngrade { module: module.name.to_owned() }.to_string();
+                let change = StartupChange::of_processes(module.name, description);
+                self.startup.push(StartupChange { lacks_downgrade: true, ..change });
+            }
             (Some(_), _) => {
                 self.conversions.insert(module.name.to_owned());
             }

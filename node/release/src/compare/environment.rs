@@ -131,8 +131,12 @@ impl Environment {
         let (before, after) = (start_types(from)?, start_types(to)?);
         let differing = before.iter().filter(|(name, old)| after.get(*name).is_some_and(|new| new != *old));
         found.restart.extend(differing.map(|(name, _)| RestartCause::StartType { name: name.clone() }));
-        let configuration = changed_configuration(from, to)?;
-        found.restart.extend(configuration.iter().map(ConfigurationChange::to_cause));
+        for change in changed_configuration(from, to)? {
+            match &change {
+                ConfigurationChange::Key(key, _) if !is_in_use(to, &key.application)? => {}
+                _ => found.restart.push(change.to_cause()),
+            }
+        }
         Ok(found)
     }
 
@@ -194,6 +198,17 @@ impl Environment {
         );
         Ok(())
     }
+}
+
+/// Build tools such as esbuild keep their configuration in the release, although they are not part of it. Shipped code
+/// may still read the configuration of any application that it names.
+fn is_in_use(program: &Program<'_, '_>, application: &str) -> Result<bool, ReleaseError> {
+    let mut is_used = program.info.applications.iter().any(|one| one.name.as_str() == application);
+    for module in program.modules.keys() {
+        is_used =
+            is_used || program.interface(module)?.is_none_or(|interface| interface.mentions(application));
+    }
+    Ok(is_used)
 }
 
 fn by_name<'p>(
@@ -356,8 +371,7 @@ fn included_files(configuration: &Term) -> Vec<String> {
     configuration.as_list().unwrap_or_default().iter().filter_map(Term::as_text).map(String::from).collect()
 }
 
-/// Build tools such as esbuild keep their configuration in the release although they are not part of it, and that
-/// configuration is full of build paths.
+/// The configuration of build tools is full of build paths.
 fn without_noise(program: &Program<'_, '_>, configuration: &Term) -> Term {
     let entry = |entry: &Term| {
         let name = entry.as_tuple().and_then(|parts| parts.first()?.as_atom());

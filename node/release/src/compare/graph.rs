@@ -14,6 +14,12 @@ use std::rc::Rc;
 const PROCESS_CALLBACKS: [&str; 6] =
     ["start_link", "child_spec", "handle_call", "handle_cast", "handle_info", "callback_mode"];
 
+/// What follows `handle_` in the callbacks of OTP, Phoenix and GenStage. They are entries even if code calls them too.
+const HANDLERS: [&str; 13] = [
+    "async", "batch", "call", "cast", "continue", "demand", "event", "events", "in", "info", "message",
+    "out", "params",
+];
+
 /// The names in [`Graph::root`].
 const ROOT_NAMES: [&str; 11] = [
     "start",
@@ -53,9 +59,14 @@ pub(super) struct Ancestors<'c> {
 }
 
 impl<'c> Ancestors<'c> {
+    /// These functions, and those on their way to a changed one.
+    pub(super) fn below(&self, from: impl IntoIterator<Item = Symbol>) -> BTreeSet<Symbol> {
+        reachable(from, |function| self.callees.get(function).iter().copied())
+    }
+
     /// The changed functions that these reach.
     pub(super) fn changed_below(&self, from: impl IntoIterator<Item = Symbol>) -> BTreeSet<&'c FunctionId> {
-        let reached = reachable(from, |function| self.callees.get(function).iter().copied());
+        let reached = self.below(from);
         self.changed
             .iter()
             .filter(|(symbol, _)| reached.contains(symbol))
@@ -156,9 +167,7 @@ impl<'g, 'p, 'r> Graph<'g, 'p, 'r> {
                 }
                 callers = self.starters(&function)?;
             }
-            if (callers.is_empty() || function.name.starts_with("handle_"))
-                && self.exporter(&function).is_some()
-            {
+            if (callers.is_empty() || is_handler(&function)) && self.exporter(&function).is_some() {
                 found.entries.push(symbol);
             }
             for caller in callers {
@@ -167,6 +176,15 @@ impl<'g, 'p, 'r> Graph<'g, 'p, 'r> {
             }
         }
         Ok(found)
+    }
+
+    /// The modules that call one of this module's functions, and those that it calls.
+    pub(super) fn neighbors(&self, module: &str) -> BTreeSet<&str> {
+        let Some(interface) = self.interfaces.get(module) else { return BTreeSet::new() };
+        let mut symbols = self.program.files.symbols.borrow_mut();
+        let callers = interface.exported().flat_map(|function| self.importers.get(symbols.of_id(&function)));
+        let callees = interface.imports().map(|(callee, ..)| callee);
+        callers.copied().chain(callees.filter(|callee| self.interfaces.contains_key(callee))).collect()
     }
 
     /// The functions that start this one by name. Few modules can, so only those are decoded.
@@ -265,7 +283,7 @@ impl<'g, 'p, 'r> Graph<'g, 'p, 'r> {
             ("load", 2) if self.providers.iter().any(|provider| call == format!("{provider}.load")) => {
                 Some(Root::Boot)
             }
-            _ if self.runtime_configuration.contains(&format!("{call}(")) => Some(Root::Boot),
+            _ if self.runtime_configuration.contains(&format!("{}(", as_aliased(call))) => Some(Root::Boot),
             ("child_spec", _) | ("__sockets__", 0) => Some(Root::ChildSpec),
             ("start_link", _) | ("callback_mode", 0) => Some(process),
             ("init", arity) if is_process && (arity == 1 || module.exports_any(&["start_link"])) => {
@@ -325,4 +343,13 @@ impl<'g, 'p, 'r> Graph<'g, 'p, 'r> {
         }
         Ok(started)
     }
+}
+
+fn is_handler(function: &FunctionId) -> bool {
+    function.name.strip_prefix("handle_").is_some_and(|what| HANDLERS.contains(&what))
+}
+
+/// `Defaults.size` for `Shop.Defaults.size`, which is how a script with an alias calls it.
+fn as_aliased(call: &str) -> &str {
+    call.rmatch_indices('.').nth(1).map_or(call, |(at, _)| &call[at + 1..])
 }

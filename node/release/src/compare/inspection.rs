@@ -27,6 +27,35 @@ pub struct Inspection {
     pub opaque: BTreeMap<String, u64>,
     /// Processes and tables that did not answer in time or are too large, each described in words.
     pub skipped: Vec<String>,
+    /// Whether the VM has looked for all that it was asked about. One that relupd 0.3.0 started knows only the first four
+    /// shapes, and reports none of what follows.
+    pub is_thorough: bool,
+    /// What could not be searched, in words, by the module, the application and the table that it belongs to.
+    pub unsearched: BTreeMap<String, String>,
+    /// The same for the closures on the stacks of opaque processes, which hide the funs that they have captured.
+    pub closures: BTreeMap<String, String>,
+    /// The modules with changed or old funs that run in an opaque process, which has a closure on its stack.
+    pub stack_funs: BTreeMap<String, String>,
+    /// The changed modules whose previous version is still loaded, and may have funs that something holds.
+    pub with_old_funs: BTreeSet<String>,
+    /// The modules of the supervisors' children that have no process.
+    pub idle_children: BTreeSet<String>,
+    /// `None` if the VM has no record of its boot.
+    pub boot: Option<BootRecord>,
+}
+
+/// What the record of a VM's boot says about a set of changes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BootRecord {
+    /// The indexes of the facts that are true.
+    pub found: BTreeSet<usize>,
+    /// Whether the others are false. That is unknown once start-up code has been replaced in the running VM.
+    pub is_complete: bool,
+    /// The modules that were still at work when the record ended.
+    pub unfinished: BTreeSet<String>,
+    /// The modules with a process that has started since.
+    pub started_later: BTreeSet<String>,
 }
 
 /// Where a value is stored.
@@ -40,6 +69,11 @@ pub enum Holder {
     ProcessOf(String),
     /// The ETS table with this name.
     Table(String),
+    /// The DETS table with this name.
+    Dets(String),
+    Environment,
+    /// OTP's timer server, whose jobs cannot be inspected.
+    Timer,
     PersistentTerm,
     /// The persistent term with this key, in which everything but atoms is replaced with `_`.
     PersistentKey(String),

@@ -4,34 +4,40 @@
 //! changes matter only if the VM has a certain process or value, so [`UpgradeVerdict`] combines them with one
 //! [`Inspection`] of the VM. Nothing here accesses a disk or a VM.
 
+mod boot;
 mod build;
 mod changes;
 mod children;
 mod derived;
 mod diff;
 mod environment;
+mod files;
 mod graph;
 mod inspection;
 mod modules;
 mod options;
 mod program;
+mod readers;
 mod reason;
+mod running;
 mod script;
 mod shapes;
 mod shipped;
 mod startup;
+mod values;
 mod verdict;
 
+pub use boot::{BootChange, BootFact, Starters};
 pub use build::BuildInfo;
-pub use changes::{Changes, Load};
+pub use changes::{Changes, Funs, Load};
 pub use children::{Children, SupervisorChange};
 pub use derived::{Appups, DerivedRelup, Direction, Upgrade};
 pub use diff::ReleaseDiff;
 pub use environment::{ApplicationChange, KeyChange};
-pub use inspection::{HeldFun, HeldShape, Holder, Inspection};
+pub use inspection::{BootRecord, HeldFun, HeldShape, Holder, Inspection};
 pub use modules::{ModuleChange, changed_modules};
 pub use program::{ChangeKind, PLATFORM, ReadEntry, Release, is_platform};
 pub use reason::{Reason, RestartCause, StartupSubject, first_few};
-pub use shapes::{Shape, ShapeChange};
+pub use shapes::{Shape, ShapeChange, Store};
 pub use startup::StartupChange;
-pub use verdict::UpgradeVerdict;
+pub use verdict::{Accepted, UpgradeVerdict};

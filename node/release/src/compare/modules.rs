@@ -1,10 +1,13 @@
 //! Finds the modules and functions that differ between two releases.
 
+use super::changes::Funs;
 use super::program::{ChangeKind, Files, Program, ReadEntry, Release, same};
 use crate::beam::{self, Beam, Bodies, FunctionId, Interface};
 use crate::ids::ApplicationName;
 use crate::info::ReleaseError;
 use crate::manifest::ManifestEntry;
+use crate::noise::Noise;
+use crate::rel::Application;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
@@ -17,6 +20,13 @@ pub(super) struct ChangedModule<'p> {
     pub(super) is_removed: bool,
     pub(super) before: Rc<Bodies>,
     pub(super) after: Rc<Bodies>,
+    /// The functions that only the old version exports, and those that only the new one does.
+    pub(super) exports: [BTreeSet<FunctionId>; 2],
+    pub(super) has_other_attributes: bool,
+    /// Whether its functions differ in nothing but the order of lists of atoms.
+    pub(super) is_reordered: bool,
+    /// Whether it belongs to a fetched dependency that has kept its version.
+    is_same_dependency: bool,
 }
 
 /// The modules that were added or removed, or that behave differently.
@@ -37,19 +47,67 @@ pub(super) fn changed<'p>(
     let mut changed = Vec::new();
     for &name in from.modules.keys().chain(to.modules.keys()).collect::<BTreeSet<_>>() {
         let (before, after) = (from.modules.get(name), to.modules.get(name));
-        if !code_differs(from.files, [before, after].map(|file| file.map(|file| file.entry)))? {
+        let entries = [before, after].map(|file| file.map(|file| file.entry));
+        if same(entries) {
             continue;
         }
-        changed.push(ChangedModule {
+        let attributes =
+            |one: &Program<'_, '_>| one.read(name, |file| beam::attributes_digest(file, one.noise()));
+        let has_other_attributes =
+            attributes(from)?.zip(attributes(to)?).is_some_and(|(old, new)| old != new);
+        if !has_other_attributes && !code_differs(from.files, entries)? {
+            continue;
+        }
+        let exported = |one: &Program<'_, '_>| {
+            one.interface(name)
+                .map(|found| BTreeSet::from_iter(found.iter().flat_map(|found| found.exported())))
+        };
+        let (old, new) = (exported(from)?, exported(to)?);
+        let application = after.or(before).and_then(|file| file.application.clone());
+        let is_same_dependency = |one: &Application| {
+            Some(&one.name) == application.as_ref()
+                && from.info.applications.contains(one)
+                && to.build.dependencies.contains(one.name.as_str())
+        };
+        let mut module = ChangedModule {
             name,
-            application: after.or(before).and_then(|file| file.application.clone()),
+            is_same_dependency: to.info.applications.iter().any(is_same_dependency),
+            application,
             is_added: before.is_none(),
             is_removed: after.is_none(),
             before: from.bodies(name)?,
             after: to.bodies(name)?,
-        });
+            exports: [&old - &new, &new - &old],
+            has_other_attributes,
+            is_reordered: false,
+        };
+        module.is_reordered = is_reordered(from, to, &module)?;
+        changed.push(module);
     }
     Ok(changed)
+}
+
+fn is_reordered(
+    from: &Program<'_, '_>,
+    to: &Program<'_, '_>,
+    module: &ChangedModule<'_>,
+) -> Result<bool, ReleaseError> {
+    let has_same_atoms = |function: &FunctionId| {
+        let [old, new] = [&module.before, &module.after].map(|bodies| bodies.functions.get(function));
+        old.map(|body| &body.atoms) == new.map(|body| &body.atoms)
+    };
+    // Decoding the module again is only worth it for the few that can qualify.
+    if module.changed_functions().next().is_none() || !module.changed_functions().all(has_same_atoms) {
+        return Ok(false);
+    }
+    let sorted = |one: &Program<'_, '_>| {
+        let bodies =
+            one.read(module.name, |file| beam::bodies(file, Noise { ignores_order: true, ..one.noise() }))?;
+        let digests =
+            |bodies: Bodies| Vec::from_iter(bodies.functions.into_iter().map(|(id, body)| (id, body.digest)));
+        Ok::<_, ReleaseError>(bodies.map(digests))
+    };
+    Ok(sorted(from)? == sorted(to)?)
 }
 
 /// A changed module as its application has it, even if a consolidated protocol takes its place.
@@ -108,7 +166,7 @@ fn code_differs(files: &Files<'_>, entries: [Option<&ManifestEntry>; 2]) -> Resu
 impl ChangedModule<'_> {
     /// The old version's functions that differ or are gone.
     pub(super) fn changed_functions(&self) -> impl Iterator<Item = &FunctionId> {
-        self.before.functions.keys().filter(|function| self.differs(function))
+        self.before.functions.keys().filter(|function| !self.is_noise() && self.differs(function))
     }
 
     pub(super) fn differs(&self, function: &FunctionId) -> bool {
@@ -116,11 +174,42 @@ impl ChangedModule<'_> {
         digest(&self.before) != digest(&self.after)
     }
 
-    /// Whether it differs only in source positions and build paths.
+    /// Whether the compiler has ordered a list differently, from the same source.
+    const fn is_noise(&self) -> bool {
+        self.is_reordered && self.is_same_dependency
+    }
+
+    /// Whether it differs only in what two builds of one source do, such as source positions and build paths.
     pub(super) fn is_rebuilt(&self) -> bool {
-        let is_read = !self.before.functions.is_empty();
-        is_read
-            && !self.before.functions.keys().chain(self.after.functions.keys()).any(|one| self.differs(one))
+        let mut functions = self.before.functions.keys().chain(self.after.functions.keys());
+        !self.before.functions.is_empty()
+            && !self.has_other_attributes
+            && self.exports.iter().all(BTreeSet::is_empty)
+            && (self.is_noise() || !functions.any(|one| self.differs(one)))
+    }
+
+    /// Whether the new version of a function has the side effects of the old one, apart from those of `code_change`.
+    pub(super) fn has_same_effects(&self, function: &FunctionId) -> bool {
+        let conversions = [3, 4].map(|arity| FunctionId::new(self.name, "code_change", arity));
+        let calls = |bodies: &Bodies, from| -> BTreeSet<_> {
+            bodies.below(from).flat_map(|body| body.effects.calls.iter().cloned()).collect()
+        };
+        let [old, new] = [&self.before, &self.after];
+        let converts = |call| {
+            conversions.iter().any(|one| calls(old, one).contains(call) || calls(new, one).contains(call))
+        };
+        calls(old, function).symmetric_difference(&calls(new, function)).all(converts)
+    }
+
+    pub(super) fn funs(&self) -> Funs {
+        let (created, changed) = (&self.before.created_funs, self.changed_funs());
+        Funs {
+            may_be_kept: created.values().any(|may_be_kept| *may_be_kept),
+            kept_one_changed: created
+                .iter()
+                .any(|(name, may_be_kept)| *may_be_kept && changed.contains(name)),
+            any_changed: created.keys().any(|name| changed.contains(name)),
+        }
     }
 
     /// The names of the old version's funs that would behave differently if they were created again.

@@ -147,7 +147,7 @@ pub(super) struct Program<'p, 'r> {
     /// Without the modules of OTP and Elixir.
     pub(super) modules: BTreeMap<&'p str, ModuleFile<'p>>,
     pub(super) files: &'p Files<'r>,
-    build: &'p BuildInfo,
+    pub(super) build: &'p BuildInfo,
 }
 
 impl<'p, 'r> Program<'p, 'r> {
@@ -177,7 +177,7 @@ impl<'p, 'r> Program<'p, 'r> {
     }
 
     pub(super) fn noise(&self) -> Noise<'p> {
-        Noise { build_directory: self.build.directory.as_deref(), ignores_directories: false }
+        Noise { build_directory: self.build.directory.as_deref(), ..Noise::default() }
     }
 
     /// The content of the file at `path`, if there is one.
@@ -230,6 +230,16 @@ impl<'p, 'r> Program<'p, 'r> {
         Ok(self
             .parsed(&self.files.bodies, module, |content| beam::bodies(content, self.noise()))?
             .unwrap_or_default())
+    }
+
+    /// The result of `parse` for a module's file. `None` if there is no such module, or if it cannot be parsed.
+    pub(super) fn read<T>(
+        &self,
+        module: &str,
+        parse: impl FnOnce(&[u8]) -> Result<T, BeamError>,
+    ) -> Result<Option<T>, ReleaseError> {
+        let content = self.modules.get(module).map(|file| self.files.content(file.entry)).transpose()?;
+        Ok(content.and_then(|content| parse(&content).ok()))
     }
 
     /// `None` if the module is stripped, and its build directory was not available.

@@ -75,6 +75,8 @@ pub enum RestartCause {
     Default { name: String, change: String },
     #[error("the asset manifest changed, and it is only read at start")]
     Assets,
+    #[error("the file {path} changed, and a running VM does not see the new one")]
+    File { path: String },
 
     // What changed modules show.
     #[error("{} changed, and it {}", source_name(.module), if *.loads_nif { "loads native code" } else { "has an on_load function" })]
@@ -121,8 +123,16 @@ pub enum RestartCause {
     RestartsApplication { name: String },
 
     // What the VM shows.
-    #[error("{change}, and {}", held(.holders, "one").unwrap_or_else(|| not_inspected(.skipped.as_deref())))]
-    Shape { change: String, modules: Vec<String>, holders: Vec<(Holder, u64)>, skipped: Option<String> },
+    #[error("{change}, and {}", held(.holders, .noun).unwrap_or_else(|| not_inspected(.skipped.as_deref(), .noun)))]
+    Shape {
+        change: String,
+        /// What the holders hold, such as `one`.
+        #[serde(default)]
+        noun: String,
+        modules: Vec<String>,
+        holders: Vec<(Holder, u64)>,
+        skipped: Option<String>,
+    },
     #[error("code_change of {} changed, but its process is not a generic server", source_name(.module))]
     Unconvertible { module: String },
     #[error("{} in {}, which changed", count(*.processes, "process loops", "processes loop"), source_name(.module))]
@@ -131,6 +141,8 @@ pub enum RestartCause {
     OldCode { module: String },
     #[error("{}", held_fun(.module, *.is_purged, .holders))]
     Fun { module: String, is_purged: bool, holders: Vec<(Holder, u64)> },
+    #[error("a fun of {} changed or would be purged, and {place}, which may hold it, cannot be inspected", source_name(.module))]
+    HiddenFun { module: String, place: String },
     #[error("an earlier hot upgrade left old code of {} in the VM", source_name(.module))]
     Leftover { module: String },
     #[error("the VM was started by an older relupd")]
@@ -216,7 +228,7 @@ impl RestartCause {
             }
             Self::Loop { module, .. } => format!("{}, or make the loop a generic server for later deploys", restart_child(module)),
             Self::OldCode { .. } => "wait until that process exits, or stop it".to_owned(),
-            Self::Fun { .. } => "store the fun as `fun M:F/A` or `&M.f/1`, which always calls the current code; later deploys can then be hot".to_owned(),
+            Self::Fun { .. } | Self::HiddenFun { .. } => "store the fun as `fun M:F/A` or `&M.f/1`, which always calls the current code; later deploys can then be hot".to_owned(),
             Self::Leftover { .. } | Self::OlderVm => "restart the app once; deploys after that can be hot".to_owned(),
             Self::NotInspected { .. } | Self::NotCompared { .. } => "fix that, and plan again".to_owned(),
             Self::StartType { .. }
@@ -224,6 +236,7 @@ impl RestartCause {
             | Self::NativeCode { .. }
             | Self::Configuration { .. }
             | Self::Assets
+            | Self::File { .. }
             | Self::OnLoad { .. }
             | Self::Unreadable { .. }
             | Self::NotRunning
@@ -249,7 +262,10 @@ fn startup_remedy(restartable: Option<&str>, changed: &str, subject: StartupSubj
         let name = source_name(changed);
         format!("if the change can wait until the next restart, add {name} to `safe_modules` in [upgrade]")
     });
-    Vec::from_iter([restart, appup.map(str::to_owned), ignore].into_iter().flatten()).join("; or, ")
+    let reload = (subject != StartupSubject::Children).then(|| {
+        format!("if the app can reload it, cover {} with `after_load` in [upgrade]", source_name(changed))
+    });
+    Vec::from_iter([restart, appup.map(str::to_owned), reload, ignore].into_iter().flatten()).join("; or, ")
 }
 
 fn holder_name(holder: &Holder, number: u64) -> String {
@@ -261,6 +277,9 @@ fn holder_name(holder: &Holder, number: u64) -> String {
             format!("the state or dictionary of {processes} of {}", source_name(module))
         }
         Holder::Table(name) => format!("ETS table {}", source_name(name)),
+        Holder::Dets(name) => format!("DETS table {}", source_name(name)),
+        Holder::Environment => "the application environment".to_owned(),
+        Holder::Timer => "a job of the timer server".to_owned(),
         Holder::PersistentTerm => "a persistent term".to_owned(),
         Holder::PersistentKey(key) => format!("persistent term {key}"),
     }
@@ -282,8 +301,8 @@ fn held_fun(module: &str, is_purged: bool, holders: &[(Holder, u64)]) -> String 
     held(holders, &format!("a fun of {} {outcome}", source_name(module))).unwrap_or_default()
 }
 
-fn not_inspected(skipped: Option<&str>) -> String {
-    skipped.map_or_else(|| "the VM may hold one".to_owned(), |what| format!("{what} could not be inspected"))
+fn not_inspected(skipped: Option<&str>, noun: &str) -> String {
+    skipped.map_or_else(|| format!("the VM may hold {noun}"), |what| format!("{what} could not be inspected"))
 }
 
 pub(super) fn count(number: u64, one: &str, several: &str) -> String {

@@ -2,7 +2,8 @@
 
 use super::modules::ChangedModule;
 use super::program::Program;
-use crate::beam::{Bodies, Body, Keys, Records, is_elixir, source_name};
+use crate::beam::{Bodies, Body, FunctionId, Keys, Kind, Records, is_elixir, source_name};
+use crate::ids::ApplicationName;
 use crate::info::ReleaseError;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +23,51 @@ pub enum Shape {
     Plain { size: u64, tables: BTreeSet<String> },
     /// Plain maps that have all of these keys, but not the one that is required now.
     Map { has: BTreeSet<String>, lacks: String },
+
+    // relupd 0.3.0 cannot parse the others, so they are stored apart from those above.
+    /// This atom. As a key of a map it only counts if `counts_as_key`.
+    Atom { name: String, counts_as_key: bool },
+    /// Maps, or structs of the module `of`, whose value under this key is neither an atom nor of this kind.
+    Field { of: Option<String>, key: String, kind: Kind },
+    /// Maps with computed keys, whose values are not tuples of this size.
+    Values { size: u64, fixed_keys: BTreeSet<String> },
+    /// `fun M:F/A` and `{M, F, Arguments}`. If `is_scheduled`, any job of OTP's timer server may be one.
+    Function { function: FunctionId, is_scheduled: bool },
+    /// This module's name.
+    Module(String),
+    /// A path that leads to one of these files of an application, or to a directory above it.
+    Path { application: ApplicationName, paths: BTreeSet<String> },
+    /// An entry of this store whose key or table has one of these names.
+    Stored { store: Store, names: BTreeSet<String> },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Store {
+    PersistentTerm,
+    Environment,
+    Table,
+}
+
+impl Shape {
+    /// Whether it is only a name or a path. What could not be searched for one counts only if it is near its module.
+    pub(super) const fn is_reference(&self) -> bool {
+        matches!(self, Self::Function { .. } | Self::Module(_) | Self::Path { .. })
+    }
+
+    /// What a holder of it holds.
+    pub(super) const fn noun(&self) -> &'static str {
+        match self {
+            Self::Struct { .. }
+            | Self::Tuple { .. }
+            | Self::Plain { .. }
+            | Self::Map { .. }
+            | Self::Stored { .. } => "one",
+            Self::Atom { .. } => "it",
+            Self::Field { .. } | Self::Values { .. } => "something else",
+            Self::Function { .. } | Self::Module(_) => "its name",
+            Self::Path { .. } => "a path into the old release",
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,7 +77,7 @@ pub struct ShapeChange {
     pub description: String,
     /// The changed modules that define, build or require it.
     pub modules: BTreeSet<String>,
-    /// Whether it is so common that it only counts in the processes of these modules.
+    /// Whether it is so common that it only counts in the processes of these modules, and of those near them.
     pub is_local: bool,
     /// Whether a value that fits the new code can be told from one that does not.
     pub is_verifiable: bool,
@@ -174,7 +220,7 @@ impl Shapes {
                 let Some(after) = module.after.functions.get(function) else { continue };
                 for (has, lacks) in extended_maps(&module.before.functions[function], after) {
                     let Some(readers) = required.get(lacks) else { continue };
-                    let sigil = if is_elixir(module.name) { ":" } else { "" };
+                    let sigil = if is_elixir(module.name) && !lacks.starts_with('"') { ":" } else { "" };
                     let description =
                         format!("the map built by {function} gained the required key {sigil}{lacks}");
                     let (is_local, shape) = (has.len() < 3, Shape::Map { has, lacks: lacks.clone() });

@@ -1,7 +1,6 @@
 //! Judges the relup that the releases ship.
 
 use super::changes::Changes;
-use super::children;
 use super::environment::{Environment, PrivateFile, applications};
 use super::graph::Graph;
 use super::modules::{self, ChangedModule};
@@ -10,6 +9,7 @@ use super::reason::{Reason, RestartCause};
 use super::script::{converted_by, left_out, left_unstarted};
 use super::shapes::Shapes;
 use super::startup::{Startup, StartupChange};
+use super::{children, files};
 use crate::beam::source_name;
 use crate::ids::ApplicationName;
 use crate::info::ReleaseError;
@@ -35,6 +35,9 @@ impl Changes {
         }
         changes.add_shipped(
             scripts.back.is_none().then_some(RestartCause::Irreversible { is_upgrade: scripts.is_upgrade }),
+        );
+        changes.add_shipped(
+            files::unexplained(pair, false)?.into_iter().map(|path| RestartCause::File { path }),
         );
         let modules = modules::changed(from, to)?;
         let (own, protocols): (Vec<_>, Vec<_>) = modules.iter().partition(|one| one.application.is_some());
@@ -69,6 +72,7 @@ impl Changes {
                 | RestartCause::NativeCode { has_new_version: true, .. }
                 | RestartCause::Configuration { .. }
                 | RestartCause::Assets
+                | RestartCause::File { .. }
                 | RestartCause::Startup { .. }
                 | RestartCause::Processes { is_certain: false, .. } => &mut self.warnings,
                 _ => &mut self.restart,

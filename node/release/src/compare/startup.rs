@@ -1,17 +1,22 @@
 //! Finds changes that take effect only when something starts: children, and code or files that only start-up code uses.
 
+use super::boot::{self, BootChange, BootFact};
 use super::environment::PrivateFile;
-use super::graph::{Graph, Root};
+use super::graph::{Ancestors, Graph, Root};
 use super::modules::ChangedModule;
 use super::program::Program;
+use super::readers::Readers;
 use super::reason::{RestartCause, StartupSubject};
-use crate::beam::{Bodies, FunctionId, source_name};
+use super::shapes::ShapeChange;
+use super::{running, values};
+use crate::beam::{FunctionId, Symbol, source_name};
 use crate::info::ReleaseError;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Directories in `priv` that are read on demand or at compile time, by convention.
-const NOT_READ_AT_START: [&str; 3] = ["static/", "gettext/", "repo/"];
+/// Functions with these names tell something outside the process about it, under a name that the caller computes.
+const REGISTERS: [&str; 7] =
+    ["attach", "attach_many", "join", "reg", "register", "register_name", "subscribe"];
 
 /// A change that a running process of `module` has missed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,9 +37,32 @@ pub struct StartupChange {
     pub lacks_downgrade: bool,
     #[serde(default)]
     pub subject: StartupSubject,
+    /// Indexes into the changes for the boot. A boot that did none of these has not run the changed code. Empty if no
+    /// record can show that.
+    #[serde(default)]
+    pub evidence: BTreeSet<usize>,
+    /// The modules on `path`.
+    #[serde(default)]
+    pub through: BTreeSet<String>,
 }
 
 impl StartupChange {
+    /// A change that any process of this module has missed.
+    pub(super) fn of_processes(module: &str, description: String) -> Self {
+        Self {
+            module: module.to_owned(),
+            cause: module.to_owned(),
+            description,
+            runs_at_boot: false,
+            is_restartable: true,
+            path: Vec::new(),
+            lacks_downgrade: false,
+            subject: StartupSubject::Code,
+            evidence: BTreeSet::new(),
+            through: BTreeSet::new(),
+        }
+    }
+
     /// Whether the module's own code changed, rather than another module or a file that it reads.
     pub(super) fn is_in_own_code(&self) -> bool {
         self.cause == self.module && self.subject == StartupSubject::Code
@@ -54,9 +82,24 @@ impl StartupChange {
 #[derive(Default)]
 pub(super) struct Startup {
     pub(super) changes: Vec<StartupChange>,
+    pub(super) boot: Vec<BootChange>,
+    /// The stored results and paths that would be outdated.
+    pub(super) stored: Vec<ShapeChange>,
     /// The LiveViews, components and hooks whose `mount` changed.
     pub(super) remounts: BTreeSet<String>,
 }
+
+/// A function that changed, or that may read a changed file.
+#[derive(Default)]
+struct Cause {
+    description: String,
+    is_changed: bool,
+    /// Whether `code_change` can make up for the change, because it has no effect outside the state.
+    only_changes_state: bool,
+    evidence: BTreeSet<usize>,
+}
+
+type Causes = BTreeMap<FunctionId, Cause>;
 
 impl Startup {
     /// `converted` are the modules whose processes convert their state, which replaces running `init` again.
@@ -67,140 +110,233 @@ impl Startup {
         files: &[PrivateFile],
         converted: &BTreeSet<String>,
     ) -> Result<Self, ReleaseError> {
-        let mut causes = readers(program, graph, files)?;
-        let changed = BTreeSet::from_iter(modules.iter().flat_map(|module| module.changed_functions()));
-        causes.extend(changed.iter().map(|&function| (function.clone(), format!("{function} changed"))));
+        let (mut startup, mut causes) = (Self::default(), Causes::new());
+        startup.add_functions(modules, &mut causes);
+        startup.add_files(program, graph, files, &mut causes)?;
         let ancestors = graph.ancestors(causes.keys())?;
-        let runs_again = ancestors.changed_below(ancestors.entries.iter().copied());
-        let started = if ancestors.roots.is_empty() { BTreeSet::new() } else { graph.started_at_boot()? };
-        let application =
-            |function: &FunctionId| program.modules.get(function.module.as_str()).map(|one| &one.application);
-        let mut startup = Self::default();
-        for (function, &(symbol, root)) in &ancestors.roots {
-            // A process that keeps a result of shared code has simply kept its state. Children are not state, so there
-            // the application's own code counts even if it is shared.
-            let counts = |cause: &&FunctionId| {
-                let decides_children =
-                    root <= Root::Supervisor && application(cause) == application(function);
-                decides_children || !runs_again.contains(*cause)
-            };
-            let is_converted = root == Root::Process
-                && function.name != "start_link"
-                && converted.contains(&function.module);
-            // Its processes cannot be counted, so assume that it has some.
-            let is_hosted = graph.interfaces.get(function.module.as_str()).is_some_and(|one| one.is_hosted());
-            for (cause, path) in
-                ancestors.paths_from(symbol).into_iter().filter(|(cause, _)| counts(cause) && !is_converted)
-            {
-                if root == Root::Mount {
-                    startup.remounts.insert(function.module.clone());
-                    continue;
-                }
-                startup.changes.push(StartupChange {
-                    module: function.module.clone(),
-                    cause: cause.module.clone(),
-                    description: describe(&causes[cause], cause, function, root),
-                    runs_at_boot: root == Root::Boot || started.contains(&function.module) || is_hosted,
-                    is_restartable: root >= Root::Supervisor,
-                    lacks_downgrade: false,
-                    subject: if changed.contains(cause) {
-                        StartupSubject::Code
-                    } else {
-                        StartupSubject::File
-                    },
-                    path: path
-                        .iter()
-                        .map(|one| program.files.symbols.borrow().id(*one).to_string())
-                        .collect(),
-                });
-            }
-        }
+        startup.add_roots(program, graph, &ancestors, &causes, converted)?;
+        startup.add_deferred(program, &ancestors, &causes, modules)?;
+        let describe = |function: &FunctionId| causes[function].description.clone();
+        startup.stored.extend(values::stored_results(program, graph, &ancestors, describe)?);
         for module in modules {
-            startup.changes.extend(removed_state(graph, module).filter(|_| !converted.contains(module.name)));
-            if params_set_new_assign(module) {
+            let interface = graph.interfaces.get(module.name).filter(|_| !converted.contains(module.name));
+            startup.changes.extend(interface.and_then(|interface| running::removed_state(interface, module)));
+            startup.changes.extend(running::removed_timer(module));
+            startup.boot.extend(BootChange::of_interface(module));
+            if running::params_set_new_assign(module) {
                 startup.remounts.insert(module.name.to_owned());
             }
         }
         Ok(startup)
     }
+
+    fn add_functions(&mut self, modules: &[&ChangedModule<'_>], causes: &mut Causes) {
+        for module in modules {
+            for function in module.changed_functions() {
+                let mut cause = Cause {
+                    description: boot::changed(function, module.is_reordered),
+                    is_changed: true,
+                    only_changes_state: module.has_same_effects(function),
+                    evidence: BTreeSet::new(),
+                };
+                // A consolidated protocol only dispatches, and is not recorded.
+                if module.application.is_some() {
+                    cause.evidence.insert(self.boot.len());
+                    let ran = BootChange::new(BootFact::Ran(function.clone()), [function.module.clone()]);
+                    self.boot.push(BootChange { is_reordered: module.is_reordered, ..ran });
+                }
+                causes.insert(function.clone(), cause);
+            }
+        }
+    }
+
+    fn add_files(
+        &mut self,
+        program: &Program<'_, '_>,
+        graph: &Graph<'_, '_, '_>,
+        files: &[PrivateFile],
+        causes: &mut Causes,
+    ) -> Result<(), ReleaseError> {
+        let mut all = BTreeMap::new();
+        for application in BTreeSet::from_iter(files.iter().map(|file| &file.application.name)) {
+            all.insert(application, Readers::of(program, graph, application.as_str())?);
+        }
+        let mut unrecorded = BTreeSet::new();
+        for file in files {
+            let (readers, index) = (&all[&file.application.name], self.boot.len());
+            let mut read = BootChange::of_file(file);
+            for reader in readers.of_file(file) {
+                let cause = causes.entry(reader.clone()).or_default();
+                if !cause.is_changed {
+                    cause.description = format!("priv/{} of {} changed", file.path, file.application.name);
+                    cause.only_changes_state = true;
+                }
+                cause.evidence.extend((!file.lists_assets()).then_some(index));
+                read.modules.insert(reader.module.clone());
+            }
+            self.boot.extend((!file.lists_assets()).then_some(read));
+            // A function that builds the file's path may hand it to native code, which the record does not see.
+            unrecorded.extend(readers.naming(file).filter(|namer| readers.looks_up.contains(namer)));
+        }
+        for reader in unrecorded {
+            causes.entry(reader.clone()).or_default().evidence.clear();
+        }
+        let looks_up = |file: &PrivateFile| {
+            all[&file.application.name].looks_up.iter().map(|one| one.module.clone()).collect()
+        };
+        self.stored = values::old_paths(files, looks_up);
+        Ok(())
+    }
+
+    fn add_roots(
+        &mut self,
+        program: &Program<'_, '_>,
+        graph: &Graph<'_, '_, '_>,
+        ancestors: &Ancestors<'_>,
+        causes: &Causes,
+        converted: &BTreeSet<String>,
+    ) -> Result<(), ReleaseError> {
+        let runs_again = ancestors.changed_below(ancestors.entries.iter().copied());
+        let started = if ancestors.roots.is_empty() { BTreeSet::new() } else { graph.started_at_boot()? };
+        let application =
+            |function: &FunctionId| program.modules.get(function.module.as_str()).map(|one| &one.application);
+        for (function, &(symbol, root)) in &ancestors.roots {
+            let module = &function.module;
+            let converts =
+                root == Root::Process && function.name != "start_link" && converted.contains(module);
+            // Its processes cannot be counted, so assume that it has some.
+            let is_hosted = graph.interfaces.get(module.as_str()).is_some_and(|one| one.is_hosted());
+            for (changed, path) in ancestors.paths_from(symbol) {
+                let cause = &causes[changed];
+                let is_converted = converts && cause.only_changes_state;
+                for &index in cause.evidence.iter().filter(|_| root != Root::Mount) {
+                    let starters = &mut self.boot[index].starters;
+                    let kind = match root {
+                        _ if is_converted => &mut starters.converted,
+                        Root::Boot | Root::ChildSpec => &mut starters.others,
+                        Root::Supervisor | Root::Process | Root::Mount => &mut starters.processes,
+                    };
+                    kind.insert(module.clone());
+                }
+                // A process that keeps a result of shared code has simply kept its state. Children and subscriptions are
+                // not state, so for them even shared code counts.
+                let decides_children =
+                    root <= Root::Supervisor && application(changed) == application(function);
+                if is_converted
+                    || (!decides_children && runs_again.contains(changed) && !registers(program, &path)?)
+                {
+                    continue;
+                }
+                if root == Root::Mount {
+                    self.remounts.insert(module.clone());
+                    continue;
+                }
+                let description =
+                    describe(&cause.description, changed, function, root, runs_again.contains(changed));
+                let change = cause.missed_by(module, description, &named(program, &path));
+                self.changes.push(StartupChange {
+                    runs_at_boot: root == Root::Boot || started.contains(module) || is_hosted,
+                    is_restartable: root >= Root::Supervisor,
+                    evidence: if is_hosted { BTreeSet::new() } else { change.evidence.clone() },
+                    ..change
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the work that `init/1` leaves to a message. It may run after the record has ended, so no record clears it.
+    fn add_deferred(
+        &mut self,
+        program: &Program<'_, '_>,
+        ancestors: &Ancestors<'_>,
+        causes: &Causes,
+        modules: &[&ChangedModule<'_>],
+    ) -> Result<(), ReleaseError> {
+        for &entry in &ancestors.entries {
+            let callback = program.files.symbols.borrow().id(entry);
+            if !callback.is("handle_info", 2) && !callback.is("handle_cast", 2) {
+                continue;
+            }
+            let (module, bodies) = (&callback.module, program.bodies(&callback.module)?);
+            for index in
+                ancestors.changed_below([entry]).iter().flat_map(|changed| &causes[*changed].evidence)
+            {
+                let starters = &mut self.boot[*index].starters;
+                if starters.processes.is_empty()
+                    && starters.others.is_empty()
+                    && starters.converted.is_empty()
+                {
+                    starters.processes.insert(module.clone());
+                }
+            }
+            for tag in running::deferred_by_init(module, &bodies) {
+                let key = (callback.clone(), tag.to_owned());
+                let Some(clause) = bodies.clauses.get(&key) else { continue };
+                let after =
+                    modules.iter().find(|one| one.name == module).map(|one| one.after.clauses.get(&key));
+                let callees = clause.callees.iter().map(|one| program.files.symbols.borrow_mut().of_id(one));
+                let mut changed = ancestors.changed_below(Vec::from_iter(callees));
+                changed.extend(
+                    after.filter(|new| new.is_none_or(|new| new.digest != clause.digest)).map(|_| &callback),
+                );
+                for (function, cause) in changed.into_iter().filter_map(|one| causes.get_key_value(one)) {
+                    let description = format!(
+                        "{}, and {} only runs it for the message {tag}, which init/1 sends",
+                        cause.description,
+                        source_name(module)
+                    );
+                    let change = cause.missed_by(module, description, std::slice::from_ref(function));
+                    self.changes.push(StartupChange {
+                        evidence: BTreeSet::new(),
+                        path: Vec::new(),
+                        ..change
+                    });
+                }
+            }
+        }
+        Ok(())
+    }
 }
 
-fn describe(what: &str, cause: &FunctionId, function: &FunctionId, root: Root) -> String {
-    let module = source_name(&function.module);
+impl Cause {
+    /// `path` ends with this cause.
+    fn missed_by(&self, module: &str, description: String, path: &[FunctionId]) -> StartupChange {
+        StartupChange {
+            cause: path.last().map_or(module, |function| &function.module).to_owned(),
+            subject: if self.is_changed { StartupSubject::Code } else { StartupSubject::File },
+            path: path.iter().map(ToString::to_string).collect(),
+            evidence: self.evidence.clone(),
+            through: path.iter().map(|function| function.module.clone()).collect(),
+            ..StartupChange::of_processes(module, description)
+        }
+    }
+}
+
+fn named(program: &Program<'_, '_>, path: &[Symbol]) -> Vec<FunctionId> {
+    path.iter().map(|one| program.files.symbols.borrow().id(*one)).collect()
+}
+
+/// Whether the last function of a path, or its caller, subscribes to something or registers a name.
+fn registers(program: &Program<'_, '_>, path: &[Symbol]) -> Result<bool, ReleaseError> {
+    for (function, &symbol) in named(program, path).iter().zip(path).rev().take(2) {
+        let (calls, symbols) = (program.calls(&function.module)?, program.files.symbols.borrow());
+        if calls.of_function(symbol).any(|callee| REGISTERS.contains(&symbols.id(callee).name.as_str())) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn describe(what: &str, cause: &FunctionId, function: &FunctionId, root: Root, is_shared: bool) -> String {
+    let (module, only) = (source_name(&function.module), if is_shared { "" } else { "only " });
     match root {
         Root::ChildSpec | Root::Supervisor => format!("{what}, so the children of {module} may differ"),
         Root::Boot if cause == function => format!("{what}, and it only runs at boot"),
-        Root::Boot => format!("{what}, and {function} only uses it at boot"),
+        Root::Boot => format!("{what}, and {function} {only}uses it at boot"),
         Root::Process | Root::Mount if cause == function => format!("{what}, and it only runs at start"),
-        Root::Process | Root::Mount => format!("{what}, and {function} only uses it at start"),
+        Root::Process | Root::Mount => format!("{what}, and {function} {only}uses it at start"),
     }
-}
-
-/// The functions that may read a changed file: those that name it, and those that look up `priv` for others.
-fn readers(
-    program: &Program<'_, '_>,
-    graph: &Graph<'_, '_, '_>,
-    files: &[PrivateFile],
-) -> Result<BTreeMap<FunctionId, String>, ReleaseError> {
-    let mut found = BTreeMap::new();
-    for application in files.iter().map(|file| &file.application.name).collect::<BTreeSet<_>>() {
-        let (mut named_by, mut looks_up) = (BTreeMap::<String, Vec<_>>::new(), Vec::new());
-        let is_own = |module: &&&str| program.modules[**module].application.as_ref() == Some(application);
-        for module in graph.interfaces.keys().filter(is_own) {
-            for (function, body) in &program.bodies(module)?.functions {
-                for text in &body.texts {
-                    named_by.entry(file_name(text).to_owned()).or_default().push(function.clone());
-                }
-            }
-            let finds_priv =
-                |callee: &FunctionId| ["priv_dir", "app_dir", "lib_dir"].contains(&callee.name.as_str());
-            looks_up.extend(program.callers_in(module, finds_priv)?);
-        }
-        for PrivateFile { path, .. } in files.iter().filter(|file| file.application.name == *application) {
-            let is_suspect = !NOT_READ_AT_START.iter().any(|directory| path.starts_with(directory));
-            let namers = named_by.get(file_name(path));
-            // A function that does not look the directory up may have been given one that was looked up at start.
-            let is_found_anew =
-                namers.is_some_and(|namers| namers.iter().all(|namer| looks_up.contains(namer)));
-            let readers = namers.into_iter().chain((is_suspect && !is_found_anew).then_some(&looks_up));
-            let what = format!("priv/{path} of {application} changed");
-            found.extend(readers.flatten().map(|reader| (reader.clone(), what.clone())));
-        }
-    }
-    Ok(found)
-}
-
-fn file_name(path: &str) -> &str {
-    path.rsplit('/').next().unwrap_or(path)
-}
-
-/// A state machine with one function per state may be in a state that no longer exists.
-fn removed_state(graph: &Graph<'_, '_, '_>, module: &ChangedModule<'_>) -> Option<StartupChange> {
-    let interface = graph.interfaces.get(module.name).filter(|one| one.mentions("state_functions"))?;
-    let state =
-        interface.exported().find(|one| one.arity == 3 && !module.after.functions.contains_key(one))?;
-    Some(StartupChange {
-        module: module.name.to_owned(),
-        cause: module.name.to_owned(),
-        description: format!("the state function {state} was removed"),
-        runs_at_boot: false,
-        is_restartable: true,
-        path: Vec::new(),
-        lacks_downgrade: false,
-        subject: StartupSubject::Code,
-    })
-}
-
-/// A LiveView runs `handle_params` right after `mount`, so an open view lacks an assign that is new there.
-fn params_set_new_assign(module: &ChangedModule<'_>) -> bool {
-    let callback = FunctionId::new(module.name, "handle_params", 3);
-    let atoms = |bodies: &Bodies| -> BTreeSet<String> {
-        let reached = bodies.reached([&callback]).into_iter().filter_map(|one| bodies.functions.get(one));
-        reached.flat_map(|body| body.atoms.iter().cloned()).collect()
-    };
-    let is_required =
-        |key: &String| module.after.functions.values().any(|body| body.required_keys.contains(key));
-    atoms(&module.after).difference(&atoms(&module.before)).any(is_required)
 }
 
 #[cfg(test)]
@@ -209,16 +345,8 @@ mod tests {
 
     #[test]
     fn a_file_that_a_module_reads_is_not_its_own_code() {
-        let change = |subject| StartupChange {
-            module: "shop_sup".to_owned(),
-            cause: "shop_sup".to_owned(),
-            description: String::new(),
-            runs_at_boot: true,
-            is_restartable: true,
-            path: Vec::new(),
-            lacks_downgrade: false,
-            subject,
-        };
+        let change =
+            |subject| StartupChange { subject, ..StartupChange::of_processes("shop_sup", String::new()) };
         assert!(change(StartupSubject::Code).is_in_own_code());
         assert!(!change(StartupSubject::File).is_in_own_code());
     }

@@ -1,14 +1,25 @@
 //! Decides between a hot upgrade and a restart.
 
-use super::changes::{Changes, Load};
+use super::boot::{BootChange, Starters};
+use super::changes::{Changes, Funs};
 use super::inspection::{HeldFun, Holder, Inspection};
 use super::reason::{Reason, RestartCause, count, first_few};
-use super::shapes::ShapeChange;
+use super::shapes::{Shape, ShapeChange};
 use super::startup::StartupChange;
 use crate::beam::source_name;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::path::Path;
+
+/// What the app's spec takes responsibility for. Modules are named as in the source.
+#[derive(Clone, Debug, Default)]
+pub struct Accepted {
+    /// The modules whose changes never call for a restart.
+    pub safe_modules: BTreeSet<String>,
+    /// The modules, and the files and directories in `priv`, that the app reads again after each load.
+    pub reloaded: BTreeSet<String>,
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -18,7 +29,7 @@ pub struct UpgradeVerdict {
     /// What a shipped relup leaves until the next boot.
     pub warnings: Vec<Reason>,
     pub is_shipped: bool,
-    /// Rebuilt modules that stay loaded, because replacing them would disturb something and change nothing.
+    /// Rebuilt modules that stay loaded, because replacing them could disturb something and would change nothing.
     pub kept: BTreeSet<String>,
     /// What a hot upgrade does, such as `4 modules`.
     summary: Vec<String>,
@@ -28,18 +39,14 @@ pub struct UpgradeVerdict {
 }
 
 impl UpgradeVerdict {
-    /// `seen` is `None` if no VM was inspected. `safe_modules` are from the app's spec, and named as in the source.
+    /// `seen` is `None` if no VM was inspected.
     #[must_use]
-    pub fn of(changes: &Changes, seen: Option<&Inspection>, safe_modules: &BTreeSet<String>) -> Self {
+    pub fn of(changes: &Changes, seen: Option<&Inspection>, accepted: &Accepted) -> Self {
         let nothing = Inspection::default();
-        let judge = VerdictInputs {
-            changes,
-            seen: seen.unwrap_or(&nothing),
-            is_inspected: seen.is_some(),
-            safe_modules,
-        };
+        let judge =
+            VerdictInputs { changes, seen: seen.unwrap_or(&nothing), is_inspected: seen.is_some(), accepted };
         let kept =
-            changes.loads.iter().filter(|load| judge.keeps(load)).map(|load| load.module.clone()).collect();
+            changes.loads.iter().filter(|load| load.is_rebuilt).map(|load| load.module.clone()).collect();
         let certain = changes
             .restart
             .iter()
@@ -48,9 +55,11 @@ impl UpgradeVerdict {
             .conversions
             .intersection(&judge.seen.unconvertible)
             .filter(|module| !changes.by_appup.contains(*module));
+        let outdated = changes.all_shapes().enumerate().skip(changes.shapes.len());
         let found =
             (changes.shapes.iter().enumerate().filter_map(|(index, change)| judge.shape(index, change)))
-                .chain(changes.startup.iter().filter_map(|change| judge.missed(change)))
+                .chain(judge.missed_at_start())
+                .chain(outdated.filter_map(|(index, change)| judge.shape(index, change)))
                 .chain(unconvertible.map(|module| RestartCause::Unconvertible { module: module.clone() }))
                 .chain(judge.code_in_use(&kept));
         Self {
@@ -66,8 +75,8 @@ impl UpgradeVerdict {
 
     /// The verdict on a VM that cannot be inspected because of `cause`.
     #[must_use]
-    pub fn without_vm(changes: &Changes, cause: RestartCause, safe_modules: &BTreeSet<String>) -> Self {
-        let mut verdict = Self::of(changes, None, safe_modules);
+    pub fn without_vm(changes: &Changes, cause: RestartCause, accepted: &Accepted) -> Self {
+        let mut verdict = Self::of(changes, None, accepted);
         verdict.reasons.retain(|reason| changes.restart.contains(reason));
         verdict.reasons.insert(0, cause.into());
         verdict
@@ -106,54 +115,150 @@ struct VerdictInputs<'j> {
     changes: &'j Changes,
     seen: &'j Inspection,
     is_inspected: bool,
-    safe_modules: &'j BTreeSet<String>,
+    accepted: &'j Accepted,
+}
+
+fn lists(names: &BTreeSet<String>, module: &str) -> bool {
+    names.contains(source_name(module)) || names.contains(module)
 }
 
 impl VerdictInputs<'_> {
     fn is_safe(&self, module: &str) -> bool {
-        self.safe_modules.contains(source_name(module)) || self.safe_modules.contains(module)
+        lists(&self.accepted.safe_modules, module)
     }
 
-    fn keeps(&self, Load { module, is_rebuilt, has_on_load, .. }: &Load) -> bool {
-        let Inspection { loops, old_code, funs, .. } = self.seen;
-        let is_in_use = loops.contains_key(module)
-            || old_code.contains(module)
-            || funs.iter().any(|fun| fun.module == *module);
-        *is_rebuilt && (*has_on_load || is_in_use)
+    /// Whether the spec accepts that this module's start-up code does not run again.
+    fn is_accepted(&self, module: &str) -> bool {
+        self.is_safe(module) || lists(&self.accepted.reloaded, module)
+    }
+
+    fn is_accepted_file(&self, path: &str) -> bool {
+        let mut listed = self.accepted.reloaded.iter().chain(&self.accepted.safe_modules);
+        listed.any(|one| one.starts_with("priv") && Path::new(path).starts_with(one))
+    }
+
+    /// The first of these places that belongs to something near one of the modules.
+    fn place_near<'m>(
+        &self,
+        places: &BTreeMap<String, String>,
+        modules: impl IntoIterator<Item = &'m String>,
+    ) -> Option<String> {
+        let near = |module| self.changes.near.get(module).into_iter().flatten().chain([module]);
+        modules.into_iter().flat_map(near).find_map(|name| places.get(name)).cloned()
     }
 
     /// A changed shape matters if something holds it and will not convert it, or might hold it. An appup can convert any
     /// value with `apply`, so for a shipped relup only the states of generic servers count.
     fn shape(&self, index: usize, change: &ShapeChange) -> Option<RestartCause> {
-        let Changes { conversions, struct_users, is_shipped, .. } = self.changes;
+        let Changes { conversions, is_shipped, .. } = self.changes;
         let counts = |holder: &Holder| match holder {
             Holder::State(module) => !conversions.contains(module),
             _ => !is_shipped,
         };
         let held = self.seen.shapes.iter().filter(|held| held.shape == index && counts(&held.holder));
         let holders = by_holder(held.map(|held| (&held.holder, held.count)));
-        let uses = |module: &&String| change.modules.contains(*module) || struct_users.contains(*module);
-        let opaque =
-            self.seen.opaque.keys().find(uses).map(|module| format!("a process in {}", source_name(module)));
-        let skipped = opaque.or_else(|| self.seen.skipped.first().cloned().filter(|_| !change.is_local));
-        let is_held = !holders.is_empty() || (!is_shipped && (skipped.is_some() || !self.is_inspected));
-        let modules = Vec::from_iter(change.modules.iter().cloned());
-        (is_held && !modules.iter().all(|module| self.is_safe(module))).then(|| RestartCause::Shape {
+        let skipped = self.not_searched_for(index, change);
+        // Most changes leave some atom or name behind. Without a VM, only the likelier faults count.
+        let is_suspected = !self.is_inspected && index < self.changes.shapes.len();
+        let is_held = !holders.is_empty() || (!is_shipped && (skipped.is_some() || is_suspected));
+        let is_accepted = match &change.shape {
+            Shape::Path { paths, .. } => {
+                paths.iter().all(|path| self.is_accepted_file(path))
+                    || change.modules.iter().any(|one| self.is_accepted(one))
+            }
+            Shape::Stored { .. } => change.modules.iter().all(|module| self.is_accepted(module)),
+            _ => change.modules.iter().all(|module| self.is_safe(module)),
+        };
+        (is_held && !is_accepted).then(|| RestartCause::Shape {
             change: change.description.clone(),
-            modules,
+            noun: change.shape.noun().to_owned(),
+            modules: change.modules.iter().cloned().collect(),
             holders,
             skipped: skipped.filter(|_| !is_shipped),
         })
     }
 
+    /// Something that may hold this shape, and that was not searched.
+    fn not_searched_for(&self, index: usize, change: &ShapeChange) -> Option<String> {
+        let Inspection { opaque, skipped, unsearched, is_thorough, .. } = self.seen;
+        let is_declared = index < self.changes.shapes.len();
+        if matches!(change.shape, Shape::Stored { .. }) || (!is_declared && !is_thorough) {
+            return None;
+        }
+        let uses = |module: &&String| {
+            change.modules.contains(*module) || (is_declared && self.changes.struct_users.contains(*module))
+        };
+        let opaque = opaque.keys().find(uses).filter(|_| !change.shape.is_reference());
+        opaque.map(|module| format!("a process in {}", source_name(module))).or_else(|| {
+            match change.is_local || change.shape.is_reference() {
+                true => self.place_near(unsearched, &change.modules),
+                false => skipped.first().cloned(),
+            }
+        })
+    }
+
+    /// What the calls show, and what only the record of the boot does.
+    fn missed_at_start(&self) -> Vec<RestartCause> {
+        let missed = self.changes.startup.iter().filter_map(|change| Some((change, self.missed(change)?)));
+        let (changes, mut causes): (Vec<_>, Vec<_>) = missed.unzip();
+        let found = self.seen.boot.iter().flat_map(|record| &record.found);
+        let unexplained = found.filter(|index| !changes.iter().any(|change| change.evidence.contains(index)));
+        let recorded = unexplained.filter_map(|index| self.changes.boot.get(*index));
+        causes.extend(recorded.filter(|change| !self.is_made_up_for(change)).map(BootChange::to_cause));
+        causes
+    }
+
     fn missed(&self, change: &StartupChange) -> Option<RestartCause> {
         let is_running = self.seen.processes.contains_key(&change.module);
+        let is_idle = self.seen.idle_children.contains(&change.module);
         let is_restarted = change.is_restartable && self.seen.restarted.contains(&change.module);
-        let matters = is_running || (change.runs_at_boot && !is_restarted) || !self.is_inspected;
+        let has_run = (is_running || (change.runs_at_boot && !is_restarted)) && !self.is_cleared(change);
+        let files = Vec::from_iter(change.evidence.iter().map(|index| self.changes.boot.get(*index)?.path()));
+        let is_accepted = self.is_accepted(&change.module)
+            || self.is_accepted(&change.cause)
+            || (!files.is_empty()
+                && files.iter().all(|path| path.is_some_and(|path| self.is_accepted_file(path))));
         // `restart_children` cannot help if the process has exited, or if the VM attributes it to another module.
-        let is_restartable = change.is_restartable && (is_running || !self.is_inspected);
-        (matters && !self.is_safe(&change.module) && !self.is_safe(&change.cause))
+        let is_restartable = change.is_restartable && (is_running || is_idle || !self.is_inspected);
+        ((has_run || is_idle || !self.is_inspected) && !is_accepted)
             .then(|| StartupChange { is_restartable, ..change.clone() }.to_cause())
+    }
+
+    /// Whether the record covers every start of the module, and shows that none has reached the change.
+    fn is_cleared(&self, change: &StartupChange) -> bool {
+        self.seen.boot.as_ref().is_some_and(|record| {
+            record.is_complete
+                && !change.evidence.is_empty()
+                && change.evidence.is_disjoint(&record.found)
+                && change.through.is_disjoint(&record.unfinished)
+                && !record.started_later.contains(&change.module)
+        })
+    }
+
+    /// Whether the spec accepts a change that the boot has run into, or the upgrade starts again whatever ran it.
+    fn is_made_up_for(&self, change: &BootChange) -> bool {
+        let Starters { processes, converted, others } = &change.starters;
+        let is_renewed = |module: &String| self.is_accepted(module) || self.seen.restarted.contains(module);
+        let remains = |module: &String| self.seen.processes.contains_key(module) && !self.is_accepted(module);
+        let is_explained = !others.is_empty()
+            || processes.iter().any(is_renewed)
+            || converted.iter().any(|module| self.seen.processes.contains_key(module));
+        change.modules.iter().any(|module| self.is_accepted(module))
+            || change.path().is_some_and(|path| self.is_accepted_file(path))
+            || (is_explained
+                && others.iter().all(|module| self.is_accepted(module))
+                && !processes.iter().any(remains))
+    }
+
+    /// A place that may hold a fun of this module, which has changed or would be purged.
+    fn hidden_fun(&self, module: &String, funs: Funs) -> Option<RestartCause> {
+        let Inspection { stack_funs, closures, unsearched, with_old_funs, .. } = self.seen;
+        let is_purged = with_old_funs.contains(module);
+        let on_a_stack = stack_funs.get(module).cloned();
+        let elsewhere =
+            || self.place_near(closures, [module]).or_else(|| self.place_near(unsearched, [module]));
+        let place = on_a_stack.or_else(|| elsewhere().filter(|_| funs.kept_one_changed || is_purged))?;
+        Some(RestartCause::HiddenFun { module: module.clone(), place })
     }
 
     fn code_in_use(&self, kept: &BTreeSet<String>) -> Vec<RestartCause> {
@@ -186,6 +291,12 @@ impl VerdictInputs<'_> {
                 held(false, &|fun| load.is_some_and(|load| load.changed_funs.contains(&fun.name)))
             }));
         }
+        let loads = self
+            .changes
+            .loads
+            .iter()
+            .filter(|load| matters(&&load.module) && !self.seen.loops.contains_key(&load.module));
+        causes.extend(loads.filter_map(|load| self.hidden_fun(&load.module, load.funs?)));
         causes
     }
 
@@ -238,7 +349,8 @@ fn distinct(reasons: impl Iterator<Item = Reason>) -> Vec<Reason> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::compare::{HeldShape, Shape, StartupSubject};
+    use crate::beam::FunctionId;
+    use crate::compare::{BootFact, BootRecord, HeldShape, Load, StartupSubject};
 
     const CART: &str = "Elixir.Shop.Cart";
 
@@ -251,6 +363,7 @@ mod tests {
             is_rebuilt: false,
             has_on_load: false,
             changed_funs: BTreeSet::new(),
+            funs: None,
         }
     }
 
@@ -270,8 +383,8 @@ mod tests {
     }
 
     fn verdict(changes: &Changes, seen: Option<&Inspection>, safe: &[&str]) -> String {
-        let safe_modules = &safe.iter().map(|name| (*name).to_owned()).collect();
-        UpgradeVerdict::of(changes, seen, safe_modules).to_string()
+        let safe_modules = safe.iter().map(|name| (*name).to_owned()).collect();
+        UpgradeVerdict::of(changes, seen, &Accepted { safe_modules, ..Accepted::default() }).to_string()
     }
 
     #[test]
@@ -291,7 +404,7 @@ mod tests {
     #[test]
     fn a_shipped_relup_is_trusted_with_everything_but_the_states_that_it_does_not_convert() {
         let changes = Changes { is_shipped: true, ..new_field() };
-        let is_hot = |seen| UpgradeVerdict::of(&changes, seen, &BTreeSet::new()).is_hot();
+        let is_hot = |seen| UpgradeVerdict::of(&changes, seen, &Accepted::default()).is_hot();
         let (in_table, in_state) =
             (held_by(Holder::Table("carts".to_owned())), held_by(Holder::State(CART.to_owned())));
         assert_eq!([None, Some(&in_table), Some(&in_state)].map(is_hot), [true, true, false]);
@@ -301,13 +414,16 @@ mod tests {
     fn a_verdict_keeps_the_reasons_that_do_not_fit_in_its_line() {
         let added = |name: &str| RestartCause::Application { name: name.to_owned(), is_added: true }.into();
         let changes = Changes { restart: ["a", "b", "c"].map(added).into(), ..new_field() };
-        let verdict =
-            UpgradeVerdict::of(&changes, Some(&held_by(Holder::State(CART.to_owned()))), &BTreeSet::new());
+        let verdict = UpgradeVerdict::of(
+            &changes,
+            Some(&held_by(Holder::State(CART.to_owned()))),
+            &Accepted::default(),
+        );
         assert!(verdict.to_string().ends_with("application c was added; and 1 more"), "{verdict}");
         let cause = &verdict.reasons[3].cause;
         assert_eq!(cause.holders(), ["the state of 212 processes of Shop.Cart"]);
         assert!(cause.remedy().unwrap().starts_with("convert the state in code_change of Shop.Cart"));
-        let down = UpgradeVerdict::without_vm(&changes, RestartCause::NotRunning, &BTreeSet::new());
+        let down = UpgradeVerdict::without_vm(&changes, RestartCause::NotRunning, &Accepted::default());
         assert_eq!(
             (&down.reasons[0].cause, &down.reasons[1..]),
             (&RestartCause::NotRunning, &changes.restart[..])
@@ -318,19 +434,14 @@ mod tests {
     fn a_remedy_for_start_up_code_names_only_what_would_work() {
         let offered = |subject, is_running: bool| {
             let change = StartupChange {
-                module: CART.to_owned(),
-                cause: CART.to_owned(),
-                description: String::new(),
                 runs_at_boot: true,
-                is_restartable: true,
-                path: Vec::new(),
-                lacks_downgrade: false,
                 subject,
+                ..StartupChange::of_processes(CART, String::new())
             };
             let changes = Changes { startup: vec![change], ..Changes::default() };
             let processes = BTreeMap::from_iter(is_running.then(|| (CART.to_owned(), 1)));
             let seen = Inspection { processes, ..Inspection::default() };
-            let verdict = UpgradeVerdict::of(&changes, Some(&seen), &BTreeSet::new());
+            let verdict = UpgradeVerdict::of(&changes, Some(&seen), &Accepted::default());
             let remedy = verdict.reasons[0].cause.remedy().unwrap();
             ["restart_children", "appup", "safe_modules"].map(|setting| remedy.contains(setting))
         };
@@ -349,6 +460,71 @@ mod tests {
             "restart: struct Shop.Cart gained :adds, and persistent term {Shop, _} holds one; \
              ignored: Shop.Typo in `restart_children`, which no supervisor can restart"
         );
+    }
+
+    /// `Shop.Cart.init/1` reaches a changed `Shop.Cart.limit/0`.
+    fn changed_limit() -> Changes {
+        let mut ran = BootChange::new(BootFact::Ran(FunctionId::new(CART, "limit", 0)), [CART.to_owned()]);
+        ran.starters.processes.insert(CART.to_owned());
+        let by_calls = StartupChange {
+            evidence: [0].into(),
+            through: [CART.to_owned()].into(),
+            ..StartupChange::of_processes(CART, "by calls".to_owned())
+        };
+        Changes { boot: vec![ran], startup: vec![by_calls], ..Changes::default() }
+    }
+
+    fn booted(boot: Option<BootRecord>) -> Inspection {
+        Inspection { processes: [(CART.to_owned(), 1)].into(), boot, ..Inspection::default() }
+    }
+
+    #[test]
+    fn a_record_clears_start_up_code_only_if_it_covers_every_start() {
+        let clean = BootRecord { is_complete: true, ..BootRecord::default() };
+        let judged = |boot| verdict(&changed_limit(), Some(&booted(boot)), &[]);
+        assert_eq!(judged(Some(clean.clone())), "hot: 0 modules");
+        let cart = BTreeSet::from([CART.to_owned()]);
+        for boot in [
+            None,
+            Some(BootRecord { found: [0].into(), ..clean.clone() }),
+            Some(BootRecord { is_complete: false, ..clean.clone() }),
+            Some(BootRecord { unfinished: cart.clone(), ..clean.clone() }),
+            Some(BootRecord { started_later: cart, ..clean }),
+        ] {
+            assert_eq!(judged(boot.clone()), "restart: by calls", "{boot:?}");
+        }
+    }
+
+    #[test]
+    fn code_that_ran_at_boot_needs_a_restart_unless_something_runs_it_again() {
+        let changes = Changes { startup: Vec::new(), ..changed_limit() };
+        let seen = booted(Some(BootRecord { found: [0].into(), ..BootRecord::default() }));
+        assert_eq!(
+            verdict(&changes, Some(&seen), &[]),
+            "restart: Shop.Cart.limit/0 changed, and it ran while the app started"
+        );
+        let reloaded = Accepted { reloaded: ["Shop.Cart".to_owned()].into(), ..Accepted::default() };
+        assert!(UpgradeVerdict::of(&changes, Some(&seen), &reloaded).is_hot());
+        assert!(!UpgradeVerdict::of(&new_field(), Some(&held_by(Holder::Process)), &reloaded).is_hot());
+        let restarted =
+            Inspection { processes: BTreeMap::new(), restarted: [CART.to_owned()].into(), ..seen };
+        assert_eq!(verdict(&changes, Some(&restarted), &[]), "hot: 0 modules");
+    }
+
+    #[test]
+    fn what_was_not_searched_matters_for_a_fun_only_near_its_module() {
+        let funs = Funs { may_be_kept: true, kept_one_changed: true, any_changed: true };
+        let near = [(CART.to_owned(), BTreeSet::from(["carts".to_owned()]))].into();
+        let changes =
+            Changes { loads: vec![Load { funs: Some(funs), ..load(CART) }], near, ..Changes::default() };
+        let is_hot = |table: &str| {
+            let seen = Inspection {
+                unsearched: [(table.to_owned(), "a table".to_owned())].into(),
+                ..Inspection::default()
+            };
+            verdict(&changes, Some(&seen), &[]).starts_with("hot")
+        };
+        assert_eq!([is_hot("carts"), is_hot("rates")], [false, true]);
     }
 
     #[test]

@@ -77,6 +77,7 @@ pub enum Operation {
     },
     Preflight(Transition),
     Install(Transition),
+    InstallTrial(Transition, Box<relupd_core::agent::ledger::Trial>),
     Verify(Transition),
     Drain(Transition, Purge),
     Commit(Transition),

@@ -80,6 +80,7 @@ impl ReleaseApi {
         let known = releases.build_info(&release).await;
         let mut info = known.clone();
         info.directory = info.directory.or(Some(build.directory).filter(|directory| !directory.is_empty()));
+        info.dependencies.extend(build.dependencies);
         for (module, v1::ModuleRecords { records }) in build.modules {
             info.records
                 .insert(module, records.into_iter().map(|record| (record.name, record.fields)).collect());

@@ -17,7 +17,6 @@ use relupd_core::state::command::Command;
 use relupd_core::state::release::{Attachment, ReleaseId};
 use relupd_proto::api::v1;
 use relupd_release::compare::{Appups, Changes, UpgradeVerdict};
-use std::collections::BTreeSet;
 use tonic::Status;
 
 pub(super) async fn derive_relup(
@@ -95,7 +94,7 @@ async fn verdict(
     let any = state.apps.values().find(|app| app.spec.release == from.name);
     let policy = running.map(|(app, _)| app).or(any).map(|app| &app.spec.upgrade);
     let mut verdict =
-        UpgradeVerdict::of(changes, None, policy.map_or(&BTreeSet::new(), |policy| &policy.hot.safe_modules));
+        UpgradeVerdict::of(changes, None, &policy.map(|policy| policy.hot.accepted()).unwrap_or_default());
     if let Some((app, node)) = running
         && let Ok(question) = serde_json::to_vec(changes)
         && let Ok(answer) = context.member()?.queries.ask(node, app.name(), AppQuery::Verdict(question)).await

@@ -65,7 +65,8 @@ pub(crate) fn build_info(info: BuildInfo) -> v1::BuildInfo {
     let modules = info.records.into_iter().map(|(module, records)| {
         (module, v1::ModuleRecords { records: records.into_iter().map(definition).collect() })
     });
-    v1::BuildInfo { directory: info.directory.unwrap_or_default(), modules: modules.collect() }
+    let dependencies = info.dependencies.into_iter().collect();
+    v1::BuildInfo { directory: info.directory.unwrap_or_default(), modules: modules.collect(), dependencies }
 }
 
 pub(crate) fn missing_appup(missing: MissingAppup) -> v1::MissingAppup {

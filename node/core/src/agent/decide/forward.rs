@@ -11,7 +11,7 @@ use crate::agent::ledger::{Trial, TrialProgress};
 use crate::checks::{CheckName, CheckPolicy};
 use crate::clock::Monotonic;
 use crate::driver::{Check, CheckResult, Condition, Liveness, Method, Observation, Purge, Running};
-use crate::format::FactOrText;
+use crate::format::{Change, FactOrText};
 use crate::health::Verdict;
 use crate::ids::BootNonce;
 use crate::rollout::hold::unsafe_overlap;
@@ -193,6 +193,13 @@ pub(super) fn decide(input: &Input<'_>, order: &Ordered<'_>) -> Action {
                     Cause::Quoted { words: reason.clone(), accident: accident.or(rebooted) },
                 )
             }
+            // The cluster has accepted that the hot upgrade has to be followed by a restart.
+            TrialProgress::Verified { boot_nonce }
+                if trial.method == Method::Hot && order.assignment.method != Method::Hot =>
+            {
+                let trial = Trial { was_healthy: trial.was_healthy, ..order.trial(input, Some(boot_nonce)) };
+                Effect::Install { transition: order.transition(trial.method, "install"), trial }.into()
+            }
             TrialProgress::Verified { boot_nonce } => watch(input, order, trial, boot_nonce),
         },
     }
@@ -243,14 +250,18 @@ fn begin(input: &Input<'_>, order: &Ordered<'_>) -> Action {
 /// The VM has changed since it was checked. The restart is checked like a planned one, and the cluster records the new
 /// method before the node acts on it.
 fn switch_to_restart(input: &Input<'_>, order: &Ordered<'_>, reason: &str) -> Action {
+    switch_to(restart_by(input, order), input, order, reason)
+}
+
+fn switch_to(method: Method, input: &Input<'_>, order: &Ordered<'_>, reason: &str) -> Action {
     let refuse = |why: &str| {
         let words = format!("a restart is needed ({reason}), but {why}");
-        install_failed(order, Cause::Quoted { words, accident: Some(Accident::NotBegun) })
+        let has_begun = input.ledger.trial_of(order.assignment.rollout).is_some();
+        install_failed(order, Cause::Quoted { words, accident: (!has_begun).then_some(Accident::NotBegun) })
     };
     if order.spec.upgrade.method == MethodPolicy::Hot {
         return refuse("the spec sets `method = \"hot\"`");
     }
-    let method = restart_by(input, order);
     let Some(checks) = &input.memory.checks else {
         return Attempt::Preflight { transition: order.transition(method, "preflight") }.into();
     };
@@ -324,6 +335,11 @@ fn resume(input: &Input<'_>, order: &Ordered<'_>, trial: &Trial) -> Action {
         })
     };
     match &seen.running {
+        Running::Up { version, boot_nonce }
+            if version == order.to() && trial.replaces(boot_nonce) && !input.memory.installed =>
+        {
+            again()
+        }
         Running::Up { version, boot_nonce } if version == order.to() => {
             prove(input, order, trial, boot_nonce)
         }
@@ -390,7 +406,10 @@ fn watch(input: &Input<'_>, order: &Ordered<'_>, trial: &Trial, boot: &BootNonce
     match (since, gates::bake(input, order)) {
         (Some(since), Some(bake)) if input.now.since(since) >= bake => {
             let healthy = Report::Healthy { boot_nonce: boot.clone() };
-            gates::with_evidence(input, order, observe_then_report(input, order, since + bake, healthy))
+            let report = || {
+                gates::with_evidence(input, order, observe_then_report(input, order, since + bake, healthy))
+            };
+            restart_if_stuck(input, order, trial, boot).unwrap_or_else(report)
         }
         (Some(since), bake) => {
             progress(order, Action::Wait { until: bake.map(|bake| since + bake), reason: WaitingFor::Bake })
@@ -417,6 +436,35 @@ fn drain(input: &Input<'_>, order: &Ordered<'_>, boot: &BootNonce, healthy: bool
         }
         Some(_) | None => leave_old_code(input, order),
     }
+}
+
+/// Unless the spec says what to do, a process that does not leave old code is ended by a restart into the new release.
+/// That has to be decided while the node still counts against the batch. `None` if nothing is left to wait for.
+fn restart_if_stuck(
+    input: &Input<'_>,
+    order: &Ordered<'_>,
+    trial: &Trial,
+    boot: &BootNonce,
+) -> Option<Action> {
+    let (policy, memory) = (&order.spec.upgrade, input.memory);
+    let applies = trial.method == Method::Hot
+        && input.format.has(Change::RestartsForward)
+        && policy.chosen_for_old_code().is_none()
+        && policy.method != MethodPolicy::Hot
+        && order.from().is_some_and(|from| from.version != order.to().version);
+    if !applies || memory.drained.as_ref() == Some(boot) || memory.drain_failed.is_some() {
+        return None;
+    }
+    let drain =
+        || Attempt::Drain { transition: order.transition(trial.method, "drain"), purge: Purge::Soft }.into();
+    let Some(lingering) = &memory.lingering else { return Some(drain()) };
+    if input.now.since(lingering.since) < policy.hot.old_code_wait {
+        return Some(announce(input).unwrap_or_else(drain));
+    }
+    let reason =
+        format!("processes still ran old code after the upgrade: {}", lingering.processes.join("; "));
+    // An overlap would keep this VM to roll back to, although it no longer runs the old release.
+    Some(switch_to(Method::Restart, input, order, &reason))
 }
 
 /// Reports processes that run old code, and waits for them as long as the policy allows.

@@ -221,7 +221,7 @@ impl Agent {
                 let report = Report::Stage { stage: Stage::Installing };
                 let (node, app, generation) = (context.me, self.app.clone(), trial.generation);
                 context.propose(Caller::StageReport, Command::Report { node, app, generation, report });
-                Operation::Install(transition.clone())
+                Operation::InstallTrial(transition.clone(), Box::new(trial.clone()))
             }
             Effect::Commit { transition } => Operation::Commit(transition.clone()),
             Effect::RollBack { unhealthy: true, .. } => Operation::Restart,

@@ -94,6 +94,9 @@ impl Driver {
                 self.place(&staged).await
             }
             Operation::Install(transition) => self.steps().install(&transition).await,
+            Operation::InstallTrial(transition, trial) => {
+                self.steps().install_trial(&transition, &trial).await
+            }
             Operation::Commit(transition) => self.steps().commit(&transition).await,
             Operation::RollBack(transition, strategy) => self.steps().roll_back(&transition, strategy).await,
             Operation::Repair(decided) => self.steps().repair(decided.as_ref()).await,

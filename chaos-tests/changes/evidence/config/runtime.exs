@@ -1,0 +1,4 @@
+import Config
+alias Shop.Sizing
+
+config :shop, workers: Sizing.workers()

@@ -1,0 +1,17 @@
+defmodule Shop.Probe do
+  @moduledoc "What /load, /probe and /work do."
+  @loaded [Shop.Basket, Shop.Wizard, Shop.Scores, Shop.Pricing, Shop.Blocklist, Shop.Tariff, Shop.Team, Shop.Memo] ++
+            [Shop.Inbox, Shop.Import, Shop.Heartbeat, Shop.Tail, Shop.Relay, Shop.Report, :till_server, :sorting]
+  @others [Shop.Compiler, Shop.Login, Shop.Routes, Shop.Feeds, Shop.Retries, Shop.Sweeper, Shop.Zones, Shop.Manual] ++
+            [Shop.Exporters, Shop.Formatter, Shop.Sizing, Shop.Access, Shop.Files, Shop.Poller]
+
+  def load, do: Enum.each(@loaded, & &1.load())
+  def work, do: Shop.Files.page()
+  def probe, do: for(module <- @loaded ++ @others, do: "#{inspect(module)}: #{inspect(attempt(module))}\n")
+
+  defp attempt(module) do
+    module.probe()
+  catch
+    kind, _ -> {:raised, kind}
+  end
+end

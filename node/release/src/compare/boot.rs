@@ -1,0 +1,110 @@
+//! The changes that a VM has missed if its boot did a certain thing. The VM's record of its boot says whether it did.
+
+use super::environment::PrivateFile;
+use super::modules::ChangedModule;
+use super::reason::{RestartCause, StartupSubject};
+use crate::beam::{FunctionId, source_name};
+use crate::ids::ApplicationName;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+/// Something that a boot may have done.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum BootFact {
+    /// It ran this function, or one of its funs.
+    Ran(FunctionId),
+    /// It asked whether this function is exported, or listed the exports of its module.
+    Probed(FunctionId),
+    /// It read this module's attributes.
+    Attributes(String),
+    /// It tried to load this module, or listed the modules of its application.
+    Module(ApplicationName, String),
+    /// It opened this path within an application, or listed a directory above it.
+    File(ApplicationName, String),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BootChange {
+    pub fact: BootFact,
+    /// The module that changed, or those that may read the file. Listing one of them in the spec accepts the change.
+    pub modules: BTreeSet<String>,
+    /// The modules whose start-up code leads to it, as far as the calls show.
+    pub starters: Starters,
+    /// Whether the function differs only in the order of a list.
+    pub is_reordered: bool,
+    /// What the function's new version calls, directly or not, and the old one did not. It joins the record if the
+    /// function is loaded anyway, so that a later change to it is noticed.
+    pub new_callees: BTreeSet<FunctionId>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Starters {
+    /// Restarting their processes runs the code again.
+    pub processes: BTreeSet<String>,
+    /// Their processes convert their state, which has the same result.
+    pub converted: BTreeSet<String>,
+    /// Only a boot runs their code again.
+    pub others: BTreeSet<String>,
+}
+
+impl BootChange {
+    pub(super) fn new(fact: BootFact, modules: impl IntoIterator<Item = String>) -> Self {
+        let (modules, starters) = (modules.into_iter().collect(), Starters::default());
+        Self { fact, modules, starters, is_reordered: false, new_callees: BTreeSet::new() }
+    }
+
+    pub(super) fn of_file(file: &PrivateFile) -> Self {
+        Self::new(BootFact::File(file.application.name.clone(), format!("priv/{}", file.path)), [])
+    }
+
+    /// What a program can find out about a module without calling it.
+    pub(super) fn of_interface(module: &ChangedModule<'_>) -> Vec<Self> {
+        let Some(application) = module.application.clone() else { return Vec::new() };
+        let name = module.name.to_owned();
+        let facts = match module.is_added || module.is_removed {
+            true => vec![BootFact::Module(application, name.clone())],
+            false => {
+                let exports = module.exports.iter().flatten().cloned().map(BootFact::Probed);
+                exports
+                    .chain(module.has_other_attributes.then(|| BootFact::Attributes(name.clone())))
+                    .collect()
+            }
+        };
+        facts.into_iter().map(|fact| Self::new(fact, [name.clone()])).collect()
+    }
+
+    pub(super) fn path(&self) -> Option<&str> {
+        if let BootFact::File(_, path) = &self.fact { Some(path) } else { None }
+    }
+
+    pub(super) fn to_cause(&self) -> RestartCause {
+        let change = match &self.fact {
+            BootFact::Ran(function) => format!("{}, and it ran", changed(function, self.is_reordered)),
+            BootFact::Probed(function) => {
+                format!("the export {function} was added or removed, and it was looked for")
+            }
+            BootFact::Attributes(module) => {
+                format!("the attributes of {} changed, and they were read", source_name(module))
+            }
+            BootFact::Module(application, module) => format!(
+                "the module {} was added or removed, and the modules of {application} were looked up",
+                source_name(module)
+            ),
+            BootFact::File(application, path) => format!("{path} of {application} changed, and it was read"),
+        };
+        let changed = self.path().or(self.modules.first().map(String::as_str)).unwrap_or_default().to_owned();
+        let only = self.starters.processes.first().filter(|_| self.starters.processes.len() == 1);
+        RestartCause::Startup {
+            change: format!("{change} while the app started"),
+            is_restartable: only.is_some() && self.starters.others.is_empty(),
+            module: only.unwrap_or(&changed).clone(),
+            changed,
+            path: Vec::new(),
+            subject: if self.path().is_some() { StartupSubject::File } else { StartupSubject::Code },
+        }
+    }
+}
+
+pub(super) fn changed(function: &FunctionId, is_reordered: bool) -> String {
+    format!("{function} changed{}", if is_reordered { " only in the order of a list" } else { "" })
+}

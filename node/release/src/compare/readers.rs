@@ -1,0 +1,59 @@
+//! Finds the functions that may read a changed file in `priv`.
+
+use super::environment::PrivateFile;
+use super::graph::Graph;
+use super::program::Program;
+use crate::beam::FunctionId;
+use crate::info::ReleaseError;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Directories in `priv` that are read on demand or at compile time, by convention.
+const NOT_READ_AT_START: [&str; 3] = ["static/", "gettext/", "repo/"];
+
+/// The functions of one application that name files or look up a directory.
+#[derive(Default)]
+pub(super) struct Readers {
+    named_by: BTreeMap<String, BTreeSet<FunctionId>>,
+    pub(super) looks_up: BTreeSet<FunctionId>,
+}
+
+impl Readers {
+    pub(super) fn of(
+        program: &Program<'_, '_>,
+        graph: &Graph<'_, '_, '_>,
+        application: &str,
+    ) -> Result<Self, ReleaseError> {
+        let mut readers = Self::default();
+        let is_own = |module: &&&str| {
+            program.modules[**module].application.as_ref().is_some_and(|one| one.as_str() == application)
+        };
+        for module in graph.interfaces.keys().filter(is_own) {
+            for (function, body) in &program.bodies(module)?.functions {
+                for text in &body.texts {
+                    readers.named_by.entry(file_name(text).to_owned()).or_default().insert(function.clone());
+                }
+            }
+            let finds_priv =
+                |callee: &FunctionId| ["priv_dir", "app_dir", "lib_dir"].contains(&callee.name.as_str());
+            readers.looks_up.extend(program.callers_in(module, finds_priv)?);
+        }
+        Ok(readers)
+    }
+
+    pub(super) fn naming(&self, file: &PrivateFile) -> impl Iterator<Item = &FunctionId> {
+        self.named_by.get(file_name(&file.path)).into_iter().flatten()
+    }
+
+    /// Those that name it, and those that look up `priv` for others.
+    pub(super) fn of_file(&self, file: &PrivateFile) -> BTreeSet<&FunctionId> {
+        let is_suspect = !NOT_READ_AT_START.iter().any(|directory| file.path.starts_with(directory));
+        let namers = BTreeSet::from_iter(self.naming(file));
+        // A function that does not look the directory up may have been given one that was looked up at start.
+        let is_found_anew = !namers.is_empty() && namers.iter().all(|namer| self.looks_up.contains(namer));
+        namers.into_iter().chain(self.looks_up.iter().filter(|_| is_suspect && !is_found_anew)).collect()
+    }
+}
+
+fn file_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or(path)
+}

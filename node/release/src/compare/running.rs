@@ -1,0 +1,69 @@
+//! Finds the changes that a process has missed just by running: it may be in a state, wait for a timer or have assigns
+//! that the new code does not expect.
+
+use super::modules::ChangedModule;
+use super::startup::StartupChange;
+use crate::beam::{Bodies, FunctionId, Interface, Message, source_name};
+use std::collections::BTreeSet;
+
+/// A state machine with one function per state may be in a state that no longer exists.
+pub(super) fn removed_state(interface: &Interface, module: &ChangedModule<'_>) -> Option<StartupChange> {
+    let mut states = interface.exported().filter(|_| interface.mentions("state_functions"));
+    let state = states.find(|one| one.arity == 3 && !module.after.functions.contains_key(one))?;
+    Some(StartupChange::of_processes(module.name, format!("the state function {state} was removed")))
+}
+
+/// A VM cannot list its timers, so any process of the module may have one.
+pub(super) fn removed_timer(module: &ChangedModule<'_>) -> Option<StartupChange> {
+    let timers = |bodies: &Bodies| -> BTreeSet<_> {
+        bodies.functions.values().flat_map(|body| body.effects.timers.iter().cloned()).collect()
+    };
+    let (before, after) = (timers(&module.before), timers(&module.after));
+    let lost = before.difference(&after).flatten().next().cloned();
+    let message = lost.or_else(|| unhandled(module).filter(|_| before.contains(&None)))?;
+    let description = format!(
+        "{} no longer uses the message {message}, which a timer may still send",
+        source_name(module.name)
+    );
+    Some(StartupChange::of_processes(module.name, description))
+}
+
+/// A tagged tuple that only the old `handle_info/2` matches, or an atom of its own that the module has lost.
+fn unhandled(module: &ChangedModule<'_>) -> Option<Message> {
+    let callback = FunctionId::new(module.name, "handle_info", 2);
+    let (old, new) = (module.before.functions.get(&callback)?, module.after.functions.get(&callback)?);
+    let tuple = old.tagged_tuples.difference(&new.tagged_tuples).next().cloned();
+    let known = module.after.atoms();
+    let atom = || old.atoms.iter().find(|atom| !known.contains(atom)).map(|atom| (atom.clone(), 0));
+    tuple.or_else(atom).map(|(tag, size)| Message { tag, size })
+}
+
+/// The messages that only `init/1` sends. Their clauses finish the start of a process.
+pub(super) fn deferred_by_init<'b>(module: &str, bodies: &'b Bodies) -> BTreeSet<&'b str> {
+    let init = FunctionId::new(module, "init", 1);
+    let handlers = Vec::from_iter(
+        bodies
+            .functions
+            .keys()
+            .filter(|one| one.name.starts_with("handle_") && !one.is("handle_continue", 2)),
+    );
+    let starts = [init, FunctionId::new(module, "handle_continue", 2)];
+    let at_start = &bodies.reached(&starts) - &bodies.reached(handlers);
+    let sent = |is_at_start| -> BTreeSet<&str> {
+        let senders =
+            bodies.functions.iter().filter(|(function, _)| at_start.contains(function) == is_at_start);
+        senders.flat_map(|(_, body)| &body.effects.sent).map(|message| message.tag.as_str()).collect()
+    };
+    &sent(true) - &sent(false)
+}
+
+/// A LiveView runs `handle_params` right after `mount`, so an open view lacks an assign that is new there.
+pub(super) fn params_set_new_assign(module: &ChangedModule<'_>) -> bool {
+    let callback = FunctionId::new(module.name, "handle_params", 3);
+    let atoms = |bodies: &Bodies| -> BTreeSet<String> {
+        bodies.below(&callback).flat_map(|body| body.atoms.iter().cloned()).collect()
+    };
+    let is_required =
+        |key: &String| module.after.functions.values().any(|body| body.required_keys.contains(key));
+    atoms(&module.after).difference(&atoms(&module.before)).any(is_required)
+}
