@@ -57,6 +57,9 @@ async fn try_proxy(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result<()> {
         ensure!(refusal.contains("raise-format"), "{arguments:?}: {refusal}");
     }
     ctl.run(&["app", "maintenance", "off", APP]).await?;
+    fs::write(&path, "name = \"early\"\nroot = \"/opt/early\"\nupgrade.after_load.eval = \"ok\"\n")?;
+    let refusal = ctl.expect_refusal(&["app", "apply", &path]).await?;
+    ensure!(refusal.contains("raise-format"), "after_load: {refusal}");
     Ok(())
 }
 

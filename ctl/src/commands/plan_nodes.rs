@@ -44,7 +44,10 @@ pub(super) fn holds_and_gaps(plan: &v1::Plan) -> Option<String> {
         } else if !step.gap.is_empty() {
             lines.add(format!("there is a gap: {}", step.gap), &step.node_name);
         } else if !step.from.is_empty() && step.failing() != v1::Failing::Down {
-            lines.add("downtime: the app answers no requests while it restarts".to_owned(), &step.node_name);
+            lines.add(
+                "there is downtime: the app answers no requests while it restarts".to_owned(),
+                &step.node_name,
+            );
         }
     }
     lines.text()

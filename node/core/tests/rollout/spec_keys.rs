@@ -70,13 +70,13 @@ const KEYS: &[(&str, &str, &str, Effect)] = &[
     (
         "upgrade.after_load.covers",
         "upgrade.after_load.eval = 'ok'",
-        "upgrade.after_load = { eval = 'ok', covers = ['shop'] }",
+        "upgrade.after_load.covers = ['shop']",
         Policy,
     ),
     (
         "upgrade.after_load.timeout",
         "upgrade.after_load.eval = 'ok'",
-        "upgrade.after_load = { eval = 'ok', timeout = '5s' }",
+        "upgrade.after_load.timeout = '5s'",
         Policy,
     ),
     ("upgrade.old_code_wait", "", "upgrade.old_code_wait = '7s'", Policy),

@@ -229,7 +229,7 @@ fn step(progress: &NodeProgress) -> (v1::NodeStep, String) {
         Step::Skipped { reason } => (v1::NodeStep::Skipped, reason.words(words::left_out)),
         Step::Upgrading { stage: Stage::Assigned, .. } => (v1::NodeStep::Assigned, String::new()),
         Step::Upgrading { stage: Stage::Installing, .. } => (v1::NodeStep::Installing, String::new()),
-        Step::Upgrading { stage: Stage::Baking, .. } => (v1::NodeStep::Baking, String::new()),
+        Step::Upgrading { stage: Stage::Baking, .. } => (v1::NodeStep::Baking, old_code(progress)),
         Step::Healthy { .. } => (v1::NodeStep::Healthy, String::new()),
         Step::Failed { failure } => (v1::NodeStep::Failed, failure.to_string()),
         Step::Draining { .. } => (v1::NodeStep::Draining, old_code(progress)),
@@ -246,7 +246,8 @@ fn step(progress: &NodeProgress) -> (v1::NodeStep, String) {
 
 /// The processes that still run old code. Checks the step, because the note can outlive the drain.
 fn old_code_processes(progress: &NodeProgress) -> &[String] {
-    if matches!(progress.step, Step::Draining { .. }) { &progress.notes.old_code } else { &[] }
+    let waits = matches!(progress.step, Step::Draining { .. } | Step::Upgrading { stage: Stage::Baking, .. });
+    if waits { &progress.notes.old_code } else { &[] }
 }
 
 fn old_code(progress: &NodeProgress) -> String {

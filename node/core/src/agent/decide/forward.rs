@@ -254,9 +254,9 @@ fn switch_to_restart(input: &Input<'_>, order: &Ordered<'_>, reason: &str) -> Ac
 }
 
 fn switch_to(method: Method, input: &Input<'_>, order: &Ordered<'_>, reason: &str) -> Action {
+    let has_begun = input.ledger.trial_of(order.assignment.rollout).is_some();
     let refuse = |why: &str| {
         let words = format!("a restart is needed ({reason}), but {why}");
-        let has_begun = input.ledger.trial_of(order.assignment.rollout).is_some();
         install_failed(order, Cause::Quoted { words, accident: (!has_begun).then_some(Accident::NotBegun) })
     };
     if order.spec.upgrade.method == MethodPolicy::Hot {
@@ -266,6 +266,10 @@ fn switch_to(method: Method, input: &Input<'_>, order: &Ordered<'_>, reason: &st
         return Attempt::Preflight { transition: order.transition(method, "preflight") }.into();
     };
     let mut checks: Vec<Check> = checks.iter().map(|check| apply_check_policy(order.spec, check)).collect();
+    // The trial that these two object to is this rollout's own.
+    checks.retain(|check| {
+        !has_begun || ![CheckName::CLEAN_STATE, CheckName::START_VERSION].contains(&check.name)
+    });
     let method = hold_if_unsafe(input, order, method, &mut checks);
     let failure = checks.into_iter().find_map(|check| match check.result {
         CheckResult::Failed { reason, .. } => Some(reason),

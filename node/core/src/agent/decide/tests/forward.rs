@@ -1,7 +1,7 @@
 //! Upgrading and draining.
 
 use super::{BAKE, Case, at, healthy, seen, torn, unhealthy};
-use crate::agent::action::{Action, Attempt, WaitingFor};
+use crate::agent::action::{Action, Attempt, Effect, WaitingFor};
 use crate::agent::ledger::TrialProgress;
 use crate::agent::memory::Lingering;
 use crate::driver::{Condition, Liveness, Measured, Method, Observation, Purge, Running};
@@ -269,6 +269,17 @@ fn the_end_of_a_rollout_cancels_orders_that_start_a_trial() {
 
 fn milliseconds(count: u64) -> Duration {
     Duration::from_millis(count)
+}
+
+#[test]
+fn a_restart_that_follows_a_hot_upgrade_replaces_the_vm_that_runs_the_new_version() {
+    let mut case = Case::ordered(Order::Upgrade).verified();
+    case.instance.assignment.as_mut().unwrap().method = Method::Restart;
+    let Action::Effect(Effect::Install { trial, .. }) = case.decide() else { panic!("{}", case.name()) };
+    assert!(trial.replaces(&boot("a")));
+    // The daemon has crashed before it stopped the VM.
+    case.ledger.trial = Some(trial);
+    assert!(matches!(case.decide(), Action::Effect(Effect::Install { .. })), "{}", case.name());
 }
 
 /// A draining node at second 100; a process has run old code since second 90.

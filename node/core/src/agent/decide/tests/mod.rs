@@ -287,6 +287,9 @@ impl Case {
             .trial(TrialProgress::Verified { boot_nonce: boot("a") })
             .sees(seen(Some(("0.2.0", "a")), Some("0.1.0")));
         case.memory.boot_seen = true;
+        // No process lingers after the bake, unless a test says so.
+        let is_upgrading = case.instance.assignment.as_ref().is_some_and(|one| one.order == Order::Upgrade);
+        case.memory.drained = is_upgrading.then(|| boot("a"));
         case
     }
 
