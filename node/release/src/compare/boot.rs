@@ -41,7 +41,7 @@ pub struct BootChange {
 pub struct Starters {
     /// Restarting their processes runs the code again.
     pub processes: BTreeSet<String>,
-    /// Their processes convert their state, which has the same result.
+    /// Their processes convert their state or remount, which has the same result.
     pub converted: BTreeSet<String>,
     /// Only a boot runs their code again.
     pub others: BTreeSet<String>,

@@ -209,12 +209,13 @@ impl Startup {
             for (changed, path) in ancestors.paths_from(symbol) {
                 let cause = &causes[changed];
                 let is_converted = converts && cause.only_changes_state;
-                for &index in cause.evidence.iter().filter(|_| root != Root::Mount) {
+                for &index in &cause.evidence {
                     let starters = &mut self.boot[index].starters;
                     let kind = match root {
                         _ if is_converted => &mut starters.converted,
                         Root::Boot | Root::ChildSpec => &mut starters.others,
-                        Root::Supervisor | Root::Process | Root::Mount => &mut starters.processes,
+                        Root::Supervisor | Root::Process => &mut starters.processes,
+                        Root::Mount => &mut starters.converted,
                     };
                     kind.insert(module.clone());
                 }

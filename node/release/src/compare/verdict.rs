@@ -242,7 +242,9 @@ impl VerdictInputs<'_> {
         let remains = |module: &String| self.seen.processes.contains_key(module) && !self.is_accepted(module);
         let is_explained = !others.is_empty()
             || processes.iter().any(is_renewed)
-            || converted.iter().any(|module| self.seen.processes.contains_key(module));
+            || converted.iter().any(|module| {
+                self.seen.processes.contains_key(module) || self.changes.remounts.contains(module)
+            });
         change.modules.iter().any(|module| self.is_accepted(module))
             || change.path().is_some_and(|path| self.is_accepted_file(path))
             || (is_explained
