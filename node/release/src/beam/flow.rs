@@ -2,6 +2,7 @@
 
 use super::code::{ModuleCode, Resolved};
 use super::instructions::{BeamInstruction, Operand, Register, opcode};
+use super::name::source_name;
 use crate::terms::Term;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -42,7 +43,7 @@ impl fmt::Display for Kind {
             Self::List => f.write_str("a list"),
             Self::Tuple(size) => write!(f, "a tuple of {size} elements"),
             Self::Map => f.write_str("a map"),
-            Self::Struct(module) => write!(f, "a {}", super::source_name(module)),
+            Self::Struct(module) => write!(f, "a {}", source_name(module)),
         }
     }
 }
@@ -57,7 +58,7 @@ pub(super) enum Value {
 }
 
 impl Value {
-    /// `None` for an atom, which stands in for a missing value of any type.
+    /// `None` for an atom, because `nil` or `undefined` can replace a value of any type.
     pub(super) fn kind(&self) -> Option<Kind> {
         match self {
             Self::Constant(term) => kind_of(term),

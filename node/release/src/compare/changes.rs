@@ -3,7 +3,7 @@
 use super::boot::{BootChange, BootFact};
 use super::environment::{Environment, PrivateFile, applications};
 use super::graph::Graph;
-use super::modules::{self, ChangedModule, Conversion};
+use super::modules::{self, ChangedModule, Conversion, Funs};
 use super::program::Program;
 use super::reason::{Reason, RestartCause, StartupSubject};
 use super::script::{converted_by, left_out, left_unstarted};
@@ -59,16 +59,6 @@ pub struct Changes {
     pub recursive: Option<BTreeSet<FunctionId>>,
     /// The servers that may have an idle timeout, which a system message would restart.
     pub timed_servers: BTreeSet<String>,
-}
-
-/// What the funs of a module's old version may run into.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Funs {
-    /// One of them may outlive the call that it is passed to.
-    pub may_be_kept: bool,
-    /// One of those has changed.
-    pub kept_one_changed: bool,
-    pub any_changed: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -29,12 +29,13 @@ mod verdict;
 
 pub use boot::{BootChange, BootFact, Starters};
 pub use build::BuildInfo;
-pub use changes::{Changes, Funs, Load};
+pub use changes::{Changes, Load};
 pub use children::{Children, SupervisorChange};
 pub use derived::{Appups, DerivedRelup, Direction, Upgrade};
 pub use diff::ReleaseDiff;
 pub use environment::{ApplicationChange, KeyChange};
 pub use inspection::{BootRecord, HeldFun, HeldShape, Holder, Inspection};
+pub use modules::Funs;
 pub use modules::{ModuleChange, changed_modules};
 pub use program::{ChangeKind, PLATFORM, ReadEntry, Release, is_platform};
 pub use reason::{Reason, RestartCause, StartupSubject, first_few};

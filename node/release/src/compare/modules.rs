@@ -1,6 +1,5 @@
 //! Finds the modules and functions that differ between two releases.
 
-use super::changes::Funs;
 use super::program::{ChangeKind, Files, Program, ReadEntry, Release, same};
 use crate::beam::{self, Beam, Bodies, FunctionId, Interface};
 use crate::ids::ApplicationName;
@@ -8,8 +7,19 @@ use crate::info::ReleaseError;
 use crate::manifest::ManifestEntry;
 use crate::noise::Noise;
 use crate::rel::Application;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+
+/// What the funs of a module's old version may run into.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Funs {
+    /// One of them may outlive the call that it is passed to.
+    pub may_be_kept: bool,
+    /// One of those has changed.
+    pub kept_one_changed: bool,
+    pub any_changed: bool,
+}
 
 /// A module that was added or removed, or whose code differs.
 pub(super) struct ChangedModule<'p> {

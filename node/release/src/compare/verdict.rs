@@ -1,8 +1,9 @@
 //! Decides between a hot upgrade and a restart.
 
 use super::boot::{BootChange, Starters};
-use super::changes::{Changes, Funs};
+use super::changes::Changes;
 use super::inspection::{HeldFun, Holder, Inspection};
+use super::modules::Funs;
 use super::reason::{Reason, RestartCause, count, first_few};
 use super::shapes::{Shape, ShapeChange};
 use super::startup::StartupChange;
