@@ -14,10 +14,12 @@
 -define(LONGEST_MS, 2000).
 %% The same for the link, and so for health checks.
 -define(LINK_WAITS_MS, 250).
-%% An app may connect to itself while it starts, so no acceptor is paused for longer, or more than once.
+%% An app may connect to itself while it starts, so no socket is paused for longer, or more than once.
 -define(PAUSE_MS, 500).
 -define(READ_MS, 10000).
+%% Beyond either of these, the record is left incomplete, so that its memory stays bounded.
 -define(MOST_FACTS, 200000).
+-define(MOST_QUEUED, 100000).
 
 -define(WATCHED, [{gen_tcp, accept}, {erlang, function_exported}, {erlang, get_module_info}, {code, ensure_loaded},
                   {code, all_loaded}, {code, all_available}, {application, get_key}, {application, get_all_key},
@@ -30,7 +32,10 @@
 
 -record(state, {platform :: [atom()],
                 seen = #{} :: #{tuple() => true},
+                is_complete = true :: boolean(),
                 acceptors = #{} :: #{pid() => paused | resumed},
+                %% When the pause of each listen socket ends.
+                sockets = #{} :: #{term() => integer()},
                 %% Set once the boot script has ended.
                 until = infinity :: integer() | infinity,
                 quiet_polls = 0 :: non_neg_integer()}).
@@ -113,6 +118,7 @@ replaced(Changes) ->
 init(Starter, Platform) ->
     true = register(?MODULE, self()),
     _ = process_flag(priority, high),
+    _ = process_flag(message_queue_data, off_heap),
     ?MODULE = ets:new(?MODULE, [named_table, public]),
     State = try
         _ = [erlang:trace_pattern({Module, '_', '_'}, true, [call_count]) || Module <- own_modules(Platform)],
@@ -129,7 +135,7 @@ init(Starter, Platform) ->
         _ = erlang:trace_pattern(on_load, false, [call_count]),
         _ = erlang:trace_pattern({'_', '_', '_'}, false, [call_count])
     end,
-    true = ets:insert(?MODULE, [{read} | [{complete} || map_size(State#state.seen) < ?MOST_FACTS]]),
+    true = ets:insert(?MODULE, [{read} | [{complete} || State#state.is_complete]]),
     idle().
 
 stop_watching() ->
@@ -139,10 +145,8 @@ record(#state{quiet_polls = ?QUIET_POLLS} = State) ->
     State;
 record(#state{acceptors = Acceptors, until = Until} = State) ->
     receive
-        {trace_ts, Pid, call, {gen_tcp, accept, _}, _} when not is_map_key(Pid, Acceptors) ->
-            _ = try erlang:suspend_process(Pid, [asynchronous]) catch error:_Gone -> false end,
-            _ = erlang:send_after(?PAUSE_MS, self(), {resume, Pid}),
-            record(State#state{acceptors = Acceptors#{Pid => paused}});
+        {trace_ts, Pid, call, {gen_tcp, accept, [Socket | _]}, _} when not is_map_key(Pid, Acceptors) ->
+            record(pause(Pid, Socket, State));
         {trace_ts, _Pid, call, Call, _} ->
             record(note(Call, State));
         {resume, Pid} ->
@@ -165,14 +169,29 @@ quiet_polls(#state{quiet_polls = Polls} = State) ->
 others(#state{acceptors = Acceptors}) ->
     [Pid || Pid <- erlang:processes(), Pid =/= self(), not is_map_key(Pid, Acceptors)].
 
+pause(Pid, Socket, #state{acceptors = Acceptors, sockets = Sockets} = State) ->
+    Now = relupd_sys:now_ms(),
+    case maps:get(Socket, Sockets, Now + ?PAUSE_MS) of
+        End when End > Now ->
+            _ = try erlang:suspend_process(Pid, [asynchronous]) catch error:_Gone -> false end,
+            _ = erlang:send_after(End - Now, self(), {resume, Pid}),
+            State#state{acceptors = Acceptors#{Pid => paused}, sockets = Sockets#{Socket => End}};
+        _Over ->
+            State
+    end.
+
 resume(Pid) ->
     _ = try erlang:resume_process(Pid) catch error:_Gone -> false end,
     ok.
 
-note(Call, #state{seen = Seen} = State) when map_size(Seen) < ?MOST_FACTS ->
-    State#state{seen = maps:merge(Seen, maps:from_keys(facts(Call), true))};
-note(_Call, State) ->
-    State.
+note(_Call, #state{is_complete = false} = State) ->
+    State;
+note(Call, #state{seen = Seen} = State) ->
+    {_, Queued} = erlang:process_info(self(), message_queue_len),
+    case map_size(Seen) < ?MOST_FACTS andalso Queued < ?MOST_QUEUED of
+        true -> State#state{seen = maps:merge(Seen, maps:from_keys(facts(Call), true))};
+        false -> stop_watching(), State#state{is_complete = false}
+    end.
 
 facts({erlang, function_exported, [Module, Function, Arity]}) -> [{probed, {Module, Function, Arity}}];
 facts({erlang, get_module_info, [Module]}) -> [{exports, Module}, {attributes, Module}];
@@ -191,7 +210,9 @@ read(#state{acceptors = Acceptors, platform = Platform} = Recorded) ->
     Delivered = erlang:trace_delivered(all),
     State = drain(Delivered, Recorded),
     Unfinished = [Module || Pid <- others(State), not relupd_sys:is_idle(Pid),
-                            #{stack := Stack} <- [relupd_sys:describe(Pid, #{})], Module <- Stack],
+                            #{stack := Stack, module := Own} <- [relupd_sys:describe(Pid, #{})],
+                            %% The stack of a server that is computing is not described.
+                            Module <- Stack ++ [Own || relupd_sys:is_at_work(Pid)]],
     true = ets:insert(?MODULE, [{{process, Pid}} || Pid <- erlang:processes()] ++ [{{unfinished, Module}} || Module <- Unfinished]),
     _ = [resume(Pid) || {Pid, paused} <- maps:to_list(Acceptors)],
     receive {stopped, Alias} -> Alias ! Alias after 0 -> ok end,

@@ -153,8 +153,12 @@ look(#{pid := Pid, dictionary := Dictionary} = Process, first, IsLast, Context) 
         #{} -> look(Process, second, IsLast, Context)
     end,
     {Counted ++ Held ++ Found, Next};
-look(#{kind := server} = Process, _Before, _IsLast, _Context) ->
-    {[], {ask, Process}};
+look(#{pid := Pid, kind := server} = Process, Before, IsLast, Context) ->
+    case [One || One <- in_recursion(Pid, Context), Before =:= second orelse lists:member(One, Before)] of
+        [] -> {[], {ask, Process}};
+        Stayed when IsLast -> {Stayed, done};
+        Stayed -> {[], {again, {Pid, Stayed}}}
+    end;
 look(#{pid := Pid, kind := Kind} = Process, Before, IsLast, Context) ->
     case {Kind, [One || One <- on_stack(Process, Context), Before =:= second orelse lists:member(One, Before)]} of
         {special, []} -> {[], {ask, Process}};
@@ -162,6 +166,12 @@ look(#{pid := Pid, kind := Kind} = Process, Before, IsLast, Context) ->
         {_, Stayed} when IsLast -> {Stayed ++ opaque(Process, Context), done};
         {_, Stayed} -> {[], {again, {Pid, Stayed}}}
     end.
+
+%% A callback that loops by computing, or by calling other servers, never shows as waiting.
+in_recursion(Pid, #context{changed = Changed, recursive = Recursive}) ->
+    lists:usort([{loop, Module} || is_map(Recursive), not relupd_sys:is_idle(Pid),
+                                   {_, Trace} <- [erlang:process_info(Pid, current_stacktrace)], {Module, Name, Arity, _} <- Trace,
+                                   is_map_key(Module, Changed), is_map_key(relupd_boot:enclosing({Module, Name, Arity}), Recursive)]).
 
 %% The changed modules that a process is not likely to leave, and the closures that may be or hide an outdated fun.
 on_stack(#{pid := Pid, kind := Kind, module := Initial, stack := Modules}, Context) ->
@@ -241,7 +251,7 @@ in_tables(#context{search = none}) ->
 in_tables(#context{search = Search, replaced = Replaced, loops = Loops, names_holders = NamesKeys, until = Until} = Context) ->
     Owners = fun(Pid) ->
         case is_map_key(Pid, Replaced) orelse relupd_sys:describe(Pid, Loops) of
-            #{kind := Kind} = Owner -> {names(Owner), Kind =:= server orelse Kind =:= special};
+            #{kind := Kind} = Owner -> {names(Owner), Kind =/= other};
             _ReplacedOrGone -> ignored
         end
     end,

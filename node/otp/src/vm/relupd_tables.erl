@@ -12,6 +12,9 @@
 %% Reading a word from disk costs about as much as copying this many.
 -define(DETS_COST, 10).
 -define(PATIENCE_MS, 2000).
+%% An owner that waits inside a callback could take a system message for its own, so it gets this long to return.
+-define(BUSY_POLLS, 50).
+-define(BUSY_POLL_MS, 10).
 %% Further persistent terms are counted without their keys, and a larger tuple is not shown as a key.
 -define(MAX_NAMED_KEYS, 20).
 -define(MAX_KEY_SIZE, 8).
@@ -19,12 +22,15 @@
 %% A holder, the names that it goes by, and what was found in it.
 -type result() :: {Holder :: term(), Names :: [atom()], [relupd_terms:finding()]}.
 
-%% Owners has the names of each table's owner, and whether it takes system messages. The table of any other is left out.
+%% Owners has the names of each table's owner, and whether it ever takes system messages. If it does not, its private
+%% tables are left out: like its state, they are part of a process that cannot be inspected.
 -spec search(relupd_terms:search(), Owners :: fun((pid()) -> {[atom()], boolean()} | ignored), NamesKeys :: boolean(),
              Until :: integer()) -> [result()].
 search(Search, Owners, NamesKeys, Until) ->
+    %% The tables of the code server and the application controller list every module and directory.
     Tables = [{Words, Rows, Kind, Table, Name, Names, Query}
-              || {Kind, Table, Name, Owner, Words, Rows} <- tables(), Rows > 0, not is_own_or_otps(Name),
+              || {Kind, Table, Name, Owner, Words, Rows} <- tables(), Rows > 0, not is_own(Name),
+                 Owner =/= whereis(code_server), Owner =/= whereis(application_controller),
                  {OwnerNames, CanAsk} <- [Owners(Owner)], Kind =/= {private, Owner} orelse CanAsk,
                  Names <- [[Name | OwnerNames]],
                  Query <- [relupd_terms:query([{rows, Name} | Names], Search)], Query =/= none],
@@ -40,14 +46,12 @@ tables() ->
             || whereis(dets) =/= undefined, Name <- dets:all(),
                [Owner, Bytes, Rows] <- [[dets:info(Name, Item) || Item <- [pid, file_size, size]]], is_pid(Owner), is_integer(Bytes), is_integer(Rows)].
 
-%% These list every module and directory.
-is_own_or_otps(Name) ->
-    lists:member(Name, [ac_tab, code, code_names, code_server, logger_config])
-        orelse (is_atom(Name) andalso lists:prefix("relupd_", atom_to_list(Name))).
+is_own(Name) ->
+    is_atom(Name) andalso lists:prefix("relupd_", atom_to_list(Name)).
 
 in_table({Words, Rows, Kind, Table, Name, Names, Query}, Left, Until) ->
     Holder = {case Kind of dets -> dets; _ -> table end, masked(Name)},
-    case Words =< Left andalso Words div Rows =< ?MAX_ROW_WORDS of
+    case relupd_sys:now_ms() < Until andalso Words =< Left andalso Words div Rows =< ?MAX_ROW_WORDS of
         true ->
             Limit = max(1, min(?SLICE_ROWS, ?SLICE_WORDS div max(1, Words div Rows))),
             {{Holder, Names, in_rows(Kind, Table, Limit, Query, Until)}, Left - Words};
@@ -81,7 +85,7 @@ slices({Rows, Rest}, Next, Query, Until, Found) when is_list(Rows) ->
 
 %% The owner of a private table only copies each slice, and handles its other messages in between.
 read({private, Owner}, Select) ->
-    false = relupd_sys:is_large(Owner),
+    false = relupd_sys:is_large(Owner) orelse stays_busy(Owner, ?BUSY_POLLS),
     {Asker, Tag} = {self(), make_ref()},
     Request = relupd_sys:inside(fun(_State) -> Asker ! {Tag, Select()} end),
     _ = relupd_sys:ask([{Owner, Request}], ?PATIENCE_MS, relupd_sys:now_ms() + ?PATIENCE_MS),
@@ -89,6 +93,13 @@ read({private, Owner}, Select) ->
     Slice;
 read(_Kind, Select) ->
     Select().
+
+stays_busy(Owner, Polls) ->
+    case relupd_sys:describe(Owner, #{}) of
+        #{kind := busy} when Polls > 0 -> timer:sleep(?BUSY_POLL_MS), stays_busy(Owner, Polls - 1);
+        #{kind := busy} -> true;
+        _ -> false
+    end.
 
 in_environment(Search) ->
     [{{environment, ac_tab}, [], relupd_terms:find(environment('$2'), shared, Query)}
@@ -107,7 +118,8 @@ in_persistent_terms(Search, NamesKeys, Until) ->
      || {Key, Names, Findings} <- Found].
 
 persistent_terms() ->
-    [Term || {Key, _} = Term <- persistent_term:get(), not lists:any(fun is_own_or_otps/1, atoms(Key))].
+    IsIgnored = fun(Owner) -> Owner =:= code_server orelse Owner =:= logger_config orelse is_own(Owner) end,
+    [Term || {Key, _} = Term <- persistent_term:get(), not lists:any(IsIgnored, lists:sublist(atoms(Key), 1))].
 
 atoms(Key) when is_atom(Key) -> [Key];
 atoms(Key) when tuple_size(Key) =< ?MAX_KEY_SIZE -> [Part || Part <- tuple_to_list(Key), is_atom(Part)];

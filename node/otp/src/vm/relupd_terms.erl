@@ -44,7 +44,7 @@
                 plain :: [shape()],
                 maps :: [shape()],
                 atoms :: #{atom() => [shape()]},
-                functions :: #{mfa() => [shape()]},
+                functions :: #{{module(), atom()} => [shape()]},
                 paths :: [shape()]}).
 -opaque query() :: #query{}.
 
@@ -82,7 +82,8 @@ indexed(Shapes, Funs) ->
     #query{shapes = Shapes, funs = Funs,
            structs = By(struct, Second), tuples = By(tuple, fun({tuple, Tag, Size}) -> {Tag, Size} end),
            plain = Of([plain]), maps = Of([map, exact_map, field, values]),
-           atoms = By(atom, Second), functions = By(function, Second), paths = Of([path])}.
+           atoms = By(atom, Second), paths = Of([path]),
+           functions = By(function, fun({function, {Module, Name, _}, _}) -> {Module, Name} end)}.
 
 %% A term has nothing to find if its printed form contains none of these. `none` if no text shows that.
 -spec needles(query()) -> [binary()] | none.
@@ -177,21 +178,22 @@ walk([], [ImproperTail | Later], Budget, Query, Found) ->
 walk(ImproperTail, Later, Budget, Query, Found) ->
     walk([ImproperTail], Later, Budget, Query, Found).
 
-in_tuple({Module, Name, Arguments}, #query{functions = Functions}, Found)
-  when length(Arguments) >= 0, is_map_key({Module, Name, length(Arguments)}, Functions) ->
-    matched(map_get({Module, Name, length(Arguments)}, Functions), Found);
 in_tuple(Tuple, #query{functions = Functions} = Query, Found)
-  when map_size(Functions) > 0, is_atom(element(1, Tuple)), is_atom(element(2, Tuple)) ->
+  when is_atom(element(1, Tuple)), is_atom(element(2, Tuple)), is_map_key({element(1, Tuple), element(2, Tuple)}, Functions) ->
+    Gone = map_get({element(1, Tuple), element(2, Tuple)}, Functions),
+    Exact = case Tuple of {_, _, Arguments} when length(Arguments) >= 0 -> with_arity(length(Arguments), Gone); _ -> [] end,
     %% Its user may add arguments, so any arity counts once the name itself is gone.
-    {Module, Name} = {element(1, Tuple), element(2, Tuple)},
-    Gone = [Shape || {{M, F, _}, Shapes} <- maps:to_list(Functions), M =:= Module, F =:= Name, Shape <- Shapes],
-    in_tuple(Tuple, Query#query{functions = #{}}, matched([Shape || Shape <- Gone, is_only_arity(Shape, Gone)], Found));
+    Shapes = case Exact of [] -> [Shape || Shape <- Gone, is_only_arity(Shape, Gone)]; _ -> Exact end,
+    in_tuple(Tuple, Query#query{functions = #{}}, matched(Shapes, Found));
 in_tuple(Tuple, #query{tuples = Tuples}, Found) when map_size(Tuples) > 0, is_atom(element(1, Tuple)) ->
     matched(maps:get({element(1, Tuple), tuple_size(Tuple)}, Tuples, []), Found);
 in_tuple(Tuple, #query{plain = [_ | _] = Plain}, Found) when not is_atom(element(1, Tuple)) ->
     matched([Shape || #{pattern := {plain, Size, _}} = Shape <- Plain, Size =:= tuple_size(Tuple)], Found);
 in_tuple(_Tuple, _Query, Found) ->
     Found.
+
+with_arity(Arity, Shapes) ->
+    [Shape || #{pattern := {function, {_, _, Own}, _}} = Shape <- Shapes, Own =:= Arity].
 
 %% Whether the loaded module has no other function of this name that stays.
 is_only_arity(#{pattern := {function, {Module, Name, _}, _}}, Gone) ->
@@ -252,7 +254,8 @@ in_fun(Fun, #query{funs = Funs, functions = Functions, atoms = Atoms}, Found) ->
     case Info(type) of
         local when is_map_key(Module, Funs) -> Found#{{function, Module, Info(name), Info(new_uniq)} => true};
         local -> Found;
-        external -> matched(maps:get({Module, Info(name), Info(arity)}, Functions, []) ++ maps:get(Module, Atoms, []), Found)
+        external ->
+            matched(with_arity(Info(arity), maps:get({Module, Info(name)}, Functions, [])) ++ maps:get(Module, Atoms, []), Found)
     end.
 
 matched(Shapes, Found) ->
