@@ -4,6 +4,7 @@
 //! changes matter only if the VM has a certain process or value, so [`UpgradeVerdict`] combines them with one
 //! [`Inspection`] of the VM. Nothing here accesses a disk or a VM.
 
+mod accepted;
 mod boot;
 mod build;
 mod changes;
@@ -14,6 +15,7 @@ mod environment;
 mod files;
 mod graph;
 mod inspection;
+mod missed;
 mod modules;
 mod options;
 mod program;
@@ -27,6 +29,7 @@ mod startup;
 mod values;
 mod verdict;
 
+pub use accepted::Accepted;
 pub use boot::{BootChange, BootFact, Starters};
 pub use build::BuildInfo;
 pub use changes::{Changes, Load};
@@ -41,4 +44,4 @@ pub use program::{ChangeKind, PLATFORM, ReadEntry, Release, is_platform};
 pub use reason::{Reason, RestartCause, StartupSubject, first_few};
 pub use shapes::{Shape, ShapeChange, Store};
 pub use startup::StartupChange;
-pub use verdict::{Accepted, UpgradeVerdict};
+pub use verdict::UpgradeVerdict;

@@ -1,26 +1,16 @@
 //! Decides between a hot upgrade and a restart.
 
-use super::boot::{BootChange, Starters};
+use super::accepted::Accepted;
 use super::changes::Changes;
 use super::inspection::{HeldFun, Holder, Inspection};
+use super::missed::VerdictInputs;
 use super::modules::Funs;
 use super::reason::{Reason, RestartCause, count, first_few};
 use super::shapes::{Shape, ShapeChange};
-use super::startup::StartupChange;
 use crate::beam::source_name;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::path::Path;
-
-/// What the app's spec takes responsibility for. Modules are named as in the source.
-#[derive(Clone, Debug, Default)]
-pub struct Accepted {
-    /// The modules whose changes never call for a restart.
-    pub safe_modules: BTreeSet<String>,
-    /// The modules, and the files and directories in `priv`, that the app reads again after each load.
-    pub reloaded: BTreeSet<String>,
-}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -51,7 +41,7 @@ impl UpgradeVerdict {
         let certain = changes
             .restart
             .iter()
-            .filter(|reason| !reason.module.as_ref().is_some_and(|one| judge.is_safe(one)));
+            .filter(|reason| !reason.module.as_ref().is_some_and(|one| accepted.is_safe(one)));
         let unconvertible = changes
             .conversions
             .intersection(&judge.seen.unconvertible)
@@ -112,32 +102,7 @@ impl fmt::Display for UpgradeVerdict {
     }
 }
 
-struct VerdictInputs<'j> {
-    changes: &'j Changes,
-    seen: &'j Inspection,
-    is_inspected: bool,
-    accepted: &'j Accepted,
-}
-
-fn lists(names: &BTreeSet<String>, module: &str) -> bool {
-    names.contains(source_name(module)) || names.contains(module)
-}
-
 impl VerdictInputs<'_> {
-    fn is_safe(&self, module: &str) -> bool {
-        lists(&self.accepted.safe_modules, module)
-    }
-
-    /// Whether the spec accepts that this module's start-up code does not run again.
-    fn is_accepted(&self, module: &str) -> bool {
-        self.is_safe(module) || lists(&self.accepted.reloaded, module)
-    }
-
-    fn is_accepted_file(&self, path: &str) -> bool {
-        let mut listed = self.accepted.reloaded.iter().chain(&self.accepted.safe_modules);
-        listed.any(|one| one.starts_with("priv") && Path::new(path).starts_with(one))
-    }
-
     /// The first of these places that belongs to something near one of the modules.
     fn place_near<'m>(
         &self,
@@ -164,11 +129,11 @@ impl VerdictInputs<'_> {
         let is_held = !holders.is_empty() || (!is_shipped && (skipped.is_some() || is_suspected));
         let is_accepted = match &change.shape {
             Shape::Path { paths, .. } => {
-                paths.iter().all(|path| self.is_accepted_file(path))
-                    || change.modules.iter().any(|one| self.is_accepted(one))
+                paths.iter().all(|path| self.accepted.covers_file(path))
+                    || change.modules.iter().any(|one| self.accepted.covers(one))
             }
-            Shape::Stored { .. } => change.modules.iter().all(|module| self.is_accepted(module)),
-            _ => change.modules.iter().all(|module| self.is_safe(module)),
+            Shape::Stored { .. } => change.modules.iter().all(|module| self.accepted.covers(module)),
+            _ => change.modules.iter().all(|module| self.accepted.is_safe(module)),
         };
         (is_held && !is_accepted).then(|| RestartCause::Shape {
             change: change.description.clone(),
@@ -198,61 +163,6 @@ impl VerdictInputs<'_> {
         })
     }
 
-    /// What the calls show, and what only the record of the boot does.
-    fn missed_at_start(&self) -> Vec<RestartCause> {
-        let missed = self.changes.startup.iter().filter_map(|change| Some((change, self.missed(change)?)));
-        let (changes, mut causes): (Vec<_>, Vec<_>) = missed.unzip();
-        let found = self.seen.boot.iter().flat_map(|record| &record.found);
-        let unexplained = found.filter(|index| !changes.iter().any(|change| change.evidence.contains(index)));
-        let recorded = unexplained.filter_map(|index| self.changes.boot.get(*index));
-        causes.extend(recorded.filter(|change| !self.is_made_up_for(change)).map(BootChange::to_cause));
-        causes
-    }
-
-    fn missed(&self, change: &StartupChange) -> Option<RestartCause> {
-        let is_running = self.seen.processes.contains_key(&change.module);
-        let is_idle = self.seen.idle_children.contains(&change.module);
-        let is_restarted = change.is_restartable && self.seen.restarted.contains(&change.module);
-        let has_run = (is_running || (change.runs_at_boot && !is_restarted)) && !self.is_cleared(change);
-        let files = Vec::from_iter(change.evidence.iter().map(|index| self.changes.boot.get(*index)?.path()));
-        let is_accepted = self.is_accepted(&change.module)
-            || self.is_accepted(&change.cause)
-            || (!files.is_empty()
-                && files.iter().all(|path| path.is_some_and(|path| self.is_accepted_file(path))));
-        // `restart_children` cannot help if the process has exited, or if the VM attributes it to another module.
-        let is_restartable = change.is_restartable && (is_running || is_idle || !self.is_inspected);
-        ((has_run || is_idle || !self.is_inspected) && !is_accepted)
-            .then(|| StartupChange { is_restartable, ..change.clone() }.to_cause())
-    }
-
-    /// Whether the record covers every start of the module, and shows that none has reached the change.
-    fn is_cleared(&self, change: &StartupChange) -> bool {
-        self.seen.boot.as_ref().is_some_and(|record| {
-            record.is_complete
-                && !change.evidence.is_empty()
-                && change.evidence.is_disjoint(&record.found)
-                && change.through.is_disjoint(&record.unfinished)
-                && !record.started_later.contains(&change.module)
-        })
-    }
-
-    /// Whether the spec accepts a change that the boot has run into, or the upgrade starts again whatever ran it.
-    fn is_made_up_for(&self, change: &BootChange) -> bool {
-        let Starters { processes, converted, others } = &change.starters;
-        let is_renewed = |module: &String| self.is_accepted(module) || self.seen.restarted.contains(module);
-        let remains = |module: &String| self.seen.processes.contains_key(module) && !self.is_accepted(module);
-        let is_explained = !others.is_empty()
-            || processes.iter().any(is_renewed)
-            || converted.iter().any(|module| {
-                self.seen.processes.contains_key(module) || self.changes.remounts.contains(module)
-            });
-        change.modules.iter().any(|module| self.is_accepted(module))
-            || change.path().is_some_and(|path| self.is_accepted_file(path))
-            || (is_explained
-                && others.iter().all(|module| self.is_accepted(module))
-                && !processes.iter().any(remains))
-    }
-
     /// A place that may hold a fun of this module, which has changed or would be purged.
     fn hidden_fun(&self, module: &String, funs: Funs) -> Option<RestartCause> {
         let Inspection { stack_funs, closures, unsearched, with_old_funs, .. } = self.seen;
@@ -266,7 +176,7 @@ impl VerdictInputs<'_> {
 
     fn code_in_use(&self, kept: &BTreeSet<String>) -> Vec<RestartCause> {
         let is_replaced = |module: &&String| !kept.contains(*module);
-        let matters = |module: &&String| is_replaced(module) && !self.is_safe(module);
+        let matters = |module: &&String| is_replaced(module) && !self.accepted.is_safe(module);
         let loops = self.seen.loops.iter().filter(|(module, _)| matters(module));
         let mut causes = Vec::from_iter(
             loops.map(|(module, &processes)| RestartCause::Loop { module: module.clone(), processes }),
@@ -329,7 +239,9 @@ impl VerdictInputs<'_> {
         let opaque = opaque.iter().map(|(module, number)| {
             format!("{} in {}", count(*number, "process", "processes"), source_name(module))
         });
-        self.unknown_children().chain(skipped.iter().cloned()).chain(opaque).collect()
+        let lacks_record = self.seen.boot.is_none() && !self.changes.boot.is_empty();
+        let boot = lacks_record.then(|| "the boot, of which the VM has no record".to_owned());
+        self.unknown_children().chain(boot).chain(skipped.iter().cloned()).chain(opaque).collect()
     }
 
     fn unknown_children(&self) -> impl Iterator<Item = String> {
@@ -353,6 +265,8 @@ fn distinct(reasons: impl Iterator<Item = Reason>) -> Vec<Reason> {
 mod tests {
     use super::*;
     use crate::beam::FunctionId;
+    use crate::compare::boot::BootChange;
+    use crate::compare::startup::StartupChange;
     use crate::compare::{BootFact, BootRecord, HeldShape, Load, StartupSubject};
 
     const CART: &str = "Elixir.Shop.Cart";

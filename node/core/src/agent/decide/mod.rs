@@ -7,13 +7,14 @@ mod forward;
 mod gates;
 pub(crate) mod input;
 mod overlap;
+mod prepare;
 mod repair;
 mod revert;
 #[cfg(test)]
 pub(super) mod tests;
 
-pub use forward::apply_check_policy;
 pub use gates::activity;
+pub use prepare::apply_check_policy;
 
 use super::action::{Action, Attempt, Effect, RootPolicy, WaitingFor};
 use crate::driver::{Revision, Running};
@@ -111,7 +112,7 @@ impl Ordered<'_> {
     /// The action that the order requires, or `None` if the node should manage the app as usual.
     fn decide(&self, input: &Input<'_>) -> Option<Action> {
         match self.assignment.order {
-            Order::Prepare if self.is_live() => forward::prepare(input, self),
+            Order::Prepare if self.is_live() => prepare::prepare(input, self),
             Order::Upgrade | Order::Drain if self.is_live() => Some(forward::decide(input, self)),
             // The end of a rollout cancels orders that start a trial,
             Order::Prepare | Order::Upgrade | Order::Drain => None,

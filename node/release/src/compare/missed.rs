@@ -1,0 +1,76 @@
+//! Decides which changes to start-up work a VM has missed, from the calls and from the record of its boot.
+
+use super::accepted::Accepted;
+use super::boot::{BootChange, Starters};
+use super::changes::Changes;
+use super::inspection::Inspection;
+use super::reason::RestartCause;
+use super::startup::StartupChange;
+
+/// Everything that a verdict is based on.
+pub(super) struct VerdictInputs<'j> {
+    pub(super) changes: &'j Changes,
+    /// Empty if no VM was inspected.
+    pub(super) seen: &'j Inspection,
+    pub(super) is_inspected: bool,
+    pub(super) accepted: &'j Accepted,
+}
+
+impl VerdictInputs<'_> {
+    /// What the calls show, and what only the record of the boot does.
+    pub(super) fn missed_at_start(&self) -> Vec<RestartCause> {
+        let missed = self.changes.startup.iter().filter_map(|change| Some((change, self.missed(change)?)));
+        let (changes, mut causes): (Vec<_>, Vec<_>) = missed.unzip();
+        let found = self.seen.boot.iter().flat_map(|record| &record.found);
+        let unexplained = found.filter(|index| !changes.iter().any(|change| change.evidence.contains(index)));
+        let recorded = unexplained.filter_map(|index| self.changes.boot.get(*index));
+        causes.extend(recorded.filter(|change| !self.is_made_up_for(change)).map(BootChange::to_cause));
+        causes
+    }
+
+    fn missed(&self, change: &StartupChange) -> Option<RestartCause> {
+        let is_running = self.seen.processes.contains_key(&change.module);
+        let is_idle = self.seen.idle_children.contains(&change.module);
+        let is_restarted = change.is_restartable && self.seen.restarted.contains(&change.module);
+        let has_run = (is_running || (change.runs_at_boot && !is_restarted)) && !self.is_cleared(change);
+        let files = Vec::from_iter(change.evidence.iter().map(|index| self.changes.boot.get(*index)?.path()));
+        let is_accepted = self.accepted.covers(&change.module)
+            || self.accepted.covers(&change.cause)
+            || (!files.is_empty()
+                && files.iter().all(|path| path.is_some_and(|path| self.accepted.covers_file(path))));
+        // `restart_children` cannot help if the process has exited, or if the VM attributes it to another module.
+        let is_restartable = change.is_restartable && (is_running || is_idle || !self.is_inspected);
+        ((has_run || is_idle || !self.is_inspected) && !is_accepted)
+            .then(|| StartupChange { is_restartable, ..change.clone() }.to_cause())
+    }
+
+    /// Whether the record covers every start of the module, and shows that none has reached the change.
+    fn is_cleared(&self, change: &StartupChange) -> bool {
+        self.seen.boot.as_ref().is_some_and(|record| {
+            record.is_complete
+                && !change.evidence.is_empty()
+                && change.evidence.is_disjoint(&record.found)
+                && change.through.is_disjoint(&record.unfinished)
+                && !record.started_later.contains(&change.module)
+        })
+    }
+
+    /// Whether the spec accepts a change that the boot has run into, or the upgrade starts again whatever ran it.
+    fn is_made_up_for(&self, change: &BootChange) -> bool {
+        let Starters { processes, converted, others } = &change.starters;
+        let is_renewed =
+            |module: &String| self.accepted.covers(module) || self.seen.restarted.contains(module);
+        let remains =
+            |module: &String| self.seen.processes.contains_key(module) && !self.accepted.covers(module);
+        let is_explained = !others.is_empty()
+            || processes.iter().any(is_renewed)
+            || converted.iter().any(|module| {
+                self.seen.processes.contains_key(module) || self.changes.remounts.contains(module)
+            });
+        change.modules.iter().any(|module| self.accepted.covers(module))
+            || change.path().is_some_and(|path| self.accepted.covers_file(path))
+            || (is_explained
+                && others.iter().all(|module| self.accepted.covers(module))
+                && !processes.iter().any(remains))
+    }
+}
