@@ -2,10 +2,11 @@
 //! intended. `relupd erlexec` takes over at the point where the script would start the VM.
 
 use super::arguments::VmArguments;
+use super::boot_script::copy_with_hook;
 use super::home::Home;
 use super::modules::LinkCode;
 use super::rehearsal::update_shared_files;
-use super::script::{ErlexecTask, Handover, StartScript};
+use super::script::{ErlexecTask, Handover, StartScript, instance_directory};
 use super::{dumps, managed, slot};
 use crate::root::layout::{Layout, boot_stem, read_pointer};
 use relupd_core::ids::AppName;
@@ -50,7 +51,7 @@ fn launch_without_script(
     let mut link = LinkCode::prepare()?;
     let is_standalone = layout.tree(&pointer.release).is_standalone(layout);
     let directory = if is_standalone { home.directory.as_path() } else { layout.root() };
-    let mut command = direct_command(layout, pointer, directory, &mut link)?;
+    let mut command = direct_command(layout, pointer, home, directory, &mut link)?;
     dumps::direct(&mut command, &home.private());
     if is_standalone {
         command.current_dir(directory).env("HOME", home.variable());
@@ -62,7 +63,8 @@ fn launch_without_script(
 fn direct_command(
     layout: &Layout,
     pointer: &StartErl,
-    home: &Path,
+    home: &Home,
+    directory: &Path,
     link: &mut LinkCode,
 ) -> Result<Command, LaunchError> {
     let there = |path| there(&pointer.release, path);
@@ -72,13 +74,15 @@ fn direct_command(
     let boot = boot_stem(&release);
     there(boot.with_added_extension("boot"))?;
     let boot = Layout::boot_instead_of(&layout.release(&pointer.release), &boot).unwrap_or(boot);
+    let private = home.make_private(&instance_directory(pointer.release.as_str())).ok();
+    let boot = private.and_then(|private| copy_with_hook(&boot, &link.boot_hook(), &private)).unwrap_or(boot);
     let config = release.join("sys");
     there(config.with_added_extension("config"))?;
     let vm_args = release.join("vm.args");
 
     let mut command = Command::new(there(binaries.join("erlexec"))?);
     command.env("ROOTDIR", tree.root()).env("BINDIR", &binaries).env("EMU", "beam").env("PROGNAME", "relupd");
-    set_default(&mut command, "HOME", home);
+    set_default(&mut command, "HOME", directory);
     set_defaults(&mut command);
     // mix's start script sets these, and Elixir's configuration providers read them.
     command

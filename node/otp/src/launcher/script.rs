@@ -146,8 +146,13 @@ impl Handover {
 
     /// The name of the private directory of the VM that is being started.
     pub(super) fn instance(&self) -> String {
-        format!("{}{}", self.release, slot::own().of(&["", OF_SLOT_B]))
+        instance_directory(&self.release)
     }
+}
+
+/// The name of this instance's directory among the app's private files.
+pub(super) fn instance_directory(release: &str) -> String {
+    format!("{release}{}", slot::own().of(&["", OF_SLOT_B]))
 }
 
 impl StartScript {
