@@ -141,6 +141,7 @@ pub struct Usage {
     /// Of all threads.
     pub cpu_seconds: f64,
     pub rss_mb: f64,
+    pub peak_rss_mb: f64,
 }
 
 impl Usage {
@@ -150,10 +151,19 @@ impl Usage {
         // Fields 14 and 15 of proc(5), utime and stime. The fields here begin with the third.
         let ticks = fields.get(11)?.parse::<f64>().ok()? + fields.get(12)?.parse::<f64>().ok()?;
         let status = read_lossy(format!("/proc/{pid}/status"))?;
-        let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-        let kilobytes: f64 = resident.trim().strip_suffix("kB")?.trim().parse().ok()?;
-        let ticks_per_second = rustix::param::clock_ticks_per_second() as f64;
-        Some(Self { cpu_seconds: ticks / ticks_per_second, rss_mb: kilobytes / 1024.0 })
+        let megabytes = |field| {
+            let value = status.lines().find_map(|line| line.strip_prefix(field))?;
+            Some(value.trim().strip_suffix("kB")?.trim().parse::<f64>().ok()? / 1024.0)
+        };
+        let cpu_seconds = ticks / rustix::param::clock_ticks_per_second() as f64;
+        Some(Self { cpu_seconds, rss_mb: megabytes("VmRSS:")?, peak_rss_mb: megabytes("VmHWM:")? })
+    }
+
+    /// Lowers the peak to the current memory use, and returns the usage.
+    #[must_use]
+    pub fn reset_peak(pid: u32) -> Option<Self> {
+        fs::write(format!("/proc/{pid}/clear_refs"), "5").ok()?;
+        Self::of(pid)
     }
 }
 

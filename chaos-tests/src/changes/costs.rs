@@ -1,11 +1,7 @@
-//! Measures the analysis of a large release, and the inspection of a crowded VM.
+//! Measures the analysis of a large release.
 
-use super::change::Change;
 use super::project::Toolchain;
-use super::stage::{BASE, Stage};
-use crate::cluster::APP;
 use crate::report::Figure;
-use crate::witness::Usage;
 use anyhow::{Context as _, ensure};
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -22,24 +18,6 @@ use std::path::Path;
 const MODULES: usize = 3_000;
 const CHANGED_MODULES: usize = 30;
 const FUNCTIONS: usize = 30;
-
-/// Starts 100,000 servers, each with a map of 20 keys.
-const CROWD: &str = "for _ <- 1..100_000, do: Agent.start(fn -> Map.new(1..20, &{&1, \"value\"}) end); :ok";
-
-/// `vm_check_cpu_ms`: the CPU time that the VM spends on one verdict, for which it searches every state for a struct.
-pub async fn vm_check(stage: &mut Stage) -> anyhow::Result<Figure> {
-    let change = Change::all(&["struct-field".to_owned()])?.remove(0);
-    stage.prepare(&change).await?;
-    let version = stage.push(&change, &change.steps[0], BASE).await?;
-    stage.ctl.run(&["app", "rpc", APP, CROWD, "--timeout", "2m"]).await?;
-    let pid = stage.vm().await?.split('-').next().unwrap_or_default().parse()?;
-    let used = || Usage::of(pid).map(|usage| usage.cpu_seconds).context("the VM is gone");
-    let before = used()?;
-    let diff = stage.ctl.run(&["release", "diff", BASE, &version]).await?.stdout;
-    let took = used()? - before;
-    ensure!(diff.contains("1 process holds one"), "the VM was not inspected: {diff}");
-    Ok(Figure::at_most_ms("vm_check_cpu_ms", took * 1000.0, 2000.0))
-}
 
 /// `analysis_ms`: deriving both directions of a relup, with the files in memory. Each module calls the one before it,
 /// and the first ones change, so the analysis has to follow every call in the release.

@@ -7,6 +7,7 @@ mod play;
 mod probes;
 mod project;
 pub mod stage;
+pub mod vm_costs;
 
 pub use play::Played;
 pub use probes::Requests;
@@ -19,6 +20,8 @@ use crate::report::{Figure, RunReport, Show};
 use change::{Change, Kind};
 use stage::Stage;
 use std::path::PathBuf;
+
+const MOST_BLIND: f64 = 8.0;
 
 pub struct Suite {
     pub directory: PathBuf,
@@ -106,7 +109,7 @@ pub fn report(all: &[(&Change, Played)], suffix: &str, least: u64) -> RunReport 
         Figure::exactly(&name("code_only_changes_hot_percent"), hot_percent as u64, 100),
         Figure::exactly(&name("silently_wrong"), wrong.len() as u64, 0),
         Figure::exactly(&name("unexpected_verdicts"), surprising.len() as u64, 0),
-        Figure::counted(&name("known_blind"), blind.len() as u64),
+        Figure::at_most(&name("known_blind"), blind.len() as f64, "count", MOST_BLIND),
         Figure::counted(&name("requests_in_hot_upgrades"), requests(|one| one.sent)),
         Figure::exactly(&name("requests_failed_in_hot_upgrades"), requests(|one| one.failed.len() as u64), 0),
     ]);

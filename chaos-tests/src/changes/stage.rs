@@ -55,7 +55,7 @@ impl Stage {
             used_vm: String::new(),
             cluster,
         };
-        stage.apply_spec("").await?;
+        stage.apply_spec("", "").await?;
         stage.ctl.run(&["release", "push", &stage.project.release().to_string_lossy()]).await?;
         completed(&stage.ctl.roll(APP, BASE).await?)?;
         Ok(stage)
@@ -63,7 +63,7 @@ impl Stage {
 
     /// Leaves a new, loaded VM that runs the unchanged project, with the change's spec.
     pub async fn prepare(&mut self, change: &Change) -> anyhow::Result<()> {
-        self.apply_spec(&change.upgrade).await?;
+        self.apply_spec("", &change.upgrade).await?;
         if self.ctl.status().await?.instance("n1", APP)?.settled != BASE {
             completed(&self.ctl.roll(APP, BASE).await?)?;
         }
@@ -111,7 +111,8 @@ impl Stage {
         Ok(http::get(self.app, "/vm").await?.body)
     }
 
-    pub async fn apply_spec(&self, upgrade: &str) -> anyhow::Result<()> {
+    /// The arguments are further lines for `[environment]` and `[upgrade]`.
+    pub async fn apply_spec(&self, environment: &str, upgrade: &str) -> anyhow::Result<()> {
         let (directory, port) = (self.directory.display(), self.app.port());
         let libraries =
             self.toolchain.libraries().map(|path| format!("LD_LIBRARY_PATH = \"{}\"", path.display()));
@@ -124,6 +125,7 @@ distribution.mode = "off"
 [environment]
 LANG = "C.UTF-8"
 PORT = "{port}"
+{environment}
 {}
 
 [health]

@@ -50,7 +50,7 @@ async fn an_aborted_upgrade_converts_the_state_back_in_the_same_vm() {
     let mut stage = suite.stage("stage", "erlang").await.unwrap();
     stage.prepare(&change).await.unwrap();
     let version = stage.push(&change, &change.steps[0], BASE).await.unwrap();
-    stage.apply_spec("bake = \"60s\"").await.unwrap();
+    stage.apply_spec("", "bake = \"60s\"").await.unwrap();
     let (ctl, vm) = (&stage.ctl, stage.vm().await.unwrap());
     let (ended, requests) = Requests::during(stage.app, async {
         let id = ctl.start(&ctl.plan(APP, &version).await.unwrap()).await.unwrap();

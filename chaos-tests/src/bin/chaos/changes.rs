@@ -2,7 +2,7 @@
 
 use crate::common::{self, Options};
 use chaos_tests::changes::change::{Change, LANGUAGES};
-use chaos_tests::changes::{Suite, Toolchain, costs, report};
+use chaos_tests::changes::{Suite, Toolchain, costs, report, vm_costs};
 use chaos_tests::report::{RunReport, Show, machine};
 use clap::Args;
 use futures::future::try_join_all;
@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use tokio::runtime::Builder;
 
 /// The whole suite has at least this many changes.
-const WHOLE_SUITE: u64 = 60;
+const WHOLE_SUITE: u64 = 200;
 
 /// For each language. A stage spends much of its time waiting.
 const STAGES: usize = 2;
@@ -56,9 +56,9 @@ async fn run(options: &Options, arguments: &Arguments) -> anyhow::Result<bool> {
         figures = report(&Vec::from_iter(played.into_iter().flatten()), &suffix, least);
     }
     if arguments.changes.is_empty() {
-        let analysis = costs::analysis(&suite.toolchain, &suite.directory).await?;
-        let vm_check = costs::vm_check(&mut suite.stage("costs", "elixir").await?).await?;
-        figures.extend([analysis, vm_check].map(|figure| figure.with_suffix(&suffix)));
+        let mut measured = vec![costs::analysis(&suite.toolchain, &suite.directory).await?];
+        measured.extend(vm_costs::measure(&mut suite.stage("costs", "elixir").await?).await?);
+        figures.extend(measured.into_iter().map(|figure| figure.with_suffix(&suffix)));
         figures.note(machine());
     }
     let path = arguments.changes.is_empty().then(|| arguments.directory.join("report.json"));
