@@ -6,10 +6,15 @@ defmodule Shop.Application do
     :ets.new(:shop_rows, [:named_table, :public])
     Shop.Exporters.discover()
     Shop.Formatter.install()
+    Shop.Migrations.run()
+    Shop.Carriers.collect()
+    Shop.Locales.list()
     if System.get_env("SHOP_SANDBOX"), do: Shop.Sandbox.prepare()
 
     children = [
       {Registry, keys: :duplicate, name: Shop.Topics},
+      {Registry, keys: :unique, name: Shop.Names},
+      %{id: :pg, start: {:pg, :start_link, []}},
       {DynamicSupervisor, name: Shop.Later},
       {Shop.Compiler, Shop.Schema},
       Application.fetch_env!(:shop, :login),
@@ -24,10 +29,13 @@ defmodule Shop.Application do
       Shop.Scores,
       Shop.Poller,
       Shop.Pricing,
+      Shop.Meters,
+      Shop.Journal,
       %{id: :till_server, start: {:till_server, :start_link, []}},
       Shop.HTTP
     ]
 
-    Supervisor.start_link(children, strategy: :one_for_one, max_restarts: 100)
+    optional = if Toolkit.enabled?(:loyalty), do: [Shop.Loyalty], else: []
+    Supervisor.start_link(children ++ optional, strategy: :one_for_one, max_restarts: 100)
   end
 end

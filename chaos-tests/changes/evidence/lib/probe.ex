@@ -1,9 +1,14 @@
 defmodule Shop.Probe do
   @moduledoc "What /load, /probe and /work do."
   @loaded [Shop.Basket, Shop.Wizard, Shop.Scores, Shop.Pricing, Shop.Blocklist, Shop.Tariff, Shop.Team, Shop.Memo] ++
-            [Shop.Inbox, Shop.Import, Shop.Heartbeat, Shop.Tail, Shop.Relay, Shop.Report, :till_server, :sorting]
+            [Shop.Inbox, Shop.Import, Shop.Heartbeat, Shop.Tail, Shop.Relay, Shop.Report, :till_server, :sorting] ++
+            [Shop.Visit, Shop.Parcel, Shop.Printer, Shop.Backlog, Shop.Stock, Shop.Voucher, Shop.Customer, Shop.Hooks] ++
+            [Shop.Room, Shop.Terminal, Shop.Limits, Shop.Ranking, Shop.Tax, Shop.Invoice, Shop.Echo, Shop.Doorman] ++
+            [Shop.Shifts, Shop.Crawler]
   @others [Shop.Compiler, Shop.Login, Shop.Routes, Shop.Feeds, Shop.Retries, Shop.Sweeper, Shop.Zones, Shop.Manual] ++
-            [Shop.Exporters, Shop.Formatter, Shop.Sizing, Shop.Access, Shop.Files, Shop.Poller]
+            [Shop.Exporters, Shop.Formatter, Shop.Sizing, Shop.Access, Shop.Files, Shop.Poller] ++
+            [Shop.Loyalty, Shop.Meters, Shop.Migrations, Shop.Carriers, Shop.Locales, Shop.Journal, Shop.Rooted] ++
+            [Shop.Warmer, Shop.Uplink]
 
   def load, do: Enum.each(@loaded, & &1.load())
   def work, do: Shop.Files.page()

@@ -1,4 +1,5 @@
 defmodule Shop.Schema do
   @moduledoc "Shop.Compiler calls this once, through a variable."
   def fields, do: [:sku]
+  def title, do: "Products"
 end

@@ -1,0 +1,4 @@
+defmodule Shop.Courier do
+  @moduledoc "A plug-in of Shop.Carriers."
+  def defaults, do: [max_kilos: 20]
+end

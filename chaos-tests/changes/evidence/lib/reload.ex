@@ -1,0 +1,4 @@
+defmodule Shop.Reload do
+  @moduledoc "What after_load calls."
+  def run, do: :ok
+end
