@@ -393,6 +393,21 @@ fn an_inspection_names_only_a_few_persistent_terms() {
     run_with_modules("persistent_holders", "100", "all terms are counted");
 }
 
+#[test]
+fn an_inspection_sends_nothing_to_a_server_with_an_idle_timeout_that_it_cannot_affect() {
+    run_with_modules("harmless", "idle_timeouts", "no harm was done");
+}
+
+#[test]
+fn an_app_can_call_itself_while_its_boot_is_recorded() {
+    run_with_modules("harmless", "requests_to_itself", "no harm was done");
+}
+
+#[test]
+fn a_boot_that_does_too_much_has_an_incomplete_record() {
+    run_with_modules("harmless", "too_much_to_record", "no harm was done");
+}
+
 mod needs_otp_25 {
     use super::*;
 

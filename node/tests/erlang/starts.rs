@@ -8,6 +8,7 @@ use relupd_core::ids::Digest;
 use relupd_host::driver::backend::{Installer as _, Process as _, StagedRelease};
 use relupd_host::service::{Service as _, ServiceState};
 use relupd_otp::launcher::proc::StartedVm;
+use relupd_release::terms::external;
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::process::CommandExt as _;
@@ -206,4 +207,21 @@ async fn mix_releases_start_as_their_own_script_starts_them() {
     for (name, change) in OF_MIX {
         compare(name, "start", &samples.join("plain-0.1.0.tar.gz"), change).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_release_without_a_start_script_boots_with_the_hook_that_records_it() {
+    let host = Host::new();
+    let staged = host.stage("0.1.0");
+    fs::remove_dir_all(staged.tree.join("bin")).unwrap();
+    host.driver.store.place(&staged).await.unwrap();
+    let first = Transition { from: None, ..transition("0.1.0", "0.1.0", Method::First) };
+    host.driver.install(&first).await.unwrap();
+    host.driver.verify(&first).await.unwrap();
+    let ServiceState::Running { pid, .. } = host.service.state("shop").await.unwrap() else { panic!() };
+    let arguments = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap();
+    let boot = arguments.split('\0').skip_while(|argument| *argument != "-boot").nth(1).unwrap();
+    let script = external::decode(&fs::read(format!("{boot}.boot")).unwrap()).unwrap().to_string();
+    assert!(script.replace(' ', "").contains("{apply,{file,eval,"), "{script}");
+    host.driver.stop().await.unwrap();
 }
