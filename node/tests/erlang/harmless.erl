@@ -39,7 +39,8 @@ check(requests_to_itself) ->
 check(too_much_to_record) ->
     ok = relupd_boot:start([kernel, stdlib]),
     _ = [erlang:function_exported(?MODULE, list_to_atom(integer_to_list(Name)), Arity) || Name <- lists:seq(1, 1000), Arity <- lists:seq(0, 255)],
-    {boot_record, false} = end_of_record().
+    {boot_record, false} = end_of_record(),
+    true = lists:member({at_boot, 0}, relupd_boot:evidence([{0, {probed, {plugin, commands, 0}}}])).
 
 %% Each acceptor serves one connection and starts the next, as in many servers.
 accept(Listener) ->

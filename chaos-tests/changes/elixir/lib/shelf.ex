@@ -1,5 +1,5 @@
 defmodule Shop.Shelf do
-  @moduledoc "Keeps plain tuples in its state and in a table, and the path of priv."
+  @moduledoc "Keeps plain tuples in its state and in a table, and the path of a directory in priv."
   use GenServer
 
   def start_link(_), do: GenServer.start_link(__MODULE__, [], name: __MODULE__)
@@ -9,14 +9,14 @@ defmodule Shop.Shelf do
   @impl true
   def init([]) do
     :ets.new(:shelf, [:named_table, :public])
-    Process.put(:priv, :code.priv_dir(:shop))
+    Process.put(:legal, Path.join(:code.priv_dir(:shop), "legal"))
     {:ok, Shop.Shelf.Empty.state()}
   end
 
   @impl true
   def handle_call(:reset, _from, _state), do: {:reply, :ok, Shop.Shelf.Empty.state()}
   def handle_call(:size, _from, state), do: {:reply, size(state), state}
-  def handle_call(:terms, _from, state), do: {:reply, File.read!(Path.join(Process.get(:priv), "terms.txt")), state}
+  def handle_call(:terms, _from, state), do: {:reply, File.read!(Path.join(Process.get(:legal), "terms.txt")), state}
 
   defp size({_items, size}), do: size
 end

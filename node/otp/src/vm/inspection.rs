@@ -118,6 +118,7 @@ fn pattern(shape: &Shape) -> Term {
         Shape::Tuple { tag, size } => tagged("tuple", [Term::atom(tag), number(size)]),
         Shape::Plain { size, tables } => tagged("plain", [number(size), names(tables)]),
         Shape::Map { has, lacks } => tagged("map", [keys(has), key_term(lacks)]),
+        Shape::Keywords { has, lacks } => tagged("keywords", [names(has), Term::atom(lacks)]),
         Shape::Atom { name, counts_as_key } => tagged("atom", [Term::atom(name), boolean(*counts_as_key)]),
         Shape::Module(name) => tagged("atom", [Term::atom(name), boolean(true)]),
         Shape::Field { of, key, kind } => {
@@ -229,7 +230,7 @@ fn place(kind: &str, what: &Term) -> Option<String> {
                 format!("the large state of {}", source_name(&module))
             }
             Holder::Process | Holder::Timer => "the large state of a process".to_owned(),
-            Holder::Table(table) => format!("the large ETS table {}", source_name(&table)),
+            Holder::Table(table) => format!("the large or busy ETS table {}", source_name(&table)),
             Holder::Dets(table) => format!("the large DETS table {}", source_name(&table)),
             Holder::Environment => "the large application environment".to_owned(),
             Holder::PersistentTerm | Holder::PersistentKey(_) => "a large persistent term".to_owned(),

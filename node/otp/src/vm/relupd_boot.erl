@@ -11,10 +11,10 @@
 -define(POLL_MS, 5).
 -define(QUIET_POLLS, 2).
 %% After the boot script, for a VM that does not come to rest.
--define(LONGEST_MS, 2000).
-%% The same for the link, and so for health checks.
--define(LINK_WAITS_MS, 250).
-%% An app may connect to itself while it starts, so no socket is paused for longer, or more than once.
+-define(LONGEST_MS, 1000).
+%% The link, and so the health checks, wait for the record to end, unless something has gone wrong with it.
+-define(LINK_WAITS_MS, 3000).
+%% The boot script may wait for a request to the app itself, so until it ends, no socket is paused for longer.
 -define(PAUSE_MS, 500).
 -define(READ_MS, 10000).
 %% Beyond either of these, the record is left incomplete, so that its memory stays bounded.
@@ -58,7 +58,7 @@ start(Platform) ->
 finish() ->
     try ?MODULE ! finish of _ -> ok catch error:badarg -> ok end.
 
-%% Waits briefly for the counters to stop.
+%% Waits for the counters to stop.
 -spec await() -> ok.
 await() ->
     ask(stopped, ?LINK_WAITS_MS).
@@ -76,10 +76,14 @@ evidence(Facts) ->
     ask(read, ?READ_MS),
     case has(read) of
         true -> [{boot_record, has(complete)}]
-                    ++ [{at_boot, Id} || {Id, Fact} <- Facts, is_true(Fact)]
+                    ++ [{at_boot, Id} || {Id, Fact} <- Facts, is_true(Fact) orelse may_be_lost(Fact)]
                     ++ [{unfinished, Module} || [Module] <- ets:match(?MODULE, {{unfinished, '$1'}})];
         false -> []
     end.
+
+%% No static rule covers what the boot has looked for. Only the counters never overflow.
+may_be_lost(Fact) ->
+    element(1, Fact) =/= ran andalso has(overflowed).
 
 is_true({probed, {Module, _, _}} = Fact) ->
     has(Fact) orelse has({exports, Module});
@@ -135,7 +139,7 @@ init(Starter, Platform) ->
         _ = erlang:trace_pattern(on_load, false, [call_count]),
         _ = erlang:trace_pattern({'_', '_', '_'}, false, [call_count])
     end,
-    true = ets:insert(?MODULE, [{read} | [{complete} || State#state.is_complete]]),
+    true = ets:insert(?MODULE, [{read}, {case State#state.is_complete of true -> complete; false -> overflowed end}]),
     idle().
 
 stop_watching() ->
@@ -149,9 +153,11 @@ record(#state{acceptors = Acceptors, until = Until} = State) ->
             record(pause(Pid, Socket, State));
         {trace_ts, _Pid, call, Call, _} ->
             record(note(Call, State));
-        {resume, Pid} ->
+        {resume, Pid} when Until =:= infinity ->
             resume(Pid),
             record(State#state{acceptors = Acceptors#{Pid := resumed}});
+        {resume, _Pid} ->
+            record(State);
         finish when Until =:= infinity ->
             self() ! poll,
             record(State#state{until = relupd_sys:now_ms() + ?LONGEST_MS});

@@ -154,10 +154,12 @@ look(#{pid := Pid, dictionary := Dictionary} = Process, first, IsLast, Context) 
     end,
     {Counted ++ Held ++ Found, Next};
 look(#{pid := Pid, kind := server} = Process, Before, IsLast, Context) ->
-    case [One || One <- in_recursion(Pid, Context), Before =:= second orelse lists:member(One, Before)] of
-        [] -> {[], {ask, Process}};
-        Stayed when IsLast -> {Stayed, done};
-        Stayed -> {[], {again, {Pid, Stayed}}}
+    Stayed = [One || One <- in_recursion(Pid, Context), Before =:= second orelse lists:member(One, Before)],
+    %% One that was seen waiting inside a callback may only be computing before it waits there again.
+    case Stayed =:= [] andalso (Before =:= second orelse relupd_sys:is_between_messages(Pid)) of
+        true -> {[], {ask, Process}};
+        false when IsLast -> {Stayed ++ opaque(Process, Context), done};
+        false -> {[], {again, {Pid, Stayed}}}
     end;
 look(#{pid := Pid, kind := Kind} = Process, Before, IsLast, Context) ->
     case {Kind, [One || One <- on_stack(Process, Context), Before =:= second orelse lists:member(One, Before)]} of
@@ -251,7 +253,7 @@ in_tables(#context{search = none}) ->
 in_tables(#context{search = Search, replaced = Replaced, loops = Loops, names_holders = NamesKeys, until = Until} = Context) ->
     Owners = fun(Pid) ->
         case is_map_key(Pid, Replaced) orelse relupd_sys:describe(Pid, Loops) of
-            #{kind := Kind} = Owner -> {names(Owner), Kind =/= other};
+            #{kind := Kind} = Owner -> {names(Owner), Kind};
             _ReplacedOrGone -> ignored
         end
     end,

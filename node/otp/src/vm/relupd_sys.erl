@@ -3,8 +3,8 @@
 %% Any other process would treat a system message as one of its own, so a process is only asked while it is seen in a
 %% loop that is known to handle them.
 -module(relupd_sys).
--export([describe/2, is_idle/1, is_at_work/1, is_large/1, is_server/1, ask/3, inside/1, received/1, now_ms/0]).
--export_type([process/0, loops/0]).
+-export([describe/2, is_idle/1, is_between_messages/1, is_at_work/1, is_large/1, is_server/1, ask/3, inside/1, received/1, now_ms/0]).
+-export_type([process/0, kind/0, loops/0]).
 
 %% More would fill the run queues, and delay the app's own work.
 -define(AT_ONCE, 500).
@@ -54,6 +54,15 @@ initial_call(Pid, Dictionary) ->
 -spec is_idle(pid()) -> boolean().
 is_idle(Pid) ->
     case erlang:process_info(Pid, current_function) of {_, Function} -> is_idle_in(Function); undefined -> false end.
+
+%% The same for a process that is known to be a generic server, which may also hibernate.
+-spec is_between_messages(pid()) -> boolean().
+is_between_messages(Pid) ->
+    case erlang:process_info(Pid, current_function) of
+        {_, {erlang, hibernate, _}} -> true;
+        {_, Function} -> is_idle_in(Function);
+        undefined -> true
+    end.
 
 %% Whether it runs, waits for a reply, or is a generic server inside a callback.
 -spec is_at_work(pid()) -> boolean().

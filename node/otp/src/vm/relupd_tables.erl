@@ -12,7 +12,7 @@
 %% Reading a word from disk costs about as much as copying this many.
 -define(DETS_COST, 10).
 -define(PATIENCE_MS, 2000).
-%% An owner that waits inside a callback could take a system message for its own, so it gets this long to return.
+%% An owner that is inside a callback could take a system message for its own, so it gets this long to return.
 -define(BUSY_POLLS, 50).
 -define(BUSY_POLL_MS, 10).
 %% Further persistent terms are counted without their keys, and a larger tuple is not shown as a key.
@@ -22,16 +22,17 @@
 %% A holder, the names that it goes by, and what was found in it.
 -type result() :: {Holder :: term(), Names :: [atom()], [relupd_terms:finding()]}.
 
-%% Owners has the names of each table's owner, and whether it ever takes system messages. If it does not, its private
-%% tables are left out: like its state, they are part of a process that cannot be inspected.
--spec search(relupd_terms:search(), Owners :: fun((pid()) -> {[atom()], boolean()} | ignored), NamesKeys :: boolean(),
+%% Owners has the names of each table's owner, and its kind. If that is `other`, its private tables are left out: like
+%% its state, they are part of a process that cannot be inspected.
+-spec search(relupd_terms:search(), Owners :: fun((pid()) -> {[atom()], relupd_sys:kind()} | ignored), NamesKeys :: boolean(),
              Until :: integer()) -> [result()].
 search(Search, Owners, NamesKeys, Until) ->
     %% The tables of the code server and the application controller list every module and directory.
     Tables = [{Words, Rows, Kind, Table, Name, Names, Query}
-              || {Kind, Table, Name, Owner, Words, Rows} <- tables(), Rows > 0, not is_own(Name),
+              || {Access, Table, Name, Owner, Words, Rows} <- tables(), Rows > 0, not is_own(Name),
                  Owner =/= whereis(code_server), Owner =/= whereis(application_controller),
-                 {OwnerNames, CanAsk} <- [Owners(Owner)], Kind =/= {private, Owner} orelse CanAsk,
+                 {OwnerNames, OwnerKind} <- [Owners(Owner)], Access =/= private orelse OwnerKind =/= other,
+                 Kind <- [case Access of private -> {private, Owner, OwnerKind}; _ -> Access end],
                  Names <- [[Name | OwnerNames]],
                  Query <- [relupd_terms:query([{rows, Name} | Names], Search)], Query =/= none],
     %% The small ones come first, so that only large ones are left out.
@@ -39,7 +40,7 @@ search(Search, Owners, NamesKeys, Until) ->
     Results ++ in_environment(Search) ++ in_persistent_terms(Search, NamesKeys, Until).
 
 tables() ->
-    [{case Protection of private -> {private, Owner}; _ -> ets end, Table, Name, Owner, Words, Rows}
+    [{case Protection of private -> private; _ -> ets end, Table, Name, Owner, Words, Rows}
      || Table <- ets:all(), Info <- [ets:info(Table)], Info =/= undefined,
         #{protection := Protection, name := Name, owner := Owner, memory := Words, size := Rows} <- [maps:from_list(Info)]]
         ++ [{dets, Name, Name, Owner, ?DETS_COST * Bytes div 8, Rows}
@@ -84,8 +85,8 @@ slices({Rows, Rest}, Next, Query, Until, Found) when is_list(Rows) ->
     end.
 
 %% The owner of a private table only copies each slice, and handles its other messages in between.
-read({private, Owner}, Select) ->
-    false = relupd_sys:is_large(Owner) orelse stays_busy(Owner, ?BUSY_POLLS),
+read({private, Owner, OwnerKind}, Select) ->
+    false = relupd_sys:is_large(Owner) orelse (OwnerKind =/= special andalso stays_busy(Owner, ?BUSY_POLLS)),
     {Asker, Tag} = {self(), make_ref()},
     Request = relupd_sys:inside(fun(_State) -> Asker ! {Tag, Select()} end),
     _ = relupd_sys:ask([{Owner, Request}], ?PATIENCE_MS, relupd_sys:now_ms() + ?PATIENCE_MS),
@@ -95,11 +96,8 @@ read(_Kind, Select) ->
     Select().
 
 stays_busy(Owner, Polls) ->
-    case relupd_sys:describe(Owner, #{}) of
-        #{kind := busy} when Polls > 0 -> timer:sleep(?BUSY_POLL_MS), stays_busy(Owner, Polls - 1);
-        #{kind := busy} -> true;
-        _ -> false
-    end.
+    not relupd_sys:is_between_messages(Owner)
+        andalso (Polls =:= 0 orelse (timer:sleep(?BUSY_POLL_MS) =:= ok andalso stays_busy(Owner, Polls - 1))).
 
 in_environment(Search) ->
     [{{environment, ac_tab}, [], relupd_terms:find(environment('$2'), shared, Query)}

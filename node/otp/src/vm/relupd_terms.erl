@@ -10,6 +10,7 @@
 %% The keys and values of a larger map are not listed all at once.
 -define(SMALL_MAP, 32).
 -define(MAX_PATH, 4096).
+-define(MAX_KEYWORDS, 256).
 %% Marks a map iterator, which the tail of an improper list must not be taken for.
 -define(PAIRS, '$relupd_pairs').
 %% Most servers call their state one of these.
@@ -21,6 +22,7 @@
                  | {tuple, Tag :: atom(), Size :: pos_integer()}
                  | {plain, Size :: pos_integer(), Tables :: [atom()]}
                  | {map, Has :: [term()], Lacks :: term()}
+                 | {keywords, HasAny :: [atom()], Lacks :: atom()}
                  | {atom, atom(), CountsAsKey :: boolean()}
                  | {field, Struct :: module() | none, Key :: term(), kind()}
                  | {values, Size :: non_neg_integer(), FixedKeys :: [term()]}
@@ -43,6 +45,7 @@
                 tuples :: #{{atom(), pos_integer()} => [shape()]},
                 plain :: [shape()],
                 maps :: [shape()],
+                keywords :: [shape()],
                 atoms :: #{atom() => [shape()]},
                 functions :: #{{module(), atom()} => [shape()]},
                 paths :: [shape()]}).
@@ -81,7 +84,7 @@ indexed(Shapes, Funs) ->
     Second = fun(Pattern) -> element(2, Pattern) end,
     #query{shapes = Shapes, funs = Funs,
            structs = By(struct, Second), tuples = By(tuple, fun({tuple, Tag, Size}) -> {Tag, Size} end),
-           plain = Of([plain]), maps = Of([map, exact_map, field, values]),
+           plain = Of([plain]), keywords = Of([keywords]), maps = Of([map, exact_map, field, values]),
            atoms = By(atom, Second), paths = Of([path]),
            functions = By(function, fun({function, {Module, Name, _}, _}) -> {Module, Name} end)}.
 
@@ -96,6 +99,7 @@ needles_of({function, {Module, _, _}, _}) -> [needle(Module)];
 needles_of({field, _, Key, _}) -> [needle(Key)];
 needles_of({path, _, _}) -> [<<"/lib/">>, <<"47,108,105,98,47">>];
 needles_of({Kind, Name, _}) when Kind =:= struct; Kind =:= tuple; Kind =:= atom -> [needle(Name)];
+needles_of({keywords, Keys, _}) -> lists:map(fun needle/1, Keys);
 needles_of({map, [Key | _], _}) -> [needle(Key)];
 needles_of({exact_map, [Key | _]}) -> [needle(Key)];
 needles_of(_Pattern) -> [none].
@@ -145,7 +149,7 @@ walk(_Terms, _Later, 0, _Query, Found) ->
 walk([Term | Rest], Later, Budget, Query, Found) when is_atom(Term), is_map_key(Term, Query#query.atoms) ->
     walk(Rest, Later, Budget - 1, Query, matched(map_get(Term, Query#query.atoms), Found));
 walk([Term | Rest], Later, Budget, Query, Found) when is_list(Term), Term =/= [] ->
-    walk(Term, [Rest | Later], Budget - 1, Query, in_text(Term, Query, Found));
+    walk(Term, [Rest | Later], Budget - 1, Query, in_list(Term, Query, Found));
 walk([Term | Rest], Later, Budget, Query, Found) when is_binary(Term) ->
     walk(Rest, Later, Budget - 1, Query, in_text(Term, Query, Found));
 walk([Term | Rest], Later, Budget, Query, Found) when tuple_size(Term) > 0 ->
@@ -233,6 +237,12 @@ fits(Value, {struct, Module}) -> is_map(Value) andalso maps:get('__struct__', Va
 
 has_all(Keys, Map) ->
     lists:all(fun(Key) -> is_map_key(Key, Map) end, Keys).
+
+in_list([{Key, _} | _] = List, #query{keywords = [_ | _] = Shapes}, Found) when is_atom(Key), length(List) =< ?MAX_KEYWORDS ->
+    Has = fun(One) -> lists:keymember(One, 1, List) end,
+    matched([Shape || #{pattern := {keywords, Keys, Lacks}} = Shape <- Shapes, lists:any(Has, Keys), not Has(Lacks)], Found);
+in_list(List, Query, Found) ->
+    in_text(List, Query, Found).
 
 in_text(_Text, #query{paths = []}, Found) ->
     Found;

@@ -15,6 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Longer texts are not file names.
 const MAX_TEXT: usize = 256;
 
+/// A periodic job sets its next timer within this many nested calls.
+const MAX_CALLS_TO_SEND: usize = 2;
+
 /// Functions with these names take a module and a function, and run it once.
 const STARTERS: [&str; 9] = [
     "apply",
@@ -48,22 +51,30 @@ pub(crate) struct Body {
     pub(crate) built_maps: BTreeSet<Keys>,
     /// The keys that it looks up without a default.
     pub(crate) required_keys: Keys,
+    /// The same for keyword lists.
+    pub(crate) required_keywords: Keys,
+    /// The keys that it looks up in a keyword list, and can do without.
+    pub(crate) optional_keywords: Keys,
     /// The tags and sizes of the tuples that it matches. A record is such a tuple.
     pub(crate) tagged_tuples: BTreeSet<(String, u64)>,
     /// The sizes of the other tuples that it matches.
     pub(crate) tuple_sizes: BTreeSet<u64>,
     /// Whether it contains an operation that only records compile to.
     pub(crate) uses_records: bool,
+    pub(crate) calls_a_fun: bool,
     /// Whether it does no more than return its arguments in one tuple.
     pub(crate) is_trivial: bool,
     pub(crate) effects: Effects,
 }
 
-/// The code in a server's callback that handles one message.
+/// The code in a server's callback that handles one message without sending it again. A retry ends with such code,
+/// whereas a periodic job has none.
 #[derive(Debug)]
 pub(crate) struct Clause {
     pub(crate) digest: Digest,
     pub(crate) callees: BTreeSet<FunctionId>,
+    /// Whether other code for this message does send it again.
+    pub(crate) can_retry: bool,
 }
 
 /// The bodies of a module's functions.
@@ -102,13 +113,14 @@ impl Bodies {
             }
         }
         let tags = bodies.functions.values().flat_map(|body| &body.effects.sent).map(|message| &message.tag);
+        let mut clauses = BTreeMap::new();
         for tag in BTreeSet::from_iter(tags) {
             for index in ["handle_info", "handle_cast"].into_iter().filter_map(|name| code.find(name, 2)) {
-                let clause = Clause::of(code, index, tag, noise);
-                bodies.clauses.extend(clause.map(|clause| ((code.id(index), tag.clone()), clause)));
+                let clause = Clause::of(code, &bodies, index, tag, noise);
+                clauses.extend(clause.map(|clause| ((code.id(index), tag.clone()), clause)));
             }
         }
-        Some(bodies)
+        Some(Self { clauses, ..bodies })
     }
 
     /// Every atom in the module's functions.
@@ -134,8 +146,19 @@ impl Bodies {
 
 impl Clause {
     /// `None` if the function has no clause for this tag.
-    fn of(code: &ModuleCode<'_>, function: usize, tag: &str, noise: Noise<'_>) -> Option<Self> {
-        let instructions = Some(flow::clause(code, function, tag)).filter(|found| !found.is_empty())?;
+    fn of(
+        code: &ModuleCode<'_>,
+        bodies: &Bodies,
+        function: usize,
+        tag: &str,
+        noise: Noise<'_>,
+    ) -> Option<Self> {
+        let starts = flow::clause_starts(code, function, tag);
+        let all = flow::returning(code, function, starts.clone(), |_| false);
+        let resends = |position| always_sends(Place { code, function, position }, tag, MAX_CALLS_TO_SEND);
+        let instructions =
+            Some(flow::returning(code, function, starts, resends)).filter(|found| !found.is_empty())?;
+        let has_other_paths = all.len() > instructions.len();
         let part = |index: usize| match index == function {
             true => instructions.clone(),
             false => code.functions[index].instructions.iter().collect(),
@@ -155,7 +178,25 @@ impl Clause {
             }
             next += 1;
         }
-        Some(Self { digest: digest_of_parts(code, &parts, part, noise)?, callees })
+        let sends = |one: &FunctionId| bodies.functions.get(one).is_some_and(|body| body.effects.sends(tag));
+        let can_retry = has_other_paths || bodies.reached(&callees).into_iter().any(sends);
+        Some(Self { digest: digest_of_parts(code, &parts, part, noise)?, callees, can_retry })
+    }
+}
+
+/// Whether the instruction sends a message with this tag, itself or on every path of at most `depth` nested calls.
+fn always_sends(place: Place<'_, '_>, tag: &str, depth: usize) -> bool {
+    let Place { code, function, position } = place;
+    let instruction = code.functions[function].instructions.get(position);
+    let Some(call) = instruction.filter(|one| opcode::is_call(one.number)) else { return false };
+    let (operands, mut effects) = (code.operands(function, call).unwrap_or_default(), Effects::default());
+    effects.note(place, call.number, &operands);
+    match operands.get(1) {
+        Some(&Resolved::Function(function)) if depth > 0 => {
+            let sends = |position| always_sends(Place { code, function, position }, tag, depth - 1);
+            flow::returning(code, function, vec![0], sends).is_empty()
+        }
+        _ => effects.sends(tag),
     }
 }
 
@@ -173,6 +214,9 @@ impl Body {
             required_keys: Keys::new(),
             tagged_tuples: BTreeSet::new(),
             uses_records: false,
+            calls_a_fun: false,
+            required_keywords: Keys::new(),
+            optional_keywords: Keys::new(),
             is_trivial: is_trivial(&code.functions[*functions.first()?]),
             effects: Effects::default(),
         };
@@ -270,12 +314,17 @@ impl Body {
                         .filter_map(|one| if let Resolved::Other(size) = one { size.number() } else { None }),
                 );
             }
+            _ if opcode::FUN_CALLS.contains(&number) => self.calls_a_fun = true,
             (opcode::BADRECORD, _) => self.uses_records = true,
             (_, [_, Resolved::Import(module, name, arity), rest @ ..]) => match (*module, *name, arity, rest)
             {
                 ("erlang", "map_get", 2, [key, ..]) => self.required_keys.extend(key_in(key)),
                 ("maps", "get", 2, _) | ("maps", "update", 3, _) => self.required_keys.extend(argument(0)),
                 ("Elixir.Map", "fetch!" | "update!", _, _) => self.required_keys.extend(argument(1)),
+                ("Elixir.Keyword", "fetch!" | "update!", _, _) => self.required_keywords.extend(argument(1)),
+                ("Elixir.Keyword" | "Elixir.Access", "get" | "fetch", _, _) => {
+                    self.optional_keywords.extend(argument(1))
+                }
                 ("maps", "put", 3, _) => updated.extend(argument(0)),
                 (_, name, 3.., _) if STARTERS.contains(&name) => {
                     self.starts.extend((0..2).filter_map(|first| argument(first).zip(argument(first + 1))));

@@ -102,6 +102,10 @@ impl Effects {
         }
     }
 
+    pub(super) fn sends(&self, tag: &str) -> bool {
+        self.sent.iter().any(|message| message.tag == tag)
+    }
+
     pub(super) fn note_map(&mut self, pairs: &[(Term, Term)]) {
         let stored = pairs.iter().filter_map(|(key, value)| Some((Some(key_name(key)?), kind_of(value)?)));
         self.stored.extend(stored);

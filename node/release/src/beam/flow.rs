@@ -1,11 +1,12 @@
 //! Follows a value through the registers of one function, as far as straight-line code shows.
 
+use super::calls::reachable;
 use super::code::{ModuleCode, Resolved};
 use super::instructions::{BeamInstruction, Operand, Register, opcode};
 use super::name::source_name;
 use crate::terms::Term;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// How many instructions before its use a value may be built.
@@ -138,14 +139,10 @@ impl<'c, 'b> Place<'c, 'b> {
                 opcode::MOVE | opcode::PUT_TUPLE2 | opcode::PUT_LIST | opcode::PUT_MAP_ASSOC => {}
                 opcode::LABEL | opcode::TRIM => return None,
                 number if opcode::is_call(number) && matches!(register, Register::X(_)) => {
-                    return match operand(1)? {
-                        Resolved::Import(module @ "Elixir.MapSet", "new", _)
-                            if register == Register::X(0) =>
-                        {
-                            Some(Value::Other(Kind::Struct(module.to_owned())))
-                        }
-                        _ => None,
-                    };
+                    let Resolved::Import(module, name, _) = operand(1)? else { return None };
+                    return constructed_by(module, name)
+                        .filter(|_| register == Register::X(0))
+                        .map(Value::Other);
                 }
                 _ if mentions => return None,
                 _ => {}
@@ -179,24 +176,32 @@ impl<'c, 'b> Place<'c, 'b> {
     }
 }
 
+/// The type of what a constructor of the standard libraries returns.
+fn constructed_by(module: &str, name: &str) -> Option<Kind> {
+    Some(match (module, name) {
+        ("Elixir.MapSet", "new") => Kind::Struct(module.to_owned()),
+        ("Elixir.Map", "new") | ("maps", "from_list") => Kind::Map,
+        ("queue" | "gb_sets", "new" | "from_list") | ("gb_trees", "empty" | "from_orddict") => Kind::Tuple(2),
+        _ => return None,
+    })
+}
+
 fn is_eager(callee: Resolved<'_>) -> bool {
     let Resolved::Import(module, name, _) = callee else { return false };
     EAGER.iter().any(|(eager, names)| *eager == module && (names.is_empty() || names.contains(&name)))
 }
 
-/// The instructions that can run once a function has found a value to be this atom, or a tuple with this tag.
-pub(super) fn clause<'c, 'b>(
-    code: &'c ModuleCode<'b>,
-    function: usize,
-    atom: &str,
-) -> Vec<&'c BeamInstruction<'b>> {
+/// The position of the label that an operand names.
+fn label_position(instructions: &[BeamInstruction<'_>], operand: &Resolved<'_>) -> Option<usize> {
+    let Resolved::Label(label) = operand else { return None };
+    let is_it = |one: &BeamInstruction<'_>| one.operands.first().and_then(Operand::number) == Some(*label);
+    instructions.iter().position(|one| one.number == opcode::LABEL && is_it(one))
+}
+
+/// Where a function continues once it has found a value to be this atom, or a tuple with this tag.
+pub(super) fn clause_starts(code: &ModuleCode<'_>, function: usize, atom: &str) -> Vec<usize> {
     let instructions = &code.functions[function].instructions;
-    let at = |label: &Resolved<'_>| {
-        let Resolved::Label(label) = label else { return None };
-        let is_it =
-            |one: &BeamInstruction<'_>| one.operands.first().and_then(Operand::number) == Some(*label);
-        instructions.iter().position(|one| one.number == opcode::LABEL && is_it(one))
-    };
+    let at = |label: &Resolved<'_>| label_position(instructions, label);
     let is_atom = |operand: &Resolved<'_>| matches!(operand, Resolved::Atom(name) if *name == atom);
     let mut next = Vec::new();
     for (position, instruction) in instructions.iter().enumerate() {
@@ -212,16 +217,40 @@ pub(super) fn clause<'c, 'b>(
             _ => {}
         }
     }
-    let mut reached = BTreeSet::new();
-    while let Some(position) = next.pop() {
-        if let Some(instruction) = instructions.get(position).filter(|_| reached.insert(position)) {
-            next.extend((!opcode::ENDS.contains(&instruction.number)).then_some(position + 1));
-            if instruction.number != opcode::LABEL {
-                // The function's first label is where a call that matches no clause fails.
-                let targets = code.operands(function, instruction).unwrap_or_default();
-                next.extend(targets.iter().filter_map(at).filter(|target| *target > 0));
-            }
-        }
+    next
+}
+
+/// The instructions on the paths that lead from `starts` to a return, and pass no position that `is_avoided`.
+pub(super) fn returning<'c, 'b>(
+    code: &'c ModuleCode<'b>,
+    function: usize,
+    starts: Vec<usize>,
+    is_avoided: impl Fn(usize) -> bool,
+) -> Vec<&'c BeamInstruction<'b>> {
+    let instructions = &code.functions[function].instructions;
+    let at = |label: &Resolved<'_>| label_position(instructions, label);
+    let successors = |position: usize| {
+        let Some(instruction) = instructions.get(position).filter(|_| !is_avoided(position)) else {
+            return Vec::new();
+        };
+        let targets = code.operands(function, instruction).filter(|_| instruction.number != opcode::LABEL);
+        // The function's first label is where a call that matches no clause fails.
+        let jumps = targets.iter().flatten().filter_map(at).filter(|target| *target > 0);
+        jumps.chain((!opcode::ENDS.contains(&instruction.number)).then_some(position + 1)).collect()
+    };
+    let (mut predecessors, mut exits) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
+    for position in reachable(starts, successors).into_iter().filter(|position| !is_avoided(*position)) {
+        successors(position).into_iter().for_each(|one| predecessors.entry(one).or_default().push(position));
+        exits.extend(instructions.get(position).filter(|one| returns(code, function, one)).map(|_| position));
     }
-    reached.into_iter().map(|position| &instructions[position]).collect()
+    let returning = reachable(exits, |position| predecessors.get(&position).into_iter().flatten().copied());
+    returning.into_iter().map(|position| &instructions[position]).collect()
+}
+
+/// Whether the function ends here without an exception.
+fn returns<'b>(code: &ModuleCode<'b>, function: usize, instruction: &BeamInstruction<'b>) -> bool {
+    let callee = code.operand(function, instruction, 1);
+    let raises = matches!(callee, Some(Resolved::Import("erlang", "error" | "exit" | "throw", _)));
+    let is_tail_call = opcode::is_call(instruction.number) && opcode::ENDS.contains(&instruction.number);
+    instruction.number == opcode::RETURN || (is_tail_call && !raises)
 }

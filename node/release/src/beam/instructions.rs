@@ -22,6 +22,7 @@ pub(super) mod opcode {
     pub(crate) const CALLS: [u8; 3] = [4, 5, 6];
     /// `wait` and `wait_timeout`, which a `receive` compiles to.
     pub(crate) const WAITS: [u8; 2] = [25, 26];
+    pub(crate) const FUN_CALLS: [u8; 2] = [75, 178];
     pub(crate) const RETURN: u8 = 19;
     pub(crate) const SEND: u8 = 20;
     pub(crate) const IS_EQ_EXACT: u8 = 43;

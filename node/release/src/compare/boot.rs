@@ -35,6 +35,9 @@ pub struct BootChange {
     /// What the function's new version calls, directly or not, and the old one did not. It joins the record if the
     /// function is loaded anyway, so that a later change to it is noticed.
     pub new_callees: BTreeSet<FunctionId>,
+    /// The servers that may reach it through a module name in a variable.
+    #[serde(default)]
+    pub dynamic_callers: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,7 +53,14 @@ pub struct Starters {
 impl BootChange {
     pub(super) fn new(fact: BootFact, modules: impl IntoIterator<Item = String>) -> Self {
         let (modules, starters) = (modules.into_iter().collect(), Starters::default());
-        Self { fact, modules, starters, is_reordered: false, new_callees: BTreeSet::new() }
+        Self {
+            fact,
+            modules,
+            starters,
+            is_reordered: false,
+            new_callees: BTreeSet::new(),
+            dynamic_callers: BTreeSet::new(),
+        }
     }
 
     pub(super) fn of_file(file: &PrivateFile) -> Self {
@@ -75,6 +85,23 @@ impl BootChange {
 
     pub(super) fn path(&self) -> Option<&str> {
         if let BootFact::File(_, path) = &self.fact { Some(path) } else { None }
+    }
+
+    /// The cause if one of these servers, which were still starting when the record ended, may have run the function since.
+    pub(super) fn after_the_record(&self, unfinished: &BTreeSet<String>) -> Option<RestartCause> {
+        let BootFact::Ran(function) = &self.fact else { return None };
+        let server = self.dynamic_callers.intersection(unfinished).next()?;
+        Some(RestartCause::Startup {
+            change: format!(
+                "{function} changed, and {} may have called it while it started",
+                source_name(server)
+            ),
+            module: server.clone(),
+            changed: function.module.clone(),
+            is_restartable: true,
+            path: Vec::new(),
+            subject: StartupSubject::Code,
+        })
     }
 
     pub(super) fn to_cause(&self) -> RestartCause {

@@ -86,6 +86,10 @@ const MAX_NEW_CALLEES: usize = 500;
 /// The modules whose functions take the name of a table or a key.
 const STORAGE: [&str; 4] = ["dets", "ets", "mnesia", "persistent_term"];
 
+/// The modules that register names and groups, each with the server that holds them.
+const REGISTRIES: [(&str, &str); 3] =
+    [("Elixir.Registry", "Elixir.Registry.Partition"), ("global", "global"), ("pg", "pg")];
+
 /// The part of an upgrade that appups describe.
 #[derive(Clone, Copy)]
 pub(super) struct ByAppup<'a> {
@@ -207,8 +211,10 @@ impl Changes {
             let tables = tables
                 .map(String::as_str)
                 .filter(|name| application(module.name).is_none_or(|own| own.as_str() != *name));
+            let registries =
+                REGISTRIES.into_iter().filter_map(|(api, server)| callees.contains(api).then_some(server));
             let near = graph.neighbors(module.name).into_iter().chain(libraries.map(ApplicationName::as_str));
-            let near = near.chain(spawns).chain(tables).chain([module.name]);
+            let near = near.chain(spawns).chain(tables).chain(registries).chain([module.name]);
             self.near.insert(module.name.to_owned(), near.map(str::to_owned).collect());
             let (calls, symbols) = (from.calls(module.name)?, from.files.symbols.borrow());
             let calling_itself =
@@ -303,11 +309,8 @@ impl Changes {
         from: &Program<'_, '_>,
         graph: &Graph<'_, '_, '_>,
     ) -> Result<(), ReleaseError> {
-        let handler = FunctionId::new("sys", "handle_system_msg", 6);
-        for (module, _) in
-            graph.interfaces.iter().filter(|(_, interface)| interface.calls(&handler.module, &handler.name))
-        {
-            self.system_loops.extend(from.callers_in(module, |callee| *callee == handler)?);
+        for module in graph.interfaces.keys() {
+            self.system_loops.extend(from.system_loops(module)?);
         }
         Ok(())
     }

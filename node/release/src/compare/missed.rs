@@ -4,7 +4,7 @@ use super::accepted::Accepted;
 use super::boot::{BootChange, Starters};
 use super::changes::Changes;
 use super::inspection::Inspection;
-use super::reason::RestartCause;
+use super::reason::{RestartCause, StartupSubject};
 use super::startup::StartupChange;
 
 /// Everything that a verdict is based on.
@@ -25,6 +25,13 @@ impl VerdictInputs<'_> {
         let unexplained = found.filter(|index| !changes.iter().any(|change| change.evidence.contains(index)));
         let recorded = unexplained.filter_map(|index| self.changes.boot.get(*index));
         causes.extend(recorded.filter(|change| !self.is_made_up_for(change)).map(BootChange::to_cause));
+        if let Some(record) = &self.seen.boot {
+            let is_kept =
+                |module: &&String| !self.accepted.covers(module) && !self.seen.restarted.contains(*module);
+            let unfinished = record.unfinished.iter().filter(is_kept).cloned().collect();
+            let open = self.changes.boot.iter().filter(|change| !self.is_made_up_for(change));
+            causes.extend(open.filter_map(|change| change.after_the_record(&unfinished)));
+        }
         causes
     }
 
@@ -40,7 +47,9 @@ impl VerdictInputs<'_> {
                 && files.iter().all(|path| path.is_some_and(|path| self.accepted.covers_file(path))));
         // `restart_children` cannot help if the process has exited, or if the VM attributes it to another module.
         let is_restartable = change.is_restartable && (is_running || is_idle || !self.is_inspected);
-        ((has_run || is_idle || !self.is_inspected) && !is_accepted)
+        // An idle child may have been started after the boot, but any function that finds `priv` is a suspect for a file.
+        let may_have_run = is_idle && (change.subject != StartupSubject::File || !self.is_cleared(change));
+        ((has_run || may_have_run || !self.is_inspected) && !is_accepted)
             .then(|| StartupChange { is_restartable, ..change.clone() }.to_cause())
     }
 

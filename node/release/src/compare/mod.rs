@@ -26,6 +26,7 @@ mod script;
 mod shapes;
 mod shipped;
 mod startup;
+mod stored;
 mod values;
 mod verdict;
 

@@ -225,6 +225,14 @@ impl<'p, 'r> Program<'p, 'r> {
         Ok(callers.map(|(caller, _)| symbols.id(*caller)).collect())
     }
 
+    /// The functions of a module in which a special process takes system messages.
+    pub(super) fn system_loops(&self, module: &str) -> Result<BTreeSet<FunctionId>, ReleaseError> {
+        if !self.interface(module)?.is_some_and(|interface| interface.calls("sys", "handle_system_msg")) {
+            return Ok(BTreeSet::new());
+        }
+        self.callers_in(module, |callee| callee.module == "sys" && callee.is("handle_system_msg", 6))
+    }
+
     /// Empty if the release has no such module.
     pub(super) fn bodies(&self, module: &str) -> Result<Rc<Bodies>, ReleaseError> {
         Ok(self

@@ -38,7 +38,7 @@ fn unhandled(module: &ChangedModule<'_>) -> Option<Message> {
     tuple.or_else(atom).map(|(tag, size)| Message { tag, size })
 }
 
-/// The messages that only `init/1` sends. Their clauses finish the start of a process.
+/// The messages that only `init/1` sends, or their own clauses when they retry. Those clauses finish the start of a process.
 pub(super) fn deferred_by_init<'b>(module: &str, bodies: &'b Bodies) -> BTreeSet<&'b str> {
     let init = FunctionId::new(module, "init", 1);
     let handlers = Vec::from_iter(
@@ -48,13 +48,27 @@ pub(super) fn deferred_by_init<'b>(module: &str, bodies: &'b Bodies) -> BTreeSet
             .filter(|one| one.name.starts_with("handle_") && !one.is("handle_continue", 2)),
     );
     let starts = [init, FunctionId::new(module, "handle_continue", 2)];
-    let at_start = &bodies.reached(&starts) - &bodies.reached(handlers);
+    let from_start = bodies.reached(&starts);
+    let at_start = &from_start - &bodies.reached(handlers);
     let sent = |is_at_start| -> BTreeSet<&str> {
         let senders =
             bodies.functions.iter().filter(|(function, _)| at_start.contains(function) == is_at_start);
         senders.flat_map(|(_, body)| &body.effects.sent).map(|message| message.tag.as_str()).collect()
     };
-    &sent(true) - &sent(false)
+    let sent_from_start =
+        from_start.iter().filter_map(|one| bodies.functions.get(*one)).flat_map(|body| &body.effects.sent);
+    let is_retried =
+        |tag: &&str| bodies.clauses.iter().any(|((_, own), clause)| own == tag && clause.can_retry);
+    let retried = sent_from_start.map(|message| message.tag.as_str()).filter(is_retried);
+    (&sent(true) - &sent(false)).into_iter().chain(retried).collect()
+}
+
+/// Whether an `init` function sends a message without a delay, which its process may handle during the boot.
+pub(super) fn sends_at_start(bodies: &Bodies) -> bool {
+    let mut inits = bodies.functions.iter().filter(|(function, _)| function.name == "init");
+    inits.any(|(_, body)| {
+        body.effects.sent.iter().any(|one| !body.effects.timers.contains(&Some(one.clone())))
+    })
 }
 
 /// A LiveView runs `handle_params` right after `mount`, so an open view lacks an assign that is new there.

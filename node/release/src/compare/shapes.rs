@@ -29,6 +29,8 @@ pub enum Shape {
     Atom { name: String, counts_as_key: bool },
     /// Maps, or structs of the module `of`, whose value under this key is neither an atom nor of this kind.
     Field { of: Option<String>, key: String, kind: Kind },
+    /// Keyword lists that have one of these keys, but not the one that is required now.
+    Keywords { has: BTreeSet<String>, lacks: String },
     /// Maps with computed keys, whose values are not tuples of this size.
     Values { size: u64, fixed_keys: BTreeSet<String> },
     /// `fun M:F/A` and `{M, F, Arguments}`. If `is_scheduled`, any job of OTP's timer server may be one.
@@ -61,6 +63,7 @@ impl Shape {
             | Self::Tuple { .. }
             | Self::Plain { .. }
             | Self::Map { .. }
+            | Self::Keywords { .. }
             | Self::Stored { .. } => "one",
             Self::Atom { .. } => "it",
             Self::Field { .. } | Self::Values { .. } => "something else",

@@ -8,7 +8,7 @@ use super::program::Program;
 use super::readers::Readers;
 use super::reason::{RestartCause, StartupSubject};
 use super::shapes::ShapeChange;
-use super::{running, values};
+use super::{running, stored, values};
 use crate::beam::{FunctionId, Symbol, source_name};
 use crate::info::ReleaseError;
 use serde::{Deserialize, Serialize};
@@ -17,6 +17,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Functions with these names tell something outside the process about it, under a name that the caller computes.
 const REGISTERS: [&str; 7] =
     ["attach", "attach_many", "join", "reg", "register", "register_name", "subscribe"];
+
+/// With one of these, `start_link` gives its process a name.
+const NAMES: [&str; 3] = ["global", "local", "name"];
 
 /// A change that a running process of `module` has missed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -111,13 +114,14 @@ impl Startup {
         converted: &BTreeSet<String>,
     ) -> Result<Self, ReleaseError> {
         let (mut startup, mut causes) = (Self::default(), Causes::new());
-        startup.add_functions(modules, &mut causes);
+        startup.add_functions(program, modules, &mut causes)?;
         startup.add_files(program, graph, files, &mut causes)?;
         let ancestors = graph.ancestors(causes.keys())?;
         startup.add_roots(program, graph, &ancestors, &causes, converted)?;
         startup.add_deferred(program, &ancestors, &causes, modules)?;
+        startup.add_dynamic_callers(program, graph, &ancestors, &causes)?;
         let describe = |function: &FunctionId| causes[function].description.clone();
-        startup.stored.extend(values::stored_results(program, graph, &ancestors, describe)?);
+        startup.stored.extend(stored::results(program, graph, &ancestors, describe)?);
         for module in modules {
             let interface = graph.interfaces.get(module.name).filter(|_| !converted.contains(module.name));
             startup.changes.extend(interface.and_then(|interface| running::removed_state(interface, module)));
@@ -130,8 +134,15 @@ impl Startup {
         Ok(startup)
     }
 
-    fn add_functions(&mut self, modules: &[&ChangedModule<'_>], causes: &mut Causes) {
+    fn add_functions(
+        &mut self,
+        program: &Program<'_, '_>,
+        modules: &[&ChangedModule<'_>],
+        causes: &mut Causes,
+    ) -> Result<(), ReleaseError> {
         for module in modules {
+            let mut loops = program.system_loops(module.name)?;
+            loops.retain(|_| !running::sends_at_start(&module.before));
             for function in module.changed_functions() {
                 let mut cause = Cause {
                     description: boot::changed(function, module.is_reordered),
@@ -139,8 +150,8 @@ impl Startup {
                     only_changes_state: module.has_same_effects(function),
                     evidence: BTreeSet::new(),
                 };
-                // A consolidated protocol only dispatches, and is not recorded.
-                if module.application.is_some() {
+                // A consolidated protocol only dispatches, and a special process enters its loop just to wait.
+                if module.application.is_some() && !loops.contains(function) {
                     cause.evidence.insert(self.boot.len());
                     let ran = BootChange::new(BootFact::Ran(function.clone()), [function.module.clone()]);
                     self.boot.push(BootChange { is_reordered: module.is_reordered, ..ran });
@@ -148,6 +159,7 @@ impl Startup {
                 causes.insert(function.clone(), cause);
             }
         }
+        Ok(())
     }
 
     fn add_files(
@@ -173,6 +185,9 @@ impl Startup {
                 }
                 cause.evidence.extend((!file.lists_assets()).then_some(index));
                 read.modules.insert(reader.module.clone());
+            }
+            for namer in readers.naming(file) {
+                self.changes.extend(under_the_root(program, &namer.module, file)?);
             }
             self.boot.extend((!file.lists_assets()).then_some(read));
             // A function that builds the file's path may hand it to native code, which the record does not see.
@@ -246,6 +261,34 @@ impl Startup {
         Ok(())
     }
 
+    /// A server that names a function of another module may call it through a variable.
+    fn add_dynamic_callers(
+        &mut self,
+        program: &Program<'_, '_>,
+        graph: &Graph<'_, '_, '_>,
+        ancestors: &Ancestors<'_>,
+        causes: &Causes,
+    ) -> Result<(), ReleaseError> {
+        let servers =
+            graph.interfaces.iter().filter(|(_, one)| one.exports_any(&["handle_info", "handle_continue"]));
+        let servers = Vec::from_iter(servers);
+        for &entry in &ancestors.entries {
+            let FunctionId { name, arity, .. } = program.files.symbols.borrow().id(entry);
+            for (server, _) in
+                servers.iter().filter(|(_, one)| one.mentions(&name) && !one.exports(&name, arity))
+            {
+                if program.bodies(server)?.functions.values().any(|body| body.atoms.contains(&name)) {
+                    for index in
+                        ancestors.changed_below([entry]).iter().flat_map(|one| &causes[*one].evidence)
+                    {
+                        self.boot[*index].dynamic_callers.insert((**server).to_owned());
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Adds the work that `init/1` leaves to a message. It may run after the record has ended, so no record clears it.
     fn add_deferred(
         &mut self,
@@ -314,6 +357,29 @@ impl Cause {
     }
 }
 
+/// The VM's root directory stays that of the release that it booted, so a module that starts from there finds the old file.
+fn under_the_root(
+    program: &Program<'_, '_>,
+    module: &str,
+    file: &PrivateFile,
+) -> Result<Option<StartupChange>, ReleaseError> {
+    let asks_the_vm = program.interface(module)?.is_some_and(|one| one.calls("code", "root_dir"));
+    let is_from_root = asks_the_vm
+        || program.bodies(module)?.functions.values().any(|body| body.texts.contains("RELEASE_ROOT"));
+    let description = format!(
+        "priv/{} of {} changed, and {} looks for it under the root directory, which stays that of the old release",
+        file.path,
+        file.application.name,
+        source_name(module)
+    );
+    Ok(is_from_root.then(|| StartupChange {
+        runs_at_boot: true,
+        is_restartable: false,
+        subject: StartupSubject::File,
+        ..StartupChange::of_processes(module, description)
+    }))
+}
+
 fn named(program: &Program<'_, '_>, path: &[Symbol]) -> Vec<FunctionId> {
     path.iter().map(|one| program.files.symbols.borrow().id(*one)).collect()
 }
@@ -321,8 +387,14 @@ fn named(program: &Program<'_, '_>, path: &[Symbol]) -> Vec<FunctionId> {
 /// Whether the last function of a path, or its caller, subscribes to something or registers a name.
 fn registers(program: &Program<'_, '_>, path: &[Symbol]) -> Result<bool, ReleaseError> {
     for (function, &symbol) in named(program, path).iter().zip(path).rev().take(2) {
-        let (calls, symbols) = (program.calls(&function.module)?, program.files.symbols.borrow());
-        if calls.of_function(symbol).any(|callee| REGISTERS.contains(&symbols.id(callee).name.as_str())) {
+        let (bodies, calls) = (program.bodies(&function.module)?, program.calls(&function.module)?);
+        let mentions = |atom| bodies.functions.get(function).is_some_and(|body| body.atoms.contains(atom));
+        let names_a_server =
+            mentions("via") || (function.name == "start_link" && NAMES.into_iter().any(mentions));
+        let symbols = program.files.symbols.borrow();
+        if names_a_server
+            || calls.of_function(symbol).any(|callee| REGISTERS.contains(&symbols.id(callee).name.as_str()))
+        {
             return Ok(true);
         }
     }

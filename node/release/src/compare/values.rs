@@ -1,17 +1,16 @@
-//! Finds what only the old code knew: its atoms, its kinds of values, the functions that it had, and the results and
-//! paths that it may have stored. Any of them that the VM holds is outdated.
+//! Finds what only the old code knew: its atoms, its kinds of values, the functions that it had, and the paths that
+//! it may have stored. Any of them that the VM holds is outdated.
 
 use super::environment::PrivateFile;
-use super::graph::{Ancestors, Graph};
 use super::modules::ChangedModule;
 use super::program::Program;
-use super::shapes::{Shape, ShapeChange, Store};
-use crate::beam::{Bodies, FunctionId, Keys, Kind, Symbol, is_elixir, source_name};
+use super::shapes::{Shape, ShapeChange};
+use crate::beam::{Bodies, FunctionId, Keys, Kind, is_elixir, source_name};
 use crate::info::ReleaseError;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Atoms that mean the same to all code.
-const COMMON_ATOMS: [&str; 20] = [
+pub(super) const COMMON_ATOMS: [&str; 20] = [
     "__exception__",
     "__struct__",
     "badarg",
@@ -34,25 +33,7 @@ const COMMON_ATOMS: [&str; 20] = [
     "value",
 ];
 
-/// Modules that keep a result, each with the functions that read one, and those that write one.
-const STORES: [(&str, &[&str], &[&str], Store); 6] = [
-    ("persistent_term", &["get"], &["put"], Store::PersistentTerm),
-    ("application", &["get_env"], &["set_env"], Store::Environment),
-    ("Elixir.Application", &["get_env", "fetch_env"], &["put_env"], Store::Environment),
-    ("ets", &["lookup", "lookup_element"], &["insert", "insert_new"], Store::Table),
-    ("Elixir.Cachex", &["fetch", "fetch!"], &["fetch", "fetch!"], Store::Table),
-    (
-        "Elixir.ConCache",
-        &["get_or_store", "fetch_or_store"],
-        &["get_or_store", "fetch_or_store"],
-        Store::Table,
-    ),
-];
-
-/// A table mostly holds data and not results, so only code that is this many calls below its writer counts.
-const MAX_CALLS_TO_TABLE: usize = 2;
-
-fn change(module: &str, shape: Shape, description: String, is_local: bool) -> ShapeChange {
+pub(super) fn change(module: &str, shape: Shape, description: String, is_local: bool) -> ShapeChange {
     ShapeChange { shape, description, modules: [module.to_owned()].into(), is_local, is_verifiable: false }
 }
 
@@ -89,6 +70,7 @@ pub(super) fn outdated(
         found.extend(lost_atoms(module, is_known));
         found.extend(lost_maps(module, modules));
         found.extend(other_kinds(module));
+        found.extend(new_keywords(module));
     }
     Ok(found)
 }
@@ -210,6 +192,23 @@ fn other_kinds(module: &ChangedModule<'_>) -> Vec<ShapeChange> {
     found
 }
 
+/// The keys that the new code requires in a keyword list, and the old code did not.
+fn new_keywords(module: &ChangedModule<'_>) -> Vec<ShapeChange> {
+    let required = |bodies: &Bodies| -> Keys {
+        bodies.functions.values().flat_map(|body| body.required_keywords.iter().cloned()).collect()
+    };
+    let before = required(&module.before);
+    let optional = module.before.functions.values().flat_map(|body| &body.optional_keywords);
+    let has = Keys::from_iter(optional.chain(&before).filter(|key| !key.starts_with('"')).cloned());
+    let new = required(&module.after).into_iter().filter(|key| !has.is_empty() && !before.contains(key));
+    new.map(|lacks| {
+        let description =
+            format!("a keyword list of {} gained the required key :{lacks}", source_name(module.name));
+        change(module.name, Shape::Keywords { has: has.clone(), lacks }, description, true)
+    })
+    .collect()
+}
+
 /// A path that was looked up before the upgrade still leads into the old release. The asset manifest is reloaded.
 pub(super) fn old_paths(
     files: &[PrivateFile],
@@ -231,61 +230,4 @@ pub(super) fn old_paths(
         })
     };
     by_application.into_values().filter_map(of_application).collect()
-}
-
-/// The stores in which a function may have kept the result of one of the `causes`, to use it again.
-pub(super) fn stored_results(
-    program: &Program<'_, '_>,
-    graph: &Graph<'_, '_, '_>,
-    ancestors: &Ancestors<'_>,
-    describe: impl Fn(&FunctionId) -> String,
-) -> Result<Vec<ShapeChange>, ReleaseError> {
-    let (mut found, repeated) = (Vec::new(), ancestors.below(ancestors.entries.iter().copied()));
-    for &symbol in &repeated {
-        let writer = program.files.symbols.borrow().id(symbol);
-        let Some(interface) = graph.interfaces.get(writer.module.as_str()) else { continue };
-        for (module, reads, writes, store) in STORES {
-            if !writes.iter().any(|name| interface.calls(module, name)) {
-                continue;
-            }
-            let near = nearby_calls(program, &writer.module, symbol)?;
-            let calls =
-                |names: &[&str]| near.iter().any(|one| one.module == module && names.contains(&&*one.name));
-            // A persistent term is meant to be written once. Any other write may just be an update, and a callback may
-            // read in one clause and write in another.
-            let is_lasting = store == Store::PersistentTerm;
-            if !calls(writes) || (!is_lasting && (!calls(reads) || writer.name.starts_with("handle_"))) {
-                continue;
-            }
-            let counts = |calls: usize| {
-                is_lasting || (calls <= MAX_CALLS_TO_TABLE && (calls > 0 || store != Store::Table))
-            };
-            let bodies = program.bodies(&writer.module)?;
-            let atoms = bodies.below(&writer).flat_map(|body| &body.atoms).chain([&writer.module]);
-            let names = Keys::from_iter(atoms.filter(|atom| !COMMON_ATOMS.contains(&atom.as_str())).cloned());
-            for (cause, _) in
-                ancestors.paths_from(symbol).into_iter().filter(|(_, path)| counts(path.len() - 1))
-            {
-                let description = format!("{}, {writer} stores its result", describe(cause));
-                found.push(change(
-                    &cause.module,
-                    Shape::Stored { store, names: names.clone() },
-                    description,
-                    false,
-                ));
-            }
-        }
-    }
-    Ok(found)
-}
-
-/// What a function calls, itself or through one other function of its module.
-fn nearby_calls(
-    program: &Program<'_, '_>,
-    module: &str,
-    function: Symbol,
-) -> Result<Vec<FunctionId>, ReleaseError> {
-    let (calls, symbols) = (program.calls(module)?, program.files.symbols.borrow());
-    let callees = calls.of_function(function).flat_map(|callee| calls.of_function(callee).chain([callee]));
-    Ok(callees.map(|callee| symbols.id(callee)).collect())
 }
