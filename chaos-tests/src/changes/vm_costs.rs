@@ -141,5 +141,5 @@ async fn boot_record(stage: &Stage) -> anyhow::Result<Figure> {
         times.sort_by(f64::total_cmp);
         times[times.len() / 2]
     });
-    Ok(Figure::at_most("boot_record_ratio", with / without, "ratio", 1.1))
+    Ok(Figure::at_most("boot_record_ratio", with / without, "times", 1.1))
 }

@@ -5,7 +5,7 @@ use super::boot::{BootChange, Starters};
 use super::changes::Changes;
 use super::inspection::Inspection;
 use super::reason::{RestartCause, StartupSubject};
-use super::startup::StartupChange;
+use super::startup_change::StartupChange;
 
 /// Everything that a verdict is based on.
 pub(super) struct VerdictInputs<'j> {

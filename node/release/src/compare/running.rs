@@ -2,7 +2,7 @@
 //! that the new code does not expect.
 
 use super::modules::ChangedModule;
-use super::startup::StartupChange;
+use super::startup_change::StartupChange;
 use crate::beam::{Bodies, FunctionId, Interface, Message, source_name};
 use std::collections::BTreeSet;
 

@@ -266,7 +266,7 @@ mod tests {
     use super::*;
     use crate::beam::FunctionId;
     use crate::compare::boot::BootChange;
-    use crate::compare::startup::StartupChange;
+    use crate::compare::startup_change::StartupChange;
     use crate::compare::{BootFact, BootRecord, HeldShape, Load, StartupSubject};
 
     const CART: &str = "Elixir.Shop.Cart";
