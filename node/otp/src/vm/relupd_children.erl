@@ -23,7 +23,7 @@ find(Names) ->
 -spec idle([binary()]) -> [module()].
 idle(Listed) ->
     Restarted = [{Supervisor, Id} || #{supervisor := Supervisor, id := Id} <- find(Listed)],
-    lists:usort([Module || Supervisor <- erlang:processes(), not relupd_sys:is_large(Supervisor), is_supervisor(Supervisor),
+    lists:usort([Module || Supervisor <- erlang:processes(), is_supervisor(Supervisor), not relupd_sys:is_large(Supervisor),
                            {Id, Pid, _Type, [_ | _] = Modules} <- children(Supervisor), not is_pid(Pid),
                            not lists:member({Supervisor, Id}, Restarted), Module <- Modules]).
 
@@ -59,8 +59,10 @@ control(Function, #{supervisor := Supervisor, id := Id}) ->
 unless_gone(Fun) ->
     try Fun() catch exit:{noproc, _} -> gone end.
 
+%% The flag is read without waking the process, and it rules out most processes.
 is_supervisor(Pid) ->
-    case proc_lib:translate_initial_call(Pid) of {supervisor, _, 1} -> true; _ -> false end.
+    erlang:process_info(Pid, trap_exit) =:= {trap_exit, true}
+        andalso case proc_lib:translate_initial_call(Pid) of {supervisor, _, 1} -> true; _ -> false end.
 
 children(Supervisor) ->
     try gen_server:call(Supervisor, which_children, ?PATIENCE_MS) catch exit:_Gone -> [] end.

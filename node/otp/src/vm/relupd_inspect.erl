@@ -154,7 +154,7 @@ look(#{pid := Pid, dictionary := Dictionary} = Process, first, IsLast, Context) 
     end,
     {Counted ++ Held ++ Found, Next};
 look(#{pid := Pid, kind := server} = Process, Before, IsLast, Context) ->
-    Stayed = [One || One <- in_recursion(Pid, Context), Before =:= second orelse lists:member(One, Before)],
+    Stayed = [One || One <- in_recursion(Process, Context), Before =:= second orelse lists:member(One, Before)],
     %% One that was seen waiting inside a callback may only be computing before it waits there again.
     case Stayed =:= [] andalso (Before =:= second orelse relupd_sys:is_between_messages(Pid)) of
         true -> {[], {ask, Process}};
@@ -170,8 +170,8 @@ look(#{pid := Pid, kind := Kind} = Process, Before, IsLast, Context) ->
     end.
 
 %% A callback that loops by computing, or by calling other servers, never shows as waiting.
-in_recursion(Pid, #context{changed = Changed, recursive = Recursive}) ->
-    lists:usort([{loop, Module} || is_map(Recursive), not relupd_sys:is_idle(Pid),
+in_recursion(#{pid := Pid, is_idle := IsIdle}, #context{changed = Changed, recursive = Recursive}) ->
+    lists:usort([{loop, Module} || is_map(Recursive), not IsIdle,
                                    {_, Trace} <- [erlang:process_info(Pid, current_stacktrace)], {Module, Name, Arity, _} <- Trace,
                                    is_map_key(Module, Changed), is_map_key(relupd_boot:enclosing({Module, Name, Arity}), Recursive)]).
 
@@ -217,7 +217,7 @@ in_states(Processes, #context{timed = Timed, until = Until} = Context) ->
     MayHold = fun({#{pid := Pid}, Query}) -> relupd_stack:may_hold(Pid, relupd_terms:needles(Query)) end,
     Wanted = [{Process, Query} || #{module := Module} = Process <- Processes, Query <- query(Process, Context),
                                   not is_map_key(Module, Timed) orelse MayHold({Process, Query})],
-    {Large, Small} = lists:partition(fun({#{pid := Pid}, _}) -> relupd_sys:is_large(Pid) end, Wanted),
+    {Large, Small} = lists:partition(fun({#{is_large := IsLarge}, _}) -> IsLarge end, Wanted),
     Tag = make_ref(),
     {_Replies, Silent} = relupd_sys:ask([{Pid, search(Tag, Process, Query, Context)} || {#{pid := Pid} = Process, Query} <- Small],
                                         ?PATIENCE_MS, Until),

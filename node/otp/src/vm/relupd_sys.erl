@@ -21,15 +21,18 @@
                      module := module(),
                      started_in := atom(),
                      name := atom() | [],
+                     is_idle := boolean(),
+                     is_large := boolean(),
                      %% The modules on its stack, except the loop of a special process.
                      stack := [module()],
                      dictionary := [{term(), term()}]}.
 -type loops() :: #{mfa() => true}.
 
+%% Each process_info/2 wakes the process, which costs more than the answer, so one call asks for everything.
 -spec describe(pid(), loops()) -> process() | gone.
 describe(Pid, Loops) ->
-    case erlang:process_info(Pid, [current_function, dictionary, registered_name]) of
-        [{_, Function}, {_, Dictionary}, {_, Name}] ->
+    case erlang:process_info(Pid, [current_function, dictionary, registered_name, total_heap_size]) of
+        [{_, Function}, {_, Dictionary}, {_, Name}, {_, Words}] ->
             Initial = initial_call(Pid, Dictionary),
             {Kind, Stack} = case is_idle_in(Function) of
                 true -> {server, []};
@@ -37,7 +40,7 @@ describe(Pid, Loops) ->
             end,
             {Module, StartedIn} = case Initial of {supervisor, Callback, _} -> {Callback, supervisor}; {M, F, _} -> {M, F} end,
             #{pid => Pid, kind => Kind, module => Module, started_in => StartedIn, name => Name, stack => Stack,
-              dictionary => Dictionary};
+              dictionary => Dictionary, is_idle => is_idle_in(Function), is_large => Words > ?LARGE_HEAP_WORDS};
         undefined ->
             gone
     end.
