@@ -45,6 +45,23 @@ async fn elixir_changes_behave_like_a_fresh_boot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_app_restarts_if_after_load_also_fails_during_the_rollback() {
+    play("evidence", &["reload-only-in-the-new-release"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_syntax_error_in_after_load_refuses_the_plan() {
+    let ((_directory, suite), change) = (suite(), change("code-change-up-and-down"));
+    let mut stage = suite.stage("stage", "erlang").await.unwrap();
+    stage.prepare(&change).await.unwrap();
+    let version = stage.push(&change, &change.steps[0], BASE).await.unwrap();
+    stage.apply_spec("", "after_load.eval = 'shop:reload('").await.unwrap();
+    let refused = stage.ctl.try_run(&["plan", APP, &version]).await.unwrap();
+    let says = ["refused", "`after_load` is not a valid expression: syntax error", "correct `eval`"];
+    assert_says(&(refused.stdout + &refused.stderr), &says);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_aborted_upgrade_converts_the_state_back_in_the_same_vm() {
     let ((_directory, suite), change) = (suite(), change("code-change-up-and-down"));
     let mut stage = suite.stage("stage", "erlang").await.unwrap();

@@ -35,6 +35,7 @@ impl CheckName {
     pub const ARGUMENTS: Self = Self::of(Configuration, "VM arguments");
     pub const ONE_CONFIGURATION: Self = Self::of(Configuration, "the VM has one configuration file");
     pub const SAME_CONFIGURATION: Self = Self::of(Configuration, "the configuration is unchanged");
+    pub const AFTER_LOAD: Self = Self::of(Configuration, "`after_load` can be parsed");
     pub const POINTERS_AGREE: Self = Self::of(CurrentVersion, "pointers and release handler agree");
     pub const RUNS_SOURCE: Self =
         Self::of(CurrentVersion, "the node runs the version that the plan starts from");

@@ -114,12 +114,16 @@ impl Observer {
             ReleasesFile::Absent | ReleasesFile::Torn { .. } => LoadedCode::default(),
         };
         let facts = self.vm.facts().await?;
-        let environment = match (&disk.registered, current, &facts.unfinished) {
+        let mut environment = match (&disk.registered, current, &facts.unfinished) {
             (ReleasesFile::Read(registered), Some(current), Some(begun)) => {
                 self.foreign_parameters(registered, &current, begun).await?
             }
             _ => Vec::new(),
         };
+        // A trial is rolled back anyway, and that repeats the step. Once the VM is back, only a restart is left.
+        if facts.is_incomplete && with(HandlerStatus::Current).is_none() {
+            environment.push("a step after its hot load failed".to_owned());
+        }
         Ok(VmView {
             boot_nonce: facts.boot_nonce,
             booted: facts.booted,

@@ -14,9 +14,7 @@ use relupd_core::driver::{Check, CheckResult, DriverError, PlannedCheck};
 use relupd_core::ids::ReleaseVersion;
 use relupd_core::spec::HotPolicy;
 use relupd_core::{chain, message};
-use relupd_host::driver::checks::{check, not_hot};
-use relupd_host::driver::checks::{reason_and_remedy, warning};
-
+use relupd_host::driver::checks::{check, failed, not_hot, reason_and_remedy, warning};
 use relupd_release::compare::{Accepted, Changes, RestartCause, UpgradeVerdict, is_platform};
 use relupd_release::relup::Scripts;
 use std::collections::BTreeSet;
@@ -93,6 +91,9 @@ impl HotChecks {
         purpose: CheckedFor<'_>,
     ) -> Result<Vec<PlannedCheck>> {
         let (hot, handler) = (purpose.spec().map(|spec| &spec.hot), self.check_handler(raw).await?);
+        if let Some(refusal) = self.check_after_load(raw, hot.unwrap_or(&self.settings.hot)).await? {
+            return Ok(vec![refusal.into(), handler.into()]);
+        }
         let derived = match self.relups.derived(from, to).await {
             Ok(None) => None,
             Ok(Some(upgrade)) => Some(self.verdict_from(raw, from, &upgrade.changes, hot).await?),
@@ -130,6 +131,21 @@ impl HotChecks {
             checks.push(self.check_old_code(&scripts.replaced()).await?.into());
         }
         Ok(checks)
+    }
+
+    /// The refusal if the expression has a syntax error, which would otherwise fail the node after the load.
+    async fn check_after_load(&self, raw: &RawState, hot: &HotPolicy) -> Result<Option<Check>> {
+        let (Some(expression), VmState::Answers(_)) = (&hot.after_load, &raw.process) else {
+            return Ok(None);
+        };
+        let link = |error| from_link(WHAT, error);
+        if self.vm.facts().await.map_err(link)?.link < LinkVersion::RELOADS {
+            return Ok(None);
+        }
+        Ok(self.vm.syntax_errors(expression).await.map_err(link)?.into_iter().next().map(|error| {
+            let reason = format!("`after_load` is not a valid expression: {error}");
+            check(CheckName::AFTER_LOAD, failed(reason, "correct `eval` in [upgrade.after_load]"))
+        }))
     }
 
     /// The placed relup and what it leaves out, or else the result of `relup`.

@@ -25,6 +25,8 @@ pub(crate) struct VmDescription {
     pub(crate) stopping: bool,
     /// The target of the last installation since the VM booted, if that did not succeed.
     pub(crate) unfinished: Option<String>,
+    /// Whether the last installation loaded its code, and then failed in a step such as `after_load`.
+    pub(crate) is_incomplete: bool,
     /// The target of every installation since the VM booted. `None` if its link is too old to record them.
     installed: Option<Vec<String>>,
     /// Whether a relup from appups may have run since the VM booted. Such a relup can leave old code behind.
@@ -68,6 +70,7 @@ impl VmDescription {
             stopping: term.get("phase")?.as_atom()? == "stopping",
             // Older links do not report this.
             unfinished: term.get("unfinished").and_then(as_text),
+            is_incomplete: term.get("is_incomplete").and_then(as_bool).unwrap_or(false),
             installed: term.get("installed").and_then(|versions| parse_list(versions, as_text)),
             has_run_appups: term.get("has_run_appups").and_then(as_bool).unwrap_or(true),
             link: LinkVersion(term.get("revision").and_then(Term::as_u64).unwrap_or(1)),

@@ -278,6 +278,13 @@ impl VmClient {
         self.run_for_problems(operation, "after_load", after_load(Some(expression)), limit).await
     }
 
+    /// Returns a message if the expression cannot be parsed.
+    pub(super) async fn syntax_errors(&self, expression: &AfterLoad) -> Result<Vec<String>, LinkError> {
+        let text = Term::Binary(expression.eval.as_str().into());
+        let answer = self.query(Term::Tuple(vec![Term::atom("mistakes"), text])).await?;
+        parse_list(&answer, as_text).ok_or_else(|| malformed("mistakes", &answer))
+    }
+
     async fn run_for_problems(
         &self,
         operation: &str,

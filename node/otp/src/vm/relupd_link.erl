@@ -250,9 +250,9 @@ work(Operation, {install_derived, Job}) ->
         {Kind, Reason} -> {Kind, unicode:characters_to_binary(Reason)}
     end;
 work(_Operation, {restart_children, Names}) ->
-    relupd_children:restart(Names);
+    relupd_upgrade:followed_up(relupd_children:restart(Names));
 work(_Operation, {after_load, Expression}) ->
-    relupd_reload:run(Expression);
+    relupd_upgrade:followed_up(relupd_reload:run(Expression));
 work(Operation, {install, Version, Options, Modules, Limit}) ->
     installing(Version),
     persistent_term:put({?MODULE, has_run_appups}, true),
@@ -284,6 +284,7 @@ work(Operation, {install, Version, Options, Modules, Limit}) ->
 %% Recorded beforehand, because an install that fails may already have run code that keeps a path into the release.
 installing(Version) ->
     relupd_collector:installing(),
+    relupd_upgrade:forget_failures(),
     ?MODULE ! {installing, unicode:characters_to_binary(Version)}.
 
 unfinished(What) ->
@@ -343,6 +344,8 @@ query(reload_handler) ->
         false ->
             ok
     end;
+query({mistakes, Expression}) ->
+    relupd_reload:mistakes(Expression);
 query({observe, Request}) ->
     relupd_inspect:observe(Request);
 query({sample, Platform}) ->
@@ -438,6 +441,7 @@ facts(Nonce) ->
       phase => element(1, init:get_status()),
       handler => whereis(release_handler) =/= undefined,
       unfinished => unfinished(),
+      is_incomplete => relupd_upgrade:is_incomplete(),
       installed => installed(),
       has_run_appups => persistent_term:get({?MODULE, has_run_appups}, false),
       loaded => [{Application, Version} || {Application, _, Version} <- application:loaded_applications()],

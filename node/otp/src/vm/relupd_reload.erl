@@ -1,7 +1,10 @@
 %% Evaluates the expression that an app's spec sets in `after_load`.
 -module(relupd_reload).
--export([run/1]).
+-export([run/1, mistakes/1]).
 -export_type([expression/0]).
+
+%% An exception may hold the whole state of a process.
+-define(MESSAGE_CHARACTERS, 300).
 
 -type expression() :: {Text :: binary(), Timeout :: pos_integer()} | none.
 
@@ -24,10 +27,28 @@ run({Text, Timeout}) ->
     [unicode:characters_to_binary(["`after_load` ", Problem]) || Problem <- Problems].
 
 attempt(Text) ->
-    try relupd_shells:evaluate(relupd_shells:language(auto), Text) of
+    Language = relupd_shells:language(auto),
+    try relupd_shells:evaluate(Language, Text) of
         {ok, Error} when Error =:= error; element(1, Error) =:= error -> [["returned ", relupd_processes:printed(Error)]];
         {ok, _Value} -> [];
         {error, Mistake} -> [["is not a valid expression: ", Mistake]]
     catch
-        _Class:Reason -> [["failed with ", relupd_processes:printed(Reason)]]
+        Class:Reason:Stack -> [["failed: ", one_line(relupd_shells:exception(Language, Class, Reason, Stack))]]
     end.
+
+%% Returns a message if the text cannot be parsed. Nothing is evaluated.
+-spec mistakes(binary()) -> [binary()].
+mistakes(Text) ->
+    Language = relupd_shells:language(auto),
+    try relupd_shells:parse(Language, Text) of
+        {ok, _Parsed} -> [];
+        {error, Mistake} -> [Mistake]
+    catch
+        %% The whole message has a drawing of the source, which is unreadable on one line.
+        error:#{description := Description} when is_binary(Description) -> [one_line(Description)];
+        Class:Reason:Stack -> [one_line(relupd_shells:exception(Language, Class, Reason, Stack))]
+    end.
+
+one_line(Text) ->
+    Joined = re:replace(string:trim(Text, leading, "* "), "[[:space:]]+", " ", [global, unicode, {return, binary}]),
+    unicode:characters_to_binary(string:trim(string:slice(Joined, 0, ?MESSAGE_CHARACTERS))).

@@ -2,7 +2,7 @@
 %% ends an evaluation that eats the VM's memory.
 -module(relupd_shells).
 
--export([language/1, start/2, evaluate/2, complete/3, memory_limit/0]).
+-export([language/1, start/2, parse/2, evaluate/2, exception/4, complete/3, memory_limit/0]).
 -export([divert/1]).
 
 -define(WATCH_MS, 50).
@@ -100,11 +100,11 @@ session_of(Pid, Otherwise) ->
 
 %% Nothing may crash: the report would bring what was typed into the app's log.
 attempt(Language, Work) ->
-    try run(Language, Work)
-    catch
-        Class:Reason:Stack when Language =:= elixir -> {error, short('Elixir.Exception':format_banner(Class, Reason, Stack))};
-        Class:Reason:Stack -> {error, short(erl_error:format_exception(Class, Reason, lists:sublist(Stack, 1)))}
-    end.
+    try run(Language, Work) catch Class:Reason:Stack -> {error, exception(Language, Class, Reason, Stack)} end.
+
+-spec exception(erlang | elixir, error | exit | throw, term(), erlang:stacktrace()) -> binary().
+exception(elixir, Class, Reason, Stack) -> short('Elixir.Exception':format_banner(Class, Reason, Stack));
+exception(erlang, Class, Reason, Stack) -> short(erl_error:format_exception(Class, Reason, lists:sublist(Stack, 1))).
 
 run(erlang, shell) ->
     shell:server(true, false),
@@ -121,13 +121,23 @@ run(Language, {evaluate, Text}) ->
 evaluate(elixir, Text) ->
     {ok, element(1, 'Elixir.Code':eval_string(Text))};
 evaluate(erlang, Text) ->
+    case parse(erlang, Text) of
+        {ok, Expressions} -> {ok, element(2, erl_eval:exprs(Expressions, erl_eval:new_bindings()))};
+        Error -> Error
+    end.
+
+%% Elixir raises its syntax errors.
+-spec parse(erlang | elixir, binary()) -> {ok, term()} | {error, binary()}.
+parse(elixir, Text) ->
+    {ok, 'Elixir.Code':'string_to_quoted!'(Text, [{file, <<"eval">>}])};
+parse(erlang, Text) ->
     IsDot = fun(Token) -> element(1, Token) =:= dot end,
     Parsed = case erl_scan:string(unicode:characters_to_list(Text) ++ "\n") of
         {ok, Tokens, End} -> erl_parse:parse_exprs(lists:reverse([{dot, End} | lists:dropwhile(IsDot, lists:reverse(Tokens))]));
         {error, Why, _} -> {error, Why}
     end,
     case Parsed of
-        {ok, Expressions} -> {ok, element(2, erl_eval:exprs(Expressions, erl_eval:new_bindings()))};
+        {ok, Expressions} -> {ok, Expressions};
         {error, {_Line, Module, Mistake}} -> {error, short(Module:format_error(Mistake))}
     end.
 

@@ -5,7 +5,7 @@
 %% application:set_env, and for a moment all others too. So for this one installation it is pointed at a directory with an
 %% empty boot file, and this module updates what has actually changed.
 -module(relupd_upgrade).
--export([install/1]).
+-export([install/1, followed_up/1, is_incomplete/0, forget_failures/0]).
 -export([install_release/2, step/1]).
 
 -type job() :: #{version := string(),
@@ -31,7 +31,7 @@ install(#{version := Version, options := Options, directory := Directory, by_app
     try
         {_Pid, Monitor} = spawn_monitor(?MODULE, install_release, [Version, Options]),
         case serve(Monitor, Job, not_loaded) of
-            {ok, #{errors := [Error | _]}} -> {failed, Error};
+            {ok, #{errors := [_ | _] = Errors}} -> {failed, hd(followed_up(Errors))};
             {ok, Measured} -> {ok, Measured#{took => erlang:monotonic_time(microsecond) - Began, passed_over => []}};
             Failure -> Failure
         end
@@ -40,6 +40,22 @@ install(#{version := Version, options := Options, directory := Directory, by_app
         unregister(?MODULE),
         swap_directory(Releases)
     end.
+
+%% Takes the errors of a step that follows the load, and returns them. After such an error, the VM has the code of its
+%% release and may lack its state, which no other observation shows.
+-spec followed_up([Error]) -> [Error].
+followed_up(Errors) ->
+    _ = Errors =/= [] andalso persistent_term:put({?MODULE, is_incomplete}, true),
+    Errors.
+
+-spec is_incomplete() -> boolean().
+is_incomplete() ->
+    persistent_term:get({?MODULE, is_incomplete}, false).
+
+%% The next installation repeats those steps.
+-spec forget_failures() -> ok.
+forget_failures() ->
+    persistent_term:put({?MODULE, is_incomplete}, false).
 
 -spec install_release(string(), [term()]) -> no_return().
 install_release(Version, Options) ->
