@@ -25,6 +25,13 @@ pub(crate) fn suspect(state: &ClusterState, rollout: &Rollout) -> Option<NodeId>
     (is_open && suggests_stale_state(method, failure)).then_some(node)
 }
 
+/// Whether the spec's own expression failed. The VM's message begins with its key.
+pub(crate) fn failed_in_after_load(rollout: &Rollout) -> bool {
+    failure_of(rollout).is_some_and(|(_, _, failure)| {
+        matches!(failure, Failure::Install { reason: FactOrText::Fact(Cause::Quoted { words, .. }) } if words.contains("`after_load` "))
+    })
+}
+
 /// A node that was failing before the rollout says nothing about the release.
 fn failure_of(rollout: &Rollout) -> Option<(NodeId, Method, &Failure)> {
     let HaltReason::NodeFailed { node, failure } = rollout.phase.reason()? else { return None };

@@ -4,7 +4,7 @@
 use super::names::Names as _;
 use crate::format::Change;
 use crate::ids::NodeId;
-use crate::rollout::stale_state::suspect;
+use crate::rollout::stale_state::{failed_in_after_load, suspect};
 use crate::state::ClusterState;
 use crate::state::rollout::{Phase, Rollout};
 use crate::state::rollout_kind::RolloutKind;
@@ -14,6 +14,12 @@ use crate::state::rollout_kind::RolloutKind;
 pub fn stale_state(rollout: &Rollout, state: &ClusterState) -> Option<(NodeId, String, String)> {
     let node = suspect(state, rollout)?;
     let steps = steps_to_restart(rollout, state)?.join(", then ");
+    if failed_in_after_load(rollout) {
+        let remedy = format!(
+            "correct `eval` in [upgrade.after_load], or the code that it calls; to deploy without it, {steps}"
+        );
+        return Some((node, "the new code was loaded, but `after_load` did not succeed".to_owned(), remedy));
+    }
     Some((
         node,
         "the new code may have failed on state that the old code left in the VM".to_owned(),
@@ -54,7 +60,7 @@ mod tests {
     use crate::samples::{cluster_with, node, release, rollout, spec};
     use crate::state::Quarantine;
     use crate::state::purpose::Purpose;
-    use crate::state::rollout::{Failure, HaltReason, Proposal, Step};
+    use crate::state::rollout::{Cause, Failure, HaltReason, Proposal, Step};
     use std::sync::Arc;
 
     /// The steps after a hot deploy has quarantined 2.0.0, whose digest is shown as `DIGEST`.
@@ -92,6 +98,16 @@ mod tests {
             state.quarantine.clear();
         });
         assert_eq!(after_a_gate.unwrap(), DEPLOY);
+    }
+
+    #[test]
+    fn a_failure_of_after_load_points_to_the_spec() {
+        let words = "hot upgrade failed: `after_load` returned error".to_owned();
+        let failure = Failure::Install { reason: FactOrText::Fact(Cause::Quoted { words, accident: None }) };
+        let reason = HaltReason::NodeFailed { node: node(1), failure };
+        let failed = rollout(Phase::Reverted { reason }, [Step::Reverted { by: None }]);
+        let (_, _, remedy) = stale_state(&failed, &cluster_with(failed.clone())).unwrap();
+        assert!(remedy.starts_with("correct `eval` in [upgrade.after_load]"), "{remedy}");
     }
 
     #[test]
