@@ -3,6 +3,7 @@
 use crate::support::{Host, Load, transition, vsn};
 use relupd_core::driver::{CheckResult, Condition, DriverError, Liveness, Method, RollbackStrategy, Running};
 use relupd_core::slots::Slot;
+use relupd_core::spec::AfterLoad;
 use relupd_host::driver::backend::{Installer as _, Process as _};
 use relupd_otp::link::{Link, LinkError};
 use relupd_release::compare::{Changes, RestartCause};
@@ -94,6 +95,45 @@ async fn a_trial_is_rolled_back_hot() {
     let info = host.info();
     assert_eq!(info["version"], "0.1.0");
     assert_ne!(info["boot"], boot);
+    assert_eq!(host.driver.observe().await.unwrap().condition, Condition::Clean);
+}
+
+/// A host that runs 0.1.0 with this `after_load`, and has 0.2.0.
+async fn reloading(eval: &str) -> Host {
+    let expression = AfterLoad { eval: eval.to_owned(), covers: [].into(), timeout: Duration::from_secs(60) };
+    let host = Host::with(|settings| settings.hot.after_load = Some(expression));
+    host.first("0.1.0").await;
+    host.place("0.2.0").await;
+    host
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn after_load_runs_after_a_shipped_relup_in_both_directions() {
+    let directory = tempfile::tempdir().unwrap();
+    let log = directory.path().join("loads");
+    let host = reloading(&format!("file:write_file({log:?}, \"x\", [append])")).await;
+    let up = transition("0.1.0", "0.2.0", Method::Hot);
+    host.driver.install(&up).await.unwrap();
+    host.driver.verify(&up).await.unwrap();
+    host.driver.restore(&up, RollbackStrategy::RelupDown).await.unwrap();
+    assert_eq!(std::fs::read_to_string(log).unwrap(), "xx");
+    assert_eq!(host.driver.observe().await.unwrap().condition, Condition::Clean);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_vm_remembers_that_after_load_failed_until_it_restarts() {
+    let host = reloading("{error, locked}").await;
+    let up = transition("0.1.0", "0.2.0", Method::Hot);
+    let error = host.driver.install(&up).await.unwrap_err().to_string();
+    assert!(error.contains("`after_load` returned {error,locked}"), "{error}");
+    // A daemon that has lost that answer goes on to verify the installation.
+    let error = host.driver.verify(&up).await.unwrap_err().to_string();
+    assert!(error.contains("did not succeed"), "{error}");
+
+    host.driver.restore(&up, RollbackStrategy::RelupDown).await.unwrap_err();
+    let condition = host.driver.observe().await.unwrap().condition;
+    assert!(matches!(condition, Condition::HalfEnvironment { .. }), "{condition:?}");
+    host.driver.restore(&up, RollbackStrategy::Restart).await.unwrap();
     assert_eq!(host.driver.observe().await.unwrap().condition, Condition::Clean);
 }
 

@@ -82,9 +82,11 @@ impl HotInstaller {
         }
         let replaced = self.relups.replaced_modules(what, from, to).await?;
         let timeouts = self.settings.timeouts;
-        match self.vm.install(operation, to.as_str(), &replaced, &timeouts).await {
-            // The version in the response depends on the direction, so rely on the next observation instead.
-            Ok(_) => self.follow_up(what, operation).await,
+        match self.vm.install(operation, to.as_str(), &replaced, &timeouts, &self.settings.hot).await {
+            Ok(failures) => failures
+                .into_iter()
+                .next()
+                .map_or(Ok(()), |reason| Err(DriverError::Failed { what, reason: reason.into() })),
             Err(LinkError::Failed(answer, kind @ FailureKind::Stuck)) if timeouts.abandon.is_some() => {
                 let abandoned =
                     self.instance.abandon(what, "processes stayed suspended past `max_suspend`").await;
@@ -96,29 +98,6 @@ impl HotInstaller {
             }
             Err(error) => Err(from_link(what, error)),
         }
-    }
-
-    /// Restarts the listed children, and evaluates `after_load`. A derived relup does this itself.
-    async fn follow_up(&self, what: &'static str, operation: &str) -> Result<()> {
-        let ErlangSettings { hot, timeouts, .. } = &*self.settings;
-        let (mut failures, link) = (Vec::new(), |error| from_link(what, error));
-        if !hot.restart_children.is_empty() {
-            let operation = format!("{operation}/children");
-            failures = self
-                .vm
-                .restart_children(&operation, &hot.restart_children, timeouts.install)
-                .await
-                .map_err(link)?;
-        }
-        if let Some(expression) = &hot.after_load {
-            failures.extend(
-                self.vm.after_load(&format!("{operation}/after-load"), expression).await.map_err(link)?,
-            );
-        }
-        failures
-            .into_iter()
-            .next()
-            .map_or(Ok(()), |reason| Err(DriverError::Failed { what, reason: reason.into() }))
     }
 
     /// After a crash past the point of no return, OTP responds first and then restarts the VM. Waits for that restart,

@@ -39,6 +39,10 @@ impl Verifier {
             self.log_missing_applications(WHAT, &transition.to.version).await;
             return Ok(None);
         };
+        // The installation reports this too, but a daemon that died meanwhile has lost that answer.
+        if self.vm.facts().await.map_err(|error| from_link(WHAT, error))?.is_incomplete {
+            return Err(failed(message!("`after_load` or the restart of a child did not succeed")));
+        }
         let reading =
             self.vm.measured(&transition.operation).await.map_err(|error| from_link(WHAT, error))?;
         let lost = reading.as_ref().map(|reading| reading.lost.clone()).unwrap_or_default();

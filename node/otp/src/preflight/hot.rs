@@ -10,7 +10,7 @@ use crate::root::release_root::ReleaseRoot;
 use crate::settings::ErlangSettings;
 use crate::vm::{LinkVersion, VmClient};
 use relupd_core::checks::{CheckName, verdict};
-use relupd_core::driver::{Check, CheckResult, DriverError, PlannedCheck};
+use relupd_core::driver::{Check, CheckResult, CheckStatus, DriverError, PlannedCheck};
 use relupd_core::ids::ReleaseVersion;
 use relupd_core::spec::HotPolicy;
 use relupd_core::{chain, message};
@@ -87,13 +87,25 @@ impl HotChecks {
     pub(crate) async fn run(
         &self,
         raw: &RawState,
+        versions: [&ReleaseVersion; 2],
+        purpose: CheckedFor<'_>,
+    ) -> Result<Vec<PlannedCheck>> {
+        let mut checks = self.check_relup(raw, versions, purpose).await?;
+        // A restart never evaluates the expression, so a mistake in it must not prevent one.
+        if !checks.iter().any(|one| matches!(one.status, CheckStatus::Known(CheckResult::NotHot { .. }))) {
+            let hot = purpose.spec().map_or(&self.settings.hot, |spec| &spec.hot);
+            checks.extend(self.check_after_load(raw, hot).await?.map(PlannedCheck::from));
+        }
+        Ok(checks)
+    }
+
+    async fn check_relup(
+        &self,
+        raw: &RawState,
         versions @ [from, to]: [&ReleaseVersion; 2],
         purpose: CheckedFor<'_>,
     ) -> Result<Vec<PlannedCheck>> {
         let (hot, handler) = (purpose.spec().map(|spec| &spec.hot), self.check_handler(raw).await?);
-        if let Some(refusal) = self.check_after_load(raw, hot.unwrap_or(&self.settings.hot)).await? {
-            return Ok(vec![refusal.into(), handler.into()]);
-        }
         let derived = match self.relups.derived(from, to).await {
             Ok(None) => None,
             Ok(Some(upgrade)) => Some(self.verdict_from(raw, from, &upgrade.changes, hot).await?),

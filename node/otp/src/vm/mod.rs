@@ -16,7 +16,7 @@ use answers::{
     loaded_module, named, parse_list,
 };
 use relupd_core::slots::Slot;
-use relupd_core::spec::{AfterLoad, LISTEN_VARIABLE, Listening, SOCKET_DESCRIPTOR};
+use relupd_core::spec::{AfterLoad, HotPolicy, LISTEN_VARIABLE, Listening, SOCKET_DESCRIPTOR};
 use relupd_release::compare::{Changes, Inspection};
 use relupd_release::terms::Term;
 use std::collections::{BTreeMap, BTreeSet};
@@ -212,14 +212,16 @@ impl VmClient {
         }
     }
 
-    /// Installs `to`, which replaces these modules, and returns the previous version.
+    /// Installs `to`, which replaces these modules. Then restarts the listed children and evaluates `after_load`, and
+    /// returns a message for each of those that fails.
     pub(super) async fn install(
         &self,
         operation: &str,
         to: &str,
         replaced: &BTreeSet<String>,
         timeouts: &Timeouts,
-    ) -> Result<String, LinkError> {
+        hot: &HotPolicy,
+    ) -> Result<Vec<String>, LinkError> {
         let link = self.facts().await?.link;
         // Older links cannot monitor suspensions, so fall back to OTP's own limit.
         let code_change =
@@ -230,8 +232,20 @@ impl VmClient {
             work.push(atoms(replaced.iter().map(String::as_str)));
         }
         work.extend(timeouts.abandon.filter(|_| link >= LinkVersion::LIMITS).map(millis));
-        let answer = self.run(operation, Term::Tuple(work), timeouts.install).await?;
-        as_text(&answer).ok_or_else(|| malformed("install", &answer))
+        let (install, children) = (Term::Tuple(work), inspection::binaries(&hot.restart_children));
+        // In one operation, the later steps also run if the daemon dies during the installation.
+        let expression = hot.after_load.as_ref();
+        if link >= LinkVersion::RELOADS && (expression.is_some() || !hot.restart_children.is_empty()) {
+            let limit = timeouts.install + expression.map_or(Duration::ZERO, |one| one.timeout);
+            let arguments = vec![install, children, after_load(expression)];
+            return self.run_for_problems(operation, "follow_up", arguments, limit).await;
+        }
+        self.run(operation, install, timeouts.install).await?;
+        if hot.restart_children.is_empty() {
+            return Ok(Vec::new());
+        }
+        let operation = format!("{operation}/children");
+        self.run_for_problems(&operation, "restart_children", vec![children], timeouts.install).await
     }
 
     /// What the VM holds that bears on these changes. `children` are to be restarted after the upgrade.
@@ -258,26 +272,6 @@ impl VmClient {
             .ok_or_else(|| malformed("install_derived", &answer))
     }
 
-    /// Returns a message for each child that did not start again.
-    pub(super) async fn restart_children(
-        &self,
-        operation: &str,
-        children: &BTreeSet<String>,
-        limit: Duration,
-    ) -> Result<Vec<String>, LinkError> {
-        self.run_for_problems(operation, "restart_children", inspection::binaries(children), limit).await
-    }
-
-    /// Returns a message if the expression fails.
-    pub(super) async fn after_load(
-        &self,
-        operation: &str,
-        expression: &AfterLoad,
-    ) -> Result<Vec<String>, LinkError> {
-        let limit = expression.timeout + QUERY_TIMEOUT;
-        self.run_for_problems(operation, "after_load", after_load(Some(expression)), limit).await
-    }
-
     /// Returns a message if the expression cannot be parsed.
     pub(super) async fn syntax_errors(&self, expression: &AfterLoad) -> Result<Vec<String>, LinkError> {
         let text = Term::Binary(expression.eval.as_str().into());
@@ -289,10 +283,11 @@ impl VmClient {
         &self,
         operation: &str,
         name: &'static str,
-        argument: Term,
+        arguments: Vec<Term>,
         limit: Duration,
     ) -> Result<Vec<String>, LinkError> {
-        let answer = self.run(operation, Term::Tuple(vec![Term::atom(name), argument]), limit).await?;
+        let answer =
+            self.run(operation, Term::Tuple([vec![Term::atom(name)], arguments].concat()), limit).await?;
         let message = |text: &Term| Some(self.link.redactor.mask(&as_text(text)?));
         parse_list(&answer, message).ok_or_else(|| malformed(name, &answer))
     }

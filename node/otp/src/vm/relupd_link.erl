@@ -250,9 +250,10 @@ work(Operation, {install_derived, Job}) ->
         {Kind, Reason} -> {Kind, unicode:characters_to_binary(Reason)}
     end;
 work(_Operation, {restart_children, Names}) ->
-    relupd_upgrade:followed_up(relupd_children:restart(Names));
-work(_Operation, {after_load, Expression}) ->
-    relupd_upgrade:followed_up(relupd_reload:run(Expression));
+    relupd_children:restart(Names);
+work(Operation, {follow_up, Install, Children, Expression}) ->
+    work(Operation, Install),
+    relupd_upgrade:follow_up(Children, Expression);
 work(Operation, {install, Version, Options, Modules, Limit}) ->
     installing(Version),
     persistent_term:put({?MODULE, has_run_appups}, true),

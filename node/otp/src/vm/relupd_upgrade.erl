@@ -5,7 +5,7 @@
 %% application:set_env, and for a moment all others too. So for this one installation it is pointed at a directory with an
 %% empty boot file, and this module updates what has actually changed.
 -module(relupd_upgrade).
--export([install/1, followed_up/1, is_incomplete/0, forget_failures/0]).
+-export([install/1, follow_up/2, is_incomplete/0, forget_failures/0]).
 -export([install_release/2, step/1]).
 
 -type job() :: #{version := string(),
@@ -31,7 +31,7 @@ install(#{version := Version, options := Options, directory := Directory, by_app
     try
         {_Pid, Monitor} = spawn_monitor(?MODULE, install_release, [Version, Options]),
         case serve(Monitor, Job, not_loaded) of
-            {ok, #{errors := [_ | _] = Errors}} -> {failed, hd(followed_up(Errors))};
+            {ok, #{errors := [Error | _]}} -> set_incomplete(true), {failed, Error};
             {ok, Measured} -> {ok, Measured#{took => erlang:monotonic_time(microsecond) - Began, passed_over => []}};
             Failure -> Failure
         end
@@ -41,13 +41,17 @@ install(#{version := Version, options := Options, directory := Directory, by_app
         swap_directory(Releases)
     end.
 
-%% Takes the errors of a step that follows the load, and returns them. After such an error, the VM has the code of its
-%% release and may lack its state, which no other observation shows.
--spec followed_up([Error]) -> [Error].
-followed_up(Errors) ->
-    _ = Errors =/= [] andalso persistent_term:put({?MODULE, is_incomplete}, true),
+%% The steps that follow a load. Returns a message for each failure.
+-spec follow_up(Children :: [binary()], relupd_reload:expression()) -> [binary()].
+follow_up([], none) ->
+    [];
+follow_up(Children, Expression) ->
+    set_incomplete(true),
+    Errors = relupd_children:restart(Children) ++ relupd_reload:run(Expression),
+    set_incomplete(Errors =/= []),
     Errors.
 
+%% Until those steps succeed, the VM has the code of its release and may lack its state. No other observation shows that.
 -spec is_incomplete() -> boolean().
 is_incomplete() ->
     persistent_term:get({?MODULE, is_incomplete}, false).
@@ -55,7 +59,10 @@ is_incomplete() ->
 %% The next installation repeats those steps.
 -spec forget_failures() -> ok.
 forget_failures() ->
-    persistent_term:put({?MODULE, is_incomplete}, false).
+    set_incomplete(false).
+
+set_incomplete(Value) ->
+    persistent_term:put({?MODULE, is_incomplete}, Value).
 
 -spec install_release(string(), [term()]) -> no_return().
 install_release(Version, Options) ->
@@ -94,7 +101,7 @@ finish(#{configurations := [Old, New], protocols := [OldProtocols, NewProtocols]
     lists:foreach(fun update_resource/1, application:loaded_applications()),
     update_environment(parameters(Old), parameters(New)),
     _ = [relupd_boot:replaced(unknown) || map_get(by_appup, Job) =/= []],
-    Errors = relupd_children:restart(Children) ++ relupd_reload:run(maps:get(after_load, Job, none)),
+    Errors = follow_up(Children, maps:get(after_load, Job, none)),
     relupd_load:remove(Job),
     Errors.
 
