@@ -32,6 +32,8 @@ pub(crate) struct Build {
     pub(crate) command: Option<String>,
     pub(crate) archive: Option<String>,
     pub(crate) host: Option<String>,
+    pub(crate) image: Option<String>,
+    pub(crate) tool: Option<tool::Tool>,
 }
 
 /// A valid spec for one environment.

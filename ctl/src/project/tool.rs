@@ -11,7 +11,8 @@ pub(crate) const WORK: &str = "_build/relupd";
 /// Begins a cookie that the project did not choose.
 pub(crate) const COOKIE_PREFIX: &str = "relupctl";
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub(crate) enum Tool {
     Mix,
     Rebar3,

@@ -1,14 +1,14 @@
 //! Builds the project, here or on its build host.
 
 use super::step::Step;
-use super::{assets, ignored, output, remote};
+use super::{assets, ignored, output, recipe, remote};
 use crate::commands::release::push::Offer;
 use crate::connection::Session;
 use crate::error::Context as _;
 use crate::project::git::Git;
-use crate::project::tool::{Recipe, Tool, WORK};
+use crate::project::tool::{Recipe, WORK};
 use crate::project::{Project, Selected};
-use relupd_core::{bail, ensure, message};
+use relupd_core::{bail, ensure};
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
 use tokio::process::Command;
@@ -18,20 +18,7 @@ pub(super) async fn run(
     Selected { spec, build, .. }: &Selected,
     session: &Session,
 ) -> anyhow::Result<Offer> {
-    let (with, directory, recipe) = match (build.command.clone(), build.archive.clone()) {
-        (Some(script), Some(output)) => {
-            ("its own command", project.directory().to_owned(), Recipe { script, output })
-        }
-        _ => {
-            let found = Tool::around(project.directory());
-            let found = found.or_else(|error| Tool::around(&std::env::current_dir()?).or(Err(error)));
-            let (tool, directory) = found.context(message!(
-                "nothing to build"; hint: "pass a release archive, or set `command` and `archive` in [build]"
-            ))?;
-            let recipe = tool.recipe(&directory, spec.release.as_str());
-            (tool.name(), directory, recipe)
-        }
-    };
+    let (with, directory, recipe) = recipe::choose(project, build, spec.release.as_str())?;
     // A release keeps its files' modes, and the app's user does not own them.
     let recipe = Recipe { script: format!("umask 022\n{}", recipe.script), ..recipe };
     // Before the build, which may write files that git does not ignore.

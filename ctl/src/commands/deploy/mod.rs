@@ -10,6 +10,7 @@ mod https;
 mod ignored;
 mod output;
 mod quarantine;
+mod recipe;
 mod remote;
 mod reverts;
 mod secrets;
