@@ -17,6 +17,11 @@ pub(crate) fn read(path: &Path, mebibytes: u64) -> anyhow::Result<Vec<u8>> {
         .with_context(|| format!("cannot read {}", path.display()))
 }
 
+pub(crate) fn is_on_path(program: &str) -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path).any(|directory| directory.join(program).is_file())
+}
+
 pub(crate) fn read_text(path: &Path) -> anyhow::Result<String> {
     saved::text(&read(path, MAX_TEXT_MIB)?).with_context(|| format!("cannot decode {}", path.display()))
 }

@@ -124,6 +124,11 @@ pub(crate) fn label<T: Serialize>(value: T) -> String {
     }
 }
 
+/// The numbers of a version, without a suffix such as `-rc.1`. They order versions.
+pub(crate) fn version_numbers(version: &str) -> Vec<u32> {
+    version.split('-').next().unwrap_or_default().split('.').map_while(|part| part.parse().ok()).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

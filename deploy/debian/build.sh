@@ -64,6 +64,7 @@ file "$here/needrestart.conf" usr/share/relupd/needrestart.conf
 install -d "$root/etc/needrestart/conf.d"
 ln -s /usr/share/relupd/needrestart.conf "$root/etc/needrestart/conf.d/relupd.conf"
 install -d "$root/etc/relupd/apps"
+install -D -m 755 "$here/builder.sh" "$root/usr/lib/relupd/builder"
 # What the daemon says of itself, and what relupctl compares: two packages of one program are two versions.
 printf 'version %s\narchitecture %s\n' "$version" "$arch" >"$work/package"
 file "$work/package" usr/lib/relupd/package

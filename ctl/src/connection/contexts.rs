@@ -32,6 +32,7 @@ struct Entry {
     addresses: Vec<String>,
     #[serde(default)]
     ssh: Vec<Host>,
+    builder: Option<Host>,
 }
 
 impl Contexts {
@@ -76,7 +77,7 @@ impl Contexts {
         } else {
             identity::check_addresses(&entry.addresses, &path())?
         };
-        Ok(Remote { identity, addresses, ssh: entry.ssh.clone() })
+        Ok(Remote { identity, addresses, ssh: entry.ssh.clone(), builder: entry.builder.clone() })
     }
 }
 
@@ -86,6 +87,7 @@ pub(crate) struct Update<'a> {
     pub(crate) identity: Option<&'a Identity>,
     pub(crate) addresses: &'a [String],
     pub(crate) ssh: &'a [Host],
+    pub(crate) builder: Option<&'a Host>,
     /// Applies only to the first context, so that no command changes its cluster.
     pub(crate) may_be_default: bool,
 }
@@ -131,6 +133,13 @@ impl Update<'_> {
         set_list(&mut entry["addresses"], self.addresses);
         if !self.ssh.is_empty() {
             set_list(&mut entry["ssh"], &Vec::from_iter(self.ssh.iter().map(Host::to_string)));
+        }
+        match (self.builder.map(Host::to_string), entry.as_table_like_mut()) {
+            (Some(host), Some(entry)) if entry.get("builder").and_then(Item::as_str) != Some(&host) => {
+                entry.insert("builder", value(host));
+            }
+            (None, Some(entry)) => drop(entry.remove("builder")),
+            _ => {}
         }
         if is_first && self.may_be_default {
             document["default"].or_insert(value(self.name));
@@ -193,6 +202,7 @@ mod tests {
             identity: None,
             addresses: &addresses,
             ssh: &ssh,
+            builder: None,
             may_be_default: true,
         };
         update.applied(text, identity.map(str::to_owned)).unwrap()

@@ -41,6 +41,8 @@ pub(crate) struct Remote {
     pub(crate) addresses: Vec<String>,
     /// If empty, relupctl connects directly.
     pub(crate) ssh: Vec<Host>,
+    /// The host that builds for this machine.
+    pub(crate) builder: Option<Host>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,7 +79,12 @@ impl Route<'_> {
 impl Remote {
     /// Connects directly to the nodes that the identity lists.
     pub(super) fn of(identity: Identity) -> Self {
-        Self { addresses: identity.issued.profile.addresses.clone(), identity, ssh: Vec::new() }
+        Self {
+            addresses: identity.issued.profile.addresses.clone(),
+            identity,
+            ssh: Vec::new(),
+            builder: None,
+        }
     }
 
     /// With a fingerprint, nodes are verified by that CA instead of the identity's.

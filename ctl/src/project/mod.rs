@@ -1,14 +1,16 @@
 //! A project's `relupd.app.toml`: an app spec, plus the two sections that only relupctl reads, `[build]` and `[env.*]`.
 
+mod build;
 pub(crate) mod git;
 pub(crate) mod tool;
+
+pub(crate) use build::Build;
 
 use crate::error::Context as _;
 use crate::files;
 use relupd_core::spec::{self, AppSpec};
 use relupd_core::toml_reader::Problem;
 use relupd_core::{bail, ensure, message};
-use serde::Deserialize;
 use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 
@@ -23,17 +25,6 @@ pub(crate) struct Project {
     pub(crate) path: PathBuf,
     text: String,
     table: Table,
-}
-
-/// The `[build]` section.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct Build {
-    pub(crate) command: Option<String>,
-    pub(crate) archive: Option<String>,
-    pub(crate) host: Option<String>,
-    pub(crate) image: Option<String>,
-    pub(crate) tool: Option<tool::Tool>,
 }
 
 /// A valid spec for one environment.
@@ -192,33 +183,6 @@ impl Project {
     }
 }
 
-impl Build {
-    fn of(section: Value) -> anyhow::Result<Self> {
-        let build: Self =
-            section.try_into().map_err(|error| anyhow::anyhow!("{}", error.to_string().trim_end()))?;
-        ensure!(
-            build.command.is_some() == build.archive.is_some(),
-            "`command` and `archive` go together";
-            hint: "set `archive` to the file or directory that `command` writes"
-        );
-        if let Some(host) = &build.host {
-            let is_plain = |c: char| c.is_ascii_alphanumeric() || "@._-".contains(c);
-            ensure!(
-                host.starts_with(|c: char| c.is_ascii_alphanumeric()) && host.chars().all(is_plain),
-                "host: {host:?} is not HOST or USER@HOST";
-                hint: "set a port or other options in ~/.ssh/config"
-            );
-            let is_inside =
-                |path: &String| !path.starts_with('/') && !path.split('/').any(|part| part == "..");
-            ensure!(
-                build.archive.iter().all(is_inside),
-                "with `host`, `archive` must be a path within the project"
-            );
-        }
-        Ok(build)
-    }
-}
-
 fn unknown_keys(mut table: Table) -> anyhow::Result<Vec<Problem>> {
     table.remove("env");
     table.remove("build");
@@ -288,6 +252,9 @@ pub(crate) mod tests {
             ("build.command = 'make'", None, "go together"),
             ("build.hots = 'a'", None, "unknown field `hots`"),
             ("build.host = '-oProxyCommand=x'", None, "is not HOST"),
+            ("build.image = 'dir:///etc'", None, "is not the name of a container image"),
+            ("build.packages = ['--purge']", None, "is not the name of a Debian package"),
+            ("build.secrets = ['KEY=value']", None, "expected the names"),
             ("\nkeep = 0", None, "line 3: keep"),
             ("[env.a]\nkeep = 0", Some("a"), "spec:\n  keep"),
         ] {

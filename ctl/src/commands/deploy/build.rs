@@ -1,39 +1,40 @@
 //! Builds the project, here or on its build host.
 
+use super::remote::{Machine, Needs};
 use super::step::Step;
 use super::{assets, ignored, output, recipe, remote};
 use crate::commands::release::push::Offer;
-use crate::connection::Session;
+use crate::connection::{Session, Target, answer};
 use crate::error::Context as _;
+use crate::files;
 use crate::project::git::Git;
 use crate::project::tool::{Recipe, WORK};
 use crate::project::{Project, Selected};
 use relupd_core::{bail, ensure};
+use relupd_proto::api::v1;
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
 use tokio::process::Command;
 
-pub(super) async fn run(
-    project: &Project,
-    Selected { spec, build, .. }: &Selected,
-    session: &Session,
-) -> anyhow::Result<Offer> {
+pub(super) async fn run(project: &Project, selected: &Selected, session: &Session) -> anyhow::Result<Offer> {
+    let Selected { spec, build, .. } = selected;
     let (with, directory, recipe) = recipe::choose(project, build, spec.release.as_str())?;
     // A release keeps its files' modes, and the app's user does not own them.
     let recipe = Recipe { script: format!("umask 022\n{}", recipe.script), ..recipe };
     // Before the build, which may write files that git does not ignore.
     let mut commit = Git(&directory).head();
     let only_one = lock(&directory)?;
-    let on = build.host.as_ref().map(|host| format!(" on {host}")).unwrap_or_default();
+    let machine = machine(selected, &directory, session).await?;
+    let on = machine.as_ref().map(|machine| format!(" on {}", machine.host)).unwrap_or_default();
     let step = Step::begin(format!("Building {} with {with}{on}...", spec.name), session)?;
-    let output = if let Some(host) = &build.host {
+    let output = if let Some(machine @ Machine { host, .. }) = &machine {
         commit.as_ref().map_err(|error| anyhow::anyhow!("a build on {host} needs a git commit: {error}"))?;
-        remote::build(host, &directory, &recipe, &step, session).await?
+        remote::build(machine, &directory, &recipe, &step, session).await?
     } else {
         build_here(&directory, &recipe, &step).await?
     };
     step.end();
-    if let (Ok(before), Ok(after), None) = (&commit, Git(&directory).head(), &build.host)
+    if let (Ok(before), Ok(after), None) = (&commit, Git(&directory).head(), &machine)
         && before.id != after.id
     {
         // A project's own command may commit or pull.
@@ -49,7 +50,7 @@ pub(super) async fn run(
     }
     let mut offer = Offer::of_file(output.clone()).await?;
     offer.manifest = assets::without_deleted(&offer.manifest, &offer.asset_lists)?;
-    if build.host.is_none()
+    if machine.is_none()
         && let Some(note) =
             ignored::note(&directory, &output, &offer.manifest, only_one.metadata()?.modified()?)
     {
@@ -57,6 +58,40 @@ pub(super) async fn run(
     }
     offer.commit = commit.ok();
     Ok(offer)
+}
+
+/// The spec's build host, or else the builder of the context. `None` stands for this machine.
+async fn machine<'a>(
+    Selected { spec, build, .. }: &'a Selected,
+    directory: &Path,
+    session: &Session,
+) -> anyhow::Result<Option<Machine<'a>>> {
+    if let Some(host) = &build.host {
+        return Ok(Some(Machine {
+            host: host.parse().map_err(anyhow::Error::msg)?,
+            build,
+            as_builder: None,
+        }));
+    }
+    let program = build.program(directory);
+    let Target::Remote(remote) = session.target() else { return Ok(None) };
+    let Some(host) = remote.builder.clone() else {
+        if let Some(program) = program.filter(|program| !files::is_on_path(program)) {
+            bail!(
+                "cannot build: {program} is not installed on this machine";
+                hint: "install it, or run `relupctl setup` to build on one of the hosts"
+            );
+        }
+        return Ok(None);
+    };
+    build.check_for_another_machine()?;
+    let nodes = answer(session.nodes().list_nodes(v1::ListNodesRequest::default()).await)?.nodes;
+    let is_selected =
+        |node: &v1::Node| spec.placement.iter().all(|(key, value)| node.labels.get(key) == Some(value));
+    // The preflight checks still judge a node that does not report its C library.
+    let known = nodes.into_iter().filter(|node| is_selected(node) && !node.glibc.is_empty());
+    let needs = Needs::of(directory, program, known.map(|node| (node.name, node.glibc)).collect());
+    Ok(Some(Machine { host, build, as_builder: Some(needs) }))
 }
 
 /// Returns the archive or directory that the build wrote.

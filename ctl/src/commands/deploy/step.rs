@@ -78,6 +78,10 @@ impl Step {
         String::from_utf8_lossy(&output).into_owned()
     }
 
+    pub(super) fn note(&self, text: String) {
+        self.progress.suspend(|| self.format.note(text));
+    }
+
     /// Keeps the progress line from overwriting a prompt.
     pub(super) fn hide(&self) {
         self.progress.finish_and_clear();

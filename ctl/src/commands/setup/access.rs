@@ -93,8 +93,9 @@ impl Access {
         let identity =
             Identity { key: key.serialize_pem(), issued: serde_json::from_str(&signed)?, directory: None };
         let addresses = identity.issued.profile.addresses.clone();
-        let ssh = self.remote.take().map_or_else(|| vec![member.host.clone()], |remote| remote.ssh);
-        self.remote = Some(Remote { identity, addresses, ssh });
+        let first = || (vec![member.host.clone()], None);
+        let (ssh, builder) = self.remote.take().map_or_else(first, |remote| (remote.ssh, remote.builder));
+        self.remote = Some(Remote { identity, addresses, ssh, builder });
         self.save(true)
     }
 
@@ -110,10 +111,21 @@ impl Access {
         self.save(false)
     }
 
+    pub(super) fn builder(&self) -> Option<&Host> {
+        self.remote.as_ref()?.builder.as_ref()
+    }
+
+    pub(super) fn set_builder(&mut self, builder: Option<Host>) -> anyhow::Result<()> {
+        self.remote.as_mut().context("there is no context")?.builder = builder;
+        self.save(false)
+    }
+
     fn save(&self, has_new_identity: bool) -> anyhow::Result<()> {
-        let Remote { identity, addresses, ssh } = self.remote.as_ref().context("there is no context")?;
+        let Remote { identity, addresses, ssh, builder } =
+            self.remote.as_ref().context("there is no context")?;
         let identity = has_new_identity.then_some(identity);
-        Update { name: &self.context, identity, addresses, ssh, may_be_default: self.may_be_default }.save()
+        let (builder, may_be_default) = (builder.as_ref(), self.may_be_default);
+        Update { name: &self.context, identity, addresses, ssh, builder, may_be_default }.save()
     }
 
     /// Connects as later commands will. Returns the members that the cluster does not report alive.

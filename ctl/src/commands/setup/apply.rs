@@ -5,7 +5,7 @@ use super::facts::Status;
 use super::package::Package;
 use super::plan::{Failure, Node, Plan};
 use super::shell::Shell;
-use super::{ci, proxy};
+use super::{builder, ci, proxy};
 use crate::commands::operator::RoleArg;
 use crate::error::{Context as _, describe};
 use crate::output::OutputFormat;
@@ -29,6 +29,9 @@ pub(super) struct Work {
     pub(super) role: Option<RoleArg>,
     pub(super) ci_keys: Option<String>,
     pub(super) trusts_upgrade_key: bool,
+    /// The host that is to build for this machine.
+    pub(super) builder: Option<Host>,
+    pub(super) changes_builder: bool,
     pub(super) format: OutputFormat,
 }
 
@@ -38,11 +41,14 @@ impl Work {
             node.installs
                 || node.joins
                 || node.starts_proxy
+                || node.prepares_builds
+                || !node.packages.is_empty()
                 || node.app_setup.is_some()
                 || !node.other_app_setups.is_empty()
         }) || self.operator.is_some()
             || self.ci_keys.is_some()
             || self.trusts_upgrade_key
+            || self.changes_builder
     }
 
     pub(super) fn new_role(&self) -> RoleArg {
@@ -61,6 +67,7 @@ impl Work {
             "unplaced": self.plan.unplaced,
             "ci_key": self.ci_keys.is_some(),
             "trust_upgrade_key": self.trusts_upgrade_key,
+            "builder": self.builder,
             "failures": failures,
         })
     }
@@ -95,6 +102,10 @@ impl Work {
             self.finish(node, access, &addresses).await
         })
         .await;
+        if self.changes_builder && self.builder.iter().all(|host| ready.iter().any(|node| node.host == *host))
+        {
+            access.set_builder(self.builder.clone())?;
+        }
         let missing = access.verify(&ready).await;
         for node in missing
             .with_context(|| format!("the hosts are set up, but context {} does not work", access.context))?
@@ -174,6 +185,19 @@ impl Work {
         if node.starts_proxy {
             shell.run(proxy::START_SCRIPT, &[], &[]).await.context("cannot set up the proxy")?;
             self.report(node, "started the proxy");
+        }
+        // This comes before the packages, because it keeps Erlang's from starting a service.
+        if node.prepares_builds {
+            shell.run(builder::SCRIPT, &[], &[]).await.context("cannot make it the builder")?;
+            self.report(node, "prepared the user for builds");
+        }
+        if !node.packages.is_empty() {
+            let packages = Vec::from_iter(node.packages.iter().map(String::as_str));
+            shell.run(include_str!("scripts/packages.sh"), &packages, &[]).await.context(message!(
+                "cannot install {}", packages.join(", ");
+                hint: "check the names in the spec with `apt-cache policy` there"
+            ))?;
+            self.report(node, &format!("installed {}", packages.join(", ")));
         }
         node.proxy_conflict.clone().map_or(Ok(()), |problem| Err(problem.into()))
     }

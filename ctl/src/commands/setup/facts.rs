@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use relupd_core::spec::{self, AppSpec, HostSetup};
 use relupd_core::{bail, ensure, message};
 use serde::Deserialize;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -49,6 +49,18 @@ pub(super) struct Facts {
     /// Whether relupd-proxy.service is enabled and active.
     pub(super) proxy_runs: bool,
     pub(super) port_holders: Vec<Holder>,
+    /// The installed packages, and the names that they provide.
+    pub(super) packages: BTreeSet<String>,
+    pub(super) build: BuildFacts,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct BuildFacts {
+    pub(super) glibc: String,
+    pub(super) memory_kb: u64,
+    pub(super) is_builder: bool,
+    /// Whether this login can start a build, if the host is a builder.
+    pub(super) is_allowed: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -143,6 +155,13 @@ impl Facts {
             },
             proxy_runs: optional("proxy-runs").is_some(),
             port_holders: proxy::holders(fact("listeners"), fact("configuration")),
+            packages: packages(fact("packages")),
+            build: BuildFacts {
+                glibc: fact("glibc").trim_start_matches("glibc ").to_owned(),
+                memory_kb: fact("memory").parse().unwrap_or_default(),
+                is_builder: optional("build-user").is_some(),
+                is_allowed: optional("may-build").is_some(),
+            },
         })
     }
 
@@ -185,6 +204,13 @@ fn apps(json: &str) -> Option<Vec<AppSpec>> {
     }
     let all: Vec<App> = serde_json::from_str(json).ok()?;
     Some(all.iter().filter(|app| !app.being_removed).filter_map(|app| spec::parse(&app.spec).ok()).collect())
+}
+
+fn packages(list: &str) -> BTreeSet<String> {
+    let installed = list.lines().filter_map(|line| line.strip_prefix("installed "));
+    // A provided name may be followed by a version.
+    let names = installed.flat_map(|line| line.split(',')).filter_map(|name| name.split_whitespace().next());
+    names.map(str::to_owned).collect()
 }
 
 fn check_system(system: &str, architecture: &str, systemd: Option<&str>) -> anyhow::Result<()> {

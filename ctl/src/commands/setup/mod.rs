@@ -3,6 +3,7 @@
 mod access;
 mod app;
 mod apply;
+mod builder;
 mod ci;
 mod facts;
 mod network;
@@ -22,20 +23,22 @@ use crate::error::describe;
 use crate::exit::Exit;
 use crate::human;
 use crate::output::OutputFormat;
+use crate::project::{Build, Project};
 use crate::ssh::Host;
 use access::Access;
 use relupd_core::{ensure, message};
 
 use apply::Work;
+use builder::{Choice, Laptop};
 use clap::Args;
 use ipnet::IpNet;
 use package::Package;
-use plan::{Failure, Request};
+use plan::{Failure, Plan, Request};
 use relupd_core::spec::AppSpec;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use tokio::signal::unix::{SignalKind, signal};
 
 #[derive(Debug, Args)]
@@ -55,6 +58,12 @@ pub(crate) struct SetupArgs {
     /// Let your identity sign packages for `relupctl cluster upgrade`, which the hosts install as root
     #[arg(long)]
     trust_upgrade_key: bool,
+    /// Build on this host from now on, instead of on this machine
+    #[arg(long, value_name = "[USER@]HOST")]
+    builder: Option<Host>,
+    /// Build on this machine, even if it seems unable to build for the hosts
+    #[arg(long, conflicts_with = "builder")]
+    no_builder: bool,
     /// Role of your identity, if setup creates one [default: admin]
     #[arg(long, value_enum)]
     role: Option<RoleArg>,
@@ -103,8 +112,12 @@ async fn set_up(args: &SetupArgs, scope: &Scope, unshown: &mut Vec<Failure>) -> 
         "cannot ask for confirmation: stdin is not a terminal";
         hint: "pass --yes to proceed, or --dry-run to see the plan"
     );
-    let spec = scope.project.as_ref().map(|_| scope.select()).transpose()?.map(|selected| selected.spec);
-    let work = prepare(args, scope, &access, spec.as_ref(), unshown).await?;
+    let selected = scope.project.as_ref().map(|_| scope.select()).transpose()?;
+    let (spec, build) = selected.map(|selected| (selected.spec, selected.build)).unzip();
+    let mut work = prepare(args, scope, &access, spec.as_ref(), unshown).await?;
+    let project = scope.project.as_ref().map(Project::directory).zip(build.as_ref());
+    work.builder = add_builder(args, &mut work.plan, access.builder(), project).await?;
+    work.changes_builder = work.builder.as_ref() != access.builder();
     let preview = work.preview(&access.context, unshown);
     format.print_next(&preview, |_| text::plan(&work, &access.context, spec.as_ref()))?;
     show(args, scope, unshown);
@@ -207,8 +220,44 @@ async fn prepare(
         role: args.role,
         ci_keys,
         trusts_upgrade_key: args.trust_upgrade_key,
+        builder: None,
+        changes_builder: false,
         format,
     })
+}
+
+/// Returns the host that is to build for this machine, and adds what it lacks for the project to the plan.
+async fn add_builder(
+    args: &SetupArgs,
+    plan: &mut Plan,
+    current: Option<&Host>,
+    project: Option<(&Path, &Build)>,
+) -> anyhow::Result<Option<Host>> {
+    if args.no_builder {
+        return Ok(None);
+    }
+    let project = project.filter(|(_, build)| build.host.is_none());
+    let obstacle = project
+        .and_then(|(directory, build)| Laptop::inspect(build.program(directory)).obstacle(&plan.nodes));
+    let host = match builder::choose(&plan.nodes, args.builder.as_ref(), current, obstacle)? {
+        Choice::Nobody => return Ok(None),
+        Choice::Use(host) => host,
+        Choice::Offer { host, obstacle } => {
+            // --yes is consent to the plan, and not to running other people's code on a server.
+            if args.yes || args.dry_run || !agrees(builder::question(&host, &obstacle)).await? {
+                plan.notes.push(builder::without_builder(&host, &obstacle));
+                return Ok(None);
+            }
+            host
+        }
+    };
+    if let Some(node) = plan.nodes.iter_mut().find(|node| node.host == host) {
+        node.prepares_builds = !(node.facts.build.is_builder && node.facts.build.is_allowed);
+        if let Some((directory, build)) = project {
+            node.require_packages(builder::packages(build, build.tool_in(directory)));
+        }
+    }
+    Ok(Some(host))
 }
 
 /// A host that only the context names may be a jump host, or gone for good, so it does not fail the command.

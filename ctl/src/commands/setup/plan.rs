@@ -60,11 +60,46 @@ pub(super) struct Node {
     pub(super) starts_proxy: bool,
     /// Why it does not get the proxy that an app needs. Its other steps still run.
     pub(super) proxy_conflict: Option<Message>,
+    /// The system packages that it lacks.
+    pub(super) packages: BTreeSet<String>,
+    pub(super) prepares_builds: bool,
     pub(super) labels: BTreeMap<String, String>,
     #[serde(skip)]
     pub(super) configuration: String,
     #[serde(skip)]
     pub(super) facts: Facts,
+}
+
+impl Node {
+    /// A node with the steps that make it a member, and no others.
+    pub(super) fn new(
+        host: Host,
+        name: String,
+        address: SocketAddr,
+        labels: BTreeMap<String, String>,
+        facts: Facts,
+    ) -> Self {
+        Self {
+            configuration: configuration(&name, address, &labels),
+            installs: facts.package.is_none(),
+            joins: facts.cluster().is_none(),
+            app_setup: None,
+            other_app_setups: BTreeMap::new(),
+            starts_proxy: false,
+            proxy_conflict: None,
+            packages: BTreeSet::new(),
+            prepares_builds: false,
+            labels,
+            host,
+            name,
+            address,
+            facts,
+        }
+    }
+
+    pub(super) fn require_packages(&mut self, packages: impl IntoIterator<Item = String>) {
+        self.packages.extend(packages.into_iter().filter(|package| !self.facts.packages.contains(package)));
+    }
 }
 
 /// A host that is left out, or on which a step failed.
@@ -109,20 +144,8 @@ pub(super) fn make(
             listen: SocketAddr::new(ip, PORT),
             labels: request.spec.map(|spec| spec.placement.clone()).unwrap_or_default(),
         });
-        Node {
-            configuration: configuration(&name, address, &labels),
-            installs: facts.package.is_none(),
-            joins: facts.cluster().is_none(),
-            app_setup: request.spec.and_then(|spec| app::arguments(spec, &facts.app)),
-            other_app_setups: BTreeMap::new(),
-            starts_proxy: false,
-            proxy_conflict: None,
-            labels,
-            host,
-            name,
-            address,
-            facts,
-        }
+        let app_setup = request.spec.and_then(|spec| app::arguments(spec, &facts.app));
+        Node { app_setup, ..Node::new(host, name, address, labels, facts) }
     });
     let mut nodes: Vec<Node> = nodes.collect();
     nodes.retain(|node| {
@@ -136,6 +159,10 @@ pub(super) fn make(
     let mut notes = add_other_apps(&mut nodes, &others);
     for node in &mut nodes {
         add_proxy(node, request.spec, &others);
+        let own =
+            request.spec.into_iter().chain(others.iter().copied()).filter(|spec| selects(spec, &node.labels));
+        let packages = Vec::from_iter(own.flat_map(|spec| spec.packages.clone()));
+        node.require_packages(packages);
     }
     let mut unplaced = None;
     if let Some(spec) = request.spec {

@@ -1,5 +1,7 @@
 //! Runs a POSIX script through any login shell. sshd passes a command to that shell, which may be tcsh or fish.
 
+use crate::project::tool::quoted;
+
 /// Decodes its arguments, and runs the first as a script. The dot protects newlines at the end of a word.
 const DECODE: &str =
     r#"for word do word=$(printf %b. "$word"); set -- "$@" "${word%.}"; shift; done; exec sh -ec "$@""#;
@@ -8,6 +10,11 @@ const DECODE: &str =
 pub(crate) fn command(script: &str, arguments: &[&str]) -> String {
     let words: Vec<String> = [script, "sh"].iter().chain(arguments).map(|word| encoded(word)).collect();
     format!("sh -c '{DECODE}' sh {}", words.join(" "))
+}
+
+/// A script that sets its own arguments, for a shell that reads it from a file or from its input.
+pub(crate) fn with_arguments(script: &str, arguments: &[&str]) -> String {
+    format!("set -- {}\n{script}", Vec::from_iter(arguments.iter().map(|word| quoted(word))).join(" "))
 }
 
 /// Between single quotes, tcsh still interprets `!` and newlines, and fish interprets two backslashes in a row.

@@ -8,6 +8,7 @@ use crate::human;
 use crate::output::table;
 use relupd_core::spec::AppSpec;
 use relupd_core::{Message, message};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The inspection itself takes a few seconds.
@@ -25,6 +26,7 @@ pub(super) fn plan(work: &Work, context: &str, spec: Option<&AppSpec>) -> String
         Some(cluster) => format!("Cluster {} (context {context})", cluster.cluster_id),
         None => format!("New cluster (context {context})"),
     };
+    let packages = BTreeSet::from_iter(plan.nodes.iter().flat_map(|node| &node.packages).map(String::as_str));
     let also = [
         work.package.as_ref().map(|package| format!("The package is {}.", package.path.display())),
         work.operator.as_ref().map(|name| format!("You will be the operator {name:?}, with the {} role, through {}.", work.new_role().name(), contexts::path().display())),
@@ -33,6 +35,13 @@ pub(super) fn plan(work: &Work, context: &str, spec: Option<&AppSpec>) -> String
         }),
         plan.nodes.iter().any(|node| node.starts_proxy).then(|| {
             "The proxy is HAProxy. Where it is missing, apt installs it, with haproxy.service masked.".to_owned()
+        }),
+        (!packages.is_empty()).then(|| {
+            format!("Where they are missing, apt installs {}.", Vec::from_iter(packages).join(", "))
+        }),
+        work.changes_builder.then(|| match &work.builder {
+            Some(host) => format!("Your deploys will build on {host}, in a sandbox, as the user relupd-build."),
+            None => "Your deploys will build on this machine.".to_owned(),
         }),
         work.trusts_upgrade_key.then(|| "The hosts will install relupd packages that your identity signs.".to_owned()),
     ];
@@ -49,7 +58,11 @@ fn steps(node: &Node, is_first: bool, spec: Option<&AppSpec>) -> String {
     ];
     let others = node.other_app_setups.keys().map(|app| format!("prepare {app}"));
     let proxy = node.starts_proxy.then(|| "start proxy".to_owned());
-    let steps: Vec<String> = steps.into_iter().flatten().chain(others).chain(proxy).collect();
+    let builds = node.prepares_builds.then(|| "prepare builds".to_owned());
+    let packages =
+        (!node.packages.is_empty()).then(|| format!("add {}", human::count(node.packages.len(), "package")));
+    let steps =
+        Vec::from_iter(steps.into_iter().flatten().chain(others).chain(proxy).chain(builds).chain(packages));
     if steps.is_empty() { "none".to_owned() } else { steps.join(", ") }
 }
 

@@ -36,7 +36,7 @@ impl Machines {
         let has = self.shell("host", &with_arguments(HAS, &["cache/shop", "sha1"]));
         let snapshot = Snapshot::take(&self.0.path().join(checkout), "sha1").unwrap();
         let run = with_arguments(BUILD, &["cache/shop", "", "_build/*.tgz", ""]);
-        let input = bundle(&snapshot, &has, &run, "mkdir -p _build; touch _build/$$.tgz").unwrap();
+        let input = bundle(&snapshot, &has, &run, "mkdir -p _build; touch _build/$$.tgz", "\n").unwrap();
         let sent = input.metadata().unwrap().len();
         let ran = self.command("host", RUN_ARCHIVE).stdin(input).output().unwrap();
         assert!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));

@@ -29,6 +29,9 @@ prepared() {
 proxy_runs() {
     systemctl is-enabled --quiet relupd-proxy.service && systemctl is-active --quiet relupd-proxy.service && echo yes
 }
+may_build() {
+    [ -x /usr/lib/relupd/builder ] && { [ "${SUDO_UID:-0}" = 0 ] || [ -e "/etc/sudoers.d/relupd-build-$SUDO_UID" ]; } && echo yes
+}
 fact hostname uname -n
 fact system sed -n 's/^PRETTY_NAME="\{0,1\}\([^"]*\).*/\1/p' /etc/os-release
 fact architecture dpkg --print-architecture
@@ -48,4 +51,10 @@ fact app-setup cat "/etc/relupd/apps/$1.setup"
 fact app-low-ports ls "/etc/systemd/system/relupd-run@$1.service.d/20-listen.conf"
 fact listeners listeners
 fact proxy-runs proxy_runs
+# shellcheck disable=SC2016 # dpkg expands these
+fact packages dpkg-query --show --showformat '${db:Status-Status} ${Package},${Provides}\n'
+fact glibc getconf GNU_LIBC_VERSION
+fact memory sed -n 's/^MemTotal: *\([0-9]*\).*/\1/p' /proc/meminfo
+fact build-user id -u relupd-build
+fact may-build may_build
 fact clock date +%s

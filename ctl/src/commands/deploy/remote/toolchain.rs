@@ -1,0 +1,137 @@
+//! Judges a toolchain on the builder before the build: by the project's requirements, and by the hosts' C library.
+
+use crate::human::version_numbers as numbers;
+use crate::project::tool::code_of;
+use regex::Regex;
+use relupd_core::{Message, message};
+use std::path::Path;
+
+/// Prints what `Toolchain` reads. It ends the script that follows it if git is missing.
+pub(super) const PROBE: &str = include_str!("probe.sh");
+
+/// The output of `PROBE`.
+pub(super) struct Toolchain<'a>(pub(super) &'a str);
+
+/// What a build asks of its toolchain.
+#[derive(Debug, Default)]
+pub(crate) struct Needs {
+    /// The build tool's program, unless the project has its own command.
+    pub(super) program: Option<&'static str>,
+    pub(super) elixir: Option<String>,
+    pub(super) otp: Option<String>,
+    /// The name and the version of glibc of each node that may run the app.
+    pub(super) c_libraries: Vec<(String, String)>,
+}
+
+impl Needs {
+    pub(crate) fn of(
+        project: &Path,
+        program: Option<&'static str>,
+        c_libraries: Vec<(String, String)>,
+    ) -> Self {
+        let find = |file: &str, pattern: &str| {
+            Some(Regex::new(pattern).ok()?.captures(&code_of(&project.join(file)))?[1].to_owned())
+        };
+        let elixir = find("mix.exs", r#"\belixir\w*:?\s+"(?:~>|>=)\s*(\d+(?:\.\d+)+)"#);
+        Self {
+            elixir: elixir.filter(|_| program.is_none_or(|program| program == "mix")),
+            otp: find("rebar.config", r#"\b(?:minimum|require_min)_otp_vsn\s*,\s*"(\d+)"#),
+            program,
+            c_libraries,
+        }
+    }
+}
+
+impl Toolchain<'_> {
+    fn values(&self, name: &str) -> impl Iterator<Item = &str> {
+        self.0.lines().filter_map(move |line| line.strip_prefix(name)?.strip_prefix(' '))
+    }
+
+    /// Why a build would fail, or its release would not run. Without an image, the toolchain is the builder's own.
+    pub(super) fn problem(&self, needs: &Needs, image: Option<&str>) -> Option<Message> {
+        let source = image.map_or_else(|| "the builder".to_owned(), |image| format!("image {image}"));
+        let Some(glibc) = self.values("glibc").next() else {
+            return Some(message!(
+                "{source} does not use glibc, so its releases do not run on the hosts";
+                hint: "set `image` in [build] to one that is based on the hosts' Debian, not on Alpine"
+            ));
+        };
+        let oldest = needs.c_libraries.iter().min_by_key(|(_, version)| numbers(version));
+        if let Some((node, own)) = oldest.filter(|(_, own)| numbers(own) < numbers(glibc)) {
+            return Some(message!(
+                "{source} has glibc {glibc}, but {node} has {own}, so the release would not run there";
+                hint: "set `image` in [build] to one that is based on the distribution of {node}"
+            ));
+        }
+        let has = |program: &&str| self.values("program").any(|found| found == *program);
+        let missing = ["git"].into_iter().chain(needs.program).find(|program| !has(program));
+        if let Some(program) = missing.or_else(|| self.values("otp").next().is_none().then_some("erl")) {
+            let problem = message!("{source} has no {program}");
+            return Some(problem.with_hint(match image {
+                Some(_) => "choose another `image` in [build], or add the program to its `packages`",
+                None => "run `relupctl setup`, or set `image` in [build] to one that has it",
+            }));
+        }
+        [("elixir", "Elixir", &needs.elixir), ("otp", "OTP", &needs.otp)].into_iter().find_map(
+            |(key, name, least)| {
+                let (found, least) = (self.values(key).next()?, least.as_ref()?);
+                (numbers(found) < numbers(least)).then(|| {
+                    message!(
+                        "the project needs {name} {least} or newer, but {source} has {found}";
+                        hint: "set `image` in [build] to a container image with a newer one"
+                    )
+                })
+            },
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BOOKWORM: &str = "glibc 2.36\notp 25\nelixir 1.14.0\nprogram git\nprogram mix\n";
+
+    fn needs(file: &str, text: &str, program: &'static str) -> Needs {
+        let project = tempfile::tempdir().unwrap();
+        std::fs::write(project.path().join(file), text).unwrap();
+        let hosts = [("new", "2.41"), ("old", "2.36")].map(|(node, glibc)| (node.into(), glibc.into()));
+        Needs::of(project.path(), Some(program), hosts.into())
+    }
+
+    fn problem(toolchain: &str, needs: &Needs, image: Option<&str>) -> String {
+        Toolchain(toolchain).problem(needs, image).map(|problem| problem.text).unwrap_or_default()
+    }
+
+    #[test]
+    fn a_toolchain_that_is_too_old_for_the_project_is_named() {
+        for (text, expected) in [
+            ("elixir: \"~> 1.9\"", ""),
+            ("# elixir: \"~> 1.18\"\nelixir: \">= 1.14.0\"", ""),
+            ("elixir: \"~> 1.15\"", "the project needs Elixir 1.15 or newer, but the builder has 1.14.0"),
+            (
+                "@elixir_requirement \"~> 1.18.1\"",
+                "the project needs Elixir 1.18.1 or newer, but the builder has 1.14.0",
+            ),
+        ] {
+            assert_eq!(problem(BOOKWORM, &needs("mix.exs", text, "mix"), None), expected);
+        }
+        let erlang = needs("rebar.config", "{minimum_otp_vsn, \"27\"}.", "rebar3");
+        assert_eq!(problem(BOOKWORM, &erlang, None), "the builder has no rebar3");
+        assert_eq!(
+            problem(&format!("{BOOKWORM}program rebar3"), &erlang, Some("erlang:25")),
+            "the project needs OTP 27 or newer, but image erlang:25 has 25"
+        );
+    }
+
+    #[test]
+    fn the_c_library_must_not_be_newer_than_that_of_any_host() {
+        let needs = needs("mix.exs", "", "mix");
+        assert_eq!(problem(&BOOKWORM.replace("2.36", "2.9"), &needs, Some("a")), "");
+        assert_eq!(
+            problem(&BOOKWORM.replace("2.36", "2.41"), &needs, Some("a")),
+            "image a has glibc 2.41, but old has 2.36, so the release would not run there"
+        );
+        assert!(problem("otp 27\n", &needs, Some("a")).contains("does not use glibc"));
+    }
+}

@@ -1,0 +1,86 @@
+//! The `[build]` section of a spec.
+
+use super::tool::Tool;
+use relupd_core::spec::is_package_name;
+use relupd_core::{bail, ensure};
+use serde::Deserialize;
+use std::path::Path;
+use toml::Value;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Build {
+    pub(crate) tool: Option<Tool>,
+    pub(crate) command: Option<String>,
+    pub(crate) archive: Option<String>,
+    pub(crate) host: Option<String>,
+    /// The toolchain on the cluster's builder. Other builds ignore it, and `packages` too.
+    pub(crate) image: Option<String>,
+    pub(crate) packages: Vec<String>,
+    /// The names of this machine's variables that a build on another machine gets.
+    pub(crate) secrets: Vec<String>,
+}
+
+impl Build {
+    pub(super) fn of(section: Value) -> anyhow::Result<Self> {
+        let build: Self =
+            section.try_into().map_err(|error| anyhow::anyhow!("{}", error.to_string().trim_end()))?;
+        ensure!(
+            build.command.is_some() == build.archive.is_some(),
+            "`command` and `archive` go together";
+            hint: "set `archive` to the file or directory that `command` writes"
+        );
+        if let Some(host) = &build.host {
+            let is_plain = |c: char| c.is_ascii_alphanumeric() || "@._-".contains(c);
+            ensure!(
+                host.starts_with(|c: char| c.is_ascii_alphanumeric()) && host.chars().all(is_plain),
+                "host: {host:?} is not HOST or USER@HOST";
+                hint: "set a port or other options in ~/.ssh/config"
+            );
+            build.check_for_another_machine()?;
+        }
+        if let Some(image) = &build.image {
+            let is_plain = |c: char| c.is_ascii_alphanumeric() || "@._-:/".contains(c);
+            ensure!(
+                image.starts_with(|c: char| c.is_ascii_alphanumeric())
+                    && image.chars().all(is_plain)
+                    && !image.contains("://"),
+                "image: {image:?} is not the name of a container image";
+                hint: "write it as in a Dockerfile, such as \"elixir:1.18\", without variables"
+            );
+        }
+        if let Some(package) = build.packages.iter().find(|package| !is_package_name(package)) {
+            bail!("packages: {package:?} is not the name of a Debian package");
+        }
+        let is_variable = |name: &str| {
+            name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
+                && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+        };
+        // The entry may be a secret itself, so it is not quoted.
+        ensure!(
+            build.secrets.iter().all(|name| is_variable(name) && !name.starts_with("RELUPCTL_")),
+            "secrets: expected the names of environment variables, other than relupctl's own";
+            hint: "list only the names, and export the values before you deploy"
+        );
+        Ok(build)
+    }
+
+    pub(crate) fn check_for_another_machine(&self) -> anyhow::Result<()> {
+        let is_inside = |path: &String| !path.starts_with('/') && !path.split('/').any(|part| part == "..");
+        ensure!(
+            self.archive.iter().all(is_inside),
+            "for a build on another machine, `archive` must be a path within the project"
+        );
+        Ok(())
+    }
+
+    /// The tool of the project in this directory, even if the project has its own command.
+    pub(crate) fn tool_in(&self, directory: &Path) -> Option<Tool> {
+        self.tool.or_else(|| Some(Tool::around(directory).ok()?.0))
+    }
+
+    /// The program that a build starts. `None` if the project has its own command.
+    pub(crate) fn program(&self, directory: &Path) -> Option<&'static str> {
+        self.tool_in(directory).filter(|_| self.command.is_none()).map(Tool::name)
+    }
+}

@@ -1,0 +1,131 @@
+#!/bin/sh
+# Runs the commands of a build as the user relupd-build, one at a time, in a unit that sees only the system's programs or
+# an image, and its own directory. `relupctl deploy` runs this as root, over ssh, on the host that setup made the builder.
+#
+#   status TOOLCHAIN         prints `busy` while a build runs, and `ready` if the toolchain is there
+#   pull TOOLCHAIN COMMAND   COMMAND leaves an image's files in ./root, which become that toolchain
+#   run TOOLCHAIN COMMAND    runs COMMAND with that toolchain; `host` stands for this host's own programs
+#
+# Whoever may run this through sudo chooses the arguments, so root never interprets COMMAND, nor a file that it wrote.
+set -eu
+export PATH=/usr/sbin:/usr/bin:/sbin:/bin
+umask 022
+user=relupd-build unit=relupd-build.service base=/var/cache/relupd-build
+
+CPU_PERCENT=75 MEMORY_PERCENT=50 DISK_MB=20000 KEEP_FREE_MB=2000
+settings=/etc/default/relupd-build
+# shellcheck disable=SC1090 # only an administrator creates it
+[ ! -e $settings ] || . $settings
+
+fail() {
+    echo "$1" >&2
+    exit 1
+}
+
+action=${1:-} toolchain=${2:-} command=${3:-}
+case $toolchain in '' | *[!a-z0-9]*) fail "usage: $0 status|pull|run TOOLCHAIN [COMMAND]" ;; esac
+id $user >/dev/null 2>&1 || fail "this host is not a builder"
+image=$base/images/$toolchain
+
+# Adds the host's programs and settings, without relupd's own and without any release root among them.
+with_system() {
+    roots=$(sed -n 's,^root = "\(/\(usr\|etc\)/[^ ]*\)"$,-+\1,p' /etc/relupd/apps/*.setup 2>/dev/null | tr '\n' ' ')
+    mkdir -p $base/system
+    sandbox -p RootDirectory=$base/system -p "InaccessiblePaths=-+/etc/relupd $roots" \
+        -p "BindReadOnlyPaths=/usr /etc -/bin -/sbin -/lib -/lib64 -$(readlink -m /etc/resolv.conf)" "$@"
+}
+
+with_image() {
+    [ -d "$image" ] || fail "the image is gone from this host; deploy again"
+    sandbox -p "RootDirectory=$image" -p 'BindReadOnlyPaths=-/etc/resolv.conf -/etc/hosts' "$@"
+}
+
+# Prints why the build must stop, as soon as it must.
+watch_disk() {
+    seconds=0
+    while sleep 1 && kill -0 $$; do
+        if [ "$(df -m --output=avail $base | tail -n 1)" -lt "$KEEP_FREE_MB" ]; then
+            echo "it left less than $KEEP_FREE_MB MB of disk free; free some space, or lower KEEP_FREE_MB"
+        elif [ $((seconds % 10)) = 0 ] && [ "$(du -smx $base | cut -f 1)" -gt "$DISK_MB" ]; then
+            echo "builds took more than $DISK_MB MB of disk; raise DISK_MB"
+        else
+            seconds=$((seconds + 1))
+            continue
+        fi
+        systemctl kill --signal=KILL $unit
+        return
+    done
+}
+
+# sshd does not signal a command whose client has left. tail ends when its output has no reader.
+watch_client() {
+    tail --follow --sleep-interval=0.1 --pid=$$ /dev/null || true
+    ! kill -0 $$ || systemctl stop $unit
+}
+
+# Runs the command in $home. The arguments are more options for systemd-run.
+sandbox() {
+    { systemctl stop $unit; systemctl reset-failed $unit; } 2>/dev/null || true
+    rm -rf $base/tmp
+    install -d -m 700 -o $user "$home" $base/tmp
+    watch_disk >$base/stopped 2>/dev/null 9>&- &
+    disk_watcher=$!
+    watch_client 2>/dev/null 9>&- &
+    status=0
+    # shellcheck disable=SC2016 # systemd turns $$ into $, and would expand any other variable in the command
+    systemd-run --quiet --wait --pipe --unit=$unit --description='Build for relupctl deploy' \
+        -p User=$user -p "BindPaths=$home:/build $base/tmp:/tmp $base/tmp:/var/tmp" -p WorkingDirectory=/build \
+        -p MountAPIVFS=yes -p ProtectSystem=strict -p ProtectProc=invisible -p TimeoutStopSec=2 \
+        -p "CPUQuota=$(($(nproc) * CPU_PERCENT))%" -p CPUWeight=10 -p IOWeight=10 -p Nice=19 -p TasksMax=4096 \
+        -p "MemoryMax=$MEMORY_PERCENT%" -p MemorySwapMax=0 -p OOMScoreAdjust=1000 -p LimitCORE=0 \
+        -E HOME=/build -E LANG=C.UTF-8 -E "COMMAND=$command" "$@" /bin/sh -c 'eval "$$COMMAND"' 9>&- || status=$?
+    kill $disk_watcher 2>/dev/null || true
+    rm -rf $base/tmp
+    if [ -s $base/stopped ]; then
+        rm -rf "$home"
+        fail "the build was stopped, and its files were deleted: $(cat $base/stopped) in $settings on the builder"
+    fi
+    result=$(systemctl show --property=Result --value $unit)
+    # A failed build must not mark the host as degraded.
+    systemctl reset-failed $unit 2>/dev/null || true
+    [ "$result" != oom-kill ] ||
+        fail "the build ran out of memory; raise MEMORY_PERCENT, which is $MEMORY_PERCENT, in $settings on the builder"
+    return $status
+}
+
+take_turn() {
+    install -d -m 700 $base
+    mkdir -p $base/images $base/homes
+    exec 9>$base/lock
+    flock 9
+    touch -c "$image" "$base/homes/$toolchain"
+    find $base/images $base/homes -mindepth 1 -maxdepth 1 -mtime +30 -exec rm -rf {} +
+}
+
+case $action in
+status)
+    ! systemctl is-active --quiet $unit || echo busy
+    [ "$toolchain" != host ] && [ ! -d "$image" ] || echo ready
+    ;;
+pull)
+    take_turn
+    [ ! -d "$image" ] || exit 0
+    home=$base/pull
+    rm -rf $home
+    trap 'rm -rf $base/pull' EXIT
+    # Rootless buildah maps user IDs with setuid programs, which the options for builds forbid. No project's code runs here.
+    with_system -p 'CapabilityBoundingSet=CAP_SETUID CAP_SETGID CAP_DAC_OVERRIDE CAP_SYS_ADMIN'
+    if [ ! -d $home/root ] || [ -L $home/root ]; then fail "the image has no files"; fi
+    sync --file-system $home/root
+    mv $home/root "$image"
+    ;;
+run)
+    take_turn
+    home=$base/homes/$toolchain
+    set -- -p NoNewPrivileges=yes -p CapabilityBoundingSet= -p PrivateDevices=yes -p RestrictNamespaces=yes \
+        -p RestrictSUIDSGID=yes -p ProtectKernelTunables=yes -p ProtectKernelModules=yes -p ProtectKernelLogs=yes \
+        -p ProtectControlGroups=yes -p LockPersonality=yes -p RemoveIPC=yes -p 'TemporaryFileSystem=/dev/shm:mode=1777'
+    if [ "$toolchain" = host ]; then with_system "$@"; else with_image "$@"; fi
+    ;;
+*) fail "usage: $0 status|pull|run TOOLCHAIN [COMMAND]" ;;
+esac
