@@ -1,8 +1,9 @@
-//! Detects low space on the disks that relupd writes to.
+//! Measures the free space on the disks that relupd writes to.
 
 use crate::cluster::Cluster;
 use crate::config::Settings;
 use relupd_core::spec::root_on;
+use relupd_net::membership::DiskSpace;
 use rustix::fs::statvfs;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -19,17 +20,29 @@ pub(super) fn places(cluster: &Cluster, settings: &Settings) -> BTreeSet<PathBuf
     roots.chain([settings.state_dir.clone()]).collect()
 }
 
-/// Describes the first of these paths whose disk is low on space.
-pub(super) fn filling(places: &BTreeSet<PathBuf>) -> Option<String> {
-    places.iter().find_map(|place| {
+pub(super) fn measure(places: &BTreeSet<PathBuf>) -> Vec<DiskSpace> {
+    let space = |place: &PathBuf| {
         // A release root may not exist yet.
         let disk = statvfs(place).ok()?;
         let (free, size) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
-        is_low(free, size).then(|| {
-            let mib = |bytes: u64| bytes >> 20;
-            format!("{} has {} MiB of {} MiB free", place.display(), mib(free), mib(size))
-        })
-    })
+        Some(DiskSpace { path: place.display().to_string(), free, size })
+    };
+    places.iter().filter_map(space).collect()
+}
+
+/// Describes the first of these disks that is low on space.
+pub(super) fn filling(disks: &[DiskSpace]) -> Option<String> {
+    let DiskSpace { path, free, size } = disks.iter().find(|disk| is_low(disk.free, disk.size))?;
+    Some(format!("{path} has {} MiB of {} MiB free", free >> 20, size >> 20))
+}
+
+/// A disk that is low on space comes first. The free space is rounded down to a thousandth of the size, so that not
+/// every write changes what the node gossips.
+pub(super) fn fullest(disks: &[DiskSpace]) -> Option<DiskSpace> {
+    let unit = |disk: &DiskSpace| (disk.size / 1000).max(1);
+    let sized = disks.iter().filter(|disk| disk.size > 0);
+    let disk = sized.min_by_key(|disk| (!is_low(disk.free, disk.size), disk.free / unit(disk)))?;
+    Some(DiskSpace { free: disk.free - disk.free % unit(disk), ..disk.clone() })
 }
 
 const fn is_low(free: u64, size: u64) -> bool {
@@ -45,5 +58,15 @@ mod tests {
         assert!(is_low(1 << 30, 20 << 30));
         assert!(!is_low(3 << 30, 20 << 30));
         assert!(!is_low(50 << 30, 2000 << 30), "50 GiB is enough for many releases");
+    }
+
+    #[test]
+    fn the_fullest_disk_is_a_low_one_if_there_is_any() {
+        let disk = |free: u64, size: u64| DiskSpace { path: String::new(), free, size };
+        const GB: u64 = 1_000_000_000;
+        let disks = [disk(10 * GB, 20 * GB), disk(51 * GB, 2000 * GB), disk(GB, 20 * GB)];
+        assert_eq!(fullest(&disks[..2]), Some(disk(50 * GB, 2000 * GB)));
+        assert_eq!(fullest(&disks), Some(disk(GB, 20 * GB)));
+        assert_eq!(fullest(&[disk(0, 0)]), None);
     }
 }

@@ -36,7 +36,8 @@ impl HostFacts {
     pub(super) async fn publish(mut self, gossip: Arc<Gossip>) {
         let mut states = self.cluster.states();
         loop {
-            let filling = disk::filling(&disk::places(&self.cluster, &self.settings));
+            let disks = disk::measure(&disk::places(&self.cluster, &self.settings));
+            let (filling, fullest_disk) = (disk::filling(&disks), disk::fullest(&disks));
             let is_low_on_space = filling.is_some();
             let filling = filling.map(|disk| {
                 format!(
@@ -51,6 +52,7 @@ impl HostFacts {
                 apps,
                 disk,
                 is_low_on_space,
+                fullest_disk,
             });
             tokio::time::sleep(PAUSE).await;
             tokio::select! {

@@ -19,4 +19,6 @@ pub use link::{GossipLink, GossipSender};
 pub use quic::quic_link;
 pub use service::{Gossip, GossipError};
 pub use settings::{GenerationError, GossipSettings, raise_generation};
-pub use view::{AppGossip, GossipPeer, GossipView, Libraries, NodeAddresses, NodeFacts, PeerLiveness};
+pub use view::{
+    AppGossip, DiskSpace, GossipPeer, GossipView, Libraries, NodeAddresses, NodeFacts, PeerLiveness,
+};

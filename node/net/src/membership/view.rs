@@ -11,6 +11,7 @@ const DAEMON_VERSION: &str = "daemon.version";
 const APP_PREFIX: &str = "app.";
 const DISK: &str = "disk";
 const LOW_SPACE: &str = "disk.low";
+const FULLEST_DISK: &str = "disk.fullest";
 
 /// The facts that a node publishes about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -21,6 +22,17 @@ pub struct NodeFacts {
     /// A human-readable warning about its disks.
     pub disk: Option<String>,
     pub is_low_on_space: bool,
+    /// `None` if the node did not report it.
+    pub fullest_disk: Option<DiskSpace>,
+}
+
+/// Sizes are in bytes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskSpace {
+    /// A directory on the disk.
+    pub path: String,
+    pub free: u64,
+    pub size: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,7 +70,10 @@ impl NodeFacts {
         });
         let disk = self.disk.iter().map(|disk| (DISK.to_owned(), disk.clone()));
         let low_space = self.is_low_on_space.then(|| (LOW_SPACE.to_owned(), String::new()));
-        version.chain(apps).chain(disk).chain(low_space).collect()
+        let fullest = self.fullest_disk.iter().map(|disk| {
+            (FULLEST_DISK.to_owned(), serde_json::to_string(disk).expect("plain values are always JSON"))
+        });
+        version.chain(apps).chain(disk).chain(low_space).chain(fullest).collect()
     }
 
     pub(super) fn from_key_values<'a>(key_values: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
@@ -70,6 +85,8 @@ impl NodeFacts {
                 facts.disk = Some(value.to_owned());
             } else if key == LOW_SPACE {
                 facts.is_low_on_space = true;
+            } else if key == FULLEST_DISK {
+                facts.fullest_disk = serde_json::from_str(value).ok();
             } else if let Some(name) = key.strip_prefix(APP_PREFIX)
                 && let Ok(name) = name.parse()
                 && let Ok(app) = serde_json::from_str(value)
@@ -100,6 +117,7 @@ pub struct GossipPeer {
     /// As in [`NodeFacts`].
     pub disk: Option<String>,
     pub is_low_on_space: bool,
+    pub fullest_disk: Option<DiskSpace>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -169,7 +187,7 @@ impl GossipView {
 
 impl GossipPeer {
     fn alive(announced: &Announcement) -> Self {
-        let NodeFacts { daemon_version, apps, disk, is_low_on_space } = announced.facts.clone();
+        let NodeFacts { daemon_version, apps, disk, is_low_on_space, fullest_disk } = announced.facts.clone();
         Self {
             address: announced.address,
             liveness: PeerLiveness::Alive,
@@ -177,12 +195,21 @@ impl GossipPeer {
             apps,
             disk,
             is_low_on_space,
+            fullest_disk,
         }
     }
 
     fn unknown(address: SocketAddr) -> Self {
         let (daemon_version, apps, disk) = (None, BTreeMap::new(), None);
-        Self { address, liveness: PeerLiveness::Unknown, daemon_version, apps, disk, is_low_on_space: false }
+        Self {
+            address,
+            liveness: PeerLiveness::Unknown,
+            daemon_version,
+            apps,
+            disk,
+            is_low_on_space: false,
+            fullest_disk: None,
+        }
     }
 
     fn silent(&self, address: SocketAddr, now: Monotonic) -> Self {
@@ -212,6 +239,7 @@ mod tests {
             apps: BTreeMap::from([("shop".parse().unwrap(), app)]),
             disk: Some("/opt has 9 MiB of 9000 MiB left".to_owned()),
             is_low_on_space: true,
+            fullest_disk: Some(DiskSpace { path: "/opt".to_owned(), free: 9 << 20, size: 9000 << 20 }),
         }
     }
 

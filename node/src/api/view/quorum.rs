@@ -192,6 +192,7 @@ mod tests {
                 apps: BTreeMap::new(),
                 disk: None,
                 is_low_on_space: false,
+                fullest_disk: None,
             };
             (samples::node(number), peer)
         };

@@ -230,6 +230,7 @@ impl Parts {
             apps: BTreeMap::new(),
             disk: None,
             is_low_on_space: false,
+            fullest_disk: None,
         };
         let members = world.state.present_nodes().map(|record| (record.id, member.clone())).collect();
         let memory = Arc::new(MemoryCluster::new(world));
