@@ -97,20 +97,24 @@ impl v1::rollout_service_server::RolloutService for RolloutApi {
         // A gate that lacks its result holds up the bake.
         let troubles = |(node, progress): (&NodeId, &Arc<NodeProgress>)| {
             let of_host = observed.trouble(&state, *node, &rollout.plan.app).map(str::to_owned);
-            let of_host = view::rollout::manual_stop(&state, rollout, *node).or(of_host);
+            let of_host = of_host.map(|text| (text, v1::WaitCause::Unspecified));
+            let stop = view::rollout::manual_stop(&state, rollout, *node)
+                .map(|text| (text, v1::WaitCause::Operator));
+            let warnings = progress.notes.warnings.iter().map(relupd_core::words::finding);
             let texts =
-                of_host.into_iter().chain(progress.notes.warnings.iter().map(relupd_core::words::finding));
-            Vec::from_iter(texts.map(|text| v1::Condition {
+                stop.or(of_host).into_iter().chain(warnings.map(|text| (text, v1::WaitCause::Unspecified)));
+            Vec::from_iter(texts.map(|(text, cause)| v1::Condition {
                 node_id: node.to_string(),
                 node_name: view::node_name(&state, *node),
                 text,
+                cause: cause.into(),
             }))
         };
         let active = rollout.nodes.iter().filter(|_| !rollout.phase.is_terminal());
         Ok(Response::new(v1::ExplainRolloutResponse {
             troubles: active.flat_map(troubles).collect(),
             rollout: Some(view::rollout::rollout(&state, rollout)),
-            waiting_for: conditions(&state, &waiting),
+            waiting_for: view::waits::conditions(&state, rollout, &waiting),
         }))
     }
 
@@ -207,7 +211,7 @@ async fn send_changes(mut follower: Follower<v1::WatchRolloutResponse>, id: Roll
         let waiting = waits_of(follower.context(), id).unwrap_or_default();
         let answer = v1::WatchRolloutResponse {
             rollout: Some(view::rollout::rollout(&state, rollout)),
-            waiting_for: conditions(&state, &waiting),
+            waiting_for: view::waits::conditions(&state, rollout, &waiting),
         };
         if !follower.send(answer).await || rollout.phase.is_terminal() {
             return;
@@ -246,15 +250,6 @@ fn silence_by_gossip(view: &GossipView) -> BTreeMap<NodeId, Duration> {
             PeerLiveness::Unknown => None,
         })
         .collect()
-}
-
-fn conditions(state: &ClusterState, waiting: &[Waiting]) -> Vec<v1::Condition> {
-    let condition = |waiting: &Waiting| v1::Condition {
-        node_id: view::optional(waiting.node().as_ref()),
-        node_name: view::optional_node_name(state, waiting.node()),
-        text: relupd_core::words::waiting(waiting, state),
-    };
-    waiting.iter().map(condition).collect()
 }
 
 fn abort_mode(mode: v1::AbortMode) -> Result<AbortMode, Status> {

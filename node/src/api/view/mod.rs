@@ -17,6 +17,7 @@ pub(crate) mod rollout;
 pub(crate) mod secrets;
 pub(crate) mod settings;
 pub(crate) mod uninstalled;
+pub(crate) mod waits;
 
 use jiff::{SignedDuration, Timestamp};
 use relupd_core::ids::{AppName, NodeId};
