@@ -1,6 +1,7 @@
 //! The loop that feeds one app's monitor.
 
 use super::recent::Recent;
+use super::usage::UsageLog;
 use super::{peers, prometheus};
 use crate::cluster::{Cluster, node_variables};
 use crate::config::Settings;
@@ -59,6 +60,7 @@ pub(crate) struct AppMonitor {
     /// Locked while a sample is taken, so that the sample is filed under the activity that it was taken in.
     monitor: Arc<Mutex<Monitor>>,
     recent: Arc<Mutex<Recent>>,
+    usage: Arc<Mutex<UsageLog>>,
     /// A request for a sample that the VM has not answered yet.
     asked: Mutex<Option<JoinHandle<Result<Sample, String>>>>,
 }
@@ -89,6 +91,7 @@ impl AppMonitor {
             vm,
             monitor,
             recent: earlier.map(|earlier| Arc::clone(&earlier.recent)).unwrap_or_default(),
+            usage: earlier.map(|earlier| Arc::clone(&earlier.usage)).unwrap_or_default(),
             asked: Mutex::default(),
         }
     }
@@ -155,6 +158,14 @@ impl AppMonitor {
     pub(crate) async fn samples(&self) -> Vec<v1::Sample> {
         drop(self.sampled().await);
         self.recent.lock().await.all()
+    }
+
+    /// Takes no sample, so an open dashboard costs the VM nothing.
+    pub(crate) async fn usage(&self) -> Result<v1::Usage, &'static str> {
+        if self.vm.is_none() {
+            return Err("only Erlang VMs are measured");
+        }
+        self.usage.lock().await.total(monotonic()).ok_or("no recent sample from the VM")
     }
 
     pub(crate) async fn baseline(&self) -> Option<PeerBaseline> {
@@ -284,6 +295,7 @@ impl AppMonitor {
         monitor.record(sample.as_ref().map_err(String::as_str), wall());
         if let Ok(sample) = &sample {
             self.recent.lock().await.add(sample, wall());
+            self.usage.lock().await.add(sample, monotonic());
         }
         sample.map_or_else(Some, |sample| sample.misses_crashes.then(|| MISSES_CRASHES.to_owned()))
     }

@@ -5,5 +5,6 @@ mod app;
 mod peers;
 mod prometheus;
 mod recent;
+mod usage;
 
 pub(crate) use app::{AppMonitor, MonitorContext};
