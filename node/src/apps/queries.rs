@@ -61,6 +61,7 @@ impl AppHost for HostContext {
                 answer.no_collector = problem.unwrap_or_default();
             }
             AppQuery::Samples(_) => answer.samples = monitor()?.samples().await,
+            AppQuery::Usage(_) => answer.usage = Some(monitor()?.usage().await?),
             AppQuery::Window(_) => {
                 answer.verdict = crate::window::closed(&spec.upgrade.window, wall()).unwrap_or_default()
             }
