@@ -138,6 +138,7 @@ clients! {
     events: event_service_client::EventServiceClient,
     consoles: console_service_client::ConsoleServiceClient,
     audits: audit_service_client::AuditServiceClient,
+    usage: usage_service_client::UsageServiceClient,
     webhooks: webhook_service_client::WebhookServiceClient,
 }
 

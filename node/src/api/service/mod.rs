@@ -15,6 +15,7 @@ mod queries;
 mod release;
 mod rollout;
 mod session;
+mod usage;
 mod verdicts;
 mod webhook;
 
@@ -34,6 +35,7 @@ use v1::quarantine_service_server::QuarantineServiceServer;
 use v1::release_service_server::ReleaseServiceServer;
 use v1::rollout_service_server::RolloutServiceServer;
 use v1::upgrade_service_server::UpgradeServiceServer;
+use v1::usage_service_server::UsageServiceServer;
 use v1::webhook_service_server::WebhookServiceServer;
 
 /// Fits the manifest of a large release: 50,000 files at about 300 bytes each.
@@ -60,6 +62,7 @@ pub(crate) fn routes(context: &ApiContext) -> Routes {
         .add_service(EventServiceServer::new(event::EventApi(context.clone())))
         .add_service(UpgradeServiceServer::new(node::UpgradeApi(context.clone())))
         .add_service(WebhookServiceServer::new(webhook::WebhookApi(context.clone())))
+        .add_service(UsageServiceServer::new(usage::UsageApi(context.clone())))
         .add_service(AuditServiceServer::new(queries::AuditApi(context.clone())))
         .add_service(ConsoleServiceServer::new(console::ConsoleApi(context.clone(), session::Scope::Cluster)))
 }

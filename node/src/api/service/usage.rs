@@ -1,0 +1,90 @@
+//! The traffic, errors and memory of apps, and the disks of hosts.
+
+use crate::api::context::{ApiContext, Rpc};
+use crate::api::{resolve, view};
+use crate::query::{AT_ONCE, AppQuery, QueryRouter};
+use futures::{StreamExt as _, stream};
+use relupd_core::chain;
+use relupd_core::driver::Running;
+use relupd_core::ids::{AppName, NodeId};
+use relupd_core::state::ClusterState;
+use relupd_core::state::node::Role;
+use relupd_proto::api::v1;
+use relupd_proto::peer::v1::Nothing;
+use std::time::Duration;
+use tokio::time::timeout;
+use tonic::{Request, Response};
+
+/// Hosts respond from memory, so this only ends the wait for one whose loss gossip has not noticed yet.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) struct UsageApi(pub(super) ApiContext);
+
+#[tonic::async_trait]
+impl v1::usage_service_server::UsageService for UsageApi {
+    async fn get_usage(&self, request: Request<v1::GetUsageRequest>) -> Rpc<v1::GetUsageResponse> {
+        self.0.admit(&request, Role::Viewer)?;
+        let (state, member, observed) = (self.0.local_state()?, self.0.member()?, self.0.observed());
+        let only = match request.get_ref().app.as_str() {
+            "" => None,
+            name => Some(resolve::app(&state, name)?.name()),
+        };
+        let mut queries = Vec::new();
+        for (app, node) in running(&state, only) {
+            let (node_name, is_silent) = (view::node_name(&state, node), observed.is_silent(node));
+            let hosts = member.queries.clone();
+            queries.push(async move {
+                let found = match is_silent {
+                    true => Err("the node is unreachable".to_owned()),
+                    false => ask(&hosts, node, &app).await,
+                };
+                let (usage, reason) = match found {
+                    Ok(usage) => (usage, String::new()),
+                    Err(reason) => (None, reason),
+                };
+                v1::InstanceUsage { app: app.to_string(), node_name, usage, reason }
+            });
+        }
+        let disks = disks(&observed);
+        let instances = stream::iter(queries).buffered(AT_ONCE).collect().await;
+        Ok(Response::new(v1::GetUsageResponse { instances, disks }))
+    }
+}
+
+/// The instances that are not known to be down.
+fn running(state: &ClusterState, only: Option<&AppName>) -> Vec<(AppName, NodeId)> {
+    let mut found = Vec::new();
+    for app in state.apps.values().filter(|app| only.is_none_or(|only| only == app.name())) {
+        for (node, instance) in &app.instances {
+            let is_down =
+                instance.observed.as_ref().is_some_and(|seen| matches!(seen.running, Running::Down));
+            if !is_down && state.present(*node).is_ok() {
+                found.push((app.name().clone(), *node));
+            }
+        }
+    }
+    found
+}
+
+async fn ask(hosts: &QueryRouter, node: NodeId, app: &AppName) -> Result<Option<v1::Usage>, String> {
+    match timeout(TIMEOUT, hosts.ask(node, app, AppQuery::Usage(Nothing {}))).await {
+        Ok(Ok(answer)) => Ok(answer.usage),
+        Ok(Err(error)) => Err(chain(&error)),
+        Err(_) => Err(format!("the node did not respond within {TIMEOUT:?}")),
+    }
+}
+
+fn disks(observed: &view::Observed) -> Vec<v1::HostDisk> {
+    let reachable = observed.gossip.members.iter().filter(|(node, _)| !observed.is_silent(**node));
+    let disks = reachable.filter_map(|(node, member)| {
+        let disk = member.fullest_disk.as_ref()?;
+        Some(v1::HostDisk {
+            node_id: node.to_string(),
+            path: disk.path.clone(),
+            free_bytes: disk.free,
+            size_bytes: disk.size,
+            low: member.is_low_on_space,
+        })
+    });
+    disks.collect()
+}
