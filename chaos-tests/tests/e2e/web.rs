@@ -31,12 +31,21 @@ async fn an_operator_follows_and_controls_rollouts() {
         }
     };
 
+    look("overview", "idle", &["total of 3 nodes", "/s", "5xx responses", " MB", "B free"]).await;
+    let text = desk.evaluate("document.querySelector('#section-cluster').innerText").await.unwrap();
+    let text = text.as_str().unwrap();
+    assert!(
+        text.find("Apps").unwrap() < text.find("Quorum").unwrap() && !text.contains("settings s"),
+        "{text}"
+    );
+
     stage
         .apply("health.interval = \"200ms\"\nupgrade.bake = \"3s\"\nupgrade.promote = \"manual\"\n\
                 task = [{ name = \"migrate\", run = [\"bin/shop\", \"eval\", \"IO.puts(~s(<b>#{2 + 2} tables))\"] }]")
         .await
         .unwrap();
     let page = format!("rollouts/{}", start(HARMLESS[0]).await);
+    look("overview", "unpromoted", &["Needs attention", ", waiting", "rollout promote"]).await;
     look(&page, "waiting", &["1 of 3 done", "promote", "Requests", "migrate", "<b>4 tables"]).await;
     for (action, result) in [("pause", "paused"), ("promote", "promoted"), ("resume", "resumed")] {
         desk.press(&format!("[data-action^={action}]")).await.unwrap();
@@ -56,7 +65,16 @@ async fn an_operator_follows_and_controls_rollouts() {
     look(
         &format!("apps/{APP}"),
         "app",
-        &[MARKUP, "DATABASE_PASSWORD", "Differences from", "Logs", "Erlang peers", "Audit"],
+        &[
+            MARKUP,
+            "DATABASE_PASSWORD",
+            "Differences from",
+            "logged errors",
+            "with settings s",
+            "Logs",
+            "Erlang peers",
+            "Audit",
+        ],
     )
     .await;
     assert_eq!(
@@ -68,7 +86,7 @@ async fn an_operator_follows_and_controls_rollouts() {
         serde_json::json!([0, false])
     );
     desk.press("[data-action^=rollback]").await.unwrap();
-    desk.shows(&["back to", "Nodes"]).await.unwrap();
+    desk.shows(&["Rollback r", "back to", "Nodes"]).await.unwrap();
     desk.press("[data-action^=abort]").await.unwrap();
     desk.shows(&["aborted", "reverted"]).await.unwrap();
     ctl.run(&["app", "unfreeze", APP]).await.unwrap();
@@ -81,7 +99,7 @@ async fn an_operator_follows_and_controls_rollouts() {
     for index in [1, 2] {
         stage.cluster.kill_daemon(index).unwrap();
     }
-    look("overview", "no-quorum", &["not confirmed by a quorum", "unreachable"]).await;
+    look("overview", "no-quorum", &["not confirmed by a quorum", "unreachable", "No data from n2"]).await;
     stage.cluster.kill_daemon(0).unwrap();
     look("overview", "offline", &["Lost the connection to the cluster"]).await;
     stage.cluster.spawn_daemon(0).unwrap();

@@ -8,6 +8,7 @@ mod guard;
 mod pages;
 mod server;
 mod timeline;
+mod usage;
 mod widgets;
 
 use crate::connection::{Session, answer};

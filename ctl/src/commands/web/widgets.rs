@@ -167,6 +167,40 @@ pub(super) fn commit(commit: &Option<v1::Commit>) -> String {
     commit.as_ref().map(human::commit).unwrap_or_default()
 }
 
+/// What the operator started: `relupctl rollback` starts a rollout too.
+pub(super) fn kind(rollout: &v1::RolloutSummary) -> &'static str {
+    if rollout.goal() == v1::PlanGoal::Earlier { "Rollback" } else { "Rollout" }
+}
+
+/// Whether the rollout cannot be expected to get past this condition by itself.
+pub(super) fn needs_attention(condition: &v1::Condition) -> bool {
+    matches!(condition.cause(), v1::WaitCause::Operator | v1::WaitCause::Node)
+}
+
+/// A condition that concerns no single node and no operator only names what the rollout is waiting for.
+pub(super) fn wait(condition: &v1::Condition) -> MessageView {
+    let prefix = match condition.cause() {
+        _ if !condition.node_id.is_empty() => "",
+        v1::WaitCause::Operator => "",
+        v1::WaitCause::Progress | v1::WaitCause::Node => "Waiting for ",
+        v1::WaitCause::Unspecified => "Waiting: ",
+    };
+    MessageView::new(&format!("{prefix}{}", condition.text))
+}
+
+/// Names an instance's settings, such as `settings s2`, only if nothing else distinguishes it from another instance.
+pub(super) fn settings(instance: &v1::Instance, app: &v1::App) -> String {
+    let is_up = |one: &v1::Instance| one.run_state() == v1::RunState::Up;
+    let differs = |other: &v1::Instance| {
+        is_up(other) && other.running == instance.running && other.settings != instance.settings
+    };
+    if is_up(instance) && app.instances.iter().any(differs) {
+        human::prefixed("settings ", &instance.settings)
+    } else {
+        String::new()
+    }
+}
+
 /// A few names, and the number of the others.
 pub(super) fn few(names: &[String]) -> String {
     match names.split_at_checked(5) {
@@ -181,9 +215,10 @@ pub(super) fn few(names: &[String]) -> String {
 pub(super) fn by_revision(app: &v1::App) -> BTreeMap<(String, String), Vec<String>> {
     let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for instance in &app.instances {
-        let settings =
-            if instance.run_state() == v1::RunState::Up { instance.settings.clone() } else { String::new() };
-        groups.entry((running(instance), settings)).or_default().push(instance.node_name.clone());
+        groups
+            .entry((running(instance), settings(instance, app)))
+            .or_default()
+            .push(instance.node_name.clone());
     }
     groups
 }

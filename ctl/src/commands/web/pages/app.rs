@@ -1,8 +1,9 @@
-//! One app: its instances, history, crashes, logs, peers and audit findings.
+//! One app: its usage, instances, history, crashes, logs, peers and audit findings.
 
 use crate::commands::node::running;
 use crate::commands::plan::purpose;
 use crate::commands::web::feed::{Feed, Refresh};
+use crate::commands::web::usage::{self, Figures, Usage};
 use crate::commands::web::widgets::{self, Action, Badge, Errors, MessageView, ROWS};
 use crate::connection::{answer, present};
 use crate::exit::ServerError;
@@ -13,6 +14,7 @@ use regex::Regex;
 use relupd_proto::api::v1;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio_stream::StreamExt as _;
 
 pub(super) const LAYOUT: &[&str] = &["app", "history", "errors", "logs", "peers", "audit"];
@@ -24,11 +26,19 @@ const LOG_LINES: usize = 300;
 #[template(path = "app.html")]
 struct Summary {
     app: v1::App,
-    instances: Vec<(v1::Instance, Badge)>,
+    figures: Option<Figures>,
+    instances: Vec<Row>,
     rollouts: Vec<v1::RolloutSummary>,
     pending: Vec<v1::SettingDiff>,
     secrets: Vec<v1::Secret>,
     rollback: Option<Action>,
+}
+
+struct Row {
+    instance: v1::Instance,
+    badge: Badge,
+    settings: String,
+    usage: String,
 }
 
 #[derive(Template)]
@@ -60,8 +70,10 @@ struct Audit {
 
 pub(super) async fn show(feed: &Feed, name: &str) -> anyhow::Result<()> {
     let (app, session) = (|| name.to_owned(), &feed.session);
-    let summary =
-        feed.section("app", Refresh::Live, async || Ok(Summary::query(feed, name).await?.render()?));
+    let latest = watch::Sender::new(Usage::Loading);
+    let measured = usage::follow(session, name, &latest);
+    let summary = feed
+        .section("app", Refresh::Live, async || Ok(Summary::query(feed, name, &latest).await?.render()?));
     let mut diffs = BTreeMap::new();
     let history =
         feed.section("history", Refresh::Seconds(2), async || history(feed, name, &mut diffs).await);
@@ -92,11 +104,11 @@ pub(super) async fn show(feed: &Feed, name: &str) -> anyhow::Result<()> {
         Ok(Audit { findings, unanswered }.render()?)
     });
     let events = feed.follow_events(v1::ListEventsRequest { last: 1, ..Default::default() });
-    tokio::try_join!(summary, history, errors, logs, peers, audit, events).map(drop)
+    tokio::try_join!(summary, measured, history, errors, logs, peers, audit, events).map(drop)
 }
 
 impl Summary {
-    async fn query(feed: &Feed, name: &str) -> anyhow::Result<Self> {
+    async fn query(feed: &Feed, name: &str, latest: &watch::Sender<Usage>) -> anyhow::Result<Self> {
         let (session, own) = (&feed.session, || name.to_owned());
         let (found, rollouts, diff, secrets) = tokio::join!(
             async { session.apps().get_app(v1::GetAppRequest { name: own() }).await },
@@ -106,9 +118,17 @@ impl Summary {
         );
         let v1::GetAppResponse { app, history } = answer(found)?;
         let app = present(app)?;
-        let mut instances: Vec<_> =
-            app.instances.iter().map(|one| (one.clone(), Badge::of_instance(one, &app))).collect();
-        instances.sort_by_cached_key(|(one, badge)| (badge.tone, one.node_name.len(), one.node_name.clone()));
+        let row = |instance: &v1::Instance| Row {
+            instance: instance.clone(),
+            badge: Badge::of_instance(instance, &app),
+            settings: widgets::settings(instance, &app),
+            usage: latest.borrow().of_instance(instance),
+        };
+        let mut instances: Vec<Row> = app.instances.iter().map(row).collect();
+        instances.sort_by_cached_key(|row| {
+            (row.badge.tone, row.instance.node_name.len(), row.instance.node_name.clone())
+        });
+        let figures = latest.borrow().of_app(&app);
         let earlier = history.iter().skip(1).find(|revision| revision.unusable.is_empty());
         let rollback = earlier.filter(|_| feed.may(v1::Role::Operator) && app.rollout.is_empty()).map(|to| {
             let question = format!("Roll {name} back to {} with settings {}?", to.version, to.settings);
@@ -122,6 +142,7 @@ impl Summary {
             pending: answer(diff).map(|diff| diff.changes).unwrap_or_default(),
             secrets: answer(secrets)?.secrets,
             app,
+            figures,
             instances,
             rollback,
         })

@@ -25,8 +25,8 @@ struct Progress {
     rollout: v1::Rollout,
     summary: v1::RolloutSummary,
     actions: Vec<Action>,
-    /// What concerns no single node.
-    waits: Vec<String>,
+    /// What concerns no single node, with its CSS classes.
+    waits: Vec<(&'static str, MessageView)>,
     /// Each method with its reason, and the nodes that it applies to.
     methods: BTreeMap<(String, String), Vec<String>>,
     labels: [String; 5],
@@ -137,15 +137,11 @@ impl Progress {
                 .push(node.node_name.clone());
         }
         let actions = if feed.may(v1::Role::Operator) { actions(&rollout, &summary) } else { Vec::new() };
-        Ok(Self {
-            actions,
-            waits: conditions(""),
-            methods,
-            labels: axis.labels(axis.from),
-            lanes,
-            rollout,
-            summary,
-        })
+        let wait = |one: &v1::Condition| {
+            (if widgets::needs_attention(one) { "notice warn" } else { "quiet" }, widgets::wait(one))
+        };
+        let waits = explained.waiting_for.iter().filter(|one| one.node_id.is_empty()).map(wait).collect();
+        Ok(Self { actions, waits, methods, labels: axis.labels(axis.from), lanes, rollout, summary })
     }
 }
 
@@ -176,9 +172,9 @@ fn step(step: NodeStep) -> Badge {
 }
 
 fn actions(rollout: &v1::Rollout, summary: &v1::RolloutSummary) -> Vec<Action> {
-    let id = &summary.id;
+    let (id, kind) = (&summary.id, widgets::kind(summary).to_lowercase());
     let action = |label, action, effect| {
-        Action::new(label, action, id, format!("{label} rollout {id} of {}? {effect}", summary.app))
+        Action::new(label, action, id, format!("{label} {kind} {id} of {}? {effect}", summary.app))
     };
     if !matches!(summary.phase(), v1::Phase::Preparing | v1::Phase::Rolling | v1::Phase::Committing) {
         return Vec::new();

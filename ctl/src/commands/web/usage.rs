@@ -1,0 +1,249 @@
+//! The traffic, errors and memory of apps, and the disks of hosts. What was not measured is "unknown", never zero.
+
+use super::widgets::{self, MessageView};
+use crate::connection::{Session, answer};
+use crate::error::describe;
+use crate::human;
+use askama::Template;
+use relupd_core::message;
+use relupd_proto::api::v1;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+/// Hosts take a sample this often outside of trials.
+const INTERVAL: Duration = Duration::from_secs(10);
+
+const UNKNOWN: &str = "unknown";
+const LOADING: &str = "…";
+
+#[derive(Debug, Default)]
+pub(super) enum Usage {
+    #[default]
+    Loading,
+    /// With the reason.
+    Unknown(String),
+    Known(v1::GetUsageResponse),
+}
+
+/// An app's totals.
+#[derive(Template)]
+#[template(path = "figures.html")]
+pub(super) struct Figures {
+    values: Vec<(&'static str, String)>,
+    /// What the values cover, and what they lack.
+    notes: Vec<String>,
+}
+
+#[derive(Template)]
+#[template(path = "disk.html")]
+pub(super) struct Disk {
+    text: String,
+    detail: String,
+    /// In percent.
+    used: Option<u64>,
+    is_low: bool,
+}
+
+/// Keeps `latest` up to date, so that no section waits for the hosts. An empty `app` stands for all apps.
+pub(super) async fn follow(
+    session: &Session,
+    app: &str,
+    latest: &watch::Sender<Usage>,
+) -> anyhow::Result<()> {
+    loop {
+        let request = v1::GetUsageRequest { app: app.to_owned() };
+        let usage = match timeout(INTERVAL, session.usage().get_usage(request)).await {
+            Err(_) => Usage::Unknown("the node does not respond".to_owned()),
+            Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => Usage::Unknown(
+                message!("this version of relupd does not report usage"; hint: "upgrade relupd").line(),
+            ),
+            Ok(response) => match answer(response) {
+                Ok(found) => Usage::Known(found),
+                Err(error) => Usage::Unknown(describe(&anyhow::Error::from(error)).line()),
+            },
+        };
+        latest.send_replace(usage);
+        sleep(INTERVAL).await;
+    }
+}
+
+impl Usage {
+    /// `None` if the app is down everywhere.
+    pub(super) fn of_app(&self, app: &v1::App) -> Option<Figures> {
+        if app.instances.iter().all(|instance| instance.run_state() == v1::RunState::Down) {
+            return None;
+        }
+        let all = |text: &str| [(); 4].map(|()| text.to_owned());
+        let (texts, notes) = match self {
+            Self::Loading => (all(LOADING), Vec::new()),
+            Self::Unknown(reason) => (all(UNKNOWN), vec![reason.clone()]),
+            Self::Known(found) => {
+                let own = Vec::from_iter(found.instances.iter().filter(|one| one.app == app.name));
+                (totals(&Vec::from_iter(own.iter().filter_map(|one| one.usage))), coverage(&own))
+            }
+        };
+        let names = ["Requests", "5xx responses", "Logged errors", "Memory"];
+        Some(Figures { values: names.into_iter().zip(texts).collect(), notes })
+    }
+
+    /// Empty if the figures are unknown, which the app's totals explain.
+    pub(super) fn of_instance(&self, instance: &v1::Instance) -> String {
+        let Self::Known(found) = self else { return String::new() };
+        let own =
+            found.instances.iter().find(|one| one.app == instance.app && one.node_name == instance.node_name);
+        let usage = own.and_then(|own| own.usage).filter(|_| instance.run_state() == v1::RunState::Up);
+        let Some(usage) = usage else { return String::new() };
+        let [requests, failed, errors, memory] = totals(&[usage]);
+        format!("requests {requests} · 5xx {failed} · logged errors {errors} · memory {memory}")
+    }
+
+    pub(super) fn of_host(&self, node: &v1::Node) -> Disk {
+        let without =
+            |text: &str| Disk { text: text.to_owned(), detail: String::new(), used: None, is_low: false };
+        let disk = match self {
+            Self::Loading => return without(LOADING),
+            Self::Unknown(_) => None,
+            Self::Known(found) => found.disks.iter().find(|disk| disk.node_id == node.id),
+        };
+        let Some(disk) = disk.filter(|_| node.liveness() == v1::Liveness::Alive) else {
+            return without(UNKNOWN);
+        };
+        let free = disk.free_bytes.saturating_mul(100).checked_div(disk.size_bytes);
+        Disk {
+            text: format!("{} free", human::size(disk.free_bytes)),
+            detail: format!("of {}, at {}", human::size(disk.size_bytes), disk.path),
+            used: free.map(|free| 100_u64.saturating_sub(free)),
+            is_low: disk.low,
+        }
+    }
+}
+
+/// The request rate, the share of 5xx responses, the logged errors and the memory of these instances together.
+fn totals(all: &[v1::Usage]) -> [String; 4] {
+    if all.is_empty() {
+        return [(); 4].map(|()| UNKNOWN.to_owned());
+    }
+    let traffic = Vec::from_iter(all.iter().filter_map(|one| one.traffic).filter(|one| one.span_ms > 0));
+    let rate = traffic.iter().map(|one| one.requests as f64 * 1e3 / one.span_ms as f64).sum::<f64>();
+    let requests = sum(traffic.iter().map(|one| one.requests));
+    let failed = sum(traffic.iter().map(|one| one.server_errors));
+    let (rate, failed) = match requests {
+        _ if traffic.is_empty() => (UNKNOWN.to_owned(), UNKNOWN.to_owned()),
+        0 => ("0/s".to_owned(), "none".to_owned()),
+        _ => (format!("{}/s", number(rate)), format!("{}%", number(failed as f64 * 100.0 / requests as f64))),
+    };
+    let errors = sum(all.iter().map(|one| one.error_logs));
+    [rate, failed, errors.to_string(), human::size(sum(all.iter().map(|one| one.memory_bytes)))]
+}
+
+fn sum(counts: impl Iterator<Item = u64>) -> u64 {
+    counts.fold(0, u64::saturating_add)
+}
+
+/// Never rounds to zero, which would hide a rare error.
+fn number(value: f64) -> String {
+    if value <= 0.0 {
+        "0".to_owned()
+    } else if value < 0.1 {
+        "<0.1".to_owned()
+    } else if value < 10.0 {
+        format!("{value:.1}")
+    } else {
+        format!("{value:.0}")
+    }
+}
+
+/// The period and the nodes that the totals cover, then why they lack the others.
+fn coverage(instances: &[&v1::InstanceUsage]) -> Vec<String> {
+    let mut missing: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    let (mut spans, mut without_traffic) = (Vec::new(), Vec::new());
+    for one in instances {
+        match one.usage {
+            None => missing.entry(one.reason.as_str()).or_default().push(one.node_name.clone()),
+            Some(usage) => {
+                spans.push(usage.span_ms / 1_000);
+                without_traffic.extend(usage.traffic.is_none().then(|| one.node_name.clone()));
+            }
+        }
+    }
+    let mut notes = Vec::new();
+    if let Some(&seconds) = spans.iter().max() {
+        let period =
+            if seconds < 90 { format!("{seconds} s") } else { format!("{} min", (seconds + 30) / 60) };
+        let part = if missing.is_empty() { String::new() } else { format!("{} of ", spans.len()) };
+        notes.push(format!("Last {period}, total of {part}{}", human::count(instances.len(), "node")));
+    }
+    if !without_traffic.is_empty() {
+        let nodes = widgets::few(&without_traffic);
+        notes.push(format!("No request counts from {nodes}: they need request telemetry or the proxy"));
+    }
+    let reasons = missing.iter().take(3);
+    notes.extend(reasons.map(|(reason, nodes)| format!("No data from {}: {reason}", widgets::few(nodes))));
+    notes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn instance(node: &str, usage: Option<v1::Usage>) -> v1::InstanceUsage {
+        let reason = if usage.is_some() { "" } else { "the node is <unreachable>" }.to_owned();
+        v1::InstanceUsage { app: "shop".to_owned(), node_name: node.to_owned(), usage, reason }
+    }
+
+    fn measured(traffic: Option<(u64, u64)>) -> v1::Usage {
+        let span_ms = 300_000;
+        let traffic =
+            traffic.map(|(requests, server_errors)| v1::Traffic { span_ms, requests, server_errors });
+        v1::Usage { span_ms, error_logs: 2, memory_bytes: 50_000_000, traffic }
+    }
+
+    fn figures(instances: Vec<v1::InstanceUsage>) -> Figures {
+        let app = v1::App {
+            name: "shop".to_owned(),
+            instances: vec![v1::Instance::default()],
+            ..Default::default()
+        };
+        Usage::Known(v1::GetUsageResponse { instances, disks: Vec::new() }).of_app(&app).unwrap()
+    }
+
+    fn values(figures: &Figures) -> Vec<&str> {
+        figures.values.iter().map(|(_, value)| value.as_str()).collect()
+    }
+
+    #[test]
+    fn totals_name_the_nodes_that_they_lack_and_keep_a_rare_error() {
+        let shown = figures(vec![
+            instance("n1", Some(measured(Some((3_000, 1))))),
+            instance("n2", Some(measured(Some((6_000, 0))))),
+            instance("n3", None),
+        ]);
+        assert_eq!(values(&shown), ["30/s", "<0.1%", "4", "100.0 MB"]);
+        assert_eq!(
+            shown.notes,
+            ["Last 5 min, total of 2 of 3 nodes", "No data from n3: the node is <unreachable>"]
+        );
+        assert!(!shown.render().unwrap().contains("<unreachable>"));
+    }
+
+    #[test]
+    fn only_a_measured_zero_is_shown_as_zero() {
+        let of = |usage| figures(vec![instance("n1", usage)]);
+        assert_eq!(values(&of(Some(measured(Some((0, 0)))))), ["0/s", "none", "2", "50.0 MB"]);
+        assert_eq!(values(&of(Some(measured(None)))), [UNKNOWN, UNKNOWN, "2", "50.0 MB"]);
+        assert_eq!(values(&of(None)), [UNKNOWN; 4]);
+    }
+
+    #[test]
+    fn the_disk_of_a_lost_host_is_unknown() {
+        let disks = vec![v1::HostDisk { free_bytes: 1_000, size_bytes: 4_000, ..Default::default() }];
+        let usage = Usage::Known(v1::GetUsageResponse { instances: Vec::new(), disks });
+        let of = |liveness: v1::Liveness| {
+            usage.of_host(&v1::Node { liveness: liveness.into(), ..Default::default() })
+        };
+        assert_eq!(of(v1::Liveness::Alive).used, Some(75));
+        assert_eq!(of(v1::Liveness::Dead).text, UNKNOWN);
+    }
+}
