@@ -48,6 +48,7 @@ async fn try_proxy(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result<()> {
     fs::write(&path, "name = \"early\"\nroot = \"/opt/early\"\n[proxy]\nports = [4000]\n")?;
     for arguments in [
         &["app", "apply", &path][..],
+        &["node", "label", "n1", "early=yes"],
         &["app", "maintenance", "on", APP],
         &["app", "certificate", "set", APP, "--certificate", &path],
         &["app", "certificate", "remove", APP],

@@ -19,6 +19,7 @@ mod freezes;
 mod gates;
 mod hints;
 mod incidents;
+mod labels;
 mod libraries;
 mod library_path;
 mod logs;

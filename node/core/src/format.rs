@@ -121,6 +121,8 @@ pub enum Change {
     LateCrashes,
     /// Apps can be behind the proxy, with certificates, and in maintenance.
     Proxy,
+    /// Operators can set and remove a node's labels.
+    Labels,
     /// Hosts serve the digested assets of both releases of a rollout.
     SharedAssets,
     /// A node whose processes stay in old code restarts into the new release.
@@ -164,6 +166,7 @@ impl Change {
             | Self::Outages
             | Self::LateCrashes
             | Self::Proxy
+            | Self::Labels
             | Self::SharedAssets
             | Self::RestartsForward
             | Self::AfterLoad => Format::OF_0_4,

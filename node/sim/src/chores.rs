@@ -18,6 +18,7 @@ use relupd_core::state::rotation::KeyCommand;
 use relupd_core::state::webhook::WebhookSettings;
 use std::collections::BTreeSet;
 
+const LABEL: &str = "rack";
 const SECRET: &str = "TOKEN";
 const WEBHOOK: &str = "chat";
 const OPERATOR: &str = "ci";
@@ -156,6 +157,11 @@ impl Chore {
             Self::RenewOperator => state.fenced(keys(KeyCommand::RenewOperator { name, certificate, key })),
             Self::ConfirmOperator => keys(KeyCommand::ConfirmOperator { name }),
             Self::RevokeOperator => Command::RevokeOperator { name },
+            Self::RenameNode if state.format.has(Change::Labels) && state.next.event.is_multiple_of(2) => {
+                let has_it = state.nodes.get(&host)?.labels.contains_key(LABEL);
+                let changes = [(LABEL.to_owned(), (!has_it).then(|| "r1".to_owned()))].into();
+                Command::SetNodeLabels { node: host, changes }
+            }
             Self::RenameNode => Command::RenameNode { node: host, name: "renamed".to_owned() },
             Self::ReportIncident => Command::ReportIncident {
                 node: host,

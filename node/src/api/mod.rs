@@ -7,6 +7,7 @@ mod caller;
 mod context;
 pub mod control;
 mod error;
+mod labels;
 mod resolve;
 mod server;
 mod service;

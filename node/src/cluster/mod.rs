@@ -207,12 +207,13 @@ pub fn raft_members(state: &Arc<ClusterState>) -> Vec<voters::RaftNode> {
 
 /// This node's variables, which an app's spec may refer to.
 pub(crate) fn node_variables(settings: &Settings, state: &ClusterState, me: NodeId) -> NodeVariables {
-    let name = state.nodes.get(&me).map_or(&settings.node_name, |node| &node.name);
+    let record = state.nodes.get(&me);
+    let name = record.map_or(&settings.node_name, |node| &node.name);
     NodeVariables {
         id: me,
         name: name.clone(),
         address: settings.listen.ip(),
-        labels: settings.labels.clone(),
+        labels: record.map_or_else(|| settings.labels.clone(), |node| node.labels_from(&settings.labels)),
     }
 }
 

@@ -315,6 +315,7 @@ mod tests {
                 joined_at: wall(),
                 membership: Membership::Present,
                 drain: None,
+                label_changes: BTreeMap::new(),
             };
             state.nodes.insert(node(number), Arc::new(record));
         }

@@ -1,6 +1,7 @@
 //! `relupctl node`.
 
 mod drain;
+mod label;
 pub(super) mod remove;
 
 use crate::connection::{Session, answer, present};
@@ -37,6 +38,12 @@ pub(crate) enum Command {
         /// New name
         name: String,
     },
+    /// List, set or remove a node's labels
+    ///
+    /// Labels decide which apps run on the node, and changes override the node's relupd.toml. An app that selects the
+    /// node afterwards is installed automatically. One that no longer does keeps running there until its next rollout.
+    #[command(after_long_help = "Example:\n  relupctl node label web-2 role=worker zone-")]
+    Label(label::LabelArgs),
     /// Prepare a node for maintenance or shutdown
     ///
     /// Other nodes take over its leadership and vote, its apps stop, and rollouts skip it. The node stays drained
@@ -86,6 +93,7 @@ pub(crate) async fn run(command: Command, session: &Session) -> anyhow::Result<E
             let renamed = answer(session.nodes().rename_node(request).await)?;
             session.format.print(&present(renamed.node)?, |now| format!("{node} renamed to {}", now.name))?;
         }
+        Command::Label(args) => label::label(args, session).await?,
         Command::Drain(args) => return drain::drain(args, session).await,
         Command::Remove(args) => remove::remove(args, session).await?,
         Command::Undrain { node } => drain::undrain(node, session).await?,

@@ -3,7 +3,7 @@
 
 use super::app::{AppSpec, DriverKind, ServiceKind};
 use super::distribution::Distribution;
-use super::template::secrets_in;
+use super::template::{names_label, secrets_in};
 use crate::format::{Change, Format};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,6 +45,18 @@ impl AppSpec {
     pub fn changed_paths(&self, other: &Self, format: Format) -> Option<String> {
         (format.has(Change::WritablePaths) && self.driver == DriverKind::Erlang && self.paths != other.paths)
             .then(|| "paths.writable".to_owned())
+    }
+
+    /// Whether any value uses this label of the node.
+    #[must_use]
+    pub fn uses_label(&self, label: &str) -> bool {
+        self.templates().any(|text| names_label(text, label))
+    }
+
+    /// Whether relupd itself needs the label to find, reach or check the app. The app reads its variables and arguments
+    /// only when it starts, so a label that only they use may change while it runs.
+    pub(crate) fn is_managed_by_label(&self, label: &str) -> bool {
+        Self { environment: BTreeMap::new(), arguments: Vec::new(), ..self.clone() }.uses_label(label)
     }
 
     /// The secrets that the environment uses, with their versions in these settings.

@@ -48,7 +48,7 @@ pub enum TemplateError {
     SecretName { text: String },
     #[error("node {node} has no label {label:?}, which the spec uses")]
     #[diagnostic(help(
-        "set it in the node's relupd.toml, or select only nodes that have it with `nodes.labels`"
+        "set it with `relupctl node label NODE KEY=VALUE`, or select only nodes that have it with `nodes.labels`"
     ))]
     NoSuchLabel { node: String, label: String },
 }
@@ -181,6 +181,12 @@ fn secret_name(inner: &str) -> Option<&str> {
 /// Whether the text depends on the node's name.
 pub(crate) fn names_node(text: &str) -> bool {
     pieces(text).is_ok_and(|pieces| pieces.iter().any(|piece| matches!(piece, Piece::Name)))
+}
+
+/// Whether the text depends on this label.
+pub(crate) fn names_label(text: &str, label: &str) -> bool {
+    let is_it = |piece: &Piece<'_>| matches!(piece, Piece::Label(named) if *named == label);
+    pieces(text).is_ok_and(|pieces| pieces.iter().any(is_it))
 }
 
 /// Whether relupd 0.1.0, which treats all double braces as variables, reads this text the same way.

@@ -5,6 +5,7 @@ use super::app_cluster::AppCluster;
 use super::failing::Failing;
 use super::https::Https;
 use super::late_crash::CrashReport;
+use super::node::NodeRecord;
 use super::release::RevisionId;
 use super::secret::Secrets;
 use super::task::TaskOrder;
@@ -188,6 +189,27 @@ impl App {
         let between =
             self.variables.values().filter(|variables| to < variables.since && variables.since <= from);
         between.flat_map(|variables| variables.changed.clone()).collect()
+    }
+
+    /// The applied spec, and the one with the settings that this node starts the app with.
+    pub(super) fn specs_on(&self, node: NodeId) -> Vec<AppSpec> {
+        let settled = self.instances.get(&node).and_then(|instance| instance.settled.as_ref());
+        let running = settled.map(|revision| self.spec_with(revision.settings));
+        running.into_iter().chain([self.spec.clone()]).collect()
+    }
+
+    /// Whether this change of a node's labels selects or deselects the node, or changes a value that the app uses there.
+    #[must_use]
+    pub fn is_affected_by_labels(&self, before: &NodeRecord, after: &NodeRecord) -> bool {
+        let specs =
+            if self.instances.contains_key(&before.id) { self.specs_on(before.id) } else { Vec::new() };
+        let changes_value = |label: &String| {
+            before.labels.get(label) != after.labels.get(label)
+                && specs.iter().any(|spec| spec.uses_label(label))
+        };
+        let moves = before.carries(&self.spec.placement) != after.carries(&self.spec.placement);
+        self.removal.is_none()
+            && (moves || before.labels.keys().chain(after.labels.keys()).any(changes_value))
     }
 
     /// Whether the app is being removed from this node.

@@ -10,7 +10,7 @@ use super::failing::Failing;
 use super::https::HttpsChange;
 use super::incident::{Incident, VmSession};
 use super::late_crash::RepeatedCrash;
-use super::node::{Certificate, Drain, Membership, NodeRecord, OperatorRecord, TokenRecord};
+use super::node::{Certificate, Drain, LabelChanges, Membership, NodeRecord, OperatorRecord, TokenRecord};
 use super::purpose::Purpose;
 use super::release::{Attachment, ReleaseId, ReleaseRecord, RevisionId};
 use super::rollout::{
@@ -85,6 +85,11 @@ pub enum Command {
     RenameNode {
         node: NodeId,
         name: String,
+    },
+    /// Overrides labels of the node's configuration file. Since format 13.
+    SetNodeLabels {
+        node: NodeId,
+        changes: LabelChanges,
     },
     /// Takes a node out of service temporarily.
     DrainNode {
@@ -374,6 +379,7 @@ impl Admission {
             joined_at,
             membership: Membership::Present,
             drain: None,
+            label_changes: LabelChanges::new(),
         }
     }
 }

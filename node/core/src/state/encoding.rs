@@ -59,6 +59,7 @@ impl Command {
                 noted.notes.warnings.iter().map(Finding::since).fold(Format::FIRST, Format::max)
             }
             Self::SetMaintenance { .. } | Self::ChangeHttps { .. } => Change::Proxy.since(),
+            Self::SetNodeLabels { .. } => Change::Labels.since(),
             Self::ReportLateCrash { .. } => Change::LateCrashes.since(),
             Self::SetWebhook { settings: Some(settings), .. }
                 if settings.topics.contains(&Topic::NewCrash) =>

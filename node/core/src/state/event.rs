@@ -8,6 +8,7 @@ use super::failure::Failure;
 use super::https::HttpsEvent;
 use super::incident::{Incident, VmSession};
 use super::late_crash::RepeatedCrash;
+use super::node::LabelChanges;
 use super::release::ReleaseId;
 use super::rollout::{AbortMode, HaltReason, LeftOut, Phase, Stage};
 use super::rotation::RotationStep;
@@ -138,6 +139,10 @@ pub enum EventDetail {
     NodeRenamed {
         former: String,
         name: String,
+    },
+    /// Since format 13.
+    LabelsChanged {
+        changes: LabelChanges,
     },
     DrainOrdered {
         until: Option<Timestamp>,

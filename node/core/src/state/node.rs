@@ -17,6 +17,7 @@ pub struct NodeRecord {
     /// Unique among present nodes.
     pub name: String,
     pub address: SocketAddr,
+    /// The labels in its configuration file, after `label_changes`.
     pub labels: BTreeMap<String, String>,
     /// Digest of the public key that it joined with.
     pub key: Digest,
@@ -37,7 +38,13 @@ pub struct NodeRecord {
     /// Since format 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain: Option<Drain>,
+    /// The latest change that an operator made to each label. Since format 13.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub label_changes: LabelChanges,
 }
+
+/// The new value of each label. `None` removes the label.
+pub type LabelChanges = BTreeMap<String, Option<String>>;
 
 /// Marks a host for maintenance: rollouts skip it, and other nodes vote instead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,6 +65,19 @@ impl NodeRecord {
     #[must_use]
     pub fn stops_apps(&self) -> bool {
         self.drain.as_ref().is_some_and(|drain| !drain.keeps_apps)
+    }
+
+    /// The labels that it has if its configuration file sets these.
+    #[must_use]
+    pub fn labels_from(&self, configured: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+        let mut labels = configured.clone();
+        for (key, value) in &self.label_changes {
+            match value {
+                Some(value) => labels.insert(key.clone(), value.clone()),
+                None => labels.remove(key),
+            };
+        }
+        labels
     }
 
     /// Whether it has all of these labels.

@@ -90,6 +90,7 @@ impl Command {
             Self::IssueToken { .. }
             | Self::RemoveNode { .. }
             | Self::RenameNode { .. }
+            | Self::SetNodeLabels { .. }
             | Self::DrainNode { .. }
             | Self::UndrainNode { due: None, .. }
             | Self::RaiseFormat { .. }

@@ -48,6 +48,17 @@ pub enum Rejection {
     },
     /// Renaming the node would change this app's release root.
     RootNamesNode(AppName),
+    /// With these labels, the app would have no node in service. This and the next are since format 13.
+    LastMatchingNode {
+        app: AppName,
+        node: NodeId,
+    },
+    /// The app would break on the node if this label changed.
+    LabelInUse {
+        app: AppName,
+        node: NodeId,
+        label: String,
+    },
     /// A release that has run cannot be replaced.
     ReleaseRan {
         name: ReleaseName,

@@ -83,6 +83,13 @@ fn happened(event: &Event, what: &EventDetail, names: &dyn Names) -> String {
             format!("certificate renewed, valid until {not_after}")
         }
         EventDetail::NodeRenamed { former, name } => format!("node {former} renamed to {name}"),
+        EventDetail::LabelsChanged { changes } => {
+            let changes = changes.iter().map(|(key, value)| match value {
+                Some(value) => format!("{key}={value}"),
+                None => format!("{key} removed"),
+            });
+            format!("labels changed: {}", escaped(&Vec::from_iter(changes).join(", ")))
+        }
         EventDetail::NodeRemoved { name } => format!("node {name} removed; its certificates are revoked"),
         EventDetail::DrainOrdered { until, keeps_apps } => {
             let apps = if *keeps_apps { "; its apps keep running" } else { "" };

@@ -100,6 +100,15 @@ pub fn rejection(rejection: &Rejection, names: &dyn Names) -> Message {
             "cannot rename a node that runs app {app}: the app's `root` contains {{{{node.name}}}}, so the node would \
              lose the app's files"
         ),
+        Rejection::LastMatchingNode { app, node } => message!(
+            "cannot change the labels of node {}: app {app} would have no node in service", name(*node);
+            hint: "first give another node the app's labels, change `nodes.labels` in its spec, or run \
+             `relupctl app remove {app}`"
+        ),
+        Rejection::LabelInUse { app, node, label } => message!(
+            "cannot change label {label:?} of node {}: app {app} depends on its value there", name(*node);
+            hint: "first deploy the app with a spec that does not use this label, or take the app off the node"
+        ),
         Rejection::ReleaseRan { name, version } => {
             message!(
                 "release {name} {version} has already run and cannot be replaced";
@@ -120,7 +129,7 @@ pub fn rejection(rejection: &Rejection, names: &dyn Names) -> Message {
         }
         Rejection::NoMatchingNodes { app, labels } => message!(
             "app {app}: no node has the labels {labels:?}";
-            hint: "fix `nodes.labels` in the spec, or the labels in a node's relupd.toml"
+            hint: "fix `nodes.labels` in the spec, or label a node with `relupctl node label NODE KEY=VALUE`"
         ),
         Rejection::SpecConflict { app, field, when } => {
             message!("app {app}: `{field}` cannot be changed {}", when.words(spec_lock))

@@ -13,6 +13,7 @@ mod drains;
 mod freezes;
 mod https;
 mod identities;
+mod labels;
 mod late_crashes;
 mod limits;
 mod placement;

@@ -224,6 +224,7 @@ names! {
         Command::RenewCertificate { .. } => "renew certificate",
         Command::RemoveNode { .. } => "remove node",
         Command::RenameNode { .. } => "rename node",
+        Command::SetNodeLabels { .. } => "set node labels",
         Command::DrainNode { .. } => "drain node",
         Command::UndrainNode { .. } => "undrain node",
         Command::Certify { .. } => "certify",

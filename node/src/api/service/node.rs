@@ -4,12 +4,13 @@ use crate::api::context::{ApiContext, Rpc};
 use crate::api::control::{ControlError, MemberHandles};
 use crate::api::error::{costs_quorum, invalid};
 use crate::api::view::node::UpgradeReports;
-use crate::api::{resolve, view};
+use crate::api::{labels, resolve, view};
 use crate::config::{NODE_NAMES, is_node_name};
 use crate::preflight::NoAnswer;
 use crate::upgrade::PackageOrder;
 use futures::{StreamExt as _, stream};
 use jiff::{SignedDuration, Timestamp, Unit};
+use relupd_core::format::Change;
 use relupd_core::ids::NodeId;
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::Command;
@@ -82,6 +83,21 @@ impl v1::node_service_server::NodeService for NodeApi {
         let node = resolve::node(&state, &request.node)?.id;
         self.0.propose(actor, Command::RenameNode { node, name: request.name }).await?;
         Ok(Response::new(v1::RenameNodeResponse { node: Some(self.now(node)?) }))
+    }
+
+    async fn set_node_labels(
+        &self,
+        request: Request<v1::SetNodeLabelsRequest>,
+    ) -> Rpc<v1::SetNodeLabelsResponse> {
+        let actor = self.0.admit(&request, Role::Admin)?;
+        let v1::SetNodeLabelsRequest { node, set, remove } = request.into_inner();
+        let state = self.0.fresh_state().await?;
+        self.0.require(&state, Change::Labels)?;
+        let before = resolve::node(&state, &node)?;
+        let (node, changes) = (before.id, labels::changes(before, set, &remove).map_err(invalid)?);
+        self.0.propose(actor, Command::SetNodeLabels { node, changes }).await?;
+        let notes = view::labels::notes(&*self.0.local_state()?, before).iter().map(Message::line).collect();
+        Ok(Response::new(v1::SetNodeLabelsResponse { node: Some(self.now(node)?), notes }))
     }
 
     async fn drain_node(&self, request: Request<v1::DrainNodeRequest>) -> Rpc<v1::DrainNodeResponse> {

@@ -6,6 +6,7 @@ pub(crate) mod authority;
 mod certificates;
 pub(crate) mod cluster;
 pub(crate) mod gates;
+pub(crate) mod labels;
 mod libraries;
 pub(crate) mod maintenance;
 pub(crate) mod node;

@@ -72,6 +72,13 @@ impl Upkeep {
                 "the host was renamed, but the node keeps its name; see `relupctl status`"
             );
         }
+        if let Some(record) = self.cluster.state().nodes.get(&me) {
+            for (label, value) in &self.node.node.labels {
+                if record.label_changes.get(label).is_some_and(|set| set.as_ref() != Some(value)) {
+                    tracing::warn!(%label, "an operator's change overrides this label in relupd.toml");
+                }
+            }
+        }
         loop {
             // The local state may predate this node's last report.
             if self.cluster.read_barrier().await.is_err() {
@@ -83,7 +90,7 @@ impl Upkeep {
             let version = program().version.as_str();
             let settings = &self.node.node;
             if record.address == settings.listen
-                && record.labels == settings.labels
+                && record.labels == record.labels_from(&settings.labels)
                 && record.daemon_version == version
                 && record.reads == Format::NEWEST
             {

@@ -89,7 +89,7 @@ impl ClusterState {
         self.refuse_older(node, reads)?;
         if let Some(record) = self.nodes.get_mut(&node).map(Arc::make_mut) {
             record.address = address;
-            record.labels = labels.clone();
+            record.labels = record.labels_from(labels);
             daemon_version.clone_into(&mut record.daemon_version);
             record.reads = reads;
         }

@@ -26,6 +26,7 @@ pub(super) fn event(about: &About<'_>, what: &EventDetail) -> String {
         | EventDetail::AppGone
         | EventDetail::DrainOrdered { .. }
         | EventDetail::DrainEnded
+        | EventDetail::LabelsChanged { .. }
         | EventDetail::ReleaseRemoved { .. }
         | EventDetail::Incident(_)
         | EventDetail::Session(_)

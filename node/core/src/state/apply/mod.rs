@@ -13,6 +13,7 @@ mod freezes;
 mod https;
 mod identities;
 mod keys;
+mod labels;
 mod late_crashes;
 mod operators;
 mod placement;
@@ -100,6 +101,7 @@ impl ClusterState {
                 self.remove_node(context, *node)
             }
             Command::RenameNode { node, name } => self.rename_node(context, *node, name),
+            Command::SetNodeLabels { node, changes } => self.set_node_labels(context, *node, changes),
             Command::DrainNode { node, drain, unavailable } => {
                 self.expect_unavailable(unavailable.as_ref())?;
                 self.drain_node(context, *node, drain)
