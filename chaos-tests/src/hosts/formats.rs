@@ -57,6 +57,11 @@ async fn try_proxy(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result<()> {
         let refusal = ctl.expect_refusal(arguments).await?;
         ensure!(refusal.contains("raise-format"), "{arguments:?}: {refusal}");
     }
+    for keys in ["packages = [\"curl\"]", "upgrade.checks.packages = \"warn\""] {
+        fs::write(&path, format!("name = \"early\"\nroot = \"/opt/early\"\n{keys}\n"))?;
+        let refusal = ctl.expect_refusal(&["app", "apply", &path]).await?;
+        ensure!(refusal.contains("raise-format"), "{keys}: {refusal}");
+    }
     ctl.run(&["app", "maintenance", "off", APP]).await?;
     fs::write(&path, "name = \"early\"\nroot = \"/opt/early\"\nupgrade.after_load.eval = \"ok\"\n")?;
     let refusal = ctl.expect_refusal(&["app", "apply", &path]).await?;

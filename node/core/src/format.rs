@@ -123,6 +123,8 @@ pub enum Change {
     Proxy,
     /// Operators can set and remove a node's labels.
     Labels,
+    /// A spec can list the system packages that its hosts need.
+    Packages,
     /// Hosts serve the digested assets of both releases of a rollout.
     SharedAssets,
     /// A node whose processes stay in old code restarts into the new release.
@@ -167,6 +169,7 @@ impl Change {
             | Self::LateCrashes
             | Self::Proxy
             | Self::Labels
+            | Self::Packages
             | Self::SharedAssets
             | Self::RestartsForward
             | Self::AfterLoad => Format::OF_0_4,

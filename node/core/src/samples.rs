@@ -156,6 +156,7 @@ pub fn spec() -> AppSpec {
         paths: Box::default(),
         programs: Box::default(),
         keep: None,
+        packages: Vec::new(),
         distribution: Box::default(),
         listen: None,
         proxy: None,

@@ -197,6 +197,7 @@ pub fn spec(name: &str, random: &mut Random) -> AppSpec {
         paths: Box::default(),
         programs: Box::default(),
         keep: None,
+        packages: Vec::new(),
         distribution: Box::default(),
         listen: None,
         proxy: None,

@@ -9,7 +9,9 @@ use relupd_core::chain;
 use relupd_core::driver::{Check, DriverError, Transition};
 use relupd_core::state::purpose::Purpose;
 use relupd_core::state::release::ReleaseId;
+use relupd_core::state::rollout_kind::RolloutKind;
 use relupd_host::driver::checks::{Side, for_app, release_intact, unshared_assets};
+use relupd_host::packages::check_packages;
 use relupd_release::verify::{Difference, DifferenceKind};
 use std::sync::Arc;
 
@@ -36,6 +38,10 @@ impl ActionExecutor {
                 tracing::warn!(app = %self.app, error = problem.line(), "cannot share assets");
                 checks.push(unshared_assets(problem));
             }
+        }
+        if let Some(app) = state.apps.get(&self.app) {
+            let kind = rollout.map_or(RolloutKind::Planned, |rollout| rollout.plan.kind());
+            checks.extend(check_packages(&app.spec.packages).await.map(|found| kind.relax(found.into())));
         }
         let purpose = rollout.map_or(Purpose::Roll, |rollout| rollout.plan.purpose.clone());
         let named = |Check { name, result }| Check { name, result: for_app(result, &self.app) };

@@ -19,6 +19,7 @@ use relupd_core::state::purpose::Purpose;
 use relupd_core::{Message, message};
 use relupd_host::driver::backend::{FinishedChecks, NextStart, PlannedTransition};
 use relupd_host::driver::checks::host_setup;
+use relupd_host::packages::check_packages;
 use relupd_otp::audit::sockets::ListeningSocket;
 use relupd_otp::preflight::proxy::{ProxyFacts, check_proxy};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -73,12 +74,14 @@ impl Responder for LocalResponder {
             app.ok_or_else(|| message!("app {} is not known here yet", question.app; hint: "plan again"))?;
         let [from, to] = question.settings.unwrap_or([SettingsId::UNNUMBERED; 2]);
         let proxy = proxy_check(&self.node, &self.open, &self.proxy, app, to).await.map(PlannedCheck::from);
+        let packages = check_packages(&app.spec.packages).await;
         let driver = self.open.get(&question.app);
         if question.proposed_in.is_some() && (driver.is_none() || self.starts_over(app)) {
             // Opening the driver of an app that this node does not have yet would create files.
             return Ok(host_setup(self.node.resolve_to_open(&app.spec).err())
                 .into_iter()
                 .chain(proxy)
+                .chain(packages)
                 .collect());
         }
         let driver = driver.ok_or_else(|| {
@@ -112,6 +115,7 @@ impl Responder for LocalResponder {
             }
         }
         found.extend(proxy);
+        found.extend(packages);
         planned.finished.set(found.clone());
         // A hot upgrade may turn out to need a restart. If it does not, the requesting node drops these checks.
         let may_restart = question.method == Method::Hot && question.settings.is_some();

@@ -55,7 +55,7 @@ pub(crate) async fn ask_plan(
         // A node applies the policy only once all of its checks have finished.
         let judged = |found| {
             with_policy(&app.spec, found)
-                .map(|check| check.with_effective_severity(&plan.purpose, state.format))
+                .map(|check| plan.kind().relax(check.with_effective_severity(&plan.purpose, state.format)))
         };
         *answer = answer.drain(..).map(judged).collect();
         // The checks that turn an overlap into a hold are kept, because they are its reason.
@@ -124,6 +124,7 @@ pub(crate) fn is_hot_confirmed(answer: &PreflightAnswer) -> bool {
     let is_open = |check: &PlannedCheck| {
         matches!(check.status, CheckStatus::Fetching | CheckStatus::Unknown { .. })
             && check.name != CheckName::WOULD_INSTALL
+            && check.name != CheckName::PACKAGES
             && !check.name.is_about_overlap()
     };
     answer.as_ref().is_ok_and(|checks| !checks.iter().any(is_open))

@@ -85,6 +85,7 @@ checks! {
     DerivedRelup: "P24", "derived-relup", None, FIRST;
     HostSetup: "P25", "host-setup", None, FIRST;
     Proxy: "P26", "proxy", None, FIRST;
+    Packages: "P27", "packages", Some(Refuse), OF_0_4;
 }
 
 impl CheckId {

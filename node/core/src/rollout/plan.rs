@@ -198,7 +198,9 @@ fn target<'a>(state: &'a ClusterState, app: &App, goal: &Goal) -> Result<Target<
     let runs_spec = |settings: &SettingsId| {
         !app.settings.contains_key(settings)
             || app.deployed_settings(*settings).is_some_and(|known| {
-                known.has_settings_of(&app.spec) && app.spec.changed_paths(known, state.format).is_none()
+                known.has_settings_of(&app.spec)
+                    && app.spec.changed_paths(known, state.format).is_none()
+                    && !app.spec.adds_packages_to(known)
             })
     };
     let is_drifting = app.instances.values().any(|instance| !instance.differs.is_empty());
@@ -334,9 +336,13 @@ fn changes(
     if !names.is_empty() {
         return Some((Method::Restart, Because::Settings { names: names.into_iter().collect() }));
     }
-    // Changing the health checks does not require a restart.
-    let health_changed = from.is_of(&target.release.id) && known.health != target.spec.health;
-    health_changed.then(|| (Method::Hot, Because::Settings { names: vec!["health".to_owned()] }))
+    // Neither requires a restart. A new package gets a step only so that the node checks for it.
+    let adds_packages = target.renews_settings && target.spec.adds_packages_to(known);
+    let keys = [("health", known.health != target.spec.health), ("packages", adds_packages)];
+    let names =
+        Vec::from_iter(keys.into_iter().filter(|(_, changed)| *changed).map(|(key, _)| key.to_owned()));
+    let has_step = from.is_of(&target.release.id) && !names.is_empty();
+    has_step.then_some((Method::Hot, Because::Settings { names }))
 }
 
 /// Settings record the writable paths that they were deployed with, so only other settings can bring other paths.

@@ -52,6 +52,9 @@ pub struct AppSpec {
     /// Since format 13.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy: Option<Box<Proxy>>,
+    /// The Debian packages that its hosts need, sorted and without duplicates. Since format 13.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub packages: Vec<String>,
 }
 
 /// Paths inside a release. `*` matches any part of a name.

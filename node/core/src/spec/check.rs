@@ -7,6 +7,21 @@ use std::net::SocketAddr;
 use std::path::{Component, Path, PathBuf};
 use url::Url;
 
+/// A name as in Debian Policy 5.6.1, which apt-get cannot take for an option, a file or a version. It may not end in
+/// `-`, which would make apt-get remove the package.
+pub(super) fn package(name: &str) -> Result<(), Message> {
+    let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+    let is_name = name.len() >= 2
+        && name.starts_with(is_plain)
+        && !name.ends_with('-')
+        && name.chars().all(|c| is_plain(c) || "+-.".contains(c));
+    ensure!(
+        is_name,
+        "{name:?} is not a package name; use one like \"libvips42\", without a version or an architecture"
+    );
+    Ok(())
+}
+
 /// A release root must be absolute, not `/`, and free of `..`, so that a label cannot escape the intended directory.
 pub(super) fn root(text: &str) -> Result<PathBuf, Message> {
     let path = Path::new(text);

@@ -67,6 +67,7 @@ fn app(root: &mut Section<'_, '_>) -> Option<AppSpec> {
         None => {}
     }
     let keep = root.has("keep").then_some(root.integer("keep", 1..=MAX_KEEP, 1));
+    let packages = packages(root);
     let mut nodes = root.section("nodes");
     let placement = trimmed(nodes.string_map("labels"));
     nodes.finish();
@@ -103,6 +104,7 @@ fn app(root: &mut Section<'_, '_>) -> Option<AppSpec> {
         distribution,
         listen: proxied.or(direct).map(Box::new),
         proxy: proxy.map(Box::new),
+        packages,
     };
     check_together(root, &spec);
     Some(spec)
@@ -119,6 +121,16 @@ fn release_name(root: &mut Section<'_, '_>, app: Option<&AppName>) -> Option<Rel
     // Read it even if it is absent, so that it is suggested for a mistyped key.
     let parsed = root.parsed("release");
     if is_set { parsed } else { app?.as_str().parse().ok() }
+}
+
+fn packages(root: &mut Section<'_, '_>) -> Vec<String> {
+    let names = BTreeSet::from_iter(root.strings("packages").unwrap_or_default());
+    for name in &names {
+        if let Err(error) = check::package(name) {
+            root.reject("packages", error);
+        }
+    }
+    names.into_iter().collect()
 }
 
 fn writable(root: &mut Section<'_, '_>) -> BTreeSet<String> {

@@ -47,6 +47,11 @@ impl AppSpec {
             .then(|| "paths.writable".to_owned())
     }
 
+    /// Whether it lists a package that the other spec does not.
+    pub(crate) fn adds_packages_to(&self, other: &Self) -> bool {
+        self.packages.iter().any(|package| !other.packages.contains(package))
+    }
+
     /// Whether any value uses this label of the node.
     #[must_use]
     pub fn uses_label(&self, label: &str) -> bool {

@@ -421,3 +421,19 @@ fn a_printed_spec_sets_only_the_refusals_that_its_file_set() {
     spec.upgrade.explicit = ExplicitRefusals::in_text(file);
     assert_eq!(ExplicitRefusals::in_text(&to_toml_in(&spec, Format::OF_0_4)), spec.upgrade.explicit);
 }
+
+#[test]
+fn packages_are_sorted_and_read_back_as_they_are_written() {
+    let spec = parse(&format!("{SMALLEST}packages = ['libvips42', 'g++', 'python3.11', 'g++']")).unwrap();
+    assert_eq!(spec.packages, ["g++", "libvips42", "python3.11"]);
+    assert_eq!(parse(&to_toml(&spec)).unwrap().packages, spec.packages);
+}
+
+#[test]
+fn a_package_name_means_nothing_else_to_apt() {
+    for name in
+        ["", "a", "-y", "curl-", "./a.deb", "curl=8", "curl/sid", "curl:i386", "lib*", "~i", "a b", "Curl"]
+    {
+        one_problem(&format!("packages = [{name:?}]"), "packages", &["is not a package name"]);
+    }
+}

@@ -48,6 +48,9 @@ fn write(spec: &AppSpec, upgrade: Table) -> String {
     }
     set_some(&mut root, "user", spec.user.as_deref());
     set_some(&mut root, "keep", spec.keep);
+    if !spec.packages.is_empty() {
+        set(&mut root, "packages", Value::from(spec.packages.clone()));
+    }
     set(&mut root, "nodes", Table::from_iter([("labels".to_owned(), texts(&spec.placement))]));
     driver(&mut root, spec);
     let mut service = Table::new();

@@ -28,6 +28,10 @@ impl Command {
             {
                 Change::AfterLoad.since()
             }
+            Self::ApplyApp { spec } if spec.mentions_packages() => Change::Packages.since(),
+            Self::SavePlan { proposal: Some(proposal), .. } if proposal.spec.mentions_packages() => {
+                Change::Packages.since()
+            }
             Self::ApplyApp { spec } if !spec.upgrade.explicit.is_empty() => Change::FailingFirst.since(),
             Self::SavePlan { proposal: Some(proposal), .. } if !proposal.spec.upgrade.explicit.is_empty() => {
                 Change::FailingFirst.since()
@@ -134,6 +138,11 @@ impl Command {
 }
 
 impl AppSpec {
+    /// Whether it lists packages, or sets the policy of a check that is as new as theirs.
+    fn mentions_packages(&self) -> bool {
+        !self.packages.is_empty() || self.upgrade.preflight.format() >= Change::Packages.since()
+    }
+
     /// Whether format 11 supports every key and value of this spec.
     fn fits_format_11(&self) -> bool {
         let is_plain_http = |check: &HealthCheck| match &check.probe {
@@ -281,6 +290,9 @@ mod tests {
             "[[health.check]]\nhttp = \"http://127.0.0.1/\"\nheaders = { host = \"shop.example\" }",
         ] {
             assert_eq!(since(lines), Format::OF_0_3, "{lines}");
+        }
+        for lines in ["packages = [\"libvips42\"]", "[upgrade.checks]\npackages = \"warn\""] {
+            assert_eq!(since(lines), Format::OF_0_4, "{lines}");
         }
     }
 

@@ -3,6 +3,8 @@
 use super::app::App;
 use super::purpose::Purpose;
 use super::rollout::{Because, Plan, PlanStep};
+use crate::checks::CheckId;
+use crate::driver::Check;
 use crate::format::{Change, FactOrText, Format};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,6 +37,18 @@ impl RolloutKind {
     #[must_use]
     pub const fn is_remedy(self) -> bool {
         matches!(self, Self::Rollback | Self::RestartOne)
+    }
+
+    /// A missing package only warns in a rollback or a restart. They start what has run on the host before, whereas the
+    /// spec may list a package for a later release.
+    #[must_use]
+    pub fn relax(self, check: Check) -> Check {
+        let ran_before = matches!(self, Self::Rollback | Self::Restart | Self::RestartOne);
+        if ran_before && check.name.id == Some(CheckId::Packages) {
+            Check { result: check.result.into_warning(), ..check }
+        } else {
+            check
+        }
     }
 
     /// An app that an operator has stopped is down, but not failing.

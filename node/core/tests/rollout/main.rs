@@ -16,6 +16,7 @@ mod identities;
 mod labels;
 mod late_crashes;
 mod limits;
+mod packages;
 mod placement;
 mod planning;
 mod proposals;

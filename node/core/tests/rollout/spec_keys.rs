@@ -50,6 +50,8 @@ const KEYS: &[(&str, &str, &str, Effect)] = &[
     ("paths.writable", "paths.writable = ['data']", "paths.writable = []", Restart),
     ("distribution.mode", "", "distribution.mode = 'off'", Restart),
     ("health", "", "health.healthy_after = 7", Step),
+    ("packages", "", "packages = ['libvips42']", Step),
+    ("packages", "packages = ['libvips42']", "packages = []", Policy),
     ("distribution.name", "", "distribution.name = 'store'", Policy),
     ("distribution.port", "", "distribution.port = 7500", Policy),
     ("distribution.certificate_lifetime", "", "distribution.certificate_lifetime = '1h'", Policy),

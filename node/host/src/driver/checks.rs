@@ -10,6 +10,7 @@ use relupd_core::message::escaped;
 use relupd_core::words::seen;
 use relupd_core::{Message, chain};
 use relupd_release::verify::Difference;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 /// The maximum number of files listed in a reason.
@@ -167,6 +168,24 @@ fn failed_by(error: Message) -> CheckResult {
     failed(reason, &remedy)
 }
 
+/// Whether the host has the spec's packages. `installed` has the names of its packages, or the reason why they are unknown.
+pub(crate) fn packages(required: &[String], installed: Result<BTreeSet<String>, String>) -> PlannedCheck {
+    let installed = match installed {
+        Ok(installed) => installed,
+        Err(reason) => return PlannedCheck::unknown(CheckName::PACKAGES, &reason),
+    };
+    let missing: Vec<&str> =
+        required.iter().map(String::as_str).filter(|name| !installed.contains(*name)).collect();
+    let result = match missing.as_slice() {
+        [] => CheckResult::Passed,
+        names => failed(
+            format!("not installed: {}", names.join(", ")),
+            "run `relupctl setup` in the app's project",
+        ),
+    };
+    check(CheckName::PACKAGES, result).into()
+}
+
 /// The status of `release-present` if a plan cannot place the release. It fails if a rollout would get the same error.
 pub fn not_placed(error: DriverError) -> CheckStatus {
     match error {
@@ -229,7 +248,7 @@ pub(crate) fn program_placed(version: &ReleaseVersion, program: &ProgramFile) ->
 /// Whether the `restart` driver can make this transition from what it observes.
 pub(crate) fn program_transition(observed: &Observation, transition: &Transition) -> Vec<Check> {
     let mut checks = vec![check(CheckName::RUNS_SOURCE, check_current_version(observed, transition))];
-    if transition.method == Method::Hot {
+    if transition.method == Method::Hot && !transition.keeps_vm_as_is() {
         let result = not_hot(
             "the `restart` driver does not support hot upgrades",
             "set `upgrade.method` to \"auto\" or \"restart\"",
@@ -250,6 +269,17 @@ pub(crate) fn program_planned(found: Check, target: &ReleaseVersion, is_placed: 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn missing_packages_are_named_and_a_host_without_dpkg_does_not_fail() {
+        let required = ["curl", "ffmpeg", "libvips42"].map(str::to_owned);
+        let status =
+            |installed: &[String]| packages(&required, Ok(installed.iter().cloned().collect())).status;
+        assert_eq!(status(&required), CheckStatus::Known(CheckResult::Passed));
+        let missing = failed("not installed: ffmpeg, libvips42", "run `relupctl setup` in the app's project");
+        assert_eq!(status(&required[..1]), CheckStatus::Known(missing));
+        assert!(matches!(packages(&required, Err("no dpkg".to_owned())).status, CheckStatus::Unknown { .. }));
+    }
 
     #[test]
     fn commands_name_the_app_and_other_text_stays() {
