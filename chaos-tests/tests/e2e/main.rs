@@ -50,5 +50,6 @@ mod shipping;
 mod support;
 mod tasks;
 mod upgrades;
+mod uploads;
 mod verdicts;
 mod web;
