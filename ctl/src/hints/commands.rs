@@ -8,11 +8,12 @@ use regex::Regex;
 use std::collections::BTreeSet;
 
 /// A placeholder stands for whichever of these its argument accepts. The first is a name, a role and a command.
-const SAMPLES: [&str; 5] = [
+const SAMPLES: [&str; 6] = [
     "operator",
     "10s",
     "127.0.0.1:80",
     "4001,4002",
+    "role=web",
     "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef",
 ];
 
