@@ -90,6 +90,7 @@ chaos: setup hosts
 	$(HOSTS) $(MEASURE) --hosts 5 --report target/chaos/report.json chaos $(if $(FULL),--full) $(if $(GO_ON),--go-on)
 	$(HOSTS) $(MEASURE) --hosts 5 --report target/chaos/report.json moves
 	$(HOSTS) $(MEASURE) --hosts 5 --report target/chaos/report.json setup
+	$(HOSTS) $(MEASURE) --hosts 3 --report target/chaos/report.json builder
 	$(HOSTS) $(MEASURE) --hosts 5 --report target/chaos/report.json rotation
 	$(HOSTS) $(MEASURE) --hosts 3 --report target/chaos/report.json servicing
 	$(HOSTS) $(MEASURE) --hosts 3 --report target/chaos/report.json incidents

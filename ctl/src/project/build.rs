@@ -1,8 +1,8 @@
 //! The `[build]` section of a spec.
 
 use super::tool::Tool;
-use relupd_core::spec::is_package_name;
-use relupd_core::{bail, ensure};
+use relupd_core::ensure;
+use relupd_core::spec::check_package;
 use serde::Deserialize;
 use std::path::Path;
 use toml::Value;
@@ -49,8 +49,8 @@ impl Build {
                 hint: "write it as in a Dockerfile, such as \"elixir:1.18\", without variables"
             );
         }
-        if let Some(package) = build.packages.iter().find(|package| !is_package_name(package)) {
-            bail!("packages: {package:?} is not the name of a Debian package");
+        for package in &build.packages {
+            check_package(package).map_err(|problem| problem.context("packages"))?;
         }
         let is_variable = |name: &str| {
             name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')

@@ -253,7 +253,7 @@ pub(crate) mod tests {
             ("build.hots = 'a'", None, "unknown field `hots`"),
             ("build.host = '-oProxyCommand=x'", None, "is not HOST"),
             ("build.image = 'dir:///etc'", None, "is not the name of a container image"),
-            ("build.packages = ['--purge']", None, "is not the name of a Debian package"),
+            ("build.packages = ['--purge']", None, "is not a package name"),
             ("build.secrets = ['KEY=value']", None, "expected the names"),
             ("\nkeep = 0", None, "line 3: keep"),
             ("[env.a]\nkeep = 0", Some("a"), "spec:\n  keep"),

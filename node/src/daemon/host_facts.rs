@@ -10,7 +10,7 @@ use relupd_core::ids::AppName;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::Instance;
 use relupd_net::membership::{AppGossip, Gossip, Libraries, NodeFacts};
-use relupd_sys::program::program;
+use relupd_sys::program::{glibc, program};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,6 +53,7 @@ impl HostFacts {
                 disk,
                 is_low_on_space,
                 fullest_disk,
+                glibc: glibc().map(str::to_owned),
             });
             tokio::time::sleep(PAUSE).await;
             tokio::select! {

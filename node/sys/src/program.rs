@@ -1,4 +1,4 @@
-//! The version and the package of this relupd, and the proxy that it runs.
+//! The version and the package of this relupd, and the proxy and the C library that it runs with.
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -37,6 +37,16 @@ pub fn program() -> &'static Program {
         let facts = facts.and_then(|path| std::fs::read_to_string(path).ok());
         Program::from_facts(facts.as_deref().unwrap_or_default())
     })
+}
+
+/// The version of this machine's glibc, such as `2.36`; `None` if it has another C library.
+pub fn glibc() -> Option<&'static str> {
+    static VERSION: OnceLock<Option<String>> = OnceLock::new();
+    let ask = || {
+        let answer = std::process::Command::new("getconf").arg("GNU_LIBC_VERSION").output().ok()?;
+        Some(String::from_utf8_lossy(&answer.stdout).trim().strip_prefix("glibc ")?.to_owned())
+    };
+    VERSION.get_or_init(ask).as_deref()
 }
 
 impl Program {

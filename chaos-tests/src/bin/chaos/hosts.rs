@@ -10,6 +10,7 @@ use chaos_tests::hosts::host::Disks;
 use chaos_tests::hosts::image::{Image, Suite, build_root};
 use chaos_tests::hosts::incidents::{self, Incident};
 use chaos_tests::hosts::sandbox;
+use chaos_tests::hosts::setup::builder::Downloads;
 use chaos_tests::hosts::walk::{self, WalkOptions};
 use chaos_tests::hosts::{
     ContainerHosts, ansible, audit, distribution, moves, overlap, proxy, recovery, rotation, servicing,
@@ -49,6 +50,12 @@ enum Scene {
     },
     /// Set up bare hosts over ssh from a laptop on their public network, and deploy from there and from CI; on five hosts
     Setup,
+    /// Deploy from a laptop without Erlang, which builds on a host, with and without an image; on three hosts
+    Builder {
+        /// OTP of the hosts' and the image's Debian: 25, 27 or 29 [default: 25]
+        #[arg(long)]
+        otp: Option<u16>,
+    },
     /// Rotate the CA under load and through faults, replace it after a compromise, and outlive all certificates; on five hosts
     Rotation,
     /// Run both phases of the Ansible role, each of them twice
@@ -143,8 +150,12 @@ enum Scene {
 
 impl Arguments {
     fn suite(&self) -> anyhow::Result<Option<Suite>> {
-        let Scene::Distribution { otp, .. } = self.scene else { return Ok(None) };
+        let (Scene::Distribution { otp, .. } | Scene::Builder { otp }) = self.scene else { return Ok(None) };
         otp.map(Suite::of_otp).transpose()
+    }
+
+    fn downloads(&self) -> anyhow::Result<Downloads> {
+        Downloads::ensure(self.suite()?.unwrap_or(Suite::Bookworm), Path::new(common::ZOO))
     }
 
     /// The zoo has the same systems to build with.
@@ -176,6 +187,9 @@ fn prepare(arguments: &Arguments) -> anyhow::Result<()> {
         bail!("{why}");
     }
     common::image(arguments.suite()?)?;
+    if matches!(arguments.scene, Scene::Builder { .. }) {
+        arguments.downloads()?;
+    }
     let runtime = Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         Samples::shared().await?;
@@ -241,6 +255,7 @@ async fn play(
         }
         Scene::Ansible => report.extend(ansible::play(hosts, samples, Show::Stdout).await?),
         Scene::Setup => report.extend(setup::play(hosts, Show::Stdout).await?),
+        Scene::Builder { .. } => setup::builder::play(hosts, &arguments.downloads()?, Show::Stdout).await?,
         Scene::Rotation => {
             report.extend(rotation::play(hosts, &arguments.choirs().await?, Show::Stdout).await?)
         }

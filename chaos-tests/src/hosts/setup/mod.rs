@@ -1,5 +1,6 @@
 //! `relupctl setup` and everything after it, over a real sshd, from a laptop that cannot reach the cluster's network.
 
+pub mod builder;
 mod ci;
 mod laptop;
 mod proxy;

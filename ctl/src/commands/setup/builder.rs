@@ -7,7 +7,6 @@ use crate::project::Build;
 use crate::project::tool::Tool;
 use crate::ssh::Host;
 use relupd_core::{Message, bail, message};
-use std::process::Command;
 
 pub(super) const SCRIPT: &str = include_str!("scripts/builder.sh");
 
@@ -17,14 +16,13 @@ pub(super) struct Laptop {
     system: &'static str,
     /// Debian's name for it.
     architecture: &'static str,
-    glibc: Option<String>,
+    glibc: Option<&'static str>,
     /// The project's build tool, if it is not installed.
     missing: Option<&'static str>,
 }
 
 impl Laptop {
     pub(super) fn inspect(program: Option<&'static str>) -> Self {
-        let glibc = Command::new("getconf").arg("GNU_LIBC_VERSION").output().ok();
         Self {
             system: std::env::consts::OS,
             architecture: match std::env::consts::ARCH {
@@ -32,9 +30,7 @@ impl Laptop {
                 "aarch64" => "arm64",
                 other => other,
             },
-            glibc: glibc.and_then(|ran| {
-                Some(String::from_utf8_lossy(&ran.stdout).trim().strip_prefix("glibc ")?.to_owned())
-            }),
+            glibc: relupd_sys::program::glibc(),
             missing: program.filter(|program| !files::is_on_path(program)),
         }
     }
@@ -44,7 +40,7 @@ impl Laptop {
         let hosts = &nodes.first()?.facts.architecture;
         let oldest =
             nodes.iter().map(|node| &node.facts.build.glibc).min_by_key(|glibc| version_numbers(glibc))?;
-        Some(match (&self.glibc, self.missing) {
+        Some(match (self.glibc, self.missing) {
             _ if self.system != "linux" => "it does not run Linux".to_owned(),
             _ if self.architecture != hosts => format!("it is {}, and they are {hosts}", self.architecture),
             (_, Some(program)) => format!("it has no {program}"),
@@ -139,14 +135,13 @@ mod tests {
     #[test]
     fn a_laptop_builds_only_what_the_oldest_host_can_run() {
         let nodes = [node("a", "2.41", 1, false), node("b", "2.36", 1, false)];
-        let same =
-            Laptop { system: "linux", architecture: "amd64", glibc: Some("2.9".into()), missing: None };
+        let same = Laptop { system: "linux", architecture: "amd64", glibc: Some("2.9"), missing: None };
         assert_eq!(same.obstacle(&nodes), None);
         for (laptop, expected) in [
             (Laptop { system: "macos", ..same.clone() }, "it does not run Linux"),
             (Laptop { architecture: "arm64", ..same.clone() }, "it is arm64, and they are amd64"),
             (Laptop { missing: Some("mix"), ..same.clone() }, "it has no mix"),
-            (Laptop { glibc: Some("2.39".into()), ..same }, "it has glibc 2.39, and they have 2.36"),
+            (Laptop { glibc: Some("2.39"), ..same }, "it has glibc 2.39, and they have 2.36"),
         ] {
             assert_eq!(laptop.obstacle(&nodes).unwrap(), expected);
         }

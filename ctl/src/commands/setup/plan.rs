@@ -182,14 +182,13 @@ fn selects(spec: &AppSpec, labels: &BTreeMap<String, String>) -> bool {
     spec.placement.iter().all(|(key, value)| labels.get(key) == Some(value))
 }
 
-/// Setup never edits an existing relupd.toml: another label can move any app of the cluster.
+/// Setup never labels an existing node: another label can move any app of the cluster.
 fn lacks_labels(spec: &AppSpec, place: &str) -> Message {
     let labels: Vec<String> =
         spec.placement.iter().map(|(key, value)| format!("{key:?} = {value:?}")).collect();
     message!(
         "app {} will not run on {place}, because it needs the labels {{ {} }}", spec.name, labels.join(", ");
-        hint: "on each host that should run it, add them to `node.labels` in /etc/relupd/relupd.toml, and \
-         run `systemctl restart relupd`"
+        hint: "add them to each node that should run it with `relupctl node label NODE KEY=VALUE`"
     )
 }
 

@@ -9,7 +9,7 @@ use url::Url;
 
 /// A name as in Debian Policy 5.6.1, which apt-get cannot take for an option, a file or a version. It may not end in
 /// `-`, which would make apt-get remove the package.
-pub(super) fn package(name: &str) -> Result<(), Message> {
+pub fn check_package(name: &str) -> Result<(), Message> {
     let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     let is_name = name.len() >= 2
         && name.starts_with(is_plain)

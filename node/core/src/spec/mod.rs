@@ -18,7 +18,7 @@ pub(crate) mod upgrade;
 mod window;
 mod write;
 
-pub use check::{InvalidSecret, check_secret, check_variable_size, is_https};
+pub use check::{InvalidSecret, check_package, check_secret, check_variable_size, is_https};
 pub use distribution::{Distribution, DistributionMode, MODE_VARIABLE};
 pub use gates::{GateAction, Gates, PrometheusCheck, Signal, Threshold};
 pub use listen::{

@@ -126,7 +126,7 @@ fn release_name(root: &mut Section<'_, '_>, app: Option<&AppName>) -> Option<Rel
 fn packages(root: &mut Section<'_, '_>) -> Vec<String> {
     let names = BTreeSet::from_iter(root.strings("packages").unwrap_or_default());
     for name in &names {
-        if let Err(error) = check::package(name) {
+        if let Err(error) = check::check_package(name) {
             root.reject("packages", error);
         }
     }

@@ -8,6 +8,7 @@ use std::fmt;
 use std::net::SocketAddr;
 
 const DAEMON_VERSION: &str = "daemon.version";
+const GLIBC: &str = "glibc";
 const APP_PREFIX: &str = "app.";
 const DISK: &str = "disk";
 const LOW_SPACE: &str = "disk.low";
@@ -24,6 +25,7 @@ pub struct NodeFacts {
     pub is_low_on_space: bool,
     /// `None` if the node did not report it.
     pub fullest_disk: Option<DiskSpace>,
+    pub glibc: Option<String>,
 }
 
 /// Sizes are in bytes.
@@ -73,7 +75,8 @@ impl NodeFacts {
         let fullest = self.fullest_disk.iter().map(|disk| {
             (FULLEST_DISK.to_owned(), serde_json::to_string(disk).expect("plain values are always JSON"))
         });
-        version.chain(apps).chain(disk).chain(low_space).chain(fullest).collect()
+        let glibc = self.glibc.iter().map(|version| (GLIBC.to_owned(), version.clone()));
+        version.chain(apps).chain(disk).chain(low_space).chain(fullest).chain(glibc).collect()
     }
 
     pub(super) fn from_key_values<'a>(key_values: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
@@ -85,6 +88,8 @@ impl NodeFacts {
                 facts.disk = Some(value.to_owned());
             } else if key == LOW_SPACE {
                 facts.is_low_on_space = true;
+            } else if key == GLIBC {
+                facts.glibc = Some(value.to_owned());
             } else if key == FULLEST_DISK {
                 facts.fullest_disk = serde_json::from_str(value).ok();
             } else if let Some(name) = key.strip_prefix(APP_PREFIX)
@@ -118,6 +123,7 @@ pub struct GossipPeer {
     pub disk: Option<String>,
     pub is_low_on_space: bool,
     pub fullest_disk: Option<DiskSpace>,
+    pub glibc: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -187,7 +193,8 @@ impl GossipView {
 
 impl GossipPeer {
     fn alive(announced: &Announcement) -> Self {
-        let NodeFacts { daemon_version, apps, disk, is_low_on_space, fullest_disk } = announced.facts.clone();
+        let NodeFacts { daemon_version, apps, disk, is_low_on_space, fullest_disk, glibc } =
+            announced.facts.clone();
         Self {
             address: announced.address,
             liveness: PeerLiveness::Alive,
@@ -196,6 +203,7 @@ impl GossipPeer {
             disk,
             is_low_on_space,
             fullest_disk,
+            glibc,
         }
     }
 
@@ -209,6 +217,7 @@ impl GossipPeer {
             disk,
             is_low_on_space: false,
             fullest_disk: None,
+            glibc: None,
         }
     }
 
@@ -240,6 +249,7 @@ mod tests {
             disk: Some("/opt has 9 MiB of 9000 MiB left".to_owned()),
             is_low_on_space: true,
             fullest_disk: Some(DiskSpace { path: "/opt".to_owned(), free: 9 << 20, size: 9000 << 20 }),
+            glibc: Some("2.36".to_owned()),
         }
     }
 

@@ -39,6 +39,7 @@ pub(crate) fn node(state: &ClusterState, observed: &Observed, record: &NodeRecor
         certificate_expires_at: expires.map(time),
         instances: instances.collect(),
         upgrade: None,
+        glibc: member.and_then(|member| member.glibc.clone()).unwrap_or_default(),
         drain: record.drain.as_ref().map(|found| drain(state, observed, record, found)),
     }
 }

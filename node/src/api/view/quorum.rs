@@ -193,6 +193,7 @@ mod tests {
                 disk: None,
                 is_low_on_space: false,
                 fullest_disk: None,
+                glibc: None,
             };
             (samples::node(number), peer)
         };

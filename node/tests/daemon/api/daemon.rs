@@ -231,6 +231,7 @@ impl Parts {
             disk: None,
             is_low_on_space: false,
             fullest_disk: None,
+            glibc: None,
         };
         let members = world.state.present_nodes().map(|record| (record.id, member.clone())).collect();
         let memory = Arc::new(MemoryCluster::new(world));
