@@ -6,6 +6,7 @@ use crate::commands::{
     status, upgrade, web,
 };
 use crate::project::{LOCAL, Project};
+use crate::{help, unknown_command};
 use clap::error::ErrorKind;
 use clap::{Arg, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
@@ -24,7 +25,8 @@ Exit codes:
   2  invalid usage
   3  the rollout or relupd upgrade was held or rolled back, or an audit has open findings
   4  the rollout or a host needs an operator
-  5  relupctl stopped waiting while the rollout continues, or some hosts are not upgraded yet";
+  5  relupctl stopped waiting while the rollout continues, or some hosts are not upgraded yet
+`relupctl run COMMAND` exits with the code of its command";
 
 /// clap's default template, with one line in place of the global options.
 const SUBCOMMAND_HELP: &str = "\
@@ -37,8 +39,9 @@ See `relupctl --help` for global options, such as --output{after-help}";
 
 /// Deploy and hot-upgrade Erlang and Elixir releases on your servers
 ///
-/// By default, relupctl connects to the relupd daemon on this host. From another machine, authenticate with --identity,
-/// or select a cluster with --context. In a project that has a relupd.app.toml, commands default to its app.
+/// Run relupctl in your project: commands default to the app in its relupd.app.toml, and to the cluster that `relupctl
+/// setup` saved as your default context. Choose another cluster with --env, --context or --local. Without a context,
+/// relupctl connects to the daemon on this host.
 #[derive(Debug, Parser)]
 #[command(
     name = "relupctl",
@@ -89,6 +92,8 @@ pub(crate) enum Command {
     /// to do. Works on any node, even without a quorum.
     #[command(after_long_help = "Example:\n  relupctl status")]
     Status,
+    #[command(flatten)]
+    Shortcut(app::Shortcut),
     /// Serve a live dashboard on this machine
     ///
     /// Prints a single-use link to a page on your own loopback address, and runs until you press Ctrl-C. The page acts
@@ -196,6 +201,8 @@ impl Command {
         match self {
             Self::Rollout(command) if command.is_watching() => None,
             Self::App(app::Command::Daemon(command)) if command.is_watching() => None,
+            // Like the commands that they stand for.
+            Self::Shortcut(_) => None,
             // Apps can take arbitrarily long to stop.
             Self::Node(node::Command::Drain(_)) => None,
             // Sending a large release over a slow link takes a long time.
@@ -236,7 +243,7 @@ impl Cli {
     pub(crate) fn from_command_line() -> Self {
         let parsed = Self::parse_with(definition()).or_else(|error| match error.kind() {
             ErrorKind::MissingRequiredArgument => Self::with_app_of_project().ok_or(error),
-            _ => Err(error),
+            _ => Err(unknown_command::with_suggestion(error, &Cli::command())),
         });
         parsed.unwrap_or_else(|error| crate::exit::with_usage_error(&error))
     }
@@ -273,7 +280,7 @@ fn definition() -> clap::Command {
     let command = Cli::command();
     let global = command.get_arguments().filter(|argument| argument.is_global_set());
     let hidden: Vec<Arg> = global.map(|argument| argument.clone().hide(true)).collect();
-    command.mut_subcommands(|subcommand| with_subcommand_help(subcommand.args(&hidden)))
+    help::with_groups(command.mut_subcommands(|subcommand| with_subcommand_help(subcommand.args(&hidden))))
 }
 
 fn with_subcommand_help(command: clap::Command) -> clap::Command {
@@ -292,9 +299,10 @@ mod tests {
     /// The full name and the definition of every visible command.
     fn commands(words: &str, command: &clap::Command) -> Vec<(String, clap::Command)> {
         // clap adds the command `help` itself.
-        let seen = command
-            .get_subcommands()
-            .filter(|subcommand| !subcommand.is_hide_set() && subcommand.get_name() != "help");
+        let seen = command.get_subcommands().filter(|subcommand| match words {
+            "relupctl" => help::listed().contains(&subcommand.get_name()),
+            _ => !subcommand.is_hide_set() && subcommand.get_name() != "help",
+        });
         let below =
             seen.flat_map(|subcommand| commands(&format!("{words} {}", subcommand.get_name()), subcommand));
         std::iter::once((words.to_owned(), command.clone())).chain(below).collect()
@@ -304,6 +312,59 @@ mod tests {
     fn the_definition_is_sound() {
         Cli::command().debug_assert();
         definition().debug_assert();
+    }
+
+    #[test]
+    fn every_visible_command_is_in_one_group_of_the_help() {
+        let root = Cli::command();
+        let visible = root.get_subcommands().filter(|command| !command.is_hide_set());
+        let (mut visible, mut listed) =
+            (Vec::from_iter(visible.map(clap::Command::get_name)), help::listed());
+        visible.sort_unstable();
+        listed.sort_unstable();
+        assert_eq!(visible, listed);
+    }
+
+    #[test]
+    fn a_shortcut_has_the_arguments_of_its_app_command() {
+        for (short, long, arguments) in [
+            ("logs", "logs", "shop -f --grep x"),
+            ("console", "console", "shop --node web-1"),
+            ("restart", "restart", "shop --watch --yes"),
+            ("secrets", "secret", "set shop DB"),
+            ("run", "run", "--node web-1 shop -- bin/migrate --all"),
+        ] {
+            let short = parse(&format!("relupctl {short} {arguments}")).unwrap().command;
+            let long = parse(&format!("relupctl app {long} {arguments}")).unwrap().command;
+            assert_eq!(short.time_limit(), long.time_limit(), "{arguments}");
+            let (Command::Shortcut(short), Command::App(app::Command::Daemon(long))) = (short, long) else {
+                panic!("{arguments}");
+            };
+            assert_eq!(format!("{:?}", app::DaemonCommand::from(short)), format!("{long:?}"));
+        }
+    }
+
+    #[test]
+    fn an_unknown_command_gets_a_suggestion() {
+        let error = |words: &str| {
+            let error = parse(&format!("relupctl {words}")).unwrap_err();
+            unknown_command::with_suggestion(error, &Cli::command()).to_string()
+        };
+        for (words, suggested) in [
+            ("exec ls", "'run'"),
+            ("--local ssh", "'console'"),
+            ("shell", "'console'"),
+            ("ps", "'status'"),
+            ("env", "'secrets'"),
+            ("log", "'logs'"),
+            ("secret set", "'secrets'"),
+            ("drain web-1", "'node drain'"),
+            ("stop", "'app stop'"),
+            ("deplyo", "'deploy'"),
+        ] {
+            assert!(error(words).contains(suggested), "{}", error(words));
+        }
+        assert!(!error("rollout stop").contains("app stop"));
     }
 
     /// clap gives a global option the value of any argument that has the same id.

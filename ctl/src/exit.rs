@@ -22,6 +22,8 @@ pub(crate) enum Exit {
     NeedsOperator,
     /// relupctl stopped waiting while the rollout continues, or some hosts are not upgraded yet.
     InProgress,
+    /// The exit code of a one-off command.
+    Command(u8),
 }
 
 impl Exit {
@@ -48,6 +50,7 @@ impl Exit {
             Self::Halted | Self::Open => 3,
             Self::NeedsOperator => 4,
             Self::InProgress => 5,
+            Self::Command(code) => code,
         }
     }
 }

@@ -6,6 +6,7 @@ mod connection;
 mod error;
 mod exit;
 mod files;
+mod help;
 #[cfg(test)]
 mod hints;
 mod human;
@@ -16,6 +17,7 @@ mod private_keys;
 mod project;
 mod ssh;
 mod suggestions;
+mod unknown_command;
 
 use cli::Cli;
 use output::OutputFormat;

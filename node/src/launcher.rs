@@ -6,7 +6,7 @@ use relupd_core::{AnyError, causes, message};
 use relupd_host::driver::start::is_marked_stopped;
 use relupd_host::launcher::error::{LaunchError, io_error};
 use relupd_host::launcher::exec::print;
-use relupd_host::launcher::{environment, jobs, libraries, program, secrets, task};
+use relupd_host::launcher::{environment, jobs, libraries, one_off, program, secrets, task};
 use relupd_host::restart::layout::RestartLayout;
 use relupd_host::service::foreign;
 use relupd_host::service::systemd::TEXT_VARIABLE;
@@ -81,6 +81,12 @@ pub enum Command {
     /// Stop a task
     #[command(hide = true)]
     EndTask(task::TaskArgs),
+    /// Run an operator's one-off command for as long as it is polled
+    #[command(hide = true)]
+    RunOneOff(task::RunTaskArgs),
+    /// Print a one-off command's new output and its result
+    #[command(hide = true)]
+    PollOneOff(one_off::PollCommandArgs),
 }
 
 #[derive(Clone, Debug, clap::Args)]
@@ -132,6 +138,8 @@ impl Command {
             Self::RunTask(args) => task::run(&args)?,
             Self::LookAtTask(args) => task::look(&args)?,
             Self::EndTask(args) => task::end(&args)?,
+            Self::RunOneOff(args) => one_off::run(&args)?,
+            Self::PollOneOff(args) => one_off::poll(&args)?,
         }
         Ok(())
     }

@@ -28,6 +28,7 @@ mod manual;
 mod membership;
 mod monitoring;
 mod notifications;
+mod one_off;
 mod overlaps;
 mod planning;
 mod prometheus;

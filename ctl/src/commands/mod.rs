@@ -73,6 +73,7 @@ async fn dispatch(command: Command, global: Global) -> anyhow::Result<Exit> {
         Command::Release(command) => release::run(command, &scope.connect().await?).await,
         Command::App(app::Command::Setup(args)) => app::setup::run(args, scope.global.output),
         Command::App(app::Command::Daemon(command)) => app::run(command, &scope).await,
+        Command::Shortcut(command) => app::run(command.into(), &scope).await,
         Command::Plan(args) => plan::run(args, &scope.connect().await?).await,
         Command::Rollout(command) => rollout::run(command, scope.connect().await?).await,
         Command::Rollback(args) => rollback::run(args, scope.connect().await?).await,
@@ -119,6 +120,9 @@ const fn changes_the_cluster(command: &Command) -> bool {
             | Command::Manual { .. }
             | Command::Cluster(
                 cluster::Command::Status { .. } | cluster::Command::Ca | cluster::Command::Backup { .. }
+            )
+            | Command::Shortcut(
+                app::Shortcut::Logs(_) | app::Shortcut::Secrets(app::secret::Command::List { .. })
             )
             | Command::Notify(notify::Command::List)
             | Command::Operator(operator::Command::List)

@@ -149,6 +149,16 @@ service! { AppService {
         let parts: Vec<v1::FollowLogsResponse> = self.prepared()?;
         Ok(Response::new(Box::pin(tokio_stream::iter(parts.into_iter().map(Ok)))))
     }
+
+    type SearchLogsStream = Logs;
+
+    /// Like a daemon before 0.4.0.
+    async fn search_logs(
+        &self,
+        _: Request<v1::SearchLogsRequest>,
+    ) -> Result<Response<Self::SearchLogsStream>, Status> {
+        Err(Status::unimplemented(""))
+    }
 }
 
 service! { ClusterService {
@@ -169,6 +179,7 @@ service! { NodeService {
     get_node(GetNodeRequest) -> GetNodeResponse,
     repair_node(RepairNodeRequest) -> RepairNodeResponse,
     rename_node(RenameNodeRequest) -> RenameNodeResponse,
+    set_node_labels(SetNodeLabelsRequest) -> SetNodeLabelsResponse,
     drain_node(DrainNodeRequest) -> DrainNodeResponse,
     undrain_node(UndrainNodeRequest) -> UndrainNodeResponse,
 }}

@@ -119,6 +119,8 @@ pub enum Change {
     Outages,
     /// Nodes report new crashes after a deploy.
     LateCrashes,
+    /// Events distinguish one-off commands from expressions.
+    OneOffCommands,
     /// Apps can be behind the proxy, with certificates, and in maintenance.
     Proxy,
     /// Operators can set and remove a node's labels.
@@ -167,6 +169,7 @@ impl Change {
             | Self::WritablePaths
             | Self::Outages
             | Self::LateCrashes
+            | Self::OneOffCommands
             | Self::Proxy
             | Self::Labels
             | Self::Packages

@@ -1,8 +1,10 @@
 //! Runs tasks on this host. A task runs as the app's user, under a relupd process that outlives the daemon and writes
-//! the result to disk (`launcher/task.rs`), where a restarted daemon can find it.
+//! the result to disk (`launcher/task.rs`), where a restarted daemon can find it. One-off commands run in the same way
+//! (`launcher/one_off.rs`).
 
 use crate::driver::start::AppUser;
 use crate::files::{AtPath as _, blocking, ensure_directory};
+use crate::launcher::one_off::CommandOutput;
 use crate::launcher::task::{HostArgs, PRIVATE, TaskSnapshot};
 use crate::redact::Redactor;
 use crate::service::Service;
@@ -12,6 +14,8 @@ use crate::settings::start::{Environment, HostSnapshot, StartSettings};
 use relupd_core::Message;
 use relupd_core::driver::DriverError;
 use relupd_core::ids::{AppName, CommandId};
+use relupd_core::words::without_colours;
+use relupd_sys::durable;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -48,13 +52,51 @@ impl TaskHost {
         command: Vec<OsString>,
         settings: StartSettings,
     ) -> Result<PreparedTask, DriverError> {
+        self.detached_job("run-task", id, command, settings).await.map(PreparedTask)
+    }
+
+    /// Starts a one-off command, which runs for as long as it is polled.
+    pub async fn begin_command(
+        &self,
+        id: CommandId,
+        command: Vec<OsString>,
+        settings: StartSettings,
+    ) -> Result<(), DriverError> {
+        let job = self.detached_job("run-one-off", id, command, settings).await?;
+        self.send(job).await.map(drop)
+    }
+
+    /// Waits briefly for a one-off command's output from this position. As in the app's logs, only secrets are masked.
+    pub async fn poll_command(
+        &self,
+        id: CommandId,
+        from: u64,
+        stop: bool,
+    ) -> Result<CommandOutput, DriverError> {
+        let mut own: Vec<OsString> = vec!["--from".into(), from.to_string().into()];
+        own.extend(stop.then(|| OsString::from("--stop")));
+        let output = self.send(self.job("poll-one-off", id, own, Environment::new())).await?;
+        let output: CommandOutput =
+            serde_json::from_str(&output).map_err(|error| failed(error.to_string().into()))?;
+        let redactor = Redactor::of(self.app.as_str());
+        Ok(durable::blocking(move || CommandOutput { text: redactor.mask_secrets(&output.text), ..output })
+            .await)
+    }
+
+    async fn detached_job(
+        &self,
+        subcommand: &str,
+        id: CommandId,
+        command: Vec<OsString>,
+        settings: StartSettings,
+    ) -> Result<Job, DriverError> {
         self.create_private_directory().await?;
         let own = self.host_arguments(&settings).into_iter().chain(["--".into()]).chain(command).collect();
         let of_unit = self.service.own_variables().await?;
         let environment = with(with(settings.encoded_environment(), settings.secrets), of_unit);
         let environment = with(environment, self.variables(settings.host).await?);
-        let job = self.job("run-task", id, own, environment);
-        Ok(PreparedTask(Job { is_detached: true, reads_variables: true, ..job }))
+        let job = self.job(subcommand, id, own, environment);
+        Ok(Job { is_detached: true, reads_variables: true, ..job })
     }
 
     /// Returns `Failed` if the task did not start. After any other error, poll the task to find out.
@@ -76,7 +118,7 @@ impl TaskHost {
             serde_json::from_str(&output).map_err(|error| failed(error.to_string().into()))?;
         let redactor = Redactor::of(self.app.as_str());
         redactor.add_variables(&self.variables(settings.host).await?);
-        report.printed.text = redactor.mask(&report.printed.text);
+        report.printed.text = redactor.mask(&without_colours(&report.printed.text));
         Ok(report)
     }
 

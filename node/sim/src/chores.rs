@@ -152,7 +152,7 @@ impl Chore {
             Self::OpenConsole => Command::RecordSession {
                 app,
                 node: Some(host),
-                session: VmSession { is_console: true, lasted: None },
+                session: VmSession { is_console: true, is_run: false, lasted: None },
             },
             Self::RenewOperator => state.fenced(keys(KeyCommand::RenewOperator { name, certificate, key })),
             Self::ConfirmOperator => keys(KeyCommand::ConfirmOperator { name }),

@@ -6,6 +6,7 @@ pub(crate) mod context;
 pub(crate) mod drivers;
 pub(crate) mod incidents;
 pub(crate) mod libraries;
+mod one_off;
 pub(crate) mod open;
 pub(crate) mod peer_lists;
 pub(crate) mod plan_placement;

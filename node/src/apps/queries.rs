@@ -1,6 +1,7 @@
 //! Answers operators' queries about an app on this host.
 
 use super::context::HostContext;
+use super::one_off;
 use crate::query::{AppHost, AppQuery, HostError};
 use async_trait::async_trait;
 use futures::future::join_all;
@@ -33,6 +34,9 @@ impl AppHost for HostContext {
             AppQuery::Log(asked) => {
                 answer.log = Some(logs::read(&node.node.state_dir, spec, asked.lines, &asked.after).await?);
             }
+            AppQuery::LogSearch(asked) => {
+                answer.log = Some(logs::search(&node.node.state_dir, spec, asked).await?);
+            }
             AppQuery::Peers(_) => {
                 let (vm, cluster) = (self.vm(app)?, state.app(app)?.cluster.as_ref());
                 let port = cluster.map(|cluster| cluster.port + vm.slot().of(&[0, 1]));
@@ -48,6 +52,7 @@ impl AppHost for HostContext {
                 ))?;
                 answer.console = Some(self.vm(app)?.console(asked.handle, step).await?);
             }
+            AppQuery::Run(asked) => answer.run = Some(Box::pin(one_off::answer(self, app, asked)).await?),
             AppQuery::Verdict(changes) => {
                 let changes = serde_json::from_slice(&changes).map_err(|error| causes(&error))?;
                 let verdict = self.verdict(app, &changes).await?;

@@ -3,10 +3,15 @@
 use crate::connection::{Session, answer};
 use crate::error::Context as _;
 use crate::exit::ServerError;
+use crate::human;
 use crate::output::{line, printable};
 use clap::Args;
-use relupd_core::Message;
+use jiff::{Timestamp, Zoned, civil};
+use regex::Regex;
+use relupd_core::words::without_colours;
+use relupd_core::{Message, bail};
 use relupd_proto::api::v1;
+use std::time::SystemTime;
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
@@ -15,19 +20,66 @@ pub(crate) struct Arguments {
     /// Show only the logs from this node
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
-    /// Number of recent lines to show per node
+    /// Number of recent lines to show per node, of those that match
     #[arg(long, value_name = "NUMBER", default_value_t = 100)]
     lines: u32,
     /// Stream new lines until you press Ctrl-C
     #[arg(long, short)]
     follow: bool,
+    /// Show only lines newer than this, e.g. 2h, 14:30 or "2026-12-24 14:30"
+    #[arg(long, value_name = "DURATION|TIME", value_parser = since_now)]
+    since: Option<Timestamp>,
+    /// Show only lines that match this regular expression; start it with (?i) to ignore case
+    #[arg(long, value_name = "PATTERN", value_parser = Regex::new)]
+    grep: Option<Regex>,
+}
+
+fn since_now(text: &str) -> Result<Timestamp, String> {
+    since(text, &human::now().to_zoned(jiff::tz::TimeZone::system()))
+}
+
+/// A time without an offset is in the zone of `now`, and one without a date is today's.
+fn since(text: &str, now: &Zoned) -> Result<Timestamp, String> {
+    let in_zone =
+        |time: civil::DateTime| time.to_zoned(now.time_zone().clone()).ok().map(|time| time.timestamp());
+    let since = if let Ok(age) = humantime::parse_duration(text) {
+        Some(now.timestamp().checked_sub(age).unwrap_or(Timestamp::UNIX_EPOCH))
+    } else if let Ok(time) = text.parse::<Timestamp>() {
+        Some(time)
+    } else if let Ok(time) = text.parse::<civil::DateTime>() {
+        in_zone(time)
+    } else {
+        // Without a colon, it is more likely a duration that lacks its unit.
+        let time = text.parse::<civil::Time>().ok().filter(|_| text.contains(':'));
+        time.and_then(|time| in_zone(now.date().to_datetime(time)))
+    };
+    match since {
+        Some(since) if since > now.timestamp() => Err("it is in the future".to_owned()),
+        Some(since) => Ok(since.max(Timestamp::UNIX_EPOCH)),
+        None => Err("expected a duration such as 2h, or a time such as 14:30 or 2026-12-24T14:30".to_owned()),
+    }
 }
 
 pub(super) async fn run(arguments: Arguments, session: &Session) -> anyhow::Result<()> {
-    let Arguments { app, node, lines, follow } = arguments;
+    let Arguments { app, node, lines, follow, since, grep } = arguments;
     let names_nodes = node.is_none();
     let request = v1::FollowLogsRequest { app, node: node.unwrap_or_default(), lines, follow };
-    let mut parts = answer(session.apps().follow_logs(request).await)?;
+    // A search is a request of its own, so that an older daemon refuses it instead of ignoring the filters.
+    let mut parts = if since.is_none() && grep.is_none() {
+        answer(session.apps().follow_logs(request).await)?
+    } else {
+        let search = v1::SearchLogsRequest {
+            logs: Some(request),
+            since: since.map(|since| SystemTime::from(since).into()),
+            pattern: grep.map(|pattern| pattern.as_str().to_owned()).unwrap_or_default(),
+        };
+        match session.apps().search_logs(search).await {
+            Err(status) if status.code() == tonic::Code::Unimplemented => {
+                bail!("the daemon does not support --since and --grep"; hint: "upgrade relupd, or leave them out")
+            }
+            searched => answer(searched)?,
+        }
+    };
     let (mut errors, mut has_lines) = (Vec::new(), false);
     while let Some(part) = parts.message().await.map_err(ServerError::from).context("log stream failed")? {
         if !part.notice.is_empty() {
@@ -44,7 +96,8 @@ pub(super) async fn run(arguments: Arguments, session: &Session) -> anyhow::Resu
             session.format.print_next(&part, |_| String::new())?;
             continue;
         }
-        for text in part.text.lines() {
+        // Daemons before 0.4.0 leave colours in.
+        for text in without_colours(&part.text).lines() {
             let node = if names_nodes { format!("{}  ", part.node_name) } else { String::new() };
             line(&format!("{node}{}", printable(text)))?;
         }
@@ -53,4 +106,27 @@ pub(super) async fn run(arguments: Arguments, session: &Session) -> anyhow::Resu
         return Err(Message::join(errors, "; ").context("no node returned logs").into());
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use jiff::tz::{TimeZone, offset};
+
+    #[test]
+    fn since_takes_a_duration_or_a_time_in_the_past() {
+        let now = "2026-12-24T15:00:00Z".parse::<Timestamp>().unwrap().to_zoned(TimeZone::fixed(offset(1)));
+        for (text, expected) in [
+            ("90m", "2026-12-24T13:30:00Z"),
+            ("14:30", "2026-12-24T13:30:00Z"),
+            ("2026-12-23", "2026-12-22T23:00:00Z"),
+            ("2026-12-23 14:30", "2026-12-23T13:30:00Z"),
+            ("2026-12-23T14:30:00.250+0200", "2026-12-23T12:30:00.25Z"),
+        ] {
+            assert_eq!(since(text, &now).unwrap().to_string(), expected, "{text}");
+        }
+        for text in ["16:01", "10", "yesterday", ""] {
+            assert!(since(text, &now).is_err(), "{text}");
+        }
+    }
 }

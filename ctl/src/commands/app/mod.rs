@@ -8,6 +8,7 @@ mod errors;
 mod freeze;
 mod logs;
 mod maintenance;
+mod one_off;
 mod peers;
 mod reference;
 mod rpc;
@@ -85,7 +86,9 @@ pub(crate) enum DaemonCommand {
     /// Show an app's logs
     ///
     /// Use this to find out why an app is unhealthy. Under systemd, the logs come from each host's journal.
-    #[command(after_long_help = "Example:\n  relupctl app logs shop --follow")]
+    #[command(
+        after_long_help = "Example:\n  relupctl app logs shop --follow\n  relupctl app logs shop --since 2h --grep timeout"
+    )]
     Logs(logs::Arguments),
     /// List the crashes of an app's processes
     ///
@@ -118,6 +121,15 @@ pub(crate) enum DaemonCommand {
     /// stopped after --timeout.
     #[command(after_long_help = "Example:\n  relupctl app rpc shop 'erlang:memory(total)' --all")]
     Rpc(rpc::Arguments),
+    /// Run a one-off command in a new process of an app
+    ///
+    /// Use this for seeds and other scripts. The command runs on one node with the app's release, user, variables and
+    /// secrets, even while the app is down. Requires the console right. relupctl prints the command's output and exits
+    /// with its code. Ctrl-C, --timeout or a lost connection stops it.
+    #[command(
+        after_long_help = "Example:\n  relupctl app run shop eval 'Shop.Release.seed()'\n  relupctl app run shop --node web-2 -- bin/migrate --all"
+    )]
+    Run(one_off::Arguments),
     /// Manage an app's secrets, such as passwords
     ///
     /// Refer to a secret as {{secret.NAME}} in the spec's environment. The cluster stores secrets encrypted and never
@@ -143,20 +155,7 @@ pub(crate) enum DaemonCommand {
     /// Use this when the app needs a fresh start, for example after a change on the host. The restart is an ordinary
     /// rollout: it halts if a node does not become healthy.
     #[command(after_long_help = "Example:\n  relupctl app restart shop --node web-2")]
-    Restart {
-        /// Name of the app
-        app: String,
-        /// Restart only on this node (name or ID)
-        #[arg(long)]
-        node: Option<String>,
-        /// Watch the rollout until it finishes
-        #[arg(long, short)]
-        watch: bool,
-        #[command(flatten)]
-        exception: Override,
-        #[command(flatten)]
-        consent: super::rollback::Consent,
-    },
+    Restart(RestartArgs),
     /// Take over an app that was started outside relupd
     ///
     /// Use this when `relupctl status` reports such an app. It starts a rollout that restarts the same version node by
@@ -232,16 +231,82 @@ pub(crate) enum DaemonCommand {
     },
 }
 
+#[derive(Debug, clap::Args)]
+pub(crate) struct RestartArgs {
+    /// Name of the app
+    app: String,
+    /// Restart only on this node (name or ID)
+    #[arg(long)]
+    node: Option<String>,
+    /// Watch the rollout until it finishes
+    #[arg(long, short)]
+    watch: bool,
+    #[command(flatten)]
+    exception: Override,
+    #[command(flatten)]
+    consent: super::rollback::Consent,
+}
+
+// The commands that also work without `app`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Shortcut {
+    /// Show an app's logs
+    ///
+    /// Use this to find out why an app is unhealthy. It is short for `relupctl app logs APP`.
+    #[command(
+        after_long_help = "Example:\n  relupctl logs shop --follow\n  relupctl logs shop --since 2h --grep timeout"
+    )]
+    Logs(logs::Arguments),
+    /// Open a shell in an app's running VM
+    ///
+    /// Requires the console right. Ctrl-C interrupts an evaluation; Ctrl-D exits. It is short for
+    /// `relupctl app console APP`.
+    #[command(after_long_help = "Example:\n  relupctl console shop")]
+    Console(console::Arguments),
+    /// Run a one-off command in a new process of an app
+    ///
+    /// Use this for seeds and other scripts, even while the app is down. Requires the console right. It is short for
+    /// `relupctl app run COMMAND`.
+    #[command(
+        after_long_help = "Example:\n  relupctl run eval 'Shop.Release.seed()'\n  relupctl run shop -- bin/migrate --all"
+    )]
+    Run(one_off::Arguments),
+    /// Manage an app's secrets, such as passwords
+    ///
+    /// Refer to a secret as {{secret.NAME}} in the spec's environment. These commands are also available under
+    /// `relupctl app`, as `secret`.
+    #[command(subcommand, after_long_help = "Example:\n  relupctl secrets set shop DB_PASSWORD")]
+    Secrets(secret::Command),
+    /// Perform a rolling restart of an app
+    ///
+    /// The restart halts if a node does not become healthy. It is short for `relupctl app restart APP`.
+    #[command(after_long_help = "Example:\n  relupctl restart shop --watch")]
+    Restart(RestartArgs),
+}
+
+impl From<Shortcut> for DaemonCommand {
+    fn from(shortcut: Shortcut) -> Self {
+        match shortcut {
+            Shortcut::Logs(arguments) => Self::Logs(arguments),
+            Shortcut::Console(arguments) => Self::Console(arguments),
+            Shortcut::Run(arguments) => Self::Run(arguments),
+            Shortcut::Secrets(command) => Self::Secret(command),
+            Shortcut::Restart(arguments) => Self::Restart(arguments),
+        }
+    }
+}
+
 impl DaemonCommand {
     pub(crate) const fn is_watching(&self) -> bool {
         matches!(
             self,
-            Self::Restart { .. }
+            Self::Restart(_)
                 | Self::Adopt { watch: true, .. }
                 | Self::Adopt { dry_run: true, .. }
                 | Self::Logs(_)
                 | Self::Console(_)
                 | Self::Rpc(_)
+                | Self::Run(_)
                 | Self::Dumps(dumps::Arguments { fetch: Some(_), .. })
         )
     }
@@ -276,18 +341,14 @@ pub(super) async fn run(command: DaemonCommand, scope: &Scope) -> anyhow::Result
         DaemonCommand::Peers { app } => peers::run(app, &session).await?,
         DaemonCommand::Console(arguments) => console::run(arguments, &session).await?,
         DaemonCommand::Rpc(arguments) => return rpc::run(arguments, &session).await,
-        DaemonCommand::Secret(command) => {
-            let target = &scope.global.target;
-            let environment = if target.local { Some(LOCAL) } else { target.env.as_deref() };
-            let own = scope.project.as_ref().and_then(|project| project.app(environment));
-            secret::run(command, &session, own).await?;
-        }
+        DaemonCommand::Run(arguments) => return one_off::run(arguments, &session, own_app(scope)).await,
+        DaemonCommand::Secret(command) => secret::run(command, &session, own_app(scope)).await?,
         DaemonCommand::Certificate(command) => certificate::run(command, &session).await?,
         DaemonCommand::Start { app } => {
             let started = answer(apps.start_app(v1::StartAppRequest { name: app }).await)?;
             print_request(&session, &present(started.app)?, "start")?;
         }
-        DaemonCommand::Restart { app, node, watch, exception, consent } => {
+        DaemonCommand::Restart(RestartArgs { app, node, watch, exception, consent }) => {
             let (goal, node) = (v1::PlanGoal::Restart.into(), node.unwrap_or_default());
             let request = v1::CreatePlanRequest { app, goal, node, ..Default::default() };
             return super::rollback::start_with_consent(request, session, watch, exception, consent).await;
@@ -311,6 +372,13 @@ pub(super) async fn run(command: DaemonCommand, scope: &Scope) -> anyhow::Result
         DaemonCommand::Remove { app, purge, yes } => remove(&session, app, purge, yes).await?,
     }
     Ok(Exit::Done)
+}
+
+/// The app of the project in this directory.
+fn own_app(scope: &Scope) -> Option<String> {
+    let target = &scope.global.target;
+    let environment = if target.local { Some(LOCAL) } else { target.env.as_deref() };
+    scope.project.as_ref()?.app(environment)
 }
 
 /// The updated app, and the changes in its new spec.

@@ -25,7 +25,9 @@ pub(crate) enum Command {
     /// The value takes effect with the next rollout, which restarts the app. A rollback restores the previous value.
     /// The value is read from stdin, because command lines are visible to every user on the host.
     /// A terminal prompts for it. The trailing newline of a single-line value is removed.
-    #[command(after_long_help = "Example:\n  relupctl app secret set shop DB_PASSWORD")]
+    #[command(
+        after_long_help = "Example:\n  relupctl app secret set shop DB_PASSWORD\n  relupctl secrets set shop DB_PASSWORD"
+    )]
     Set {
         /// Name of the app
         app: String,
@@ -40,7 +42,9 @@ pub(crate) enum Command {
     /// Each NAME=VALUE becomes a secret. Comments, `export`, quotes and quoted values with several lines work as usual,
     /// but nothing is expanded. A value that is only a variable, a command or a password manager's reference is refused,
     /// unless it is in single quotes. If any line is invalid, nothing is set.
-    #[command(after_long_help = "Example:\n  relupctl app secret import shop .env.production")]
+    #[command(
+        after_long_help = "Example:\n  relupctl app secret import shop .env.production\n  relupctl secrets import shop .env.production"
+    )]
     Import {
         /// Name of the app
         app: String,
@@ -50,7 +54,7 @@ pub(crate) enum Command {
     /// List an app's secrets, without their values
     ///
     /// Also shows which secrets the spec refers to but are not set, and which are waiting for the next rollout.
-    #[command(after_long_help = "Example:\n  relupctl app secret list shop")]
+    #[command(after_long_help = "Example:\n  relupctl app secret list shop\n  relupctl secrets list shop")]
     List {
         /// Name of the app
         app: String,
@@ -58,7 +62,9 @@ pub(crate) enum Command {
     /// Remove a secret that the spec no longer uses
     ///
     /// Old values are kept for as long as a rollback could need them.
-    #[command(after_long_help = "Example:\n  relupctl app secret remove shop DB_PASSWORD")]
+    #[command(
+        after_long_help = "Example:\n  relupctl app secret remove shop DB_PASSWORD\n  relupctl secrets remove shop DB_PASSWORD"
+    )]
     Remove {
         /// Name of the app
         app: String,

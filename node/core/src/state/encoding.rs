@@ -65,6 +65,7 @@ impl Command {
             Self::SetMaintenance { .. } | Self::ChangeHttps { .. } => Change::Proxy.since(),
             Self::SetNodeLabels { .. } => Change::Labels.since(),
             Self::ReportLateCrash { .. } => Change::LateCrashes.since(),
+            Self::RecordSession { session, .. } if session.is_run => Change::OneOffCommands.since(),
             Self::SetWebhook { settings: Some(settings), .. }
                 if settings.topics.contains(&Topic::NewCrash) =>
             {

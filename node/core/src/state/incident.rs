@@ -7,8 +7,11 @@ use std::time::Duration;
 /// An operator runs code in an app's VM. The code itself is never recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VmSession {
-    /// False for a single expression.
+    /// False for a single expression or command.
     pub is_console: bool,
+    /// A one-off command, which runs in a new process. Since format 13.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_run: bool,
     /// `None` when the session starts.
     pub lasted: Option<Duration>,
 }

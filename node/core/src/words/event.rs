@@ -37,8 +37,12 @@ fn happened(event: &Event, what: &EventDetail, names: &dyn Names) -> String {
         EventDetail::Incident(Incident::Dumped { name, slogan }) => {
             format!("app {app} wrote crash dump {name}: {}", escaped(slogan))
         }
-        EventDetail::Session(VmSession { is_console, lasted }) => {
-            let what = if *is_console { "console" } else { "rpc" };
+        EventDetail::Session(VmSession { is_console, is_run, lasted }) => {
+            let what = match (is_console, is_run) {
+                (true, _) => "console",
+                (false, true) => "one-off command",
+                (false, false) => "rpc",
+            };
             let all = if event.node.is_none() { " on all nodes" } else { "" };
             let how = lasted
                 .map_or_else(|| "started".to_owned(), |time| format!("ended after {}", whole_seconds(time)));

@@ -13,7 +13,7 @@ mod rejection;
 mod rollout;
 mod stale_state;
 
-pub use controls::is_display_control;
+pub use controls::{is_display_control, without_colours};
 pub use event::{commit, event, late_crash, rotation_step, task_end};
 pub use failure::{actor, failure, old_instance, seen, torn};
 pub use finding::{crash_site, finding};

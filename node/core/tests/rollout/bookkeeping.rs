@@ -32,7 +32,7 @@ fn consoles_and_crashes_become_events() {
     };
     world.apply(Command::AddOperator { operator }).unwrap();
     let session = |lasted| {
-        let session = VmSession { is_console: true, lasted };
+        let session = VmSession { is_console: true, is_run: false, lasted };
         Command::RecordSession { app: app(), node: Some(node(1)), session }
     };
     let report = |incident| Command::ReportIncident { node: node(1), app: app(), incident };

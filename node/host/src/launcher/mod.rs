@@ -9,6 +9,7 @@ pub mod error;
 pub mod exec;
 pub mod jobs;
 pub mod libraries;
+pub mod one_off;
 pub mod program;
 pub mod secrets;
 pub mod task;

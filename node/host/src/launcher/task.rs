@@ -21,7 +21,7 @@ use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitStatus};
+use std::process::{Child, Command, ExitStatus};
 use std::thread;
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ pub const PRIVATE: &str = ".release";
 pub(super) const TASKS: &str = "tasks";
 
 /// How often to check whether the task has finished.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The number of attempts to acquire the lock.
 const LOCK_ATTEMPTS: u32 = 40;
@@ -47,7 +47,7 @@ const MAX_OUTPUT: u64 = 16 << 10;
 const KEPT: usize = 20;
 
 /// How long a task's processes have to exit before they are killed.
-const GRACE: Duration = Duration::from_secs(10);
+pub(super) const GRACE: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct TaskArgs {
@@ -126,11 +126,11 @@ pub fn log_of_task(home: &Path, id: CommandId) -> PathBuf {
 }
 
 /// The files of one task.
-struct Files {
+pub(super) struct Files {
     /// The app's working directory.
-    home: PathBuf,
-    directory: PathBuf,
-    id: CommandId,
+    pub(super) home: PathBuf,
+    pub(super) directory: PathBuf,
+    pub(super) id: CommandId,
 }
 
 impl Files {
@@ -138,11 +138,11 @@ impl Files {
         Self { home: args.home.clone(), directory: args.home.join(PRIVATE).join(TASKS), id: args.id }
     }
 
-    fn path(&self, what: &str) -> PathBuf {
+    pub(super) fn path(&self, what: &str) -> PathBuf {
         self.directory.join(format!("{}.{what}", self.id))
     }
 
-    fn open(&self, what: &str) -> Result<File, PathError> {
+    pub(super) fn open(&self, what: &str) -> Result<File, PathError> {
         let path = self.path(what);
         OpenOptions::new().create(true).append(true).read(true).mode(0o600).open(&path).at(&path)
     }
@@ -169,7 +169,7 @@ impl Files {
     }
 }
 
-fn unreadable(PathError { path, source }: PathError) -> LaunchError {
+pub(super) fn unreadable(PathError { path, source }: PathError) -> LaunchError {
     io_error("access", &path, source)
 }
 
@@ -202,13 +202,13 @@ pub fn run(args: &RunTaskArgs) -> Result<(), LaunchError> {
     Ok(())
 }
 
-fn make_directory(path: &Path) -> Result<(), LaunchError> {
+pub(super) fn make_directory(path: &Path) -> Result<(), LaunchError> {
     let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
     made.map_err(|source| io_error("create", path, source))
 }
 
 /// Retries, because a poll holds the lock briefly.
-fn take_lock(lock: &File, files: &Files) -> Result<(), LaunchError> {
+pub(super) fn take_lock(lock: &File, files: &Files) -> Result<(), LaunchError> {
     for _ in 0..LOCK_ATTEMPTS {
         match lock.try_lock() {
             Ok(()) => return Ok(()),
@@ -219,7 +219,13 @@ fn take_lock(lock: &File, files: &Files) -> Result<(), LaunchError> {
     Err(refused("the task is already running"))
 }
 
-fn start(args: &RunTaskArgs, files: &Files, lock: &File, temporary: &Path) -> Result<TaskEnd, LaunchError> {
+/// Starts the program in its own process group. Returns it and the file with its output.
+pub(super) fn spawn(
+    args: &RunTaskArgs,
+    files: &Files,
+    lock: &File,
+    temporary: &Path,
+) -> Result<(Child, File), LaunchError> {
     let log = files.open("log").map_err(unreadable)?;
     let dup = |file: &File| file.try_clone().map_err(|source| io_error("open", &files.path("log"), source));
     let inherited = dup(lock)?;
@@ -244,8 +250,14 @@ fn start(args: &RunTaskArgs, files: &Files, lock: &File, temporary: &Path) -> Re
         set_default(&mut command, name, value);
     }
     set_defaults(&mut command);
-    let mut child = command.spawn().map_err(|source| io_error("start", Path::new(program), source))?;
+    let child = command.spawn().map_err(|source| io_error("start", Path::new(program), source))?;
     drop(inherited);
+    Ok((child, log))
+}
+
+fn start(args: &RunTaskArgs, files: &Files, lock: &File, temporary: &Path) -> Result<TaskEnd, LaunchError> {
+    let (mut child, log) = spawn(args, files, lock, temporary)?;
+    let program = &args.command[0];
     let group = files.path("group");
     let leader = process::stat(child.id()).ok().flatten().map(|stat| stat.identity());
     let leader = leader.map(|leader| format!("{} {}", leader.pid, leader.start_time)).unwrap_or_default();
@@ -321,7 +333,7 @@ fn opened(path: &Path) -> Result<Option<File>, PathError> {
     durable::if_found(File::open(path)).at(path)
 }
 
-fn is_locked(path: &Path) -> Result<bool, PathError> {
+pub(super) fn is_locked(path: &Path) -> Result<bool, PathError> {
     let Some(lock) = opened(path)? else { return Ok(false) };
     match lock.try_lock() {
         Ok(()) => Ok(false),

@@ -1,5 +1,7 @@
 //! Summarizes a program's last output for error messages.
 
+use relupd_core::words::without_colours;
+
 const LINES: usize = 5;
 const LINE_BYTES: usize = 400;
 const BYTES: usize = 1000;
@@ -31,6 +33,8 @@ const REPORTS: [&str; 4] = ["=CRASH REPORT=", "=SUPERVISOR REPORT=", "=INFO REPO
 /// Joins the lines that explain an exit into one short line, or `None` if there are none. After a crash it starts with
 /// the cause. `output` must be masked.
 pub fn last_lines(output: &str) -> Option<String> {
+    let plain = without_colours(output);
+    let output = plain.as_str();
     // relx also prints its root on a line of its own.
     let root = output.lines().rev().find_map(|line| line.strip_prefix("Root: ")).unwrap_or_default();
     let is_useful = |line: &&str| {
@@ -132,6 +136,7 @@ mod tests {
     #[test]
     fn the_last_lines_are_joined() {
         assert_eq!(last_lines(" \n\n"), None);
+        assert_eq!(last_lines("\x1b[1;49;95mno port\n\x1b[0m\n").unwrap(), "no port");
         assert_eq!(last_lines("1\n2\n3\n\n  4\t a\r\n5\n6").unwrap(), "2 | 3 | 4 a | 5 | 6");
         assert_eq!(last_lines("\x1b[31mred\x07").unwrap(), "\\u{1b}[31mred\\u{7}");
     }

@@ -1,8 +1,7 @@
 //! Apps and their secrets.
 
-use super::certificates;
-use super::queries::{self, nodes_of, send_logs};
-use crate::api::context::{Answers, ApiContext, Follower, Rpc, peer};
+use super::{certificates, logs, queries};
+use crate::api::context::{Answers, ApiContext, Rpc};
 use crate::api::error::{internal, invalid, not_found};
 use crate::api::{resolve, view};
 use crate::cluster::{Sealed, SecretKeeper};
@@ -43,19 +42,16 @@ impl AppApi {
 #[tonic::async_trait]
 impl v1::app_service_server::AppService for AppApi {
     type FollowLogsStream = Answers<v1::FollowLogsResponse>;
+    type SearchLogsStream = Answers<v1::FollowLogsResponse>;
 
     async fn follow_logs(&self, request: Request<v1::FollowLogsRequest>) -> Rpc<Self::FollowLogsStream> {
-        // App logs can contain anything, including passwords.
-        self.0.admit(&request, Role::Operator)?;
-        let peer = peer(&request)?;
-        let request = request.into_inner();
-        let state = self.0.local_state()?;
-        let app = resolve::app(&state, &request.app)?;
-        let nodes = nodes_of(&state, app, &request.node)?;
-        let (follower, answers) = Follower::start(self.0.clone(), peer)?;
-        let hosts = self.0.member()?.queries.clone();
-        tokio::spawn(send_logs(follower, hosts, app.name().clone(), nodes, request));
-        Ok(Response::new(answers))
+        logs::start(&self.0, &request, request.get_ref().clone(), None).map(Response::new)
+    }
+
+    async fn search_logs(&self, request: Request<v1::SearchLogsRequest>) -> Rpc<Self::SearchLogsStream> {
+        let v1::SearchLogsRequest { logs: asked, since, pattern } = request.get_ref().clone();
+        let search = logs::Search { since_second: since.map_or(0, |since| since.seconds), pattern };
+        logs::start(&self.0, &request, asked.unwrap_or_default(), Some(search)).map(Response::new)
     }
 
     async fn list_peers(&self, request: Request<v1::ListPeersRequest>) -> Rpc<v1::ListPeersResponse> {

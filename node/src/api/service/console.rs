@@ -1,6 +1,7 @@
 //! Relays a console or an expression between the caller and the VM's host. Input and output are never logged.
 
-use super::session::{ConsoleUser, Scope};
+use super::one_off;
+use super::session::{ConsoleUser, Scope, SessionKind};
 use crate::api::context::{Answers, ApiContext, Rpc, peer};
 use crate::api::error::{internal, invalid, refused, unavailable};
 use crate::query::{AT_ONCE, AppQuery};
@@ -37,6 +38,12 @@ pub(super) struct ConsoleApi(pub(super) ApiContext, pub(super) Scope);
 #[tonic::async_trait]
 impl v1::console_service_server::ConsoleService for ConsoleApi {
     type ConsoleStream = Answers<v1::ConsoleResponse>;
+    type RunStream = Answers<v1::RunResponse>;
+
+    async fn run(&self, request: Request<Streaming<v1::RunRequest>>) -> Rpc<Self::RunStream> {
+        let (peer, requests) = (peer(&request)?, request.into_inner());
+        Box::pin(one_off::start(self.0.clone(), self.1, peer, requests)).await.map(Response::new)
+    }
 
     async fn console(&self, request: Request<Streaming<v1::ConsoleRequest>>) -> Rpc<Self::ConsoleStream> {
         let (peer, mut keys) = (peer(&request)?, request.into_inner());
@@ -52,8 +59,9 @@ impl v1::console_service_server::ConsoleService for ConsoleApi {
         let user = ConsoleUser::admit(self.0.clone(), self.1, peer, &open.app, Some(&open.node)).await?;
         let (screen, answers) = mpsc::channel(1);
         tokio::spawn(async move {
-            if let Err(error) =
-                user.run_session(true, Box::pin(relay(&user, open, idle, keys, &screen))).await
+            if let Err(error) = user
+                .run_session(SessionKind::Console, Box::pin(relay(&user, open, idle, keys, &screen)))
+                .await
             {
                 let _or_gone = screen.send(Err(error)).await;
             }
@@ -68,7 +76,8 @@ impl v1::console_service_server::ConsoleService for ConsoleApi {
         let left = CancellationToken::new();
         let _on_leaving = left.clone().drop_guard();
         let response = tokio::spawn(async move {
-            user.run_session(false, async { Ok(evaluate_on_each(&user, &asked, &left).await) }).await
+            user.run_session(SessionKind::Rpc, async { Ok(evaluate_on_each(&user, &asked, &left).await) })
+                .await
         });
         response.await.map_err(|error| internal(error.to_string()))?.map(Response::new)
     }

@@ -1,87 +1,21 @@
-//! Requests that only an app's hosts can answer: logs, errors, crash dumps, peers and audits.
+//! Requests that only an app's hosts can answer: errors, crash dumps, peers and audits.
 
-use crate::api::context::{ApiContext, Follower, Rpc};
+use crate::api::context::{ApiContext, Rpc};
 use crate::api::error::{invalid, refused, unavailable};
 use crate::api::{resolve, view};
-use crate::query::{AppQuery, QueryRouter};
+use crate::query::AppQuery;
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
 use relupd_core::state::node::Role;
 use relupd_core::{Message, chain, message};
 use relupd_proto::api::v1;
-use relupd_proto::peer::v1::{AppAnswer, DumpQuestion, LogPart, LogQuestion, Nothing};
-use std::collections::{BTreeMap, BTreeSet};
+use relupd_proto::peer::v1::{AppAnswer, DumpQuestion, Nothing};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
 
-/// How often to poll for new lines.
-const INTERVAL: Duration = Duration::from_millis(500);
-
 const VARIABLES_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Sends `lines` existing lines from each node. With `follow`, then sends new lines until the caller disconnects.
-pub(super) async fn send_logs(
-    follower: Follower<v1::FollowLogsResponse>,
-    hosts: QueryRouter,
-    app: AppName,
-    nodes: Vec<NodeId>,
-    v1::FollowLogsRequest { lines, follow, .. }: v1::FollowLogsRequest,
-) {
-    let mut positions = Positions::new();
-    // Without a quorum the other nodes may not respond, which must not delay this node's lines.
-    let (own, others): (Vec<_>, Vec<_>) =
-        nodes.iter().partition(|node| **node == follower.context().control().me());
-    let mut due = [own, others];
-    loop {
-        for mut asked in due {
-            while !asked.is_empty() {
-                let Some(more) = send_parts(&follower, &hosts, (&app, lines), &asked, &mut positions).await
-                else {
-                    return;
-                };
-                asked = more;
-            }
-        }
-        if !follow || !follower.pause(INTERVAL, Role::Operator).await {
-            return;
-        }
-        due = [nodes.clone(), Vec::new()];
-    }
-}
-
-/// Each node's log position, and the error from its last poll.
-type Positions = BTreeMap<NodeId, (String, String)>;
-
-/// Sends one chunk from each node. Returns the nodes that have more, or `None` if the caller has disconnected.
-async fn send_parts(
-    follower: &Follower<v1::FollowLogsResponse>,
-    hosts: &QueryRouter,
-    (app, lines): (&AppName, u32),
-    nodes: &[NodeId],
-    positions: &mut Positions,
-) -> Option<Vec<NodeId>> {
-    let after = |node| positions.get(node).cloned().unwrap_or_default().0;
-    let asked = nodes.iter().map(|node| (*node, AppQuery::Log(LogQuestion { lines, after: after(node) })));
-    let mut have_more = Vec::new();
-    for (node, answer) in hosts.ask_each(Some(app), asked.collect()).await {
-        let (position, prior) = positions.entry(node).or_default();
-        let (LogPart { text, next, more, notice }, trouble) = match answer {
-            Ok(answer) => (answer.log.unwrap_or_default(), String::new()),
-            Err(error) => (LogPart { next: position.clone(), ..LogPart::default() }, chain(&error)),
-        };
-        // Report each error only once.
-        let is_news = !text.is_empty() || !notice.is_empty() || (!trouble.is_empty() && *prior != trouble);
-        (*position, *prior) = (next, trouble.clone());
-        have_more.extend(more.then_some(node));
-        let node_name =
-            follower.context().state().map(|state| view::node_name(&state, node)).unwrap_or_default();
-        if is_news && !follower.send(v1::FollowLogsResponse { node_name, text, trouble, notice }).await {
-            return None;
-        }
-    }
-    Some(have_more)
-}
 
 /// The node with this name or id, or all of the app's nodes if `node` is empty.
 pub(super) fn nodes_of(state: &ClusterState, app: &App, node: &str) -> Result<Vec<NodeId>, Status> {

@@ -1,4 +1,4 @@
-//! Authorizes and records sessions that run code in an app's VM.
+//! Authorizes and records sessions that run code in an app's VM, or as the app.
 
 use super::queries::nodes_of;
 use crate::api::caller::Peer;
@@ -35,6 +35,13 @@ static LATE: Semaphore = Semaphore::const_new(256);
 pub(super) enum Scope {
     Cluster,
     Host,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SessionKind {
+    Console,
+    Rpc,
+    Run,
 }
 
 /// A caller that may access an app's VMs on `nodes`, which is never empty.
@@ -97,23 +104,28 @@ impl ConsoleUser {
     /// Runs `work` between a start and an end event. Spawn this, so that a disconnect does not cancel the end event.
     pub(super) async fn run_session<T>(
         &self,
-        is_console: bool,
+        kind: SessionKind,
         work: impl Future<Output = Result<T, Status>>,
     ) -> Result<T, Status> {
-        let recorded = self.record(VmSession { is_console, lasted: None });
+        let is_console = kind == SessionKind::Console;
+        // Older formats record a one-off command like an expression.
+        let is_run =
+            kind == SessionKind::Run && self.context.local_state()?.format.has(Change::OneOffCommands);
+        let session = VmSession { is_console, is_run, lasted: None };
+        let recorded = self.record(session);
         match self.peer {
             Peer::Local { .. } => drop(timeout(LOCAL_TIMEOUT, recorded).await),
             // Once the event is committed, this node has applied every earlier revocation.
             Peer::Certificate(_) => recorded.await?,
         }
         let began = monotonic();
-        tracing::info!(app = %self.app, by = ?self.actor, is_console, "VM session started");
+        tracing::info!(app = %self.app, by = ?self.actor, is_console, ?kind, "VM session started");
         let done = work.await;
         let lasted = monotonic().since(began);
-        tracing::info!(app = %self.app, by = ?self.actor, is_console, ?lasted, "VM session ended");
-        let recorded = tokio::spawn(self.clone().record_end(VmSession { is_console, lasted: Some(lasted) }));
-        // A stopping daemon waits for the console's stream, which gives this event time to commit.
-        if is_console {
+        tracing::info!(app = %self.app, by = ?self.actor, is_console, ?kind, ?lasted, "VM session ended");
+        let recorded = tokio::spawn(self.clone().record_end(VmSession { lasted: Some(lasted), ..session }));
+        // A stopping daemon waits for the session's stream, which gives this event time to commit.
+        if kind != SessionKind::Rpc {
             let _or_later = timeout(LOCAL_TIMEOUT, recorded).await;
         }
         done

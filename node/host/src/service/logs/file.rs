@@ -2,17 +2,20 @@
 //!
 //! A long log is rotated to `NAME.log.1`. Readers see both files as one stream, with positions counted from the first
 //! byte that the app ever printed. `NAME.log.dropped` holds the position at which the older file starts.
+//!
+//! Lines have no times of their own, so `NAME.log.times` records how long the log was at which time.
 
 #![expect(
     clippy::disallowed_types,
     reason = "synchronous code takes the lock, never across an await, and ignores poison"
 )]
 
+use jiff::Timestamp;
 use relupd_sys::durable::{blocking, if_found};
 use rustix::fs::{FallocateFlags, fallocate};
 use std::fs::{self, DirEntry, File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -50,8 +53,37 @@ fn rotate_all(directory: &Path) -> io::Result<()> {
     let Some(entries) = if_found(fs::read_dir(directory))? else { return Ok(()) };
     let entries = entries.collect::<io::Result<Vec<_>>>()?;
     let logs = entries.iter().map(DirEntry::path).filter(|path| path.extension() == Some("log".as_ref()));
-    let long = logs.filter(|log| length(log) > MAX_BYTES);
-    long.map(|log| rotate(&log)).fold(Ok(()), io::Result::and)
+    let check = |log: PathBuf| {
+        // Without this time, a search only starts earlier.
+        let _lost = record_time(&log);
+        if length(&log) > MAX_BYTES { rotate(&log) } else { Ok(()) }
+    };
+    logs.map(check).fold(Ok(()), io::Result::and)
+}
+
+fn times(path: &Path) -> PathBuf {
+    path.with_extension("log.times")
+}
+
+/// Pairs of a Unix time and a position, oldest first. Everything before the position was written by that second.
+fn recorded_times(path: &Path) -> Vec<(i64, u64)> {
+    let parse = |line: &str| -> Option<(i64, u64)> {
+        let (second, position) = line.split_once(' ')?;
+        Some((second.parse().ok()?, position.parse().ok()?))
+    };
+    fs::read_to_string(times(path)).unwrap_or_default().lines().filter_map(parse).collect()
+}
+
+/// Records the log's end, if it has changed. The record takes the log's modification time, to detect that.
+pub(super) fn record_time(path: &Path) -> io::Result<()> {
+    let modified = path.metadata()?.modified()?;
+    if times(path).metadata().and_then(|found| found.modified()).is_ok_and(|at| at == modified) {
+        return Ok(());
+    }
+    let log = Log::open(path)?;
+    let mut record = append_to(&times(path))?;
+    record.write_all(format!("{} {}\n", path.metadata()?.mtime(), log.end).as_bytes())?;
+    record.set_modified(modified)
 }
 
 fn length(path: &Path) -> u64 {
@@ -78,6 +110,10 @@ fn drop_older(path: &Path) {
     let bytes = length(&older(path));
     if fs::remove_file(older(path)).is_ok() {
         add_dropped(path, bytes);
+        let start = dropped(path);
+        let kept = recorded_times(path).into_iter().filter(|(_, position)| *position >= start);
+        let kept: String = kept.map(|(second, position)| format!("{second} {position}\n")).collect();
+        let _lost = fs::write(times(path), kept);
     }
 }
 
@@ -155,13 +191,31 @@ impl Log {
         Ok(bytes)
     }
 
+    /// Returns the start of a line, before which everything is older than `since`. The lines of up to one [`INTERVAL`]
+    /// after it may be older too.
+    pub(super) fn find_since(&self, path: &Path, since: Timestamp) -> io::Result<u64> {
+        let last = path.metadata().ok().map(|found| (found.mtime(), self.end));
+        let is_earlier = |(second, position): &(i64, u64)| {
+            *second < since.as_second() && (self.start..=self.end).contains(position)
+        };
+        match recorded_times(path).into_iter().chain(last).rfind(is_earlier) {
+            Some((_, position)) if position < self.end => Ok(self.find_before(position + 1, 1)?.0),
+            Some(_) => Ok(self.end),
+            None => Ok(self.start),
+        }
+    }
+
     /// Returns where the newest `wanted` lines start, and how many of them are missing.
-    pub(super) fn find_newest(&self, mut wanted: u32) -> io::Result<(u64, u32)> {
-        if wanted == 0 || self.start == self.end {
-            return Ok((self.end, wanted));
+    pub(super) fn find_newest(&self, wanted: u32) -> io::Result<(u64, u32)> {
+        self.find_before(self.end, wanted)
+    }
+
+    fn find_before(&self, end: u64, mut wanted: u32) -> io::Result<(u64, u32)> {
+        if wanted == 0 || self.start == end {
+            return Ok((end, wanted));
         }
         // The last byte belongs to the last line, whatever it is.
-        let mut to = self.end - 1;
+        let mut to = end - 1;
         while to > self.start {
             let from = to.saturating_sub(BLOCK).max(self.start);
             for (at, _) in self.read(from, to)?.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {

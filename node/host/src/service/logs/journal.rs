@@ -1,12 +1,15 @@
 //! The output of apps that systemd starts.
 
-use super::part::{JOURNAL_TIMEOUT, LogError, PART, text};
+use super::part::{JOURNAL_TIMEOUT, LogError, PART, Start, text};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use regex::Regex;
+use relupd_core::words::without_colours;
 use relupd_proto::peer::v1::LogPart;
 use serde::Deserialize;
 use std::ops::ControlFlow;
 use std::process::Stdio;
+use std::sync::LazyLock;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Command;
@@ -22,6 +25,9 @@ const LAST_BYTES: usize = 32 << 10;
 /// The IDs of systemd's messages that a unit has succeeded, or has failed (`journalctl --list-catalog`).
 const ENDS: [&str; 2] = ["7ad2d189f7e94e70a38c781354912448", "d9b373ed55a64feb8242e02dbe79a49c"];
 
+/// The `SyslogIdentifier` of the unit of slot b.
+const SLOT_B: &str = "life-b";
+
 /// A record of journalctl's `--output=json` (systemd.journal-fields(7)).
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -30,8 +36,6 @@ struct Entry {
     cursor: String,
     #[serde(rename = "__REALTIME_TIMESTAMP")]
     microseconds: String,
-    #[serde(rename = "_HOSTNAME")]
-    host: String,
     #[serde(rename = "SYSLOG_IDENTIFIER")]
     program: String,
     #[serde(rename = "_PID")]
@@ -64,29 +68,42 @@ impl Entry {
         }
     }
 
-    /// Formatted like `--output=short-iso`.
+    /// The time and the message. The reader knows the host and the app, so only other sources are named.
     fn line(&self, zone: &TimeZone) -> String {
         let at = self.microseconds.parse().ok().and_then(|at| Timestamp::from_microsecond(at).ok());
-        let at = at.unwrap_or_default().to_zoned(zone.clone());
-        format!(
-            "{} {} {}[{}]: {}\n",
-            at.strftime("%FT%T%z"),
-            self.host,
-            self.program,
-            self.pid,
-            self.message()
-        )
+        let at = at.unwrap_or_default();
+        let source = match (self.pid.as_str(), self.program.as_str()) {
+            ("1", _) => "systemd: ",
+            (_, SLOT_B) => "slot b: ",
+            _ => "",
+        };
+        let (message, local) = (without_colours(&self.message()), at.to_zoned(zone.clone()));
+        format!("{} {source}{}\n", local.strftime("%FT%T%.3f%z"), without_time(&message, at))
     }
 }
 
-/// The first part of the newest lines, or the part after the cursor.
-pub(super) async fn read(units: &[&str], lines: u32, after: &str) -> Result<LogPart, LogError> {
+/// Removes a logger's time from the start of a message, if it only repeats `at`.
+fn without_time(message: &str, at: Timestamp) -> &str {
+    static TIME: LazyLock<Regex> = LazyLock::new(|| {
+        Regex::new(r"(?-u)^(?:\d{4}-\d\d-\d\d[T ])?\d\d:(\d\d):(\d\d)(?:[.,]\d+)?(?:Z|[+-]\d\d:?\d\d)? ")
+            .expect("it is valid")
+    });
+    let Some(found) = TIME.captures(message) else { return message };
+    let (time, [minute, second]) = found.extract::<2>();
+    let number = |digits: &str| digits.parse::<i64>().unwrap_or_default();
+    // The app may use another time zone. Zones differ by multiples of 15 minutes.
+    let delay = (at.as_second() - number(minute) * 60 - number(second)).rem_euclid(15 * 60);
+    if delay <= 1 { &message[time.len()..] } else { message }
+}
+
+/// The first part from `start`, or the part after the cursor.
+pub(super) async fn read(units: &[&str], start: Start, after: &str) -> Result<LogPart, LogError> {
     // `--lines=0` prints no entry, and so no cursor to follow from.
-    let is_skipped = lines == 0 && after.is_empty();
-    let from = if after.is_empty() {
-        format!("--lines={}", lines.max(1))
-    } else {
-        format!("--after-cursor={after}")
+    let is_skipped = matches!(start, Start::Newest(0)) && after.is_empty();
+    let from = match start {
+        _ if !after.is_empty() => format!("--after-cursor={after}"),
+        Start::Newest(lines) => format!("--lines={}", lines.max(1)),
+        Start::Since(since) => format!("--since=@{}", since.as_second().max(1)),
     };
     let (mut part, zone) = (LogPart { next: after.to_owned(), ..LogPart::default() }, TimeZone::system());
     let take = |entry: Entry| {
@@ -165,7 +182,7 @@ async fn entries(
 ) -> Result<(), LogError> {
     let mut command = Command::new("journalctl");
     command.args(["--quiet", "--no-pager", "--all", "--output=json", from]);
-    command.arg("--output-fields=MESSAGE,MESSAGE_ID,SYSLOG_IDENTIFIER,_HOSTNAME,_PID");
+    command.arg("--output-fields=MESSAGE,MESSAGE_ID,SYSLOG_IDENTIFIER,_PID");
     command.arg("--output-fields=INVOCATION_ID,_SYSTEMD_INVOCATION_ID");
     command.args(units.iter().map(|unit| format!("--unit={unit}")));
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
@@ -203,9 +220,30 @@ mod tests {
     fn an_entry_with_invalid_utf_8_or_a_repeated_field_is_shown() {
         let entry = r#"{"__CURSOR":"s=1","__REALTIME_TIMESTAMP":"60000000","_HOSTNAME":"web-1","_PID":"7",
             "SYSLOG_IDENTIFIER":"relupd","MESSAGE":[102,252,114]}"#;
-        assert_eq!(parse(entry).line(&TimeZone::UTC), "1970-01-01T00:01:00+0000 web-1 relupd[7]: für\n");
+        assert_eq!(parse(entry).line(&TimeZone::UTC), "1970-01-01T00:01:00.000+0000 für\n");
         let twice = parse(r#"{"__CURSOR":"s=2","MESSAGE":["one","two"]}"#);
         assert!(twice.cursor == "s=2" && twice.message().contains("two"));
+    }
+
+    #[test]
+    fn a_line_has_one_time_and_names_only_other_sources() {
+        let line = |pid: &str, program: &str, message: &str| {
+            let entry = Entry {
+                microseconds: "60250000".to_owned(),
+                pid: pid.to_owned(),
+                program: program.to_owned(),
+                message: Some(JournalMessage::Text(message.to_owned())),
+                ..Entry::default()
+            };
+            entry.line(&TimeZone::UTC).replace("1970-01-01T00:01:00.250+0000", "TIME")
+        };
+        assert_eq!(line("7", "relupd", "\x1b[22m00:00:59.998 [info] up"), "TIME [info] up\n");
+        assert_eq!(
+            line("7", SLOT_B, "1970-01-01T05:31:00.249+05:30 notice: up"),
+            "TIME slot b: notice: up\n"
+        );
+        assert_eq!(line("7", "relupd", "00:05:00 is booked"), "TIME 00:05:00 is booked\n");
+        assert_eq!(line("1", "systemd", "Started shop."), "TIME systemd: Started shop.\n");
     }
 
     #[test]

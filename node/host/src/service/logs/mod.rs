@@ -8,10 +8,13 @@ pub(crate) mod part;
 use super::slots::{instance, second_unit};
 use crate::redact::Redactor;
 use file::Log;
-use part::{LogError, PART, text};
+use jiff::Timestamp;
+use part::{LogError, PART, Start, text};
+use regex::Regex;
 use relupd_core::slots::Slot;
 use relupd_core::spec::{AppSpec, ServiceKind};
-use relupd_proto::peer::v1::LogPart;
+use relupd_core::words::without_colours;
+use relupd_proto::peer::v1::{LogPart, LogSearch};
 use relupd_sys::durable::blocking;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,19 +25,49 @@ const SETTLED: Duration = Duration::from_secs(1);
 
 /// The first part of the newest lines of an app, or the part after an earlier one.
 pub async fn read(state_dir: &Path, app: &AppSpec, lines: u32, after: &str) -> Result<LogPart, LogError> {
+    read_matching(state_dir, app, Start::Newest(lines), after, None).await
+}
+
+/// The lines that match in the next part. There may be none, although more parts follow.
+pub async fn search(state_dir: &Path, app: &AppSpec, asked: LogSearch) -> Result<LogPart, LogError> {
+    let since = asked.since_second.map(Timestamp::from_second).transpose();
+    let since = since.map_err(|error| LogError::Search(error.to_string()))?;
+    let pattern = (!asked.pattern.is_empty()).then(|| Regex::new(&asked.pattern)).transpose();
+    let pattern = pattern.map_err(|error| LogError::Search(error.to_string()))?;
+    read_matching(state_dir, app, since.map_or(Start::Newest(0), Start::Since), &asked.after, pattern).await
+}
+
+async fn read_matching(
+    state_dir: &Path,
+    app: &AppSpec,
+    start: Start,
+    after: &str,
+    pattern: Option<Regex>,
+) -> Result<LogPart, LogError> {
     let part = match &app.service {
         ServiceKind::Systemd { unit } => {
-            journal::read(&[unit, &second_unit(&app.name)], lines, after).await?
+            journal::read(&[unit, &second_unit(&app.name)], start, after).await?
         }
         ServiceKind::Child => {
             let log =
                 |slot| state_dir.join("apps").join(format!("{}.log", instance(app.name.as_str(), slot)));
             let (paths, after) = (Slot::BOTH.map(log), after.to_owned());
-            blocking(move || read_slots(&paths, lines, &after)).await?
+            blocking(move || read_slots(&paths, start, &after)).await?
         }
     };
     let redactor = Redactor::of(app.name.as_str());
-    blocking(move || Ok(LogPart { text: redactor.mask_secrets(&part.text), ..part })).await
+    blocking(move || Ok(LogPart { text: shown(&part.text, &redactor, pattern.as_ref()), ..part })).await
+}
+
+/// Masks secrets before it applies the pattern. Otherwise, which lines match would reveal them.
+fn shown(text: &str, redactor: &Redactor, pattern: Option<&Regex>) -> String {
+    let text = redactor.mask_secrets(&without_colours(text));
+    match pattern {
+        Some(pattern) => {
+            text.lines().filter(|line| pattern.is_match(line)).flat_map(|line| [line, "\n"]).collect()
+        }
+        None => text,
+    }
 }
 
 /// The unread range of one log. The end stays fixed until it is reached, so that a reader of a busy app can finish.
@@ -56,7 +89,7 @@ impl Cursor {
 }
 
 /// Reads both slots' logs, the most recently written one last. If there are two, each line is prefixed with its slot.
-fn read_slots(paths: &[PathBuf; 2], mut lines: u32, after: &str) -> Result<LogPart, LogError> {
+fn read_slots(paths: &[PathBuf; 2], mut start: Start, after: &str) -> Result<LogPart, LogError> {
     let unread = |slot: Slot| move |source| LogError::File { path: paths[slot as usize].clone(), source };
     let mut slots = Slot::BOTH;
     slots.sort_by_key(|slot| paths[*slot as usize].metadata().and_then(|found| found.modified()).ok());
@@ -68,8 +101,17 @@ fn read_slots(paths: &[PathBuf; 2], mut lines: u32, after: &str) -> Result<LogPa
                 (Log::open(&paths[slot as usize]).map_err(unread(slot))?, &mut cursors[slot as usize]);
             cursor.end = log.end;
             if known.is_none() {
-                (cursor.at, lines) = log.find_newest(lines).map_err(unread(slot))?;
-                if lines > 0 && log.start > 0 {
+                let wants_more = match &mut start {
+                    Start::Newest(lines) => {
+                        (cursor.at, *lines) = log.find_newest(*lines).map_err(unread(slot))?;
+                        *lines > 0
+                    }
+                    Start::Since(since) => {
+                        cursor.at = log.find_since(&paths[slot as usize], *since).map_err(unread(slot))?;
+                        cursor.at == log.start
+                    }
+                };
+                if wants_more && log.start > 0 {
                     "older lines were removed by log rotation".clone_into(&mut part.notice);
                 }
             } else if cursor.at > log.end {
@@ -157,7 +199,7 @@ mod tests {
         fn read(&mut self, lines: u32) -> (String, String) {
             let (mut text, mut notices) = (String::new(), String::new());
             loop {
-                let part = read_slots(&self.paths, lines, &self.next).unwrap();
+                let part = read_slots(&self.paths, Start::Newest(lines), &self.next).unwrap();
                 assert!(part.text.len() <= 2 * PART);
                 (text, notices, self.next) = (text + &part.text, notices + &part.notice, part.next);
                 if !part.more {
@@ -184,6 +226,33 @@ mod tests {
         }
         fixture.next.clear();
         assert_eq!(fixture.numbers(2500), ((9500..12000).collect(), String::new()));
+    }
+
+    #[test]
+    fn a_pattern_sees_neither_secrets_nor_colours() {
+        let redactor = Redactor::default();
+        redactor.add_secrets([("DB".to_owned(), "correct-horse".to_owned())]);
+        let log = "\x1b[31merror\x1b[0m: password correct-horse\nok\n";
+        let find = |pattern: &str| shown(log, &redactor, Some(&Regex::new(pattern).unwrap()));
+        assert_eq!(find("^error: "), "error: password $DB\n");
+        assert_eq!(find("password c"), "");
+        assert_eq!(find("^ok$"), "ok\n");
+    }
+
+    #[test]
+    fn a_log_file_is_read_from_a_time() {
+        let mut fixture = Fixture::new();
+        for (second, text) in [(100, "one\n"), (200, "two\nthr"), (300, "ee\n")] {
+            fixture.app.write_all(text.as_bytes()).unwrap();
+            fixture.app.set_modified(std::time::UNIX_EPOCH + Duration::from_secs(second)).unwrap();
+            file::record_time(&fixture.paths[0]).unwrap();
+        }
+        let since = |second| {
+            read_slots(&fixture.paths, Start::Since(Timestamp::from_second(second).unwrap()), "")
+                .unwrap()
+                .text
+        };
+        assert_eq!([100, 101, 201, 301].map(since), ["one\ntwo\nthree\n", "two\nthree\n", "three\n", ""]);
     }
 
     #[test]

@@ -1,11 +1,20 @@
 //! A part of a log, small enough for one message.
 
+use jiff::Timestamp;
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// The size of a part, in bytes.
 pub(crate) const PART: usize = 256 << 10;
+
+/// Where a reader starts that has no position yet.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Start {
+    /// This number of lines before the end.
+    Newest(u32),
+    Since(Timestamp),
+}
 
 #[derive(Debug, thiserror::Error, miette::Diagnostic)]
 pub enum LogError {
@@ -17,6 +26,8 @@ pub enum LogError {
     Ended(String),
     #[error("journalctl timed out after {}", humantime::format_duration(JOURNAL_TIMEOUT))]
     TimedOut,
+    #[error("invalid search: {0}")]
+    Search(String),
 }
 
 /// Invalid UTF-8 is read as Latin-1, which OTP's logger writes by default.

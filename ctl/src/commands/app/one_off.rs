@@ -1,0 +1,122 @@
+//! `relupctl app run`.
+
+use crate::connection::{Session, answer};
+use crate::error::Context as _;
+use crate::exit::{Exit, ServerError};
+use crate::human;
+use crate::output::{OutputFormat, with_colours};
+use relupd_core::{Message, bail, ensure, message};
+use relupd_proto::api::v1;
+use std::io::{self, IsTerminal as _, Write as _};
+use std::pin::pin;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::UnboundedReceiverStream;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    /// Name of the app, unless it is this project's; then `eval EXPRESSION`, or the path of a program in the release
+    /// and its arguments. Put `--` before a command that has options
+    #[arg(required = true, value_name = "COMMAND")]
+    words: Vec<String>,
+    /// Name or ID of the node [default: the connected node if it has the app, otherwise the first that does]
+    #[arg(long)]
+    node: Option<String>,
+}
+
+/// Splits the words into the app and the command. The name of an app is never a path.
+fn split(mut words: Vec<String>, own: Option<String>) -> Result<(String, Vec<String>), Message> {
+    let is_command =
+        |words: &[String]| words.first().is_some_and(|word| word == "eval" || word.contains('/'));
+    let app = if words.is_empty() || is_command(&words) { own } else { Some(words.remove(0)) };
+    ensure!(
+        is_command(&words) && words != ["eval"],
+        "no command to run";
+        hint: "write `eval EXPRESSION`, or the path of a program in the release, such as bin/migrate"
+    );
+    let app = app.ok_or_else(
+        || message!("no app given"; hint: "outside a project, name it first: `relupctl run APP COMMAND`"),
+    )?;
+    Ok((app, words))
+}
+
+/// `own` is the app of the project in this directory.
+pub(super) async fn run(
+    arguments: Arguments,
+    session: &Session,
+    own: Option<String>,
+) -> anyhow::Result<Exit> {
+    let (app, command) = split(arguments.words, own)?;
+    let (requests, sent) = mpsc::unbounded_channel();
+    // Send errors are ignored: the response stream reports why the command ended.
+    let send = |request: v1::RunRequest| drop(requests.send(request));
+    send(v1::RunRequest { app: app.clone(), node: arguments.node.unwrap_or_default(), command, stop: false });
+    let mut responses = answer(session.consoles().run(UnboundedReceiverStream::new(sent)).await)?;
+    let (mut interrupted, mut terminated) =
+        (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut timed_out = pin!(tokio::time::sleep(session.timeout.unwrap_or_default()));
+    let (mut has_started, mut stopping) = (false, None::<Message>);
+    loop {
+        let why = tokio::select! {
+            _ = interrupted.recv() => message!("interrupted"),
+            _ = terminated.recv() => message!("terminated"),
+            () = &mut timed_out, if session.timeout.is_some() && stopping.is_none() => {
+                message!("timed out after {}", human::span(session.timeout.unwrap_or_default()); hint: "raise --timeout")
+            }
+            response = responses.message() => {
+                let response = match (response.map_err(ServerError::from), &stopping) {
+                    (Err(error), Some(why)) => return Err(Message::of(&error).context(why.clone()).into()),
+                    (response, _) => response?.context("the daemon did not report the command's result")?,
+                };
+                if !std::mem::replace(&mut has_started, true) && io::stderr().is_terminal() {
+                    session.format.note(format!("running in {app} {} on {}", response.version, response.node_name));
+                }
+                // An error of the kind `BrokenPipe` would make relupctl exit with 0.
+                show(&response, session.format)
+                    .map_err(|error| message!("cannot print the output, so the command is being stopped: {error}"))?;
+                match response.exit_code {
+                    Some(code) => return Ok(Exit::Command(u8::try_from(code).unwrap_or(u8::MAX))),
+                    None => continue,
+                }
+            }
+        };
+        if stopping.replace(why).is_some() {
+            bail!("stopped waiting for the command"; hint: "its host stops it within a minute");
+        }
+        session.format.note("stopping the command; press Ctrl-C to stop waiting for it");
+        send(v1::RunRequest { stop: true, ..Default::default() });
+    }
+}
+
+/// Piped output is passed through unchanged.
+fn show(response: &v1::RunResponse, format: OutputFormat) -> anyhow::Result<()> {
+    if format == OutputFormat::Json {
+        return format.print_next(response, |_| String::new());
+    }
+    let mut stdout = io::stdout().lock();
+    let text = if stdout.is_terminal() { with_colours(&response.text) } else { response.text.clone() };
+    stdout.write_all(text.as_bytes())?;
+    Ok(stdout.flush()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(line: &str, own: Option<&str>) -> Result<String, String> {
+        let parsed = split(line.split(' ').map(str::to_owned).collect(), own.map(str::to_owned));
+        parsed.map(|(app, command)| format!("{app}: {}", command.join(" "))).map_err(|error| error.text)
+    }
+
+    #[test]
+    fn the_app_is_the_first_word_or_the_projects() {
+        assert_eq!(parse("eval seed()", Some("shop")).unwrap(), "shop: eval seed()");
+        assert_eq!(parse("bin/migrate up", Some("shop")).unwrap(), "shop: bin/migrate up");
+        assert_eq!(parse("blog eval seed()", Some("shop")).unwrap(), "blog: eval seed()");
+        assert_eq!(parse("blog ./migrate", None).unwrap(), "blog: ./migrate");
+        assert_eq!(parse("eval seed()", None).unwrap_err(), "no app given");
+        for line in ["shop", "migrate", "shop migrate", "eval", "mix ecto.migrate"] {
+            assert_eq!(parse(line, Some("shop")).unwrap_err(), "no command to run", "{line}");
+        }
+    }
+}

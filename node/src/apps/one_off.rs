@@ -1,0 +1,77 @@
+//! Starts and polls operators' one-off commands on this host. The daemon stores nothing about them.
+
+use super::context::HostContext;
+use crate::agent::AgentContext as _;
+use relupd_core::ids::{AppName, CommandId, ReleaseName};
+use relupd_core::{AnyError, bail, causes, message};
+use relupd_host::launcher::one_off::{CommandEnd, CommandOutput};
+use relupd_otp::configuration::start_files::task_command;
+use relupd_proto::peer::v1::{RunAnswer, RunQuestion};
+
+pub(super) async fn answer(
+    host: &HostContext,
+    app: &AppName,
+    RunQuestion { id, command, from, stop }: RunQuestion,
+) -> Result<RunAnswer, AnyError> {
+    let id = id.parse::<CommandId>().map_err(|error| causes(&error))?;
+    if !command.is_empty() {
+        return start(host, app, id, command).await;
+    }
+    let tasks = host.job_host(app)?;
+    let CommandOutput { text, next, end } = tasks.poll_command(id, from, stop).await?;
+    let answer = RunAnswer { text, next, ..RunAnswer::default() };
+    Ok(match end {
+        Some(CommandEnd::Exited { code }) => RunAnswer { exit_code: Some(code), ..answer },
+        Some(CommandEnd::Failed { reason }) => RunAnswer { failure: reason, ..answer },
+        None => answer,
+    })
+}
+
+/// Uses the permanent revision, because a rollout may still take a newer one back.
+async fn start(
+    host: &HostContext,
+    app: &AppName,
+    id: CommandId,
+    command: Vec<String>,
+) -> Result<RunAnswer, AnyError> {
+    let state = host.node_settings().cluster.state();
+    let known = state.app(app)?;
+    let revision = known.instances.get(&host.node()).and_then(|instance| instance.settled.as_ref());
+    let revision = revision.ok_or_else(|| {
+        message!("app {app} is not installed on this node"; hint: "deploy it first, or choose another with --node")
+    })?;
+    let command = in_release(&revision.name, command)?;
+    let spec = known.spec_with(revision.settings);
+    let settings = host.node_settings().start_settings(&spec, revision.settings)?;
+    let (tasks, _) = host.tasks(&spec)?;
+    let command = task_command(&tasks, &revision.version, &command).await?;
+    tasks.begin_command(id, command, settings).await?;
+    Ok(RunAnswer { version: revision.version.to_string(), ..RunAnswer::default() })
+}
+
+/// The command as a task would spell it. `eval` is short for that command of the release's start script.
+fn in_release(release: &ReleaseName, mut command: Vec<String>) -> Result<Vec<String>, AnyError> {
+    let program = command.first().cloned().unwrap_or_default();
+    if program == "eval" {
+        command.insert(0, format!("bin/{release}"));
+    } else if !program.contains('/') {
+        bail!("{program:?} is neither `eval` nor a path"; hint: "name a program in the release, such as bin/migrate");
+    }
+    Ok(command)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_is_eval_or_a_path() {
+        let resolve = |line: &str| {
+            let command = in_release(&"shop".parse().unwrap(), line.split(' ').map(str::to_owned).collect());
+            command.ok().map(|words| words.join(" "))
+        };
+        assert_eq!(resolve("eval seed()").unwrap(), "bin/shop eval seed()");
+        assert_eq!(resolve("bin/migrate eval").unwrap(), "bin/migrate eval");
+        assert_eq!(resolve("start"), None);
+    }
+}
