@@ -82,11 +82,7 @@ impl Builder<'_> {
         // Each toolchain has its own copy of the project, so that nothing that another one compiled is reused.
         let toolchain = self.build.image.as_ref().map_or_else(
             || "host".to_owned(),
-            |image| {
-                Digest::of(format!("{image} {}", self.build.packages.join(" ")).as_bytes())
-                    .short()
-                    .to_string()
-            },
+            |image| Digest::of(format!("{image} {}", self.build.packages.join(" ")).as_bytes()).short(),
         );
         posix::command(AS_ROOT, &[action, &toolchain, command])
     }
