@@ -2,9 +2,9 @@
 # Runs the commands of a build as the user relupd-build, one at a time, in a unit that sees only the system's programs or
 # an image, and its own directory. `relupctl deploy` runs this as root, over ssh, on the host that setup made the builder.
 #
-#   status TOOLCHAIN         prints `busy` while a build runs, and `ready` if the toolchain is there
-#   pull TOOLCHAIN COMMAND   COMMAND leaves an image's files in ./root, which become that toolchain
-#   run TOOLCHAIN COMMAND    runs COMMAND with that toolchain; `host` stands for this host's own programs
+#   status TOOLCHAIN PROJECT         prints `busy` while a build runs, and `ready` if the toolchain is there
+#   pull TOOLCHAIN PROJECT COMMAND   COMMAND leaves an image's files in ./root, which become that toolchain
+#   run TOOLCHAIN PROJECT COMMAND    runs COMMAND with that toolchain; `host` stands for this host's own programs
 #
 # Whoever may run this through sudo chooses the arguments, so root never interprets COMMAND, nor a file that it wrote.
 set -eu
@@ -22,10 +22,14 @@ fail() {
     exit 1
 }
 
-action=${1:-} toolchain=${2:-} command=${3:-}
-case $toolchain in '' | *[!a-z0-9]*) fail "usage: $0 status|pull|run TOOLCHAIN [COMMAND]" ;; esac
+usage="usage: $0 status|pull|run TOOLCHAIN PROJECT [COMMAND]"
+action=${1:-} toolchain=${2:-} project=${3:-} command=${4:-}
+for name in "$toolchain" "$project"; do
+    case $name in '' | *[!a-z0-9]*) fail "$usage" ;; esac
+done
 id $user >/dev/null 2>&1 || fail "this host is not a builder"
-image=$base/images/$toolchain
+# Each project has its own home, so that its dependencies cannot read or change the build of another.
+image=$base/images/$toolchain home=$base/homes/$toolchain-$project
 
 # Adds the host's programs and settings, without relupd's own and without any release root among them.
 with_system() {
@@ -40,27 +44,27 @@ with_image() {
     sandbox -p "RootDirectory=$image" -p 'BindReadOnlyPaths=-/etc/resolv.conf -/etc/hosts' "$@"
 }
 
-# Prints why the build must stop, as soon as it must.
-watch_disk() {
-    seconds=0
-    while sleep 1 && kill -0 $$; do
-        if [ "$(df -m --output=avail $base | tail -n 1)" -lt "$KEEP_FREE_MB" ]; then
-            echo "it left less than $KEEP_FREE_MB MB of disk free; free some space, or lower KEEP_FREE_MB"
-        elif [ $((seconds % 10)) = 0 ] && [ "$(du -smx $base | cut -f 1)" -gt "$DISK_MB" ]; then
-            echo "builds took more than $DISK_MB MB of disk; raise DISK_MB"
-        else
-            seconds=$((seconds + 1))
-            continue
-        fi
-        systemctl kill --signal=KILL $unit
-        return
+# watch SECONDS CHECK REASON: stops the build once the check fails, and prints the reason.
+watch() {
+    while sleep "$1" && kill -0 $$; do
+        $2 || { echo "$3" && systemctl kill --signal=KILL $unit && return; }
     done
+}
+leaves_space() {
+    [ "$(df -m --output=avail $base | tail -n 1)" -ge "$KEEP_FREE_MB" ]
+}
+is_small() {
+    [ "$(nice ionice -t -c 3 du -smx $base | cut -f 1)" -le "$DISK_MB" ]
 }
 
 # sshd does not signal a command whose client has left. tail ends when its output has no reader.
 watch_client() {
     tail --follow --sleep-interval=0.1 --pid=$$ /dev/null || true
-    ! kill -0 $$ || systemctl stop $unit
+    # The unit may not exist yet.
+    while kill -0 $$; do
+        systemctl stop $unit || true
+        sleep 1
+    done
 }
 
 # Runs the command in $home. The arguments are more options for systemd-run.
@@ -68,8 +72,12 @@ sandbox() {
     { systemctl stop $unit; systemctl reset-failed $unit; } 2>/dev/null || true
     rm -rf $base/tmp
     install -d -m 700 -o $user "$home" $base/tmp
-    watch_disk >$base/stopped 2>/dev/null 9>&- &
-    disk_watcher=$!
+    : >$base/stopped
+    watch 1 leaves_space "it left less than $KEEP_FREE_MB MB of disk free; free some space, or lower KEEP_FREE_MB" \
+        >>$base/stopped 2>/dev/null 9>&- &
+    space_watcher=$!
+    watch 10 is_small "builds took more than $DISK_MB MB of disk; raise DISK_MB" >>$base/stopped 2>/dev/null 9>&- &
+    size_watcher=$!
     watch_client 2>/dev/null 9>&- &
     status=0
     # shellcheck disable=SC2016 # systemd turns $$ into $, and would expand any other variable in the command
@@ -79,11 +87,11 @@ sandbox() {
         -p "CPUQuota=$(($(nproc) * CPU_PERCENT))%" -p CPUWeight=10 -p IOWeight=10 -p Nice=19 -p TasksMax=4096 \
         -p "MemoryMax=$MEMORY_PERCENT%" -p MemorySwapMax=0 -p OOMScoreAdjust=1000 -p LimitCORE=0 \
         -E HOME=/build -E LANG=C.UTF-8 -E "COMMAND=$command" "$@" /bin/sh -c 'eval "$$COMMAND"' 9>&- || status=$?
-    kill $disk_watcher 2>/dev/null || true
+    kill $space_watcher $size_watcher 2>/dev/null || true
     rm -rf $base/tmp
     if [ -s $base/stopped ]; then
-        rm -rf "$home"
-        fail "the build was stopped, and its files were deleted: $(cat $base/stopped) in $settings on the builder"
+        rm -rf $base/homes $base/images
+        fail "the build was stopped, and all builds and images were deleted: $(head -n 1 $base/stopped) in $settings on the builder"
     fi
     result=$(systemctl show --property=Result --value $unit)
     # A failed build must not mark the host as degraded.
@@ -98,7 +106,7 @@ take_turn() {
     mkdir -p $base/images $base/homes
     exec 9>$base/lock
     flock 9
-    touch -c "$image" "$base/homes/$toolchain"
+    touch -c "$image" "$home"
     find $base/images $base/homes -mindepth 1 -maxdepth 1 -mtime +30 -exec rm -rf {} +
 }
 
@@ -121,11 +129,10 @@ pull)
     ;;
 run)
     take_turn
-    home=$base/homes/$toolchain
     set -- -p NoNewPrivileges=yes -p CapabilityBoundingSet= -p PrivateDevices=yes -p RestrictNamespaces=yes \
         -p RestrictSUIDSGID=yes -p ProtectKernelTunables=yes -p ProtectKernelModules=yes -p ProtectKernelLogs=yes \
         -p ProtectControlGroups=yes -p LockPersonality=yes -p RemoveIPC=yes -p 'TemporaryFileSystem=/dev/shm:mode=1777'
     if [ "$toolchain" = host ]; then with_system "$@"; else with_image "$@"; fi
     ;;
-*) fail "usage: $0 status|pull|run TOOLCHAIN [COMMAND]" ;;
+*) fail "$usage" ;;
 esac

@@ -82,7 +82,6 @@ pub(super) fn choose(
     let best = nodes.iter().max_by_key(|node| (node.facts.build.is_builder, node.facts.build.memory_kb));
     Ok(match (current, obstacle.zip(best)) {
         (Some(current), _) => Choice::Use(current.clone()),
-        (None, Some((_, best))) if best.facts.build.is_builder => Choice::Use(best.host.clone()),
         (None, Some((obstacle, best))) => Choice::Offer { host: best.host.clone(), obstacle },
         (None, None) => Choice::Nobody,
     })
@@ -159,7 +158,8 @@ mod tests {
         assert_eq!(choose(&nodes, Some(&by_name), Some(&host("a")), None).unwrap(), Choice::Use(host("b")));
         assert!(choose(&nodes, Some(&host("c")), None, None).is_err());
         nodes[1].facts.build.is_builder = true;
-        assert_eq!(choose(&nodes, None, None, why()).unwrap(), Choice::Use(host("b")));
+        let offer = Choice::Offer { host: host("b"), obstacle: "why".into() };
+        assert_eq!(choose(&nodes, None, None, why()).unwrap(), offer);
         assert_eq!(choose(&nodes, None, None, None).unwrap(), Choice::Nobody);
     }
 }

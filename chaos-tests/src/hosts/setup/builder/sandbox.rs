@@ -4,7 +4,7 @@ use super::Scene;
 use crate::hosts::setup::CTRL_C;
 use crate::hosts::setup::laptop::PATIENCE;
 use crate::wait;
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 
 /// Prints each thing that a build can reach, but should not.
 const LOOK_AROUND: &str = "id -un; cat /proc/self/oom_score_adj; grep NoNewPrivs /proc/self/status
@@ -27,7 +27,8 @@ impl Scene<'_> {
         let builder = self.builder();
         self.with_command("", "touch /build/began; sleep 1000")?;
         let mut terminal = self.laptop.terminal(self.hosts.relupctl(), "deploy --yes")?;
-        let began = builder.path("/var/cache/relupd-build/homes/host/began")?;
+        let homes = builder.path("/var/cache/relupd-build/homes")?;
+        let began = homes.read_dir()?.next().context("no project has been built")??.path().join("began");
         wait::until("the build runs", PATIENCE, async || Ok(began.exists().then_some(()))).await?;
         for limit in ["MemoryMax", "CPUQuotaPerSecUSec", "TasksMax"] {
             ensure!(builder.unit("relupd-build", limit).await? != "infinity", "a build has no {limit}");

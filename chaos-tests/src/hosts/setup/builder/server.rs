@@ -26,7 +26,8 @@ const MIRROR: &str = r#"
 mkdir -p /tmp/mirror/partial && cd /tmp/mirror
 apt-get -qq update
 apt-get -qq install --download-only --no-install-recommends -o Dir::Cache::archives=/tmp/mirror \
-    -o Dir::State::status=/dev/null buildah build-essential elixir erlang-dev erlang-nox git haproxy libyaml-0-2
+    -o Dir::State::status=/dev/null buildah build-essential ca-certificates elixir erlang-dev erlang-nox git haproxy \
+    libyaml-0-2
 for deb in *.deb; do
     name=$(echo "$deb" | tr -c 'a-z0-9.\n-' _)
     [ "$deb" = "$name" ] || mv "$deb" "$name"

@@ -20,14 +20,13 @@ exec "$@""#;
 
 const PULL: &str = include_str!("pull.sh");
 
-/// Images and distributions come without Hex, which only a project with packages from it needs.
-const BEFORE_MIX: &str = "if grep -qs '{:hex,' mix.lock && command -v mix >/dev/null; then
-    mix local.hex --force --if-missing; mix local.rebar --force --if-missing
-fi\n";
+pub(super) const PREAMBLE: &str = include_str!("preamble.sh");
 
 pub(super) struct Builder<'a> {
     pub(super) build: &'a Build,
     pub(super) needs: &'a Needs,
+    /// A digest that stands for the checkout.
+    pub(super) project: &'a str,
 }
 
 impl Builder<'_> {
@@ -68,11 +67,6 @@ impl Builder<'_> {
         }
     }
 
-    /// What runs before the project's own steps.
-    pub(super) fn preamble(&self) -> &'static str {
-        if self.needs.program.is_none_or(|program| program == "mix") { BEFORE_MIX } else { "" }
-    }
-
     /// The remote command that runs `command` in the sandbox.
     pub(super) fn sandboxed(&self, command: &str) -> String {
         self.action("run", command)
@@ -84,7 +78,7 @@ impl Builder<'_> {
             || "host".to_owned(),
             |image| Digest::of(format!("{image} {}", self.build.packages.join(" ")).as_bytes()).short(),
         );
-        posix::command(AS_ROOT, &[action, &toolchain, command])
+        posix::command(AS_ROOT, &[action, &toolchain, self.project, command])
     }
 }
 

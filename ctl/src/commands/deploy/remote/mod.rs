@@ -18,7 +18,7 @@ use crate::project::Build;
 use crate::project::git::Git;
 use crate::project::tool::{Recipe, WORK};
 use crate::ssh::{self, Host};
-use builder::Builder;
+use builder::{Builder, PREAMBLE};
 use flate2::read::GzDecoder;
 use login::Login;
 use relupd_core::{bail, message};
@@ -60,16 +60,20 @@ pub(super) async fn build(
     let ask = |option| git.run(&["rev-parse", option]);
     let (top, prefix, format) =
         (ask("--show-toplevel")?, ask("--show-prefix")?, ask("--show-object-format")?);
-    let there = format!(".cache/relupctl/{}", Digest::of(project.as_os_str().as_encoded_bytes()).short());
+    let name = Digest::of(project.as_os_str().as_encoded_bytes()).short();
+    let there = format!(".cache/relupctl/{name}");
     let has = with_arguments(HAS, &[&there, &format]);
-    let ((login, has), start, script) = match as_builder.as_ref().map(|needs| Builder { build, needs }) {
-        Some(builder) => (
-            builder.open(host, &has, step, session.timeout).await?,
-            builder.sandboxed(RUN_ARCHIVE),
-            format!("{}{}", builder.preamble(), recipe.script),
-        ),
-        None => (connect(host, &has, step, session).await?, RUN_ARCHIVE.to_owned(), recipe.script.clone()),
-    };
+    let ((login, has), start, script) =
+        match as_builder.as_ref().map(|needs| Builder { build, needs, project: &name }) {
+            Some(builder) => (
+                builder.open(host, &has, step, session.timeout).await?,
+                builder.sandboxed(RUN_ARCHIVE),
+                format!("{PREAMBLE}{}", recipe.script),
+            ),
+            None => {
+                (connect(host, &has, step, session).await?, RUN_ARCHIVE.to_owned(), recipe.script.clone())
+            }
+        };
 
     let run = with_arguments(BUILD, &[&there, &prefix, &recipe.output, &output::aside(recipe)]);
     let (input, outside_links) = spawn_blocking(move || {

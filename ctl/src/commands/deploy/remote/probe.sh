@@ -4,7 +4,8 @@
 sh -l -c '
     echo
     getconf GNU_LIBC_VERSION
-    erl -noshell -eval "io:format(\"otp ~s~n\", [erlang:system_info(otp_release)]), halt()."
+    erl -noshell -eval "io:format(\"otp ~s~n\", [erlang:system_info(otp_release)]),
+        catch io:put_chars(os:cmd([\"ldd \", code:priv_dir(crypto), \"/lib/crypto.so\"])), halt()."
     elixir -e "IO.puts(~s(elixir #{System.version()}))"
     for program in git make mix rebar3 gleam; do ! command -v "$program" >/dev/null || echo "program $program"; done
 ' 2>/dev/null </dev/null || true

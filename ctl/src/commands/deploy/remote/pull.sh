@@ -6,7 +6,8 @@ command -v buildah >/dev/null || {
     exit 1
 }
 cat >unpack.sh <<'SCRIPT'
-image=$1
+# buildah takes a tag or a digest, but not both.
+image=$(echo "$1" | sed 's,:[^:/@]*@,@,')
 shift
 container=$(buildah from --quiet "docker://$image")
 mv "$(buildah mount "$container")" root

@@ -63,6 +63,13 @@ impl Toolchain<'_> {
                 hint: "set `image` in [build] to one that is based on the distribution of {node}"
             ));
         }
+        // No distribution that relupd supports has this library.
+        if self.0.contains("libcrypto.so.1") {
+            return Some(message!(
+                "the Erlang of {source} needs OpenSSL 1, which the hosts do not have";
+                hint: "set `image` in [build] to one that is based on the hosts' distribution"
+            ));
+        }
         let has = |program: &&str| self.values("program").any(|found| found == *program);
         let missing = ["git"].into_iter().chain(needs.program).find(|program| !has(program));
         if let Some(program) = missing.or_else(|| self.values("otp").next().is_none().then_some("erl")) {
@@ -132,6 +139,7 @@ mod tests {
             problem(&BOOKWORM.replace("2.36", "2.41"), &needs, Some("a")),
             "image a has glibc 2.41, but old has 2.36, so the release would not run there"
         );
+        assert!(problem("glibc 2.31\n\tlibcrypto.so.1.1 => /lib", &needs, Some("a")).contains("OpenSSL 1"));
         assert!(problem("otp 27\n", &needs, Some("a")).contains("does not use glibc"));
     }
 }

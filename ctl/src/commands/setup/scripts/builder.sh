@@ -13,7 +13,8 @@ id relupd-build >/dev/null 2>&1 || useradd --system --add-subids-for-system --us
 [ -e /usr/bin/epmd ] || systemctl mask --quiet epmd.socket epmd.service
 
 if [ "${SUDO_UID:-0}" != 0 ]; then
-    rule=/etc/sudoers.d/relupd-build-$SUDO_UID
+    # The last rule that matches decides whether sudo asks for a password.
+    rule=/etc/sudoers.d/zz-relupd-build-$SUDO_UID
     # sudo ignores a file whose name has a dot, so it never reads a partial one.
     (umask 337 && echo "#$SUDO_UID ALL=(root) NOPASSWD: $program" >"$rule.new")
     visudo --check --quiet --file "$rule.new"

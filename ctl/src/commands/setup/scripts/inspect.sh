@@ -30,7 +30,7 @@ proxy_runs() {
     systemctl is-enabled --quiet relupd-proxy.service && systemctl is-active --quiet relupd-proxy.service && echo yes
 }
 may_build() {
-    [ -x /usr/lib/relupd/builder ] && { [ "${SUDO_UID:-0}" = 0 ] || [ -e "/etc/sudoers.d/relupd-build-$SUDO_UID" ]; } && echo yes
+    [ -x /usr/lib/relupd/builder ] && { [ "${SUDO_UID:-0}" = 0 ] || [ -e "/etc/sudoers.d/zz-relupd-build-$SUDO_UID" ]; } && echo yes
 }
 fact hostname uname -n
 fact system sed -n 's/^PRETTY_NAME="\{0,1\}\([^"]*\).*/\1/p' /etc/os-release
