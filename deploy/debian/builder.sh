@@ -89,13 +89,13 @@ sandbox() {
         -E HOME=/build -E LANG=C.UTF-8 -E "COMMAND=$command" "$@" /bin/sh -c 'eval "$$COMMAND"' 9>&- || status=$?
     kill $space_watcher $size_watcher 2>/dev/null || true
     rm -rf $base/tmp
+    result=$(systemctl show --property=Result --value $unit)
+    # A failed build must not mark the host as degraded.
+    systemctl reset-failed $unit 2>/dev/null || true
     if [ -s $base/stopped ]; then
         rm -rf $base/homes $base/images
         fail "the build was stopped, and all builds and images were deleted: $(head -n 1 $base/stopped) in $settings on the builder"
     fi
-    result=$(systemctl show --property=Result --value $unit)
-    # A failed build must not mark the host as degraded.
-    systemctl reset-failed $unit 2>/dev/null || true
     [ "$result" != oom-kill ] ||
         fail "the build ran out of memory; raise MEMORY_PERCENT, which is $MEMORY_PERCENT, in $settings on the builder"
     return $status

@@ -16,6 +16,7 @@ use relupd_core::{Message, message};
 use relupd_host::driver::Driver;
 use relupd_host::driver::backend::Wanted;
 use relupd_host::driver::removal::{Remains, Removal};
+use relupd_sys::clock::monotonic;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -135,11 +136,14 @@ impl ReleaseCleaner {
             .and_then(|me| root_on(&*self.settings.complete(&app.spec).ok()?, me));
         let remains = Remains::of(&root.ok_or(CleanupError::Closed)?);
         let (cluster, name) = (self.cluster.clone(), app.name().clone());
+        let commands = self.open.commands.clone();
         let is_wanted: Wanted = Arc::new(move |version| {
             let state = cluster.state();
             let app = state.apps.get(&name).filter(|app| !state.leaves_root_alone(app, cluster.me()));
             app.is_none_or(|app| {
-                app.rollout.is_some() || state.removed_release(&app.spec.release, version).is_none()
+                app.rollout.is_some()
+                    || commands.uses(&name, version, monotonic())
+                    || state.removed_release(&app.spec.release, version).is_none()
             })
         });
         // Leftovers from an interrupted round would block the removal.

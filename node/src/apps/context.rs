@@ -57,7 +57,7 @@ pub(crate) struct HostContext {
     contact: QuorumContact,
     metrics: Metrics,
     drivers: Drivers,
-    open: OpenDrivers,
+    pub(super) open: OpenDrivers,
     /// The settings of open apps.
     local: watch::Sender<BTreeMap<AppName, Weak<LocalSettings>>>,
     troubles: watch::Sender<HostProblems>,

@@ -2,6 +2,7 @@
 
 pub(crate) mod address_change;
 pub(crate) mod cleanup;
+mod commands;
 pub(crate) mod context;
 pub(crate) mod drivers;
 pub(crate) mod incidents;

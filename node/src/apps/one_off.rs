@@ -7,6 +7,22 @@ use relupd_core::{AnyError, bail, causes, message};
 use relupd_host::launcher::one_off::{CommandEnd, CommandOutput};
 use relupd_otp::configuration::start_files::task_command;
 use relupd_proto::peer::v1::{RunAnswer, RunQuestion};
+use relupd_sys::clock::monotonic;
+
+/// Commands of a start script that act on the running VM or start a second one. They would also leave epmd running.
+const NOT_ONE_OFF: [&str; 11] = [
+    "console",
+    "daemon",
+    "foreground",
+    "pid",
+    "remote",
+    "remote_console",
+    "restart",
+    "rpc",
+    "start",
+    "start_iex",
+    "stop",
+];
 
 pub(super) async fn answer(
     host: &HostContext,
@@ -17,8 +33,12 @@ pub(super) async fn answer(
     if !command.is_empty() {
         return start(host, app, id, command).await;
     }
+    host.open.commands.poll(id, monotonic());
     let tasks = host.job_host(app)?;
     let CommandOutput { text, next, end } = tasks.poll_command(id, from, stop).await?;
+    if end.is_some() {
+        host.open.commands.end(id);
+    }
     let answer = RunAnswer { text, next, ..RunAnswer::default() };
     Ok(match end {
         Some(CommandEnd::Exited { code }) => RunAnswer { exit_code: Some(code), ..answer },
@@ -41,6 +61,7 @@ async fn start(
         message!("app {app} is not installed on this node"; hint: "deploy it first, or choose another with --node")
     })?;
     let command = in_release(&revision.name, command)?;
+    host.open.commands.begin(id, app.clone(), revision.version.clone(), monotonic());
     let spec = known.spec_with(revision.settings);
     let settings = host.node_settings().start_settings(&spec, revision.settings)?;
     let (tasks, _) = host.tasks(&spec)?;
@@ -56,6 +77,13 @@ fn in_release(release: &ReleaseName, mut command: Vec<String>) -> Result<Vec<Str
         command.insert(0, format!("bin/{release}"));
     } else if !program.contains('/') {
         bail!("{program:?} is neither `eval` nor a path"; hint: "name a program in the release, such as bin/migrate");
+    } else if let Some(action) = command.get(1).filter(|action| NOT_ONE_OFF.contains(&action.as_str()))
+        && program.trim_start_matches("./") == format!("bin/{release}")
+    {
+        bail!(
+            "`{program} {action}` is not a one-off command";
+            hint: "use `relupctl app rpc APP EXPRESSION`, `relupctl console APP` or `relupctl restart APP`"
+        );
     }
     Ok(command)
 }
@@ -73,5 +101,6 @@ mod tests {
         assert_eq!(resolve("eval seed()").unwrap(), "bin/shop eval seed()");
         assert_eq!(resolve("bin/migrate eval").unwrap(), "bin/migrate eval");
         assert_eq!(resolve("start"), None);
+        assert_eq!(resolve("bin/shop rpc seed()"), None);
     }
 }

@@ -1,5 +1,6 @@
 //! The apps that are open on this node.
 
+use super::commands::RunningCommands;
 use relupd_core::ids::AppName;
 use relupd_host::driver::Driver;
 use relupd_otp::driver::ErlangDriver;
@@ -15,27 +16,31 @@ pub(crate) struct OpenApp {
 }
 
 #[derive(Clone, Default)]
-pub(crate) struct OpenDrivers(watch::Sender<BTreeMap<AppName, OpenApp>>);
+pub(crate) struct OpenDrivers {
+    apps: watch::Sender<BTreeMap<AppName, OpenApp>>,
+    /// They outlive the driver that started them.
+    pub(super) commands: RunningCommands,
+}
 
 impl OpenDrivers {
     pub(super) fn insert(&self, name: AppName, app: OpenApp) {
-        self.0.send_modify(|open| drop(open.insert(name, app)));
+        self.apps.send_modify(|open| drop(open.insert(name, app)));
     }
 
     pub(super) fn get(&self, app: &AppName) -> Option<Arc<Driver>> {
-        self.0.borrow().get(app)?.driver.upgrade()
+        self.apps.borrow().get(app)?.driver.upgrade()
     }
 
     pub(super) fn erlang(&self, app: &AppName) -> Option<Arc<ErlangDriver>> {
-        self.0.borrow().get(app)?.erlang.as_ref()?.upgrade()
+        self.apps.borrow().get(app)?.erlang.as_ref()?.upgrade()
     }
 
     pub(super) fn names(&self) -> Vec<AppName> {
-        self.0.borrow().keys().cloned().collect()
+        self.apps.borrow().keys().cloned().collect()
     }
 
     /// Notifies whenever a driver is opened.
     pub(super) fn changes(&self) -> watch::Receiver<BTreeMap<AppName, OpenApp>> {
-        self.0.subscribe()
+        self.apps.subscribe()
     }
 }

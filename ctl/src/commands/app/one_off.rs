@@ -7,6 +7,7 @@ use crate::human;
 use crate::output::{OutputFormat, with_colours};
 use relupd_core::{Message, bail, ensure, message};
 use relupd_proto::api::v1;
+use std::error::Error as _;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::pin::pin;
 use tokio::signal::unix::{SignalKind, signal};
@@ -40,6 +41,18 @@ fn split(mut words: Vec<String>, own: Option<String>) -> Result<(String, Vec<Str
     Ok((app, words))
 }
 
+/// relupctl takes its own options wherever they are, but one that follows a program may have been meant for it.
+fn refuse_ambiguous_options(command: &[String], typed: impl Iterator<Item = String>) -> Result<(), Message> {
+    let Some(program) = command.first().filter(|program| *program != "eval") else { return Ok(()) };
+    let mut after = typed.take_while(|word| word != "--").skip_while(|word| word != program);
+    after.find(|word| word.len() > 1 && word.starts_with('-')).map_or(Ok(()), |option| {
+        Err(message!(
+            "{option} may be an option of relupctl or of {program}";
+            hint: "put relupctl's options first, then `--`, then the program with its own"
+        ))
+    })
+}
+
 /// `own` is the app of the project in this directory.
 pub(super) async fn run(
     arguments: Arguments,
@@ -47,6 +60,7 @@ pub(super) async fn run(
     own: Option<String>,
 ) -> anyhow::Result<Exit> {
     let (app, command) = split(arguments.words, own)?;
+    refuse_ambiguous_options(&command, std::env::args_os().map(|word| word.to_string_lossy().into_owned()))?;
     let (requests, sent) = mpsc::unbounded_channel();
     // Send errors are ignored: the response stream reports why the command ended.
     let send = |request: v1::RunRequest| drop(requests.send(request));
@@ -55,7 +69,7 @@ pub(super) async fn run(
     let (mut interrupted, mut terminated) =
         (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let mut timed_out = pin!(tokio::time::sleep(session.timeout.unwrap_or_default()));
-    let (mut has_started, mut stopping) = (false, None::<Message>);
+    let (mut has_started, mut has_warned, mut stopping) = (false, false, None::<Message>);
     loop {
         let why = tokio::select! {
             _ = interrupted.recv() => message!("interrupted"),
@@ -64,12 +78,23 @@ pub(super) async fn run(
                 message!("timed out after {}", human::span(session.timeout.unwrap_or_default()); hint: "raise --timeout")
             }
             response = responses.message() => {
+                // The daemon's own errors say what became of the command.
+                let is_lost = has_started && response.as_ref().is_err_and(|status| status.source().is_some());
                 let response = match (response.map_err(ServerError::from), &stopping) {
+                    _ if is_lost => bail!(
+                        "lost the connection to the command, so its result is unknown";
+                        hint: "its host stops it within a minute; a pager can cause this, so write long output to a file"
+                    ),
                     (Err(error), Some(why)) => return Err(Message::of(&error).context(why.clone()).into()),
                     (response, _) => response?.context("the daemon did not report the command's result")?,
                 };
                 if !std::mem::replace(&mut has_started, true) && io::stderr().is_terminal() {
                     session.format.note(format!("running in {app} {} on {}", response.version, response.node_name));
+                }
+                if response.text.contains('\0') && !std::mem::replace(&mut has_warned, true) {
+                    session.format.note(message!(
+                        "warning: the output looks binary, and only text arrives unchanged"; hint: "encode it with base64"
+                    ));
                 }
                 // An error of the kind `BrokenPipe` would make relupctl exit with 0.
                 show(&response, session.format)
@@ -88,7 +113,7 @@ pub(super) async fn run(
     }
 }
 
-/// Piped output is passed through unchanged.
+/// Control characters are escaped only for a terminal.
 fn show(response: &v1::RunResponse, format: OutputFormat) -> anyhow::Result<()> {
     if format == OutputFormat::Json {
         return format.print_next(response, |_| String::new());
@@ -106,6 +131,17 @@ mod tests {
     fn parse(line: &str, own: Option<&str>) -> Result<String, String> {
         let parsed = split(line.split(' ').map(str::to_owned).collect(), own.map(str::to_owned));
         parsed.map(|(app, command)| format!("{app}: {}", command.join(" "))).map_err(|error| error.text)
+    }
+
+    #[test]
+    fn an_option_after_a_program_needs_two_dashes() {
+        let is_accepted = |program: &str, typed: &str| {
+            refuse_ambiguous_options(&[program.to_owned()], typed.split(' ').map(str::to_owned)).is_ok()
+        };
+        assert!(!is_accepted("bin/seed", "relupctl run bin/seed all --env staging"));
+        assert!(is_accepted("bin/seed", "relupctl run --env staging -- bin/seed -v"));
+        assert!(is_accepted("bin/seed", "relupctl run --local bin/seed -- -v"));
+        assert!(is_accepted("eval", "relupctl run eval seed() --local"));
     }
 
     #[test]

@@ -159,11 +159,11 @@ pub(super) fn make(
     let mut notes = add_other_apps(&mut nodes, &others);
     for node in &mut nodes {
         add_proxy(node, request.spec, &others);
-        let own =
-            request.spec.into_iter().chain(others.iter().copied()).filter(|spec| selects(spec, &node.labels));
-        let packages = Vec::from_iter(own.flat_map(|spec| spec.packages.clone()));
-        node.require_packages(packages);
+        if let Some(spec) = request.spec.filter(|spec| selects(spec, &node.labels)) {
+            node.require_packages(spec.packages.clone());
+        }
     }
+    notes.extend(others.iter().filter_map(|spec| lacks_packages(spec, &nodes)));
     let mut unplaced = None;
     if let Some(spec) = request.spec {
         let members = cluster.iter().flat_map(|cluster| &cluster.nodes).map(|node| &node.labels);
@@ -190,6 +190,19 @@ fn lacks_labels(spec: &AppSpec, place: &str) -> Message {
         "app {} will not run on {place}, because it needs the labels {{ {} }}", spec.name, labels.join(", ");
         hint: "add them to each node that should run it with `relupctl node label NODE KEY=VALUE`"
     )
+}
+
+/// Any operator can apply a spec, so only the project's own decides what root installs.
+fn lacks_packages(spec: &AppSpec, nodes: &[Node]) -> Option<Message> {
+    let has = |node: &Node, package| node.facts.packages.contains(package) || node.packages.contains(package);
+    let lacks = |node: &&Node| selects(spec, &node.labels) && !spec.packages.iter().all(|one| has(node, one));
+    let hosts = Vec::from_iter(nodes.iter().filter(lacks).map(|node| node.host.to_string()));
+    (!hosts.is_empty()).then(|| {
+        message!(
+            "app {} lacks system packages on {}", spec.name, hosts.join(", ");
+            hint: "run `relupctl setup` in its project"
+        )
+    })
 }
 
 /// Adds to each node the apps that were never prepared there. Returns a note for each that setup cannot prepare.

@@ -55,7 +55,8 @@ impl AppSpec {
     /// Whether any value uses this label of the node.
     #[must_use]
     pub fn uses_label(&self, label: &str) -> bool {
-        self.templates().any(|text| names_label(text, label))
+        let mut gates = self.upgrade.gates.prometheus.iter().flat_map(|check| [&check.url, &check.query]);
+        self.templates().any(|text| names_label(text, label)) || gates.any(|text| names_label(text, label))
     }
 
     /// Whether relupd itself needs the label to find, reach or check the app. The app reads its variables and arguments

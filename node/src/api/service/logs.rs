@@ -164,8 +164,12 @@ impl Progress {
             }
             None => responses[0].text = text,
         }
-        self.has_caught_up |= !more;
         responses.retain(|response| !response.text.is_empty() || !response.notice.is_empty());
+        // An empty response tells a search without matches from a node that did not answer.
+        if limit.is_some() && !more && !self.has_caught_up && responses.is_empty() {
+            responses.push(v1::FollowLogsResponse::default());
+        }
+        self.has_caught_up |= !more;
         responses
     }
 }
@@ -230,6 +234,13 @@ mod tests {
         assert_eq!((existing.len(), existing[0].text.as_str()), (1, "3\n4\n"));
         assert!(existing[0].notice.contains("last 2 of 4"), "{existing:?}");
         assert_eq!(progress.advance(part("5\n6\n7\n", false), Some(2))[0].text, "5\n6\n7\n");
+    }
+
+    #[test]
+    fn a_search_without_matches_answers_once() {
+        let mut progress = Progress::default();
+        assert_eq!(progress.advance(part("", false), Some(2)), [v1::FollowLogsResponse::default()]);
+        assert!(progress.advance(part("", false), Some(2)).is_empty());
     }
 
     #[test]

@@ -76,7 +76,9 @@ impl ConsoleUser {
         let state = context.local_state()?;
         let app = resolve::app(&state, app)?;
         let mut nodes = nodes_of(&state, app, node.unwrap_or_default())?;
-        nodes.sort_by_cached_key(|node| (*node != me, view::node_name(&state, *node)));
+        let lacks_app =
+            |node: &NodeId| app.instances.get(node).is_none_or(|instance| instance.settled.is_none());
+        nodes.sort_by_cached_key(|node| (lacks_app(node), *node != me, view::node_name(&state, *node)));
         if node.is_some() {
             nodes.truncate(1);
         }

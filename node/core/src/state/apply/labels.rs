@@ -71,7 +71,8 @@ impl ClusterState {
         let specs = app.specs_on(node);
         let breaks_app = |label: &&String| match after.labels.get(*label) {
             Some(value) if before.labels.get(*label) == Some(value) => false,
-            Some(_) => specs.iter().any(|spec| spec.is_managed_by_label(label)),
+            // A wrong value may be the reason why the app is not installed yet.
+            Some(_) => !instance.is_empty() && specs.iter().any(|spec| spec.is_managed_by_label(label)),
             None => specs.iter().any(|spec| spec.uses_label(label)),
         };
         match before.labels.keys().find(breaks_app) {
