@@ -83,7 +83,7 @@ sandbox() {
     # shellcheck disable=SC2016 # systemd turns $$ into $, and would expand any other variable in the command
     systemd-run --quiet --wait --pipe --unit=$unit --description='Build for relupctl deploy' \
         -p User=$user -p "BindPaths=$home:/build $base/tmp:/tmp $base/tmp:/var/tmp" -p WorkingDirectory=/build \
-        -p MountAPIVFS=yes -p ProtectSystem=strict -p ProtectProc=invisible -p TimeoutStopSec=2 \
+        -p MountAPIVFS=yes -p ProtectSystem=strict -p TimeoutStopSec=2 \
         -p "CPUQuota=$(($(nproc) * CPU_PERCENT))%" -p CPUWeight=10 -p IOWeight=10 -p Nice=19 -p TasksMax=4096 \
         -p "MemoryMax=$MEMORY_PERCENT%" -p MemorySwapMax=0 -p OOMScoreAdjust=1000 -p LimitCORE=0 \
         -E HOME=/build -E LANG=C.UTF-8 -E "COMMAND=$command" "$@" /bin/sh -c 'eval "$$COMMAND"' 9>&- || status=$?
@@ -131,7 +131,8 @@ run)
     take_turn
     set -- -p NoNewPrivileges=yes -p CapabilityBoundingSet= -p PrivateDevices=yes -p RestrictNamespaces=yes \
         -p RestrictSUIDSGID=yes -p ProtectKernelTunables=yes -p ProtectKernelModules=yes -p ProtectKernelLogs=yes \
-        -p ProtectControlGroups=yes -p LockPersonality=yes -p RemoveIPC=yes -p 'TemporaryFileSystem=/dev/shm:mode=1777'
+        -p ProtectControlGroups=yes -p LockPersonality=yes -p RemoveIPC=yes -p ProtectProc=invisible \
+        -p 'TemporaryFileSystem=/dev/shm:mode=1777'
     if [ "$toolchain" = host ]; then with_system "$@"; else with_image "$@"; fi
     ;;
 *) fail "$usage" ;;

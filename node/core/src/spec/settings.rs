@@ -55,7 +55,8 @@ impl AppSpec {
     /// Whether any value uses this label of the node.
     #[must_use]
     pub fn uses_label(&self, label: &str) -> bool {
-        let mut gates = self.upgrade.gates.prometheus.iter().flat_map(|check| [&check.url, &check.query]);
+        let checks = self.upgrade.gates.iter().flat_map(|gates| &gates.prometheus);
+        let mut gates = checks.flat_map(|check| [&check.url, &check.query]);
         self.templates().any(|text| names_label(text, label)) || gates.any(|text| names_label(text, label))
     }
 
