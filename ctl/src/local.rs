@@ -35,7 +35,7 @@ pub(crate) struct Local {
 }
 
 impl Local {
-    /// It belongs to the mix or rebar3 project, wherever the spec is, so that a command without `--spec` finds it too.
+    /// It belongs to the build tool's project, wherever the spec is, so that a command without `--spec` finds it too.
     pub(crate) fn of(project: Option<&Project>) -> anyhow::Result<Self> {
         let here = std::env::current_dir()?;
         let base = project.map_or(here.as_path(), Project::directory);

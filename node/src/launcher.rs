@@ -10,7 +10,10 @@ use relupd_host::launcher::{environment, jobs, libraries, one_off, program, secr
 use relupd_host::restart::layout::RestartLayout;
 use relupd_host::service::foreign;
 use relupd_host::service::systemd::TEXT_VARIABLE;
-use relupd_otp::launcher::{ask, boot, dumps, erlexec, evaluate, identity, inspect, leftovers, render};
+use relupd_otp::launcher::rehearsal::ScriptArgs;
+use relupd_otp::launcher::{
+    ask, boot, copy_files, dumps, erlexec, evaluate, identity, inspect, leftovers, render,
+};
 use relupd_otp::root::layout::Layout;
 use std::convert::Infallible;
 use std::ffi::OsString;
@@ -39,6 +42,9 @@ pub enum Command {
     /// Generate a release's runtime configuration
     #[command(hide = true)]
     Render(render::RenderArgs),
+    /// Update the copies of a release's files in the app's working directory
+    #[command(hide = true)]
+    CopyFiles(ScriptArgs),
     /// Run a command of the release's own script, such as `rpc`. ROOT/bin/NAME runs this
     #[command(hide = true)]
     Ask(ask::AskArgs),
@@ -117,6 +123,7 @@ impl Command {
             Self::EndLeftovers => leftovers::end_leftovers().map_err(|error| causes(&error))?,
             Self::Erlexec { arguments } => erlexec::erlexec(arguments)?,
             Self::Render(args) => render::render(&args)?,
+            Self::CopyFiles(args) => copy_files::copy_files(&args)?,
             Self::Ask(args) => ask::ask(&args)?,
             Self::Evaluate(args) => evaluate::evaluate(&args)?,
             Self::Identify(args) => identity::identify(&args)?,

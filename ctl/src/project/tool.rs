@@ -11,11 +11,15 @@ pub(crate) const WORK: &str = "_build/relupd";
 /// Begins a cookie that the project did not choose.
 pub(crate) const COOKIE_PREFIX: &str = "relupctl";
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Tool {
     Mix,
     Rebar3,
+    #[serde(rename = "erlang.mk")]
+    #[value(name = "erlang.mk")]
+    ErlangMk,
+    Gleam,
 }
 
 /// A shell script, and the pattern for the archive or directory that it writes.
@@ -30,28 +34,38 @@ impl Tool {
         match self {
             Self::Mix => "mix",
             Self::Rebar3 => "rebar3",
+            Self::ErlangMk => "erlang.mk",
+            Self::Gleam => "gleam",
         }
     }
 
-    fn of(directory: &Path) -> Option<Self> {
-        let files = [("mix.exs", Self::Mix), ("rebar.config", Self::Rebar3)];
-        files.into_iter().find(|(file, _)| directory.join(file).is_file()).map(|(_, tool)| tool)
+    /// The tools that have a project in this directory. A deploy uses the first, unless the spec names another.
+    pub(crate) fn all_in(directory: &Path) -> Vec<Self> {
+        let has = |file| directory.join(file).is_file();
+        let includes_erlang_mk = |line: &str| line.contains("include") && line.contains("erlang.mk");
+        let found = [
+            (Self::Mix, has("mix.exs")),
+            (Self::Rebar3, has("rebar.config")),
+            (Self::ErlangMk, code_of(&directory.join("Makefile")).lines().any(includes_erlang_mk)),
+            (Self::Gleam, has("gleam.toml")),
+        ];
+        found.into_iter().filter(|(_, is_there)| *is_there).map(|(tool, _)| tool).collect()
     }
 
     /// The project that contains a directory. For an application of an umbrella, that is the umbrella.
     pub(crate) fn around(directory: &Path) -> anyhow::Result<(Self, PathBuf)> {
         let own = || own_ancestors(directory);
-        let project = |directory: &Path| Some((Self::of(directory)?, directory.to_owned()));
+        let project = |directory: &Path| Some((*Self::all_in(directory).first()?, directory.to_owned()));
         let nearest = own().find_map(project);
         let nearest = nearest.with_context(|| {
-            format!("there is no mix.exs or rebar.config in {} or above", directory.display())
+            format!("there is no mix, rebar3, erlang.mk or Gleam project in {} or above", directory.display())
         })?;
         let apps = nearest.1.parent().filter(|parent| parent.ends_with("apps"));
         let umbrella = apps.and_then(Path::parent).filter(|umbrella| own().any(|one| one == *umbrella));
         Ok(umbrella.and_then(project).unwrap_or(nearest))
     }
 
-    /// The release's directory is emptied first, because both tools leave the files of earlier builds in it.
+    /// The release's directory is emptied first, because the tools leave the files of earlier builds in it.
     pub(crate) fn recipe(self, project: &Path, release: &str) -> Recipe {
         let output = format!("{WORK}/rel/{release}");
         let lines = match self {
@@ -59,6 +73,15 @@ impl Tool {
             Self::Rebar3 => vec![
                 if_backdated("rebar3 as prod clean"),
                 format!("rebar3 as prod release --relname {release} --output-dir \"$PWD/{WORK}/rel\""),
+            ],
+            Self::ErlangMk => {
+                vec![if_backdated("make clean"), format!("make all RELX_OUTPUT_DIR={WORK}/rel RELX_TAR=0")]
+            }
+            Self::Gleam => vec![
+                "gleam export erlang-shipment".to_owned(),
+                // A build host gets nothing but the project and this script.
+                format!("cat >{WORK}/release.escript <<'END'\n{}END", include_str!("gleam_release.escript")),
+                format!("escript {WORK}/release.escript {release} {output}"),
             ],
         };
         let before = format!("rm -rf {output}; mkdir -p {WORK}; touch {WORK}/began");
@@ -75,7 +98,7 @@ pub(super) fn own_ancestors(directory: &Path) -> impl Iterator<Item = &Path> {
 }
 
 /// Runs a command if a source file or directory was replaced since the last build by one with an older date, as `mv`, `cp -p` and
-/// `rsync` can do. Both tools go by that date, and would keep the earlier module.
+/// `rsync` can do. The tools go by that date, and would keep the earlier module.
 fn if_backdated(command: &str) -> String {
     let files = format!(
         "find lib src include config apps _checkouts/*/src -cnewer {WORK}/built ! -newer {WORK}/built"
@@ -129,10 +152,17 @@ fn mix_lines(project: &Path, release: &str, output: &str) -> Vec<String> {
     lines
 }
 
-/// The text of a source file without its comment lines; empty if it cannot be read.
+/// The text of a source file, with empty lines in place of its comment lines; empty if it cannot be read.
 pub(crate) fn code_of(path: &Path) -> String {
     let text = String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
-    text.split_inclusive('\n').filter(|line| !line.trim_start().starts_with(['#', '%'])).collect()
+    let comment = match path.extension().and_then(|end| end.to_str()) {
+        Some("config" | "erl" | "script" | "src") => "%",
+        Some("gleam") => "//",
+        Some(_) | None => "#",
+    };
+    text.split_inclusive('\n')
+        .map(|line| if line.trim_start().starts_with(comment) { "\n" } else { line })
+        .collect()
 }
 
 /// One word for a POSIX shell.
@@ -158,6 +188,19 @@ mod tests {
             "{script}"
         );
         assert!(script.contains("mix release shop --overwrite --path _build/relupd/rel/shop"));
+    }
+
+    #[test]
+    fn every_tool_with_a_project_in_a_directory_is_found() {
+        let project = tempfile::tempdir().unwrap();
+        let after = |file: &str, text: &str| {
+            fs::write(project.path().join(file), text).unwrap();
+            Tool::all_in(project.path())
+        };
+        assert_eq!(after("Makefile", "# include erlang.mk\nall:"), []);
+        assert_eq!(after("gleam.toml", ""), [Tool::Gleam]);
+        assert_eq!(after("Makefile", "include ../erlang.mk"), [Tool::ErlangMk, Tool::Gleam]);
+        assert_eq!(after("rebar.config", ""), [Tool::Rebar3, Tool::ErlangMk, Tool::Gleam]);
     }
 
     #[test]

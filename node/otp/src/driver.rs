@@ -12,6 +12,7 @@ use crate::install::restart::install_by_restart;
 use crate::install::roll_back::Restorer;
 use crate::install::verify::Verifier;
 use crate::instance::AppInstance;
+use crate::instance::files::WorkingFiles;
 use crate::instance::slots::SlotRecord;
 use crate::link::Link;
 use crate::observe::classify::VmState;
@@ -70,6 +71,7 @@ pub struct ErlangDriver {
     pub root: Arc<ReleaseRoot>,
     observer: Arc<Observer>,
     instance: Arc<AppInstance>,
+    files: Arc<WorkingFiles>,
     pub store: Arc<dyn ReleaseStore>,
     pub steering: Arc<Steering>,
     pub traffic: Arc<Traffic>,
@@ -110,10 +112,11 @@ impl ErlangDriver {
         let traffic = part!(Traffic { settings, vm, slots }, stopping, is_direct, routing);
         let instance =
             part!(AppInstance { settings, vm, service, start_settings, root, observer, slots, traffic });
+        let files = part!(WorkingFiles { settings, service, root, observer });
         let store = part!(Placer { settings, vm, start_settings, root, digests, observer, slots });
         let steering = part!(Steering { settings, vm, root, slots, traffic }, steered, redirect_failure);
         let app_vm = AppVm::new(&settings, &vm.link, service.clone(), &steering);
-        let overlap = part!(OverlapSteps { settings, vm, root, slots, steering, traffic });
+        let overlap = part!(OverlapSteps { settings, vm, root, slots, steering, traffic, files });
         let hot_checks = part!(HotChecks { settings, vm, root, digests, relups });
         let host = part!(HostChecks { settings, service, root });
         let start = part!(StartChecks { vm, app_vm, renderer });
@@ -133,8 +136,17 @@ impl ErlangDriver {
             data,
             second_slot
         });
-        let hot =
-            part!(HotInstaller { settings, vm, root, observer, relups, renderer, instance, hot_checks });
+        let hot = part!(HotInstaller {
+            settings,
+            vm,
+            root,
+            observer,
+            relups,
+            renderer,
+            instance,
+            files,
+            hot_checks
+        });
         let verifier = part!(Verifier { settings, vm, root, observer, relups });
         let committer = part!(Committer { settings, vm, root, observer, relups, renderer });
         let restorer =
@@ -148,6 +160,7 @@ impl ErlangDriver {
             root,
             observer,
             instance,
+            files,
             store,
             steering,
             traffic,
@@ -235,7 +248,13 @@ impl Installer for ErlangDriver {
     async fn install(&self, transition: &Transition) -> Result<()> {
         self.root.take_off_plan_list(&transition.to.version).await?;
         match transition.method {
-            Method::Hot => self.hot.install_hot(transition).await,
+            Method::Hot => {
+                let installed = self.hot.install_hot(transition).await;
+                if installed.is_err() {
+                    self.files.follow_running().await;
+                }
+                installed
+            }
             Method::Restart | Method::Overlap | Method::First => {
                 install_by_restart(&self.instance, transition).await
             }
@@ -263,10 +282,14 @@ impl Installer for ErlangDriver {
     }
 
     async fn restore(&self, transition: &Transition, strategy: RollbackStrategy) -> Result<()> {
-        self.restorer.try_strategy(transition, strategy).await
+        self.restorer.try_strategy(transition, strategy).await?;
+        self.files.follow_running().await;
+        Ok(())
     }
 
     async fn repair(&self, decided: Option<&ReleaseVersion>) -> Result<()> {
-        self.restorer.repair_towards(decided).await
+        self.restorer.repair_towards(decided).await?;
+        self.files.follow_running().await;
+        Ok(())
     }
 }

@@ -20,6 +20,11 @@ impl Digest {
         Self(blake3::hash(content).into())
     }
 
+    /// Reads the content in parts, so it may be larger than the memory.
+    pub fn of_reader(content: impl std::io::Read) -> std::io::Result<Self> {
+        Ok(Self(blake3::Hasher::new().update_reader(content)?.finalize().into()))
+    }
+
     /// Wraps a hash that was computed elsewhere, e.g. by an incremental hasher.
     #[must_use]
     pub const fn from_bytes(bytes: [u8; 32]) -> Self {

@@ -74,10 +74,13 @@ impl NodeReleases {
         }
         fit::check_runtime_system(manifest).map_err(|unfit| {
             let release = format!("{} {}", manifest.name(), manifest.version());
-            RequestError::Invalid(message!(
-                "{release} would not start on any host: {unfit}";
-                hint: "if its app uses `driver = \"restart\"`, apply the app's spec first"
-            ))
+            let mut refusal = message!("{release} would not start on any host: {unfit}");
+            if matches!(unfit, fit::UnbootableRelease::NoRuntimeSystem) {
+                refusal = refusal.with_hint(
+                    "remove `include_erts: false` from mix.exs, or give relx `{include_erts, true}` and `{dev_mode, false}`",
+                );
+            }
+            RequestError::Invalid(refusal.with_hint("if its app uses `driver = \"restart\"`, apply the app's spec first"))
         })
     }
 

@@ -38,13 +38,15 @@ fn local_url(spec: &AppSpec, proxy: Option<SocketAddr>) -> Option<String> {
             proxy?.port()
         ));
     }
-    let checked = spec.health.checks.iter().find_map(|check| match &check.probe {
-        Probe::Http { url, .. } => url.split('/').nth(2),
-        Probe::Tcp { address } => Some(address.as_str()),
+    // A `tcp` check does not show which protocol the app speaks.
+    let checked = spec.health.checks.iter().filter_map(|check| match &check.probe {
+        Probe::Http { url, .. } => Some(("http://", url.split('/').nth(2)?)),
+        Probe::Tcp { address } => Some(("", address.as_str())),
         Probe::Exec { .. } => None,
     });
-    let address = spec.listen.as_ref().map(|listen| listen.address.as_str()).or(checked)?;
-    Some(format!("http://localhost:{}", address.rsplit_once(':')?.1))
+    let (scheme, checked) = checked.min_by_key(|(scheme, _)| scheme.is_empty()).unwrap_or_default();
+    let address = spec.listen.as_ref().map_or(checked, |listen| listen.address.as_str());
+    Some(format!("{scheme}localhost:{}", address.rsplit_once(':')?.1))
 }
 
 /// Where the proxies of real hosts serve the app.
@@ -90,9 +92,19 @@ mod tests {
     #[test]
     fn the_local_url_of_a_proxied_app_has_the_port_of_the_proxy() {
         let url = |more| local_url(&spec(more), "127.0.0.1:9000".parse().ok()).unwrap();
-        assert_eq!(url(""), "http://localhost:4000");
         assert_eq!(url("[proxy]"), "http://localhost:9000");
         assert_eq!(url("proxy.domains = ['shop.localhost']"), "http://shop.localhost:9000");
+    }
+
+    #[test]
+    fn only_an_app_with_an_http_check_gets_a_url() {
+        assert_eq!(local_url(&spec(""), None).unwrap(), "localhost:4000");
+        let both =
+            "name = 'shop'\nhealth.check = [{ tcp = '127.0.0.1:53' }, { http = 'http://127.0.0.1:8083/up' }]";
+        assert_eq!(
+            local_url(&relupd_core::spec::parse(both).unwrap(), None).unwrap(),
+            "http://localhost:8083"
+        );
     }
 
     #[test]

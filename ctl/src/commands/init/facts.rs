@@ -4,8 +4,14 @@ use crate::project::tool::{Tool, code_of};
 use regex::Regex;
 use relupd_core::bail;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::path::Path;
+use std::{fmt, fs};
+
+pub(super) const NO_DEBUG_INFO: &str =
+    "debug information, without which a change to a module that uses records is a restart";
+
+/// The files that are read from a directory.
+const ENDINGS: [&str; 9] = [".config", ".erl", ".ex", ".exs", ".gleam", ".script", ".src", ".yaml", ".yml"];
 
 #[derive(Clone, Debug)]
 pub(super) struct Facts {
@@ -15,10 +21,12 @@ pub(super) struct Facts {
     pub(super) applications: Vec<String>,
     /// The applications that those depend on directly.
     pub(super) uses: BTreeSet<String>,
-    /// Source and configuration files without their comment lines, by path.
+    /// Source and configuration files, with their comment lines emptied, by path.
     pub(super) sources: BTreeMap<String, String>,
     /// What the project must add, each with how.
     pub(super) lacks: Vec<String>,
+    /// What could not be determined.
+    pub(super) doubts: Vec<String>,
 }
 
 impl Facts {
@@ -31,6 +39,36 @@ impl Facts {
             .filter_map(|groups| groups.iter().skip(1).flatten().next().or(groups.get(0)))
             .map(|found| found.as_str())
             .collect()
+    }
+
+    /// The first match in the files with these endings, in their order.
+    pub(super) fn locate(&self, endings: &[&str], pattern: &str) -> Option<Place<'_>> {
+        let pattern = Regex::new(pattern).expect("the patterns are constants");
+        let with =
+            |ending: &'_ str| Vec::from_iter(self.sources.iter().filter(|(path, _)| path.ends_with(ending)));
+        endings.iter().flat_map(|ending| with(ending)).find_map(|(path, text)| {
+            let groups = pattern.captures(text)?;
+            let found = groups.iter().skip(1).flatten().next().or(groups.get(0))?;
+            Some(Place { text: found.as_str(), path, line: text[..found.start()].matches('\n').count() + 1 })
+        })
+    }
+
+    pub(super) fn uses_any(&self, applications: &[&str]) -> bool {
+        applications.iter().any(|name| self.uses.contains(*name))
+    }
+}
+
+/// A match, which displays as its file and line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Place<'f> {
+    pub(super) text: &'f str,
+    pub(super) path: &'f str,
+    line: usize,
+}
+
+impl fmt::Display for Place<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.path, self.line)
     }
 }
 
@@ -47,21 +85,63 @@ pub(super) fn choose_release<'r>(all: &[&'r str], wanted: Option<&str>) -> anyho
     }
 }
 
-/// `directories` are relative to the project. Links are not followed.
-pub(super) fn sources(
-    project: &Path,
-    directories: impl IntoIterator<Item = String>,
-) -> BTreeMap<String, String> {
-    let (mut open, mut found) = (Vec::from_iter(directories), BTreeMap::new());
+/// Reads these files, and the sources below these directories. Both are relative to the project. Links within the
+/// directories are not followed.
+pub(super) fn sources(project: &Path, paths: impl IntoIterator<Item = String>) -> BTreeMap<String, String> {
+    let (mut files, mut open): (Vec<_>, Vec<_>) =
+        paths.into_iter().partition(|path| project.join(path).is_file());
     while let Some(directory) = open.pop() {
         for entry in fs::read_dir(project.join(&directory)).into_iter().flatten().flatten() {
             let path = format!("{directory}/{}", entry.file_name().display());
             if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                open.push(path);
-            } else if [".ex", ".exs", ".erl", ".src"].iter().any(|end| path.ends_with(end)) {
-                found.insert(path, code_of(&entry.path()));
+                open.extend(
+                    Some(path).filter(|path| !path.ends_with("/test") && !path.ends_with("/node_modules")),
+                );
+            } else if ENDINGS.iter().any(|end| path.ends_with(end)) && entry.path().is_file() {
+                files.push(path);
             }
         }
     }
-    found
+    // These do not configure a release.
+    files.retain(|path| !path.ends_with("config/dev.exs") && !path.ends_with("config/test.exs"));
+    files
+        .into_iter()
+        .map(|path| (code_of(&project.join(&path)), path))
+        .map(|(text, path)| (path, text))
+        .collect()
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    /// A project named shop. `uses` is separated by spaces.
+    pub(in super::super) fn facts(tool: Tool, uses: &str, files: &[(&str, &str)]) -> Facts {
+        Facts {
+            tool,
+            release: "shop".to_owned(),
+            applications: vec!["shop".to_owned()],
+            uses: uses.split(' ').map(str::to_owned).collect(),
+            sources: files.iter().map(|(path, text)| ((*path).to_owned(), (*text).to_owned())).collect(),
+            lacks: Vec::new(),
+            doubts: Vec::new(),
+        }
+    }
+
+    pub(in super::super) fn project(files: &[(&str, &str)]) -> tempfile::TempDir {
+        let project = tempfile::tempdir().unwrap();
+        for (path, text) in files.iter().map(|(path, text)| (project.path().join(path), text)) {
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
+        }
+        project
+    }
+
+    #[test]
+    fn a_place_has_its_line_in_the_file_and_is_never_in_a_comment() {
+        let project = project(&[("config/a.config", "% port\n\n#{port => 1}"), ("config/dev.exs", "port")]);
+        let facts =
+            Facts { sources: sources(project.path(), ["config".to_owned()]), ..facts(Tool::Mix, "", &[]) };
+        assert_eq!(facts.locate(&[".exs", ".config"], "port").unwrap().to_string(), "config/a.config:3");
+    }
 }

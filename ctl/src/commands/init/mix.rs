@@ -1,6 +1,6 @@
 //! Inspects a mix project. `mix.exs` is a program, so Elixir evaluates it.
 
-use super::facts::{Facts, choose_release, sources};
+use super::facts::{Facts, NO_DEBUG_INFO, choose_release, sources};
 use crate::error::Context as _;
 use crate::project::tool::Tool;
 use relupd_core::{ensure, message};
@@ -17,16 +17,18 @@ pub(super) fn inspect(project: &Path, wanted: Option<&str>) -> anyhow::Result<Fa
         .stdin(Stdio::null());
     let ran =
         command.output().context(message!("cannot run elixir to read mix.exs"; hint: "install Elixir"))?;
-    ensure!(
-        ran.status.success(),
-        "cannot read mix.exs:\n{}",
-        String::from_utf8_lossy(&ran.stderr).trim_end()
-    );
     let printed = String::from_utf8_lossy(&ran.stdout);
     let facts = |kind: &str| {
         let start = format!("fact\t{kind}\t");
         Vec::from_iter(printed.lines().filter_map(|line| line.strip_prefix(&start)?.split_once('\t')))
     };
+    let (unknown, errors) = (facts("unknown"), String::from_utf8_lossy(&ran.stderr));
+    ensure!(
+        ran.status.success(),
+        "cannot read mix.exs: {}",
+        unknown.iter().find(|fact| fact.0 == "mix.exs").map_or(errors.trim_end(), |fact| fact.1);
+        hint: "check that `mix help` works in this directory"
+    );
     let about = |kind, subject: &str| {
         Vec::from_iter(facts(kind).into_iter().filter(|fact| fact.0 == subject).map(|fact| fact.1))
     };
@@ -55,13 +57,22 @@ pub(super) fn inspect(project: &Path, wanted: Option<&str>) -> anyhow::Result<Fa
         lacks.push("its own runtime system; remove `include_erts: false` from mix.exs".to_owned());
     }
     let own = Vec::from_iter(own.into_iter().filter(|(app, _)| uses.contains(app)));
+    if facts("stripped").iter().any(|(app, _)| uses.contains(app)) {
+        lacks.push(format!("{NO_DEBUG_INFO}; remove :no_debug_info from erlc_options in mix.exs"));
+    }
+    let within =
+        |path: &str, name: &str| if path == "." { name.to_owned() } else { format!("{path}/{name}") };
+    let of_own = own.iter().flat_map(|(_, path)| {
+        ["lib", "src", "mix.exs", "assets/package.json"].map(|name| within(path, name))
+    });
+    let doubt = |(what, why): &(&str, &str)| {
+        format!("init could not evaluate {what}, so the spec may be incomplete: {why}")
+    };
     Ok(Facts {
         tool: Tool::Mix,
         release: release.to_owned(),
-        sources: sources(
-            project,
-            own.iter().map(|(_, path)| format!("{path}/lib")).chain(["config".to_owned()]),
-        ),
+        sources: sources(project, of_own.chain(["config", "mix.exs"].map(str::to_owned))),
+        doubts: unknown.iter().map(doubt).collect(),
         applications: own.iter().map(|(app, _)| (*app).to_owned()).collect(),
         uses: uses.into_iter().map(str::to_owned).collect(),
         lacks,

@@ -1,34 +1,100 @@
-//! Finds a project's HTTP server, its port and its domain.
+//! Finds a project's HTTP server: its port, its address, its domain and its routes.
 
-use super::facts::Facts;
+use super::facts::{Facts, Place};
 use std::collections::BTreeSet;
 
-const SERVERS: [&str; 7] = ["bandit", "cowboy", "elli", "mochiweb", "phoenix", "plug_cowboy", "yaws"];
+const SERVERS: [&str; 9] =
+    ["bandit", "cowboy", "elli", "mist", "mochiweb", "phoenix", "plug_cowboy", "wisp", "yaws"];
+
+/// The files that configure a server, with those first that override the others.
+const CONFIGURATIONS: [&str; 7] =
+    ["runtime.exs", "releases.exs", "prod.exs", "config.exs", ".ex", ".erl", ".gleam"];
+
+/// Matches a server's options up to any point within them. What follows them may be the options of a database.
+const OPTIONS: &str =
+    r"(?:\bhttp: \[|\{Bandit,|\{Plug\.Cowboy,|start_clear\()(?:[^\]}]|\{(?:[^{}]|\{[^{}]*\})*\})*?";
+
+/// The endings of the paths that projects use for health checks, best first.
+const HEALTH_PATHS: [&str; 4] = ["/health", "/healthz", "/up", "/ping"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Port<'f> {
     /// The name of the variable that the app reads when it starts.
-    Variable(&'f str),
-    Fixed(u16),
+    Variable(Place<'f>),
+    Fixed(Place<'f>),
 }
 
 pub(super) fn has_server(facts: &Facts) -> bool {
-    SERVERS.into_iter().any(|name| facts.uses.contains(name))
+    facts.uses_any(&SERVERS)
 }
 
 /// The port of the HTTP server, if the proxy can forward to it.
 pub(super) fn port(facts: &Facts) -> Option<Port<'_>> {
     // Module attributes and the other configuration files are evaluated by the build.
-    let read = r#"(?m)^[^@\n]*(?:(?:get_env|fetch_env!?|getenv)\("|\$\{)((?:HTTP_)?PORT)\b"#;
-    let at_start = ["runtime.exs", "releases.exs", ".ex", ".erl", "sys.config.src"];
-    if let Some(name) = at_start.into_iter().flat_map(|file| facts.find(file, read)).next() {
+    let read = r#"(?m)^[^@\n]*(?:(?:get_env|fetch_env!?|getenv|envoy\.get)\("|\$\{)((?:HTTP_)?PORT)\b"#;
+    let prefix = regex::escape(&facts.release.to_uppercase());
+    let own = format!(r#"(?m)^[^@\n]*(?:\("|\$\{{)({prefix}_(?:HTTP_)?PORT)\b"#);
+    let at_start = ["runtime.exs", "releases.exs", ".ex", ".erl", ".gleam", "sys.config.src"];
+    if let Some(name) = facts.locate(&at_start, read).or_else(|| facts.locate(&at_start, &own)) {
         return Some(Port::Variable(name));
     }
-    // The search ends with the server's options, because the next port may be that of a database.
-    let option = r"(?:\bhttp: \[|\{Bandit,|\{Plug\.Cowboy,|start_clear\()(?:[^\]}]|\{(?:[^{}]|\{[^{}]*\})*\})*?\bport[:,]\s*(\d+)\b";
-    let files = ["runtime.exs", "prod.exs", "config.exs", ".ex", ".erl"];
-    let port: u16 = files.into_iter().flat_map(|file| facts.find(file, option)).next()?.parse().ok()?;
-    (![0, 80, 443].contains(&port)).then_some(Port::Fixed(port))
+    let number =
+        facts.locate(&CONFIGURATIONS, &format!(r"(?:{OPTIONS}\bport[:,]\s*|\bmist\.port\()(\d+)\b"))?;
+    number.text.parse().is_ok_and(|port: u16| ![0, 80, 443].contains(&port)).then_some(Port::Fixed(number))
+}
+
+/// How to make the server listen on the loopback address, or `None` if it does so already.
+pub(super) fn change_to_loopback(facts: &Facts) -> Option<String> {
+    let address = format!(r#"{OPTIONS}\bip[:,]\s*(\{{[^{{}}]*\}}|[\w:.]+)|\bmist\.bind\(("[^"]*")"#);
+    if let Some(place) = facts.locate(&CONFIGURATIONS, &address) {
+        let compact = place.text.replace(char::is_whitespace, "");
+        let loopback = if place.path.ends_with(".gleam") { "\"127.0.0.1\"" } else { "{127, 0, 0, 1}" };
+        return match compact.trim_matches([':', '"']) {
+            "{127,0,0,1}" | "127.0.0.1" | "loopback" | "localhost" => None,
+            literal if literal.starts_with(['{', '0']) || ["any", ""].contains(&literal) => {
+                Some(format!("in {place}, change {} to {loopback}", place.text))
+            }
+            _ => Some(format!("make sure that the address in {place} is {loopback}")),
+        };
+    }
+    Some(match facts.locate(&CONFIGURATIONS, OPTIONS) {
+        Some(place) if place.path.ends_with(".erl") => {
+            format!("in {place}, add {{ip, {{127, 0, 0, 1}}}} to the listener's options")
+        }
+        Some(place) => format!("in {place}, add the option ip: {{127, 0, 0, 1}}"),
+        // That is its default.
+        None if facts.uses_any(&["mist", "wisp"]) => return None,
+        None => "init did not find the server's address; make sure that it is 127.0.0.1".to_owned(),
+    })
+}
+
+/// The route that is most likely to show whether the app works.
+pub(super) fn health_path(facts: &Facts) -> Option<String> {
+    let routes = routes(facts);
+    let ending =
+        |end: &str| routes.iter().filter(|route| route.ends_with(end)).min_by_key(|route| route.len());
+    HEALTH_PATHS.into_iter().find_map(ending).or_else(|| routes.get("/")).cloned()
+}
+
+/// The paths without parameters that the routers serve with GET, each below the scope that precedes it.
+fn routes(facts: &Facts) -> BTreeSet<String> {
+    let (mut scope, mut routes) = ("", BTreeSet::new());
+    for found in facts.find("router.ex", r#"\b((?:scope|get|live)[ (]"[^"]*)""#) {
+        match found.split_once('"') {
+            Some((word, path)) if word.starts_with("scope") => scope = path.trim_end_matches('/'),
+            Some((_, path)) => drop(routes.insert(format!("{scope}{path}"))),
+            None => {}
+        }
+    }
+    routes.extend(facts.find(".erl", r#"\{"(/[^"]*)",\s*\w+,"#).into_iter().map(str::to_owned));
+    routes.extend(facts.find(".gleam", r#"\["(\w+)"\] ->"#).into_iter().map(|name| format!("/{name}")));
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-".contains(c);
+    routes.retain(|route| route.starts_with('/') && route.chars().all(is_plain));
+    routes
+}
+
+pub(super) fn forces_tls(facts: &Facts) -> bool {
+    !facts.find("", r"force_ssl|Plug\.SSL").is_empty()
 }
 
 /// The host of the endpoint's production URL, if there is only one, and no variable can replace it.

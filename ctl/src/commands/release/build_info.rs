@@ -14,7 +14,8 @@ const BUILD: &str = "_build";
 
 /// Compares each Erlang module of an archive with its compiled file, while the archive is read.
 pub(super) struct Collector {
-    /// The `lib` directory of each build profile.
+    project: PathBuf,
+    /// The directories in which the build tools put one directory for each application.
     libraries: Vec<PathBuf>,
     info: BuildInfo,
     pub(super) platform: Option<Platform>,
@@ -32,8 +33,12 @@ impl Collector {
         let project = around.and_then(Path::parent).unwrap_or(Path::new("."));
         let fetched = fs::read_dir(project.join("deps")).into_iter().flatten().flatten();
         let dependencies = fetched.filter_map(|entry| entry.file_name().into_string().ok()).collect();
+        let of_profiles =
+            profiles.flat_map(|profile| ["lib", "checkouts"].map(|name| profile.path().join(name)));
+        let of_erlang_mk = ["apps", "deps"].map(|name| project.join(name));
         Self {
-            libraries: profiles.map(|profile| profile.path().join("lib")).collect(),
+            project: project.to_owned(),
+            libraries: of_profiles.chain(of_erlang_mk).collect(),
             info: BuildInfo { directory, dependencies, ..BuildInfo::default() },
             platform: None,
             cookie: None,
@@ -75,8 +80,10 @@ impl Sink for Collector {
         let Some(module) = module else { return Ok(()) };
         let mut shipped = Vec::new();
         content.read_to_end(&mut shipped)?;
+        // erlang.mk compiles the top application in the project's own directory.
+        let directories = self.libraries.iter().map(|libraries| libraries.join(application));
         let built =
-            self.libraries.iter().map(|libraries| libraries.join(application).join("ebin").join(file));
+            directories.chain([self.project.clone()]).map(|directory| directory.join("ebin").join(file));
         self.info.add(module, &shipped, built.filter_map(|path| fs::read(path).ok()));
         Ok(())
     }

@@ -33,8 +33,7 @@ const REPORTS: [&str; 4] = ["=CRASH REPORT=", "=SUPERVISOR REPORT=", "=INFO REPO
 /// Joins the lines that explain an exit into one short line, or `None` if there are none. After a crash it starts with
 /// the cause. `output` must be masked.
 pub fn last_lines(output: &str) -> Option<String> {
-    let plain = without_colours(output);
-    let output = plain.as_str();
+    let output = &without_colours(output);
     // relx also prints its root on a line of its own.
     let root = output.lines().rev().find_map(|line| line.strip_prefix("Root: ")).unwrap_or_default();
     let is_useful = |line: &&str| {
@@ -57,6 +56,8 @@ pub fn last_lines(output: &str) -> Option<String> {
         }
         (_, None) => (last(&lines, LINES).iter().copied().map(printable).collect(), false),
     };
+    // An app with several log handlers prints each message more than once.
+    chosen.dedup();
     while chosen.iter().map(|line| line.len() + SEPARATOR.len()).sum::<usize>() > BYTES {
         chosen.remove(if starts_with_cause { chosen.len() - 1 } else { 0 });
     }
@@ -138,7 +139,8 @@ mod tests {
         assert_eq!(last_lines(" \n\n"), None);
         assert_eq!(last_lines("\x1b[1;49;95mno port\n\x1b[0m\n").unwrap(), "no port");
         assert_eq!(last_lines("1\n2\n3\n\n  4\t a\r\n5\n6").unwrap(), "2 | 3 | 4 a | 5 | 6");
-        assert_eq!(last_lines("\x1b[31mred\x07").unwrap(), "\\u{1b}[31mred\\u{7}");
+        assert_eq!(last_lines("\x1b[2Jred\x07").unwrap(), "\\u{1b}[2Jred\\u{7}");
+        assert_eq!(last_lines(&"\x1b[1;49;95mno file\n\x1b[0m".repeat(3)).unwrap(), "no file");
     }
 
     #[test]

@@ -40,6 +40,9 @@ use tokio::sync::Mutex;
 /// Longer than `relupd render` waits for the configuration providers and then for a VM.
 const RENDER_TIMEOUT: Duration = Duration::from_secs(240);
 
+/// The prefixes of the variables that relupd gives a VM, and withholds from a helper VM.
+const SET_BY_RELUPD: [&str; 4] = ["ERL_CRASH_DUMP", "ERL_EPMD_", "RELDIR", "RELUPD_"];
+
 pub(crate) struct Renderer {
     pub(crate) settings: Arc<ErlangSettings>,
     pub(crate) vm: VmClient,
@@ -107,21 +110,23 @@ impl Renderer {
     /// Whether the start script uses a different file than the release handler would.
     async fn has_site_configuration(&self, version: &ReleaseVersion) -> bool {
         let tree = self.root.layout.tree(version);
-        let environment = self.environment_of_next_start().await.unwrap_or_default();
+        let environment = self.next_start().await.unwrap_or_default().environment;
         let is_named = SITE_FILES.iter().any(|name| environment.contains_key(OsStr::new(name)));
         tree.is_standalone(&self.root.layout) && (is_named || tree.root().join("sys.config").exists())
     }
 
     /// Returns the path of the rendered file, or why there is none.
     async fn render(&self, version: &ReleaseVersion) -> Result<PathBuf, Message> {
-        let environment = self.environment_of_next_start().await.map_err(|error| error.to_string())?;
+        let NextStart { environment, removed } =
+            self.next_start().await.map_err(|error| error.to_string())?;
         let rendered = self.run_render(version, &[], environment).await;
         let rendered = rendered.map_err(|error| {
             let why = match error {
                 JobError::Ended { output, .. } => output.into(),
                 error => Message::of(&error),
             };
-            why.context(format!("cannot evaluate the runtime configuration of {version}"))
+            naming_removed(why, &removed)
+                .context(format!("cannot evaluate the runtime configuration of {version}"))
         })?;
         Ok(PathBuf::from(rendered.lines().last().unwrap_or_default()))
     }
@@ -156,8 +161,7 @@ impl Renderer {
         self.service.job(job, RENDER_TIMEOUT).await
     }
 
-    /// The environment of the app's next start: the running VM's, without the variables that its start script set.
-    async fn environment_of_next_start(&self) -> Result<BTreeMap<OsString, OsString>, LinkError> {
+    async fn next_start(&self) -> Result<NextStart, LinkError> {
         let mut environment = self.vm.process_environment().await?;
         let given =
             SITE_FILES.map(|name| Some((name.into(), environment.remove(OsStr::new(&given_as(name)))?)));
@@ -165,19 +169,22 @@ impl Renderer {
         for name in own.as_bytes().split(|byte| *byte == b' ') {
             environment.remove(OsStr::from_bytes(name));
         }
+        let names = environment.keys().filter(|name| controls_the_vm(name)).filter_map(|name| name.to_str());
+        let is_from_app = |name: &&str| !SET_BY_RELUPD.iter().any(|own| name.starts_with(own));
+        let removed = names.filter(is_from_app).map(str::to_owned).collect();
         environment
             .retain(|name, _| !controls_the_vm(name) && !START_VARIABLES.iter().any(|own| name == *own));
         environment.extend(given.into_iter().flatten());
         environment.insert("RELEASE_NAME".into(), self.settings.release.as_str().into());
-        Ok(environment)
+        Ok(NextStart { environment, removed })
     }
 
     pub(crate) async fn try_start(&self, version: &ReleaseVersion) -> StartAttempt {
-        let environment = match self.environment_of_next_start().await {
-            Ok(environment) => environment,
+        let NextStart { environment, removed } = match self.next_start().await {
+            Ok(next) => next,
             Err(error) => return StartAttempt::unknown(error.to_string()),
         };
-        match self.run_render(version, &["--try"], environment).await {
+        let attempt = match self.run_render(version, &["--try"], environment).await {
             Ok(output) => StartAttempt::read(&output),
             Err(JobError::Ended { status, output }) => {
                 // Output of the release's scripts may come before relupd's own message.
@@ -185,9 +192,27 @@ impl Renderer {
                 let reason = own.unwrap_or_else(|| format!("its start script did not start a VM ({status})"));
                 StartAttempt { starts: StartOutcome::Fails(reason.clone()), ..StartAttempt::unknown(reason) }
             }
-            Err(error) => StartAttempt::unknown(chain(&error)),
-        }
+            Err(error) => return StartAttempt::unknown(chain(&error)),
+        };
+        attempt.without(&removed)
     }
+}
+
+/// The environment of the app's next start: the running VM's, without the variables that its start script set.
+#[derive(Default)]
+struct NextStart {
+    environment: BTreeMap<OsString, OsString>,
+    /// The app's variables that only a real start gets.
+    removed: Vec<String>,
+}
+
+/// A file that works at boot can fail in a helper VM, for lack of these variables.
+fn naming_removed(mut failure: Message, removed: &[String]) -> Message {
+    if !removed.is_empty() {
+        failure.text +=
+            &format!(" (relupd ran it without {}, which only a real start gets)", removed.join(", "));
+    }
+    failure
 }
 
 /// Links the release handler's configuration to the rendered one. A format 1 release has its shipped configuration at
@@ -225,6 +250,23 @@ pub(crate) enum StartOutcome {
 impl StartAttempt {
     pub(crate) fn unknown(reason: String) -> Self {
         Self { incomplete: Some(reason), is_unstorable: false, starts: StartOutcome::Unknown }
+    }
+
+    /// Adds the variables that the attempt ran without to its failures.
+    fn without(self, removed: &[String]) -> Self {
+        let named = |reason: String| {
+            if removed.is_empty() {
+                reason
+            } else {
+                naming_removed(Message::from_line(&reason), removed).line()
+            }
+        };
+        let starts = match self.starts {
+            StartOutcome::Fails(reason) => StartOutcome::Fails(named(reason)),
+            other => other,
+        };
+        let incomplete = if self.is_unstorable { self.incomplete } else { self.incomplete.map(named) };
+        Self { incomplete, is_unstorable: self.is_unstorable, starts }
     }
 
     /// Why the configuration providers failed. The test start skips them, so it succeeds anyway.
@@ -271,6 +313,16 @@ mod tests {
         assert_eq!(
             read(""),
             StartAttempt { incomplete: None, is_unstorable: false, starts: StartOutcome::Unknown }
+        );
+    }
+
+    #[test]
+    fn a_failure_names_the_variables_that_relupd_removed() {
+        let output = format!("{}\n{}\n", RenderLine::OnlyAtBoot("an error".to_owned()), RenderLine::Starts);
+        assert_eq!(StartAttempt::read(&output).without(&[]).provider_failure(), Some("an error"));
+        assert_eq!(
+            StartAttempt::read(&output).without(&["LD_PRELOAD".to_owned()]).provider_failure(),
+            Some("an error (relupd ran it without LD_PRELOAD, which only a real start gets)")
         );
     }
 

@@ -3,6 +3,7 @@
 use crate::configuration::Renderer;
 use crate::error::{Result, from_link};
 use crate::instance::AppInstance;
+use crate::instance::files::WorkingFiles;
 use crate::link::{FailureKind, LinkError};
 use crate::observe::observer::Observer;
 use crate::preflight::files::check_boot_files;
@@ -31,6 +32,7 @@ pub(crate) struct HotInstaller {
     pub(crate) relups: Arc<Relups>,
     pub(crate) renderer: Arc<Renderer>,
     pub(crate) instance: Arc<AppInstance>,
+    pub(crate) files: Arc<WorkingFiles>,
     pub(crate) hot_checks: Arc<HotChecks>,
 }
 
@@ -77,6 +79,8 @@ impl HotInstaller {
         operation: &str,
         [from, to]: [&ReleaseVersion; 2],
     ) -> Result<()> {
+        // Code that runs during the installation may read them.
+        self.files.switch_to(to).await?;
         if let Some(upgrade) = self.relups.derived(from, to).await? {
             return self.install_derived(what, operation, [from, to], &upgrade).await;
         }

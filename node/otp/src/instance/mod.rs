@@ -1,5 +1,7 @@
 //! Starts and stops the app's VM through the service manager.
 
+mod boot_failure;
+pub(crate) mod files;
 pub(crate) mod slots;
 
 use crate::error::{Result, from_link};
@@ -12,7 +14,7 @@ use crate::settings::ErlangSettings;
 use crate::vm::VmClient;
 use relupd_core::driver::DriverError;
 use relupd_core::ids::{BootNonce, ReleaseVersion, SettingsId};
-use relupd_core::spec::{ListenBy, Listening};
+use relupd_core::spec::{DistributionMode, ListenBy, Listening, MODE_VARIABLE};
 use relupd_core::{Message, message};
 use relupd_host::driver::start::{Direction, clear_stopped, foreign_vm, prepare_run_directory};
 use relupd_host::files::{AtPath as _, blocking};
@@ -126,11 +128,17 @@ impl AppInstance {
         let listening = Listening::of(&launch.environment);
         self.traffic.expect(listening.is_some_and(|listening| listening.by == ListenBy::Proxy)).await;
         self.service.start(&launch).await?;
-        self.wait_until_connected(what).await
+        let mode = launch.environment.get(MODE_VARIABLE).and_then(|word| DistributionMode::of_word(word));
+        self.wait_for_boot(what, mode.unwrap_or(DistributionMode::Release)).await
     }
 
-    /// Waits for a VM that is booting, or restarting within its OS process.
+    /// Waits for a VM that is restarting within its OS process.
     pub(crate) async fn wait_until_connected(&self, what: &'static str) -> Result<BootNonce> {
+        // It has booted with these settings before, so they explain no failure.
+        self.wait_for_boot(what, DistributionMode::Release).await
+    }
+
+    async fn wait_for_boot(&self, what: &'static str, mode: DistributionMode) -> Result<BootNonce> {
         let limit = self.settings.timeouts.start;
         let waiting = self.vm.link.connected(None, limit);
         tokio::pin!(waiting);
@@ -142,7 +150,7 @@ impl AppInstance {
                 _ = poll.tick() => {
                     if self.service.state(self.settings.app.as_str()).await? == ServiceState::Stopped {
                         let output = self.service.last_output(self.settings.app.as_str()).await;
-                        let reason = message!("the VM exited during boot: {output}");
+                        let reason = boot_failure::explain(&output, mode);
                         return Err(DriverError::Failed { what, reason });
                     }
                 }

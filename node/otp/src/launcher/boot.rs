@@ -7,7 +7,7 @@ use super::home::Home;
 use super::modules::LinkCode;
 use super::rehearsal::update_shared_files;
 use super::script::{ErlexecTask, Handover, StartScript, instance_directory};
-use super::{dumps, managed, slot};
+use super::{copy_files, dumps, managed, slot};
 use crate::root::layout::{Layout, boot_stem, read_pointer};
 use relupd_core::ids::AppName;
 use relupd_host::driver::pointer::choose_version;
@@ -32,6 +32,7 @@ pub fn launch(layout: &Layout, app: &AppName) -> Result<Infallible, LaunchError>
         return launch_without_script(layout, &pointer, &home);
     }
     update_shared_files(layout, &pointer.release, &home)?;
+    copy_files::update(layout, &pointer.release, &home.data)?;
     match StartScript::find(layout, &pointer.release)? {
         Some(script) => {
             let handover = Handover::new(layout, &pointer, &home, ErlexecTask::Boot)?;

@@ -5,6 +5,7 @@ pub mod ask;
 pub mod boot;
 mod boot_script;
 mod by_link;
+pub mod copy_files;
 pub(crate) mod distribution;
 pub mod dumps;
 pub mod erlexec;

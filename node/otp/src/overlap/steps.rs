@@ -4,6 +4,7 @@
 use super::steering::Steering;
 use super::traffic::Traffic;
 use crate::error::{Result, from_link};
+use crate::instance::files::WorkingFiles;
 use crate::instance::slots::SlotRecord;
 use crate::link::LinkError;
 use crate::root::release_root::ReleaseRoot;
@@ -29,6 +30,7 @@ pub(crate) struct OverlapSteps {
     pub(crate) slots: Arc<SlotRecord>,
     pub(crate) steering: Arc<Steering>,
     pub(crate) traffic: Arc<Traffic>,
+    pub(crate) files: Arc<WorkingFiles>,
 }
 
 impl OverlapSteps {
@@ -57,7 +59,9 @@ impl Overlap for OverlapSteps {
     async fn swap(&self, running: Option<&Revision>) -> Result<()> {
         // The instance that becomes the old one never continues as a trial.
         self.root.forget_trial()?;
-        self.slots.write(self.slots.read().await?.swapped(running.cloned())).await
+        self.slots.write(self.slots.read().await?.swapped(running.cloned())).await?;
+        self.files.follow_running().await;
+        Ok(())
     }
 
     async fn hand_over(&self) -> Result<()> {
@@ -110,6 +114,8 @@ impl Overlap for OverlapSteps {
         self.slots.both.stop(&instance(self.settings.app.as_str(), old), self.settings.stop_grace).await?;
         // An instance that is still connected would look like one without a record.
         self.vm.link.of(old).disconnected().await;
+        // An interrupted swap may have left the files of the instance that has just stopped.
+        self.files.follow_running().await;
         self.slots.write(slots.alone()).await
     }
 }

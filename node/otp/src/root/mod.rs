@@ -1,6 +1,7 @@
 //! The release root on disk.
 
 pub(crate) mod assets;
+pub(crate) mod copies;
 pub(crate) mod disk;
 pub mod layout;
 pub mod peer_list;

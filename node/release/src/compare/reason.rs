@@ -189,7 +189,7 @@ impl RestartCause {
             Self::HostedConversion { module } | Self::Unconvertible { module } => {
                 format!("write an appup that converts the state of {}", source_name(module))
             }
-            Self::UnknownRecords { .. } => "push both releases from the directory where they were built".to_owned(),
+            Self::UnknownRecords { .. } => "compile without no_debug_info, and push both releases from the directory where they were built".to_owned(),
             Self::Application { .. } => format!("{condition}, {from_appups}, which starts and stops applications"),
             Self::Configuration { is_reloaded: true, .. } | Self::Default { .. } => {
                 format!("{condition} and the app reads the option each time it needs it, {from_appups}")

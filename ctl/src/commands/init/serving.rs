@@ -1,0 +1,206 @@
+//! Drafts how clients reach the app: its port, its health check, and the proxy or a shared socket.
+
+use super::distribution;
+use super::draft::Draft;
+use super::facts::{Facts, Place};
+use super::web::{self, Port};
+use crate::project::tool::Tool;
+
+/// Two instances cannot share the files of these.
+const LOCAL_DATABASES: [&str; 10] = [
+    "cubdb",
+    "ecto_sqlite3",
+    "eleveldb",
+    "esqlite",
+    "exqlite",
+    "khepri",
+    "memento",
+    "mnesia",
+    "rocksdb",
+    "sqlite3",
+];
+
+const HTTPS: &str = "# https = { accept_terms = true } # certificates from Let's Encrypt: https://letsencrypt.org/repository/";
+
+const OVERLAP: &str = "\
+# Two instances run briefly during a restart, so a scheduled job may run twice.
+# If it must not, remove the next line. The proxy then holds requests instead.
+restart = \"overlap\"";
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Serving<'f> {
+    Proxy(Port<'f>),
+    /// The app accepts connections on the socket that relupd opens.
+    Socket,
+    /// With the port that the app seems to listen on.
+    Direct(Option<Place<'f>>),
+}
+
+impl<'f> Serving<'f> {
+    pub(super) fn of(facts: &'f Facts) -> Self {
+        if let Some(port) = web::port(facts).filter(|_| web::has_server(facts)) {
+            return Self::Proxy(port);
+        }
+        if !facts.find("", "RELUPD_SOCKET").is_empty() && local_database(facts).is_none() {
+            return Self::Socket;
+        }
+        // Any other port in a configuration may be that of a database.
+        let configured =
+            r"(?s)\b(?:listen|listeners?|httpd)\b.{0,80}?\bport\s*(?:=>|[:,=])\s*([1-9]\d{1,4})\b";
+        let in_code = r"\b(?:gen_tcp[:.]listen\(|glisten\.(?:start|supervised)\((?:\w+, )?)([1-9]\d{1,4})\b";
+        let configurations = ["runtime.exs", "prod.exs", ".config", ".src", ".yml", ".yaml", ".example"];
+        let port = facts.locate(&configurations, configured).or_else(|| facts.locate(&[""], in_code));
+        Self::Direct(port.filter(|port| port.text.parse::<u16>().is_ok()))
+    }
+
+    /// The line of `[environment]` that gives the app its port.
+    pub(super) fn variable(self, draft: &mut Draft) -> Option<String> {
+        let line = |name: &str| format!("{name} = \"{{{{app.port}}}}\"");
+        match self {
+            Self::Proxy(Port::Variable(name)) if name.text == "PORT" && name.path.ends_with(".exs") => {
+                Some(line(name.text))
+            }
+            Self::Proxy(Port::Variable(name)) => {
+                Some(draft.guess(&line(name.text), &format!("read in {name}")))
+            }
+            Self::Socket => Some(draft.guess(&line("PORT"), "the variable with the app's own port")),
+            Self::Proxy(Port::Fixed(_)) | Self::Direct(_) => None,
+        }
+    }
+
+    pub(super) fn add(self, draft: &mut Draft, facts: &Facts) {
+        self.health_check(draft, facts);
+        match self {
+            Self::Proxy(port) => proxy(draft, facts, port),
+            Self::Socket => {
+                let address = listen_address(facts);
+                let marked = draft.guess(&address, "where clients connect");
+                draft.spec += &format!("\n{}\n", listen_lines(facts).replace(&address, &marked));
+            }
+            Self::Direct(_) => draft.note(about_restarts(facts)),
+        }
+    }
+
+    fn health_check(self, draft: &mut Draft, facts: &Facts) {
+        let (port, source) = match self {
+            Self::Proxy(Port::Variable(_)) | Self::Socket => ("{{app.port}}", String::new()),
+            Self::Proxy(Port::Fixed(port)) | Self::Direct(Some(port)) => {
+                (port.text, format!("the port in {port}; "))
+            }
+            Self::Direct(None) => {
+                draft.spec += "\n# [[health.check]]\n# http = \"http://127.0.0.1:8080/health\"\n";
+                return draft
+                    .note("init found no port, so only the VM is watched; add a health check to the spec");
+            }
+        };
+        let path = web::health_path(facts).filter(|_| matches!(self, Self::Proxy(_)));
+        let (line, why) = match &path {
+            Some(path) => {
+                (format!("http = \"http://127.0.0.1:{port}{path}\""), "it must return 200 without a login")
+            }
+            None => (
+                format!("tcp = \"127.0.0.1:{port}\""),
+                "this only connects, so prefer a check that makes a request",
+            ),
+        };
+        let mut lines = vec![draft.guess(&line, &(source + why))];
+        // The request looks as if it came through a TLS proxy, so `force_ssl` does not redirect it.
+        if path.is_some() && web::forces_tls(facts) {
+            lines.push("headers = { x-forwarded-proto = \"https\" }".to_owned());
+        }
+        draft.section("[[health.check]]", &lines);
+    }
+}
+
+fn proxy(draft: &mut Draft, facts: &Facts, port: Port<'_>) {
+    let domains = match web::domain(facts) {
+        Some(domain) => {
+            draft.guess(&format!("domains = [\"{domain}\"]"), "the endpoint's URL; other names get a 404")
+        }
+        None => "# domains = [\"example.com\"] # without this, the app gets all requests".to_owned(),
+    };
+    draft.section("[proxy]", &[domains, HTTPS.to_owned()]);
+    let holds = "the proxy holds requests during a restart: two instances cannot share";
+    match (local_database(facts), port) {
+        (Some(database), _) => draft.note(format!("{holds} the files of {database}")),
+        (None, Port::Fixed(port)) => draft.note(format!("{holds} port {}", port.text)),
+        (None, _) if distribution::started_by_app(facts).is_some() => {
+            draft.note(format!("{holds} a node name"))
+        }
+        (None, Port::Variable(_)) => draft.section("[upgrade]", &[OVERLAP.to_owned()]),
+    }
+    if let Some(change) = web::change_to_loopback(facts) {
+        draft.lacks.push(format!("a private port, without which clients can bypass the proxy; {change}"));
+    }
+    if web::forces_tls(facts) {
+        draft.note(
+            "force_ssl redirects to HTTPS, so set `domains` and `https` in [proxy]. If a load balancer or CDN ends TLS \
+             instead, list its addresses as `trusted`",
+        );
+    }
+}
+
+/// Suggests an overlap only where one can work.
+fn about_restarts(facts: &Facts) -> String {
+    let down = "a restart takes each host down briefly";
+    let listens =
+        facts.uses_any(&["ranch", "thousand_island"]) || !facts.find("", r"gen_tcp[:.]listen").is_empty();
+    // A client also opens a UDP socket, but on port 0.
+    let serves_udp =
+        !facts.find("", r"gen_udp[:.]open\((?:[^0]|0, \[[^\]]*\|)|\btransport\W+udp\b").is_empty();
+    if serves_udp {
+        format!("{down}: relupd cannot move UDP traffic between two instances")
+    } else if web::has_server(facts) {
+        "the web server's port is unknown. To restart without downtime, add [proxy] to the spec, and a health check on \
+         that port, which cannot be 80 or 443"
+            .to_owned()
+    } else if let Some(database) = local_database(facts) {
+        format!("{down}: two instances cannot share the files of {database}")
+    } else if let Some(listener) = second_listener(facts.tool).filter(|_| listens) {
+        format!(
+            "{down}. To start the new instance before the old one stops, also accept connections on this socket:\n\n{}\n\n\
+             Then use {{{{app.port}}}} for the app's own port in the spec, and add:\n\n{}",
+            indented(listener),
+            indented(&listen_lines(facts))
+        )
+    } else {
+        down.to_owned()
+    }
+}
+
+fn local_database(facts: &Facts) -> Option<&str> {
+    let used = LOCAL_DATABASES.into_iter().find(|name| facts.uses.contains(*name));
+    used.or_else(|| facts.find("", r"\b(mnesia|dets)[:.](?:open_file|create_table)").first().copied())
+}
+
+fn public_port(facts: &Facts) -> u16 {
+    let ports = facts.find("runtime.exs", r#"get_env\("PORT"(?:,|\)\s*\|\|)\s*"?(\d+)"#);
+    let found = ports.first().and_then(|port| port.parse().ok());
+    found.filter(|port| *port < u16::MAX - 1).unwrap_or(if facts.tool == Tool::Mix { 4000 } else { 8080 })
+}
+
+fn listen_address(facts: &Facts) -> String {
+    format!("address = \"0.0.0.0:{}\"", public_port(facts))
+}
+
+fn listen_lines(facts: &Facts) -> String {
+    let (port, address) = (public_port(facts), listen_address(facts));
+    let ports = if port < 1024 { [8081, 8082] } else { [port + 1, port + 2] };
+    format!("[listen]\n{address}\nby = \"socket\"\nports = {ports:?}\n\n[upgrade]\nrestart = \"overlap\"")
+}
+
+const fn second_listener(tool: Tool) -> Option<&'static str> {
+    match tool {
+        Tool::Mix => Some(
+            "for fd <- List.wrap(System.get_env(\"RELUPD_SOCKET\")),\n  do: :gen_tcp.listen(0, [{:fd, String.to_integer(fd)} | options])",
+        ),
+        Tool::Rebar3 | Tool::ErlangMk => Some(
+            "[gen_tcp:listen(0, [{fd, list_to_integer(Fd)} | Options]) || Fd <- [os:getenv(\"RELUPD_SOCKET\")], Fd =/= false]",
+        ),
+        Tool::Gleam => None,
+    }
+}
+
+fn indented(text: &str) -> String {
+    text.lines().map(|line| format!("  {line}").trim_end().to_owned()).collect::<Vec<_>>().join("\n")
+}

@@ -1,0 +1,261 @@
+//! Drafts a spec from the facts about a project.
+
+use super::distribution;
+use super::draft::{Draft, string};
+use super::facts::Facts;
+use super::serving::Serving;
+use crate::project::tool::Tool;
+use relupd_core::ids::AppName;
+use std::collections::BTreeSet;
+
+/// Has every section but `[build]`.
+pub(super) fn draft(facts: &Facts) -> Draft {
+    let mut draft = Draft { lacks: facts.lacks.clone(), notes: facts.doubts.clone(), ..Draft::default() };
+    let serving = Serving::of(facts);
+    names(&mut draft, facts);
+    draft.spec += "keep = 5 # releases to keep for rollbacks; older ones are deleted\n";
+    let mut variables =
+        if facts.uses.contains("phoenix") { phoenix_variables(&mut draft, facts) } else { Vec::new() };
+    variables.extend(serving.variable(&mut draft));
+    let required = required_variables(&mut draft, facts, &variables);
+    draft.section("[environment]", &[variables, required].concat());
+    migration(&mut draft, facts);
+    serving.add(&mut draft, facts);
+    distribution::add(&mut draft, facts);
+    if facts.tool == Tool::Gleam {
+        draft.note("relupd has no analysis for Gleam, so most changes are deployed by restart");
+    }
+    draft
+}
+
+fn names(draft: &mut Draft, Facts { release, .. }: &Facts) {
+    let name = release.to_lowercase().replace(|c: char| !c.is_ascii_alphanumeric() && c != '_', "-");
+    let name = if name.parse::<AppName>().is_ok() { name } else { "app".to_owned() };
+    draft.spec += &format!("name = \"{name}\"\n");
+    if name != *release {
+        draft.spec += &format!("release = {}\n", string(release));
+    }
+}
+
+fn phoenix_variables(draft: &mut Draft, facts: &Facts) -> Vec<String> {
+    let mut lines = Vec::new();
+    if !facts.find(".exs", "\"PHX_SERVER\"").is_empty() {
+        lines.push("PHX_SERVER = \"true\"".to_owned());
+    } else if facts
+        .locate(&["runtime.exs", "prod.exs", "config.exs"], r"server: true|serve_endpoints")
+        .is_none()
+    {
+        draft.lacks.push(
+            "a web server in its release; set `server: true` for the endpoint in config/runtime.exs"
+                .to_owned(),
+        );
+    }
+    if !facts.find(".exs", "\"PHX_HOST\"").is_empty() {
+        lines.push(draft.guess("PHX_HOST = \"localhost\"", "for real hosts, set the name that browsers use"));
+    }
+    lines
+}
+
+/// The lines for the variables without which the app does not boot, except for those in `set`.
+fn required_variables(draft: &mut Draft, facts: &Facts, set: &[String]) -> Vec<String> {
+    let elixir = r#"(?-u)System\.get_env\("(\w+)"\)\s*\|\|\s*raise|System\.fetch_env!\("(\w+)"\)"#;
+    let gleam = r#"(?-u)let assert Ok\(\w+\) =\s*envoy\.get\("(\w+)"\)"#;
+    let relx = r"(?-u)\$\{(\w+)\}";
+    let found = [("runtime.exs", elixir), (".gleam", gleam), ("sys.config.src", relx)];
+    let mut names =
+        BTreeSet::from_iter(found.into_iter().flat_map(|(file, pattern)| facts.find(file, pattern)));
+    let is_set = |name: &str| set.iter().any(|line| line.starts_with(&format!("{name} = ")));
+    names.retain(|name| !name.starts_with("RELEASE_") && !name.starts_with("RELUPD_") && !is_set(name));
+    let mut lines = Vec::new();
+    if names.remove("DATABASE_PATH") {
+        let line = format!("DATABASE_PATH = \"{}.db\"", facts.release);
+        lines.push(draft.guess(&line, "a file in the working directory, which all versions share"));
+    }
+    if !names.is_empty() {
+        draft.note(format!(
+            "the app needs {}. Put the values in a file that git ignores, and run `relupctl app secret import FILE`",
+            Vec::from_iter(names.iter().copied()).join(", ")
+        ));
+    }
+    lines.extend(names.into_iter().map(|name| format!("{name} = \"{{{{secret.{name}}}}}\"")));
+    lines
+}
+
+/// Calls the function that `mix phx.gen.release` writes, or else does the same.
+fn migration(draft: &mut Draft, facts: &Facts) {
+    let run = |code: &str| format!("run = [\"bin/{}\", \"eval\", \"{code}\"]", facts.release);
+    let inline = |app: &str| {
+        run(&format!(
+            "Application.ensure_all_started(:ssl); Application.load(:{app}); for repo <- Application.fetch_env!(:{app}, :ecto_repos), \
+             do: {{:ok, _, _}} = Ecto.Migrator.with_repo(repo, &Ecto.Migrator.run(&1, :up, all: true))"
+        ))
+    };
+    let modules = facts.find("release.ex", r"(?s)defmodule ([\w.]+) do.*?\bdef migrate\b");
+    let configured = facts.find("config.exs", r"config :(\w+),\s*(?:\w+: [\w.]+,\s*)*ecto_repos:");
+    let has_migrations = facts.uses_any(&["ecto_sql", "ecto_sqlite3"]);
+    let line = match (modules.first(), configured.first(), facts.applications.first()) {
+        (Some(module), ..) => run(&format!("{module}.migrate()")),
+        (None, Some(app), _) if has_migrations => inline(app),
+        (None, None, Some(app)) if has_migrations => {
+            draft.guess(&inline(app), "the application that has ecto_repos")
+        }
+        _ => return,
+    };
+    draft.section("[[task]]", &["name = \"migrate\"".to_owned(), line]);
+    draft.note("each deploy runs the migrations first; it does not create the database");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::init::facts::tests::facts;
+    use relupd_core::spec::parse;
+
+    const RUNTIME: &str = r#"
+        if System.get_env("PHX_SERVER"), do: config(:shop, ShopWeb.Endpoint, server: true)
+        port = String.to_integer(System.get_env("PORT", "4100"))
+        url = System.get_env("DATABASE_URL") ||
+          raise "missing"
+        key = System.fetch_env!("SECRET_KEY_BASE")
+        host = System.get_env("PHX_HOST") || "example.com"
+        pool = System.get_env("POOL_SIZE") || "10"
+        config :shop, ShopWeb.Endpoint, http: [
+          ip: {0, 0, 0, 0, 0, 0, 0, 0},
+          port: port
+        ]
+    "#;
+
+    fn phoenix(uses: &str, more: &[(&str, &str)]) -> Draft {
+        let router = "scope \"/api\", A do get \"/health\", B end scope \"/\", A do live \"/\", C end";
+        let files = [
+            ("config/runtime.exs", RUNTIME),
+            ("config/prod.exs", "force_ssl: []"),
+            ("lib/router.ex", router),
+        ];
+        draft(&format!("phoenix {uses}"), &[&files[..], more].concat())
+    }
+
+    fn draft(uses: &str, files: &[(&str, &str)]) -> Draft {
+        let draft = super::draft(&facts(Tool::Mix, uses, files));
+        parse(&draft.spec).unwrap();
+        draft
+    }
+
+    #[test]
+    fn a_phoenix_project_gets_a_short_spec() {
+        let draft =
+            phoenix("bandit ecto_sql", &[("lib/release.ex", "defmodule Shop.Release do\n def migrate do")]);
+        insta::assert_snapshot!([draft.spec, draft.lacks.join("\n"), draft.notes.join("\n")].join("\n"));
+        let stock = phoenix("ecto_sql", &[]).spec;
+        assert!(stock.lines().count() <= 30 && stock.contains("fetch_env!(:shop, :ecto_repos)"), "{stock}");
+    }
+
+    #[test]
+    fn with_a_local_database_the_proxy_holds_requests() {
+        for (uses, more, overlaps) in [
+            ("ecto_sql", ("", ""), true),
+            ("ecto_sqlite3", ("", ""), false),
+            ("ecto_sql", ("lib/cache.ex", ":dets.open_file(:cache, [])"), false),
+        ] {
+            let spec = parse(&phoenix(uses, &[more]).spec).unwrap();
+            assert!(spec.is_behind_proxy());
+            assert_eq!(spec.upgrade.overlap.is_some(), overlaps, "{uses}");
+        }
+    }
+
+    #[test]
+    fn a_web_app_goes_behind_the_proxy_if_its_port_is_known() {
+        let (overlap, fixed) = ("restart = \"overlap\"", "tcp = \"127.0.0.1:8081\" # guess: the port in ");
+        for (path, text, expected) in [
+            ("src/a.erl", r#"os:getenv("HTTP_PORT", "80")"#, Some("HTTP_PORT = \"{{app.port}}\"")),
+            ("config/sys.config.src", "{port, ${PORT:-80}}", Some(overlap)),
+            ("src/a.erl", "cowboy:start_clear(http, [{ip, {0,0,0,0}}, {port, 8081}], #{})", Some(fixed)),
+            ("lib/a.ex", "{Bandit, plug: {A, :b}, port: 8081}", Some(fixed)),
+            ("config/prod.exs", "url: [port: 443], http: [ip: {0, 0, 0, 0}, port: 8081]", Some(fixed)),
+            ("lib/a.ex", r#"Config.port!("SHOP_PORT")"#, Some("SHOP_PORT = \"{{app.port}}\" # guess")),
+            ("src/a.gleam", "|> mist.port(8081)", Some(fixed)),
+            ("lib/a.ex", "{Bandit, plug: A}, {Redix, port: 6379}", None),
+            ("lib/a.ex", "{Bandit, plug: A, port: 80}", None),
+            ("lib/a.ex", r#"@port System.get_env("PORT")"#, None),
+            ("config/prod.exs", r#"System.get_env("PORT")"#, None),
+            ("config/runtime.exs", r#"System.get_env("SMTP_PORT")"#, None),
+        ] {
+            let Draft { spec, notes, .. } = draft("cowboy", &[(path, text)]);
+            assert_eq!(spec.contains("[proxy]"), expected.is_some(), "{text}");
+            assert!(expected.is_none_or(|part| spec.contains(part)), "{text}: {spec}");
+            assert!(!notes.concat().contains("[listen]"), "{text}");
+        }
+    }
+
+    #[test]
+    fn the_line_that_opens_a_port_past_the_proxy_is_named() {
+        for (path, text, expected) in [
+            (
+                "config/prod.exs",
+                "http: [port: 81,\n ip: {0, 0, 0, 0}]",
+                "prod.exs:2, change {0, 0, 0, 0} to {127, 0, 0, 1}",
+            ),
+            ("config/prod.exs", "http: [ip: {127, 0, 0, 1}, port: 81]", ""),
+            ("config/prod.exs", "http: [port: 81], database: [ip: :loopback]", "prod.exs:1, add the option"),
+            ("config/prod.exs", "http: [port: 81, ip: address]", "make sure"),
+            (
+                "src/a.erl",
+                "\ncowboy:start_clear(http, [{port, 81}], #{})",
+                "a.erl:2, add {ip, {127, 0, 0, 1}}",
+            ),
+            ("src/a.erl", "cowboy:start_clear(http, [{port, 81}, {ip, {127,0,0,1}}], #{})", ""),
+            ("src/a.gleam", "mist.port(81) |> mist.bind(\"0.0.0.0\")", "to \"127.0.0.1\""),
+            ("src/a.gleam", "mist.port(81)", ""),
+        ] {
+            let lacks = draft("cowboy mist", &[(path, text)]).lacks.concat();
+            assert!(lacks.contains(expected) && lacks.is_empty() == expected.is_empty(), "{text}: {lacks}");
+        }
+    }
+
+    #[test]
+    fn a_health_route_is_found_within_a_scope() {
+        let router = r#"scope "/:team" do get "/health" end scope "/public" do get "/health" end scope "/" do get "/" end"#;
+        let spec = phoenix("bandit", &[("lib/router.ex", router)]).spec;
+        assert!(spec.contains("{{app.port}}/public/health\" # guess"), "{spec}");
+    }
+
+    #[test]
+    fn a_udp_server_gets_a_check_of_its_port_and_no_advice_to_overlap() {
+        let code = ("src/a.erl", "gen_udp:open(Port, []), gen_tcp:listen(Port, [])");
+        for (file, port) in [
+            (("config/sys.config", "{db, [{port, 5432}]}, {listeners, [#{port => 8053}]}"), "8053"),
+            (("config/a.yml", "listen:\n  -\n    ip: \"::\"\n    port: 3478"), "3478"),
+        ] {
+            let Draft { spec, notes, .. } = draft("cowboy ranch", &[code, file]);
+            assert!(spec.contains(&format!("tcp = \"127.0.0.1:{port}\" # guess")), "{spec}");
+            assert!(notes.len() == 1 && notes[0].contains("UDP"), "{notes:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_certain_domain_is_written() {
+        let domains = |production: &str| {
+            let files =
+                [("config/runtime.exs", r#"System.get_env("PORT")"#), ("config/prod.exs", production)];
+            Vec::from_iter(parse(&draft("phoenix", &files).spec).unwrap().proxy.unwrap().domains)
+        };
+        assert_eq!(domains(r#"url: [scheme: "https", host: "my-shop.org"]"#), ["my-shop.org"]);
+        for text in [
+            r#"url: [host: "example.com"]"#,
+            r#"url: [host: "localhost"]"#,
+            r#"url: [host: "a.org"], url: [host: "b.org"]"#,
+            r#"url: [host: "a.org"], System.get_env("PHX_HOST")"#,
+        ] {
+            assert!(domains(text).is_empty(), "{text}");
+        }
+    }
+
+    #[test]
+    fn another_protocol_overlaps_if_it_accepts_the_socket() {
+        let socket = [("lib/application.ex", "System.get_env(\"RELUPD_SOCKET\")")];
+        assert!(draft("ranch", &socket).spec.contains("[listen]"));
+        assert!(!draft("ranch mnesia", &socket).spec.contains("[listen]"));
+        let Draft { spec, notes, .. } = draft("ranch", &[("config/runtime.exs", RUNTIME)]);
+        assert!(!spec.contains("[proxy]") && notes.concat().contains("[listen]"));
+    }
+}
