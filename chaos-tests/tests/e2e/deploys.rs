@@ -248,10 +248,10 @@ async fn a_new_rebar3_project_with_versions_from_git_is_built_on_another_host() 
     checkout.write(module, "-module(hello).\n-export([text/0]).\n-record(r, {a = one}).\ntext() -> (id(#r{}))#r.a.\nid(R) -> persistent_term:get(r, R).\n").unwrap();
     assert!(!checkout.expect(0, "init").await.unwrap().contains("lacks"));
     let own = format!(
-        "{}\ndistribution.mode = 'off'\nhealth.interval = '100ms'\nupgrade.bake = '0s'\nbuild.host = 'builder'\n#",
+        "{}\nhealth.interval = '100ms'\nupgrade.bake = '0s'\nbuild.host = 'builder'\nkeep",
         root(&test)
     );
-    checkout.edit(SPEC, "#", &own).unwrap();
+    checkout.edit(SPEC, "keep", &own).unwrap();
     says(&checkout, 1, "deploy --yes", &["a build on builder needs a git commit"]).await;
     checkout.commit("Begin").await.unwrap();
     checkout.shell("git tag 2.0.0").await.unwrap();

@@ -31,6 +31,7 @@ mod notifications;
 mod one_off;
 mod overlaps;
 mod planning;
+mod projects;
 mod prometheus;
 mod proposed_spec;
 mod proxy;

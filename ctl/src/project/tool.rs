@@ -74,9 +74,7 @@ impl Tool {
                 if_backdated("rebar3 as prod clean"),
                 format!("rebar3 as prod release --relname {release} --output-dir \"$PWD/{WORK}/rel\""),
             ],
-            Self::ErlangMk => {
-                vec![if_backdated("make clean"), format!("make all RELX_OUTPUT_DIR={WORK}/rel RELX_TAR=0")]
-            }
+            Self::ErlangMk => erlang_mk_lines(project),
             Self::Gleam => vec![
                 "gleam export erlang-shipment".to_owned(),
                 // A build host gets nothing but the project and this script.
@@ -84,7 +82,9 @@ impl Tool {
                 format!("escript {WORK}/release.escript {release} {output}"),
             ],
         };
-        let before = format!("rm -rf {output}; mkdir -p {WORK}; touch {WORK}/began");
+        // Gleam and erlang.mk projects do not ignore `_build`.
+        let before =
+            format!("rm -rf {output}; mkdir -p {WORK}; echo '*' >{WORK}/.gitignore; touch {WORK}/began");
         Recipe { script: format!("{before}\n{}\nmv {WORK}/began {WORK}/built", lines.join("\n")), output }
     }
 }
@@ -104,6 +104,23 @@ fn if_backdated(command: &str) -> String {
         "find lib src include config apps _checkouts/*/src -cnewer {WORK}/built ! -newer {WORK}/built"
     );
     format!("[ -z \"$({files} 2>/dev/null)\" ] || {command}")
+}
+
+/// relx finds an application by the name of its directory, and a checkout may have any name.
+fn erlang_mk_lines(project: &Path) -> Vec<String> {
+    let makefile = code_of(&project.join("Makefile"));
+    let mut assignments = makefile.lines().filter_map(|line| line.split_once('='));
+    let name =
+        assignments.find(|(variable, _)| variable.trim_end_matches([' ', '\t', ':', '?']) == "PROJECT");
+    let name = name.and_then(|(_, value)| value.split_whitespace().next()).unwrap_or("project");
+    vec![
+        if_backdated("make clean"),
+        format!("rm -rf {WORK}/lib; mkdir {WORK}/lib; ln -s \"$PWD\" {WORK}/lib/{}", quoted(name)),
+        format!(
+            "ERL_LIBS=\"$PWD/{WORK}/lib${{ERL_LIBS:+:$ERL_LIBS}}\" make all RELX_OUTPUT_DIR={WORK}/rel RELX_TAR=0"
+        ),
+        format!("rm -r {WORK}/lib"),
+    ]
 }
 
 fn mix_lines(project: &Path, release: &str, output: &str) -> Vec<String> {
@@ -201,6 +218,18 @@ mod tests {
         assert_eq!(after("gleam.toml", ""), [Tool::Gleam]);
         assert_eq!(after("Makefile", "include ../erlang.mk"), [Tool::ErlangMk, Tool::Gleam]);
         assert_eq!(after("rebar.config", ""), [Tool::Rebar3, Tool::ErlangMk, Tool::Gleam]);
+    }
+
+    #[test]
+    fn erlang_mk_finds_its_application_in_a_checkout_with_another_name() {
+        let project = tempfile::tempdir().unwrap();
+        let rule = "all:\n\tmkdir -p $(RELX_OUTPUT_DIR)/web\n\tcp \"$${ERL_LIBS%%:*}/shop/Makefile\" $(RELX_OUTPUT_DIR)/web";
+        fs::write(project.path().join("Makefile"), format!("PROJECT_VERSION = 1\nPROJECT = shop\n{rule}\n"))
+            .unwrap();
+        let Recipe { script, output } = Tool::ErlangMk.recipe(project.path(), "web");
+        let ran =
+            std::process::Command::new("sh").args(["-ec", &script]).current_dir(&project).output().unwrap();
+        assert!(ran.status.success() && project.path().join(output).join("Makefile").exists(), "{ran:?}");
     }
 
     #[test]

@@ -94,7 +94,7 @@ fn routes(facts: &Facts) -> BTreeSet<String> {
 }
 
 pub(super) fn forces_tls(facts: &Facts) -> bool {
-    !facts.find("", r"force_ssl|Plug\.SSL").is_empty()
+    !facts.find("", r"\bforce_ssl:\s*(?:\[|true)|\bplug[ (]Plug\.SSL").is_empty()
 }
 
 /// The host of the endpoint's production URL, if there is only one, and no variable can replace it.
