@@ -20,7 +20,7 @@ async fn hello() -> (TempDir, Checkout) {
 
 /// Runs this code before the app starts its children.
 fn at_start(checkout: &Checkout, code: &str) {
-    let start = "def start(_type, _arguments) do";
+    let start = "def start(_type, _args) do";
     checkout.edit("lib/application.ex", start, &format!("{start}\n{code}")).unwrap();
 }
 
@@ -63,7 +63,7 @@ async fn relative_paths_follow_the_running_release_and_data_stays() {
 
     // The old instance continues without another boot.
     ship("broken", "d3").await;
-    says(&checkout, 4, DEPLOY, &["exited during boot"]).await;
+    says(&checkout, 3, DEPLOY, &["exited during boot"]).await;
     has("c2-d2-xx").await;
 }
 
@@ -73,7 +73,7 @@ async fn a_boot_that_needs_distribution_says_that_relupd_turned_it_off() {
     let _stopper = Stopper(&checkout);
     at_start(&checkout, r#"{:ok, _} = Node.start(:"hello@127.0.0.1")"#);
     checkout.write(SPEC, &format!("name = 'hello'{QUICK}")).unwrap();
-    says(&checkout, 4, DEPLOY, &["hint: relupd has turned Erlang distribution off", "[env.local]"]).await;
+    says(&checkout, 3, DEPLOY, &["hint: relupd has turned Erlang distribution off", "[env.local]"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -28,9 +28,13 @@ pub(super) fn draft(facts: &Facts) -> Draft {
     draft
 }
 
-fn names(draft: &mut Draft, Facts { release, .. }: &Facts) {
+fn app_name(release: &str) -> String {
     let name = release.to_lowercase().replace(|c: char| !c.is_ascii_alphanumeric() && c != '_', "-");
-    let name = if name.parse::<AppName>().is_ok() { name } else { "app".to_owned() };
+    if name.parse::<AppName>().is_ok() { name } else { "app".to_owned() }
+}
+
+fn names(draft: &mut Draft, Facts { release, .. }: &Facts) {
+    let name = app_name(release);
     draft.spec += &format!("name = \"{name}\"\n");
     if name != *release {
         draft.spec += &format!("release = {}\n", string(release));
@@ -73,8 +77,9 @@ fn required_variables(draft: &mut Draft, facts: &Facts, set: &[String]) -> Vec<S
     }
     if !names.is_empty() {
         draft.note(format!(
-            "the app needs {}. Put the values in a file that git ignores, and run `relupctl app secret import FILE`",
-            Vec::from_iter(names.iter().copied()).join(", ")
+            "the app needs {}. Put the values in a .env file that git ignores, and run `relupctl app secret import {} .env`",
+            Vec::from_iter(names.iter().copied()).join(", "),
+ app_name(&facts.release)
         ));
     }
     lines.extend(names.into_iter().map(|name| format!("{name} = \"{{{{secret.{name}}}}}\"")));

@@ -97,7 +97,8 @@ pub(crate) fn update(
         own.retain(|one| shipped.get(path) == Some(one));
     }
     write_record(home, &announced, &record)?;
-    kept.retain(|path| !is_copy(path, &shipped[path]));
+    // A file that the app has changed is only worth reporting if the release has changed it too.
+    kept.retain(|path| shipped[path] == Content::Directory || !is_copy(path, &shipped[path]));
     Ok(kept)
 }
 
