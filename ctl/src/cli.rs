@@ -60,9 +60,9 @@ pub(crate) struct Cli {
 pub(crate) enum Command {
     /// Write a spec for the project in this directory
     ///
-    /// Inspects a mix or rebar3 project, writes relupd.app.toml, and lists what the project lacks for hot upgrades. It
-    /// changes no other file, and needs no cluster.
-    #[command(after_long_help = "Example:\n  relupctl init")]
+    /// Inspects a mix, rebar3, erlang.mk or Gleam project, writes relupd.app.toml with each guess marked, and lists what
+    /// the project lacks. It changes no other file, and needs no cluster.
+    #[command(after_long_help = "Example:\n  relupctl init\n  relupctl init --tool rebar3")]
     Init(init::InitArgs),
     /// Install relupd on hosts over ssh, and form a cluster
     ///

@@ -97,7 +97,7 @@ impl Local {
     fn adapt(&self, project: &Project) -> anyhow::Result<Selected> {
         let root = self.directory.join("root").display().to_string();
         project.select_local(|mut spec| {
-            for key in ["user", "nodes", "service", "hooks", "distribution"] {
+            for key in ["user", "packages", "nodes", "service", "hooks", "distribution"] {
                 spec.remove(key);
             }
             let nested = [

@@ -59,8 +59,17 @@ fn keys_in(path: &str, open: &str, close: &str) -> BTreeSet<String> {
 /// `setting` is `KEY` or `KEY = VALUE`. The key may lack its sections.
 fn check_setting(known: &BTreeSet<String>, setting: &str) -> Result<(), String> {
     let (key, value) = setting.split_once(" = ").unwrap_or((setting, "{}"));
-    let is_of_build =
-        || toml::from_str::<Build>(&format!("{} = ''", key.trim_start_matches("build."))).is_ok();
+    let as_build = toml::from_str::<Build>(&format!("{} = ''", key.trim_start_matches("build.")));
+    let is_of_build = || {
+        as_build.map_or_else(
+            |error| {
+                ["invalid type: string", "unknown variant"]
+                    .iter()
+                    .any(|start| error.message().starts_with(start))
+            },
+            |_| true,
+        )
+    };
     if NOT_KEYS.contains(&key) || key == "build" || key.starts_with("env.") || is_of_build() {
         return Ok(());
     }

@@ -52,9 +52,9 @@ impl Project {
     }
 
     pub(crate) fn require(found: Option<&Self>) -> anyhow::Result<&Self> {
-        found.with_context(|| {
-            message!("there is no {SPEC_FILE} here"; hint: "run `relupctl init` in a mix or rebar3 project")
-        })
+        found.with_context(
+            || message!("there is no {SPEC_FILE} here"; hint: "run `relupctl init` in your project"),
+        )
     }
 
     pub(crate) fn read(path: &Path) -> anyhow::Result<Self> {

@@ -39,6 +39,13 @@ impl Tool {
         }
     }
 
+    pub(crate) const fn program(self) -> &'static str {
+        match self {
+            Self::ErlangMk => "make",
+            Self::Mix | Self::Rebar3 | Self::Gleam => self.name(),
+        }
+    }
+
     /// The tools that have a project in this directory. A deploy uses the first, unless the spec names another.
     pub(crate) fn all_in(directory: &Path) -> Vec<Self> {
         let has = |file| directory.join(file).is_file();
@@ -82,9 +89,7 @@ impl Tool {
                 format!("escript {WORK}/release.escript {release} {output}"),
             ],
         };
-        // Gleam and erlang.mk projects do not ignore `_build`.
-        let before =
-            format!("rm -rf {output}; mkdir -p {WORK}; echo '*' >{WORK}/.gitignore; touch {WORK}/began");
+        let before = format!("rm -rf {output}; mkdir -p {WORK}; touch {WORK}/began");
         Recipe { script: format!("{before}\n{}\nmv {WORK}/began {WORK}/built", lines.join("\n")), output }
     }
 }

@@ -106,7 +106,9 @@ async fn build_here(directory: &Path, recipe: &Recipe, step: &Step) -> anyhow::R
 /// The file's date is when the build began, by the clock of the project's file system.
 fn lock(project: &Path) -> anyhow::Result<File> {
     let work = project.join(WORK);
-    let file = fs::create_dir_all(&work).and_then(|()| File::create(work.join("lock")));
+    // Gleam and erlang.mk projects do not ignore `_build`.
+    let made = fs::create_dir_all(&work).and_then(|()| fs::write(work.join(".gitignore"), "*\n"));
+    let file = made.and_then(|()| File::create(work.join("lock")));
     let file = file.with_context(|| format!("cannot write to {}", work.display()))?;
     match file.try_lock() {
         Err(TryLockError::WouldBlock) => {

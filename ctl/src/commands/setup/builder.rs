@@ -110,7 +110,8 @@ pub(super) fn packages(build: &Build, tool: Option<Tool>) -> Vec<String> {
     let of_tool = match tool {
         Some(Tool::Mix) => Some("elixir"),
         Some(Tool::Rebar3) => Some("rebar3"),
-        None => None,
+        // Debian has no Gleam, and erlang.mk needs only make.
+        Some(Tool::ErlangMk | Tool::Gleam) | None => None,
     };
     let always = ["build-essential", "ca-certificates", "erlang-dev", "erlang-nox", "git"];
     always.into_iter().chain(of_tool).map(str::to_owned).chain(build.packages.iter().cloned()).collect()

@@ -47,7 +47,9 @@ output=$(sh "$sent/output.sh" after "$pattern" "$record")
 # The compiled Erlang modules come along for the names of their record fields.
 set -- "$output"
 [ ! -d "$output" ] || set -- "$output/."
-[ -e mix.exs ] || for ebin in _build/prod/lib/*/ebin; do [ ! -d "$ebin" ] || set -- "$@" "$ebin/."; done
+for ebin in _build/prod/lib/*/ebin _build/prod/checkouts/*/ebin ebin apps/*/ebin deps/*/ebin; do
+    [ ! -d "$ebin" ] || [ -e "$ebin/../.mix" ] || set -- "$@" "$ebin/."
+done
 printf %s "$output" >"$sent/.relupd-output"
 tar -cf "$sent/output.tar" -C "$sent" .relupd-output
 if [ -d "$output" ]; then tar -rf "$sent/output.tar" -- "$@"; else tar -rhf "$sent/output.tar" -- "$@"; fi

@@ -76,6 +76,9 @@ impl Toolchain<'_> {
             let problem = message!("{source} has no {program}");
             return Some(problem.with_hint(match image {
                 Some(_) => "choose another `image` in [build], or add the program to its `packages`",
+                None if program == "gleam" => {
+                    "set `image` in [build] to one with Gleam and Erlang, based on Debian"
+                }
                 None => "run `relupctl setup`, or set `image` in [build] to one that has it",
             }));
         }
