@@ -10,7 +10,6 @@ use relupd_host::launcher::{environment, jobs, libraries, one_off, program, secr
 use relupd_host::restart::layout::RestartLayout;
 use relupd_host::service::foreign;
 use relupd_host::service::systemd::TEXT_VARIABLE;
-use relupd_otp::launcher::rehearsal::ScriptArgs;
 use relupd_otp::launcher::{
     ask, boot, copy_files, dumps, erlexec, evaluate, identity, inspect, leftovers, render,
 };
@@ -44,7 +43,7 @@ pub enum Command {
     Render(render::RenderArgs),
     /// Update the copies of a release's files in the app's working directory
     #[command(hide = true)]
-    CopyFiles(ScriptArgs),
+    CopyFiles(copy_files::CopyArgs),
     /// Run a command of the release's own script, such as `rpc`. ROOT/bin/NAME runs this
     #[command(hide = true)]
     Ask(ask::AskArgs),

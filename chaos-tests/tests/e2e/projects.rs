@@ -30,6 +30,13 @@ async fn relative_paths_follow_the_running_release_and_data_stays() {
     let _stopper = Stopper(&checkout);
     let ports = [(); 2].map(|()| free_port(&[Ipv4Addr::LOCALHOST]).unwrap());
     let rest = "environment.PORT = '{{app.port}}'\nhealth.check = [{ tcp = '127.0.0.1:{{app.port}}' }]";
+    let rest = format!(
+        "{rest}\ntask = [{{ name = 'read', run = ['bin/hello', 'eval', 'File.read!(\"doc/help\")'] }}]"
+    );
+    checkout
+        .shell("mkdir config; echo 'import Config; File.read!(\"doc/help\")' >config/runtime.exs")
+        .await
+        .unwrap();
     let spec = format!("name = 'hello'\nproxy.ports = {ports:?}\n{rest}\nupgrade.restart = 'overlap'{QUICK}");
     checkout.write(SPEC, &spec).unwrap();
     at_start(&checkout, r#""c" <> _ = File.read!("conf/site"); File.write!("conf/boots", "x", [:append])"#);
@@ -65,6 +72,10 @@ async fn relative_paths_follow_the_running_release_and_data_stays() {
     ship("broken", "d3").await;
     says(&checkout, 3, DEPLOY, &["exited during boot"]).await;
     has("c2-d2-xx").await;
+
+    checkout.expect(0, r#"app rpc --local File.write!("conf/site","own")"#).await.unwrap();
+    ship("c3", "d2").await;
+    says(&checkout, 0, "deploy --local --dry-run", &["will not get the new", "conf/site"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -134,6 +134,7 @@ impl ErlangDriver {
             host,
             start,
             data,
+            files,
             second_slot
         });
         let hot = part!(HotInstaller {

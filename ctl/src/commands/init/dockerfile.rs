@@ -46,7 +46,11 @@ pub(super) fn image(dockerfile: &str, tool: Tool) -> Result<String, String> {
 }
 
 fn stages(dockerfile: &str) -> Vec<Stage> {
-    let lines = dockerfile.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let lines = dockerfile
+        .trim_start_matches('\u{feff}')
+        .lines()
+        .map(str::trim)
+        .filter(|line| !line.is_empty() && !line.starts_with('#'));
     let text = Vec::from_iter(lines).join("\n").replace("\\\n", " ");
     let (mut arguments, mut stages) = (BTreeMap::new(), Vec::<Stage>::new());
     for line in text.lines() {
@@ -62,6 +66,12 @@ fn stages(dockerfile: &str) -> Vec<Stage> {
                 for (name, default) in all.iter().filter_map(|one| one.split_once('=')) {
                     arguments.insert(name, expanded(default, &arguments));
                 }
+            }
+            // Instructions are in capitals by convention, so any other line belongs to a here-document.
+            ([first, ..], Some(stage))
+                if first.chars().any(char::is_lowercase) && !["run", "copy"].contains(first) =>
+            {
+                stage.steps.push(format!("RUN {}", words.join(" ")));
             }
             (_, Some(stage)) => stage.steps.push(words.join(" ")),
             (_, None) => {}

@@ -168,7 +168,7 @@ fn about_restarts(facts: &Facts) -> String {
     }
 }
 
-fn local_database(facts: &Facts) -> Option<&str> {
+pub(super) fn local_database(facts: &Facts) -> Option<&str> {
     let used = LOCAL_DATABASES.into_iter().find(|name| facts.uses.contains(*name));
     used.or_else(|| facts.find("", r"\b(mnesia|dets)[:.](?:open_file|create_table)").first().copied())
 }

@@ -3,7 +3,7 @@
 use super::distribution;
 use super::draft::{Draft, string};
 use super::facts::Facts;
-use super::serving::Serving;
+use super::serving::{Serving, local_database};
 use crate::project::tool::Tool;
 use relupd_core::ids::AppName;
 use std::collections::BTreeSet;
@@ -19,8 +19,14 @@ pub(super) fn draft(facts: &Facts) -> Draft {
     variables.extend(serving.variable(&mut draft));
     let required = required_variables(&mut draft, facts, &variables);
     draft.section("[environment]", &[variables, required].concat());
+    optional_keys(&mut draft, facts);
     migration(&mut draft, facts);
     serving.add(&mut draft, facts);
+    if let Some(database) = local_database(facts) {
+        draft.note(format!(
+            "each host has its own files of {database}, and a task such as a migration runs on only one host"
+        ));
+    }
     distribution::add(&mut draft, facts);
     if facts.tool == Tool::Gleam {
         draft.note("relupd has no analysis for Gleam, so most changes are deployed by restart");
@@ -65,7 +71,7 @@ fn required_variables(draft: &mut Draft, facts: &Facts, set: &[String]) -> Vec<S
     let elixir = r#"(?-u)System\.get_env\("(\w+)"\)\s*\|\|\s*raise|System\.fetch_env!\("(\w+)"\)"#;
     let gleam = r#"(?-u)let assert Ok\(\w+\) =\s*envoy\.get\("(\w+)"\)"#;
     let relx = r"(?-u)\$\{(\w+)\}";
-    let found = [("runtime.exs", elixir), (".gleam", gleam), ("sys.config.src", relx)];
+    let found = [("runtime.exs", elixir), (".gleam", gleam), ("sys.config.src", relx), ("vm.args.src", relx)];
     let mut names =
         BTreeSet::from_iter(found.into_iter().flat_map(|(file, pattern)| facts.find(file, pattern)));
     let is_set = |name: &str| set.iter().any(|line| line.starts_with(&format!("{name} = ")));
@@ -84,6 +90,18 @@ fn required_variables(draft: &mut Draft, facts: &Facts, set: &[String]) -> Vec<S
     }
     lines.extend(names.into_iter().map(|name| format!("{name} = \"{{{{secret.{name}}}}}\"")));
     lines
+}
+
+/// Without one of these, an app may pick a random value at each boot, which then differs between hosts.
+fn optional_keys(draft: &mut Draft, facts: &Facts) {
+    let mut names = BTreeSet::from_iter(facts.find("", r#""([A-Z][A-Z0-9_]*_SECRET_KEY_BASE)""#));
+    names.retain(|name| !draft.spec.contains(&format!("\n{name} = ")));
+    for name in names {
+        draft.note(format!(
+            "the app reads {name}, which must be the same on all hosts. Add `{name} = \"{{{{secret.{name}}}}}\"` to [environment], and do \
+             the same for any password that it reads"
+        ));
+    }
 }
 
 /// Calls the function that `mix phx.gen.release` writes, or else does the same.

@@ -1,6 +1,7 @@
 //! Turns a release directory into an archive, without the files that do not belong to the release.
 
 use crate::error::Context as _;
+use crate::project::tool::WORK;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use relupd_core::message;
@@ -157,11 +158,20 @@ impl Packer {
 }
 
 /// Whether a file was generated from the release or by running it; `name` is its path within the release.
+/// Whether this directory is empty, or is in a release that only relupctl's own builds write to. It then comes from an
+/// overlay, and not from a running app.
+fn is_unused(directory: &Path) -> bool {
+    let is_just_built =
+        directory.ancestors().nth(2).is_some_and(|above| above.ends_with(format!("{WORK}/rel")));
+    fs::read_dir(directory)
+        .is_ok_and(|mut entries| entries.next().is_none() || (is_just_built && !directory.ends_with("tmp")))
+}
+
 fn is_written(path: &Path, name: &Path) -> bool {
     let parts: Vec<_> = name.components().map(|part| part.as_os_str().to_string_lossy()).collect();
     match parts.iter().map(AsRef::as_ref).collect::<Vec<&str>>().as_slice() {
         // `rebar3 tar` writes its archives into the release directory.
-        [root] => WRITTEN.contains(root) || root.ends_with(".tar.gz"),
+        [root] => (WRITTEN.contains(root) && !is_unused(path)) || root.ends_with(".tar.gz"),
         ["releases", _version, file] => GENERATED.contains(file) && path.with_added_extension("src").exists(),
         _ => false,
     }

@@ -18,6 +18,7 @@ pub struct CheckName {
 
 impl CheckName {
     pub const PLACED: Self = Self::of(ReleasePresent, "release is placed");
+    pub const OWN_FILES: Self = Self::of(ReleasePresent, "files in the working directory");
     pub const SAME_ERTS: Self = Self::of(SameErts, "same ERTS");
     pub const RELUP_UP: Self = Self::of(Relup, "relup can upgrade");
     pub const RELUP_BOTH_WAYS: Self = Self::of(Relup, "relup can upgrade and downgrade");

@@ -285,8 +285,8 @@ impl World {
     }
 
     fn answer(&mut self, node: NodeId) -> bool {
-        let instance = &self.state.apps[&app()].instances[&node];
-        let Some(assignment) = instance.assignment.clone() else { return false };
+        let instance = self.state.apps[&app()].instances.get(&node);
+        let Some(assignment) = instance.and_then(|one| one.assignment.clone()) else { return false };
         let step = self.state.rollouts[&assignment.rollout].nodes[&node].step.clone();
         let silent = self.silence.get(&node).is_some_and(|silent| !silent.is_zero());
         let misbehaviour = self.misbehave.get(&(node, assignment.order.verb())).copied();

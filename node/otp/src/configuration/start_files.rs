@@ -1,11 +1,14 @@
 //! Determines from a release's script and arguments how its VM would start, without running anything.
 
 use crate::launcher::arguments::{self, Comments};
+use crate::launcher::copy_files::{CopyAction, CopyArgs};
 use crate::launcher::distribution::INTERFACE;
 use crate::launcher::managed;
 use crate::launcher::rehearsal::ScriptArgs;
 use crate::launcher::script::{ScriptKind, StartScript};
+use crate::root::copies;
 use crate::root::layout::Layout;
+use relupd_core::Message;
 use relupd_core::driver::DriverError;
 use relupd_core::ids::{ReleaseName, ReleaseVersion};
 use relupd_host::files::{AtPath as _, PathError, blocking, read_optional};
@@ -14,8 +17,12 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 
-/// The command line of a task, whose program is relative to the release.
+const COPY_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The command line of a task, whose program is relative to the release. Also gives the working directory the files of
+/// the release that it lacks, as before a first deploy.
 pub async fn task_command(
     host: &TaskHost,
     version: &ReleaseVersion,
@@ -24,6 +31,22 @@ pub async fn task_command(
     let Some((program, arguments)) = run.split_first() else {
         return Err(DriverError::Failed { what: "run a task", reason: "no program given".into() });
     };
+    let script = ScriptArgs {
+        app: host.app.clone(),
+        root: host.root.clone(),
+        run_directory: host.run_directory.clone(),
+        release: version.clone(),
+        home: host.home.clone(),
+    };
+    let layout = Layout::new(&host.root, &host.run_directory, &host.app);
+    if blocking("list a release's files", move || copies::are_needed(&layout)).await? {
+        let job = CopyArgs { action: CopyAction::Add, script: script.clone() }
+            .job(host.relupd.clone(), host.user.as_ref().map(|user| (user.uid, user.gid)));
+        host.service.job(job, COPY_TIMEOUT).await.map_err(|error| DriverError::Failed {
+            what: "copy the release's files for a task",
+            reason: Message::of(&error),
+        })?;
+    }
     let program = host.root.join("versions").join(version.as_str()).join(program);
     let path = program.clone();
     let is_relx = move || {
@@ -32,13 +55,6 @@ pub async fn task_command(
     match arguments.split_first() {
         // relx's `eval` calls into the running node, which has the old release.
         Some((first, words)) if first == "eval" && blocking("read a start script", is_relx).await? => {
-            let script = ScriptArgs {
-                app: host.app.clone(),
-                root: host.root.clone(),
-                run_directory: host.run_directory.clone(),
-                release: version.clone(),
-                home: host.home.clone(),
-            };
             let evaluate = [host.relupd.clone().into(), "evaluate".into()];
             Ok(evaluate
                 .into_iter()

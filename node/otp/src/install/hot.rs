@@ -63,6 +63,8 @@ impl HotInstaller {
             self.expect_configuration(WHAT, &transition.to.version).await?;
             self.expect_suspendable(WHAT, from, &transition.to.version).await?;
         }
+        // Code that runs during the installation may read them.
+        self.files.switch_to(&transition.to.version).await?;
         self.install_relup(WHAT, &transition.operation, [from, &transition.to.version]).await?;
         let after = self.observer.answered_observation(WHAT).await?;
         if after.version() == Some(&transition.to.version) && after.is_consistent() {
@@ -79,8 +81,6 @@ impl HotInstaller {
         operation: &str,
         [from, to]: [&ReleaseVersion; 2],
     ) -> Result<()> {
-        // Code that runs during the installation may read them.
-        self.files.switch_to(to).await?;
         if let Some(upgrade) = self.relups.derived(from, to).await? {
             return self.install_derived(what, operation, [from, to], &upgrade).await;
         }

@@ -66,6 +66,8 @@ impl Restorer {
             self.clear_old_code(from, &transition.to.version).await;
             // The upgrade has already used the operation's own id.
             let operation = format!("{}/down", transition.operation);
+            // The driver tries again afterwards, and a failure must not stop a rollback.
+            let _retried = self.hot.files.switch_to(from).await;
             self.hot.install_relup(WHAT, &operation, [&transition.to.version, from]).await?;
         }
         if observed.permanent_version() != Some(from) || !matches!(observed.condition, Condition::Clean) {

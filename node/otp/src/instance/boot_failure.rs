@@ -4,8 +4,15 @@ use relupd_core::spec::DistributionMode;
 use relupd_core::{Message, message};
 
 /// What OTP and Elixir report if code needs a node name, or starts distribution itself.
-const NEEDS_DISTRIBUTION: [&str; 6] =
-    ["nodistribution", "net_kernel", "not_alive", "not alive", "distributed node", "Protocol 'none'"];
+const NEEDS_DISTRIBUTION: [&str; 7] = [
+    "nodistribution",
+    "distribution_not_started",
+    "net_kernel",
+    "not_alive",
+    "not alive",
+    "distributed node",
+    "Protocol 'none'",
+];
 
 const READ_ONLY: [&str; 2] = ["erofs", "read-only file system"];
 

@@ -1,21 +1,26 @@
 //! Keeps the copies of a release's files in step with a running VM. A VM that starts gets them from `relupd launch`.
 
 use crate::error::Result;
+use crate::launcher::copy_files::{CopyAction, CopyArgs};
 use crate::launcher::rehearsal::ScriptArgs;
 use crate::observe::observer::Observer;
 use crate::root::copies;
 use crate::root::release_root::ReleaseRoot;
 use crate::settings::ErlangSettings;
-use relupd_core::driver::DriverError;
+use relupd_core::checks::CheckName;
+use relupd_core::driver::{Check, CheckResult, DriverError};
 use relupd_core::ids::ReleaseVersion;
-use relupd_core::{Message, chain};
+use relupd_core::message::escaped;
+use relupd_core::{Message, chain, message};
+use relupd_host::driver::checks::check;
 use relupd_host::files::blocking;
 use relupd_host::service::Service;
-use relupd_host::service::job::Job;
 use std::sync::Arc;
 use std::time::Duration;
 
 const WHAT: &str = "copy the release's files to the working directory";
+
+const MAX_LISTED: usize = 3;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -28,7 +33,7 @@ pub(crate) struct WorkingFiles {
 
 impl WorkingFiles {
     pub(crate) async fn switch_to(&self, version: &ReleaseVersion) -> Result<()> {
-        if self.are_needed().await? { self.copy(version).await } else { Ok(()) }
+        if self.are_needed().await? { self.run(CopyAction::Update, version).await.map(drop) } else { Ok(()) }
     }
 
     /// Call this when the app continues with an earlier VM or version. It only logs a failure, which must not stop a
@@ -38,7 +43,7 @@ impl WorkingFiles {
             if self.are_needed().await?
                 && let Some(version) = self.observer.observation().await?.version()
             {
-                self.copy(version).await?;
+                self.run(CopyAction::Update, version).await?;
             }
             Ok::<_, DriverError>(())
         };
@@ -51,21 +56,33 @@ impl WorkingFiles {
         }
     }
 
+    /// Warns if a file that this version changes would not take effect, because it was also changed on this host.
+    pub(crate) async fn check(&self, version: &ReleaseVersion) -> Option<Check> {
+        if !self.are_needed().await.ok()? {
+            return None;
+        }
+        let found = self.run(CopyAction::Check, version).await.ok()?;
+        let paths = Vec::from_iter(found.lines().filter(|line| !line.is_empty()).map(escaped));
+        let more = if paths.len() > MAX_LISTED { " and more" } else { "" };
+        let reason = message!(
+            "the app will not get the new {}{more}, because this host has its own",
+            paths[..paths.len().min(MAX_LISTED)].join(", ");
+            hint: "to use the release's, move the host's file away before you deploy"
+        );
+        (!paths.is_empty())
+            .then(|| check(CheckName::OWN_FILES, CheckResult::Warning { reason: reason.line() }))
+    }
+
     async fn are_needed(&self) -> Result<bool> {
         let layout = self.root.layout.clone();
         blocking(WHAT, move || copies::are_needed(&layout)).await
     }
 
-    async fn copy(&self, version: &ReleaseVersion) -> Result<()> {
+    async fn run(&self, action: CopyAction, version: &ReleaseVersion) -> Result<String> {
         let ErlangSettings { app, root, run_directory, home, relupd, .. } = (*self.settings).clone();
-        let words = ScriptArgs { app, root, run_directory, release: version.clone(), home }.words();
-        let job = Job {
-            program: relupd,
-            arguments: ["copy-files".into()].into_iter().chain(words).collect(),
-            user: self.settings.jobs_user(),
-            ..Job::default()
-        };
+        let script = ScriptArgs { app, root, run_directory, release: version.clone(), home };
+        let job = CopyArgs { action, script }.job(relupd, self.settings.jobs_user());
         let copied = self.service.job(job, TIMEOUT).await;
-        copied.map(drop).map_err(|error| DriverError::Failed { what: WHAT, reason: Message::of(&error) })
+        copied.map_err(|error| DriverError::Failed { what: WHAT, reason: Message::of(&error) })
     }
 }

@@ -10,7 +10,7 @@ use super::script::{ErlexecTask, Handover, StartScript, instance_directory};
 use super::{copy_files, dumps, managed, slot};
 use crate::root::layout::{Layout, boot_stem, read_pointer};
 use relupd_core::ids::AppName;
-use relupd_host::driver::pointer::choose_version;
+use relupd_host::driver::pointer::{PointerFile, choose_version};
 use relupd_host::launcher::environment::start_with_settings;
 use relupd_host::launcher::error::LaunchError;
 use relupd_host::launcher::exec::{execute, set_default, set_defaults, there};
@@ -24,6 +24,7 @@ use std::process::Command;
 pub fn launch(layout: &Layout, app: &AppName) -> Result<Infallible, LaunchError> {
     slot::expect_current(&layout.slots(), app)?;
     let trial = (layout.trial(), read_pointer(&layout.trial()));
+    let is_trial = matches!(trial.1, Ok(PointerFile::Points(_)));
     let pointer = choose_version(app, [trial, (layout.start_erl(), layout.read_permanent())])?;
     start_with_settings(app, &SettingsFiles::new(layout.root(), layout.run()), &pointer.release)?;
     slot::start_with_own_port()?;
@@ -32,7 +33,14 @@ pub fn launch(layout: &Layout, app: &AppName) -> Result<Infallible, LaunchError>
         return launch_without_script(layout, &pointer, &home);
     }
     update_shared_files(layout, &pointer.release, &home)?;
-    copy_files::update(layout, &pointer.release, &home.data)?;
+    // An adopted unit has its own working directory, where copies would be of no use.
+    if home.directory == home.data {
+        match copy_files::update(layout, &pointer.release, &home.data) {
+            // A full disk may fail a deploy, but must not keep the app down.
+            Err(error) if !is_trial => copy_files::log(&relupd_core::chain(&error)),
+            copied => copied?,
+        }
+    }
     match StartScript::find(layout, &pointer.release)? {
         Some(script) => {
             let handover = Handover::new(layout, &pointer, &home, ErlexecTask::Boot)?;

@@ -50,6 +50,12 @@ pub fn erlexec(given: Vec<OsString>) -> Result<(), LaunchError> {
         command.env_remove(HANDOVER).env_remove(PROGRAM_VARIABLE);
         command
     };
+    // Configuration providers may read files by relative paths, as they do at boot.
+    let at_home = || {
+        let mut command = command();
+        command.env("ERL_CRASH_DUMP_SECONDS", "0").env("PWD", &handover.home).current_dir(&handover.home);
+        command
+    };
     match &handover.task {
         ErlexecTask::Boot => {
             let Err(error) = exec_app(command(), &given, &handover);
@@ -60,9 +66,9 @@ pub fn erlexec(given: Vec<OsString>) -> Result<(), LaunchError> {
             identity::report(all, &handover.peer_list, &handover.home)
         }
         ErlexecTask::Evaluate { expressions } => evaluate::exec_vm(given, command(), &handover, expressions),
-        ErlexecTask::Render { into } => render::write(&given, command(), into),
+        ErlexecTask::Render { into } => render::write(&given, at_home(), into),
         ErlexecTask::Rehearse => {
-            render::attempt(&given, command())?;
+            render::attempt(&given, at_home())?;
             try_vm(given, command(), &handover.home)
         }
     }

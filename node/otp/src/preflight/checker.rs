@@ -12,6 +12,7 @@ use super::state::check_position;
 use super::{CheckedFor, WHAT};
 use crate::configuration::start_files;
 use crate::error::Result;
+use crate::instance::files::WorkingFiles;
 use crate::observe::classify::{RawState, VmState};
 use crate::observe::observer::Observer;
 use crate::queries::app_vm::AppVm;
@@ -42,6 +43,7 @@ pub(crate) struct Checker {
     pub(crate) host: Arc<HostChecks>,
     pub(crate) start: Arc<StartChecks>,
     pub(crate) data: Arc<DataChecks>,
+    pub(crate) files: Arc<WorkingFiles>,
     pub(crate) second_slot: Arc<OverlapChecks>,
 }
 
@@ -104,6 +106,7 @@ impl Checker {
         checks.extend(self.start.check_start(&attempt, transition).await);
         checks.extend(check_providers(&attempt, transition));
         checks.extend(exposure_checks(&self.root, &self.app_vm, transition, environment).await?);
+        checks.extend(self.files.check(&transition.to.version).await);
         checks.extend(check_new_vm_name(&self.root, transition.old_version()).await?);
         // Without a VM to take the environment from, `release-handler` reports the problem.
         if let (Some(from), VmState::Answers(_)) = (hot_from, &raw.process) {

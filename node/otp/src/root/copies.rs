@@ -11,7 +11,7 @@ use relupd_sys::durable;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 use std::{fs, io};
 
 /// In the working directory.
@@ -33,6 +33,9 @@ enum Content {
 /// What relupd may have put at each path. An interrupted update leaves two candidates.
 type Record = BTreeMap<PathBuf, BTreeSet<Content>>;
 
+/// SQLite keeps changes in these files next to a database, which itself still looks like the shipped one.
+const JOURNALS: [&str; 3] = ["-journal", "-shm", "-wal"];
+
 /// Whether any release on this host has files to copy.
 pub(crate) fn are_needed(layout: &Layout) -> Result<bool, PathError> {
     for version in directories(&layout.versions())?.iter().filter_map(|name| name.parse().ok()) {
@@ -41,6 +44,56 @@ pub(crate) fn are_needed(layout: &Layout) -> Result<bool, PathError> {
         }
     }
     Ok(false)
+}
+
+/// The files that this version changes, but for which the app has something of its own. Runs as the app's user.
+pub(crate) fn conflicts(
+    layout: &Layout,
+    version: &ReleaseVersion,
+    home: &Path,
+) -> Result<Vec<PathBuf>, PathError> {
+    let (mut shipped, record) = (shipped(layout.standalone(version).root())?, read_record(home)?);
+    shipped.retain(|path, next| {
+        let is_own = |found: Content| found != *next && !is_untouched(home, &record, path, &found);
+        *next != Content::Directory
+            && !is_recorded(&record, path, next)
+            && content(&home.join(path)).is_some_and(is_own)
+    });
+    Ok(shipped.into_keys().collect())
+}
+
+/// Copies only what `home` lacks, for a task of a version that does not run yet. Runs as the app's user.
+pub(crate) fn add_missing(layout: &Layout, version: &ReleaseVersion, home: &Path) -> Result<(), PathError> {
+    let (tree, stored) = (layout.standalone(version), read_record(home)?);
+    let (mut missing, mut record) = (shipped(tree.root())?, stored.clone());
+    let is_free = |path: &Path| {
+        path.ancestors().skip(1).all(|parent| {
+            content(&home.join(parent)).is_none_or(|found| found == Content::Directory)
+                || parent.as_os_str().is_empty()
+        })
+    };
+    missing.retain(|path, _| content(&home.join(path)).is_none() && is_free(path));
+    for (path, next) in &missing {
+        record.entry(path.clone()).or_default().insert(next.clone());
+    }
+    write_record(home, &stored, &record)?;
+    missing.iter().try_for_each(|(path, next)| {
+        copy(&tree.root().join(path), &home.join(path), next).at(&home.join(path))
+    })
+}
+
+fn is_recorded(record: &Record, path: &Path, content: &Content) -> bool {
+    record.get(path).is_some_and(|own| own.contains(content))
+}
+
+/// Whether this is a copy that the app has not written to.
+fn is_untouched(home: &Path, record: &Record, path: &Path, found: &Content) -> bool {
+    let has_journal = |ending: &&str| {
+        let mut journal = path.as_os_str().to_owned();
+        journal.push(ending);
+        home.join(&journal).exists() && !record.contains_key(Path::new(&journal))
+    };
+    is_recorded(record, path, found) && !JOURNALS.iter().any(has_journal)
 }
 
 /// Makes the copies in `home` those of this version. Runs as the app's user. Returns the paths where the app has
@@ -53,7 +106,7 @@ pub(crate) fn update(
     let tree = layout.standalone(version);
     let (shipped, mut record) = (shipped(tree.root())?, read_record(home)?);
     let stored = record.clone();
-    let is_copy = |path: &Path, found: &Content| stored.get(path).is_some_and(|own| own.contains(found));
+    let is_copy = |path: &Path, found: &Content| is_untouched(home, &stored, path, found);
 
     // Entries follow their directory in this order, so the reverse empties a directory before it removes it.
     for path in stored.keys().rev().filter(|path| has_real_parents(home, path)) {
@@ -98,13 +151,11 @@ pub(crate) fn update(
     }
     write_record(home, &announced, &record)?;
     // A file that the app has changed is only worth reporting if the release has changed it too.
-    kept.retain(|path| shipped[path] == Content::Directory || !is_copy(path, &shipped[path]));
+    kept.retain(|path| shipped[path] == Content::Directory || !is_recorded(&stored, path, &shipped[path]));
     Ok(kept)
 }
 
 fn top_level(tree: &Path) -> Result<Vec<PathBuf>, PathError> {
-    let is_copied =
-        |name: &str| !RESERVED.contains(&name) && !name.starts_with('.') && !name.starts_with("erts-");
     let names = entries(tree)?.into_iter().map(|entry| entry.file_name());
     Ok(names.filter(|name| is_copied(&name.to_string_lossy())).map(PathBuf::from).collect())
 }
@@ -118,9 +169,32 @@ fn shipped(tree: &Path) -> Result<BTreeMap<PathBuf, Content>, PathError> {
             let below = fs::read_dir(tree.join(&path)).into_iter().flatten().flatten();
             open.extend(below.map(|entry| path.join(entry.file_name())));
         }
+        let content = match content {
+            // What it leads to may not be among the copies.
+            Content::Link(target) if leads_to_reserved(&path, &target) => Content::Link(tree.join(&path)),
+            other => other,
+        };
         found.insert(path, content);
     }
     Ok(found)
+}
+
+/// Whether a relative link leads into a directory such as `lib`.
+fn leads_to_reserved(link: &Path, target: &Path) -> bool {
+    let mut parts = Vec::from_iter(link.parent().into_iter().flat_map(Path::components));
+    for part in target.components() {
+        match part {
+            Component::CurDir => {}
+            Component::ParentDir => drop(parts.pop()),
+            Component::Normal(_) => parts.push(part),
+            Component::RootDir | Component::Prefix(_) => return false,
+        }
+    }
+    parts.first().is_some_and(|first| !is_copied(&first.as_os_str().to_string_lossy()))
+}
+
+fn is_copied(name: &str) -> bool {
+    !RESERVED.contains(&name) && !name.starts_with('.') && !name.starts_with("erts-")
 }
 
 /// `None` if nothing is at this path.
@@ -300,6 +374,40 @@ mod tests {
         assert_eq!(host.read("a").unwrap(), "two");
         assert!(host.run("1").is_empty());
         assert_eq!(host.read("a").unwrap(), "one");
+    }
+
+    #[test]
+    fn a_database_with_a_journal_is_the_apps_and_is_named_beforehand() {
+        let host =
+            Host::with(&[("versions/1/a.db", "seed"), ("versions/2/a.db", "new"), ("versions/3/", "")]);
+        let conflicts = |version: &str| conflicts(&host.layout(), &version.parse().unwrap(), host.0.path());
+        host.run("1");
+        assert!(conflicts("2").unwrap().is_empty());
+        host.write("a.db-wal", "orders");
+        assert!(conflicts("1").unwrap().is_empty());
+        assert_eq!(conflicts("2").unwrap(), [Path::new("a.db")]);
+        assert_eq!(host.run("2"), [Path::new("a.db")]);
+        host.run("3");
+        assert_eq!(host.read("a.db").unwrap(), "seed");
+    }
+
+    #[test]
+    fn a_task_gets_the_files_that_are_missing_until_the_next_update() {
+        let host =
+            Host::with(&[("versions/1/a", "one"), ("versions/2/a", "two"), ("versions/2/sql/b", "two")]);
+        host.run("1");
+        add_missing(&host.layout(), &"2".parse().unwrap(), host.0.path()).unwrap();
+        assert_eq!(["a", "sql/b"].map(|path| host.read(path).unwrap()), ["one", "two"]);
+        host.run("1");
+        assert!(!host.path("sql").exists());
+    }
+
+    #[test]
+    fn a_link_into_an_application_leads_to_the_release() {
+        let host = Host::with(&[("versions/1/lib/shop/priv/a", "a"), ("versions/1/web/", "")]);
+        symlink("../lib/shop/priv", host.path("versions/1/web/static")).unwrap();
+        host.run("1");
+        assert_eq!(host.read("web/static/a").unwrap(), "a");
     }
 
     #[test]

@@ -49,9 +49,7 @@ pub async fn play(hosts: &ContainerHosts, downloads: &Downloads, show: Show) -> 
     scene.private_dependency(&image).await?;
     show.confirmed("a private dependency is fetched, and its credentials are nowhere on the host");
     scene.day_to_day(&image).await?;
-    show.confirmed(
-        "a missing package is named and installed; a command runs as the app's user; a node gets a label",
-    );
+    show.confirmed("packages, one-off commands, relative paths, log searches and labels work under systemd");
     Ok(())
 }
 
@@ -180,8 +178,19 @@ impl Scene<'_> {
         ensure!(shown.contains("installed libyaml-0-2"), "{shown}");
         laptop.says(0, "deploy --yes", &["completed"]).await?;
 
+        laptop.says(1, "run eval :ok", &["no console access"]).await?;
+        laptop.says(0, "operator allow admin console", &[]).await?;
         let expression = "IO.puts(elem(System.cmd(~s(whoami),[]),0));System.halt(7)";
         laptop.says(7, &format!("run --node n2 eval {expression}"), &["hello\n"]).await?;
+        for (text, method) in [("first", "--restart"), ("second", "--hot")] {
+            laptop
+                .checkout
+                .shell(&format!("mkdir -p rel/overlays/doc; echo {text} >rel/overlays/doc/help"))
+                .await?;
+            laptop.says(0, &format!("deploy --yes {method}"), &["completed"]).await?;
+            laptop.says(0, "app rpc File.read!(~s(doc/help))", &[text]).await?;
+        }
+        laptop.says(0, "logs --since 1h --grep Started", &["n3", "systemd: Started"]).await?;
         laptop.says(0, "node label n2 role=worker", &[]).await?;
         laptop.says(0, "node show n2", &["role=worker"]).await.map(drop)
     }
