@@ -6,7 +6,7 @@ use super::shapes::{Shape, ShapeChange, Store};
 use super::values::{COMMON_ATOMS, change};
 use crate::beam::{FunctionId, Interface, Keys, Symbol};
 use crate::info::ReleaseError;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 type Library = (&'static str, &'static [&'static str], &'static [&'static str], Store);
@@ -36,7 +36,16 @@ pub(super) fn results(
     ancestors: &Ancestors<'_>,
     describe: impl Fn(&FunctionId) -> String,
 ) -> Result<Vec<ShapeChange>, ReleaseError> {
+    // Few modules write to a store, while most functions of a large app are above some change.
+    let writers = STORES.map(|(module, _, writes, _)| {
+        let writing =
+            graph.interfaces.iter().filter(|(_, one)| writes.iter().any(|name| one.calls(module, name)));
+        BTreeSet::from_iter(writing.map(|(name, _)| *name))
+    });
     let mut found = Vec::new();
+    if writers.iter().all(BTreeSet::is_empty) {
+        return Ok(found);
+    }
     for symbol in ancestors.below(ancestors.entries.iter().copied()) {
         let function = program.files.symbols.borrow().id(symbol);
         if !graph.interfaces.contains_key(function.module.as_str()) {
@@ -44,9 +53,11 @@ pub(super) fn results(
         }
         let candidate =
             Candidate { program, interfaces: &graph.interfaces, ancestors, symbol, function: &function };
-        for library @ (.., store) in STORES {
+        let callees = callees(program, &function, symbol, false)?;
+        for (library @ (.., store), writers) in STORES.into_iter().zip(&writers) {
+            let caches = callees.iter().filter(|callee| writers.contains(callee.module.as_str()));
             for (cause, writer) in
-                [candidate.stores(library)?, candidate.passes_to_a_cache(library)?].concat()
+                [candidate.stores(library)?, candidate.passes_to_a_cache(library, caches)?].concat()
             {
                 let mut names = names_in(program, &writer)?;
                 names.extend(names_in(program, &function)?);
@@ -100,18 +111,19 @@ impl Candidate<'_, '_, '_> {
     }
 
     /// What this function's funs reach, if it calls a function that runs a fun to fill a store.
-    fn passes_to_a_cache(
+    fn passes_to_a_cache<'f>(
         &self,
         (module, reads, writes, _): Library,
+        callees: impl Iterator<Item = &'f FunctionId>,
     ) -> Result<Vec<(FunctionId, FunctionId)>, ReleaseError> {
         let mut found = Vec::new();
-        for cache in callees(self.program, self.function, self.symbol, false)? {
+        for cache in callees {
             let runs_a_fun = || {
                 Ok::<_, ReleaseError>(
-                    self.program.bodies(&cache.module)?.below(&cache).any(|body| body.calls_a_fun),
+                    self.program.bodies(&cache.module)?.below(cache).any(|body| body.calls_a_fun),
                 )
             };
-            if !self.calls(&cache, module, writes)? || !self.calls(&cache, module, reads)? || !runs_a_fun()? {
+            if !self.calls(cache, module, writes)? || !self.calls(cache, module, reads)? || !runs_a_fun()? {
                 continue;
             }
             let (bodies, prefix) = (
