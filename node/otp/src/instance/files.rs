@@ -7,20 +7,16 @@ use crate::observe::observer::Observer;
 use crate::root::copies;
 use crate::root::release_root::ReleaseRoot;
 use crate::settings::ErlangSettings;
-use relupd_core::checks::CheckName;
-use relupd_core::driver::{Check, CheckResult, DriverError};
+use relupd_core::driver::DriverError;
 use relupd_core::ids::ReleaseVersion;
 use relupd_core::message::escaped;
-use relupd_core::{Message, chain, message};
-use relupd_host::driver::checks::check;
+use relupd_core::{Message, chain};
 use relupd_host::files::blocking;
 use relupd_host::service::Service;
 use std::sync::Arc;
 use std::time::Duration;
 
 const WHAT: &str = "copy the release's files to the working directory";
-
-const MAX_LISTED: usize = 3;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -56,21 +52,13 @@ impl WorkingFiles {
         }
     }
 
-    /// Warns if a file that this version changes would not take effect, because it was also changed on this host.
-    pub(crate) async fn check(&self, version: &ReleaseVersion) -> Option<Check> {
-        if !self.are_needed().await.ok()? {
-            return None;
+    /// The files that this version changes, but that were also changed on this host.
+    pub(crate) async fn conflicts(&self, version: &ReleaseVersion) -> Result<Vec<String>> {
+        if !self.are_needed().await? {
+            return Ok(Vec::new());
         }
-        let found = self.run(CopyAction::Check, version).await.ok()?;
-        let paths = Vec::from_iter(found.lines().filter(|line| !line.is_empty()).map(escaped));
-        let more = if paths.len() > MAX_LISTED { " and more" } else { "" };
-        let reason = message!(
-            "the app will not get the new {}{more}, because this host has its own",
-            paths[..paths.len().min(MAX_LISTED)].join(", ");
-            hint: "to use the release's, move the host's file away before you deploy"
-        );
-        (!paths.is_empty())
-            .then(|| check(CheckName::OWN_FILES, CheckResult::Warning { reason: reason.line() }))
+        let found = self.run(CopyAction::Check, version).await?;
+        Ok(found.lines().filter(|line| !line.is_empty()).map(escaped).collect())
     }
 
     async fn are_needed(&self) -> Result<bool> {

@@ -2,7 +2,9 @@
 
 use super::data::DataChecks;
 use super::exposure::exposure_checks;
-use super::files::{check_boot, check_new_vm_name, check_peer_list, check_placed, check_vm_args};
+use super::files::{
+    check_boot, check_new_vm_name, check_own_files, check_peer_list, check_placed, check_vm_args,
+};
 use super::host::HostChecks;
 use super::hot::HotChecks;
 use super::listen::check_address;
@@ -106,7 +108,7 @@ impl Checker {
         checks.extend(self.start.check_start(&attempt, transition).await);
         checks.extend(check_providers(&attempt, transition));
         checks.extend(exposure_checks(&self.root, &self.app_vm, transition, environment).await?);
-        checks.extend(self.files.check(&transition.to.version).await);
+        checks.extend(check_own_files(&self.files, &transition.to.version).await);
         checks.extend(check_new_vm_name(&self.root, transition.old_version()).await?);
         // Without a VM to take the environment from, `release-handler` reports the problem.
         if let (Some(from), VmState::Answers(_)) = (hot_from, &raw.process) {

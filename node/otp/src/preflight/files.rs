@@ -3,6 +3,7 @@
 use super::WHAT;
 use crate::configuration::start_files;
 use crate::error::Result;
+use crate::instance::files::WorkingFiles;
 use crate::root::disk::RegisteredReleases;
 use crate::root::layout::{Layout, boot_stem};
 use crate::root::peer_list::OwnAppIdentity;
@@ -12,10 +13,13 @@ use relupd_core::checks::CheckName;
 use relupd_core::driver::{Check, CheckResult};
 use relupd_core::ids::ReleaseVersion;
 use relupd_core::slots::Slot;
+use relupd_core::{Message, message};
 use relupd_host::driver::checks::{check, failed};
 use relupd_host::files::{AtPath as _, PathError, blocking, exists, read_optional};
 use relupd_release::fit::{check_configuration, has_variables};
 use std::path::Path;
+
+const MAX_LISTED: usize = 3;
 
 pub(crate) async fn check_placed(
     root: &ReleaseRoot,
@@ -35,6 +39,21 @@ pub(crate) async fn check_placed(
         None => check(CheckName::PLACED, CheckResult::Passed),
         Some(path) => check(CheckName::PLACED, failed(format!("{} is missing", path.display()), remedy)),
     })
+}
+
+/// `release-present`: warns if a file that this version changes would not take effect.
+pub(crate) async fn check_own_files(files: &WorkingFiles, version: &ReleaseVersion) -> Option<Check> {
+    let reason = match files.conflicts(version).await {
+        Ok(paths) if paths.is_empty() => return None,
+        Ok(paths) => message!(
+            "the app will not get the new {}{}, because this host has its own",
+            paths[..paths.len().min(MAX_LISTED)].join(", "),
+            if paths.len() > MAX_LISTED { " and more" } else { "" };
+            hint: "to use the release's, move the host's file away before you deploy"
+        ),
+        Err(error) => Message::of(&error).context("cannot compare the working directory with the release"),
+    };
+    Some(check(CheckName::OWN_FILES, CheckResult::Warning { reason: reason.line() }))
 }
 
 /// `configuration`: the version has its boot files and a readable configuration.

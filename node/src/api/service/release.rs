@@ -308,7 +308,7 @@ async fn refuse_other_platform(platform: &[u8]) -> Result<(), Status> {
         None => Ok(()),
         Some(why) => Err(invalid(message!(
             "the release would not start on the cluster: {why}";
-            hint: "build it on a system like the hosts', with `host` or `command` in [build]"
+            hint: "build it on a system like the hosts': run `relupctl setup --builder HOST`, or set `host` or `command` in [build]"
         ))),
     }
 }
