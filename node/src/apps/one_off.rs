@@ -10,19 +10,8 @@ use relupd_proto::peer::v1::{RunAnswer, RunQuestion};
 use relupd_sys::clock::monotonic;
 
 /// Commands of a start script that act on the running VM or start a second one. They would also leave epmd running.
-const NOT_ONE_OFF: [&str; 11] = [
-    "console",
-    "daemon",
-    "foreground",
-    "pid",
-    "remote",
-    "remote_console",
-    "restart",
-    "rpc",
-    "start",
-    "start_iex",
-    "stop",
-];
+const NOT_ONE_OFF: &str = "console console_clean daemon daemon_iex downgrade foreground install pid reboot remote \
+    remote_console restart rpc start start_iex stop upgrade";
 
 pub(super) async fn answer(
     host: &HostContext,
@@ -77,7 +66,8 @@ fn in_release(release: &ReleaseName, mut command: Vec<String>) -> Result<Vec<Str
         command.insert(0, format!("bin/{release}"));
     } else if !program.contains('/') {
         bail!("{program:?} is neither `eval` nor a path"; hint: "name a program in the release, such as bin/migrate");
-    } else if let Some(action) = command.get(1).filter(|action| NOT_ONE_OFF.contains(&action.as_str()))
+    } else if let Some(action) =
+        command.get(1).filter(|action| NOT_ONE_OFF.split(' ').any(|one| one == *action))
         && program.trim_start_matches("./") == format!("bin/{release}")
     {
         bail!(

@@ -179,6 +179,8 @@ async fn prepare(
         (None, None) => build::run(project, selected, session).await?,
     };
 
+    offer.skipped_directories().into_iter().for_each(|note| session.format.note(note));
+
     let deployed = Deployed::read(session, &spec.name).await?;
     let overtaken = deployed.change_since(&at_start).filter(|_| !args.force);
     if let Some(risk) = overtaken.clone().filter(|_| args.yes && !args.dry_run) {

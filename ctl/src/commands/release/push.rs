@@ -8,7 +8,7 @@ use crate::error::Context as _;
 use crate::human;
 use futures::{StreamExt as _, stream};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use relupd_core::message;
+use relupd_core::{Message, message};
 use relupd_proto::api::v1;
 use relupd_release::Digest;
 use relupd_release::archive::{self, Archive, ArchiveError, Limits, Sink};
@@ -77,6 +77,19 @@ impl Offer {
             })
         })
         .await?
+    }
+
+    /// Names the directories that were left out although they may come from an overlay.
+    pub(crate) fn skipped_directories(&self) -> Option<Message> {
+        let Files::Archive(source) = &self.files else { return None };
+        let skipped = source.left_out.iter().filter(|name| ["log", "var"].contains(&name.as_str()));
+        let names = Vec::from_iter(skipped.map(String::as_str));
+        (!names.is_empty()).then(|| {
+            message!(
+                "note: the release is deployed without {}, where a running release writes", names.join(" and ");
+                hint: "to include an overlay there, deploy an archive instead of a directory"
+            )
+        })
     }
 
     /// A release in another cluster.

@@ -157,7 +157,6 @@ impl Packer {
     }
 }
 
-/// Whether a file was generated from the release or by running it; `name` is its path within the release.
 /// Whether this directory is empty, or is in a release that only relupctl's own builds write to. It then comes from an
 /// overlay, and not from a running app.
 fn is_unused(directory: &Path) -> bool {
@@ -167,6 +166,7 @@ fn is_unused(directory: &Path) -> bool {
         .is_ok_and(|mut entries| entries.next().is_none() || (is_just_built && !directory.ends_with("tmp")))
 }
 
+/// Whether a file was generated from the release or by running it; `name` is its path within the release.
 fn is_written(path: &Path, name: &Path) -> bool {
     let parts: Vec<_> = name.components().map(|part| part.as_os_str().to_string_lossy()).collect();
     match parts.iter().map(AsRef::as_ref).collect::<Vec<&str>>().as_slice() {

@@ -111,9 +111,10 @@ impl Usage {
             return without(UNKNOWN);
         };
         let free = disk.free_bytes.saturating_mul(100).checked_div(disk.size_bytes);
+        let place = if disk.low { format!(", at {}", disk.path) } else { String::new() };
         Disk {
             text: format!("{} free", human::size(disk.free_bytes)),
-            detail: format!("of {}, at {}", human::size(disk.size_bytes), disk.path),
+            detail: format!("of {}{place}", human::size(disk.size_bytes)),
             used: free.map(|free| 100_u64.saturating_sub(free)),
             is_low: disk.low,
         }

@@ -49,7 +49,7 @@ pub(crate) async fn check_own_files(files: &WorkingFiles, version: &ReleaseVersi
             "the app will not get the new {}{}, because this host has its own",
             paths[..paths.len().min(MAX_LISTED)].join(", "),
             if paths.len() > MAX_LISTED { " and more" } else { "" };
-            hint: "to use the release's, move the host's file away before you deploy"
+            hint: "to use the release's, move the host's file away first; for SQLite, stop the app and also move its journal files"
         ),
         Err(error) => Message::of(&error).context("cannot compare the working directory with the release"),
     };

@@ -57,7 +57,7 @@ pub(crate) fn conflicts(
         let is_own = |found: Content| found != *next && !is_untouched(home, &record, path, &found);
         *next != Content::Directory
             && !is_recorded(&record, path, next)
-            && content(&home.join(path)).is_some_and(is_own)
+            && content(&home.join(path)).map_or_else(|| has_journal(home, &record, path), is_own)
     });
     Ok(shipped.into_keys().collect())
 }
@@ -72,7 +72,21 @@ pub(crate) fn add_missing(layout: &Layout, version: &ReleaseVersion, home: &Path
                 || parent.as_os_str().is_empty()
         })
     };
-    missing.retain(|path, _| content(&home.join(path)).is_none() && is_free(path));
+    let permanent = layout.read_permanent().at(layout.root())?;
+    let running = permanent.target().map(|pointer| layout.standalone(&pointer.release));
+    // An earlier task may have brought a file for a release that never ran.
+    let is_left_over = |path: &Path, found: &Content| {
+        *found != Content::Directory
+            && is_untouched(home, &stored, path, found)
+            && running.as_ref().is_none_or(|tree| content(&tree.root().join(path)).is_none())
+    };
+    missing.retain(|path, next| {
+        is_free(path)
+            && match content(&home.join(path)) {
+                None => !has_journal(home, &stored, path),
+                Some(found) => found != *next && *next != Content::Directory && is_left_over(path, &found),
+            }
+    });
     for (path, next) in &missing {
         record.entry(path.clone()).or_default().insert(next.clone());
     }
@@ -88,12 +102,15 @@ fn is_recorded(record: &Record, path: &Path, content: &Content) -> bool {
 
 /// Whether this is a copy that the app has not written to.
 fn is_untouched(home: &Path, record: &Record, path: &Path, found: &Content) -> bool {
-    let has_journal = |ending: &&str| {
+    is_recorded(record, path, found) && !has_journal(home, record, path)
+}
+
+fn has_journal(home: &Path, record: &Record, path: &Path) -> bool {
+    JOURNALS.iter().any(|ending| {
         let mut journal = path.as_os_str().to_owned();
         journal.push(ending);
         home.join(&journal).exists() && !record.contains_key(Path::new(&journal))
-    };
-    is_recorded(record, path, found) && !JOURNALS.iter().any(has_journal)
+    })
 }
 
 /// Makes the copies in `home` those of this version. Runs as the app's user. Returns the paths where the app has
@@ -132,6 +149,8 @@ pub(crate) fn update(
         match content(&home.join(path)) {
             Some(found) if found == *next => {}
             Some(found) if found == Content::Directory || !is_copy(path, &found) => kept.push(path.clone()),
+            // SQLite would replay the journal of a database that was moved away over the new one.
+            None if has_journal(home, &stored, path) => kept.push(path.clone()),
             Some(_) | None => pending.push((path, next)),
         }
     }
@@ -389,6 +408,8 @@ mod tests {
         assert_eq!(host.run("2"), [Path::new("a.db")]);
         host.run("3");
         assert_eq!(host.read("a.db").unwrap(), "seed");
+        fs::remove_file(host.path("a.db")).unwrap();
+        assert_eq!(host.run("2"), [Path::new("a.db")], "the journal belongs to another database");
     }
 
     #[test]
@@ -396,7 +417,11 @@ mod tests {
         let host =
             Host::with(&[("versions/1/a", "one"), ("versions/2/a", "two"), ("versions/2/sql/b", "two")]);
         host.run("1");
-        add_missing(&host.layout(), &"2".parse().unwrap(), host.0.path()).unwrap();
+        host.write("releases/start_erl.data", "14.0 1\n");
+        host.write("versions/typo/sql/b", "typo");
+        for version in ["typo", "2"] {
+            add_missing(&host.layout(), &version.parse().unwrap(), host.0.path()).unwrap();
+        }
         assert_eq!(["a", "sql/b"].map(|path| host.read(path).unwrap()), ["one", "two"]);
         host.run("1");
         assert!(!host.path("sql").exists());
