@@ -126,7 +126,7 @@ async fn the_vm_remembers_that_after_load_failed_until_it_restarts() {
     let up = transition("0.1.0", "0.2.0", Method::Hot);
     let error = host.driver.install(&up).await.unwrap_err().to_string();
     assert!(error.contains("`after_load` returned {error,locked}"), "{error}");
-    // A daemon that has lost that answer goes on to verify the installation.
+    // A daemon that has lost that answer still verifies the installation.
     let error = host.driver.verify(&up).await.unwrap_err().to_string();
     assert!(error.contains("did not succeed"), "{error}");
 

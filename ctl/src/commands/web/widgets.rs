@@ -172,7 +172,7 @@ pub(super) fn kind(rollout: &v1::RolloutSummary) -> &'static str {
     if rollout.goal() == v1::PlanGoal::Earlier { "Rollback" } else { "Rollout" }
 }
 
-/// Whether the rollout cannot be expected to get past this condition by itself.
+/// Whether this condition is unlikely to clear without an operator.
 pub(super) fn needs_attention(condition: &v1::Condition) -> bool {
     matches!(condition.cause(), v1::WaitCause::Operator | v1::WaitCause::Node)
 }

@@ -45,7 +45,7 @@ pub(super) async fn start(
     Ok(answers.into())
 }
 
-/// Returns the last response, which has the exit code. If the polls end earlier, the host stops the command by itself.
+/// Returns the last response, which has the exit code. If the polls end earlier, the host stops the command.
 async fn relay(
     user: &ConsoleUser,
     command: Vec<String>,

@@ -1,4 +1,4 @@
-//! Stands in for the internet: a Debian mirror, a container registry and a git server with a private repository.
+//! The servers that a build needs: a Debian mirror, a container registry and a git server with a private repository.
 
 use crate::hosts::image::{Suite, build_root};
 use crate::hosts::{network, sandbox};
