@@ -124,8 +124,11 @@ impl Ca {
     ) -> Result<String, Setback> {
         let (began, mut pause) = (monotonic(), FIRST_POLL);
         let failed = |error| self.setback(&error);
-        if order.state().status == OrderStatus::Pending {
-            accept_challenges(&mut order).await.map_err(failed)?;
+        if order.state().status == OrderStatus::Pending
+            && let Err(error) = accept_challenges(&mut order).await
+            && !is_failed_validation(self.transport.last(), &error)
+        {
+            return Err(failed(error));
         }
         loop {
             match order.state().status {
@@ -195,6 +198,12 @@ async fn accept_challenges(order: &mut Order) -> Result<(), Error> {
     Ok(())
 }
 
+/// A fast CA has already tried the challenge when it responds. The library returns its problem like that of a refused
+/// request, but the request has succeeded, and the order's status tells what follows.
+fn is_failed_validation(head: Option<Head>, error: &Error) -> bool {
+    matches!(error, Error::Api(_)) && head.is_some_and(|head| head.status.is_success())
+}
+
 fn request(domain: &str, key: &KeyPair) -> Result<Vec<u8>, Error> {
     let failed = |error: rcgen::Error| Error::Other(error.into());
     let mut params = CertificateParams::new([domain.to_owned()]).map_err(failed)?;
@@ -243,4 +252,19 @@ fn detail(problem: &Problem) -> String {
 fn shortened(text: &str) -> String {
     let plain = text.chars().map(|c| if c.is_control() || is_display_control(c) { ' ' } else { c });
     escaped(&plain.take(MAX_DETAIL_CHARACTERS).collect::<String>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_problem_in_a_successful_response_is_a_failed_validation() {
+        let problem = || Error::Api(serde_json::from_str(r#"{"detail":"connection refused"}"#).unwrap());
+        let head = |status| Some(Head { status, retry_after: None });
+        assert!(is_failed_validation(head(StatusCode::OK), &problem()));
+        assert!(!is_failed_validation(head(StatusCode::TOO_MANY_REQUESTS), &problem()));
+        assert!(!is_failed_validation(head(StatusCode::OK), &Error::Unsupported("the challenge http-01")));
+        assert!(!is_failed_validation(None, &problem()));
+    }
 }
