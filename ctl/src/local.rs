@@ -102,6 +102,7 @@ impl Local {
             }
             let nested = [
                 ("build", "host"),
+                ("upgrade", "canary_bake"),
                 ("upgrade", "gates"),
                 ("upgrade", "promote"),
                 ("upgrade", "window"),
@@ -295,7 +296,7 @@ mod tests {
     fn a_local_spec_has_nothing_of_the_real_hosts() {
         let project = project(
             "root = '/opt/shop'\nuser = 'shop'\nnodes.labels.role = 'web'\nservice.kind = 'systemd'\nbuild.host = 'ci'\n\
-             upgrade.window = ['Sun 03:00-04:00 UTC']\n\
+             upgrade.window = ['Sun 03:00-04:00 UTC']\nupgrade.canary_bake = '30s'\n\
              hooks.before_stop = ['/bin/balancer']\n[env.production]\nenvironment.A = '1'\n[env.local]\nupgrade.bake = '7s'",
         );
         let Selected { spec, build, .. } =
@@ -310,7 +311,7 @@ mod tests {
                 && spec.programs.hooks.before_stop.is_empty()
         );
         assert!(spec.upgrade.window.is_empty());
-        assert_eq!(spec.upgrade.bake.as_secs(), 7);
+        assert_eq!((spec.upgrade.bake.as_secs(), spec.upgrade.canary_bake), (7, None));
     }
 
     const PROXIED: &str = "proxy = { domains = ['shop.org'], ports = [4001, 4002], https.accept_terms = true }\n\

@@ -57,7 +57,9 @@ async fn try_proxy(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result<()> {
         let refusal = ctl.expect_refusal(arguments).await?;
         ensure!(refusal.contains("raise-format"), "{arguments:?}: {refusal}");
     }
-    for keys in ["packages = [\"curl\"]", "upgrade.checks.packages = \"warn\""] {
+    for keys in
+        ["packages = [\"curl\"]", "upgrade.checks.packages = \"warn\"", "upgrade.canary_bake = \"30s\""]
+    {
         fs::write(&path, format!("name = \"early\"\nroot = \"/opt/early\"\n{keys}\n"))?;
         let refusal = ctl.expect_refusal(&["app", "apply", &path]).await?;
         ensure!(refusal.contains("raise-format"), "{keys}: {refusal}");

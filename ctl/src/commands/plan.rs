@@ -280,7 +280,6 @@ pub(super) fn pace(plan: &v1::Plan) -> String {
     let canaries = plan.steps.iter().filter(|step| step.canary).count();
     let others =
         plan.steps.iter().filter(|step| !step.canary && !plan_nodes::skips_the_queue(plan, step)).count();
-    let rounds = (canaries.div_ceil(at_a_time) + others.div_ceil(at_a_time)).max(1);
     let order = match at_a_time {
         _ if plan.steps.len() == 1 => String::new(),
         _ if canaries + others < plan.steps.len() => {
@@ -290,7 +289,10 @@ pub(super) fn pace(plan: &v1::Plan) -> String {
         several => format!(", up to {several} at a time"),
     };
     let bake = plan.bake.and_then(|bake| Duration::try_from(bake).ok()).unwrap_or_default();
-    let least = bake * u32::try_from(rounds).unwrap_or(u32::MAX);
+    let canary_bake = plan.canary_bake.and_then(|bake| Duration::try_from(bake).ok()).unwrap_or(bake);
+    let rounds = |nodes: usize| u32::try_from(nodes.div_ceil(at_a_time)).unwrap_or(u32::MAX);
+    let least =
+        if canaries + others == 0 { bake } else { canary_bake * rounds(canaries) + bake * rounds(others) };
     let least = if least.is_zero() { String::new() } else { format!(", at least {}", human::span(least)) };
     order + &least
 }
@@ -416,4 +418,27 @@ fn no_answer(step: &v1::PlanStep) -> Option<String> {
         reason => reason,
     };
     Some(format!("{}: {reason}", step.node_name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_least_time_counts_the_bake_of_the_canary_separately() {
+        let seconds = |seconds| Duration::from_secs(seconds).try_into().ok();
+        for (canaries, canary_bake, expected) in
+            [(1, seconds(30), "40s"), (2, seconds(20), "45s"), (0, seconds(30), "15s"), (1, None, "15s")]
+        {
+            let steps = (0..3).map(|index| v1::PlanStep { canary: index < canaries, ..Default::default() });
+            let plan = v1::Plan {
+                steps: steps.collect(),
+                max_in_flight: 1,
+                bake: seconds(5),
+                canary_bake,
+                ..Default::default()
+            };
+            assert_eq!(pace(&plan), format!(", one at a time, at least {expected}"));
+        }
+    }
 }

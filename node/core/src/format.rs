@@ -133,6 +133,8 @@ pub enum Change {
     RestartsForward,
     /// A spec can set an expression to evaluate after each hot load.
     AfterLoad,
+    /// A spec can give the canary a bake of its own.
+    CanaryBake,
 }
 
 impl Change {
@@ -175,7 +177,8 @@ impl Change {
             | Self::Packages
             | Self::SharedAssets
             | Self::RestartsForward
-            | Self::AfterLoad => Format::OF_0_4,
+            | Self::AfterLoad
+            | Self::CanaryBake => Format::OF_0_4,
         }
     }
 }

@@ -141,6 +141,7 @@ pub fn spec() -> AppSpec {
             max_in_flight: 1,
             max_unavailable: 0,
             bake: Duration::from_secs(1),
+            canary_bake: None,
             permanent: Permanent::AtEnd,
             on_failure: OnFailure::Revert,
             already_unhealthy: AlreadyUnhealthy::Refuse,

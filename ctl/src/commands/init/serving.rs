@@ -24,8 +24,7 @@ const HTTPS: &str = "# https = { accept_terms = true } # certificates from Let's
 
 const OVERLAP: &str = "\
 # Two instances run briefly during a restart, so a scheduled job may run twice.
-# If it must not, remove the next line. The proxy then holds requests instead.
-restart = \"overlap\"";
+restart = \"overlap\" # if it must not, remove this line; the proxy then holds requests instead";
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Serving<'f> {
@@ -68,7 +67,8 @@ impl<'f> Serving<'f> {
         }
     }
 
-    pub(super) fn add(self, draft: &mut Draft, facts: &Facts) {
+    /// Returns its lines of `[upgrade]`.
+    pub(super) fn add(self, draft: &mut Draft, facts: &Facts) -> Option<&'static str> {
         self.health_check(draft, facts);
         match self {
             Self::Proxy(port) => proxy(draft, facts, port),
@@ -76,8 +76,12 @@ impl<'f> Serving<'f> {
                 let address = listen_address(facts);
                 let marked = draft.guess(&address, "where clients connect");
                 draft.spec += &format!("\n{}\n", listen_lines(facts).replace(&address, &marked));
+                Some("restart = \"overlap\"")
             }
-            Self::Direct(_) => draft.note(about_restarts(facts)),
+            Self::Direct(_) => {
+                draft.note(about_restarts(facts));
+                None
+            }
         }
     }
 
@@ -112,7 +116,7 @@ impl<'f> Serving<'f> {
     }
 }
 
-fn proxy(draft: &mut Draft, facts: &Facts, port: Port<'_>) {
+fn proxy(draft: &mut Draft, facts: &Facts, port: Port<'_>) -> Option<&'static str> {
     let domains = match web::domain(facts) {
         Some(domain) => {
             draft.guess(&format!("domains = [\"{domain}\"]"), "the endpoint's URL; other names get a 404")
@@ -120,14 +124,15 @@ fn proxy(draft: &mut Draft, facts: &Facts, port: Port<'_>) {
         None => "# domains = [\"example.com\"] # without this, the app gets all requests".to_owned(),
     };
     draft.section("[proxy]", &[domains, HTTPS.to_owned()]);
-    let holds = "the proxy holds requests during a restart: two instances cannot share";
-    match (local_database(facts), port) {
-        (Some(database), _) => draft.note(format!("{holds} the files of {database}")),
-        (None, Port::Fixed(port)) => draft.note(format!("{holds} port {}", port.text)),
-        (None, _) if distribution::started_by_app(facts).is_some() => {
-            draft.note(format!("{holds} a node name"))
-        }
-        (None, Port::Variable(_)) => draft.section("[upgrade]", &[OVERLAP.to_owned()]),
+    let exclusive = match (local_database(facts), port) {
+        (Some(database), _) => Some(format!("the files of {database}")),
+        (None, Port::Fixed(port)) => Some(format!("port {}", port.text)),
+        (None, Port::Variable(_)) => distribution::started_by_app(facts).map(|_| "a node name".to_owned()),
+    };
+    if let Some(exclusive) = &exclusive {
+        draft.note(format!(
+            "the proxy holds requests during a restart: two instances cannot share {exclusive}"
+        ));
     }
     if let Some(change) = web::change_to_loopback(facts) {
         draft.lacks.push(format!("a private port, without which clients can bypass the proxy; {change}"));
@@ -138,6 +143,7 @@ fn proxy(draft: &mut Draft, facts: &Facts, port: Port<'_>) {
              instead, list its addresses as `trusted`",
         );
     }
+    exclusive.is_none().then_some(OVERLAP)
 }
 
 /// Suggests an overlap only where one can work.
@@ -159,7 +165,7 @@ fn about_restarts(facts: &Facts) -> String {
     } else if let Some(listener) = second_listener(facts.tool).filter(|_| listens) {
         format!(
             "{down}. To start the new instance before the old one stops, also accept connections on this socket:\n\n{}\n\n\
-             Then use {{{{app.port}}}} for the app's own port in the spec, and add:\n\n{}",
+             Then use {{{{app.port}}}} for the app's own port in the spec, set `restart = \"overlap\"` in [upgrade], and add:\n\n{}",
             indented(listener),
             indented(&listen_lines(facts))
         )
@@ -186,7 +192,7 @@ fn listen_address(facts: &Facts) -> String {
 fn listen_lines(facts: &Facts) -> String {
     let (port, address) = (public_port(facts), listen_address(facts));
     let ports = if port < 1024 { [8081, 8082] } else { [port + 1, port + 2] };
-    format!("[listen]\n{address}\nby = \"socket\"\nports = {ports:?}\n\n[upgrade]\nrestart = \"overlap\"")
+    format!("[listen]\n{address}\nby = \"socket\"\nports = {ports:?}")
 }
 
 const fn second_listener(tool: Tool) -> Option<&'static str> {

@@ -8,6 +8,12 @@ use crate::project::tool::Tool;
 use relupd_core::ids::AppName;
 use std::collections::BTreeSet;
 
+/// With the default health policy, 5 s is enough for the two rounds of checks that make a node healthy.
+const BAKES: [&str; 2] = [
+    "canary_bake = \"30s\" # how long the first host must stay healthy before the others follow",
+    "bake = \"5s\" # the same for each other host; all are watched until the last one is done",
+];
+
 /// Has every section but `[build]`.
 pub(super) fn draft(facts: &Facts) -> Draft {
     let mut draft = Draft { lacks: facts.lacks.clone(), notes: facts.doubts.clone(), ..Draft::default() };
@@ -21,7 +27,8 @@ pub(super) fn draft(facts: &Facts) -> Draft {
     draft.section("[environment]", &[variables, required].concat());
     optional_keys(&mut draft, facts);
     migration(&mut draft, facts);
-    serving.add(&mut draft, facts);
+    let restart = serving.add(&mut draft, facts);
+    draft.section("[upgrade]", &Vec::from_iter(BAKES.into_iter().chain(restart).map(str::to_owned)));
     if let Some(database) = local_database(facts) {
         draft.note(format!(
             "each host has its own files of {database}, and a task such as a migration runs on only one host"
@@ -160,7 +167,8 @@ mod tests {
 
     fn draft(uses: &str, files: &[(&str, &str)]) -> Draft {
         let draft = super::draft(&facts(Tool::Mix, uses, files));
-        parse(&draft.spec).unwrap();
+        let policy = parse(&draft.spec).unwrap().upgrade;
+        assert_eq!((policy.canary_bake.map(|bake| bake.as_secs()), policy.bake.as_secs()), (Some(30), 5));
         draft
     }
 
@@ -276,7 +284,8 @@ mod tests {
     #[test]
     fn another_protocol_overlaps_if_it_accepts_the_socket() {
         let socket = [("lib/application.ex", "System.get_env(\"RELUPD_SOCKET\")")];
-        assert!(draft("ranch", &socket).spec.contains("[listen]"));
+        let spec = parse(&draft("ranch", &socket).spec).unwrap();
+        assert!(spec.listen.is_some() && spec.upgrade.overlap.is_some());
         assert!(!draft("ranch mnesia", &socket).spec.contains("[listen]"));
         let Draft { spec, notes, .. } = draft("ranch", &[("config/runtime.exs", RUNTIME)]);
         assert!(!spec.contains("[proxy]") && notes.concat().contains("[listen]"));

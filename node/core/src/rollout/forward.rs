@@ -171,7 +171,7 @@ fn deadline_of(view: &View<'_>, step: &Step) -> Option<Duration> {
 
 /// Orders the canary to upgrade, as far as `max_in_flight` allows.
 pub(super) fn order_canary(view: &View<'_>, assessment: &mut Assessment) {
-    let canaries: Vec<NodeId> = canary_nodes(view.rollout).into_iter().map(|(node, _)| node).collect();
+    let canaries: Vec<NodeId> = view.rollout.canary_nodes().into_iter().map(|(node, _)| node).collect();
     assign_next(view, assessment, |node| canaries.contains(&node));
 }
 
@@ -255,14 +255,10 @@ fn all_nodes(view: &View<'_>, holds: impl Fn(&Step) -> bool) -> bool {
 }
 
 fn waits_of_nodes(view: &View<'_>) -> Vec<Waiting> {
-    let policy = &view.rollout.spec.upgrade;
-    view.in_order()
-        .into_iter()
-        .filter_map(|(node, progress)| wait_of(view, node, progress, policy.bake))
-        .collect()
+    view.in_order().into_iter().filter_map(|(node, progress)| wait_of(view, node, progress)).collect()
 }
 
-fn wait_of(view: &View<'_>, node: NodeId, progress: &NodeProgress, bake: Duration) -> Option<Waiting> {
+fn wait_of(view: &View<'_>, node: NodeId, progress: &NodeProgress) -> Option<Waiting> {
     let waited = view.stalled_for(node);
     if view.is_unreachable(node) && progress.touched.is_some() && !matches!(progress.step, Step::Committed) {
         let (policy, silent_for) = (&view.rollout.spec.upgrade, view.silent_for(node));
@@ -277,7 +273,7 @@ fn wait_of(view: &View<'_>, node: NodeId, progress: &NodeProgress, bake: Duratio
     }
     match (&progress.step, deadline_of(view, &progress.step)) {
         (Step::Upgrading { stage: Stage::Baking, .. }, Some(deadline)) => {
-            Some(Waiting::Baking { node, waited, bake, deadline })
+            Some(Waiting::Baking { node, waited, bake: view.rollout.bake_of(node), deadline })
         }
         (Step::Upgrading { .. }, Some(deadline)) => Some(Waiting::Installing { node, waited, deadline }),
         (Step::Draining { .. }, Some(deadline)) => {
@@ -302,14 +298,6 @@ enum Canary {
     Promoted,
 }
 
-/// The first participating nodes in the plan. If one is skipped, the next takes its place, so that skipping a node
-/// cannot bypass the canary.
-fn canary_nodes(rollout: &Rollout) -> Vec<(NodeId, &NodeProgress)> {
-    let size = rollout.plan.steps.iter().filter(|step| step.canary).count();
-    let takes_part = |(_, progress): &(NodeId, &NodeProgress)| !matches!(progress.step, Step::Skipped { .. });
-    rollout.in_order().into_iter().filter(takes_part).take(size).collect()
-}
-
 /// Whether the rollout is waiting only for `rollout promote`.
 pub(super) fn awaits_promotion(rollout: &Rollout) -> bool {
     matches!(rollout.phase, Phase::Rolling)
@@ -319,7 +307,7 @@ pub(super) fn awaits_promotion(rollout: &Rollout) -> bool {
 
 impl Canary {
     fn of(rollout: &Rollout) -> Self {
-        let canaries = canary_nodes(rollout);
+        let canaries = rollout.canary_nodes();
         if !canaries.iter().all(|(_, progress)| progress.step.is_proved()) {
             Self::Open
         } else if rollout.promoted || canaries.is_empty() {

@@ -80,12 +80,13 @@ const UNIT_STOP_TIMEOUT: Duration = Duration::from_secs(90);
 
 impl AppSpec {
     /// The maximum time from the start of a node's bake to its verdict: the start grace period, the bake, stopping the
-    /// old instance of an overlap, and `progress_deadline`.
+    /// old instance of an overlap, and `progress_deadline`. A node with the shorter bake gets as much time as the
+    /// canary, because its gates may wait for as many requests.
     #[must_use]
     pub fn verdict_deadline(&self) -> Duration {
         let overlap =
             self.upgrade.overlap.as_ref().map(|overlap| overlap.drain + self.stop_grace).unwrap_or_default();
-        self.upgrade.progress_deadline + self.upgrade.bake + self.health.start_grace + overlap
+        self.upgrade.progress_deadline + self.upgrade.longest_bake() + self.health.start_grace + overlap
     }
 
     /// Whether an instance with these settings gets its requests from the proxy.
@@ -105,7 +106,11 @@ impl AppSpec {
         let mistyped = self.environment.iter().filter(|(_, value)| value.contains("{{secrets.")).map(|(name, _)| {
             format!("`{{{{secrets.NAME}}}}` in {name} is passed to the app literally; to insert a secret, use `{{{{secret.NAME}}}}`")
         });
-        misplaced.chain(mistyped).chain(self.port_stays_text()).chain(self.ignored_by_systemd()).collect()
+        let no_canary = (self.upgrade.canary == 0 && self.upgrade.canary_bake.is_some()).then(|| {
+            "`canary_bake` has no effect with `canary = 0`; `bake` applies to every node".to_owned()
+        });
+        let warnings = misplaced.chain(mistyped).chain(no_canary);
+        warnings.chain(self.port_stays_text()).chain(self.ignored_by_systemd()).collect()
     }
 
     fn ignored_by_systemd(&self) -> Vec<String> {

@@ -356,6 +356,7 @@ fn upgrade(root: &mut Section<'_, '_>) -> UpgradePolicy {
     if unhealthy_key == "already_sick" && section.string("already_unhealthy").is_some() {
         section.reject("already_unhealthy", "same as `already_sick`; remove one of them");
     }
+    let has_canary_bake = section.has("canary_bake");
     let policy = UpgradePolicy {
         method: section.choice("method", &methods, MethodPolicy::Auto),
         canary: section.integer("canary", 0..=MAX_NODES, 1),
@@ -367,6 +368,7 @@ fn upgrade(root: &mut Section<'_, '_>) -> UpgradePolicy {
         max_in_flight: section.integer("max_in_flight", 1..=MAX_NODES, 1),
         max_unavailable: section.integer("max_unavailable", 0..=MAX_NODES, 0),
         bake: section.duration("bake", NOT_NEGATIVE, 30 * SECOND),
+        canary_bake: has_canary_bake.then_some(section.duration("canary_bake", NOT_NEGATIVE, 30 * SECOND)),
         permanent: section.choice(
             "permanent",
             &[("at-end", Permanent::AtEnd), ("per-node", Permanent::PerNode)],

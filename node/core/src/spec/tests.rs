@@ -40,6 +40,20 @@ fn the_verdict_deadline_covers_the_grace_period_and_the_bake() {
     spec.upgrade.bake = Duration::from_secs(2);
     spec.health.start_grace = Duration::from_secs(4);
     assert_eq!(spec.verdict_deadline(), Duration::from_secs(7));
+    for (canary_bake, deadline) in [(1, 7), (10, 15)] {
+        spec.upgrade.canary_bake = Some(Duration::from_secs(canary_bake));
+        assert_eq!(spec.verdict_deadline(), Duration::from_secs(deadline));
+    }
+}
+
+#[test]
+fn a_canary_bake_without_a_canary_causes_a_warning() {
+    let warnings = |canary: u32| {
+        let text = format!("name = 'shop'\n[upgrade]\ncanary = {canary}\ncanary_bake = '1m'");
+        parse(&text).unwrap().ignored_settings().concat()
+    };
+    assert!(warnings(0).starts_with("`canary_bake` has no effect"));
+    assert_eq!(warnings(1), "");
 }
 
 #[test]
@@ -63,6 +77,7 @@ fn two_lines_are_enough() {
             max_in_flight: 1,
             max_unavailable: 0,
             bake: Duration::from_secs(30),
+            canary_bake: None,
             permanent: Permanent::AtEnd,
             on_failure: OnFailure::Revert,
             already_unhealthy: AlreadyUnhealthy::Refuse,
@@ -92,7 +107,7 @@ fn round_trips_through_toml() {
     let restart = "user = \"shop\"\ndriver = \"restart\"\n[restart]\ncommand = \"bin/server\"\n\
                    arguments = [\"-n\", \"{{node.name}}\"]\n[service]\nkind = \"systemd\"\n\
                    [upgrade]\norphan = \"hold\"\nchecks = { P7 = \"warn\" }\nrequire_hardening = [\"pie\"]\nold_code = \"revert\"\nmax_suspend = \"50ms\"\nalready_sick = \"count\"\nmax_unavailable = 2\n\
-                   bake = \"0s\"\npermanent = \"per-node\"\n";
+                   bake = \"0s\"\ncanary_bake = \"1m\"\npermanent = \"per-node\"\n";
     for text in [SMALLEST, EXAMPLE, &format!("{SMALLEST}{restart}")] {
         let spec = parse(text).expect("a valid spec");
         let written = to_toml(&spec);

@@ -25,6 +25,9 @@ pub struct UpgradePolicy {
     pub max_unavailable: u32,
     /// A node must stay healthy for this long before the next one starts.
     pub bake: Duration,
+    /// Replaces `bake` for the canary. Since format 13.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub canary_bake: Option<Duration>,
     pub permanent: Permanent,
     /// What to do when a node fails.
     pub on_failure: OnFailure,
@@ -57,6 +60,11 @@ pub struct UpgradePolicy {
 }
 
 impl UpgradePolicy {
+    #[must_use]
+    pub fn longest_bake(&self) -> Duration {
+        self.bake.max(self.canary_bake.unwrap_or_default())
+    }
+
     /// `None` if the spec leaves it to the command.
     #[must_use]
     pub fn chosen_for_unhealthy(&self) -> Option<AlreadyUnhealthy> {

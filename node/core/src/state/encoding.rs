@@ -28,6 +28,12 @@ impl Command {
             {
                 Change::AfterLoad.since()
             }
+            Self::ApplyApp { spec } if spec.upgrade.canary_bake.is_some() => Change::CanaryBake.since(),
+            Self::SavePlan { proposal: Some(proposal), .. }
+                if proposal.spec.upgrade.canary_bake.is_some() =>
+            {
+                Change::CanaryBake.since()
+            }
             Self::ApplyApp { spec } if spec.mentions_packages() => Change::Packages.since(),
             Self::SavePlan { proposal: Some(proposal), .. } if proposal.spec.mentions_packages() => {
                 Change::Packages.since()

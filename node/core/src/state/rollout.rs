@@ -506,6 +506,35 @@ impl Rollout {
         nodes
     }
 
+    /// The first participating nodes in the plan. If one is skipped, the next takes its place, so that skipping a node
+    /// cannot bypass the canary.
+    pub(crate) fn canary_nodes(&self) -> Vec<(NodeId, &NodeProgress)> {
+        let size = self.plan.steps.iter().filter(|step| step.canary).count();
+        let takes_part =
+            |(_, progress): &(NodeId, &NodeProgress)| !matches!(progress.step, Step::Skipped { .. });
+        self.in_order().into_iter().filter(takes_part).take(size).collect()
+    }
+
+    /// How long the node must stay healthy, unless a gate extends that.
+    #[must_use]
+    pub fn bake_of(&self, node: NodeId) -> Duration {
+        let policy = &self.spec.upgrade;
+        policy.canary_bake.filter(|_| self.bakes_as_canary(node)).unwrap_or(policy.bake)
+    }
+
+    /// A canary whose app was failing or not installed does not show what the upgrade does to a working app. So the
+    /// first node with a working app always counts too.
+    fn bakes_as_canary(&self, node: NodeId) -> bool {
+        let working = self.plan.steps.iter().filter(|step| step.from.is_some()).filter_map(|step| {
+            let progress = self.nodes.get(&step.node)?;
+            let counts = progress.failing.is_none() && !matches!(progress.step, Step::Skipped { .. });
+            counts.then_some((progress.position, step.node))
+        });
+        let is_first_working = working.min().is_some_and(|(_, first)| first == node);
+        let canaries = self.canary_nodes();
+        canaries.iter().any(|(canary, _)| *canary == node) || (is_first_working && !canaries.is_empty())
+    }
+
     /// The revision that the node upgrades from.
     #[must_use]
     pub fn from_of(&self, node: NodeId) -> Option<&RevisionId> {

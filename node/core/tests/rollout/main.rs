@@ -6,6 +6,7 @@
 
 mod applying;
 mod bad_input;
+mod bakes;
 mod bookkeeping;
 mod deliveries;
 mod derived;

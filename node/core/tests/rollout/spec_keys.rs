@@ -85,12 +85,13 @@ const KEYS: &[(&str, &str, &str, Effect)] = &[
 ];
 
 /// Keys that no driver reads. They select the app or its nodes, or are read from the spec that the rollout stores.
-const OF_THE_CLUSTER: [&str; 21] = [
+const OF_THE_CLUSTER: [&str; 22] = [
     "name",
     "nodes.labels",
     "upgrade.already_unhealthy",
     "upgrade.bake",
     "upgrade.canary",
+    "upgrade.canary_bake",
     "upgrade.drain",
     "upgrade.gates",
     "upgrade.max_in_flight",

@@ -84,6 +84,7 @@ pub(crate) fn plan(
         },
         max_in_flight: policy.map(|policy| policy.max_in_flight).unwrap_or_default(),
         bake: policy.and_then(|policy| policy.bake.try_into().ok()),
+        canary_bake: policy.and_then(|policy| policy.canary_bake?.try_into().ok()),
         goal: settings::goal(plan).into(),
         settings: settings::number(state, plan.to.settings),
         leaving: node_names(state, &plan.leaving),

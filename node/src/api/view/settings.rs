@@ -27,7 +27,9 @@ pub(crate) fn ignored(spec: &AppSpec, format: Format) -> Vec<String> {
     }
     let as_child = AppSpec { service: ServiceKind::Child, ..spec.clone() };
     let without_environment = AppSpec { environment: BTreeMap::new(), ..spec.clone() };
-    [as_child.ignored_settings(), without_environment.ignored_settings()].concat()
+    let (first, mut more) = (as_child.ignored_settings(), without_environment.ignored_settings());
+    more.retain(|warning| !first.contains(warning));
+    [first, more].concat()
 }
 
 /// The id of the settings; empty before format 11.

@@ -34,7 +34,9 @@ pub fn activity(input: &Input<'_>) -> Activity {
         (_, _, Some(from)) if is_judged(input, &order) => {
             let releases = [from.release(), order.assignment.to.release()];
             let is_hot = trial.is_some_and(|trial| trial.method == Method::Hot);
-            let mut subject = Subject { is_hot, ..Subject::new(id, releases, order.spec, input.format) };
+            let bake = planned_bake(input, &order);
+            let mut subject =
+                Subject { is_hot, bake, ..Subject::new(id, releases, order.spec, input.format) };
             if input.app.maintenance.is_some() {
                 // No client reaches the app, which must not fail its release.
                 subject.gates.min_requests = 0;
@@ -75,14 +77,19 @@ pub(super) fn with_evidence(input: &Input<'_>, order: &Ordered<'_>, verdict: Act
     input.observation.zip(observed).and_then(announce).unwrap_or(verdict)
 }
 
+fn planned_bake(input: &Input<'_>, order: &Ordered<'_>) -> Duration {
+    order.rollout.map_or(order.spec.upgrade.bake, |rollout| rollout.bake_of(input.node))
+}
+
 /// The length of the bake, or `None` while a gate lacks its result.
 pub(super) fn bake(input: &Input<'_>, order: &Ordered<'_>) -> Option<Duration> {
     let (policy, has_vm) = (&order.spec.upgrade, order.spec.driver == DriverKind::Erlang);
+    let planned = planned_bake(input, order);
     match judgement(input, order) {
         Some(Judgement { is_pending: true, .. }) => None,
-        // The extension must not run into the deadline.
+        // A suspicious crash needs as much time on any node as on the canary, but must not run into the deadline.
         Some(Judgement { is_undecided: true, .. }) => {
-            Some(policy.bake + policy.bake.min(policy.progress_deadline / 2))
+            Some(planned + policy.longest_bake().min(policy.progress_deadline / 2))
         }
         None if policy.gates.as_ref().is_some_and(|gates| gates.need_a_result())
             && is_judged(input, order) =>
@@ -91,8 +98,8 @@ pub(super) fn bake(input: &Input<'_>, order: &Ordered<'_>) -> Option<Duration> {
         }
         // Even without a bake, what happened at the load has to be judged.
         None if is_judged(input, order) && input.format.has(Change::Outages) && has_vm => {
-            Some(policy.bake.max(FIRST_JUDGEMENT_WITHIN))
+            Some(planned.max(FIRST_JUDGEMENT_WITHIN))
         }
-        Some(_) | None => Some(policy.bake),
+        Some(_) | None => Some(planned),
     }
 }

@@ -5,7 +5,7 @@ use crate::agent::ledger::TrialProgress;
 use crate::format::Format;
 use crate::gates::{Activity, Judgement};
 use crate::ids::RolloutId;
-use crate::samples::{boot, version};
+use crate::samples::{boot, node, version};
 use crate::spec::Gates;
 use crate::state::app::Order;
 use crate::state::finding::{Finding, Observed};
@@ -83,6 +83,36 @@ fn an_undecided_crash_doubles_the_bake_and_a_pending_gate_holds_it() {
     assert_eq!(baked_for(1, Judgement { is_undecided: true, ..QUIET }), "wait for Bake");
     assert_eq!(baked_for(2, Judgement { is_undecided: true, ..QUIET }), "Healthy");
     assert_eq!(baked_for(4, Judgement { is_pending: true, ..QUIET }), "wait for Bake");
+}
+
+/// The canary bakes for 30 s, and the other nodes for 10 s.
+fn with_canary_bake(is_canary: bool, seconds: u64, judgement: Judgement) -> Case {
+    let mut case = baked().with_health(healthy(100 - seconds));
+    case.rollout.spec.upgrade.canary_bake = Some(3 * BAKE);
+    Arc::make_mut(&mut case.rollout.plan).steps[0].canary = true;
+    let mut other = Arc::clone(&case.rollout.nodes[&node(2)]);
+    Arc::make_mut(&mut other).position = if is_canary { 2 } else { 0 };
+    case.rollout.nodes.insert(node(1), other);
+    Case { judgement: Some(judgement), observed_at: at(100), ..case }
+}
+
+#[test]
+fn the_canary_and_the_other_nodes_each_have_their_own_bake() {
+    for (is_canary, seconds) in [(true, 30), (false, 10)] {
+        assert_eq!(with_canary_bake(is_canary, seconds - 1, QUIET).name(), "wait for Bake");
+        let case = with_canary_bake(is_canary, seconds, QUIET);
+        assert_eq!(case.name(), "Healthy");
+        assert!(
+            matches!(activity(&case.input()), Activity::Trial(subject) if subject.bake.as_secs() == seconds)
+        );
+    }
+}
+
+#[test]
+fn an_undecided_crash_extends_a_short_bake_by_that_of_the_canary() {
+    let after = |seconds| with_canary_bake(false, seconds, Judgement { is_undecided: true, ..QUIET }).name();
+    assert_eq!(after(39), "wait for Bake");
+    assert_eq!(after(40), "Healthy");
 }
 
 #[test]
