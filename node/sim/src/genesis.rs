@@ -70,6 +70,11 @@ impl Shape {
         if format.has(Change::Proxy) && Random::new(seed, "proxy").chance(500) {
             apps = apps.into_iter().map(behind_proxy).collect();
         }
+        if format.has(Change::CanaryBake) && Random::new(seed, "canary bake").chance(500) {
+            for app in &mut apps {
+                app.upgrade.canary_bake = Some(app.upgrade.bake + Duration::from_secs(10));
+            }
+        }
         Self {
             hosts: 5,
             voters: if random.chance(700) { 5 } else { 3 },

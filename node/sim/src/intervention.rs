@@ -2,6 +2,7 @@
 //! time drawn in advance rarely hits a phase that lasts a few milliseconds.
 
 use crate::chores::Chore;
+use crate::deploys::Deploy;
 use crate::genesis::node_id;
 use crate::host::HostFault;
 use crate::random::Random;
@@ -131,6 +132,17 @@ pub enum OperatorOrder {
         app: AppName,
         goal: Goal,
         start_after: Duration,
+    },
+    /// Like `Roll`, but the plan brings a spec.
+    Deploy {
+        app: AppName,
+        goal: Goal,
+        start_after: Duration,
+        deploy: Deploy,
+    },
+    Freeze {
+        app: AppName,
+        on: bool,
     },
     /// Resolves a task whose result is unknown.
     SettleTask {

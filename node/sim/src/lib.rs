@@ -6,6 +6,7 @@ pub mod chores;
 pub mod clock;
 pub mod coverage;
 pub mod daemon;
+pub mod deploys;
 pub mod disk;
 pub mod figures;
 pub mod genesis;

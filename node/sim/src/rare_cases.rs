@@ -167,6 +167,7 @@ impl RareCase {
             Kind::BakeIsShort => {
                 let second = Duration::from_secs(1);
                 (app.health.interval, app.health.healthy_after, app.upgrade.bake) = (second, 10, 2 * second);
+                app.upgrade.canary_bake = None;
             }
             Kind::FailedIsRemoved
             | Kind::AbortedDuringLedgerWrite
@@ -396,7 +397,7 @@ impl RareCase {
 fn hurry(policy: &mut UpgradePolicy) {
     policy.promote = Promote::Auto;
     policy.max_in_flight = 2;
-    policy.bake = Duration::from_secs(3);
+    (policy.bake, policy.canary_bake) = (Duration::from_secs(3), None);
     policy.permanent = Permanent::AtEnd;
     policy.rollout_deadline = Duration::from_secs(240);
 }

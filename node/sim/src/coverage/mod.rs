@@ -3,6 +3,9 @@
 //! part of the daemon that the run did not test.
 
 mod names;
+mod situations;
+
+pub use situations::Situation;
 
 use crate::host::HostFault;
 use names::{PHASE_CHANGES, STEP_CHANGES};
@@ -70,6 +73,9 @@ impl Coverage {
     ) {
         if outcome.is_ok() {
             self.accepted(command);
+        }
+        for situation in situations::of(command, outcome, before, after) {
+            self.reach(&situation);
         }
         for (id, now) in &after.rollouts {
             match before.rollouts.get(id) {

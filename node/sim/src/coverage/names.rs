@@ -1,7 +1,7 @@
 //! The coverage names. One list generates both the match and the table, so they always agree. The names are keys in the
 //! JSON report, and those of attempts and effects are part of the trace digest.
 
-use super::{Coverage, Named};
+use super::{Coverage, Named, Situation};
 use crate::host::{HostFault, ProxyEvent};
 use relupd_core::agent::action::{Attempt, Authority, Effect};
 use relupd_core::driver::{CheckResult, Condition, RollbackStrategy, Running};
@@ -295,6 +295,31 @@ names! {
         ProxyEvent::Overlap { .. } => "overlap",
         ProxyEvent::Reboot => "boot route",
     }
+    Situation as "situation" {
+        Situation::DeployChangesSpec => "deploy changes spec",
+        Situation::DeployIsDeclined => "deploy is declined",
+        Situation::DeployIsStale => "deploy is stale",
+        Situation::DeployCompletes => "deploy completes",
+        Situation::DeployRollsBack => "deploy rolls back",
+        Situation::NotHotAtPrepareUnderAuto => "not hot at prepare under auto",
+        Situation::NotHotAtPrepareUnderHot => "not hot at prepare under hot",
+        Situation::NotHotAtLoadUnderAuto => "not hot at load under auto",
+        Situation::NotHotAtLoadUnderHot => "not hot at load under hot",
+        Situation::RegressionFails => "regression fails",
+        Situation::RegressionIsTolerated => "regression is tolerated",
+        Situation::FreezeRefuses => "freeze refuses",
+        Situation::FreezeIsOverridden => "freeze is overridden",
+        Situation::FrozenRollback => "frozen rollback",
+        Situation::FrozenCatchUp => "frozen catch-up",
+        Situation::FrozenRolloutCompletes => "frozen rollout completes",
+        Situation::DownNodeGoesFirst => "down node goes first",
+        Situation::UnhealthyNodeGoesFirst => "unhealthy node goes first",
+        Situation::FailingNodeRecovers => "failing node recovers",
+        Situation::PlanSkipsDeadHost => "plan skips dead host",
+        Situation::PlanSkipsNamedHost => "plan skips named host",
+        Situation::RolloutSkipsDeadHost => "rollout skips dead host",
+        Situation::DeadHostRefusesDeploy => "dead host refuses deploy",
+    }
     HostFault as "accident" {
         HostFault::VmKilled => "vm killed",
         HostFault::LinkCut => "link cut",
@@ -311,6 +336,7 @@ names! {
         HostFault::HandlerLies(_) => "handler lies",
         HostFault::HandPatched => "patched by hand",
         HostFault::NeedsRestart => "needs restart",
+        HostFault::Unhealthy => "unhealthy",
         HostFault::HalfEnvironment(_) => "half an environment",
         HostFault::Debris(_) => "debris",
     }

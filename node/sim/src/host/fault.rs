@@ -38,8 +38,11 @@ pub enum HostFault {
     HandlerLies(ReleaseVersion),
     /// A module of another version is loaded manually.
     HandPatched,
-    /// A process gets a state that rules out the next hot upgrade, which only the last check before it finds.
+    /// A process gets a state that rules out hot upgrades of this VM. Preflight finds it, or else the last check before
+    /// the load.
     NeedsRestart,
+    /// The VM fails its health checks until it is restarted.
+    Unhealthy,
     /// An installation failed before the point of no return, and left the environment of this version.
     HalfEnvironment(ReleaseVersion),
     /// A directory that belongs to no registered release.
@@ -102,7 +105,16 @@ impl SimulatedApp {
                         vm.handler.permanent = Some(version);
                     }
                 }
-                HostFault::NeedsRestart => state.needs_restart = true,
+                HostFault::NeedsRestart => {
+                    if let Some(vm) = state.vm_mut() {
+                        vm.needs_restart = true;
+                    }
+                }
+                HostFault::Unhealthy => {
+                    if let Some(vm) = state.vm_mut() {
+                        vm.is_unhealthy = true;
+                    }
+                }
                 HostFault::HandPatched => {
                     state.patched_at = Some(now);
                     if let Some(vm) = state.vm_mut() {

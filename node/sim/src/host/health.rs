@@ -44,6 +44,9 @@ fn why_unhealthy(state: &mut HostState) -> Option<&'static str> {
     if vm.unmigrated {
         return Some("500: function_clause");
     }
+    if vm.is_unhealthy {
+        return Some("503: the connection pool is exhausted");
+    }
     if state.behaviour_with(vm.settings) == SettingsBehaviour::Unhealthy {
         return Some("503: wrong settings");
     }

@@ -5,6 +5,9 @@ use relupd_core::gates::{Cause, Crashes, Rates, Sample, Signature};
 use relupd_core::ids::ReleaseVersion;
 use std::time::Duration;
 
+/// Enough for the gates to tell within one bake.
+const OWN_CRASHES_PER_SECOND: u64 = 8;
+
 impl SimulatedApp {
     /// What happened since the last sample, or since the running code was loaded.
     pub fn sample(&mut self, now: Duration) -> Result<Sample, &'static str> {
@@ -13,15 +16,16 @@ impl SimulatedApp {
         let vm = state.linked_vm().ok_or("no VM is connected")?;
         let (span, version) = (now.saturating_sub(vm.since.max(vm.sampled_at)), vm.code.clone());
         let own = version.filter(|version| state.catalog.on(state.setup.host, version).crashes);
-        // One of each at every full second.
+        // Crashes and requests happen at every full second.
         let count = now.as_secs() - now.saturating_sub(span).as_secs();
-        let crashes = |kind: &str| Crashes {
+        let crashes = |(kind, per_second): (&str, u64)| Crashes {
             signature: Signature::new(kind, Cause::Code, Vec::new()),
-            count,
+            count: count * per_second,
             client: None,
             long_lived: 0,
         };
-        let kinds = own.as_ref().map(ReleaseVersion::as_str).into_iter().chain(["common"]);
+        let kinds =
+            own.as_ref().map(|own| (own.as_str(), OWN_CRASHES_PER_SECOND)).into_iter().chain([("common", 1)]);
         let signatures = kinds.filter(|_| count > 0).map(crashes).collect();
         if let Some(vm) = state.vm_mut() {
             vm.sampled_at = now;

@@ -81,8 +81,6 @@ pub(super) struct HostState {
     pub pointer_torn_at: Duration,
     /// When code was last loaded manually.
     pub patched_at: Option<Duration>,
-    /// The next hot upgrade is declined.
-    pub needs_restart: bool,
     /// The files at the last observation, which most observations find unchanged.
     pub parsed: Option<(Files, ParsedFiles)>,
     /// The app's settings that the daemon has read.
@@ -127,7 +125,6 @@ impl HostState {
             overloaded_until: Duration::ZERO,
             pointer_torn_at: Duration::ZERO,
             patched_at: None,
-            needs_restart: false,
             parsed: None,
             settings: BTreeMap::new(),
             prepared: None,

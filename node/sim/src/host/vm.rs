@@ -24,6 +24,10 @@ pub(super) struct BootedVm {
     pub handler: ReleaseHandler,
     /// A process's state belongs to a different version than its code.
     pub unmigrated: bool,
+    /// A process has a state that rules out hot upgrades.
+    pub needs_restart: bool,
+    /// It fails its health checks, whichever code it runs.
+    pub is_unhealthy: bool,
     /// Until then processes run old code.
     pub old_code_until: Duration,
     /// When the current code was loaded.
@@ -99,6 +103,8 @@ impl BootedVm {
             settings,
             handler,
             unmigrated: false,
+            needs_restart: false,
+            is_unhealthy: false,
             old_code_until: now,
             since: now,
             sampled_at: now,

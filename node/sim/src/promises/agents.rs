@@ -9,11 +9,11 @@ use relupd_core::agent::ledger::LedgerEntry;
 use relupd_core::driver::{Method, Revision, Running};
 use relupd_core::format::FactOrText;
 use relupd_core::ids::{AppName, BootNonce, Generation, NodeId};
-use relupd_core::spec::{AppSpec, Orphan, Permanent};
+use relupd_core::spec::{Orphan, Permanent};
 use relupd_core::state::app::Order;
 use relupd_core::state::command::{Command, Entry, Report};
 use relupd_core::state::release::RevisionId;
-use relupd_core::state::rollout::{Cause, Failure, Phase};
+use relupd_core::state::rollout::{Cause, Failure, Phase, Rollout, Step};
 use relupd_core::state::{ClusterState, Outcome};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -274,7 +274,7 @@ pub(super) fn a_report_matches_the_host(sent: &AgentReport, settings: &KnownSett
     let found = match &sent.report {
         Report::Healthy { boot_nonce } => {
             let wrong = runs_another(&sent.truth, runs_to, &boot_nonce.0);
-            wrong.or_else(|| has_not_baked(sent, &rollout.spec)).map(|why| ("S6", why))
+            wrong.or_else(|| has_not_baked(sent, rollout)).map(|why| ("S6", why))
         }
         Report::ReadyToCommit { boot_nonce } => {
             runs_another(&sent.truth, runs_to, &boot_nonce.0).map(|why| ("S6", why))
@@ -314,10 +314,25 @@ fn has_changed_since(failure: &Failure, truth: &Truth) -> Option<String> {
     Some(format!("{runs} is running"))
 }
 
+/// `canary_bake` applies to as many nodes as the plan has canaries, not counting skipped ones. If there is a canary, it
+/// also applies to the first node whose app was working.
+fn bake_of(rollout: &Rollout, node: NodeId) -> Duration {
+    let policy = &rollout.spec.upgrade;
+    let Some(canary_bake) = policy.canary_bake else { return policy.bake };
+    let mut nodes = rollout.in_order();
+    nodes.retain(|(_, progress)| !matches!(progress.step, Step::Skipped { .. }));
+    let canaries = rollout.plan.steps.iter().filter(|step| step.canary).count();
+    let working = nodes
+        .iter()
+        .find(|(other, progress)| progress.failing.is_none() && rollout.from_of(*other).is_some());
+    let mut long = nodes.iter().take(canaries).chain(working.filter(|_| canaries > 0));
+    if long.any(|(other, _)| *other == node) { canary_bake } else { policy.bake }
+}
+
 /// Describes why the bake is incomplete.
-fn has_not_baked(sent: &AgentReport, spec: &AppSpec) -> Option<String> {
+fn has_not_baked(sent: &AgentReport, rollout: &Rollout) -> Option<String> {
     let ProcessTruth::Up(vm) = &sent.truth.process else { return None };
-    let (bake, health) = (spec.upgrade.bake, &spec.health);
+    let (bake, health) = (bake_of(rollout, sent.node), &rollout.spec.health);
     // Clocks may differ by a thousandth, which can end a bake that much earlier.
     if vm.ran_for + sent.clock_error + bake / 500 < bake {
         return Some(format!("it has run for only {:?} of its {bake:?} bake", vm.ran_for));

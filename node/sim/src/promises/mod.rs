@@ -3,7 +3,10 @@
 //! have been broken.
 
 mod agents;
+mod gates;
 mod in_flight;
+mod incidents;
+mod methods;
 mod proxy;
 mod replicas;
 mod rollouts;
@@ -11,11 +14,13 @@ mod settings;
 mod settled;
 mod slots;
 mod slow_steps;
+mod starts;
 mod tasks;
 #[cfg(test)]
 mod tests;
 
 pub use agents::{AgentReport, BegunEffect};
+pub use gates::{GateEvidence, a_gate_fails_a_new_release_that_crashes_and_no_other};
 pub use in_flight::{an_effect_does_not_outlast_a_newer_order, an_effect_has_half_a_minute_to_end};
 pub use proxy::should_run;
 pub use relupd_core::state::invariants::Violation;
@@ -23,7 +28,6 @@ pub use replicas::{
     ContactAttempt, a_revoked_peer_changes_nothing_and_learns_nothing, acks_and_votes_are_on_disk,
     must_be_refused,
 };
-pub use rollouts::a_gate_fails_only_a_new_release_that_crashes;
 pub use settled::{Survivor, every_rotation_has_ended, has_pending_work, pending_order};
 pub use slow_steps::{StepInputs, a_step_is_not_canceled_for_being_slow};
 
@@ -43,7 +47,7 @@ use in_flight::{
 use relupd_core::driver::Revision;
 use relupd_core::ids::{AppName, CommandId, Digest, NodeId};
 use relupd_core::state::app::{App, Instance};
-use relupd_core::state::command::Entry;
+use relupd_core::state::command::{Command, Entry};
 use relupd_core::state::rollout::{NodeProgress, Rollout};
 use relupd_core::state::{ClusterState, Outcome};
 use replicas::{
@@ -182,6 +186,7 @@ impl Auditor {
         if let (false, Some(before), Some((entry, outcome))) = (again, &before, entry) {
             self.found.extend(a_report_applies_only_to_the_newest_order(entry, outcome, before));
             self.found.extend(decisions_apply_only_to_their_sequence(entry, outcome, before));
+            self.check_command(&entry.command, outcome, before, state);
         }
         if let Some(before) = before {
             self.lost_turns.note(&before, state, hosts);
@@ -193,8 +198,35 @@ impl Auditor {
             self.found
                 .extend(a_rollout_includes_no_more_down_nodes_than_its_policy_allows(&before, state, hosts));
             self.found.extend(failing_nodes_go_first(&before, state));
+            self.found.extend(incidents::a_failing_node_quarantines_no_release(&before, state));
+            self.found.extend(incidents::a_node_that_the_plan_skips_gets_no_order(&before, state));
             self.found.extend(a_restart_keeps_the_settings(&before, state, &self.settings));
             self.found.extend(terminal_means_settled_on_the_hosts(&before, state, hosts, &self.settings));
+        }
+    }
+
+    fn check_command(
+        &mut self,
+        command: &Command,
+        outcome: &Outcome,
+        before: &ClusterState,
+        after: &ClusterState,
+    ) {
+        let found = [
+            starts::a_spec_changes_only_when_it_is_applied_or_its_deploy_starts(
+                command, outcome, before, after,
+            ),
+            starts::a_freeze_stops_exactly_the_rollouts_of_something_new(command, outcome, before),
+            starts::a_freeze_lasts_until_an_operator_ends_it(command, outcome, before, after),
+            methods::a_method_follows_the_checks_and_the_policy(command, outcome, before),
+            incidents::a_dead_host_is_skipped_only_with_consent(command, outcome, before),
+        ];
+        self.found.extend(found.into_iter().flatten());
+        if let Some(rollout) = starts::started(outcome, after) {
+            self.found.extend(starts::a_deploy_follows_the_spec_that_it_brings(rollout));
+            self.found.extend(incidents::the_command_and_the_spec_decide_whether_failing_nodes_go_first(
+                rollout, before,
+            ));
         }
     }
 
@@ -255,6 +287,7 @@ impl Auditor {
         self.found.extend(only_a_removed_app_is_retired(effect));
         self.found.extend(an_orphan_rolls_back_only_after_its_deadline_and_before_the_decision(effect));
         self.found.extend(self.begun.an_installation_starts_once(effect));
+        self.found.extend(methods::a_node_restarts_only_after_the_cluster_has_recorded_that(effect));
         self.found.extend(slots::only_a_healthy_instance_gets_traffic(effect));
         self.found.extend(slots::the_serving_instance_is_not_stopped(effect));
         self.unordered.note(&effect.app, effect.node, &effect.action, &effect.truth);

@@ -10,7 +10,6 @@ use relupd_core::ids::{AppName, NodeId, RolloutId};
 use relupd_core::spec::Permanent;
 use relupd_core::state::app::Order;
 use relupd_core::state::command::{Command, Entry};
-use relupd_core::state::purpose::Purpose;
 use relupd_core::state::release::RevisionId;
 use relupd_core::state::rollout::{Because, NodeProgress, Phase, PlanStep, Rollout, Step};
 use relupd_core::state::{ClusterState, Outcome};
@@ -49,15 +48,6 @@ pub(super) fn no_rollout_deploys_a_quarantined_release(
         let detail =
             format!("{} started with {}, which {}", rollout.id, rollout.plan.to, known.reason.words(failure));
         Some(broken("quarantine", detail))
-    })
-}
-
-/// Checked when a node reports that a gate failed it. `crashes`: the release has a crash of its own.
-#[must_use]
-pub fn a_gate_fails_only_a_new_release_that_crashes(rollout: &Rollout, crashes: bool) -> Option<Violation> {
-    let purpose = &rollout.plan.purpose;
-    (!crashes || *purpose != Purpose::Roll).then(|| {
-        broken("gates", format!("{} ({purpose:?}) failed a gate; its release crashes: {crashes}", rollout.id))
     })
 }
 

@@ -1,6 +1,7 @@
 //! Derives a cluster's interventions and their times from a seed, before anything runs. A schedule is a list, so that a
 //! failing one can be shrunk.
 
+mod deploys;
 mod faults;
 
 use crate::chores::Chore;
@@ -9,6 +10,7 @@ use crate::host::VALUES;
 use crate::intervention::{Intervention, OperatorOrder};
 use crate::random::Random;
 use crate::rare_cases::RareCase;
+use deploys::vary_rollouts;
 use faults::{address_changes, blackouts, draw_fault, incidents, triggers, unauthorized_peers};
 use relupd_core::format::{Change, Format};
 use relupd_core::rollout::plan::Goal;
@@ -40,6 +42,7 @@ impl Schedule {
         let mut entries = operator_orders(random, shape, faults_end_at);
         change_settings(seed, shape, &mut entries);
         entries.extend(incidents(seed, shape, &entries));
+        vary_rollouts(seed, shape, faults_end_at, &mut entries);
         entries.extend(removals(seed, shape, faults_end_at));
         entries.extend(drains(seed, shape, faults_end_at));
         entries.extend(chores(seed, shape, faults_end_at));

@@ -5,6 +5,7 @@ use super::World;
 use super::event::SimEvent;
 use super::node::RunContext;
 use super::orders::{awaited_orders, command_for, draft_for};
+use crate::coverage::Situation;
 use crate::intervention::OperatorOrder;
 use crate::random::Random;
 use relupd_core::format::Change;
@@ -64,7 +65,7 @@ impl World {
         self.operators.next += 1;
         let client = self.operators.next;
         let stage = match &order {
-            OperatorOrder::Roll { .. } => ClientStage::Reading,
+            OperatorOrder::Roll { .. } | OperatorOrder::Deploy { .. } => ClientStage::Reading,
             OperatorOrder::Join { .. } => ClientStage::AskingForToken,
             _ => ClientStage::Asking,
         };
@@ -174,7 +175,11 @@ impl World {
     pub(super) fn operator_read(&mut self, place: usize, number: u64, holds: bool) {
         let now = self.now;
         let Some(client) = self.operators.clients.get_mut(&number) else { return };
-        let OperatorOrder::Roll { app, goal, .. } = &client.order else { return };
+        let (app, goal, deploy) = match &client.order {
+            OperatorOrder::Roll { app, goal, .. } => (app, goal, None),
+            OperatorOrder::Deploy { app, goal, deploy, .. } => (app, goal, Some(deploy)),
+            _ => return,
+        };
         let Some(state) = self.nodes[place].daemon.as_ref().map(|daemon| Arc::clone(daemon.state())) else {
             return;
         };
@@ -183,7 +188,7 @@ impl World {
         }
         let hosts = self.nodes.iter().enumerate();
         let dead = hosts.filter(|(_, node)| node.daemon.is_none()).map(|(host, _)| host).collect();
-        match draft_for(&state, app, goal, dead, &mut self.operators.random) {
+        match draft_for(&state, app, goal, deploy, dead, &mut self.operators.random) {
             Ok(draft) => {
                 client.stage = ClientStage::Planning;
                 self.propose_for_client(place, number, draft.into_command());
@@ -203,10 +208,16 @@ impl World {
         self.trace.line(now, || format!("op  {:?}: {answer:?}", client.order));
         match (&client.stage, answer) {
             (ClientStage::Planning, Ok(Ok(Applied::Plan(plan)))) => {
-                let start_after = if let OperatorOrder::Roll { start_after, .. } = client.order {
-                    start_after
-                } else {
-                    Duration::ZERO
+                let start_after = match &client.order {
+                    OperatorOrder::Deploy { deploy, .. } if deploy.is_declined => {
+                        self.coverage.reach(&Situation::DeployIsDeclined);
+                        self.operators.clients.remove(&number);
+                        return;
+                    }
+                    OperatorOrder::Roll { start_after, .. } | OperatorOrder::Deploy { start_after, .. } => {
+                        *start_after
+                    }
+                    _ => Duration::ZERO,
                 };
                 client.stage = ClientStage::Waiting { until: now + start_after, plan };
                 client.tries = 0;

@@ -1,6 +1,7 @@
 //! Turns operators' orders into commands.
 
 use crate::chores::Chore;
+use crate::deploys::Deploy;
 use crate::genesis;
 use crate::host::VARIABLE;
 use crate::intervention::OperatorOrder;
@@ -46,31 +47,38 @@ pub(super) fn awaited_orders(state: &ClusterState) -> Vec<OperatorOrder> {
     orders
 }
 
-/// From format 13 on, half of the plans are made as `deploy`, `app restart` and `rollback` make them: they leave out
-/// the `dead` hosts, and sometimes one more. Such a deploy retries a quarantined release.
+/// From format 13 on, every `deploy` and half of the other plans are made as `deploy`, `app restart` and `rollback` make
+/// them: they leave out the `dead` hosts, and sometimes one more. Such a deploy retries a quarantined release.
 pub(super) fn draft_for(
     state: &ClusterState,
     app: &AppName,
     goal: &Goal,
+    deploy: Option<&Deploy>,
     dead: Vec<usize>,
     random: &mut Random,
 ) -> Result<Draft, Rejection> {
-    if !state.format.has(Change::SkippedNodes) || random.chance(500) {
+    let can_skip = state.format.has(Change::SkippedNodes);
+    if deploy.is_none() && (!can_skip || random.chance(500)) {
         return plan::draft(state, app, goal);
     }
     let proposal = match goal {
         Goal::Version(version) => {
-            let spec = state.app(app)?.spec.clone();
+            let mut spec = state.app(app)?.spec.clone();
+            if let Some(edit) = deploy.and_then(|deploy| deploy.edit) {
+                edit.apply_to(&mut spec);
+            }
             let manifest = state.release(&spec.release, version)?.id.manifest;
-            let lifts = state.quarantine.contains_key(&manifest).then_some(manifest);
-            Some(Arc::new(Proposal { spec, method: None, lifts }))
+            let retries = state.format.has(Change::Retries) && state.quarantine.contains_key(&manifest);
+            let method = deploy.and_then(|deploy| deploy.method);
+            Some(Arc::new(Proposal { spec, method, lifts: retries.then_some(manifest) }))
         }
         _ => None,
     };
     let supposed = proposal.as_ref().map(|proposal| state.supposing(proposal)).transpose()?;
     let state = supposed.as_ref().unwrap_or(state);
     let draft = plan::draft(state, app, goal)?;
-    let requested = random.pick(&draft.steps).map(|step| step.node).filter(|_| random.chance(200));
+    let requested =
+        random.pick(&draft.steps).map(|step| step.node).filter(|_| can_skip && random.chance(200));
     let dead = dead.into_iter().map(|host| (genesis::node_id(host), Duration::ZERO)).collect();
     Draft { proposal, ..draft }.arranged(state, &Skips { requested: requested.into_iter().collect(), dead })
 }
@@ -90,7 +98,10 @@ pub(super) fn command_for(
 ) -> Option<Command> {
     let rollout = |app: &AppName| -> Option<RolloutId> { state.apps.get(app)?.rollout };
     Some(match order {
-        OperatorOrder::Roll { .. } => return None,
+        OperatorOrder::Roll { .. } | OperatorOrder::Deploy { .. } => return None,
+        OperatorOrder::Freeze { app, on } => {
+            Command::SetFreeze { app: app.clone(), reason: on.then(|| "a sale".to_owned()) }
+        }
         OperatorOrder::Pause { app } => Command::Pause { rollout: rollout(app)? },
         OperatorOrder::Resume { app } => Command::Resume { rollout: rollout(app)? },
         OperatorOrder::Promote { app } => Command::Promote { rollout: rollout(app)? },

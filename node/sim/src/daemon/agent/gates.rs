@@ -2,6 +2,7 @@
 //! own past.
 
 use crate::daemon::context::Context;
+use crate::promises::GateEvidence;
 use jiff::Timestamp;
 use relupd_core::clock::Monotonic;
 use relupd_core::gates::{Activity, Judgement, Monitor};
@@ -15,6 +16,7 @@ const SAMPLE_EVERY: Duration = Duration::from_secs(2);
 #[derive(Default)]
 pub(super) struct Gates {
     monitor: Monitor,
+    pub(super) evidence: GateEvidence,
     pub(super) judgement: Option<Arc<Judgement>>,
     /// The time of the next sample, during a trial.
     pub(super) due: Option<Monotonic>,
@@ -29,6 +31,7 @@ impl Gates {
             self.sample(app, context);
         }
         self.due = matches!(next, Activity::Trial(_)).then(|| context.now + SAMPLE_EVERY);
+        self.evidence.switch(&next);
         self.monitor.switch(next, context.now);
     }
 
@@ -48,6 +51,9 @@ impl Gates {
 
     fn sample(&mut self, app: &AppName, context: &mut Context<'_>) {
         if let Some(sample) = context.apps.get_mut(app).map(|app| app.sample(context.at)) {
+            if let Ok(sample) = &sample {
+                self.evidence.add(sample);
+            }
             self.monitor.record(sample.as_ref().map_err(|reason| *reason), Timestamp::UNIX_EPOCH);
         }
     }

@@ -154,11 +154,12 @@ impl Agent {
             HostEvent::Ended { id, result } => {
                 let is_it = |running: &mut RunningTask| matches!(running, RunningTask::Operation { id: own, .. } if *own == id);
                 if let Some(RunningTask::Operation { action, .. }) = self.running.take_if(is_it) {
+                    let state = context.member.view();
                     if let OperationResult::Done(Err(DriverError::NeedsRestart { .. })) = result {
+                        self.count_decline(&state, context);
                         context.outputs.push(DaemonOutput::Declined { app: self.app.clone() });
                     }
                     let ended = tasks::ended(&action, result);
-                    let state = context.member.view();
                     if let Ended::Observed(Ok(seen)) = &ended
                         && let (Some(runs), Some(app)) = (seen.revision(), state.apps.get(&self.app))
                     {

@@ -1,6 +1,7 @@
 //! Runs an agent's tasks on a simulated host, and passes the evidence for each effect and report to the promises.
 
 use super::Agent;
+use crate::coverage::Situation;
 use crate::daemon::DaemonOutput;
 use crate::daemon::calls::{CallId, Caller};
 use crate::daemon::context::Context;
@@ -13,10 +14,12 @@ use relupd_core::agent::ledger::LedgerEntry;
 use relupd_core::agent::outcome::{Ended, PlaceError};
 use relupd_core::agent::work::{Task, TaskResult};
 use relupd_core::driver::Drained;
+use relupd_core::spec::MethodPolicy;
 use relupd_core::state::ClusterState;
+use relupd_core::state::app::Order;
 use relupd_core::state::command::{Command, Report};
 use relupd_core::state::release::ReleaseId;
-use relupd_core::state::rollout::{Failure, Stage};
+use relupd_core::state::rollout::Stage;
 use relupd_sys::clock::Monotonic;
 use std::sync::Arc;
 use std::time::Duration;
@@ -110,15 +113,8 @@ impl Agent {
             Task::Attempt(attempt) => {
                 self.evidence = EffectEvidence::default();
                 context.count(&attempt);
-                if let Attempt::Report { report: Report::Failed { failure: Failure::Gate { .. } }, .. } =
-                    &attempt
-                    && let Some(rollout) =
-                        self.work.core().order(state).and_then(|order| state.rollout(order.rollout).ok())
-                {
-                    let crashes =
-                        context.app(&self.app).is_some_and(|app| app.has_own_crash(&rollout.plan.to.version));
-                    let broken = promises::a_gate_fails_only_a_new_release_that_crashes(rollout, crashes);
-                    context.outputs.extend(broken.map(DaemonOutput::Broken));
+                if let Attempt::Report { report, .. } = &attempt {
+                    self.check_gates(report, state, context);
                 }
                 self.attempt(attempt, state, context)
             }
@@ -126,6 +122,36 @@ impl Agent {
                 context.count(&effect);
                 self.effect(effect, state, context)
             }
+        }
+    }
+
+    fn check_gates(&self, report: &Report, state: &ClusterState, context: &mut Context<'_>) {
+        let Some(rollout) = self.work.core().order(state).and_then(|order| state.rollout(order.rollout).ok())
+        else {
+            return;
+        };
+        let crashes = context.app(&self.app).is_some_and(|app| app.has_own_crash(&rollout.plan.to.version));
+        let is_conclusive = self.gates.evidence.is_conclusive();
+        if is_conclusive && matches!(report, Report::Healthy { .. } | Report::ReadyToCommit { .. }) {
+            context.coverage.reach(&Situation::RegressionIsTolerated);
+        }
+        let broken = promises::a_gate_fails_a_new_release_that_crashes_and_no_other(
+            rollout,
+            report,
+            crashes,
+            is_conclusive,
+        );
+        context.outputs.extend(broken.map(DaemonOutput::Broken));
+    }
+
+    /// Counts a hot upgrade that the last check before the load has declined.
+    pub(super) fn count_decline(&self, state: &ClusterState, context: &mut Context<'_>) {
+        let order = self.work.core().order(state).filter(|order| order.order == Order::Upgrade);
+        if let Some(rollout) = order.and_then(|order| state.rollout(order.rollout).ok()) {
+            context.coverage.reach(&match rollout.spec.upgrade.method {
+                MethodPolicy::Hot => Situation::NotHotAtLoadUnderHot,
+                MethodPolicy::Auto | MethodPolicy::Restart => Situation::NotHotAtLoadUnderAuto,
+            });
         }
     }
 

@@ -3,11 +3,14 @@
 use super::{Driver, INSTALL, failed, found, refused, runs, until};
 use crate::host::disk::{FileContent, RegisteredVersions};
 use crate::host::release::RelupBehaviour;
+use relupd_core::checks::CheckName;
 use relupd_core::driver::{Check, CheckResult, Condition, DriverError, Method, Observation, Transition};
 use relupd_core::ids::ReleaseVersion;
 use relupd_host::driver::backend::StagedRelease;
 use relupd_host::driver::checks::check_current_version;
 use std::time::Duration;
+
+const CHANGED_RECORD: &str = "a process holds a changed record";
 
 impl Driver {
     pub(super) async fn preflight(&self, transition: &Transition) -> Result<Vec<Check>, DriverError> {
@@ -42,8 +45,15 @@ impl Driver {
             let is_up = self.connected_vm().is_some();
             let handler = if is_up { CheckResult::Passed } else { not_hot("the app is not running") };
             checks.push(check("P9 release handler", handler));
+            if *from != transition.to.version && self.needs_restart() {
+                checks.push(Check { name: CheckName::DERIVED, result: not_hot(CHANGED_RECORD) });
+            }
         }
         Ok(checks)
+    }
+
+    fn needs_restart(&self) -> bool {
+        self.with(|state| state.linked_vm().is_some_and(|vm| vm.needs_restart))
     }
 }
 
@@ -135,8 +145,8 @@ impl Driver {
             }
             expect_clean_from(WHAT, &observed, from)?;
             self.expect_relup(WHAT, from, &transition.to.version)?;
-            if self.with(|state| std::mem::take(&mut state.needs_restart)) {
-                return Err(DriverError::NeedsRestart { reason: "a process holds a changed record".into() });
+            if self.needs_restart() {
+                return Err(DriverError::NeedsRestart { reason: CHANGED_RECORD.into() });
             }
         }
         self.install_relup(WHAT, &transition.operation, &transition.to.version).await?;

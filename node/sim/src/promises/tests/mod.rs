@@ -1,10 +1,14 @@
 //! Tests that each promise is really checked: a history that breaks it is detected, and the same history without the
 //! fault passes.
 
+mod gates;
+mod incidents;
+mod methods;
 mod nodes;
 mod proxy;
 mod rollouts;
 mod settings;
+mod starts;
 
 use super::*;
 use crate::host::{ChangeCause, ChangedVersion, OperationId, ProcessTruth, VersionChange, VmTruth};
@@ -79,6 +83,32 @@ fn over(before: ClusterState, after: ClusterState, fleet: &Fleet) -> BTreeSet<&'
     auditor.take_violations();
     auditor.applied(AT, node(1), 2, Some((&entry(2), &DONE)), &Arc::new(after), fleet);
     broken_by(auditor)
+}
+
+/// The promises that this command breaks, if it has this outcome and changes the state in this way.
+fn by_command(
+    command: Command,
+    outcome: &Outcome,
+    before: ClusterState,
+    after: ClusterState,
+) -> BTreeSet<&'static str> {
+    let (mut auditor, fleet) = (Auditor::new(1), Fleet::default());
+    auditor.applied(AT, node(1), 1, Some((&entry(1), &DONE)), &Arc::new(before), &fleet);
+    auditor.take_violations();
+    auditor.applied(
+        AT,
+        node(1),
+        2,
+        Some((&Entry { command, ..entry(2) }, outcome)),
+        &Arc::new(after),
+        &fleet,
+    );
+    broken_by(auditor)
+}
+
+fn with_rollout(mut state: ClusterState, change: impl FnOnce(&mut Rollout)) -> ClusterState {
+    change(Arc::make_mut(state.rollouts.get_mut(&ROLLOUT).expect("a rollout")));
+    state
 }
 
 fn healthy() -> Step {

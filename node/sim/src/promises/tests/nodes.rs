@@ -2,6 +2,7 @@
 
 use super::*;
 use relupd_core::format::FactOrText;
+use relupd_core::state::failing::Failing;
 use relupd_core::state::rollout::{Cause, Failure};
 
 #[test]
@@ -119,7 +120,7 @@ pub(super) fn transition() -> Transition {
     }
 }
 
-fn trial(generation: u64) -> Trial {
+pub(super) fn trial(generation: u64) -> Trial {
     Trial {
         rollout: ROLLOUT,
         generation: Generation(generation),
@@ -379,6 +380,34 @@ fn s6_a_verdict_on_another_boot_another_version_or_a_partial_bake_is_found() {
     assert_eq!(with(&|vm| vm.nonce = BootNonce("another".to_owned())), BTreeSet::from(["S6"]));
     assert_eq!(with(&|vm| vm.code = Some(version("1.0.0"))), BTreeSet::from(["S6"]));
     assert_eq!(with(&|vm| vm.ran_for = Duration::from_secs(5)), BTreeSet::from(["S6"]));
+}
+
+#[test]
+fn s6_a_canary_with_only_the_short_bake_is_found() {
+    // Node 1 is the planned canary. Every VM has run for a minute.
+    let is_too_early = |number, change: fn(&mut NodeProgress)| {
+        let mut applied = with_rollout(state(Phase::Rolling, &upgrading()), |rollout| {
+            rollout.spec.upgrade.canary_bake = Some(Duration::from_secs(90));
+            Arc::make_mut(&mut rollout.plan).steps[0].canary = true;
+            change(samples::progress(rollout, 1));
+        });
+        order(&mut applied, number, 4, Order::Upgrade);
+        let mut auditor = Auditor::new(1);
+        auditor.reports(&AgentReport {
+            node: node(number),
+            app: app(),
+            report: Report::Healthy { boot_nonce: boot() },
+            applied: Arc::new(applied),
+            truth: truth("1.0.0", "2.0.0"),
+            clock_error: Duration::ZERO,
+        });
+        broken_by(auditor).contains("S6")
+    };
+    assert!(is_too_early(1, |_| {}));
+    assert!(!is_too_early(2, |_| {}));
+    assert!(is_too_early(2, |first| first.step = Step::Skipped { reason: told("removed") }));
+    assert!(is_too_early(2, |first| first.failing = Some(Failing::Down)));
+    assert!(!is_too_early(3, |first| first.failing = Some(Failing::Down)));
 }
 
 #[test]
