@@ -121,16 +121,25 @@ async fn measure(tool: &Tool, members: &[Member]) -> anyhow::Result<RunReport> {
     let name = |what: &str| format!("{}_{what}", tool.name);
     let (median, busiest, mut report) = (percentile(&cpu, 50), percentile(&cpu, 100), RunReport::default());
     if tool.name == RELUPD.name {
-        report.push(Figure::at_most(&name("idle_cpu_p50_percent"), median, "%", CPU_BOUND));
-        report.push(Figure::at_most(&name("idle_cpu_max_percent"), busiest, "%", BUSIEST_CPU_BOUND));
+        report.push(Figure::at_most(&name("idle_cpu_p50_percent"), median, "% of a core", CPU_BOUND));
+        report.push(Figure::at_most(
+            &name("idle_cpu_max_percent"),
+            busiest,
+            "% of a core",
+            BUSIEST_CPU_BOUND,
+        ));
         report.push(Figure::exactly(&name("false_deaths"), false_deaths as u64, 0));
     } else {
-        report.push(Figure::measured(&name("idle_cpu_p50_percent"), median, "%"));
-        report.push(Figure::measured(&name("idle_cpu_max_percent"), busiest, "%"));
+        report.push(Figure::measured(&name("idle_cpu_p50_percent"), median, "% of a core"));
+        report.push(Figure::measured(&name("idle_cpu_max_percent"), busiest, "% of a core"));
         report.push(Figure::counted(&name("false_deaths"), false_deaths as u64));
     }
     report.extend([
-        Figure::measured(&name("idle_cpu_mean_percent"), cpu.iter().sum::<f64>() / cpu.len() as f64, "%"),
+        Figure::measured(
+            &name("idle_cpu_mean_percent"),
+            cpu.iter().sum::<f64>() / cpu.len() as f64,
+            "% of a core",
+        ),
         Figure::measured(&name("idle_rss_p50_mb"), percentile(&rss, 50), "MB"),
         Figure::measured(&name("death_seen_by_all_p50_s"), percentile(&deaths, 50), "s"),
     ]);

@@ -10,6 +10,40 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
+/// The Makefile runs an optimized harness with optimized programs. `make test` runs debug builds of both.
+const IS_OPTIMIZED: bool = !cfg!(debug_assertions);
+
+/// What a figure depends on besides the code, which decides where its bound applies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum DependsOn {
+    /// Counts, shares of a count, and sizes of data.
+    Nothing,
+    /// Memory, and ratios to a control from the same run.
+    Build,
+    /// Times, rates, and shares of a core.
+    Machine,
+}
+
+impl DependsOn {
+    /// Any other unit counts things, so a misspelled one cannot switch a bound off.
+    fn of(unit: &str) -> Self {
+        match unit {
+            "us" | "ms" | "s" | "1/s" | "% of a core" => Self::Machine,
+            "MB" | "times" | "ratio" => Self::Build,
+            _ => Self::Nothing,
+        }
+    }
+
+    /// Whether a missed bound fails a run without `--measure`.
+    const fn is_enforced(self, is_optimized: bool) -> bool {
+        match self {
+            Self::Nothing => true,
+            Self::Build => is_optimized,
+            Self::Machine => false,
+        }
+    }
+}
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Figure {
     name: String,
@@ -60,6 +94,7 @@ impl Figure {
         Self::at_most(name, value, "ms", bound)
     }
 
+    /// The unit decides where the bound applies: see `DependsOn::of`.
     #[must_use]
     pub fn at_most(name: &str, value: f64, unit: &str, bound: f64) -> Self {
         Self::new(name, value, unit, Some(bound), value <= bound)
@@ -81,12 +116,8 @@ impl Figure {
         Self { name: self.name + suffix, ..self }
     }
 
-    /// Whether it measures time, memory or CPU.
-    fn is_cost(&self) -> bool {
-        matches!(
-            self.unit.as_str(),
-            "us" | "ms" | "s" | "1/s" | "times" | "ratio" | "MB" | "%" | "% of a core"
-        )
+    fn fails(&self, is_optimized: bool) -> bool {
+        !self.ok && DependsOn::of(&self.unit).is_enforced(is_optimized)
     }
 
     /// Name, value, bound and result. `deploy/test-all.sh` counts the lines that end with "MISSED".
@@ -104,10 +135,10 @@ impl Figure {
             (None, "count") => "> 0".to_owned(),
             (None, _) => String::new(),
         };
-        let result = match (self.ok, self.is_cost()) {
+        let result = match (self.ok, self.fails(IS_OPTIMIZED)) {
             (true, _) => "ok",
-            (false, true) => "MISSED",
-            (false, false) => "NO",
+            (false, false) => "MISSED",
+            (false, true) => "NO",
         };
         [self.name.clone(), value, bound, result.to_owned()]
     }
@@ -192,16 +223,20 @@ impl RunReport {
         self.figures.iter().all(|figure| figure.ok)
     }
 
-    /// Ignores costs, which depend on the machine: they are shown against their bounds, but do not decide.
+    /// Judges only the counts, which hold in any build on any machine.
     #[must_use]
     pub fn observed(&self) -> bool {
-        self.figures.iter().all(|figure| figure.ok || figure.is_cost())
+        self.holds(false)
     }
 
-    /// Costs decide only in a run with `--measure`.
+    /// An optimized build also judges memory and ratios. Only `--measure` judges speed.
     #[must_use]
     pub fn passes(&self, measure: bool) -> bool {
-        if measure { self.within_bounds() } else { self.observed() }
+        if measure { self.within_bounds() } else { self.holds(IS_OPTIMIZED) }
+    }
+
+    fn holds(&self, is_optimized: bool) -> bool {
+        !self.figures.iter().any(|figure| figure.fails(is_optimized))
     }
 
     pub fn write(&self, path: &Path) -> anyhow::Result<()> {
@@ -286,6 +321,53 @@ mod tests {
         assert!(report.passes(false) && !report.passes(true));
         report.push(Figure::exactly("failed", 1, 0));
         assert!(!report.passes(false));
+    }
+
+    /// Whether a report with this figure passes in a debug build, in an optimized one, and with `--measure`.
+    fn passes_with(figure: &Figure) -> [bool; 3] {
+        let mut report = RunReport::default();
+        report.push(figure.clone());
+        [report.holds(false), report.holds(true), report.passes(true)]
+    }
+
+    #[test]
+    fn counts_fail_every_run() {
+        for figure in [
+            Figure::exactly("hot_percent", 99, 100),
+            Figure::at_least("caught_percent", 97, 98),
+            Figure::some("cells", 0),
+            Figure::at_most("wrong_percent", 2.0, "%", 1.0),
+            Figure::at_most("uploaded", 101.0, "kB", 100.0),
+            Figure::at_most("disk", 9.0, "releases", 8.0),
+            Figure::at_most("hosts_down", 2.0, "", 1.0),
+        ] {
+            assert_eq!(passes_with(&figure), [false; 3], "{figure:?}");
+        }
+    }
+
+    #[test]
+    fn memory_and_ratios_fail_only_optimized_builds() {
+        for figure in [
+            Figure::at_most("rss", 31.0, "MB", 30.0),
+            Figure::at_most("latency", 1.4, "times", 1.3),
+            Figure::at_most("without_samples", f64::NAN, "times", 1.3),
+            Figure::at_least_ratio("throughput", 0.8, 0.9),
+        ] {
+            assert_eq!(passes_with(&figure), [true, false, false], "{figure:?}");
+        }
+    }
+
+    #[test]
+    fn speed_fails_only_a_run_that_measures() {
+        for figure in [
+            Figure::seconds("rollback", Duration::from_secs(19), Some(Duration::from_secs(18))),
+            Figure::at_most_ms("commit", 3.0, 2.0),
+            Figure::at_most("step", 3.0, "us", 2.0),
+            Figure::at_least_per_second("requests", 2.0, 3.0),
+            Figure::at_most("idle", 1.1, "% of a core", 1.0),
+        ] {
+            assert_eq!(passes_with(&figure), [true, true, false], "{figure:?}");
+        }
     }
 
     #[test]

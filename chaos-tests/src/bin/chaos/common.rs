@@ -24,7 +24,7 @@ pub(crate) struct Options {
     /// Directory of relupd and relupctl [default: this program's directory]
     #[arg(long, global = true, value_name = "DIR")]
     programs: Option<PathBuf>,
-    /// Also fail if a target for time, memory or CPU is missed; needs an idle machine
+    /// Also fail if a time, a rate or a share of a core misses its bound; needs an idle machine
     #[arg(long, global = true)]
     pub(crate) measure: bool,
 }
