@@ -171,8 +171,8 @@ pub(super) struct CellResults {
 struct SavedResults {
     /// Digest of the daemon: results of different builds are not mixed.
     relupd: Digest,
-    /// Parts that have begun.
-    begun: u64,
+    /// Cells that the last part had no time for. `deploy/chaos.sh` reads this.
+    left: usize,
     /// Cells that ended as designed.
     went: BTreeMap<String, PlayedCell>,
     /// Cells that did not, with the reason.
@@ -187,6 +187,8 @@ struct PlayedCell {
     ended: String,
     /// The fault struck after the moment had passed.
     late: bool,
+    /// Its part has ended, and so has checked its history and its acknowledged commands.
+    is_checked: bool,
 }
 
 impl CellResults {
@@ -200,7 +202,7 @@ impl CellResults {
     fn empty(path: Option<PathBuf>, is_consistent: bool, relupd: &Path) -> anyhow::Result<Self> {
         let saved = SavedResults {
             relupd: Digest::of(&fs::read(relupd)?),
-            begun: 1,
+            left: Cell::all().len(),
             went: BTreeMap::new(),
             wrong: Vec::new(),
             parts: Vec::new(),
@@ -208,16 +210,17 @@ impl CellResults {
         Ok(Self { path, is_consistent, skipped: 0, saved })
     }
 
-    /// Continues the whole matrix where an earlier part stopped.
+    /// Continues the whole matrix. The cells of an interrupted part are played again, but its failures stay.
     pub(super) fn resume(path: Option<PathBuf>, relupd: &Path) -> anyhow::Result<Self> {
         let fresh = Self::empty(path, true, relupd)?;
         let file = fresh.file().context("earlier results are kept next to --report, which is missing")?;
         let text = fs::read(&file).with_context(|| format!("cannot continue from {}", file.display()))?;
-        let saved: SavedResults = serde_json::from_slice(&text)
+        let mut saved: SavedResults = serde_json::from_slice(&text)
             .with_context(|| format!("{} has no results to continue from", file.display()))?;
         let same = saved.relupd == fresh.saved.relupd;
         ensure!(same, "{} is about another build of relupd: start again without --go-on", file.display());
-        let results = Self { saved: SavedResults { begun: saved.begun + 1, ..saved }, ..fresh };
+        saved.went.retain(|_, cell| cell.is_checked);
+        let results = Self { saved, ..fresh };
         results.save()?;
         Ok(results)
     }
@@ -232,7 +235,7 @@ impl CellResults {
     }
 
     pub(super) fn record_success(&mut self, cell: Cell, ended: String, late: bool) -> anyhow::Result<()> {
-        self.saved.went.insert(cell.to_string(), PlayedCell { ended, late });
+        self.saved.went.insert(cell.to_string(), PlayedCell { ended, late, is_checked: false });
         self.save()
     }
 
@@ -242,7 +245,9 @@ impl CellResults {
     }
 
     /// Adds this part's report, and returns the sum over all parts.
-    pub(super) fn finish(mut self, part: RunReport) -> anyhow::Result<RunReport> {
+    pub(super) fn finish(mut self, part: RunReport, left: usize) -> anyhow::Result<RunReport> {
+        self.saved.left = left;
+        self.saved.went.values_mut().for_each(|cell| cell.is_checked = true);
         self.saved.parts.push(part);
         self.save()?;
         let mut report = self.saved.parts.iter().fold(RunReport::default(), RunReport::plus);
@@ -251,17 +256,16 @@ impl CellResults {
     }
 
     fn report(&self) -> RunReport {
-        let SavedResults { went, wrong, .. } = &self.saved;
+        let SavedResults { went, wrong, left, .. } = &self.saved;
         let run = (wrong.len() + went.len()) as u64;
         let mut report = RunReport::default();
         report.push(match self.is_consistent {
+            true if *left > 0 => Figure::counted("cells_run", run),
             true => Figure::at_least("cells_run", run, WHOLE_MATRIX),
             false => Figure::some("cells_run_of_a_selection", run),
         });
         report.push(Figure::counted("cells_skipped", self.skipped));
-        // A part that was interrupted has not checked its history.
-        let unchecked = self.saved.begun.saturating_sub(self.saved.parts.len() as u64);
-        report.push(Figure::exactly("parts_without_a_history", unchecked, 0));
+        report.extend(self.is_consistent.then(|| Figure::counted("cells_left", *left as u64)));
         let late = went.values().filter(|went| went.late).count();
         report.push(Figure::counted("cells_struck_late", late as u64));
         report.push(Figure::exactly("cells_wrong", wrong.len() as u64, 0));
@@ -353,18 +357,24 @@ mod tests {
         let mut first = CellResults::new(Some(path.clone()), true, &relupd).unwrap();
         first.record_success(cells[0], "completed".to_owned(), false).unwrap();
         first.record_failure(format!("{}: a host is gone", cells[1])).unwrap();
-        assert!(!first.finish(part(1)).unwrap().within_bounds());
+        assert!(!first.finish(part(1), 5).unwrap().within_bounds());
+        let saved = fs::read_to_string(directory.path().join("cells.json")).unwrap();
+        assert!(saved.contains("\n  \"left\": 5,\n"), "{saved}");
+
+        let mut interrupted = CellResults::resume(Some(path.clone()), &relupd).unwrap();
+        interrupted.record_success(cells[2], "completed".to_owned(), false).unwrap();
 
         let mut second = CellResults::resume(Some(path.clone()), &relupd).unwrap();
         assert!(second.has_played(cells[0]) && !second.has_played(cells[1]), "a failed cell is played again");
+        assert!(!second.has_played(cells[2]), "a cell whose history was not checked is played again");
         second.record_success(cells[1], "reverted".to_owned(), true).unwrap();
-        let report = second.finish(part(2)).unwrap();
+        let report = second.finish(part(2), 0).unwrap();
         let table = report.table();
         for (figure, value) in [
             ("acknowledged_commands_lost ", "3"),
             ("cells_run ", "3"),
             ("cells_wrong ", "1"),
-            ("parts_without_a_history ", "0"),
+            ("cells_left ", "0.0"),
         ] {
             let line = table.lines().find(|line| line.contains(figure)).unwrap();
             assert_eq!(line.split_whitespace().nth(1), Some(value), "{line}");

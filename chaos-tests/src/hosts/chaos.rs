@@ -58,7 +58,6 @@ pub async fn play(
     report.extend(totals.figures(requests.max(1)));
     report.push(smoke::exposure(hosts).await?);
 
-    report.extend(figures::measure_idle(hosts, figures::IDLE).await?);
     let cuts = if options.is_consistent { figures::ALL_CUTS } else { figures::SOME_CUTS };
     report.extend(figures::cut_leaders(hosts, &mut acknowledged, cuts).await?);
     report.extend(elixir::play(hosts, show).await?);
@@ -72,22 +71,6 @@ pub async fn play(
     let revoked = RevokedOperator::add(hosts).await?;
     play_remaining(hosts, CellsToPlay { options, results, current, acknowledged, revoked, report }, show)
         .await
-}
-
-/// Measures only an idle daemon, as [`play`] does.
-pub async fn play_idle(
-    hosts: &ContainerHosts,
-    samples: &Samples,
-    how_long: Duration,
-    show: Show,
-) -> anyhow::Result<RunReport> {
-    hosts.form().await?;
-    hosts.set_up_app().await?;
-    hosts.install_app(samples, &VERSIONS).await?;
-    figures::roll_hot(hosts, VERSIONS, 0, show).await?;
-    let mut report = RunReport::default();
-    report.extend(figures::measure_idle(hosts, how_long).await?);
-    Ok(report)
 }
 
 /// Plays only cells on fresh hosts, and may continue an earlier run.
@@ -130,11 +113,14 @@ async fn play_remaining(
     let ChaosOptions { cells, report: path, limit, .. } = options;
     let histories = path.as_ref().and_then(|path| path.parent()).map(|parent| parent.join("history.jsonl"));
     let began = monotonic();
-    for cell in cells.into_iter().filter(|cell| !results.has_played(*cell)).collect::<Vec<_>>() {
+    let cells = Vec::from_iter(cells.into_iter().filter(|cell| !results.has_played(*cell)));
+    let mut left = cells.len();
+    for cell in cells {
         if limit.is_some_and(|limit| monotonic().since(began) >= limit) {
             show.say("  the time is over; --go-on continues from here");
             break;
         }
+        left -= 1;
         if let Some(why) = cell.fault.missing() {
             results.skip();
             show.say(&format!("  SKIPPED {cell}: {why}"));
@@ -174,7 +160,7 @@ async fn play_remaining(
     part.note(format!("last command without acknowledgement: {:?}", acknowledged.last_refusal()));
     part.push(Figure::some("acknowledged_commands", acknowledged.count()));
     part.push(Figure::exactly("acknowledged_commands_lost", lost.len() as u64, 0));
-    report.append(results.finish(part)?);
+    report.append(results.finish(part, left)?);
     Ok(report)
 }
 

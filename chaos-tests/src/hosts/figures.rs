@@ -1,5 +1,5 @@
-//! Figures measured from outside the hosts: hot rollouts under load, lost leaders, idle daemons, and false
-//! alarms on a bad network.
+//! Figures measured from outside the hosts: hot rollouts under load, lost leaders, and false alarms on a bad
+//! network.
 
 use super::checks::AcknowledgedCommands;
 use super::{ContainerHosts, network};
@@ -8,7 +8,6 @@ use crate::cluster::APP;
 use crate::load::{LoadClient, LoadRecord};
 use crate::report::{Figure, Show};
 use crate::wait;
-use crate::witness::Usage;
 use anyhow::{Context as _, ensure};
 use relupd_sys::clock::monotonic;
 use std::time::Duration;
@@ -90,13 +89,6 @@ pub(super) const SOME_CUTS: usize = 5;
 
 const DETECTED_BOUND_MS: f64 = 2000.0;
 const PROGRESS_BOUND_MS: f64 = 3000.0;
-const RSS_BOUND_MB: f64 = 25.0;
-const CPU_BOUND_PERCENT: f64 = 1.0;
-
-pub(super) const IDLE: Duration = Duration::from_secs(120);
-
-/// Daemons look for unused connections every ten seconds, and close them.
-const CALM: Duration = Duration::from_secs(30);
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -139,30 +131,6 @@ pub(super) async fn cut_leaders(
         Figure::some("leader_hosts_cut", cuts as u64),
         Figure::at_most_ms("host_power_cut_to_detected_p99_ms", ms(detected), DETECTED_BOUND_MS),
         Figure::at_most_ms("leader_host_lost_to_progress_p99_ms", ms(progressed), PROGRESS_BOUND_MS),
-    ])
-}
-
-/// The most that one daemon uses while idle, after rollouts, with an app whose health is checked.
-pub(super) async fn measure_idle(hosts: &ContainerHosts, how_long: Duration) -> anyhow::Result<Vec<Figure>> {
-    hosts.apply_quiet_spec().await?;
-    hosts.wait_until_settled().await?;
-    tokio::time::sleep(CALM).await;
-    let pids: Vec<u32> = hosts.all().iter().map(|host| host.main_pid("relupd")).collect::<Result<_, _>>()?;
-    let usage = || -> anyhow::Result<Vec<Usage>> {
-        pids.iter().map(|pid| Usage::of(*pid).context("the daemon has exited")).collect()
-    };
-    let before = usage()?;
-    tokio::time::sleep(how_long).await;
-    let after = usage()?;
-    hosts.apply_spec("auto").await?;
-    let share = |(before, after): (&Usage, &Usage)| {
-        (after.cpu_seconds - before.cpu_seconds) / how_long.as_secs_f64() * 100.0
-    };
-    let cpu = before.iter().zip(&after).map(share).fold(0.0, f64::max);
-    let rss = after.iter().map(|usage| usage.rss_mb).fold(0.0, f64::max);
-    Ok(vec![
-        Figure::at_most("relupd_rss_mb", rss, "MB", RSS_BOUND_MB),
-        Figure::at_most("relupd_cpu_percent", cpu, "% of a core", CPU_BOUND_PERCENT),
     ])
 }
 

@@ -325,13 +325,19 @@ impl ContainerHost {
         Ok(output.trim().to_owned())
     }
 
-    /// Pid of a service's only process, as seen from outside.
-    pub(super) fn main_pid(&self, service: &str) -> anyhow::Result<u32> {
+    /// Pids of a service's processes, as seen from outside.
+    pub(super) fn pids(&self, service: &str) -> anyhow::Result<Vec<u32>> {
         let group = self.cgroup()?.join(format!("payload/system.slice/{service}.service/cgroup.procs"));
         let pids = fs::read_to_string(&group).with_context(|| format!("cannot read {}", group.display()))?;
-        pids.trim()
-            .parse()
-            .with_context(|| format!("{service} on {} has these processes: {pids:?}", self.name))
+        Ok(pids.lines().map(str::parse::<u32>).collect::<Result<_, _>>()?)
+    }
+
+    /// Pid of a service's only process, as seen from outside.
+    pub(super) fn main_pid(&self, service: &str) -> anyhow::Result<u32> {
+        match self.pids(service)?.as_slice() {
+            [pid] => Ok(*pid),
+            pids => bail!("{service} on {} has these processes: {pids:?}", self.name),
+        }
     }
 
     /// The last lines of a unit's journal.

@@ -26,9 +26,6 @@ pub(super) const WINDOW: Duration = Duration::from_millis(500);
 /// Between health checks. Every cell waits for a health result, so this is short.
 pub(super) const SHORT_INTERVAL: &str = "300ms";
 
-/// The default of a spec.
-const DEFAULT_INTERVAL: &str = "5s";
-
 /// Path of the package on a host.
 const PACKAGE: &str = "/root/relupd.deb";
 
@@ -120,11 +117,6 @@ impl ContainerHosts {
     /// `promote` is `auto` or `manual`.
     pub(super) async fn apply_spec(&self, promote: &str) -> anyhow::Result<()> {
         self.apply(&spec(promote, SHORT_INTERVAL, self.environment())).await
-    }
-
-    /// Applies the spec with the default interval of health checks.
-    pub(super) async fn apply_quiet_spec(&self) -> anyhow::Result<()> {
-        self.apply(&spec("auto", DEFAULT_INTERVAL, self.environment())).await
     }
 
     pub(super) async fn apply(&self, spec: &str) -> anyhow::Result<()> {

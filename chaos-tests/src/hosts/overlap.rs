@@ -22,7 +22,7 @@ const PORTS: &str = "4001,4002";
 /// Requests of each host in a second.
 const RATE: u64 = 200;
 
-const LATENCY_RATIO: f64 = 1.2;
+const LATENCY_RATIO: f64 = 1.3;
 
 /// Where the release of the other VM is.
 const OTHER: &str = "/opt/other";

@@ -125,10 +125,10 @@ enum Scene {
     Audit,
     /// Fetch a crash dump, drain the leader, and measure the disks after a hundred rollouts
     Servicing,
-    /// Measure what an idle daemon uses after a rollout
+    /// Measure what idle daemons use with one app behind the proxy; on three hosts
     Idle {
         /// Length of the measurement in minutes
-        #[arg(long, default_value_t = 1)]
+        #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
         minutes: u64,
     },
     /// Play faults and operator commands drawn from a seed
@@ -194,7 +194,7 @@ fn prepare(arguments: &Arguments) -> anyhow::Result<()> {
     runtime.block_on(async {
         Samples::shared().await?;
         arguments.choirs().await?;
-        if matches!(arguments.scene, Scene::Proxy { .. } | Scene::Https { .. }) {
+        if matches!(arguments.scene, Scene::Proxy { .. } | Scene::Https { .. } | Scene::Idle { .. }) {
             Samples::proxied().await?;
         }
         ElixirSamples::shared().await.map(drop)
@@ -244,7 +244,8 @@ async fn play(
         }
         Scene::Idle { minutes } => {
             let how_long = Duration::from_secs(minutes * 60);
-            return chaos::play_idle(hosts, samples, how_long, Show::Stdout).await;
+            let samples = Samples::proxied().await?;
+            report.extend(Box::pin(proxy::idle::play(hosts, &samples, how_long, Show::Stdout)).await?);
         }
         Scene::Walk { minutes, seed, leg, from } => {
             let seed = seed.unwrap_or_else(|| relupd_sys::clock::wall().as_millisecond().unsigned_abs());

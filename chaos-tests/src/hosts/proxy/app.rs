@@ -26,6 +26,8 @@ pub(super) const VMS_LOG: &str = "vms.log";
 /// The id of each request that has reached the app.
 pub(super) const REQUESTS_LOG: &str = "requests.log";
 
+const SHORT_INTERVAL: &str = r#"interval = "300ms""#;
+
 /// Forms the cluster, starts the proxies, and pushes these versions.
 pub(super) async fn prepare(
     hosts: &ContainerHosts,
@@ -77,7 +79,7 @@ proxy = {{ domains = ["{DOMAIN}", "{alias}"] }}
 environment = {{ PORT = "{{{{app.port}}}}", DATA = "/var/lib/relupd-app/{APP}" }}
 
 [health]
-interval = "300ms"
+{SHORT_INTERVAL}
 start_grace = "10s"
 check = [{{ name = "ready", http = "http://127.0.0.1:{{{{app.port}}}}/health", timeout = "10s" }}]
 
@@ -86,6 +88,11 @@ restart = "{restart}"
 bake = "500ms"
 "#
     )
+}
+
+/// Checks health at the default interval.
+pub(super) fn quiet_spec() -> String {
+    spec("overlap", &alias(0)).replace(SHORT_INTERVAL, "")
 }
 
 fn direct_spec() -> String {

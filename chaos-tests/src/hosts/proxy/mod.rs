@@ -5,6 +5,7 @@ mod app;
 mod client;
 mod faults;
 pub mod https;
+pub mod idle;
 mod load;
 mod moving;
 mod steps;
