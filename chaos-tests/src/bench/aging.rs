@@ -1,10 +1,11 @@
 //! Whether a cluster keeps its leader under load, and whether it gets slower as its history grows.
 
 use super::Benchmarks;
-use super::costs::usages;
 use super::fake::{FakeCluster, VERSIONS};
 use crate::busy::busy_loops;
 use crate::report::{Figure, RunReport};
+use crate::witness::Usage;
+use anyhow::Context as _;
 
 pub(super) const CPU: &str = "aged_rollout_cpu_ratio";
 pub(super) const ELECTIONS: &str = "elections_under_load";
@@ -17,7 +18,11 @@ const RELEASES: usize = 300;
 /// Few enough that the new cluster's lists of events and commands are not full yet.
 const COMPARED: usize = 12;
 
-/// Ages one cluster on busy CPUs. Then it takes turns with a new one, so that both see the same machine.
+/// So few releases take little CPU time, and one snapshot distorts it. The figure is the median over this many new
+/// clusters.
+const ROUNDS: usize = 7;
+
+/// Ages one cluster on busy CPUs. Then it takes turns with new ones, so that both see the same machine.
 pub(super) async fn measure(bench: &Benchmarks, report: &mut RunReport) -> anyhow::Result<()> {
     let mut aged = Deployments::start(bench, "aged").await?;
     let (term, busy) = (aged.term().await?, busy_loops()?);
@@ -27,7 +32,21 @@ pub(super) async fn measure(bench: &Benchmarks, report: &mut RunReport) -> anyho
     drop(busy);
     report.push(Figure::exactly(ELECTIONS, aged.term().await? - term, 0));
 
-    let mut new = Deployments::start(bench, "new").await?;
+    let mut ratios = Vec::new();
+    for round in 0..ROUNDS {
+        let mut new = Deployments::start(bench, &format!("new-{round}")).await?;
+        ratios.push(cpu_ratio(&mut aged, &mut new).await?);
+    }
+    ratios.sort_by(f64::total_cmp);
+    report.push(Figure::at_most(CPU, ratios[ROUNDS / 2], "times", BOUND));
+    report.note(format!(
+        "{CPU}: CPU time of three daemons for {COMPARED} releases with two rollouts each, after at least \
+         {RELEASES} releases, relative to a new cluster; the median of {ratios:.2?}"
+    ));
+    Ok(())
+}
+
+async fn cpu_ratio(aged: &mut Deployments, new: &mut Deployments) -> anyhow::Result<f64> {
     // Not measured, because it finds cold caches.
     new.next().await?;
     let before = (aged.cpu_seconds()?, new.cpu_seconds()?);
@@ -35,13 +54,7 @@ pub(super) async fn measure(bench: &Benchmarks, report: &mut RunReport) -> anyho
         aged.next().await?;
         new.next().await?;
     }
-    let (aged, new) = (aged.cpu_seconds()? - before.0, new.cpu_seconds()? - before.1);
-    report.push(Figure::at_most(CPU, aged / new, "times", BOUND));
-    report.note(format!(
-        "{CPU}: CPU time of three daemons for {COMPARED} releases with two rollouts each: {aged:.2} s after \
-         {RELEASES} releases, {new:.2} s in a new cluster"
-    ));
-    Ok(())
+    Ok((aged.cpu_seconds()? - before.0) / (new.cpu_seconds()? - before.1))
 }
 
 struct Deployments {
@@ -52,7 +65,7 @@ struct Deployments {
 
 impl Deployments {
     async fn start(bench: &Benchmarks, name: &str) -> anyhow::Result<Self> {
-        let mut fakes = FakeCluster::start(bench, name).await?;
+        let mut fakes = FakeCluster::start(bench, &format!("aging/{name}")).await?;
         fakes.add_app(APP, "", "0s").await?;
         Ok(Self { fakes, releases: 0, previous: VERSIONS[0].to_owned() })
     }
@@ -73,6 +86,10 @@ impl Deployments {
     }
 
     fn cpu_seconds(&self) -> anyhow::Result<f64> {
-        Ok(usages(&self.fakes.cluster)?.iter().map(|usage| usage.cpu_seconds).sum())
+        let mut seconds = 0.0;
+        for member in self.fakes.cluster.members() {
+            seconds += member.pid().and_then(Usage::of).context("a daemon has exited")?.cpu_seconds;
+        }
+        Ok(seconds)
     }
 }

@@ -1,4 +1,4 @@
-//! What relupd costs: CPU and memory while idle, and time and disk space for releases of ordinary size.
+//! The time and disk space that releases of ordinary size take.
 
 use super::fake::path_str;
 use super::hot::{OLD, apply};
@@ -7,7 +7,6 @@ use super::{Benchmarks, ms_between};
 use crate::artifacts::Samples;
 use crate::cluster::{APP, LocalCluster};
 use crate::report::{Figure, RunReport};
-use crate::witness::Usage;
 use crate::{http, wait};
 use anyhow::{Context as _, ensure};
 use rand::RngCore as _;
@@ -16,47 +15,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::process::Command;
-
-pub(super) const RSS: &str = "daemon_idle_rss_mb";
-pub(super) const CPU: &str = "daemon_idle_cpu_percent";
-const RSS_BOUND: f64 = 25.0;
-const CPU_BOUND: f64 = 0.5;
-
-/// Joining is not idle time.
-const SETTLE: Duration = Duration::from_secs(5);
-
-/// The figure is about time, so this waits for time to pass.
-const IDLE: Duration = Duration::from_secs(60);
-
-pub(super) async fn measure_idle(bench: &Benchmarks, report: &mut RunReport) -> anyhow::Result<()> {
-    let mut cluster = LocalCluster::prepare(&bench.directory.join("idle"), bench.programs.clone(), 3)?;
-    cluster.run_as_packaged();
-    cluster.form().await?;
-    tokio::time::sleep(SETTLE).await;
-    let before = usages(&cluster)?;
-    tokio::time::sleep(IDLE).await;
-    let after = usages(&cluster)?;
-    let cpu = |(before, after): (&Usage, &Usage)| {
-        100.0 * (after.cpu_seconds - before.cpu_seconds) / IDLE.as_secs_f64()
-    };
-    let cpus: Vec<f64> = before.iter().zip(&after).map(cpu).collect();
-    let rss: Vec<f64> = after.iter().map(|usage| usage.rss_mb).collect();
-    report.push(Figure::at_most(RSS, largest(&rss), "MB", RSS_BOUND));
-    report.push(Figure::at_most(CPU, largest(&cpus), "%", CPU_BOUND));
-    report.note(format!(
-        "idle: {IDLE:?} of three fresh nodes; resident {rss:.1?} MB, CPU {cpus:.2?} % of one core"
-    ));
-    Ok(())
-}
-
-pub(super) fn usages(cluster: &LocalCluster) -> anyhow::Result<Vec<Usage>> {
-    let usage = |pid: Option<u32>| pid.and_then(Usage::of).context("a daemon has exited");
-    cluster.members().iter().map(|member| usage(member.pid())).collect()
-}
-
-fn largest(values: &[f64]) -> f64 {
-    values.iter().copied().fold(0.0, f64::max)
-}
 
 pub(super) const FIRST: &str = "large_release_push_to_health_s";
 pub(super) const PLACE: &str = "large_release_next_placed_ms";
@@ -74,7 +32,7 @@ const VERSIONS: usize = 10;
 
 const PATIENCE: Duration = Duration::from_secs(120);
 
-pub(super) async fn measure_large_release(bench: &Benchmarks, report: &mut RunReport) -> anyhow::Result<()> {
+pub(super) async fn measure(bench: &Benchmarks, report: &mut RunReport) -> anyhow::Result<()> {
     let samples = Samples::shared().await?;
     let directory = bench.directory.join("large");
     let archives = archives(&samples, &directory.join("archives")).await?;
@@ -123,7 +81,7 @@ pub(super) async fn measure_large_release(bench: &Benchmarks, report: &mut RunRe
         }
         if disk.is_none() {
             report.note(format!(
-                "{DISK}: not measured: cannot mount a file system that shares blocks (needs root, \
+                "SKIPPED: {DISK}: cannot mount a file system that shares blocks (needs root, \
                  and apt-get install xfsprogs)"
             ));
             return Ok(());

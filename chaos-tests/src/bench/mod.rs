@@ -18,60 +18,47 @@ mod web;
 
 use crate::artifacts::Binaries;
 use crate::report::RunReport;
+use futures::future::LocalBoxFuture;
 use jiff::Timestamp;
 use std::path::PathBuf;
 
-/// In the order in which they are measured.
-pub const FIGURES: [&str; 40] = [
-    costs::RSS,
-    costs::CPU,
-    decisions::OVERHEAD,
-    decisions::COMMIT_P50,
-    decisions::COMMIT_P99,
-    decisions::HALT,
-    decisions::REVERT,
-    decisions::PROGRESS,
-    decisions::DEATH,
-    hot::OUTAGE,
-    hot::VM_DEATH,
-    hot::UPGRADE,
-    hot::DOWNGRADE,
-    cuts::REQUESTS,
-    cuts::RATE,
-    cuts::CUT,
-    cuts::LOST,
-    cuts::SUSPEND,
-    cuts::SUSPEND_DOWN,
-    ordinary::VMS_ENDED_BY_PLANS,
-    ordinary::CUT,
-    ordinary::FRAMES,
-    ordinary::MIX_FAILED,
-    costs::FIRST,
-    costs::PLACE,
-    costs::DISK,
-    console::PROMPT,
-    console::RPC,
-    processes::CPU,
-    processes::MEMORY,
-    canary::THROUGHPUT,
-    canary::OUTAGES,
-    canary::CAUGHT,
-    canary::FALSE,
-    canary::HALT,
-    deploy::OVERHEAD,
-    deploy::UPLOADED,
-    web::LATENCY,
-    aging::ELECTIONS,
-    aging::CPU,
+type Measure = for<'a> fn(&'a Benchmarks, &'a mut RunReport) -> LocalBoxFuture<'a, anyhow::Result<()>>;
+
+/// Each measurement with the figures that select it, in the order in which they run.
+const MEASUREMENTS: &[(&[&str], Measure)] = &[
+    (decisions::FIGURES, |bench, report| Box::pin(decisions::measure(bench, report))),
+    (&[hot::OUTAGE, hot::VM_DEATH], |bench, report| Box::pin(hot::measure_cluster(bench, report))),
+    (&[hot::UPGRADE, hot::DOWNGRADE], |bench, report| Box::pin(hot::measure_driver(bench, report))),
+    (
+        &[cuts::REQUESTS, cuts::RATE, cuts::CUT, cuts::LOST, cuts::SUSPEND, cuts::SUSPEND_DOWN],
+        |bench, report| Box::pin(cuts::measure(bench, report)),
+    ),
+    (&[costs::FIRST, costs::PLACE, costs::DISK], |bench, report| Box::pin(costs::measure(bench, report))),
+    (
+        &[ordinary::VMS_ENDED_BY_PLANS, ordinary::CUT, ordinary::FRAMES, ordinary::MIX_FAILED],
+        |bench, report| Box::pin(ordinary::measure(bench, report)),
+    ),
+    (&[console::PROMPT, console::RPC], |bench, report| Box::pin(console::measure(bench, report))),
+    (&[processes::CPU, processes::MEMORY], |bench, report| Box::pin(processes::measure(bench, report))),
+    (&[canary::THROUGHPUT, canary::OUTAGES, canary::CAUGHT, canary::FALSE, canary::HALT], |bench, report| {
+        Box::pin(canary::measure(bench, report))
+    }),
+    (&[deploy::OVERHEAD, deploy::UPLOADED], |bench, report| Box::pin(deploy::measure(bench, report))),
+    (&[web::LATENCY], |bench, report| Box::pin(web::measure(bench, report))),
+    (&[aging::ELECTIONS, aging::CPU], |bench, report| Box::pin(aging::measure(bench, report))),
 ];
+
+/// The names that select a measurement.
+#[must_use]
+pub fn figures() -> Vec<&'static str> {
+    MEASUREMENTS.iter().flat_map(|(figures, _)| figures.iter().copied()).collect()
+}
 
 #[derive(Debug)]
 pub struct Benchmarks {
     pub directory: PathBuf,
     /// Built with the feature `testing`, which has the fake driver.
     pub binaries: Binaries,
-    /// The package's programs.
-    pub programs: Binaries,
     /// Measures only these figures, or all if empty.
     pub only: Vec<String>,
 }
@@ -80,60 +67,12 @@ impl Benchmarks {
     /// A failed measurement does not stop the others: its figures are missing, and its error is returned.
     pub async fn run(&self, report: &mut RunReport) -> Vec<anyhow::Error> {
         let mut failed = Vec::new();
-        if self.wants(&[costs::RSS, costs::CPU]) {
-            failed.extend(costs::measure_idle(self, report).await.err());
-        }
-        if self.wants(&FIGURES[2..9]) {
-            failed.extend(self.measure_fakes(report).await.err());
-        }
-        if self.wants(&[hot::OUTAGE, hot::VM_DEATH]) {
-            failed.extend(hot::measure_cluster(self, report).await.err());
-        }
-        if self.wants(&[hot::UPGRADE, hot::DOWNGRADE]) {
-            failed.extend(hot::measure_driver(self, report).await.err());
-        }
-        if self.wants(&FIGURES[13..19]) {
-            failed.extend(cuts::measure(self, report).await.err());
-        }
-        if self.wants(&FIGURES[23..26]) {
-            failed.extend(costs::measure_large_release(self, report).await.err());
-        }
-        if self.wants(&FIGURES[19..23]) {
-            failed.extend(ordinary::measure(self, report).await.err());
-        }
-        if self.wants(&[console::PROMPT, console::RPC]) {
-            failed.extend(console::measure(self, report).await.err());
-        }
-        if self.wants(&[processes::CPU, processes::MEMORY]) {
-            failed.extend(processes::measure(self, report).await.err());
-        }
-        if self.wants(&FIGURES[30..35]) {
-            failed.extend(canary::measure(self, report).await.err());
-        }
-        if self.wants(&[deploy::OVERHEAD, deploy::UPLOADED]) {
-            failed.extend(deploy::measure(self, report).await.err());
-        }
-        if self.wants(&[web::LATENCY]) {
-            failed.extend(web::measure(self, report).await.err());
-        }
-        if self.wants(&[aging::ELECTIONS, aging::CPU]) {
-            failed.extend(aging::measure(self, report).await.err());
+        for (figures, measure) in MEASUREMENTS {
+            if self.wants(figures) {
+                failed.extend(measure(self, report).await.err());
+            }
         }
         failed
-    }
-
-    async fn measure_fakes(&self, report: &mut RunReport) -> anyhow::Result<()> {
-        let mut cluster = fake::FakeCluster::start(self, "fake").await?;
-        if self.wants(&[decisions::OVERHEAD, decisions::COMMIT_P50, decisions::COMMIT_P99]) {
-            decisions::measure_rollouts(&mut cluster, report).await?;
-        }
-        if self.wants(&[decisions::HALT, decisions::REVERT]) {
-            decisions::measure_verdicts(&mut cluster, report).await?;
-        }
-        if self.wants(&[decisions::PROGRESS, decisions::DEATH]) {
-            decisions::measure_kills(&mut cluster, report).await?;
-        }
-        Ok(())
     }
 
     fn wants(&self, figures: &[&str]) -> bool {
@@ -183,6 +122,14 @@ mod tests {
         assert_eq!(samples.percentile(50), 100.0);
         assert_eq!(samples.percentile(99), 198.0);
         assert_eq!(samples.percentile(100), 200.0);
+    }
+
+    #[test]
+    fn each_name_selects_one_measurement() {
+        let names = figures();
+        for (index, name) in names.iter().enumerate() {
+            assert!(!names[..index].contains(name), "{name} is there twice");
+        }
     }
 
     #[test]

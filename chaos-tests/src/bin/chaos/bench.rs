@@ -1,19 +1,18 @@
 //! Measures relupd against its bounds.
 
 use crate::common::{self, Options};
-use chaos_tests::artifacts::Binaries;
-use chaos_tests::bench::{Benchmarks, FIGURES};
+use chaos_tests::bench::{Benchmarks, figures};
 use chaos_tests::cluster;
 use chaos_tests::report::{RunReport, machine};
 use clap::Args;
+use clap::builder::PossibleValuesParser;
 use std::fs;
 use std::path::{Path, PathBuf};
 use tokio::runtime::Builder;
 
 /// Removed before a run. The sample app stays, since building it takes long.
-const CLUSTERS: [&str; 14] = [
+const CLUSTERS: &[&str] = &[
     "aging",
-    "idle",
     "fake",
     "real",
     "driver",
@@ -34,7 +33,7 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "DIR", default_value = "target/bench")]
     directory: PathBuf,
     /// Measure only this figure; may be repeated
-    #[arg(long, value_name = "NAME", value_parser = FIGURES)]
+    #[arg(long, value_name = "NAME", value_parser = PossibleValuesParser::new(figures()))]
     only: Vec<String>,
 }
 
@@ -44,9 +43,9 @@ pub(crate) fn main(options: &Options, arguments: &Arguments) -> anyhow::Result<b
 
 async fn run(options: &Options, arguments: &Arguments) -> anyhow::Result<bool> {
     let directory = std::path::absolute(&arguments.directory)?;
-    let (binaries, programs) = (Binaries::of_this_build()?, options.binaries()?);
+    let binaries = options.binaries()?;
     remove_earlier_run(&directory)?;
-    let bench = Benchmarks { directory: directory.clone(), binaries, programs, only: arguments.only.clone() };
+    let bench = Benchmarks { directory: directory.clone(), binaries, only: arguments.only.clone() };
     let mut report = RunReport::default();
     report.note(machine());
     let failed = bench.run(&mut report).await;
