@@ -13,11 +13,13 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 const PORT: u16 = 7000;
-const EDITS: usize = 3;
+const EDITS: usize = 5;
 const CONNECTIONS_PER_HOST: usize = 10;
 
 /// More visits than it takes to wait for a deploy, so a counter that has started again is lower than before.
 const VISITS_PER_CONNECTION: usize = 500;
+
+const RATIO_BOUND: f64 = 0.18;
 
 const PATIENCE: Duration = Duration::from_secs(120);
 
@@ -73,6 +75,13 @@ pub(super) async fn play(
     ]);
     report.note(format!("{name}: from the saved file until every host serves it: {seconds:.1?} s"));
     Ok(report)
+}
+
+/// The time from the saved file until all hosts serve it, relative to Ansible's. `None` unless both were measured.
+#[must_use]
+pub fn ratio_to_ansible(report: &RunReport) -> Option<Figure> {
+    let ratio = report.value("edit_relupd_s")? / report.value("edit_ansible_s")?;
+    Some(Figure::at_most("edit_ratio_to_ansible", ratio, "times", RATIO_BOUND))
 }
 
 struct Developer<'a> {
@@ -150,4 +159,21 @@ async fn wait_until_served(apps: &[SocketAddr], greeting: &str) -> anyhow::Resul
         wait::until(&format!("{app} says {greeting:?}"), PATIENCE, serves).await?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_ratio_needs_both_times_and_has_a_bound() {
+        for (seconds, is_within) in [(1.7, true), (1.9, false)] {
+            let mut report = RunReport::default();
+            report.push(Figure::measured("edit_relupd_s", seconds, "s"));
+            assert!(ratio_to_ansible(&report).is_none());
+            report.push(Figure::measured("edit_ansible_s", 10.0, "s"));
+            report.push(ratio_to_ansible(&report).unwrap());
+            assert_eq!(report.within_bounds(), is_within);
+        }
+    }
 }

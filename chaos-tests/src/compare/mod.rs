@@ -10,6 +10,7 @@ mod relupd;
 mod table;
 mod upgrades;
 
+pub use edits::ratio_to_ansible;
 pub use table::markdown;
 
 use crate::artifacts::{Binaries, Samples};

@@ -1,6 +1,6 @@
 //! relupd as a contestant, in each of its ways to upgrade.
 
-use super::upgrades::{Contestant, FIRST, UNHEALTHY_HOST, apps_on};
+use super::upgrades::{Contestant, FIRST, START_GRACE, UNHEALTHY_HOST, apps_on};
 use crate::artifacts::Samples;
 use crate::cluster::APP;
 use crate::hosts::{ContainerHosts, install};
@@ -75,7 +75,7 @@ impl Contestant for Relupd<'_> {
 /// As for the others: a host is done with its first healthy answer, and has ten seconds for that after a
 /// start. So there is no bake.
 fn spec(Way { port, lines }: Way) -> String {
-    let unhealthy = install::unhealthy_file();
+    let (unhealthy, start_grace) = (install::unhealthy_file(), START_GRACE.as_secs());
     format!(
         r#"name = "{APP}"
 root = "/opt/{APP}"
@@ -94,7 +94,7 @@ SHOP_SICK_FILE = "{unhealthy}"
 interval = "200ms"
 healthy_after = 1
 unhealthy_after = 3
-start_grace = "10s"
+start_grace = "{start_grace}s"
 
 [[health.check]]
 http = "http://127.0.0.1:{port}/health"

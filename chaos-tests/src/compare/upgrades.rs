@@ -63,8 +63,11 @@ pub(super) struct Instance {
     pub(super) is_healthy: bool,
 }
 
+/// `health.start_grace` in relupd's spec: a release that has just started cannot fail sooner.
+pub(super) const START_GRACE: Duration = Duration::from_secs(10);
+
 /// For relupd: from the start of the bad release's deploy until all hosts are back.
-const ROLLBACK_BOUND: Duration = Duration::from_secs(12);
+const ROLLBACK_BOUND: Duration = START_GRACE.saturating_add(Duration::from_secs(8));
 
 /// One run of a tool.
 struct Attempt {

@@ -64,6 +64,9 @@ async fn run(options: &Options, arguments: &Arguments) -> anyhow::Result<bool> {
             is_consistent = false;
         }
     }
+    let mut ratios = RunReport::default();
+    ratios.extend(compare::ratio_to_ansible(&RunReport::read(&arguments.report())?));
+    ratios.write_into(&arguments.report())?;
     let report = RunReport::read(&arguments.report())?;
     common::print_with_notes(&report);
     Show::Stdout.say(&format!("\n{}", compare::markdown(&report)));
