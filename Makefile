@@ -6,11 +6,13 @@ export CARGO_PROFILE_DEV_INCREMENTAL ?= false
 # Where deploy/setup.sh puts tools that it does not install.
 export PATH := $(PATH):$(CURDIR)/target/tools/usr/bin
 
-.PHONY: all setup demo clean-demo test test-slow test-all lint debug harness bench sim sim-bugs hosts programs chaos upgrade \
+.PHONY: all setup demo clean-demo test test-slow test-all lint debug harness bench sim sim-bugs hosts programs chaos idle upgrade \
 	rehearsals zoo changes distribution overlap https compare walk crash-matrix fuzz deb dist arm64 link
 
-# A suite also fails if it misses a target for time, memory or CPU. With MEASURE= it only reports the miss.
+# A suite fails if it misses any bound. With MEASURE= it runs a debug harness, and fails only on counts. With
+# MEASURE= OPTIMIZED=1, as in test-all, it also fails on memory and ratios, which do not depend on the machine's speed.
 MEASURE ?= --measure
+OPTIMIZED ?= $(MEASURE)
 
 # The binaries to install.
 all:
@@ -57,8 +59,8 @@ debug:
 harness:
 	$(CARGO) build --release -p relupd -p relupctl -p chaos-tests
 
-bench: setup harness programs
-	./target/release/chaos bench $(MEASURE) --directory target/bench --programs target/dist
+bench: setup harness
+	./target/release/chaos bench $(MEASURE) --directory target/bench
 
 # Runs the daemon's code in the seeded simulator, and writes target/sim/report.json. Freed memory is not returned to
 # the OS, because a thousand nodes keep reusing the same pages.
@@ -75,29 +77,23 @@ sim-bugs:
 	./deploy/setup.sh sim-bugs
 	./node/sim/bugs/run.sh $(BUGS)
 
-# The packaged programs and the test harness. Only a run that measures needs an optimised harness.
-HARNESS = ./target/$(if $(MEASURE),release,debug)
+# The packaged programs and the test harness. Counts need no optimized harness.
+HARNESS = ./target/$(if $(OPTIMIZED),release,debug)
 HOSTS = $(HARNESS)/chaos hosts --programs target/dist
-hosts: programs $(if $(MEASURE),harness,debug)
+hosts: programs $(if $(OPTIMIZED),harness,debug)
 
 # The binaries in the package.
 programs:
 	$(CARGO) build --profile dist -p relupd -p relupctl
 
 # Injects faults into real systemd hosts. Needs root. FULL=1 runs everything; add GO_ON=1 to resume an interrupted run.
+# To select steps: make chaos ONLY="moves audit"
 chaos: setup hosts
-	mkdir -p target/chaos
-	$(HOSTS) $(MEASURE) --hosts 5 --report target/chaos/report.json chaos $(if $(FULL),--full) $(if $(GO_ON),--go-on)
-	$(HOSTS) $(MEASURE) --hosts 5 --report target/chaos/report.json moves
-	$(HOSTS) $(MEASURE) --hosts 5 --report target/chaos/report.json setup
-	$(HOSTS) $(MEASURE) --hosts 3 --report target/chaos/report.json builder
-	$(HOSTS) $(MEASURE) --hosts 5 --report target/chaos/report.json rotation
-	$(HOSTS) $(MEASURE) --hosts 3 --report target/chaos/report.json servicing
-	$(HOSTS) $(MEASURE) --hosts 3 --report target/chaos/report.json incidents
-	$(HOSTS) $(MEASURE) --hosts 1 --report target/chaos/report.json incidents --incident lost-hosts
-	$(HOSTS) $(MEASURE) --hosts 1 --report target/chaos/report.json audit
-	$(MAKE) https
-	$(if $(FULL),$(MAKE) distribution overlap upgrade rehearsals)
+	./deploy/chaos.sh $(HOSTS) $(MEASURE)
+
+# Measures idle daemons on real systemd hosts, with one app behind the proxy. Needs root.
+idle: setup hosts
+	$(HOSTS) $(MEASURE) --hosts 3 --report target/chaos/report.json idle
 
 # Gets certificates from pebble on real systemd hosts, through faults, and renews them under load. Needs root.
 https: setup hosts

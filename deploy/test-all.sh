@@ -9,8 +9,8 @@ cd "$(dirname "$0")/.."
 . deploy/skips.sh
 
 # Each is a target of the Makefile.
-all=(test-slow sim changes upgrade rehearsals distribution overlap zoo chaos arm64 crash-matrix fuzz sim-bugs)
-without_hosts=" test-slow sim changes crash-matrix fuzz sim-bugs "
+all=(test-slow sim changes upgrade rehearsals distribution overlap zoo chaos compare bench arm64 crash-matrix fuzz sim-bugs)
+without_hosts=" test-slow sim changes bench crash-matrix fuzz sim-bugs "
 out=target/test-all
 
 if [[ ${1:-} == -h || ${1:-} == --help ]]; then
@@ -44,32 +44,37 @@ record() {
 has_passed() {
     local at result
     [ -f "$out/$1.result" ] && IFS=$'\t' read -r at result _ <"$out/$1.result" &&
-        [[ $at == "$commit" && $result == passed* && $result != *skipped* ]]
+        [[ $at == "$commit" && $result == passed* ]]
+}
+
+# Adds the parts that a suite's last run skipped to the list at the end. Fails if there are none.
+list_skipped_parts() {
+    local line left_out
+    left_out=$(sed -n 's/^ *SKIPPED:\? //p' "$out/$1.log" | sort -u)
+    [ -n "$left_out" ] || return
+    while IFS= read -r line; do skip "$1" "$line"; done <<<"$left_out"
 }
 
 run() {
-    local suite=$1 log=$out/$1.log began=$SECONDS result=passed missed left_out options=()
+    local suite=$1 log=$out/$1.log began=$SECONDS result=passed missed options=()
     [ "$suite" != sim ] || options=(SEEDS=10000 FIRST_SEED="$(date +%s)0000")
     # This stays if the run is killed.
     record "$suite" interrupted 0
     echo "$suite: running; the log is $log"
     # A result stands for the whole suite, so variables that narrow one are dropped. From 10,000 seeds on the simulator
-    # also checks its coverage. Speed is reported and not judged: that takes an idle machine.
+    # also checks its coverage. Counts, memory and ratios are judged. Speed is only reported: it depends on the machine.
     set -m
-    env -u MAKEFLAGS -u BUGS -u CELLS -u CHANGES -u LAYOUTS -u MINUTES -u RELEASED -u RELEASES -u SEEDS -u TARGETS \
-        make "$suite" MEASURE= "${options[@]}" >"$log" 2>&1 </dev/null 9>&- &
+    env -u MAKEFLAGS -u BUGS -u CELLS -u CHANGES -u FULL -u GO_ON -u LAYOUTS -u MINUTES -u ONLY -u RELEASED \
+        -u RELEASES -u SCENES -u SEEDS -u TARGETS \
+        make "$suite" MEASURE= OPTIMIZED=1 "${options[@]}" >"$log" 2>&1 </dev/null 9>&- &
     set +m
     running=$!
     wait "$running" || result=FAILED
     running=
     [ "$(current_commit)" = "$commit" ] || commit+=" (edited during the run)"
     missed=$(grep -c ' MISSED *$' "$log") || true
-    [ "$missed" = 0 ] || result+=", performance targets missed: $missed"
-    left_out=$(sed -n 's/^ *SKIPPED:\? //p' "$log" | sort -u)
-    if [ -n "$left_out" ]; then
-        result+=", parts skipped"
-        while IFS= read -r line; do skip "$suite" "$line"; done <<<"$left_out"
-    fi
+    [ "$missed" = 0 ] || result+=", bounds on speed missed: $missed"
+    if list_skipped_parts "$suite"; then result+=", parts skipped"; fi
     record "$suite" "$result" $((SECONDS - began))
     echo "$suite: $result"
     [[ $result == passed* ]] || {
@@ -110,6 +115,7 @@ for suite in "${@:-${all[@]}}"; do
         status=1
     elif [ $# = 0 ] && has_passed "$suite"; then
         echo "$suite: already passed at $commit"
+        list_skipped_parts "$suite" || true
     elif [[ $without_hosts != *" $suite "* && $(id -u) != 0 ]]; then
         record "$suite" skipped 0
         skip "$suite" "hosts need root"

@@ -26,7 +26,8 @@ jobs:
           names=$(jq -cn --arg names "${SUITES:-$(deploy/test-all.sh --list)}" '[$names | scan("[a-z0-9-]+")] | unique')
           echo "names=$names" >>"$GITHUB_OUTPUT"
 
-  # Together the suites take longer than the six hours that a job may run, so each has its own.
+  # Together the suites take longer than the six hours that a job may run, so each has its own. The longest takes
+  # about two hours on two cores, with its builds.
   test-all:
     needs: suites
     strategy:
@@ -34,7 +35,7 @@ jobs:
       matrix:
         suite: ${{ fromJSON(needs.suites.outputs.names) }}
     runs-on: ubuntu-latest
-    timeout-minutes: 360
+    timeout-minutes: 240
     container:
       # See ci.yml for the reasons.
       image: rust:1.95-bookworm
@@ -54,4 +55,6 @@ jobs:
         if: always()
         with:
           name: test-all-${{ matrix.suite }}
-          path: target/test-all
+          path: |
+            target/test-all
+            target/*/report.json
