@@ -2,7 +2,7 @@
 //! are used here.
 
 use crate::history::{Call, Recorder};
-use crate::wait;
+use crate::wait::{self, Patience};
 use anyhow::{Context as _, bail};
 use relupd_sys::clock::monotonic;
 use serde::Deserialize;
@@ -13,13 +13,15 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
-use tokio::time::timeout;
 
 /// Longer than any command takes that does not watch.
 const PATIENCE: Duration = Duration::from_secs(180);
 
 /// Longer than one node takes on a busy machine.
 const STEP_PATIENCE: Duration = Duration::from_secs(120);
+
+/// Longer than a rollout takes, and shorter than [`PATIENCE`].
+const ROLLOUT_PATIENCE: Duration = Duration::from_secs(150);
 
 #[derive(Clone, Debug)]
 pub struct Ctl {
@@ -82,8 +84,8 @@ impl Ctl {
     }
 
     async fn ended(&self, arguments: &[&str]) -> anyhow::Result<CommandOutput> {
-        let run = self.command(arguments).output();
-        let output = timeout(PATIENCE, run)
+        let run = Box::pin(self.command(arguments).output());
+        let output = wait::within(PATIENCE, run)
             .await
             .with_context(|| format!("relupctl {} takes too long", arguments.join(" ")))?
             .with_context(|| format!("cannot run {}", self.relupctl.display()))?;
@@ -117,7 +119,8 @@ impl Ctl {
         let mut stdin = child.stdin.take().context("it has no stdin")?;
         stdin.write_all(input.as_bytes()).await?;
         drop(stdin);
-        let output = timeout(PATIENCE, child.wait_with_output()).await??;
+        let output = wait::within(PATIENCE, Box::pin(child.wait_with_output())).await;
+        let output = output.with_context(|| format!("relupctl {} takes too long", arguments.join(" ")))??;
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let ended = CommandOutput {
             code: output.status.code().context("relupctl was killed")?,
@@ -207,7 +210,15 @@ impl Ctl {
 
     /// Waits for the end of a rollout, whatever it is.
     pub async fn watch_to_end(&self, id: &str) -> anyhow::Result<RolloutJson> {
-        let ended = self.try_run(&["rollout", "watch", id, "--timeout", "150s"]).await?;
+        let (mut patience, timeout) =
+            (Patience::new(ROLLOUT_PATIENCE), format!("{}s", ROLLOUT_PATIENCE.as_secs()));
+        let ended = loop {
+            let ended = self.try_run(&["rollout", "watch", id, "--timeout", &timeout]).await?;
+            // 5 means that the watch has timed out.
+            if ended.code != 5 || patience.is_over() {
+                break ended;
+            }
+        };
         let rollout = self.rollout(id).await?;
         // 1 means a refused rollout, and for an error.
         if ended.code == 5 || ended.code == 1 && rollout.summary.phase != "refused" {

@@ -29,6 +29,7 @@ interval = "200ms"
 name = "answers"
 http = "http://{app}/"
 body = "hello from"
+timeout = "20s"
 
 [upgrade]
 bake = "800ms"
