@@ -7,9 +7,15 @@ cd "$(dirname "$0")/.."
 . deploy/skips.sh
 : "${CARGO:=cargo}"
 selection=(--workspace --all-features)
+apps=(elixir guestbook choir crowd rows)
+# Only the tests on hosts use it, and they need root.
+[ "$(id -u)" != 0 ] || apps+=(proxied)
 case ${1:-} in
 '') ;;
-slow) selection+=(--run-ignored only) ;;
+slow)
+    selection+=(--run-ignored only)
+    apps+=(cowboy)
+    ;;
 *)
     echo "usage: $0 [slow]" >&2
     exit 2
@@ -17,7 +23,7 @@ slow) selection+=(--run-ignored only) ;;
 esac
 
 # The samples use the core that is idle while the daemon's library compiles.
-nice -n 19 ./deploy/samples.sh elixir guestbook choir crowd rows &
+nice -n 19 ./deploy/samples.sh "${apps[@]}" &
 samples=$!
 # End-to-end tests start the real programs, so those are built, too.
 "$CARGO" build --workspace --all-features --all-targets
