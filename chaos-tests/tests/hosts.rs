@@ -40,6 +40,7 @@ mod needs_hosts {
 
     /// `make zoo` runs the others.
     #[test]
+    #[ignore = "slow: make test-all runs it"]
     fn an_ordinary_release_is_deployed_unmodified() {
         run(&["zoo", "plain_mix"]);
     }

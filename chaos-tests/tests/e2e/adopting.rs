@@ -89,6 +89,7 @@ async fn an_app_that_is_already_running_is_reported_and_adopted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn an_app_that_stops_before_it_is_adopted_is_started_by_its_own_script() {
     let test = TestCluster::formed(1).await;
     let (ctl, (_, address)) = (test.ctl(), test.cluster.apps().remove(0));

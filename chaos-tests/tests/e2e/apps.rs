@@ -143,6 +143,7 @@ async fn an_app_without_a_top_supervisor_survives_a_plan_and_is_upgraded() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn a_rollback_restores_the_old_settings_and_its_reason_has_the_output_of_the_app() {
     let test = TestCluster::installed_as(1, &["0.1.0", "0.4.0"], &quick()).await;
     test.apply(&with_traits("dies-as-0.1.0,0.4.0")).await;
@@ -159,6 +160,7 @@ async fn a_rollback_restores_the_old_settings_and_its_reason_has_the_output_of_t
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn an_app_that_loses_a_parameter_in_a_hot_upgrade_is_healthy_after_the_rollback() {
     let test = TestCluster::installed_as(1, &["0.1.0", "0.2.0"], &with_traits("own-parameter")).await;
     let ended = test.ctl().roll(APP, "0.2.0").await.unwrap();

@@ -35,16 +35,24 @@ async fn play(language: &str, names: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn erlang_changes_behave_like_a_fresh_boot() {
     play("erlang", &["code-change-raises", "code-change-down-raises"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn elixir_changes_behave_like_a_fresh_boot() {
-    play("elixir", &["view-mount", "struct-field"]).await;
+    play("elixir", &["view-mount"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
+async fn a_changed_struct_behaves_like_a_fresh_boot() {
+    play("elixir", &["struct-field"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn the_app_restarts_if_after_load_also_fails_during_the_rollback() {
     play("evidence", &["reload-only-in-the-new-release"]).await;
 }

@@ -89,6 +89,7 @@ impl Drop for Screen {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn a_shell_in_a_terminal_survives_loops_floods_and_pastes_and_ends_with_its_connection() {
     let (mut test, choir) = running("choir", "off").await;
     let pid = choir.voices().await.unwrap()[1].pid;

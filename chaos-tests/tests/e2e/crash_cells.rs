@@ -30,10 +30,21 @@ mod needs_mounts {
             &[
                 ("first", CrashFault::DiskFull, "write releases/RELEASES", 1),
                 ("hot-up", CrashFault::PowerCut, "rename shop/current", 1),
-                ("hot-up", CrashFault::KillVm, "answered check_install", 2),
-                ("hot-down", CrashFault::LostReply, "lose run", 1),
                 ("restart-up", CrashFault::KillBoth, "create releases/RELEASES", 1),
                 ("overlap-up", CrashFault::KillDaemon, "spawned shop.b", 1),
+            ],
+        )
+        .await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow: make test-all runs it"]
+    async fn a_node_recovers_from_lost_replies_and_from_faults_in_a_hold_or_a_push() {
+        run_cells(
+            ReleaseLayout::Whole,
+            &[
+                ("hot-up", CrashFault::KillVm, "answered check_install", 2),
+                ("hot-down", CrashFault::LostReply, "lose run", 1),
                 ("proxy-hold", CrashFault::KillDaemon, "proxy drained", 1),
                 // The pointers to the version and to its settings cannot be updated atomically.
                 ("pair-up", CrashFault::PowerCut, "rename versions/.settings", 1),

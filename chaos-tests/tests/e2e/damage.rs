@@ -71,6 +71,7 @@ async fn wait_until_restored(test: &TestCluster, deleted: &[PathBuf]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn a_release_that_is_deleted_while_it_runs_is_restored_without_a_restart() {
     let test = TestCluster::installed(1, &["0.1.0", "0.2.0"]).await;
     let (_, app) = test.cluster.apps().remove(0);

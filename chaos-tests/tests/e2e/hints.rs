@@ -137,6 +137,7 @@ async fn the_hint_of_a_failed_rollback_brings_the_app_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn the_hint_of_a_hot_deploy_that_fails_on_stale_state_deploys_the_release() {
     let test = TestCluster::formed(1).await;
     let (checkout, app) = hello(&test).await;

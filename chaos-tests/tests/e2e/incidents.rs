@@ -87,6 +87,7 @@ async fn an_app_that_dies_at_every_start_gets_its_fix_with_one_command() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn status_says_how_a_skipped_node_that_cannot_recover_gets_the_fix() {
     let test = TestCluster::formed(2).await;
     let (checkout, apps) = deployed(&test).await;

@@ -13,6 +13,7 @@ const NEEDS_LIBQ: &str = r#"version: "1.0.0", releases: [hello: [steps: [:assemb
   end]]]"#;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn a_deploy_may_bring_the_library_path_that_its_release_needs() {
     let test = TestCluster::formed(1).await;
     let ctl = test.ctl();

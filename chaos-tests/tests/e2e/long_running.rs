@@ -80,6 +80,7 @@ async fn long_requests_survive_hot_upgrades_up_and_down() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn a_long_request_survives_a_rollback() {
     let test = TestCluster::installed(1, &["0.1.0", "0.2.0"]).await;
     test.apply(&bakes_for_long()).await;
@@ -115,6 +116,7 @@ async fn reverted_rollout(upgrade: &'static str, page: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn a_process_lingering_in_old_code_causes_a_rollback_if_the_policy_says_so() {
     let upgrade = "old_code = \"revert\"\nold_code_wait = \"2s\"";
     let reason = reverted_rollout(upgrade, "/linger").await;
@@ -137,6 +139,7 @@ async fn a_process_lingering_in_old_code_causes_a_restart_into_the_new_release_b
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn a_process_lingering_in_old_code_is_killed_if_the_policy_says_so() {
     let upgrade = "old_code = \"kill\"\nold_code_wait = \"2s\"";
     let test = TestCluster::installed_as(1, &["0.1.0", "0.2.0"], &SpecConfig { upgrade, ..quick() }).await;

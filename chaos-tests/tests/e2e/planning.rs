@@ -87,6 +87,7 @@ async fn a_plan_shows_what_is_wrong_with_a_node_before_anything_is_touched() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn a_plan_names_processes_that_a_hot_upgrade_would_kill() {
     let upgrade = "method = \"hot\"";
     let test = TestCluster::installed_as(1, &["0.1.0", "0.2.0"], &SpecConfig { upgrade, ..quick() }).await;

@@ -92,6 +92,7 @@ async fn a_bake_waits_for_requests_and_for_a_result_from_prometheus() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn only_samples_from_after_the_upgrade_are_judged() {
     let (directory, stage) = stage(1, HARMLESS[0]).await;
     let (metrics, exported) = watch::channel(String::new());

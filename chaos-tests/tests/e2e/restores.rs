@@ -160,6 +160,7 @@ async fn three_hosts_get_the_same_commit_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn three_hosts_get_a_later_commit_and_the_next_one_hot() {
     let site = a_later_commit_is_deployed(3).await;
     site.checkout.edit(GREETING, "Hi,", "Good day,").unwrap();

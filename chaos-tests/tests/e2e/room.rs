@@ -32,6 +32,7 @@ async fn roll(test: &TestCluster, version: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn keep_frees_disk_space_even_on_a_host_that_was_down_and_preserves_other_files() {
     let spec =
         SpecConfig { bake: Duration::from_millis(200), upgrade: "[paths]\nwritable = [\"log\"]", ..quick() };

@@ -119,6 +119,7 @@ async fn a_plain_mix_release_is_upgraded_by_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn a_mix_release_with_sasl_and_a_relup_is_hot_and_keeps_its_runtime_configuration() {
     let samples = samples();
     let host = host("greeter");

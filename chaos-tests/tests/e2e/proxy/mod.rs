@@ -51,6 +51,7 @@ async fn no_request_is_lost_or_repeated_in_a_hold_an_overlap_or_their_rollbacks(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn a_repair_overlaps_where_that_is_safe_and_loses_no_request() {
     let shop = Shop::installed("").await;
     // Loaded modules are compared only if two releases differ.

@@ -185,6 +185,7 @@ async fn expect_rollback_and_repeat(mut disks: Disks, rollout: &str, started_at:
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn a_rollout_that_0_2_0_left_unfinished_ends_and_can_be_repeated() {
     expect_rollback_and_repeat(of_0_2_0("midway"), "r6", "2026-12-26T06:00:38.626104070Z").await;
 }

@@ -362,6 +362,7 @@ async fn planning_carries_out_no_part_of_a_relup() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn a_vm_that_hangs_affects_only_the_checks_that_need_it() {
     let host = Host::running("0.1.0").await;
     host.place("0.2.0").await;
