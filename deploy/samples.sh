@@ -1,6 +1,6 @@
 #!/bin/sh
 # samples.sh [NAME ...]: builds the sample app and the named ones of chaos-tests/sample into target/samples, where the
-# demo and the tests look for them. Building them first keeps tests from waiting for each other.
+# tests look for them. Building them first keeps tests from waiting for each other.
 set -eu
 cd "$(dirname "$0")/.."
 mkdir -p target/samples

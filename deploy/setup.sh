@@ -1,6 +1,6 @@
 #!/bin/sh
-# setup.sh [demo|test|test-all|compare|lint|dialyzer|newest-otp|arm64|fuzz|sim-bugs]: installs what is missing on Debian for that purpose; the default is test.
-# Does nothing where all of it is there.
+# setup.sh [compiler|demo|test|test-all|compare|lint|dialyzer|newest-otp|arm64|fuzz|sim-bugs]: installs what is missing on Debian for that purpose; the default is test.
+# Does nothing where all of it is there. `compiler` installs only what cargo needs, so that the rest can be installed while it runs.
 #
 # Debian's rebar3 depends on all of Erlang, and so on GTK. It is a single file that needs a tenth of it, so its package is
 # unpacked into target/tools, and the libraries that it does need are installed. So is devscripts, for hardening-check, and so are
@@ -24,14 +24,20 @@ purpose=${1:-test}
 is_for() { # is_for PURPOSE...
     case " $* " in *" $purpose "*) ;; *) return 1 ;; esac
 }
-is_for demo test test-all compare lint dialyzer newest-otp arm64 fuzz sim-bugs || { echo "usage: $0 [demo|test|test-all|compare|lint|dialyzer|newest-otp|arm64|fuzz|sim-bugs]" >&2; exit 2; }
-if ! is_for lint fuzz sim-bugs; then
+is_for compiler demo test test-all compare lint dialyzer newest-otp arm64 fuzz sim-bugs || { echo "usage: $0 [compiler|demo|test|test-all|compare|lint|dialyzer|newest-otp|arm64|fuzz|sim-bugs]" >&2; exit 2; }
+if ! is_for compiler lint fuzz sim-bugs; then
     need erlc erlang-base
+    need mix elixir
+    need git git
+fi
+if ! is_for compiler demo lint fuzz sim-bugs; then
     command -v rebar3 >/dev/null 2>&1 ||
         missing="$missing erlang-crypto erlang-eunit erlang-inets erlang-parsetools erlang-ssl erlang-syntax-tools erlang-tools"
-    need mix elixir
     need sqlite3 sqlite3
-    need git git
+fi
+# Asks for the password now, because the compiler's output would hide the prompt.
+if is_for compiler && [ -n "$run" ] && command -v apt-get >/dev/null 2>&1; then
+    { command -v erlc && command -v mix && command -v git; } >/dev/null 2>&1 || sudo true
 fi
 ! is_for lint || need shellcheck shellcheck
 ! is_for lint || need perlcritic libperl-critic-perl
@@ -82,12 +88,15 @@ if [ -n "$missing" ]; then
     # shellcheck disable=SC2086 # a list of words
     $run env DEBIAN_FRONTEND=noninteractive apt-get install -qq -y --no-install-recommends $missing >/dev/null
 fi
+extract() { # extract PACKAGE DIRECTORY: the directory is relative to target/tools
+    mkdir -p target/tools
+    download="apt-get download -qq -o APT::Sandbox::User=root $1"
+    (cd target/tools && { $download || { $run apt-get update -qq && $download; }; } && dpkg -x "$1"_*.deb "$2" && rm "$1"_*.deb)
+}
 unpack() { # unpack COMMAND PACKAGE
     command -v "$1" >/dev/null 2>&1 && return
     echo "unpacking $2 into target/tools"
-    mkdir -p target/tools
-    download="apt-get download -qq -o APT::Sandbox::User=root $2"
-    (cd target/tools && { $download || { apt-get update -qq && $download; }; } && dpkg -x "$2"_*.deb . && rm "$2"_*.deb)
+    extract "$2" .
 }
 from_conda() { # from_conda COMMAND: succeeds if the command is there afterwards
     command -v "$1" >/dev/null 2>&1 && return
@@ -100,7 +109,36 @@ from_conda() { # from_conda COMMAND: succeeds if the command is there afterwards
 cargo_tool() { # cargo_tool COMMAND: a binary takes seconds, a build several minutes
     from_conda "$1" || "${CARGO:-cargo}" install --locked --root target/tools/usr "$1"
 }
-is_for lint fuzz sim-bugs || unpack rebar3 rebar3
+unpack_haproxy() { # Unpacks its missing libraries too, so that it needs no root.
+    command -v haproxy >/dev/null 2>&1 && return
+    mkdir -p "$tools"
+    if [ -x /usr/sbin/haproxy ]; then
+        ln -sf /usr/sbin/haproxy "$tools/haproxy"
+        return
+    fi
+    command -v apt-get >/dev/null 2>&1 || {
+        echo "haproxy is missing, and there is no apt-get here: install it with your package manager" >&2
+        exit 1
+    }
+    unpack haproxy haproxy
+    # The libraries differ between Debian releases.
+    plan=$(apt-get install --simulate --no-install-recommends --no-upgrade haproxy)
+    libraries=$(echo "$plan" | awk '$1 == "Inst" && $2 ~ /^lib/ { print $2 }')
+    for library in $libraries; do extract "$library" haproxy; done
+    cat >"$tools/haproxy.new" <<'EOF'
+#!/bin/sh
+usr=${0%/*}/..
+for directory in "$usr"/../haproxy/lib/*-linux-* "$usr"/../haproxy/usr/lib/*-linux-* "$usr"/../haproxy/usr/lib; do
+    LD_LIBRARY_PATH=$directory${LD_LIBRARY_PATH:+:$LD_LIBRARY_PATH}
+done
+export LD_LIBRARY_PATH
+exec "$usr/sbin/haproxy" "$@"
+EOF
+    chmod +x "$tools/haproxy.new"
+    mv "$tools/haproxy.new" "$tools/haproxy"
+}
+is_for compiler demo lint fuzz sim-bugs || unpack rebar3 rebar3
+! is_for demo test test-all || unpack_haproxy
 if is_for test test-all; then
     unpack hardening-check devscripts
     unpack prometheus prometheus
@@ -109,14 +147,6 @@ if is_for test test-all; then
     command -v sshd >/dev/null 2>&1 || ln -s ../sbin/sshd "$tools/sshd"
     # As root, sshd refuses to start without the user that its package would have added.
     [ "$(id -u)" != 0 ] || id sshd >/dev/null 2>&1 || useradd --system --home-dir /run/sshd --shell /usr/sbin/nologin sshd
-    if ! command -v haproxy >/dev/null 2>&1; then
-        unpack haproxy haproxy
-        # Its libraries differ between Debian releases.
-        libraries=$(apt-cache depends haproxy | awk '$1 ~ /Depends:$/ && $2 ~ /^lib/ { print $2 }')
-        install="$run env DEBIAN_FRONTEND=noninteractive apt-get install -qq -y --no-install-recommends --no-upgrade $libraries"
-        { $install || { $run apt-get update -qq && $install; }; } >/dev/null
-        ln -s ../sbin/haproxy "$tools/haproxy"
-    fi
     cargo_tool cargo-nextest
 fi
 if is_for lint; then
