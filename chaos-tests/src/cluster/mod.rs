@@ -181,7 +181,7 @@ impl LocalCluster {
     /// Gives each daemon that is not started yet the address of [`Self::apps`] for its proxy. The proxy takes it only
     /// while an app has `[proxy]`.
     pub fn enable_proxies(&mut self) -> anyhow::Result<()> {
-        relupd::proxy::haproxy().context("haproxy is missing: install it with `deploy/setup.sh`")?;
+        relupd_sys::program::haproxy().context("haproxy is missing: install it with `deploy/setup.sh`")?;
         for member in &mut self.members {
             member.config.proxy_port = Some(self.app_port);
             fs::write(member.config(), member.config.text())?;
