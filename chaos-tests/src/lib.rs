@@ -15,6 +15,7 @@ pub mod compare;
 pub mod crash;
 pub mod crowd;
 pub mod ctl;
+pub mod demo;
 #[path = "../../node/sim/src/figures.rs"]
 mod figures;
 pub mod history;

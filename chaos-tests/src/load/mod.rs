@@ -38,6 +38,9 @@ const BUSY: Pace = Pace { clients: 3, each: Duration::from_millis(15), connectio
 /// A hundred requests a second, for runs with many apps on one machine.
 const STEADY: Pace = Pace { clients: 1, each: Duration::from_millis(10), connections: Connections::New };
 
+/// Fifty requests a second, which leaves a small machine the time to build and check releases.
+const LIGHT: Pace = Pace { clients: 2, each: Duration::from_millis(40), connections: Connections::New };
+
 #[derive(Debug)]
 pub struct LoadClient {
     stop: watch::Sender<bool>,
@@ -79,6 +82,15 @@ impl LoadClient {
     /// One client that sends a hundred requests a second, for runs with many apps on one machine.
     pub fn start_steady(name: &str, app: SocketAddr, log: &Path, patience: Duration) -> anyhow::Result<Self> {
         Self::start_at(STEADY, &[(name.to_owned(), vec![app])], log, patience)
+    }
+
+    /// Fifty requests a second for each node.
+    pub fn start_light(
+        apps: &[(String, SocketAddr)],
+        log: &Path,
+        patience: Duration,
+    ) -> anyhow::Result<Self> {
+        Self::start_at(LIGHT, &at_one_address(apps), log, patience)
     }
 
     /// Two hundred requests a second for each node. Only what gets no answer at all counts as failed.

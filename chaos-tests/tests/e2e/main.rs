@@ -11,6 +11,7 @@ mod console;
 mod crash_cells;
 mod damage;
 mod data;
+mod demo;
 mod deploys;
 mod distribution;
 mod drains;
