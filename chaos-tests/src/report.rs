@@ -2,12 +2,8 @@
 
 pub use crate::figures::{Figure, RunReport};
 
-use crate::ctl::{CommandOutput, Ctl};
-use anyhow::Context as _;
 use std::fs;
 use std::io::Write as _;
-use std::process::Stdio;
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 
 /// A note on where the figures are measured.
 #[must_use]
@@ -50,38 +46,6 @@ impl Show {
         for line in text.trim_end().lines() {
             self.line(&format!("    {line}"));
         }
-    }
-
-    /// Runs a command that must succeed, and shows its output.
-    pub async fn run(self, at: &str, ctl: &Ctl, arguments: &[&str]) -> anyhow::Result<CommandOutput> {
-        self.prompt(at, arguments);
-        let ended = ctl.run(arguments).await?;
-        self.block(&ended.stdout);
-        Ok(ended)
-    }
-
-    /// Runs a command that must be refused, and shows its error.
-    pub async fn expect_refusal(self, at: &str, ctl: &Ctl, arguments: &[&str]) -> anyhow::Result<String> {
-        self.prompt(at, arguments);
-        let said = ctl.expect_refusal(arguments).await?;
-        self.block(&said);
-        Ok(said)
-    }
-
-    /// Shows the output of a long command line by line. Returns its exit code.
-    pub async fn follow(self, at: &str, ctl: &Ctl, arguments: &[&str]) -> anyhow::Result<i32> {
-        self.prompt(at, arguments);
-        let mut child = ctl.command(arguments).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-        let stdout = child.stdout.take().context("stdout is not piped")?;
-        let mut stderr = child.stderr.take().context("stderr is not piped")?;
-        let mut lines = BufReader::new(stdout).lines();
-        while let Some(line) = lines.next_line().await? {
-            self.block(&line);
-        }
-        let mut said = String::new();
-        stderr.read_to_string(&mut said).await?;
-        self.block(&said);
-        child.wait().await?.code().context("relupctl was killed")
     }
 
     /// Shows a command as typed on that node.

@@ -2,7 +2,7 @@
 
 use super::{SceneContext, expect_phase};
 use crate::cluster::free_port;
-use crate::ctl::{Ctl, RolloutJson};
+use crate::ctl::RolloutJson;
 use crate::report::Figure;
 use crate::{http, wait};
 use anyhow::{Context as _, ensure};
@@ -89,33 +89,20 @@ async fn answer(app: SocketAddr) -> anyhow::Result<(String, u64)> {
 }
 
 async fn roll(context: &SceneContext, version: &str, phase: &str) -> anyhow::Result<RolloutJson> {
-    let (name, ctl) = context.node(0);
-    let plan = ctl.plan(APP, version).await?;
-    let id = ctl.start(&plan).await?;
-    context.show.prompt(name, &["rollout", "start", &plan.id, "--watch"]);
-    context.show.follow(name, &ctl, &["rollout", "watch", &id, "--timeout", "150s"]).await?;
-    let rollout = ctl.rollout(&id).await?;
+    let rollout = context.cluster.ctl(0).roll(APP, version).await?;
     expect_phase(&rollout, phase)?;
     Ok(rollout)
-}
-
-async fn set_secret(context: &SceneContext, ctl: &Ctl, name: &str) -> anyhow::Result<()> {
-    let command = ["app", "secret", "set", APP, "DATABASE_PASSWORD", "-"];
-    context.show.prompt(name, &command);
-    context.show.block(&ctl.run_with_input(&command, PASSWORD).await?.stdout);
-    Ok(())
 }
 
 /// Installs 1.0.0, rolls out 2.0.0 with its migration, and then 3.0.0, whose migration fails: no node changes, and no
 /// entry is lost.
 pub async fn migrate_database(context: &SceneContext) -> anyhow::Result<Vec<Figure>> {
-    let (cluster, show) = (&context.cluster, context.show);
-    let (name, ctl) = context.node(0);
+    let cluster = &context.cluster;
+    let ctl = context.cluster.ctl(0);
     let addresses: Vec<Ipv4Addr> =
         cluster.members().iter().filter_map(|member| ipv4(member.listen())).collect();
     let port = free_port(&addresses)?;
     let apps: Vec<SocketAddr> = addresses.iter().map(|address| SocketAddr::from((*address, port))).collect();
-    show.say("building three versions of an Elixir app with an SQLite database, unless they are cached");
     let archives = context.samples.guestbooks().await?;
     for version in ["1.0.0", "2.0.0", "3.0.0"] {
         let archive = archives.join(format!("guestbook-{version}.tar.gz"));
@@ -123,21 +110,19 @@ pub async fn migrate_database(context: &SceneContext) -> anyhow::Result<Vec<Figu
     }
     let path = cluster.directory().join("guestbook.toml");
     fs::write(&path, spec(cluster.directory(), port))?;
-    show.run(name, &ctl, &["app", "apply", &path.to_string_lossy()]).await?;
+    ctl.run(&["app", "apply", &path.to_string_lossy()]).await?;
     let refused = ctl.expect_refusal(&["plan", APP, "1.0.0"]).await?;
     ensure!(refused.contains("DATABASE_PASSWORD"), "the missing secret is not named: {refused}");
-    set_secret(context, &ctl, name).await?;
+    ctl.run_with_input(&["app", "secret", "set", APP, "DATABASE_PASSWORD", "-"], PASSWORD).await?;
     roll(context, "1.0.0", "completed").await?;
     for app in &apps {
         let answers = async || Ok((answer(*app).await?.0 == "1.0.0").then_some(()));
         wait::until("the guestbook answers", HEALTH_PATIENCE, answers).await?;
     }
 
-    show.say("guests sign on every node, while 2.0.0 changes the schema");
     let guests = Guests::start(apps.clone());
     let migrated = roll(context, "2.0.0", "completed").await?;
     ensure!(migrated.tasks[0].output.contains("migration 2: done"), "{:?}", migrated.tasks);
-    show.say("the migration of 3.0.0 deletes entries, and then fails");
     let failed = roll(context, "3.0.0", "refused").await?;
     ensure!(failed.tasks[0].state == "failed", "{:?}", failed.tasks);
     let touched = failed.nodes.iter().filter(|node| node.touched).count() as u64;
@@ -150,10 +135,6 @@ pub async fn migrate_database(context: &SceneContext) -> anyhow::Result<Vec<Figu
     }
     ensure!(versions.iter().all(|version| version == "2.0.0"), "{versions:?} answer");
     let (_, entries) = answer(apps[0]).await?;
-    show.confirmed(&format!(
-        "the app: 2.0.0 answers on every node, after a rollout to 3.0.0 that changed {touched}"
-    ));
-    show.confirmed(&format!("guests: {signed} entries were acknowledged, and the database has {entries}"));
     Ok(vec![
         Figure::some("entries_acknowledged", signed),
         Figure::exactly("entries_lost", signed.saturating_sub(entries), 0),

@@ -1,19 +1,17 @@
-//! The scenes of the demo, which are also end-to-end tests. A scene fails if something is not as promised,
-//! and returns what it has counted.
+//! Rollouts that end-to-end tests play on a local cluster. A scene fails if something is not as promised, and returns
+//! what it has counted.
 
 mod database;
-mod deploy;
 mod settings;
 
 pub use database::migrate_database;
-pub use deploy::deploy_one_line;
 pub use settings::revert_version_and_port;
 
 use crate::artifacts::Samples;
 use crate::cluster::{APP, LocalCluster, SpecConfig};
-use crate::ctl::{Ctl, PlanJson, RolloutJson};
+use crate::ctl::{PlanJson, RolloutJson};
 use crate::load::{LoadClient, LoadRecord};
-use crate::report::{Figure, Show};
+use crate::report::Figure;
 use crate::wait;
 use crate::witness::AppSnapshot;
 use anyhow::{Context as _, ensure};
@@ -31,34 +29,19 @@ const REQUEST_PATIENCE: Duration = Duration::from_secs(60);
 pub struct SceneContext {
     pub cluster: LocalCluster,
     pub samples: Samples,
-    pub show: Show,
 }
 
 impl SceneContext {
-    /// Creates a plan and shows it. The details come from a second plan, which differs only in its id.
     async fn plan(&self, at: usize, version: &str) -> anyhow::Result<PlanJson> {
-        let (name, ctl) = self.node(at);
-        let shown = self.show.run(name, &ctl, &["plan", APP, version]).await?.stdout;
-        let id = shown
-            .strip_prefix("plan ")
-            .and_then(|rest| rest.split_once(':'))
-            .context("the output has no plan id")?
-            .0;
-        Ok(PlanJson { id: id.to_owned(), ..ctl.plan(APP, version).await? })
+        self.cluster.ctl(at).plan(APP, version).await
     }
 
-    /// Starts a plan, and shows the rollout until it ends. Also returns the exit code of `rollout watch`.
+    /// Starts a plan, and waits for the end of its rollout. Also returns the exit code of `rollout watch`.
     async fn carry_out(&self, at: usize, plan: &PlanJson) -> anyhow::Result<(RolloutJson, i32)> {
-        let (name, ctl) = self.node(at);
+        let ctl = self.cluster.ctl(at);
         let id = ctl.start(plan).await?;
-        self.show.prompt(name, &["rollout", "start", &plan.id]);
-        let code = self.show.follow(name, &ctl, &["rollout", "watch", &id, "--timeout", "150s"]).await?;
+        let code = ctl.try_run(&["rollout", "watch", &id, "--timeout", "150s"]).await?.code;
         Ok((ctl.rollout(&id).await?, code))
-    }
-
-    /// A node's name, and relupctl on it.
-    fn node(&self, index: usize) -> (&str, Ctl) {
-        (self.cluster.members()[index].name(), self.cluster.ctl(index))
     }
 
     async fn snapshots(&self) -> anyhow::Result<Vec<AppSnapshot>> {
@@ -97,25 +80,20 @@ impl SceneContext {
         })
         .await
     }
+}
 
-    /// Fails if a request failed or a count was lost.
-    fn check_load(&self, record: &LoadRecord) -> anyhow::Result<()> {
-        let failures = record.failures();
-        if let Some((node, why)) = failures.first() {
-            anyhow::bail!(
-                "{} of {} requests failed, the first on {node}: {why}",
-                failures.len(),
-                record.requests()
-            );
-        }
-        ensure!(record.counters_lost() == 0, "{} counts were lost", record.counters_lost());
-        self.show.confirmed(&format!(
-            "load client: {} requests, none failed, no count lost, longest gap of a node {} ms",
-            record.requests(),
-            record.longest_gap().as_millis()
-        ));
-        Ok(())
+/// Fails if a request failed or a count was lost.
+fn check_load(record: &LoadRecord) -> anyhow::Result<()> {
+    let failures = record.failures();
+    if let Some((node, why)) = failures.first() {
+        anyhow::bail!(
+            "{} of {} requests failed, the first on {node}: {why}",
+            failures.len(),
+            record.requests()
+        );
     }
+    ensure!(record.counters_lost() == 0, "{} counts were lost", record.counters_lost());
+    Ok(())
 }
 
 fn expect_phase(rollout: &RolloutJson, phase: &str) -> anyhow::Result<()> {
@@ -141,27 +119,20 @@ fn in_order(context: &SceneContext, plan: &PlanJson) -> anyhow::Result<Vec<usize
 
 /// Starts every daemon, creates a cluster on the first one, and lets the others join.
 pub async fn form_cluster(context: &mut SceneContext) -> anyhow::Result<()> {
-    let show = context.show;
     for index in 0..context.cluster.members().len() {
         context.cluster.start_daemon(index).await?;
-        let member = &context.cluster.members()[index];
-        show.say(&format!("relupd runs as {} on {}", member.name(), member.listen()));
     }
-    let (first, ctl) = context.node(0);
-    show.run(first, &ctl, &["cluster", "init"]).await?;
+    let ctl = context.cluster.ctl(0);
+    ctl.run(&["cluster", "init"]).await?;
     for index in 1..context.cluster.members().len() {
-        show.prompt(first, &["cluster", "token"]);
-        show.block("(a join token: single use, expires in an hour)");
         let token = ctl.token().await?;
-        let (name, there) = context.node(index);
-        show.prompt(name, &["cluster", "join", "TOKEN"]);
-        show.block(&there.run(&["cluster", "join", &token]).await?.stdout);
+        let there = context.cluster.ctl(index);
+        there.run(&["cluster", "join", &token]).await?;
         let again = there.try_run(&["cluster", "join", &token]).await?;
         ensure!(again.code == 1, "a token was accepted twice");
     }
     context.cluster.wait_until_settled().await?;
-    show.run(first, &ctl, &["cluster", "status"]).await?;
-    show.confirmed("every daemon sees all nodes alive, three voters and a leader");
+    ctl.run(&["cluster", "status"]).await?;
     Ok(())
 }
 
@@ -171,27 +142,25 @@ pub async fn install_first(
     spec: &SpecConfig,
     versions: &[&str],
 ) -> anyhow::Result<()> {
-    let show = context.show;
-    let (first, ctl) = context.node(0);
+    let ctl = context.cluster.ctl(0);
     for version in versions {
         let archive = context.samples.archive(version);
-        show.run(first, &ctl, &["release", "push", &archive.to_string_lossy()]).await?;
+        ctl.run(&["release", "push", &archive.to_string_lossy()]).await?;
     }
-    show.run(first, &ctl, &["release", "list"]).await?;
+    ctl.run(&["release", "list"]).await?;
     let spec = context.cluster.write_spec(spec)?;
-    show.run(first, &ctl, &["app", "apply", &spec.to_string_lossy()]).await?;
+    ctl.run(&["app", "apply", &spec.to_string_lossy()]).await?;
     let version = *versions.first().context("no version to install")?;
     let plan = context.plan(0, version).await?;
     ensure!(plan.steps.iter().all(|step| step.method == "first"), "something was installed before");
     let (rollout, code) = context.carry_out(0, &plan).await?;
     expect_phase(&rollout, "completed")?;
     ensure!(code == 0, "`rollout watch` of a completed rollout exits with {code}");
-    show.run(first, &ctl, &["app", "list"]).await?;
+    ctl.run(&["app", "list"]).await?;
     for snapshot in context.snapshots().await? {
         ensure!(snapshot.info.version == version, "{} answers", snapshot.info.version);
     }
     context.wait_until_all_run(version).await?;
-    show.confirmed(&format!("{APP} {version} answers on every node"));
     Ok(())
 }
 
@@ -199,7 +168,6 @@ const OUTAGE_BOUND_MS: f64 = 100.0;
 
 /// Rolls 0.2.0 out over 0.1.0, hot and under load. No client may notice.
 pub async fn upgrade_hot(context: &SceneContext) -> anyhow::Result<Vec<Figure>> {
-    let show = context.show;
     let before = context.snapshots().await?;
     let load = context.load("hot")?;
     let plan = context.plan(1, "0.2.0").await?;
@@ -218,17 +186,6 @@ pub async fn upgrade_hot(context: &SceneContext) -> anyhow::Result<Vec<Figure>> 
         ensure!((before.info.layout, after.info.layout) == (1, 2), "the state does not have the new layout");
     }
     context.wait_until_all_run("0.2.0").await?;
-    show.confirmed("the app: 0.2.0 answers on every node, code_change ran once on each, no VM restarted");
-    show.confirmed("/proc: every VM is the process that it was before");
-    show.confirmed(&format!(
-        "load client: {} requests, {} failed, {} counts lost",
-        record.requests(),
-        record.failures().len(),
-        record.counters_lost()
-    ));
-    for (node, why) in record.failures().iter().take(3) {
-        show.block(&format!("failed on {node}: {why}"));
-    }
     Ok(vec![
         Figure::some("hot_upgrade_requests", record.requests()),
         Figure::exactly("hot_upgrade_failed_requests", record.failures().len() as u64, 0),
@@ -244,7 +201,6 @@ pub async fn upgrade_hot(context: &SceneContext) -> anyhow::Result<Vec<Figure>> 
 
 /// Rolls out 0.3.0, which fails its health checks on the second node. Both nodes roll back to 0.2.0.
 pub async fn revert_unhealthy_release(context: &SceneContext) -> anyhow::Result<Vec<Figure>> {
-    let show = context.show;
     let before = context.snapshots().await?;
     let load = context.load("unhealthy")?;
     let plan = context.plan(0, "0.3.0").await?;
@@ -255,15 +211,14 @@ pub async fn revert_unhealthy_release(context: &SceneContext) -> anyhow::Result<
     let name = |index: usize| context.cluster.members()[index].name();
     // Only 0.3.0 looks for this file.
     fs::write(context.cluster.unhealthy_file(second), "")?;
-    show.say(&format!("0.3.0 will answer 500 to health checks on {}, and nowhere else", name(second)));
     let (rollout, code) = context.carry_out(0, &plan).await?;
     let record = load.stop().await?;
     fs::remove_file(context.cluster.unhealthy_file(second))?;
     expect_phase(&rollout, "reverted")?;
     ensure!(code == 3, "`rollout watch` of a reverted rollout exits with {code}");
-    let (at, ctl) = context.node(0);
-    show.run(at, &ctl, &["quarantine", "list"]).await?;
-    show.expect_refusal(at, &ctl, &["plan", APP, "0.3.0"]).await?;
+    let ctl = context.cluster.ctl(0);
+    ctl.run(&["quarantine", "list"]).await?;
+    ctl.expect_refusal(&["plan", APP, "0.3.0"]).await?;
     ensure!(!ctl.status().await?.quarantines.is_empty(), "0.3.0 is not quarantined");
 
     let after = context.snapshots().await?;
@@ -282,10 +237,7 @@ pub async fn revert_unhealthy_release(context: &SceneContext) -> anyhow::Result<
     let back = |index| record.last_of(name(index), "0.3.0").context("0.3.0 never answered there");
     ensure!(back(second)? < back(first)?, "{} rolled back before {}", name(first), name(second));
     context.wait_until_all_run("0.2.0").await?;
-    show.confirmed(&format!("the app: {hot} VMs went to 0.3.0 and back to 0.2.0 without a restart"));
-    show.confirmed(&format!("load client: {} was back before {}", name(second), name(first)));
-    show.confirmed(&format!("load client: only {} ever answered on {}", versions.join(", "), name(third)));
-    context.check_load(&record)?;
+    check_load(&record)?;
     Ok(vec![
         Figure::exactly("bad_release_halted", u64::from(halted), 1),
         Figure::exactly("nodes_reverted_hot", hot, 2),
@@ -295,7 +247,6 @@ pub async fn revert_unhealthy_release(context: &SceneContext) -> anyhow::Result<
 
 /// Rolls out 0.3.1, whose `code_change` crashes. OTP restarts the VM on the permanent release, 0.2.0.
 pub async fn crash_code_change(context: &SceneContext) -> anyhow::Result<Vec<Figure>> {
-    let show = context.show;
     let before = context.snapshots().await?;
     let load = context.load("code-change-crashes")?;
     let plan = context.plan(2, "0.3.1").await?;
@@ -305,8 +256,8 @@ pub async fn crash_code_change(context: &SceneContext) -> anyhow::Result<Vec<Fig
     expect_phase(&rollout, "reverted")?;
     ensure!(code == 3, "`rollout watch` of a reverted rollout exits with {code}");
     ensure!(!rollout.summary.reason.is_empty(), "the rollout gives no reason");
-    let (at, ctl) = context.node(2);
-    show.run(at, &ctl, &["rollout", "why", &rollout.summary.id]).await?;
+    let ctl = context.cluster.ctl(2);
+    ctl.run(&["rollout", "why", &rollout.summary.id]).await?;
 
     let after = context.snapshots().await?;
     for snapshot in &after {
@@ -321,9 +272,6 @@ pub async fn crash_code_change(context: &SceneContext) -> anyhow::Result<Vec<Fig
         ensure!(failed == 0, "{failed} requests failed on {name}, where nothing happened");
     }
     context.wait_until_all_run("0.2.0").await?;
-    let name = context.cluster.members()[crashed].name();
-    show.confirmed(&format!("the app: the VM on {name} restarted with 0.2.0"));
-    show.confirmed("the app, /proc: the other VMs kept running, and no request failed there");
     Ok(vec![Figure::exactly("code_change_crash_recovered", u64::from(recovered), 1)])
 }
 
@@ -332,44 +280,37 @@ const ELECTION: Duration = Duration::from_secs(60);
 
 /// Rolls hot from 0.2.0 to 0.1.0, and kills the leader's daemon while a node bakes.
 pub async fn kill_leader(context: &mut SceneContext) -> anyhow::Result<Vec<Figure>> {
-    let show = context.show;
     let before = context.snapshots().await?;
     let load = context.load("leader-dies")?;
     let old = context.cluster.ctl(0).status().await?.leader()?.to_owned();
     let leader = context.cluster.index_of(&old)?;
     let survivor = (leader + 1) % context.cluster.members().len();
     let plan = context.plan(survivor, "0.1.0").await?;
-    let (at, ctl) = context.node(survivor);
-    let at = at.to_owned();
+    let ctl = context.cluster.ctl(survivor);
     let id = ctl.start(&plan).await?;
-    show.prompt(&at, &["rollout", "start", &plan.id]);
     let second_bakes =
         |rollout: &RolloutJson| rollout.nodes.get(1).is_some_and(|second| second.step == "baking");
     ctl.wait_for_rollout(&id, "the second node bakes", second_bakes).await?;
 
     let baking = plan.order()[1].to_owned();
-    show.say(&format!("{old} leads the cluster, {baking} bakes: kill -9 of the daemon on {old}"));
     context.cluster.kill_daemon(leader)?;
-    let new = wait::until("another node leads", ELECTION, async || {
+    wait::until("another node leads", ELECTION, async || {
         let status = ctl.status().await?;
-        Ok(status.leader().ok().filter(|name| *name != old).map(str::to_owned))
+        Ok(status.leader().is_ok_and(|name| name != old).then_some(()))
     })
     .await?;
-    show.say(&format!("{new} leads now"));
     // If the killed daemon is on the node that bakes, no other daemon can report that node's health.
     if baking != old {
         ctl.wait_for_rollout(&id, "the second node is done", |rollout| !second_bakes(rollout)).await?;
-        show.confirmed(&format!("the rollout continues without {old}"));
     }
-    show.say(&format!("the daemon on {old} is started again"));
     context.cluster.start_daemon(leader).await?;
-    let code = show.follow(&at, &ctl, &["rollout", "watch", &id, "--timeout", "150s"]).await?;
+    let code = ctl.try_run(&["rollout", "watch", &id, "--timeout", "150s"]).await?.code;
     let rollout = ctl.rollout(&id).await?;
     let record = load.stop().await?;
     expect_phase(&rollout, "completed")?;
     ensure!(code == 0, "`rollout watch` of a completed rollout exits with {code}");
     context.cluster.wait_until_settled().await?;
-    show.run(&at, &ctl, &["cluster", "status"]).await?;
+    ctl.run(&["cluster", "status"]).await?;
 
     let after = context.snapshots().await?;
     let completed = after.iter().all(|snapshot| snapshot.info.version == "0.1.0");
@@ -381,8 +322,7 @@ pub async fn kill_leader(context: &mut SceneContext) -> anyhow::Result<Vec<Figur
         twice += up + down - 1;
     }
     context.wait_until_all_run("0.1.0").await?;
-    show.confirmed("the app: 0.1.0 answers on every node, code_change ran once on each, no VM restarted");
-    context.check_load(&record)?;
+    check_load(&record)?;
     Ok(vec![
         Figure::exactly("leader_kill_rollout_completed", u64::from(completed), 1),
         Figure::exactly("steps_run_twice", twice, 0),

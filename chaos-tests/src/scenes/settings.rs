@@ -13,11 +13,10 @@ pub async fn revert_version_and_port(
     context: &SceneContext,
     spec: &SpecConfig,
 ) -> anyhow::Result<Vec<Figure>> {
-    let (cluster, show) = (&context.cluster, context.show);
+    let cluster = &context.cluster;
     let before = context.snapshots().await?;
     let (old, port) = (cluster.apps(), cluster.another_app_port()?);
     let new = cluster.apps_at(port);
-    show.say(&format!("the app gets port {port} in its environment, and its health check asks there"));
     apply(context, &SpecConfig { port: Some(port), ..spec.clone() }).await?;
     let plan = context.plan(0, "0.2.0").await?;
     ensure!(plan.steps.iter().all(|step| step.method == "restart"), "no hot upgrade can change a port");
@@ -27,7 +26,6 @@ pub async fn revert_version_and_port(
     };
     let name = |index: usize| cluster.members()[index].name();
     let taken = TakenAddress::take(new[second].1).await?;
-    show.say(&format!("something else listens at {} on {}, and nowhere else", new[second].1, name(second)));
 
     let both = old.iter().zip(&new).map(|((node, old), (_, new))| (node.clone(), vec![*old, *new]));
     let load = LoadClient::follow(&both.collect::<Vec<_>>(), &context.load_log("port"), REQUEST_PATIENCE)?;
@@ -48,9 +46,6 @@ pub async fn revert_version_and_port(
     ensure!(moved, "0.2.0 never answered on {}, at its new port", name(first));
     ensure!(before[third].is_same_vm(&after[third]), "the VM on {} was restarted", name(third));
     let lost = record.failures().iter().filter(|(node, _)| *node == name(third)).count() as u64;
-    show.confirmed(&format!("the app, /proc: {back} VMs run 0.1.0, and were started with the old port"));
-    show.confirmed(&format!("load client: {} followed 0.2.0 to its new port, and came back", name(first)));
-    show.confirmed(&format!("load client: {lost} requests failed on {}, the VM is the same", name(third)));
     // Otherwise the port would still wait for the next plan.
     apply(context, spec).await?;
     Ok(vec![
@@ -60,7 +55,7 @@ pub async fn revert_version_and_port(
 }
 
 async fn apply(context: &SceneContext, spec: &SpecConfig) -> anyhow::Result<()> {
-    let (at, ctl) = context.node(0);
+    let ctl = context.cluster.ctl(0);
     let path = context.cluster.write_spec(spec)?;
-    context.show.run(at, &ctl, &["app", "apply", &path.to_string_lossy()]).await.map(drop)
+    ctl.run(&["app", "apply", &path.to_string_lossy()]).await.map(drop)
 }

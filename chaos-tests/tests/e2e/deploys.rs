@@ -4,8 +4,7 @@ use crate::support::{TestCluster, assert_says};
 use chaos_tests::artifacts::Binaries;
 use chaos_tests::checkout::{Checkout, GREETING, SPEC, Stopper, Visitor, quick_spec};
 use chaos_tests::cluster::free_port;
-use chaos_tests::report::Show;
-use chaos_tests::{scenes, wait};
+use chaos_tests::wait;
 use rustix::process::{Pid, Signal, kill_process};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Stdio;
@@ -32,14 +31,6 @@ pub(crate) async fn says(checkout: &Checkout, code: i32, arguments: &str, parts:
 
 async fn visit(app: SocketAddr) -> String {
     Visitor::connect(app).await.unwrap().visit().await.unwrap()
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn one_line_is_deployed_hot_on_this_machine() {
-    let home = tempfile::tempdir().unwrap();
-    scenes::deploy_one_line(home.path(), &Binaries::of_this_build().unwrap().relupctl, Show::Silent)
-        .await
-        .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

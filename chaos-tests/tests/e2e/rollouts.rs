@@ -1,4 +1,4 @@
-//! The scenes of the demo as tests, an operator's commands during a rollout, and plans and rollouts that the
+//! Rollouts under load and faults, an operator's commands during a rollout, and plans and rollouts that the
 //! state of the cluster does not allow.
 
 use crate::support::{TestCluster, assert_says, bakes_for_a_while, quick};

@@ -3,7 +3,6 @@
 use chaos_tests::artifacts::{Binaries, Samples, stub_release};
 use chaos_tests::cluster::{APP, LocalCluster, SpecConfig};
 use chaos_tests::ctl::{CheckJson, Ctl};
-use chaos_tests::report::Show;
 use chaos_tests::scenes::{SceneContext, install_first};
 use chaos_tests::wait;
 use chaos_tests::witness::AppSnapshot;
@@ -26,7 +25,7 @@ impl TestCluster {
         let binaries = Binaries::of_this_build().unwrap();
         let cluster = LocalCluster::prepare(directory.path(), binaries, size).unwrap();
         let samples = Samples::shared().await.unwrap();
-        Self { stage: SceneContext { cluster, samples, show: Show::Silent }, directory }
+        Self { stage: SceneContext { cluster, samples }, directory }
     }
 
     pub(crate) async fn formed(size: u8) -> Self {
