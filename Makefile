@@ -22,13 +22,14 @@ all:
 setup:
 	./deploy/setup.sh
 
-# Builds only what the demo needs, with the same settings as the tests so that they reuse most of it.
+# Builds with the same settings as the tests, so that they reuse it. Packages are installed meanwhile.
 demo:
-	@./deploy/setup.sh demo
+	@./deploy/setup.sh compiler
 	@echo "compiling relupd, relupctl and the demo: about five minutes the first time"
-	nice -n 19 ./deploy/samples.sh guestbook & \
-		$(CARGO) build --workspace --all-features --bin relupd --bin relupctl --bin chaos && wait $$!
-	./target/debug/chaos demo --directory target/demo $(if $(KEEP),--keep)
+	@./deploy/setup.sh demo & \
+		$(CARGO) build --workspace --all-features --bin relupd --bin relupctl --bin chaos; \
+		built=$$?; wait $$! && exit $$built
+	@./target/debug/chaos demo --directory target/demo $(if $(KEEP),--keep)
 
 # Stops the cluster that `make demo KEEP=1` left running.
 clean-demo:
@@ -57,7 +58,7 @@ debug:
 
 # `chaos` and the programs that it starts. Always the same set of packages, so that cargo compiles each library once.
 harness:
-	$(CARGO) build --release -p relupd -p relupctl -p chaos-tests
+	$(CARGO) build --release -p relupd -p relupctl -p chaos-tests --features relupd/testing
 
 bench: setup harness
 	./target/release/chaos bench $(MEASURE) --directory target/bench

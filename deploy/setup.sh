@@ -75,6 +75,7 @@ if is_for test test-all compare; then
         need mkfs.ext4 e2fsprogs
     fi
 fi
+! is_for test-all || need mkfs.xfs xfsprogs
 if is_for test-all compare; then
     need ansible-playbook ansible-core
 fi

@@ -94,6 +94,13 @@ impl Checkout {
         Ok(fs::write(self.directory.join(file), text)?)
     }
 
+    /// Commits a `config/runtime.exs` with these lines.
+    pub async fn configure_at_boot(&self, lines: &str) -> anyhow::Result<()> {
+        self.shell("mkdir config; echo 'import Config' > config/config.exs").await?;
+        self.write("config/runtime.exs", &format!("import Config\n{lines}\n"))?;
+        self.commit("Configure at boot").await.map(drop)
+    }
+
     /// Build tools compare times in whole seconds, so the file is dated after the last build.
     pub fn edit(&self, file: &str, from: &str, to: &str) -> anyhow::Result<()> {
         let path = self.directory.join(file);

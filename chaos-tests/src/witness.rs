@@ -140,6 +140,8 @@ impl ProcessId {
 pub struct Usage {
     /// Of all threads.
     pub cpu_seconds: f64,
+    /// Of the descendants that have exited and been waited for.
+    pub children_cpu_seconds: f64,
     pub rss_mb: f64,
     pub peak_rss_mb: f64,
 }
@@ -148,15 +150,23 @@ impl Usage {
     #[must_use]
     pub fn of(pid: u32) -> Option<Self> {
         let fields = stat(pid)?;
-        // Fields 14 and 15 of proc(5), utime and stime. The fields here begin with the third.
-        let ticks = fields.get(11)?.parse::<f64>().ok()? + fields.get(12)?.parse::<f64>().ok()?;
+        // Fields 14 to 17 of proc(5) are utime, stime, cutime and cstime. The fields here begin with the third.
+        let seconds = |first: usize| {
+            let ticks =
+                fields.get(first)?.parse::<f64>().ok()? + fields.get(first + 1)?.parse::<f64>().ok()?;
+            Some(ticks / rustix::param::clock_ticks_per_second() as f64)
+        };
         let status = read_lossy(format!("/proc/{pid}/status"))?;
         let megabytes = |field| {
             let value = status.lines().find_map(|line| line.strip_prefix(field))?;
             Some(value.trim().strip_suffix("kB")?.trim().parse::<f64>().ok()? / 1024.0)
         };
-        let cpu_seconds = ticks / rustix::param::clock_ticks_per_second() as f64;
-        Some(Self { cpu_seconds, rss_mb: megabytes("VmRSS:")?, peak_rss_mb: megabytes("VmHWM:")? })
+        Some(Self {
+            cpu_seconds: seconds(11)?,
+            children_cpu_seconds: seconds(13)?,
+            rss_mb: megabytes("VmRSS:")?,
+            peak_rss_mb: megabytes("VmHWM:")?,
+        })
     }
 
     /// Lowers the peak to the current memory use, and returns the usage.

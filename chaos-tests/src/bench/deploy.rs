@@ -51,7 +51,7 @@ pub(super) async fn measure(bench: &Benchmarks, report: &mut RunReport) -> anyho
             most = most.max(sent);
         }
     }
-    report.push(Figure::at_most(OVERHEAD, overheads.percentile(50) / 1000.0, "s", 3.0));
+    report.push(Figure::at_most(OVERHEAD, overheads.percentile(50) / 1000.0, "s", 2.0));
     report.push(Figure::at_most(UPLOADED, most as f64 / 1000.0, "kB", 100.0));
     report.note(format!("{OVERHEAD}: {}", overheads.describe()));
     Ok(())

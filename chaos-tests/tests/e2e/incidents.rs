@@ -209,10 +209,10 @@ async fn checks_that_take_longer_than_half_a_minute_finish() {
     let test = TestCluster::formed(1).await;
     let (checkout, apps) = deployed(&test).await;
     let slow = test.path().join("slow");
-    checkout.shell("mkdir config; echo 'import Config' > config/config.exs").await.unwrap();
-    let runtime = format!("import Config\nif File.exists?({slow:?}), do: Process.sleep(16_000)\n");
-    checkout.write("config/runtime.exs", &runtime).unwrap();
-    checkout.commit("Configure at boot").await.unwrap();
+    checkout
+        .configure_at_boot(&format!("if File.exists?({slow:?}), do: Process.sleep(16_000)"))
+        .await
+        .unwrap();
     checkout.expect(0, "deploy --yes --restart").await.unwrap();
 
     fs::write(slow, "").unwrap();

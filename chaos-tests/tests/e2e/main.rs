@@ -47,6 +47,7 @@ mod restores;
 mod rollouts;
 mod room;
 mod rotation;
+mod runtime_configuration;
 mod secrets;
 mod settings;
 mod shipping;

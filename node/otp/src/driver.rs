@@ -29,6 +29,7 @@ use crate::preflight::overlap::OverlapChecks;
 use crate::preflight::start::StartChecks;
 use crate::queries::app_vm::AppVm;
 use crate::relup::Relups;
+use crate::reuse::ReusedJobs;
 use crate::root::layout::Layout;
 use crate::root::release_root::ReleaseRoot;
 use crate::settings::ErlangSettings;
@@ -107,7 +108,8 @@ impl ErlangDriver {
         let digests = part!(ModuleDigests { vm, root }, beams);
         let observer = part!(Observer { settings, vm, service, root, digests }, observing);
         let relups = part!(Relups { settings, vm, root });
-        let renderer = part!(Renderer { settings, vm, service, root }, rendering);
+        let reused = Arc::new(ReusedJobs::default());
+        let renderer = part!(Renderer { settings, vm, service, root, reused }, rendering);
         let slots = part!(SlotRecord { settings, vm, both, record });
         let traffic = part!(Traffic { settings, vm, slots }, stopping, is_direct, routing);
         let instance =
@@ -118,7 +120,7 @@ impl ErlangDriver {
         let app_vm = AppVm::new(&settings, &vm.link, service.clone(), &steering);
         let overlap = part!(OverlapSteps { settings, vm, root, slots, steering, traffic, files });
         let hot_checks = part!(HotChecks { settings, vm, root, digests, relups });
-        let host = part!(HostChecks { settings, service, root });
+        let host = part!(HostChecks { settings, service, root, reused });
         let start = part!(StartChecks { vm, app_vm, renderer });
         let data = part!(DataChecks { settings, vm, service, start_settings, app_vm, root, renderer });
         let second_slot = part!(OverlapChecks { settings, vm, service, root, slots });
@@ -135,7 +137,8 @@ impl ErlangDriver {
             start,
             data,
             files,
-            second_slot
+            second_slot,
+            reused
         });
         let hot = part!(HotInstaller {
             settings,

@@ -82,52 +82,52 @@ pub fn clean_boot(release: &Path) -> Option<PathBuf> {
         .find(|stem| stem.with_added_extension("boot").is_file())
 }
 
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A VM's output, kept in memory because it may contain secrets. The status is `None` if the VM had to be killed.
 pub(super) struct HelperOutput {
     pub(super) status: Option<ExitStatus>,
     pub(super) printed: String,
-}
-
-/// How to handle stderr. When a configuration is read from stdout, no other output may be mixed in.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stderr {
-    Kept,
-    Dropped,
+    /// Standard error. It is kept apart, because it must not be mixed into a configuration.
+    pub(super) errors: String,
 }
 
 /// Runs a VM until it exits, or kills it after `limit`.
-pub(super) fn run_vm(
-    mut command: Command,
-    errors: Stderr,
-    limit: Duration,
-) -> Result<HelperOutput, LaunchError> {
+pub(super) fn run_vm(mut command: Command, limit: Duration) -> Result<HelperOutput, LaunchError> {
     let program = Path::new(command.get_program()).to_owned();
-    let at = |what| move |source: io::Error| (what, source);
-    let mut ended = || {
-        let output = rustix::fs::memfd_create("output", rustix::fs::MemfdFlags::CLOEXEC).map(File::from);
-        let mut output = output.map_err(io::Error::from).map_err(at("prepare"))?;
-        command.stdin(Stdio::null()).stdout(output.try_clone().map_err(at("prepare"))?);
-        match errors {
-            Stderr::Kept => command.stderr(output.try_clone().map_err(at("prepare"))?),
-            Stderr::Dropped => command.stderr(Stdio::null()),
-        };
-        let mut child = command.spawn().map_err(at("start"))?;
-        let (mut waited, mut status) = (Duration::ZERO, None);
-        while status.is_none() && waited < limit {
-            std::thread::sleep(POLL_INTERVAL);
-            waited += POLL_INTERVAL;
-            status = child.try_wait().map_err(at("wait for"))?;
-        }
-        if status.is_none() {
-            // The process may have just exited, so errors are ignored.
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-        let mut printed = Vec::new();
-        output.rewind().and_then(|()| output.read_to_end(&mut printed)).map_err(at("read from"))?;
-        Ok(HelperOutput { status, printed: String::from_utf8_lossy(&printed).into_owned() })
+    let at = |what| {
+        let program = &program;
+        move |source: io::Error| io_error(what, program, source)
     };
-    ended().map_err(|(what, source)| io_error(what, &program, source))
+    let (output, errors) = (memory_file().map_err(at("prepare"))?, memory_file().map_err(at("prepare"))?);
+    command.stdin(Stdio::null());
+    command
+        .stdout(output.try_clone().map_err(at("prepare"))?)
+        .stderr(errors.try_clone().map_err(at("prepare"))?);
+    let mut child = command.spawn().map_err(at("start"))?;
+    let (mut waited, mut status) = (Duration::ZERO, None);
+    while status.is_none() && waited < limit {
+        std::thread::sleep(POLL_INTERVAL);
+        waited += POLL_INTERVAL;
+        status = child.try_wait().map_err(at("wait for"))?;
+    }
+    if status.is_none() {
+        // The process may have just exited, so errors are ignored.
+        let _ = child.kill();
+        let _ = child.wait();
+    }
+    let (printed, errors) =
+        (text_of(output).map_err(at("read from"))?, text_of(errors).map_err(at("read from"))?);
+    Ok(HelperOutput { status, printed, errors })
+}
+
+fn memory_file() -> io::Result<File> {
+    Ok(rustix::fs::memfd_create("output", rustix::fs::MemfdFlags::CLOEXEC)?.into())
+}
+
+fn text_of(mut file: File) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    file.rewind()?;
+    file.read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }

@@ -14,6 +14,7 @@ pub mod overlap;
 pub mod preflight;
 pub mod queries;
 pub mod relup;
+mod reuse;
 pub mod root;
 pub mod settings;
 #[cfg(any(test, feature = "testing"))]

@@ -7,6 +7,7 @@
 use super::executor::{ActionExecutor, DamageResult};
 use relupd_core::chain;
 use relupd_core::driver::{Check, DriverError, Transition};
+use relupd_core::ids::PlanId;
 use relupd_core::state::purpose::Purpose;
 use relupd_core::state::release::ReleaseId;
 use relupd_core::state::rollout_kind::RolloutKind;
@@ -29,6 +30,7 @@ impl ActionExecutor {
                 checks.push(release_intact(&release.version, side, &damage));
             }
         }
+        self.driver.checks.work_on(self.planned()).await;
         checks.extend(self.driver.preflight(transition).await?);
         checks.extend(self.context.proxy_check(&self.app, transition.to.settings).await);
         let state = self.context.state().borrow().clone();
@@ -50,6 +52,12 @@ impl ActionExecutor {
             .map(named)
             .map(|check| check.with_effective_severity(&purpose, state.format))
             .collect())
+    }
+
+    /// The plan of the app's active rollout.
+    fn planned(&self) -> Option<PlanId> {
+        let state = self.context.state().borrow().clone();
+        Some(state.rollout(state.apps.get(&self.app)?.rollout?).ok()?.plan.id)
     }
 }
 

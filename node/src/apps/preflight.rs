@@ -90,6 +90,7 @@ impl Responder for LocalResponder {
                 hint: "see `relupctl app show {0}` for the reason", question.app
             )
         })?;
+        driver.checks.work_on(question.plan).await;
         let transition = Transition {
             from: question.from.clone().map(|version| Revision { version, settings: from }),
             to: Revision { version: question.to.version.clone(), settings: to },

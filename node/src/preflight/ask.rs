@@ -31,6 +31,8 @@ pub struct PreflightQuestion {
     pub lists_reasons: bool,
     /// The plan, if it brings its own spec.
     pub proposed_in: Option<PlanId>,
+    /// `None` in requests from relupd 0.3.0 and earlier.
+    pub plan: Option<PlanId>,
 }
 
 /// Why a node returned no checks. It is plain text because it comes from a node that may run another version.

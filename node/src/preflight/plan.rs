@@ -43,6 +43,7 @@ pub(crate) async fn ask_plan(
         ]),
         lists_reasons: true,
         proposed_in: plan.proposal.is_some().then_some(plan.id),
+        plan: Some(plan.id),
     };
     let questions = plan.steps.iter().map(|step| (step.node, question(step))).collect();
     let mut answers = ask_all(peers, questions, Budget::default()).await;

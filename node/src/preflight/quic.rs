@@ -122,6 +122,7 @@ mod tests {
             settings: Some([SettingsId(1), SettingsId(2)]),
             lists_reasons: method == Method::Hot,
             proposed_in: (method == Method::Hot).then_some(relupd_core::ids::PlanId(7)),
+            plan: Some(relupd_core::ids::PlanId(7)),
         }
     }
 

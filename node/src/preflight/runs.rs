@@ -143,6 +143,7 @@ mod tests {
             settings: None,
             lists_reasons: true,
             proposed_in: None,
+            plan: None,
         }
     }
 

@@ -36,6 +36,7 @@ pub(super) fn request(question: &PreflightQuestion) -> Vec<u8> {
         from_settings: question.settings.map(|[from, _]| from.0).unwrap_or_default(),
         to_settings: question.settings.map(|[_, to]| to.0),
         proposed_in: question.proposed_in.map(|plan| plan.0),
+        plan: question.plan.map(|plan| plan.0),
         lists_reasons: question.lists_reasons,
     }
     .encode_to_vec()
@@ -65,6 +66,7 @@ pub(super) fn question(request: &[u8]) -> Result<PreflightQuestion, NoAnswer> {
         settings,
         lists_reasons: request.lists_reasons,
         proposed_in: request.proposed_in.map(PlanId),
+        plan: request.plan.map(PlanId),
     })
 }
 

@@ -24,6 +24,8 @@ const CLUSTERS: &[&str] = &[
     "crowd",
     "canary",
     "deploy",
+    "checks",
+    "default-deploy",
     "web",
 ];
 

@@ -159,25 +159,26 @@ impl TestNode {
         id: &str,
         patience: Duration,
     ) -> CellVerdict {
-        let (ctl, began) = (self.ctl(), monotonic());
+        let (ctl, mut left) = (self.ctl(), wait::Patience::new(patience));
         loop {
             // A service manager would restart the daemon, too.
             let polled = match self.cluster.ensure_daemon(0) {
                 Ok(()) => self.poll(transition, &ctl, id).await,
                 Err(error) => Err(error),
             };
+            let is_over = left.is_over();
             match polled {
                 Ok(Some(verdict)) => return verdict,
                 Ok(None) => {}
-                Err(error) if monotonic().since(began) > patience => {
+                Err(error) if is_over => {
                     return CellVerdict::Wrong { why: format!("{error:#}") };
                 }
                 Err(_) => {}
             }
-            if monotonic().since(began) > patience {
+            if is_over {
                 return CellVerdict::Wrong { why: format!("rollout {id} does not end within {patience:?}") };
             }
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
 

@@ -13,7 +13,7 @@ use relupd_core::driver::{
     Check, Drained, DriverError, Liveness, Measured, Observation, PlannedCheck, Purge, Revision,
     RollbackStrategy, Transition,
 };
-use relupd_core::ids::{ReleaseVersion, SettingsId};
+use relupd_core::ids::{PlanId, ReleaseVersion, SettingsId};
 use relupd_core::slots::OldInstance;
 use relupd_core::spec::ResolvedSpec;
 use relupd_release::Digest;
@@ -143,6 +143,9 @@ pub trait ReleaseStore: Send + Sync {
 /// The preflight checks. Results are in the order in which an operator should read them.
 #[async_trait]
 pub trait Preflight: Send + Sync {
+    /// Names the plan that the next checks and installations belong to. They may then reuse each other's results.
+    async fn work_on(&self, _plan: Option<PlanId>) {}
+
     /// Checks a transition whose target is placed.
     async fn preflight(&self, transition: &Transition) -> Result<Vec<Check>, DriverError>;
 

@@ -30,7 +30,7 @@ const MAX_ERROR_OUTPUT: usize = 600;
 const OUTPUT_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A program to run. It has no `Debug`, because its environment may contain secrets.
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Job {
     /// An absolute path.
     pub program: PathBuf,

@@ -13,6 +13,7 @@ use crate::launcher::erlexec::SCRIPT_VARIABLES;
 use crate::launcher::render_line::RenderLine;
 use crate::launcher::script::{SITE_FILES, given_as};
 use crate::link::LinkError;
+use crate::reuse::ReusedJobs;
 use crate::root::layout::{Layout, SHIPPED};
 use crate::root::release_root::ReleaseRoot;
 use crate::root::writable;
@@ -37,8 +38,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
 
-/// Longer than `relupd render` waits for the configuration providers and then for a VM.
-const RENDER_TIMEOUT: Duration = Duration::from_secs(240);
+/// Longer than `relupd render` waits for a test boot, and then for the configuration providers without it.
+const RENDER_TIMEOUT: Duration = Duration::from_secs(270);
 
 /// The prefixes of the variables that relupd gives a VM, and withholds from a helper VM.
 const SET_BY_RELUPD: [&str; 4] = ["ERL_CRASH_DUMP", "ERL_EPMD_", "RELDIR", "RELUPD_"];
@@ -48,7 +49,8 @@ pub(crate) struct Renderer {
     pub(crate) vm: VmClient,
     pub(crate) service: Arc<dyn Service>,
     pub(crate) root: Arc<ReleaseRoot>,
-    /// Allows one `relupd render` at a time.
+    pub(crate) reused: Arc<ReusedJobs>,
+    /// Allows one `relupd render` at a time, because each starts with an empty directory for the scripts' output.
     pub(crate) rendering: Mutex<()>,
 }
 
@@ -67,8 +69,11 @@ impl Renderer {
                 continue;
             }
             let remedy = "fix config/runtime.exs or the app's environment, or upgrade by restart";
-            let completed =
-                self.render(version).await.map_err(|reason| DriverError::refused(what, reason, remedy))?;
+            // The providers may read a shared file, which only now gets this version's content.
+            let completed = self
+                .render(version, linked_paths.is_empty())
+                .await
+                .map_err(|reason| DriverError::refused(what, reason, remedy))?;
             if is_completed {
                 let (layout, version) = (self.root.layout.clone(), version.clone());
                 blocking(what, move || link_configuration(&layout, &version, &completed)).await?;
@@ -116,10 +121,16 @@ impl Renderer {
     }
 
     /// Returns the path of the rendered file, or why there is none.
-    async fn render(&self, version: &ReleaseVersion) -> Result<PathBuf, Message> {
+    async fn render(&self, version: &ReleaseVersion, may_reuse: bool) -> Result<PathBuf, Message> {
         let NextStart { environment, removed } =
             self.next_start().await.map_err(|error| error.to_string())?;
-        let rendered = self.run_render(version, &[], environment).await;
+        let _lock = self.rendering.lock().await;
+        let tried = self.reused.output_of(&self.job(version, &["--try"], &environment)).await;
+        let is_kept = tried.is_some_and(|output| {
+            output.lines().any(|line| RenderLine::parse(line) == Some(RenderLine::Kept))
+        });
+        let flags: &[&str] = if may_reuse && is_kept { &["--reuse"] } else { &[] };
+        let rendered = self.service.job(self.job(version, flags, &environment), RENDER_TIMEOUT).await;
         let rendered = rendered.map_err(|error| {
             let why = match error {
                 JobError::Ended { output, .. } => output.into(),
@@ -131,12 +142,12 @@ impl Renderer {
         Ok(PathBuf::from(rendered.lines().last().unwrap_or_default()))
     }
 
-    async fn run_render(
+    fn job(
         &self,
         version: &ReleaseVersion,
         flags: &[&str],
-        environment: BTreeMap<OsString, OsString>,
-    ) -> Result<String, JobError> {
+        environment: &BTreeMap<OsString, OsString>,
+    ) -> Job {
         let text = |text: &str| OsString::from(text);
         let mut arguments = vec![
             text("render"),
@@ -149,16 +160,13 @@ impl Renderer {
             text(version.as_str()),
         ];
         arguments.extend(flags.iter().map(OsString::from));
-        let job = Job {
+        Job {
             program: self.settings.relupd.clone(),
             arguments,
-            environment: environment.into_iter().collect(),
+            environment: environment.clone().into_iter().collect(),
             user: self.settings.jobs_user(),
             ..Job::default()
-        };
-        // Each run starts with an empty directory for the scripts' output.
-        let _lock = self.rendering.lock().await;
-        self.service.job(job, RENDER_TIMEOUT).await
+        }
     }
 
     async fn next_start(&self) -> Result<NextStart, LinkError> {
@@ -184,7 +192,9 @@ impl Renderer {
             Ok(next) => next,
             Err(error) => return StartAttempt::unknown(error.to_string()),
         };
-        let attempt = match self.run_render(version, &["--try"], environment).await {
+        let (job, _lock) = (self.job(version, &["--try"], &environment), self.rendering.lock().await);
+        let has_passed = |output: &str| StartAttempt::read(output).has_passed();
+        let attempt = match self.reused.run(&*self.service, job, RENDER_TIMEOUT, has_passed).await {
             Ok(output) => StartAttempt::read(&output),
             Err(JobError::Ended { status, output }) => {
                 // Output of the release's scripts may come before relupd's own message.
@@ -252,6 +262,11 @@ impl StartAttempt {
         Self { incomplete: Some(reason), is_unstorable: false, starts: StartOutcome::Unknown }
     }
 
+    /// A value that no file can hold rules out a hot upgrade, but nobody has to fix it.
+    fn has_passed(&self) -> bool {
+        (self.incomplete.is_none() || self.is_unstorable) && !matches!(self.starts, StartOutcome::Fails(_))
+    }
+
     /// Adds the variables that the attempt ran without to its failures.
     fn without(self, removed: &[String]) -> Self {
         let named = |reason: String| {
@@ -283,6 +298,7 @@ impl StartAttempt {
             match reported {
                 RenderLine::OnlyAtBoot(reason) => attempt.incomplete = Some(reason),
                 RenderLine::NotStorable => attempt.is_unstorable = true,
+                RenderLine::Kept => {}
                 RenderLine::Starts if attempt.starts != StartOutcome::Unknown => {}
                 RenderLine::Starts => attempt.starts = StartOutcome::Starts,
                 RenderLine::DoesNotStart(reason) => attempt.starts = StartOutcome::Fails(reason),

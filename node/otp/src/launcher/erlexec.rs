@@ -4,9 +4,8 @@
 use super::arguments::{self, VmArguments, of_variable};
 use super::distribution::{self, DistributionSettings, epmd_variables, is_name_taken};
 use super::modules::LinkCode;
-use super::render::{self, try_vm};
 use super::script::{ErlexecTask, HANDOVER, Handover, PROGRAM_VARIABLE, TEMPORARY_NAME};
-use super::{boot_script, dumps, evaluate, identity, managed, slot};
+use super::{boot_script, dumps, evaluate, identity, managed, render, slot};
 use crate::root::layout::Layout;
 use relupd_core::message;
 use relupd_host::launcher::error::{LaunchError, io_error};
@@ -66,11 +65,8 @@ pub fn erlexec(given: Vec<OsString>) -> Result<(), LaunchError> {
             identity::report(all, &handover.peer_list, &handover.home)
         }
         ErlexecTask::Evaluate { expressions } => evaluate::exec_vm(given, command(), &handover, expressions),
-        ErlexecTask::Render { into } => render::write(&given, at_home(), into),
-        ErlexecTask::Rehearse => {
-            render::attempt(&given, at_home())?;
-            try_vm(given, command(), &handover.home)
-        }
+        ErlexecTask::Render { into } => render::write(&given, at_home, into),
+        ErlexecTask::Rehearse => render::rehearse(&given, at_home, &handover),
     }
 }
 

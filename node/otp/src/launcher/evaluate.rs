@@ -3,8 +3,8 @@
 
 use super::arguments;
 use super::rehearsal::ScriptArgs;
-use super::render::{all_arguments, remove_app_flags};
 use super::script::{ErlexecTask, Handover};
+use super::test_boot::{all_arguments, remove_app_flags};
 use crate::helper::clean_boot;
 use relupd_host::launcher::error::{LaunchError, io_error};
 use relupd_host::launcher::exec::execute;

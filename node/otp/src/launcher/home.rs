@@ -13,6 +13,10 @@ use std::path::{Path, PathBuf};
 /// For files that only the app may read, such as configurations with secrets.
 const PRIVATE: &str = ".release";
 
+/// Appended to the version to name its completed configuration, and the one that a preflight check has completed.
+pub(super) const COMPLETED: &str = ".config";
+pub(super) const TRIED: &str = ".tried";
+
 /// Appended to the version to name slot b's private directory, because both slots may run the same version.
 pub(crate) const OF_SLOT_B: &str = "@b";
 
@@ -61,7 +65,7 @@ impl Home {
         for entry in fs::read_dir(self.private()).into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
             let version =
-                [".config", OF_SLOT_B].iter().find_map(|end| name.strip_suffix(end)).unwrap_or(&name);
+                [COMPLETED, TRIED, OF_SLOT_B].iter().find_map(|end| name.strip_suffix(end)).unwrap_or(&name);
             // relupd's other entries here have no digits in their names.
             let is_version = version.contains(|c: char| c.is_ascii_digit()) && !version.starts_with('.');
             if is_version && layout.releases().join(version).try_exists().is_ok_and(|is_placed| !is_placed) {

@@ -18,8 +18,10 @@ pub(crate) mod managed;
 mod modules;
 #[cfg(any(test, feature = "testing"))]
 pub mod proc;
+mod providers;
 pub mod rehearsal;
 pub mod render;
 pub(crate) mod render_line;
 pub(crate) mod script;
 pub(super) mod slot;
+mod test_boot;

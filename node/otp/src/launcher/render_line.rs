@@ -6,6 +6,7 @@ use std::fmt;
 
 const ONLY_AT_BOOT: &str = "only at boot: ";
 const NOT_STORABLE: &str = "relupd-not-storable";
+const KEPT: &str = "relupd-kept";
 const STARTS: &str = "the VM starts";
 const DOES_NOT_START: &str = "the VM does not start: ";
 
@@ -15,6 +16,8 @@ pub(crate) enum RenderLine {
     OnlyAtBoot(String),
     /// Follows `OnlyAtBoot` if the providers succeeded, but returned a value that no file can hold.
     NotStorable,
+    /// The completed configuration is kept for `relupd render --reuse`.
+    Kept,
     Starts,
     DoesNotStart(String),
 }
@@ -25,6 +28,7 @@ impl RenderLine {
         let after = |tag: &str| line.strip_prefix(tag).map(escaped);
         match line {
             NOT_STORABLE => Some(Self::NotStorable),
+            KEPT => Some(Self::Kept),
             STARTS => Some(Self::Starts),
             _ => after(ONLY_AT_BOOT)
                 .map(Self::OnlyAtBoot)
@@ -38,6 +42,7 @@ impl fmt::Display for RenderLine {
         match self {
             Self::OnlyAtBoot(reason) => write!(f, "{ONLY_AT_BOOT}{reason}"),
             Self::NotStorable => f.write_str(NOT_STORABLE),
+            Self::Kept => f.write_str(KEPT),
             Self::Starts => f.write_str(STARTS),
             Self::DoesNotStart(reason) => write!(f, "{DOES_NOT_START}{reason}"),
         }
@@ -53,6 +58,7 @@ mod tests {
         for (reported, line) in [
             (RenderLine::OnlyAtBoot("a fun".to_owned()), "only at boot: a fun"),
             (RenderLine::NotStorable, "relupd-not-storable"),
+            (RenderLine::Kept, "relupd-kept"),
             (RenderLine::Starts, "the VM starts"),
             (RenderLine::DoesNotStart("a flag".to_owned()), "the VM does not start: a flag"),
         ] {

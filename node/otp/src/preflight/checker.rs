@@ -12,19 +12,21 @@ use super::overlap::OverlapChecks;
 use super::start::{StartChecks, check_providers};
 use super::state::check_position;
 use super::{CheckedFor, WHAT};
-use crate::configuration::start_files;
+use crate::configuration::{StartOutcome, start_files};
 use crate::error::Result;
 use crate::instance::files::WorkingFiles;
 use crate::observe::classify::{RawState, VmState};
 use crate::observe::observer::Observer;
 use crate::queries::app_vm::AppVm;
 use crate::relup::Relups;
+use crate::reuse::ReusedJobs;
 use crate::root::release_root::ReleaseRoot;
 use crate::settings::ErlangSettings;
 use crate::vm::VmClient;
 use async_trait::async_trait;
 use relupd_core::checks::CheckName;
 use relupd_core::driver::{Check, CheckResult, PlannedCheck, Transition};
+use relupd_core::ids::PlanId;
 use relupd_host::driver::backend::{NextStart, PlannedTransition, Preflight};
 use relupd_host::driver::checks::check;
 use relupd_host::files::blocking;
@@ -47,6 +49,7 @@ pub(crate) struct Checker {
     pub(crate) data: Arc<DataChecks>,
     pub(crate) files: Arc<WorkingFiles>,
     pub(crate) second_slot: Arc<OverlapChecks>,
+    pub(crate) reused: Arc<ReusedJobs>,
 }
 
 impl Checker {
@@ -99,12 +102,18 @@ impl Checker {
         if let Some(planned) = purpose.plan() {
             planned.finished.set(with_hot(&checks));
         }
+        let attempt = self.start.start_attempt(raw, transition, purpose).await?;
         if let Some(entry) = registered.entry(&transition.to.version) {
+            // The attempt ran with the variables of the running VM.
+            let has_booted = attempt.starts == StartOutcome::Starts && !transition.changes_settings();
             let runs = transition.old_version().and_then(|from| Some((registered.entry(from)?, from)));
             let required = self.required_hardening(purpose).clone();
-            checks.extend(self.host.run((entry, &transition.to.version), runs, environment, required).await?);
+            checks.extend(
+                self.host
+                    .run((entry, &transition.to.version), runs, environment, required, has_booted)
+                    .await?,
+            );
         }
-        let attempt = self.start.start_attempt(raw, transition, purpose).await?;
         checks.extend(self.start.check_start(&attempt, transition).await);
         checks.extend(check_providers(&attempt, transition));
         checks.extend(exposure_checks(&self.root, &self.app_vm, transition, environment).await?);
@@ -127,6 +136,10 @@ impl Checker {
 
 #[async_trait]
 impl Preflight for Checker {
+    async fn work_on(&self, plan: Option<PlanId>) {
+        self.reused.work_on(plan).await;
+    }
+
     async fn preflight(&self, transition: &Transition) -> Result<Vec<Check>> {
         self.preflight_with(transition, &self.settings.environment).await
     }

@@ -3,6 +3,7 @@
 use super::WHAT;
 use crate::error::Result;
 use crate::helper::{Helper, clean_boot};
+use crate::reuse::ReusedJobs;
 use crate::root::disk::RegisteredRelease;
 use crate::root::layout::{Layout, ReleaseTree};
 use crate::root::release_root::ReleaseRoot;
@@ -41,16 +42,19 @@ pub(crate) struct HostChecks {
     pub(crate) settings: Arc<ErlangSettings>,
     pub(crate) service: Arc<dyn Service>,
     pub(crate) root: Arc<ReleaseRoot>,
+    pub(crate) reused: Arc<ReusedJobs>,
 }
 
 impl HostChecks {
-    /// Checks the target against this host. `runs` is the currently running version.
+    /// Checks the target against this host. `runs` is the currently running version. `has_booted` tells that
+    /// another check has just started the target's runtime system in this environment.
     pub(crate) async fn run(
         &self,
         (entry, version): (&RegisteredRelease, &ReleaseVersion),
         runs: Option<(&RegisteredRelease, &ReleaseVersion)>,
         environment: &Environment,
         required: BTreeSet<String>,
+        has_booted: bool,
     ) -> Result<Vec<Check>> {
         let (layout, owned, user) = (self.root.layout.clone(), entry.clone(), self.settings.user.clone());
         let placed = version.clone();
@@ -73,10 +77,11 @@ impl HostChecks {
         // If a library is missing, booting would only repeat the failure with the loader's message.
         let loads = |check: &Check| !matches!(check.result, CheckResult::Failed { .. });
         if checks.iter().all(|check| check.name != CheckName::LIBRARIES || loads(check)) {
-            checks.push(check(
-                CheckName::SMOKE_BOOT,
-                self.smoke_boot((entry, version), runs, environment).await,
-            ));
+            let result = match has_booted {
+                true => CheckResult::Passed,
+                false => self.smoke_boot((entry, version), runs, environment).await,
+            };
+            checks.push(check(CheckName::SMOKE_BOOT, result));
         }
         Ok(checks)
     }
@@ -116,7 +121,7 @@ impl HostChecks {
             environment: environment.iter().map(|(name, value)| (name.into(), value.into())).collect(),
         };
         helper.environment.entry(LIBRARY_PATH.into()).or_default();
-        smoke_boot(&*self.service, &helper, &self.root.layout.release(version)).await
+        smoke_boot(&*self.service, &self.reused, &helper, &self.root.layout.release(version)).await
     }
 }
 
@@ -307,7 +312,12 @@ fn readable(found: &Metadata, user: &AppUser) -> bool {
 }
 
 /// `boot`: the runtime system starts and halts on this host, as the app's user.
-async fn smoke_boot(service: &dyn Service, helper: &Helper, release: &Path) -> CheckResult {
+async fn smoke_boot(
+    service: &dyn Service,
+    reused: &ReusedJobs,
+    helper: &Helper,
+    release: &Path,
+) -> CheckResult {
     let Some(boot) = clean_boot(release) else {
         return not_hot(
             format!("{} has no start_clean.boot to test its runtime system with", release.display()),
@@ -316,7 +326,7 @@ async fn smoke_boot(service: &dyn Service, helper: &Helper, release: &Path) -> C
     };
     let helper = Helper { boot: Some(boot), ..helper.clone() };
     let job = helper.eval("io:put_chars(erlang:system_info(version)), halt(0).", &[]);
-    match service.job(job, SMOKE_BOOT_TIMEOUT).await {
+    match reused.run(service, job, SMOKE_BOOT_TIMEOUT, |version| version == helper.erts).await {
         Ok(version) if version == helper.erts => CheckResult::Passed,
         Ok(other) => failed(
             format!("the runtime system reports version {other:?}, expected {}", helper.erts),
