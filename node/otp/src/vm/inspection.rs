@@ -265,6 +265,26 @@ fn key(term: &Term) -> Option<String> {
 mod tests {
     use super::*;
     use relupd_release::terms::consult_one;
+    use std::process::Command;
+
+    /// So many processes are divided among workers. One in ten servers holds the tuple.
+    const CROWD: &str = "
+        for number <- 1..2000, do: Agent.start(fn -> {if(rem(number, 10) == 0, do: :cart, else: :basket), []} end)
+        for _ <- 1..3, do: :proc_lib.spawn(:timer, :sleep, [:infinity])
+        shape = %{id: 0, pattern: {:tuple, :cart, 2}, modules: [], is_local: false}
+        found = :relupd_inspect.observe(%{changed: [:timer], kept_funs: [], watched: [:erl_eval], shapes: [shape],
+                                          loops: [], remounts: [], children: [], platform: [:kernel, :stdlib]})
+        :io.format(\"~w.\", [found])";
+
+    #[test]
+    fn each_process_of_a_crowd_is_counted_once() {
+        let modules = concat!(env!("CARGO_MANIFEST_DIR"), "/src/vm");
+        let output = Command::new("elixir").args(["-pa", modules, "-e", CROWD]).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        let seen = parse(&consult_one(&output.stdout).unwrap()).unwrap();
+        assert_eq!(seen.shapes, [HeldShape { shape: 0, holder: Holder::Process, count: 200 }]);
+        assert_eq!((seen.processes["erl_eval"], seen.loops["timer"]), (2000, 3));
+    }
 
     #[test]
     fn a_holder_has_a_name_unless_the_vm_is_older() {

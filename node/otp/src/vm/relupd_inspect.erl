@@ -13,6 +13,8 @@
 -define(CROWD, 1000).
 %% Processes that are described at a time. Their dictionaries are in memory meanwhile.
 -define(BATCH, 500).
+%% More processes than that are divided among this many workers.
+-define(WORKERS, 10).
 %% Collecting a heap of this size takes microseconds.
 -define(SMALL_HEAP_WORDS, 10000).
 %% The findings that relupd 0.3.0 can parse.
@@ -115,19 +117,52 @@ users(Parts, Views, Patience) ->
 -spec sample([{pid(), first | second | [tuple()]}], pos_integer(), #context{}, tally()) -> tally().
 sample(Pending, Number, Context, Tally) ->
     IsLast = Number >= ?SAMPLES orelse (Number >= 3 andalso length(Pending) > ?CROWD),
-    case in_batches(Pending, IsLast, Context, [], Tally) of
+    case in_parts(Pending, IsLast, Context, Tally) of
         {[], Done} -> Done;
         {Again, Next} -> timer:sleep(?SAMPLE_MS), sample(Again, Number + 1, Context, Next)
     end.
 
-in_batches([], _IsLast, _Context, Again, Tally) ->
+%% process_info/2 waits for the other process. With one question at a time, its scheduler and ours would wake each other
+%% for every process, which costs five times as much as the answer.
+in_parts(Pending, IsLast, Context, Tally) when length(Pending) =< ?BATCH ->
+    in_batches(Pending, ?BATCH, IsLast, Context, [], Tally);
+in_parts(Pending, IsLast, #context{replaced = Replaced} = Context, Tally) ->
+    Start = fun(Part) ->
+        Own = Context#context{replaced = maps:with([Pid || {Pid, _} <- Part], Replaced)},
+        start(fun() -> in_batches(Part, ?BATCH div ?WORKERS, IsLast, Own, [], #{}) end)
+    end,
+    {Again, Tallies} = lists:unzip(lists:map(fun result/1, lists:map(Start, parts(length(Pending) div ?WORKERS + 1, Pending)))),
+    {lists:append(Again), lists:foldl(fun(One, Sum) -> maps:merge_with(fun(_, A, B) -> A + B end, One, Sum) end, Tally, Tallies)}.
+
+%% An uncaught error would be logged, and count as a crash of the app.
+start(Work) ->
+    Asker = self(),
+    spawn_monitor(fun() -> Asker ! {self(), try {ok, Work()} catch Class:Reason -> {Class, Reason} end} end).
+
+result({Worker, Monitor}) ->
+    receive
+        {Worker, {ok, Result}} -> erlang:demonitor(Monitor, [flush]), Result;
+        {Worker, {Class, Reason}} -> erlang:raise(Class, Reason, []);
+        {'DOWN', Monitor, process, Worker, Reason} -> exit(Reason)
+    end.
+
+parts(_Size, []) ->
+    [];
+parts(Size, List) ->
+    {Part, Rest} = split(Size, List),
+    [Part | parts(Size, Rest)].
+
+split(Size, List) ->
+    try lists:split(Size, List) catch error:badarg -> {List, []} end.
+
+in_batches([], _Size, _IsLast, _Context, Again, Tally) ->
     {Again, Tally};
-in_batches(Pending, IsLast, Context, Again, Tally) ->
-    {Now, Later} = try lists:split(?BATCH, Pending) catch error:badarg -> {Pending, []} end,
+in_batches(Pending, Size, IsLast, Context, Again, Tally) ->
+    {Now, Later} = split(Size, Pending),
     Looks = [look(Process, Before, IsLast, Context)
              || {Pid, Before} <- Now, may_matter(Pid, Context), #{} = Process <- [relupd_sys:describe(Pid, Context#context.loops)]],
     Found = [One || {Some, _Next} <- Looks, One <- Some] ++ in_states([Process || {_, {ask, Process}} <- Looks], Context),
-    in_batches(Later, IsLast, Context, [Next || {_, {again, Next}} <- Looks] ++ Again, add(Found, Tally)).
+    in_batches(Later, Size, IsLast, Context, [Next || {_, {again, Next}} <- Looks] ++ Again, add(Found, Tally)).
 
 may_matter(Pid, #context{search = none, watched = Watched, replaced = Replaced}) when map_size(Watched) =:= 0 ->
     is_map_key(Pid, Replaced) orelse not relupd_sys:is_idle(Pid);
@@ -214,15 +249,19 @@ query(#{name := Name} = Process, #context{search = Search}) ->
 
 %% A message would restart an idle timeout, and a search could make a large process collect its heap.
 in_states(Processes, #context{timed = Timed, until = Until} = Context) ->
-    MayHold = fun({#{pid := Pid}, Query}) -> relupd_stack:may_hold(Pid, relupd_terms:needles(Query)) end,
-    Wanted = [{Process, Query} || #{module := Module} = Process <- Processes, Query <- query(Process, Context),
-                                  not is_map_key(Module, Timed) orelse MayHold({Process, Query})],
-    {Large, Small} = lists:partition(fun({#{is_large := IsLarge}, _}) -> IsLarge end, Wanted),
     Tag = make_ref(),
-    {_Replies, Silent} = relupd_sys:ask([{Pid, search(Tag, Process, Query, Context)} || {#{pid := Pid} = Process, Query} <- Small],
-                                        ?PATIENCE_MS, Until),
-    Late = [Process || {#{pid := Pid} = Process, _} = One <- Small, lists:member(Pid, Silent), MayHold(One)],
-    Results = [{holder(Process, Context), names(Process), [too_large]} || {Process, _} <- Large] ++ relupd_sys:received(Tag),
+    MayHold = fun({#{pid := Pid}, Query, _}) -> relupd_stack:may_hold(Pid, relupd_terms:needles(Query)) end,
+    %% Most of many processes are alike, and get the same request.
+    Alike = maps:groups_from_list(fun(#{module := Module, name := Name, kind := Kind, started_in := In}) -> {Module, Name, Kind, In} end,
+                                  Processes),
+    Wanted = [{Process, Query, Request}
+              || [#{module := Module} = First | _] = Group <- maps:values(Alike), Query <- query(First, Context),
+                 Request <- [search(Tag, First, Query, Context)],
+                 Process <- Group, not is_map_key(Module, Timed) orelse MayHold({Process, Query, Request})],
+    {Large, Small} = lists:partition(fun({#{is_large := IsLarge}, _, _}) -> IsLarge end, Wanted),
+    {_Replies, Silent} = relupd_sys:ask([{Pid, Request} || {#{pid := Pid}, _, Request} <- Small], ?PATIENCE_MS, Until),
+    Late = [Process || {#{pid := Pid} = Process, _, _} = One <- Small, lists:member(Pid, Silent), MayHold(One)],
+    Results = [{holder(Process, Context), names(Process), [too_large]} || {Process, _, _} <- Large] ++ relupd_sys:received(Tag),
     [One || #{pid := Pid} = Process <- Late, Name <- [relupd_processes:printed(relupd_processes:name(Pid))],
             One <- [{late, Name} | unsearched(names(Process), {late, Name}, Context)]]
         %% A server that never gets back to its messages loops in one of its callbacks.
@@ -240,8 +279,9 @@ other_holder(_Process, _Context) -> process.
 search(Tag, #{module := Module} = Process, Query, #context{near = Near} = Context) ->
     {Asker, Holder, Names} = {self(), holder(Process, Context), names(Process)},
     Related = [Module | [Changed || {Changed, Neighbors} <- maps:to_list(Near), lists:member(Module, Neighbors)]],
+    Compact = relupd_terms:for_states(Query),
     relupd_sys:inside(fun(State) ->
-        Findings = relupd_terms:find_in_state(State, Related, Query),
+        Findings = relupd_terms:find_in_state(State, Related, Compact),
         _ = [Asker ! {Tag, {Holder, Names, Findings}} || Findings =/= []],
         %% An idle process would keep the heap that the search has grown, and a VM may have a million of them.
         {_, Words} = erlang:process_info(self(), total_heap_size),

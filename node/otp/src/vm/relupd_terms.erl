@@ -1,6 +1,6 @@
 %% Searches a term for funs and for outdated values. The search runs where the term is, so nothing is copied.
 -module(relupd_terms).
--export([search/3, query/2, needles/1, find/3, find_in_state/3, find_in_rows/3]).
+-export([search/3, query/2, for_states/1, needles/1, find/3, find_in_state/3, find_in_rows/3]).
 -export_type([shape/0, search/0, query/0, finding/0]).
 
 %% A search of this many terms occupies the searched process for about ten milliseconds.
@@ -88,6 +88,11 @@ indexed(Shapes, Funs) ->
            atoms = By(atom, Second), paths = Of([path]),
            functions = By(function, fun({function, {Module, Name, _}, _}) -> {Module, Name} end)}.
 
+%% Without what only `needles/1` and `find_in_rows/3` need. A message would hold a second copy of each shape.
+-spec for_states(query()) -> query().
+for_states(Query) ->
+    Query#query{shapes = []}.
+
 %% A term has nothing to find if its printed form contains none of these. `none` if no text shows that.
 -spec needles(query()) -> [binary()] | none.
 needles(#query{shapes = Shapes}) ->
@@ -148,7 +153,10 @@ walk(_Terms, _Later, 0, _Query, Found) ->
     Found#{too_large => true};
 walk([Term | Rest], Later, Budget, Query, Found) when is_atom(Term), is_map_key(Term, Query#query.atoms) ->
     walk(Rest, Later, Budget - 1, Query, matched(map_get(Term, Query#query.atoms), Found));
-walk([Term | Rest], Later, Budget, Query, Found) when is_list(Term), Term =/= [] ->
+%% Most terms are leaves. A guard that fails by raising is slow, so they do not get as far as those below.
+walk([Term | Rest], Later, Budget, Query, Found) when is_atom(Term); is_number(Term); is_pid(Term); Term =:= [] ->
+    walk(Rest, Later, Budget - 1, Query, Found);
+walk([Term | Rest], Later, Budget, Query, Found) when is_list(Term) ->
     walk(Term, [Rest | Later], Budget - 1, Query, in_list(Term, Query, Found));
 walk([Term | Rest], Later, Budget, Query, Found) when is_binary(Term) ->
     walk(Rest, Later, Budget - 1, Query, in_text(Term, Query, Found));
