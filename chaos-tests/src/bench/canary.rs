@@ -144,32 +144,47 @@ async fn halts(stage: &Stage, report: &mut RunReport) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Short rounds with and without the collector take turns in one VM, so that the machine's drift cancels out.
+/// Short rounds with and without the collector take turns in one VM, so that the machine's drift cancels out. Only the
+/// steady state is timed: attaching or removing the hooks and opening the connections come before each round. The sample
+/// that a daemon takes every ten seconds is within a round, at the same rate.
 async fn throughput(releases: &Releases, report: &mut RunReport) -> anyhow::Result<()> {
     const PAIRS: usize = 480;
     const ROUND: Duration = Duration::from_millis(250);
+    const ROUNDS_PER_SAMPLE: usize = 40;
+    const WARM_UP: Duration = Duration::from_millis(50);
     let vm = Alone::boot(&releases.path(BASE)).await?;
-    let round = async |has_collector| {
-        let began = monotonic();
+    let round = async |has_collector: bool, pair: usize| {
         if has_collector {
             vm.sample().await.map(drop)?
         } else {
             vm.control("remove").await.map(drop)?
         }
+        let began = monotonic();
         let client = async |_| {
             let (mut connection, mut served) = (KeptAlive::default(), 0.0);
-            while monotonic().since(began) < ROUND {
+            loop {
                 ensure!(connection.get(vm.address, "/products", PATIENCE).await?.status == 200);
-                served += 1.0;
+                match monotonic().since(began) {
+                    elapsed if elapsed < WARM_UP => {}
+                    elapsed if elapsed < WARM_UP + ROUND => served += 1.0,
+                    _ => return anyhow::Ok(served),
+                }
             }
-            anyhow::Ok(served)
         };
-        anyhow::Ok(try_join_all((0..16).map(client)).await?.iter().sum::<f64>())
+        let sample = async {
+            if has_collector && pair.is_multiple_of(ROUNDS_PER_SAMPLE) {
+                sleep(WARM_UP).await;
+                vm.sample().await?;
+            }
+            anyhow::Ok(())
+        };
+        let (served, ()) = tokio::try_join!(try_join_all((0..16).map(client)), sample)?;
+        anyhow::Ok(served.iter().sum::<f64>())
     };
     let mut pairs = Vec::new();
     for pair in 0..PAIRS {
         let first = pair % 2 == 0;
-        let (one, other) = (round(first).await?, round(!first).await?);
+        let (one, other) = (round(first, pair).await?, round(!first, pair).await?);
         pairs.push(if first { (one, other) } else { (other, one) });
     }
     // Single rounds vary by a tenth, far more than the effect, so the figure comes with its standard error.
