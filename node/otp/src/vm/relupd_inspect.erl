@@ -13,8 +13,8 @@
 -define(CROWD, 1000).
 %% Processes that are described at a time. Their dictionaries are in memory meanwhile.
 -define(BATCH, 500).
-%% More processes than that are divided among this many workers.
--define(WORKERS, 10).
+%% Each worker describes this many of them.
+-define(PART, 25).
 %% Collecting a heap of this size takes microseconds.
 -define(SMALL_HEAP_WORDS, 10000).
 %% The findings that relupd 0.3.0 can parse.
@@ -117,52 +117,38 @@ users(Parts, Views, Patience) ->
 -spec sample([{pid(), first | second | [tuple()]}], pos_integer(), #context{}, tally()) -> tally().
 sample(Pending, Number, Context, Tally) ->
     IsLast = Number >= ?SAMPLES orelse (Number >= 3 andalso length(Pending) > ?CROWD),
-    case in_parts(Pending, IsLast, Context, Tally) of
+    case in_batches(Pending, IsLast, Context, [], Tally) of
         {[], Done} -> Done;
         {Again, Next} -> timer:sleep(?SAMPLE_MS), sample(Again, Number + 1, Context, Next)
     end.
 
+in_batches([], _IsLast, _Context, Again, Tally) ->
+    {Again, Tally};
+in_batches(Pending, IsLast, Context, Again, Tally) ->
+    {Now, Later} = split(?BATCH, Pending),
+    Looks = [look(Process, Before, IsLast, Context)
+             || {Process, Before} <- described([One || {Pid, _} = One <- Now, may_matter(Pid, Context)], Context#context.loops)],
+    Found = [One || {Some, _Next} <- Looks, One <- Some] ++ in_states([Process || {_, {ask, Process}} <- Looks], Context),
+    in_batches(Later, IsLast, Context, [Next || {_, {again, Next}} <- Looks] ++ Again, add(Found, Tally)).
+
 %% process_info/2 waits for the other process. With one question at a time, its scheduler and ours would wake each other
 %% for every process, which costs five times as much as the answer.
-in_parts(Pending, IsLast, Context, Tally) when length(Pending) =< ?BATCH ->
-    in_batches(Pending, ?BATCH, IsLast, Context, [], Tally);
-in_parts(Pending, IsLast, #context{replaced = Replaced} = Context, Tally) ->
-    Start = fun(Part) ->
-        Own = Context#context{replaced = maps:with([Pid || {Pid, _} <- Part], Replaced)},
-        start(fun() -> in_batches(Part, ?BATCH div ?WORKERS, IsLast, Own, [], #{}) end)
-    end,
-    {Again, Tallies} = lists:unzip(lists:map(fun result/1, lists:map(Start, parts(length(Pending) div ?WORKERS + 1, Pending)))),
-    {lists:append(Again), lists:foldl(fun(One, Sum) -> maps:merge_with(fun(_, A, B) -> A + B end, One, Sum) end, Tally, Tallies)}.
-
-%% An uncaught error would be logged, and count as a crash of the app.
-start(Work) ->
-    Asker = self(),
-    spawn_monitor(fun() -> Asker ! {self(), try {ok, Work()} catch Class:Reason -> {Class, Reason} end} end).
-
-result({Worker, Monitor}) ->
+described([], _Loops) ->
+    [];
+described(Pending, Loops) ->
+    {Asker, {Part, Rest}} = {self(), split(?PART, Pending)},
+    Describe = fun() -> [{Process, Before} || {Pid, Before} <- Part, #{} = Process <- [relupd_sys:describe(Pid, Loops)]] end,
+    %% An uncaught error would be logged, and count as a crash of the app.
+    {Worker, Monitor} = spawn_monitor(fun() -> Asker ! {self(), try {ok, Describe()} catch error:Error -> {error, Error} end} end),
+    Others = described(Rest, Loops),
     receive
-        {Worker, {ok, Result}} -> erlang:demonitor(Monitor, [flush]), Result;
-        {Worker, {Class, Reason}} -> erlang:raise(Class, Reason, []);
+        {Worker, {ok, Some}} -> erlang:demonitor(Monitor, [flush]), Some ++ Others;
+        {Worker, {error, Reason}} -> error(Reason);
         {'DOWN', Monitor, process, Worker, Reason} -> exit(Reason)
     end.
 
-parts(_Size, []) ->
-    [];
-parts(Size, List) ->
-    {Part, Rest} = split(Size, List),
-    [Part | parts(Size, Rest)].
-
 split(Size, List) ->
     try lists:split(Size, List) catch error:badarg -> {List, []} end.
-
-in_batches([], _Size, _IsLast, _Context, Again, Tally) ->
-    {Again, Tally};
-in_batches(Pending, Size, IsLast, Context, Again, Tally) ->
-    {Now, Later} = split(Size, Pending),
-    Looks = [look(Process, Before, IsLast, Context)
-             || {Pid, Before} <- Now, may_matter(Pid, Context), #{} = Process <- [relupd_sys:describe(Pid, Context#context.loops)]],
-    Found = [One || {Some, _Next} <- Looks, One <- Some] ++ in_states([Process || {_, {ask, Process}} <- Looks], Context),
-    in_batches(Later, Size, IsLast, Context, [Next || {_, {again, Next}} <- Looks] ++ Again, add(Found, Tally)).
 
 may_matter(Pid, #context{search = none, watched = Watched, replaced = Replaced}) when map_size(Watched) =:= 0 ->
     is_map_key(Pid, Replaced) orelse not relupd_sys:is_idle(Pid);
