@@ -7,13 +7,11 @@ use super::effects::{Effects, key_name};
 use super::flow::{self, Place};
 use super::instructions::{BeamInstruction, Operand, opcode};
 use super::name::FunctionId;
+use super::texts::as_path;
 use crate::ids::Digest;
 use crate::noise::Noise;
 use crate::terms::Term;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// Longer texts are not file names.
-const MAX_TEXT: usize = 256;
 
 /// A periodic job sets its next timer within this many nested calls.
 const MAX_CALLS_TO_SEND: usize = 2;
@@ -274,7 +272,7 @@ impl Body {
     }
 
     fn add_text(&mut self, text: &[u8]) {
-        self.texts.extend(str::from_utf8(text).ok().filter(|text| text.len() <= MAX_TEXT).map(str::to_owned));
+        self.texts.extend(as_path(text).map(str::to_owned));
     }
 
     /// Notes what an instruction does with maps and tuples. `argument` returns the atom or string in an X register.

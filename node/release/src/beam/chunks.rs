@@ -3,6 +3,7 @@
 use flate2::bufread::{GzDecoder, ZlibDecoder};
 use std::collections::BTreeMap;
 use std::io::Read as _;
+use std::ops::Range;
 
 /// The size limit for a module, in bytes. Generated tables reach a few megabytes.
 const MAX_BYTES: u64 = 64 << 20;
@@ -17,6 +18,24 @@ const MAX_ATOMS: u32 = 1 << 20;
 pub struct BeamError(pub(super) &'static str);
 
 pub(crate) type Chunks<'b> = BTreeMap<[u8; 4], &'b [u8]>;
+
+/// The names in an atom table. They share one string, because a release has hundreds of thousands.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Atoms {
+    names: String,
+    spans: Vec<Range<usize>>,
+}
+
+impl Atoms {
+    /// Atoms are numbered from 1.
+    pub(super) fn get(&self, number: u32) -> Option<&str> {
+        self.names.get(self.spans.get(usize::try_from(number).ok()?.checked_sub(1)?)?.clone())
+    }
+
+    pub(super) fn contains(&self, name: &str) -> bool {
+        self.spans.iter().any(|span| span.len() == name.len() && self.names.get(span.clone()) == Some(name))
+    }
+}
 
 pub(crate) fn unpack(content: &[u8]) -> Result<Vec<u8>, BeamError> {
     const TOO_LARGE: BeamError = BeamError("too large");
@@ -53,7 +72,7 @@ pub(crate) fn chunks(content: &[u8]) -> Result<Chunks<'_>, BeamError> {
 
 /// The atom table, which starts with the module's name. Since OTP 28, a negative count means that the lengths use the
 /// same compact encoding as small numbers in code.
-pub(crate) fn atoms(chunks: &Chunks<'_>) -> Result<Vec<String>, BeamError> {
+pub(crate) fn atoms(chunks: &Chunks<'_>) -> Result<Atoms, BeamError> {
     const CORRUPT: BeamError = BeamError("corrupt atom table");
     let utf8 = chunks.get(b"AtU8");
     let content = utf8.or_else(|| chunks.get(b"Atom")).ok_or(BeamError("no atom table"))?;
@@ -62,14 +81,16 @@ pub(crate) fn atoms(chunks: &Chunks<'_>) -> Result<Vec<String>, BeamError> {
     if count.unsigned_abs() > MAX_ATOMS {
         return Err(CORRUPT);
     }
-    let mut atoms = Vec::new();
+    let mut atoms = Atoms { names: String::with_capacity(rest.len()), spans: Vec::new() };
     for _ in 0..count.unsigned_abs() {
         let (length, after) = atom_length(rest, count < 0).ok_or(CORRUPT)?;
         let (name, after) = after.split_at_checked(length).ok_or(CORRUPT)?;
-        atoms.push(match utf8 {
-            Some(_) => String::from_utf8_lossy(name).into_owned(),
-            None => name.iter().map(|&byte| char::from(byte)).collect(),
-        });
+        let start = atoms.names.len();
+        match utf8 {
+            Some(_) => atoms.names.push_str(&String::from_utf8_lossy(name)),
+            None => atoms.names.extend(name.iter().map(|&byte| char::from(byte))),
+        }
+        atoms.spans.push(start..atoms.names.len());
         rest = after;
     }
     Ok(atoms)
@@ -85,11 +106,6 @@ fn atom_length(content: &[u8], compact: bool) -> Option<(usize, &[u8])> {
     }
     let (&second, rest) = rest.split_first()?;
     (first & 0x10 == 0).then(|| (usize::from(first >> 5) << 8 | usize::from(second), rest))
-}
-
-/// Atoms are numbered from 1.
-pub(crate) fn atom(atoms: &[String], number: u32) -> Option<&str> {
-    atoms.get(usize::try_from(number).ok()?.checked_sub(1)?).map(String::as_str)
 }
 
 /// Parses a table: a count, then rows of words.

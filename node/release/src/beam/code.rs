@@ -1,6 +1,6 @@
 //! A module's functions, and what the operands of their instructions refer to.
 
-use super::chunks::{Chunks, atom, literal_table, table};
+use super::chunks::{Atoms, Chunks, literal_table, table};
 use super::instructions::{BeamInstruction, Operand, opcode, read};
 use super::name::FunctionId;
 use crate::terms::{Term, external};
@@ -19,7 +19,7 @@ pub(super) struct ModuleCode<'b> {
     pub(super) functions: Vec<FunctionCode<'b>>,
     /// Maps labels to indexes in `functions`.
     owners: FxHashMap<u64, usize>,
-    atoms: &'b [String],
+    atoms: &'b Atoms,
     imports: Vec<[u32; 3]>,
     lambdas: Vec<[u32; 6]>,
     strings: &'b [u8],
@@ -70,12 +70,12 @@ pub(super) enum Resolved<'c> {
 
 impl<'b> ModuleCode<'b> {
     /// Returns `None` if an instruction is unknown, or the module is corrupt.
-    pub(super) fn read(chunks: &Chunks<'b>, atoms: &'b [String]) -> Option<Self> {
+    pub(super) fn read(chunks: &Chunks<'b>, atoms: &'b Atoms) -> Option<Self> {
         Self::with(read(chunks.get(b"Code")?, |_, _| true)?, chunks, atoms)
     }
 
     /// Like `read`, with only the instructions that matter for calls. Of the labels, it keeps each function's entry.
-    pub(super) fn read_calls(chunks: &Chunks<'b>, atoms: &'b [String]) -> Option<Self> {
+    pub(super) fn read_calls(chunks: &Chunks<'b>, atoms: &'b Atoms) -> Option<Self> {
         let mut is_at_entry = false;
         let keeps = |number, operands: &[Operand<'_>]| {
             is_at_entry |= number == opcode::FUNC_INFO;
@@ -90,11 +90,7 @@ impl<'b> ModuleCode<'b> {
         Self::with(read(chunks.get(b"Code")?, keeps)?, chunks, atoms)
     }
 
-    fn with(
-        instructions: Vec<BeamInstruction<'b>>,
-        chunks: &Chunks<'b>,
-        atoms: &'b [String],
-    ) -> Option<Self> {
+    fn with(instructions: Vec<BeamInstruction<'b>>, chunks: &Chunks<'b>, atoms: &'b Atoms) -> Option<Self> {
         let mut code = Self {
             functions: Vec::new(),
             owners: FxHashMap::default(),
@@ -191,8 +187,8 @@ impl<'b> ModuleCode<'b> {
                 opcode::CALLS.contains(&one.number) || opcode::FUNS.contains(&one.number)
             };
             for instruction in self.functions[caller].instructions.iter().filter(refers) {
-                for operand in self.operands(caller, instruction).into_iter().flatten() {
-                    if let Resolved::Function(callee) = operand
+                for place in 0..instruction.operands.len() {
+                    if let Some(Resolved::Function(callee)) = self.operand(caller, instruction, place)
                         && follows(&self.functions[callee])
                         && !found.contains(&callee)
                     {
@@ -221,12 +217,12 @@ impl<'b> ModuleCode<'b> {
     }
 
     fn atom(&self, number: u64) -> Option<&'b str> {
-        atom(self.atoms, number.try_into().ok()?)
+        self.atoms.get(number.try_into().ok()?)
     }
 }
 
 /// The table has a count, then each literal with its length in front.
-fn literals(table: &[u8]) -> Option<Vec<Literal>> {
+pub(super) fn literals(table: &[u8]) -> Option<Vec<Literal>> {
     let Some((count, mut rest)) = table.split_first_chunk::<4>() else { return Some(Vec::new()) };
     let mut literals = Vec::new();
     for _ in 0..u32::from_be_bytes(*count) {

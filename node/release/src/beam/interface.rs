@@ -1,7 +1,7 @@
 //! What a module exports and imports. Reading this decodes no instructions, so it is cheap enough for every module.
 
 use super::calls::thunks;
-use super::chunks::{BeamError, Chunks, atom, literal_table, table};
+use super::chunks::{Atoms, BeamError, Chunks, literal_table, table};
 use super::name::FunctionId;
 use crate::terms::{Term, external};
 use std::collections::BTreeSet;
@@ -18,14 +18,14 @@ pub struct Interface {
     in_literals: BTreeSet<String>,
     /// The atom of a function, its arity and its label.
     exports: Vec<[u32; 3]>,
-    atoms: Vec<String>,
+    atoms: Atoms,
 }
 
 impl Interface {
-    pub(super) fn of(chunks: &Chunks<'_>, atoms: Vec<String>) -> Result<Self, BeamError> {
+    pub(super) fn of(chunks: &Chunks<'_>, atoms: Atoms) -> Result<Self, BeamError> {
         let literals = literal_table(chunks).unwrap_or_default();
         Ok(Self {
-            module: atoms.first().ok_or(BeamError("no module name"))?.clone(),
+            module: atoms.get(1).ok_or(BeamError("no module name"))?.to_owned(),
             behaviours: behaviours(chunks),
             imports: table(chunks.get(b"ImpT")),
             thunks: thunks(&literals).collect(),
@@ -60,16 +60,17 @@ impl Interface {
     }
 
     pub(crate) fn calls(&self, module: &str, name: &str) -> bool {
-        self.imports().any(|import| (import.0, import.1) == (module, name))
+        self.imports.iter().any(|import| self.atom(import[0]) == module && self.atom(import[1]) == name)
+            || self.thunks.iter().any(|one| one.module == module && one.name == name)
     }
 
     fn atom(&self, number: u32) -> &str {
-        atom(&self.atoms, number).unwrap_or_default()
+        self.atoms.get(number).unwrap_or_default()
     }
 
     /// Whether its instructions contain this atom. Literals are not searched.
     pub(crate) fn mentions(&self, name: &str) -> bool {
-        self.atoms.iter().any(|atom| atom == name)
+        self.atoms.contains(name)
     }
 
     /// Whether it may start a function of this module by name.

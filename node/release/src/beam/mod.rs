@@ -14,6 +14,7 @@ mod interface;
 mod name;
 mod records;
 mod symbols;
+mod texts;
 
 pub(crate) use body::{Bodies, Body, Keys};
 pub(crate) use calls::{Calls, reachable};
@@ -27,6 +28,7 @@ pub(crate) use name::is_elixir;
 pub use name::{FunctionId, source_name};
 pub use records::Records;
 pub(crate) use symbols::{BySymbol, Symbol, Symbols};
+pub(crate) use texts::{Texts, file_name};
 
 use crate::ids::Digest;
 use crate::noise::Noise;
@@ -82,19 +84,34 @@ pub(crate) fn code_digest(content: &[u8]) -> Result<Digest, BeamError> {
     with_chunks(content, |chunks| Ok(digest_of(chunks, &CODE_CHUNKS)))
 }
 
-/// The digest of the attributes that `module_info/1` returns. The version is a digest of the code unless the author sets it.
-pub(crate) fn attributes_digest(content: &[u8], noise: Noise<'_>) -> Result<Digest, BeamError> {
-    const OF_THE_BUILD: [&str; 4] = ["vsn", "external_resource", "dialyzer", "deprecated"];
+/// Two versions of a module that agree in both differ only in what a build adds.
+pub(crate) struct Digests {
+    /// The value of [`Beam::code`].
+    pub(crate) code: Digest,
+    pub(crate) attributes: Digest,
+}
+
+pub(crate) fn digests(content: &[u8], noise: Noise<'_>) -> Result<Digests, BeamError> {
     with_chunks(content, |chunks| {
-        let attributes = chunks.get(b"Attr").and_then(|content| external::decode(content).ok());
-        let name = |attribute: &Term| Some(attribute.as_tuple()?.first()?.as_atom()?.to_owned());
-        let all = attributes.iter().filter_map(Term::as_list).flatten();
-        let mut kept = Vec::from_iter(
-            all.filter(|one| name(one).is_none_or(|name| !OF_THE_BUILD.contains(&&*name))).cloned(),
-        );
-        kept.sort_by_cached_key(name);
-        Ok(Digest::of(&external::encode(&noise.removed(&Term::List(kept)))))
+        Ok(Digests { code: digest_of(chunks, &CODE_CHUNKS), attributes: attributes_digest(chunks, noise) })
     })
+}
+
+/// The digest of the attributes that `module_info/1` returns. The version is a digest of the code unless the author sets it.
+fn attributes_digest(chunks: &Chunks<'_>, noise: Noise<'_>) -> Digest {
+    const OF_THE_BUILD: [&str; 4] = ["vsn", "external_resource", "dialyzer", "deprecated"];
+    let attributes = chunks.get(b"Attr").and_then(|content| external::decode(content).ok());
+    let name = |attribute: &Term| Some(attribute.as_tuple()?.first()?.as_atom()?.to_owned());
+    let all = attributes.iter().filter_map(Term::as_list).flatten();
+    let mut kept = Vec::from_iter(
+        all.filter(|one| name(one).is_none_or(|name| !OF_THE_BUILD.contains(&&*name))).cloned(),
+    );
+    kept.sort_by_cached_key(name);
+    Digest::of(&external::encode(&noise.removed(&Term::List(kept))))
+}
+
+pub(crate) fn texts(content: &[u8]) -> Result<Texts, BeamError> {
+    with_chunks(content, |chunks| Texts::of(chunks).ok_or(BeamError("corrupt literal table")))
 }
 
 pub(crate) fn interface(content: &[u8]) -> Result<Interface, BeamError> {

@@ -38,6 +38,14 @@ impl Symbols {
         FunctionId::new(&self.names[module], &self.names[name], arity)
     }
 
+    /// Like `id`, for a loop that would otherwise allocate two names for each function.
+    pub(crate) fn copy_id(&self, symbol: Symbol, into: &mut FunctionId) {
+        let (module, name, arity) = self.functions[symbol.0];
+        str::clone_into(&self.names[module], &mut into.module);
+        str::clone_into(&self.names[name], &mut into.name);
+        into.arity = arity;
+    }
+
     /// Whether the two differ at most in their arity.
     pub(crate) fn have_one_name(&self, one: Symbol, other: Symbol) -> bool {
         let (one, other) = (self.functions[one.0], self.functions[other.0]);

@@ -4,6 +4,7 @@
 use super::program::{Program, same};
 use crate::info::ReleaseError;
 use crate::manifest::{EntryKind, ManifestEntry};
+use crate::rel::Application;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Files in `releases/VSN` that the build tool generates, or that are compared as configuration.
@@ -70,8 +71,11 @@ fn unversioned(pair: [&Program<'_, '_>; 2], program: &Program<'_, '_>, path: &st
     let (name, version) = (program.manifest.name(), program.manifest.built_as());
     match path.split_once('/').unwrap_or(("", path)) {
         ("lib", rest) if let Some((library, file)) = rest.split_once('/') => {
-            let Some(application) = program.info.applications.iter().find(|one| one.to_string() == library)
-            else {
+            let is_it = |one: &&Application| {
+                let rest = library.strip_prefix(one.name.as_str()).and_then(|rest| rest.strip_prefix('-'));
+                rest == Some(one.version.as_str())
+            };
+            let Some(application) = program.info.applications.iter().find(is_it) else {
                 // An earlier build has left the directory of another version behind, or an overlay has added one.
                 return (!library.contains('-')).then(|| path.to_owned());
             };

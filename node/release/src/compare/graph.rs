@@ -6,6 +6,7 @@ use crate::beam::{BySymbol, Calls, FunctionId, Interface, Symbol, reachable};
 use crate::info::{ReleaseError, elixir_providers};
 use crate::terms::consult_one;
 use rustc_hash::{FxHashMap, FxHashSet};
+use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::iter::successors;
 use std::rc::Rc;
@@ -34,6 +35,9 @@ const ROOT_NAMES: [&str; 11] = [
     "mount",
     "on_mount",
 ];
+
+/// Most functions have one or two.
+type Callers = SmallVec<[Symbol; 2]>;
 
 /// Why a function runs only when something starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -146,13 +150,14 @@ impl<'g, 'p, 'r> Graph<'g, 'p, 'r> {
         let changed = Vec::from_iter(changed.into_iter().map(|one| (symbols.borrow_mut().of_id(one), one)));
         let mut next = Vec::from_iter(changed.iter().map(|(symbol, _)| *symbol));
         let (mut found, mut seen) = (Ancestors { changed, ..Ancestors::default() }, FxHashSet::default());
+        let mut function = FunctionId::new("", "", 0);
         while let Some(symbol) = next.pop() {
             if !seen.insert(symbol) {
                 continue;
             }
-            let function = symbols.borrow().id(symbol);
+            symbols.borrow().copy_id(symbol, &mut function);
             if let Some(root) = self.root(&function)? {
-                found.roots.insert(function, (symbol, root));
+                found.roots.insert(function.clone(), (symbol, root));
                 continue;
             }
             if self.decode(&function.module)?.is_loop(symbol) {
@@ -162,10 +167,10 @@ impl<'g, 'p, 'r> Graph<'g, 'p, 'r> {
             let mut callers = self.used_callers(symbol)?;
             if callers.is_empty() && self.exporter(&function).is_some() {
                 if self.starts_a_supervisor(&function.module, symbol)? {
-                    found.roots.insert(function, (symbol, Root::Supervisor));
+                    found.roots.insert(function.clone(), (symbol, Root::Supervisor));
                     continue;
                 }
-                callers = self.starters(&function)?;
+                callers = Callers::from_vec(self.starters(&function)?);
             }
             if (callers.is_empty() || is_handler(&function)) && self.exporter(&function).is_some() {
                 found.entries.push(symbol);
@@ -219,14 +224,14 @@ impl<'g, 'p, 'r> Graph<'g, 'p, 'r> {
     }
 
     /// The other arities that Elixir generates for default arguments are often unused.
-    fn used_callers(&mut self, function: Symbol) -> Result<Vec<Symbol>, ReleaseError> {
+    fn used_callers(&mut self, function: Symbol) -> Result<Callers, ReleaseError> {
         let symbols = &self.program.files.symbols;
         let is_variant = |caller: &Symbol| symbols.borrow().have_one_name(*caller, function);
         let callers = self.callers(function)?;
         if callers.iter().all(is_variant) {
             return Ok(callers);
         }
-        let mut used = Vec::new();
+        let mut used = Callers::new();
         for caller in callers {
             if !is_variant(&caller) || !self.callers(caller)?.is_empty() {
                 used.push(caller);
@@ -236,11 +241,11 @@ impl<'g, 'p, 'r> Graph<'g, 'p, 'r> {
     }
 
     /// The function's own module must be decoded.
-    fn callers(&mut self, function: Symbol) -> Result<Vec<Symbol>, ReleaseError> {
-        for module in self.importers.get(function).to_vec() {
+    fn callers(&mut self, function: Symbol) -> Result<Callers, ReleaseError> {
+        for module in SmallVec::<[&'p str; 2]>::from_slice(self.importers.get(function)) {
             self.decode(module)?;
         }
-        Ok(self.callers.get(function).to_vec())
+        Ok(Callers::from_slice(self.callers.get(function)))
     }
 
     fn decode(&mut self, module: &str) -> Result<Rc<Calls>, ReleaseError> {

@@ -61,11 +61,11 @@ pub(super) fn changed<'p>(
         if same(entries) {
             continue;
         }
-        let attributes =
-            |one: &Program<'_, '_>| one.read(name, |file| beam::attributes_digest(file, one.noise()));
+        // If a module cannot be parsed, any change in it counts.
+        let digests = from.digests(name)?.zip(to.digests(name)?);
         let has_other_attributes =
-            attributes(from)?.zip(attributes(to)?).is_some_and(|(old, new)| old != new);
-        if !has_other_attributes && !code_differs(from.files, entries)? {
+            digests.as_ref().is_some_and(|(old, new)| old.attributes != new.attributes);
+        if !has_other_attributes && digests.is_some_and(|(old, new)| old.code == new.code) {
             continue;
         }
         let exported = |one: &Program<'_, '_>| {

@@ -1,7 +1,9 @@
 //! The modules of a release, parsed on demand and only as far as needed.
 
 use super::build::BuildInfo;
-use crate::beam::{self, Beam, BeamError, Bodies, Calls, FunctionId, Interface, Records, Symbols};
+use crate::beam::{
+    self, Beam, BeamError, Bodies, Calls, Digests, FunctionId, Interface, Records, Symbols, Texts,
+};
 use crate::ids::{ApplicationName, Digest};
 use crate::info::{ReleaseError, ReleaseInfo, content};
 use crate::manifest::{EntryKind, Manifest, ManifestEntry};
@@ -95,6 +97,8 @@ type Cache<T> = RefCell<FxHashMap<Digest, Option<Rc<T>>>>;
 /// Reads the files of both releases. Most modules are the same in both, so results are cached by content.
 pub(super) struct Files<'r> {
     read: RefCell<ReadEntry<'r>>,
+    digests: Cache<Digests>,
+    texts: Cache<Texts>,
     interfaces: Cache<Interface>,
     calls: Cache<Calls>,
     pub(super) symbols: RefCell<Symbols>,
@@ -104,8 +108,8 @@ pub(super) struct Files<'r> {
 
 impl<'r> Files<'r> {
     pub(super) fn new(read: ReadEntry<'r>) -> Self {
-        let (interfaces, calls, symbols, bodies, unreadable) = Default::default();
-        Self { read: RefCell::new(read), interfaces, calls, symbols, bodies, unreadable }
+        let (digests, texts, interfaces, calls, symbols, bodies, unreadable) = Default::default();
+        Self { read: RefCell::new(read), digests, texts, interfaces, calls, symbols, bodies, unreadable }
     }
 
     /// The modules that were needed so far and could not be parsed.
@@ -200,6 +204,14 @@ impl<'p, 'r> Program<'p, 'r> {
     /// That file, if it can be parsed.
     pub(super) fn beam(&self, module: &str) -> Result<Option<Beam>, ReleaseError> {
         self.files.beam(self.library_file(module).map(|(_, entry)| entry))
+    }
+
+    pub(super) fn digests(&self, module: &str) -> Result<Option<Rc<Digests>>, ReleaseError> {
+        self.parsed(&self.files.digests, module, |content| beam::digests(content, self.noise()))
+    }
+
+    pub(super) fn texts(&self, module: &str) -> Result<Option<Rc<Texts>>, ReleaseError> {
+        self.parsed(&self.files.texts, module, beam::texts)
     }
 
     pub(super) fn interface(&self, module: &str) -> Result<Option<Rc<Interface>>, ReleaseError> {

@@ -3,14 +3,14 @@
 use super::environment::PrivateFile;
 use super::graph::Graph;
 use super::program::Program;
-use crate::beam::FunctionId;
+use crate::beam::{FunctionId, file_name};
 use crate::info::ReleaseError;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Directories in `priv` that are read on demand or at compile time, by convention.
 const NOT_READ_AT_START: [&str; 3] = ["static/", "gettext/", "repo/"];
 
-/// The functions of one application that name files or look up a directory.
+/// The functions of one application that name its changed files or look up a directory.
 #[derive(Default)]
 pub(super) struct Readers {
     named_by: BTreeMap<String, BTreeSet<FunctionId>>,
@@ -22,15 +22,23 @@ impl Readers {
         program: &Program<'_, '_>,
         graph: &Graph<'_, '_, '_>,
         application: &str,
+        files: &[PrivateFile],
     ) -> Result<Self, ReleaseError> {
         let mut readers = Self::default();
         let is_own = |module: &&&str| {
             program.modules[**module].application.as_ref().is_some_and(|one| one.as_str() == application)
         };
+        let own_files = files.iter().filter(|file| file.application.name.as_str() == application);
+        let names = BTreeSet::from_iter(own_files.map(|file| file_name(&file.path)));
         for module in graph.interfaces.keys().filter(is_own) {
-            for (function, body) in &program.bodies(module)?.functions {
-                for text in &body.texts {
-                    readers.named_by.entry(file_name(text).to_owned()).or_default().insert(function.clone());
+            // Most releases of a web app change an asset, and few of its modules name one.
+            if program.texts(module)?.is_none_or(|texts| names.iter().any(|name| texts.may_name(name))) {
+                for (function, body) in &program.bodies(module)?.functions {
+                    for name in
+                        body.texts.iter().map(|text| file_name(text)).filter(|name| names.contains(name))
+                    {
+                        readers.named_by.entry(name.to_owned()).or_default().insert(function.clone());
+                    }
                 }
             }
             let finds_priv =
@@ -52,8 +60,4 @@ impl Readers {
         let is_found_anew = !namers.is_empty() && namers.iter().all(|namer| self.looks_up.contains(namer));
         namers.into_iter().chain(self.looks_up.iter().filter(|_| is_suspect && !is_found_anew)).collect()
     }
-}
-
-fn file_name(path: &str) -> &str {
-    path.rsplit('/').next().unwrap_or(path)
 }

@@ -110,7 +110,7 @@ impl Startup {
     ) -> Result<(), ReleaseError> {
         let mut all = BTreeMap::new();
         for application in BTreeSet::from_iter(files.iter().map(|file| &file.application.name)) {
-            all.insert(application, Readers::of(program, graph, application.as_str())?);
+            all.insert(application, Readers::of(program, graph, application.as_str(), files)?);
         }
         let mut unrecorded = BTreeSet::new();
         for file in files {
@@ -150,8 +150,11 @@ impl Startup {
         causes: &Causes,
         converted: &BTreeSet<String>,
     ) -> Result<(), ReleaseError> {
+        if ancestors.roots.is_empty() {
+            return Ok(());
+        }
         let runs_again = ancestors.changed_below(ancestors.entries.iter().copied());
-        let started = if ancestors.roots.is_empty() { BTreeSet::new() } else { graph.started_at_boot()? };
+        let started = graph.started_at_boot()?;
         let application =
             |function: &FunctionId| program.modules.get(function.module.as_str()).map(|one| &one.application);
         for (function, &(symbol, root)) in &ancestors.roots {

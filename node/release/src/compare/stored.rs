@@ -56,9 +56,11 @@ pub(super) fn results(
         let callees = callees(program, &function, symbol, false)?;
         for (library @ (.., store), writers) in STORES.into_iter().zip(&writers) {
             let caches = callees.iter().filter(|callee| writers.contains(callee.module.as_str()));
-            for (cause, writer) in
-                [candidate.stores(library)?, candidate.passes_to_a_cache(library, caches)?].concat()
-            {
+            let own = match writers.contains(function.module.as_str()) {
+                true => candidate.stores(library)?,
+                false => Vec::new(),
+            };
+            for (cause, writer) in [own, candidate.passes_to_a_cache(library, caches)?].concat() {
                 let mut names = names_in(program, &writer)?;
                 names.extend(names_in(program, &function)?);
                 let description = format!("{}, {writer} stores its result", describe(&cause));
