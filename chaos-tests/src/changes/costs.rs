@@ -15,6 +15,8 @@ use std::fs;
 use std::io::Write as _;
 use std::path::Path;
 
+pub const ANALYSIS: &str = "analysis_ms";
+
 const MODULES: usize = 3_000;
 const CHANGED_MODULES: usize = 30;
 const FUNCTIONS: usize = 30;
@@ -43,7 +45,7 @@ pub async fn analysis(toolchain: &Toolchain, directory: &Path) -> anyhow::Result
         changes.loads.len() == CHANGED_MODULES && changes.restart.is_empty(),
         "unexpected result: {changes:?}"
     );
-    Ok(Figure::at_most_ms("analysis_ms", took.as_secs_f64() * 1000.0, 1000.0))
+    Ok(Figure::at_most_ms(ANALYSIS, took.as_secs_f64() * 1000.0, 1000.0))
 }
 
 fn name(number: usize) -> String {

@@ -10,6 +10,12 @@ use anyhow::{Context as _, ensure};
 use relupd_sys::clock::monotonic;
 use std::time::Duration;
 
+const BOOT_RECORD: &str = "boot_record_ratio";
+const VM_CHECK: &str = "vm_check_cpu_ms";
+const PAUSE: &str = "inspection_pause_ms";
+const EXTRA_MEMORY: &str = "inspection_extra_mb";
+pub const FIGURES: [&str; 4] = [BOOT_RECORD, VM_CHECK, PAUSE, EXTRA_MEMORY];
+
 /// Starts 100,000 servers, each with a map of 20 keys.
 const CROWD: &str = "for _ <- 1..100_000, do: Agent.start(fn -> Map.new(1..20, &{&1, \"value\"}) end); :ok";
 
@@ -85,10 +91,18 @@ impl Stage {
     }
 }
 
-/// All figures, from a stage with the Elixir project.
-pub async fn measure(stage: &mut Stage) -> anyhow::Result<Vec<Figure>> {
-    let mut figures = vec![boot_record(stage).await?, vm_check(stage).await?];
-    figures.extend(inspection(stage).await?);
+/// The wanted figures, from a stage with the Elixir project.
+pub async fn measure(stage: &mut Stage, wants: impl Fn(&str) -> bool) -> anyhow::Result<Vec<Figure>> {
+    let mut figures = Vec::new();
+    if wants(BOOT_RECORD) {
+        figures.push(boot_record(stage).await?);
+    }
+    if wants(VM_CHECK) {
+        figures.push(vm_check(stage).await?);
+    }
+    if wants(PAUSE) || wants(EXTRA_MEMORY) {
+        figures.extend(inspection(stage).await?);
+    }
     Ok(figures)
 }
 
@@ -101,7 +115,7 @@ async fn vm_check(stage: &mut Stage) -> anyhow::Result<Figure> {
     let diff = stage.ctl.run(&["release", "diff", BASE, &version]).await?.stdout;
     let took = used()? - before;
     ensure!(diff.contains("1 process holds one"), "the VM was not inspected: {diff}");
-    Ok(Figure::at_most_ms("vm_check_cpu_ms", took * 1000.0, 2000.0))
+    Ok(Figure::at_most_ms(VM_CHECK, took * 1000.0, 2000.0))
 }
 
 /// `inspection_pause_ms` and `inspection_extra_mb`: the longest call to a large server, and the growth of the VM's peak
@@ -119,10 +133,7 @@ async fn inspection(stage: &mut Stage) -> anyhow::Result<[Figure; 2]> {
         let step = &plan.steps[0];
         ensure!(step.verdict.starts_with(method), "{name} should be {method}, but: {}", step.verdict);
     }
-    Ok([
-        Figure::at_most_ms("inspection_pause_ms", pause_ms, 50.0),
-        Figure::at_most("inspection_extra_mb", extra_mb, "MB", 50.0),
-    ])
+    Ok([Figure::at_most_ms(PAUSE, pause_ms, 50.0), Figure::at_most(EXTRA_MEMORY, extra_mb, "MB", 50.0)])
 }
 
 /// `boot_record_ratio`: the median time until the app is healthy with the record, relative to that without it.
@@ -141,5 +152,5 @@ async fn boot_record(stage: &Stage) -> anyhow::Result<Figure> {
         times.sort_by(f64::total_cmp);
         times[times.len() / 2]
     });
-    Ok(Figure::at_most("boot_record_ratio", with / without, "times", 1.1))
+    Ok(Figure::at_most(BOOT_RECORD, with / without, "times", 1.1))
 }

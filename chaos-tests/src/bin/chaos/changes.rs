@@ -5,6 +5,7 @@ use chaos_tests::changes::change::{Change, LANGUAGES};
 use chaos_tests::changes::{Suite, Toolchain, costs, report, vm_costs};
 use chaos_tests::report::{RunReport, Show, machine};
 use clap::Args;
+use clap::builder::PossibleValuesParser;
 use futures::future::try_join_all;
 use std::path::PathBuf;
 use tokio::runtime::Builder;
@@ -28,6 +29,10 @@ pub(crate) struct Arguments {
     /// Measure only the costs
     #[arg(long, conflicts_with = "changes")]
     costs: bool,
+    /// Measure only this cost; may be repeated
+    #[arg(long, value_name = "FIGURE", conflicts_with = "changes")]
+    #[arg(value_parser = PossibleValuesParser::new(vm_costs::FIGURES.into_iter().chain([costs::ANALYSIS])))]
+    only: Vec<String>,
 }
 
 pub(crate) fn main(options: &Options, arguments: &Arguments) -> anyhow::Result<bool> {
@@ -45,7 +50,7 @@ async fn run(options: &Options, arguments: &Arguments) -> anyhow::Result<bool> {
     let suite = Suite { directory, binaries: options.binaries()?, toolchain, show: Show::Stdout };
     suite.show.heading(&format!("OTP {otp}"));
     let mut figures = RunReport::default();
-    if !arguments.costs {
+    if !arguments.costs && arguments.only.is_empty() {
         let share = |first| Vec::from_iter(changes.iter().skip(first).step_by(STAGES).cloned());
         let shares: Vec<_> = (0..STAGES).map(share).collect();
         let played = try_join_all(
@@ -56,8 +61,15 @@ async fn run(options: &Options, arguments: &Arguments) -> anyhow::Result<bool> {
         figures = report(&Vec::from_iter(played.into_iter().flatten()), &suffix, least);
     }
     if arguments.changes.is_empty() {
-        let mut measured = vec![costs::analysis(&suite.toolchain, &suite.directory).await?];
-        measured.extend(vm_costs::measure(&mut suite.stage("costs", "elixir").await?).await?);
+        let wants =
+            |figure: &str| arguments.only.is_empty() || arguments.only.iter().any(|only| only == figure);
+        let mut measured = Vec::new();
+        if wants(costs::ANALYSIS) {
+            measured.push(costs::analysis(&suite.toolchain, &suite.directory).await?);
+        }
+        if vm_costs::FIGURES.into_iter().any(wants) {
+            measured.extend(vm_costs::measure(&mut suite.stage("costs", "elixir").await?, wants).await?);
+        }
         figures.extend(measured.into_iter().map(|figure| figure.with_suffix(&suffix)));
         figures.note(machine());
     }
