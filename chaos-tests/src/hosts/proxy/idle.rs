@@ -112,7 +112,12 @@ mod tests {
 
     #[test]
     fn a_worker_that_has_exited_does_not_lower_the_cost() {
-        let usage = |cpu_seconds, rss_mb| Usage { cpu_seconds, rss_mb, peak_rss_mb: rss_mb };
+        let usage = |cpu_seconds, rss_mb| Usage {
+            children_cpu_seconds: 0.0,
+            cpu_seconds,
+            rss_mb,
+            peak_rss_mb: rss_mb,
+        };
         let before = Processes::from([(1, usage(2.0, 5.0)), (2, usage(9.0, 7.0))]);
         let after = Processes::from([(1, usage(3.0, 6.0)), (3, usage(0.5, 8.0))]);
         let cost = Cost::between(&before, &after, Duration::from_secs(50));

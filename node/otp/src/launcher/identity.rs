@@ -3,8 +3,9 @@
 
 use super::arguments::{self, VmArguments};
 use super::rehearsal::ScriptArgs;
-use super::render::{all_arguments, print_line};
+use super::render::print_line;
 use super::script::ErlexecTask;
+use super::test_boot::all_arguments;
 use super::{managed, slot};
 use crate::root::peer_list::OwnAppIdentity;
 use relupd_core::ids::Digest;
