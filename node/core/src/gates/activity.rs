@@ -33,6 +33,8 @@ pub struct Subject {
     pub is_hot: bool,
     pub format: Format,
     pub bake: Duration,
+    /// The longer of the canary's bake and the other nodes'.
+    pub longest_bake: Duration,
     /// How much longer the bake may wait to see whether a problem lasts, without running into the deadline.
     pub longest_wait: Duration,
     /// The time between two runs of a Prometheus check.
@@ -53,6 +55,7 @@ impl Subject {
             is_hot: true,
             format,
             bake: spec.upgrade.bake,
+            longest_bake: spec.upgrade.longest_bake(),
             longest_wait: spec.upgrade.progress_deadline / 2,
             interval: spec.health.interval,
             failed_after: spec.health.unhealthy_after,

@@ -1,7 +1,7 @@
 //! Files each sample under the baseline or the trial, and says when the judgement has changed. It does no I/O: the
 //! daemon and the simulator take the samples, and ask the peers.
 
-use super::activity::Activity;
+use super::activity::{Activity, Subject};
 use super::history::{Baseline, History, PeerBaseline};
 use super::judgement::Judgement;
 use super::sample::{ProxyTotals, Sample};
@@ -80,6 +80,16 @@ impl Monitor {
     }
 
     pub fn switch(&mut self, next: Activity, now: Monotonic) {
+        // A node takes the place of a skipped canary in the middle of its trial, and must not forget what it has seen.
+        if let (Activity::Trial(subject), Activity::Trial(_), Some(trial)) =
+            (&next, &self.activity, &mut self.trial)
+            && subject.bake != trial.subject.bake
+            && **subject == (Subject { bake: subject.bake, ..Subject::clone(&trial.subject) })
+        {
+            trial.subject = subject.clone();
+            self.activity = next;
+            return;
+        }
         let is_change = match next {
             Activity::Changing(_) => true,
             Activity::Trial(_) => matches!(self.activity, Activity::Running(_)),
@@ -223,7 +233,7 @@ impl Monitor {
     #[must_use]
     pub fn wants_peers(&self, now: Monotonic) -> bool {
         let Activity::Trial(subject) = &self.activity else { return false };
-        let is_baking = now.since(self.began) <= subject.bake.saturating_mul(2);
+        let is_baking = now.since(self.began) <= subject.bake.saturating_add(subject.longest_bake);
         let has_outage = self.trial.as_ref().is_some_and(|trial| trial.outage.is_some());
         let pause = if is_baking || has_outage { ASK_IN_BAKE } else { ASK_AFTERWARDS };
         let is_due = self.asked_at.is_none_or(|at| now.since(at) >= pause);

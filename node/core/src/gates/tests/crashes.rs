@@ -16,6 +16,16 @@ fn a_new_crash_fails_sooner_in_changed_code() {
 }
 
 #[test]
+fn a_node_that_becomes_the_canary_keeps_the_crashes_that_it_has_counted() {
+    let mut node = settled().upgraded();
+    assert_eq!(node.play(7, &bug()).failure(), None);
+    let Activity::Trial(subject) = node.monitor.activity() else { panic!("there is no trial") };
+    let longer = Subject { bake: 2 * subject.bake, ..Subject::clone(subject) };
+    node.monitor.switch(Activity::Trial(Arc::new(longer)), node.now);
+    assert!(node.play(1, &bug()).failure().is_some());
+}
+
+#[test]
 fn a_crash_of_the_previous_release_on_any_node_is_not_new() {
     let mut node = Node::after(1, &bug());
     assert_eq!(node.play(600, &quiet()).monitor.history().current(Timestamp::UNIX_EPOCH).count(), 1);

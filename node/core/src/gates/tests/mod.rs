@@ -83,7 +83,8 @@ impl Node {
     fn loaded(mut self, load: &Sample, change: impl FnOnce(&mut Subject)) -> Self {
         let subject = Subject::new(RolloutId(1), [release("1"), release("2")], &spec(), Format::NEWEST);
         let (bake, longest_wait) = (Duration::from_secs(30), Duration::from_secs(150));
-        let mut subject = Subject { has_vm: true, bake, longest_wait, failed_after: 3, ..subject };
+        let mut subject =
+            Subject { has_vm: true, bake, longest_bake: bake, longest_wait, failed_after: 3, ..subject };
         change(&mut subject);
         self.monitor.switch(Activity::Changing(subject.to.version.clone()), self.now);
         let trial = Activity::Trial(Arc::new(subject));
