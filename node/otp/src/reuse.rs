@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 
 /// Covers a confirmation and the bakes of earlier nodes, but not a plan that waits for the night.
-const LIFETIME: Duration = Duration::from_secs(10 * 60);
+pub(crate) const LIFETIME: Duration = Duration::from_secs(10 * 60);
 
 #[derive(Default)]
 pub(crate) struct ReusedJobs {
@@ -38,6 +38,7 @@ impl ReusedJobs {
         if let Some(output) = self.output_of(&job).await {
             return Ok(output);
         }
+        self.outputs.lock().await.forget(&job);
         let output = service.job(job.clone(), timeout).await?;
         if has_passed(&output) {
             self.outputs.lock().await.keep(plan, KeptOutput { job, began, output: output.clone() });
@@ -70,10 +71,14 @@ impl Outputs {
         }
     }
 
+    /// A run overwrites the files of an earlier one, whatever its environment.
+    fn forget(&mut self, job: &Job) {
+        self.kept.retain(|kept| (&kept.job.program, &kept.job.arguments) != (&job.program, &job.arguments));
+    }
+
     /// `plan` was the current one when the job began.
     fn keep(&mut self, plan: Option<PlanId>, kept: KeptOutput) {
         if plan.is_some() && plan == self.plan {
-            self.kept.retain(|earlier| earlier.job != kept.job);
             self.kept.push(kept);
         }
     }
@@ -110,6 +115,16 @@ mod tests {
         assert_eq!(outputs.find(&job("81"), now), None);
         assert_eq!(outputs.find(&job("80"), now + LIFETIME), None);
         outputs.work_on(Some(PlanId(2)));
+        assert_eq!(outputs.find(&job("80"), now), None);
+    }
+
+    #[test]
+    fn a_run_in_another_environment_outdates_the_output() {
+        let now = monotonic();
+        let mut outputs = after_a_job(PLAN, PLAN, now);
+        outputs.forget(&Job { arguments: vec!["another release".into()], ..job("80") });
+        assert!(outputs.find(&job("80"), now).is_some());
+        outputs.forget(&job("81"));
         assert_eq!(outputs.find(&job("80"), now), None);
     }
 

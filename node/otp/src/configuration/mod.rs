@@ -19,7 +19,7 @@ use crate::root::release_root::ReleaseRoot;
 use crate::root::writable;
 use crate::settings::ErlangSettings;
 use crate::vm::VmClient;
-use relupd_core::driver::DriverError;
+use relupd_core::driver::{DriverError, Method};
 use relupd_core::ids::ReleaseVersion;
 use relupd_core::{Message, chain};
 use relupd_host::files::{AtPath as _, PathError, blocking, exists, read_optional};
@@ -40,6 +40,8 @@ use tokio::sync::Mutex;
 
 /// Longer than `relupd render` waits for a test boot, and then for the configuration providers without it.
 const RENDER_TIMEOUT: Duration = Duration::from_secs(270);
+
+const TRY_AND_KEEP: &[&str] = &["--try", "--keep"];
 
 /// The prefixes of the variables that relupd gives a VM, and withholds from a helper VM.
 const SET_BY_RELUPD: [&str; 4] = ["ERL_CRASH_DUMP", "ERL_EPMD_", "RELDIR", "RELUPD_"];
@@ -125,7 +127,7 @@ impl Renderer {
         let NextStart { environment, removed } =
             self.next_start().await.map_err(|error| error.to_string())?;
         let _lock = self.rendering.lock().await;
-        let tried = self.reused.output_of(&self.job(version, &["--try"], &environment)).await;
+        let tried = self.reused.output_of(&self.job(version, TRY_AND_KEEP, &environment)).await;
         let is_kept = tried.is_some_and(|output| {
             output.lines().any(|line| RenderLine::parse(line) == Some(RenderLine::Kept))
         });
@@ -187,12 +189,14 @@ impl Renderer {
         Ok(NextStart { environment, removed })
     }
 
-    pub(crate) async fn try_start(&self, version: &ReleaseVersion) -> StartAttempt {
+    /// The configuration may hold secrets, so it is kept only for the method that installs it.
+    pub(crate) async fn try_start(&self, version: &ReleaseVersion, method: Method) -> StartAttempt {
+        let flags = if method == Method::Hot { TRY_AND_KEEP } else { &["--try"] };
         let NextStart { environment, removed } = match self.next_start().await {
             Ok(next) => next,
             Err(error) => return StartAttempt::unknown(error.to_string()),
         };
-        let (job, _lock) = (self.job(version, &["--try"], &environment), self.rendering.lock().await);
+        let (job, _lock) = (self.job(version, flags, &environment), self.rendering.lock().await);
         let has_passed = |output: &str| StartAttempt::read(output).has_passed();
         let attempt = match self.reused.run(&*self.service, job, RENDER_TIMEOUT, has_passed).await {
             Ok(output) => StartAttempt::read(&output),
@@ -284,7 +288,7 @@ impl StartAttempt {
         Self { incomplete, is_unstorable: self.is_unstorable, starts }
     }
 
-    /// Why the configuration providers failed. The test start skips them, so it succeeds anyway.
+    /// Why the configuration providers failed. The VM has started by then, so the test boot still succeeds.
     pub(crate) fn provider_failure(&self) -> Option<&str> {
         let reason = self.incomplete.as_deref().filter(|_| self.starts == StartOutcome::Starts);
         reason.filter(|_| !self.is_unstorable)

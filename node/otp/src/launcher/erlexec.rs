@@ -66,7 +66,7 @@ pub fn erlexec(given: Vec<OsString>) -> Result<(), LaunchError> {
         }
         ErlexecTask::Evaluate { expressions } => evaluate::exec_vm(given, command(), &handover, expressions),
         ErlexecTask::Render { into } => render::write(&given, at_home, into),
-        ErlexecTask::Rehearse => render::rehearse(&given, at_home, &handover),
+        ErlexecTask::Rehearse { kept_in } => render::rehearse(&given, at_home, kept_in.as_deref()),
     }
 }
 

@@ -1,9 +1,12 @@
 //! The app's working directory and private files.
 
+use crate::reuse;
 use crate::root::layout::Layout;
+use jiff::Timestamp;
 use relupd_core::ids::AppName;
 use relupd_host::launcher::error::{LaunchError, io_error};
 use relupd_host::service::{STATE_DIRECTORIES, user};
+use relupd_sys::clock::wall;
 use relupd_sys::durable;
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder};
@@ -60,7 +63,8 @@ impl Home {
         Ok(path)
     }
 
-    /// Deletes the completed configurations of versions removed from this host. Failures are retried on the next call.
+    /// Deletes the completed configurations of versions removed from this host, and those of plans that never started.
+    /// Failures are retried on the next call.
     pub(crate) fn prune_removed(&self, layout: &Layout) {
         for entry in fs::read_dir(self.private()).into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
@@ -68,7 +72,9 @@ impl Home {
                 [COMPLETED, TRIED, OF_SLOT_B].iter().find_map(|end| name.strip_suffix(end)).unwrap_or(&name);
             // relupd's other entries here have no digits in their names.
             let is_version = version.contains(|c: char| c.is_ascii_digit()) && !version.starts_with('.');
-            if is_version && layout.releases().join(version).try_exists().is_ok_and(|is_placed| !is_placed) {
+            let is_removed =
+                is_version && layout.releases().join(version).try_exists().is_ok_and(|is_placed| !is_placed);
+            if is_removed || (name.ends_with(TRIED) && has_expired(&entry)) {
                 let _left = fs::remove_file(entry.path()).or_else(|_| fs::remove_dir_all(entry.path()));
             }
         }
@@ -83,6 +89,12 @@ impl Home {
             Some(_) | None => self.directory.clone().into(),
         }
     }
+}
+
+fn has_expired(entry: &fs::DirEntry) -> bool {
+    let written =
+        entry.metadata().and_then(|found| found.modified()).ok().and_then(|at| Timestamp::try_from(at).ok());
+    written.is_none_or(|at| wall().duration_since(at).unsigned_abs() > reuse::LIFETIME)
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 use super::home::{COMPLETED, Home, TRIED};
 use super::providers::{Mode, Shipped};
 use super::render_line::RenderLine;
-use super::script::{ErlexecTask, Handover};
+use super::script::ErlexecTask;
 use super::test_boot::{TestBoot, test_boot};
 use crate::root::layout::Layout;
 use relupd_core::ids::{AppName, ReleaseVersion};
@@ -19,7 +19,7 @@ use std::process::Command;
 /// Completes this version's configuration and prints its path. With `--try`, also reports whether a VM starts with it,
 /// and leaves the file that the app uses as it is.
 pub fn render(
-    RenderArgs { app, root, run_directory, release: version, dry_run, reuse }: &RenderArgs,
+    RenderArgs { app, root, run_directory, release: version, dry_run, keep, reuse }: &RenderArgs,
 ) -> Result<(), LaunchError> {
     let layout = &Layout::new(root, run_directory, app);
     let home = Home::find(layout.root(), app)?;
@@ -30,13 +30,21 @@ pub fn render(
     if *reuse
         && let Some(completed) = read_optional(&tried).map_err(|source| io_error("read", &tried, source))?
     {
-        return store(&completed, &into);
+        store(&completed, &into)?;
+        // If it stays, it is pruned later.
+        let _left = std::fs::remove_file(&tried);
+        return Ok(());
     }
-    let task = if *dry_run { ErlexecTask::Rehearse } else { ErlexecTask::Render { into: into.clone() } };
+    let kept_in = keep.then_some(tried);
+    let task = if *dry_run {
+        ErlexecTask::Rehearse { kept_in: kept_in.clone() }
+    } else {
+        ErlexecTask::Render { into: into.clone() }
+    };
     super::rehearsal::run_script(layout, version, &home, task)?;
     let completed = complete_without_script(layout, version);
     home.make_private("render")?;
-    if *dry_run { report_completed(completed, &tried) } else { store(&completed?, &into) }
+    if *dry_run { report_completed(completed, kept_in.as_deref()) } else { store(&completed?, &into) }
 }
 
 fn complete_without_script(layout: &Layout, version: &ReleaseVersion) -> Result<Vec<u8>, LaunchError> {
@@ -74,7 +82,7 @@ pub(super) fn write(
 pub(super) fn rehearse(
     given: &[OsString],
     command: impl Fn() -> Command,
-    handover: &Handover,
+    kept_in: Option<&Path>,
 ) -> Result<(), LaunchError> {
     let shipped = Shipped::of_script(given)?;
     let (completed, line) = match test_boot(given, command(), shipped.evaluation()?)? {
@@ -83,18 +91,21 @@ pub(super) fn rehearse(
         TestBoot::Failed(reason) => (None, Some(RenderLine::DoesNotStart(reason))),
         TestBoot::Impossible => (None, None),
     };
-    let tried = handover.private.join(format!("{}{TRIED}", handover.release));
-    report_completed(completed.unwrap_or_else(|| shipped.complete(command())), &tried)?;
+    report_completed(completed.unwrap_or_else(|| shipped.complete(command())), kept_in)?;
     line.as_ref().map_or(Ok(()), report)
 }
 
-/// Keeps the configuration for `--reuse`. One that only a boot can use is reported, and is no failure.
-fn report_completed(completed: Result<Vec<u8>, LaunchError>, tried: &Path) -> Result<(), LaunchError> {
+/// A configuration that only a boot can use is reported, and is no failure.
+fn report_completed(
+    completed: Result<Vec<u8>, LaunchError>,
+    kept_in: Option<&Path>,
+) -> Result<(), LaunchError> {
     match completed {
-        // If it cannot be kept, the installation completes it again.
-        Ok(completed) => {
-            durable::replace(tried, &completed, PRIVATE_FILE).map_or(Ok(()), |()| report(&RenderLine::Kept))
-        }
+        Ok(completed) => match kept_in.map(|path| durable::replace(path, &completed, PRIVATE_FILE)) {
+            Some(Ok(())) => report(&RenderLine::Kept),
+            // An installation then completes it again.
+            Some(Err(_)) | None => Ok(()),
+        },
         Err(LaunchError::OnlyAtBoot { reason }) => report(&RenderLine::OnlyAtBoot(reason)),
         Err(error @ LaunchError::NotStorable { .. }) => {
             report(&RenderLine::OnlyAtBoot(error.to_string()))?;
@@ -135,7 +146,10 @@ pub struct RenderArgs {
     /// Report whether the configuration can be completed, without using it
     #[arg(long = "try")]
     pub dry_run: bool,
-    /// Use the configuration that --try has completed, if it is still there
+    /// Keep the configuration that --try completes
+    #[arg(long, requires = "dry_run")]
+    pub keep: bool,
+    /// Use the configuration that was kept, if it is still there
     #[arg(long, conflicts_with = "dry_run")]
     pub reuse: bool,
 }

@@ -73,8 +73,8 @@ pub(crate) enum ErlexecTask {
     Boot,
     /// Write the configuration that the app would boot with.
     Render { into: PathBuf },
-    /// Check whether the app would boot.
-    Rehearse,
+    /// Check whether the app would boot, and optionally keep its configuration.
+    Rehearse { kept_in: Option<PathBuf> },
     /// Print the name that the VM would have.
     Identify,
     /// Evaluate the expressions in a VM that does not start the app.
@@ -184,7 +184,7 @@ impl StartScript {
         // Removes files from an earlier start, but not those of the running VM.
         let private = match handover.task {
             ErlexecTask::Boot => home.make_private(&handover.instance())?,
-            ErlexecTask::Render { .. } | ErlexecTask::Rehearse => home.make_private("render")?,
+            ErlexecTask::Render { .. } | ErlexecTask::Rehearse { .. } => home.make_private("render")?,
             ErlexecTask::Identify => home.make_private("identify")?,
             ErlexecTask::Evaluate { .. } => home.make_private("evaluate")?,
         };

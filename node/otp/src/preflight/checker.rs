@@ -25,7 +25,7 @@ use crate::settings::ErlangSettings;
 use crate::vm::VmClient;
 use async_trait::async_trait;
 use relupd_core::checks::CheckName;
-use relupd_core::driver::{Check, CheckResult, PlannedCheck, Transition};
+use relupd_core::driver::{Check, CheckResult, CheckStatus, PlannedCheck, Transition};
 use relupd_core::ids::PlanId;
 use relupd_host::driver::backend::{NextStart, PlannedTransition, Preflight};
 use relupd_host::driver::checks::check;
@@ -104,8 +104,11 @@ impl Checker {
         }
         let attempt = self.start.start_attempt(raw, transition, purpose).await?;
         if let Some(entry) = registered.entry(&transition.to.version) {
-            // The attempt ran with the variables of the running VM.
-            let has_booted = attempt.starts == StartOutcome::Starts && !transition.changes_settings();
+            // A derived relup is hot only if the running VM has the very same runtime system.
+            let is_running = hot.iter().any(is_hot_verdict);
+            // Both VMs have the variables of the current settings.
+            let has_booted =
+                (is_running || attempt.starts == StartOutcome::Starts) && !transition.changes_settings();
             let runs = transition.old_version().and_then(|from| Some((registered.entry(from)?, from)));
             let required = self.required_hardening(purpose).clone();
             checks.extend(
@@ -132,6 +135,11 @@ impl Checker {
     pub(crate) fn required_hardening<'a>(&'a self, purpose: CheckedFor<'a>) -> &'a BTreeSet<String> {
         purpose.spec().map_or(&self.settings.required_hardening, |spec| &spec.required_hardening)
     }
+}
+
+fn is_hot_verdict(found: &PlannedCheck) -> bool {
+    found.name == CheckName::DERIVED
+        && matches!(found.status, CheckStatus::Known(CheckResult::Passed) | CheckStatus::Passes { .. })
 }
 
 #[async_trait]

@@ -47,7 +47,7 @@ pub(crate) struct HostChecks {
 
 impl HostChecks {
     /// Checks the target against this host. `runs` is the currently running version. `has_booted` tells that
-    /// another check has just started the target's runtime system in this environment.
+    /// the target's runtime system is known to start in this environment.
     pub(crate) async fn run(
         &self,
         (entry, version): (&RegisteredRelease, &ReleaseVersion),
@@ -77,7 +77,7 @@ impl HostChecks {
         // If a library is missing, booting would only repeat the failure with the loader's message.
         let loads = |check: &Check| !matches!(check.result, CheckResult::Failed { .. });
         if checks.iter().all(|check| check.name != CheckName::LIBRARIES || loads(check)) {
-            let result = match has_booted {
+            let result = match has_booted && clean_boot(&self.root.layout.release(version)).is_some() {
                 true => CheckResult::Passed,
                 false => self.smoke_boot((entry, version), runs, environment).await,
             };

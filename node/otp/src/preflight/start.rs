@@ -39,7 +39,7 @@ impl StartChecks {
             || (is_telling && self.renderer.is_completed_at_boot(WHAT, &transition.to.version).await?);
         Ok(match raw.process {
             VmState::Answers(_) | VmState::Silent { .. } if is_needed => {
-                self.renderer.try_start(&transition.to.version).await
+                self.renderer.try_start(&transition.to.version, transition.method).await
             }
             _ => StartAttempt::unknown("no start was attempted".to_owned()),
         })
@@ -51,7 +51,7 @@ impl StartChecks {
         let StartOutcome::Fails(reason) = &attempt.starts else { return None };
         let reason = Message::from_line(reason).context(format!("{} would not start", transition.to.version));
         let control = match transition.old_version() {
-            Some(from) => self.renderer.try_start(from).await.starts,
+            Some(from) => self.renderer.try_start(from, transition.method).await.starts,
             None => StartOutcome::Unknown,
         };
         let result = match control {
@@ -77,7 +77,7 @@ impl StartChecks {
             }
             let attempt = match known {
                 Some(attempt) => attempt,
-                None => self.renderer.try_start(version).await,
+                None => self.renderer.try_start(version, Method::Hot).await,
             };
             let result = match attempt.incomplete {
                 None => CheckResult::Passed,
