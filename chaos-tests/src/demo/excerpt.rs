@@ -13,7 +13,7 @@ static OMITTED: LazyLock<RegexSet> = LazyLock::new(|| {
         r"^[\d:]+Z  rollout \S+ is ",
         r"^(started|reason)  ",
         // The proxies of the demo listen on another port.
-        r" is served on port 80 ",
+        r" is served by the proxy ",
     ])
     .expect("regular expressions")
 });

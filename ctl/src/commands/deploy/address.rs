@@ -77,7 +77,7 @@ fn served_at(spec: &AppSpec, nodes: &[v1::Node]) -> String {
         .filter(|node| node.address.parse().is_ok_and(|address: SocketAddr| !address.ip().is_loopback()))
         .find_map(|node| node.address.rsplit_once(':'));
     let example = host.map(|(host, _)| format!(", such as http://{host}")).unwrap_or_default();
-    format!("{name} is served on port 80 at every address of its hosts{example}")
+    format!("{name} is served by the proxy of each host, by default on port 80{example}")
 }
 
 #[cfg(test)]
