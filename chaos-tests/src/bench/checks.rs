@@ -18,7 +18,7 @@ pub(super) async fn measure(bench: &Benchmarks, report: &mut RunReport) -> anyho
     let daemon = cluster.members()[0].pid().context("the daemon has exited")?;
     let mut checkout = Checkout::of_hello(&directory.join("developer"), &bench.binaries.relupctl).await?;
     cluster.ctl(0).socket().clone_into(&mut checkout.socket);
-    let root = format!("root = \"{}/opt/hello\"", directory.display());
+    let root = format!("root = \"{}/n1/opt/hello\"", directory.display());
     checkout.write(SPEC, &quick_spec(&root, cluster.another_app_port()?))?;
     checkout.configure_at_boot("config :hello, port: System.fetch_env!(\"PORT\")").await?;
     checkout.expect(0, "deploy --yes").await?;

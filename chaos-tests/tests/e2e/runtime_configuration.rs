@@ -10,7 +10,7 @@ async fn a_deploy_evaluates_each_configuration_once_and_never_reuses_that_of_ano
     let mut checkout =
         Checkout::of_hello(&test.path().join("developer"), test.ctl().program()).await.unwrap();
     checkout.socket = test.ctl().socket().to_owned();
-    let root = format!("root = \"{}/opt/hello\"", test.cluster.directory().display());
+    let root = format!("root = \"{}/n1/opt/hello\"", test.cluster.directory().display());
     checkout.write(SPEC, &quick_spec(&root, test.cluster.another_app_port().unwrap())).unwrap();
     let [evaluations, motto] = ["evaluations", "motto"].map(|name| test.path().join(name));
     fs::write(&motto, "first").unwrap();
