@@ -116,7 +116,8 @@ impl<'c> Demo<'c> {
         let record = self.deploy_under_load(&HOT, 0).await?;
         let after = stream.line_with("Welcome!").await?;
         self.expect_greeting("Welcome!").await?;
-        self.expect_on_each_node(&record, &HOT.versions, 1)?;
+        self.proxies.iter().try_for_each(|(node, _)| expect_versions(&record, node, &HOT.versions))?;
+        self.expect_vms(&record, 1)?;
         self.expect_no_failure(&record)?;
         self.show.confirmed("no VM restarted, and the counters in memory lost no visit");
         self.show.confirmed(&format!("one open connection received {before:?}, and later {after:?}"));
@@ -126,7 +127,8 @@ impl<'c> Demo<'c> {
     async fn restart(&self) -> anyhow::Result<Vec<Figure>> {
         self.show.heading("2. A change that needs a restart loses no request");
         let record = self.deploy_under_load(&RESTART, 0).await?;
-        self.expect_on_each_node(&record, &RESTART.versions, 2)?;
+        self.proxies.iter().try_for_each(|(node, _)| expect_versions(&record, node, &RESTART.versions))?;
+        self.expect_vms(&record, 2)?;
         self.expect_no_failure(&record)?;
         self.show.confirmed("on every node, a new VM took over from the old one");
         Ok(figures("restart", &record))
@@ -144,7 +146,11 @@ impl<'c> Demo<'c> {
             failures.iter().any(|(_, why)| why.contains("GREETING")),
             "the broken release never responded: {failures:?}"
         );
-        self.expect_on_each_node(&record, &BROKEN.versions[..1], 1)?;
+        // A request that spans the load may get the old greeting with the new version number.
+        for (node, _) in self.proxies.iter().filter(|(node, _)| node != canary) {
+            expect_versions(&record, node, &BROKEN.versions[..1])?;
+        }
+        self.expect_vms(&record, 1)?;
         let page = self.expect_greeting("Welcome!").await?;
         self.show.confirmed(&format!(
             "the client sent {} requests: {} failed on the canary, {canary}, and none on the other nodes",
@@ -209,11 +215,10 @@ impl<'c> Demo<'c> {
         Ok(page.trim_end().to_owned())
     }
 
-    /// Expects successful responses from exactly these versions and this many VMs, and no gap in any VM's count.
-    fn expect_on_each_node(&self, record: &LoadRecord, versions: &[&str], vms: usize) -> anyhow::Result<()> {
+    /// Expects responses from this many VMs on each node, and no gap in any VM's count.
+    fn expect_vms(&self, record: &LoadRecord, vms: usize) -> anyhow::Result<()> {
         for (node, _) in &self.proxies {
-            let (seen, boots) = (record.versions(node), record.boots(node));
-            ensure!(seen == versions, "versions {seen:?} responded on {node}, instead of {versions:?}");
+            let boots = record.boots(node);
             ensure!(boots == vms, "{boots} VMs responded on {node}, instead of {vms}");
         }
         ensure!(record.counters_lost() == 0, "{} counts were lost or repeated", record.counters_lost());
@@ -228,6 +233,13 @@ impl<'c> Demo<'c> {
         self.show.confirmed(&format!("the client sent {requests} requests, and none failed"));
         Ok(())
     }
+}
+
+/// Expects successful responses from exactly these versions.
+fn expect_versions(record: &LoadRecord, node: &str, versions: &[&str]) -> anyhow::Result<()> {
+    let seen = record.versions(node);
+    ensure!(seen == versions, "versions {seen:?} responded on {node}, instead of {versions:?}");
+    Ok(())
 }
 
 fn figures(step: &str, record: &LoadRecord) -> Vec<Figure> {

@@ -17,7 +17,7 @@ async fn a_deploy_evaluates_each_configuration_once_and_never_reuses_that_of_ano
     checkout.shell("mkdir rel; echo '+S 3:3' > rel/vm.args.eex").await.unwrap();
     let runtime = format!(
         "File.write!({evaluations:?}, \"x\", [:append])\n\
-         config :hello, motto: File.read!({motto:?}), pool: System.schedulers_online()"
+         config :hello, motto: String.to_atom(File.read!({motto:?})), pool: System.schedulers_online()"
     );
     checkout.configure_at_boot(&runtime).await.unwrap();
     checkout.expect(0, "deploy --yes").await.unwrap();
@@ -30,6 +30,7 @@ async fn a_deploy_evaluates_each_configuration_once_and_never_reuses_that_of_ano
     assert_says(&checkout.expect(0, "deploy --yes").await.unwrap(), &["Hot upgrade", "is completed"]);
 
     assert_eq!(fs::read_to_string(&evaluations).unwrap(), "xx", "once for each of the two releases");
-    let configured = checkout.expect(0, "app rpc Application.get_all_env(:hello)").await.unwrap();
-    assert_says(&configured, &["motto: \"second\"", "pool: 3"]);
+    let rendered =
+        format!("cat {}/n1/opt/hello/releases/1.0.0+*/sys.config", test.cluster.directory().display());
+    assert_says(&checkout.shell(&rendered).await.unwrap(), &["{motto,second}", "{pool,3}"]);
 }
