@@ -26,7 +26,7 @@ pub(super) async fn measure(bench: &Benchmarks, report: &mut RunReport) -> anyho
     let [mut boots, mut deploys, mut helpers] = [(); 3].map(|()| Timings::default());
     for number in 0..ROUNDS {
         // Each deploy is the first of its VM, so that it cannot gain from an earlier one.
-        checkout.expect(0, "app restart --yes").await?;
+        checkout.expect(0, "app restart --yes --watch").await?;
         let vm = checkout.expect(0, "app rpc String.to_integer(System.pid)").await?;
         let vm = vm.split_whitespace().find_map(|word| word.parse().ok()).context("no process id")?;
         let (booted, before) = (usage(vm)?, usage(daemon)?);
