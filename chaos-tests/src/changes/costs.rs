@@ -95,7 +95,7 @@ fn manifest(
             module[at..at + name.len()].copy_from_slice(name.as_bytes());
         }
         // Release tools compress modules when they strip them.
-        let mut packed = GzEncoder::new(Vec::new(), Compression::fast());
+        let mut packed = GzEncoder::new(Vec::new(), Compression::default());
         packed.write_all(&module)?;
         all.push((format!("lib/shop-1/ebin/{}.beam", name(number)), packed.finish()?));
     }

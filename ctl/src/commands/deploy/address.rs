@@ -122,6 +122,6 @@ mod tests {
         );
         let anywhere = spec("nodes.labels.role = 'web'\n[proxy]");
         assert!(served_at(&anywhere, &nodes).ends_with("such as http://[fd00::2]"));
-        assert!(served_at(&anywhere, &nodes[..2]).ends_with("its hosts"));
+        assert!(served_at(&anywhere, &nodes[..2]).ends_with("on port 80"));
     }
 }
