@@ -6,7 +6,7 @@ cd "$(dirname "$0")/../../.."
 bugs=node/sim/bugs
 work=$PWD/target/sim/bugs
 results=$work/results.tsv
-seeds=${SEEDS:-300}
+seeds=${SEEDS:-1000}
 patience=${PATIENCE:-600}
 
 build() {
