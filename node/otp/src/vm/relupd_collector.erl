@@ -364,17 +364,27 @@ remember(Path) ->
 is_checked(Path) ->
     is_map_key(Path, ?USUAL_PATHS) orelse ets:member(?PATHS, erlang:phash2(Path)).
 
-%% This runs for every request, and clauses are several times as fast as a search through a list.
-checker(Agent) when is_binary(Agent) ->
-    Begins = fun(Name) -> binary:longest_common_prefix([Agent, Name]) =:= byte_size(Name) end,
-    Others = [<<"ELB-HealthChecker/">>, <<"Amazon-Route53-Health-Check-Service">>, <<"GoogleHC/">>, <<"kube-probe/">>,
-              <<"Consul Health Check">>, <<"Envoy/HC">>, <<"Edge Health Probe">>, <<"Load Balancer Agent">>,
-              <<"Mozilla/5.0 (compatible; Cloudflare-Traffic-Manager/">>],
-    case Begins(<<"relupd/">>) of
-        true -> relupd;
-        false -> case lists:any(Begins, Others) of true -> other; false -> none end
-    end;
+%% This runs for every request, so the first byte selects the few names that are compared. Binary patterns would be
+%% simpler, but OTP 29 cannot load those that OTP 25 compiles.
+checker(Agent) when byte_size(Agent) > 0 -> checker(Agent, agents(binary:first(Agent)));
 checker(_Agent) -> none.
+
+checker(Agent, [{Name, Checker} | Others]) ->
+    case byte_size(Agent) >= byte_size(Name) andalso binary_part(Agent, 0, byte_size(Name)) =:= Name of
+        true -> Checker;
+        false -> checker(Agent, Others)
+    end;
+checker(_Agent, []) -> none.
+
+agents($r) -> [{<<"relupd/">>, relupd}];
+agents($A) -> [{<<"Amazon-Route53-Health-Check-Service">>, other}];
+agents($C) -> [{<<"Consul Health Check">>, other}];
+agents($E) -> [{<<"ELB-HealthChecker/">>, other}, {<<"Envoy/HC">>, other}, {<<"Edge Health Probe">>, other}];
+agents($G) -> [{<<"GoogleHC/">>, other}];
+agents($L) -> [{<<"Load Balancer Agent">>, other}];
+agents($M) -> [{<<"Mozilla/5.0 (compatible; Cloudflare-Traffic-Manager/">>, other}];
+agents($k) -> [{<<"kube-probe/">>, other}];
+agents(_First) -> [].
 
 bucket(Milliseconds, Index) when Milliseconds =< 0; Index =:= ?LAST_BUCKET -> Index;
 bucket(Milliseconds, Index) -> bucket(Milliseconds bsr 1, Index + 1).
