@@ -249,8 +249,8 @@ fn figures(step: &str, record: &LoadRecord) -> Vec<Figure> {
     ]
 }
 
-/// One response that never ends. Unlike an idle connection, which the proxy could keep by itself, it ends with the
-/// app's process.
+/// A streaming response. The proxy could keep an idle connection open across a restart, but a stream closes when the
+/// app's process exits.
 struct Stream(Lines<BufReader<TcpStream>>);
 
 impl Stream {
