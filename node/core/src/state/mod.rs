@@ -23,6 +23,7 @@ pub mod key_access;
 pub mod late_crash;
 mod legality;
 pub mod node;
+mod plan;
 pub mod proposer;
 pub mod purpose;
 mod rebuilds;
