@@ -424,6 +424,11 @@ fn the_link_sends_tags_only_to_a_daemon_that_asks_for_them() {
 }
 
 #[test]
+fn a_stop_waits_for_output_sockets_and_programs() {
+    run_with_modules("stopping", "link.sock", "nothing was lost");
+}
+
+#[test]
 fn the_collector_counts_each_request_and_crash_once() {
     run_with_modules("collected", "link.sock", "all counts are right");
 }

@@ -44,6 +44,7 @@ start(SocketPath) ->
         undefined ->
             relupd_collector:booted(),
             relupd_boot:finish(),
+            relupd_stop:install(),
             Starter = self(),
             Keeper = spawn(?MODULE, keeper, [Starter, SocketPath]),
             receive {Keeper, started} -> ok after 5000 -> {error, timeout} end;
