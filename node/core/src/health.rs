@@ -257,6 +257,16 @@ mod tests {
         assert_eq!(judge.health().flag(), Some(false));
     }
 
+    /// Guards existing specs: an app may need the rounds after its grace period to start.
+    #[test]
+    fn an_app_may_start_as_late_as_the_last_round_that_could_fail_it() {
+        let mut judge = judge_at(100);
+        rounds(&mut judge, 100, "------------");
+        assert_eq!(judge.health().verdict, Verdict::Unknown);
+        rounds(&mut judge, 112, "++");
+        assert_eq!(judge.health().flag(), Some(true));
+    }
+
     #[test]
     fn grace_ends_with_the_first_healthy_verdict() {
         let mut judge = judge_at(100);

@@ -22,6 +22,14 @@ const LOCAL_DATABASES: [&str; 10] = [
 
 const HTTPS: &str = "# https = { accept_terms = true } # certificates from Let's Encrypt: https://letsencrypt.org/repository/";
 
+/// With the defaults, a release that never becomes healthy fails 10 to 17 s after `start_grace`. These leave time to
+/// roll it back within 8 s. The defaults stay, because an app that passes today may need that time to start.
+const HEALTH: [&str; 3] = [
+    "[health]",
+    "interval = \"2s\"",
+    "unhealthy_after = 2 # failed rounds in a row; raise it to tolerate longer pauses, at the cost of later rollbacks",
+];
+
 const OVERLAP: &str = "\
 # Two instances run briefly during a restart, so a scheduled job may run twice.
 restart = \"overlap\" # if it must not, remove this line; the proxy then holds requests instead";
@@ -92,6 +100,7 @@ impl<'f> Serving<'f> {
                 (port.text, format!("the port in {port}; "))
             }
             Self::Direct(None) => {
+                draft.spec += &format!("\n# {}\n", HEALTH.join("\n# "));
                 draft.spec += "\n# [[health.check]]\n# http = \"http://127.0.0.1:8080/health\"\n";
                 return draft
                     .note("init found no port, so only the VM is watched; add a health check to the spec");
@@ -112,6 +121,7 @@ impl<'f> Serving<'f> {
         if path.is_some() && web::forces_tls(facts) {
             lines.push("headers = { x-forwarded-proto = \"https\" }".to_owned());
         }
+        draft.spec += &format!("\n{}\n", HEALTH.join("\n"));
         draft.section("[[health.check]]", &lines);
     }
 }

@@ -8,7 +8,7 @@ use crate::project::tool::Tool;
 use relupd_core::ids::AppName;
 use std::collections::BTreeSet;
 
-/// With the default health policy, 5 s is enough for the two rounds of checks that make a node healthy.
+/// Even with the default health policy, 5 s is enough for the two rounds of checks that make a node healthy.
 const BAKES: [&str; 2] = [
     "canary_bake = \"30s\" # how long the first host must stay healthy before the others follow",
     "bake = \"5s\" # the same for each other host; all are watched until the last one is done",
@@ -178,7 +178,7 @@ mod tests {
             phoenix("bandit ecto_sql", &[("lib/release.ex", "defmodule Shop.Release do\n def migrate do")]);
         insta::assert_snapshot!([draft.spec, draft.lacks.join("\n"), draft.notes.join("\n")].join("\n"));
         let stock = phoenix("ecto_sql", &[]).spec;
-        assert!(stock.lines().count() <= 30 && stock.contains("fetch_env!(:shop, :ecto_repos)"), "{stock}");
+        assert!(stock.lines().count() <= 34 && stock.contains("fetch_env!(:shop, :ecto_repos)"), "{stock}");
     }
 
     #[test]
@@ -240,6 +240,20 @@ mod tests {
         ] {
             let lacks = draft("cowboy mist", &[(path, text)]).lacks.concat();
             assert!(lacks.contains(expected) && lacks.is_empty() == expected.is_empty(), "{text}: {lacks}");
+        }
+    }
+
+    #[test]
+    fn a_release_that_never_becomes_healthy_fails_within_six_seconds_of_its_grace() {
+        let without_a_port = draft("", &[]).spec;
+        let (before, health) = without_a_port.split_once("# [health]").unwrap();
+        let (health, after) = health.split_once("/health\"").unwrap();
+        let uncommented = format!("{before}[health]{}/health\"{after}", health.replace("\n# ", "\n"));
+        for spec in [phoenix("bandit", &[]).spec, uncommented] {
+            let health = parse(&spec).unwrap().health;
+            let timeout = health.checks[0].timeout;
+            let delay = health.interval.max(timeout) * health.unhealthy_after + timeout;
+            assert!(delay.as_millis() <= 6000, "{spec}");
         }
     }
 
