@@ -22,6 +22,16 @@ slow)
     ;;
 esac
 
+# A VM that waits busily takes a core from the other tests. This reaches mix; see also chaos-tests/src/checkout.rs.
+export ELIXIR_ERL_OPTIONS="+sbwt none +sbwtdcpu none +sbwtdio none"
+
+# Whether a directory has 4 GiB free, and programs in it can run. In a container, /dev/shm often has neither.
+can_hold_clusters() {
+    local free
+    free=$(df -Pk "$1" 2>/dev/null | awk 'NR == 2 { print $4 }') || return 1
+    [ "${free:-0}" -ge $((4 * 1024 * 1024)) ] && [ -w "$1" ] && ! grep -q " $1 .*noexec" /proc/mounts
+}
+
 # The samples use the core that is idle while the daemon's library compiles.
 nice -n 19 ./deploy/samples.sh "${apps[@]}" &
 samples=$!
@@ -40,6 +50,10 @@ while read -r module why; do
 done <<<"$unmet"
 # In CI a skip fails the run anyway, so fail before the tests.
 [ "${CI:-}" != true ] || report_skips
+
+# A daemon syncs each file that it stores, and the whole file system for each release that it places. On a disk, each test
+# would wait for the writes of all others. Tests of power cuts mount disks of their own.
+if [ -z "${TMPDIR:-}" ] && can_hold_clusters /dev/shm; then export TMPDIR=/dev/shm; fi
 
 status=0
 "$CARGO" nextest run "${selection[@]}" -E "$filter" || status=$?

@@ -6,7 +6,9 @@ mod needs_hosts {
     use std::process::Command;
 
     fn run(arguments: &[&str]) {
-        let output = Command::new(env!("CARGO_BIN_EXE_chaos")).args(arguments).output().unwrap();
+        let mut chaos = Command::new(env!("CARGO_BIN_EXE_chaos"));
+        // The directory may not exist in the images that it builds.
+        let output = chaos.args(arguments).env_remove("TMPDIR").output().unwrap();
         let stdout = String::from_utf8_lossy(&output.stdout);
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{stdout}\n{stderr}");

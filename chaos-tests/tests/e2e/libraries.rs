@@ -23,7 +23,9 @@ async fn the_status_names_a_replaced_library_until_the_app_is_restarted() {
     // The VM loads a private copy of a library that this test has loaded too.
     let maps = fs::read_to_string("/proc/self/maps").unwrap();
     let original = maps.split_whitespace().find(|word| word.contains("/libgcc_s")).unwrap();
-    let directory = test.path().canonicalize().unwrap().join("libraries");
+    // The test's own directory may be in /dev/shm, and relupd ignores what a VM maps from there.
+    let temporary = tempfile::tempdir_in("/tmp").unwrap();
+    let directory = temporary.path().canonicalize().unwrap().join("libraries");
     let (library, update) = (directory.join("libpreloaded.so"), directory.join("update"));
     fs::create_dir(&directory).unwrap();
     fs::copy(original, &library).unwrap();
