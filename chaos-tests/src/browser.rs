@@ -103,7 +103,7 @@ impl Browser {
 
     /// Waits until the page shows all of these texts.
     pub async fn shows(&self, texts: &[&str]) -> anyhow::Result<()> {
-        wait::closely(&format!("the page shows {texts:?}"), PATIENCE, async || {
+        wait::closely_if_measured(&format!("the page shows {texts:?}"), PATIENCE, async || {
             let shown = self.evaluate("document.body.innerText").await?;
             let shown = shown.as_str().unwrap_or_default();
             ensure!(texts.iter().all(|text| shown.contains(text)), "it shows:\n{shown}");
@@ -122,7 +122,7 @@ impl Browser {
         button.send_keys("\n").await?;
         self.inspect("confirmation").await?;
         self.client.find(Locator::Css("dialog[open] #confirm")).await?.send_keys("\n").await?;
-        wait::closely("the action is done", PATIENCE, async || {
+        wait::until("the action is done", PATIENCE, async || {
             let open = self.evaluate("document.querySelector('dialog[open]')?.innerText ?? null").await?;
             ensure!(open.is_null(), "the dialog shows {open}");
             Ok(Some(()))

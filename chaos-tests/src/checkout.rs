@@ -1,6 +1,7 @@
 //! A developer's git checkout, by default of the project in `chaos-tests/hello`, and a client of that app.
 
 use crate::changes::copy;
+use crate::wait::is_under_nextest;
 use anyhow::{Context as _, ensure};
 use std::fs;
 use std::net::SocketAddr;
@@ -12,6 +13,9 @@ use tokio::process::Command;
 
 const PROJECT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/hello");
 const TOOLS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/tools/usr/bin");
+
+/// A VM that waits busily takes a core from the other tests. Suites that measure keep the defaults, as users do.
+pub const NO_BUSY_WAIT: &str = "+sbwt none +sbwtdcpu none +sbwtdio none";
 
 pub const GREETING: &str = "lib/greeting.ex";
 pub const SPEC: &str = "relupd.app.toml";
@@ -38,6 +42,10 @@ impl Checkout {
     pub async fn of_hello(home: &Path, relupctl: &Path) -> anyhow::Result<Self> {
         let checkout = Self::empty(home, relupctl)?;
         copy(Path::new(PROJECT), &checkout.directory).await?;
+        if is_under_nextest() {
+            fs::create_dir_all(checkout.directory.join("rel"))?;
+            checkout.write("rel/vm.args.eex", &format!("{NO_BUSY_WAIT}\n"))?;
+        }
         checkout.shell("git init -q").await?;
         checkout.commit("Greet visitors").await?;
         Ok(checkout)
@@ -48,6 +56,9 @@ impl Checkout {
             format!("{}/bin:{}:{TOOLS}", self.home.display(), std::env::var("PATH").unwrap_or_default());
         let mut command = Command::new(if self.machine.is_some() { Path::new("nsenter") } else { program });
         command.env_clear().envs([("PATH", &*path), ("LANG", "C.UTF-8")]).env("HOME", &self.home);
+        if is_under_nextest() {
+            command.env("ERL_AFLAGS", NO_BUSY_WAIT);
+        }
         match self.machine {
             Some(pid) => command
                 .args([&format!("--target={pid}"), "--net", "--mount", "env", "--chdir"])

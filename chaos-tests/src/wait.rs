@@ -42,8 +42,15 @@ impl Patience {
     }
 }
 
+/// Whether this is a test, which shares the machine with others, and not a suite that may measure.
+pub(crate) fn is_under_nextest() -> bool {
+    env::var_os("NEXTEST").is_some()
+}
+
 fn current_slowdown() -> Option<f64> {
-    env::var_os("NEXTEST")?;
+    if !is_under_nextest() {
+        return None;
+    }
     slowdown(&fs::read_to_string("/proc/loadavg").ok()?, available_parallelism().ok()?.get())
 }
 
@@ -80,6 +87,16 @@ pub async fn closely<T>(
     poll: impl AsyncFnMut() -> anyhow::Result<Option<T>>,
 ) -> anyhow::Result<T> {
     every(SHORT_INTERVAL, what, patience, poll).await
+}
+
+/// For polls that are expensive, but end a measured time: like [`until`] in a test, and like [`closely`] otherwise.
+pub(crate) async fn closely_if_measured<T>(
+    what: &str,
+    patience: Duration,
+    poll: impl AsyncFnMut() -> anyhow::Result<Option<T>>,
+) -> anyhow::Result<T> {
+    let interval = if is_under_nextest() { INTERVAL } else { SHORT_INTERVAL };
+    every(interval, what, patience, poll).await
 }
 
 async fn every<T>(

@@ -1,6 +1,7 @@
 //! An Elixir app with a database. Its schema changes with a version, and the migration of the next one fails.
 
 use super::{SceneContext, expect_phase};
+use crate::checkout::NO_BUSY_WAIT;
 use crate::cluster::free_port;
 use crate::ctl::RolloutJson;
 use crate::report::Figure;
@@ -31,6 +32,7 @@ root = "{directory}/{{{{node.name}}}}/opt/guestbook"
 [environment]
 DATABASE = "{directory}/guestbook.db"
 DATABASE_PASSWORD = "{{{{secret.DATABASE_PASSWORD}}}}"
+ERL_FLAGS = "{NO_BUSY_WAIT}"
 LC_ALL = "C.UTF-8"
 LISTEN_IP = "{{{{node.address}}}}"
 PORT = "{port}"

@@ -2,6 +2,7 @@
 
 use crate::support::{TestCluster, assert_says};
 use chaos_tests::artifacts::ElixirSamples;
+use chaos_tests::checkout::NO_BUSY_WAIT;
 use chaos_tests::cluster::free_port;
 use chaos_tests::crash::{CrashFault, FailPoints};
 use chaos_tests::{http, wait};
@@ -17,6 +18,7 @@ fn spec(test: &TestCluster, app: SocketAddr) -> String {
 root = "{directory}/{{{{node.name}}}}/opt/greeter"
 
 [environment]
+ERL_FLAGS = "{NO_BUSY_WAIT}"
 LC_ALL = "C.UTF-8"
 RELEASE_NODE = "greeter-{port}"
 PORT = "{port}"

@@ -14,7 +14,7 @@ async fn a_deploy_evaluates_each_configuration_once_and_never_reuses_that_of_ano
     checkout.write(SPEC, &quick_spec(&root, test.cluster.another_app_port().unwrap())).unwrap();
     let [evaluations, motto] = ["evaluations", "motto"].map(|name| test.path().join(name));
     fs::write(&motto, "first").unwrap();
-    checkout.shell("mkdir rel; echo '+S 3:3' > rel/vm.args.eex").await.unwrap();
+    checkout.shell("mkdir -p rel; echo '+S 3:3' >> rel/vm.args.eex").await.unwrap();
     let runtime = format!(
         "File.write!({evaluations:?}, \"x\", [:append])\n\
          config :hello, motto: String.to_atom(File.read!({motto:?})), pool: System.schedulers_online()"

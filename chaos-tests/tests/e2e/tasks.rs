@@ -1,6 +1,7 @@
 //! Tasks, hooks and secrets, with an app that has a database.
 
 use crate::support::{TestCluster, assert_says};
+use chaos_tests::checkout::NO_BUSY_WAIT;
 use chaos_tests::cluster::free_port;
 use chaos_tests::ctl::{Ctl, RolloutJson, TaskJson};
 use chaos_tests::report::RunReport;
@@ -33,6 +34,7 @@ root = "DIR/{{{{node.name}}}}/opt/guestbook"
 [environment]
 DATABASE = "DIR/guestbook.db"
 DATABASE_PASSWORD = "none"
+ERL_FLAGS = "{NO_BUSY_WAIT}"
 LISTEN_IP = "{{{{node.address}}}}"
 PORT = "{}"
 RELEASE_DISTRIBUTION = "none"
