@@ -26,6 +26,12 @@ mod needs_hosts {
     }
 
     #[test]
+    fn three_bare_hosts_are_set_up_and_get_a_deploy_over_ssh() {
+        run(&["hosts", "--hosts", "3", "setup", "--quick"]);
+    }
+
+    #[test]
+    #[ignore = "slow: make test-all runs it"]
     fn bare_hosts_are_set_up_and_reached_over_ssh() {
         run(&["hosts", "--hosts", "5", "setup"]);
     }

@@ -70,6 +70,7 @@ async fn a_syntax_error_in_after_load_refuses_the_plan() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn an_aborted_upgrade_converts_the_state_back_in_the_same_vm() {
     let ((_directory, suite), change) = (suite(), change("code-change-up-and-down"));
     let mut stage = suite.stage("stage", "erlang").await.unwrap();

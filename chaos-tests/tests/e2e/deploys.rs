@@ -33,19 +33,17 @@ async fn visit(app: SocketAddr) -> String {
     Visitor::connect(app).await.unwrap().visit().await.unwrap()
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_checkout_goes_through_a_day_of_deploys() {
-    let test = TestCluster::formed(2).await;
-    let (checkout, app) = hello(&test).await;
+/// Makes the spec use the secrets A and B, and sets them.
+async fn import_secrets(checkout: &Checkout) {
     checkout.edit(SPEC, "PORT =", "A = \"{{secret.A}}\", B = \"{{secret.B}}\", PORT =").unwrap();
-    says(&checkout, 1, "deploy --yes", &["these secrets of hello are not set: A, B"]).await;
+    says(checkout, 1, "deploy --yes", &["these secrets of hello are not set: A, B"]).await;
     assert!(!checkout.directory.join("_build").exists());
     checkout.write(".env", "A=real\nB=$(op read op://shop/B)\n").unwrap();
-    says(&checkout, 1, "app secret import .env", &["line 2: B is a command", "app secret import hello -"])
+    says(checkout, 1, "app secret import .env", &["line 2: B is a command", "app secret import hello -"])
         .await;
     checkout.write(".env.production", "A=ecto://$USER@db\n").unwrap();
     says(
-        &checkout,
+        checkout,
         0,
         "app secret import .env.production",
         &["would read A on line 1 differently", "git does not ignore .env.production"],
@@ -53,8 +51,23 @@ async fn a_checkout_goes_through_a_day_of_deploys() {
     .await;
     checkout.shell("rm .env.production").await.unwrap();
     checkout.write(".env", "export A='p$ss word' # comment\r\nB=\"one\ntwo\"\nC=\n").unwrap();
-    says(&checkout, 1, "app secret import helo .env", &["this project's app is hello"]).await;
-    says(&checkout, 0, "app secret import .env", &["secret B set for app hello", "skipped C"]).await;
+    says(checkout, 1, "app secret import helo .env", &["this project's app is hello"]).await;
+    says(checkout, 0, "app secret import .env", &["secret B set for app hello", "skipped C"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn missing_secrets_stop_a_deploy_before_the_build_and_are_imported_from_a_file() {
+    let test = TestCluster::formed(1).await;
+    let (checkout, _) = hello(&test).await;
+    import_secrets(&checkout).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
+async fn a_checkout_goes_through_a_day_of_deploys() {
+    let test = TestCluster::formed(2).await;
+    let (checkout, app) = hello(&test).await;
+    import_secrets(&checkout).await;
     checkout.commit("Use secrets").await.unwrap();
     says(
         &checkout,

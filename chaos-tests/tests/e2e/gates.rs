@@ -126,6 +126,7 @@ async fn the_collector_sees_each_crash_once_and_survives_a_storm() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn crashed_sessions_and_outages_roll_a_single_node_back() {
     let (_directory, stage) = stage(1, BROKEN).await;
     let deploy = async |lines: &str| {

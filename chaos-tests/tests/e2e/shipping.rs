@@ -51,6 +51,7 @@ async fn nothing_of_an_earlier_build_is_deployed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn the_cookie_changes_only_if_the_project_changes_it() {
     let test = TestCluster::formed(1).await;
     let (checkout, _) = hello(&test).await;

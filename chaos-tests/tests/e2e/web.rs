@@ -11,6 +11,7 @@ use reqwest::Method;
 const MARKUP: &str = "<img src=x onerror=alert(1)>";
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn an_operator_follows_and_controls_rollouts() {
     let directory = tempfile::Builder::new().prefix("relupd-e2e-").tempdir().unwrap();
     let releases = Releases::build(directory.path(), 1).await.unwrap();

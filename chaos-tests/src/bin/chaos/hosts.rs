@@ -49,7 +49,11 @@ enum Scene {
         full: bool,
     },
     /// Set up bare hosts over ssh from a laptop on their public network, and deploy from there and from CI; on five hosts
-    Setup,
+    Setup {
+        /// Only set up, deploy and use the tunnel; on three hosts
+        #[arg(long)]
+        quick: bool,
+    },
     /// Deploy from a laptop without Erlang, which builds on a host, with and without an image; on three hosts
     Builder {
         /// OTP of the hosts' and the image's Debian: 25, 27 or 29 [default: 25]
@@ -255,7 +259,8 @@ async fn play(
             return walk::play(hosts, samples, walk_options, Show::Stdout).await;
         }
         Scene::Ansible => report.extend(ansible::play(hosts, samples, Show::Stdout).await?),
-        Scene::Setup => report.extend(setup::play(hosts, Show::Stdout).await?),
+        Scene::Setup { quick: true } => report.extend(setup::play_quick(hosts, Show::Stdout).await?),
+        Scene::Setup { quick: false } => report.extend(setup::play(hosts, Show::Stdout).await?),
         Scene::Builder { .. } => setup::builder::play(hosts, &arguments.downloads()?, Show::Stdout).await?,
         Scene::Rotation => {
             report.extend(rotation::play(hosts, &arguments.choirs().await?, Show::Stdout).await?)

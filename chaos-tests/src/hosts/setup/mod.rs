@@ -31,19 +31,7 @@ pub async fn play(hosts: &mut ContainerHosts, show: Show) -> anyhow::Result<Vec<
     refusals(hosts, &laptop).await?;
     show.confirmed("a blocked port and a public network are named before anything changes");
 
-    let begun = monotonic();
-    let done = laptop
-        .says(0, &format!("setup --yes {}", roots(&[1, 2, 3])), &["10.77.0.0/24", "3 hosts ready"])
-        .await?;
-    let figure = Figure::seconds("setup_three_hosts_s", monotonic().since(begun), Some(BOUND));
-    show.say(&done);
-    check_sample("README.md", "a setup", &done)?;
-    laptop.says(0, "deploy --yes", &["completed"]).await?;
-    laptop.says(0, &format!("setup --yes {}", roots(&[3, 1, 2])), &["nothing to do"]).await?;
-    show.confirmed(
-        "three bare hosts run the app after init, setup and deploy; a second setup has nothing to do",
-    );
-
+    let figure = first_three(&laptop, show).await?;
     add_fourth(hosts, &laptop).await?;
     show.confirmed("a fourth host joined after an interruption at each step, while a fifth was down");
     single_host(hosts, &laptop).await?;
@@ -58,13 +46,45 @@ pub async fn play(hosts: &mut ContainerHosts, show: Show) -> anyhow::Result<Vec<
         "setup names the program that holds port 80; without it, the app responds through the proxy",
     );
 
+    check_ssh_log(hosts, &laptop).await?;
+    Ok(vec![figure])
+}
+
+/// The short form of [`play`], on three bare hosts: without refusals, interruptions, CI or a proxy.
+pub async fn play_quick(hosts: &ContainerHosts, show: Show) -> anyhow::Result<Vec<Figure>> {
+    ensure!(hosts.all().len() == 3, "this scene needs three hosts");
+    let laptop = prepare(hosts).await?;
+    let figure = first_three(&laptop, show).await?;
+    through_tunnel(hosts, &laptop).await?;
+    show.confirmed("push, logs and the console work through ssh");
+    check_ssh_log(hosts, &laptop).await?;
+    Ok(vec![figure])
+}
+
+async fn first_three(laptop: &Laptop, show: Show) -> anyhow::Result<Figure> {
+    let begun = monotonic();
+    let done = laptop
+        .says(0, &format!("setup --yes {}", roots(&[1, 2, 3])), &["10.77.0.0/24", "3 hosts ready"])
+        .await?;
+    let figure = Figure::seconds("setup_three_hosts_s", monotonic().since(begun), Some(BOUND));
+    show.say(&done);
+    check_sample("README.md", "a setup", &done)?;
+    laptop.says(0, "deploy --yes", &["completed"]).await?;
+    laptop.says(0, &format!("setup --yes {}", roots(&[3, 1, 2])), &["nothing to do"]).await?;
+    show.confirmed(
+        "three bare hosts run the app after init, setup and deploy; a second setup has nothing to do",
+    );
+    Ok(figure)
+}
+
+async fn check_ssh_log(hosts: &ContainerHosts, laptop: &Laptop) -> anyhow::Result<()> {
     let arguments = laptop.checkout.shell("cat ~/ssh.log").await?;
     ensure!(arguments.contains("'join' '-'"), "ssh's arguments were not recorded");
     let token = hosts.all()[1].run(&["relupctl", "cluster", "token"]).await?;
     for secret in [&token[..8], "PRIVATE KEY", PASSWORD] {
         ensure!(!arguments.contains(secret), "{secret} was an argument of ssh");
     }
-    Ok(vec![figure])
+    Ok(())
 }
 
 async fn prepare(hosts: &ContainerHosts) -> anyhow::Result<Laptop> {
