@@ -18,6 +18,7 @@ main([Path]) ->
     supervised(),
     supervised_beside_another_crash(),
     requests(),
+    latencies(),
     health_checks(),
     bandit_exceptions(),
     broken_clients(),
@@ -76,12 +77,20 @@ requests() ->
     [emit([phoenix, endpoint, Step], #{}) || Step <- [start, start, stop]],
     #{started := 1, requests := 1} = sample().
 
+latencies() ->
+    [ok = relupd_collector:request([cowboy, request, stop], #{duration => Microseconds}, #{}, 1000)
+     || Microseconds <- [0, 999, 1000, 1999, 2000, 16383999, 16384000, 1000000000]],
+    #{latencies := {2, 2, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 2}} = sample().
+
 health_checks() ->
     emit([cowboy, request, stop], #{req => #{path => <<"/up">>, headers => #{}}, resp_status => 503}),
     #{server_errors := 1, health_checks := 1, failed_checks := 1} = sample(),
     Cases = [{"/ok", "curl/8", 200, 0}, {"/ok", "relupd/0.4.0", 200, 1}, {"/ok", "curl/8", 200, 1},
              {"/ok", "relupd/0.4.0", undefined, 0}, {"/cart", "kube-probe/1.30", 204, 1},
-             {"/cart", "curl/8", 200, 0}, {"/", "relupd/0.4.0", 200, 1}, {"/", "curl/8", 200, 0}],
+             {"/cart", "curl/8", 200, 0}, {"/", "relupd/0.4.0", 200, 1}, {"/", "curl/8", 200, 0},
+             {"/status/database", "curl/8", 200, 0}, {"/status/database", "relupd/0.4.0", 200, 1},
+             {"/status/database", "curl/8", 200, 1}, {"/orders/12345678", "curl/8", 200, 0},
+             {"/cart", "kube-proxy/1.30", 200, 0}, {"/healthcheck", "", 200, 1}],
     [begin
          Request = #{path => list_to_binary(Path), headers => #{<<"user-agent">> => list_to_binary(Agent)}},
          emit([cowboy, request, stop], #{req => Request, resp_status => Status}),
@@ -135,15 +144,16 @@ lost_collector() ->
     exit(whereis(relupd_collector), kill),
     receive {'DOWN', Monitor, _, _, _} -> ok end,
     ok = relupd_collector:installing(),
-    #{follows_gap := true} = sample().
+    #{follows_gap := true, requests := 0} = sample(),
+    emit([cowboy, request, stop], #{req => #{path => <<"/up">>, headers => #{}}, resp_status => 200}),
+    #{follows_gap := false, requests := 1, health_checks := 1} = sample().
 
 conn() ->
     #{'__struct__' => 'Elixir.Plug.Conn', request_path => <<"/cart">>, req_headers => [], remote_ip => {203, 0, 113, 9}, status => nil}.
 
 %% Calls the handler as telemetry would.
 emit(Event, Metadata) ->
-    #{filters := [{relupd_collector, {_, Counters}} | _]} = logger:get_primary_config(),
-    ok = relupd_collector:request(Event, #{duration => 1}, Metadata, {Counters, 1}).
+    ok = relupd_collector:request(Event, #{duration => 1}, Metadata, 1).
 
 waiting() ->
     proc_lib:spawn(fun() -> receive Last -> Last() end end).

@@ -20,6 +20,8 @@
 -define(USUAL_PATHS, #{<<"/health">> => true, <<"/healthz">> => true, <<"/healthcheck">> => true, <<"/_health">> => true,
                        <<"/up">> => true, <<"/ping">> => true, <<"/ready">> => true, <<"/readyz">> => true,
                        <<"/livez">> => true}).
+%% The paths of health checks are marked by their length, modulo this. Most requests then need no lookup of their path.
+-define(LENGTHS, 64).
 %% A key in the dictionary of Bandit's processes: `open` during a request, and `failed` after its exception event.
 -define(REQUEST, '$relupd_request').
 %% The indexes of the counters. Bucket N holds the requests that took less than 2^N ms, and the last one all slower ones.
@@ -95,11 +97,24 @@ init() ->
             ?MODULE = ets:new(?MODULE, [named_table, public, {write_concurrency, true}]),
             ?LONG_LIVED = ets:new(?LONG_LIVED, [named_table, public]),
             ?PATHS = ets:new(?PATHS, [named_table, public, {read_concurrency, true}]),
-            Counters = counters:new(?LAST_BUCKET, [write_concurrency]),
+            Counters = shared_counters(),
             _ = attach(Counters),
             loop(#state{counters = Counters, totals = totals(Counters), memory = memory(), at = relupd_sys:now_ms()})
     catch
         error:badarg -> ok
+    end.
+
+%% Telemetry copies a handler's configuration for each event, which is slow for a reference, so the handler finds its
+%% arrays in a persistent term. A restarted collector reuses them, because replacing the term would scan every process.
+shared_counters() ->
+    case persistent_term:get(?MODULE, none) of
+        {Counters, _Lengths} ->
+            Counters;
+        none ->
+            {Counters, Lengths} = {counters:new(?LAST_BUCKET, [write_concurrency]), atomics:new(?LENGTHS, [])},
+            lists:foreach(fun(Path) -> mark_length(Path, Lengths) end, maps:keys(?USUAL_PATHS)),
+            persistent_term:put(?MODULE, {Counters, Lengths}),
+            Counters
     end.
 
 loop(State) ->
@@ -179,14 +194,14 @@ attach(Counters) ->
         #{filters := [{?MODULE, Filter} | _]} -> ok;
         #{} -> _ = logger:remove_primary_filter(?MODULE), logger:add_primary_filter(?MODULE, Filter)
     end,
-    try whereis(telemetry_handler_table) =/= undefined andalso attach_requests(request_events(), Counters)
+    try whereis(telemetry_handler_table) =/= undefined andalso attach_requests(request_events())
     catch _:_ -> false
     end.
 
-attach_requests([], _Counters) ->
+attach_requests([]) ->
     false;
-attach_requests([Event | _] = Events, Counters) ->
-    Config = {Counters, erlang:convert_time_unit(1, millisecond, native)},
+attach_requests([Event | _] = Events) ->
+    Config = erlang:convert_time_unit(1, millisecond, native),
     case [Known || #{id := ?MODULE, config := Known} <- telemetry(list_handlers, [Event])] of
         [Config] -> true;
         _ ->
@@ -278,11 +293,12 @@ count_crash({Crash, Client, Ended}, Counters) ->
     end andalso ets:update_counter(?MODULE, Crash, [{2, 1}, {4, LongLived}], {Crash, 0, Client, 0}).
 
 %% A telemetry handler. Telemetry would detach one that raises, and log that.
--spec request([atom()], map(), map(), {counters:counters_ref(), PerMillisecond :: pos_integer()}) -> ok.
-request([Library, _, Step] = Event, Measurements, Metadata, {Counters, PerMillisecond}) ->
+-spec request([atom()], map(), map(), PerMillisecond :: pos_integer()) -> ok.
+request([Library, _, Step] = Event, Measurements, Metadata, PerMillisecond) ->
     try
+        {Counters, Lengths} = persistent_term:get(?MODULE),
         _ = begins(Library, Step) andalso not is_stream(Metadata) andalso counters:add(Counters, ?STARTED, 1),
-        _ = Step =:= start orelse count_end(Event, Measurements, Metadata, Counters, PerMillisecond),
+        _ = Step =:= start orelse count_end(Event, Measurements, Metadata, Counters, Lengths, PerMillisecond),
         _ = follow_bandit(Event, Metadata, Counters),
         ok
     catch
@@ -301,8 +317,9 @@ is_stream(#{req := #{path := Path, headers := Headers}}) ->
 is_stream(_Metadata) ->
     false.
 
+%% `binary_part` allocates memory, so the last byte is compared first, here and in `checker`.
 is_long_poll(Path) ->
-    byte_size(Path) >= 9 andalso binary_part(Path, byte_size(Path), -9) =:= <<"/longpoll">>.
+    byte_size(Path) >= 9 andalso binary:last(Path) =:= $l andalso binary_part(Path, byte_size(Path), -9) =:= <<"/longpoll">>.
 
 is_event_stream(Accepted) ->
     Accepted =:= <<"text/event-stream">>.
@@ -314,16 +331,16 @@ header(Name, [_ | Others]) -> header(Name, Others);
 header(_Name, []) -> <<>>.
 
 %% The client gave up before the app responded, so the request still counts as one that hangs.
-count_end([cowboy, _, stop], _Measurements, #{error := _, resp_status := undefined}, _Counters, _PerMillisecond) ->
+count_end([cowboy, _, stop], _Measurements, #{error := _, resp_status := undefined}, _Counters, _Lengths, _PerMillisecond) ->
     ok;
-count_end(Event, Measurements, Metadata, Counters, PerMillisecond) ->
+count_end(Event, Measurements, Metadata, Counters, Lengths, PerMillisecond) ->
     case Measurements of
-        #{duration := Duration} -> counters:add(Counters, bucket(Duration div PerMillisecond, ?FIRST_BUCKET), 1);
+        #{duration := Duration} -> counters:add(Counters, bucket(Duration, PerMillisecond, ?FIRST_BUCKET), 1);
         #{} -> counters:add(Counters, ?UNTIMED, 1)
     end,
     Status = status(Event, Metadata),
     HasFailed = Status =/= unanswered andalso Status >= 500,
-    IsCheck = Status =/= unanswered andalso is_health_check(Metadata),
+    IsCheck = Status =/= unanswered andalso is_health_check(Metadata, Lengths),
     _ = HasFailed andalso counters:add(Counters, ?SERVER_ERRORS, 1),
     _ = IsCheck andalso counters:add(Counters, ?HEALTH_CHECKS, 1),
     HasFailed andalso IsCheck andalso counters:add(Counters, ?FAILED_CHECKS, 1).
@@ -341,28 +358,39 @@ follow_bandit([bandit, _, exception], Metadata, Counters) ->
 follow_bandit(_Event, _Metadata, _Counters) ->
     ok.
 
-is_health_check(#{conn := #{request_path := Path, req_headers := Headers}}) ->
-    is_health_check(Path, Headers);
-is_health_check(#{req := #{path := Path, headers := Headers}}) ->
-    is_health_check(Path, Headers);
-is_health_check(_Metadata) ->
+is_health_check(#{conn := #{request_path := Path, req_headers := Headers}}, Lengths) ->
+    is_health_check(Path, Headers, Lengths);
+is_health_check(#{req := #{path := Path, headers := Headers}}, Lengths) ->
+    is_health_check(Path, Headers, Lengths);
+is_health_check(_Metadata, _Lengths) ->
     false.
 
 %% Many load balancers send no user agent, but use the same path as relupd. Users request `/` too, and relupd's own checks
 %% pass through no proxy.
-is_health_check(Path, Headers) ->
+is_health_check(Path, Headers, Lengths) ->
     case checker(header(<<"user-agent">>, Headers)) of
-        relupd -> (header(<<"x-forwarded-for">>, Headers) =:= <<>> andalso remember(Path)) orelse is_checked(Path);
-        other -> true;
-        none -> is_checked(Path)
+        relupd ->
+            (header(<<"x-forwarded-for">>, Headers) =:= <<>> andalso remember(Path, Lengths)) orelse is_checked(Path, Lengths);
+        other ->
+            true;
+        none ->
+            is_checked(Path, Lengths)
     end.
 
-remember(Path) ->
-    _ = Path =/= <<"/">> andalso ets:info(?PATHS, size) < ?MOST_PATHS andalso ets:insert(?PATHS, {erlang:phash2(Path)}),
+remember(Path, Lengths) ->
+    _ = Path =/= <<"/">> andalso ets:info(?PATHS, size) < ?MOST_PATHS andalso ets:insert(?PATHS, {erlang:phash2(Path)})
+        andalso mark_length(Path, Lengths),
     true.
 
-is_checked(Path) ->
-    is_map_key(Path, ?USUAL_PATHS) orelse ets:member(?PATHS, erlang:phash2(Path)).
+is_checked(Path, Lengths) ->
+    atomics:get(Lengths, length_index(Path)) =:= 1
+        andalso (is_map_key(Path, ?USUAL_PATHS) orelse ets:member(?PATHS, erlang:phash2(Path))).
+
+mark_length(Path, Lengths) ->
+    atomics:put(Lengths, length_index(Path), 1).
+
+length_index(Path) when is_binary(Path) -> byte_size(Path) rem ?LENGTHS + 1;
+length_index(_Path) -> 1.
 
 %% This runs for every request, so the first byte selects the few names that are compared. Binary patterns would be
 %% simpler, but OTP 29 cannot load those that OTP 25 compiles.
@@ -370,7 +398,9 @@ checker(Agent) when byte_size(Agent) > 0 -> checker(Agent, agents(binary:first(A
 checker(_Agent) -> none.
 
 checker(Agent, [{Name, Checker} | Others]) ->
-    case byte_size(Agent) >= byte_size(Name) andalso binary_part(Agent, 0, byte_size(Name)) =:= Name of
+    Size = byte_size(Name),
+    case byte_size(Agent) >= Size andalso binary:at(Agent, Size - 1) =:= binary:last(Name)
+         andalso binary_part(Agent, 0, Size) =:= Name of
         true -> Checker;
         false -> checker(Agent, Others)
     end;
@@ -386,8 +416,11 @@ agents($M) -> [{<<"Mozilla/5.0 (compatible; Cloudflare-Traffic-Manager/">>, othe
 agents($k) -> [{<<"kube-probe/">>, other}];
 agents(_First) -> [].
 
-bucket(Milliseconds, Index) when Milliseconds =< 0; Index =:= ?LAST_BUCKET -> Index;
-bucket(Milliseconds, Index) -> bucket(Milliseconds bsr 1, Index + 1).
+bucket(Duration, Limit, Index) when is_integer(Duration) ->
+    case Duration < Limit orelse Index =:= ?LAST_BUCKET of
+        true -> Index;
+        false -> bucket(Duration, Limit + Limit, Index + 1)
+    end.
 
 status(_Event, #{resp_status := Status}) when is_integer(Status) -> Status;
 status(_Event, #{resp_status := Line}) when is_binary(Line) -> binary_to_integer(binary:part(Line, 0, 3));
