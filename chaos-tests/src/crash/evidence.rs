@@ -219,7 +219,7 @@ impl ReleaseArchives {
                 None => path.starts_with("lib/") || path.starts_with("erts-"),
             }
         });
-        let found = verify_tree(if is_consistent { &whole } else { root }, entries, &[])?;
+        let found = verify_tree(if is_consistent { &whole } else { root }, entries)?;
         let found =
             found.into_iter().filter(|found| !matches!(found.what, DifferenceKind::ModeMismatch { .. }));
         let found: Vec<String> = found.map(|found| found.to_string()).collect();

@@ -5,9 +5,11 @@ use crate::manifest::{EntryKind, ManifestEntry, MemberPath, Mode};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::fs::{self, File, Metadata};
-use std::io;
+use std::io::{self, Read as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+
+const CHUNK: usize = 64 * 1024;
 
 /// One difference between a tree and its manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +27,6 @@ pub enum DifferenceKind {
     SizeMismatch { expected: u64, found: u64 },
     ContentMismatch,
     TargetMismatch { found: PathBuf },
-    Unlisted,
 }
 
 impl fmt::Display for Difference {
@@ -44,7 +45,6 @@ impl fmt::Display for Difference {
             DifferenceKind::TargetMismatch { found } => {
                 write!(f, "{path} points to {} instead", found.display())
             }
-            DifferenceKind::Unlisted => write!(f, "{path} does not belong to the release"),
         }
     }
 }
@@ -66,41 +66,38 @@ impl VerifyError {
     }
 }
 
-/// Lists the differences between the tree at `root` and `entries`. Unlisted files are only reported inside the
-/// `closed` directories; elsewhere they may belong to other releases.
+/// Lists the differences between the tree at `root` and `entries`. Other files are ignored, because they may belong to
+/// other releases or to the app.
 pub fn verify_tree<'m>(
     root: &Path,
     entries: impl IntoIterator<Item = &'m ManifestEntry>,
-    closed: &[MemberPath],
 ) -> Result<Vec<Difference>, VerifyError> {
-    let mut tree = Tree { root, differences: Vec::new(), listed: BTreeSet::new() };
+    let mut tree =
+        Tree { root, differences: Vec::new(), directories: BTreeSet::new(), chunk: vec![0; CHUNK] };
     for entry in entries {
         tree.parents(&entry.path)?;
         tree.entry(entry)?;
-        tree.listed.insert(entry.path.as_str().into());
-    }
-    for directory in closed {
-        tree.unlisted(Path::new(directory.as_str()))?;
     }
     Ok(tree.differences)
 }
 
-struct Tree<'r> {
-    root: &'r Path,
+struct Tree<'t> {
+    root: &'t Path,
     differences: Vec<Difference>,
-    /// Paths that the entries list or imply.
-    listed: BTreeSet<PathBuf>,
+    /// Those that have been checked.
+    directories: BTreeSet<&'t str>,
+    chunk: Vec<u8>,
 }
 
-impl Tree<'_> {
+impl<'t> Tree<'t> {
     fn differ(&mut self, path: impl Into<PathBuf>, what: DifferenceKind) {
         self.differences.push(Difference { path: path.into(), what });
     }
 
     /// Checks the ancestors of a path. A link in place of one could point into another tree.
-    fn parents(&mut self, path: &MemberPath) -> Result<(), VerifyError> {
+    fn parents(&mut self, path: &'t MemberPath) -> Result<(), VerifyError> {
         for ancestor in path.ancestors() {
-            if !self.listed.insert(ancestor.into()) {
+            if !self.directories.insert(ancestor) {
                 return Ok(());
             }
             if self.metadata(ancestor)?.is_some_and(|found| !found.is_dir()) {
@@ -151,29 +148,21 @@ impl Tree<'_> {
         }
         if found.len() != size {
             self.differ(path, DifferenceKind::SizeMismatch { expected: size, found: found.len() });
-        } else if digest_of(&self.root.join(path))? != digest {
+        } else if self.digest_of(path)? != digest {
             self.differ(path, DifferenceKind::ContentMismatch);
         }
         Ok(())
     }
 
-    /// Reports unlisted paths. An unlisted directory is reported as a whole, without being read.
-    fn unlisted(&mut self, directory: &Path) -> Result<(), VerifyError> {
-        let place = self.root.join(directory);
-        if !fs::symlink_metadata(&place).is_ok_and(|found| found.is_dir()) {
-            return Ok(());
+    fn digest_of(&mut self, path: &str) -> Result<Digest, VerifyError> {
+        let (place, mut hasher) = (self.root.join(path), blake3::Hasher::new());
+        let mut file = File::open(&place).map_err(|source| failed(&place, source))?;
+        loop {
+            match file.read(&mut self.chunk).map_err(|source| failed(&place, source))? {
+                0 => return Ok(hasher.finalize().into()),
+                length => hasher.update(&self.chunk[..length]),
+            };
         }
-        for child in fs::read_dir(&place).map_err(|source| failed(&place, source))? {
-            let child = child.map_err(|source| failed(&place, source))?;
-            let path = directory.join(child.file_name());
-            let kind = child.file_type().map_err(|source| failed(&child.path(), source))?;
-            if !self.listed.contains(&path) {
-                self.differ(path, DifferenceKind::Unlisted);
-            } else if kind.is_dir() {
-                self.unlisted(&path)?;
-            }
-        }
-        Ok(())
     }
 
     fn metadata(&self, path: &str) -> Result<Option<Metadata>, VerifyError> {
@@ -186,13 +175,6 @@ impl Tree<'_> {
             Err(source) => Err(failed(&place, source)),
         }
     }
-}
-
-fn digest_of(place: &Path) -> Result<Digest, VerifyError> {
-    let mut hasher = blake3::Hasher::new();
-    let file = File::open(place).map_err(|source| failed(place, source))?;
-    hasher.update_reader(file).map_err(|source| failed(place, source))?;
-    Ok(hasher.finalize().into())
 }
 
 fn failed(place: &Path, source: io::Error) -> VerifyError {

@@ -199,8 +199,7 @@ fn unpacked() -> (TempDir, Manifest) {
 fn after(change: impl FnOnce(&Path)) -> Vec<String> {
     let (directory, manifest) = unpacked();
     change(directory.path());
-    let closed = ["bin".parse().unwrap(), "lib/shop-0.2.0".parse().unwrap()];
-    let differences = verify_tree(directory.path(), manifest.entries(), &closed).unwrap();
+    let differences = verify_tree(directory.path(), manifest.entries()).unwrap();
     differences.iter().map(ToString::to_string).collect()
 }
 
@@ -239,13 +238,13 @@ fn every_difference_is_reported() {
 }
 
 #[test]
-fn unlisted_files_are_reported_in_closed_directories_only() {
+fn unlisted_files_are_ignored() {
     assert_eq!(
         after(|root| {
             fs::create_dir_all(root.join("lib/shop-0.2.0/priv/deep")).unwrap();
             fs::write(root.join("lib/other-1.beam"), b"another release's").unwrap();
         }),
-        ["lib/shop-0.2.0/priv does not belong to the release"]
+        [""; 0]
     );
 }
 
@@ -263,10 +262,7 @@ fn a_subset_can_be_checked_alone() {
     let (directory, manifest) = unpacked();
     fs::remove_file(directory.path().join("bin/shop")).unwrap();
     let library = "lib/shop-0.2.0".parse().unwrap();
-    assert_eq!(
-        verify_tree(directory.path(), manifest.within(&library), std::slice::from_ref(&library)).unwrap(),
-        []
-    );
-    let missing = verify_tree(&directory.path().join("gone"), manifest.within(&library), &[]).unwrap();
+    assert_eq!(verify_tree(directory.path(), manifest.within(&library)).unwrap(), []);
+    let missing = verify_tree(&directory.path().join("gone"), manifest.within(&library)).unwrap();
     assert_eq!(missing[0].what, DifferenceKind::Missing);
 }

@@ -43,13 +43,17 @@ pub(super) fn build(files: &Files, manifest: &Manifest, into: &Path) -> Result<(
 }
 
 fn fill(files: &Files, manifest: &Manifest, root: &Path) -> Result<(), StoreError> {
-    for folder in folders(manifest, root) {
-        create_folder(&folder)?;
+    create_folder(root)?;
+    for folder in folders(manifest) {
+        create_folder(&root.join(folder))?;
     }
+    let mut chunk = vec![0; CHUNK];
     for entry in manifest.entries() {
         let path = entry.path.below(root);
         match &entry.kind {
-            EntryKind::File { mode, size, digest } => copy(files, *digest, *size, *mode, &path)?,
+            EntryKind::File { mode, size, digest } => {
+                copy(files, (*digest, *size, *mode), &path, &mut chunk)?
+            }
             EntryKind::Symlink { target } => {
                 symlink(target.as_str(), &path).map_err(StoreError::io("create the link", &path, 0))?;
             }
@@ -62,7 +66,12 @@ fn fill(files: &Files, manifest: &Manifest, root: &Path) -> Result<(), StoreErro
     rustix::fs::syncfs(&folder).map_err(|errno| StoreError::io("sync", root, 0)(errno.into()))
 }
 
-fn copy(files: &Files, content: Digest, size: u64, mode: Mode, path: &Path) -> Result<(), StoreError> {
+fn copy(
+    files: &Files,
+    (content, size, mode): (Digest, u64, Mode),
+    path: &Path,
+    chunk: &mut [u8],
+) -> Result<(), StoreError> {
     let wanted = StoreKey::Blob(content);
     let (mut source, _) = files.find(wanted)?.ok_or(StoreError::Missing(wanted))?;
     // Other users cannot read the file until it has its final mode.
@@ -73,10 +82,9 @@ fn copy(files: &Files, content: Digest, size: u64, mode: Mode, path: &Path) -> R
     // corrupt.
     let is_cloned = rustix::fs::ioctl_ficlone(&target, &source).is_ok();
     let mut hasher = blake3::Hasher::new();
-    let mut chunk = vec![0; CHUNK];
     fail_point::file("write", Path::new("staging/file")).map_err(StoreError::io("write", path, size))?;
     loop {
-        let length = source.read(&mut chunk).map_err(StoreError::io("read", &files.path(wanted), 0))?;
+        let length = source.read(chunk).map_err(StoreError::io("read", &files.path(wanted), 0))?;
         if length == 0 {
             break;
         }
@@ -92,13 +100,13 @@ fn copy(files: &Files, content: Digest, size: u64, mode: Mode, path: &Path) -> R
     target.set_permissions(mode).map_err(StoreError::io("set the mode of", path, 0))
 }
 
-/// All directories of the tree, parents before children.
-fn folders(manifest: &Manifest, root: &Path) -> BTreeSet<PathBuf> {
-    let mut folders = BTreeSet::from([root.to_owned()]);
+/// All directories below the tree's root, parents before children.
+fn folders(manifest: &Manifest) -> BTreeSet<&str> {
+    let mut folders = BTreeSet::new();
     for entry in manifest.entries() {
-        folders.extend(entry.path.ancestors().map(|folder| root.join(folder)));
+        folders.extend(entry.path.ancestors());
         if entry.kind == EntryKind::Directory {
-            folders.insert(entry.path.below(root));
+            folders.insert(entry.path.as_str());
         }
     }
     folders

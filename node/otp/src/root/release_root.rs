@@ -242,7 +242,7 @@ async fn find_differences(
 ) -> Result<Vec<Difference>> {
     blocking("check the placed release", move || {
         let entries = manifest.entries().iter().filter(|entry| is_checked(entry));
-        let found = verify_tree(&root, entries, &[]);
+        let found = verify_tree(&root, entries);
         let mut found = found.map_err(|error| {
             let (path, source) = error.into_parts();
             PathError { path, source }

@@ -154,37 +154,36 @@ impl ManifestEntry {
 }
 
 /// Sorts the entries, and drops directories that other entries imply.
-fn in_order(entries: Vec<ManifestEntry>) -> Result<Vec<ManifestEntry>, ManifestError> {
-    let mut sorted: BTreeMap<MemberPath, EntryKind> = BTreeMap::new();
-    for entry in entries {
-        match sorted.get(&entry.path) {
-            None => {
-                sorted.insert(entry.path, entry.kind);
-            }
-            // An archive may list the same directory several times.
-            Some(EntryKind::Directory) if entry.kind == EntryKind::Directory => {}
-            Some(_) => return Err(ManifestError::Duplicate { path: entry.path }),
-        }
+fn in_order(mut entries: Vec<ManifestEntry>) -> Result<Vec<ManifestEntry>, ManifestError> {
+    entries.sort_by(|one, other| one.path.cmp(&other.path));
+    // An archive may list the same directory several times.
+    entries.dedup_by(|one, other| one.kind == EntryKind::Directory && one == other);
+    if let Some([twice, _]) = entries.windows(2).find(|pair| pair[0].path == pair[1].path) {
+        return Err(ManifestError::Duplicate { path: twice.path.clone() });
     }
-    let mut implied = Vec::new();
-    for path in sorted.keys() {
+    let mut is_implied = vec![false; entries.len()];
+    // A deploy parses each manifest many times, and thousands of files share a few directories.
+    for siblings in
+        entries.chunk_by(|one, other| one.path.ancestors().next() == other.path.ancestors().next())
+    {
+        let path = &siblings[0].path;
         for ancestor in path.ancestors() {
-            match sorted.get_key_value(ancestor) {
-                None => {}
-                Some((directory, EntryKind::Directory)) => implied.push(directory.clone()),
-                Some((parent, EntryKind::File { .. } | EntryKind::Symlink { .. })) => {
-                    return Err(ManifestError::BelowNonDirectory {
-                        path: path.clone(),
-                        parent: parent.clone(),
-                    });
-                }
+            let Ok(index) = entries.binary_search_by(|entry| entry.path.as_str().cmp(ancestor)) else {
+                continue;
+            };
+            if entries[index].kind != EntryKind::Directory {
+                let parent = entries[index].path.clone();
+                return Err(ManifestError::BelowNonDirectory { path: path.clone(), parent });
             }
+            is_implied[index] = true;
         }
     }
-    for directory in implied {
-        sorted.remove(&directory);
-    }
-    Ok(sorted.into_iter().map(|(path, kind)| ManifestEntry { path, kind }).collect())
+    Ok(entries
+        .into_iter()
+        .zip(is_implied)
+        .filter(|(_, is_implied)| !is_implied)
+        .map(|(entry, _)| entry)
+        .collect())
 }
 
 const FORMAT: &str = "relupd manifest 1";
