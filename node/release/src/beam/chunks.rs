@@ -1,8 +1,9 @@
 //! The chunks of a BEAM file, and its atom table.
 
 use flate2::bufread::{GzDecoder, ZlibDecoder};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::io::Read as _;
+use std::io::{Cursor, Read as _};
 use std::ops::Range;
 
 /// The size limit for a module, in bytes. Generated tables reach a few megabytes.
@@ -11,6 +12,12 @@ const MAX_BYTES: u64 = 64 << 20;
 /// A module has about fifteen chunks. `MAX_ATOMS` is the VM's default atom limit.
 const MAX_CHUNKS: usize = 256;
 const MAX_ATOMS: u32 = 1 << 20;
+
+// The daemon's allocator maps a decoder's state from the kernel each time, which costs as much as inflating a module.
+thread_local! {
+    static GZIP: RefCell<GzDecoder<Cursor<Vec<u8>>>> = RefCell::new(GzDecoder::new(Cursor::default()));
+    static ZLIB: RefCell<ZlibDecoder<Cursor<Vec<u8>>>> = RefCell::new(ZlibDecoder::new(Cursor::default()));
+}
 
 #[derive(Debug, thiserror::Error, miette::Diagnostic, PartialEq, Eq)]
 #[error("invalid BEAM file ({0})")]
@@ -45,7 +52,10 @@ pub(crate) fn unpack(content: &[u8]) -> Result<Vec<u8>, BeamError> {
     // The last word is the uncompressed size. Reading to the end needs room for more.
     let size = content.last_chunk().map_or(0, |size| u32::from_le_bytes(*size)).min(1 << 20);
     let mut unpacked = Vec::with_capacity(size as usize + 1024);
-    let read = GzDecoder::new(content).take(MAX_BYTES + 1).read_to_end(&mut unpacked);
+    let read = GZIP.with_borrow_mut(|decoder| {
+        decoder.reset(Cursor::new(content.to_vec()));
+        decoder.take(MAX_BYTES + 1).read_to_end(&mut unpacked)
+    });
     read.map_err(|_| BeamError("corrupt compressed data"))?;
     if unpacked.len() as u64 <= MAX_BYTES { Ok(unpacked) } else { Err(TOO_LARGE) }
 }
@@ -126,6 +136,26 @@ pub(super) fn literal_table(chunks: &Chunks<'_>) -> Option<Vec<u8>> {
         return Some(rest.to_vec());
     }
     let mut all = Vec::new();
-    ZlibDecoder::new(rest).take(MAX_LITERALS + 1).read_to_end(&mut all).ok()?;
-    Some(all)
+    let read = ZLIB.with_borrow_mut(|decoder| {
+        decoder.reset(Cursor::new(rest.to_vec()));
+        decoder.take(MAX_LITERALS + 1).read_to_end(&mut all)
+    });
+    read.ok().map(|_| all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flate2::Compression;
+    use flate2::read::GzEncoder;
+
+    #[test]
+    fn a_corrupt_module_does_not_affect_the_next_one() {
+        let (content, mut packed) = (b"FOR1".repeat(1000), Vec::new());
+        GzEncoder::new(content.as_slice(), Compression::default()).read_to_end(&mut packed).unwrap();
+        for end in 2..packed.len() {
+            assert!(unpack(&packed[..end]).is_err(), "{end} bytes were accepted");
+            assert_eq!(unpack(&packed).unwrap(), content);
+        }
+    }
 }
