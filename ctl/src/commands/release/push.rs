@@ -259,7 +259,7 @@ async fn upload(
     let mut client = session.releases();
     let (uploaded, read) = tokio::join!(client.upload_files(ReceiverStream::new(receiver)), reading);
     match read?? {
-        // The daemon stopped reading; its response has the reason.
+        // Everything was sent, or the daemon stopped reading and its response has the reason.
         Ok(()) | Err(ArchiveError::Sink { .. }) => Ok(answer(uploaded).map(drop)?),
         Err(error) => Err(error).context(message!("the archive changed during upload"; hint: "push again")),
     }
@@ -280,6 +280,10 @@ struct Sender {
 
 impl Sink for Sender {
     fn file(&mut self, path: &MemberPath, _: Mode, size: u64, content: &mut dyn Read) -> io::Result<()> {
+        // Only an error ends the reading early. The daemon verifies what it has been sent.
+        if self.missing.is_empty() {
+            return Err(io::ErrorKind::BrokenPipe.into());
+        }
         let Some(digest) = self.digests.get(path).and_then(|digest| self.missing.take(digest)) else {
             return Ok(());
         };
