@@ -131,17 +131,7 @@ fn erlang_mk_lines(project: &Path) -> Vec<String> {
 fn mix_lines(project: &Path, release: &str, output: &str) -> Vec<String> {
     let says = |file: &Path, text: &str| code_of(&project.join(file)).contains(text);
     let mut lines = vec!["export MIX_ENV=prod".to_owned()];
-    if project.join("mix.lock").exists() {
-        // Elixir ignores the option before 1.15, and rewrites the lock.
-        lines.push(format!(
-            "cp mix.lock {WORK}/mix.lock; mix deps.get --only prod --check-locked
-             cmp -s mix.lock {WORK}/mix.lock || {{
-                 cp {WORK}/mix.lock mix.lock; echo 'mix.lock is out of date: run mix deps.get, and commit it' >&2; exit 1
-             }}"
-        ));
-    } else {
-        lines.push("mix deps.get --only prod".to_owned());
-    }
+    lines.push(fetch_dependencies(project));
     lines.push(if_backdated("mix compile --force"));
     let entries = fs::read_dir(project.join("apps")).into_iter().flatten().flatten();
     let apps = entries.map(|app| Path::new("apps").join(app.file_name()));
@@ -171,7 +161,30 @@ fn mix_lines(project: &Path, release: &str, output: &str) -> Vec<String> {
     // A project that lists no releases has only one, which cannot be named.
     let name = if says(Path::new("mix.exs"), "releases:") { release } else { "" };
     lines.push(format!("printf 'y\\ny\\ny\\n' | mix release {name} --overwrite --path {output}"));
+    lines.push(format!("dependencies >{WORK}/dependencies"));
     lines
+}
+
+/// Fetching starts a VM and asks the registry, so it is skipped if the last build succeeded with the same dependencies.
+fn fetch_dependencies(project: &Path) -> String {
+    let fetch = if project.join("mix.lock").exists() {
+        // Elixir ignores the option before 1.15, and rewrites the lock.
+        format!(
+            "cp mix.lock {WORK}/mix.lock; mix deps.get --only prod --check-locked
+             cmp -s mix.lock {WORK}/mix.lock || {{
+                 cp {WORK}/mix.lock mix.lock; echo 'mix.lock is out of date: run mix deps.get, and commit it' >&2; exit 1
+             }}"
+        )
+    } else {
+        "mix deps.get --only prod".to_owned()
+    };
+    format!(
+        "dependencies() {{ cksum mix.exs mix.lock apps/*/mix.exs deps/*/mix.exs deps/*/.hex deps/*/.git/HEAD 2>&1 | cksum; }}
+         fetched=$(cat {WORK}/dependencies 2>/dev/null || true); rm -f {WORK}/dependencies
+         [ \"$fetched\" = \"$(dependencies)\" ] || {{
+             {fetch}
+         }}"
+    )
 }
 
 /// The text of a source file, with empty lines in place of its comment lines; empty if it cannot be read.
@@ -210,6 +223,32 @@ mod tests {
             "{script}"
         );
         assert!(script.contains("mix release shop --overwrite --path _build/relupd/rel/shop"));
+    }
+
+    #[test]
+    fn dependencies_are_fetched_after_a_change_of_them_or_a_failed_build() {
+        let project = tempfile::tempdir().unwrap();
+        fs::write(project.path().join("mix.lock"), "%{}").unwrap();
+        let script = Tool::Mix.recipe(project.path(), "shop").script;
+        let fetches_after = |change: &str| {
+            let mix = "mix() { echo \"$1\"; [ ! -e \"fails-$1\" ]; }";
+            let mut shell = std::process::Command::new("sh");
+            let ran = shell.args(["-ec", &format!("{mix}; {change}\n{script}")]).current_dir(&project);
+            String::from_utf8(ran.output().unwrap().stdout).unwrap()
+        };
+        for (change, expected) in [
+            ("mkdir -p deps/plug; echo 1 >deps/plug/.hex", "deps.get\nrelease\n"),
+            ("true", "release\n"),
+            ("echo plug >mix.exs", "deps.get\nrelease\n"),
+            ("echo 2 >mix.lock", "deps.get\nrelease\n"),
+            ("echo 2 >deps/plug/.hex", "deps.get\nrelease\n"),
+            ("rm -r deps", "deps.get\nrelease\n"),
+            ("touch fails-release", "release\n"),
+            ("mv fails-release fails-deps.get", "deps.get\n"),
+            ("rm fails-deps.get", "deps.get\nrelease\n"),
+        ] {
+            assert_eq!(fetches_after(change), expected, "{change}");
+        }
     }
 
     #[test]
