@@ -8,6 +8,8 @@ use std::time::Duration;
 
 pub(crate) const DRAIN: &str = "drain old code";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// A process that runs through funs enters and leaves a module many times in this interval.
+const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(10);
 
 impl VmClient {
     /// Waits until no process runs old code of these modules, and returns those that still do after `limit`.
@@ -30,7 +32,7 @@ impl VmClient {
                 (false, _) => left.clone_from(&found.modules),
             }
             was_empty = found.modules.is_empty();
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(if was_empty { CONFIRMATION_INTERVAL } else { POLL_INTERVAL }).await;
         }
     }
 

@@ -168,10 +168,10 @@ look(#{pid := Pid, dictionary := Dictionary} = Process, first, IsLast, Context) 
         ++ [{unconvertible, Module} || Module <- Watched, is_wrapped(Module, Process)],
     Held = [One || Dictionary =/= [], Query <- query(Process, Context),
                    One <- held(other_holder(Process, Context), names(Process), relupd_terms:find(Dictionary, shared, Query), Context)],
-    {Found, Next} = case Process of
+    {Found, Next} = case map_get(kind, Process) =:= other andalso not relupd_boot:knows(Pid) of
         %% Most of these handle one request, and are gone by the next look.
-        #{kind := other} -> {[], {again, {Pid, second}}};
-        #{} -> look(Process, second, IsLast, Context)
+        true -> {[], {again, {Pid, second}}};
+        false -> look(Process, second, IsLast, Context)
     end,
     {Counted ++ Held ++ Found, Next};
 look(#{pid := Pid, kind := server} = Process, Before, IsLast, Context) ->
