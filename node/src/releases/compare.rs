@@ -11,7 +11,8 @@ use relupd_core::state::release::ReleaseId;
 use relupd_otp::relup::comparisons::{ComparisonError, Comparisons};
 use relupd_release::ApplicationName;
 use relupd_release::compare::{
-    Appups, Changes, DerivedRelup, Release, ReleaseDiff, RestartCause, Upgrade, changed_modules, is_platform,
+    Appups, Changes, DerivedRelup, Release, ReleaseDiff, RestartCause, SameStart, Upgrade, changed_modules,
+    is_platform,
 };
 use relupd_release::info::{self, ReleaseError, ReleaseInfo};
 use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry};
@@ -261,6 +262,15 @@ impl Comparisons for AppComparisons {
     async fn derived(&self, versions: [&ReleaseVersion; 2]) -> Result<Option<Upgrade>, ComparisonError> {
         let Ok([from, to]) = self.ids(versions) else { return Ok(None) };
         Ok(self.releases.derived(&from, &to).await?)
+    }
+
+    async fn same_start(&self, versions: [&ReleaseVersion; 2]) -> SameStart {
+        let Ok([from, to]) = self.ids(versions) else { return SameStart::Nothing };
+        let store = &self.releases.store;
+        match (store.manifest(from.manifest).await, store.manifest(to.manifest).await) {
+            (Ok(from), Ok(to)) => SameStart::between(&from, &to),
+            _ => SameStart::Nothing,
+        }
     }
 
     async fn shipped(

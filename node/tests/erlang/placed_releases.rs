@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use relupd_core::ids::{Digest, ReleaseVersion};
 use relupd_otp::relup::comparisons::{ComparisonError, Comparisons};
-use relupd_release::compare::{BuildInfo, Changes, Release, Upgrade};
+use relupd_release::compare::{BuildInfo, Changes, Release, SameStart, Upgrade};
 use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry, Mode};
 use relupd_release::relup::Scripts;
 use std::collections::HashMap;
@@ -49,6 +49,10 @@ fn add(tree: &Path, path: &Path, entries: &mut Vec<ManifestEntry>, contents: &mu
 impl Comparisons for PlacedReleases {
     async fn derived(&self, _: [&ReleaseVersion; 2]) -> Result<Option<Upgrade>, ComparisonError> {
         Ok(None)
+    }
+
+    async fn same_start(&self, _: [&ReleaseVersion; 2]) -> SameStart {
+        SameStart::Nothing
     }
 
     async fn shipped(

@@ -145,7 +145,8 @@ fn collect(
     for entry in entries(directory)? {
         let path = entry.path();
         let kind = entry.file_type().at(&path)?;
-        if kind.is_dir() {
+        // These are thousands of files that the app only serves, and a program among them is a download.
+        if kind.is_dir() && !path.ends_with("priv/static") {
             collect(&path, application, own, found)?;
         } else if kind.is_file()
             && let Some(code) = NativeCode::read(&path, own).at(&path)?

@@ -27,15 +27,18 @@ pub(crate) struct StartChecks {
 impl StartChecks {
     /// Tries to start the target, if the app is running. A release's scripts may have side effects, so a plan runs them
     /// only if there is no other way to check the configuration, and the running VM has the target's variables.
+    ///
+    /// If the target `starts_alike`, it could only fail where the running version does too, which never refuses it.
     pub(crate) async fn start_attempt(
         &self,
         raw: &RawState,
         transition: &Transition,
         purpose: CheckedFor<'_>,
+        starts_alike: bool,
     ) -> Result<StartAttempt> {
         let is_telling = transition.method == Method::Hot
             || (!transition.changes_settings() && matches!(raw.process, VmState::Answers(_)));
-        let is_needed = purpose.plan().is_none()
+        let is_needed = (purpose.plan().is_none() && !starts_alike)
             || (is_telling && self.renderer.is_completed_at_boot(WHAT, &transition.to.version).await?);
         Ok(match raw.process {
             VmState::Answers(_) | VmState::Silent { .. } if is_needed => {
