@@ -11,6 +11,10 @@ pub(crate) const WORK: &str = "_build/relupd";
 /// Begins a cookie that the project did not choose.
 pub(crate) const COOKIE_PREFIX: &str = "relupctl";
 
+/// Prints a checksum of the dependencies that a mix project asks for, and of those that it has.
+const DEPENDENCIES: &str =
+    "cksum mix.exs mix.lock apps/*/mix.exs deps/*/mix.exs deps/*/.hex deps/*/.git/HEAD 2>&1 | cksum";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Tool {
@@ -131,12 +135,16 @@ fn erlang_mk_lines(project: &Path) -> Vec<String> {
 fn mix_lines(project: &Path, release: &str, output: &str) -> Vec<String> {
     let says = |file: &Path, text: &str| code_of(&project.join(file)).contains(text);
     let mut lines = vec!["export MIX_ENV=prod".to_owned()];
-    lines.push(fetch_dependencies(project));
-    lines.push(if_backdated("mix compile --force"));
     let entries = fs::read_dir(project.join("apps")).into_iter().flatten().flatten();
     let apps = entries.map(|app| Path::new("apps").join(app.file_name()));
     let mut all = Vec::from_iter(apps.chain([PathBuf::from(".")]));
     all.sort();
+    // An alias may fetch more than mix's dependencies, and a path dependency may change its own.
+    let may_need_more =
+        |app: &PathBuf| ["\"deps.get\":", " path:"].iter().any(|text| says(&app.join("mix.exs"), text));
+    let fetch = fetch_dependencies(project);
+    lines.push(if all.iter().any(may_need_more) { fetch } else { unless_fetched(&fetch) });
+    lines.push(if_backdated("mix compile --force"));
     // Assets can depend on compiled code. An umbrella's own alias covers its applications.
     let has_alias = |app: &&PathBuf| says(&app.join("mix.exs"), "\"assets.deploy\":");
     let with_assets: Vec<_> = match all.iter().find(has_alias) {
@@ -161,29 +169,28 @@ fn mix_lines(project: &Path, release: &str, output: &str) -> Vec<String> {
     // A project that lists no releases has only one, which cannot be named.
     let name = if says(Path::new("mix.exs"), "releases:") { release } else { "" };
     lines.push(format!("printf 'y\\ny\\ny\\n' | mix release {name} --overwrite --path {output}"));
-    lines.push(format!("dependencies >{WORK}/dependencies"));
+    lines.push(format!("{DEPENDENCIES} >{WORK}/dependencies"));
     lines
 }
 
-/// Fetching starts a VM and asks the registry, so it is skipped if the last build succeeded with the same dependencies.
 fn fetch_dependencies(project: &Path) -> String {
-    let fetch = if project.join("mix.lock").exists() {
-        // Elixir ignores the option before 1.15, and rewrites the lock.
-        format!(
-            "cp mix.lock {WORK}/mix.lock; mix deps.get --only prod --check-locked
-             cmp -s mix.lock {WORK}/mix.lock || {{
-                 cp {WORK}/mix.lock mix.lock; echo 'mix.lock is out of date: run mix deps.get, and commit it' >&2; exit 1
-             }}"
-        )
-    } else {
-        "mix deps.get --only prod".to_owned()
-    };
+    if !project.join("mix.lock").exists() {
+        return "mix deps.get --only prod".to_owned();
+    }
+    // Elixir ignores the option before 1.15, and rewrites the lock.
     format!(
-        "dependencies() {{ cksum mix.exs mix.lock apps/*/mix.exs deps/*/mix.exs deps/*/.hex deps/*/.git/HEAD 2>&1 | cksum; }}
-         fetched=$(cat {WORK}/dependencies 2>/dev/null || true); rm -f {WORK}/dependencies
-         [ \"$fetched\" = \"$(dependencies)\" ] || {{
-             {fetch}
+        "cp mix.lock {WORK}/mix.lock; mix deps.get --only prod --check-locked
+         cmp -s mix.lock {WORK}/mix.lock || {{
+             cp {WORK}/mix.lock mix.lock; echo 'mix.lock is out of date: run mix deps.get, and commit it' >&2; exit 1
          }}"
+    )
+}
+
+/// Fetching starts a VM and asks the registry, so it is skipped if the last build succeeded with the same dependencies.
+fn unless_fetched(fetch: &str) -> String {
+    format!(
+        "fetched=$(cat {WORK}/dependencies 2>/dev/null || true); rm -f {WORK}/dependencies
+         if [ \"$fetched\" != \"$({DEPENDENCIES})\" ]; then {fetch}; fi"
     )
 }
 
@@ -229,8 +236,8 @@ mod tests {
     fn dependencies_are_fetched_after_a_change_of_them_or_a_failed_build() {
         let project = tempfile::tempdir().unwrap();
         fs::write(project.path().join("mix.lock"), "%{}").unwrap();
-        let script = Tool::Mix.recipe(project.path(), "shop").script;
         let fetches_after = |change: &str| {
+            let script = Tool::Mix.recipe(project.path(), "shop").script;
             let mix = "mix() { echo \"$1\"; [ ! -e \"fails-$1\" ]; }";
             let mut shell = std::process::Command::new("sh");
             let ran = shell.args(["-ec", &format!("{mix}; {change}\n{script}")]).current_dir(&project);
@@ -246,6 +253,10 @@ mod tests {
             ("touch fails-release", "release\n"),
             ("mv fails-release fails-deps.get", "deps.get\n"),
             ("rm fails-deps.get", "deps.get\nrelease\n"),
+            ("echo '\"deps.get\": [\"cmd npm ci\"]' >mix.exs", "deps.get\nrelease\n"),
+            ("true", "deps.get\nrelease\n"),
+            ("echo '{:ui, path: \"ui\"}' >mix.exs", "deps.get\nrelease\n"),
+            ("true", "deps.get\nrelease\n"),
         ] {
             assert_eq!(fetches_after(change), expected, "{change}");
         }

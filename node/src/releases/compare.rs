@@ -11,8 +11,8 @@ use relupd_core::state::release::ReleaseId;
 use relupd_otp::relup::comparisons::{ComparisonError, Comparisons};
 use relupd_release::ApplicationName;
 use relupd_release::compare::{
-    Appups, Changes, DerivedRelup, Release, ReleaseDiff, RestartCause, SameStart, Upgrade, changed_modules,
-    is_platform,
+    Appups, Changes, DerivedRelup, Release, ReleaseDiff, RestartCause, Upgrade, changed_modules, is_platform,
+    start_alike,
 };
 use relupd_release::info::{self, ReleaseError, ReleaseInfo};
 use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry};
@@ -264,12 +264,12 @@ impl Comparisons for AppComparisons {
         Ok(self.releases.derived(&from, &to).await?)
     }
 
-    async fn same_start(&self, versions: [&ReleaseVersion; 2]) -> SameStart {
-        let Ok([from, to]) = self.ids(versions) else { return SameStart::Nothing };
+    async fn start_alike(&self, versions: [&ReleaseVersion; 2]) -> bool {
+        let Ok([from, to]) = self.ids(versions) else { return false };
         let store = &self.releases.store;
         match (store.manifest(from.manifest).await, store.manifest(to.manifest).await) {
-            (Ok(from), Ok(to)) => SameStart::between(&from, &to),
-            _ => SameStart::Nothing,
+            (Ok(from), Ok(to)) => start_alike([&from, &to]),
+            _ => false,
         }
     }
 

@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use relupd_core::ids::{Digest, ReleaseVersion};
 use relupd_otp::relup::comparisons::{ComparisonError, Comparisons};
-use relupd_release::compare::{BuildInfo, Changes, Release, SameStart, Upgrade};
+use relupd_release::compare::{BuildInfo, Changes, Release, Upgrade};
 use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry, Mode};
 use relupd_release::relup::Scripts;
 use std::collections::HashMap;
@@ -51,8 +51,8 @@ impl Comparisons for PlacedReleases {
         Ok(None)
     }
 
-    async fn same_start(&self, _: [&ReleaseVersion; 2]) -> SameStart {
-        SameStart::Nothing
+    async fn start_alike(&self, _: [&ReleaseVersion; 2]) -> bool {
+        false
     }
 
     async fn shipped(

@@ -15,7 +15,7 @@ use super::{CheckedFor, WHAT};
 use crate::configuration::{StartOutcome, start_files};
 use crate::error::Result;
 use crate::instance::files::WorkingFiles;
-use crate::observe::classify::{RawState, VmState, classify};
+use crate::observe::classify::{RawState, VmState};
 use crate::observe::observer::Observer;
 use crate::queries::app_vm::AppVm;
 use crate::relup::Relups;
@@ -26,13 +26,12 @@ use crate::vm::VmClient;
 use async_trait::async_trait;
 use relupd_core::checks::CheckName;
 use relupd_core::driver::{Check, CheckResult, CheckStatus, PlannedCheck, Transition};
-use relupd_core::ids::{PlanId, ReleaseVersion};
+use relupd_core::ids::PlanId;
 use relupd_host::driver::backend::{NextStart, PlannedTransition, Preflight};
 use relupd_host::driver::checks::check;
 use relupd_host::files::blocking;
 use relupd_host::service::Service;
 use relupd_host::settings::start::{Environment, StartSettings};
-use relupd_release::compare::SameStart;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -103,15 +102,11 @@ impl Checker {
         if let Some(planned) = purpose.plan() {
             planned.finished.set(with_hot(&checks));
         }
-        let same = self.same_start(raw, transition).await;
         // A derived relup is hot only if the running VM has the very same runtime system.
-        let is_hot = hot.iter().any(is_hot_verdict);
-        let starts_alike = is_hot && same == SameStart::AllButModules;
+        let is_running = hot.iter().any(is_hot_verdict);
+        let starts_alike = is_running && self.starts_alike(transition).await;
         let attempt = self.start.start_attempt(raw, transition, purpose, starts_alike).await?;
         if let Some(entry) = registered.entry(&transition.to.version) {
-            // Before a restart, the rollout still starts it, because the host may have changed since the VM did.
-            let is_left_to_rollout = purpose.plan().is_some() && attempt.starts == StartOutcome::Unknown;
-            let is_running = is_hot || (same >= SameStart::Runtime && is_left_to_rollout);
             // Both VMs have the variables of the current settings.
             let has_booted =
                 (is_running || attempt.starts == StartOutcome::Starts) && !transition.changes_settings();
@@ -138,13 +133,11 @@ impl Checker {
         Ok(with_hot(&checks))
     }
 
-    /// What the target has in common with the running VM.
-    async fn same_start(&self, raw: &RawState, transition: &Transition) -> SameStart {
-        let is_running = |version: &&ReleaseVersion| classify(raw).version() == Some(*version);
-        let running = transition.old_version().filter(is_running).filter(|_| !transition.changes_settings());
-        match running.zip(self.settings.comparisons.as_ref()) {
-            Some((from, comparisons)) => comparisons.same_start([from, &transition.to.version]).await,
-            None => SameStart::Nothing,
+    async fn starts_alike(&self, transition: &Transition) -> bool {
+        let from = transition.old_version().filter(|_| !transition.changes_settings());
+        match from.zip(self.settings.comparisons.as_ref()) {
+            Some((from, comparisons)) => comparisons.start_alike([from, &transition.to.version]).await,
+            None => false,
         }
     }
 

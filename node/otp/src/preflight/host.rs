@@ -61,7 +61,7 @@ impl HostChecks {
         let search = environment.get(LIBRARY_PATH).cloned().unwrap_or_default();
         let mut checks = blocking(WHAT, move || {
             let tree = layout.tree(&placed);
-            let native = native_code(&tree, &owned)?;
+            let native = native_code(&tree, &owned, !required.is_empty())?;
             let permissions = permissions_and_space(&layout, Some((&owned, &placed)), user.as_ref(), 0)?;
             let mut checks = vec![
                 check(CheckName::LIBRARIES, libraries(tree.root(), &native, &search)),
@@ -125,19 +125,27 @@ impl HostChecks {
     }
 }
 
-/// The programs of the runtime system and the shared objects of the applications.
-fn native_code(tree: &ReleaseTree, entry: &RegisteredRelease) -> Result<Vec<NativeFile>, PathError> {
+/// The programs of the runtime system and the shared objects of the applications. `priv/static` has thousands of files
+/// that the app only serves, so it is searched only if a policy covers every program.
+fn native_code(
+    tree: &ReleaseTree,
+    entry: &RegisteredRelease,
+    with_static: bool,
+) -> Result<Vec<NativeFile>, PathError> {
     let (own, mut found) = (own_machine(), Vec::new());
-    collect(&tree.runtime(&entry.erts).join("bin"), None, own, &mut found)?;
+    collect(&tree.runtime(&entry.erts).join("bin"), None, None, own, &mut found)?;
     for directory in entry.directories() {
         let private = Path::new("lib").join(&directory).join("priv");
-        collect(&writable::shipped_path(tree.root(), &private), Some(&directory), own, &mut found)?;
+        let private = writable::shipped_path(tree.root(), &private);
+        let skipped = (!with_static).then(|| private.join("static"));
+        collect(&private, skipped.as_deref(), Some(&directory), own, &mut found)?;
     }
     Ok(found)
 }
 
 fn collect(
     directory: &Path,
+    skipped: Option<&Path>,
     application: Option<&str>,
     own: Option<Machine>,
     found: &mut Vec<NativeFile>,
@@ -145,9 +153,8 @@ fn collect(
     for entry in entries(directory)? {
         let path = entry.path();
         let kind = entry.file_type().at(&path)?;
-        // These are thousands of files that the app only serves, and a program among them is a download.
-        if kind.is_dir() && !path.ends_with("priv/static") {
-            collect(&path, application, own, found)?;
+        if kind.is_dir() && Some(path.as_path()) != skipped {
+            collect(&path, skipped, application, own, found)?;
         } else if kind.is_file()
             && let Some(code) = NativeCode::read(&path, own).at(&path)?
         {
@@ -346,6 +353,22 @@ async fn smoke_boot(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use relupd_release::rel::Rel;
+
+    #[test]
+    fn static_files_are_searched_only_on_request() {
+        let root = tempfile::tempdir().unwrap();
+        let layout = Layout::new(root.path(), root.path(), &"shop".parse().unwrap());
+        let rel = Rel::parse(br#"{release,{"shop","1"},{erts,"13"},[{shop,"1"}]}."#).unwrap();
+        let tree = layout.tree(&rel.version);
+        for directory in ["shop-1/priv/static", "shop-1/priv/vendor/static"] {
+            fs::create_dir_all(tree.libraries().join(directory)).unwrap();
+            fs::write(tree.libraries().join(directory).join("nif.so"), "").unwrap();
+        }
+        let found =
+            |with_static| native_code(&tree, &RegisteredRelease::unpacked(&rel), with_static).unwrap().len();
+        assert_eq!([found(false), found(true)], [1, 2]);
+    }
 
     #[test]
     fn a_nif_for_macos_is_a_warning_and_a_truncated_one_fails_both_checks() {
@@ -354,7 +377,7 @@ mod tests {
         let native = |content: &[u8]| {
             fs::write(root.join("nif.so"), content).unwrap();
             let mut found = Vec::new();
-            collect(root, Some("shop-1"), own_machine(), &mut found).unwrap();
+            collect(root, None, Some("shop-1"), own_machine(), &mut found).unwrap();
             found
         };
         let result = libraries(root, &native(b"\xcf\xfa\xed\xfe"), "");

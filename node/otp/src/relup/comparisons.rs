@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use relupd_core::AnyError;
 use relupd_core::ids::ReleaseVersion;
-use relupd_release::compare::{Changes, SameStart, Upgrade};
+use relupd_release::compare::{Changes, Upgrade};
 use relupd_release::relup::Scripts;
 
 use std::fmt::Debug;
@@ -16,8 +16,8 @@ pub trait Comparisons: Debug + Send + Sync {
     /// without the cluster, as a rollback requires.
     async fn derived(&self, versions: [&ReleaseVersion; 2]) -> Result<Option<Upgrade>, ComparisonError>;
 
-    /// `Nothing` if this node cannot tell.
-    async fn same_start(&self, versions: [&ReleaseVersion; 2]) -> SameStart;
+    /// Whether these versions are known to differ only in modules that a test boot does not load.
+    async fn start_alike(&self, versions: [&ReleaseVersion; 2]) -> bool;
 
     /// What these scripts of the releases' own relup leave out.
     async fn shipped(
