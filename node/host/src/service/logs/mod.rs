@@ -225,7 +225,11 @@ mod tests {
             assert_eq!(fixture.numbers(4000), (numbers.collect(), String::new()));
         }
         fixture.next.clear();
-        assert_eq!(fixture.numbers(2500), ((9500..12000).collect(), String::new()));
+        // If the file system cannot remove the start of a file, one of the lines is the notice of the rotation.
+        let log = std::fs::read(&fixture.paths[0]).unwrap();
+        let notices = String::from_utf8_lossy(&log).matches("was rotated").count();
+        let numbers = Vec::from_iter((9500..12000).skip(notices));
+        assert_eq!(fixture.numbers(2500), (numbers, String::new()));
     }
 
     #[test]
