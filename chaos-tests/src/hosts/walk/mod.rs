@@ -126,7 +126,7 @@ pub async fn play(
     report.note(format!("random walk: seed {}, {legs} legs", options.seed));
     report.push(match options.limit >= WALKED {
         true => Figure::at_least("random_walk_minutes", minutes, WALKED.as_secs() / 60),
-        false => Figure::some("random_walk_minutes", minutes),
+        false => Figure::counted("random_walk_minutes", minutes),
     });
     report.push(Figure::some("random_walk_legs", legs));
     report.push(Figure::exactly("violations", violations.len() as u64, 0));
