@@ -7,6 +7,7 @@ mod answers;
 mod apps;
 mod assets;
 mod changes;
+mod clocks;
 mod console;
 mod crash_cells;
 mod damage;

@@ -179,3 +179,9 @@ pub(crate) fn is_as_expected(check: &CheckJson) -> bool {
     check.result == "passed"
         || (check.result == "warning" && check.reason.starts_with("configuration shop greeting changed;"))
 }
+
+pub(crate) fn libfaketime() -> std::path::PathBuf {
+    let folders = std::fs::read_dir("/usr/lib").unwrap().flatten();
+    let mut libraries = folders.map(|folder| folder.path().join("faketime/libfaketimeMT.so.1"));
+    libraries.find(|library| library.is_file()).expect("libfaketime is missing: run `make setup`")
+}

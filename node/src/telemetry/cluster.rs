@@ -42,9 +42,9 @@ impl ClusterMetrics {
     pub(crate) fn record(&self, state: &ClusterState, me: NodeId, is_alive: impl Fn(NodeId) -> bool) {
         let nodes = state.present_nodes().filter(|node| node.drain.is_none() && !is_alive(node.id)).count();
         self.lost_nodes.set(i64::try_from(nodes).unwrap_or(i64::MAX));
-        let own = state.present(me).into_iter().flat_map(|node| &node.certificates);
+        let own = state.present(me).ok().and_then(|node| node.certificates.last());
         self.certificate_expiry
-            .set(own.map(|certificate| certificate.not_after.as_second()).max().unwrap_or_default());
+            .set(own.map(|certificate| certificate.not_after.as_second()).unwrap_or_default());
         self.last_rollouts.clear();
         let newest: BTreeMap<_, _> = state
             .rollouts

@@ -38,7 +38,7 @@ impl Disks {
         extract(archive, Path::new(FOLDER), cluster);
         let offset = now.parse::<Timestamp>().unwrap().duration_since(relupd_sys::clock::wall()).as_secs();
         let clock = [
-            ("LD_PRELOAD", libfaketime().to_string_lossy().into_owned()),
+            ("LD_PRELOAD", crate::support::libfaketime().to_string_lossy().into_owned()),
             ("FAKETIME", format!("{offset:+}")),
             ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
         ];
@@ -139,10 +139,4 @@ fn extract(archive: &str, folder: &Path, member: &str) {
     let mut tar = Command::new("tar");
     tar.args(["--delay-directory-restore", "-xf"]).arg(archive).arg("-C").arg(folder).arg(member);
     assert!(tar.status().unwrap().success());
-}
-
-fn libfaketime() -> PathBuf {
-    let folders = fs::read_dir("/usr/lib").unwrap().flatten();
-    let mut libraries = folders.map(|folder| folder.path().join("faketime/libfaketimeMT.so.1"));
-    libraries.find(|library| library.is_file()).expect("libfaketime is missing: run `make setup`")
 }

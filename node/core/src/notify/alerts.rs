@@ -37,8 +37,8 @@ pub fn current(
         let node = record.id;
         if record
             .certificates
-            .iter()
-            .all(|certificate| certificate.not_after.duration_since(now) < NODE_NOTICE)
+            .last()
+            .is_none_or(|certificate| certificate.not_after.duration_since(now) < NODE_NOTICE)
         {
             alerts.insert(Alert::NodeCertificate { node });
         }

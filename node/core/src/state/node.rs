@@ -23,7 +23,7 @@ pub struct NodeRecord {
     pub key: Digest,
     /// Seals secrets for this node, such as the CA's key.
     pub sealing_key: Vec<u8>,
-    /// Certificates that are still valid.
+    /// Certificates that have not expired, newest last. An older one may expire later, if its signer's clock was ahead.
     pub certificates: Vec<Certificate>,
     /// A pending certificate signing request (DER), for a voter to sign.
     pub renewal: Option<Vec<u8>>,

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 
 pub(crate) fn node(state: &ClusterState, observed: &Observed, record: &NodeRecord) -> v1::Node {
     let member = observed.gossip.members.get(&record.id);
-    let expires = record.certificates.iter().map(|certificate| certificate.not_after).max();
+    let expires = record.certificates.last().map(|certificate| certificate.not_after);
     let instances = state.apps.values().filter_map(|app| {
         app.instances.get(&record.id).map(|found| instance(state, observed, app.name(), record.id, found))
     });

@@ -6,7 +6,7 @@ use crate::cluster::signer::CertificateSigner;
 use crate::daemon::addresses::PeerAddresses;
 use relupd_core::ids::Digest;
 use relupd_core::{AnyError, Message, chain, message};
-use relupd_net::identity::{NodeIdentity, certificate_digest};
+use relupd_net::identity::{NodeIdentity, PeerIdentity, Validity, certificate_digest};
 use relupd_net::transport::Binding;
 use relupd_net::transport::join::{JoinFailure, Seeds, rejoin};
 use relupd_sys::clock::wall;
@@ -32,11 +32,11 @@ impl Rejoiner {
     pub(crate) async fn run(self) {
         let (mut logged, mut pause) = (None, FIRST_PAUSE);
         loop {
-            let needs_one = self.is_out_of_time().await;
+            let needs_one = self.is_out_of_time().await || self.may_be_locked_out();
             let failure =
                 if needs_one { self.rejoin(None).await.err().map(|error| chain(&*error)) } else { None };
             if failure.is_some() && failure != logged {
-                tracing::warn!(error = failure, "cannot replace this node's expired certificate yet");
+                tracing::warn!(error = failure, "cannot replace this node's invalid certificate yet");
             }
             pause = if failure.is_some() { INTERVAL.min(2 * pause) } else { INTERVAL };
             logged = failure;
@@ -44,11 +44,17 @@ impl Rejoiner {
         }
     }
 
-    /// A certificate that is not valid yet is replaced only if this node signed it while its clock was wrong.
+    /// A certificate that is not valid yet counts only if this node signed it while its clock was wrong.
     pub(crate) async fn is_out_of_time(&self) -> bool {
         let (validity, now) = (self.identity.credentials.validity(), wall());
         now > validity.until
             || (now < validity.from && !is_recorded(&self.identity.get().await, &self.cluster.state()))
+    }
+
+    /// A leader whose clock was ahead may have recorded a certificate that no peer accepts yet. If this node's clock is
+    /// behind instead, its certificate works, and it knows a leader.
+    fn may_be_locked_out(&self) -> bool {
+        wall() < self.identity.credentials.validity().from && self.cluster.leader().is_none()
     }
 
     pub(crate) async fn trusts_only(&self, fingerprint: Digest) -> bool {
@@ -67,6 +73,11 @@ impl Rejoiner {
         } else {
             self.ask_voters(&identity, fingerprint).await?
         };
+        let is_early = |(_, validity): (_, Validity)| wall() < validity.from;
+        if PeerIdentity::from_certificate(&renewed.certificate).is_ok_and(is_early) {
+            let reason = "the new certificate is not valid yet, according to this host's clock";
+            return Err(message!("{reason}"; hint: "compare `date` on the hosts").into());
+        }
         // The stored identity may have gained keys in the meantime.
         let NodeIdentity { key, certificate, ca_certificates, epoch, .. } = renewed;
         self.identity

@@ -85,8 +85,11 @@ impl Upkeep {
             return Some(Need::Rekey(kept));
         }
         let may_ask = progress.requested.is_none_or(|at| monotonic().since(at) > MIN_RENEWAL_INTERVAL);
+        let (validity, now) = (self.identity.credentials.validity(), wall());
+        // The leader signs by its own clock, so one renewal replaces a certificate from a time when that was ahead.
+        let is_due = (may_ask && validity.renewal_due(now)) || (self.leads() && now < validity.from);
         let is_current = is_current(&identity, state);
-        if !is_current || (may_ask && self.identity.credentials.validity().renewal_due(wall())) {
+        if !is_current || is_due {
             let request = identity.next.keys.last().and_then(|key| key.signing_request().ok());
             if request.is_none() || request != record.renewal {
                 return Some(Need::Certificate);
