@@ -1,4 +1,4 @@
-//! A leader whose clock jumps ahead signs a certificate for itself that is not valid yet.
+//! A leader whose clock jumps ahead signs certificates that are not valid yet.
 
 use crate::support::{TestCluster, libfaketime};
 use chaos_tests::ctl::Ctl;
@@ -44,13 +44,18 @@ async fn until_certificate(ctl: &Ctl, name: &str, days: Range<i64>) {
         .unwrap();
 }
 
-/// Returns the cluster, and the index and name of the node with that certificate.
-async fn after_a_jump(size: u8) -> (TestCluster, usize, String) {
+async fn with_own_clocks(size: u8) -> TestCluster {
     let mut test = TestCluster::formed(size).await;
     for index in 0..size.into() {
         test.cluster.stop_daemon(index).await.unwrap();
         start_with_own_clock(&mut test, index).await;
     }
+    test
+}
+
+/// Returns the cluster, and the index and name of the node with such a certificate.
+async fn after_a_jump(size: u8) -> (TestCluster, usize, String) {
+    let test = with_own_clocks(size).await;
     let leader = test.cluster.wait_until_settled().await.unwrap().leader().unwrap().to_owned();
     let index = test.cluster.index_of(&leader).unwrap();
     set_clock(&test, index, "+20d");
@@ -76,4 +81,43 @@ async fn a_single_node_renews_its_certificate_once_its_clock_is_right() {
     let (test, index, name) = after_a_jump(1).await;
     set_clock(&test, index, "+0");
     until_certificate(&test.ctl(), &name, FROM_TODAY).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_whose_clocks_were_all_ahead_comes_back_after_a_restart() {
+    let mut test = with_own_clocks(3).await;
+    test.cluster.wait_until_settled().await.unwrap();
+    let names = ["n1", "n2", "n3"];
+    for index in 0..3 {
+        set_clock(&test, index, "+20d");
+    }
+    for name in names {
+        until_certificate(&test.cluster.ctl(test.cluster.index_of(name).unwrap()), name, FROM_THE_FUTURE)
+            .await;
+    }
+    for index in 0..3 {
+        test.cluster.stop_daemon(index).await.unwrap();
+    }
+    for index in 0..3 {
+        start_with_own_clock(&mut test, index).await;
+    }
+    for name in names {
+        until_certificate(&test.ctl(), name, FROM_TODAY).await;
+    }
+    test.cluster.wait_until_settled().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_whose_clock_was_reset_keeps_its_certificate_and_says_so() {
+    let test = with_own_clocks(1).await;
+    test.cluster.wait_until_settled().await.unwrap();
+    set_clock(&test, 0, "-400d");
+    // Each change of the state makes the daemon check its certificate.
+    for name in ["renamed", "n1"] {
+        let old = test.ctl().status().await.unwrap().leader().unwrap().to_owned();
+        test.ctl().run(&["node", "rename", &old, name]).await.unwrap();
+    }
+    let status = test.ctl().try_run(&["status"]).await.unwrap();
+    assert!(format!("{status:?}").contains("this host's clock reads"), "{status:?}");
+    until_certificate(&test.ctl(), "n1", FROM_TODAY).await;
 }

@@ -4,10 +4,14 @@ use super::{Remote, Session, Target, answer};
 use crate::error::describe;
 use crate::exit::{self, ServerError};
 use crate::human;
+use anyhow::Context as _;
+use jiff::Timestamp;
 use relupd_core::ids::Digest;
 use relupd_core::{Message, bail, ensure, message};
 use relupd_proto::api::v1::authority_service_client::AuthorityServiceClient;
 use relupd_proto::api::v1::{self, Renewal};
+use relupd_sys::clock::wall;
+use x509_parser::pem::parse_x509_pem;
 
 /// One request to find a voter, one for the certificate, and one to confirm it.
 const REQUESTS: usize = 3;
@@ -71,6 +75,7 @@ impl Remote {
             let renewed = answer(
                 AuthorityServiceClient::new(channel).renew_operator(v1::RenewOperatorRequest {}).await,
             )?;
+            check_dates(&renewed.certificate, wall())?;
             self.identity.update(&renewed.authorities, &renewed.certificate)?;
             match renewed.signers {
                 signers if !signers.is_empty() => addresses = signers,
@@ -79,5 +84,39 @@ impl Remote {
             }
         }
         bail!("the cluster did not confirm the new certificate"; hint: "try again")
+    }
+}
+
+/// A voter signs by its own clock. If that is ahead, the others would refuse the new certificate, so the old one stays.
+fn check_dates(certificate: &str, now: Timestamp) -> anyhow::Result<()> {
+    if certificate.is_empty() {
+        return Ok(());
+    }
+    let unreadable = "cannot parse the new certificate";
+    let (_, pem) = parse_x509_pem(certificate.as_bytes()).context(unreadable)?;
+    let from =
+        Timestamp::from_second(pem.parse_x509().context(unreadable)?.validity().not_before.timestamp())?;
+    ensure!(
+        from <= now,
+        "the new certificate is not valid until {from}";
+        hint: "compare `date` on this machine and on the hosts"
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rcgen::{CertificateParams, KeyPair, date_time_ymd};
+
+    #[test]
+    fn refuses_a_certificate_that_is_not_valid_yet() {
+        let mut params = CertificateParams::default();
+        params.not_before = date_time_ymd(2030, 1, 2);
+        let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap().pem();
+        let check = |now: &str| check_dates(&certificate, now.parse().unwrap());
+        let refusal = check("2030-01-01T00:00:00Z").unwrap_err().to_string();
+        assert!(refusal.contains("not valid until 2030-01-02"), "{refusal}");
+        check("2030-01-02T00:00:00Z").unwrap();
     }
 }

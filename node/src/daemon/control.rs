@@ -100,7 +100,7 @@ impl ControlPlane for Control {
             None => false,
         };
         if !has_other_ca
-            && !rejoiner.is_out_of_time().await
+            && !rejoiner.has_wrong_dates().await
             && member.cluster().has_quorum(QUORUM_TIMEOUT).await
         {
             return Ok(false);

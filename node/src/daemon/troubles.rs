@@ -94,7 +94,7 @@ fn validity_problem(validity: Validity, now: Timestamp) -> Option<Message> {
         let from = validity.from;
         return Some(message!(
             "this host's clock reads {now:.0}, but its certificate is not valid until {from}";
-            hint: "set the clock"
+            hint: "set the clock if it is wrong. Otherwise run `relupctl cluster rejoin`"
         ));
     }
     (now > validity.until).then(|| {

@@ -8,6 +8,9 @@ use jiff::{SignedDuration, Timestamp};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+/// How far the clocks of two leaders may differ. Certificates are backdated by as much.
+const CLOCK_SKEW: SignedDuration = SignedDuration::from_hours(1);
+
 impl App {
     /// Whether the node has the certificate, if any, that a VM with these settings needs.
     pub(crate) fn is_certified_on(&self, node: NodeId, settings: SettingsId) -> bool {
@@ -17,12 +20,14 @@ impl App {
         !spec.distribution.mode.has_tls() || credentials.is_some()
     }
 
-    /// Nodes whose certificate is missing, is from an earlier CA, has less than half of its lifetime left, or is valid for far too long.
+    /// Nodes whose certificate is missing, is from an earlier CA, has less than half of its lifetime left, or
+    /// expires later than a new one would. That happens when it was signed by a clock that was ahead.
     pub fn to_certify(&self, now: Timestamp) -> impl Iterator<Item = NodeId> {
         let lifetime =
             SignedDuration::try_from(self.spec.distribution.certificate_lifetime).unwrap_or_default();
+        let longest = lifetime + lifetime.min(CLOCK_SKEW);
         let is_due = move |credentials: &AppCredentials| {
-            !(lifetime / 2..lifetime * 2).contains(&now.duration_until(credentials.until))
+            !(lifetime / 2..longest).contains(&now.duration_until(credentials.until))
         };
         let due = self.cluster.iter().flat_map(move |cluster| {
             cluster.identities.iter().filter(move |(node, identity)| {

@@ -69,6 +69,14 @@ fn a_new_node_is_certified_immediately_and_the_others_at_half_validity() {
 }
 
 #[test]
+fn a_certificate_that_is_not_valid_yet_is_replaced() {
+    let world = under_tls();
+    let due = |now| world.state.apps[&app()].to_certify(now).count();
+    let before = |minutes| day(0) - SignedDuration::from_mins(minutes);
+    assert_eq!([due(before(59)), due(before(61)), due(day(-20))], [0, 2, 2]);
+}
+
+#[test]
 fn names_and_ports_are_unique_and_stay_while_they_are_used() {
     let mut named = tls();
     named.distribution.name = Some("db@localhost".to_owned());

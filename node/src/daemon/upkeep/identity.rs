@@ -1,8 +1,12 @@
 //! This node's keys, certificate and trusted CAs. Each change is on disk before it is used.
 
+use jiff::Timestamp;
 use relupd_core::Message;
+use relupd_core::ids::NodeId;
 use relupd_core::state::ClusterState;
-use relupd_net::identity::{IdentityDirectory, Keyring, NodeIdentity, PeerIdentity, Revocations, pem};
+use relupd_net::identity::{
+    IdentityDirectory, Keyring, NodeIdentity, PeerIdentity, Revocations, Validity, pem,
+};
 use relupd_net::transport::{Credentials, CredentialsError};
 use std::sync::Arc;
 use tokio::sync::Mutex;
@@ -86,6 +90,12 @@ pub(super) fn following(identity: &NodeIdentity, state: &ClusterState) -> Option
         (changed.ca_certificates, changed.epoch) = (trusted, state.authority.epoch);
     }
     changed
+}
+
+/// Whether the certificate was signed by a clock that was ahead. A clock that reads earlier than the node's own join is
+/// wrong itself, and must not replace a certificate that the peers accept.
+pub(super) fn is_postdated(validity: Validity, state: &ClusterState, node: NodeId, now: Timestamp) -> bool {
+    state.nodes.get(&node).is_some_and(|record| (record.joined_at..validity.from).contains(&now))
 }
 
 pub(super) fn is_recorded(identity: &NodeIdentity, state: &ClusterState) -> bool {

@@ -1,6 +1,6 @@
 //! Gets this node a certificate when its peers no longer accept the one it has.
 
-use super::identity::{OwnIdentity, is_recorded};
+use super::identity::{OwnIdentity, is_postdated, is_recorded};
 use crate::cluster::Cluster;
 use crate::cluster::signer::CertificateSigner;
 use crate::daemon::addresses::PeerAddresses;
@@ -44,8 +44,15 @@ impl Rejoiner {
         }
     }
 
+    /// Whether the dates of the certificate are a reason to replace it, even if this node is still connected.
+    pub(crate) async fn has_wrong_dates(&self) -> bool {
+        let validity = self.identity.credentials.validity();
+        is_postdated(validity, &self.cluster.state(), self.cluster.me(), wall())
+            || self.is_out_of_time().await
+    }
+
     /// A certificate that is not valid yet counts only if this node signed it while its clock was wrong.
-    pub(crate) async fn is_out_of_time(&self) -> bool {
+    async fn is_out_of_time(&self) -> bool {
         let (validity, now) = (self.identity.credentials.validity(), wall());
         now > validity.until
             || (now < validity.from && !is_recorded(&self.identity.get().await, &self.cluster.state()))
@@ -66,15 +73,17 @@ impl Rejoiner {
         let (identity, state) = (self.identity.get().await, self.cluster.state());
         // An earlier state would have an earlier CA.
         let can_sign = self.signer.can_sign(&state) && state.authority.epoch >= identity.epoch;
-        let renewed = if fingerprint.is_none() && can_sign && self.is_out_of_time().await {
-            // If all certificates have expired, no other voter can be authenticated.
+        let renewed = if fingerprint.is_none() && can_sign && self.has_wrong_dates().await {
+            // If all certificates have wrong dates, no other voter can be authenticated.
             let issued = self.signer.sign_node(&state, identity.node, &identity.key.signing_request()?)?;
             identity.renewed(identity.key.clone(), issued.der.into())?
         } else {
             self.ask_voters(&identity, fingerprint).await?
         };
-        let is_early = |(_, validity): (_, Validity)| wall() < validity.from;
-        if PeerIdentity::from_certificate(&renewed.certificate).is_ok_and(is_early) {
+        let is_early = |validity: Validity| wall() < validity.from;
+        let (_, validity) = PeerIdentity::from_certificate(&renewed.certificate)?;
+        // Storing it would solve nothing, and the next attempt would store another.
+        if fingerprint.is_none() && is_early(self.identity.credentials.validity()) && is_early(validity) {
             let reason = "the new certificate is not valid yet, according to this host's clock";
             return Err(message!("{reason}"; hint: "compare `date` on the hosts").into());
         }

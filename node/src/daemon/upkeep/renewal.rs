@@ -1,7 +1,7 @@
 //! What this node asks of the cluster for itself: a new sealing key, a new certificate, and the next step of a rotation.
 
 use super::context::{INTERVAL, RETRY, Upkeep};
-use super::identity::{following, is_recorded};
+use super::identity::{following, is_postdated, is_recorded};
 use crate::apps::peer_lists;
 use relupd_core::AnyError;
 use relupd_core::format::Change;
@@ -86,8 +86,9 @@ impl Upkeep {
         }
         let may_ask = progress.requested.is_none_or(|at| monotonic().since(at) > MIN_RENEWAL_INTERVAL);
         let (validity, now) = (self.identity.credentials.validity(), wall());
-        // The leader signs by its own clock, so one renewal replaces a certificate from a time when that was ahead.
-        let is_due = (may_ask && validity.renewal_due(now)) || (self.leads() && now < validity.from);
+        // The leader signs by its own clock, so it cannot ask in vain. A follower's clock may be behind instead.
+        let is_due = (may_ask && validity.renewal_due(now))
+            || ((may_ask || self.leads()) && is_postdated(validity, state, me, now));
         let is_current = is_current(&identity, state);
         if !is_current || is_due {
             let request = identity.next.keys.last().and_then(|key| key.signing_request().ok());
