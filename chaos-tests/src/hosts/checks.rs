@@ -41,8 +41,8 @@ pub(super) async fn try_json<T: DeserializeOwned>(
     ctl: &Ctl,
     arguments: &[&str],
 ) -> anyhow::Result<Option<T>> {
-    let ended =
-        ctl.try_run(&[&["--timeout", COMMAND_TIMEOUT, "--output", "json"], arguments].concat()).await?;
+    let timeout = if arguments.first() == Some(&"plan") { PLAN_TIMEOUT } else { COMMAND_TIMEOUT };
+    let ended = ctl.try_run(&[&["--timeout", timeout, "--output", "json"], arguments].concat()).await?;
     match ended.code {
         0 => serde_json::from_str(&ended.stdout)
             .map(Some)
@@ -161,6 +161,9 @@ pub(super) async fn heal_hosts(hosts: &mut ContainerHosts) -> anyhow::Result<()>
 
 /// Timeout of commands without a quorum.
 const COMMAND_TIMEOUT: &str = "3s";
+
+/// A plan waits for the checks of every host, which take seconds on a busy machine.
+const PLAN_TIMEOUT: &str = "20s";
 
 /// Until there is a quorum again.
 const QUORUM_PATIENCE: Duration = Duration::from_secs(30);

@@ -140,6 +140,7 @@ impl Walk<'_> {
             std::mem::replace(&mut self.rollouts, listed.iter().map(|rollout| rollout.id.clone()).collect());
         listed.retain(|rollout| !known.contains(&rollout.id));
         listed.reverse();
+        self.started += listed.len() as u64;
         let mut now = self.current;
         let mut is_held = false;
         for summary in &listed {

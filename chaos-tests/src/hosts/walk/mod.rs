@@ -53,6 +53,8 @@ struct Walk<'a> {
     plans: Vec<MadePlan>,
     /// Rollouts seen by earlier legs.
     rollouts: Vec<String>,
+    /// How many rollouts the legs have started.
+    started: u64,
     /// Faults that are not healed yet, oldest first.
     faults: Vec<(usize, HostFault)>,
     outages: Vec<ExpectedOutage>,
@@ -83,6 +85,7 @@ pub async fn play(
     hosts.install_app(samples, &VERSIONS).await?;
     let mut walk = Walk::new(hosts).await?;
     walk.start_at(&options.from).await?;
+    walk.rollouts = walk.listed().await?.into_iter().map(|rollout| rollout.id).collect();
     let begin = monotonic();
     let (mut legs, mut violations) = (0, Vec::new());
     let mut report = RunReport::default();
@@ -129,6 +132,8 @@ pub async fn play(
         false => Figure::counted("random_walk_minutes", minutes),
     });
     report.push(Figure::some("random_walk_legs", legs));
+    // Every leg tries to start one. A walk whose plans all fail would break no promise, and prove nothing.
+    report.push(Figure::at_least("random_walk_rollouts", walk.started, legs / 3));
     report.push(Figure::exactly("violations", violations.len() as u64, 0));
     report.failures("violation", &violations);
     report.push(Figure::some("acknowledged_commands_in_walk", walk.acknowledged.count()));
@@ -146,6 +151,7 @@ impl<'a> Walk<'a> {
             revoked,
             plans: Vec::new(),
             rollouts: Vec::new(),
+            started: 0,
             faults: Vec::new(),
             outages: Vec::new(),
             aborted: Vec::new(),
