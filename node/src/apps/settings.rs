@@ -20,7 +20,6 @@ use relupd_host::settings::start::{HostSnapshot, StartSettings};
 use relupd_otp::queries::app_vm::AppVm;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::SystemTime;
 use tokio::sync::{Notify, watch};
 
 /// Resolves app settings with this node's values and secrets.
@@ -216,8 +215,8 @@ pub(super) async fn follow_checks(settings: Arc<LocalSettings>) {
     }
 }
 
-/// The file's modification time and length, or `None` if it is missing or inaccessible.
-pub(crate) type Stamp = Option<(SystemTime, u64)>;
+/// The file's ctime, in seconds and nanoseconds, and its length. `None` if it is missing or inaccessible.
+pub(crate) type Stamp = Option<(i64, i64, u64)>;
 
 #[derive(Default)]
 pub(super) struct VariablesWatch {

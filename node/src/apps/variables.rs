@@ -6,16 +6,18 @@ use relupd_core::chain;
 use relupd_core::driver::Liveness;
 use relupd_host::driver::Driver;
 use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt as _;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
+/// Unlike the mtime, the ctime also changes when an older copy is put back.
 fn stamp(settings: &LocalSettings) -> Stamp {
     let found =
         settings.node.node.app_variables.join(format!("{}.env", settings.spec.name)).metadata().ok()?;
-    Some((found.modified().ok()?, found.len()))
+    Some((found.ctime(), found.ctime_nsec(), found.len()))
 }
 
 /// Publishes the names of the variables that have changed since the app started, and any problems in their file.

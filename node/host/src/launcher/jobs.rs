@@ -1,9 +1,12 @@
 //! `relupd run-errand`, in `relupd-run@.service`: receives jobs from the daemon and runs them as the app's user.
 
 use crate::service::job::{self, Job, JobError};
+use crate::service::process;
 use crate::service::systemd::jobs::{Answer, Caller, socket};
+use jiff::Timestamp;
 use relupd_core::chain;
 use relupd_core::ids::AppName;
+use relupd_sys::clock::wall;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -21,17 +24,30 @@ const RECONNECT_INTERVAL: Duration = Duration::from_millis(200);
 /// The daemon enforces the timeout of these jobs.
 const NO_TIMEOUT: Duration = Duration::from_secs(u32::MAX as u64);
 
+/// systemd reads the host variables just before it forks, and the kernel's timestamps are coarse.
+const READ_BEFORE_START: Duration = Duration::from_millis(100);
+
+/// Some containers report an uptime of their own, which must not make every start look too early.
+const LONGEST_START: Duration = Duration::from_secs(10);
+
 /// Runs jobs until the unit is idle. Fails only if the async runtime cannot start.
 pub fn run_jobs(app: &AppName, run_directory: &Path) -> io::Result<()> {
     let variables = PathBuf::from(format!("/etc/relupd/apps/{app}.env"));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(serve(&socket(&run_directory.join(app.as_str())), &variables));
+    let read_at = wall() - process::own_age().unwrap_or_default().min(LONGEST_START) - READ_BEFORE_START;
+    runtime.block_on(serve(&socket(&run_directory.join(app.as_str())), &variables, read_at));
     Ok(())
 }
 
-/// `variables` is the file of host variables.
-pub(crate) async fn serve(socket: &Path, variables: &Path) {
+/// `variables` is the file of host variables, which systemd has read no earlier than `read_at`.
+async fn serve(socket: &Path, variables: &Path, read_at: Timestamp) {
     let read = changed_at(variables);
+    // A deleted file leaves only its directory's time. A time in the future means that the clock was set back.
+    let last_change = read.or_else(|| changed_at(variables.parent()?));
+    if last_change.is_some_and(|changed| (read_at..=wall()).contains(&changed)) {
+        // This unit may have the previous variables. The daemon starts it again.
+        return;
+    }
     let mut running = JoinSet::new();
     loop {
         let request = tokio::time::timeout(IDLE, take(socket)).await;
@@ -52,8 +68,9 @@ pub(crate) async fn serve(socket: &Path, variables: &Path) {
 }
 
 /// The ctime changes whenever the file is replaced, even by an older copy. `None` if there is no file.
-fn changed_at(file: &Path) -> Option<(i64, i64)> {
-    file.metadata().ok().map(|found| (found.ctime(), found.ctime_nsec()))
+fn changed_at(file: &Path) -> Option<Timestamp> {
+    let found = file.metadata().ok()?;
+    Timestamp::new(found.ctime(), found.ctime_nsec().try_into().ok()?).ok()
 }
 
 pub(crate) async fn take(socket: &Path) -> io::Result<(Caller, Job)> {
@@ -132,8 +149,9 @@ mod tests {
         let run = tempfile::tempdir().expect("a directory");
         let path = socket(run.path());
         let listener = UnixListener::bind(&path).expect("a socket");
-        let _serving =
-            tokio_util::task::AbortOnDropHandle::new(tokio::spawn(async move { serve(&path, &path).await }));
+        let _serving = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(async move {
+            serve(&path, &path, Timestamp::MAX).await
+        }));
         let mut slow = send(&listener, &shell("exec sleep 60")).await;
         let latin = OsStr::from_bytes(b"M\xfcller").to_owned();
         let mut job = shell("test \"$NAME\" = \"$0\" && echo same; exit 3");
@@ -146,12 +164,30 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_unit_takes_no_job_if_the_variables_changed_while_it_started() {
+        let run = tempfile::tempdir().expect("a directory");
+        let (path, variables) = (socket(run.path()), run.path().join("shop.env"));
+        let listener = UnixListener::bind(&path).expect("a socket");
+        let (job, read_at) = (shell("true"), wall() - process::own_age().expect("/proc") - READ_BEFORE_START);
+        for exists in [true, false] {
+            let edited =
+                if exists { std::fs::write(&variables, "A=b") } else { std::fs::remove_file(&variables) };
+            edited.expect("it is writable");
+            tokio::select! {
+                () = serve(&path, &variables, read_at) => {}
+                _ = send(&listener, &job) => panic!("it has taken a job"),
+            }
+        }
+    }
+
+    #[tokio::test]
     async fn a_job_is_killed_when_the_daemon_disconnects_unless_it_is_detached() {
         let run = tempfile::tempdir().expect("a directory");
         let (path, file) = (socket(run.path()), run.path().join("pid"));
         let listener = UnixListener::bind(&path).expect("a socket");
-        let _serving =
-            tokio_util::task::AbortOnDropHandle::new(tokio::spawn(async move { serve(&path, &path).await }));
+        let _serving = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(async move {
+            serve(&path, &path, Timestamp::MAX).await
+        }));
         let script = format!("echo $$ > {0}.new; mv {0}.new {0}; echo begun; exec sleep 61", file.display());
         for is_detached in [false, true] {
             let _old = std::fs::remove_file(&file);

@@ -103,6 +103,14 @@ impl Stat {
     }
 }
 
+/// The time since this process was forked, which is before systemd set up its sandbox and credentials.
+pub(crate) fn own_age() -> Option<Duration> {
+    let ticks = stat(std::process::id()).ok()??.start_time;
+    let uptime: f64 = fs::read_to_string("/proc/uptime").ok()?.split(' ').next()?.parse().ok()?;
+    let started = Duration::from_millis(ticks * 1000 / rustix::param::clock_ticks_per_second());
+    Some(Duration::try_from_secs_f64(uptime).ok()?.saturating_sub(started))
+}
+
 pub(super) fn is_alive(identity: Identity) -> io::Result<bool> {
     Ok(stat(identity.pid)?.is_some_and(|stat| stat.is_alive() && stat.start_time == identity.start_time))
 }
