@@ -108,7 +108,7 @@ async fn a_cluster_whose_clocks_were_all_ahead_comes_back_after_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_whose_clock_was_reset_keeps_its_certificate_and_says_so() {
+async fn a_leader_whose_clock_was_reset_keeps_its_certificate_until_an_operator_replaces_it() {
     let test = with_own_clocks(1).await;
     test.cluster.wait_until_settled().await.unwrap();
     set_clock(&test, 0, "-400d");
@@ -120,4 +120,8 @@ async fn a_leader_whose_clock_was_reset_keeps_its_certificate_and_says_so() {
     let status = test.ctl().try_run(&["status"]).await.unwrap();
     assert!(format!("{status:?}").contains("this host's clock reads"), "{status:?}");
     until_certificate(&test.ctl(), "n1", FROM_TODAY).await;
+
+    // To the daemon, this looks the same as a node that was set up while its clock was ahead.
+    test.ctl().run(&["cluster", "rejoin"]).await.unwrap();
+    until_certificate(&test.ctl(), "n1", -371..-369).await;
 }

@@ -6,6 +6,7 @@ use super::context::DaemonContext;
 use super::member::{RunningMember, StartError};
 use super::recovery::{self, Backup, RecoveryInput, RecoveryRequest};
 use super::troubles;
+use super::upkeep::RequestedBy;
 use crate::api::control::{ControlError, ControlPlane, MemberHandles};
 use async_trait::async_trait;
 use backon::{BackoffBuilder as _, ExponentialBuilder};
@@ -100,13 +101,13 @@ impl ControlPlane for Control {
             None => false,
         };
         if !has_other_ca
-            && !rejoiner.has_wrong_dates().await
+            && !rejoiner.has_wrong_dates(RequestedBy::Operator).await
             && member.cluster().has_quorum(QUORUM_TIMEOUT).await
         {
             return Ok(false);
         }
         rejoiner
-            .rejoin(fingerprint)
+            .rejoin(fingerprint, RequestedBy::Operator)
             .await
             .map_err(|error| ControlError::Unavailable(Message::of(&*error)))?;
         Ok(true)

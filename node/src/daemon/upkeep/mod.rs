@@ -9,7 +9,7 @@ mod signing;
 
 pub(super) use context::Upkeep;
 pub(super) use identity::OwnIdentity;
-pub(super) use rejoin::Rejoiner;
+pub(super) use rejoin::{Rejoiner, RequestedBy};
 
 use crate::cluster::Cluster;
 use context::{INTERVAL, RETRY};

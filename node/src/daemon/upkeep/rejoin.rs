@@ -18,6 +18,14 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// A daemon that has just started is still replaying its log, and so are the others after a power cut.
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 
+/// Who wants the certificate replaced.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RequestedBy {
+    Daemon,
+    /// Only a person can tell that the clock is right if the node also joined while it was ahead.
+    Operator,
+}
+
 #[derive(Clone)]
 pub(crate) struct Rejoiner {
     pub(crate) cluster: Cluster,
@@ -33,8 +41,11 @@ impl Rejoiner {
         let (mut logged, mut pause) = (None, FIRST_PAUSE);
         loop {
             let needs_one = self.is_out_of_time().await || self.may_be_locked_out();
-            let failure =
-                if needs_one { self.rejoin(None).await.err().map(|error| chain(&*error)) } else { None };
+            let failure = if needs_one {
+                self.rejoin(None, RequestedBy::Daemon).await.err().map(|error| chain(&*error))
+            } else {
+                None
+            };
             if failure.is_some() && failure != logged {
                 tracing::warn!(error = failure, "cannot replace this node's invalid certificate yet");
             }
@@ -45,9 +56,10 @@ impl Rejoiner {
     }
 
     /// Whether the dates of the certificate are a reason to replace it, even if this node is still connected.
-    pub(crate) async fn has_wrong_dates(&self) -> bool {
-        let validity = self.identity.credentials.validity();
-        is_postdated(validity, &self.cluster.state(), self.cluster.me(), wall())
+    pub(crate) async fn has_wrong_dates(&self, by: RequestedBy) -> bool {
+        let (validity, now) = (self.identity.credentials.validity(), wall());
+        (by == RequestedBy::Operator && now < validity.from)
+            || is_postdated(validity, &self.cluster.state(), self.cluster.me(), now)
             || self.is_out_of_time().await
     }
 
@@ -69,11 +81,11 @@ impl Rejoiner {
     }
 
     /// With a fingerprint, only that CA can vouch for the voter. Without one, the CAs that this node trusts can.
-    pub(crate) async fn rejoin(&self, fingerprint: Option<Digest>) -> Result<(), AnyError> {
+    pub(crate) async fn rejoin(&self, fingerprint: Option<Digest>, by: RequestedBy) -> Result<(), AnyError> {
         let (identity, state) = (self.identity.get().await, self.cluster.state());
         // An earlier state would have an earlier CA.
         let can_sign = self.signer.can_sign(&state) && state.authority.epoch >= identity.epoch;
-        let renewed = if fingerprint.is_none() && can_sign && self.has_wrong_dates().await {
+        let renewed = if fingerprint.is_none() && can_sign && self.has_wrong_dates(by).await {
             // If all certificates have wrong dates, no other voter can be authenticated.
             let issued = self.signer.sign_node(&state, identity.node, &identity.key.signing_request()?)?;
             identity.renewed(identity.key.clone(), issued.der.into())?
