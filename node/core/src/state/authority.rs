@@ -3,9 +3,12 @@
 use super::node::{OperatorRecord, TokenRecord};
 use super::rotation::{Rotation, RotationStep};
 use crate::ids::{NodeId, TokenId};
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// How far the clocks of two hosts may differ. Certificates are backdated by as much.
+pub const CLOCK_SKEW: SignedDuration = SignedDuration::from_hours(1);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Authority {

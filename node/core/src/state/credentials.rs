@@ -3,13 +3,11 @@
 use super::ClusterState;
 use super::app::App;
 use super::app_cluster::{AppCredentials, AppIdentity};
+use super::authority::CLOCK_SKEW;
 use crate::ids::{NodeId, SettingsId};
 use jiff::{SignedDuration, Timestamp};
 use std::net::IpAddr;
 use std::sync::Arc;
-
-/// How far the clocks of two leaders may differ. Certificates are backdated by as much.
-const CLOCK_SKEW: SignedDuration = SignedDuration::from_hours(1);
 
 impl App {
     /// Whether the node has the certificate, if any, that a VM with these settings needs.

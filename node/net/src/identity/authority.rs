@@ -9,6 +9,7 @@ use rcgen::{
     SanType, SerialNumber, SubjectPublicKeyInfo, date_time_ymd,
 };
 use relupd_core::ids::{ClusterId, Digest, NodeId};
+use relupd_core::state::authority::CLOCK_SKEW;
 use relupd_core::state::node::Role;
 use rustls::pki_types::{CertificateDer, CertificateSigningRequestDer, PrivatePkcs8KeyDer};
 use std::time::Duration;
@@ -18,8 +19,6 @@ pub const NODE_LIFETIME: SignedDuration = SignedDuration::from_hours(30 * 24);
 /// `relupctl operator revoke` invalidates a certificate earlier.
 pub const OPERATOR_LIFETIME: SignedDuration = SignedDuration::from_hours(365 * 24);
 pub(super) const CA_LIFETIME: SignedDuration = SignedDuration::from_hours(10 * 365 * 24);
-/// Certificates are backdated by this much, for peers whose clocks are behind.
-const CLOCK_SKEW: SignedDuration = SignedDuration::from_hours(1);
 
 /// The cluster's CA with its private key. Only voters have it.
 pub struct CertificateAuthority {
