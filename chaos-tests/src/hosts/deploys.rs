@@ -3,7 +3,9 @@
 use super::ContainerHosts;
 use crate::checkout::{Checkout, GREETING, SPEC, quick_spec};
 use crate::report::Show;
+use crate::wait;
 use anyhow::ensure;
+use std::time::Duration;
 
 pub(super) async fn play(hosts: &ContainerHosts, show: Show) -> anyhow::Result<()> {
     let ctl = hosts.ctl(0)?;
@@ -25,8 +27,13 @@ pub(super) async fn play(hosts: &ContainerHosts, show: Show) -> anyhow::Result<(
     let greeting = host.run(&["/opt/welcome/bin/hello", "rpc", "IO.puts(Hello.Greeting.text(0))"]).await?;
     ensure!(greeting.contains("Welcome,") && host.unit(unit, "MainPID").await? == before, "{greeting}");
     checkout.expect(0, "app restart --watch").await?;
-    let running = checkout.expect(0, "app list").await?;
-    ensure!(running.contains(&format!("1.0.0+g{commit} on {}", hosts.all().len())), "{running}");
+    let everywhere = format!("1.0.0+g{commit} on {}", hosts.all().len());
+    wait::until("every host reports the new commit", Duration::from_secs(60), async || {
+        let running = checkout.expect(0, "app list").await?;
+        ensure!(running.contains(&everywhere), "{running}");
+        Ok(Some(()))
+    })
+    .await?;
     checkout.expect(0, "app remove hello --yes --purge").await?;
     show.confirmed("a spec without a root used each host's setup; its second deploy was hot, and boots");
     Ok(())

@@ -11,7 +11,7 @@ use relupd_core::state::actor::Actor;
 use relupd_core::state::command::{Applied, Command};
 use relupd_core::state::node::Role;
 use relupd_core::state::rejection::Rejection;
-use relupd_core::state::rollout::{AbortMode, NodeProgress};
+use relupd_core::state::rollout::{AbortMode, NodeProgress, Rollout, Step};
 use relupd_core::state::task::TaskEnd;
 use relupd_net::membership::{GossipView, PeerLiveness};
 use relupd_proto::api::v1;
@@ -20,6 +20,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
+
+/// How long the end of a watch waits for the nodes' next reports. They usually take a few milliseconds.
+const REPORTS_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) struct RolloutApi(pub(crate) ApiContext);
 
@@ -207,6 +210,9 @@ async fn send_changes(mut follower: Follower<v1::WatchRolloutResponse>, id: Roll
             continue;
         }
         sent = Some(Arc::clone(rollout));
+        if rollout.phase.is_terminal() {
+            await_reports(follower.context(), rollout).await;
+        }
         // The reasons for waiting are optional, so errors are ignored.
         let waiting = waits_of(follower.context(), id).unwrap_or_default();
         let answer = v1::WatchRolloutResponse {
@@ -217,6 +223,24 @@ async fn send_changes(mut follower: Follower<v1::WatchRolloutResponse>, id: Roll
             return;
         }
     }
+}
+
+/// A node that commits or rolls back is unknown until its next report, which may arrive just after the rollout ends.
+/// Waiting for it lets the command after a deploy, such as `relupctl status`, see the result.
+async fn await_reports(context: &ApiContext, rollout: &Rollout) {
+    let (Ok(mut states), observed) = (context.states(), context.observed()) else { return };
+    let reported = states.wait_for(|state| unreported(state, rollout).all(|node| observed.is_silent(node)));
+    // The rollout's result stands, even if a report is late.
+    let _ = tokio::time::timeout(REPORTS_TIMEOUT, reported).await;
+}
+
+/// The nodes that have not reported since the rollout changed them.
+fn unreported(state: &ClusterState, rollout: &Rollout) -> impl Iterator<Item = NodeId> {
+    let app = state.apps.get(&rollout.plan.app);
+    rollout.nodes.iter().filter_map(move |(node, progress)| {
+        let has_changed = matches!(progress.step, Step::Committed | Step::Reverted { .. });
+        (has_changed && app?.instances.get(node)?.observed.is_none()).then_some(*node)
+    })
 }
 
 /// What a rollout is waiting for. The leader has the exact reasons. Other nodes derive them from the state and gossip,

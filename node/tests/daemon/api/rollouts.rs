@@ -4,6 +4,8 @@ use super::daemon::{Served, connect, plan, plan_id, refusal, start};
 use super::world::{World, spec};
 use relupd_core::ids::RolloutId;
 use relupd_proto::api::v1;
+use relupd_sys::clock::monotonic;
+use std::time::Duration;
 use tonic::transport::Channel;
 use v1::event_service_client::EventServiceClient;
 use v1::rollout_service_client::RolloutServiceClient;
@@ -76,6 +78,25 @@ async fn a_watch_ends_when_the_rollout_does() {
     let last = last.unwrap();
     assert_eq!(last.summary.unwrap().phase(), v1::Phase::Completed);
     assert!(last.nodes.iter().all(|node| node.step() == v1::NodeStep::Committed), "{:?}", last.nodes);
+}
+
+#[tokio::test]
+async fn the_end_of_a_watch_waits_a_few_seconds_for_the_reports_of_the_nodes() {
+    let served = Served::start(World::settled(3, spec())).await;
+    let (_, mut client, id) = started(&served).await;
+    {
+        let mut world = served.cluster.world.lock().await;
+        world.run_until(id, |rollout| rollout.phase.is_terminal());
+        let mut instances = world.state.apps.values().flat_map(|app| app.instances.values());
+        assert!(instances.any(|instance| instance.observed.is_none()));
+        served.cluster.states.send_replace(std::sync::Arc::new(world.state.clone()));
+    }
+    let began = monotonic();
+    let request = v1::WatchRolloutRequest { rollout: id.to_string() };
+    let mut changes = client.watch_rollout(request).await.unwrap().into_inner();
+    let last = changes.message().await.unwrap().unwrap().rollout.unwrap();
+    assert_eq!(last.summary.unwrap().phase(), v1::Phase::Completed);
+    assert!(monotonic().since(began) >= Duration::from_secs(3), "the watch did not wait");
 }
 
 #[tokio::test]
