@@ -196,7 +196,8 @@ impl Walk<'_> {
         self.let_rollouts_end(true).await?;
         let rollouts = self.listed().await?;
         if let Some(last) = rollouts.first() {
-            self.repair(&self.hosts.ctl(0)?.rollout(&last.id).await?).await?;
+            let last = self.hosts.ctl(0)?.rollout(&last.id).await?;
+            self.repair(&last).await?;
         }
         self.rollouts = rollouts.into_iter().map(|rollout| rollout.id).collect();
         self.current = checks::wait_until_serving_one_of(self.hosts, &VERSIONS).await?;
@@ -222,10 +223,16 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// Repairs the nodes that a rollout has touched, as an operator would.
-    async fn repair(&self, rollout: &RolloutJson) -> anyhow::Result<()> {
+    /// Repairs the nodes that a rollout has touched, as an operator would. A repair may restart the app, and
+    /// `max_in_flight` does not apply to it.
+    async fn repair(&mut self, rollout: &RolloutJson) -> anyhow::Result<()> {
         let ctl = self.hosts.ctl(0)?;
         for node in rollout.nodes.iter().filter(|node| node.touched) {
+            self.outages.push(ExpectedOutage {
+                node: node.node_name.clone(),
+                struck: monotonic(),
+                healed: None,
+            });
             ctl.run(&["node", "repair", &node.node_name, "--app", APP]).await?;
         }
         Ok(())
