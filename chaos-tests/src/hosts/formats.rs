@@ -2,7 +2,7 @@
 //! anything behind that the released relupd cannot read.
 
 use super::ContainerHosts;
-use super::developer::{DEPLOY, Developer, SERVER};
+use super::developer::{BROKEN_FILE, DEPLOY, Developer, SERVER, take_down};
 use crate::artifacts::Binaries;
 use crate::cluster::APP;
 use crate::ctl::Ctl;
@@ -97,10 +97,10 @@ async fn try_deploys_of_format_13(
     developer.commit().await?;
     let refusal = developer.expect(hosts, 1, &format!("{DEPLOY} --skip-node n2")).await?;
     ensure!(refusal.contains("raise-format"), "deploy --skip-node: {refusal}");
-    developer.take_down(&hosts.all()[1..2]).await?;
+    take_down(&hosts.all()[1..2]).await?;
     let refusal = developer.expect(hosts, 1, DEPLOY).await?;
     ensure!(refusal.contains("raise-format"), "deploy while the app is down on n2: {refusal}");
-    hosts.all()[1].run(&["rm", &developer.broken_file()]).await?;
+    hosts.all()[1].run(&["rm", BROKEN_FILE]).await?;
     developer.wait_until_recovered(hosts).await?;
     Ok(developer)
 }

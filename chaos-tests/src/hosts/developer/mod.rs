@@ -39,6 +39,9 @@ const REQUEST_PATIENCE: Duration = Duration::from_secs(15);
 /// Hints that need more commands than this lead in circles.
 const MAX_COMMANDS: u64 = 5;
 
+/// See `exit_if_broken` in `server.ex`.
+pub(super) const BROKEN_FILE: &str = "/var/lib/relupd-app/hello/broken";
+
 /// It sets no key for unhealthy or unreachable nodes, and keeps the default deadlines.
 fn spec() -> String {
     format!(
@@ -190,30 +193,25 @@ impl Developer {
         })
         .await
     }
+}
 
-    /// While this file exists on a host, the deployed release exits at each start there.
-    pub(super) fn broken_file(&self) -> String {
-        format!("/var/lib/relupd-app/{HELLO}/broken-{}", self.deployed)
-    }
+/// The release that the host starts next exits at each start. A VM that already runs is not affected.
+pub(super) async fn break_next_start(host: &ContainerHost) -> anyhow::Result<()> {
+    host.run(&["install", "--mode=666", "/dev/null", BROKEN_FILE]).await.map(drop)
+}
 
-    /// A VM that already runs is not affected.
-    pub(super) async fn break_next_start(&self, host: &ContainerHost) -> anyhow::Result<()> {
-        host.run(&["install", "--mode=666", "/dev/null", &self.broken_file()]).await.map(drop)
+/// Kills the app on these hosts, and waits until it has failed to start again twice on each.
+pub(super) async fn take_down(hosts: &[ContainerHost]) -> anyhow::Result<()> {
+    for host in hosts {
+        break_next_start(host).await?;
+        host.run(&["systemctl", "kill", "--signal=KILL", &format!("relupd-app@{HELLO}")]).await?;
     }
-
-    /// Kills the app on these hosts, and waits until it has failed to start again twice on each.
-    pub(super) async fn take_down(&self, hosts: &[ContainerHost]) -> anyhow::Result<()> {
-        for host in hosts {
-            self.break_next_start(host).await?;
-            host.run(&["systemctl", "kill", "--signal=KILL", &format!("relupd-app@{HELLO}")]).await?;
-        }
-        for host in hosts {
-            let file = host.path(&self.broken_file())?;
-            let has_failed = async || Ok((fs::metadata(&file)?.len() >= 2).then_some(()));
-            wait::until(&format!("the app fails to start on {}", host.name()), PATIENCE, has_failed).await?;
-        }
-        Ok(())
+    for host in hosts {
+        let file = host.path(BROKEN_FILE)?;
+        let has_failed = async || Ok((fs::read_to_string(&file)?.lines().count() >= 2).then_some(()));
+        wait::until(&format!("the app fails to start on {}", host.name()), PATIENCE, has_failed).await?;
     }
+    Ok(())
 }
 
 /// Does what needs root for the app.

@@ -11,12 +11,13 @@ defmodule Hello.Server do
     Task.start_link(fn -> accept(listener, boot) end)
   end
 
-  # While a release has such a file, each of its starts adds a byte to it, and fails.
+  # The first release that finds this file cannot start while it exists, and adds a line at each attempt. Its root
+  # identifies it. Calling Hello.Greeting here would make every change to that module need a restart.
   defp exit_if_broken do
-    file = "/var/lib/relupd-app/hello/broken-" <> Hello.Greeting.release()
+    {file, line} = {"/var/lib/relupd-app/hello/broken", System.fetch_env!("RELEASE_ROOT") <> "\n"}
 
-    if File.exists?(file) do
-      File.write!(file, "x", [:append])
+    with {:ok, text} <- File.read(file), true <- text == "" or String.starts_with?(text, line) do
+      File.write!(file, line, [:append])
       raise "this release cannot read its data"
     end
   end

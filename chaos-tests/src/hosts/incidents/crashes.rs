@@ -1,7 +1,7 @@
 //! Releases that exit during boot: the one that is deployed, and a new one.
 
 use crate::hosts::ContainerHosts;
-use crate::hosts::developer::{Developer, SERVER, start_load};
+use crate::hosts::developer::{Developer, SERVER, start_load, take_down};
 use crate::report::Figure;
 use anyhow::ensure;
 use relupd_sys::clock::monotonic;
@@ -11,7 +11,7 @@ pub(super) async fn fix_down_app(
     hosts: &ContainerHosts,
     developer: &mut Developer,
 ) -> anyhow::Result<Vec<Figure>> {
-    developer.take_down(hosts.all()).await?;
+    take_down(hosts.all()).await?;
     let load = start_load(hosts)?;
     developer.expect(hosts, 0, "status").await?;
     developer.commit().await?;

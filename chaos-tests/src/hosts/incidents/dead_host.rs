@@ -1,7 +1,7 @@
 //! The leader's host is off during a rollback, and then during a deploy. Each time it returns and catches up.
 
 use crate::hosts::ContainerHosts;
-use crate::hosts::developer::{DEPLOY, Developer, PATIENCE, start_load};
+use crate::hosts::developer::{DEPLOY, Developer, PATIENCE, break_next_start, start_load};
 use crate::load::LoadRecord;
 use crate::report::Figure;
 use crate::wait;
@@ -55,7 +55,7 @@ async fn during_rollback(
 
 async fn during_deploy(hosts: &mut ContainerHosts, developer: &mut Developer) -> anyhow::Result<Vec<Figure>> {
     let dead = leader(hosts).await?;
-    developer.break_next_start(&hosts.all()[dead]).await?;
+    break_next_start(&hosts.all()[dead]).await?;
     let name = cut_power(hosts, developer, dead).await?;
     developer.commit().await?;
     let load = start_load(hosts)?;
