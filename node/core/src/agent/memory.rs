@@ -208,6 +208,11 @@ impl Backoff {
         *count = count.saturating_add(1);
     }
 
+    /// Ends the current delay at `latest`, if it would last longer.
+    pub(super) fn shorten(&mut self, kind: Kind, latest: Monotonic) {
+        self.failures.entry(kind).and_modify(|(_, until)| *until = latest.min(*until));
+    }
+
     pub(super) fn succeeded(&mut self, kind: Kind) {
         self.failures.remove(&kind);
     }

@@ -3,6 +3,7 @@
 use super::ContextError;
 use super::action::{Action, Attempt, Authority, Effect};
 use super::core::{CANNOT_OBSERVE, CANNOT_PLACE, CANNOT_START, Core, OBSERVE_EVERY};
+use super::decide::input::UNRESPONSIVE_AFTER;
 use super::ledger::{Trial, TrialProgress};
 use super::memory::{Announcement, Kind, Lingering};
 use crate::chain;
@@ -16,12 +17,17 @@ use crate::ids::BootNonce;
 use crate::spec::ServiceKind;
 use crate::state::Outcome;
 use crate::state::rollout::{Accident, Cause, TriedStrategy};
+use std::time::Duration;
 
 /// The number of failed attempts to place a release before the node reports a failure.
 const PLACE_ATTEMPTS: u32 = 3;
 
 /// The number of retries, over a few seconds, when this host refuses a rollback strategy. After that it has failed.
 const STRATEGY_ATTEMPTS: u32 = 5;
+
+/// The longest delay after an unknown observation, while the node has an order and its VM may be booting. An app that
+/// crashes late in each boot is down for only a second before systemd restarts it. A deploy waits until it is seen down.
+const OBSERVE_AGAIN_WITH_ORDER: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub enum Ended {
@@ -128,8 +134,11 @@ impl Core {
             || matches!(seen.condition, Condition::Unknown { .. });
         if unknown {
             self.memory.unknown_observations = self.memory.unknown_observations.saturating_add(1);
-            self.memory.unknown_since.get_or_insert(began);
+            let since = *self.memory.unknown_since.get_or_insert(began);
             self.backoff.failed(Kind::Observe, now);
+            if self.generation.is_some() && now.since(since) < UNRESPONSIVE_AFTER {
+                self.backoff.shorten(Kind::Observe, now + OBSERVE_AGAIN_WITH_ORDER);
+            }
         } else {
             self.memory.unknown_since = None;
             self.memory.unknown_observations = 0;

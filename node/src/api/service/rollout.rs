@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
 
-/// How long the end of a watch waits for the nodes' next reports. They usually take a few milliseconds.
+/// How long the end of a watch waits for the nodes' next reports.
 const REPORTS_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) struct RolloutApi(pub(crate) ApiContext);

@@ -68,7 +68,7 @@ pub struct Core {
     host_boot: String,
     liveness: Liveness,
     pub(super) up_since: Monotonic,
-    generation: Option<Generation>,
+    pub(super) generation: Option<Generation>,
     /// When that order arrived. Only later observations are valid for it.
     ordered_at: Monotonic,
     /// Whether this node has its turn under that order.

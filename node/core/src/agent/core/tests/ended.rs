@@ -5,7 +5,7 @@ use crate::agent::decide::tests::ROLLOUT;
 use crate::agent::ledger::{OrphanRevert, RollbackProgress, Trial};
 use crate::agent::outcome::{FollowUp, PlaceError};
 use crate::chain;
-use crate::driver::{Drained, DriverError, Measured, Purge, RollbackStrategy};
+use crate::driver::{Condition, Drained, DriverError, Measured, Purge, RollbackStrategy};
 use crate::samples::{boot, release};
 use crate::spec::OldCode;
 use crate::state::rejection::Rejection;
@@ -108,6 +108,23 @@ fn an_app_that_has_run_is_not_started_again_to_prepare() {
     script.later(30);
     script.observes(&seen(None, Some("0.1.0")));
     script.expect("place");
+}
+
+#[test]
+fn a_node_with_an_order_sees_the_short_gap_between_two_long_boots() {
+    let mut script = Script::new(Case::ordered(Order::Prepare).liveness(Liveness::Unknown));
+    let reason = || "its VM has not connected".to_owned();
+    let booting = Observation {
+        running: Running::Unknown { reason: reason() },
+        condition: Condition::Unknown { reason: reason() },
+        ..seen(None, Some("0.1.0"))
+    };
+    for _ in 0..40 {
+        script.observes(&booting);
+        script.case.now = script.case.now + Duration::from_millis(500);
+    }
+    script.observes(&seen(None, Some("0.1.0")));
+    script.expect("start");
 }
 
 #[test]
