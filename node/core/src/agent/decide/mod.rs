@@ -21,7 +21,7 @@ use crate::driver::{Revision, Running};
 use crate::state::app::{Order, Removal};
 use crate::state::release::RevisionId;
 pub use input::Input;
-use input::{Ordered, announce, announcement, is_hung, known, no_later, repairable, wait};
+use input::{Ordered, announce, announcement, known, no_later, repairable, unresponsive, wait};
 
 #[must_use]
 pub fn decide(input: &Input<'_>) -> Action {
@@ -74,8 +74,8 @@ fn decide_without_order(input: &Input<'_>, order: Option<&Ordered<'_>>) -> Actio
     }
     let decided = decided_revision(input, order);
     let seen = known(input).or_else(|| repairable(input));
-    // A requested repair runs even if the VM is hung.
-    if input.instance.repair > input.ledger.repaired && (seen.is_some() || is_hung(input)) {
+    // A requested repair restarts a VM that does not respond, so it first gives the VM time to boot or reconnect.
+    if input.instance.repair > input.ledger.repaired && seen.or_else(|| unresponsive(input)).is_some() {
         return repair::begin(input, seen, decided, Some(input.instance.repair));
     }
     let Some(seen) = seen else { return Attempt::Observe.into() };

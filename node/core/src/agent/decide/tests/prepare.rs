@@ -9,6 +9,7 @@ use crate::spec::MethodPolicy;
 use crate::state::app::Order;
 use crate::state::command::Report;
 use crate::state::rollout::Step;
+use std::time::Duration;
 
 #[test]
 fn prepare_places_checks_and_reports_the_remaining_method() {
@@ -176,7 +177,7 @@ fn damage_is_repaired_even_if_it_hides_the_running_version() {
 }
 
 #[test]
-fn an_ordered_repair_runs_even_if_the_vm_hangs() {
+fn an_ordered_repair_waits_for_a_boot_but_not_for_a_hung_vm() {
     let mute = || "the VM has not connected".to_owned();
     let hung = Observation {
         running: Running::Unknown { reason: mute() },
@@ -185,9 +186,10 @@ fn an_ordered_repair_runs_even_if_the_vm_hangs() {
     };
     let mut case = Case::idle().sees(hung);
     (case.instance.healthy, case.instance.repair) = (None, 1);
-    case.memory.unknown_observations = 4;
+    (case.memory.unknown_observations, case.memory.unknown_since) = (20, Some(case.now));
+    case.now = case.now + Duration::from_secs(59);
     assert_eq!(case.name(), "observe");
-    case.memory.unknown_observations = 5;
+    case.now = case.now + Duration::from_secs(1);
     assert_eq!(case.name(), "repair");
     case.ledger.repaired = 1;
     assert_eq!(case.name(), "observe", "once for each order");
