@@ -80,8 +80,12 @@ impl IncidentReporter {
         loop {
             // The first pass finds dumps that were written while the daemon was down.
             self.report_dumps().await;
-            while timeout(QUIET_PERIOD, self.until(&mut seen, AppProblems::is_worse_than)).await.is_err() {
-                pause = SETTLE_TIME;
+            if !self.worsens(&mut seen, 10 * SETTLE_TIME).await {
+                // On a busy host, the dump may not have existed yet.
+                self.report_dumps().await;
+                while !self.worsens(&mut seen, QUIET_PERIOD).await {
+                    pause = SETTLE_TIME;
+                }
             }
             let first = seen.text();
             sleep(pause).await;
@@ -91,6 +95,10 @@ impl IncidentReporter {
                 self.report(Incident::Unhealthy { why }).await;
             }
         }
+    }
+
+    async fn worsens(&self, seen: &mut AppProblems, within: Duration) -> bool {
+        timeout(within, self.until(seen, AppProblems::is_worse_than)).await.is_ok()
     }
 
     async fn report_dumps(&self) {
