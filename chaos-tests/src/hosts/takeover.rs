@@ -104,6 +104,11 @@ async fn adopt(hosts: &ContainerHosts, samples: &Samples) -> anyhow::Result<()> 
     ctl.run(&["rollout", "abort", APP]).await?;
     let aborted = ctl.watch_to_end(&aborted.summary.id).await?.summary;
     ensure!(aborted.phase == "reverted", "after an abort: {aborted:?}");
+    wait::until("both nodes report their VMs again", PATIENCE, async || {
+        let notes = ctl.status().await?.cluster.notes.join("\n");
+        Ok((notes.matches("without relupd").count() == 2).then_some(()))
+    })
+    .await?;
 
     let operator = async {
         for (host, boot) in hosts.all().iter().zip(&boots) {

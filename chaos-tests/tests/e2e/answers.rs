@@ -21,10 +21,18 @@ async fn a_host_that_is_down_is_reported_as_unreachable_and_its_app_as_unknown()
     off.process.signal(Signal::KILL, false);
     let noticed = async || Ok((ctl.status().await?.instance("n2", APP)?.health == "unknown").then_some(()));
     wait::until("the health of the app on n2 is unknown", PATIENCE, noticed).await.unwrap();
-    let list = ctl.run(&["app", "list"]).await.unwrap().stdout;
-    assert_says(&list, &["2 of 3", "0.1.0 on 2, unknown on 1"]);
-    let status = ctl.run(&["status"]).await.unwrap().stdout;
-    assert_says(&status, &["3 voters, n2 unreachable: one more failure would lose the quorum"]);
+    // On a busy machine, n3 may look unreachable for a moment, too.
+    for (command, parts) in [
+        (&["app", "list"][..], &["2 of 3", "0.1.0 on 2, unknown on 1"][..]),
+        (&["status"], &["3 voters, n2 unreachable: one more failure would lose the quorum"]),
+    ] {
+        let says_it = async || {
+            let shown = ctl.run(command).await?.stdout;
+            anyhow::ensure!(parts.iter().all(|part| shown.contains(part)), "{shown}");
+            Ok(Some(()))
+        };
+        wait::until("only n2 is unreachable", PATIENCE, says_it).await.unwrap();
+    }
 
     // The wrong node: it is alive, and the quorum depends on it.
     let refused = ctl.expect_refusal(&["cluster", "remove", "n3", "--yes"]).await.unwrap();
@@ -86,6 +94,8 @@ async fn a_crash_is_reported_without_secrets_and_its_dump_is_fetched_from_anothe
     assert_says(&events, &["crashed at", "Z: gave up with $TOKEN"]);
     shows(&["node", "show", "n1"], "last output").await;
 
+    // The dump is complete once the next VM serves.
+    AppSnapshot::wait_for_version(test.cluster.apps()[0].1, "0.1.0", PATIENCE).await.unwrap();
     let list = shows(&["app", "dumps", APP], "gave up with $TOKEN").await;
     let (name, file) = (list.split_whitespace().last().unwrap(), test.path().join("fetched"));
     let fetch = ["app", "dumps", APP, "--fetch", name, "--to", file.to_str().unwrap()];

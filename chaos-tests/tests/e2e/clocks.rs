@@ -59,6 +59,8 @@ async fn after_a_jump(size: u8) -> (TestCluster, usize, String) {
     let leader = test.cluster.wait_until_settled().await.unwrap().leader().unwrap().to_owned();
     let index = test.cluster.index_of(&leader).unwrap();
     set_clock(&test, index, "+20d");
+    // Any change of the state makes the daemon check its certificate now, while it still leads.
+    test.cluster.ctl(index).token().await.unwrap();
     until_certificate(&test.cluster.ctl(index), &leader, FROM_THE_FUTURE).await;
     (test, index, leader)
 }

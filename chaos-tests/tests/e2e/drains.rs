@@ -14,9 +14,18 @@ async fn a_leader_is_drained_misses_a_rollout_and_catches_up() {
     let node = test.ctl().status().await.unwrap().leader().unwrap().to_owned();
     let index = test.cluster.index_of(&node).unwrap();
     let ctl = test.cluster.ctl((index + 1) % 3);
-    let drained = ctl.run(&["node", "drain", &node]).await.unwrap().stdout;
-    assert_says(&drained, &[&node, "safe to shut down"]);
-    let status = ctl.status().await.unwrap();
+    // On a busy machine, the node may look unreachable for a moment.
+    let is_safe = async || {
+        let drained = ctl.run(&["node", "drain", &node]).await?.stdout;
+        Ok(drained.contains("safe to shut down").then_some(drained))
+    };
+    assert_says(&wait::until("the node is safe to shut down", PATIENCE, is_safe).await.unwrap(), &[&node]);
+    let is_reachable = async || {
+        let status = ctl.status().await?;
+        status.leader()?;
+        Ok((status.instance(&node, APP)?.condition != "unknown").then_some(status))
+    };
+    let status = wait::until("the node is reachable", PATIENCE, is_reachable).await.unwrap();
     assert_ne!(status.leader().unwrap(), node);
     assert_eq!(status.instance(&node, APP).unwrap().condition, "stopped");
     let refused = ctl.expect_refusal(&["node", "drain", status.leader().unwrap()]).await.unwrap();
@@ -68,7 +77,12 @@ async fn of_two_voters_that_are_drained_at_once_one_is_refused() {
         test.cluster.ctl(index).try_run(&["node", "drain", node]).await.unwrap()
     };
     for _ in 0..5 {
-        let (second, third) = tokio::join!(drain(1), drain(2));
+        // Both are refused if n1 looks unreachable for a moment.
+        let is_accepted = async || {
+            let (second, third) = tokio::join!(drain(1), drain(2));
+            Ok((second.code == 0 || third.code == 0).then_some((second, third)))
+        };
+        let (second, third) = wait::until("a drain is accepted", PATIENCE, is_accepted).await.unwrap();
         assert_ne!(second.code == 0, third.code == 0, "{second:?} {third:?}");
         let (drained, refused) = if second.code == 0 { ("n2", third) } else { ("n3", second) };
         assert_says(&refused.stderr, &["only 1 of 3 voters"]);

@@ -99,15 +99,13 @@ async fn hints_lead_from_an_empty_host_through_every_refusal_of_one_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_hint_of_a_failed_rollback_brings_the_app_back() {
     let test = TestCluster::formed(1).await;
-    let (user, broken) = (User(test.ctl()), test.path().join("broken"));
+    let (user, shell) = (User(test.ctl()), test.path().join("sh"));
+    let restore_shell = || std::os::unix::fs::symlink("/bin/sh", &shell).unwrap();
+    restore_shell();
     for version in ["0.1.0", "0.2.0"] {
         let programs = test.path().join(format!("release-{version}/bin"));
         fs::create_dir_all(&programs).unwrap();
-        fs::write(
-            programs.join("server"),
-            format!("#!/bin/sh\ntest ! -e {} && exec sleep 600\n", broken.display()),
-        )
-        .unwrap();
+        fs::write(programs.join("server"), format!("#!{}\nexec sleep 600\n", shell.display())).unwrap();
         user.runs(&format!("release push {}", archive(&test, version))).await;
     }
     let apply = |bake: &str| {
@@ -120,12 +118,13 @@ async fn the_hint_of_a_failed_rollback_brings_the_app_back() {
     user.completes(&user.runs("plan shop 0.1.0").await).await;
     user.runs(&apply("'1h'")).await;
     let id = user.starts_to_bake("0.2.0").await;
-    fs::write(&broken, "").unwrap();
+    // Without its interpreter, the old version cannot even look started for a moment.
+    fs::remove_file(&shell).unwrap();
     user.runs(&format!("rollout abort {id}")).await;
     assert_eq!(user.0.watch_to_end(&id).await.unwrap().summary.phase, "needs_operator");
 
     let shown = user.runs(&format!("rollout show {id}")).await;
-    fs::remove_file(&broken).unwrap();
+    restore_shell();
     user.runs(&command(&shown, "node repair")).await;
     let is_back = async || {
         let status = user.0.status().await?;

@@ -65,6 +65,12 @@ async fn an_app_that_dies_at_every_start_gets_its_fix_with_one_command() {
     for node in ["n1", "n2"] {
         signal_vm(&checkout, node, Signal::KILL).await;
     }
+    // A node reports the crash only after it has tried to start the app again.
+    for node in ["n1", "n2"] {
+        let is_reported =
+            async || Ok(test.ctl().status().await?.instance(node, "hello")?.running.is_empty().then_some(()));
+        wait::until("the node reports the crash", PATIENCE, is_reported).await.unwrap();
+    }
 
     checkout.edit(APPLICATION, "poisoned", "still poisoned").unwrap();
     checkout.commit("Try something").await.unwrap();

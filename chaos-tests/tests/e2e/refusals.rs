@@ -1,6 +1,7 @@
 //! Configurations, specs, join tokens and operators that must be refused.
 
 use crate::support::{TestCluster, assert_says, quick};
+use chaos_tests::wait;
 use serde_json::Value;
 use std::fs;
 use std::time::Duration;
@@ -186,7 +187,8 @@ async fn a_remote_operator_is_limited_to_its_role_until_revoked() {
     };
     let status = remote(&["status"]);
     let status: Vec<&str> = status.iter().map(String::as_str).collect();
-    let seen = ctl.run(&status).await.unwrap().stdout;
+    let is_known = async || ctl.run(&status).await.map(Some);
+    let seen = wait::until("n2 knows the operator", Duration::from_secs(60), is_known).await.unwrap().stdout;
     assert_says(&seen, &["n1", "n2"]);
     let token = remote(&["cluster", "token"]);
     let output = ctl.expect_refusal(&token.iter().map(String::as_str).collect::<Vec<_>>()).await.unwrap();

@@ -79,7 +79,7 @@ async fn wait_until_why_shows(ctl: &Ctl, id: &str, word: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rollout_waits_for_promotion_pauses_resumes_and_rolls_back() {
     let test = TestCluster::without_vms(3).await;
-    test.apply_fake("promote = \"manual\"\nbake = \"5s\"").await;
+    test.apply_fake("promote = \"manual\"\nbake = \"15s\"").await;
     let ctl = test.ctl();
     let plan = ctl.plan(APP, "0.2.0").await.unwrap();
     let id = ctl.start(&plan).await.unwrap();

@@ -99,6 +99,8 @@ async fn a_compromise_during_a_rotation_keeps_only_what_is_confirmed() {
     ctl.run(&["--identity", &eve, "status"]).await.unwrap();
     let (disk, token) = (Loot::take(&taken).await.unwrap(), taken.token().await.unwrap());
     let added = add_node(&taken.token().await.unwrap()).await.unwrap();
+    let is_sealed = async || Ok(Loot::take(&ctl).await?.state.ever_readable_by(added.node).next().map(drop));
+    wait::until("the secret is sealed for the added node", Duration::from_secs(90), is_sealed).await.unwrap();
 
     let now = ["cluster", "rotate-ca", "--now", "--yes"];
     let refused = async |more: &[&str]| ctl.expect_refusal(&[&now, more].concat()).await.unwrap();
@@ -141,7 +143,12 @@ async fn a_host_that_stops_voting_can_no_longer_open_the_key_or_foreign_secrets(
         async || Ok(ctl.try_run(&["audit"]).await?.stdout.contains("n2 (has deleted it)").then_some(()));
     wait::until("n2 has deleted the key", Duration::from_secs(90), deleted).await.unwrap();
 
-    let kept = Loot::take(&ctl).await.unwrap().state.sealed_for(before.identity.node);
+    // The new voter gets the key and the secret separately, so n2 may delete them separately.
+    let has_deleted = async || {
+        let kept = Loot::take(&ctl).await?.state.sealed_for(before.identity.node);
+        Ok(Some(kept).filter(|kept| kept.secrets.len() < 2))
+    };
+    let kept = wait::until("n2 has deleted the secret", Duration::from_secs(90), has_deleted).await.unwrap();
     assert_eq!((kept.authority_key, kept.secrets.len()), (None, 1));
     assert!(opens_secret(&test.cluster.ctl(1)).await);
     // Its log still has the old copies, so the key that opens them must be gone.

@@ -51,7 +51,8 @@ async fn settings_wait_for_a_plan_and_roll_back_with_their_version() {
     let plan = ctl.plan_settings(APP).await.unwrap();
     assert_eq!(plan.order(), ["n1", "n2"]);
     assert!(plan.steps.iter().all(|step| step.method == "restart"), "{plan:?}");
-    let load = LoadClient::start(&test.cluster.apps(), &test.path().join("load.log")).unwrap();
+    let load =
+        LoadClient::start_within(&test.cluster.apps(), &test.path().join("load.log"), PATIENCE).unwrap();
     let rolled = ctl.carry_out(&plan).await.unwrap();
     let record = load.stop().await.unwrap();
     assert_phase(&rolled, "completed");

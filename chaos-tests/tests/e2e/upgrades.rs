@@ -139,7 +139,11 @@ async fn relupd_is_upgraded_host_by_host_with_the_leader_last() {
     let refused = hosts.ctl().expect_refusal(&arguments).await.unwrap();
     assert!(refused.contains("relupctl upgrade trust"), "{refused}");
     hosts.trust().await;
-    let planned = hosts.ctl().run(&[&arguments[..], &["--dry-run"]].concat()).await.unwrap().stdout;
+    let is_ready = async || {
+        let planned = hosts.ctl().run(&[&arguments[..], &["--dry-run"]].concat()).await?.stdout;
+        Ok((!planned.contains("waiting:")).then_some(planned))
+    };
+    let planned = wait::until("no node is catching up", PATIENCE, is_ready).await.unwrap();
     assert!(planned.contains("transferring leadership"), "{planned}");
 
     let leader = hosts.ctl().status().await.unwrap().leader().unwrap().to_owned();

@@ -24,7 +24,7 @@ async fn an_upload_outlives_deploys_its_release_and_a_rollback() {
     checkout.expect(0, "deploy --yes").await.unwrap();
     let rpc = async |expression: &str| ctl.run(&["app", "rpc", "hello", expression]).await.unwrap().stdout;
     rpc(WRITE).await;
-    let version = ctl.status().await.unwrap().instance("n1", "hello").unwrap().running.clone();
+    let version = ctl.status().await.unwrap().instance("n1", "hello").unwrap().settled.clone();
     let first = root.join("versions").join(version);
     assert!(first.is_dir());
 
