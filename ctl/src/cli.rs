@@ -221,6 +221,10 @@ impl Command {
             // Joining includes the transfer of the cluster state.
             Self::Cluster(cluster::Command::Join { .. } | cluster::Command::Rejoin { .. })
             | Self::Local(_) => Some(Duration::from_secs(120)),
+            // The daemon analyzes two whole releases, and allows systools five minutes.
+            Self::Release(release::Command::Relup(_) | release::Command::Diff { .. }) => {
+                Some(Duration::from_secs(360))
+            }
             Self::Status
             | Self::Audit { .. }
             | Self::Cluster(_)
@@ -510,5 +514,12 @@ mod tests {
         assert_eq!(limit("relupctl app restart shop --watch"), None);
         assert!(limit("relupctl rollout start p1").is_some());
         assert!(limit("relupctl app adopt shop").is_some());
+    }
+
+    #[test]
+    fn an_analysis_of_releases_may_take_minutes() {
+        for line in ["relupctl release relup --from 1 --to 2", "relupctl release diff 1 2"] {
+            assert!(parse(line).unwrap().command.time_limit() > Some(Duration::from_secs(300)), "{line}");
+        }
     }
 }

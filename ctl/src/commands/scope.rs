@@ -17,7 +17,7 @@ pub(crate) struct Global {
     /// Show all checks, IDs and full digests
     #[arg(long, short, global = true)]
     pub(crate) verbose: bool,
-    /// How long to wait, e.g. 30s or 10m [default: 30s; no limit while watching]
+    /// How long to wait, e.g. 30s or 10m [default: 30s for most commands; no limit while watching]
     #[arg(long, global = true, value_name = "DURATION", value_parser = humantime::parse_duration)]
     pub(crate) timeout: Option<Duration>,
     #[command(flatten)]
