@@ -29,7 +29,8 @@ async fn the_demo_passes_in_few_lines_and_keeps_its_cluster_until_it_is_stopped(
 
     assert!(played.status.success() && stopped.status.success(), "{text}");
     assert!(text.lines().count() <= MAX_LINES, "{text}");
-    assert_says(&text, &["Hot upgrade", "by overlap", "is reverted"]);
+    // On a busy machine a plan may not know the method yet, so this checks what the demo has verified afterwards.
+    assert_says(&text, &["no VM restarted", "a new VM took over from the old one", "is reverted"]);
     assert_says(&kept.unwrap().body, &["Welcome!"]);
     // Another test may have taken the port by now.
     assert!(!http::get(proxy.unwrap(), "/").await.is_ok_and(|page| page.body.contains("Welcome!")));
