@@ -295,7 +295,7 @@ async fn a_planned_downgrade_is_hot_and_can_be_rolled_back_hot() {
     host.driver.commit(&up).await.unwrap();
 
     let down = transition("0.2.0", "0.1.0", Method::Hot);
-    let checks = host.driver.checks.preflight(&down).await.unwrap();
+    let checks = host.preflight(&down).await;
     assert!(checks.iter().all(|check| check.result == CheckResult::Passed), "{checks:#?}");
     host.driver.install(&down).await.unwrap();
     host.driver.verify(&down).await.unwrap();

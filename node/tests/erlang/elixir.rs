@@ -102,10 +102,10 @@ async fn a_plain_mix_release_is_upgraded_by_restart() {
     assert_eq!(answer(&host), (1, "0.1.0".to_owned(), "hello from 0.1.0 to tests".to_owned()));
 
     place(&host, to, "0.2.0").await;
-    let hot = host.driver.checks.preflight(&transition("0.1.0", "0.2.0", Method::Hot)).await.unwrap();
+    let hot = host.preflight(&transition("0.1.0", "0.2.0", Method::Hot)).await;
     assert!(hot.iter().any(|check| matches!(check.result, CheckResult::NotHot { .. })), "{hot:#?}");
     let restart = transition("0.1.0", "0.2.0", Method::Restart);
-    let checks = host.driver.checks.preflight(&restart).await.unwrap();
+    let checks = host.preflight(&restart).await;
     assert_only_the_cookie_is_open(&checks);
 
     host.driver.install(&restart).await.unwrap();
@@ -135,7 +135,7 @@ async fn a_mix_release_with_sasl_and_a_relup_is_hot_and_keeps_its_runtime_config
 
     place(&host, to, "0.2.0").await;
     let up = transition("0.1.0", "0.2.0", Method::Hot);
-    let checks = host.driver.checks.preflight(&up).await.unwrap();
+    let checks = host.preflight(&up).await;
     assert_only_the_cookie_is_open(&checks);
 
     // If a configuration provider fails, nothing is installed. Its message may hold secrets, so it is not repeated.
@@ -148,7 +148,7 @@ async fn a_mix_release_with_sasl_and_a_relup_is_hot_and_keeps_its_runtime_config
         ("import Config\n\nconfig :greeter, name: “sealed”", "P14", "runtime.exs, line 3: "),
     ] {
         fs::write(&runtime, text).unwrap();
-        let checks = host.driver.checks.preflight(&up).await.unwrap();
+        let checks = host.preflight(&up).await;
         let failed = checks
             .iter()
             .find(|check| check.result != CheckResult::Passed && check.name.key() != "P16")
@@ -162,7 +162,7 @@ async fn a_mix_release_with_sasl_and_a_relup_is_hot_and_keeps_its_runtime_config
     host.driver.install(&up).await.unwrap_err();
     // A restart would run the same provider.
     fs::write(&runtime, "import Config\nraise \"the vault is sealed\"").unwrap();
-    let checks = host.driver.checks.preflight(&transition("0.1.0", "0.2.0", Method::Restart)).await.unwrap();
+    let checks = host.preflight(&transition("0.1.0", "0.2.0", Method::Restart)).await;
     let warns = checks.iter().any(|check| {
         check.name.key() == "P5"
             && matches!(&check.result, CheckResult::Warning { reason } if reason.contains("RuntimeError"))
@@ -175,7 +175,7 @@ async fn a_mix_release_with_sasl_and_a_relup_is_hot_and_keeps_its_runtime_config
     let protocol = consolidated.join("Elixir.String.Chars.beam");
     let original = fs::read(&protocol).unwrap();
     fs::copy(consolidated.join("Elixir.Inspect.beam"), &protocol).unwrap();
-    let checks = host.driver.checks.preflight(&up).await.unwrap();
+    let checks = host.preflight(&up).await;
     let failed =
         checks.iter().find(|check| check.result != CheckResult::Passed && check.name.key() != "P16").unwrap();
     assert_eq!(failed.name.key(), "P4");
@@ -237,7 +237,7 @@ async fn an_umbrella_upgrades_hot_if_each_of_its_applications_has_an_appup() {
     place(&host, to, "0.2.0").await;
 
     let up = transition("0.1.0", "0.2.0", Method::Hot);
-    let checks = host.driver.checks.preflight(&up).await.unwrap();
+    let checks = host.preflight(&up).await;
     assert_only_the_cookie_is_open(&checks);
     host.driver.install(&up).await.unwrap();
     host.driver.verify(&up).await.unwrap();
@@ -279,7 +279,7 @@ async fn the_layout_of_distillery_boots_by_the_name_of_the_release() {
 /// Upgrades from 0.1.0 to 0.2.0, commits, and rolls back.
 async fn upgrade_by_restart(host: &Host) {
     let up = transition("0.1.0", "0.2.0", Method::Restart);
-    let checks = host.driver.checks.preflight(&up).await.unwrap();
+    let checks = host.preflight(&up).await;
     assert_only_the_cookie_is_open(&checks);
     host.driver.install(&up).await.unwrap();
     host.driver.verify(&up).await.unwrap();

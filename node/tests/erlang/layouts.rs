@@ -182,7 +182,7 @@ async fn variables_that_relx_replaces_are_replaced_for_a_hot_upgrade() {
     host.first("0.1.0").await;
     assert_eq!(host.info()["greeting"], "hello, all");
     let up = transition("0.1.0", "0.2.0", Method::Hot);
-    let checks = host.driver.checks.preflight(&up).await.unwrap();
+    let checks = host.preflight(&up).await;
     assert!(checks.iter().all(|check| check.result == CheckResult::Passed), "{checks:#?}");
     host.driver.install(&up).await.unwrap();
     host.driver.verify(&up).await.unwrap();

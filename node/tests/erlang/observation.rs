@@ -72,7 +72,7 @@ async fn half_env_of_an_install_that_failed_early_is_seen_and_restarted() {
     assert_eq!(host.info()["version"], "0.1.0");
     assert_eq!(host.info()["greeting"], "hello from 0.2.0");
     assert_eq!(observed.version(), Some(&vsn("0.1.0")));
-    let checks = host.driver.checks.preflight(&transition("0.1.0", "0.2.0", Method::Hot)).await.unwrap();
+    let checks = host.preflight(&transition("0.1.0", "0.2.0", Method::Hot)).await;
     let half = checks.iter().find(|check| check.name.key() == "P13").unwrap();
     assert!(
         matches!(&half.result, CheckResult::Failed { reason, .. } if reason.contains("shop")),

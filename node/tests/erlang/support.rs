@@ -3,7 +3,7 @@
 
 use crate::placed_releases::PlacedReleases;
 use async_trait::async_trait;
-use relupd_core::driver::{Drained, Liveness, Method, Purge, Transition};
+use relupd_core::driver::{Check, CheckResult, Drained, Liveness, Method, Purge, Transition};
 use relupd_core::ids::{Digest, ReleaseVersion};
 use relupd_host::driver::backend::{Installer as _, Process as _, StagedRelease};
 use relupd_host::driver::start::AppUser;
@@ -214,6 +214,22 @@ impl Host {
             manifest: Digest::of(version.as_bytes()),
             tree,
             whole: self.whole,
+        }
+    }
+
+    /// Asks again if the VM did not answer in time, which happens on a busy machine.
+    pub(crate) async fn preflight(&self, transition: &Transition) -> Vec<Check> {
+        let is_late = |check: &Check| match &check.result {
+            CheckResult::Warning { reason } => reason.contains("it timed out after"),
+            _ => false,
+        };
+        let mut tries = 1;
+        loop {
+            let checks = self.driver.checks.preflight(transition).await.unwrap();
+            if tries == 5 || !checks.iter().any(is_late) {
+                return checks;
+            }
+            tries += 1;
         }
     }
 

@@ -47,7 +47,7 @@ async fn an_intact_release_passes_every_check_and_nothing_changes() {
     let host = Host::running("0.1.0").await;
     let before = (host.info(), host.driver.observe().await.unwrap());
     host.place("0.2.0").await;
-    let checks = host.driver.checks.preflight(&transition("0.1.0", "0.2.0", Method::Hot)).await.unwrap();
+    let checks = host.preflight(&transition("0.1.0", "0.2.0", Method::Hot)).await;
     assert_eq!(failure(&checks), None, "{checks:#?}");
     for check in
         ["P1", "P2", "P3", "P3b", "P4", "P5", "P6", "P7", "P8", "P9", "P10", "P11", "P12", "P13", "P14"]
@@ -61,9 +61,9 @@ async fn an_intact_release_passes_every_check_and_nothing_changes() {
 async fn a_release_without_a_relup_requires_a_restart() {
     let host = Host::running("0.2.0").await;
     host.place("0.4.0").await;
-    let hot = host.driver.checks.preflight(&transition("0.2.0", "0.4.0", Method::Hot)).await.unwrap();
+    let hot = host.preflight(&transition("0.2.0", "0.4.0", Method::Hot)).await;
     assert_eq!(failure(&hot), Some(("P3", true)), "{hot:#?}");
-    let restart = host.driver.checks.preflight(&transition("0.2.0", "0.4.0", Method::Restart)).await.unwrap();
+    let restart = host.preflight(&transition("0.2.0", "0.4.0", Method::Restart)).await;
     assert_eq!(failure(&restart), None, "{restart:#?}");
 }
 
@@ -96,12 +96,12 @@ async fn each_sabotage_fails_the_matching_check() {
         let edited = edit(String::from_utf8_lossy(&original).into_owned());
         assert_ne!(edited.as_bytes(), original, "{file} was not edited");
         fs::write(&path, edited).unwrap();
-        let checks = host.driver.checks.preflight(&up).await.unwrap();
+        let checks = host.preflight(&up).await;
         fs::write(&path, original).unwrap();
         assert_eq!(failure(&checks), Some(expected), "{file}: {checks:#?}");
         assert!(has_remedy(&checks), "{checks:#?}");
     }
-    assert_eq!(failure(&host.driver.checks.preflight(&up).await.unwrap()), None);
+    assert_eq!(failure(&host.preflight(&up).await), None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -120,7 +120,7 @@ async fn processes_that_do_not_answer_or_linger_in_old_code_are_listed() {
     let up = transition("0.1.0", "0.2.0", Method::Hot);
 
     host.get("/freeze").unwrap();
-    let checks = host.driver.checks.preflight(&up).await.unwrap();
+    let checks = host.preflight(&up).await;
     assert_eq!(failure(&checks), Some(("P11", true)), "{checks:#?}");
     assert!(reason_of(&checks, "P11").contains("shop_counter is suspended"), "{checks:#?}");
     host.get("/thaw").unwrap();
@@ -128,13 +128,13 @@ async fn processes_that_do_not_answer_or_linger_in_old_code_are_listed() {
     host.place("0.3.0").await;
     host.driver.install(&up).await.unwrap();
     let next = transition("0.2.0", "0.3.0", Method::Hot);
-    let checks = host.driver.checks.preflight(&next).await.unwrap();
+    let checks = host.preflight(&next).await;
     assert_eq!(failure(&checks), Some(("P13", false)), "{checks:#?}");
     assert!(reason_of(&checks, "P13").contains("0.2.0 is still a trial"), "{checks:#?}");
 
     // Old code was not drained, so the next load would kill the process.
     host.driver.commit(&up).await.unwrap();
-    let checks = host.driver.checks.preflight(&next).await.unwrap();
+    let checks = host.preflight(&next).await;
     assert_eq!(failure(&checks), Some(("P12", true)), "{checks:#?}");
     assert!(reason_of(&checks, "P12").contains("shop_lingering"), "{checks:#?}");
     assert!(has_remedy(&checks));
@@ -154,14 +154,14 @@ async fn a_release_that_could_not_be_booted_as_it_is_configured_is_refused() {
         ("start.boot", "aside", "has no start.boot"),
     ] {
         fs::rename(release.join(from), release.join(to)).unwrap();
-        let checks = host.driver.checks.preflight(&up).await.unwrap();
+        let checks = host.preflight(&up).await;
         fs::rename(release.join(to), release.join(from)).unwrap();
         assert_eq!(failure(&checks), Some(("P5", false)), "{checks:#?}");
         assert!(reason_of(&checks, "P5").contains(expected), "{checks:#?}");
         assert!(has_remedy(&checks));
     }
     // In this layout the configuration is as open as in the archive.
-    let mut checks = host.driver.checks.preflight(&up).await.unwrap();
+    let mut checks = host.preflight(&up).await;
     checks.retain(|check| check.name.key() != "P16");
     assert_eq!(failure(&checks), None);
 }
@@ -192,12 +192,12 @@ async fn a_relup_that_replaces_native_code_prevents_a_hot_upgrade() {
     let original = fs::read(ebin.join("shop_routes.beam")).unwrap();
     let compiled = Command::new("erlc").arg("-o").arg(&ebin).arg(&source).status().unwrap();
     assert!(compiled.success());
-    let checks = host.driver.checks.preflight(&up).await.unwrap();
+    let checks = host.preflight(&up).await;
     fs::write(ebin.join("shop_routes.beam"), original).unwrap();
     assert_eq!(failure(&checks), Some(("P7b", true)), "{checks:#?}");
     assert!(reason_of(&checks, "P7b").contains("shop_routes"), "{checks:#?}");
     assert!(has_remedy(&checks));
-    assert_eq!(failure(&host.driver.checks.preflight(&up).await.unwrap()), None);
+    assert_eq!(failure(&host.preflight(&up).await), None);
 }
 
 /// The reason that the check gives with the edited file. Without the edit every check must pass.
@@ -208,17 +208,17 @@ async fn edited(host: &Host, file: &str, edit: impl FnOnce(String) -> String, ke
     let sabotaged = edit(original.clone());
     assert_ne!(sabotaged, original, "{file} was not edited");
     fs::write(&path, sabotaged).unwrap();
-    let checks = host.driver.checks.preflight(&up).await.unwrap();
+    let checks = host.preflight(&up).await;
     fs::write(&path, original).unwrap();
     assert!(has_remedy(&checks), "{checks:#?}");
-    assert_eq!(failure(&host.driver.checks.preflight(&up).await.unwrap()), None);
+    assert_eq!(failure(&host.preflight(&up).await), None);
     reason_of(&checks, key).to_owned()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_release_that_is_missing_or_incomplete_is_refused() {
     let host = Host::running("0.1.0").await;
-    let checks = host.driver.checks.preflight(&transition("0.1.0", "0.2.0", Method::Hot)).await.unwrap();
+    let checks = host.preflight(&transition("0.1.0", "0.2.0", Method::Hot)).await;
     assert_eq!(failure(&checks), Some(("P1", false)), "{checks:#?}");
     assert!(reason_of(&checks, "P1").contains("0.2.0 is not registered"), "{checks:#?}");
     host.place("0.2.0").await;
@@ -226,14 +226,14 @@ async fn a_release_that_is_missing_or_incomplete_is_refused() {
         let (path, aside) = (host.root().join(missing), host.directory.path().join("aside"));
         fs::rename(&path, &aside).unwrap();
         for method in [Method::Hot, Method::Restart] {
-            let checks = host.driver.checks.preflight(&transition("0.1.0", "0.2.0", method)).await.unwrap();
+            let checks = host.preflight(&transition("0.1.0", "0.2.0", method)).await;
             assert_eq!(failure(&checks), Some(("P1", false)), "{checks:#?}");
             assert!(reason_of(&checks, "P1").contains(missing), "{checks:#?}");
             assert!(has_remedy(&checks));
         }
         fs::rename(&aside, &path).unwrap();
     }
-    let checks = host.driver.checks.preflight(&transition("0.1.0", "0.2.0", Method::Hot)).await.unwrap();
+    let checks = host.preflight(&transition("0.1.0", "0.2.0", Method::Hot)).await;
     assert_eq!(failure(&checks), None, "{checks:#?}");
 }
 
@@ -261,14 +261,14 @@ async fn without_an_app_or_its_release_handler_there_is_no_hot_upgrade() {
     host.place("0.2.0").await;
     let up = transition("0.1.0", "0.2.0", Method::Hot);
     host.get("/unhand").unwrap();
-    let checks = host.driver.checks.preflight(&up).await.unwrap();
+    let checks = host.preflight(&up).await;
     assert!(reason_of(&checks, "P9").contains("no release handler"), "{checks:#?}");
     assert!(has_remedy(&checks));
     host.driver.stop().await.unwrap();
-    let checks = host.driver.checks.preflight(&up).await.unwrap();
+    let checks = host.preflight(&up).await;
     assert!(reason_of(&checks, "P9").contains("is not running"), "{checks:#?}");
     assert!(has_remedy(&checks));
-    let restart = host.driver.checks.preflight(&transition("0.1.0", "0.2.0", Method::Restart)).await.unwrap();
+    let restart = host.preflight(&transition("0.1.0", "0.2.0", Method::Restart)).await;
     assert_eq!(failure(&restart), None, "{restart:#?}");
 }
 
@@ -289,7 +289,7 @@ async fn a_refusal_by_the_release_handler_is_quoted() {
     let path = host.root().join("releases/0.2.0/relup");
     let original = fs::read_to_string(&path).unwrap();
     fs::write(&path, soft(original)).unwrap();
-    let checks = host.driver.checks.preflight(&transition("0.1.0", "0.2.0", Method::Hot)).await.unwrap();
+    let checks = host.preflight(&transition("0.1.0", "0.2.0", Method::Hot)).await;
     assert_eq!(failure(&checks), Some(("P10", true)), "{checks:#?}");
     assert!(reason_of(&checks, "P10").contains("shop_routes"), "{checks:#?}");
     assert!(has_remedy(&checks));
@@ -357,7 +357,7 @@ async fn planning_carries_out_no_part_of_a_relup() {
         let found = planned_checks(&host, &up).await;
         assert_eq!((unknown(&found), unmet(&found)), (vec!["P10"], vec![]));
     }
-    let prepared = host.driver.checks.preflight(&up.transition).await.unwrap();
+    let prepared = host.preflight(&up.transition).await;
     assert_eq!(failure(&prepared), None);
 }
 

@@ -19,7 +19,7 @@ async fn missing_host_libraries_are_reported_before_anything_runs() {
     let host = Host::new();
     host.place("0.1.0").await;
     let first = Transition { from: None, ..transition("0.1.0", "0.1.0", Method::First) };
-    assert_eq!(failure(&host.driver.checks.preflight(&first).await.unwrap()), None);
+    assert_eq!(failure(&host.preflight(&first).await), None);
 
     let erts = fs::read_dir(host.tree("0.1.0")).unwrap().map(|entry| entry.unwrap().path());
     let erts = erts.into_iter().find(|path| path.to_string_lossy().contains("/erts-")).unwrap();
@@ -30,7 +30,7 @@ async fn missing_host_libraries_are_reported_before_anything_runs() {
         let program = erts.join("bin/epmd");
         let original = fs::read(&program).unwrap();
         fs::write(&program, replaced(&original, from, to)).unwrap();
-        let checks = host.driver.checks.preflight(&first).await.unwrap();
+        let checks = host.preflight(&first).await;
         fs::write(&program, &original).unwrap();
         assert_eq!(failure(&checks), Some(("P7", false)), "{checks:#?}");
         assert!(reason_of(&checks, "P7").contains(expected), "{checks:#?}");
@@ -40,7 +40,7 @@ async fn missing_host_libraries_are_reported_before_anything_runs() {
     let vm = erts.join("bin/beam.smp");
     let original = fs::read(&vm).unwrap();
     fs::write(&vm, "#!/bin/sh\necho broken >&2\nexit 3\n").unwrap();
-    let checks = host.driver.checks.preflight(&first).await.unwrap();
+    let checks = host.preflight(&first).await;
     fs::write(&vm, &original).unwrap();
     assert_eq!(failure(&checks), Some(("P14", false)), "{checks:#?}");
     assert!(reason_of(&checks, "P14").contains("broken"), "{checks:#?}");
@@ -71,7 +71,7 @@ async fn what_the_apps_user_cannot_read_or_others_can_write_is_refused() {
         let path = host.root().join(path);
         let original = fs::metadata(&path).unwrap().permissions();
         fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
-        let checks = host.driver.checks.preflight(&first).await.unwrap();
+        let checks = host.preflight(&first).await;
         fs::set_permissions(&path, original).unwrap();
         assert!(reason_of(&checks, "P8").contains(expected), "{checks:#?}");
         assert!(has_remedy(&checks));
@@ -79,7 +79,7 @@ async fn what_the_apps_user_cannot_read_or_others_can_write_is_refused() {
     // An app must not be able to change its own release. Only root can change an owner.
     let library = host.tree("0.1.0").join("lib/shop-0.1.0");
     if chown(&library, Some(65534), None).is_ok() {
-        let checks = host.driver.checks.preflight(&first).await.unwrap();
+        let checks = host.preflight(&first).await;
         assert!(reason_of(&checks, "P8").contains("is owned by the app's user nobody"), "{checks:#?}");
     }
 }
@@ -112,16 +112,12 @@ async fn required_hardening_that_a_program_lacks_is_refused() {
     let host = Host::with(|settings| settings.required_hardening = BTreeSet::from(["pie".to_owned()]));
     host.place("0.1.0").await;
     let first = Transition { from: None, ..transition("0.1.0", "0.1.0", Method::First) };
-    assert_eq!(
-        failure(&host.driver.checks.preflight(&first).await.unwrap()),
-        None,
-        "Debian builds all of it PIE"
-    );
+    assert_eq!(failure(&host.preflight(&first).await), None, "Debian builds all of it PIE");
 
     let host =
         Host::with(|settings| settings.required_hardening = BTreeSet::from(["immediate-binding".to_owned()]));
     host.place("0.1.0").await;
-    let checks = host.driver.checks.preflight(&first).await.unwrap();
+    let checks = host.preflight(&first).await;
     assert_eq!(failure(&checks), Some(("P15", false)), "{checks:#?}");
     assert!(reason_of(&checks, "P15").contains("lacks immediate-binding"), "{checks:#?}");
 }
@@ -169,7 +165,7 @@ async fn native_code_for_another_architecture_passes_if_there_is_also_a_build_fo
     let library = host.tree("0.1.0").join("lib/shop-0.1.0/priv");
     fs::create_dir_all(library.join("riscv")).unwrap();
     fs::write(library.join("riscv/shop_nif.so"), &foreign).unwrap();
-    let checks = host.driver.checks.preflight(&first).await.unwrap();
+    let checks = host.preflight(&first).await;
     assert_eq!(failure(&checks), None, "it may be firmware: {checks:#?}");
     let warned = checks.iter().find(|check| check.name.key() == "P7").unwrap();
     let CheckResult::Warning { reason } = &warned.result else { panic!("{warned:?}") };
@@ -177,11 +173,11 @@ async fn native_code_for_another_architecture_passes_if_there_is_also_a_build_fo
     assert!(checks.iter().any(|check| check.name.key() == "P14"), "{checks:#?}");
 
     fs::write(library.join("shop_nif.so"), &own).unwrap();
-    let checks = host.driver.checks.preflight(&first).await.unwrap();
+    let checks = host.preflight(&first).await;
     assert!(checks.iter().all(|check| check.result == CheckResult::Passed), "{checks:#?}");
 
     fs::write(&program, &foreign).unwrap();
-    let checks = host.driver.checks.preflight(&first).await.unwrap();
+    let checks = host.preflight(&first).await;
     assert_eq!(failure(&checks), Some(("P7", false)), "{checks:#?}");
     assert!(reason_of(&checks, "P7").contains("bin/epmd was built for another architecture"), "{checks:#?}");
 }
@@ -196,10 +192,10 @@ mod needs_mounts {
         let disk = SmallDisk::mount(host.root(), "512m");
         host.place("0.1.0").await;
         let first = Transition { from: None, ..transition("0.1.0", "0.1.0", Method::First) };
-        assert_eq!(failure(&host.driver.checks.preflight(&first).await.unwrap()), None);
+        assert_eq!(failure(&host.preflight(&first).await), None);
         fs::write(host.root().join("filler"), vec![0; 32 << 20]).unwrap();
         disk.resize("64m");
-        let checks = host.driver.checks.preflight(&first).await.unwrap();
+        let checks = host.preflight(&first).await;
         assert_eq!(failure(&checks), Some(("P8", false)), "{checks:#?}");
         assert!(reason_of(&checks, "P8").contains("inodes free"), "{checks:#?}");
         // A plan reports it as well, for a release that is not on the node.
