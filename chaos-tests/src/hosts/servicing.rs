@@ -83,11 +83,12 @@ pub(super) async fn crash(hosts: &ContainerHosts, show: Show) -> anyhow::Result<
         events.contains("gave up with $SHOP_SICK_FILE") && !events.contains(&install::unhealthy_file()),
         "{events}"
     );
+    // The dump is complete once the next VM serves.
+    wait::until("the app is back", PATIENCE, async || Ok(hosts.app_info(0).await.ok())).await?;
     let list = ctl.run(&["app", "dumps", APP]).await?.stdout;
     let name = list.split_whitespace().last().unwrap_or_default();
     ctl.run(&["app", "dumps", APP, "--fetch", name, "--to", &file.to_string_lossy()]).await?;
     ensure!(std::fs::read(file)?.ends_with(b"=end\n"), "the dump is not whole");
-    wait::until("the app is back", PATIENCE, async || Ok(hosts.app_info(0).await.ok())).await?;
     show.confirmed("a crash dump is named in the events, and was fetched through another host");
     Ok(())
 }

@@ -11,6 +11,7 @@ use relupd_host::launcher::exec::{print, set_default};
 use relupd_host::launcher::task::PRIVATE;
 use relupd_sys::durable;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -120,9 +121,28 @@ fn read(path: &Path, from: u64, length: u64) -> io::Result<Vec<u8>> {
 /// The job that lists dumps or prints part of one. Read-only.
 pub fn postmortem(args: &PostmortemArgs) -> Result<(), LaunchError> {
     let directory = args.home.join(PRIVATE).join(DUMPS);
-    let unread = |source| io_error("read", &directory, source);
-    let dumps = list(&directory).map_err(unread)?;
-    let output = if let Some(name) = &args.dump {
+    print(&undisturbed(&directory, || answer(args, &directory))?)
+}
+
+/// Repeats `read` if the files changed meanwhile. The app restarts right after a crash, and that renames the dump.
+fn undisturbed<T>(directory: &Path, mut read: impl FnMut() -> T) -> T {
+    let names = || {
+        let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+        BTreeSet::from_iter(entries.map(|entry| entry.file_name()))
+    };
+    loop {
+        let before = names();
+        let found = read();
+        if names() == before {
+            return found;
+        }
+    }
+}
+
+fn answer(args: &PostmortemArgs, directory: &Path) -> Result<String, LaunchError> {
+    let unread = |source| io_error("read", directory, source);
+    let dumps = list(directory).map_err(unread)?;
+    Ok(if let Some(name) = &args.dump {
         let found = dumps.iter().find(|(_, dump)| dump.name == *name);
         let (path, _) =
             found.ok_or_else(|| LaunchError::Ask { reason: message!("crash dump {name:?} not found") })?;
@@ -132,13 +152,25 @@ pub fn postmortem(args: &PostmortemArgs) -> Result<(), LaunchError> {
         let masked = |(_, dump): (_, CrashDump)| CrashDump { slogan: redactor.mask(&dump.slogan), ..dump };
         serde_json::to_string(&Vec::from_iter(dumps.into_iter().map(masked)))
             .expect("it contains only strings and numbers")
-    };
-    print(&output)
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_dump_is_read_although_the_next_start_renames_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let text = "=erl_crash_dump:0.5\nMon\nSlogan: out of memory\n";
+        fs::write(directory.path().join(NEXT), text).unwrap();
+        let found = undisturbed(directory.path(), || {
+            let (path, _) = list(directory.path())?.remove(0);
+            prune(directory.path())?;
+            read(&path, 0, PART)
+        });
+        assert_eq!(found.unwrap(), text.as_bytes());
+    }
 
     #[test]
     fn a_loop_of_crashes_keeps_the_first_dump_of_each_cause_and_the_newest() {
