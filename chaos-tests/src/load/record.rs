@@ -176,7 +176,7 @@ impl ExpectedOutage {
         answer.node == self.node && !is_before && !is_after
     }
 
-    /// Time of the first successful request after the healing.
+    /// Time of the first successful answer after the healing. Its request may have waited through part of the outage.
     fn back(&self, answers: &[LoggedRequest]) -> Option<Monotonic> {
         let healed = self.healed?;
         let answered = answers.iter().filter(|answer| {
@@ -184,7 +184,7 @@ impl ExpectedOutage {
                 && answer.asked >= healed
                 && matches!(answer.outcome, RequestOutcome::Bumped { .. })
         });
-        answered.map(|answer| answer.asked).min()
+        answered.map(|answer| answer.answered).min()
     }
 }
 
@@ -271,6 +271,15 @@ mod tests {
             RequestOutcome::Failed("refused".to_owned())
         };
         LoggedRequest { node: node.to_owned(), asked: at(ms), answered: at(ms), outcome }
+    }
+
+    #[test]
+    fn a_request_that_waits_out_an_outage_does_not_end_it_early() {
+        let waited = LoggedRequest { answered: at(60), ..answer(35, "n1", true) };
+        let record = LoadRecord::new(vec![answer(40, "n1", false), answer(41, "n2", false), waited]);
+        let outage = ExpectedOutage { node: "n1".to_owned(), struck: at(5), healed: Some(at(30)) };
+        let failing = record.nodes_failing_unexpectedly(Duration::from_millis(20), &[outage]);
+        assert_eq!(failing, BTreeSet::from(["n2"]));
     }
 
     #[test]
