@@ -72,9 +72,14 @@ pub(crate) fn known<'a>(input: &Input<'a>) -> Option<&'a Observation> {
 /// The number of consecutive unknown observations after which a VM is considered hung.
 const HUNG_AFTER: u32 = 5;
 
+/// Observations of a VM that is not connected end at once, and a VM redials a restarted daemon only once a second.
+const RECONNECTS_WITHIN: Duration = Duration::from_secs(5);
+
 /// Whether repeated observations could not determine what is running. False until the first one after an effect.
 pub(crate) fn is_hung(input: &Input<'_>) -> bool {
-    input.observation.is_some() && known(input).is_none() && input.memory.unknown_observations >= HUNG_AFTER
+    let is_lasting =
+        input.memory.unknown_observations >= HUNG_AFTER && unknown_for(input) >= RECONNECTS_WITHIN;
+    input.observation.is_some() && known(input).is_none() && is_lasting
 }
 
 /// Longer than a boot, and much longer than a VM takes to reconnect to a restarted daemon.

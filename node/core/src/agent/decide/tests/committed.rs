@@ -8,6 +8,7 @@ use crate::health::Verdict;
 use crate::samples::{boot, version};
 use crate::state::app::Order;
 use crate::state::rollout::{Phase, Step, Turn};
+use std::time::Duration;
 
 #[test]
 fn a_decided_commit_goes_forward_from_wherever_the_node_is() {
@@ -77,7 +78,8 @@ fn a_vm_that_hangs_after_the_decision_fails_by_its_health_checks() {
     let hung = |blind: u32, verdict| {
         let mut case =
             Case::ordered(Order::Commit).trial(verified.clone()).sees(mute.clone()).with_health(verdict);
-        case.memory.unknown_observations = blind;
+        (case.memory.unknown_observations, case.memory.unknown_since) = (blind, Some(case.now));
+        case.now = case.now + Duration::from_secs(5);
         // The cluster knows that nothing can be observed.
         case.instance.healthy = None;
         case

@@ -9,6 +9,7 @@ use crate::ids::Generation;
 use crate::state::app::Order;
 use crate::state::command::Report;
 use crate::state::rollout::{Step, TriedStrategy, Turn};
+use std::time::Duration;
 
 fn tried(strategy: RollbackStrategy) -> TriedStrategy {
     TriedStrategy { strategy, reason: "no".to_owned() }
@@ -79,7 +80,10 @@ fn the_strategy_depends_on_the_observation() {
     let mute = Observation { running: Running::Unknown { reason: "hung".to_owned() }, ..trial };
     let mut hung = revert().sees(mute).with_health(Verdict::Unknown);
     assert_eq!(hung.decide(), Action::Attempt(Attempt::Observe));
-    hung.memory.unknown_observations = 5;
+    (hung.memory.unknown_observations, hung.memory.unknown_since) = (5, Some(hung.now));
+    hung.now = hung.now + Duration::from_secs(1);
+    assert_eq!(hung.name(), "observe", "the VM may be reconnecting to a restarted daemon");
+    hung.now = hung.now + Duration::from_secs(4);
     assert_eq!(hung.name(), "roll back by restart", "a VM that never answers is restarted");
     assert_eq!(
         hung.unobserved().decide(),
