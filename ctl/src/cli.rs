@@ -221,7 +221,7 @@ impl Command {
             // Joining includes the transfer of the cluster state.
             Self::Cluster(cluster::Command::Join { .. } | cluster::Command::Rejoin { .. })
             | Self::Local(_) => Some(Duration::from_secs(120)),
-            // The daemon analyzes two whole releases, and allows systools five minutes.
+            // The daemon analyzes two whole releases, and allows each run of systools five minutes.
             Self::Release(release::Command::Relup(_) | release::Command::Diff { .. }) => {
                 Some(Duration::from_secs(360))
             }

@@ -61,9 +61,7 @@ async fn roll_once(hosts: &ContainerHosts, version: &str, show: Show) -> anyhow:
     for index in 0..hosts.all().len() {
         before.push(hosts.app_info(index).await?);
     }
-    // Other tests can starve a VM for seconds, which is not a lost request.
-    let patience = if wait::is_under_nextest() { PATIENCE } else { crate::http::PATIENCE };
-    let load = LoadClient::start_within(&hosts.apps(), &hosts.directory().join("load.log"), patience)?;
+    let load = LoadClient::start_patiently(&hosts.apps(), &hosts.directory().join("load.log"))?;
     let rollout = hosts.ctl(0)?.roll(APP, version).await?;
     let record = load.stop().await?;
     ensure!(rollout.summary.phase == "completed", "the hot rollout: {}", rollout.summary.reason);

@@ -46,7 +46,7 @@ pub(super) async fn play(hosts: &ContainerHosts, version: &str, show: Show) -> a
     let plan = ctl.plan_settings(APP).await?;
     let names: Vec<&str> = hosts.all().iter().map(|host| host.name()).collect();
     ensure!(plan.order() == names, "the plan has other hosts, or another order: {plan:?}");
-    let load = LoadClient::start(&hosts.apps(), &hosts.directory().join("settings.log"))?;
+    let load = LoadClient::start_patiently(&hosts.apps(), &hosts.directory().join("settings.log"))?;
     let ended = ctl.carry_out(&plan).await?;
     checks::wait_until_serving(hosts, version).await?;
     let record = load.stop().await?;

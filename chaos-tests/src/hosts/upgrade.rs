@@ -58,7 +58,7 @@ pub async fn play(
         if version == NEXT {
             stop_after_one_host(hosts, &packages, show).await?;
         }
-        let load = LoadClient::start(&hosts.apps(), &hosts.directory().join("upgrade.log"))?;
+        let load = LoadClient::start_patiently(&hosts.apps(), &hosts.directory().join("upgrade.log"))?;
         let before = checks::app_vms(hosts).await?;
         figures.push(Figure::seconds(figure, roll(hosts, &packages, version, show).await?, None));
         let record = load.stop().await?;

@@ -60,6 +60,12 @@ impl LoadClient {
         Self::start_within(apps, log, http::PATIENCE)
     }
 
+    /// For scenes in which no request may fail. Beside other tests, a VM can starve for seconds and lose nothing.
+    pub(crate) fn start_patiently(apps: &[(String, SocketAddr)], log: &Path) -> anyhow::Result<Self> {
+        let factor = if crate::wait::is_under_nextest() { 6 } else { 1 };
+        Self::start_within(apps, log, factor * http::PATIENCE)
+    }
+
     /// Requests that take longer than `patience` count as failed.
     pub fn start_within(
         apps: &[(String, SocketAddr)],

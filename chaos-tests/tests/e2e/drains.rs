@@ -16,10 +16,11 @@ async fn a_leader_is_drained_misses_a_rollout_and_catches_up() {
     let ctl = test.cluster.ctl((index + 1) % 3);
     // On a busy machine, the node may look unreachable for a moment.
     let is_safe = async || {
-        let drained = ctl.run(&["node", "drain", &node]).await?.stdout;
-        Ok(drained.contains("safe to shut down").then_some(drained))
+        let drained = ctl.run(&["node", "drain", &node]).await.unwrap().stdout;
+        Ok((!drained.contains("drained but unreachable")).then_some(drained))
     };
-    assert_says(&wait::until("the node is safe to shut down", PATIENCE, is_safe).await.unwrap(), &[&node]);
+    let drained = wait::until("the node is safe to shut down", PATIENCE, is_safe).await.unwrap();
+    assert_says(&drained, &[&node, "safe to shut down"]);
     let is_reachable = async || {
         let status = ctl.status().await?;
         status.leader()?;

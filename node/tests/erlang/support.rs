@@ -217,10 +217,12 @@ impl Host {
         }
     }
 
-    /// Asks again if the VM did not answer in time, which happens on a busy machine.
+    /// Tries again if a query of the VM timed out, which happens on a busy machine.
     pub(crate) async fn preflight(&self, transition: &Transition) -> Vec<Check> {
         let is_late = |check: &Check| match &check.result {
-            CheckResult::Warning { reason } => reason.contains("it timed out after"),
+            CheckResult::Warning { reason } => {
+                reason.contains("it timed out after") || reason.contains("did not answer within")
+            }
             _ => false,
         };
         let mut tries = 1;
@@ -229,6 +231,7 @@ impl Host {
             if tries == 5 || !checks.iter().any(is_late) {
                 return checks;
             }
+            eprintln!("trying again: {:?}", checks.iter().find(|check| is_late(check)));
             tries += 1;
         }
     }
