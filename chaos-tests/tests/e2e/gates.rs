@@ -52,11 +52,20 @@ async fn build_a_baseline(stage: &Stage, crashes: u64) {
     .unwrap();
 }
 
-/// Sends a request, and takes samples until they hold a crash.
+/// Sends a request, and adds up samples until they hold a crash. A process may crash while a sample is taken, and then
+/// one sample has its count and another has its signature.
 async fn crash_of(vm: &Alone, request: &Request) -> Sample {
     request.send(vm.address).await.unwrap();
-    let crashed = async || Ok(Some(vm.sample().await?).filter(|sample| !sample.signatures.is_empty()));
-    wait::closely(&format!("{request:?} crashes"), PATIENCE, crashed).await.unwrap()
+    let mut sum = Sample::default();
+    let crashed = async || {
+        let Sample { rates, signatures, crashes, .. } = vm.sample().await?;
+        sum.rates = sum.rates.plus(&rates);
+        sum.signatures.extend(signatures);
+        sum.crashes += crashes;
+        Ok((sum.crashes > 0 && !sum.signatures.is_empty()).then_some(()))
+    };
+    wait::closely(&format!("{request:?} crashes"), PATIENCE, crashed).await.unwrap();
+    sum
 }
 
 /// After a change to the collector or to the app, `UPDATE_RECORDINGS=1` records the signals again.

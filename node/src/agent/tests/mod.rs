@@ -31,7 +31,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tempfile::TempDir;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{Mutex, oneshot, watch};
 use tokio::task::JoinHandle;
 
 /// Longer than any step in these tests, even on a busy machine.
@@ -50,7 +50,8 @@ struct Cluster {
     shared: Arc<Shared>,
     folder: TempDir,
     hosts: BTreeMap<NodeId, FakeHost>,
-    agents: BTreeMap<NodeId, JoinHandle<()>>,
+    /// Each agent's task, and a receiver that ends once its workers have stopped too.
+    agents: BTreeMap<NodeId, (JoinHandle<()>, oneshot::Receiver<()>)>,
     leader: JoinHandle<()>,
 }
 
@@ -173,21 +174,24 @@ impl Cluster {
 
     fn start_agent(&mut self, number: u64) {
         let host = self.hosts[&node(number)].clone();
+        let (_in_use, dropped) = oneshot::channel();
         let context = FakeContext {
             node: node(number),
             shared: Arc::clone(&self.shared),
             host,
             folder: self.folder.path().join(number.to_string()),
+            _in_use,
         };
         let agent = tokio::spawn(agent::run(Arc::new(context)));
-        self.agents.insert(node(number), agent);
+        self.agents.insert(node(number), (agent, dropped));
     }
 
     /// Like `kill -9` of the node's daemon.
     async fn kill_agent(&mut self, number: u64) {
-        let agent = self.agents.remove(&node(number)).unwrap();
+        let (agent, dropped) = self.agents.remove(&node(number)).unwrap();
         agent.abort();
-        let _ = agent.await;
+        // An aborted worker runs on until it next yields, which may be a whole order later.
+        assert!(tokio::time::timeout(TIME_LIMIT, dropped).await.is_ok(), "a worker outlived its agent");
     }
 
     fn quorum(&self, there: bool) {
@@ -237,7 +241,7 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         self.leader.abort();
-        for agent in self.agents.values() {
+        for (agent, _) in self.agents.values() {
             agent.abort();
         }
     }
@@ -299,6 +303,7 @@ struct FakeContext {
     shared: Arc<Shared>,
     host: FakeHost,
     folder: PathBuf,
+    _in_use: oneshot::Sender<()>,
 }
 
 impl FakeContext {
