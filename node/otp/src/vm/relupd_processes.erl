@@ -286,15 +286,15 @@ release(Holders) ->
     ok.
 
 holder(Module, Tries) ->
-    stand(spawn(fun() -> visit(Module, ?HOLD_TRIES) end), Module, Tries).
+    Owner = self(),
+    stand(spawn(fun() -> visit(Module, Owner) end), Module, Tries).
 
 %% Each call of a process that has used up its reductions is a place where it waits for its turn.
-visit(_Module, 0) ->
-    ok;
-visit(Module, Times) ->
+%% The visits have no limit: on another scheduler, any number of them may pass before the owner runs again.
+visit(Module, Owner) ->
     erlang:bump_reductions(1000000),
     _ = Module:module_info(),
-    visit(Module, Times - 1).
+    is_process_alive(Owner) andalso visit(Module, Owner).
 
 stand(Holder, Module, Tries) ->
     try
