@@ -93,7 +93,9 @@ fn run_while_polled(args: &RunTaskArgs, timeout: Duration) -> Result<(), LaunchE
         .unwrap_or_else(|error| CommandEnd::Failed { reason: relupd_core::chain(&error) });
     let json = serde_json::to_vec(&end).expect("it contains only strings and numbers");
     let path = files.path("end");
-    let written = durable::replace(&path, &json, 0o600).map_err(|source| io_error("write", &path, source));
+    // The reader removes the directory as soon as it has the result, possibly before that is synced.
+    let written = if_found(durable::replace(&path, &json, 0o600));
+    let written = written.map(drop).map_err(|source| io_error("write", &path, source));
     let mut polls = Polls::of(&files, timeout);
     while written.is_ok() && files.directory.exists() && polls.are_recent() {
         thread::sleep(POLL_INTERVAL);
