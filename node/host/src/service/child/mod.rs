@@ -173,16 +173,17 @@ impl ChildService {
     async fn launched(&self, leader: Identity, planned: &Launch) -> Result<Launch, ServiceError> {
         let launched: Option<LaunchRecord> = self.read(&planned.instance).await?;
         let started = match blocking(move || Ok(process::environment(leader.pid))).await? {
-            Ok(started) => started,
-            // A program with file capabilities shows its environment only to root.
-            Err(_hidden) => return Ok(launched.map_or_else(|| planned.clone(), |launched| launched.launch)),
+            Ok(Some(started)) if !started.is_empty() => started,
+            // A process has no environment during an exec or after its exit, and a program with file capabilities shows
+            // it only to root.
+            _ => return Ok(launched.map_or_else(|| planned.clone(), |launched| launched.launch)),
         };
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let pair = |variable: &Vec<u8>| {
             let equals = variable.iter().position(|byte| *byte == b'=')?;
             Some((text(&variable[..equals]), text(&variable[equals + 1..])))
         };
-        let mut environment: BTreeMap<String, String> = started.iter().flatten().filter_map(pair).collect();
+        let mut environment: BTreeMap<String, String> = started.iter().filter_map(pair).collect();
         let mark = environment.remove(MARK);
         Ok(match launched.filter(|launched| Some(&launched.mark) == mark.as_ref()) {
             Some(launched) => launched.launch,

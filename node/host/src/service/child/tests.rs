@@ -41,6 +41,13 @@ async fn wait_for_log(service: &ChildService, text: &str) {
     until(async || std::fs::read_to_string(&path).unwrap_or_default().contains(text)).await;
 }
 
+/// Waits until the script has finished `exec sleep`. A process has no environment during an exec.
+async fn wait_for_sleep(service: &ChildService) {
+    let pid = running(service).await.expect("it runs").pid;
+    let sleeps = || process::name(pid).expect("/proc").is_some_and(|name| name == b"sleep");
+    until(async || sleeps() && process::variable(pid, MARK).expect("/proc").is_some()).await;
+}
+
 const GRACE: Duration = Duration::from_secs(20);
 
 #[tokio::test]
@@ -171,11 +178,10 @@ async fn stopping_the_app_kills_its_descendants_except_epmd() {
     let epmd = named(&directory, "epmd");
     // Like port programs and epmd, each has its own session, and no parent once the app has exited.
     let script = format!(
-        "setsid sleep 63 & setsid sh -c 'exec sleep 64 & exec sleep 65' & setsid {} 66 & sleep 0.2; echo ready; wait",
+        "setsid sleep 63 & setsid sh -c 'exec sleep 64 & exec sleep 65' & setsid {} 66 & wait",
         epmd.display()
     );
     service.start(&shell(&script)).await.expect("started");
-    wait_for_log(&service, "ready").await;
     let of_this_test = |name: &[u8], argument: &str| {
         let running = process::all().expect("/proc").into_iter().filter(|stat| stat.is_alive());
         let mut found = running.filter(|stat| {
@@ -187,8 +193,9 @@ async fn stopping_the_app_kills_its_descendants_except_epmd() {
         });
         found.next().map(|stat| stat.identity())
     };
-    let left: Vec<_> =
-        ["63", "64", "65"].map(|argument| of_this_test(b"sleep", argument).expect(argument)).into();
+    let sleepers = || ["63", "64", "65"].map(|argument| of_this_test(b"sleep", argument));
+    until(async || sleepers().iter().all(Option::is_some) && of_this_test(b"epmd", "66").is_some()).await;
+    let left = sleepers().map(|found| found.expect("it runs"));
     let epmd = of_this_test(b"epmd", "66").expect("epmd");
     service.stop("shop", GRACE).await.expect("stopped");
     assert!(left.iter().all(|identity| !process::is_alive(*identity).expect("/proc")));
@@ -220,6 +227,7 @@ async fn settings_before_a_trial_are_saved_even_without_a_launch_record() {
     let planned =
         Launch { environment: BTreeMap::from([("WHO".to_owned(), "web-2".to_owned())]), ..shell("exit 1") };
     service.start(&shell("exec sleep 60")).await.expect("started");
+    wait_for_sleep(&service).await;
     service.save_previous(&version, &planned).await.expect("remembered");
     let earlier = service.previous("shop").await.expect("readable").expect("there");
     assert_eq!((earlier.version, earlier.launch), (version.clone(), shell("exec sleep 60")));
@@ -233,12 +241,24 @@ async fn settings_before_a_trial_are_saved_even_without_a_launch_record() {
 }
 
 #[tokio::test]
+async fn the_launch_record_is_saved_if_the_process_shows_no_environment() {
+    let (_directory, service) = service();
+    let launch = shell("exec env -i sleep 60");
+    service.start(&launch).await.expect("started");
+    let pid = running(&service).await.expect("it runs").pid;
+    until(async || process::name(pid).expect("/proc").is_some_and(|name| name == b"sleep")).await;
+    service.save_previous(&"0.1.0".parse().expect("a version"), &shell("exit 1")).await.expect("remembered");
+    assert_eq!(service.previous("shop").await.expect("readable").expect("there").launch, launch);
+    service.stop("shop", GRACE).await.expect("stopped");
+}
+
+#[tokio::test]
 async fn a_daemon_without_records_reclaims_only_its_own_apps_process() {
     let ((_lost, first), (_empty, second)) = (service(), service());
     let (root, other_root) = (tempfile::tempdir().expect("a root"), tempfile::tempdir().expect("a root"));
-    let launch = Launch { directory: root.path().to_owned(), ..shell("echo ready; exec sleep 60") };
+    let launch = Launch { directory: root.path().to_owned(), ..shell("exec sleep 60") };
     first.start(&launch).await.expect("started");
-    wait_for_log(&first, "ready").await;
+    wait_for_sleep(&first).await;
     let identity = running(&first).await.expect("it runs");
     second.reclaim("shop", other_root.path()).expect("/proc");
     second.reclaim("blog", root.path()).expect("/proc");
