@@ -237,10 +237,13 @@ async fn a_trial_that_died_is_started_as_the_old_version() {
     host.end().await;
 }
 
-fn kill(liveness: Liveness) {
+fn pid_of(liveness: &Liveness) -> i32 {
     let Liveness::Up { boot_nonce } = liveness else { panic!("{liveness:?}") };
-    let pid = boot_nonce.0.split(':').next().unwrap().parse().unwrap();
-    let pid = rustix::process::Pid::from_raw(pid).unwrap();
+    boot_nonce.0.split(':').next().unwrap().parse().unwrap()
+}
+
+fn kill(liveness: Liveness) {
+    let pid = rustix::process::Pid::from_raw(pid_of(&liveness)).unwrap();
     rustix::process::kill_process(pid, rustix::process::Signal::KILL).unwrap();
 }
 
@@ -250,6 +253,11 @@ async fn a_restarted_daemon_knows_what_runs() {
     host.place("0.2.0").await;
     host.driver.install(&transition("0.1.0", "0.2.0")).await.unwrap();
     let before = host.driver.liveness().borrow().clone();
+    // A process has no environment during an exec, and the script ends with one.
+    let read = |file: &str| fs::read(format!("/proc/{}/{file}", pid_of(&before))).unwrap();
+    while read("comm") != b"sleep\n" || read("environ").is_empty() {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
     // First from the record, then from the process itself.
     for _ in 0..2 {
         host.reopen();

@@ -33,8 +33,7 @@ play(Seed) ->
     end,
     Faults = faults(Expected, ?PATIENCE_MS),
     Named = [Who || {Who, _Why} <- Faults],
-    %% A busy machine makes others late, too.
-    Others = [Fault || Fault = {Who, Why} <- Faults, not lists:member(Who, Expected), Why =/= <<"does not answer">>],
+    Others = others(Expected, Faults),
     Dead = [Pid || Pid <- Before, not is_process_alive(Pid)],
     case {Dead, Expected -- Named, Others} of
         {[], [], []} -> ok;
@@ -50,10 +49,14 @@ play(Seed) ->
 %% On a busy machine the asking process itself can time out, and then names only one worker of its batch.
 faults(Expected, Patience) ->
     {_Asked, Faults} = relupd_processes:unanswering([?MODULE, another], Patience),
-    case Expected -- [Who || {Who, _Why} <- Faults] of
+    case (Expected -- [Who || {Who, _Why} <- Faults]) ++ others(Expected, Faults) of
         [_ | _] when Patience < 3000 -> faults(Expected, 2 * Patience);
         _ -> Faults
     end.
+
+%% A busy machine makes others late, too.
+others(Expected, Faults) ->
+    [Fault || Fault = {Who, Why} <- Faults, not lists:member(Who, Expected), Why =/= <<"does not answer">>].
 
 %% All processes that do not end by themselves.
 lasting(Name) ->

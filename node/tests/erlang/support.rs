@@ -220,9 +220,7 @@ impl Host {
     /// Tries again if a query of the VM timed out, which happens on a busy machine.
     pub(crate) async fn preflight(&self, transition: &Transition) -> Vec<Check> {
         let is_late = |check: &Check| match &check.result {
-            CheckResult::Warning { reason } => {
-                reason.contains("it timed out after") || reason.contains("did not answer within")
-            }
+            CheckResult::Warning { reason } => is_timeout(reason),
             _ => false,
         };
         let mut tries = 1;
@@ -258,10 +256,14 @@ impl Host {
     }
 }
 
+pub(crate) fn is_timeout(reason: &str) -> bool {
+    reason.contains("it timed out after") || reason.contains("did not answer within")
+}
+
 pub(crate) fn get(port: u16, path: &str) -> std::io::Result<(u16, String)> {
     let mut stream = TcpStream::connect(("127.0.0.1", port))?;
     stream.set_read_timeout(Some(Duration::from_secs(120)))?;
-    write!(stream, "GET {path} HTTP/1.1\r\nhost: localhost\r\n\r\n")?;
+    stream.write_all(format!("GET {path} HTTP/1.1\r\nhost: localhost\r\n\r\n").as_bytes())?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;
     let status = answer.split(' ').nth(1).and_then(|status| status.parse().ok()).unwrap_or(0);

@@ -404,6 +404,8 @@ async fn probe(node: NodeId, host: FakeHost, shared: Arc<Shared>, sender: watch:
         if since.as_ref().is_none_or(|(previous, _)| *previous != current) {
             since = Some((current, monotonic()));
         }
+        // As in the real monitor, a verdict is never dated later than what it saw.
+        let judged_at = monotonic();
         if let (Some((version, boot_nonce)), Some((_, since))) = (host.running().await, &since) {
             let unhealthy = shared.unhealthy.borrow().contains(&(node, version));
             let verdict = if unhealthy {
@@ -413,7 +415,7 @@ async fn probe(node: NodeId, host: FakeHost, shared: Arc<Shared>, sender: watch:
             };
             sender.send_replace(Health {
                 boot_nonce: Some(boot_nonce),
-                judged_at: monotonic(),
+                judged_at,
                 failing_since: None,
                 verdict,
             });

@@ -2,7 +2,7 @@
 
 mod on_this_host;
 
-use crate::support::{Host, transition};
+use crate::support::{Host, is_timeout, transition};
 use relupd_core::driver::{Check, CheckResult, CheckStatus, Liveness, Method, PlannedCheck};
 use relupd_core::ids::Digest;
 use relupd_host::driver::backend::{Installer as _, PlannedTransition, Process as _};
@@ -306,7 +306,7 @@ fn up(manifest: &str) -> PlannedTransition {
 async fn planned_checks(host: &Host, planned: &PlannedTransition) -> Vec<PlannedCheck> {
     loop {
         let found = host.driver.checks.dry_run(planned).await.unwrap();
-        if !found.iter().any(|found| format!("{:?}", found.status).contains("did not answer within 5s")) {
+        if !found.iter().any(|found| is_timeout(&format!("{:?}", found.status))) {
             return found;
         }
     }
@@ -357,7 +357,8 @@ async fn planning_carries_out_no_part_of_a_relup() {
         let found = planned_checks(&host, &up).await;
         assert_eq!((unknown(&found), unmet(&found)), (vec!["P10"], vec![]));
     }
-    let prepared = host.preflight(&up.transition).await;
+    // `Host::preflight` may run the checks twice.
+    let prepared = host.driver.checks.preflight(&up.transition).await.unwrap();
     assert_eq!(failure(&prepared), None);
 }
 

@@ -160,7 +160,7 @@ fn a_restarted_peer_resets_its_old_connections() {
         let end = tokio::time::timeout(TIME_LIMIT, old.closed()).await.unwrap();
         // After an idle timeout the error would be `TimedOut`.
         assert!(matches!(end, quinn::ConnectionError::Reset), "{end}");
-        let new = a.transport.connect(identity.node, address, Protocol::Raft).await.unwrap();
+        let new = a.dial(identity.node, address, Protocol::Raft).await.unwrap();
         assert_eq!(ask(&new, "hello").await, "restarted: hello");
     });
 }
