@@ -7,7 +7,7 @@ use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open, p
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs;
-use std::io;
+use std::io::{self, Read as _};
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::time::Duration;
@@ -239,13 +239,26 @@ pub(crate) fn kernel_name(file: &OsStr) -> Vec<u8> {
 /// Reads a file of the process; `None` if there is no such process. The content may be any bytes, because
 /// programs choose their names and arguments.
 fn read(pid: u32, file: &str) -> io::Result<Option<Vec<u8>>> {
-    match fs::read(format!("/proc/{pid}/{file}")) {
+    match read_at_once(&format!("/proc/{pid}/{file}")) {
         Ok(content) if content.is_empty() && file == "stat" => Ok(None),
         Ok(content) => Ok(Some(content)),
         // The process may exit between the open and the read.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) if Errno::from_io_error(&error) == Some(Errno::SRCH) => Ok(None),
         Err(error) => Err(error),
+    }
+}
+
+/// Reads a file with a single call. After an exec, `environ` ends wherever the previous call stopped.
+fn read_at_once(path: &str) -> io::Result<Vec<u8>> {
+    let mut content = vec![0; 4096];
+    loop {
+        let length = fs::File::open(path)?.read(&mut content)?;
+        if length < content.len() {
+            content.truncate(length);
+            return Ok(content);
+        }
+        content.resize(4 * length, 0);
     }
 }
 
@@ -288,6 +301,22 @@ impl Drop for ProcessGroup {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_exec_never_truncates_the_environment() {
+        let (again, long) = (r#"exec /bin/sh -c "$AGAIN""#, "x".repeat(100_000));
+        let mut shell = std::process::Command::new("/bin/sh");
+        let mut child = shell.args(["-c", again]).env("AGAIN", again).env("LONG", &long).spawn().unwrap();
+        // `spawn` may return while the child still shows this test's environment.
+        while variable(child.id(), "LONG").unwrap().is_none() {}
+        let read = std::iter::repeat_with(|| environment(child.id()).unwrap().unwrap());
+        let whole = format!("LONG={long}").into_bytes();
+        let truncated =
+            read.filter(|found| !found.is_empty()).take(200).filter(|found| !found.contains(&whole));
+        let truncated = truncated.count();
+        child.kill().and_then(|()| child.wait()).unwrap();
+        assert_eq!(truncated, 0);
+    }
 
     #[test]
     fn a_program_may_be_called_anything() {
