@@ -33,7 +33,8 @@ play(Seed) ->
     end,
     Faults = faults(Expected, ?PATIENCE_MS),
     Named = [Who || {Who, _Why} <- Faults],
-    Others = others(Expected, Faults),
+    %% A busy machine makes others late, too.
+    Others = [Fault || Fault = {Who, Why} <- Faults, not lists:member(Who, Expected), Why =/= <<"does not answer">>],
     Dead = [Pid || Pid <- Before, not is_process_alive(Pid)],
     case {Dead, Expected -- Named, Others} of
         {[], [], []} -> ok;
@@ -46,17 +47,15 @@ play(Seed) ->
     _ = application:stop(Name),
     ok = application:unload(Name).
 
-%% On a busy machine the asking process itself can time out, and then names only one worker of its batch.
+%% On a busy machine the asking process itself can time out, and then names only one worker of its batch. A healthy
+%% supervisor can be late with its children.
 faults(Expected, Patience) ->
     {_Asked, Faults} = relupd_processes:unanswering([?MODULE, another], Patience),
-    case (Expected -- [Who || {Who, _Why} <- Faults]) ++ others(Expected, Faults) of
+    Late = [Who || {Who, <<"does not say which children it has">>} <- Faults, not lists:member(Who, Expected)],
+    case (Expected -- [Who || {Who, _Why} <- Faults]) ++ Late of
         [_ | _] when Patience < 3000 -> faults(Expected, 2 * Patience);
         _ -> Faults
     end.
-
-%% A busy machine makes others late, too.
-others(Expected, Faults) ->
-    [Fault || Fault = {Who, Why} <- Faults, not lists:member(Who, Expected), Why =/= <<"does not answer">>].
 
 %% All processes that do not end by themselves.
 lasting(Name) ->
