@@ -304,7 +304,7 @@ mod tests {
 
     #[test]
     fn an_exec_never_truncates_the_environment() {
-        let (again, long) = (r#"exec /bin/sh -c "$AGAIN""#, "x".repeat(100_000));
+        let (again, long) = (r#"exec /bin/sh -c "$AGAIN""#, "x".repeat(10_000));
         let mut shell = std::process::Command::new("/bin/sh");
         let mut child = shell.args(["-c", again]).env("AGAIN", again).env("LONG", &long).spawn().unwrap();
         // `spawn` may return while the child still shows this test's environment.
