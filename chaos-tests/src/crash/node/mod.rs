@@ -34,8 +34,8 @@ run = ["bin/migrate"]
 if_unknown = "again"
 
 [hooks]
-before_stop = ["/bin/sh", "-c", "echo out >> hooks; sync hooks"]
-after_start = ["/bin/sh", "-c", "echo in >> hooks; sync hooks"]
+before_stop = ["/bin/sh", "-c", "echo out >> hooks && sync hooks"]
+after_start = ["/bin/sh", "-c", "echo in >> hooks && sync hooks"]
 "#;
 
 /// Until an undisturbed node has settled.
