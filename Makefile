@@ -176,6 +176,7 @@ fuzz:
 	./chaos-tests/fuzz/run.sh $$(($(MINUTES) * 60)) $(TARGETS)
 
 # Builds target/deb/relupd_VERSION_ARCH.deb, and checks it with lintian if that is installed.
+# A script does this offline. cargo-deb would have to be fetched and built, and debhelper expects to build the sources.
 deb: programs
 	package=$$(./deploy/debian/build.sh target/dist target/deb) && echo $$package && \
 		if command -v lintian >/dev/null; then lintian --fail-on error $$package; \

@@ -1,6 +1,9 @@
 //! The node's disk: a file system in an image, so that its power can be cut. A cut copies the image as it is, without
 //! what the kernel has not written yet, and mounts the copy. If nothing can be mounted, which requires root, the disk
 //! is a plain directory without power cuts.
+//!
+//! The file system's own recovery decides what survives. A model would only repeat the assumptions of the code under
+//! test.
 
 use crate::witness::read_lossy;
 use anyhow::{Context as _, bail};

@@ -1,4 +1,8 @@
 //! Splits a history by register, and checks each one with the algorithm of Wing and Gong, as extended by Lowe.
+//!
+//! Linearizability is local, so each register can be checked alone. That keeps histories short, which matters because
+//! the worst case is exponential in the number of unanswered commands. The cluster's own actions are not in the
+//! history, so a legal transition that nobody requested goes unnoticed here.
 
 use super::model::{CommandResult, Register, RegisterOperation, Registers};
 use super::{Call, interpret};

@@ -1,6 +1,9 @@
 //! Isolates a run. The program executes itself again in new namespaces for mounts, network and processes, as their
 //! first process. When that process exits, for whatever reason, the kernel stops every host, unmounts everything and
 //! removes the networks. Only files are left, which the next run removes.
+//!
+//! Containers that a daemon manages would outlive a killed test, and virtual machines need KVM. The price is a shared
+//! kernel: hosts have one clock, and a power cut loses nothing that a process has already passed to the kernel.
 
 use crate::witness::read_lossy;
 use anyhow::{Context as _, bail};

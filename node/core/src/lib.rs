@@ -1,5 +1,8 @@
 //! The core of relupd: the replicated state, rollouts, agent decisions and health verdicts. This crate never reads a
 //! clock, does I/O or spawns a task. The daemon passes in observations and carries out the decisions.
+//!
+//! It is a crate of its own so that these rules build and test quickly, without the daemon's I/O code. That is also why
+//! it defines the errors of drivers and service managers, which it evaluates.
 
 pub mod agent;
 pub mod checks;

@@ -3,6 +3,9 @@
 //! [`start`] turns a [`Storage`], a [`StateMachine`] and a [`RaftNetwork`] into a running member. One thread owns all
 //! three. Other code uses the [`Handle`], and the daemon watches the [`Exit`].
 //!
+//! raft-rs is synchronous and its writes block. On its own thread it needs no locks, one loop orders disk writes and
+//! network sends, and a slow disk does not stall the async runtime.
+//!
 //! Invariants: nothing is acknowledged until it is synced locally and on a majority; every later view contains what was
 //! acknowledged; a member stops if its state file fails.
 

@@ -1,5 +1,8 @@
 //! A content-addressed store for release files: each file is named after the BLAKE3 digest of its content.
 //!
+//! Releases are stored file by file because two builds differ in few files, while their compressed archives share
+//! nothing.
+//!
 //! Invariants:
 //! - A file is complete, verified and fsynced before it is renamed to its digest.
 //! - Files are immutable, so concurrent writers of the same digest do not interfere.

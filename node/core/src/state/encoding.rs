@@ -1,4 +1,7 @@
 //! Encodes log entries and snapshots, and decides which format a command needs.
+//!
+//! They are the Rust types themselves, as CBOR after a format number. Only daemons read them, and protobuf would need
+//! conversions that could each miss a field. Compatibility therefore depends on the serde attributes of these types.
 
 use super::ClusterState;
 use super::command::{Command, Decision, Entry, Report};

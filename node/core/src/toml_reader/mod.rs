@@ -1,5 +1,7 @@
 //! A strict reader for handwritten TOML that collects all errors, not just the first. The caller takes each key from
 //! its section by type. Any keys left over are reported as unknown, with the closest known key as a suggestion.
+//!
+//! serde's `deny_unknown_fields` would stop at the first mistake, and its messages mention Rust types.
 
 pub(crate) mod problems;
 mod section;

@@ -57,6 +57,8 @@ pub(super) fn client_config(tls: rustls::ClientConfig) -> ClientConfig {
     config
 }
 
+/// Acknowledgements stay delayed. Sending them at once would save a fifth of the idle CPU time, but make commits a
+/// seventh slower.
 fn transport_config() -> TransportConfig {
     let mut config = TransportConfig::default();
     let idle = IdleTimeout::try_from(IDLE_TIMEOUT).expect("five seconds are in QUIC's range");

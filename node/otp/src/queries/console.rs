@@ -1,4 +1,7 @@
 //! The daemon's end of `vm/relupd_console.erl`. All console input and output passes through here, so nothing is logged.
+//!
+//! The VM implements only the I/O protocol and relupctl edits the lines, because OTP's terminal driver changes with
+//! almost every release. Output is polled so that it cannot flood the link, which also carries health checks.
 
 use crate::queries::app_vm::AppVm;
 use crate::vm::answers::{as_text, tagged};

@@ -1,4 +1,8 @@
 //! What this node asks of the cluster for itself: a new sealing key, a new certificate, and the next step of a rotation.
+//!
+//! A signing request goes through the log, so no response can be lost and the next leader handles what is pending. The
+//! serial number is then in the state before it is used, so removing the node revokes it. The private key is on disk
+//! before the request is proposed, so the node always has the key that is on record.
 
 use super::context::{INTERVAL, RETRY, Upkeep};
 use super::identity::{following, is_postdated, is_recorded};

@@ -2,6 +2,9 @@
 //! the permanent version, determines which strategies apply. Only the last one is tried more than once. After a relup
 //! down, the app must be as healthy as before the upgrade; after the last strategy, health is not checked.
 //!
+//! A second relup in a VM where one has failed proves nothing. The last strategy is retried because its VM may merely
+//! have been killed, and an operator could only restart it too. The ledger counts the attempts, so a node cannot loop.
+//!
 //! The orphan rule: a node on trial that loses contact with a proven leader rolls back automatically after a while.
 //! Nodes later in the plan go first, one `stagger` apart, so that no more nodes are down at once than before (S2). The
 //! rule never applies once this node has applied `CommitDecided`.
