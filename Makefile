@@ -110,7 +110,7 @@ upgrade: setup hosts
 			--hosts 4 --report target/chaos/upgrade-$$version.json upgrade --to target/dist || exit 1; \
 	done
 
-# Tests the procedures in operations.md: a lost quorum, a lost cluster, the Ansible role. Needs root.
+# Tests the manual's procedures: a lost quorum, a lost cluster, the Ansible role. Needs root.
 rehearsals: hosts
 	./deploy/setup.sh test-all
 	$(HOSTS) --hosts 3 recovery

@@ -1,4 +1,4 @@
-//! Recovers from lost hosts with the commands of operations.md: one host, a quorum, and a whole cluster from
+//! Recovers from lost hosts with the commands of the manual: one host, a quorum, and a whole cluster from
 //! its backup.
 
 use super::ContainerHosts;
@@ -237,7 +237,7 @@ pub(super) async fn replace(
 const LOST_HOST_PATIENCE: Duration = Duration::from_secs(60);
 
 /// A host loses its power and is removed, but comes back. It must stay out, keep its app running, and join again under
-/// a new id when told to. Follows operations.md.
+/// a new id when told to. Follows the manual.
 async fn replace_lost_host(hosts: &mut ContainerHosts, version: &str, show: Show) -> anyhow::Result<()> {
     let status = hosts.wait_until_settled().await?;
     let leader = hosts.index_of(status.leader()?)?;
