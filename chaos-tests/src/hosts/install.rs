@@ -1,4 +1,4 @@
-//! From bare hosts to a cluster with an app, with the commands that operations.md gives to administrators.
+//! From bare hosts to a cluster with an app, with the commands that hosts.md gives to administrators.
 //! Also builds the packages under test.
 
 use super::host::ContainerHost;
@@ -214,6 +214,7 @@ fn firewall() -> String {
     let text = example
         .replace("\"eth1\"", "\"host0\"")
         .replace("10.0.0.0/24", "10.77.0.0/24")
+        .replace("# fib daddr", "fib daddr")
         .replace("tcp dport 80 redirect", &format!("tcp dport {PUBLIC_PORT} redirect"));
     debug_assert!(text.contains("10.77.0.0/24"), "the example has changed");
     text
