@@ -143,19 +143,23 @@ pub(super) fn an_orphan_rolls_back_only_after_its_deadline_and_before_the_decisi
     if order == Some(Order::Commit) && rollout.spec.upgrade.permanent == Permanent::AtEnd {
         return effect.broken("commit was decided and then revoked; only an order may undo it".to_owned());
     }
-    match rollout.spec.upgrade.orphan {
-        Orphan::Hold => effect.broken("its policy is to hold".to_owned()),
-        Orphan::Revert { after, stagger } => {
-            let position = rollout.nodes.get(&effect.node)?.position;
-            let behind = rollout.nodes.values().filter(|other| other.position > position).count();
-            let deadline = after + stagger * u32::try_from(behind).unwrap_or(u32::MAX);
-            if !effect.noted_before && effect.contact_age < deadline {
-                return effect
-                    .broken(format!("after {:?}, its deadline is {deadline:?}", effect.contact_age));
-            }
-            None
-        }
+    if rollout.spec.upgrade.orphan == Orphan::Hold {
+        return effect.broken("its policy is to hold".to_owned());
     }
+    let deadline = orphan_deadline(rollout, effect.node)?;
+    if !effect.noted_before && effect.contact_age < deadline {
+        return effect.broken(format!("after {:?}, its deadline is {deadline:?}", effect.contact_age));
+    }
+    None
+}
+
+/// How long a node may be without contact before it rolls back automatically, if it ever does.
+#[must_use]
+pub fn orphan_deadline(rollout: &Rollout, node: NodeId) -> Option<Duration> {
+    let Orphan::Revert { after, stagger } = rollout.spec.upgrade.orphan else { return None };
+    let position = rollout.nodes.get(&node)?.position;
+    let behind = rollout.nodes.values().filter(|other| other.position > position).count();
+    Some(after + stagger * u32::try_from(behind).unwrap_or(u32::MAX))
 }
 
 /// S4. An effect that a crash could interrupt must be in the ledger on disk before it starts. Otherwise the next daemon
@@ -254,6 +258,16 @@ pub struct AgentReport {
     pub truth: Truth,
     /// Sum of all jumps of the node's clock.
     pub clock_error: Duration,
+    /// How long the agent's last observation took.
+    pub observation_took: Duration,
+}
+
+impl AgentReport {
+    /// Whether something that happened this long ago may have come after the observation that the report is based on.
+    /// An observation is not atomic, and a daemon can be paused in the middle of one.
+    fn may_have_missed(&self, age: Option<Duration>) -> bool {
+        age.is_some_and(|age| age < self.observation_took + MAX_REPORT_DELAY)
+    }
 }
 
 /// S5, S6. Compares a report with the host at the time it is made; anything may change later. A healthy verdict must
@@ -263,7 +277,7 @@ pub(super) fn a_report_matches_the_host(sent: &AgentReport, settings: &KnownSett
     let order = sent.applied.apps.get(&sent.app)?.instances.get(&sent.node)?.assignment.as_ref()?;
     let rollout = sent.applied.rollouts.get(&order.rollout)?;
     let (to, from) = (order.to.revision(), order.from.as_ref().map(RevisionId::revision));
-    let patched_just_now = sent.truth.since_patch.is_some_and(|since| since < MAX_REPORT_DELAY);
+    let patched_just_now = sent.may_have_missed(sent.truth.since_patch);
     // Compares both the VM's version and the settings that it was started with.
     let runs = |revision: Option<&Revision>, vm: &VmTruth| {
         vm.code
@@ -279,10 +293,10 @@ pub(super) fn a_report_matches_the_host(sent: &AgentReport, settings: &KnownSett
         Report::ReadyToCommit { boot_nonce } => {
             runs_another(&sent.truth, runs_to, &boot_nonce.0).map(|why| ("S6", why))
         }
-        Report::Committed => has_other_revision(&sent.truth, Some(&to), runs_to).map(|why| ("S5", why)),
+        Report::Committed => has_other_revision(sent, Some(&to), runs_to).map(|why| ("S5", why)),
         Report::Reverted { .. } => {
             let runs_from = |vm: &VmTruth| runs(from.as_ref(), vm);
-            has_other_revision(&sent.truth, from.as_ref(), runs_from).map(|why| ("S5", why))
+            has_other_revision(sent, from.as_ref(), runs_from).map(|why| ("S5", why))
         }
         Report::Failed { failure } => has_changed_since(failure, &sent.truth).map(|why| ("S5", why)),
         _ => None,
@@ -347,17 +361,17 @@ fn has_not_baked(sent: &AgentReport, rollout: &Rollout) -> Option<String> {
     is_unhealthy.then(|| format!("{} rounds in a row have failed", vm.rounds_failed_in_a_row))
 }
 
-/// The time between an observation and the report based on it. A file that is torn or code that is loaded manually
-/// within this window does not make the report wrong.
+/// The time between the end of an observation and the report based on it.
 const MAX_REPORT_DELAY: Duration = Duration::from_millis(100);
 
 /// Describes what the host boots or runs, unless it is this revision.
 fn has_other_revision(
-    truth: &Truth,
+    sent: &AgentReport,
     revision: Option<&Revision>,
     is_it: impl Fn(&VmTruth) -> bool,
 ) -> Option<String> {
-    let torn_just_now = truth.pointer_torn_for.is_some_and(|torn| torn < MAX_REPORT_DELAY);
+    let truth = &sent.truth;
+    let torn_just_now = sent.may_have_missed(truth.pointer_torn_for);
     if truth.permanent.as_ref() != revision && !torn_just_now {
         return Some(format!("{:?} is permanent", truth.permanent));
     }

@@ -19,7 +19,7 @@ mod tasks;
 #[cfg(test)]
 mod tests;
 
-pub use agents::{AgentReport, BegunEffect};
+pub use agents::{AgentReport, BegunEffect, orphan_deadline};
 pub use gates::{GateEvidence, a_gate_fails_a_new_release_that_crashes_and_no_other};
 pub use in_flight::{an_effect_does_not_outlast_a_newer_order, an_effect_has_half_a_minute_to_end};
 pub use proxy::should_run;

@@ -11,7 +11,7 @@ use crate::clock::earliest;
 use crate::host::{HealthMonitor, HostEvent, OperationResult, SimulatedApp};
 use crate::promises::{
     StepInputs, a_step_is_not_canceled_for_being_slow, an_effect_does_not_outlast_a_newer_order,
-    an_effect_has_half_a_minute_to_end,
+    an_effect_has_half_a_minute_to_end, orphan_deadline,
 };
 use gates::Gates;
 use relupd::agent::ledger_file;
@@ -25,7 +25,7 @@ use relupd_core::driver::{DriverError, Liveness, Revision};
 use relupd_core::ids::{AppName, Generation, NodeId};
 use relupd_core::spec::{AppSpec, HealthPolicy};
 use relupd_core::state::ClusterState;
-use relupd_core::state::app::{App, Instance};
+use relupd_core::state::app::{App, Instance, Order};
 use relupd_sys::clock::Monotonic;
 use route::RouteKeeper;
 use std::collections::BTreeSet;
@@ -54,6 +54,7 @@ pub struct Agent {
     liveness_changes: u64,
     /// As they were when the running task began.
     inputs: StepInputs,
+    observation_took: Duration,
 }
 
 impl Agent {
@@ -90,6 +91,7 @@ impl Agent {
             paused_until: None,
             liveness_changes: 0,
             inputs: StepInputs::default(),
+            observation_took: Duration::ZERO,
             app,
         }
     }
@@ -153,13 +155,16 @@ impl Agent {
             }
             HostEvent::Ended { id, result } => {
                 let is_it = |running: &mut RunningTask| matches!(running, RunningTask::Operation { id: own, .. } if *own == id);
-                if let Some(RunningTask::Operation { action, .. }) = self.running.take_if(is_it) {
+                if let Some(RunningTask::Operation { action, began, .. }) = self.running.take_if(is_it) {
                     let state = context.member.view();
                     if let OperationResult::Done(Err(DriverError::NeedsRestart { .. })) = result {
                         self.count_decline(&state, context);
                         context.outputs.push(DaemonOutput::Declined { app: self.app.clone() });
                     }
                     let ended = tasks::ended(&action, result);
+                    if matches!(ended, Ended::Observed(_)) {
+                        self.observation_took = context.now.since(began);
+                    }
                     if let Ended::Observed(Ok(seen)) = &ended
                         && let (Some(runs), Some(app)) = (seen.revision(), state.apps.get(&self.app))
                     {
@@ -238,11 +243,10 @@ impl Agent {
             let broken = an_effect_has_half_a_minute_to_end(context.me, context.now.since(began));
             context.outputs.extend(broken.map(DaemonOutput::Broken));
         }
-        let inputs = StepInputs { order: self.ordered.0, liveness_changes: self.liveness_changes };
         let running = self.running.as_ref().filter(|_| next != NextTask::Continue);
         if let Some(attempt) = running.and_then(RunningTask::attempt) {
-            let broken =
-                a_step_is_not_canceled_for_being_slow(context.me, &attempt, &next, [self.inputs, inputs]);
+            let inputs = [self.inputs, self.step_inputs(state, context)];
+            let broken = a_step_is_not_canceled_for_being_slow(context.me, &attempt, &next, inputs);
             context.outputs.extend(broken.map(DaemonOutput::Broken));
         }
         match next {
@@ -250,9 +254,20 @@ impl Agent {
             NextTask::Rest | NextTask::Leave => self.drop_task(context),
             NextTask::Begin(task) => {
                 self.drop_task(context);
-                self.inputs = inputs;
+                self.inputs = self.step_inputs(state, context);
                 self.running = Some(self.begin(task, state, context));
             }
+        }
+    }
+
+    fn step_inputs(&self, state: &ClusterState, context: &Context<'_>) -> StepInputs {
+        let order = self.work.core().order(state).filter(|order| order.order != Order::Prepare);
+        let rollout = order.and_then(|order| state.rollout(order.rollout).ok());
+        let deadline = rollout.and_then(|rollout| orphan_deadline(rollout, context.me));
+        StepInputs {
+            order: self.ordered.0,
+            liveness_changes: self.liveness_changes,
+            is_orphan: deadline.is_some_and(|deadline| context.contact.age(context.now) >= deadline),
         }
     }
 

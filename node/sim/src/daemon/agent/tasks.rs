@@ -324,6 +324,7 @@ impl Agent {
             applied: Arc::clone(state),
             truth: context.app(&self.app)?.truth(),
             clock_error: context.clock.jumped(),
+            observation_took: self.observation_took,
         })
     }
 }

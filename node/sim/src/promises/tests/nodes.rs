@@ -1,6 +1,9 @@
-//! S4 to S6, S8, S10 and S12: what nodes apply, do and report.
+//! S4 to S6, S8, S10, S12 and S15: what nodes apply, do and report.
 
 use super::*;
+use relupd_core::agent::action::Attempt;
+use relupd_core::agent::work::{NextTask, Task};
+use relupd_core::driver::Purge;
 use relupd_core::format::FactOrText;
 use relupd_core::state::failing::Failing;
 use relupd_core::state::rollout::{Cause, Failure};
@@ -351,6 +354,10 @@ fn s4_a_report_that_answers_an_older_order_is_found() {
 
 /// The promises broken by this report of node 1.
 fn reports(report: &Report, truth: &Truth) -> BTreeSet<&'static str> {
+    reports_after(Duration::ZERO, report, truth)
+}
+
+fn reports_after(observation_took: Duration, report: &Report, truth: &Truth) -> BTreeSet<&'static str> {
     let mut applied = state(Phase::Rolling, &upgrading());
     order(&mut applied, 1, 4, Order::Upgrade);
     let mut auditor = Auditor::new(1);
@@ -361,6 +368,7 @@ fn reports(report: &Report, truth: &Truth) -> BTreeSet<&'static str> {
         applied: Arc::new(applied),
         truth: truth.clone(),
         clock_error: Duration::ZERO,
+        observation_took,
     });
     broken_by(auditor)
 }
@@ -400,6 +408,7 @@ fn s6_a_canary_with_only_the_short_bake_is_found() {
             applied: Arc::new(applied),
             truth: truth("1.0.0", "2.0.0"),
             clock_error: Duration::ZERO,
+            observation_took: Duration::ZERO,
         });
         broken_by(auditor).contains("S6")
     };
@@ -422,6 +431,34 @@ fn s6_code_loaded_since_the_last_observation_is_excused() {
     };
     assert_eq!(after(2), BTreeSet::new());
     assert_eq!(after(500), BTreeSet::from(["S6"]));
+}
+
+#[test]
+fn s5_s6_what_changes_during_a_slow_observation_is_excused() {
+    let (age, [quick, slow]) = (Some(Duration::from_secs(2)), [1, 3].map(Duration::from_secs));
+    let mut patched = Truth { since_patch: age, ..truth("1.0.0", "2.0.0") };
+    if let ProcessTruth::Up(vm) = &mut patched.process {
+        vm.code = None;
+    }
+    let torn = Truth { pointer_torn_for: age, permanent: None, ..truth("2.0.0", "2.0.0") };
+    let ready = Report::ReadyToCommit { boot_nonce: boot() };
+    for (report, truth, promise) in [(ready, patched, "S6"), (Report::Committed, torn, "S5")] {
+        assert_eq!(reports_after(slow, &report, &truth), BTreeSet::new());
+        assert_eq!(reports_after(quick, &report, &truth), BTreeSet::from([promise]));
+    }
+}
+
+#[test]
+fn s15_only_an_orphan_may_cancel_a_step_to_observe_its_app() {
+    let (from, to) = (None, truth("2.0.0", "2.0.0").permanent.unwrap());
+    let transition = Transition { from, to, method: Method::Hot, operation: String::new() };
+    let running = Attempt::Drain { transition, purge: Purge::Soft };
+    let observe = NextTask::Begin(Task::Attempt(Attempt::Observe));
+    for is_orphan in [false, true] {
+        let inputs = [StepInputs::default(), StepInputs { is_orphan, ..StepInputs::default() }];
+        let broken = a_step_is_not_canceled_for_being_slow(node(1), &running, &observe, inputs);
+        assert_eq!(broken.is_none(), is_orphan);
+    }
 }
 
 #[test]
