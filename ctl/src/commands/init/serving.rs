@@ -145,7 +145,9 @@ fn proxy(draft: &mut Draft, facts: &Facts, port: Port<'_>) -> Option<&'static st
         ));
     }
     if let Some(change) = web::change_to_loopback(facts) {
-        draft.lacks.push(format!("a private port, without which clients can bypass the proxy; {change}"));
+        draft.note(format!(
+            "clients can bypass the proxy unless a firewall limits the hosts to ssh and ports 80 and 443. Without one: {change}"
+        ));
     }
     if web::forces_tls(facts) {
         draft.note(

@@ -238,8 +238,9 @@ mod tests {
             ("src/a.gleam", "mist.port(81) |> mist.bind(\"0.0.0.0\")", "to \"127.0.0.1\""),
             ("src/a.gleam", "mist.port(81)", ""),
         ] {
-            let lacks = draft("cowboy mist", &[(path, text)]).lacks.concat();
-            assert!(lacks.contains(expected) && lacks.is_empty() == expected.is_empty(), "{text}: {lacks}");
+            let notes = draft("cowboy mist", &[(path, text)]).notes.concat();
+            assert!(notes.contains(expected), "{text}: {notes}");
+            assert_eq!(notes.contains("bypass"), !expected.is_empty(), "{text}: {notes}");
         }
     }
 
