@@ -16,6 +16,20 @@ pub(super) fn missing_proxy(project: &Project, spec: &AppSpec) -> Option<Message
     })
 }
 
+/// A warning for the plan, if Phoenix would not know the name that it is served at. Its pages and health checks still
+/// work then, so nothing else reports it.
+pub(super) fn wrong_phoenix_host(spec: &AppSpec) -> Option<Message> {
+    let (domains, host) = (&spec.proxy.as_ref()?.domains, spec.environment.get("PHX_HOST")?);
+    let domain = domains.first()?;
+    let may_match = host.contains("{{") || domains.iter().any(|domain| domain.eq_ignore_ascii_case(host));
+    (!may_match).then(|| {
+        message!(
+            "PHX_HOST is {host:?}, which is not in proxy.domains, so Phoenix may reject websockets and link to the wrong site";
+            hint: "set PHX_HOST to the name that browsers use, such as {domain:?}"
+        )
+    })
+}
+
 /// How to reach and stop the local cluster.
 pub(super) fn local(project: &Project, spec: &AppSpec, is_running: bool) -> anyhow::Result<String> {
     let local = Local::of(Some(project))?;
@@ -94,6 +108,20 @@ mod tests {
         let url = |more| local_url(&spec(more), "127.0.0.1:9000".parse().ok()).unwrap();
         assert_eq!(url("[proxy]"), "http://localhost:9000");
         assert_eq!(url("proxy.domains = ['shop.localhost']"), "http://shop.localhost:9000");
+    }
+
+    #[test]
+    fn a_phoenix_host_that_the_proxy_does_not_serve_is_reported() {
+        for (host, domains, warns) in [
+            ("localhost", "['shop.org']", true),
+            ("shop.org", "['staging.shop.org']", true),
+            ("WWW.shop.org", "['shop.org', 'www.shop.org']", false),
+            ("{{secret.HOST}}", "['shop.org']", false),
+            ("shop.org", "[]", false),
+        ] {
+            let spec = spec(&format!("environment.PHX_HOST = '{host}'\nproxy.domains = {domains}"));
+            assert_eq!(wrong_phoenix_host(&spec).is_some(), warns, "{host} and {domains}");
+        }
     }
 
     #[test]

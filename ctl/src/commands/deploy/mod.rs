@@ -227,6 +227,7 @@ async fn prepare(
         incomplete,
         maintenance,
         no_proxy,
+        address::wrong_phoenix_host(spec),
     ];
     let warnings = created.unheeded.into_iter().chain(own.iter().flatten().map(Message::line)).collect();
     let preview = Preview { release, plan: created.plan, changed_keys: created.changed_keys, warnings };
