@@ -17,6 +17,7 @@ const CHOICES: [&str; 7] = ["--address", "--context", "--env", "--identity", "--
 
 static OPTIONS: OnceLock<Vec<String>> = OnceLock::new();
 static DEPLOY_ARGUMENTS: OnceLock<Vec<String>> = OnceLock::new();
+static SPEC: OnceLock<String> = OnceLock::new();
 
 /// `options` chose the cluster of this process. Each includes its value, as in `--env staging`.
 pub(crate) fn stay_on(options: Vec<String>) {
@@ -28,9 +29,15 @@ pub(crate) fn deploy_with(arguments: Vec<String>) {
     DEPLOY_ARGUMENTS.get_or_init(|| arguments);
 }
 
+/// `path` is the value of `--spec`. Without it, a suggested `setup` or `deploy` would act on the project's other app.
+pub(crate) fn keep_spec(path: String) {
+    SPEC.get_or_init(|| path);
+}
+
 /// Adds the user's options to each quoted command. Doing so twice changes nothing more.
 pub(crate) fn on_this_cluster(text: &str) -> String {
     let text = with_deploy_arguments(text, DEPLOY_ARGUMENTS.get().map(Vec::as_slice).unwrap_or_default());
+    let text = SPEC.get().map(|path| with_spec(&text, path)).unwrap_or(text);
     with_options(&text, OPTIONS.get().map(Vec::as_slice).unwrap_or_default())
 }
 
@@ -38,6 +45,14 @@ fn with_deploy_arguments(text: &str, arguments: &[String]) -> String {
     let command = "relupctl deploy --restart";
     let complete = arguments.iter().fold(command.to_owned(), |line, argument| line + " " + argument);
     text.replace(&format!("`{command}`"), &format!("`{complete}`"))
+}
+
+fn with_spec(text: &str, path: &str) -> String {
+    let complete = |part: &str| {
+        let takes_it = part.starts_with("relupctl setup") || part.starts_with("relupctl deploy");
+        if takes_it && !part.contains(" --spec ") { format!("{part} --spec {path}") } else { part.to_owned() }
+    };
+    Vec::from_iter(text.split('`').map(complete)).join("`")
 }
 
 fn with_options(text: &str, options: &[String]) -> String {
@@ -98,6 +113,16 @@ mod tests {
         assert_eq!(
             with(&["--env staging"], &once),
             "run `relupctl --env staging deploy --restart shop.tar.gz --yes`"
+        );
+    }
+
+    #[test]
+    fn a_suggested_setup_or_deploy_keeps_the_spec() {
+        let once = with_spec("`relupctl setup HOST`, `relupctl deploy` or `relupctl status`", "a.toml");
+        assert_eq!(with_spec(&once, "a.toml"), once);
+        assert_eq!(
+            once,
+            "`relupctl setup HOST --spec a.toml`, `relupctl deploy --spec a.toml` or `relupctl status`"
         );
     }
 

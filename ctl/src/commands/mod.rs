@@ -28,11 +28,11 @@ mod watch;
 pub(crate) mod web;
 
 use crate::cli::{Cli, Command};
-use crate::connection::Target;
+use crate::connection::{Target, shell_word};
 use crate::error::Context as _;
 use crate::exit::Exit;
 use crate::project::Project;
-use crate::{human, output};
+use crate::{human, output, suggestions};
 use clap::CommandFactory as _;
 use relupd_core::bail;
 use scope::{Global, Scope};
@@ -95,7 +95,11 @@ async fn dispatch(command: Command, global: Global) -> anyhow::Result<Exit> {
 
 fn named_project(command: &Command) -> anyhow::Result<Option<Project>> {
     match command {
-        Command::Deploy(arguments) => arguments.spec.as_deref().map(Project::read).transpose(),
+        Command::Deploy(deploy::DeployArgs { spec: Some(path), .. })
+        | Command::Setup(setup::SetupArgs { spec: Some(path), .. }) => {
+            suggestions::keep_spec(shell_word(path.display().to_string()));
+            Project::read(path).map(Some)
+        }
         Command::Local(_) => Project::find(),
         // The daemon reports the errors of an ordinary spec.
         Command::App(app::Command::Daemon(app::DaemonCommand::Apply { file })) if file.is_file() => {

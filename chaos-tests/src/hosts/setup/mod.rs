@@ -71,6 +71,8 @@ async fn first_three(laptop: &Laptop, show: Show) -> anyhow::Result<Figure> {
     check_sample("README.md", "a setup", &done)?;
     laptop.says(0, "deploy --yes", &["completed"]).await?;
     laptop.says(0, &format!("setup --yes {}", roots(&[3, 1, 2])), &["nothing to do"]).await?;
+    laptop.checkout.shell("echo \"name = 'worker'\" >../worker.toml").await?;
+    laptop.says(0, "setup --dry-run --spec ../worker.toml", &["prepare worker"]).await?;
     show.confirmed(
         "three bare hosts run the app after init, setup and deploy; a second setup has nothing to do",
     );

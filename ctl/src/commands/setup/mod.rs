@@ -46,6 +46,9 @@ pub(crate) struct SetupArgs {
     /// Hosts to add, as you pass them to ssh; those of the context are always included
     #[arg(value_name = "[USER@]HOST")]
     hosts: Vec<Host>,
+    /// Spec of the app to prepare [default: the project's relupd.app.toml]
+    #[arg(long, value_name = "FILE")]
+    pub(super) spec: Option<PathBuf>,
     /// Network on which the nodes talk to each other, e.g. 10.0.0.0/24 [default: the private one that they share]
     #[arg(long, value_name = "CIDR", value_parser = network::parse)]
     network: Option<IpNet>,
