@@ -121,6 +121,13 @@ impl Checkout {
         let file = fs::File::options().write(true).open(path)?;
         Ok(file.set_modified(file.metadata()?.modified()? + std::time::Duration::from_secs(1))?)
     }
+
+    /// Changes a [`quick_spec`] with the first of these ports to restart as `init`'s spec for a web app does.
+    pub fn overlap_behind_proxy(&self, ports: [u16; 2]) -> anyhow::Result<()> {
+        let spec = fs::read_to_string(self.directory.join(SPEC))?;
+        let spec = spec.replace(&format!("{}\"", ports[0]), "{{app.port}}\"");
+        self.write(SPEC, &format!("{spec}upgrade.restart = 'overlap'\nproxy.ports = {ports:?}\n"))
+    }
 }
 
 /// Stops the local cluster when dropped, because it outlives the commands that use it.

@@ -211,6 +211,21 @@ async fn a_vm_that_hangs_gets_its_fix() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: make test-all runs it"]
+async fn a_vm_that_hangs_behind_the_proxy_is_restarted_without_an_overlap() {
+    let mut test = TestCluster::prepared(1).await;
+    test.cluster.enable_proxies().unwrap();
+    test.cluster.form().await.unwrap();
+    let (checkout, apps) = deployed(&test).await;
+    let ports = [apps[0].port(), test.cluster.another_app_port().unwrap()];
+    checkout.overlap_behind_proxy(ports).unwrap();
+    checkout.expect(0, "deploy --yes").await.unwrap();
+    signal_vm(&checkout, "n1", Signal::STOP).await;
+    says(&checkout, 0, "app restart --yes --watch", &["is completed"]).await;
+    assert_eq!(visit(apps[0]).await, "Hello, visitor 1");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
 async fn checks_that_take_longer_than_half_a_minute_finish() {
     let test = TestCluster::formed(1).await;
     let (checkout, apps) = deployed(&test).await;

@@ -6,6 +6,7 @@ use crate::error::{Result, from_link};
 use crate::instance::slots::SlotRecord;
 use crate::launcher::distribution::LOOPBACK;
 use crate::launcher::managed::ADDRESS_FLAG;
+use crate::link::LinkError;
 use crate::queries::app_vm::AppVm;
 use crate::root::peer_list::OwnAppIdentity;
 use crate::root::release_root::ReleaseRoot;
@@ -40,7 +41,15 @@ impl OverlapChecks {
         let ServiceState::Running { pid, .. } = self.service.state(self.settings.app.as_str()).await? else {
             return Ok(Vec::new());
         };
-        let listening = self.vm.listening().await.map_err(|error| from_link("preflight", error))?;
+        let listening = match self.vm.listening().await {
+            // An error would be retried until the rollout times out, although a VM that hangs needs its restart most.
+            Err(error @ (LinkError::TimedOut(_) | LinkError::Absent)) => {
+                let reason = format!("cannot tell which ports the VM listens on: {error}");
+                let second = PlannedCheck::new(CheckName::SECOND_INSTANCE, CheckStatus::Unknown { reason });
+                return Ok(vec![check_memory(pid), second]);
+            }
+            answer => answer.map_err(|error| from_link("preflight", error))?,
+        };
         let Some(listening) = listening.filter(|own| own.ports[0] != own.ports[1]) else {
             return Ok(Vec::new());
         };
@@ -62,13 +71,8 @@ impl OverlapChecks {
                 }
             };
         }
-        let used = kilobytes(&format!("/proc/{pid}/status"), "VmRSS:");
-        let status = match used.zip(kilobytes("/proc/meminfo", "MemAvailable:")) {
-            Some((used, free)) => headroom(used, free),
-            None => CheckStatus::Unknown { reason: "cannot read memory usage from /proc".to_owned() },
-        };
         let second = check(CheckName::SECOND_INSTANCE, lacking.unwrap_or(CheckResult::Passed));
-        Ok(vec![PlannedCheck::new(CheckName::MEMORY, status), second.into()])
+        Ok(vec![check_memory(pid), second.into()])
     }
 
     /// With TLS, the second instance uses the second port of the app's Erlang cluster.
@@ -79,6 +83,15 @@ impl OverlapChecks {
             .ok()?;
         taken_port(identity.address, identity.port)
     }
+}
+
+fn check_memory(pid: u32) -> PlannedCheck {
+    let used = kilobytes(&format!("/proc/{pid}/status"), "VmRSS:");
+    let status = match used.zip(kilobytes("/proc/meminfo", "MemAvailable:")) {
+        Some((used, free)) => headroom(used, free),
+        None => CheckStatus::Unknown { reason: "cannot read memory usage from /proc".to_owned() },
+    };
+    PlannedCheck::new(CheckName::MEMORY, status)
 }
 
 async fn fixed_port_of(app_vm: &AppVm, pid: u32, own: u16, line: &str) -> Result<Option<u16>> {
