@@ -133,6 +133,7 @@ service! { AppService {
     set_certificate(SetCertificateRequest) -> SetCertificateResponse,
     remove_certificate(RemoveCertificateRequest) -> RemoveCertificateResponse,
     renew_certificates(RenewCertificatesRequest) -> RenewCertificatesResponse,
+    check_certificates(CheckCertificatesRequest) -> CheckCertificatesResponse,
     list_samples(ListSamplesRequest) -> ListSamplesResponse,
     remove_app(RemoveAppRequest) -> RemoveAppResponse,
     list_peers(ListPeersRequest) -> ListPeersResponse,

@@ -15,6 +15,7 @@ use crate::cluster::{Cluster, QuorumContact};
 use crate::config::Settings;
 use crate::gates::{AppMonitor, MonitorContext};
 use crate::health::{RunningHealth, after_start};
+use crate::proxy::host::HostProxy;
 use crate::proxy::keeper::keep_route;
 use crate::proxy::route::AppRoute;
 use crate::releases::NodeReleases;
@@ -186,6 +187,10 @@ impl HostContext {
             Arc::new(AppMonitor::open(self.monitoring.clone(), app.clone(), vm, earlier.as_deref()));
         self.monitors.send_modify(|all| drop(all.insert(app.clone(), Arc::clone(&monitor))));
         monitor
+    }
+
+    pub(super) const fn proxy(&self) -> &HostProxy {
+        &self.monitoring.proxy
     }
 
     pub(super) fn monitor(&self, app: &AppName) -> Option<Arc<AppMonitor>> {

@@ -45,6 +45,7 @@ impl AppHost for HostContext {
             }
             AppQuery::Audit(_) => return self.audit(Some(app)).await,
             AppQuery::Variables(_) => self.report_variables(app).await,
+            AppQuery::Certificates(domains) => self.proxy().check_certificates(&domains.names).await?,
             AppQuery::Uid(_) => answer.uid = Some(self.vm(app)?.uid()),
             AppQuery::Console(asked) => {
                 let step = asked.step.ok_or(message!(

@@ -13,7 +13,7 @@ use relupd_core::slots::Slot;
 use relupd_core::{Message, message};
 use relupd_sys::clock::{Monotonic, monotonic};
 use relupd_sys::fail_point;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -68,6 +68,8 @@ struct State {
     /// The configuration that failed last, when it did, and why.
     failed: Option<(String, Monotonic, Message)>,
     certificates: Certificates,
+    /// The domains for which the current worker has a valid certificate.
+    https_domains: BTreeSet<String>,
     child: ChildProxy,
     /// The last statistics of each worker. A new worker counts from zero.
     statistics: BTreeMap<u32, BTreeMap<String, Backend>>,
@@ -92,6 +94,7 @@ impl HostProxy {
             loaded: None,
             failed: None,
             certificates: Certificates::default(),
+            https_domains: BTreeSet::new(),
             child: ChildProxy::new(settings.run_dir.join("proxy.pid")),
             statistics: BTreeMap::new(),
             totals: BTreeMap::new(),
@@ -183,6 +186,18 @@ impl HostProxy {
         match self.master.processes().await? {
             None if self.is_unit => Err(self.not_running()),
             _ => Ok(()),
+        }
+    }
+
+    /// Checks that the proxy serves these domains over HTTPS. With `proxy.listen`, that is another program's job.
+    pub(crate) async fn check_certificates(&self, domains: &[String]) -> Result<(), Message> {
+        let state = self.state.lock().await;
+        let is_served = |domain: &String| state.is_routed && state.https_domains.contains(domain);
+        match domains.iter().find(|domain| self.serves_https() && !is_served(domain)) {
+            None => Ok(()),
+            Some(domain) => Err(self.problem().unwrap_or_else(|| {
+                message!("the proxy has not loaded the certificate of {domain:?}"; hint: "see `relupctl status`")
+            })),
         }
     }
 
@@ -294,7 +309,8 @@ impl HostProxy {
             state.child.stop();
             return Ok(());
         }
-        let config = render(self.binding()?, &state.certificates.write(&self.files, &state.sites).await);
+        let (binding, sites) = (self.binding()?, state.certificates.write(&self.files, &state.sites).await);
+        let config = render(binding, &sites);
         // This comes first, so that a configuration that fails does not keep a renewal from the worker.
         let processes = self.master.processes().await?;
         let has_certificates = match processes.as_ref().and_then(|processes| processes.workers.first()) {
@@ -309,7 +325,10 @@ impl HostProxy {
         }
         let loaded = self.load(state, &config, processes, has_certificates).await;
         state.failed = loaded.as_ref().err().map(|why| (config.id, monotonic(), why.clone()));
-        loaded?.then_some(()).ok_or_else(|| self.not_running())?;
+        let is_running = loaded?;
+        let served = sites.into_values().flat_map(|site| site.certificates.into_values());
+        state.https_domains = served.filter(|one| is_running && one.is_valid).map(|one| one.domain).collect();
+        is_running.then_some(()).ok_or_else(|| self.not_running())?;
         state.certificates.problem().map_or(Ok(()), Err)
     }
 

@@ -30,6 +30,16 @@ pub(super) fn wrong_phoenix_host(spec: &AppSpec) -> Option<Message> {
     })
 }
 
+/// A warning for the plan, if it takes a site off hosts that its clients may still connect to.
+pub(super) fn leaves_hosts(spec: &AppSpec, leaving: &[String]) -> Option<Message> {
+    (spec.is_behind_proxy() && !leaving.is_empty()).then(|| {
+        message!(
+            "requests for {} that reach {} will fail", spec.name, leaving.join(" or ");
+            hint: "first make sure that no DNS record or load balancer sends them there"
+        )
+    })
+}
+
 /// How to reach and stop the local cluster.
 pub(super) fn local(project: &Project, spec: &AppSpec, is_running: bool) -> anyhow::Result<String> {
     let local = Local::of(Some(project))?;
@@ -122,6 +132,14 @@ mod tests {
             let spec = spec(&format!("environment.PHX_HOST = '{host}'\nproxy.domains = {domains}"));
             assert_eq!(wrong_phoenix_host(&spec).is_some(), warns, "{host} and {domains}");
         }
+    }
+
+    #[test]
+    fn a_site_that_leaves_a_host_is_reported() {
+        let leaving = ["web-3".to_owned()];
+        assert!(leaves_hosts(&spec("[proxy]"), &leaving).unwrap().line().contains("reach web-3"));
+        assert_eq!(leaves_hosts(&spec("[proxy]"), &[]), None);
+        assert_eq!(leaves_hosts(&spec(""), &leaving), None);
     }
 
     #[test]

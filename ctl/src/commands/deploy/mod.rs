@@ -155,7 +155,9 @@ pub(super) async fn run(args: DeployArgs, scope: &Scope) -> anyhow::Result<Exit>
     } else if selected.spec.proxy.is_some() && exit == Exit::Done && !args.dry_run {
         let app = https::wait(&session, &selected.spec).await;
         note_problems(format, &app);
-        if !is_idle {
+        let warnings = https::wait_for_hosts(&session, &app).await;
+        warnings.iter().for_each(|warning| format.note(warning.clone().context("warning")));
+        if !is_idle && warnings.is_empty() {
             format.note(address::proxied(&session, &selected.spec, &app.certificates).await);
         }
     }
@@ -228,6 +230,7 @@ async fn prepare(
         maintenance,
         no_proxy,
         address::wrong_phoenix_host(spec),
+        created.plan.as_ref().and_then(|plan| address::leaves_hosts(spec, &plan.leaving)),
     ];
     let warnings = created.unheeded.into_iter().chain(own.iter().flatten().map(Message::line)).collect();
     let preview = Preview { release, plan: created.plan, changed_keys: created.changed_keys, warnings };

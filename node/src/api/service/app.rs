@@ -244,6 +244,14 @@ impl v1::app_service_server::AppService for AppApi {
         Ok(Response::new(v1::RenewCertificatesResponse { app: Some(self.view(&app)?) }))
     }
 
+    async fn check_certificates(
+        &self,
+        request: Request<v1::CheckCertificatesRequest>,
+    ) -> Rpc<v1::CheckCertificatesResponse> {
+        self.0.admit(&request, Role::Viewer)?;
+        queries::check_certificates(&self.0, request.into_inner()).await.map(Response::new)
+    }
+
     async fn list_samples(&self, request: Request<v1::ListSamplesRequest>) -> Rpc<v1::ListSamplesResponse> {
         self.0.admit(&request, Role::Viewer)?;
         queries::list_samples(&self.0, request.into_inner()).await.map(Response::new)

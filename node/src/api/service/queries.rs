@@ -10,7 +10,7 @@ use relupd_core::state::app::App;
 use relupd_core::state::node::Role;
 use relupd_core::{Message, chain, message};
 use relupd_proto::api::v1;
-use relupd_proto::peer::v1::{AppAnswer, DumpQuestion, Nothing};
+use relupd_proto::peer::v1::{AppAnswer, Domains, DumpQuestion, Nothing};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
@@ -72,6 +72,21 @@ pub(super) async fn await_variables(context: &ApiContext, app: &AppName) {
     let nodes = nodes.filter(|node| !observed.is_silent(*node)).collect();
     let asking = ask_nodes(context, Some(app), nodes, AppQuery::Variables(Nothing {}));
     let _late = tokio::time::timeout(VARIABLES_TIMEOUT, asking).await;
+}
+
+pub(super) async fn check_certificates(
+    context: &ApiContext,
+    request: v1::CheckCertificatesRequest,
+) -> Result<v1::CheckCertificatesResponse, Status> {
+    let (state, observed) = (context.local_state()?, context.observed());
+    let app = resolve::app(&state, &request.app)?;
+    let mut nodes = nodes_of(&state, app, "")?;
+    // A proxy takes an app's domains only when the app is installed on its host.
+    let is_installed = |node: &NodeId| app.instances.get(node).is_some_and(|found| found.settled.is_some());
+    nodes.retain(|node| is_installed(node) && !app.ends_on(*node) && !observed.is_silent(*node));
+    let query = AppQuery::Certificates(Domains { names: request.domains });
+    let replies = ask_nodes(context, Some(app.name()), nodes, query).await?;
+    Ok(v1::CheckCertificatesResponse { unconfirmed: replies.unanswered })
 }
 
 pub(super) async fn list_dumps(

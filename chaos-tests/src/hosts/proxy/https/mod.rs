@@ -44,6 +44,8 @@ pub async fn play(
     );
     expect_explanations(hosts, &ca).await?;
     show.confirmed("status says where the failing domains point, and the CA's renewal time is followed");
+    Box::pin(deploy_without_a_proxy(hosts, samples, &trust)).await?;
+    show.confirmed("a deploy names a host that does not serve HTTPS, and is silent only once all do");
     if is_full {
         Box::pin(faults::play(hosts, samples, &mut ca, &trust, show)).await?;
         figures.extend(Box::pin(renew_under_load(hosts, &mut ca, &trust, show)).await?);
@@ -78,6 +80,27 @@ async fn deploy(
     let ended = monotonic();
     wait_until_served(hosts, trust, &REACHABLE, &[]).await?;
     Ok(Figure::seconds("certificate_on_all_hosts_s", monotonic().since(ended), Some(FIRST_CERTIFICATE)))
+}
+
+async fn deploy_without_a_proxy(
+    hosts: &ContainerHosts,
+    samples: &Samples,
+    trust: &Trust,
+) -> anyhow::Result<()> {
+    let (ctl, host) = (hosts.ctl(0)?, &hosts.all()[2]);
+    let (archive, spec) = (samples.archive(BASE), hosts.directory().join("app.toml"));
+    let (archive, spec) = (archive.to_string_lossy(), spec.to_string_lossy());
+    let deploy = async || anyhow::Ok(ctl.run(&["deploy", "--yes", "--spec", &spec, &archive]).await?.stderr);
+
+    host.run(&["systemctl", "stop", "relupd-proxy"]).await?;
+    let warning = format!("{} may not serve HTTPS: the proxy is not running", host.name());
+    let warns = async || Ok(deploy().await?.contains(&warning).then_some(()));
+    wait::until("a deploy names the host", PATIENCE, warns).await?;
+
+    host.run(&["systemctl", "start", "relupd-proxy"]).await?;
+    let is_silent = async || Ok((!deploy().await?.contains("serve HTTPS")).then_some(()));
+    wait::until("a deploy confirms all hosts", PATIENCE, is_silent).await?;
+    site::served(hosts, trust, &REACHABLE).await.map(drop)
 }
 
 async fn expect_redirects(hosts: &ContainerHosts) -> anyhow::Result<()> {
