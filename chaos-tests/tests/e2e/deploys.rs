@@ -52,6 +52,9 @@ async fn import_secrets(checkout: &Checkout) {
     checkout.shell("rm .env.production").await.unwrap();
     checkout.write(".env", "export A='p$ss word' # comment\r\nB=\"one\ntwo\"\nC=\n").unwrap();
     says(checkout, 1, "app secret import helo .env", &["this project's app is hello"]).await;
+    checkout.write("worker.toml", "name = 'worker'").unwrap();
+    says(checkout, 0, "app secret import worker .env", &["secret B set for app worker"]).await;
+    checkout.shell("rm worker.toml").await.unwrap();
     says(checkout, 0, "app secret import .env", &["secret B set for app hello", "skipped C"]).await;
 }
 

@@ -95,6 +95,14 @@ impl Project {
         Some(own.as_ref().or_else(|| self.table.get("name"))?.as_str()?.to_owned())
     }
 
+    /// The apps of the other specs next to this one and in the current directory, such as that of a worker.
+    pub(crate) fn other_apps(&self, environment: Option<&str>) -> Vec<String> {
+        let entries = [self.directory(), Path::new(".")].into_iter().flat_map(std::fs::read_dir).flatten();
+        let paths = entries.flatten().map(|entry| entry.path());
+        let specs = paths.filter(|path| path.extension().is_some_and(|end| end == "toml") && path.is_file());
+        specs.filter_map(|path| Self::read(&path).ok()?.app(environment)).collect()
+    }
+
     /// The context that an environment names, or else its own name.
     pub(crate) fn context(&self, environment: &str) -> anyhow::Result<String> {
         match self.overrides(environment)?.remove("context") {

@@ -342,7 +342,14 @@ pub(super) async fn run(command: DaemonCommand, scope: &Scope) -> anyhow::Result
         DaemonCommand::Console(arguments) => console::run(arguments, &session).await?,
         DaemonCommand::Rpc(arguments) => return rpc::run(arguments, &session).await,
         DaemonCommand::Run(arguments) => return one_off::run(arguments, &session, own_app(scope)).await,
-        DaemonCommand::Secret(command) => secret::run(command, &session, own_app(scope)).await?,
+        DaemonCommand::Secret(command) => {
+            let others = scope
+                .project
+                .iter()
+                .flat_map(|project| project.other_apps(scope.global.target.env.as_deref()));
+            let own = Vec::from_iter(own_app(scope).into_iter().chain(others));
+            secret::run(command, &session, &own).await?;
+        }
         DaemonCommand::Certificate(command) => certificate::run(command, &session).await?,
         DaemonCommand::Start { app } => {
             let started = answer(apps.start_app(v1::StartAppRequest { name: app }).await)?;

@@ -73,8 +73,8 @@ pub(crate) enum Command {
     },
 }
 
-/// `own` is the app of the project in this directory.
-pub(super) async fn run(command: Command, session: &Session, own: Option<String>) -> anyhow::Result<()> {
+/// `own` are the apps of the project in this directory, with its main one first.
+pub(super) async fn run(command: Command, session: &Session, own: &[String]) -> anyhow::Result<()> {
     let mut apps = session.apps();
     if let Command::Set { app, .. } | Command::Import { app, .. } = &command {
         check_app(session, app, own).await?;
@@ -113,13 +113,14 @@ pub(super) async fn run(command: Command, session: &Session, own: Option<String>
 }
 
 /// An app can get secrets before its first spec, so the cluster cannot catch a mistyped name.
-async fn check_app(session: &Session, app: &str, own: Option<String>) -> anyhow::Result<()> {
+async fn check_app(session: &Session, app: &str, own: &[String]) -> anyhow::Result<()> {
     let found = answer(session.apps().get_app(v1::GetAppRequest { name: app.to_owned() }).await);
     if found.is_err_and(|error| error.has_code("not-found")) {
-        match own {
-            Some(own) => ensure!(
-                own == app,
-                "no secret was set: app {app} does not exist, and this project's app is {own}"
+        match own.first() {
+            Some(main) => ensure!(
+                own.iter().any(|own| own == app),
+                "no secret was set: app {app} does not exist, and this project's app is {main}";
+                hint: "check the name; for a new app, run this in the directory of its spec"
             ),
             None => session.format.note(format!("note: app {app} does not exist yet")),
         }
