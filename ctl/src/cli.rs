@@ -155,15 +155,15 @@ pub(crate) enum Command {
     Rollback(rollback::RollbackArgs),
     /// Manage quarantined releases
     ///
-    /// A release that fails on a node is quarantined. Plans and rollouts for it are refused until you lift the
-    /// quarantine.
+    /// A release is quarantined if it was the cause of a node's failure. Plans and rollouts for it are refused until you
+    /// lift the quarantine.
     #[command(subcommand, after_long_help = "Example:\n  relupctl quarantine list")]
     Quarantine(release::QuarantineCommand),
     /// Manage the keys that sign relupd packages
     ///
     /// `relupctl cluster upgrade` installs a package only on hosts that trust its signing key. Set up the keys once,
     /// before you first upgrade relupd.
-    #[command(subcommand, after_long_help = "Example:\n  relupctl upgrade key > ada.pem")]
+    #[command(subcommand, after_long_help = "Example:\n  relupctl upgrade key > oncall.pem")]
     Upgrade(upgrade::Command),
     /// Show cluster events, oldest first
     ///

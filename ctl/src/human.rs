@@ -124,6 +124,11 @@ pub(crate) fn label<T: Serialize>(value: T) -> String {
     }
 }
 
+/// "Draining" alone would read as if the node were being taken out of service.
+pub(crate) fn step(step: v1::NodeStep) -> String {
+    if step == v1::NodeStep::Draining { "draining old code".to_owned() } else { label(step) }
+}
+
 /// The numbers of a version, without a suffix such as `-rc.1`. They order versions.
 pub(crate) fn version_numbers(version: &str) -> Vec<u32> {
     version.split('-').next().unwrap_or_default().split('.').map_while(|part| part.parse().ok()).collect()

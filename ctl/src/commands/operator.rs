@@ -20,7 +20,9 @@ pub(crate) enum Command {
     ///
     /// Creates a directory with a private key and a certificate that is valid for a year. Move the directory to the
     /// operator's machine and pass it with --identity. For CI, use --print.
-    #[command(after_long_help = "Example:\n  relupctl operator add ada --role operator --out /root/ada")]
+    #[command(
+        after_long_help = "Example:\n  relupctl operator add oncall --role operator --out /root/oncall"
+    )]
     Add {
         /// Name of the operator: a letter, followed by a-z 0-9 . _ -
         name: String,
@@ -50,19 +52,19 @@ pub(crate) enum Command {
     ///
     /// The console right lets an operator open consoles, and so do anything an app can do, including reading its
     /// secrets.
-    #[command(after_long_help = "Example:\n  relupctl operator allow ada console")]
+    #[command(after_long_help = "Example:\n  relupctl operator allow oncall console")]
     Allow(RightArgs),
     /// Withdraw a right from an operator
     ///
     /// Withdrawing the console right also closes the operator's open consoles.
-    #[command(after_long_help = "Example:\n  relupctl operator deny ada console")]
+    #[command(after_long_help = "Example:\n  relupctl operator deny oncall console")]
     Deny(RightArgs),
     /// Revoke an operator's certificate
     ///
     /// Use this when an operator leaves or loses their key. The certificate is rejected immediately, and its open
     /// connections are closed. If hosts trust the operator's key for relupd packages, also run
     /// `relupctl upgrade untrust NAME` on each of them as root.
-    #[command(after_long_help = "Example:\n  relupctl operator revoke ada")]
+    #[command(after_long_help = "Example:\n  relupctl operator revoke oncall")]
     Revoke {
         /// Name of the operator
         name: String,

@@ -159,7 +159,7 @@ fn progress_text(nodes: &[v1::NodeProgress]) -> String {
     let mut table = table(&["node", "from", "method", "step"]);
     let mut details = Grouped::default();
     for node in nodes {
-        let mut step = human::label(node.step());
+        let mut step = human::step(node.step());
         let detail = match node.step() {
             // `by relup down`
             v1::NodeStep::Reverted => {

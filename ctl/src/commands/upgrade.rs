@@ -26,7 +26,7 @@ pub(crate) enum Command {
     ///
     /// Copy it to each host and run `relupctl upgrade trust` there. Without --key, this prints the public key of your
     /// operator identity.
-    #[command(after_long_help = "Example:\n  relupctl upgrade key > ada.pem")]
+    #[command(after_long_help = "Example:\n  relupctl upgrade key > oncall.pem")]
     Key {
         #[command(flatten)]
         signer: SignerArgs,
@@ -42,7 +42,7 @@ pub(crate) enum Command {
     /// Trust a package signing key on this host
     ///
     /// Run this as root on each host, once per key. It does not need a running daemon.
-    #[command(after_long_help = "Example:\n  relupctl upgrade trust ada.pem")]
+    #[command(after_long_help = "Example:\n  relupctl upgrade trust oncall.pem")]
     Trust {
         /// File with the public key, as printed by `relupctl upgrade key`
         file: PathBuf,
@@ -57,7 +57,7 @@ pub(crate) enum Command {
     ///
     /// Run this as root on each host when an operator leaves or a key leaks. It also removes copies of the key that have
     /// other names. It does not need a running daemon.
-    #[command(after_long_help = "Example:\n  relupctl upgrade untrust ada")]
+    #[command(after_long_help = "Example:\n  relupctl upgrade untrust oncall")]
     Untrust {
         /// Name of the key on this host; `relupctl setup` uses the operator's name, with - for each dot
         name: String,

@@ -53,7 +53,7 @@ pub(super) fn diff_hints(diff: &v1::DiffAppResponse) -> Vec<String> {
         hints.push(format!("health checks take effect {ONCE_PASSED}"));
     }
     if !diff.hosts.is_empty() || !diff.changes.iter().all(is_health) {
-        hints.push(format!("deploy these changes with `relupctl plan {}`", diff.app));
+        hints.push(format!("to apply these changes, deploy the app, or run `relupctl plan {}`", diff.app));
     }
     hints
 }

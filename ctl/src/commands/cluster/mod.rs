@@ -229,9 +229,11 @@ async fn status(session: &Session, with_state_digest: bool) -> anyhow::Result<()
 }
 
 async fn recover(session: &Session, lost: Vec<String>, yes: bool) -> anyhow::Result<()> {
-    let question =
-        "Recover without the lost nodes? They must never return, and data only they had is lost. [y/N] ";
-    ensure!(yes || confirmed(question)?, "cancelled; nothing was changed");
+    let without = if lost.is_empty() { String::new() } else { format!(", and remove {}", lost.join(", ")) };
+    let question = format!(
+        "Make this node the only voter{without}? Lost nodes must never return, and data only they had is lost. [y/N] "
+    );
+    ensure!(yes || confirmed(&question)?, "cancelled; nothing was changed");
     let recovered = answer(session.cluster().recover_cluster(v1::RecoverClusterRequest { lost }).await)?;
     session.format.print(&recovered, |recovered| match recovered.removed.as_slice() {
         [] => "this node is now the only voter".to_owned(),

@@ -132,7 +132,7 @@ fn migration(draft: &mut Draft, facts: &Facts) {
         _ => return,
     };
     draft.section("[[task]]", &["name = \"migrate\"".to_owned(), line]);
-    draft.note("each deploy runs the migrations first; it does not create the database");
+    draft.note("each deploy of a new release runs the migrations first; it does not create the database");
 }
 
 #[cfg(test)]

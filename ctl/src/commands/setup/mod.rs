@@ -149,7 +149,7 @@ async fn set_up(args: &SetupArgs, scope: &Scope, unshown: &mut Vec<Failure>) -> 
     if let Some(problem) = &work.plan.unplaced {
         format.note(problem.clone().context("error"));
     } else if failures.is_empty() {
-        spec.inspect(|_| format.note("next: `relupctl deploy`"));
+        spec.inspect(|spec| format.note(text::next_step(spec)));
         return Ok(Exit::Done);
     }
     // The earlier ones are repeated if progress has scrolled them away.

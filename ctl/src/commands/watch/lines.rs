@@ -112,7 +112,7 @@ impl Lines {
 
 /// `reverted: by relup down`
 pub(crate) fn step_text(node: &v1::NodeProgress) -> String {
-    human::label(node.step()) + &human::prefixed(": ", &node.detail)
+    human::step(node.step()) + &human::prefixed(": ", &node.detail)
 }
 
 /// `rollout r3 is halted: web-2: health check ready failed: ...`

@@ -108,8 +108,8 @@ impl VmFacts {
             self.process.sockets.iter().filter(|socket| ports.iter().any(|port| socket.is_open_on(*port)));
         open.map(|ListeningSocket { address, .. }| {
             let text = format!(
-                "the app is reachable past the proxy on {address}, where clients can forge X-Forwarded-* headers and \
-                 bypass maintenance"
+                "the app listens on {address}, so only a firewall keeps clients from bypassing the proxy and forging \
+                 X-Forwarded-* headers"
             );
             Exposure::new("proxy-bypass", text, remedy)
         })

@@ -78,7 +78,7 @@ fn unhardened(programs: &[&str], kinds: &[&str]) -> Exposure {
     let remedy = format!("build OTP with {}", places.collect::<Vec<_>>().join(", and "));
     Exposure::new(
         "unhardened",
-        format!("{}: built without {}", programs.join(", "), kinds.join(", ")),
+        format!("{}: built without this hardening: {}", programs.join(", "), kinds.join(", ")),
         remedy,
     )
 }

@@ -3,7 +3,7 @@
 use super::gates::late_crash_note;
 use super::maintenance::maintenance;
 use super::node::{app, node};
-use super::notes::{app_notes, drain_notes, freeze_notes, webhook_notes};
+use super::notes::{app_notes, drain_notes, freeze_notes, stop_notes, webhook_notes};
 use super::quorum::tolerance;
 use super::release::quarantines;
 use super::rollout::summary;
@@ -13,6 +13,7 @@ use relupd_core::ids::NodeId;
 use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
 use relupd_core::state::event::Event;
+use relupd_core::state::failing::Failing;
 use relupd_core::state::node::{OperatorRecord, Role};
 use relupd_core::state::rollout::Rollout;
 use relupd_core::words;
@@ -112,7 +113,10 @@ fn notes(input: &StatusInput<'_>, state: &ClusterState) -> Vec<Message> {
         .map(|(node, _)| node_name(state, *node))
         .collect();
     if !silent.is_empty() {
-        notes.push(message!("unreachable: {}", silent.join(", ")));
+        notes.push(message!(
+            "unreachable: {}", silent.join(", ");
+            hint: "start each host or its relupd; take a host that stays down out of your sites' DNS records"
+        ));
     }
     notes.extend(input.troubles.iter().cloned());
     let reachable = members.iter().filter(|(node, _)| !input.observed.is_silent(**node));
@@ -123,8 +127,9 @@ fn notes(input: &StatusInput<'_>, state: &ClusterState) -> Vec<Message> {
     for app in state.apps.values() {
         let unhealthy = app
             .instances
-            .keys()
-            .filter_map(|node| Some((node, input.observed.trouble(state, *node, app.name())?)));
+            .iter()
+            .filter(|(_, instance)| app.running || instance.failing() != Some(Failing::Down))
+            .filter_map(|(node, _)| Some((node, input.observed.trouble(state, *node, app.name())?)));
         notes.extend(unhealthy.map(|(node, why)| {
             Message::from_line(why).context(format!("app {} on {}", app.name(), node_name(state, *node)))
         }));
@@ -135,7 +140,7 @@ fn notes(input: &StatusInput<'_>, state: &ClusterState) -> Vec<Message> {
     notes.extend(super::authority::notes(state));
     notes.extend(super::uninstalled::notes(state));
     notes.extend(drain_notes(state));
-    notes.extend(webhook_notes(state).chain(freeze_notes(state)));
+    notes.extend(webhook_notes(state).chain(freeze_notes(state)).chain(stop_notes(state)));
     let maintained = state.apps.values().filter_map(|app| maintenance(state, input.observed, app));
     notes.extend(maintained.map(|maintenance| Message::from_line(&maintenance.text)));
     notes.extend(state.apps.values().flat_map(|app| super::certificates::notes(app, input.observed.wall)));

@@ -55,6 +55,11 @@ pub(super) fn freeze_notes(state: &ClusterState) -> impl Iterator<Item = Message
     })
 }
 
+pub(super) fn stop_notes(state: &ClusterState) -> impl Iterator<Item = Message> {
+    let stopped = state.apps.iter().filter(|(_, app)| !app.running && app.removal.is_none());
+    stopped.map(|(name, _)| message!("app {name} was stopped by an operator"; hint: "run `relupctl app start {name}`"))
+}
+
 /// Nodes where the app is running but was not started by relupd. The reason includes the remedy.
 fn without_relupd(state: &ClusterState, app: &App) -> Vec<Message> {
     let notes = app.instances.iter().filter_map(|(node, instance)| {
@@ -121,7 +126,7 @@ fn outdated_values(state: &ClusterState, app: &App) -> Vec<Message> {
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         message!(
             "app {name} runs on {} with outdated values of {}", nodes.join(", "), names.join(", ");
-            hint: "to apply the current ones, run `relupctl plan {name}`"
+            hint: "to apply the current ones, deploy the app, or run `relupctl plan {name}`"
         )
     };
     nodes.into_iter().map(note).collect()
@@ -133,7 +138,7 @@ fn pending_settings(app: &App) -> Option<Message> {
     (!names.is_empty()).then(|| {
         message!(
             "app {name} has settings that are not deployed yet: {}", names.join(", ");
-            hint: "run `relupctl plan {name}`"
+            hint: "if they are correct, deploy the app, or run `relupctl plan {name}`"
         )
     })
 }
@@ -174,6 +179,14 @@ mod tests {
     fn an_app_on_a_node_that_its_spec_does_not_select_is_reported() {
         let note = note(|app| app.spec.placement = [("role".to_owned(), "web".to_owned())].into());
         assert!(note.contains("shop runs on n1"), "{note}");
+    }
+
+    #[test]
+    fn a_stopped_app_is_reported_with_the_command_that_starts_it() {
+        let mut state = cluster();
+        assert_eq!(stop_notes(&state).count(), 0);
+        state.apps.get_mut(&samples::app()).unwrap().running = false;
+        assert!(stop_notes(&state).next().unwrap().line().contains("`relupctl app start shop`"));
     }
 
     #[test]
