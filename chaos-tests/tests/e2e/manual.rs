@@ -18,7 +18,9 @@ async fn terminal(checkout: &Checkout, relupctl: &str, arguments: &str) -> Strin
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_readme_shows_real_deploys() {
-    let test = TestCluster::formed(3).await;
+    let mut test = TestCluster::prepared(3).await;
+    test.cluster.enable_proxies().unwrap();
+    test.cluster.form().await.unwrap();
     let ctl = test.ctl();
     let mut checkout = Checkout::of_hello(&test.path().join("developer"), ctl.program()).await.unwrap();
     checkout.socket = ctl.socket().to_owned();
@@ -26,14 +28,20 @@ async fn the_readme_shows_real_deploys() {
     let run = async |arguments| terminal(&checkout, &relupctl, arguments).await;
 
     let root = format!("root = \"{}/{{{{node.name}}}}/opt/hello\"", test.cluster.directory().display());
-    let spec = quick_spec(&root, test.cluster.another_app_port().unwrap());
+    let ports = [(); 2].map(|()| test.cluster.another_app_port().unwrap());
+    let spec = quick_spec(&root, ports[0]);
     checkout.write(SPEC, &spec.replace("bake = \"0s\"", "bake = \"1s\"")).unwrap();
+    checkout.overlap_behind_proxy(ports).unwrap();
     checkout.commit("Add a spec").await.unwrap();
     checkout.expect(0, "deploy --yes").await.unwrap();
 
     checkout.edit(GREETING, "Hello,", "Welcome,").unwrap();
     checkout.commit("Welcome visitors").await.unwrap();
     check_sample("README.md", "a hot deploy", &run("deploy --yes").await).unwrap();
+
+    checkout.edit("lib/server.ex", "reuseaddr: true", "reuseaddr: true, backlog: 1024").unwrap();
+    checkout.commit("Raise the backlog").await.unwrap();
+    check_sample("README.md", "a restart", &run("deploy --yes").await).unwrap();
 
     checkout.edit("lib/server.ex", "\"PORT\"", "\"HTTP_PORT\"").unwrap();
     checkout.commit("Rename PORT").await.unwrap();
@@ -66,7 +74,7 @@ async fn the_pages_on_releases_and_rollouts_show_real_output() {
     let test = TestCluster::installed(3, &["0.1.0", "0.2.0", "0.4.0"]).await;
     let ctl = test.ctl();
     let template = ctl.try_run(&["release", "relup", "--from", "0.2.0", "--to", "0.4.0"]).await.unwrap();
-    check_sample("docs/releases.md", "relupctl release relup --from 0.2.0 --to 0.4.0", &template.stdout)
+    check_sample("docs/appups.md", "relupctl release relup --from 0.2.0 --to 0.4.0", &template.stdout)
         .unwrap();
 
     test.apply(&SpecConfig { bake: Duration::from_secs(600), ..quick() }).await;
