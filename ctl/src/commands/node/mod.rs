@@ -61,7 +61,8 @@ pub(crate) enum Command {
     /// Repair the apps on a node
     ///
     /// Use this when a rollout has left a node on trial or needs an operator, or to clean up after an interrupted step.
-    /// It returns the node to the version the cluster committed, and retries a failed catch-up.
+    /// It returns the node to the version the cluster committed, and retries a failed catch-up. It also restarts a VM
+    /// that has not responded for a minute.
     #[command(after_long_help = "Example:\n  relupctl node repair web-1 --app shop")]
     Repair {
         /// Name or ID of the node

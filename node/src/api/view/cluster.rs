@@ -3,7 +3,7 @@
 use super::gates::late_crash_note;
 use super::maintenance::maintenance;
 use super::node::{app, node};
-use super::notes::{app_notes, drain_notes, freeze_notes, stop_notes, webhook_notes};
+use super::notes::{app_notes, drain_notes, freeze_notes, problem_note, stop_notes, webhook_notes};
 use super::quorum::tolerance;
 use super::release::quarantines;
 use super::rollout::summary;
@@ -13,7 +13,6 @@ use relupd_core::ids::NodeId;
 use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
 use relupd_core::state::event::Event;
-use relupd_core::state::failing::Failing;
 use relupd_core::state::node::{OperatorRecord, Role};
 use relupd_core::state::rollout::Rollout;
 use relupd_core::words;
@@ -125,13 +124,8 @@ fn notes(input: &StatusInput<'_>, state: &ClusterState) -> Vec<Message> {
         Some(message!("on {}, {disk}", node_name(state, *node)))
     }));
     for app in state.apps.values() {
-        let unhealthy = app
-            .instances
-            .iter()
-            .filter(|(_, instance)| app.running || instance.failing() != Some(Failing::Down))
-            .filter_map(|(node, _)| Some((node, input.observed.trouble(state, *node, app.name())?)));
-        notes.extend(unhealthy.map(|(node, why)| {
-            Message::from_line(why).context(format!("app {} on {}", app.name(), node_name(state, *node)))
+        notes.extend(app.instances.keys().filter_map(|node| {
+            problem_note(state, app, *node, input.observed.trouble(state, *node, app.name())?)
         }));
         notes.extend(
             app.recent_crashes(input.observed.wall).map(|report| late_crash_note(state, app, report)),

@@ -7,6 +7,7 @@ use relupd_core::ids::{AppName, NodeId};
 use relupd_core::rollout::plan::is_held_back;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
+use relupd_core::state::failing::Failing;
 use relupd_core::state::node::Drain;
 use relupd_core::{Message, message};
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,6 +54,20 @@ pub(super) fn freeze_notes(state: &ClusterState) -> impl Iterator<Item = Message
             "app {name} was frozen by {by}: {}", freeze.reason; hint: "run `relupctl app unfreeze {name}`"
         ))
     })
+}
+
+/// The problem that a host reports for its instance, unless the instance is down because the app was stopped.
+pub(super) fn problem_note(state: &ClusterState, app: &App, node: NodeId, problem: &str) -> Option<Message> {
+    let failing = app.instances.get(&node)?.failing();
+    let (name, node) = (app.name(), node_name(state, node));
+    let note = Message::from_line(problem).context(format!("app {name} on {node}"));
+    match failing {
+        Some(Failing::Down) if !app.running => None,
+        Some(Failing::Unresponsive) if app.rollout.is_none() => Some(note.with_hint(format!(
+            "if its VM hangs, restart it with `relupctl node repair {node} --app {name}`"
+        ))),
+        Some(Failing::Down | Failing::Unresponsive | Failing::Unhealthy) | None => Some(note),
+    }
 }
 
 pub(super) fn stop_notes(state: &ClusterState) -> impl Iterator<Item = Message> {
@@ -146,6 +161,7 @@ fn pending_settings(app: &App) -> Option<Message> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use relupd_core::driver::{Condition, Observation, Running};
     use relupd_core::format::Format;
     use relupd_core::samples;
     use relupd_core::state::rollout::{Phase, Step};
@@ -187,6 +203,23 @@ mod tests {
         assert_eq!(stop_notes(&state).count(), 0);
         state.apps.get_mut(&samples::app()).unwrap().running = false;
         assert!(stop_notes(&state).next().unwrap().line().contains("`relupctl app start shop`"));
+    }
+
+    #[test]
+    fn a_hung_vm_gets_a_remedy_and_a_stopped_one_is_no_problem() {
+        let note = |running, should_run| {
+            let state = cluster();
+            let mut app = state.apps[&samples::app()].clone();
+            let permanent = app.current.as_ref().map(|current| current.revision());
+            let seen = Observation { permanent, running, condition: Condition::Clean, old_instance: None };
+            Arc::make_mut(app.instances.get_mut(&samples::node(1)).unwrap()).observed = Some(seen);
+            app.running = should_run;
+            problem_note(&state, &app, samples::node(1), "unhealthy").map(|note| note.line())
+        };
+        let hung = note(Running::Unknown { reason: "no response".to_owned() }, true).unwrap();
+        assert!(hung.contains("`relupctl node repair n1 --app shop`"), "{hung}");
+        assert_eq!(note(Running::Down, true).unwrap(), "app shop on n1: unhealthy");
+        assert_eq!(note(Running::Down, false), None);
     }
 
     #[test]
