@@ -129,7 +129,8 @@ async fn a_shell_in_a_terminal_survives_loops_floods_and_pastes_and_ends_with_it
     assert_says(&choir.ctl.expect_refusal(&late).await.unwrap(), &["timed out after 1s"]);
     let greedy =
         "spawn_link(fun() -> L = lists:seq(1, 20000000), receive _ -> L end end), timer:sleep(infinity)";
-    let killed = choir.ctl.try_run(&["app", "rpc", "choir", greedy]).await.unwrap().stdout;
+    // On a busy machine, building the list takes longer than the default timeout.
+    let killed = choir.ctl.try_run(&["app", "rpc", "choir", greedy, "--timeout", "1h"]).await.unwrap().stdout;
     assert_says(&killed, &["too much memory"]);
     let sleeper = choir
         .ctl

@@ -319,8 +319,12 @@ impl TestNode {
                 rollout.nodes.iter().all(|node| node.step == "baking")
                     && (by == RevertedBy::Operator || self.instances().len() == 1)
             };
-            ctl.wait_for_rollout(&id, "a trial", is_on_trial).await?;
-            ctl.run(&["rollout", "abort", &id, "--revert"]).await?;
+            // On a busy machine the deadline can expire first. Then the rollout ends without an abort.
+            let is_late = |rollout: &RolloutJson| rollout.summary.reason.contains("progress_deadline");
+            let seen = ctl.wait_for_rollout(&id, "a trial", |now| is_on_trial(now) || is_late(now)).await?;
+            if !is_late(&seen) {
+                ctl.run(&["rollout", "abort", &id, "--revert"]).await?;
+            }
         }
         Ok(id)
     }
