@@ -230,3 +230,11 @@ fn a_chat_message_has_the_whole_reason_for_a_refusal_and_names_the_cluster() {
     let end = format!("{reason} (and 1 more)\\n(production, cluster {})", state.cluster);
     assert!(body.contains("to 0.2.0 was refused: ") && body.contains(&end), "{body}");
 }
+
+#[test]
+fn a_test_of_a_webhook_is_delivered() {
+    let mut leader = Leader::new(World::empty(1, spec()), false);
+    leader.world.apply(Command::TestWebhook { name: NAME.into() }).unwrap();
+    assert_eq!(leader.deliver(|_| 200), 0);
+    assert_eq!(leader.accepted.len(), 1);
+}

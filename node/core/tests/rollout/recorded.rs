@@ -65,3 +65,11 @@ fn in_format_12_the_state_is_that_of_0_3_0() {
     assert_eq!(replayed.logs, 298);
     assert_eq!(replayed.commands.len(), 49, "0.3.0 has 49 commands: {:?}", replayed.commands);
 }
+
+/// Recorded from this crate's tests and from nine seeds of the simulator. Some of the logs begin in an earlier format.
+#[test]
+fn in_format_13_the_state_is_that_of_0_4_0() {
+    let replayed = replay(include_bytes!("format-13.log.gz"), Format::OF_0_4);
+    assert_eq!(replayed.logs, 552);
+    assert_eq!(replayed.commands.len(), 53, "0.4.0 has 53 commands: {:?}", replayed.commands);
+}

@@ -163,3 +163,13 @@ fn scenarios_keep_their_digests_in_format_12() {
 fn scenarios_keep_their_digests_after_a_raise_to_format_12() {
     assert_digests("format_1_raised_to_12", Origin::RaisedTo(Format::OF_0_3));
 }
+
+#[test]
+fn scenarios_keep_their_digests_in_format_13() {
+    assert_digests("format_13", Origin::CreatedIn(Format::OF_0_4));
+}
+
+#[test]
+fn scenarios_keep_their_digests_after_a_raise_to_format_13() {
+    assert_digests("format_1_raised_to_13", Origin::RaisedTo(Format::OF_0_4));
+}
