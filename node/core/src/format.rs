@@ -26,9 +26,12 @@ impl Format {
     /// The format of 0.4.0.
     pub const OF_0_4: Self = Self(13);
 
+    /// The format of 0.5.0.
+    pub const OF_0_5: Self = Self(14);
+
     /// The newest format that this daemon reads; new clusters start with it. All changes share it until it is released.
     /// After that, the first change that an older daemon would misread needs a new format.
-    pub const NEWEST: Self = Self::OF_0_4;
+    pub const NEWEST: Self = Self::OF_0_5;
 
     /// Formats that only development builds wrote. This daemon does not implement them.
     pub(crate) const fn was_never_released(self) -> bool {

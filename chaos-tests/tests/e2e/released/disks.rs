@@ -45,13 +45,17 @@ impl Disks {
         Self { cluster: Path::new(FOLDER).join(cluster), clock, daemons: Vec::new(), _lock: lock }
     }
 
-    /// Fills in the files that `archive` stores empty because the `earlier` archive has their content.
-    pub(super) fn fill_in_shared_files(&self, archive: &str, earlier: &str) {
-        let (folder, list) = (Path::new(FOLDER), self.cluster.with_extension("shared"));
+    /// Fills in the files that `archive` stores empty because an earlier archive has their content. Each of those comes
+    /// with the directory under which the list of shared files refers to it.
+    pub(super) fn fill_in_shared_files(&self, archive: &str, earlier: &[(&str, &str)]) {
+        let folder = Path::new(FOLDER);
+        let list = self.cluster.with_extension("shared");
         extract(archive, folder, &list.file_name().unwrap().to_string_lossy());
         let sources = folder.join("earlier");
-        fs::create_dir(&sources).unwrap();
-        extract(earlier, &sources, "three");
+        for (archive, directory) in earlier {
+            fs::create_dir_all(sources.join(directory)).unwrap();
+            extract(archive, &sources.join(directory), "three");
+        }
         for line in fs::read_to_string(list).unwrap().lines() {
             let (path, source) = line.split_once('\t').unwrap();
             let mut file = File::options().write(true).open(folder.join(path)).unwrap();

@@ -2,6 +2,7 @@
 
 mod answers;
 mod disks;
+mod needs_hosts;
 
 use crate::support::assert_says;
 use answers::{expect_recorded_answers, forget_recorded_relups, reword_recorded_events};
@@ -39,7 +40,7 @@ fn of_0_2_0(cluster: &str) -> Disks {
 
 fn of_0_3_0(cluster: &str) -> Disks {
     let disks = Disks::unpack("0.3.0.tar.xz", cluster, "2026-12-29T08:00:00Z");
-    disks.fill_in_shared_files("0.3.0.tar.xz", "0.2.0.tar.xz");
+    disks.fill_in_shared_files("0.3.0.tar.xz", &[("0.2.0.tar.xz", "")]);
     disks.set_clock_of("choir");
     disks
 }

@@ -1,0 +1,106 @@
+//! The disks of 0.4.0. Their leader looks up the domain of a pending certificate in DNS, so these tests run in a network
+//! namespace.
+
+use super::answers::expect_recorded_answers;
+use super::disks::{Disks, FOLDER};
+use super::{
+    LISTS, LISTS_SINCE_0_2_0, LISTS_SINCE_0_3_0, LIVE_VIEWS, PATIENCE, address,
+    expect_freeze_and_undelivered_events, expect_rollback_and_repeat, expect_shop, expect_tls_peers,
+    restore_backup, run_when_ready, wait_until_healthy,
+};
+use chaos_tests::ctl::Ctl;
+use chaos_tests::wait;
+use serde_json::Value;
+use std::process::Command;
+use std::{env, fs, thread};
+
+/// Runs the current test again in a new network namespace, and `test` only there.
+fn in_network_namespace(test: impl AsyncFnOnce()) {
+    const INSIDE: &str = "RELUPD_TEST_IS_ISOLATED";
+    if env::var_os(INSIDE).is_some() {
+        assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
+        tokio::runtime::Runtime::new().unwrap().block_on(Box::pin(test()));
+        return;
+    }
+    let mut again = Command::new("unshare");
+    again.arg("--net").arg(env::current_exe().unwrap()).env(INSIDE, "1");
+    again.args(["--include-ignored", "--exact", thread::current().name().unwrap()]);
+    let output = again.output().unwrap();
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(stdout.contains("ok. 1 passed"), "{stdout}{}", String::from_utf8_lossy(&output.stderr));
+}
+
+fn of_0_4_0(cluster: &str) -> Disks {
+    let disks = Disks::unpack("0.4.0.tar.xz", cluster, "2027-01-01T04:30:00Z");
+    disks.fill_in_shared_files("0.4.0.tar.xz", &[("0.2.0.tar.xz", "0.2.0"), ("0.3.0.tar.xz", "0.3.0")]);
+    disks.set_clock_of("choir");
+    disks
+}
+
+/// web-3 is drained, so only the proxies of the other two are asked.
+async fn expect_page(status: u16, text: &str) {
+    for node in [1, 2] {
+        let is_served = async || {
+            let client = reqwest::Client::builder().no_proxy().local_address(address(8, 0).ip()).build()?;
+            let request =
+                client.get(format!("http://{}/", address(node, 18070))).header("host", "hello.test");
+            // The spec trusts this client's address, as that of a load balancer that terminates TLS.
+            let response = request.header("x-forwarded-proto", "https").send().await?;
+            anyhow::ensure!(response.status() == status, "{response:?}");
+            let page = response.text().await?;
+            anyhow::ensure!(page.contains(text), "{page}");
+            Ok(Some(()))
+        };
+        wait::until(&format!("web-{node} responds with {status}"), PATIENCE, is_served).await.unwrap();
+    }
+}
+
+fn recorded(name: &str) -> Value {
+    serde_json::from_slice(&fs::read(format!("{FOLDER}/three/expected-{name}.json")).unwrap()).unwrap()
+}
+
+async fn expect_site_as_recorded(ctl: &Ctl) {
+    let certificates: Value = ctl.json(&["app", "certificate", "list", "hello"]).await.unwrap();
+    assert_eq!(certificates[0], recorded("app-certificate-list-hello")[0]);
+    assert_eq!(certificates[1]["state"], "pending");
+    let status = recorded("status");
+    let before = status["apps"].as_array().unwrap().iter().find(|app| app["name"] == "hello").unwrap();
+    let now: Value = ctl.json(&["app", "show", "hello"]).await.unwrap();
+    assert_eq!(now["editable_spec"], before["editable_spec"]);
+    expect_freeze_and_undelivered_events(ctl).await;
+    expect_page(503, "maintenance").await;
+}
+
+#[test]
+fn disks_of_0_4_0_keep_their_lists_secrets_and_site_before_and_after_the_raise() {
+    in_network_namespace(async || {
+        let mut disks = of_0_4_0("three");
+        let ctl = disks.start_all().await;
+        let questions = [&LISTS[..], &LIVE_VIEWS, &LISTS_SINCE_0_2_0, &LISTS_SINCE_0_3_0].concat();
+        expect_recorded_answers(&ctl, &questions).await;
+        expect_shop(&[1, 2], "0.2.0", "second-password").await;
+        expect_tls_peers(&disks, &[1, 2]).await;
+        expect_site_as_recorded(&ctl).await;
+
+        run_when_ready(&ctl, &["cluster", "raise-format", "--yes"]).await;
+        expect_recorded_answers(&ctl, &questions).await;
+        expect_site_as_recorded(&ctl).await;
+        ctl.run(&["app", "maintenance", "off", "hello"]).await.unwrap();
+        expect_page(200, "Welcome").await;
+        wait_until_healthy(&ctl, "hello", &[1, 2]).await;
+        for app in ["hello", "shop"] {
+            let rollback = ctl.roll_by(&["rollback", app]).await.unwrap().summary;
+            assert_eq!(rollback.phase, "completed", "{}", rollback.reason);
+        }
+        expect_page(200, "Hello").await;
+        expect_shop(&[1, 2], "0.2.0", "first-password").await;
+        restore_backup(&mut disks).await;
+    });
+}
+
+#[test]
+fn a_rollout_that_0_4_0_left_unfinished_ends_and_can_be_repeated() {
+    in_network_namespace(async || {
+        expect_rollback_and_repeat(of_0_4_0("midway"), "r8", "2027-01-01T04:07:22.254928532Z").await;
+    });
+}
