@@ -25,7 +25,7 @@ pub const SOCKET_DESCRIPTOR: i32 = 64;
 static OWN_PORT: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"\{\{\s*app\.port\s*\}\}").expect("a regular expression"));
 
-const DEFAULT_DRAIN: Duration = Duration::from_secs(30);
+pub(super) const DEFAULT_DRAIN: Duration = Duration::from_secs(30);
 
 /// Takes effect with a rollout. Since format 11.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

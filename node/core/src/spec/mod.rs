@@ -4,6 +4,7 @@
 pub(crate) mod app;
 mod check;
 pub(crate) mod distribution;
+mod formats;
 pub(crate) mod gates;
 mod listen;
 mod overlap;

@@ -3,8 +3,7 @@
 use super::gates::Gates;
 use super::listen::Overlap;
 use super::window::Window;
-use crate::checks::{CheckId, CheckName, CheckPolicy};
-use crate::format::Format;
+use crate::checks::{CheckName, CheckPolicy};
 use relupd_release::compare::Accepted;
 use relupd_release::saved;
 use serde::{Deserialize, Serialize};
@@ -189,12 +188,6 @@ impl PreflightPolicy {
     pub fn of(&self, check: &CheckName) -> CheckPolicy {
         let set = self.checks.get(check.key()).copied();
         set.or_else(|| check.id?.default_policy()).unwrap_or(CheckPolicy::Refuse)
-    }
-
-    /// The first format that knows every check that this policy names.
-    pub(crate) fn format(&self) -> Format {
-        let named = self.checks.keys().filter_map(|number| CheckId::parse(number));
-        named.map(CheckId::format).max().unwrap_or(Format::FIRST)
     }
 }
 

@@ -11,8 +11,6 @@ use super::finding::Finding;
 use super::rejection::Rejection;
 use crate::format::{Change, DecodeError, Format};
 use crate::ids::{CommandId, Digest};
-use crate::spec::template::reads_the_same_in_format_1;
-use crate::spec::{AppSpec, HealthCheck, Probe, Programs, is_https};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -21,40 +19,30 @@ impl Command {
     #[must_use]
     pub fn since(&self) -> Format {
         match self {
-            Self::ApplyApp { spec } if spec.proxy.is_some() => Change::Proxy.since(),
-            Self::SavePlan { proposal: Some(proposal), .. } if proposal.spec.proxy.is_some() => {
-                Change::Proxy.since()
-            }
-            Self::ApplyApp { spec } if spec.upgrade.hot.after_load.is_some() => Change::AfterLoad.since(),
-            Self::SavePlan { proposal: Some(proposal), .. }
-                if proposal.spec.upgrade.hot.after_load.is_some() =>
-            {
-                Change::AfterLoad.since()
-            }
-            Self::ApplyApp { spec } if spec.upgrade.canary_bake.is_some() => Change::CanaryBake.since(),
-            Self::SavePlan { proposal: Some(proposal), .. }
-                if proposal.spec.upgrade.canary_bake.is_some() =>
-            {
-                Change::CanaryBake.since()
-            }
-            Self::ApplyApp { spec } if spec.mentions_packages() => Change::Packages.since(),
-            Self::SavePlan { proposal: Some(proposal), .. } if proposal.spec.mentions_packages() => {
-                Change::Packages.since()
-            }
-            Self::ApplyApp { spec } if !spec.upgrade.explicit.is_empty() => Change::FailingFirst.since(),
-            Self::SavePlan { proposal: Some(proposal), .. } if !proposal.spec.upgrade.explicit.is_empty() => {
-                Change::FailingFirst.since()
-            }
-            Self::SavePlan { proposal: Some(proposal), .. } if proposal.lifts.is_some() => {
-                Change::Retries.since()
-            }
+            Self::ApplyApp { spec } => spec.format(),
+            Self::SavePlan { proposal, steps, runs_tasks, renews_settings, leaving, .. } => highest([
+                proposal.as_ref().map(|proposal| proposal.spec.format()),
+                proposal.as_ref().and_then(|proposal| proposal.lifts).map(|_| Change::Retries.since()),
+                proposal.is_some().then_some(Change::Deploys.since()),
+                steps.iter().any(|step| step.skip.is_some()).then_some(Change::SkippedNodes.since()),
+                (*runs_tasks || *renews_settings || !leaving.is_empty()).then_some(Format::OF_0_2),
+            ]),
+            Self::Observe { observation, differs, noted, .. } => highest([
+                noted
+                    .as_ref()
+                    .and_then(|noted| noted.notes.observed.as_ref())
+                    .map(|_| Change::Outages.since()),
+                noted.iter().flat_map(|noted| &noted.notes.warnings).map(Finding::since).max(),
+                (observation.old_instance.is_some() || !differs.is_empty()).then_some(Format::OF_0_2),
+            ]),
+            Self::RegisterRelease { release, replaces, .. } => highest([
+                release.origin.is_some().then_some(Change::Deploys.since()),
+                replaces.then_some(Format::OF_0_2),
+            ]),
             Self::Decide { decisions, .. }
                 if decisions.iter().any(|decision| matches!(decision, Decision::MarkFailing { .. })) =>
             {
                 Change::FailingFirst.since()
-            }
-            Self::SavePlan { steps, .. } if steps.iter().any(|step| step.skip.is_some()) => {
-                Change::SkippedNodes.since()
             }
             Self::DrainNode { unavailable: Some(_), .. } | Self::RemoveNode { unavailable: Some(_), .. } => {
                 Change::QuorumGuard.since()
@@ -65,12 +53,6 @@ impl Command {
             Self::Report { report: Report::Failed { failure: Failure::Gate { finding } }, .. } => {
                 finding.since()
             }
-            Self::Observe { noted: Some(noted), .. } if noted.notes.observed.is_some() => {
-                Change::Outages.since()
-            }
-            Self::Observe { noted: Some(noted), .. } if !noted.notes.warnings.is_empty() => {
-                noted.notes.warnings.iter().map(Finding::since).fold(Format::FIRST, Format::max)
-            }
             Self::SetMaintenance { .. } | Self::ChangeHttps { .. } => Change::Proxy.since(),
             Self::SetNodeLabels { .. } => Change::Labels.since(),
             Self::ReportLateCrash { .. } => Change::LateCrashes.since(),
@@ -80,8 +62,6 @@ impl Command {
             {
                 Change::LateCrashes.since()
             }
-            Self::SavePlan { proposal: Some(_), .. } => Change::Deploys.since(),
-            Self::RegisterRelease { release, .. } if release.origin.is_some() => Change::Deploys.since(),
             Self::Fenced { command, .. } => command.since().max(Change::Rotation.since()),
             Self::Keys(_) => Change::Rotation.since(),
             Self::AddOperator { operator } if operator.key.is_some() => Change::Rotation.since(),
@@ -90,7 +70,6 @@ impl Command {
             | Self::TestWebhook { .. }
             | Self::ReportDelivery { .. }
             | Self::SetAlerts { .. } => Change::Webhooks.since(),
-            Self::ApplyApp { spec } if !spec.fits_format_11() => Format::OF_0_3,
             Self::DrainNode { .. }
             | Self::UndrainNode { .. }
             | Self::RenameNode { .. }
@@ -105,24 +84,8 @@ impl Command {
             | Self::ReportTask(_)
             | Self::SettleTask { .. }
             | Self::RemoveApp { .. }
-            | Self::RegisterRelease { replaces: true, .. }
             | Self::ReportGone { .. } => Format::OF_0_2,
-            Self::ApplyApp { spec } if !spec.fits_format_1() => Format::OF_0_2,
-            Self::SavePlan { runs_tasks, renews_settings, leaving, .. }
-                if *runs_tasks || *renews_settings || !leaving.is_empty() =>
-            {
-                Format::OF_0_2
-            }
-            Self::Observe { observation, differs, .. }
-                if observation.old_instance.is_some() || !differs.is_empty() =>
-            {
-                Format::OF_0_2
-            }
-            Self::ApplyApp { .. }
-            | Self::SavePlan { .. }
-            | Self::Observe { .. }
-            | Self::RegisterRelease { replaces: false, .. }
-            | Self::IssueToken { .. }
+            Self::IssueToken { .. }
             | Self::AdmitNode { .. }
             | Self::DescribeNode { .. }
             | Self::RequestCertificate { .. }
@@ -147,37 +110,9 @@ impl Command {
     }
 }
 
-impl AppSpec {
-    /// Whether it lists packages, or sets the policy of a check that is as new as theirs.
-    fn mentions_packages(&self) -> bool {
-        !self.packages.is_empty() || self.upgrade.preflight.format() >= Change::Packages.since()
-    }
-
-    /// Whether format 11 supports every key and value of this spec.
-    fn fits_format_11(&self) -> bool {
-        let is_plain_http = |check: &HealthCheck| match &check.probe {
-            Probe::Http { url, headers, .. } => headers.is_empty() && !is_https(url),
-            Probe::Tcp { .. } | Probe::Exec { .. } => true,
-        };
-        self.health.checks.iter().all(is_plain_http)
-            && !self.follows_setup()
-            && self.upgrade.gates.is_none()
-            && self.upgrade.window.is_empty()
-            && self.upgrade.hot.safe_modules.is_empty()
-            && self.upgrade.hot.restart_children.is_empty()
-            && self.upgrade.preflight.format() <= Format::OF_0_2
-    }
-
-    /// Whether format 1 supports every key and value of this spec.
-    fn fits_format_1(&self) -> bool {
-        self.listen.is_none()
-            && self.distribution.is_default()
-            && self.keep.is_none()
-            && *self.programs == Programs::default()
-            && self.paths.writable.is_empty()
-            && self.templates().all(|text| reads_the_same_in_format_1(text))
-            && self.upgrade.preflight.format() == Format::FIRST
-    }
+/// A command with several optional parts needs the newest format of those that it has.
+fn highest(parts: impl IntoIterator<Item = Option<Format>>) -> Format {
+    parts.into_iter().flatten().fold(Format::FIRST, Format::max)
 }
 
 impl ClusterState {
@@ -268,43 +203,6 @@ mod tests {
     use crate::state::FactOrText;
     use crate::state::actor::Actor;
     use std::sync::Arc;
-
-    #[test]
-    fn each_key_needs_the_format_that_introduced_it() {
-        let since = |lines: &str| {
-            let spec =
-                crate::spec::parse(&format!("name = \"shop\"\nroot = \"/opt/shop\"\n{lines}")).unwrap();
-            Command::ApplyApp { spec }.since()
-        };
-        for lines in ["", "[upgrade.checks]\nP4 = \"warn\"", "[environment]\nNAME = \"{{node.name}}\""] {
-            assert_eq!(since(lines), Format::FIRST, "{lines}");
-        }
-        for lines in [
-            "keep = 5",
-            "[listen]\naddress = \"0.0.0.0:80\"\nby = \"socket\"\nports = [8081, 8082]",
-            "[distribution]\nmode = \"tls\"",
-            "[[task]]\nrun = [\"bin/migrate\"]",
-            "[paths]\nwritable = [\"data\"]",
-            "[environment]\nBIND = \"{{0,0,0,0},8080}\"",
-            "[upgrade.checks]\nP4c = \"warn\"",
-            "[upgrade.checks]\nP4d = \"refuse\"",
-            "[upgrade.checks]\nP16 = \"refuse\"",
-            "[upgrade.checks]\nP18 = \"warn\"",
-        ] {
-            assert_eq!(since(lines), Format::OF_0_2, "{lines}");
-        }
-        for lines in [
-            "[upgrade.checks]\nP17 = \"warn\"",
-            "[upgrade.checks]\nP20 = \"warn\"",
-            "[[health.check]]\nhttp = \"HTTPS://127.0.0.1/\"",
-            "[[health.check]]\nhttp = \"http://127.0.0.1/\"\nheaders = { host = \"shop.example\" }",
-        ] {
-            assert_eq!(since(lines), Format::OF_0_3, "{lines}");
-        }
-        for lines in ["packages = [\"libvips42\"]", "[upgrade.checks]\npackages = \"warn\""] {
-            assert_eq!(since(lines), Format::OF_0_4, "{lines}");
-        }
-    }
 
     #[test]
     fn formats_that_were_never_released_are_refused_by_name() {

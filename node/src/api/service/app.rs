@@ -78,12 +78,12 @@ impl v1::app_service_server::AppService for AppApi {
     async fn apply_app(&self, request: Request<v1::ApplyAppRequest>) -> Rpc<v1::ApplyAppResponse> {
         let actor = self.0.admit(&request, Role::Operator)?;
         let mut state = self.0.local_state()?;
-        let spec = resolve::spec(&state, &request.into_inner().spec)?;
-        let name = spec.name.clone();
         if state.format.has(Change::Revisions) {
-            // Reporting the changes requires an up-to-date copy of the previous spec.
+            // What is stored depends on the current format, and the reported changes on the previous spec.
             state = self.0.fresh_state().await?;
         }
+        let spec = resolve::spec(&state, &request.into_inner().spec)?;
+        let name = spec.name.clone();
         if !spec.used_secrets().is_empty() {
             self.0.require(&state, Change::Secrets)?;
         }
