@@ -82,7 +82,7 @@ async fn a_cluster_is_maintained() {
         .with(v1::RecoverClusterResponse { removed: vec!["web-2".to_owned(), "web-3".to_owned()] })
         .with(v1::BackupClusterResponse { backup: b"a backup".to_vec() })
         .with(v1::RestoreClusterResponse { cluster_id: CLUSTER.to_owned() })
-        .with(v1::RaiseFormatResponse { format: 5 })
+        .with(v1::RaiseFormatResponse { format: 5, notes: Vec::new() })
         .listen();
     snapshot(&daemon, "cluster_find", "cluster find 10.1.0.8:7400").await;
     snapshot(&daemon, "cluster_remove_unconfirmed", "cluster remove web-2").await;

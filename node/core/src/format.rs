@@ -138,6 +138,8 @@ pub enum Change {
     AfterLoad,
     /// A spec can give the canary a bake of its own.
     CanaryBake,
+    /// A raise from format 12 or older keeps the defaults that format 13 changed, in the specs that are already stored.
+    KeptDefaults,
 }
 
 impl Change {
@@ -182,6 +184,7 @@ impl Change {
             | Self::RestartsForward
             | Self::AfterLoad
             | Self::CanaryBake => Format::OF_0_4,
+            Self::KeptDefaults => Format::OF_0_5,
         }
     }
 }

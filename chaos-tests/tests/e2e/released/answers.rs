@@ -26,6 +26,35 @@ pub(super) fn reword_recorded_events() {
     fs::write(file, REWORDED.iter().fold(recorded, |text, (old, new)| text.replace(old, new))).unwrap();
 }
 
+fn edit_recorded_spec(edit: impl FnOnce(&Value) -> String) {
+    let file = format!("{FOLDER}/three/expected-app-show-shop.json");
+    let mut app: Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
+    app["spec"] = edit(&app).into();
+    fs::write(file, app.to_string()).unwrap();
+}
+
+/// The `spec` that 0.4.0 printed set keys that the user had not set.
+pub(super) fn correct_recorded_spec() {
+    edit_recorded_spec(|app| app["editable_spec"].as_str().unwrap().to_owned());
+}
+
+/// A raise from format 12 or older writes the gates' old defaults into the spec.
+pub(super) fn add_old_gates_to_recorded_spec() {
+    edit_recorded_spec(|app| {
+        let mut spec: toml::Table = app["spec"].as_str().unwrap().parse().unwrap();
+        let gates = toml::toml! {
+            crashes = "fail"
+            errors = "warn"
+            http_5xx = "warn"
+            latency = "warn"
+            memory = "warn"
+            min_requests = 0
+        };
+        spec["upgrade"].as_table_mut().unwrap().entry("gates").or_insert(gates.into());
+        spec.to_string()
+    });
+}
+
 /// A backup has no release files, so a restored cluster has no derived relups either.
 pub(super) fn forget_recorded_relups() {
     let file = format!("{FOLDER}/three/expected-release-list.json");

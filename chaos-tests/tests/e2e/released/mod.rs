@@ -5,14 +5,16 @@ mod disks;
 mod needs_hosts;
 
 use crate::support::assert_says;
-use answers::{expect_recorded_answers, forget_recorded_relups, reword_recorded_events};
+use answers::{
+    add_old_gates_to_recorded_spec, expect_recorded_answers, forget_recorded_relups, reword_recorded_events,
+};
 use chaos_tests::checkout::Visitor;
 use chaos_tests::choir::Choir;
 use chaos_tests::ctl::Ctl;
 use chaos_tests::wait;
 use chaos_tests::witness::AppSnapshot;
 use disks::{Disks, FOLDER};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::fs;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -116,6 +118,7 @@ async fn disks_of_0_1_0_are_read_completely_before_and_after_the_raise() {
     let questions = [&LISTS[..], &LIVE_VIEWS].concat();
     expect_recorded_answers(&ctl, &questions).await;
     run_when_ready(&ctl, &["cluster", "raise-format", "--yes"]).await;
+    add_old_gates_to_recorded_spec();
     expect_recorded_answers(&ctl, &questions).await;
     restore_backup(&mut disks).await;
 }
@@ -203,6 +206,7 @@ async fn disks_of_0_3_0_keep_their_lists_secrets_and_tls_peers_before_and_after_
     assert!(AppSnapshot::take(address(3, 18080)).await.is_err(), "the drained node runs its app");
 
     run_when_ready(&ctl, &["cluster", "raise-format", "--yes"]).await;
+    add_old_gates_to_recorded_spec();
     expect_recorded_answers(&ctl, &questions).await;
     let rollback = ctl.roll_by(&["rollback", "shop"]).await.unwrap().summary;
     assert_eq!(rollback.phase, "completed", "{}", rollback.reason);
@@ -246,6 +250,19 @@ async fn disks_of_0_3_0_keep_a_freeze_a_derived_relup_and_undelivered_events() {
     expect_freeze_and_undelivered_events(&ctl).await;
     let plan = ctl.plan("hello", "1.0.0+g24562ce").await.unwrap();
     assert_says(&ctl.expect_refusal(&["rollout", "start", &plan.id]).await.unwrap(), &["is frozen: sale"]);
+
+    assert_eq!(reapply_json(&ctl, "shop").await, json!([]));
+    let applied = ctl.run(&["app", "apply", &format!("{FOLDER}/three/shop.toml")]).await.unwrap().stdout;
+    assert_says(&applied, &["already_unhealthy", "unreachable", "old_code", "http_5xx", "latency"]);
+    assert_eq!(reapply_json(&ctl, "shop").await, json!([]));
+}
+
+/// Applies the `spec` of the app's JSON, and returns what that has changed.
+async fn reapply_json(ctl: &Ctl, app: &str) -> Value {
+    let shown: Value = ctl.json(&["app", "show", app]).await.unwrap();
+    let file = format!("{FOLDER}/shown.toml");
+    fs::write(&file, shown["spec"].as_str().unwrap()).unwrap();
+    ctl.json::<Value>(&["app", "apply", &file]).await.unwrap()["changes"].take()
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -291,7 +291,11 @@ async fn raise_format(session: &Session, yes: bool) -> anyhow::Result<()> {
     let question = "Raise the format? You cannot downgrade relupd afterwards. [y/N] ";
     ensure!(yes || confirmed(question)?, "cancelled; the format is unchanged");
     let raised = answer(session.cluster().raise_format(v1::RaiseFormatRequest {}).await)?;
-    session.format.print(&raised, |raised| format!("the cluster now uses format {}", raised.format))
+    session.format.print(&raised, |raised| {
+        let mut lines = vec![format!("the cluster now uses format {}", raised.format)];
+        lines.extend(raised.notes.iter().map(|note| format!("note: {}", with_hints(note))));
+        lines.join("\n")
+    })
 }
 
 pub(super) fn cluster_text(cluster: &v1::ClusterStatus, now: Timestamp, verbose: bool) -> String {

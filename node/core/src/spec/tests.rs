@@ -432,7 +432,7 @@ fn a_printed_spec_sets_only_the_refusals_that_its_file_set() {
     use crate::format::Format;
     let file = "name = 'shop'\n[upgrade]\nunreachable = 'refuse'";
     let mut spec = parse(file).unwrap();
-    assert_eq!(to_toml_in(&spec, Format::OF_0_3), to_toml(&spec));
+    assert!(to_toml_in(&spec, Format::OF_0_3).contains("already_sick = \"refuse\""));
     spec.upgrade.explicit = ExplicitRefusals::in_text(file);
     assert_eq!(ExplicitRefusals::in_text(&to_toml_in(&spec, Format::OF_0_4)), spec.upgrade.explicit);
 }

@@ -12,23 +12,24 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use toml::{Table, Value};
 
-/// Sets every key, including those that [`to_toml_in`] leaves out.
-#[must_use]
-pub fn to_toml(spec: &AppSpec) -> String {
-    write(spec, upgrade(&spec.upgrade))
-}
-
-/// Applying the result in a cluster of this format gives the same spec. From format 13, setting some keys to
-/// their default changes how deploys behave, so they are written only if the spec sets them.
+/// Applying the result in a cluster of this format changes no behavior. Before format 13, it has every key.
 #[must_use]
 pub fn to_toml_in(spec: &AppSpec, format: Format) -> String {
-    let (mut table, policy) = (upgrade(&spec.upgrade), &spec.upgrade);
+    if format.has(Change::FailingFirst) { to_toml(spec) } else { write(spec, upgrade(&spec.upgrade)) }
+}
+
+/// Five keys change how deploys behave even if they are set to their stored default, so they are written only if the
+/// spec sets them.
+#[must_use]
+pub fn to_toml(spec: &AppSpec) -> String {
+    let policy = &spec.upgrade;
+    let mut table = upgrade(policy);
     let unset = [
         ("already_sick", policy.chosen_for_unhealthy().is_none()),
         ("unreachable", policy.chosen_for_unreachable().is_none()),
         ("old_code", policy.chosen_for_old_code().is_none()),
     ];
-    table.retain(|key, _| !(format.has(Change::FailingFirst) && unset.contains(&(key, true))));
+    table.retain(|key, _| !unset.contains(&(key, true)));
     if let (Some(Value::Table(written)), Some(gates)) = (table.get_mut("gates"), &policy.gates) {
         for signal in
             Signal::ALL.iter().filter(|signal| signal.shows_outages() && !gates.actions.contains_key(signal))

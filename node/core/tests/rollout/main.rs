@@ -22,6 +22,7 @@ mod placement;
 mod planning;
 mod proposals;
 mod proxy;
+mod raises;
 mod recorded;
 mod remembered;
 mod removals;

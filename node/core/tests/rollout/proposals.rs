@@ -10,7 +10,7 @@ use relupd_core::state::rejection::Rejection;
 use relupd_core::state::rollout::Proposal;
 use std::collections::BTreeMap;
 
-fn propose(world: &mut World, spec: &AppSpec, method: Option<MethodPolicy>) -> Result<PlanId, Rejection> {
+pub fn propose(world: &mut World, spec: &AppSpec, method: Option<MethodPolicy>) -> Result<PlanId, Rejection> {
     save(world, Proposal { spec: spec.clone(), method, lifts: None })
 }
 

@@ -1,9 +1,10 @@
 //! Every key of a spec takes effect in the deploy that brings it. A new key fails here until it has a row.
 
+use super::raises::stored;
 use super::world::{AppSpec, World, app, version};
 use relupd_core::driver::Method;
 use relupd_core::rollout::plan::{self, Goal};
-use relupd_core::spec::parse;
+use relupd_core::spec::{parse, to_toml};
 use relupd_core::state::rejection::Rejection;
 use relupd_core::state::rollout::Proposal;
 use std::collections::BTreeSet;
@@ -169,5 +170,13 @@ fn effect(applied: &AppSpec, proposed: &AppSpec) -> Effect {
 fn a_deploy_that_changes_only_one_key_reaches_the_node() {
     for &(key, both, change, expected) in KEYS {
         assert_eq!(effect(&spec_of([both, ""]), &spec_of([both, change])), expected, "{key}");
+    }
+}
+
+#[test]
+fn applying_a_printed_spec_changes_no_key() {
+    for &(key, both, change, _) in KEYS {
+        let spec = spec_of([both, change]);
+        assert_eq!(stored(&to_toml(&spec)), spec, "{key}");
     }
 }

@@ -7,7 +7,7 @@ use crate::upgrade::{DaemonReport, InstallPhase, Progress};
 use relupd_core::driver::{Condition, Observation, Revision, Running};
 use relupd_core::format::FactOrText;
 use relupd_core::ids::{AppName, NodeId};
-use relupd_core::spec::{to_toml, to_toml_in};
+use relupd_core::spec::to_toml_in;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::{App, Assignment, Instance, Order};
 use relupd_core::state::event::EventDetail;
@@ -98,6 +98,7 @@ pub(crate) fn app(state: &ClusterState, observed: &Observed, app: &App) -> v1::A
     let name = app.name();
     let instances = app.instances.iter().map(|(node, found)| instance(state, observed, name, *node, found));
     let instances = instances.collect();
+    let spec = to_toml_in(&app.spec, state.format);
     v1::App {
         name: name.to_string(),
         release: app.spec.release.to_string(),
@@ -106,8 +107,8 @@ pub(crate) fn app(state: &ClusterState, observed: &Observed, app: &App) -> v1::A
         rollout: optional(app.rollout.as_ref()),
         basis: app.basis,
         instances,
-        spec: to_toml(&app.spec),
-        editable_spec: to_toml_in(&app.spec, state.format),
+        editable_spec: spec.clone(),
+        spec,
         being_removed: app.removal.is_some(),
         late_crashes: super::gates::late_crashes(state, app, observed.wall),
         restriction: crate::window::restriction(app, observed.wall),

@@ -11,7 +11,7 @@ use relupd_core::state::app::{App, HistoryEntry};
 use relupd_core::state::purpose::Purpose;
 use relupd_core::state::release::RevisionId;
 use relupd_core::state::rollout::{Because, Plan, PlanStep};
-use relupd_core::words;
+use relupd_core::{Message, message, words};
 use relupd_proto::api::v1;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,6 +30,25 @@ pub(crate) fn ignored(spec: &AppSpec, format: Format) -> Vec<String> {
     let (first, mut more) = (as_child.ignored_settings(), without_environment.ignored_settings());
     more.retain(|warning| !first.contains(warning));
     [first, more].concat()
+}
+
+/// Says what happens to the keys whose defaults changed with format 13, if the raise passes that format.
+pub(crate) fn defaults_after_raise(before: &ClusterState, to: Format) -> Option<Message> {
+    const DEFAULTS: &str = "`already_unhealthy = \"refuse\"`, `unreachable = \"refuse\"`, `old_code = \"wait\"`, \
+                            `http_5xx = \"warn\"` and `latency = \"warn\"`";
+    if before.apps.is_empty() || before.format >= Format::OF_0_4 || to < Format::OF_0_4 {
+        return None;
+    }
+    if to.has(Change::KeptDefaults) {
+        return Some(message!(
+            "each app keeps the old defaults {DEFAULTS} until you next deploy or apply its spec";
+            hint: "to keep one after that, set it in the spec"
+        ));
+    }
+    Some(message!(
+        "{DEFAULTS} now count as not set, even if a spec set them";
+        hint: "to keep them, deploy that spec or run `relupctl app apply FILE`"
+    ))
 }
 
 /// The id of the settings; empty before format 11.
@@ -85,19 +104,7 @@ pub(crate) fn diff(state: &ClusterState, app: &App, current: &RevisionId) -> v1:
 }
 
 pub(crate) fn changed_keys(applied: &AppSpec, proposed: &AppSpec) -> Vec<String> {
-    let mut keys =
-        keys(differences(applied, &AppSpec { secrets: applied.secrets.clone(), ..proposed.clone() }));
-    // These two are printed as "refuse" whether or not the file sets them.
-    let (was, is) = (&applied.upgrade, &proposed.upgrade);
-    if was.already_unhealthy == is.already_unhealthy
-        && was.chosen_for_unhealthy() != is.chosen_for_unhealthy()
-    {
-        keys.push("upgrade.already_unhealthy".to_owned());
-    }
-    if was.unreachable == is.unreachable && was.chosen_for_unreachable() != is.chosen_for_unreachable() {
-        keys.push("upgrade.unreachable".to_owned());
-    }
-    keys
+    keys(differences(applied, &AppSpec { secrets: applied.secrets.clone(), ..proposed.clone() }))
 }
 
 fn keys(differences: Vec<v1::SettingDiff>) -> Vec<String> {

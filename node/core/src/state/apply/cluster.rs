@@ -253,8 +253,27 @@ impl ClusterState {
         if to.has(Change::WritablePaths) && !self.format.has(Change::WritablePaths) {
             self.init_writable_paths();
         }
+        if to.has(Change::KeptDefaults) && self.format < Format::OF_0_4 {
+            self.keep_defaults_of_format_12();
+        }
         self.format = to;
         DONE
+    }
+
+    /// A spec of an older format does not show which keys its file set, so all of them keep their values. That includes
+    /// the copies that will still be used: those of running rollouts, and those that plans apply when they start.
+    fn keep_defaults_of_format_12(&mut self) {
+        for app in self.apps.values_mut() {
+            app.spec.upgrade.keep_defaults_of_format_12();
+        }
+        for rollout in self.rollouts.values_mut().filter(|rollout| !rollout.phase.is_terminal()) {
+            Arc::make_mut(rollout).spec.upgrade.keep_defaults_of_format_12();
+        }
+        for plan in self.plans.values_mut() {
+            if let Some(proposal) = &mut Arc::make_mut(plan).proposal {
+                Arc::make_mut(proposal).spec.upgrade.keep_defaults_of_format_12();
+            }
+        }
     }
 
     /// Also checked before the command enters the log, because daemons that cannot read the format stop at
