@@ -91,12 +91,17 @@ lint_advisories() {
     fi
 }
 
+# This asks the real parsers, so it has to compile them. The selection is that of `make test`, which reuses the build.
+lint_compatibility() {
+    "$CARGO" nextest run --workspace --all-features --bins --no-tests fail -E 'package(relupctl) & test(/^interface::/)'
+}
+
 lint_clippy() {
     "$CARGO" clippy --workspace --all-targets --all-features -- -D warnings
 }
 
 lints=("$@")
-[ $# -gt 0 ] || lints=(format planted_bugs shell perl web erlang workflows dependencies advisories clippy)
+[ $# -gt 0 ] || lints=(format planted_bugs shell perl web erlang workflows dependencies advisories clippy compatibility)
 git rev-parse --git-dir >/dev/null || {
     echo "the lints need a git checkout, to know which files to check" >&2
     exit 2

@@ -157,6 +157,7 @@ if is_for lint; then
         exit 1
     }
     cargo_tool cargo-deny
+    cargo_tool cargo-nextest
 fi
 if is_for lint test test-all && ! cmp -s ctl/web/package.json target/tools/web/installed.json; then
     echo "installing the dashboard's checkers from npm into target/tools"

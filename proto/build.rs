@@ -4,9 +4,10 @@
 
 use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{FieldDescriptorProto, FileDescriptorSet};
+use protox::prost::Message as _;
 use std::error::Error;
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{env, fs};
 use tonic_prost_build::Builder;
 
 /// The package with JSON support, as a path within the descriptors.
@@ -18,6 +19,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     collect(Path::new("relupd"), &mut files)?;
     files.sort();
     let descriptors = protox::compile(&files, ["."])?;
+    fs::write(Path::new(&env::var("OUT_DIR")?).join("descriptors.bin"), descriptors.encode_to_vec())?;
     let builder = tonic_prost_build::configure().include_file("relupd.rs");
     with_json(builder, &descriptors).compile_fds(descriptors)?;
     Ok(())

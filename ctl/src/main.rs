@@ -11,6 +11,8 @@ mod help;
 mod hints;
 mod human;
 mod identity;
+#[cfg(test)]
+mod interface;
 mod local;
 mod output;
 mod private_keys;

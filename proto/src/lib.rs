@@ -9,3 +9,6 @@ mod generated {
 }
 
 pub use generated::relupd::*;
+
+/// The definitions of all packages, as an encoded `FileDescriptorSet`.
+pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

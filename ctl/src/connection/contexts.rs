@@ -222,6 +222,31 @@ mod tests {
         }
     }
 
+    /// relupctl 0.4.0 refuses the whole file if it finds another key or type, so new facts need a file of their own.
+    #[test]
+    fn a_context_has_only_what_0_4_0_can_read() {
+        let hosts = ["root@web".parse().unwrap()];
+        let everything = Update {
+            name: "prod",
+            identity: None,
+            addresses: &["10.0.0.7:7400".to_owned()],
+            ssh: &hosts,
+            builder: Some(&hosts[0]),
+            may_be_default: true,
+        };
+        let written = everything.applied("", Some("identities/ada".to_owned())).unwrap();
+        let of_0_4_0 = toml::toml! {
+            default = "prod"
+
+            [contexts.prod]
+            identity = "identities/ada"
+            addresses = ["10.0.0.7:7400"]
+            ssh = ["root@web"]
+            builder = "root@web"
+        };
+        assert_eq!(written.parse::<toml::Table>().unwrap(), of_0_4_0);
+    }
+
     #[test]
     fn an_update_keeps_what_the_user_wrote() {
         let written = "# Ours\n[contexts.'my prod']\nidentity = '~/ada' # until May\n";

@@ -1,9 +1,9 @@
 //! Checks keys against the parsers of the spec and of relupd.toml.
 
 use super::messages::check_all;
+use crate::interface::keys::{config_problems, keys_of, spec_problems};
 use crate::project::Build;
 use regex::Regex;
-use relupd::config::{self, Overrides};
 use relupd_core::spec;
 use relupd_core::toml_reader::Problem;
 use std::collections::BTreeSet;
@@ -28,32 +28,9 @@ const NOT_KEYS: [&str; 16] = [
     "update",
 ];
 
-/// No table has a key that is similar to this one.
-const UNKNOWN: &str = "zzzzzzzz";
-
 /// What both parsers find wrong with this text.
 fn problems(text: &str) -> Vec<Problem> {
-    let of_spec = spec::parse(text).err().map(|errors| errors.problems);
-    of_spec.into_iter().chain(config::parse(text, "web-1", &Overrides::default()).err()).flatten().collect()
-}
-
-/// The full names of the keys in the table between `open` and `close`, and below it. A parser lists the keys of a table
-/// when it finds an unknown one there.
-fn keys_in(path: &str, open: &str, close: &str) -> BTreeSet<String> {
-    let mut keys = BTreeSet::new();
-    for problem in problems(&format!("{open}{UNKNOWN} = 1{close}")) {
-        let listed = problem.message.strip_prefix("unknown key; expected one of: ");
-        for key in
-            listed.filter(|_| problem.key.ends_with(UNKNOWN)).into_iter().flat_map(|all| all.split(", "))
-        {
-            keys.insert(format!("{path}{key}"));
-            for (start, end) in [("{", "}"), ("[{", "}]")] {
-                let (open, close) = (format!("{open}{key} = {start}"), format!("{end}{close}"));
-                keys.extend(keys_in(&format!("{path}{key}."), &open, &close));
-            }
-        }
-    }
-    keys
+    [spec_problems(text), config_problems(text)].concat()
 }
 
 /// `setting` is `KEY` or `KEY = VALUE`. The key may lack its sections.
@@ -100,7 +77,7 @@ fn every_key_in_a_message_exists() {
         });
         settings.chain(section.captures_iter(message).map(|groups| groups[1].to_owned())).collect()
     };
-    let mut known = keys_in("", "", "");
+    let mut known = BTreeSet::from_iter(keys_of(problems).into_keys());
     // The parser accepts this older spelling, but does not list it.
     known.insert("upgrade.already_sick".to_owned());
     check_all(150, find, |found| check_setting(&known, found));
@@ -108,7 +85,7 @@ fn every_key_in_a_message_exists() {
 
 #[test]
 fn a_key_or_value_that_would_be_refused_is_found() {
-    let known = keys_in("", "", "");
+    let known = BTreeSet::from_iter(keys_of(problems).into_keys());
     for setting in ["bake", "health.check.http", "log.format", "build.host", "method = \"hot\""] {
         assert_eq!(check_setting(&known, setting), Ok(()), "{setting}");
     }
