@@ -171,7 +171,8 @@ async fn prepare(
     session: &Session,
 ) -> anyhow::Result<Next> {
     let (spec, project) = (&selected.spec, scope.project()?);
-    let caller = deployer(session, spec).await?;
+    let (caller, format) = deployer(session).await?;
+    spec.check_format(format)?;
     let at_start = Deployed::read(session, &spec.name).await?;
     refuse_early(args, selected, at_start.app.as_ref(), session).await?;
     secrets::require(session, spec, &scope.global.target).await?;
@@ -249,8 +250,8 @@ async fn prepare(
     Ok(next)
 }
 
-/// The caller's name. Fails if this cluster takes no deploy from them, or cannot store the spec.
-async fn deployer(session: &Session, spec: &AppSpec) -> anyhow::Result<String> {
+/// The caller's name, and the cluster's format. Fails if this cluster takes no deploy from them.
+async fn deployer(session: &Session) -> anyhow::Result<(String, Format)> {
     let status = answer(session.cluster().get_status(v1::GetStatusRequest::default()).await)?;
     let format = Format(present(status.cluster)?.format.try_into()?);
     let needs = Change::Deploys.since();
@@ -259,13 +260,12 @@ async fn deployer(session: &Session, spec: &AppSpec) -> anyhow::Result<String> {
         "deploy needs format {needs}";
         hint: "upgrade relupd on every host, then run `relupctl cluster raise-format`"
     );
-    spec.check_format(format)?;
     let caller = answer(session.operators().get_caller(v1::GetCallerRequest {}).await)?;
     if caller.role() == v1::Role::Viewer {
         // The cluster's own refusal has the code that scripts expect, and a request without a release reads nothing.
         answer(session.releases().get_manifest(v1::GetManifestRequest::default()).await)?;
     }
-    Ok(caller.name)
+    Ok((caller.name, format))
 }
 
 /// Stops for what the cluster would refuse too, but only after the build.

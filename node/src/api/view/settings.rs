@@ -128,7 +128,10 @@ fn differences(runs: &AppSpec, spec: &AppSpec) -> Vec<v1::SettingDiff> {
 /// A spec's values as TOML, by key. Each health check is a single value, and a secret is represented by its version.
 fn values(spec: &AppSpec) -> BTreeMap<String, String> {
     let mut values = BTreeMap::new();
-    let written: Table = to_toml(spec).parse().unwrap_or_default();
+    // A missing section means its defaults, so adding or removing it changes only the keys that it sets.
+    let mut spec = spec.clone();
+    spec.upgrade.gates.get_or_insert_default();
+    let written: Table = to_toml(&spec).parse().unwrap_or_default();
     add_values("", &written, &mut values);
     let secrets = spec.used_secrets().into_iter();
     let versions = secrets
