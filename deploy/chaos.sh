@@ -42,7 +42,7 @@ all_cells() {
 play() {
     case $1 in
     measurements) "${hosts[@]}" --hosts 5 chaos --full --minutes 0 ;;
-    cells) if [ -n "${FULL:-}" ]; then all_cells; else "${hosts[@]}" --hosts 5 chaos; fi ;;
+    cells) if [ -n "${FULL:-}" ]; then all_cells; else "${hosts[@]}" --hosts 5 chaos ${SEED:+--seed "$SEED"}; fi ;;
     moves | setup | rotation) "${hosts[@]}" --hosts 5 "$1" ;;
     builder | servicing | incidents) "${hosts[@]}" --hosts 3 "$1" ;;
     lost-hosts) "${hosts[@]}" --hosts 1 incidents --incident lost-hosts ;;

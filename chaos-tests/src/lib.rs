@@ -28,6 +28,7 @@ pub mod needs;
 pub mod overlap;
 pub mod proxy;
 pub mod report;
+pub mod sampling;
 pub mod scenes;
 pub mod variables;
 pub mod verdicts;

@@ -11,10 +11,12 @@ pub(super) const FEWEST_CELLS: u64 = 134;
 /// the harness has stopped injecting some kind of fault.
 const NOT_REACHED_ONE_IN: usize = 10;
 
+/// Chance weighs more in a small sample.
+const NOT_REACHED_ONE_IN_SAMPLE: usize = 4;
+
 /// From the end of a fault.
 const RECOVERY_BOUND: Duration = Duration::from_secs(10);
 
-/// A run of only some cells passes if it reaches one of them.
 pub(super) fn report(outcomes: &[CellOutcome], is_partial: bool) -> RunReport {
     let (mut ok, mut not_reached) = (0_u64, 0_u32);
     let (mut needs_operator, mut wrong) = (Vec::new(), Vec::new());
@@ -27,8 +29,11 @@ pub(super) fn report(outcomes: &[CellOutcome], is_partial: bool) -> RunReport {
         }
     }
     let reached = outcomes.len() as u64 - u64::from(not_reached);
-    let (fewest, may_miss) =
-        if is_partial { (1, outcomes.len()) } else { (FEWEST_CELLS, outcomes.len() / NOT_REACHED_ONE_IN) };
+    let (fewest, may_miss) = if is_partial {
+        (1, outcomes.len().div_ceil(NOT_REACHED_ONE_IN_SAMPLE))
+    } else {
+        (FEWEST_CELLS, outcomes.len() / NOT_REACHED_ONE_IN)
+    };
     let mut report = RunReport::default();
     report.extend([
         Figure::at_least("cells_total", reached, fewest),

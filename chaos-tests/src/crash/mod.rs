@@ -19,6 +19,7 @@ pub use points::FailPoints;
 
 use crate::artifacts::Binaries;
 use crate::report::{RunReport, Show};
+use crate::sampling::spread;
 use anyhow::Context as _;
 use node::TestNode;
 use std::collections::BTreeMap;
@@ -37,6 +38,8 @@ pub struct Selection {
     pub limit: Option<usize>,
     /// Hanging VMs in addition to the others. Each takes as long as the timeouts.
     pub hangs: usize,
+    /// Decides which cells are picked if there are more than these limits allow.
+    pub seed: u32,
 }
 
 #[derive(Debug)]
@@ -137,8 +140,8 @@ impl Matrix {
         all.retain(|cell| selection.matching.as_ref().is_none_or(|text| cell.to_string().contains(text)));
         let (hangs, others): (Vec<CrashCell>, Vec<CrashCell>) =
             all.into_iter().partition(|cell| cell.fault == CrashFault::Hang);
-        let mut cells = spread(others, selection.limit.unwrap_or(usize::MAX));
-        cells.extend(spread(hangs, selection.hangs));
+        let mut cells = spread(others, selection.limit.unwrap_or(usize::MAX), selection.seed);
+        cells.extend(spread(hangs, selection.hangs, selection.seed));
         Ok(cells)
     }
 
@@ -238,12 +241,4 @@ fn runs_after(transition: CellTransition, passed: &[String]) -> bool {
         Some(last) => last.starts_with("spawned "),
         None => transition.from.is_some(),
     }
-}
-
-/// Picks cells evenly, so that each fault meets different points.
-fn spread(cells: Vec<CrashCell>, limit: usize) -> Vec<CrashCell> {
-    let count = cells.len();
-    let limit = limit.min(count);
-    let chosen = |index: usize| (index * limit) / count != ((index + 1) * limit) / count;
-    cells.into_iter().enumerate().filter(|(index, _)| chosen(*index)).map(|(_, cell)| cell).collect()
 }

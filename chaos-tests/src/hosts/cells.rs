@@ -104,12 +104,14 @@ impl Cell {
         cells
     }
 
-    /// One cell for each fault, with moments and roles in turn.
+    /// One cell for each fault, with moments and roles in turn. The seed decides where the turns begin.
     #[must_use]
-    pub fn selection() -> Vec<Self> {
+    pub fn selection(seed: u32) -> Vec<Self> {
+        let first_moment = seed as usize;
+        let first_role = first_moment / RolloutMoment::ALL.len();
         let cell = |(index, fault)| {
-            let moment = RolloutMoment::ALL[index % RolloutMoment::ALL.len()];
-            let role = HostRole::ALL[index % HostRole::ALL.len()];
+            let moment = RolloutMoment::ALL[(first_moment + index) % RolloutMoment::ALL.len()];
+            let role = HostRole::ALL[(first_role + index) % HostRole::ALL.len()];
             Self { fault, moment, role }
         };
         HostFault::ALL.into_iter().enumerate().map(cell).collect()
@@ -310,8 +312,16 @@ mod tests {
     }
 
     #[test]
+    fn every_cell_is_in_the_selection_of_some_seed() {
+        let selected: Vec<Cell> = (0..18).flat_map(Cell::selection).collect();
+        for cell in Cell::all() {
+            assert!(selected.contains(&cell), "{cell}");
+        }
+    }
+
+    #[test]
     fn the_selection_has_every_fault_moment_and_role() {
-        let selection = Cell::selection();
+        let selection = Cell::selection(7);
         for fault in HostFault::ALL {
             assert_eq!(selection.iter().filter(|cell| cell.fault == fault).count(), 1, "{fault:?}");
         }

@@ -15,12 +15,11 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// The time that a drain may take in addition to the app's own stop.
 const OVERHEAD_S: f64 = 5.0;
 
-/// Rollouts after which the disks are measured, with `keep = 5`, and the releases' worth that each host may hold then.
+/// The number of hot rollouts after which the disks are measured, with `keep = 5`.
 const ROLLOUTS: u32 = 100;
-const WORTH: f64 = 8.0;
 
-/// A host keeps every release that its VM has run, until the app restarts.
-const RESTART_EVERY: u32 = 20;
+/// What a host may hold once the app has restarted, in releases.
+const AFTER_RESTART_BOUND: f64 = 8.0;
 
 /// On fresh hosts.
 pub async fn play(hosts: &mut ContainerHosts, samples: &Samples, show: Show) -> anyhow::Result<Vec<Figure>> {
@@ -29,7 +28,7 @@ pub async fn play(hosts: &mut ContainerHosts, samples: &Samples, show: Show) -> 
     hosts.install_app(samples, &["0.1.0"]).await?;
     crash(hosts, show).await?;
     let mut figures = drain(hosts, show).await?;
-    figures.push(fill(hosts, samples, show).await?);
+    figures.extend(fill(hosts, samples, show).await?);
     Ok(figures)
 }
 
@@ -93,8 +92,8 @@ pub(super) async fn crash(hosts: &ContainerHosts, show: Show) -> anyhow::Result<
     Ok(())
 }
 
-/// Each rollout begins while the hosts delete what the one before has pushed out.
-async fn fill(hosts: &ContainerHosts, samples: &Samples, show: Show) -> anyhow::Result<Figure> {
+/// A host keeps every release that its VM has run, so the disks are measured both before and after a restart.
+async fn fill(hosts: &ContainerHosts, samples: &Samples, show: Show) -> anyhow::Result<[Figure; 2]> {
     checks::wait_until_serving(hosts, "0.1.0").await?;
     let spec = install::spec("auto", install::SHORT_INTERVAL, hosts.environment());
     let (spec, _) = spec.split_once("[upgrade]").unwrap_or_default();
@@ -108,35 +107,40 @@ async fn fill(hosts: &ContainerHosts, samples: &Samples, show: Show) -> anyhow::
     };
     let one = used(&hosts.all()[0], "/opt/shop").await?;
     let (ctl, mut series) = (hosts.ctl(0)?, ReleaseSeries::new(samples).await?);
-    for number in 1..=ROLLOUTS {
+    for _ in 0..ROLLOUTS {
         let rolled = ctl.roll(APP, &series.push(&ctl).await?).await?.summary;
         ensure!(rolled.phase == "completed", "{} ended {}: {}", rolled.version, rolled.phase, rolled.reason);
-        if number.is_multiple_of(RESTART_EVERY) {
-            let restarted = ctl.roll_by(&["app", "restart", APP]).await?.summary;
-            ensure!(
-                restarted.phase == "completed",
-                "a restart ended {}: {}",
-                restarted.phase,
-                restarted.reason
-            );
-        }
     }
-    let mut most = 0.0_f64;
+    let fullest = async || {
+        let mut most = 0.0_f64;
+        for host in hosts.all() {
+            most = most.max(used(host, "/opt/shop /var/lib/relupd /var/lib/relupd-app").await?);
+        }
+        anyhow::Ok(most)
+    };
+    let without_restart = fullest().await?;
+
+    let restarted = ctl.roll_by(&["app", "restart", APP]).await?.summary;
+    ensure!(restarted.phase == "completed", "the restart ended {}: {}", restarted.phase, restarted.reason);
     for host in hosts.all() {
         let test = format!(
-            "test ! -e /opt/shop/releases/1.{} && test -z \"$(ls /opt/shop/versions/.removed)\"",
+            "for n in $(seq {}); do test ! -e /opt/shop/releases/1.$n || exit 1; done; \
+             test -z \"$(ls /opt/shop/versions/.removed)\"",
             ROLLOUTS - 5
         );
         wait::until("the last removal is over", PATIENCE, async || {
             host.run(&["sh", "-c", &test]).await.map(Some)
         })
         .await?;
-        most = most.max(used(host, "/opt/shop /var/lib/relupd /var/lib/relupd-app").await?);
     }
+    let after_restart = fullest().await?;
     show.confirmed(&format!(
-        "after {ROLLOUTS} hot rollouts of {one} KiB each and a restart, no host holds more than {most} KiB"
+        "{ROLLOUTS} hot rollouts of {one} KiB each leave {without_restart} KiB, and {after_restart} KiB after a restart"
     ));
-    Ok(Figure::at_most("disk_after_100_rollouts", most / one, "releases", WORTH))
+    Ok([
+        Figure::measured("disk_after_100_rollouts", without_restart / one, "releases"),
+        Figure::at_most("disk_after_a_restart", after_restart / one, "releases", AFTER_RESTART_BOUND),
+    ])
 }
 
 /// It is refused while the host takes part in a rollout. It expires, because there may be no quorum to end it.

@@ -24,7 +24,7 @@ pub(crate) struct Options {
     /// Directory of relupd and relupctl [default: this program's directory]
     #[arg(long, global = true, value_name = "DIR")]
     programs: Option<PathBuf>,
-    /// Also fail if a time, a rate or a share of a core misses its bound; needs an idle machine
+    /// Also fail if a time, a ratio or memory misses its bound; needs optimized programs and an idle machine
     #[arg(long, global = true)]
     pub(crate) measure: bool,
 }
@@ -43,6 +43,13 @@ impl Options {
         }
         Ok(passes)
     }
+}
+
+/// Draws a seed unless one is given, and prints it.
+pub(crate) fn seed(given: Option<u32>) -> u32 {
+    let seed = given.unwrap_or_else(rand::random);
+    Show::Stdout.say(&format!("to pick the same cells again, pass --seed {seed}"));
+    seed
 }
 
 pub(crate) fn print_with_notes(report: &RunReport) {

@@ -26,6 +26,9 @@ pub(crate) struct Arguments {
     /// Play at most this many hanging VMs in addition; each takes as long as the timeouts
     #[arg(long, value_name = "COUNT", default_value_t = 5)]
     hangs: usize,
+    /// Seed that picks the cells [default: another one each time]
+    #[arg(long)]
+    seed: Option<u32>,
 }
 
 pub(crate) fn main(options: &Options, arguments: &Arguments) -> anyhow::Result<bool> {
@@ -37,8 +40,9 @@ async fn run(options: &Options, arguments: &Arguments) -> anyhow::Result<bool> {
     let binaries = options.binaries()?;
     remove_earlier_run(&directory)?;
     let mut matrix = Matrix::prepare(&directory, binaries, arguments.layout, Show::Stdout).await?;
+    let seed = common::seed(arguments.seed);
     let selection =
-        Selection { matching: arguments.only.clone(), limit: arguments.cells, hangs: arguments.hangs };
+        Selection { matching: arguments.only.clone(), limit: arguments.cells, hangs: arguments.hangs, seed };
     matrix.play(&selection).await?;
     let report = matrix.report();
     common::print_with_notes(&report);

@@ -93,6 +93,12 @@ enum Scene {
         /// Start no more cells after this many minutes
         #[arg(long)]
         minutes: Option<u64>,
+        /// Play at most this many faults
+        #[arg(long, value_name = "COUNT", conflicts_with_all = ["full", "fault"])]
+        cells: Option<usize>,
+        /// Seed that picks the faults, with their phases and hosts [default: another one each time]
+        #[arg(long, conflicts_with = "full")]
+        seed: Option<u32>,
     },
     /// Give hosts other addresses: the leader, voters, learners, then all of them at once
     Moves,
@@ -230,9 +236,13 @@ async fn play(
     let mut report = RunReport::default();
     match &arguments.scene {
         Scene::Check => {}
-        Scene::Chaos { full, fault, go_on, minutes } => {
+        Scene::Chaos { full, fault, go_on, minutes, cells, seed } => {
+            let sample = || {
+                let seed = common::seed(*seed);
+                chaos_tests::sampling::spread(Cell::selection(seed), cells.unwrap_or(usize::MAX), seed)
+            };
             let options = ChaosOptions {
-                cells: if *full { Cell::all() } else { Cell::selection() },
+                cells: if *full { Cell::all() } else { sample() },
                 is_consistent: *full && fault.is_empty(),
                 report: arguments.report.clone(),
                 goes_on: *go_on,

@@ -181,6 +181,7 @@ impl TestNode {
         self.points.record()?;
         let id = self.start(transition, &plan).await?;
         let verdict = self.settle(transition, &id, PEACE).await;
+        let verdict = self.require_abort(transition, &id, verdict).await?;
         let trace = self.points.trace()?;
         self.points.disarm()?;
         match verdict {
@@ -232,7 +233,29 @@ impl TestNode {
         let over = monotonic();
         let verdict = self.settle(&cell.transition, &id, SETTLE + deadline.saturating_sub(DEADLINE)).await;
         let recovery = monotonic().since(over);
+        let verdict = self.require_abort(&cell.transition, &id, verdict).await?;
         Ok((self.confirm(&cell.transition, verdict).await?, recovery))
+    }
+
+    /// A rollback that something else has started proves nothing about an operator's abort.
+    async fn require_abort(
+        &self,
+        transition: &CellTransition,
+        id: &str,
+        verdict: CellVerdict,
+    ) -> anyhow::Result<CellVerdict> {
+        let is_by_operator = matches!(
+            transition.direction,
+            Direction::Backward(RevertedBy::Operator | RevertedBy::LateOperator)
+        );
+        if !is_by_operator || !matches!(verdict, CellVerdict::Ok { .. }) {
+            return Ok(verdict);
+        }
+        let reason = self.ctl().rollout(id).await?.summary.reason;
+        if reason.contains("aborted by") {
+            return Ok(verdict);
+        }
+        Ok(CellVerdict::NotReached { why: format!("the rollout ended without the abort: {reason}") })
     }
 
     /// Checks a good end again: every file, and a cold start.
@@ -319,7 +342,7 @@ impl TestNode {
                 rollout.nodes.iter().all(|node| node.step == "baking")
                     && (by == RevertedBy::Operator || self.instances().len() == 1)
             };
-            // On a busy machine the deadline can expire first. Then the rollout ends without an abort.
+            // On a busy machine the deadline can expire first. `require_abort` then counts the cell as not reached.
             let is_late = |rollout: &RolloutJson| rollout.summary.reason.contains("progress_deadline");
             let seen = ctl.wait_for_rollout(&id, "a trial", |now| is_on_trial(now) || is_late(now)).await?;
             if !is_late(&seen) {
