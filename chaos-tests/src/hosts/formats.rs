@@ -24,17 +24,16 @@ pub(super) async fn try_newer_formats(
     let format = Format(status["format"].as_u64().context("the status has no format")?.try_into()?);
     ensure!(format < Format::NEWEST, "the cluster already has the newest format");
     ctl.add_admin(&format!("early{}", rand::random::<u32>()), hosts.directory()).await?;
-    let refusal = ctl.expect_refusal(&["app", "restart", APP, "--skip-node", "n2"]).await?;
-    ensure!(refusal.contains("raise-format"), "app restart --skip-node: {refusal}");
-    let webhook =
-        ctl.run_with_input(&["notify", "set", "early", "--event", "new-crash"], "http://127.0.0.1:9/").await;
-    ensure!(
-        webhook.is_err_and(|error| error.to_string().contains("raise-format")),
-        "a webhook takes new crashes"
-    );
-    try_proxy(hosts, &ctl).await?;
+    reapply_shown_spec(hosts, &ctl).await?;
+    if format < Format::OF_0_4 {
+        try_format_13(hosts, &ctl).await?;
+    }
     let developer = if format.has(Change::Deploys) {
-        Some(try_deploys_of_format_13(hosts, next, show).await?)
+        let mut developer = deploy_and_roll_back(hosts, next, show).await?;
+        if format < Format::OF_0_4 {
+            try_deploys_of_format_13(hosts, &mut developer).await?;
+        }
+        Some(developer)
     } else {
         try_format_12(hosts, &ctl).await?;
         None
@@ -43,7 +42,24 @@ pub(super) async fn try_newer_formats(
     Ok(developer)
 }
 
-async fn try_proxy(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result<()> {
+/// Applying the `spec` of an app's JSON must store the same spec.
+async fn reapply_shown_spec(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result<()> {
+    let before: Value = ctl.json(&["app", "show", APP]).await?;
+    hosts.apply(before["spec"].as_str().context("the app has no spec")?).await?;
+    let after: Value = ctl.json(&["app", "show", APP]).await?;
+    ensure!(after["spec"] == before["spec"], "applying {} stored {}", before["spec"], after["spec"]);
+    Ok(())
+}
+
+async fn try_format_13(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result<()> {
+    let refusal = ctl.expect_refusal(&["app", "restart", APP, "--skip-node", "n2"]).await?;
+    ensure!(refusal.contains("raise-format"), "app restart --skip-node: {refusal}");
+    let webhook =
+        ctl.run_with_input(&["notify", "set", "early", "--event", "new-crash"], "http://127.0.0.1:9/").await;
+    ensure!(
+        webhook.is_err_and(|error| error.to_string().contains("raise-format")),
+        "a webhook takes new crashes"
+    );
     let path = hosts.directory().join("early.toml").to_string_lossy().into_owned();
     fs::write(&path, "name = \"early\"\nroot = \"/opt/early\"\n[proxy]\nports = [4000]\n")?;
     for arguments in [
@@ -71,9 +87,7 @@ async fn try_proxy(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Ordinary deploys and rollbacks work. Retrying a quarantined build, skipping a node, and deploying to one whose app
-/// is down must wait.
-async fn try_deploys_of_format_13(
+async fn deploy_and_roll_back(
     hosts: &ContainerHosts,
     next: &Binaries,
     show: Show,
@@ -85,7 +99,11 @@ async fn try_deploys_of_format_13(
     developer.expect(hosts, 0, "rollback hello --watch").await?;
     developer.deployed = first;
     developer.wait_until_recovered(hosts).await?;
+    Ok(developer)
+}
 
+/// Retrying a quarantined build, skipping a node, and deploying to one whose app is down must wait.
+async fn try_deploys_of_format_13(hosts: &ContainerHosts, developer: &mut Developer) -> anyhow::Result<()> {
     developer.checkout.edit(SERVER, "200 OK", "500 Broken")?;
     developer.commit().await?;
     developer.expect(hosts, 3, DEPLOY).await?;
@@ -102,10 +120,10 @@ async fn try_deploys_of_format_13(
     ensure!(refusal.contains("raise-format"), "deploy while the app is down on n2: {refusal}");
     hosts.all()[1].run(&["rm", BROKEN_FILE]).await?;
     developer.wait_until_recovered(hosts).await?;
-    Ok(developer)
+    Ok(())
 }
 
-/// The hosts run the released programs again. They deploy the commit that was refused.
+/// The hosts run the released programs again. They deploy the last commit, which was refused or rolled back.
 pub(super) async fn deploy_with_released(
     hosts: &ContainerHosts,
     mut developer: Developer,
