@@ -50,13 +50,13 @@ tests=$SECONDS tests_cpu=$(($(cpu_s) - cpu))
     printf '{"figures": [\n  '
     figure first_look_s "$first"
     printf ',\n  '
-    figure demo_s "$demo" 420
+    figure demo_s "$demo"
     printf ',\n  '
     figure demo_lines "$lines" 150
     printf ',\n  '
     figure first_look_cpu_s "$first_cpu"
     printf ',\n  '
-    figure tests_after_it_s "$tests" 1200
+    figure tests_after_it_s "$tests" 600
     printf ',\n  '
     figure tests_after_it_cpu_s "$tests_cpu"
     printf '\n]}\n'

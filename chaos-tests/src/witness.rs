@@ -144,6 +144,8 @@ pub struct Usage {
     pub children_cpu_seconds: f64,
     pub rss_mb: f64,
     pub peak_rss_mb: f64,
+    /// The memory that the kernel cannot reclaim, unlike a mapped executable. It includes what is swapped out.
+    pub private_mb: f64,
 }
 
 impl Usage {
@@ -166,6 +168,7 @@ impl Usage {
             children_cpu_seconds: seconds(13)?,
             rss_mb: megabytes("VmRSS:")?,
             peak_rss_mb: megabytes("VmHWM:")?,
+            private_mb: megabytes("RssAnon:")? + megabytes("RssShmem:")? + megabytes("VmSwap:")?,
         })
     }
 

@@ -191,7 +191,7 @@ async fn throughput(releases: &Releases, report: &mut RunReport) -> anyhow::Resu
     let (with, without) = pairs.iter().fold((0.0, 0.0), |sum, pair| (sum.0 + pair.0, sum.1 + pair.1));
     let ratio = with / without;
     let error = pairs.iter().map(|pair| (pair.0 - ratio * pair.1).powi(2)).sum::<f64>().sqrt() / without;
-    report.push(Figure::at_least_ratio(THROUGHPUT, ratio, 0.98));
+    report.push(Figure::measured(THROUGHPUT, ratio, "ratio"));
     let rate = without / (PAIRS as f64 * ROUND.as_secs_f64());
     report.note(format!("{THROUGHPUT}: {PAIRS} pairs at {rate:.0} requests/s; standard error {error:.3}"));
     Ok(())

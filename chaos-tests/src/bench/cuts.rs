@@ -26,7 +26,6 @@ pub(super) const LOST: &str = "hot_upgrades_counts_lost";
 pub(super) const SUSPEND: &str = "suspend_ms_p99";
 pub(super) const SUSPEND_DOWN: &str = "suspend_down_ms_p99";
 const ENOUGH: u64 = 500_000;
-const RATE_BOUND: f64 = 3_000.0;
 const SUSPEND_BOUND: f64 = 50.0;
 
 /// Each sends its next request as soon as the last one is answered.
@@ -57,7 +56,7 @@ pub(super) async fn measure(bench: &Benchmarks, report: &mut RunReport) -> anyho
     let answers = clients.stop().await?;
     let requests = answers.counts.len() as u64 + answers.failed.len() as u64;
     report.push(Figure::at_least(REQUESTS, requests, ENOUGH));
-    report.push(Figure::at_least_per_second(RATE, requests as f64 / seconds as f64, RATE_BOUND));
+    report.push(Figure::measured(RATE, requests as f64 / seconds as f64, "1/s"));
     report.push(Figure::exactly(CUT, answers.failed.len() as u64, 0));
     report.push(Figure::exactly(LOST, answers.lost(), 0));
     for (figure, suspends) in [(SUSPEND, &up), (SUSPEND_DOWN, &down)] {

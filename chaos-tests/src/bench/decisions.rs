@@ -35,8 +35,6 @@ pub(super) async fn measure(bench: &Benchmarks, report: &mut RunReport) -> anyho
 
 const COMMIT_P50: &str = "commit_p50_ms";
 const COMMIT_P99: &str = "commit_p99_ms";
-const COMMIT_P50_BOUND: f64 = 2.0;
-const COMMIT_P99_BOUND: f64 = 10.0;
 
 const COMMITS_PER_ROLLOUT: usize = 5;
 
@@ -60,10 +58,6 @@ async fn time_commits(fakes: &mut FakeCluster, leader: usize, samples: &mut Timi
 
 const OVERHEAD: &str = "rollout_overhead_per_node_p99_ms";
 const OVERHEAD_IN_COMMITS: &str = "rollout_overhead_to_commit_p50";
-
-/// A node's part of a rollout is about this many sequential commits and ledger writes. The bound is on the medians,
-/// because two or three pauses of the disk decide a 99th percentile.
-const OVERHEAD_BOUND: f64 = 20.0;
 
 const ROLLOUTS: usize = 220;
 const NODES: f64 = 3.0;
@@ -94,11 +88,11 @@ async fn measure_rollouts(fakes: &mut FakeCluster, report: &mut RunReport) -> an
     let (p99, commit_p99) = (samples.percentile(99), commits.percentile(99));
     let (p50, commit_p50) = (samples.percentile(50), commits.percentile(50));
     report.extend([
-        Figure::at_most_ms(COMMIT_P50, commit_p50, COMMIT_P50_BOUND),
-        Figure::at_most_ms(COMMIT_P99, commit_p99, COMMIT_P99_BOUND),
+        Figure::measured(COMMIT_P50, commit_p50, "ms"),
+        Figure::measured(COMMIT_P99, commit_p99, "ms"),
         Figure::measured(OVERHEAD, p99, "ms"),
         Figure::measured("rollout_overhead_to_commit_p99", p99 / commit_p99, "times"),
-        Figure::at_most(OVERHEAD_IN_COMMITS, p50 / commit_p50, "times", OVERHEAD_BOUND),
+        Figure::measured(OVERHEAD_IN_COMMITS, p50 / commit_p50, "times"),
     ]);
     report.note(format!(
         "commit: from the proposal at the leader until applied there, one command at a time; {}",

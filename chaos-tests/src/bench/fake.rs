@@ -3,7 +3,7 @@
 
 use super::Benchmarks;
 use super::logs::{self, DaemonLogs};
-use crate::artifacts::stub_release;
+use crate::artifacts::{Binaries, stub_release};
 use crate::cluster::LocalCluster;
 use anyhow::{Context as _, bail, ensure};
 use relupd_proto::api::v1;
@@ -30,7 +30,9 @@ pub(super) struct FakeCluster {
 
 impl FakeCluster {
     pub(super) async fn start(bench: &Benchmarks, name: &str) -> anyhow::Result<Self> {
-        let mut cluster = LocalCluster::prepare(&bench.directory.join(name), bench.binaries.clone(), 3)?;
+        // The package has no fake driver.
+        let binaries = Binaries::of_this_build()?;
+        let mut cluster = LocalCluster::prepare(&bench.directory.join(name), binaries, 3)?;
         cluster.configure(logs::SETTINGS)?;
         cluster.form().await?;
         let apis =

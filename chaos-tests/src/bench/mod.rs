@@ -63,7 +63,6 @@ pub fn figures() -> Vec<&'static str> {
 #[derive(Debug)]
 pub struct Benchmarks {
     pub directory: PathBuf,
-    /// Built with the feature `testing`, which has the fake driver.
     pub binaries: Binaries,
     /// Measures only these figures, or all if empty.
     pub only: Vec<String>,

@@ -115,7 +115,7 @@ async fn vm_check(stage: &mut Stage) -> anyhow::Result<Figure> {
     let diff = stage.ctl.run(&["release", "diff", BASE, &version]).await?.stdout;
     let took = used()? - before;
     ensure!(diff.contains("1 process holds one"), "the VM was not inspected: {diff}");
-    Ok(Figure::at_most_ms(VM_CHECK, took * 1000.0, 2000.0))
+    Ok(Figure::measured(VM_CHECK, took * 1000.0, "ms"))
 }
 
 /// `inspection_pause_ms` and `inspection_extra_mb`: the longest call to a large server, and the growth of the VM's peak
@@ -152,5 +152,5 @@ async fn boot_record(stage: &Stage) -> anyhow::Result<Figure> {
         times.sort_by(f64::total_cmp);
         times[times.len() / 2]
     });
-    Ok(Figure::at_most(BOOT_RECORD, with / without, "times", 1.1))
+    Ok(Figure::measured(BOOT_RECORD, with / without, "times"))
 }

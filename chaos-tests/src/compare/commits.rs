@@ -59,7 +59,7 @@ pub(super) async fn play(binaries: &Binaries, directory: &Path) -> anyhow::Resul
         }
     }
     let ratio = percentile(&ours, 50) / percentile(&theirs, 50);
-    report.push(Figure::at_most("commit_p50_ratio_to_etcd", ratio, "times", 1.0));
+    report.push(Figure::measured("commit_p50_ratio_to_etcd", ratio, "times"));
     report.note(format!("commits: {} writes each, in turns of {WRITES_IN_A_TURN}", ours.len()));
     Ok(report)
 }

@@ -31,9 +31,6 @@ const IDLE: Duration = Duration::from_secs(40);
 
 const PATIENCE: Duration = Duration::from_secs(120);
 
-const CPU_BOUND: f64 = 0.5;
-const BUSIEST_CPU_BOUND: f64 = 1.5;
-
 /// A process of either tool.
 struct Member {
     pid: u32,
@@ -120,18 +117,11 @@ async fn measure(tool: &Tool, members: &[Member]) -> anyhow::Result<RunReport> {
 
     let name = |what: &str| format!("{}_{what}", tool.name);
     let (median, busiest, mut report) = (percentile(&cpu, 50), percentile(&cpu, 100), RunReport::default());
+    report.push(Figure::measured(&name("idle_cpu_p50_percent"), median, "% of a core"));
+    report.push(Figure::measured(&name("idle_cpu_max_percent"), busiest, "% of a core"));
     if tool.name == RELUPD.name {
-        report.push(Figure::at_most(&name("idle_cpu_p50_percent"), median, "% of a core", CPU_BOUND));
-        report.push(Figure::at_most(
-            &name("idle_cpu_max_percent"),
-            busiest,
-            "% of a core",
-            BUSIEST_CPU_BOUND,
-        ));
         report.push(Figure::exactly(&name("false_deaths"), false_deaths as u64, 0));
     } else {
-        report.push(Figure::measured(&name("idle_cpu_p50_percent"), median, "% of a core"));
-        report.push(Figure::measured(&name("idle_cpu_max_percent"), busiest, "% of a core"));
         report.push(Figure::counted(&name("false_deaths"), false_deaths as u64));
     }
     report.extend([

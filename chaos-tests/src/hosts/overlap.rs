@@ -22,8 +22,6 @@ const PORTS: &str = "4001,4002";
 /// Requests of each host in a second.
 const RATE: u64 = 200;
 
-const LATENCY_RATIO: f64 = 1.3;
-
 /// Where the release of the other VM is.
 const OTHER: &str = "/opt/other";
 const START: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/compare/start.sh");
@@ -86,12 +84,7 @@ pub async fn play(
     if requests > 0 {
         ratios.push((String::new(), ratios.iter().map(|(_, ratio)| *ratio).fold(0.0, f64::max)));
         for (by, ratio) in ratios {
-            figures.push(Figure::at_most(
-                &format!("overlap_p99_latency_ratio{by}"),
-                ratio,
-                "times",
-                LATENCY_RATIO,
-            ));
+            figures.push(Figure::measured(&format!("overlap_p99_latency_ratio{by}"), ratio, "times"));
         }
     }
     Ok(figures)

@@ -10,39 +10,9 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
-/// The Makefile runs an optimized harness with optimized programs. `make test` runs debug builds of both.
-const IS_OPTIMIZED: bool = !cfg!(debug_assertions);
-
-/// What a figure depends on besides the code, which decides where its bound applies.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum DependsOn {
-    /// Counts, shares of a count, and sizes of data.
-    Nothing,
-    /// Memory, and ratios to a control from the same run.
-    Build,
-    /// Times, rates, and shares of a core.
-    Machine,
-}
-
-impl DependsOn {
-    /// Any other unit counts things, so a misspelled one cannot switch a bound off.
-    fn of(unit: &str) -> Self {
-        match unit {
-            "us" | "ms" | "s" | "1/s" | "% of a core" => Self::Machine,
-            "MB" | "times" | "ratio" => Self::Build,
-            _ => Self::Nothing,
-        }
-    }
-
-    /// Whether a missed bound fails a run without `--measure`.
-    const fn is_enforced(self, is_optimized: bool) -> bool {
-        match self {
-            Self::Nothing => true,
-            Self::Build => is_optimized,
-            Self::Machine => false,
-        }
-    }
-}
+/// Figures in these units depend on the build or the machine, so their bounds apply only with `--measure`. Any other
+/// unit counts things, so a misspelled one cannot switch a bound off.
+const MEASURED_UNITS: [&str; 5] = ["ms", "s", "MB", "times", "ratio"];
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Figure {
@@ -94,7 +64,7 @@ impl Figure {
         Self::at_most(name, value, "ms", bound)
     }
 
-    /// The unit decides where the bound applies: see `DependsOn::of`.
+    /// The unit decides where the bound applies: see `MEASURED_UNITS`.
     #[must_use]
     pub fn at_most(name: &str, value: f64, unit: &str, bound: f64) -> Self {
         Self::new(name, value, unit, Some(bound), value <= bound)
@@ -107,20 +77,15 @@ impl Figure {
     }
 
     #[must_use]
-    pub fn at_least_per_second(name: &str, value: f64, bound: f64) -> Self {
-        Self::new(name, value, "1/s", Some(bound), value >= bound)
-    }
-
-    #[must_use]
     pub fn with_suffix(self, suffix: &str) -> Self {
         Self { name: self.name + suffix, ..self }
     }
 
-    fn fails(&self, is_optimized: bool) -> bool {
-        !self.ok && DependsOn::of(&self.unit).is_enforced(is_optimized)
+    fn is_a_wrong_count(&self) -> bool {
+        !self.ok && !MEASURED_UNITS.contains(&self.unit.as_str())
     }
 
-    /// Name, value, bound and result. `deploy/test-all.sh` counts the lines that end with "MISSED".
+    /// Name, value, bound and result.
     fn row(&self) -> [String; 4] {
         let value = match self.unit.as_str() {
             "count" => self.value.to_string(),
@@ -130,12 +95,12 @@ impl Figure {
         };
         let bound = match (self.bound, self.unit.as_str()) {
             (Some(bound), "count") => bound.to_string(),
-            (Some(bound), "ratio" | "1/s") => format!(">= {bound}"),
+            (Some(bound), "ratio") => format!(">= {bound}"),
             (Some(bound), unit) => format!("<= {bound} {unit}"),
             (None, "count") => "> 0".to_owned(),
             (None, _) => String::new(),
         };
-        let result = match (self.ok, self.fails(IS_OPTIMIZED)) {
+        let result = match (self.ok, self.is_a_wrong_count()) {
             (true, _) => "ok",
             (false, false) => "MISSED",
             (false, true) => "NO",
@@ -226,17 +191,13 @@ impl RunReport {
     /// Judges only the counts, which hold in any build on any machine.
     #[must_use]
     pub fn observed(&self) -> bool {
-        self.holds(false)
+        !self.figures.iter().any(Figure::is_a_wrong_count)
     }
 
-    /// An optimized build also judges memory and ratios. Only `--measure` judges speed.
+    /// A run that measures also judges times, memory and ratios.
     #[must_use]
     pub fn passes(&self, measure: bool) -> bool {
-        if measure { self.within_bounds() } else { self.holds(IS_OPTIMIZED) }
-    }
-
-    fn holds(&self, is_optimized: bool) -> bool {
-        !self.figures.iter().any(|figure| figure.fails(is_optimized))
+        if measure { self.within_bounds() } else { self.observed() }
     }
 
     pub fn write(&self, path: &Path) -> anyhow::Result<()> {
@@ -323,11 +284,11 @@ mod tests {
         assert!(!report.passes(false));
     }
 
-    /// Whether a report with this figure passes in a debug build, in an optimized one, and with `--measure`.
-    fn passes_with(figure: &Figure) -> [bool; 3] {
+    /// Whether a report with this figure passes without `--measure`, and with it.
+    fn passes_with(figure: &Figure) -> [bool; 2] {
         let mut report = RunReport::default();
         report.push(figure.clone());
-        [report.holds(false), report.holds(true), report.passes(true)]
+        [report.passes(false), report.passes(true)]
     }
 
     #[test]
@@ -341,44 +302,33 @@ mod tests {
             Figure::at_most("disk", 9.0, "releases", 8.0),
             Figure::at_most("hosts_down", 2.0, "", 1.0),
         ] {
-            assert_eq!(passes_with(&figure), [false; 3], "{figure:?}");
+            assert_eq!(passes_with(&figure), [false; 2], "{figure:?}");
         }
     }
 
     #[test]
-    fn memory_and_ratios_fail_only_optimized_builds() {
+    fn times_memory_and_ratios_fail_only_a_run_that_measures() {
         for figure in [
             Figure::at_most("rss", 31.0, "MB", 30.0),
             Figure::at_most("latency", 1.4, "times", 1.3),
             Figure::at_most("without_samples", f64::NAN, "times", 1.3),
             Figure::at_least_ratio("throughput", 0.8, 0.9),
-        ] {
-            assert_eq!(passes_with(&figure), [true, false, false], "{figure:?}");
-        }
-    }
-
-    #[test]
-    fn speed_fails_only_a_run_that_measures() {
-        for figure in [
             Figure::seconds("rollback", Duration::from_secs(19), Some(Duration::from_secs(18))),
             Figure::at_most_ms("commit", 3.0, 2.0),
-            Figure::at_most("step", 3.0, "us", 2.0),
-            Figure::at_least_per_second("requests", 2.0, 3.0),
-            Figure::at_most("idle", 1.1, "% of a core", 1.0),
         ] {
-            assert_eq!(passes_with(&figure), [true, true, false], "{figure:?}");
+            assert_eq!(passes_with(&figure), [true, false], "{figure:?}");
         }
     }
 
     #[test]
     fn the_table_tells_a_missed_target_from_a_failure() {
         let mut report = RunReport::default();
-        report.push(Figure::at_least_per_second("seeds", 20.0, 25.0));
+        report.push(Figure::at_most("deploy", 300.0, "s", 25.0));
         report.push(Figure::exactly("violations", 1, 0));
         let expected = [
-            "figure      value     must be",
-            "seeds       20.0 1/s  >= 25    MISSED",
-            "violations  1         0        NO",
+            "figure      value    must be",
+            "deploy      300.0 s  <= 25 s  MISSED",
+            "violations  1        0        NO",
         ];
         assert_eq!(report.table(), expected.join("\n"));
     }

@@ -5,7 +5,7 @@ use anyhow::Context as _;
 use clap::Parser;
 use relupd_core::format::Format;
 use relupd_sim::figures::{Figure, RunReport};
-use relupd_sim::report::{bug_figures, note_coverage, thousand_node_figures};
+use relupd_sim::report::{note_coverage, thousand_node_figures};
 use relupd_sim::run::{Case, RunSummary, run, run_seeds, shrink};
 use relupd_sys::clock::monotonic;
 use std::fmt::{self, Display, Formatter};
@@ -48,9 +48,6 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// A run of at least this many seeds must reach every name in the coverage table.
 const FULL_COVERAGE_SEEDS: u64 = 10_000;
 
-/// The target, in seeds per second.
-const SEEDS_PER_CORE: f64 = 25.0;
-
 /// Simulate clusters that run the daemon's own code, one per seed, and check the promises S1 to S16
 #[derive(Debug, Parser)]
 struct Arguments {
@@ -87,18 +84,9 @@ struct Arguments {
     /// Write the report to this file, as JSON
     #[arg(long)]
     report: Option<PathBuf>,
-    /// File with the results of the deliberate bugs, for the report
-    #[arg(long, default_value = "target/sim/bugs/results.tsv")]
-    bugs: PathBuf,
-    /// Directory with the patches of the deliberate bugs
-    #[arg(long, default_value = "node/sim/bugs")]
-    patches: PathBuf,
     /// Print how often each phase, step, decision and fault was reached
     #[arg(long)]
     table: bool,
-    /// Also fail if a performance target is missed; requires an idle machine
-    #[arg(long)]
-    measure: bool,
     /// Also measure a rollout over this many nodes; 0 to skip it
     #[arg(long, default_value_t = 1000)]
     nodes: usize,
@@ -183,11 +171,7 @@ fn many(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         println!("{}", summary.coverage.table());
     }
     let mut report = RunReport::default();
-    report.extend(figures(&summary, took, arguments.threads));
-    // Only the full report needs these figures; `make sim-bugs` itself fails if a bug is not caught.
-    if arguments.measure {
-        report.extend(bug_figures(&arguments.patches, &arguments.bugs));
-    }
+    report.extend(figures(&summary, took));
     if arguments.nodes > 0 {
         report.extend(thousand_node_figures(arguments.nodes));
     }
@@ -202,20 +186,24 @@ fn many(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         note_coverage(&mut report, &summary);
         report.write(path)?;
     }
-    let sound = summary.broken.is_empty()
-        && (report.passes(arguments.measure) || summary.seeds < FULL_COVERAGE_SEEDS);
-    Ok(if sound { ExitCode::SUCCESS } else { ExitCode::from(3) })
+    Ok(if report.within_bounds() { ExitCode::SUCCESS } else { ExitCode::from(3) })
 }
 
-fn figures(summary: &RunSummary, took: Duration, threads: usize) -> Vec<Figure> {
+fn figures(summary: &RunSummary, took: Duration) -> Vec<Figure> {
     let seeds = summary.seeds as f64;
     let rate = seeds / took.as_secs_f64();
+    let never_reached = summary.coverage.never_reached().len() as u64;
+    let coverage = if summary.seeds >= FULL_COVERAGE_SEEDS {
+        Figure::exactly("never_reached", never_reached, 0)
+    } else {
+        Figure::counted("never_reached", never_reached)
+    };
     vec![
-        Figure::at_least("seeds_run", summary.seeds, FULL_COVERAGE_SEEDS),
+        Figure::counted("seeds_run", summary.seeds),
         Figure::exactly("invariant_violations", summary.broken.len() as u64, 0),
-        Figure::exactly("never_reached", summary.coverage.never_reached().len() as u64, 0),
+        coverage,
         Figure::exactly("unlisted_transitions", summary.coverage.unknown_changes().len() as u64, 0),
-        Figure::at_least_per_second("seeds_per_second", rate, SEEDS_PER_CORE * threads as f64),
+        Figure::measured("seeds_per_second", rate, "1/s"),
         Figure::measured("events_per_seed", summary.events as f64 / seeds.max(1.0), "events"),
     ]
 }

@@ -73,6 +73,5 @@ async fn run(options: &Options, arguments: &Arguments) -> anyhow::Result<bool> {
         figures.extend(measured.into_iter().map(|figure| figure.with_suffix(&suffix)));
         figures.note(machine());
     }
-    let path = arguments.changes.is_empty().then(|| arguments.directory.join("report.json"));
-    options.conclude(figures, path.as_deref())
+    options.conclude(figures, Some(&arguments.directory.join("report.json")))
 }

@@ -24,7 +24,7 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Measure relupd on this machine; needs programs that were built with the feature relupd/testing
+    /// Measure relupd on this machine
     Bench(bench::Arguments),
     /// Deploy ordinary changes with derived relups, and compare each result with a fresh boot
     Changes(changes::Arguments),

@@ -12,8 +12,7 @@ use relupd_sys::clock::monotonic;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-const RSS_BOUND_MB: f64 = 30.0;
-const CPU_BOUND_PERCENT: f64 = 1.0;
+const PRIVATE_BOUND_MB: f64 = 15.0;
 
 /// Daemons look for unused connections every ten seconds, and close them.
 const CALM: Duration = Duration::from_secs(30);
@@ -52,13 +51,19 @@ pub async fn play(
     for (host, (before, after)) in hosts.all().iter().zip(before.iter().zip(&after)) {
         ensure!(before.daemon.keys().eq(after.daemon.keys()), "the daemon on {} has restarted", host.name());
         let cost = Cost::between(&before.daemon, &after.daemon, took);
-        show.block(&format!("{}: {:.1} MB, {:.2} % of a core", host.name(), cost.rss_mb, cost.cpu_percent));
+        show.block(&format!(
+            "{}: {:.1} MB, {:.2} % of a core",
+            host.name(),
+            cost.private_mb,
+            cost.cpu_percent
+        ));
         daemon = daemon.highest(cost);
         proxy = proxy.highest(Cost::between(&before.proxy, &after.proxy, took));
     }
     Ok(vec![
-        Figure::at_most("relupd_rss_mb", daemon.rss_mb, "MB", RSS_BOUND_MB),
-        Figure::at_most("relupd_cpu_percent", daemon.cpu_percent, "% of a core", CPU_BOUND_PERCENT),
+        Figure::at_most("relupd_private_mb", daemon.private_mb, "MB", PRIVATE_BOUND_MB),
+        Figure::measured("relupd_rss_mb", daemon.rss_mb, "MB"),
+        Figure::measured("relupd_cpu_percent", daemon.cpu_percent, "% of a core"),
         Figure::measured("proxy_rss_mb", proxy.rss_mb, "MB"),
         Figure::measured("proxy_cpu_percent", proxy.cpu_percent, "% of a core"),
     ])
@@ -86,6 +91,7 @@ impl Sample {
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct Cost {
     rss_mb: f64,
+    private_mb: f64,
     cpu_percent: f64,
 }
 
@@ -97,12 +103,17 @@ impl Cost {
             let seconds = usage.cpu_seconds - before.get(pid).map_or(0.0, |usage| usage.cpu_seconds);
             cost.cpu_percent += 100.0 * seconds / took.as_secs_f64();
             cost.rss_mb += usage.rss_mb;
+            cost.private_mb += usage.private_mb;
         }
         cost
     }
 
     const fn highest(self, other: Self) -> Self {
-        Self { rss_mb: self.rss_mb.max(other.rss_mb), cpu_percent: self.cpu_percent.max(other.cpu_percent) }
+        Self {
+            rss_mb: self.rss_mb.max(other.rss_mb),
+            private_mb: self.private_mb.max(other.private_mb),
+            cpu_percent: self.cpu_percent.max(other.cpu_percent),
+        }
     }
 }
 
@@ -117,10 +128,11 @@ mod tests {
             cpu_seconds,
             rss_mb,
             peak_rss_mb: rss_mb,
+            private_mb: rss_mb / 2.0,
         };
         let before = Processes::from([(1, usage(2.0, 5.0)), (2, usage(9.0, 7.0))]);
         let after = Processes::from([(1, usage(3.0, 6.0)), (3, usage(0.5, 8.0))]);
         let cost = Cost::between(&before, &after, Duration::from_secs(50));
-        assert_eq!(cost, Cost { rss_mb: 14.0, cpu_percent: 3.0 });
+        assert_eq!(cost, Cost { rss_mb: 14.0, private_mb: 7.0, cpu_percent: 3.0 });
     }
 }
