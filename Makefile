@@ -6,13 +6,12 @@ export CARGO_PROFILE_DEV_INCREMENTAL ?= false
 # Where deploy/setup.sh puts tools that it does not install.
 export PATH := $(PATH):$(CURDIR)/target/tools/usr/bin
 
-.PHONY: all setup demo clean-demo test test-slow test-all lint debug harness bench sim sim-bugs hosts programs chaos idle upgrade \
-	rehearsals zoo changes distribution overlap https compare walk crash-matrix fuzz deb dist arm64 link
+.PHONY: all setup demo clean-demo test test-integration test-slow release-check test-all lint debug harness bench simulator \
+	sim sim-bugs hosts programs chaos idle upgrade rehearsals zoo changes distribution overlap https compare walk \
+	crash-matrix fuzz deb dist arm64 link
 
-# A suite fails if it misses any bound. With MEASURE= it runs a debug harness, and fails only on counts. With
-# MEASURE= OPTIMIZED=1, as in test-all, it also fails on memory and ratios, which do not depend on the machine's speed.
+# A suite fails if it misses any bound. On a busy machine, pass MEASURE= to judge only counts.
 MEASURE ?= --measure
-OPTIMIZED ?= $(MEASURE)
 
 # The binaries to install.
 all:
@@ -20,7 +19,7 @@ all:
 
 # Installs missing Debian packages. As root, it also adds the user that sshd needs.
 setup:
-	./deploy/setup.sh
+	./deploy/setup.sh integration
 
 # Builds with the same settings as the tests, so that they reuse it. Packages are installed meanwhile.
 demo:
@@ -35,15 +34,26 @@ demo:
 clean-demo:
 	./target/debug/chaos demo --directory target/demo --stop
 
-# Every change must pass this.
-test: setup
-	./deploy/test.sh
+# Unit tests, recorded verdicts, and one journey with real VMs for each main promise.
+test:
+	./deploy/setup.sh test
+	./deploy/test.sh quick
+
+# The other tests that every change must pass: clusters, a browser, and as root, systemd hosts and failing disks.
+test-integration: setup
+	./deploy/test.sh integration
 
 # The tests that are marked as slow.
 test-slow: setup
 	./deploy/test.sh slow
 
-# Everything else. Takes hours, and resumes if interrupted. To select suites: make test-all SUITES="sim zoo"
+# What a release must pass. Needs root and an idle machine, and resumes if interrupted. To select steps, and to repeat
+# the samples of an earlier run: make release-check STEPS="sim zoo" SEED=7
+release-check:
+	./deploy/setup.sh test-all
+	./deploy/release-check.sh $(STEPS)
+
+# The exhaustive suites. Takes hours, and resumes if interrupted. To select suites: make test-all SUITES="sim zoo"
 test-all:
 	./deploy/setup.sh test-all
 	./deploy/test-all.sh $(SUITES)
@@ -56,32 +66,35 @@ lint:
 debug:
 	$(CARGO) build --workspace --all-features
 
-# `chaos` and the programs that it starts. Always the same set of packages, so that cargo compiles each library once.
+# An optimized `chaos`, for the suites that time its own code or need a fast client, and a daemon with the fake driver.
 harness:
 	$(CARGO) build --release -p relupd -p relupctl -p chaos-tests --features relupd/testing
 
-bench: setup harness
-	./target/release/chaos bench $(MEASURE) --directory target/bench
+bench: setup programs harness
+	./target/release/chaos bench --programs target/dist $(MEASURE) --directory target/bench
+
+simulator:
+	./deploy/setup.sh sim-bugs
+	./node/sim/bugs/build.sh
 
 # Runs the daemon's code in the seeded simulator, and writes target/sim/report.json. Freed memory is not returned to
 # the OS, because a thousand nodes keep reusing the same pages.
 SEEDS ?= 10000
 FIRST_SEED ?= 1
-sim:
-	$(CARGO) build --profile simulation -p relupd-sim
-	./node/sim/released/run.sh target/simulation/relupd-sim 250 $(FIRST_SEED)
-	MIMALLOC_PURGE_DELAY=-1 ./target/simulation/relupd-sim $(MEASURE) --from $(FIRST_SEED) --seeds $(SEEDS) \
+NODES ?= 1000
+sim: simulator
+	./node/sim/released/run.sh target/dist/relupd-sim 250 $(FIRST_SEED)
+	MIMALLOC_PURGE_DELAY=-1 ./target/dist/relupd-sim --from $(FIRST_SEED) --seeds $(SEEDS) --nodes $(NODES) \
 		--report target/sim/report.json
 
-# Each deliberate bug in node/sim/bugs must break a promise. Run before `make sim`, which reports the results.
+# Each deliberate bug in node/sim/bugs must break a promise.
 sim-bugs:
 	./deploy/setup.sh sim-bugs
 	./node/sim/bugs/run.sh $(BUGS)
 
-# The packaged programs and the test harness. Counts need no optimized harness.
-HARNESS = ./target/$(if $(OPTIMIZED),release,debug)
-HOSTS = $(HARNESS)/chaos hosts --programs target/dist
-hosts: programs $(if $(OPTIMIZED),harness,debug)
+# The packaged programs and the test harness.
+HOSTS = ./target/debug/chaos hosts --programs target/dist
+hosts: programs debug
 
 # The binaries in the package.
 programs:
@@ -106,7 +119,7 @@ https: setup hosts
 upgrade: setup hosts
 	mkdir -p target/chaos
 	for version in $(or $(RELEASED),$$(./deploy/released.sh)); do \
-		released=$$(./deploy/released.sh $$version programs) && $(HARNESS)/chaos hosts $(MEASURE) --programs $$released \
+		released=$$(./deploy/released.sh $$version programs) && ./target/debug/chaos hosts $(MEASURE) --programs $$released \
 			--hosts 4 --report target/chaos/upgrade-$$version.json upgrade --to target/dist || exit 1; \
 	done
 
@@ -120,13 +133,13 @@ rehearsals: hosts
 # Runs ordinary releases through every kind of rollout on a real systemd host, under load. Needs root. OTP=27 or OTP=29
 # builds and runs them on the Debian release with that OTP. To select releases: make zoo RELEASES="mnesia umlauts"
 zoo: setup hosts
-	$(HARNESS)/chaos zoo --programs target/dist --report target/zoo/report.json $(if $(OTP),--otp $(OTP)) $(RELEASES)
+	./target/debug/chaos zoo --programs target/dist --report target/zoo/report.json $(if $(OTP),--otp $(OTP)) $(RELEASES)
 
 # Deploys ordinary changes with derived relups and compares each result with a fresh boot, on this machine's OTP and
 # on the newest one. To select changes: make changes CHANGES="tax-rate struct-field"
 NEWEST_OTP = target/tools/conda/elixir
-DIFFERENTIAL = $(HARNESS)/chaos changes --programs target/dist $(MEASURE)
-changes: setup hosts
+DIFFERENTIAL = ./target/$(if $(CHANGES),debug,release)/chaos changes --programs target/dist $(MEASURE)
+changes: setup programs $(if $(CHANGES),debug,harness)
 	./deploy/setup.sh newest-otp
 	$(DIFFERENTIAL) $(CHANGES)
 	if [ -x $(NEWEST_OTP)/bin/mix ]; then $(DIFFERENTIAL) --toolchain $(NEWEST_OTP) $(CHANGES); \
@@ -161,12 +174,13 @@ walk: setup hosts
 
 # Injects a fault at every point of every upgrade and rollback on one node, with real VMs. Power cuts need root.
 # Release layouts: whole (a directory each), shared (one lib/, as in 0.1.0), and mixed (from shared to whole).
+# SEED picks the cells. Only a debug build has fail points, so times are not judged.
 # Running every cell takes hours: make crash-matrix CELLS=
 LAYOUTS ?= whole shared mixed
 CELLS ?= 160
 crash-matrix: setup debug
 	ended=0; for layout in $(LAYOUTS); do \
-		./target/debug/chaos crash $(MEASURE) --layout $$layout --directory target/crash-matrix/$$layout \
+		./target/debug/chaos crash $(if $(SEED),--seed $(SEED)) --layout $$layout --directory target/crash-matrix/$$layout \
 			$(if $(CELLS),--cells $(CELLS),--hangs 100) || ended=1; \
 	done; exit $$ended
 

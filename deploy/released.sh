@@ -25,9 +25,10 @@ if [ ! -e "$folder/Cargo.toml" ]; then
 fi
 [ "${2:-}" = programs ] || { echo "$folder"; exit; }
 if [ ! -d "$folder/programs" ]; then
-    # Unoptimised, and with libraries that all versions share: no figure is taken from these programs.
+    # No figure is taken from these programs. They are built like the tests' own, and share their libraries.
     target=$PWD/target/released/target
-    (cd "$folder" && CARGO_TARGET_DIR=$target CARGO_PROFILE_DEV_DEBUG=false cargo build --locked -p relupd -p relupctl >&2)
+    CARGO_BUILD_BUILD_DIR=$PWD/target CARGO_TARGET_DIR=$target CARGO_PROFILE_DEV_DEBUG=false cargo build --locked \
+        --manifest-path "$folder/Cargo.toml" --workspace --all-features --bin relupd --bin relupctl >&2
     mkdir -p "$folder/programs.new"
     cp "$target/debug/relupd" "$target/debug/relupctl" "$folder/programs.new"
     mv "$folder/programs.new" "$folder/programs"

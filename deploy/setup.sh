@@ -1,5 +1,5 @@
 #!/bin/sh
-# setup.sh [compiler|demo|test|test-all|compare|lint|dialyzer|newest-otp|arm64|fuzz|sim-bugs]: installs what is missing on Debian for that purpose; the default is test.
+# setup.sh [compiler|demo|test|integration|test-all|compare|lint|dialyzer|newest-otp|arm64|fuzz|sim-bugs]: installs what is missing on Debian for that purpose; the default is test.
 # Does nothing where all of it is there. `compiler` installs only what cargo needs, so that the rest can be installed while it runs.
 #
 # Debian's rebar3 depends on all of Erlang, and so on GTK. It is a single file that needs a tenth of it, so its package is
@@ -24,7 +24,7 @@ purpose=${1:-test}
 is_for() { # is_for PURPOSE...
     case " $* " in *" $purpose "*) ;; *) return 1 ;; esac
 }
-is_for compiler demo test test-all compare lint dialyzer newest-otp arm64 fuzz sim-bugs || { echo "usage: $0 [compiler|demo|test|test-all|compare|lint|dialyzer|newest-otp|arm64|fuzz|sim-bugs]" >&2; exit 2; }
+is_for compiler demo test integration test-all compare lint dialyzer newest-otp arm64 fuzz sim-bugs || { echo "usage: $0 [compiler|demo|test|integration|test-all|compare|lint|dialyzer|newest-otp|arm64|fuzz|sim-bugs]" >&2; exit 2; }
 if ! is_for compiler lint fuzz sim-bugs; then
     need erlc erlang-base
     need mix elixir
@@ -41,7 +41,7 @@ if is_for compiler && [ -n "$run" ] && command -v apt-get >/dev/null 2>&1; then
 fi
 ! is_for lint || need shellcheck shellcheck
 ! is_for lint || need perlcritic libperl-critic-perl
-! is_for lint test test-all || need npm npm
+! is_for lint integration test-all || need npm npm
 ! is_for dialyzer || need dialyzer erlang-dialyzer
 ! is_for fuzz || need escript erlang-base
 ! is_for fuzz test-all || need c++ g++
@@ -54,18 +54,21 @@ if is_for arm64; then
     need mmdebstrap mmdebstrap
     need ip iproute2
 fi
-if is_for test test-all compare; then
+if is_for test integration test-all compare; then
     need faketime faketime
-    need tmux tmux
     need patch patch
     need readelf binutils
     need xz xz-utils
     need curl curl
+    need jq jq
+fi
+if is_for integration test-all compare; then
+    need tmux tmux
     need chromium chromium
     need chromedriver chromium-driver
     need ssh openssh-client
     command -v sshd >/dev/null 2>&1 || missing="$missing libwrap0"
-    # Only root can boot hosts and mount disks. For others, `make test` lists those tests as skipped.
+    # Only root can boot hosts and mount disks. For others, `make test-integration` lists those tests as skipped.
     if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null 2>&1; then
         need debootstrap debootstrap
         need systemd-nspawn systemd-container
@@ -76,6 +79,7 @@ if is_for test test-all compare; then
     fi
 fi
 ! is_for test-all || need mkfs.xfs xfsprogs
+! is_for test-all || need lintian lintian
 if is_for test-all compare; then
     need ansible-playbook ansible-core
 fi
@@ -139,16 +143,18 @@ EOF
     mv "$tools/haproxy.new" "$tools/haproxy"
 }
 is_for compiler demo lint fuzz sim-bugs || unpack rebar3 rebar3
-! is_for demo test test-all || unpack_haproxy
-if is_for test test-all; then
+! is_for demo test integration test-all || unpack_haproxy
+if is_for test integration test-all; then
     unpack hardening-check devscripts
+    cargo_tool cargo-nextest
+fi
+if is_for integration test-all; then
     unpack prometheus prometheus
     unpack pebble pebble
     unpack sshd openssh-server
     command -v sshd >/dev/null 2>&1 || ln -s ../sbin/sshd "$tools/sshd"
     # As root, sshd refuses to start without the user that its package would have added.
     [ "$(id -u)" != 0 ] || id sshd >/dev/null 2>&1 || useradd --system --home-dir /run/sshd --shell /usr/sbin/nologin sshd
-    cargo_tool cargo-nextest
 fi
 if is_for lint; then
     # Outside CI, `make lint` lists it as skipped.
@@ -159,7 +165,7 @@ if is_for lint; then
     cargo_tool cargo-deny
     cargo_tool cargo-nextest
 fi
-if is_for lint test test-all && ! cmp -s ctl/web/package.json target/tools/web/installed.json; then
+if is_for lint integration test-all && ! cmp -s ctl/web/package.json target/tools/web/installed.json; then
     echo "installing the dashboard's checkers from npm into target/tools"
     mkdir -p target/tools/web
     cp ctl/web/package.json target/tools/web

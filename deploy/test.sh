@@ -1,26 +1,39 @@
 #!/usr/bin/env bash
-# test.sh [slow]: runs the tests that every change must pass, or the slow ones that `make test-all` adds.
-# The time of each test is written to target/nextest/default/junit.xml.
+# test.sh LEVEL [NAME ...]: runs the tests of a level, or those of them whose names contain a NAME. `quick` and
+# `integration` together are all but the `slow` ones, and `docs` are those that read the manual.
+# The time of each test is written to target/nextest/LEVEL.xml.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=deploy/skips.sh
 . deploy/skips.sh
 : "${CARGO:=cargo}"
-selection=(--workspace --all-features)
+# The default filter of this profile selects the quick tests.
+selection=(--workspace --all-features --profile quick --ignore-default-filter)
 apps=(elixir guestbook choir crowd rows)
 # Only the tests on hosts use it, and they need root.
 [ "$(id -u)" != 0 ] || apps+=(proxied)
-case ${1:-} in
-'') ;;
+level=${1:-}
+case $level in
+quick)
+    chosen='default()'
+    apps=()
+    ;;
+integration) chosen='not default()' ;;
+docs)
+    chosen='binary(pages) | test(the_command_reference) | test(/^manual::/)'
+    apps=()
+    ;;
 slow)
+    chosen='all()'
     selection+=(--run-ignored only)
     apps+=(cowboy)
     ;;
 *)
-    echo "usage: $0 [slow]" >&2
+    echo "usage: $0 quick|integration|slow|docs [NAME ...]" >&2
     exit 2
     ;;
 esac
+shift
 
 # A VM that waits busily takes a core from the other tests. This reaches mix; see also chaos-tests/src/checkout.rs.
 export ELIXIR_ERL_OPTIONS="+sbwt none +sbwtdcpu none +sbwtdio none"
@@ -41,11 +54,12 @@ wait "$samples"
 
 # See chaos-tests/src/needs.rs.
 unmet=$(./target/debug/chaos hosts check)
-filter="all()"
+filter="($chosen)"
 while read -r module why; do
     [ -n "$module" ] || continue
     filter+=" & !test($module::)"
-    tests=$("$CARGO" nextest list --cargo-quiet "${selection[@]}" --message-format oneline -E "test($module::)")
+    tests=$("$CARGO" nextest list --cargo-quiet "${selection[@]}" --message-format oneline -E "($chosen) & test($module::)" -- "$@")
+    [ -n "$tests" ] || continue
     skip "$module" "$why${tests:+$'\n'  ${tests//$'\n'/$'\n'  }}"
 done <<<"$unmet"
 # In CI a skip fails the run anyway, so fail before the tests.
@@ -56,7 +70,8 @@ done <<<"$unmet"
 if [ -z "${TMPDIR:-}" ] && can_hold_clusters /dev/shm; then export TMPDIR=/dev/shm; fi
 
 status=0
-"$CARGO" nextest run "${selection[@]}" -E "$filter" || status=$?
-[ "${1:-}" = slow ] || echo "The tests that are marked as slow are left to \`make test-all\`."
+"$CARGO" nextest run "${selection[@]}" -E "$filter" -- "$@" || status=$?
+[ ! -f target/nextest/quick/junit.xml ] || mv target/nextest/quick/junit.xml "target/nextest/$level.xml"
+[ "$level" != quick ] || echo "\`make test-integration\` runs the other tests that every change must pass."
 report_skips
 exit "$status"

@@ -31,7 +31,7 @@ jobs:
         if: ${{ !cancelled() }}
         with:
           name: test-times
-          path: target/nextest/default/junit.xml
+          path: target/nextest/*.xml
 
   # Finds Linux-only code in relupctl before a release does.
   macos:

@@ -9,6 +9,30 @@ permissions:
   contents: read
 
 jobs:
+  check:
+    runs-on: ubuntu-latest
+    timeout-minutes: 240
+    container:
+      # See ci.yml for the reasons.
+      image: rust:1.95-bookworm
+      options: --privileged --init --volume /dev:/dev
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # The previous version is built from its commit.
+          fetch-depth: 0
+      - uses: ./.github/actions/prepare
+      - run: make release-check
+        env:
+          REQUIRE_ADVISORIES: "true"
+      - uses: actions/upload-artifact@v4
+        if: always()
+        with:
+          name: release-check
+          path: |
+            target/release-check/report.json
+            target/release-check/*.log
+
   linux:
     strategy:
       matrix:
@@ -43,7 +67,7 @@ jobs:
   # A maintainer reviews the draft and publishes it.
   draft:
     if: github.ref_type == 'tag'
-    needs: [linux, macos]
+    needs: [check, linux, macos]
     runs-on: ubuntu-latest
     permissions:
       contents: write

@@ -7,6 +7,8 @@ mod archive;
 mod beam;
 mod env;
 mod external;
+#[cfg(not(libfuzzer))]
+mod replay;
 mod terms;
 mod token;
 
@@ -25,11 +27,9 @@ static TARGET: LazyLock<fn(&[u8])> = LazyLock::new(|| match std::env::var("FUZZ_
 #[cfg(libfuzzer)]
 libfuzzer_sys::fuzz_target!(|input: &[u8]| TARGET(input));
 
-/// Without libFuzzer, it checks the files that are given as arguments.
 #[cfg(not(libfuzzer))]
-fn main() -> std::io::Result<()> {
-    let check = *TARGET;
-    std::env::args_os().skip(1).try_for_each(|file| std::fs::read(file).map(|input| check(&input)))
+fn main() -> anyhow::Result<()> {
+    replay::run(*TARGET)
 }
 
 /// Splits an input at each `<part>`. A target that adds the lengths itself lets the fuzzer insert and remove bytes.

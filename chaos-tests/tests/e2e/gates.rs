@@ -185,7 +185,6 @@ async fn a_deploy_says_what_it_saw_and_a_later_crash_is_reported_without_a_rollb
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: make test-all runs it"]
 async fn a_new_crash_rolls_the_canary_back_whatever_the_method() {
     let (_directory, stage) = stage(2, BROKEN).await;
     let [a, b] = [(); 2].map(|()| stage.cluster.another_app_port().unwrap());

@@ -9,26 +9,10 @@ results=$work/results.tsv
 seeds=${SEEDS:-1000}
 patience=${PATIENCE:-600}
 
-build() {
-    rm -rf "$work/merged"
-    mkdir -p "$work/merged"
-    cp -r Cargo.toml Cargo.lock proto node ctl chaos-tests "$work/merged"
-    "${CARGO:-cargo}" run --quiet -p relupd-sim-bugs -- "$work/merged" "$bugs"/*.patch
-    # Unchanged files keep their times, so that cargo does not rebuild them.
-    rsync --recursive --links --checksum --delete "$work/merged/" "$work/tree"
-    echo "compiling the simulator with its bugs; the log is $work/build.log"
-    # In the workspace's target directory, cargo would mistake the copy's crates for its own.
-    "${CARGO:-cargo}" build --manifest-path "$work/tree/Cargo.toml" --target-dir "$work/target" --profile simulation \
-        -p relupd-sim >"$work/build.log" 2>&1 || {
-        sed -n '/^error/,$p' "$work/build.log" >&2
-        return 1
-    }
-}
-
 # try NAME: prints the broken promise and its seed, or `-` and the reason
 try() {
     local status=0
-    RELUPD_BUG=$1 timeout --foreground "$patience" "$work/target/simulation/relupd-sim" --until-violation \
+    RELUPD_BUG=$1 timeout --foreground "$patience" target/dist/relupd-sim --until-violation \
         --max-seeds "$seeds" >"$work/output" 2>"$work/errors" || status=$?
     case $status in
     0) printf -- '-\tsurvives %s seeds' "$seeds" ;;
@@ -52,7 +36,7 @@ mkdir -p "$work"
 touch "$results"
 for name in "${names[@]}"; do sed -i "/^$name\t/d" "$results"; done
 
-build
+"$bugs/build.sh"
 # A seed that fails without a bug proves nothing about one.
 result=$(try '')
 [[ $result == -?survives* ]] || {

@@ -5,11 +5,11 @@ set -euo pipefail
 simulator=$(realpath "$1")
 cd "$(dirname "$0")/../../.."
 logs=$PWD/target/sim/logs
-for version in $(./deploy/released.sh); do
+for version in ${RELEASED:-$(./deploy/released.sh)}; do
     released=$(./deploy/released.sh "$version")
     install -D node/sim/released/replay.rs "$released/node/core/examples/replay.rs"
-    CARGO_TARGET_DIR=$PWD/target/released/target CARGO_PROFILE_DEV_DEBUG=false \
-        cargo build --quiet --locked --manifest-path "$released/Cargo.toml" -p relupd-core --example replay
+    CARGO_BUILD_BUILD_DIR=$PWD/target CARGO_TARGET_DIR=$PWD/target/released/target CARGO_PROFILE_DEV_DEBUG=false \
+        cargo build --quiet --locked --manifest-path "$released/Cargo.toml" --workspace --all-features --example replay
     replay=./target/released/target/debug/examples/replay
     rm -rf "$logs"
     "$simulator" --logs "$logs" --reads "$("$replay" --format)" --seeds "${2:-250}" --from "${3:-1}"

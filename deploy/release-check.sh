@@ -1,0 +1,171 @@
+#!/usr/bin/env bash
+# release-check.sh [STEP ...]: what has to pass before a release. It runs what CI runs, builds the package, and tests it
+# with a sample of each long suite. The seed picks the samples. An interrupted run resumes.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+export PATH=$PATH:$PWD/target/tools/usr/bin
+export CARGO_PROFILE_DEV_INCREMENTAL=${CARGO_PROFILE_DEV_INCREMENTAL:-false}
+
+steps=(lint test integration docs package sim slow upgrade faults operations proxy realistic crash changes zoo figures fuzz)
+out=target/release-check
+# shellcheck source=deploy/steps.sh
+. deploy/steps.sh
+
+# All figures are those of the package's programs.
+chaos=(./target/debug/chaos --programs target/dist --measure)
+previous=$(./deploy/released.sh | awk '{ print $NF }')
+
+# sample COUNT: sets `picked` to that many lines of the input, by the seed
+sample() {
+    local line
+    mapfile -t picked < <(
+        while IFS= read -r line; do
+            printf '%s\t%s\n' "$(sha256sum <<<"$seed $line")" "$line"
+        done | sort | cut -f2
+    )
+    [ ${#picked[@]} -ge "$1" ] || {
+        echo "expected at least $1 items to pick from, but found ${#picked[@]}" >&2
+        return 1
+    }
+    picked=("${picked[@]:0:$1}")
+    printf 'picked: %s\n' "${picked[@]}"
+}
+
+# one_of ARGUMENTS...: sets `picked` to the words of one of them
+one_of() {
+    sample 1 < <(printf '%s\n' "$@")
+    read -ra picked <<<"${picked[0]}"
+}
+
+# hosts COUNT SCENE [OPTION ...]
+hosts() {
+    local report=$out/$step/report.json
+    mkdir -p "$out/$step"
+    with_figures "$report" "${chaos[@]}" hosts --report "$report" --hosts "$@"
+}
+
+# The first three steps are `.ci/run`.
+step_lint() {
+    CI=true make lint
+}
+
+step_test() {
+    CI=true make test
+}
+
+step_integration() {
+    CI=true make test-integration
+}
+
+step_docs() {
+    ./deploy/test.sh docs
+}
+
+step_package() {
+    make deb
+}
+
+step_sim() {
+    make simulator
+    sample 12 < <(basename --suffix .patch node/sim/bugs/*.patch)
+    with_figures target/sim/report.json make sim FIRST_SEED="${seed}00000" SEEDS=5000 NODES=100 RELEASED="$previous"
+    make sim-bugs BUGS="${picked[*]}"
+}
+
+# The other steps cover the slow tests on hosts, of crash cells and of changes.
+step_slow() {
+    sample 8 < <(cargo nextest list --workspace --all-features --run-ignored only --message-format oneline \
+        -E 'not (binary(hosts) | test(/^(crash_cells|changes)::|::fifty_hosts/))' | cut -d' ' -f2)
+    ./deploy/test.sh slow --exact "${picked[@]}"
+}
+
+step_upgrade() {
+    with_figures "target/chaos/upgrade-$previous.json" make upgrade RELEASED="$previous"
+}
+
+step_faults() {
+    make hosts
+    hosts 5 chaos --cells 6 --seed "$seed"
+    hosts 5 walk --minutes 2 --seed "$seed"
+    one_of down-app dead-host slow-host boot-crash lost-hosts
+    hosts 3 incidents --incident "${picked[0]}"
+}
+
+step_operations() {
+    make hosts
+    one_of "5 moves" "5 setup" "3 builder" "5 rotation" "1 audit"
+    hosts "${picked[@]}"
+    one_of "3 recovery" "2 recovery" "3 ansible"
+    hosts "${picked[@]}"
+    one_of "3 distribution" "3 distribution --ipv6"
+    hosts "${picked[@]}"
+}
+
+step_proxy() {
+    make hosts
+    hosts 3 proxy --requests 0
+    hosts 3 https --full
+    hosts 3 overlap --requests 1
+}
+
+step_realistic() {
+    make hosts
+    hosts 3 realistic
+}
+
+# crash_cells LAYOUT CELLS HANGS: only the debug build has fail points, so its times are not judged
+crash_cells() {
+    with_figures "target/crash-matrix/$1/report.json" ./target/debug/chaos crash --directory "target/crash-matrix/$1" \
+        --layout "$1" --cells "$2" --hangs "$3" --seed "$seed"
+}
+
+step_crash() {
+    make debug
+    crash_cells whole 40 1
+    one_of shared mixed
+    crash_cells "${picked[0]}" 10 0
+}
+
+step_changes() {
+    local changes=(with_figures target/changes/report.json "${chaos[@]}" changes)
+    make hosts
+    ./deploy/setup.sh newest-otp
+    sample 20 < <(sed -n 's/^name = "\(.*\)"$/\1/p' chaos-tests/changes/*.toml)
+    "${changes[@]}" --toolchain target/tools/conda/elixir "${picked[@]}"
+    "${changes[@]}" --only inspection_pause_ms --only inspection_extra_mb
+}
+
+step_zoo() {
+    sample 6 < <(basename --suffix .toml chaos-tests/zoo/animals/*.toml)
+    with_figures target/zoo/report.json make zoo RELEASES="${picked[*]}"
+}
+
+step_figures() {
+    make hosts
+    hosts 3 idle
+    hosts 3 servicing
+    # The other benchmarks take too long, or need an optimized harness.
+    one_of large_release_push_to_health_s websockets_cut console_first_prompt_ms many_processes_memory_to_otp \
+        deploy_overhead_s default_deploy_three_hosts_s web_event_to_page_ms
+    with_figures target/bench/report.json "${chaos[@]}" bench --only hot_upgrade_outage_ms --only "${picked[0]}"
+    one_of hot restart overlap
+    with_figures target/compare/report.json "${chaos[@]}" compare --only "${picked[0]}"
+}
+
+step_fuzz() {
+    local directory
+    make debug
+    escript chaos-tests/fuzz/seeds.escript target/fuzzing/seeds
+    # There is a corpus only if `make fuzz` has run here.
+    for directory in target/fuzzing/{seeds,corpus}/*; do
+        [ -d "$directory" ] || continue
+        echo "mutating $directory"
+        FUZZ_TARGET=${directory##*/} FUZZ_SEED=$seed timeout 600 ./target/debug/relupd-fuzz "$directory"/*
+    done
+}
+
+run_step() {
+    "step_$1"
+}
+
+run_steps "$@"

@@ -1,0 +1,176 @@
+# shellcheck shell=bash
+# Runs long steps one after the other, remembers which have passed, and writes one report.
+#
+# The caller sets `out`, the directory for logs and results, and `steps`, the names in order. It defines `run_step NAME`,
+# which runs in a subshell and may use `seed` and `with_figures`. Then it calls `run_steps` with its arguments.
+
+# shellcheck source=deploy/skips.sh
+. deploy/skips.sh
+: "${out:?}" "${steps:?}"
+
+# The examples in docs are not pages: they are part of the package.
+without_pages=(':(glob,exclude)*.md' ':!docs/*.md' ':!docs/images' ':!*/README.md')
+
+# digest PATHSPEC...: covers the contents and modes of the files, whether or not they are committed
+digest() (
+    GIT_INDEX_FILE=$PWD/$out/index.$BASHPID
+    cp -p "$(env -u GIT_INDEX_FILE git rev-parse --git-path index)" "$GIT_INDEX_FILE"
+    export GIT_INDEX_FILE
+    trap 'rm -f "$GIT_INDEX_FILE"' EXIT
+    git add --all && git ls-files --stage -- "$@" | sha256sum | cut -c1-12
+)
+
+read_digests() {
+    sources=$(digest . "${without_pages[@]}")
+    everything=$(digest .)
+}
+
+# A result holds until this changes. Only the step `docs` depends on the pages.
+inputs_of() {
+    if [ "$1" = docs ]; then echo "$everything"; else echo "$sources-$seed"; fi
+}
+
+# The same sources keep their seed, so that a run resumes with the same samples, and a failed one is not drawn away.
+choose_seed() {
+    local file=$out/seed-of-$sources
+    if [ -n "${SEED:-}" ]; then
+        [[ $SEED =~ ^[1-9][0-9]{0,8}$ ]] || {
+            echo "SEED must be a number from 1 to 999999999, not '$SEED'" >&2
+            exit 2
+        }
+        echo "$SEED" >"$file"
+    fi
+    [ -s "$file" ] || shuf --input-range 1-999999999 --head-count 1 >"$file"
+    seed=$(<"$file")
+}
+
+# with_figures FILE COMMAND...: adds the report that the command writes to FILE to the step's result, even if it fails
+with_figures() {
+    local file=$1 code=0
+    shift
+    rm -f "$file"
+    echo "+ $*"
+    "$@" || code=$?
+    cat "$file" >>"$out/$step.figures" || code=1
+    return "$code"
+}
+
+# Prints a step's result as JSON, if it has one for the current inputs.
+result_of() {
+    local file=$out/$1.json
+    [ -f "$file" ] || file=/dev/null
+    jq --slurp --arg name "$1" --arg inputs "$(inputs_of "$1")" \
+        'map(select(.inputs == $inputs))[0] // {$name, result: "not run", seconds: 0, attempts: 0}' "$file"
+}
+
+# record RESULT SECONDS ATTEMPTS
+record() {
+    jq --slurp --arg name "$step" --arg inputs "$(inputs_of "$step")" --arg commit "$(git describe --always --dirty)" \
+        --arg result "$1" --argjson seconds "$2" --argjson attempts "$3" \
+        --arg skipped "$(sed -n 's/^ *SKIPPED:\? //p' "$out/$step.log" | sort -u)" \
+        '{$name, $result, $seconds, $attempts, $commit, $inputs, skipped: ($skipped / "\n"),
+          figures: [.[].figures[]], notes: [.[].notes[]?]}' "$out/$step.figures" >"$out/$step.json.new"
+    mv "$out/$step.json.new" "$out/$step.json"
+    write_report
+}
+
+write_report() {
+    local name
+    for name in "${steps[@]}"; do result_of "$name"; done |
+        jq --slurp --arg commit "$(git describe --always --dirty)" --argjson seed "$seed" \
+            '{passed: all(.result == "passed"), $commit, $seed, seconds: (map(.seconds) | add), steps: .}' >"$out/report.$$"
+    mv "$out/report.$$" "$out/report.json"
+    jq --raw-output 'def time: "\(.seconds / 60 | floor)m \(.seconds % 60)s";
+        "| step | result | time |", "|---|---|---|",
+        (.steps[] | "| \(.name) | \(.result)\(if .attempts > 1 then ", attempt \(.attempts)" else "" end) | \(time) |"),
+        "| all, with seed \(.seed) | \(if .passed then "passed" else "not passed" end) | \(time) |"' \
+        "$out/report.json" >"$out/results.md"
+}
+
+attempt() {
+    local began=$SECONDS result=passed attempts
+    attempts=$(result_of "$step" | jq '.attempts + 1')
+    truncate --size 0 "$out/$step.log" "$out/$step.figures"
+    # This stays if the run is killed.
+    record interrupted 0 "$attempts"
+    echo "$step: running; the log is $out/$step.log"
+    # The step gets a process group of its own, so that it can be stopped when only this script gets a signal.
+    set -m
+    (
+        # A result stands for the whole step, so the variables that would narrow it are dropped.
+        unset MAKEFLAGS BUGS CELLS CHANGES FIRST_SEED FULL GO_ON LAYOUTS LINTS MEASURE MINUTES ONLY RELEASED RELEASES \
+            SCENES SEED SEEDS TARGETS
+        set +m
+        run_step "$step"
+    ) >"$out/$step.log" 2>&1 </dev/null 9>&- &
+    set +m
+    wait $! || result=failed
+    [ "$(digest . "${without_pages[@]}")" = "$sources" ] || result+=", but the sources changed meanwhile"
+    record "$result" $((SECONDS - began)) "$attempts"
+    echo "$step: $result"
+    if [ "$result" != passed ]; then
+        tail -n 30 "$out/$step.log"
+        failed+=("$step")
+    fi
+}
+
+interrupt() {
+    local group
+    # Not SIGINT, which a script that was started in the background ignores, along with its children.
+    for group in $(jobs -p); do kill -TERM -- "-$group" || true; done
+    wait
+    printf '\ninterrupted; run it again to resume\n'
+    exit 130
+}
+
+check_arguments() {
+    local name
+    for name in "$@"; do
+        case $name in
+        -h | --help) echo "usage: $0 [--list | STEP ...]; the steps are: ${steps[*]}" && exit ;;
+        --list) echo "${steps[*]}" && exit ;;
+        esac
+        printf '%s\n' "${steps[@]}" | grep -qxF -- "$name" || {
+            echo "there is no step named $name; choose from: ${steps[*]}" >&2
+            exit 2
+        }
+    done
+}
+
+# run_steps [STEP ...]: runs the named steps, or else each one that has not passed. A failure does not stop the others.
+run_steps() {
+    local line
+    check_arguments "$@"
+    mkdir -p "$out"
+    read_digests
+    choose_seed
+    echo "seed: $seed"
+    trap interrupt INT TERM HUP
+    failed=()
+    for step in "${@:-${steps[@]}}"; do
+        read_digests
+        exec 9>"$out/$step.lock"
+        flock --nonblock 9 || {
+            echo "$step is already running; wait for that run, or stop it" >&2
+            exit 1
+        }
+        if [ $# = 0 ] && [ "$(result_of "$step" | jq --raw-output .result)" = passed ]; then
+            echo "$step: already passed"
+        else
+            attempt
+        fi
+        while IFS= read -r line; do skip "$step" "$line"; done < <(result_of "$step" | jq --raw-output '.skipped[]?')
+    done
+    read_digests
+    write_report
+    cat "$out/results.md"
+    report_skips
+    [ ${#failed[@]} = 0 ] || {
+        echo "to repeat what failed with the same samples: SEED=$seed $0 ${failed[*]}" >&2
+        exit 1
+    }
+    [ $# -gt 0 ] || jq --exit-status .passed "$out/report.json" >/dev/null || {
+        echo "files changed during the run; run it again" >&2
+        exit 1
+    }
+}
