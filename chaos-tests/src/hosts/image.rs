@@ -8,7 +8,7 @@ use rustix::fs::{FlockOperation, flock};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-/// A Debian suite, chosen for its Erlang.
+/// A Debian suite, and the Erlang that it ships.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Suite {
     /// OTP 25.
@@ -20,6 +20,14 @@ pub enum Suite {
 }
 
 impl Suite {
+    pub fn of_version(version: &str) -> anyhow::Result<Self> {
+        Ok(match version {
+            "12" => Self::Bookworm,
+            "13" => Self::Trixie,
+            _ => bail!("hosts cannot run Debian {version:?}: choose 12 or 13"),
+        })
+    }
+
     pub fn of_otp(otp: u16) -> anyhow::Result<Self> {
         Ok(match otp {
             25 => Self::Bookworm,
@@ -90,31 +98,64 @@ done >Packages
 echo 'deb [trusted=yes] file:/srv/packages ./' >/etc/apt/sources.list
 apt-get -qq update"#;
 
+const MIRROR_SCRIPT: &str = include_str!("mirror.sh");
+
 /// An installed system below a directory.
 #[derive(Debug)]
-pub struct Image(PathBuf);
+pub struct Image {
+    root: PathBuf,
+    has_debian_lists: bool,
+}
 
 impl Image {
     /// The image for hosts. Creating it the first time takes a minute, and the network.
     pub fn ensure(suite: Suite, hosts: &Path) -> anyhow::Result<Self> {
-        install_debian(suite, &PACKAGES, LOCAL_REPOSITORY, hosts, |root| {
-            let path = root.to_str().context("the image's path is not UTF-8")?;
-            sandbox::run_tool("chroot", &[path, "systemctl", "enable", "systemd-networkd.service"])?;
-            // Started only where it is needed: other tests look for open ports.
-            sandbox::run_tool("chroot", &[path, "systemctl", "disable", "ssh.service"])?;
-            // Keeps logs over a power cut.
-            fs::create_dir_all(root.join("var/log/journal"))?;
-            // The console needs no login.
-            sandbox::run_tool("chroot", &[path, "systemctl", "mask", "console-getty.service"])?;
-            sandbox::run_tool("chroot", &[path, "sh", "-ec", LOCAL_REPOSITORY]).map(drop)
-        })
-        .map(Self)
+        let root = install_debian(suite, &PACKAGES, LOCAL_REPOSITORY, hosts, |root| {
+            configure_services(root)?;
+            run_in(root, &["sh", "-ec", LOCAL_REPOSITORY])
+        })?;
+        Ok(Self { root, has_debian_lists: false })
+    }
+
+    /// Like [`Self::ensure`], but apt on the hosts resolves packages from Debian's own lists.
+    pub fn with_debian_lists(suite: Suite, hosts: &Path) -> anyhow::Result<Self> {
+        let root = install_debian(suite, &PACKAGES, MIRROR_SCRIPT, hosts, |root| {
+            configure_services(root)?;
+            run_in(root, &["sh", "-c", MIRROR_SCRIPT, "mirror.sh", suite.name()])
+        })?;
+        Ok(Self { root, has_debian_lists: true })
     }
 
     #[must_use]
     pub fn root(&self) -> &Path {
-        &self.0
+        &self.root
     }
+
+    pub(super) const fn has_debian_lists(&self) -> bool {
+        self.has_debian_lists
+    }
+}
+
+fn configure_services(root: &Path) -> anyhow::Result<()> {
+    run_in(root, &["systemctl", "enable", "systemd-networkd.service"])?;
+    // Started only where it is needed: other tests look for open ports.
+    run_in(root, &["systemctl", "disable", "ssh.service"])?;
+    // Keeps logs over a power cut.
+    fs::create_dir_all(root.join("var/log/journal"))?;
+    // The console needs no login.
+    run_in(root, &["systemctl", "mask", "console-getty.service"])
+}
+
+fn run_in(root: &Path, command: &[&str]) -> anyhow::Result<()> {
+    let path = root.to_str().context("the image's path is not UTF-8")?;
+    sandbox::run_tool("chroot", &[&[path], command].concat()).map(drop)
+}
+
+/// The Debian mirror that this machine's apt uses. Without one, as on Ubuntu, debootstrap uses its default.
+fn configured_mirror() -> Option<String> {
+    let query = ["indextargets", "--format", "$(REPO_URI)", "Label: Debian"];
+    let mirrors = sandbox::run_tool("apt-get", &query).ok()?;
+    mirrors.lines().find(|mirror| mirror.starts_with("http")).map(str::to_owned)
 }
 
 /// Root of a system that can build releases.
@@ -149,7 +190,10 @@ fn install_debian(
         }
         let path = half.to_str().context("the image's path is not UTF-8")?;
         let include = format!("--include={}", packages.join(","));
-        sandbox::run_tool("debootstrap", &["--variant=minbase", &include, suite.name(), path])?;
+        let mirror = configured_mirror();
+        let mut arguments = vec!["--variant=minbase", &include, suite.name(), path];
+        arguments.extend(mirror.as_deref());
+        sandbox::run_tool("debootstrap", &arguments)?;
         expect_valid(&half).with_context(|| format!("cannot get Debian {}", suite.name()))?;
         finish(&half)?;
         fs::remove_dir_all(half.join("var/cache/apt"))?;

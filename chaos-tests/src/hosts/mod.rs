@@ -6,6 +6,8 @@ pub mod audit;
 pub mod cells;
 pub mod chaos;
 pub mod checks;
+pub mod clients;
+pub mod conditions;
 mod deploys;
 mod developer;
 pub mod distribution;
@@ -18,6 +20,7 @@ pub mod image;
 pub mod incidents;
 pub mod install;
 pub mod isolation;
+mod latency;
 pub mod moves;
 pub mod network;
 pub mod overlap;
@@ -31,6 +34,7 @@ mod settings;
 pub mod setup;
 pub mod smoke;
 pub mod takeover;
+pub mod ufw;
 pub mod upgrade;
 pub mod walk;
 
@@ -39,6 +43,8 @@ use crate::ctl::{Ctl, StatusJson};
 use crate::history::{Call, History, Recorder};
 use crate::{variables, wait};
 use anyhow::{Context as _, ensure};
+use conditions::HostConditions;
+use futures::future::try_join_all;
 use host::{ContainerHost, Disks};
 use image::Image;
 use sandbox::Sandbox;
@@ -68,6 +74,8 @@ pub struct ContainerHosts {
     history: History,
     /// Relays that delay what a host sends, by host.
     delayed: BTreeMap<usize, network::DelayRelay>,
+    conditions: HostConditions,
+    has_debian_lists: bool,
 }
 
 impl ContainerHosts {
@@ -92,7 +100,30 @@ impl ContainerHosts {
             recorder,
             history,
             delayed: BTreeMap::new(),
+            conditions: HostConditions::default(),
+            has_debian_lists: image.has_debian_lists(),
         })
+    }
+
+    /// Call this once, before a scene starts. The conditions also apply to hosts that reboot or are replaced.
+    pub async fn set_conditions(&mut self, conditions: HostConditions) -> anyhow::Result<()> {
+        if let Some(round_trip) = conditions.round_trip {
+            network::delay_clients(round_trip)?;
+        }
+        self.conditions = conditions;
+        self.enable_ufw().await
+    }
+
+    #[must_use]
+    pub const fn conditions(&self) -> &HostConditions {
+        &self.conditions
+    }
+
+    async fn enable_ufw(&self) -> anyhow::Result<()> {
+        if let Some(scope) = self.conditions.ufw {
+            try_join_all(self.hosts.iter().map(|host| ufw::enable(host, scope))).await?;
+        }
+        Ok(())
     }
 
     /// Destroys every host with all its files, and boots bare ones with the same names and addresses.
@@ -104,7 +135,7 @@ impl ContainerHosts {
         self.hosts.clear();
         directories.iter().try_for_each(std::fs::remove_dir_all)?;
         self.hosts = boot_new(image, self.sandbox.directory(), size, Disks::Small).await?;
-        Ok(())
+        self.enable_ufw().await
     }
 
     #[must_use]

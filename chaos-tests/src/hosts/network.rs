@@ -3,7 +3,7 @@
 
 use super::host::ContainerHost;
 use super::install::PORT;
-use super::{ContainerHosts, sandbox};
+use super::{ContainerHosts, latency, sandbox};
 use anyhow::{Context as _, ensure};
 use socket2::{Domain, Protocol, Socket, Type};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -15,7 +15,10 @@ use tokio::task::JoinSet;
 
 pub(super) const CLUSTER_BRIDGE: &str = "cluster";
 
-pub(super) const PUBLIC_BRIDGE: &str = "public";
+const PUBLIC_BRIDGE: &str = "public";
+
+/// The part of the public network that has the clients and laptops, if their packets are delayed.
+const DISTANT_BRIDGE: &str = "distant";
 
 #[must_use]
 pub const fn cluster_address(number: u8) -> Ipv4Addr {
@@ -52,6 +55,23 @@ pub(super) fn make_networks() -> anyhow::Result<()> {
         ip(&["addr", "add", &format!("{address}/24"), "dev", bridge])?;
     }
     Ok(())
+}
+
+/// Moves the harness's public address behind a link with this round trip.
+pub(super) fn delay_clients(round_trip: Duration) -> anyhow::Result<()> {
+    let address = format!("{}/24", public_address(HARNESS));
+    ip(&["addr", "delete", &address, "dev", PUBLIC_BRIDGE])?;
+    // Linux answers ARP for its addresses on every interface, which would let hosts bypass the delay.
+    ip(&["link", "set", PUBLIC_BRIDGE, "arp", "off"])?;
+    // Without a fixed MAC address, a bridge may change it when a laptop joins.
+    ip(&["link", "add", DISTANT_BRIDGE, "address", "02:00:00:00:00:fe", "up", "type", "bridge"])?;
+    ip(&["addr", "add", &address, "dev", DISTANT_BRIDGE])?;
+    latency::join_bridges(PUBLIC_BRIDGE, DISTANT_BRIDGE, round_trip)
+}
+
+/// The bridge that laptops connect to.
+pub(super) const fn client_bridge(hosts: &ContainerHosts) -> &'static str {
+    if hosts.conditions().round_trip.is_some() { DISTANT_BRIDGE } else { PUBLIC_BRIDGE }
 }
 
 /// Connects a host's link to the public network.

@@ -14,7 +14,7 @@ use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Images and runs are kept here.
-const HOSTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/hosts");
+pub(crate) const HOSTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/hosts");
 
 /// Releases are built here, and the systems that build them are kept here.
 pub(crate) const ZOO: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/zoo");

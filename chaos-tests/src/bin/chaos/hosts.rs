@@ -1,16 +1,19 @@
 //! Boots real systemd hosts in namespaces of their own, plays a scene on them, and removes them.
 
 use crate::common::{self, Options};
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use chaos_tests::artifacts::{Binaries, ElixirSamples, Samples, choirs};
 use chaos_tests::hosts::cells::Cell;
 use chaos_tests::hosts::chaos::{self, ChaosOptions};
+use chaos_tests::hosts::clients::ClientProgram;
+use chaos_tests::hosts::conditions::HostConditions;
 use chaos_tests::hosts::faults::HostFault;
 use chaos_tests::hosts::host::Disks;
 use chaos_tests::hosts::image::{Image, Suite, build_root};
 use chaos_tests::hosts::incidents::{self, Incident};
 use chaos_tests::hosts::sandbox;
 use chaos_tests::hosts::setup::builder::Downloads;
+use chaos_tests::hosts::ufw::UfwScope;
 use chaos_tests::hosts::walk::{self, WalkOptions};
 use chaos_tests::hosts::{
     ContainerHosts, ansible, audit, distribution, moves, overlap, proxy, recovery, rotation, servicing,
@@ -36,6 +39,22 @@ pub(crate) struct Arguments {
     /// Write the figures to this file
     #[arg(long, global = true, value_name = "FILE")]
     report: Option<PathBuf>,
+    /// Boot Debian 12 or 13, and install packages from Debian's own lists [default: 12, with a small local repository]
+    #[arg(long, global = true, value_name = "VERSION", value_parser = Suite::of_version)]
+    debian: Option<Suite>,
+    /// Delay the packets of clients and laptops by this round trip, such as 80
+    #[arg(long, global = true, value_name = "MS", value_parser = clap::value_parser!(u64).range(1..))]
+    round_trip_ms: Option<u64>,
+    /// Limit what laptops send to this many kbit/s, such as 1000
+    #[arg(long, global = true, value_name = "RATE", value_parser = clap::value_parser!(u32).range(1..))]
+    uplink_kbit: Option<u32>,
+    /// Install ufw from Debian's own lists, deny by default, and limit ssh; without a value, the scope is `public`
+    #[arg(long, global = true, value_name = "SCOPE")]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "public")]
+    ufw: Option<UfwScope>,
+    /// Also visit the app behind the proxy with these programs, separated by commas
+    #[arg(long, global = true, value_name = "PROGRAMS", value_delimiter = ',')]
+    clients: Vec<ClientProgram>,
 }
 
 #[derive(Clone, Debug, Subcommand)]
@@ -129,6 +148,8 @@ enum Scene {
         #[arg(long)]
         full: bool,
     },
+    /// Check Debian 13, latency, a slow uplink, ufw, curl and Chromium, and deploy with all of them; on three hosts
+    Realistic,
     /// Adopt another user's VM and a unit, allow a low port, and crash at boot; on two hosts
     Takeover,
     /// Misconfigure one host, and check that the audit finds each exposure
@@ -164,8 +185,50 @@ impl Arguments {
         otp.map(Suite::of_otp).transpose()
     }
 
+    fn host_suite(&self) -> anyhow::Result<Suite> {
+        let default = if matches!(self.scene, Scene::Realistic) { Suite::Trixie } else { Suite::Bookworm };
+        Ok(self.debian.or(self.suite()?).unwrap_or(default))
+    }
+
+    fn image(&self) -> anyhow::Result<Image> {
+        let suite = self.host_suite()?;
+        if self.debian.is_some() || self.conditions().ufw.is_some() {
+            return Image::with_debian_lists(suite, Path::new(common::HOSTS));
+        }
+        common::image(Some(suite))
+    }
+
+    fn conditions(&self) -> HostConditions {
+        let chosen = HostConditions {
+            round_trip: self.round_trip_ms.map(Duration::from_millis),
+            uplink_kbit: self.uplink_kbit,
+            ufw: self.ufw,
+            clients: self.clients.clone(),
+        };
+        if matches!(self.scene, Scene::Realistic) { chosen.or_realistic() } else { chosen }
+    }
+
+    /// Refuses options that the scene would ignore, because its result would seem to cover them.
+    fn check_options(&self) -> anyhow::Result<()> {
+        let has_laptop = matches!(self.scene, Scene::Setup { .. } | Scene::Builder { .. } | Scene::Realistic);
+        ensure!(
+            has_laptop || self.uplink_kbit.is_none(),
+            "this scene has no laptop; use --uplink-kbit with `setup`, `builder` or `realistic`"
+        );
+        let has_visitors =
+            matches!(self.scene, Scene::Proxy { .. } | Scene::Https { full: true } | Scene::Realistic);
+        ensure!(
+            has_visitors || self.clients.is_empty(),
+            "this scene sends no load through the proxy; use --clients with `proxy`, `https --full` or `realistic`"
+        );
+        if let Some(suite) = self.suite()? {
+            ensure!(suite == self.host_suite()?, "--otp and --debian choose different systems; remove one");
+        }
+        Ok(())
+    }
+
     fn downloads(&self) -> anyhow::Result<Downloads> {
-        Downloads::ensure(self.suite()?.unwrap_or(Suite::Bookworm), Path::new(common::ZOO))
+        Downloads::ensure(self.host_suite()?, Path::new(common::ZOO))
     }
 
     /// The zoo has the same systems to build with.
@@ -192,11 +255,15 @@ pub(crate) fn main(options: &Options, arguments: &Arguments) -> anyhow::Result<b
 
 /// Needs the machine's own network, so it runs before the sandbox is entered.
 fn prepare(arguments: &Arguments) -> anyhow::Result<()> {
+    arguments.check_options()?;
     common::require_hosts()?;
+    for program in arguments.conditions().clients {
+        program.require()?;
+    }
     if let Some(why) = ansible::missing().filter(|_| matches!(arguments.scene, Scene::Ansible)) {
         bail!("{why}");
     }
-    common::image(arguments.suite()?)?;
+    arguments.image()?;
     if matches!(arguments.scene, Scene::Builder { .. }) {
         arguments.downloads()?;
     }
@@ -204,7 +271,10 @@ fn prepare(arguments: &Arguments) -> anyhow::Result<()> {
     runtime.block_on(async {
         Samples::shared().await?;
         arguments.choirs().await?;
-        if matches!(arguments.scene, Scene::Proxy { .. } | Scene::Https { .. } | Scene::Idle { .. }) {
+        if matches!(
+            arguments.scene,
+            Scene::Proxy { .. } | Scene::Https { .. } | Scene::Idle { .. } | Scene::Realistic
+        ) {
             Samples::proxied().await?;
         }
         ElixirSamples::shared().await.map(drop)
@@ -212,7 +282,8 @@ fn prepare(arguments: &Arguments) -> anyhow::Result<()> {
 }
 
 async fn run(options: &Options, arguments: &Arguments) -> anyhow::Result<bool> {
-    let (image, samples) = (common::image(arguments.suite()?)?, Samples::shared().await?);
+    let image = arguments.image()?;
+    let samples = Samples::shared().await?;
     let mut hosts = common::boot(options, &image, arguments.hosts, Disks::Small).await?;
     let played = play(arguments, &mut hosts, &image, &samples).await;
     if let Err(error) = &played {
@@ -233,6 +304,7 @@ async fn play(
     image: &Image,
     samples: &Samples,
 ) -> anyhow::Result<RunReport> {
+    hosts.set_conditions(arguments.conditions()).await?;
     let mut report = RunReport::default();
     match &arguments.scene {
         Scene::Check => {}
@@ -286,6 +358,11 @@ async fn play(
         Scene::Https { full } => report.extend(
             Box::pin(proxy::https::play(hosts, &Samples::proxied().await?, *full, Show::Stdout)).await?,
         ),
+        Scene::Realistic => {
+            let samples = Samples::proxied().await?;
+            let scene = proxy::realistic::play(hosts, arguments.host_suite()?, &samples, Show::Stdout);
+            report.extend(Box::pin(scene).await?);
+        }
         Scene::Servicing => report.extend(servicing::play(hosts, samples, Show::Stdout).await?),
         Scene::Distribution { ipv6, .. } => {
             report.extend(distribution::play(hosts, &arguments.choirs().await?, *ipv6, Show::Stdout).await?)

@@ -119,6 +119,13 @@ pub(super) async fn wait_until_healthy(hosts: &ContainerHosts) -> anyhow::Result
     .await
 }
 
+/// The length and the CRC-32 of an upload, as the app computes them.
+pub(super) fn checksum(body: &[u8]) -> String {
+    let mut crc = flate2::Crc::new();
+    crc.update(body);
+    format!("{}-{}", body.len(), crc.sum())
+}
+
 /// The app's directory `DATA`, as seen from outside until the host reboots.
 pub(super) fn data(host: &ContainerHost) -> anyhow::Result<PathBuf> {
     host.path(&format!("/var/lib/relupd-app/{APP}"))

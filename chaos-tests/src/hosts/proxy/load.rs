@@ -4,6 +4,7 @@ use super::app::{self, REQUESTS_LOG};
 use super::client::{Body, Client, DOMAIN, Protocol, Reply};
 use super::tally::{Figures, Tally, WEBSOCKETS};
 use super::tls::Trust;
+use super::visitors::Visitors;
 use super::websockets;
 use crate::hosts::ContainerHosts;
 use crate::report::Show;
@@ -21,10 +22,15 @@ use tokio::sync::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// Requests in a second, to all hosts together. Stylesheets come on top.
-const RATE: u32 = 300;
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LoadProfile {
+    /// Requests in a second, to all hosts together. Stylesheets come on top.
+    pub(super) rate: u32,
+    /// The bytes in a small, a medium and a large upload.
+    pub(super) upload_sizes: [usize; 3],
+}
 
-const UPLOAD_SIZES: [usize; 3] = [200, 100_000, 3_000_000];
+const FULL_LOAD: LoadProfile = LoadProfile { rate: 300, upload_sizes: [200, 100_000, 3_000_000] };
 
 const PROTOCOLS: [Protocol; 3] = [Protocol::KeepAlive, Protocol::NewConnection, Protocol::Http2];
 
@@ -33,6 +39,7 @@ pub(super) struct Load {
     stopping: CancellationToken,
     requests: JoinSet<()>,
     websockets: JoinSet<()>,
+    visitors: Visitors,
 }
 
 struct Shared {
@@ -49,7 +56,6 @@ struct Target {
 
 struct Upload {
     body: Bytes,
-    /// The length and the CRC-32, as the app computes them.
     checksum: String,
 }
 
@@ -62,7 +68,20 @@ enum Call<'a> {
 }
 
 impl Load {
-    pub(super) fn start(hosts: &ContainerHosts, trust: Option<&Trust>, show: Show) -> anyhow::Result<Self> {
+    pub(super) async fn start(
+        hosts: &ContainerHosts,
+        trust: Option<&Trust>,
+        show: Show,
+    ) -> anyhow::Result<Self> {
+        Self::start_with(FULL_LOAD, hosts, trust, show).await
+    }
+
+    pub(super) async fn start_with(
+        profile: LoadProfile,
+        hosts: &ContainerHosts,
+        trust: Option<&Trust>,
+        show: Show,
+    ) -> anyhow::Result<Self> {
         // Each held HTTP/1.1 request has a connection, and a long hold has more than the usual limit of 1,024.
         let maximum = getrlimit(Resource::Nofile).maximum;
         setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
@@ -71,7 +90,9 @@ impl Load {
         for (host, (name, address)) in hosts.all().iter().zip(hosts.apps()) {
             targets.push(Target { name, client: Client::new(address, trust), data: app::data(host)? });
         }
-        let (uploads, tally) = (UPLOAD_SIZES.map(Upload::new), Arc::new(Mutex::new(Tally::new(show))));
+        let uploads = profile.upload_sizes.map(Upload::new);
+        let tally = Arc::new(Mutex::new(Tally::new(show)));
+        let visitors = Box::pin(Visitors::start(hosts, trust.is_some(), &tally)).await?;
         let (mut requests, mut websockets) = (JoinSet::new(), JoinSet::new());
         for (_, (Target { name, data, .. }, (_, address))) in
             (0..WEBSOCKETS).zip(targets.iter().zip(hosts.apps()).cycle())
@@ -84,8 +105,8 @@ impl Load {
             ));
         }
         let (shared, stopping) = (Arc::new(Shared { targets, uploads, tally }), CancellationToken::new());
-        requests.spawn(start_requests(Arc::clone(&shared), stopping.clone()));
-        Ok(Self { shared, stopping, requests, websockets })
+        requests.spawn(start_requests(Arc::clone(&shared), profile.rate, stopping.clone()));
+        Ok(Self { shared, stopping, requests, websockets, visitors })
     }
 
     /// The clients wait while this is held.
@@ -95,14 +116,17 @@ impl Load {
 
     /// Waits for the open requests. There must have been `at_least` requests in all.
     pub(super) async fn stop(self, prefix: &str, at_least: u64) -> anyhow::Result<Figures> {
-        let Self { shared, stopping, requests, mut websockets } = self;
+        let Self { shared, stopping, requests, mut websockets, visitors } = self;
         stopping.cancel();
+        let visits = visitors.stop(prefix).await;
         requests.join_all().await;
         websockets.shutdown().await;
         let logs = shared.targets.iter().map(|target| app::read_log(&target.data, REQUESTS_LOG));
         let logged = logs.collect::<anyhow::Result<String>>()?;
         let tally = shared.tally.lock().await;
-        tally.figures(prefix, &logged, at_least)
+        let mut figures = tally.figures(prefix, &logged, at_least)?;
+        figures.requests.extend(visits);
+        Ok(figures)
     }
 }
 
@@ -110,15 +134,14 @@ impl Upload {
     fn new(size: usize) -> Self {
         let mut body = vec![0; size];
         blake3::Hasher::new().finalize_xof().fill(&mut body);
-        let mut crc = flate2::Crc::new();
-        crc.update(&body);
-        Self { body: body.into(), checksum: format!("{size}-{}", crc.sum()) }
+        let checksum = app::checksum(&body);
+        Self { body: body.into(), checksum }
     }
 }
 
-async fn start_requests(shared: Arc<Shared>, stopping: CancellationToken) {
+async fn start_requests(shared: Arc<Shared>, rate: u32, stopping: CancellationToken) {
     let (mut random, mut open) = (StdRng::seed_from_u64(0), JoinSet::new());
-    let mut ticks = tokio::time::interval(Duration::from_secs(1) / RATE);
+    let mut ticks = tokio::time::interval(Duration::from_secs(1) / rate);
     while !stopping.is_cancelled() {
         ticks.tick().await;
         let host = random.random_range(0..shared.targets.len());

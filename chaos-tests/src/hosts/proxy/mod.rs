@@ -8,10 +8,12 @@ pub mod https;
 pub mod idle;
 mod load;
 mod moving;
+pub mod realistic;
 mod steps;
 mod tally;
 mod throughput;
 mod tls;
+mod visitors;
 mod websockets;
 
 use super::ContainerHosts;
@@ -62,7 +64,8 @@ async fn roll_under_load(
     requests: u64,
     checks: &mut Checks,
 ) -> anyhow::Result<Vec<Figure>> {
-    let (load, mut steps) = (Load::start(hosts, None, checks.show)?, Steps::new(hosts));
+    let load = Load::start(hosts, None, checks.show).await?;
+    let mut steps = Steps::new(hosts);
     for (number, step) in ROUND.into_iter().cycle().enumerate() {
         if number >= ROUND.len() && load.tally().await.requests >= requests {
             break;

@@ -168,7 +168,7 @@ impl<'h> Steps<'h> {
     }
 }
 
-fn expect(
+pub(super) fn expect(
     RolloutJson { summary, nodes, .. }: &RolloutJson,
     method: Method,
     phase: &str,

@@ -2,8 +2,7 @@
 
 use crate::checkout::Checkout;
 use crate::hosts::host::ContainerHost;
-use crate::hosts::network::{self, PUBLIC_BRIDGE};
-use crate::hosts::{ContainerHosts, sandbox};
+use crate::hosts::{ContainerHosts, network, sandbox};
 use crate::wait;
 use anyhow::{Context as _, ensure};
 use std::fs;
@@ -31,15 +30,15 @@ pub(super) const fn public(number: u8) -> Ipv4Addr {
     Ipv4Addr::new(203, 0, 113, number)
 }
 
-pub(super) struct Laptop {
-    pub(super) checkout: Checkout,
+pub(in crate::hosts) struct Laptop {
+    pub(in crate::hosts) checkout: Checkout,
     /// Holds the namespaces.
     _machine: Child,
 }
 
 impl Laptop {
     /// `number` is the last part of its address.
-    pub(super) async fn boot(hosts: &ContainerHosts, number: u8) -> anyhow::Result<Self> {
+    pub(in crate::hosts) async fn boot(hosts: &ContainerHosts, number: u8) -> anyhow::Result<Self> {
         let home = hosts.directory().join(format!("laptop-{number}"));
         let mut checkout = Checkout::of_hello(&home, &std::path::absolute(hosts.relupctl())?).await?;
         // ssh finds the home directory in the password file.
@@ -53,7 +52,8 @@ impl Laptop {
         wait::until("the laptop is up", PATIENCE, async || Ok(home.join("booted").exists().then_some(())))
             .await?;
         let pid = machine.id().context("the laptop has exited")?;
-        let link = format!("laptop{number} master {PUBLIC_BRIDGE} up type veth peer eth0 netns {pid}");
+        let bridge = network::client_bridge(hosts);
+        let link = format!("laptop{number} master {bridge} up type veth peer eth0 netns {pid}");
         sandbox::run_tool("ip", &["link", "add"].into_iter().chain(link.split(' ')).collect::<Vec<_>>())?;
         checkout.machine = Some(pid);
         let address = public(number);
@@ -62,6 +62,11 @@ impl Laptop {
         checkout
             .shell(&format!("chmod +x ~/bin/ssh; ip link set lo up; ip address add {address}/24 dev eth0; ip link set eth0 up"))
             .await?;
+        if let Some(rate) = hosts.conditions().uplink_kbit {
+            // Like a home router, the link queues packets for a while before it drops any.
+            let limit = format!("tc qdisc add dev eth0 root tbf rate {rate}kbit burst 8kb latency 400ms");
+            checkout.shell(&limit).await.context("cannot limit the uplink; the kernel needs sch_tbf")?;
+        }
         Ok(Self { checkout, _machine: machine })
     }
 

@@ -2,7 +2,7 @@
 
 pub mod builder;
 mod ci;
-mod laptop;
+pub(super) mod laptop;
 mod proxy;
 
 use super::{ContainerHosts, network};

@@ -142,7 +142,7 @@ async fn renew_under_load(
     trust: &Trust,
     show: Show,
 ) -> anyhow::Result<Vec<Figure>> {
-    let load = Load::start(hosts, Some(trust), show)?;
+    let load = Load::start(hosts, Some(trust), show).await?;
     let send_more = async || {
         let wanted = load.tally().await.requests + REQUESTS;
         wait::until("clients send requests", PATIENCE, async || {

@@ -27,8 +27,10 @@ struct Scene<'a> {
 pub async fn play(hosts: &ContainerHosts, downloads: &Downloads, show: Show) -> anyhow::Result<()> {
     ensure!(hosts.all().len() == 3, "this scene needs three hosts");
     let server = Server::start(downloads, hosts.directory().join("served")).await?;
-    for host in hosts.all() {
-        host.write("/etc/apt/sources.list", &server.apt_source())?;
+    if !hosts.has_debian_lists {
+        for host in hosts.all() {
+            host.write("/etc/apt/sources.list", &server.apt_source())?;
+        }
     }
     let scene = Scene { hosts, laptop: prepare(hosts).await?, server };
     let hide = "for directory in /usr/lib/erlang /usr/lib/elixir; do mount -t tmpfs none $directory; done";
