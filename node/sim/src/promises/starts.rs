@@ -2,7 +2,8 @@
 //! compares the states before and after one entry.
 
 use super::{Violation, broken};
-use relupd_core::spec::{AppSpec, UpgradePolicy};
+use relupd_core::format::Format;
+use relupd_core::spec::{AppSpec, GateAction, Signal, UpgradePolicy};
 use relupd_core::state::command::{Applied, Command};
 use relupd_core::state::purpose::Purpose;
 use relupd_core::state::rejection::Rejection;
@@ -20,6 +21,20 @@ fn is_same(one: &AppSpec, other: &AppSpec) -> bool {
     one == other || *one == AppSpec { secrets: one.secrets.clone(), ..other.clone() }
 }
 
+/// Whether five keys that format 13 gives other defaults are now set to their earlier values, and nothing else differs.
+fn keeps_old_defaults(before: &AppSpec, after: &AppSpec) -> bool {
+    let mut expected = before.clone();
+    expected.upgrade.explicit = after.upgrade.explicit;
+    let gates = expected.upgrade.gates.get_or_insert_default();
+    for signal in [Signal::ServerErrors, Signal::Latency] {
+        gates.actions.entry(signal).or_insert(GateAction::Warn);
+    }
+    *after == expected
+        && after.upgrade.chosen_for_unhealthy().is_some()
+        && after.upgrade.chosen_for_unreachable().is_some()
+        && after.upgrade.chosen_for_old_code().is_some()
+}
+
 /// A deploy that is only planned, or whose start is rejected, changes nothing. One that rolls back leaves its spec
 /// applied.
 pub(super) fn a_spec_changes_only_when_it_is_applied_or_its_deploy_starts(
@@ -32,10 +47,12 @@ pub(super) fn a_spec_changes_only_when_it_is_applied_or_its_deploy_starts(
         (Command::ApplyApp { spec }, Ok(_)) => Some(spec),
         _ => started(outcome, after).and_then(|rollout| Some(&rollout.plan.proposal.as_ref()?.spec)),
     };
+    let skips_format_13 = before.format < Format::OF_0_4 && after.format > Format::OF_0_4;
+    let matches = if skips_format_13 { keeps_old_defaults } else { is_same };
     after.apps.iter().find_map(|(name, app)| {
         let expected =
             brought.filter(|spec| spec.name == *name).or_else(|| Some(&before.apps.get(name)?.spec));
-        (!expected.is_some_and(|expected| is_same(expected, &app.spec)))
+        (!expected.is_some_and(|expected| matches(expected, &app.spec)))
             .then(|| broken("proposal", format!("after {command:?}, the spec of {name} is {:?}", app.spec)))
     })
 }

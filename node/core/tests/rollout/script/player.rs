@@ -180,6 +180,10 @@ impl Player {
             Origin::CreatedIn(format) => self.world = World::with_releases(format, spec, &versions),
             Origin::RaisedTo(format) => {
                 self.world = World::with_releases(Format::FIRST, spec, &versions);
+                // A raise that skips format 13 would keep the old defaults, and the scripts show the current ones.
+                if format > Format::OF_0_4 {
+                    raise_format(&mut self.world, Format::OF_0_4);
+                }
                 raise_format(&mut self.world, format);
             }
         }
