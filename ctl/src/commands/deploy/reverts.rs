@@ -15,13 +15,36 @@ pub(super) fn warning(
     changed_keys: &[String],
 ) -> Option<String> {
     let then = project.at_commit(&deployed.id)?.select(environment).ok()?;
-    let keys = unchanged(changed_keys, &then.text.parse().ok()?, &selected.text.parse().ok()?);
-    (!keys.is_empty()).then(|| {
-        format!(
-            "this undoes changes to the spec that were made after the deployed commit: {}",
-            keys.join(", ")
-        )
-    })
+    describe(changed_keys, &then.text.parse().ok()?, &selected.text.parse().ok()?)
+}
+
+/// Raising the format from 12 or older sets these in the cluster's spec, so they may be nobody's change.
+const SET_BY_A_RAISE: [&str; 5] = [
+    "upgrade.already_unhealthy",
+    "upgrade.gates.http_5xx",
+    "upgrade.gates.latency",
+    "upgrade.old_code",
+    "upgrade.unreachable",
+];
+
+fn describe(changed_keys: &[String], then: &Table, now: &Table) -> Option<String> {
+    let is_reset = |key: &&str| SET_BY_A_RAISE.contains(key) && value(now, key).is_none();
+    let (reset, undone): (Vec<_>, Vec<_>) =
+        unchanged(changed_keys, then, now).into_iter().partition(is_reset);
+    let mut parts = Vec::new();
+    if !undone.is_empty() {
+        let keys = undone.join(", ");
+        parts.push(format!(
+            "this undoes changes to the spec that were made after the deployed commit: {keys}"
+        ));
+    }
+    if !reset.is_empty() {
+        parts.push(format!(
+            "the spec does not set these keys, so they change to their defaults: {}",
+            reset.join(", ")
+        ));
+    }
+    (!parts.is_empty()).then(|| parts.join("; "))
 }
 
 fn unchanged<'k>(keys: &'k [String], then: &Table, now: &Table) -> Vec<&'k str> {
@@ -40,6 +63,16 @@ fn value<'t>(table: &'t Table, key: &str) -> Option<&'t Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_default_that_a_raise_has_kept_is_not_blamed_on_a_colleague() {
+        let file = Table::new();
+        let warning = describe(&["upgrade.old_code".to_owned()], &file, &file).unwrap();
+        assert_eq!(
+            warning,
+            "the spec does not set these keys, so they change to their defaults: upgrade.old_code"
+        );
+    }
 
     #[test]
     fn a_key_that_this_checkout_did_not_change_was_changed_elsewhere() {

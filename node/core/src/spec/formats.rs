@@ -12,6 +12,9 @@ use crate::{Message, message};
 /// A key as messages name it, its first format, and whether a spec uses it.
 type Key = (&'static str, Format, fn(&AppSpec) -> bool);
 
+/// Leaving this key out needs a newer format, so its remedy is to add it.
+const NO_ROOT: &str = "set `root`";
+
 /// Everything that format 1 lacks, in any order. The keys of `[upgrade.checks]` have the formats of their checks.
 const KEYS: &[Key] = &[
     ("`keep`", Change::Removals.since(), |spec| spec.keep.is_some()),
@@ -23,7 +26,7 @@ const KEYS: &[Key] = &[
     ("double braces that are not a node variable", Format::OF_0_2, |spec| {
         !spec.templates().all(|text| reads_the_same_in_format_1(text))
     }),
-    ("the default `root` (set one)", Change::Deploys.since(), AppSpec::follows_setup),
+    (NO_ROOT, Change::Deploys.since(), AppSpec::follows_setup),
     ("`health.check.headers`", Format::OF_0_3, |spec| {
         probes(spec).any(|probe| matches!(probe, Probe::Http { headers, .. } if !headers.is_empty()))
     }),
@@ -65,10 +68,14 @@ impl AppSpec {
         if self.listen.is_some() && !format.has(ports) {
             keys.extend(self.keys_that_need_ports().into_iter().map(str::to_owned));
         }
+        let mut remedies: Vec<String> = keys.extract_if(.., |key| key == NO_ROOT).collect();
+        if !keys.is_empty() {
+            remedies.push(format!("remove from the spec: {}", keys.join(", ")));
+        }
         Err(message!(
             "the spec requires format {}, but the cluster uses format {format}", self.format();
-            hint: "upgrade relupd on every node, then run `relupctl cluster raise-format`; until then, remove from the \
-                   spec: {}", keys.join(", ")
+            hint: "upgrade relupd on every node, then run `relupctl cluster raise-format`; until then, {}",
+            remedies.join(", and ")
         ))
     }
 
@@ -160,5 +167,12 @@ mod tests {
         assert!(named(Format::OF_0_3).ends_with(&format!("spec: {of_13}")), "{}", named(Format::OF_0_3));
         assert!(named(Format::OF_0_2).ends_with(&format!("spec: `upgrade.safe_modules`, {of_13}")));
         spec.check_format(Format::OF_0_4).unwrap();
+    }
+
+    #[test]
+    fn a_refusal_asks_for_a_missing_root() {
+        let refusal =
+            parse("name = 'shop'\nkeep = 5").unwrap().check_format(Format::FIRST).unwrap_err().line();
+        assert!(refusal.ends_with("set `root`, and remove from the spec: `keep`"), "{refusal}");
     }
 }

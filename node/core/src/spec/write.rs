@@ -12,16 +12,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use toml::{Table, Value};
 
-/// Applying the result in a cluster of this format changes no behavior. Before format 13, it has every key.
-#[must_use]
-pub fn to_toml_in(spec: &AppSpec, format: Format) -> String {
-    if format.has(Change::FailingFirst) { to_toml(spec) } else { write(spec, upgrade(&spec.upgrade)) }
-}
-
-/// Five keys change how deploys behave even if they are set to their stored default, so they are written only if the
-/// spec sets them.
+/// The text for a cluster of the newest format.
 #[must_use]
 pub fn to_toml(spec: &AppSpec) -> String {
+    to_toml_in(spec, Format::NEWEST)
+}
+
+/// Applying the result in a cluster of this format gives the same spec. Five keys change how deploys behave even if they
+/// are set to their stored default, so they are written only if the spec sets them, or if the format cannot tell.
+#[must_use]
+pub fn to_toml_in(spec: &AppSpec, format: Format) -> String {
     let policy = &spec.upgrade;
     let mut table = upgrade(policy);
     let unset = [
@@ -29,7 +29,9 @@ pub fn to_toml(spec: &AppSpec) -> String {
         ("unreachable", policy.chosen_for_unreachable().is_none()),
         ("old_code", policy.chosen_for_old_code().is_none()),
     ];
-    table.retain(|key, _| !unset.contains(&(key, true)));
+    if format.has(Change::FailingFirst) {
+        table.retain(|key, _| !unset.contains(&(key, true)));
+    }
     if let (Some(Value::Table(written)), Some(gates)) = (table.get_mut("gates"), &policy.gates) {
         for signal in
             Signal::ALL.iter().filter(|signal| signal.shows_outages() && !gates.actions.contains_key(signal))
