@@ -174,13 +174,13 @@ walk: setup hosts
 
 # Injects a fault at every point of every upgrade and rollback on one node, with real VMs. Power cuts need root.
 # Release layouts: whole (a directory each), shared (one lib/, as in 0.1.0), and mixed (from shared to whole).
-# SEED picks the cells. Only a debug build has fail points, so times are not judged.
+# SEED picks the cells.
 # Running every cell takes hours: make crash-matrix CELLS=
 LAYOUTS ?= whole shared mixed
 CELLS ?= 160
 crash-matrix: setup debug
 	ended=0; for layout in $(LAYOUTS); do \
-		./target/debug/chaos crash $(if $(SEED),--seed $(SEED)) --layout $$layout --directory target/crash-matrix/$$layout \
+		./target/debug/chaos crash $(MEASURE) $(if $(SEED),--seed $(SEED)) --layout $$layout --directory target/crash-matrix/$$layout \
 			$(if $(CELLS),--cells $(CELLS),--hangs 100) || ended=1; \
 	done; exit $$ended
 

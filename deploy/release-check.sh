@@ -72,10 +72,10 @@ step_sim() {
     make sim-bugs BUGS="${picked[*]}"
 }
 
-# The other steps cover the slow tests on hosts, of crash cells and of changes.
+# This leaves out the tests that repeat another step, and one that would take too long.
 step_slow() {
     sample 8 < <(cargo nextest list --workspace --all-features --run-ignored only --message-format oneline \
-        -E 'not (binary(hosts) | test(/^(crash_cells|changes)::|::fifty_hosts/))' | cut -d' ' -f2)
+        -E 'not (binary(hosts) | test(/^crash_cells::|^changes::.*fresh_boot|::fifty_hosts/))' | cut -d' ' -f2)
     ./deploy/test.sh slow --exact "${picked[@]}"
 }
 
@@ -93,7 +93,7 @@ step_faults() {
 
 step_operations() {
     make hosts
-    one_of "5 moves" "5 setup" "3 builder" "5 rotation" "1 audit"
+    one_of "5 moves" "5 setup" "3 builder" "5 rotation" "1 audit" "3 smoke --full"
     hosts "${picked[@]}"
     one_of "3 recovery" "2 recovery" "3 ansible"
     hosts "${picked[@]}"
@@ -105,7 +105,7 @@ step_proxy() {
     make hosts
     hosts 3 proxy --requests 0
     hosts 3 https --full
-    hosts 3 overlap --requests 1
+    hosts 3 overlap --requests 10000
 }
 
 step_realistic() {
@@ -113,10 +113,10 @@ step_realistic() {
     hosts 3 realistic
 }
 
-# crash_cells LAYOUT CELLS HANGS: only the debug build has fail points, so its times are not judged
+# crash_cells LAYOUT CELLS HANGS: only the debug build has fail points
 crash_cells() {
     with_figures "target/crash-matrix/$1/report.json" ./target/debug/chaos crash --directory "target/crash-matrix/$1" \
-        --layout "$1" --cells "$2" --hangs "$3" --seed "$seed"
+        --measure --layout "$1" --cells "$2" --hangs "$3" --seed "$seed"
 }
 
 step_crash() {
@@ -155,6 +155,7 @@ step_figures() {
 step_fuzz() {
     local directory
     make debug
+    rm -rf target/fuzzing/seeds
     escript chaos-tests/fuzz/seeds.escript target/fuzzing/seeds
     # There is a corpus only if `make fuzz` has run here.
     for directory in target/fuzzing/{seeds,corpus}/*; do
@@ -168,4 +169,17 @@ run_step() {
     "step_$1"
 }
 
+# A whole run would notice these only after an hour.
+check_machine() {
+    local missing=()
+    [ "$(id -u)" = 0 ] || missing+=("root, to boot hosts")
+    command -v micromamba >/dev/null || missing+=("micromamba, to install the newest OTP")
+    ./deploy/released.sh "$previous" >/dev/null || missing+=("the commit of $previous")
+    [ ${#missing[@]} = 0 ] || {
+        printf 'the release check needs %s\n' "${missing[@]}" >&2
+        exit 1
+    }
+}
+
+[ $# -gt 0 ] || check_machine
 run_steps "$@"

@@ -20,7 +20,7 @@ if [ ! -e "$folder/Cargo.toml" ]; then
     }
     rm -rf "$folder.new"
     mkdir -p "$folder.new"
-    git archive "$commit" | tar -x -C "$folder.new"
+    git archive "$commit" | tar -xm -C "$folder.new"
     mv "$folder.new" "$folder"
 fi
 [ "${2:-}" = programs ] || { echo "$folder"; exit; }

@@ -4,8 +4,6 @@
 # The caller sets `out`, the directory for logs and results, and `steps`, the names in order. It defines `run_step NAME`,
 # which runs in a subshell and may use `seed` and `with_figures`. Then it calls `run_steps` with its arguments.
 
-# shellcheck source=deploy/skips.sh
-. deploy/skips.sh
 : "${out:?}" "${steps:?}"
 
 # The examples in docs are not pages: they are part of the package.
@@ -25,23 +23,20 @@ read_digests() {
     everything=$(digest .)
 }
 
-# A result holds until this changes. Only the step `docs` depends on the pages.
+# Prints the key under which a step's result is kept. Only the step `docs` depends on the pages.
 inputs_of() {
-    if [ "$1" = docs ]; then echo "$everything"; else echo "$sources-$seed"; fi
+    if [ "$1" = docs ]; then echo "$everything"; else echo "$sources"; fi
 }
 
-# The same sources keep their seed, so that a run resumes with the same samples, and a failed one is not drawn away.
+# The same sources keep their seed, so that a run resumes with the same samples.
 choose_seed() {
     local file=$out/seed-of-$sources
-    if [ -n "${SEED:-}" ]; then
-        [[ $SEED =~ ^[1-9][0-9]{0,8}$ ]] || {
-            echo "SEED must be a number from 1 to 999999999, not '$SEED'" >&2
-            exit 2
-        }
-        echo "$SEED" >"$file"
-    fi
-    [ -s "$file" ] || shuf --input-range 1-999999999 --head-count 1 >"$file"
-    seed=$(<"$file")
+    [[ ${SEED:-1} =~ ^[1-9][0-9]{0,8}$ ]] || {
+        echo "SEED must be a number from 1 to 999999999, not '$SEED'" >&2
+        exit 2
+    }
+    [ -s "$file" ] || echo "${SEED:-$(shuf --input-range 1-999999999 --head-count 1)}" >"$file"
+    run_seed=${SEED:-$(<"$file")}
 }
 
 # with_figures FILE COMMAND...: adds the report that the command writes to FILE to the step's result, even if it fails
@@ -63,12 +58,16 @@ result_of() {
         'map(select(.inputs == $inputs))[0] // {$name, result: "not run", seconds: 0, attempts: 0}' "$file"
 }
 
+skipped_parts() {
+    sed -n 's/^ *SKIPPED:\? //p' "$out/$step.log" | sort -u
+}
+
 # record RESULT SECONDS ATTEMPTS
 record() {
     jq --slurp --arg name "$step" --arg inputs "$(inputs_of "$step")" --arg commit "$(git describe --always --dirty)" \
-        --arg result "$1" --argjson seconds "$2" --argjson attempts "$3" \
-        --arg skipped "$(sed -n 's/^ *SKIPPED:\? //p' "$out/$step.log" | sort -u)" \
-        '{$name, $result, $seconds, $attempts, $commit, $inputs, skipped: ($skipped / "\n"),
+        --arg result "$1" --argjson seconds "$2" --argjson attempts "$3" --argjson seed "$seed" \
+        --arg skipped "$(skipped_parts)" \
+        '{$name, $result, $seconds, $attempts, $seed, $commit, $inputs, skipped: ($skipped / "\n"),
           figures: [.[].figures[]], notes: [.[].notes[]?]}' "$out/$step.figures" >"$out/$step.json.new"
     mv "$out/$step.json.new" "$out/$step.json"
     write_report
@@ -77,7 +76,7 @@ record() {
 write_report() {
     local name
     for name in "${steps[@]}"; do result_of "$name"; done |
-        jq --slurp --arg commit "$(git describe --always --dirty)" --argjson seed "$seed" \
+        jq --slurp --arg commit "$(git describe --always --dirty)" --argjson seed "$run_seed" \
             '{passed: all(.result == "passed"), $commit, $seed, seconds: (map(.seconds) | add), steps: .}' >"$out/report.$$"
     mv "$out/report.$$" "$out/report.json"
     jq --raw-output 'def time: "\(.seconds / 60 | floor)m \(.seconds % 60)s";
@@ -90,10 +89,12 @@ write_report() {
 attempt() {
     local began=$SECONDS result=passed attempts
     attempts=$(result_of "$step" | jq '.attempts + 1')
+    # A retry must not avoid a failing sample, so a step keeps its seed unless SEED names another.
+    seed=${SEED:-$(result_of "$step" | jq ".seed // $run_seed")}
     truncate --size 0 "$out/$step.log" "$out/$step.figures"
     # This stays if the run is killed.
     record interrupted 0 "$attempts"
-    echo "$step: running; the log is $out/$step.log"
+    echo "$step: running with seed $seed; the log is $out/$step.log"
     # The step gets a process group of its own, so that it can be stopped when only this script gets a signal.
     set -m
     (
@@ -105,12 +106,14 @@ attempt() {
     ) >"$out/$step.log" 2>&1 </dev/null 9>&- &
     set +m
     wait $! || result=failed
+    # For the advisories, REQUIRE_ADVISORIES decides.
+    if [ "${CI:-}" = true ] && skipped_parts | grep -v '^advisories:'; then result=failed; fi
     [ "$(digest . "${without_pages[@]}")" = "$sources" ] || result+=", but the sources changed meanwhile"
     record "$result" $((SECONDS - began)) "$attempts"
     echo "$step: $result"
     if [ "$result" != passed ]; then
         tail -n 30 "$out/$step.log"
-        failed+=("$step")
+        failed+=("SEED=$seed $0 $step")
     fi
 }
 
@@ -139,12 +142,11 @@ check_arguments() {
 
 # run_steps [STEP ...]: runs the named steps, or else each one that has not passed. A failure does not stop the others.
 run_steps() {
-    local line
     check_arguments "$@"
     mkdir -p "$out"
     read_digests
     choose_seed
-    echo "seed: $seed"
+    echo "seed: $run_seed"
     trap interrupt INT TERM HUP
     failed=()
     for step in "${@:-${steps[@]}}"; do
@@ -159,14 +161,13 @@ run_steps() {
         else
             attempt
         fi
-        while IFS= read -r line; do skip "$step" "$line"; done < <(result_of "$step" | jq --raw-output '.skipped[]?')
     done
     read_digests
     write_report
     cat "$out/results.md"
-    report_skips
+    jq --raw-output '.steps[] | "SKIPPED in \(.name): \(.skipped[]?)"' "$out/report.json"
     [ ${#failed[@]} = 0 ] || {
-        echo "to repeat what failed with the same samples: SEED=$seed $0 ${failed[*]}" >&2
+        printf 'to repeat a failed step with the same samples: %s\n' "${failed[@]}" >&2
         exit 1
     }
     [ $# -gt 0 ] || jq --exit-status .passed "$out/report.json" >/dev/null || {

@@ -9,8 +9,9 @@ out=target/test-all
 # shellcheck source=deploy/steps.sh
 . deploy/steps.sh
 
+# The scheduled searches run on shared machines, so they judge only counts. The release check judges the rest.
 run_step() {
-    make "$1" SEED="$seed" FIRST_SEED="${seed}00000"
+    make "$1" MEASURE= SEED="$seed" FIRST_SEED="${seed}00000"
 }
 
 run_steps "$@"

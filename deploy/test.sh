@@ -20,7 +20,7 @@ quick)
     ;;
 integration) chosen='not default()' ;;
 docs)
-    chosen='binary(pages) | test(the_command_reference) | test(/^manual::/)'
+    chosen='binary(pages) | test(the_command_reference) | test(/^manual::|three_bare_hosts/)'
     apps=()
     ;;
 slow)

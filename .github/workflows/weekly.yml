@@ -31,7 +31,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/prepare
-      - run: make ${{ matrix.arguments }}
+      - run: make ${{ matrix.arguments }} MEASURE=
       - uses: actions/upload-artifact@v4
         if: always()
         with:

@@ -73,7 +73,11 @@ archives(Directory) ->
     Members = [{$0, Name, "", Content} || {Name, Content} <- Files],
     Path = filename:join(Directory, "release.tar"),
     ok = filelib:ensure_dir(Path),
-    ok = erl_tar:create(Path, [{Name, list_to_binary(Content)} || {Name, Content} <- Files]),
+    {ok, Archive} = erl_tar:open(Path, [write]),
+    %% Fixed times make the same inputs in every run.
+    Times = [{atime, 0}, {ctime, 0}, {mtime, 0}],
+    [ok = erl_tar:add(Archive, list_to_binary(Content), Name, Times) || {Name, Content} <- Files],
+    ok = erl_tar:close(Archive),
     Tar = binary:part(read(Path), 0, 3072),
     [zlib:gzip(Tar), ["t", Tar]
      | [["m", parts([[Type, Name, 0, Link, 0, Content] || {Type, Name, Link, Content} <- Members ++ Extra])]

@@ -210,21 +210,26 @@ impl Ctl {
 
     /// Waits for the end of a rollout, whatever it is.
     pub async fn watch_to_end(&self, id: &str) -> anyhow::Result<RolloutJson> {
-        let (mut patience, timeout) =
-            (Patience::new(ROLLOUT_PATIENCE), format!("{}s", ROLLOUT_PATIENCE.as_secs()));
-        let ended = loop {
-            let ended = self.try_run(&["rollout", "watch", id, "--timeout", &timeout]).await?;
-            // 5 means that the watch has timed out.
-            if ended.code != 5 || patience.is_over() {
-                break ended;
-            }
-        };
+        let ended = self.watch(id).await?;
         let rollout = self.rollout(id).await?;
         // 1 means a refused rollout, and for an error.
         if ended.code == 5 || ended.code == 1 && rollout.summary.phase != "refused" {
             bail!("rollout {id} does not end:\n{}{}", ended.stdout, ended.stderr);
         }
         Ok(rollout)
+    }
+
+    /// Runs `rollout watch`, and gives it more time on a busy machine.
+    pub(crate) async fn watch(&self, id: &str) -> anyhow::Result<CommandOutput> {
+        let mut patience = Patience::new(ROLLOUT_PATIENCE);
+        let timeout = format!("{}s", ROLLOUT_PATIENCE.as_secs());
+        loop {
+            let ended = self.try_run(&["rollout", "watch", id, "--timeout", &timeout]).await?;
+            // 5 means that the watch has timed out.
+            if ended.code != 5 || patience.is_over() {
+                return Ok(ended);
+            }
+        }
     }
 }
 

@@ -32,7 +32,7 @@ impl Repository {
     fn new() -> Self {
         let repository = Self(tempfile::tempdir().unwrap());
         repository.shell(&format!(
-            "git init -q; mkdir -p deploy docs/examples target; cp '{ROOT}'/deploy/s{{teps,kips}}.sh deploy
+            "git init -q; mkdir -p deploy docs/examples target; cp '{ROOT}'/deploy/steps.sh deploy
              echo target >.gitignore; git add .
              git -c user.name=test -c user.email=test@example.com -c commit.gpgsign=false commit -qm first"
         ));

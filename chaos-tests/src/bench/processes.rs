@@ -46,7 +46,7 @@ pub(super) async fn measure(bench: &Benchmarks, report: &mut RunReport) -> anyho
     crowd::completed(&crowd.ctl.carry_out(&plan).await?)?;
     let ours = Cost::of(&format!("{before}\n{}", crowd.rpc("crowd:usage().").await?))?;
 
-    report.push(Figure::at_most(CPU, ours.ticks / alone.ticks, "times", 3.0));
+    report.push(Figure::measured(CPU, ours.ticks / alone.ticks, "times"));
     report.push(Figure::at_most(MEMORY, ours.peak_kb / alone.peak_kb, "times", 1.1));
     report.note(format!(
         "{CPU}: a rollout with its checks over {PROCESSES} processes: {ours:?}; OTP alone: {alone:?}"

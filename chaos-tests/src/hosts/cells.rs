@@ -104,7 +104,7 @@ impl Cell {
         cells
     }
 
-    /// One cell for each fault, with moments and roles in turn. The seed decides where the turns begin.
+    /// One cell for each fault, with moments and roles in turn. The seed picks the first moment and role.
     #[must_use]
     pub fn selection(seed: u32) -> Vec<Self> {
         let first_moment = seed as usize;

@@ -40,7 +40,7 @@ impl SceneContext {
     async fn carry_out(&self, at: usize, plan: &PlanJson) -> anyhow::Result<(RolloutJson, i32)> {
         let ctl = self.cluster.ctl(at);
         let id = ctl.start(plan).await?;
-        let code = ctl.try_run(&["rollout", "watch", &id, "--timeout", "150s"]).await?.code;
+        let code = ctl.watch(&id).await?.code;
         Ok((ctl.rollout(&id).await?, code))
     }
 
@@ -304,7 +304,7 @@ pub async fn kill_leader(context: &mut SceneContext) -> anyhow::Result<Vec<Figur
         ctl.wait_for_rollout(&id, "the second node is done", |rollout| !second_bakes(rollout)).await?;
     }
     context.cluster.start_daemon(leader).await?;
-    let code = ctl.try_run(&["rollout", "watch", &id, "--timeout", "150s"]).await?.code;
+    let code = ctl.watch(&id).await?.code;
     let rollout = ctl.rollout(&id).await?;
     let record = load.stop().await?;
     expect_phase(&rollout, "completed")?;
