@@ -15,6 +15,9 @@ const IMPORTS: [(u8, usize); 10] =
 const HEAD: usize = 6;
 const SEGMENT: usize = 6;
 
+/// No function has more arguments. The analysis visits each of them, so a damaged file must not claim billions.
+const MAX_ARITY: u32 = 255;
+
 pub(super) struct ModuleCode<'b> {
     pub(super) functions: Vec<FunctionCode<'b>>,
     /// Maps labels to indexes in `functions`.
@@ -100,6 +103,9 @@ impl<'b> ModuleCode<'b> {
             strings: chunks.get(b"StrT").copied().unwrap_or_default(),
             literals: literals(&literal_table(chunks)?)?,
         };
+        if code.imports.iter().any(|[_, _, arity]| *arity > MAX_ARITY) {
+            return None;
+        }
         // The labels before `func_info` belong to the same function: calls that match no clause jump there.
         let (mut labels, mut is_at_entry) = (Vec::new(), false);
         for instruction in instructions {
@@ -232,4 +238,22 @@ pub(super) fn literals(table: &[u8]) -> Option<Vec<Literal>> {
         rest = after;
     }
     Some(literals)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_import_with_an_impossible_arity_makes_the_code_unreadable() {
+        for (arity, is_readable) in [(255, true), (256, false), (u32::MAX, false)] {
+            // Each table begins with the number of its rows.
+            let imports = [1, 1, 1, arity].map(u32::to_be_bytes).concat();
+            let mut chunks = Chunks::default();
+            chunks.insert(*b"AtU8", b"\0\0\0\x01\x04shop");
+            chunks.insert(*b"ImpT", &imports);
+            let atoms = crate::beam::chunks::atoms(&chunks).unwrap();
+            assert_eq!(ModuleCode::with(Vec::new(), &chunks, &atoms).is_some(), is_readable, "{arity}");
+        }
+    }
 }

@@ -69,6 +69,8 @@ impl fmt::Display for Message {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.size {
             0 => f.write_str(&self.tag),
+            // A damaged file can claim any size.
+            256.. => write!(f, "{{{}, ...}}", self.tag),
             size => write!(f, "{{{}{}}}", self.tag, (1..size).map(|_| ", _").collect::<String>()),
         }
     }
@@ -163,4 +165,16 @@ pub(super) fn key_name(key: &Term) -> Option<String> {
 pub fn key_term(name: &str) -> Term {
     let text = name.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
     text.map_or_else(|| Term::atom(name), |text| Term::Binary(text.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_message_of_any_size_is_printed_briefly() {
+        let printed = |size| Message { tag: "tick".to_owned(), size }.to_string();
+        assert_eq!(printed(3), "{tick, _, _}");
+        assert_eq!(printed(u64::MAX), "{tick, ...}");
+    }
 }
