@@ -17,8 +17,10 @@ grep -qx 'version = "0.0.0"' "$work/merged/Cargo.toml"
 # Unchanged files keep their times, so that cargo does not rebuild them.
 rsync --recursive --links --checksum --delete "$work/merged/" "$work/tree"
 echo "compiling the simulator; the log is $work/build.log"
-# Selecting the package's programs too gives the libraries the same features as there.
+# Selecting the package's programs too gives the libraries the same features as there. The simulator runs very little
+# of the daemon's own crate, which takes the longest to optimize.
 "$CARGO" build --manifest-path "$work/tree/Cargo.toml" --target-dir target --profile dist \
+    --config profile.dist.package.relupd.opt-level=0 \
     -p relupd-sim -p relupd -p relupctl --bin relupd-sim >"$work/build.log" 2>&1 || {
     sed -n '/^error/,$p' "$work/build.log" >&2
     exit 1
