@@ -14,7 +14,7 @@ use chaos_tests::ctl::Ctl;
 use chaos_tests::wait;
 use chaos_tests::witness::AppSnapshot;
 use disks::{Disks, FOLDER};
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::fs;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -251,18 +251,19 @@ async fn disks_of_0_3_0_keep_a_freeze_a_derived_relup_and_undelivered_events() {
     let plan = ctl.plan("hello", "1.0.0+g24562ce").await.unwrap();
     assert_says(&ctl.expect_refusal(&["rollout", "start", &plan.id]).await.unwrap(), &["is frozen: sale"]);
 
-    assert_eq!(reapply_json(&ctl, "shop").await, json!([]));
+    expect_json_to_reapply(&ctl, "shop").await;
     let applied = ctl.run(&["app", "apply", &format!("{FOLDER}/three/shop.toml")]).await.unwrap().stdout;
     assert_says(&applied, &["already_unhealthy", "unreachable", "old_code", "http_5xx", "latency"]);
-    assert_eq!(reapply_json(&ctl, "shop").await, json!([]));
+    expect_json_to_reapply(&ctl, "shop").await;
 }
 
-/// Applies the `spec` of the app's JSON, and returns what that has changed.
-async fn reapply_json(ctl: &Ctl, app: &str) -> Value {
+/// Applying the `spec` of the app's JSON must change nothing.
+async fn expect_json_to_reapply(ctl: &Ctl, app: &str) {
     let shown: Value = ctl.json(&["app", "show", app]).await.unwrap();
     let file = format!("{FOLDER}/shown.toml");
     fs::write(&file, shown["spec"].as_str().unwrap()).unwrap();
-    ctl.json::<Value>(&["app", "apply", &file]).await.unwrap()["changes"].take()
+    let applied = ctl.run(&["app", "apply", &file]).await.unwrap().stdout;
+    assert_eq!(applied.trim(), format!("spec applied to app {app} (3 nodes)"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -68,7 +68,7 @@ async fn expect_site_as_recorded(ctl: &Ctl) {
     let now: Value = ctl.json(&["app", "show", "hello"]).await.unwrap();
     assert_eq!(now["editable_spec"], before["editable_spec"]);
     expect_freeze_and_undelivered_events(ctl).await;
-    expect_page(503, "maintenance").await;
+    expect_page(503, "Temporarily unavailable").await;
 }
 
 #[test]
