@@ -93,7 +93,7 @@ lint_advisories() {
 
 # This asks the real parsers, so it has to compile them. The selection is that of `make test`, which reuses the build.
 lint_compatibility() {
-    "$CARGO" nextest run --workspace --all-features --bins --no-tests fail -E 'package(relupctl) & test(/^interface::/)'
+    "$CARGO" nextest run --workspace --all-features --bin relupctl --no-tests fail -E 'test(/^interface::/)'
 }
 
 lint_clippy() {
