@@ -24,7 +24,7 @@ setup:
 # Builds with the same settings as the tests, so that they reuse it. Packages are installed meanwhile.
 demo:
 	@./deploy/setup.sh compiler
-	@echo "compiling relupd, relupctl and the demo: five to nine minutes the first time"
+	@echo "compiling relupd, relupctl and the demo: five to twelve minutes the first time"
 	@./deploy/setup.sh demo & \
 		$(CARGO) build --workspace --all-features --bin relupd --bin relupctl --bin chaos; \
 		built=$$?; wait $$! && exit $$built
