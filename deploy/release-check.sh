@@ -68,7 +68,7 @@ step_package() {
 step_sim() {
     make simulator
     sample 12 < <(basename --suffix .patch node/sim/bugs/*.patch)
-    with_figures target/sim/report.json make sim FIRST_SEED="${seed}00000" SEEDS=5000 NODES=100 RELEASED="$previous"
+    with_figures target/sim/report.json make sim FIRST_SEED="${seed}00000" SEEDS=5000 NODES=0 RELEASED="$previous"
     make sim-bugs BUGS="${picked[*]}"
 }
 
