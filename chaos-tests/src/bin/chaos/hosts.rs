@@ -284,7 +284,9 @@ fn prepare(arguments: &Arguments) -> anyhow::Result<()> {
 async fn run(options: &Options, arguments: &Arguments) -> anyhow::Result<bool> {
     let image = arguments.image()?;
     let samples = Samples::shared().await?;
-    let mut hosts = common::boot(options, &image, arguments.hosts, Disks::Small).await?;
+    // A host keeps every release that its VM has run, and a hundred of them do not fit on a small disk.
+    let disks = if matches!(arguments.scene, Scene::Servicing) { Disks::Large } else { Disks::Small };
+    let mut hosts = common::boot(options, &image, arguments.hosts, disks).await?;
     let played = play(arguments, &mut hosts, &image, &samples).await;
     if let Err(error) = &played {
         // Also before the logs: the output may be truncated.
