@@ -37,7 +37,7 @@ use relupd_core::{Message, bail, ensure, message};
 use clap::Args;
 use deployed::Deployed;
 use quarantine::Lifts;
-use relupd_core::format::{Change, Format};
+use relupd_core::format::Change;
 use relupd_core::spec::{AppSpec, DriverKind, ExplicitRefusals, MethodPolicy};
 use relupd_core::state::rejection::Rejection;
 use relupd_proto::api::v1;
@@ -171,8 +171,7 @@ async fn prepare(
     session: &Session,
 ) -> anyhow::Result<Next> {
     let (spec, project) = (&selected.spec, scope.project()?);
-    let (caller, format) = deployer(session).await?;
-    spec.check_format(format)?;
+    let caller = deployer(session).await?;
     let at_start = Deployed::read(session, &spec.name).await?;
     refuse_early(args, selected, at_start.app.as_ref(), session).await?;
     secrets::require(session, spec, &scope.global.target).await?;
@@ -250,13 +249,12 @@ async fn prepare(
     Ok(next)
 }
 
-/// The caller's name, and the cluster's format. Fails if this cluster takes no deploy from them.
-async fn deployer(session: &Session) -> anyhow::Result<(String, Format)> {
+/// The caller's name. Fails if this cluster takes no deploy from them.
+async fn deployer(session: &Session) -> anyhow::Result<String> {
     let status = answer(session.cluster().get_status(v1::GetStatusRequest::default()).await)?;
-    let format = Format(present(status.cluster)?.format.try_into()?);
     let needs = Change::Deploys.since();
     ensure!(
-        format >= needs,
+        present(status.cluster)?.format >= needs.0.into(),
         "deploy needs format {needs}";
         hint: "upgrade relupd on every host, then run `relupctl cluster raise-format`"
     );
@@ -265,7 +263,7 @@ async fn deployer(session: &Session) -> anyhow::Result<(String, Format)> {
         // The cluster's own refusal has the code that scripts expect, and a request without a release reads nothing.
         answer(session.releases().get_manifest(v1::GetManifestRequest::default()).await)?;
     }
-    Ok((caller.name, format))
+    Ok(caller.name)
 }
 
 /// Stops for what the cluster would refuse too, but only after the build.
