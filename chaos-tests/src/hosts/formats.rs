@@ -38,7 +38,9 @@ pub(super) async fn try_newer_formats(
         try_format_12(hosts, &ctl).await?;
         None
     };
-    show.confirmed(&format!("what needs a format after {format} is refused, with a hint to raise it"));
+    if format < Format::OF_0_4 {
+        show.confirmed(&format!("what needs a format after {format} is refused, with a hint to raise it"));
+    }
     Ok(developer)
 }
 
