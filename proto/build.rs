@@ -20,7 +20,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     files.sort();
     let descriptors = protox::compile(&files, ["."])?;
     fs::write(Path::new(&env::var("OUT_DIR")?).join("descriptors.bin"), descriptors.encode_to_vec())?;
-    let builder = tonic_prost_build::configure().include_file("relupd.rs");
+    let builder = tonic_prost_build::configure()
+        .include_file("relupd.rs")
+        // Services implement plain `async fn`s. With the lifetime bounds that `async_trait` adds, rustc takes minutes
+        // to prove that the daemon's futures are `Send`.
+        .trait_attribute(".", "#[trait_variant::make(Send)]");
     with_json(builder, &descriptors).compile_fds(descriptors)?;
     Ok(())
 }

@@ -107,7 +107,6 @@ impl Service {
 /// Implements a service with the canned responses, plus any items that follow.
 macro_rules! service {
     ($service:ident { $($name:ident($request:ident) -> $response:ident,)* } $($more:tt)*) => {
-        #[tonic::async_trait]
         impl $service for Service {
             $(async fn $name(&self, _: Request<v1::$request>) -> Result<Response<v1::$response>, Status> {
                 self.prepared().map(Response::new)

@@ -39,7 +39,6 @@ impl AppApi {
     }
 }
 
-#[tonic::async_trait]
 impl v1::app_service_server::AppService for AppApi {
     type FollowLogsStream = Answers<v1::FollowLogsResponse>;
     type SearchLogsStream = Answers<v1::FollowLogsResponse>;

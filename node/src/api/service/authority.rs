@@ -24,7 +24,6 @@ fn command(command: KeyCommand) -> Command {
     Command::Keys(Box::new(command))
 }
 
-#[tonic::async_trait]
 impl v1::authority_service_server::AuthorityService for AuthorityApi {
     async fn get_authority(
         &self,

@@ -42,7 +42,6 @@ fn no_quorum() -> Message {
 
 pub(crate) struct ClusterApi(pub(crate) ApiContext);
 
-#[tonic::async_trait]
 impl v1::cluster_service_server::ClusterService for ClusterApi {
     async fn get_status(&self, request: Request<v1::GetStatusRequest>) -> Rpc<v1::GetStatusResponse> {
         self.0.admit_anywhere(&request, Role::Viewer)?;

@@ -35,7 +35,6 @@ type Screen = mpsc::Sender<Result<v1::ConsoleResponse, Status>>;
 
 pub(super) struct ConsoleApi(pub(super) ApiContext, pub(super) Scope);
 
-#[tonic::async_trait]
 impl v1::console_service_server::ConsoleService for ConsoleApi {
     type ConsoleStream = Answers<v1::ConsoleResponse>;
     type RunStream = Answers<v1::RunResponse>;

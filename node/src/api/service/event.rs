@@ -41,7 +41,6 @@ impl Filter {
     }
 }
 
-#[tonic::async_trait]
 impl v1::event_service_server::EventService for EventApi {
     type ListEventsStream = Answers<v1::ListEventsResponse>;
 

@@ -49,7 +49,6 @@ fn end_after(lasts: prost_types::Duration) -> Result<Timestamp, Status> {
     until.map_err(|error| invalid(format!("lasts: {error}")))
 }
 
-#[tonic::async_trait]
 impl v1::node_service_server::NodeService for NodeApi {
     async fn list_nodes(&self, request: Request<v1::ListNodesRequest>) -> Rpc<v1::ListNodesResponse> {
         self.0.admit(&request, Role::Viewer)?;
@@ -138,7 +137,6 @@ impl v1::node_service_server::NodeService for NodeApi {
 
 pub(crate) struct UpgradeApi(pub(crate) ApiContext);
 
-#[tonic::async_trait]
 impl v1::upgrade_service_server::UpgradeService for UpgradeApi {
     async fn get_upgrade(&self, request: Request<v1::GetUpgradeRequest>) -> Rpc<v1::GetUpgradeResponse> {
         self.0.admit(&request, Role::Viewer)?;

@@ -16,7 +16,6 @@ use tonic::{Request, Response, Status};
 
 pub(crate) struct OperatorApi(pub(crate) ApiContext);
 
-#[tonic::async_trait]
 impl v1::operator_service_server::OperatorService for OperatorApi {
     async fn add_operator(&self, request: Request<v1::AddOperatorRequest>) -> Rpc<v1::AddOperatorResponse> {
         let actor = self.0.admit(&request, Role::Admin)?;

@@ -111,7 +111,6 @@ impl PlanApi {
     }
 }
 
-#[tonic::async_trait]
 impl v1::plan_service_server::PlanService for PlanApi {
     async fn create_plan(&self, request: Request<v1::CreatePlanRequest>) -> Rpc<v1::CreatePlanResponse> {
         let actor = self.0.admit(&request, Role::Operator)?;

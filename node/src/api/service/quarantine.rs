@@ -9,7 +9,6 @@ use tonic::{Request, Response};
 
 pub(crate) struct QuarantineApi(pub(crate) ApiContext);
 
-#[tonic::async_trait]
 impl v1::quarantine_service_server::QuarantineService for QuarantineApi {
     async fn list_quarantines(
         &self,

@@ -196,7 +196,6 @@ pub(super) async fn list_peers(context: &ApiContext, app: &str) -> Result<v1::Li
 
 pub(super) struct AuditApi(pub(super) ApiContext);
 
-#[tonic::async_trait]
 impl v1::audit_service_server::AuditService for AuditApi {
     async fn audit(&self, request: Request<v1::AuditRequest>) -> Rpc<v1::AuditResponse> {
         self.0.admit(&request, Role::Viewer)?;

@@ -97,7 +97,6 @@ impl ReleaseApi {
     }
 }
 
-#[tonic::async_trait]
 impl v1::release_service_server::ReleaseService for ReleaseApi {
     async fn check_manifest(
         &self,

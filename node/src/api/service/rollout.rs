@@ -46,7 +46,6 @@ impl RolloutApi {
     }
 }
 
-#[tonic::async_trait]
 impl v1::rollout_service_server::RolloutService for RolloutApi {
     type WatchRolloutStream = Answers<v1::WatchRolloutResponse>;
 

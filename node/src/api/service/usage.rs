@@ -20,7 +20,6 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct UsageApi(pub(super) ApiContext);
 
-#[tonic::async_trait]
 impl v1::usage_service_server::UsageService for UsageApi {
     async fn get_usage(&self, request: Request<v1::GetUsageRequest>) -> Rpc<v1::GetUsageResponse> {
         self.0.admit(&request, Role::Viewer)?;

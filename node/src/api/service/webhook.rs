@@ -19,7 +19,6 @@ const MAX_URL: usize = 4096;
 
 pub(crate) struct WebhookApi(pub(crate) ApiContext);
 
-#[tonic::async_trait]
 impl v1::webhook_service_server::WebhookService for WebhookApi {
     async fn set_webhook(&self, request: Request<v1::SetWebhookRequest>) -> Rpc<v1::SetWebhookResponse> {
         let actor = self.0.admit(&request, Role::Admin)?;
