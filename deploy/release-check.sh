@@ -6,7 +6,11 @@ cd "$(dirname "$0")/.."
 export PATH=$PATH:$PWD/target/tools/usr/bin
 export CARGO_PROFILE_DEV_INCREMENTAL=${CARGO_PROFILE_DEV_INCREMENTAL:-false}
 
-steps=(lint test integration docs package sim slow upgrade faults operations proxy realistic crash changes zoo figures fuzz)
+# A step stops at its first failure and is repeated whole, so each suite has its own.
+steps=(
+    lint test integration docs package sim slow upgrade faults walk incidents operations rehearsals distribution
+    proxy https overlap realistic crash changes zoo idle servicing bench compare fuzz
+)
 out=target/release-check
 # shellcheck source=deploy/steps.sh
 . deploy/steps.sh
@@ -40,6 +44,7 @@ one_of() {
 # hosts COUNT SCENE [OPTION ...]
 hosts() {
     local report=$out/$step/report.json
+    make hosts
     mkdir -p "$out/$step"
     with_figures "$report" "${chaos[@]}" hosts --report "$report" --hosts "$@"
 }
@@ -84,32 +89,46 @@ step_upgrade() {
 }
 
 step_faults() {
-    make hosts
     hosts 5 chaos --cells 6 --seed "$seed"
+}
+
+step_walk() {
     hosts 5 walk --minutes 2 --seed "$seed"
+}
+
+step_incidents() {
     one_of down-app dead-host slow-host boot-crash lost-hosts
     hosts 3 incidents --incident "${picked[0]}"
 }
 
 step_operations() {
-    make hosts
     one_of "5 moves" "5 setup" "3 builder" "5 rotation" "1 audit" "3 smoke --full"
     hosts "${picked[@]}"
+}
+
+step_rehearsals() {
     one_of "3 recovery" "2 recovery" "3 ansible"
     hosts "${picked[@]}"
+}
+
+step_distribution() {
     one_of "3 distribution" "3 distribution --ipv6"
     hosts "${picked[@]}"
 }
 
 step_proxy() {
-    make hosts
     hosts 3 proxy --requests 0
+}
+
+step_https() {
     hosts 3 https --full
+}
+
+step_overlap() {
     hosts 3 overlap --requests 10000
 }
 
 step_realistic() {
-    make hosts
     hosts 3 realistic
 }
 
@@ -140,14 +159,24 @@ step_zoo() {
     with_figures target/zoo/report.json make zoo RELEASES="${picked[*]}"
 }
 
-step_figures() {
-    make hosts
+step_idle() {
     hosts 3 idle
+}
+
+step_servicing() {
     hosts 3 servicing
+}
+
+step_bench() {
+    make hosts
     # The other benchmarks take too long, or need an optimized harness.
     one_of large_release_push_to_health_s websockets_cut console_first_prompt_ms many_processes_memory_to_otp \
         deploy_overhead_s default_deploy_three_hosts_s web_event_to_page_ms
     with_figures target/bench/report.json "${chaos[@]}" bench --only hot_upgrade_outage_ms --only "${picked[0]}"
+}
+
+step_compare() {
+    make hosts
     one_of hot restart overlap
     with_figures target/compare/report.json "${chaos[@]}" compare --only "${picked[0]}"
 }

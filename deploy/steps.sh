@@ -23,9 +23,13 @@ read_digests() {
     everything=$(digest .)
 }
 
-# Prints the key under which a step's result is kept. Only the step `docs` depends on the pages.
+# Prints the key under which a step's result is kept. Of the pages, the package contains the changelog.
 inputs_of() {
-    if [ "$1" = docs ]; then echo "$everything"; else echo "$sources"; fi
+    case $1 in
+    docs) echo "$everything" ;;
+    package) echo "$sources-$(git hash-object CHANGELOG.md)" ;;
+    *) echo "$sources" ;;
+    esac
 }
 
 # The same sources keep their seed, so that a run resumes with the same samples.
@@ -56,6 +60,11 @@ result_of() {
     [ -f "$file" ] || file=/dev/null
     jq --slurp --arg name "$1" --arg inputs "$(inputs_of "$1")" \
         'map(select(.inputs == $inputs))[0] // {$name, result: "not run", seconds: 0, attempts: 0}' "$file"
+}
+
+# A pass with other samples does not count if SEED asks for particular ones.
+has_passed() {
+    result_of "$step" | jq --exit-status ".result == \"passed\" and .seed == ${SEED:-.seed}" >/dev/null
 }
 
 skipped_parts() {
@@ -156,7 +165,7 @@ run_steps() {
             echo "$step is already running; wait for that run, or stop it" >&2
             exit 1
         }
-        if [ $# = 0 ] && [ "$(result_of "$step" | jq --raw-output .result)" = passed ]; then
+        if [ $# = 0 ] && has_passed; then
             echo "$step: already passed"
         else
             attempt

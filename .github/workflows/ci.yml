@@ -15,7 +15,7 @@ concurrency:
 jobs:
   ci:
     runs-on: ubuntu-latest
-    timeout-minutes: 60
+    timeout-minutes: 90
     container:
       # The test hosts run Debian 12, so the programs must be linked against its libc.
       image: rust:1.95-bookworm

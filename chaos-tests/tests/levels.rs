@@ -16,6 +16,7 @@ set -euo pipefail
 steps=(first second docs)
 out=target/check
 . deploy/steps.sh
+if [ -f target/seed ]; then SEED=$(<target/seed); fi
 write_figure() { echo "{\"figures\": [{\"name\": \"$1_seed\", \"value\": $seed}]}" >target/figure; }
 run_step() {
     echo "$1" >>target/ran
@@ -85,6 +86,16 @@ fn a_step_fails_at_its_first_error_and_is_repeated_with_the_same_seed() {
     let repeated = &repository.report()["steps"][0];
     assert_eq!(repeated["attempts"], 2);
     assert_eq!(repeated["figures"][0]["value"], failed["seed"]);
+}
+
+#[test]
+fn another_seed_repeats_the_steps_that_have_passed() {
+    let repository = Repository::new();
+    repository.shell("echo 7 >target/seed");
+    repository.expect(&[], 0, &["first", "second", "docs"]);
+    repository.expect(&[], 0, &[]);
+    repository.shell("echo 8 >target/seed");
+    repository.expect(&[], 0, &["first", "second", "docs"]);
 }
 
 #[test]
