@@ -36,8 +36,11 @@ pub fn check_sample(page: &str, name: &str, output: &str) -> anyhow::Result<()> 
 }
 
 fn matches(sample: &str, output: &str) -> bool {
-    let (mut sample, output) = (normalized(sample), normalized(output));
+    let mut sample = normalized(sample);
     sample.retain(|line| !line.starts_with("$ "));
+    let mut output = normalized(output);
+    // Whether a plan has to wait for its nodes depends on the machine's load.
+    output.retain(|line| !(line.starts_with("waiting for ") && line.contains(" to fetch and check ")));
     // A sample is an excerpt, so it may start at any line.
     !sample.is_empty() && (0..output.len()).any(|start| starts_with(&output[start..], &sample))
 }
@@ -61,6 +64,12 @@ fn normalized(text: &str) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::matches;
+
+    #[test]
+    fn a_plan_may_wait_for_slow_nodes() {
+        let output = "1 file changed\nwaiting for n1, n2 to fetch and check shop 1.0.0\nHot upgrade\n";
+        assert!(matches("1 file changed\nHot upgrade", output));
+    }
 
     #[test]
     fn only_marked_gaps_and_varying_values_may_differ() {
