@@ -5,10 +5,10 @@ use crate::commands::{
     app, cluster, deploy, init, local, node, notify, operator, plan, release, rollback, rollout, setup,
     status, upgrade, web,
 };
-use crate::project::{LOCAL, Project};
-use crate::{help, unknown_command};
+use crate::output::printable;
+use crate::{error, help, unknown_command};
 use clap::error::ErrorKind;
-use clap::{Arg, CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{Arg, ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -54,6 +54,9 @@ pub(crate) struct Cli {
     pub(crate) global: Global,
     #[command(subcommand)]
     pub(crate) command: Command,
+    /// The command's `APP` or `--app`.
+    #[arg(skip)]
+    pub(crate) named_app: Option<String>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -246,7 +249,7 @@ impl Cli {
     /// Parses the command line. Exits on `--help` or a usage error.
     pub(crate) fn from_command_line() -> Self {
         let parsed = Self::parse_with(definition()).or_else(|error| match error.kind() {
-            ErrorKind::MissingRequiredArgument => Self::with_app_of_project().ok_or(error),
+            ErrorKind::MissingRequiredArgument => Self::with_app_of_project()?.ok_or(error),
             _ => Err(unknown_command::with_suggestion(error, &Cli::command())),
         });
         parsed.unwrap_or_else(|error| crate::exit::with_usage_error(&error))
@@ -254,15 +257,27 @@ impl Cli {
 
     fn parse_with(mut definition: clap::Command) -> Result<Self, clap::Error> {
         let matches = definition.try_get_matches_from_mut(std::env::args_os())?;
-        Self::from_arg_matches(&matches).map_err(|error| error.format(&mut definition))
+        let parsed = Self::from_arg_matches(&matches).map_err(|error| error.format(&mut definition))?;
+        Ok(Self { named_app: named_app(&matches), ..parsed })
     }
 
     /// The app's name depends on the environment, so the options are parsed first.
-    fn with_app_of_project() -> Option<Self> {
-        let project = Project::find().ok()??;
-        let Global { target, .. } = Self::parse_with(with_app(definition(), "")).ok()?.global;
-        let environment = if target.local { Some(LOCAL) } else { target.env.as_deref() };
-        Self::parse_with(with_app(definition(), &project.app(environment)?)).ok()
+    fn with_app_of_project() -> Result<Option<Self>, clap::Error> {
+        let Ok(Self { global, .. }) = Self::parse_with(with_app(definition(), "")) else { return Ok(None) };
+        let project = global.project().map_err(|error| {
+            let problem = error::describe(&error).context("cannot take <APP> from the spec");
+            clap::Error::raw(ErrorKind::MissingRequiredArgument, printable(&problem.lines("")) + "\n")
+        })?;
+        let app = project.and_then(|project| project.app(global.environment()));
+        Ok(app.and_then(|app| Self::parse_with(with_app(definition(), &app)).ok()))
+    }
+}
+
+/// Reads the argument by its ID, so that the check covers every command with an argument called `app`.
+fn named_app(matches: &ArgMatches) -> Option<String> {
+    match matches.subcommand() {
+        Some((_, inner)) => named_app(inner),
+        None => Some(matches.try_get_raw("app").ok()??.next()?.to_string_lossy().into_owned()),
     }
 }
 

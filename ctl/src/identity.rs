@@ -3,6 +3,7 @@
 
 use crate::error::Context as _;
 use crate::files::{create_private, read_text, replace};
+use crate::project::git::Git;
 use data_encoding::BASE64URL_NOPAD;
 use rcgen::{CertificateParams, DistinguishedName, KeyPair, PKCS_ED25519};
 use relupd_core::{bail, ensure, message};
@@ -149,9 +150,19 @@ pub(crate) fn new_key() -> anyhow::Result<(KeyPair, Vec<u8>)> {
 
 /// Creates the identity directory. Call this before anything is signed, to be sure that it is writable.
 pub(crate) fn create_directory(directory: &Path) -> anyhow::Result<()> {
-    DirBuilder::new().mode(0o700).create(directory).with_context(
-        || message!("cannot create {}", directory.display(); hint: "choose another path with --out"),
-    )
+    let hint = "choose another path with --out";
+    let created = DirBuilder::new().mode(0o700).create(directory);
+    created.with_context(|| message!("cannot create {}", directory.display(); hint: "{hint}"))?;
+    // No rule makes git ignore a file that it already tracks.
+    if Git(directory).files(&["--cached", "--", KEY]).is_ok_and(|tracked| !tracked.is_empty()) {
+        std::fs::remove_dir(directory)?;
+        bail!(
+            "git tracks {}, and would commit the new key", directory.join(KEY).display();
+            hint: "remove it with `git rm --cached`, or {hint}"
+        );
+    }
+    // This rule moves with the directory, and overrides those of any repository around it.
+    write_new(directory, ".gitignore", "*\n")
 }
 
 fn write_new(directory: &Path, name: &str, content: &str) -> anyhow::Result<()> {

@@ -1,5 +1,5 @@
-//! Keeps the commands that relupctl suggests on the cluster that the user chose. Every cluster has a rollout `r1`, so a
-//! pasted command that lacked `--local` could act on production.
+//! Keeps the commands that relupctl suggests on the cluster and the app that the user chose. Every cluster has a rollout
+//! `r1`, so a pasted command that lacked `--local` could act on production.
 
 use std::sync::OnceLock;
 
@@ -17,9 +17,8 @@ const CHOICES: [&str; 7] = ["--address", "--context", "--env", "--identity", "--
 
 static OPTIONS: OnceLock<Vec<String>> = OnceLock::new();
 static DEPLOY_ARGUMENTS: OnceLock<Vec<String>> = OnceLock::new();
-static SPEC: OnceLock<String> = OnceLock::new();
 
-/// `options` chose the cluster of this process. Each includes its value, as in `--env staging`.
+/// `options` chose the cluster and the app of this process. Each includes its value, as in `--env staging`.
 pub(crate) fn stay_on(options: Vec<String>) {
     OPTIONS.get_or_init(|| options);
 }
@@ -29,15 +28,9 @@ pub(crate) fn deploy_with(arguments: Vec<String>) {
     DEPLOY_ARGUMENTS.get_or_init(|| arguments);
 }
 
-/// `path` is the value of `--spec`. Without it, a suggested `setup` or `deploy` would act on the project's other app.
-pub(crate) fn keep_spec(path: String) {
-    SPEC.get_or_init(|| path);
-}
-
 /// Adds the user's options to each quoted command. Doing so twice changes nothing more.
 pub(crate) fn on_this_cluster(text: &str) -> String {
     let text = with_deploy_arguments(text, DEPLOY_ARGUMENTS.get().map(Vec::as_slice).unwrap_or_default());
-    let text = SPEC.get().map(|path| with_spec(&text, path)).unwrap_or(text);
     with_options(&text, OPTIONS.get().map(Vec::as_slice).unwrap_or_default())
 }
 
@@ -45,14 +38,6 @@ fn with_deploy_arguments(text: &str, arguments: &[String]) -> String {
     let command = "relupctl deploy --restart";
     let complete = arguments.iter().fold(command.to_owned(), |line, argument| line + " " + argument);
     text.replace(&format!("`{command}`"), &format!("`{complete}`"))
-}
-
-fn with_spec(text: &str, path: &str) -> String {
-    let complete = |part: &str| {
-        let takes_it = part.starts_with("relupctl setup") || part.starts_with("relupctl deploy");
-        if takes_it && !part.contains(" --spec ") { format!("{part} --spec {path}") } else { part.to_owned() }
-    };
-    Vec::from_iter(text.split('`').map(complete)).join("`")
 }
 
 fn with_options(text: &str, options: &[String]) -> String {
@@ -65,10 +50,9 @@ fn with_options(text: &str, options: &[String]) -> String {
         let is_for_admin = command.starts_with("operator ") && before.contains("an admin");
         let is_complete = is_for_admin
             || WITHOUT_CLUSTER.iter().any(|start| command.starts_with(start))
-            || ELSEWHERE.iter().any(|start| after.starts_with(start))
-            || command.split(' ').any(|word| CHOICES.contains(&word));
+            || ELSEWHERE.iter().any(|start| after.starts_with(start));
         result += OPENING;
-        for option in options.iter().filter(|option| !is_complete && accepts(command, option)) {
+        for option in options.iter().filter(|option| !is_complete && needs(command, option)) {
             result += option;
             result.push(' ');
         }
@@ -77,8 +61,17 @@ fn with_options(text: &str, options: &[String]) -> String {
     result
 }
 
-/// `setup` reaches its hosts over ssh, and only takes the name of the cluster.
-fn accepts(command: &str, option: &str) -> bool {
+fn needs(command: &str, option: &str) -> bool {
+    let mut words = command.split(' ');
+    if option.starts_with("--spec ") {
+        // `app apply` takes its spec as an argument.
+        return !command.contains("app apply ") && words.all(|word| word != "--spec");
+    }
+    let has_options = command.starts_with("--spec ");
+    if has_options || words.any(|word| CHOICES.contains(&word)) {
+        return false;
+    }
+    // `setup` reaches its hosts over ssh, and only takes the name of the cluster.
     !command.starts_with("setup") || option.starts_with("--context ") || option.starts_with("--env ")
 }
 
@@ -117,13 +110,15 @@ mod tests {
     }
 
     #[test]
-    fn a_suggested_setup_or_deploy_keeps_the_spec() {
-        let once = with_spec("`relupctl setup HOST`, `relupctl deploy` or `relupctl status`", "a.toml");
-        assert_eq!(with_spec(&once, "a.toml"), once);
-        assert_eq!(
-            once,
-            "`relupctl setup HOST --spec a.toml`, `relupctl deploy --spec a.toml` or `relupctl status`"
-        );
+    fn a_suggested_command_keeps_the_spec_unless_it_names_one() {
+        for (suggested, expected) in [
+            ("`relupctl status`", "`relupctl --local --spec a.toml status`"),
+            ("`relupctl setup HOST`", "`relupctl --spec a.toml setup HOST`"),
+            ("`relupctl deploy --local`", "`relupctl --spec a.toml deploy --local`"),
+            ("`relupctl app apply FILE`", "`relupctl --local app apply FILE`"),
+        ] {
+            assert_eq!(with(&["--local", "--spec a.toml"], suggested), expected);
+        }
     }
 
     #[test]

@@ -18,8 +18,10 @@ pub(crate) mod release;
 mod risk;
 pub(crate) mod rollback;
 pub(crate) mod rollout;
+mod rollout_selector;
 mod rollout_text;
 pub(crate) mod scope;
+mod selectors;
 pub(crate) mod setup;
 mod skip;
 pub(crate) mod status;
@@ -28,20 +30,20 @@ mod watch;
 pub(crate) mod web;
 
 use crate::cli::{Cli, Command};
-use crate::connection::{Target, shell_word};
+use crate::connection::Target;
 use crate::error::Context as _;
 use crate::exit::Exit;
-use crate::project::Project;
-use crate::{human, output, suggestions};
+use crate::project::{Project, SPEC_FILE};
+use crate::{human, output};
 use clap::CommandFactory as _;
-use relupd_core::bail;
+use relupd_core::{bail, ensure};
 use scope::{Global, Scope};
 use std::path::{Path, PathBuf};
 
 pub(crate) async fn run(cli: Cli) -> anyhow::Result<Exit> {
-    let Cli { global, command } = cli;
+    let Cli { global, command, named_app } = cli;
     let limit = command.time_limit().map(|usual| global.timeout.unwrap_or(usual));
-    let work = dispatch(command, global);
+    let work = dispatch(command, global, named_app);
     let Some(limit) = limit else { return work.await };
     match tokio::time::timeout(limit, work).await {
         Ok(result) => result,
@@ -53,12 +55,16 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<Exit> {
 }
 
 /// Runs a command, connecting to a daemon only if the command needs one.
-async fn dispatch(command: Command, global: Global) -> anyhow::Result<Exit> {
+async fn dispatch(command: Command, global: Global, named_app: Option<String>) -> anyhow::Result<Exit> {
     // Only `setup` takes the name of a context that does not exist yet.
     if !matches!(command, Command::Setup(_)) {
         global.target.require_known_context()?;
     }
-    let scope = Scope::new(global, changes_the_cluster(&command), named_project(&command)?)?;
+    let project = named_project(&command, &global)?;
+    let scope = Scope::new(global, changes_the_cluster(&command), project)?;
+    if let Some(app) = named_app {
+        scope.expect_app(&app)?;
+    }
     match command {
         Command::Init(args) => init::run(&args, scope.global.output),
         Command::Setup(args) => Box::pin(setup::run(args, &scope)).await,
@@ -75,7 +81,7 @@ async fn dispatch(command: Command, global: Global) -> anyhow::Result<Exit> {
         Command::App(app::Command::Daemon(command)) => app::run(command, &scope).await,
         Command::Shortcut(command) => app::run(command.into(), &scope).await,
         Command::Plan(args) => plan::run(args, &scope.connect().await?).await,
-        Command::Rollout(command) => rollout::run(command, scope.connect().await?).await,
+        Command::Rollout(command) => Box::pin(rollout::run(command, &scope)).await,
         Command::Rollback(args) => rollback::run(args, scope.connect().await?).await,
         Command::Quarantine(command) => release::run_quarantine(command, &scope.connect().await?).await,
         Command::Events(args) => status::run_events(args, &scope.connect().await?).await,
@@ -93,16 +99,21 @@ async fn dispatch(command: Command, global: Global) -> anyhow::Result<Exit> {
     }
 }
 
-fn named_project(command: &Command) -> anyhow::Result<Option<Project>> {
+fn named_project(command: &Command, global: &Global) -> anyhow::Result<Option<Project>> {
     match command {
-        Command::Deploy(deploy::DeployArgs { spec: Some(path), .. })
-        | Command::Setup(setup::SetupArgs { spec: Some(path), .. }) => {
-            suggestions::keep_spec(shell_word(path.display().to_string()));
-            Project::read(path).map(Some)
+        Command::Init(_) if global.spec.is_some() => {
+            bail!("init always writes {SPEC_FILE}"; hint: "drop --spec, and copy or rename the file afterwards")
         }
-        Command::Local(_) => Project::find(),
-        // The daemon reports the errors of an ordinary spec.
+        Command::Local(_) => global.project(),
         Command::App(app::Command::Daemon(app::DaemonCommand::Apply { file })) if file.is_file() => {
+            if let Some(spec) = &global.spec {
+                ensure!(
+                    spec.canonicalize().ok() == file.canonicalize().ok(),
+                    "--spec selects {}, not {}", spec.display(), file.display();
+                    hint: "drop --spec, and name the file to apply"
+                );
+            }
+            // The daemon reports the errors of an ordinary spec.
             Ok(Project::read(file).ok().filter(|project| !project.is_plain()))
         }
         _ => Ok(None),

@@ -1,7 +1,9 @@
 //! `relupctl rollout`.
 
 use super::rollout_text::{rollout_text, rollouts_text, summary, why_text};
-use super::watch;
+use super::scope::Scope;
+use super::selectors::Selectors;
+use super::{rollout_selector, watch};
 use crate::connection::{Session, answer, present};
 use crate::exit::Exit;
 use crate::human;
@@ -116,6 +118,24 @@ pub(crate) struct Override {
 }
 
 impl Command {
+    /// Fails if the command is for another app than the options select.
+    async fn restrict_to(&mut self, selectors: &Selectors<'_>, session: &Session) -> anyhow::Result<()> {
+        let rollout = match self {
+            Self::List { .. } => return Ok(()),
+            Self::Start { plan, .. } => return rollout_selector::expect_plan(session, selectors, plan).await,
+            Self::Task { rollout, .. } => rollout,
+            Self::Watch(selector)
+            | Self::Why(selector)
+            | Self::Pause(selector)
+            | Self::Resume(selector)
+            | Self::Promote(selector)
+            | Self::Abort { selector, .. }
+            | Self::Show(selector) => selector.rollout.get_or_insert_default(),
+        };
+        *rollout = rollout_selector::select_rollout(session, selectors, rollout).await?;
+        Ok(())
+    }
+
     pub(crate) const fn is_watching(&self) -> bool {
         match self {
             Self::Watch(_) | Self::Start { watch: true, .. } => true,
@@ -132,7 +152,11 @@ impl Command {
     }
 }
 
-pub(crate) async fn run(command: Command, session: Session) -> anyhow::Result<Exit> {
+pub(super) async fn run(mut command: Command, scope: &Scope) -> anyhow::Result<Exit> {
+    let session = scope.connect().await?;
+    if let Some(selectors) = scope.selectors() {
+        command.restrict_to(&selectors, &session).await?;
+    }
     let mut client = session.rollouts();
     match command {
         Command::Start { plan, watch, exception } => return start(session, plan, watch, exception).await,

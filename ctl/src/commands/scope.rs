@@ -1,12 +1,14 @@
 //! Decides which project, environment and cluster a command works on.
 
+use super::selectors::Selectors;
 use crate::connection::contexts::Contexts;
-use crate::connection::{Session, Target, TargetArgs};
+use crate::connection::{Session, Target, TargetArgs, shell_word};
 use crate::local::Local;
 use crate::output::OutputFormat;
-use crate::project::{Project, Selected};
+use crate::project::{LOCAL, Project, Selected};
 use clap::Args;
 use relupd_core::{bail, ensure};
+use std::path::PathBuf;
 use std::time::Duration;
 
 #[derive(Debug, Args)]
@@ -20,8 +22,35 @@ pub(crate) struct Global {
     /// How long to wait, e.g. 30s or 10m [default: 30s for most commands; no limit while watching]
     #[arg(long, global = true, value_name = "DURATION", value_parser = humantime::parse_duration)]
     pub(crate) timeout: Option<Duration>,
+    /// Spec of the app to work on [default: the project's relupd.app.toml]
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(crate) spec: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) target: TargetArgs,
+}
+
+impl Global {
+    /// The options that take another command to the same app and cluster, quoted for a shell.
+    pub(crate) fn selectors(&self) -> Vec<String> {
+        let mut options = self.target.options();
+        if let Some(path) = &self.spec {
+            options.push(format!("--spec {}", shell_word(path.display().to_string())));
+        }
+        options
+    }
+
+    /// The section of the spec that `--env` or `--local` selects.
+    pub(crate) fn environment(&self) -> Option<&str> {
+        if self.target.local { Some(LOCAL) } else { self.target.env.as_deref() }
+    }
+
+    /// The spec that `--spec` names, or else that of the project in this directory.
+    pub(crate) fn project(&self) -> anyhow::Result<Option<Project>> {
+        match &self.spec {
+            Some(path) => Project::read(path).map(Some),
+            None => Project::find(),
+        }
+    }
 }
 
 pub(super) struct Scope {
@@ -34,8 +63,8 @@ pub(super) struct Scope {
 impl Scope {
     /// `given` is a spec that the command names itself.
     pub(super) fn new(global: Global, is_change: bool, given: Option<Project>) -> anyhow::Result<Self> {
-        let is_needed = is_change || global.target.local || global.target.env.is_some();
-        let project = if given.is_none() && is_needed { Project::find()? } else { given };
+        let is_needed = is_change || global.environment().is_some() || global.spec.is_some();
+        let project = if given.is_none() && is_needed { global.project()? } else { given };
         if let Some(project) = &project {
             project.check_environments()?;
         }
@@ -56,6 +85,33 @@ impl Scope {
         Project::require(self.project.as_ref())
     }
 
+    /// The name of the project's app in the chosen environment.
+    pub(super) fn own_app(&self) -> Option<String> {
+        self.project.as_ref()?.app(self.global.environment())
+    }
+
+    /// `None` unless an option selects an app.
+    pub(super) fn selectors(&self) -> Option<Selectors<'_>> {
+        let environment = self.global.environment();
+        let has_spec = self.global.spec.is_some();
+        if environment.is_none() && !has_spec {
+            return None;
+        }
+        let project = self.project.as_ref()?;
+        let app = self.own_app()?;
+        Some(Selectors { project, neighbors: project.neighbors(), environment, has_spec, app })
+    }
+
+    /// Fails if the options select another app than this one, which the user has named too.
+    pub(super) fn expect_app(&self, named: &str) -> anyhow::Result<()> {
+        let Some(selectors) = self.selectors() else { return Ok(()) };
+        // A misspelt environment is the likelier mistake, and selects no app at all.
+        if let Some(environment) = &self.global.target.env {
+            selectors.project.context(environment)?;
+        }
+        Ok(selectors.expect_app(named)?)
+    }
+
     /// The project's spec for the chosen environment.
     pub(super) fn select(&self) -> anyhow::Result<Selected> {
         let (project, target) = (self.project()?, &self.global.target);
@@ -73,7 +129,7 @@ impl Scope {
 
     /// Connects to the cluster of the environment that `deploy --from` names.
     pub(super) async fn connect_to_source(&self, environment: &str) -> anyhow::Result<Session> {
-        let Global { output, verbose, timeout, target } = &self.global;
+        let Global { output, verbose, timeout, target, .. } = &self.global;
         let project = self.project()?;
         let context = project.context(environment)?;
         let own = target.env.as_deref().map(|own| project.context(own)).transpose()?;

@@ -6,6 +6,7 @@ use crate::error::Context as _;
 use crate::exit::Exit;
 use crate::files;
 use crate::output::{self, OutputFormat};
+use crate::project::git::Git;
 use clap::{Args, Subcommand};
 use rcgen::{KeyPair, PKCS_ED25519, PublicKeyData as _, SigningKey as _};
 use relupd_core::{bail, ensure, message};
@@ -120,6 +121,7 @@ pub(crate) fn run(
             let mut opened = opened.with_context(|| format!("cannot create {}", file.display()))?;
             opened.write_all(key.serialize_pem().as_bytes())?;
             opened.sync_all()?;
+            Git::warn_unless_ignored(&file, format);
             format.note(format!(
                 "keep {0} secret; print its public key with `relupctl upgrade key --key {0}`",
                 file.display()

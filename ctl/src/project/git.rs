@@ -1,6 +1,7 @@
 //! Asks git about a checkout.
 
 use crate::error::Context as _;
+use crate::output::OutputFormat;
 use relupd_core::bail;
 use relupd_proto::api::v1;
 use std::ffi::OsStr;
@@ -10,6 +11,12 @@ use std::process::{Command, Stdio};
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Git<'p>(pub(crate) &'p Path);
+
+#[derive(Debug)]
+pub(crate) struct ChangedFile {
+    pub(crate) path: PathBuf,
+    pub(crate) is_tracked: bool,
+}
 
 /// How the deployed commit relates to the one that replaces it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,8 +49,15 @@ impl Git<'_> {
         Ok(paths.map(|path| OsStr::from_bytes(path).into()).collect())
     }
 
+    /// Warns if the next `git add` could take this file, which holds secrets.
+    pub(crate) fn warn_unless_ignored(file: &Path, format: OutputFormat) {
+        if Self::would_commit(file) {
+            format.note(format!("warning: git does not ignore {}; add it to .gitignore", file.display()));
+        }
+    }
+
     /// Whether the file is in a repository that does not ignore it.
-    pub(crate) fn would_commit(file: &Path) -> bool {
+    fn would_commit(file: &Path) -> bool {
         let Ok(file) = file.canonicalize() else { return false };
         let mut check = Git(file.parent().unwrap_or(&file)).command(&["check-ignore", "-q", "--"]);
         file.is_file() && check.arg(&file).output().is_ok_and(|ran| ran.status.code() == Some(1))
@@ -55,22 +69,27 @@ impl Git<'_> {
         is_id.then(|| self.run(&["cat-file", "blob", &format!("{id}:./{file}")]).ok())?
     }
 
-    /// Fails without git, a repository or a commit.
+    /// The commit alone, without a look at the work tree. Fails without git, a repository or a commit.
     pub(crate) fn head(self) -> anyhow::Result<v1::Commit> {
         let line = self.run(&["-c", "log.showSignature=false", "log", "-1", "--format=%H%x00%an%x00%s"])?;
         let mut fields = line.splitn(3, '\0').map(str::to_owned);
         let [id, author, subject] = [(); 3].map(|()| fields.next().unwrap_or_default());
+        Ok(v1::Commit { id, subject, author, dirty: false })
+    }
+
+    /// The files in the whole repository that differ from its commit.
+    pub(crate) fn changes(self) -> anyhow::Result<Vec<ChangedFile>> {
+        let root = PathBuf::from(self.run(&["rev-parse", "--show-toplevel"])?);
+        let mut status = self.command(&["status", "--porcelain", "-z", "--no-renames"]);
+        status.args(["--untracked-files=all", "--ignore-submodules=none"]);
         // The build directory counts as ignored even if the project has not said so.
-        let changes = self.run(&[
-            "status",
-            "--porcelain",
-            "--untracked-files=normal",
-            "--ignore-submodules=none",
-            "--",
-            ":/",
-            ":(exclude)_build",
-        ])?;
-        Ok(v1::Commit { id, subject, author, dirty: !changes.is_empty() })
+        let listed = raw_output(status.args(["--", ":/", ":(exclude)_build"]))?;
+        let entries = listed.split(|byte| *byte == 0).filter_map(|entry| entry.split_at_checked(3));
+        let changes = entries.map(|(state, path)| ChangedFile {
+            path: root.join(OsStr::from_bytes(path)),
+            is_tracked: state != b"?? ",
+        });
+        Ok(changes.collect())
     }
 
     pub(crate) fn ancestry(self, deployed: &str, next: &str) -> Ancestry {

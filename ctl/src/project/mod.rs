@@ -95,12 +95,26 @@ impl Project {
         Some(own.as_ref().or_else(|| self.table.get("name"))?.as_str()?.to_owned())
     }
 
-    /// The apps of the other specs next to this one and in the current directory, such as that of a worker.
-    pub(crate) fn other_apps(&self, environment: Option<&str>) -> Vec<String> {
+    /// Whether the spec gives its app this name, in any environment or without one.
+    pub(crate) fn has_app(&self, name: &str) -> bool {
+        let environments = self.environments().into_iter().map(Some).chain([Some(LOCAL), None]);
+        environments.filter_map(|environment| self.app(environment)).any(|app| app == name)
+    }
+
+    /// Whether the two specs deploy the same release, as those of a web app and its worker do.
+    pub(crate) fn has_release_of(&self, other: &Self) -> bool {
+        let release = |spec: &Self| spec.table.get("release").or_else(|| spec.table.get("name")).cloned();
+        release(self) == release(other)
+    }
+
+    /// The project's main spec, the TOML files next to this one and in the current directory, and those that git tracks below it.
+    pub(crate) fn neighbors(&self) -> Vec<Self> {
         let entries = [self.directory(), Path::new(".")].into_iter().flat_map(std::fs::read_dir).flatten();
-        let paths = entries.flatten().map(|entry| entry.path());
+        let tracked = git::Git(self.directory()).files(&["--", "*/*.toml"]).unwrap_or_default();
+        let tracked = tracked.into_iter().map(|path| self.directory().join(path));
+        let paths = entries.flatten().map(|entry| entry.path()).chain(tracked);
         let specs = paths.filter(|path| path.extension().is_some_and(|end| end == "toml") && path.is_file());
-        specs.filter_map(|path| Self::read(&path).ok()?.app(environment)).collect()
+        specs.filter_map(|path| Self::read(&path).ok()).chain(Self::find().ok().flatten()).collect()
     }
 
     /// The context that an environment names, or else its own name.

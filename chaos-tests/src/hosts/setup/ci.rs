@@ -10,6 +10,36 @@ use std::path::Path;
 
 const EXAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/examples");
 
+/// Replaces the key on three hosts, from a context that knows only the first of them.
+pub(super) async fn replace_key(hosts: &ContainerHosts, admin: &Laptop, show: Show) -> anyhow::Result<()> {
+    let script =
+        "for key in old new; do ssh-keygen -q -t ed25519 -N '' -f ~/$key; done; cut -d' ' -f2 ~/old.pub";
+    let old = admin.checkout.shell(script).await?;
+    let with_old_key = || {
+        let mut names = Vec::new();
+        for host in hosts.all() {
+            if fs::read_to_string(host.path("/etc/relupd/tunnel-keys")?)?.contains(&old) {
+                names.push(host.name());
+            }
+        }
+        anyhow::Ok(names)
+    };
+    admin.says(0, "setup --yes --ci-key ../old.pub", &[]).await?;
+    let forget =
+        format!("sed -i 's/^ssh = .*/ssh = [\"root@{}\"]/' ~/.config/relupctl/contexts.toml", public(1));
+    admin.checkout.shell(&forget).await?;
+    admin
+        .says(1, "setup --yes --ci-key ../new.pub", &["error: the new CI key does not reach n2, n3,"])
+        .await?;
+    ensure!(with_old_key()? == ["n2", "n3"], "the old key is on {:?}", with_old_key()?);
+    admin
+        .says(0, &format!("setup --yes --ci-key ../new.pub root@{} root@{}", public(2), public(3)), &[])
+        .await?;
+    ensure!(with_old_key()?.is_empty(), "the old key is on {:?}", with_old_key()?);
+    show.confirmed("setup fails until a new CI key has replaced the old one on every host");
+    Ok(())
+}
+
 pub(super) async fn play(hosts: &ContainerHosts, admin: &Laptop, show: Show) -> anyhow::Result<()> {
     let shell = async |script: &str| admin.checkout.shell(script).await;
     shell("ssh-keygen -q -t ed25519 -N '' -f ~/ci").await?;

@@ -50,13 +50,14 @@ pub async fn play(hosts: &mut ContainerHosts, show: Show) -> anyhow::Result<Vec<
     Ok(vec![figure])
 }
 
-/// The short form of [`play`], on three bare hosts: without refusals, interruptions, CI or a proxy.
+/// The short form of [`play`], on three bare hosts: without refusals, interruptions, CI jobs or a proxy.
 pub async fn play_quick(hosts: &ContainerHosts, show: Show) -> anyhow::Result<Vec<Figure>> {
     ensure!(hosts.all().len() == 3, "this scene needs three hosts");
     let laptop = prepare(hosts).await?;
     let figure = first_three(&laptop, show).await?;
     through_tunnel(hosts, &laptop).await?;
     show.confirmed("push, logs and the console work through ssh");
+    ci::replace_key(hosts, &laptop, show).await?;
     check_ssh_log(hosts, &laptop).await?;
     Ok(vec![figure])
 }

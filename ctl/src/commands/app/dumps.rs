@@ -4,6 +4,7 @@ use crate::connection::{Session, answer};
 use crate::error::Context as _;
 use crate::human;
 use crate::output::table;
+use crate::project::git::Git;
 use clap::Args;
 use relupd_core::{bail, ensure};
 use relupd_proto::api::v1;
@@ -53,7 +54,9 @@ async fn download(session: &Session, app: String, dump: &v1::Dump, to: &Path) ->
     loop {
         let part = answer(session.apps().read_dump(request.clone()).await)?.data;
         if part.is_empty() {
-            return file.persist_noclobber(to).map(drop).with_context(unwritten);
+            file.persist_noclobber(to).with_context(unwritten)?;
+            Git::warn_unless_ignored(to, session.format);
+            return Ok(());
         }
         file.write_all(&part).with_context(unwritten)?;
         request.from += part.len() as u64;

@@ -25,7 +25,7 @@ use crate::connection::{Session, answer, present};
 use crate::error::Context as _;
 use crate::exit::Exit;
 use crate::output::{fields, table};
-use crate::project::LOCAL;
+use crate::project::Project;
 use crate::{files, human};
 use clap::Subcommand;
 use relupd_core::{Message, bail};
@@ -341,13 +341,11 @@ pub(super) async fn run(command: DaemonCommand, scope: &Scope) -> anyhow::Result
         DaemonCommand::Peers { app } => peers::run(app, &session).await?,
         DaemonCommand::Console(arguments) => console::run(arguments, &session).await?,
         DaemonCommand::Rpc(arguments) => return rpc::run(arguments, &session).await,
-        DaemonCommand::Run(arguments) => return one_off::run(arguments, &session, own_app(scope)).await,
+        DaemonCommand::Run(arguments) => return one_off::run(arguments, &session, scope).await,
         DaemonCommand::Secret(command) => {
-            let others = scope
-                .project
-                .iter()
-                .flat_map(|project| project.other_apps(scope.global.target.env.as_deref()));
-            let own = Vec::from_iter(own_app(scope).into_iter().chain(others));
+            let neighbors = scope.project.iter().flat_map(Project::neighbors);
+            let others = neighbors.filter_map(|spec| spec.app(scope.global.environment()));
+            let own = Vec::from_iter(scope.own_app().into_iter().chain(others));
             secret::run(command, &session, &own).await?;
         }
         DaemonCommand::Certificate(command) => certificate::run(command, &session).await?,
@@ -381,13 +379,6 @@ pub(super) async fn run(command: DaemonCommand, scope: &Scope) -> anyhow::Result
     Ok(Exit::Done)
 }
 
-/// The app of the project in this directory.
-fn own_app(scope: &Scope) -> Option<String> {
-    let target = &scope.global.target;
-    let environment = if target.local { Some(LOCAL) } else { target.env.as_deref() };
-    scope.project.as_ref()?.app(environment)
-}
-
 /// The updated app, and the changes in its new spec.
 #[derive(Serialize)]
 struct AppliedSpec {
@@ -403,6 +394,11 @@ async fn apply(session: &Session, scope: &Scope, file: &Path) -> anyhow::Result<
             && (!project.is_plain() || scope.global.target.local)
     });
     let spec = if is_project { scope.select()?.text } else { files::read_text(file)? };
+    if let Ok(table) = spec.parse::<toml::Table>()
+        && let Some(name) = table.get("name").and_then(toml::Value::as_str)
+    {
+        scope.expect_app(name).with_context(|| format!("cannot apply {}", file.display()))?;
+    }
     let applied = session.apps().apply_app(v1::ApplyAppRequest { spec }).await;
     let v1::ApplyAppResponse { app, unheeded, changes } =
         answer(applied).with_context(|| file.display().to_string())?;

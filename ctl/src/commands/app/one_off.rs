@@ -1,5 +1,6 @@
 //! `relupctl app run`.
 
+use crate::commands::scope::Scope;
 use crate::connection::{Session, answer};
 use crate::error::Context as _;
 use crate::exit::{Exit, ServerError};
@@ -53,13 +54,9 @@ fn refuse_ambiguous_options(command: &[String], typed: impl Iterator<Item = Stri
     })
 }
 
-/// `own` is the app of the project in this directory.
-pub(super) async fn run(
-    arguments: Arguments,
-    session: &Session,
-    own: Option<String>,
-) -> anyhow::Result<Exit> {
-    let (app, command) = split(arguments.words, own)?;
+pub(super) async fn run(arguments: Arguments, session: &Session, scope: &Scope) -> anyhow::Result<Exit> {
+    let (app, command) = split(arguments.words, scope.own_app())?;
+    scope.expect_app(&app)?;
     refuse_ambiguous_options(&command, std::env::args_os().map(|word| word.to_string_lossy().into_owned()))?;
     let (requests, sent) = mpsc::unbounded_channel();
     // Send errors are ignored: the response stream reports why the command ended.

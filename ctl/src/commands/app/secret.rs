@@ -155,8 +155,8 @@ async fn import(session: &Session, app: &str, file: &Path) -> anyhow::Result<()>
     }
     session.format.print(&all, |all| all.iter().map(|set| set.text(app)).collect())?;
     empty.iter().for_each(|(name, _)| session.format.note(format!("skipped {name}, which is empty")));
-    if file != Path::new("-") && Git::would_commit(file) {
-        session.format.note(format!("warning: git does not ignore {}; add it to .gitignore", file.display()));
+    if file != Path::new("-") {
+        Git::warn_unless_ignored(file, session.format);
     }
     Ok(())
 }

@@ -13,6 +13,7 @@ use crate::connection::{Session, Target, answer, present};
 use crate::error::Context as _;
 use crate::exit::Exit;
 use crate::output::{fields, with_hints};
+use crate::project::git::Git;
 use crate::{files, human};
 use clap::Subcommand;
 use jiff::Timestamp;
@@ -260,6 +261,7 @@ async fn backup(session: &Session, path: &Path) -> anyhow::Result<()> {
         let answered = answer(client.backup_cluster(v1::BackupClusterRequest {}).await)?;
         file.write_all(&answered.backup)?;
         file.sync_all()?;
+        Git::warn_unless_ignored(path, session.format);
         anyhow::Ok(answered.backup.len())
     };
     match written.await {

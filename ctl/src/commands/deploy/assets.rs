@@ -32,6 +32,11 @@ pub(super) fn without_deleted(
     Ok(Manifest::new(release.name().clone(), release.version().clone(), kept.cloned().collect())?)
 }
 
+/// Whether a file's name is that of a digested copy.
+pub(super) fn has_digest(name: &str) -> bool {
+    name.split(['-', '.']).any(|part| part.len() == 32 && part.bytes().all(|b| b.is_ascii_hexdigit()))
+}
+
 fn copies_of_deleted(directory: &str, list: &[u8], exists: impl Fn(&str) -> bool) -> Vec<String> {
     let Ok(AssetList { digests }) = serde_json::from_slice(list) else { return Vec::new() };
     let deleted =

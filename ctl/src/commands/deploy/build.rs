@@ -2,7 +2,7 @@
 
 use super::remote::{Machine, Needs};
 use super::step::Step;
-use super::{assets, ignored, output, recipe, remote};
+use super::{assets, ignored, output, recipe, remote, uncommitted};
 use crate::commands::release::push::Offer;
 use crate::connection::{Session, Target, answer};
 use crate::error::Context as _;
@@ -21,8 +21,7 @@ pub(super) async fn run(project: &Project, selected: &Selected, session: &Sessio
     let (with, directory, recipe) = recipe::choose(project, build, spec.release.as_str())?;
     // A release keeps its files' modes, and the app's user does not own them.
     let recipe = Recipe { script: format!("umask 022\n{}", recipe.script), ..recipe };
-    // Before the build, which may write files that git does not ignore.
-    let mut commit = Git(&directory).head();
+    let mut commit = uncommitted::head(&directory);
     let only_one = lock(&directory)?;
     let machine = machine(selected, &directory, session).await?;
     let on = machine.as_ref().map(|machine| format!(" on {}", machine.host)).unwrap_or_default();
@@ -43,7 +42,7 @@ pub(super) async fn run(project: &Project, selected: &Selected, session: &Sessio
             "another commit was checked out during the build, so nothing was deployed";
             hint: "deploy again"
         );
-        commit = Ok(after);
+        commit = uncommitted::head(&directory);
     }
     if let Err(error) = &commit {
         session.format.note(format!("note: no commit is recorded for this release: {error}"));
@@ -99,7 +98,9 @@ async fn build_here(directory: &Path, recipe: &Recipe, step: &Step) -> anyhow::R
     let before = output::record(directory, recipe).await?;
     let mut command = Command::new("sh");
     command.args(["-e", "-c", &recipe.script]).current_dir(directory);
+    let recorder = uncommitted::OutputRecorder::start(directory);
     step.run_logged(command).await?;
+    drop(recorder);
     output::written_since(directory, recipe, before).await.inspect_err(|_| step.show_log())
 }
 

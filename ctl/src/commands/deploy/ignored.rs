@@ -1,5 +1,6 @@
 //! Finds the files in a release that git ignores. They exist only in this checkout, and are often uploads or keys.
 
+use super::assets::has_digest;
 use crate::human;
 use crate::project::git::Git;
 use relupd_release::Digest;
@@ -62,11 +63,9 @@ fn ignored_paths(repository: &Path) -> Vec<PathBuf> {
 /// What a build makes, even if it had no need to make it again this time.
 fn is_generated(path: &Path) -> bool {
     let (text, name) = (path.to_string_lossy(), path.file_name().unwrap_or_default().to_string_lossy());
-    let has_digest =
-        name.split(['-', '.']).any(|part| part.len() == 32 && part.bytes().all(|b| b.is_ascii_hexdigit()));
     let has_extension =
         |all: &[&str]| path.extension().is_some_and(|extension| all.iter().any(|one| extension == *one));
-    let is_asset = has_digest || has_extension(&["gz", "br", "zst"]) || name == "cache_manifest.json";
+    let is_asset = has_digest(&name) || has_extension(&["gz", "br", "zst"]) || name == "cache_manifest.json";
     path.iter().any(|part| OF_TOOLS.iter().any(|tool| part == *tool))
         || has_extension(&["so", "beam"])
         || text.contains("priv/static/assets/")

@@ -16,6 +16,7 @@ mod reverts;
 mod secrets;
 mod step;
 mod text;
+mod uncommitted;
 mod upload;
 mod version;
 
@@ -50,9 +51,6 @@ pub(crate) struct DeployArgs {
     /// Archive or directory of a release to deploy instead of building one
     #[arg(conflicts_with = "from")]
     release: Option<PathBuf>,
-    /// Spec to deploy [default: the project's relupd.app.toml]
-    #[arg(long, value_name = "FILE")]
-    pub(super) spec: Option<PathBuf>,
     /// Deploy the release that runs in this environment, without building
     #[arg(long, value_name = "ENV", conflicts_with = "local")]
     from: Option<String>,
@@ -89,13 +87,12 @@ impl DeployArgs {
         }
     }
 
-    /// What a suggested deploy needs to bring the same release and spec to the same nodes. Consent to a risk is left
+    /// What a suggested deploy needs to bring the same release to the same nodes. Consent to a risk is left
     /// out, because it was given for one attempt.
     fn repeated(&self) -> Vec<String> {
         let path = |path: &PathBuf| shell_word(path.display().to_string());
         let own = [
             self.release.as_ref().map(path),
-            self.spec.as_ref().map(|spec| format!("--spec {}", path(spec))),
             self.from.clone().map(|environment| format!("--from {}", shell_word(environment))),
             (self.yes && !self.dry_run).then(|| "--yes".to_owned()),
         ];

@@ -12,7 +12,7 @@ use crate::output::OutputFormat;
 use crate::ssh::Host;
 use futures::{StreamExt as _, stream};
 use rcgen::KeyPair;
-use relupd_core::{ensure, message};
+use relupd_core::{Message, ensure, message};
 use std::collections::BTreeMap;
 
 /// Uploads share the user's link.
@@ -35,7 +35,19 @@ pub(super) struct Work {
     pub(super) format: OutputFormat,
 }
 
+pub(super) struct Outcome {
+    pub(super) cluster_id: String,
+    /// The nodes that were to get a new CI key, and did not.
+    pub(super) without_ci_key: Vec<String>,
+}
+
 impl Work {
+    /// Why the plan cannot replace the CI key on every node.
+    pub(super) fn ci_key_problem(&self) -> Option<Message> {
+        self.ci_keys.as_ref()?;
+        ci::not_replaced(&ci::unreached(self.plan.cluster.as_ref()?, &self.plan.nodes))
+    }
+
     pub(super) fn changes_anything(&self) -> bool {
         self.plan.nodes.iter().any(|node| {
             node.installs
@@ -72,12 +84,11 @@ impl Work {
         })
     }
 
-    /// Returns the cluster's ID.
     pub(super) async fn run(
         &self,
         access: &mut Access,
         failures: &mut Vec<Failure>,
-    ) -> anyhow::Result<String> {
+    ) -> anyhow::Result<Outcome> {
         let started =
             on_each(self.plan.nodes.clone(), HOSTS_AT_ONCE, failures, async |node| self.start(node).await)
                 .await;
@@ -92,16 +103,21 @@ impl Work {
         if let Some(name) = &self.operator {
             access.create_identity(name, self.new_role(), &first, self.shell(&first)).await?;
         }
-        let members = on_each(started, 1, failures, async |node| self.join(node, &first).await).await;
+        let mut members = on_each(started, 1, failures, async |node| self.join(node, &first).await).await;
         let status = self.shell(&first).relupctl(&["--output=json", "cluster", "status"], &[]).await;
         let status: Status =
             serde_json::from_str(&status.with_context(|| format!("cannot query {}", first.host))?)?;
         let addresses: Vec<String> = status.nodes.iter().map(|node| node.address.to_string()).collect();
         access.record(&members, &addresses)?;
-        let ready = on_each(members, HOSTS_AT_ONCE, failures, async |node| {
-            self.finish(node, access, &addresses).await
-        })
-        .await;
+        let mut without_ci_key = Vec::new();
+        // The old key may have leaked, so a failure of another step must not keep it in place.
+        if let Some(keys) = &self.ci_keys {
+            let allow = async |node: &Node| self.allow_ci(node, keys, &addresses).await;
+            members = on_each(members, HOSTS_AT_ONCE, failures, allow).await;
+            without_ci_key = ci::unreached(&status, &members);
+        }
+        let ready =
+            on_each(members, HOSTS_AT_ONCE, failures, async |node| self.finish(node, access).await).await;
         if self.changes_builder && self.builder.iter().all(|host| ready.iter().any(|node| node.host == *host))
         {
             access.set_builder(self.builder.clone())?;
@@ -113,7 +129,7 @@ impl Work {
             let error = message!("the cluster does not report it alive"; hint: "run `relupctl status` on it");
             failures.push(Failure { host: node.host.clone(), error });
         }
-        Ok(status.cluster_id)
+        Ok(Outcome { cluster_id: status.cluster_id, without_ci_key })
     }
 
     async fn start(&self, node: &Node) -> anyhow::Result<()> {
@@ -159,16 +175,18 @@ impl Work {
         Ok(())
     }
 
-    async fn finish(&self, node: &Node, access: &Access, addresses: &[String]) -> anyhow::Result<()> {
+    async fn allow_ci(&self, node: &Node, keys: &str, addresses: &[String]) -> anyhow::Result<()> {
+        ci::allow(self.shell(node), keys, addresses).await?;
+        self.report(node, &format!("the CI key can log in as {}", ci::USER));
+        Ok(())
+    }
+
+    async fn finish(&self, node: &Node, access: &Access) -> anyhow::Result<()> {
         let shell = self.shell(node);
         if let Some(arguments) = &node.app_setup {
             let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
             shell.relupctl(&arguments, &[]).await.context("cannot prepare the app")?;
             self.report(node, "prepared the app's user and unit");
-        }
-        if let Some(keys) = &self.ci_keys {
-            ci::allow(shell, keys, addresses).await?;
-            self.report(node, &format!("the CI key can log in as {}", ci::USER));
         }
         if let Some(remote) = access.remote.as_ref().filter(|_| self.trusts_upgrade_key) {
             let key = KeyPair::from_pem(&remote.identity.key)?.public_key_pem();

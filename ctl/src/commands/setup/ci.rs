@@ -1,10 +1,12 @@
 //! The ssh account for CI, which can only forward to the API.
 
+use super::facts::Status;
+use super::plan::Node;
 use super::shell::Shell;
 use crate::error::Context as _;
 use crate::files;
 use data_encoding::BASE64;
-use relupd_core::{ensure, message};
+use relupd_core::{Message, ensure, message};
 use std::path::Path;
 
 pub(super) const USER: &str = "relupd-tunnel";
@@ -48,6 +50,26 @@ fn is_public_key(kind: &str, mut key: &[u8]) -> bool {
         key = rest;
     }
     key.is_empty() && fields.len() > 1 && fields[0] == kind.as_bytes()
+}
+
+/// The names of the cluster's nodes that are not among `reached`. A context may know only some of the hosts.
+pub(super) fn unreached(cluster: &Status, reached: &[Node]) -> Vec<String> {
+    let names = cluster.nodes.iter().map(|node| node.name.clone());
+    let mut names = Vec::from_iter(names.filter(|name| reached.iter().all(|node| node.name != *name)));
+    names.sort();
+    names
+}
+
+/// `None` if the key is replaced on every node.
+pub(super) fn not_replaced(unreached: &[String]) -> Option<Message> {
+    if unreached.is_empty() {
+        return None;
+    }
+    Some(message!(
+        "the new CI key does not reach {}, where any earlier key still works", unreached.join(", ");
+        hint: "name each of these hosts, as in `relupctl setup --ci-key FILE USER@HOST`; remove one that is gone \
+         with `relupctl node remove NODE`"
+    ))
 }
 
 pub(super) async fn allow(shell: &Shell, keys: &str, addresses: &[String]) -> anyhow::Result<()> {

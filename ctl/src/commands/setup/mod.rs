@@ -46,9 +46,6 @@ pub(crate) struct SetupArgs {
     /// Hosts to add, as you pass them to ssh; those of the context are always included
     #[arg(value_name = "[USER@]HOST")]
     hosts: Vec<Host>,
-    /// Spec of the app to prepare [default: the project's relupd.app.toml]
-    #[arg(long, value_name = "FILE")]
-    pub(super) spec: Option<PathBuf>,
     /// Network on which the nodes talk to each other, e.g. 10.0.0.0/24 [default: the private one that they share]
     #[arg(long, value_name = "CIDR", value_parser = network::parse)]
     network: Option<IpNet>,
@@ -129,6 +126,7 @@ async fn set_up(args: &SetupArgs, scope: &Scope, unshown: &mut Vec<Failure>) -> 
     if args.dry_run {
         let is_complete = work.plan.unplaced.is_none()
             && !work.plan.has_proxy_conflict()
+            && work.ci_key_problem().is_none()
             && !left_out.iter().any(|failure| is_named(&failure));
         return Ok(if is_complete { Exit::Done } else { Exit::Incomplete });
     }
@@ -137,18 +135,29 @@ async fn set_up(args: &SetupArgs, scope: &Scope, unshown: &mut Vec<Failure>) -> 
         args.yes || !changes || agrees("Continue? [y/N] ".into()).await?,
         "cancelled; nothing was changed"
     );
-    let cluster = work.run(&mut access, unshown).await?;
+    let outcome = work.run(&mut access, unshown).await?;
     let ready = work.plan.nodes.len() - unshown.len();
     let failures: Vec<&Failure> = left_out.iter().filter(is_named).chain(unshown.iter()).collect();
-    let result = json!({ "cluster": cluster, "context": access.context, "ready": ready, "changed": changes, "failures": failures, "unplaced": work.plan.unplaced });
+    let result = json!({
+        "cluster": outcome.cluster_id,
+        "context": access.context,
+        "ready": ready,
+        "changed": changes,
+        "failures": failures,
+        "unplaced": work.plan.unplaced,
+        "without_ci_key": outcome.without_ci_key,
+    });
     format.print_next(&result, |_| {
         let unchanged = if changes || work.plan.has_proxy_conflict() { "" } else { "nothing to do; " };
         let but = if work.plan.unplaced.is_some() { ", but none for this app" } else { "" };
         format!("{unchanged}{} ready in context {}{but}", human::count(ready, "host"), access.context)
     })?;
-    if let Some(problem) = &work.plan.unplaced {
+    let old_key = ci::not_replaced(&outcome.without_ci_key);
+    let problems = Vec::from_iter(work.plan.unplaced.iter().cloned().chain(old_key));
+    for problem in &problems {
         format.note(problem.clone().context("error"));
-    } else if failures.is_empty() {
+    }
+    if problems.is_empty() && failures.is_empty() {
         spec.inspect(|spec| format.note(text::next_step(spec)));
         return Ok(Exit::Done);
     }

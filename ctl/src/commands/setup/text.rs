@@ -73,6 +73,7 @@ fn notes(work: &Work, spec: Option<&AppSpec>) -> Vec<Message> {
     notes.extend(
         nodes.iter().filter_map(|node| Some(node.proxy_conflict.clone()?.context(node.host.to_string()))),
     );
+    notes.extend(work.ci_key_problem());
     if work.role.is_some() && work.operator.is_none() {
         notes.push("you already have an identity, so --role changes nothing".into());
     }

@@ -1,0 +1,29 @@
+//! Private keys that relupctl writes in a git checkout.
+
+use crate::support::{TestCluster, assert_says};
+use chaos_tests::checkout::Checkout;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn git_never_adds_the_key_of_an_operator() {
+    let test = TestCluster::formed(1).await;
+    let mut checkout = Checkout::empty(&test.path().join("developer"), test.ctl().program()).unwrap();
+    checkout.socket = test.ctl().socket().to_owned();
+    checkout.expect(0, "operator add early --role viewer").await.unwrap();
+    checkout
+        .shell("git init -q; echo '!*.pem' >.gitignore; mkdir leaked; touch leaked/key.pem")
+        .await
+        .unwrap();
+    checkout.expect(0, "operator add second --role viewer").await.unwrap();
+    checkout.expect(0, "--identity second status").await.unwrap();
+    checkout.commit("Add everything").await.unwrap();
+    assert_eq!(checkout.shell("git ls-files").await.unwrap(), ".gitignore\nleaked/key.pem");
+
+    checkout.shell("rm -r leaked").await.unwrap();
+    assert_says(&checkout.expect(1, "operator add leaked --role viewer").await.unwrap(), &["git tracks"]);
+    checkout.shell("git rm -q --cached leaked/key.pem").await.unwrap();
+    checkout.expect(0, "operator add leaked --role viewer").await.unwrap();
+
+    for command in ["upgrade new-key signing.key", "cluster backup cluster.backup"] {
+        assert_says(&checkout.expect(0, command).await.unwrap(), &["git does not ignore"]);
+    }
+}
