@@ -74,6 +74,7 @@ pub struct SpecConfig {
     /// Takes the place of `port` and `slots`.
     pub proxy: Option<ProxyConfig>,
     pub start_grace: Duration,
+    pub stop_grace: Duration,
     /// `revert` or `hold`.
     pub on_failure: &'static str,
 }
@@ -94,6 +95,7 @@ impl Default for SpecConfig {
             slots: None,
             proxy: None,
             start_grace: Duration::from_secs(30),
+            stop_grace: Duration::from_secs(5),
             on_failure: "revert",
         }
     }
@@ -120,7 +122,7 @@ labels = {{ role = "web" }}
 
 [service]
 kind = "child"
-stop_grace = "5s"
+stop_grace = "{stop_grace}s"
 
 [environment]
 LANG = "C.UTF-8"
@@ -156,6 +158,7 @@ progress_deadline = "{progress}ms"
 "#,
             directory = directory.display(),
             start_grace = self.start_grace.as_secs(),
+            stop_grace = self.stop_grace.as_secs(),
             on_failure = self.on_failure,
             environment = self.environment,
             interval = self.interval.as_millis(),

@@ -30,11 +30,21 @@ pub(super) struct Shop {
     pub(super) proxy: LocalProxy,
     pub(super) points: FailPoints,
     ports: [u16; 2],
+    stop_grace: Duration,
 }
 
 impl Shop {
-    /// Runs 0.1.0, with these lines of `[proxy]`.
+    /// Runs 0.1.0, with these lines of `[proxy]`. A hold lasts about 15 seconds.
     pub(super) async fn installed(lines: &'static str) -> Self {
+        Self::install(lines, quick().stop_grace).await
+    }
+
+    /// A hold outlasts a failed start and its rollback, even on a busy machine.
+    pub(super) async fn with_long_hold() -> Self {
+        Self::install("", Duration::from_secs(60)).await
+    }
+
+    async fn install(lines: &'static str, stop_grace: Duration) -> Self {
         let mut test = TestCluster::prepared(1).await;
         let points = FailPoints::new(&test.path().join("points")).unwrap();
         let (name, value) = points.variable();
@@ -42,7 +52,7 @@ impl Shop {
         test.cluster.enable_proxies().unwrap();
         test.cluster.form().await.unwrap();
         let ports = [(); 2].map(|()| test.cluster.another_app_port().unwrap());
-        let shop = Self { proxy: test.cluster.proxy(0), test, points, ports };
+        let shop = Self { proxy: test.cluster.proxy(0), test, points, ports, stop_grace };
         shop.push("0.1.0", "healthy").await;
         shop.test.apply(&shop.spec(false, lines)).await;
         shop.roll("0.1.0", "completed").await;
@@ -50,10 +60,10 @@ impl Shop {
         shop
     }
 
-    /// Without a grace period, an unhealthy release fails at once, and a hold lasts about 15 seconds.
+    /// Without a grace period, an unhealthy release fails at once.
     pub(super) fn spec(&self, overlaps: bool, lines: &'static str) -> SpecConfig {
         let proxy = Some(ProxyConfig { ports: self.ports, overlaps, lines });
-        SpecConfig { proxy, start_grace: Duration::ZERO, ..quick() }
+        SpecConfig { proxy, start_grace: Duration::ZERO, stop_grace: self.stop_grace, ..quick() }
     }
 
     /// `shop_http.erl` lists the behaviours.
