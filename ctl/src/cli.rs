@@ -206,8 +206,10 @@ impl Command {
             Self::App(app::Command::Daemon(command)) if command.is_watching() => None,
             // Like the commands that they stand for.
             Self::Shortcut(_) => None,
-            // Apps can take arbitrarily long to stop.
-            Self::Node(node::Command::Drain(_)) => None,
+            // Apps can take arbitrarily long to stop and to start.
+            Self::Node(node::Command::Drain(_) | node::Command::Undrain { .. }) => None,
+            // The user may take any time to confirm.
+            Self::App(app::Command::Daemon(app::DaemonCommand::Stop { .. })) => None,
             // Sending a large release over a slow link takes a long time.
             Self::Events(_)
             | Self::Init(_)
@@ -240,7 +242,7 @@ impl Command {
             | Self::Quarantine(_)
             | Self::Upgrade(_)
             | Self::Completion { .. }
-            | Self::Manual { .. } => Some(Duration::from_secs(30)),
+            | Self::Manual { .. } => Some(crate::commands::time_limit::DEFAULT),
         }
     }
 }

@@ -14,6 +14,7 @@ mod identity;
 #[cfg(test)]
 mod interface;
 mod local;
+mod log_line;
 mod output;
 mod private_keys;
 mod project;

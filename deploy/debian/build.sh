@@ -56,6 +56,10 @@ file "$work/relupd-app-b@.service" usr/lib/systemd/system/relupd-app-b@.service
 file "$deploy/systemd/relupd-redirect@.service" usr/lib/systemd/system/relupd-redirect@.service
 file "$deploy/systemd/relupd-proxy.service" usr/lib/systemd/system/relupd-proxy.service
 file "$deploy/systemd/relupd-run@.service" usr/lib/systemd/system/relupd-run@.service
+# One-off commands can run for hours, and must not keep that unit from restarting with new host variables.
+sed -e 's/^Description=.*/Description=One-off commands of %i/' -e '/^AssertPathExists/s/run@/command@/' \
+    -e 's/^ExecStart=.*/& --commands/' "$deploy/systemd/relupd-run@.service" >"$work/relupd-command@.service"
+file "$work/relupd-command@.service" usr/lib/systemd/system/relupd-command@.service
 file "$deploy/systemd/relupd.sysusers" usr/lib/sysusers.d/relupd.conf
 file "$deploy/systemd/relupd.tmpfiles" usr/lib/tmpfiles.d/relupd.conf
 file "$deploy/systemd/50-relupd.rules" usr/share/polkit-1/rules.d/50-relupd.rules

@@ -9,6 +9,7 @@ use relupd_host::launcher::exec::print;
 use relupd_host::launcher::{environment, jobs, libraries, one_off, program, secrets, task};
 use relupd_host::restart::layout::RestartLayout;
 use relupd_host::service::foreign;
+use relupd_host::service::job::JobUnit;
 use relupd_host::service::systemd::TEXT_VARIABLE;
 use relupd_otp::launcher::{
     ask, boot, copy_files, dumps, erlexec, evaluate, identity, inspect, leftovers, render,
@@ -28,6 +29,9 @@ pub enum Command {
         app: AppName,
         #[arg(long, value_name = "DIR", default_value = "/run/relupd")]
         run_directory: PathBuf,
+        /// Run one-off commands instead, in relupd-command@.service
+        #[arg(long)]
+        commands: bool,
     },
     /// Kill the processes that an app left behind, except epmd. relupd-app@.service runs this after the app
     #[command(hide = true)]
@@ -92,6 +96,12 @@ pub enum Command {
     /// Print a one-off command's new output and its result
     #[command(hide = true)]
     PollOneOff(one_off::PollCommandArgs),
+    /// Run a one-off command whose streams are passed unchanged
+    #[command(hide = true)]
+    RunRaw(task::RunTaskArgs),
+    /// Pass input to such a command, and print its new output and its result
+    #[command(hide = true)]
+    PollRaw(task::TaskArgs),
 }
 
 #[derive(Clone, Debug, clap::Args)]
@@ -116,8 +126,9 @@ impl Command {
     pub fn run(self) -> Result<(), AnyError> {
         match self {
             Self::Launch(args) => match launch(&args)? {},
-            Self::RunJobs { app, run_directory } => {
-                jobs::run_jobs(&app, &run_directory).map_err(|error| causes(&error))?
+            Self::RunJobs { app, run_directory, commands } => {
+                let unit = if commands { JobUnit::Command } else { JobUnit::Run };
+                jobs::run_jobs(&app, &run_directory, unit).map_err(|error| causes(&error))?
             }
             Self::EndLeftovers => leftovers::end_leftovers().map_err(|error| causes(&error))?,
             Self::Erlexec { arguments } => erlexec::erlexec(arguments)?,
@@ -144,7 +155,9 @@ impl Command {
             Self::RunTask(args) => task::run(&args)?,
             Self::LookAtTask(args) => task::look(&args)?,
             Self::EndTask(args) => task::end(&args)?,
-            Self::RunOneOff(args) => one_off::run(&args)?,
+            Self::RunOneOff(args) => one_off::run(&args, one_off::Mode::Text)?,
+            Self::RunRaw(args) => one_off::run(&args, one_off::Mode::Raw)?,
+            Self::PollRaw(args) => one_off::poll_raw(&args)?,
             Self::PollOneOff(args) => one_off::poll(&args)?,
         }
         Ok(())

@@ -1,6 +1,7 @@
 //! relupd's wire formats. Generated code, one module per package: `api::v1` is the API that relupctl uses, and
 //! `peer::v1` is the protocol between daemons.
 
+pub mod downtime;
 mod json;
 pub mod quorum;
 

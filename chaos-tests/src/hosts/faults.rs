@@ -322,8 +322,8 @@ pub(super) async fn set_clock(host: &ContainerHost, offset: &str) -> anyhow::Res
     systemctl(host, &["daemon-reload"]).await
 }
 
-const STATE_DISK: &str = "/var/lib/relupd";
-const RELEASE_DISK: &str = "/opt";
+pub(super) const STATE_DISK: &str = "/var/lib/relupd";
+pub(super) const RELEASE_DISK: &str = "/opt";
 
 /// Undamaged copies are kept next to the damaged files.
 const GOOD_STORE: &str = "/var/lib/relupd/store.good";
@@ -340,7 +340,7 @@ async fn restore_variables(host: &ContainerHost) -> anyhow::Result<()> {
 }
 
 /// Uses up all space, down to the last block. `dd` is expected to fail.
-async fn fill_disk(host: &ContainerHost, directory: &str) -> anyhow::Result<()> {
+pub(super) async fn fill_disk(host: &ContainerHost, directory: &str) -> anyhow::Result<()> {
     let filler = format!("{directory}/filler");
     host.try_run(&["dd", "if=/dev/zero", &format!("of={filler}"), "bs=64k"]).await?;
     host.try_run(&["dd", "if=/dev/zero", &format!("of={filler}"), "bs=512", "oflag=append", "conv=notrunc"])
@@ -348,7 +348,7 @@ async fn fill_disk(host: &ContainerHost, directory: &str) -> anyhow::Result<()> 
     host.path(&filler)?.exists().then_some(()).context("the disk was not filled")
 }
 
-async fn free_disk(host: &ContainerHost, directory: &str) -> anyhow::Result<()> {
+pub(super) async fn free_disk(host: &ContainerHost, directory: &str) -> anyhow::Result<()> {
     host.run(&["rm", &format!("{directory}/filler")]).await.map(drop)
 }
 

@@ -98,6 +98,11 @@ async fn deploy_and_roll_back(
     let first = developer.deployed;
     developer.commit().await?;
     developer.deploy(hosts).await?;
+    // Before format 14, a rollback cannot skip a node that fails its checks.
+    hosts.all()[1].run(&["chmod", "o+w", "/opt/hello/releases"]).await?;
+    let refusal = developer.expect(hosts, 1, "rollback hello --watch").await?;
+    ensure!(refusal.contains("raise-format"), "a rollback that n2 cannot prepare for: {refusal}");
+    hosts.all()[1].run(&["chmod", "o-w", "/opt/hello/releases"]).await?;
     developer.expect(hosts, 0, "rollback hello --watch").await?;
     developer.deployed = first;
     developer.wait_until_recovered(hosts).await?;

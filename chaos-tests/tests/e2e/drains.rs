@@ -90,3 +90,42 @@ async fn of_two_voters_that_are_drained_at_once_one_is_refused() {
         test.ctl().run(&["node", "undrain", drained]).await.unwrap();
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_last_healthy_instance_is_drained_only_with_consent_and_undrain_waits_for_health() {
+    let test = TestCluster::installed(2, &["0.3.0"]).await;
+    let ctl = test.ctl();
+    let health = async |node| ctl.status().await.unwrap().instance(node, APP).unwrap().health.clone();
+    std::fs::write(test.cluster.unhealthy_file(0), "").unwrap();
+    let has_failed = async || Ok((health("n1").await == "failed").then_some(()));
+    wait::until("the app is unhealthy on n1", PATIENCE, has_failed).await.unwrap();
+    for flags in [&[][..], &["--force"]] {
+        let refused = ctl.expect_refusal(&[&["node", "drain", "n2"], flags].concat()).await.unwrap();
+        assert_says(&refused, &["would take shop down", "--allow-downtime"]);
+    }
+    assert!(!ctl.run(&["status"]).await.unwrap().stdout.contains("drained"));
+
+    let drained = ctl.run(&["node", "drain", "n2", "--allow-downtime"]).await.unwrap();
+    assert_says(&drained.stderr, &["the site goes down"]);
+    assert!(!drained.stdout.contains("safe"), "{drained:?}");
+
+    std::fs::write(test.cluster.unhealthy_file(1), "").unwrap();
+    let late = ctl.expect_refusal(&["node", "undrain", "n2", "--wait", "--timeout", "5s"]).await.unwrap();
+    assert_says(&late, &["n2 is not serving shop yet"]);
+    std::fs::remove_file(test.cluster.unhealthy_file(1)).unwrap();
+    assert_says(&test.on_terminal(0, "node undrain n2", "").await, &["n2 is back in service"]);
+    assert_eq!(chaos_tests::http::get(test.cluster.apps()[1].1, "/health").await.unwrap().status, 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_person_is_asked_before_the_site_goes_down_and_a_script_is_only_warned() {
+    let test = TestCluster::without_vms(1).await;
+    for command in ["node drain n1 --force", "app stop shop"] {
+        let declined = test.on_terminal(1, command, "n\n").await;
+        assert_says(&declined, &["the site goes down", "[y/N]", "nothing was changed"]);
+    }
+    let drained = test.ctl().run(&["node", "drain", "n1", "--force"]).await.unwrap();
+    assert_says(&drained.stderr, &["the site goes down"]);
+    test.ctl().run(&["node", "undrain", "n1", "--wait"]).await.unwrap();
+    assert_says(&test.ctl().run(&["app", "stop", APP]).await.unwrap().stderr, &["the site goes down"]);
+}

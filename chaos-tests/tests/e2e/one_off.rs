@@ -29,6 +29,12 @@ async fn a_command_runs_on_another_node_while_the_app_is_stopped() {
     let ended = ctl.try_run(&["app", "run", APP, "--node", "n2", "eval", code]).await.unwrap();
     assert_eq!(ended.code, 7, "{}", ended.stderr);
     assert_says(&ended.stdout, &["$DB has 13\n"]);
+    assert_says(&ended.stderr, &["the output was changed", "--raw"]);
+    let piped =
+        ctl.run_with_input(&["run", APP, "--", "/bin/sh", "-c", "echo oops >&2"], "rows").await.unwrap();
+    assert_says(&piped.stderr, &["does not get the piped input", "stderr was mixed into stdout", "--raw"]);
+    assert_eq!(ctl.run(&["run", APP, "/bin/echo", "plain"]).await.unwrap().stderr, "");
+    assert_raw_streams_are_unchanged(ctl, test.path()).await;
 
     let json = ctl.run(&["run", "-o", "json", APP, "--", "/bin/sh", "-c", "echo one"]).await.unwrap().stdout;
     let parts: Vec<serde_json::Value> =
@@ -43,9 +49,27 @@ async fn a_command_runs_on_another_node_while_the_app_is_stopped() {
     assert!(!events.contains("PASSWORD"), "{events}");
 }
 
+async fn assert_raw_streams_are_unchanged(ctl: &Ctl, directory: &Path) {
+    let path = directory.join("input");
+    let input = Vec::from_iter((0..1_000_000_u32).flat_map(u32::to_le_bytes));
+    std::fs::write(&path, &input).unwrap();
+    let run = async |script: &str| {
+        let mut relupctl = ctl.command(&["run", APP, "--node", "n2", "--raw", "--", "/bin/sh", "-c", script]);
+        relupctl.stdin(std::fs::File::open(&path).unwrap()).output().await.unwrap()
+    };
+    let copied = run(r#"cat; cat /dev/stdin; printf "$PASSWORD\374" >&2; exit 5"#).await;
+    assert_eq!(copied.stderr, b"correct-horse\xfc", "{}", String::from_utf8_lossy(&copied.stderr));
+    assert_eq!(copied.status.code(), Some(5));
+    assert!(copied.stdout == input, "{} bytes arrived", copied.stdout.len());
+
+    let unread = run("head -c 8").await;
+    assert_eq!((unread.status.code(), unread.stdout.as_slice()), (Some(0), &input[..8]));
+}
+
 /// relupctl, and the directory in /proc of the command that it waits for.
-async fn waiting(ctl: &Ctl) -> (Child, PathBuf) {
-    let mut relupctl = ctl.command(&["run", APP, "--", "/bin/sh", "-c", "echo $$; exec sleep 600"]);
+async fn waiting(ctl: &Ctl, flags: &[&str]) -> (Child, PathBuf) {
+    let mut relupctl =
+        ctl.command(&[&["run", APP], flags, &["--", "/bin/sh", "-c", "echo $$; exec sleep 600"]].concat());
     let mut relupctl = relupctl.stdout(Stdio::piped()).spawn().unwrap();
     let mut pid = String::new();
     BufReader::new(relupctl.stdout.as_mut().unwrap()).read_line(&mut pid).await.unwrap();
@@ -58,8 +82,9 @@ async fn commands_run_beside_each_other_and_a_task_and_end_with_their_caller() {
     let test = TestCluster::formed(1).await;
     let task = "[[task]]\nname = \"migrate\"\nrun = [\"bin/crowd\", \"eval\", \"migrated.\"]";
     let crowd = Crowd::install(&test.cluster, task).await.unwrap();
-    let (mut interrupted, first) = waiting(&crowd.ctl).await;
-    let (mut killed, second) = waiting(&crowd.ctl).await;
+    let (mut interrupted, first) = waiting(&crowd.ctl, &[]).await;
+    let (mut killed, second) = waiting(&crowd.ctl, &[]).await;
+    let (mut raw, third) = waiting(&crowd.ctl, &["--raw"]).await;
     let rolled = crowd.ctl.roll(APP, NEW).await.unwrap();
     completed(&rolled).unwrap();
     assert_says(&rolled.tasks[0].output, &["migrated"]);
@@ -70,7 +95,8 @@ async fn commands_run_beside_each_other_and_a_task_and_end_with_their_caller() {
     assert!(!first.exists() && second.exists());
 
     killed.kill().await.unwrap();
-    let has_ended = async || Ok((!second.exists()).then_some(()));
+    raw.kill().await.unwrap();
+    let has_ended = async || Ok((!second.exists() && !third.exists()).then_some(()));
     wait::until("the command has ended", PATIENCE, has_ended).await.unwrap();
 
     let late = crowd.ctl.expect_refusal(&["run", "--timeout", "2s", APP, "/bin/sleep", "600"]).await.unwrap();

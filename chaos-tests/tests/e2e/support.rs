@@ -1,6 +1,7 @@
 //! Clusters and specs for the tests.
 
 use chaos_tests::artifacts::{Binaries, Samples, stub_release};
+use chaos_tests::checkout::{Checkout, SPEC, quick_spec};
 use chaos_tests::cluster::{APP, LocalCluster, SpecConfig};
 use chaos_tests::ctl::{CheckJson, Ctl};
 use chaos_tests::scenes::{SceneContext, install_first};
@@ -9,8 +10,10 @@ use chaos_tests::witness::AppSnapshot;
 use rustix::process::Signal;
 use std::ops::{Deref, DerefMut};
 use std::path::Path;
+use std::process::Stdio;
 use std::time::Duration;
 use tempfile::TempDir;
+use tokio::io::AsyncWriteExt as _;
 
 /// A cluster with its own directory, which is kept if the test fails.
 pub(crate) struct TestCluster {
@@ -97,6 +100,35 @@ impl TestCluster {
             Ok(self.cluster.members().iter().all(|member| is_healthy_on(member.name())).then_some(()))
         };
         wait::until("the app is healthy", Duration::from_secs(60), is_healthy).await.unwrap();
+    }
+
+    /// A checkout of `hello` that deploys to this cluster, and the app's port. `first` are lines for its spec.
+    pub(crate) async fn hello(&self, first: &str) -> (Checkout, u16) {
+        let mut checkout =
+            Checkout::of_hello(&self.path().join("developer"), self.ctl().program()).await.unwrap();
+        self.ctl().socket().clone_into(&mut checkout.socket);
+        let port = self.cluster.another_app_port().unwrap();
+        let first =
+            format!("root = \"{}/{{{{node.name}}}}/opt/hello\"\n{first}", self.cluster.directory().display());
+        checkout.write(SPEC, &quick_spec(&first, port)).unwrap();
+        (checkout, port)
+    }
+
+    /// Runs relupctl on a pseudo-terminal, types these keys, and returns what it shows. It must exit with `code`.
+    pub(crate) async fn on_terminal(&self, code: i32, arguments: &str, keys: &str) -> String {
+        let ctl = self.ctl();
+        let line =
+            format!("exec '{}' --socket '{}' {arguments}", ctl.program().display(), ctl.socket().display());
+        let mut script = tokio::process::Command::new("script");
+        script.args(["--quiet", "--return", "--command", &line, "/dev/null"]).env("SHELL", "/bin/sh");
+        let mut script =
+            script.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+        let mut keyboard = script.stdin.take().unwrap();
+        keyboard.write_all(keys.as_bytes()).await.unwrap();
+        let ended = script.wait_with_output().await.unwrap();
+        let shown = String::from_utf8_lossy(&ended.stdout).into_owned();
+        assert_eq!(ended.status.code(), Some(code), "{arguments}: {shown}");
+        shown
     }
 
     /// relupctl on the first node.

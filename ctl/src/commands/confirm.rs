@@ -1,8 +1,8 @@
 //! Asks before an action that cannot be undone or that costs the quorum.
 
 use crate::exit::ServerError;
-use crate::output::printable;
-use relupd_core::{Message, bail};
+use crate::output::{OutputFormat, printable};
+use relupd_core::{Message, bail, ensure};
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 
 /// The daemon's error code for a change that would leave too few voters.
@@ -40,4 +40,20 @@ pub(super) fn confirmed(question: &str) -> anyhow::Result<bool> {
 /// Like `confirmed`, without blocking the task that handles Ctrl-C.
 pub(super) async fn agrees(question: String) -> anyhow::Result<bool> {
     tokio::task::spawn_blocking(move || confirmed(&question)).await?
+}
+
+/// Whether a person is watching. A script can inherit a terminal as its input, but then it captures the output.
+pub(super) fn is_interactive(format: OutputFormat) -> bool {
+    format == OutputFormat::Table
+        && io::stdin().is_terminal()
+        && io::stdout().is_terminal()
+        && io::stderr().is_terminal()
+}
+
+/// Asks a person whether to continue. A script continues without a question.
+pub(super) async fn confirm_if_interactive(format: OutputFormat, question: &str) -> anyhow::Result<()> {
+    if is_interactive(format) {
+        ensure!(agrees(format!("{question} [y/N] ")).await?, "cancelled; nothing was changed");
+    }
+    Ok(())
 }

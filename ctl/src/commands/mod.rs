@@ -9,6 +9,7 @@ pub(crate) mod deploy;
 mod hidden;
 pub(crate) mod init;
 pub(crate) mod local;
+mod migrations;
 pub(crate) mod node;
 pub(crate) mod notify;
 pub(crate) mod operator;
@@ -22,9 +23,11 @@ mod rollout_selector;
 mod rollout_text;
 pub(crate) mod scope;
 mod selectors;
+mod serving;
 pub(crate) mod setup;
 mod skip;
 pub(crate) mod status;
+pub(crate) mod time_limit;
 pub(crate) mod upgrade;
 mod watch;
 pub(crate) mod web;
@@ -33,8 +36,8 @@ use crate::cli::{Cli, Command};
 use crate::connection::Target;
 use crate::error::Context as _;
 use crate::exit::Exit;
+use crate::output;
 use crate::project::{Project, SPEC_FILE};
-use crate::{human, output};
 use clap::CommandFactory as _;
 use relupd_core::{bail, ensure};
 use scope::{Global, Scope};
@@ -43,15 +46,9 @@ use std::path::{Path, PathBuf};
 pub(crate) async fn run(cli: Cli) -> anyhow::Result<Exit> {
     let Cli { global, command, named_app } = cli;
     let limit = command.time_limit().map(|usual| global.timeout.unwrap_or(usual));
-    let work = dispatch(command, global, named_app);
+    let work = Box::pin(dispatch(command, global, named_app));
     let Some(limit) = limit else { return work.await };
-    match tokio::time::timeout(limit, work).await {
-        Ok(result) => result,
-        Err(_) => bail!(
-            "timed out after {}, but the request may still succeed", human::span(limit);
-            hint: "check `relupctl status`, or raise --timeout"
-        ),
-    }
+    time_limit::within(limit, work).await
 }
 
 /// Runs a command, connecting to a daemon only if the command needs one.

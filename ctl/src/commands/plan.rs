@@ -148,6 +148,7 @@ pub(super) fn details(plan: &v1::Plan, verbose: bool) -> Vec<String> {
         parts.extend(plan_nodes::holds_and_gaps(plan));
         parts.extend(reasons_text(&plan.steps, verbose));
         parts.extend(tasks(plan));
+        parts.extend(super::migrations::plan_text(plan));
         if !plan.leaving.is_empty() {
             parts.push(format!("after the rollout, {}", ending(&plan.app, &plan.leaving)));
         }

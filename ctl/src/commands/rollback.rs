@@ -1,6 +1,7 @@
 //! `relupctl rollback`, and the helper for other rollouts that start without a review of their plan.
 
-use super::confirm::agrees;
+use super::confirm::{agrees, confirm_if_interactive, is_interactive};
+use super::migrations;
 use super::risk;
 use super::rollout::{self, Override};
 use super::skip::SkipArgs;
@@ -31,7 +32,7 @@ pub(crate) struct RollbackArgs {
     consent: Consent,
 }
 
-/// The flags of a command that asks only if nodes are left out.
+/// The flags of a command that asks only if nodes are left out, or migrations stay applied.
 #[derive(Debug, Args)]
 pub(crate) struct Consent {
     /// Never ask; stop instead if another flag is needed to continue
@@ -94,6 +95,12 @@ pub(super) async fn start_with_consent(
         }
         ensure!(agrees(risk::question(&risks)).await?, "cancelled; nothing was changed");
     }
+    let keeps_migrations = is_rollback && plan.migrations.as_ref().and_then(migrations::kept_text).is_some();
+    if keeps_migrations && !yes && risks.is_empty() {
+        confirm_if_interactive(session.format, "Roll back anyway?").await?;
+    }
+    // The watch ends by reporting whether requests fail.
+    let watch = watch || (keeps_migrations && is_interactive(session.format));
     let limit = if watch { Duration::MAX } else { session.timeout.unwrap_or(START_TIMEOUT) };
     let started = timeout(limit, rollout::start(session, plan.id, watch, exception)).await;
     started.ok().context(message!(
@@ -109,6 +116,7 @@ fn notes(plan: &v1::Plan) -> Vec<String> {
             notes.push(format!("after the rollout, {}", plan::ending(&plan.app, &plan.leaving)));
         }
         notes.extend(plan::passed_over(plan));
+        notes.extend(migrations::plan_text(plan));
     }
     notes.extend(plan_nodes::failing_and_skipped(plan));
     notes.extend(plan_nodes::holds_and_gaps(plan));

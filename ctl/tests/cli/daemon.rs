@@ -133,6 +133,7 @@ service! { AppService {
     remove_certificate(RemoveCertificateRequest) -> RemoveCertificateResponse,
     renew_certificates(RenewCertificatesRequest) -> RenewCertificatesResponse,
     check_certificates(CheckCertificatesRequest) -> CheckCertificatesResponse,
+    compare_migrations(CompareMigrationsRequest) -> CompareMigrationsResponse,
     list_samples(ListSamplesRequest) -> ListSamplesResponse,
     remove_app(RemoveAppRequest) -> RemoveAppResponse,
     list_peers(ListPeersRequest) -> ListPeersResponse,

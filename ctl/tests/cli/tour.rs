@@ -214,6 +214,7 @@ async fn a_node_is_drained_and_undrained() {
     };
     let drained = |drain: &v1::Drain| Some(v1::Node { drain: Some(drain.clone()), ..node(2) });
     let daemon = Prepared::default()
+        .with(v1::ListAppsResponse::default())
         .with(v1::DrainNodeResponse { node: drained(&waits) })
         .with(v1::GetNodeResponse { node: drained(&drain) })
         .with(v1::UndrainNodeResponse { node: Some(node(2)) })
@@ -222,6 +223,7 @@ async fn a_node_is_drained_and_undrained() {
     snapshot(&daemon, "node_show_drained", "node show web-2").await;
     snapshot(&daemon, "node_undrain", "node undrain web-2").await;
     let late = Prepared::default()
+        .with(v1::ListAppsResponse::default())
         .with(v1::DrainNodeResponse { node: drained(&waits) })
         .with(v1::GetNodeResponse { node: drained(&waits) })
         .listen();

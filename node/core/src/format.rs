@@ -140,6 +140,8 @@ pub enum Change {
     CanaryBake,
     /// A raise from format 12 or older keeps the defaults that format 13 changed, in the specs that are already stored.
     KeptDefaults,
+    /// A rollback skips the nodes that cannot prepare for it, if another node can.
+    PartialRollbacks,
 }
 
 impl Change {
@@ -184,7 +186,7 @@ impl Change {
             | Self::RestartsForward
             | Self::AfterLoad
             | Self::CanaryBake => Format::OF_0_4,
-            Self::KeptDefaults => Format::OF_0_5,
+            Self::KeptDefaults | Self::PartialRollbacks => Format::OF_0_5,
         }
     }
 }

@@ -207,6 +207,19 @@ impl PlannedReleases {
     }
 }
 
+/// What it takes to switch to a release that is already on the host: bytes and inodes for pointers and settings.
+pub const MIN_FREE: u64 = 1 << 20;
+pub const MIN_INODES: u64 = 100;
+
+/// Whether the file system of this path is known to have less than that.
+#[must_use]
+pub fn is_disk_full(path: &Path) -> bool {
+    rustix::fs::statvfs(path).is_ok_and(|space| {
+        let lacks_inodes = space.f_files > 0 && space.f_favail < MIN_INODES;
+        space.f_bavail.saturating_mul(space.f_frsize) < MIN_FREE || lacks_inodes
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,17 +4,19 @@
 
 use crate::driver::start::AppUser;
 use crate::files::{AtPath as _, blocking, ensure_directory};
-use crate::launcher::one_off::CommandOutput;
+use crate::launcher::one_off::{CommandOutput, Mode};
+use crate::launcher::raw;
 use crate::launcher::task::{HostArgs, PRIVATE, TaskSnapshot};
 use crate::redact::Redactor;
 use crate::service::Service;
-use crate::service::job::{Job, JobError};
+use crate::service::job::{Job, JobError, JobUnit};
 use crate::settings::host_variables::{HostVariables, with};
 use crate::settings::start::{Environment, HostSnapshot, StartSettings};
 use relupd_core::Message;
 use relupd_core::driver::DriverError;
 use relupd_core::ids::{AppName, CommandId};
 use relupd_core::words::without_colours;
+use relupd_proto::peer::v1::{RawRunQuestion, RunAnswer};
 use relupd_sys::durable;
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -61,9 +63,22 @@ impl TaskHost {
         id: CommandId,
         command: Vec<OsString>,
         settings: StartSettings,
+        mode: Mode,
     ) -> Result<(), DriverError> {
-        let job = self.detached_job("run-one-off", id, command, settings).await?;
-        self.send(job).await.map(drop)
+        let subcommand = if mode == Mode::Raw { "run-raw" } else { "run-one-off" };
+        let job = self.detached_job(subcommand, id, command, settings).await?;
+        // A command gets the host variables that were saved with its revision, so it need not wait for newer ones.
+        self.send(Job { unit: JobUnit::Command, reads_variables: false, ..job }).await.map(drop)
+    }
+
+    pub async fn poll_raw_command(
+        &self,
+        id: CommandId,
+        question: &RawRunQuestion,
+    ) -> Result<RunAnswer, DriverError> {
+        let job = self.job("poll-raw", id, Vec::new(), Environment::new());
+        let output = self.send(Job { unit: JobUnit::Command, input: raw::encode(question), ..job }).await?;
+        raw::decode(&output).map_err(|error| failed(error.to_string().into()))
     }
 
     /// Waits briefly for a one-off command's output from this position. As in the app's logs, only secrets are masked.
@@ -75,12 +90,16 @@ impl TaskHost {
     ) -> Result<CommandOutput, DriverError> {
         let mut own: Vec<OsString> = vec!["--from".into(), from.to_string().into()];
         own.extend(stop.then(|| OsString::from("--stop")));
-        let output = self.send(self.job("poll-one-off", id, own, Environment::new())).await?;
+        let job = self.job("poll-one-off", id, own, Environment::new());
+        let output = self.send(Job { unit: JobUnit::Command, ..job }).await?;
         let output: CommandOutput =
             serde_json::from_str(&output).map_err(|error| failed(error.to_string().into()))?;
         let redactor = Redactor::of(self.app.as_str());
-        Ok(durable::blocking(move || CommandOutput { text: redactor.mask_secrets(&output.text), ..output })
-            .await)
+        let masking = durable::blocking(move || {
+            let text = redactor.mask_secrets(&output.text);
+            CommandOutput { is_altered: output.is_altered || text != output.text, text, ..output }
+        });
+        Ok(masking.await)
     }
 
     async fn detached_job(

@@ -23,6 +23,7 @@ use crate::overlap::steps::OverlapSteps;
 use crate::overlap::traffic::Traffic;
 use crate::preflight::checker::Checker;
 use crate::preflight::data::DataChecks;
+use crate::preflight::evaluation::EvaluationCheck;
 use crate::preflight::host::HostChecks;
 use crate::preflight::hot::HotChecks;
 use crate::preflight::overlap::OverlapChecks;
@@ -122,6 +123,7 @@ impl ErlangDriver {
         let hot_checks = part!(HotChecks { settings, vm, root, digests, relups });
         let host = part!(HostChecks { settings, service, root, reused });
         let start = part!(StartChecks { vm, app_vm, renderer });
+        let evaluation = part!(EvaluationCheck { vm, service, start_settings, root, renderer });
         let data = part!(DataChecks { settings, vm, service, start_settings, app_vm, root, renderer });
         let second_slot = part!(OverlapChecks { settings, vm, service, root, slots });
         let checks = part!(Checker {
@@ -135,6 +137,7 @@ impl ErlangDriver {
             hot_checks,
             host,
             start,
+            evaluation,
             data,
             files,
             second_slot,

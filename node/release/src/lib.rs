@@ -12,6 +12,7 @@ pub mod fit;
 pub mod ids;
 pub mod info;
 pub mod manifest;
+pub mod migrations;
 pub mod native;
 mod noise;
 pub mod order;

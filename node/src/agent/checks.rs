@@ -5,8 +5,10 @@
 //! the attempt is cancelled, the check keeps running and the next attempt waits for it.
 
 use super::executor::{ActionExecutor, DamageResult};
+use relupd_core::agent::decide::apply_check_policy;
 use relupd_core::chain;
-use relupd_core::driver::{Check, DriverError, Transition};
+use relupd_core::checks::CheckName;
+use relupd_core::driver::{Check, CheckResult, DriverError, Transition};
 use relupd_core::ids::PlanId;
 use relupd_core::state::purpose::Purpose;
 use relupd_core::state::release::ReleaseId;
@@ -45,6 +47,9 @@ impl ActionExecutor {
             let kind = rollout.map_or(RolloutKind::Planned, |rollout| rollout.plan.kind());
             checks.extend(check_packages(&app.spec.packages).await.map(|found| kind.relax(found.into())));
         }
+        if rollout.is_some_and(|rollout| rollout.plan.runs_tasks) {
+            checks = checks.into_iter().map(Check::before_tasks).collect();
+        }
         let purpose = rollout.map_or(Purpose::Roll, |rollout| rollout.plan.purpose.clone());
         let named = |Check { name, result }| Check { name, result: for_app(result, &self.app) };
         Ok(checks
@@ -52,6 +57,22 @@ impl ActionExecutor {
             .map(named)
             .map(|check| check.with_effective_severity(&purpose, state.format))
             .collect())
+    }
+
+    /// Evaluates the runtime configuration again, if it failed before the rollout's tasks ran.
+    pub(super) async fn check_after_tasks(&self, transition: &Transition) -> Result<(), DriverError> {
+        let state = self.context.state().borrow().clone();
+        let rollout = state.apps.get(&self.app).and_then(|app| state.rollout(app.rollout?).ok());
+        let Some(rollout) = rollout.filter(|rollout| rollout.plan.runs_tasks) else { return Ok(()) };
+        let earlier = rollout.nodes.get(&self.node).map(|progress| progress.preflight()).unwrap_or_default();
+        if !earlier.iter().any(|check| check.name == CheckName::EVALUATES) {
+            return Ok(());
+        }
+        let Some(check) = self.driver.check_configuration(transition).await? else { return Ok(()) };
+        match apply_check_policy(&rollout.spec, &check).result {
+            CheckResult::Failed { reason, remedy } => Err(DriverError::refused("restart", reason, &remedy)),
+            CheckResult::Passed | CheckResult::Warning { .. } | CheckResult::NotHot { .. } => Ok(()),
+        }
     }
 
     /// The plan of the app's active rollout.

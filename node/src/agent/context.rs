@@ -81,6 +81,11 @@ pub trait AgentContext: Send + Sync + 'static {
         Metrics::new()
     }
 
+    /// A directory of the app whose disk is full.
+    fn full_disk(&self, _app: &AppName) -> Option<PathBuf> {
+        None
+    }
+
     /// Identifies this boot of the host.
     fn host_boot(&self) -> String;
 

@@ -14,7 +14,7 @@ use relupd_core::state::incident::BeforeStopFailure;
 use relupd_core::state::node::NodeRecord;
 use relupd_core::state::release::ReleaseId;
 use relupd_core::state::rollout::Stage;
-use relupd_core::{Message, chain};
+use relupd_core::{Message, chain, words};
 use relupd_host::driver::Driver;
 use relupd_host::driver::backend::StagedRelease;
 use relupd_host::driver::hooks::HookTrigger;
@@ -49,8 +49,14 @@ impl ActionExecutor {
             }
             Attempt::DrainOld => Ended::Done(self.driver.drain_old().await),
             Attempt::Report { generation, report } => {
-                let (node, app, report) = (self.node, self.app.clone(), report.clone());
-                self.propose(Command::Report { node, app, generation: *generation, report }).await
+                let report = self.blaming_full_disk(report);
+                self.propose(Command::Report {
+                    node: self.node,
+                    app: self.app.clone(),
+                    generation: *generation,
+                    report,
+                })
+                .await
             }
             Attempt::ReportOrphan { rollout, outcome } => {
                 let (node, app, outcome) = (self.node, self.app.clone(), outcome.clone());
@@ -67,6 +73,19 @@ impl ActionExecutor {
         };
         fail_point::step("end", attempt.name()).await;
         ended
+    }
+
+    /// On a full disk, any release may crash or fail its health checks without saying why.
+    fn blaming_full_disk(&self, report: &Report) -> Report {
+        if let Report::Failed { failure } = report
+            && failure.may_be_caused_by_release()
+            && self.context.state().borrow().format.has(Change::Blame)
+            && let Some(path) = self.context.full_disk(&self.app)
+        {
+            let words = format!("the disk of {} is full; {}", path.display(), words::failure(failure));
+            return Report::Failed { failure: failure.caused_by_host(words) };
+        }
+        report.clone()
     }
 
     /// Executes an action that changes what is installed or running.
@@ -120,6 +139,7 @@ impl ActionExecutor {
         let reporting =
             self.context.propose(Command::Report { node, app, generation: trial.generation, report });
         let installing = async {
+            self.check_after_tasks(transition).await?;
             self.driver.steps_for(HookTrigger::Restart).await.install_trial(transition, trial).await
         };
         tokio::pin!(reporting, installing);

@@ -328,6 +328,11 @@ impl AgentContext for HostContext {
         self.metrics.clone()
     }
 
+    fn full_disk(&self, app: &AppName) -> Option<PathBuf> {
+        let host = self.job_host(app).ok()?;
+        [host.root, host.home].into_iter().find(|path| relupd_host::files::is_disk_full(path))
+    }
+
     fn host_boot(&self) -> String {
         process::boot_id().unwrap_or_else(|_| "unknown".to_owned())
     }

@@ -4,9 +4,9 @@ use super::context::HostContext;
 use crate::agent::AgentContext as _;
 use relupd_core::ids::{AppName, CommandId, ReleaseName};
 use relupd_core::{AnyError, bail, causes, message};
-use relupd_host::launcher::one_off::{CommandEnd, CommandOutput};
+use relupd_host::launcher::one_off::{CommandOutput, Mode};
 use relupd_otp::configuration::start_files::task_command;
-use relupd_proto::peer::v1::{RunAnswer, RunQuestion};
+use relupd_proto::peer::v1::{RawRunQuestion, RunAnswer, RunQuestion};
 use relupd_sys::clock::monotonic;
 
 /// Commands of a start script that act on the running VM or start a second one. They would also leave epmd running.
@@ -20,20 +20,36 @@ pub(super) async fn answer(
 ) -> Result<RunAnswer, AnyError> {
     let id = id.parse::<CommandId>().map_err(|error| causes(&error))?;
     if !command.is_empty() {
-        return start(host, app, id, command).await;
+        return start(host, app, id, command, Mode::Text).await;
     }
     host.open.commands.poll(id, monotonic());
     let tasks = host.job_host(app)?;
-    let CommandOutput { text, next, end } = tasks.poll_command(id, from, stop).await?;
-    if end.is_some() {
+    let CommandOutput { text, next, end, is_altered, has_stderr } =
+        tasks.poll_command(id, from, stop).await?;
+    let mut answer = RunAnswer { text, next, altered: is_altered, has_stderr, ..RunAnswer::default() };
+    if let Some(end) = end {
+        host.open.commands.end(id);
+        end.add_to(&mut answer);
+    }
+    Ok(answer)
+}
+
+pub(super) async fn answer_raw(
+    host: &HostContext,
+    app: &AppName,
+    question: RawRunQuestion,
+) -> Result<RunAnswer, AnyError> {
+    let id = question.id.parse::<CommandId>().map_err(|error| causes(&error))?;
+    if !question.command.is_empty() {
+        return start(host, app, id, question.command, Mode::Raw).await;
+    }
+    host.open.commands.poll(id, monotonic());
+    let tasks = host.job_host(app)?;
+    let answer = tasks.poll_raw_command(id, &question).await?;
+    if answer.exit_code.is_some() || !answer.failure.is_empty() {
         host.open.commands.end(id);
     }
-    let answer = RunAnswer { text, next, ..RunAnswer::default() };
-    Ok(match end {
-        Some(CommandEnd::Exited { code }) => RunAnswer { exit_code: Some(code), ..answer },
-        Some(CommandEnd::Failed { reason }) => RunAnswer { failure: reason, ..answer },
-        None => answer,
-    })
+    Ok(answer)
 }
 
 /// Uses the permanent revision, because a rollout may still take a newer one back.
@@ -42,6 +58,7 @@ async fn start(
     app: &AppName,
     id: CommandId,
     command: Vec<String>,
+    mode: Mode,
 ) -> Result<RunAnswer, AnyError> {
     let state = host.node_settings().cluster.state();
     let known = state.app(app)?;
@@ -55,7 +72,7 @@ async fn start(
     let settings = host.node_settings().start_settings(&spec, revision.settings)?;
     let (tasks, _) = host.tasks(&spec)?;
     let command = task_command(&tasks, &revision.version, &command).await?;
-    tasks.begin_command(id, command, settings).await?;
+    tasks.begin_command(id, command, settings, mode).await?;
     Ok(RunAnswer { version: revision.version.to_string(), ..RunAnswer::default() })
 }
 

@@ -54,6 +54,9 @@ impl AppHost for HostContext {
                 answer.console = Some(self.vm(app)?.console(asked.handle, step).await?);
             }
             AppQuery::Run(asked) => answer.run = Some(Box::pin(one_off::answer(self, app, asked)).await?),
+            AppQuery::RawRun(asked) => {
+                answer.run = Some(Box::pin(one_off::answer_raw(self, app, asked)).await?)
+            }
             AppQuery::Verdict(changes) => {
                 let changes = serde_json::from_slice(&changes).map_err(|error| causes(&error))?;
                 let verdict = self.verdict(app, &changes).await?;

@@ -133,7 +133,9 @@ impl Issuer {
             }
         };
         let chain = ca.complete(order, name, key).await?;
-        let read = pem::read(chain.as_bytes(), key.serialize_pem().as_bytes(), wall()).map(|read| read.chain);
+        let roots = super::trust::host_roots(wall());
+        let read = pem::read(chain.as_bytes(), key.serialize_pem().as_bytes(), &roots, wall())
+            .map(|read| read.chain);
         match read {
             Ok(chain) if chain.covers(name) => Ok(chain),
             unusable => {

@@ -2,10 +2,13 @@
 //! `docs/internals/proxy.md` describes the steps of an order.
 
 mod acme;
+mod blocks;
+mod chain;
 pub(crate) mod issuer;
 pub(crate) mod pem;
 mod reachability;
 mod transport;
+pub(crate) mod trust;
 
 use futures::FutureExt as _;
 use issuer::Issuer;

@@ -1,20 +1,18 @@
-//! Reads a certificate and its key, and checks that the proxy can serve them. No error quotes the input.
+//! Reads a certificate and its key, and checks that the proxy can serve them. No error quotes the key.
 
+use super::blocks;
+use super::chain::{self, timestamp};
 use data_encoding::BASE64;
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use relupd_core::state::https::Chain;
 use relupd_core::{Message, ensure, message};
+use rustls::RootCertStore;
 use rustls::crypto::ring::sign::any_supported_type;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use x509_parser::oid_registry::{OID_PKCS1_MD5WITHRSAENC, OID_PKCS1_SHA1WITHRSA};
-use x509_parser::prelude::{ASN1Time, FromDer as _, GeneralName, X509Certificate};
+use rustls::pki_types::PrivateKeyDer;
+use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
 /// Every node keeps the chain in memory. Real ones have less than 10 kB.
 const MAX_CHAIN_BYTES: usize = 32 << 10;
-
-/// A CA's clock may be ahead of this host's.
-const CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(5);
 
 /// Not `Debug`, because the key is secret. Both parts are PEM without any other text.
 pub(crate) struct KeyedChain {
@@ -22,18 +20,21 @@ pub(crate) struct KeyedChain {
     pub(crate) key: String,
 }
 
-pub(crate) fn read(certificates: &[u8], key: &[u8], now: Timestamp) -> Result<KeyedChain, Message> {
-    let chain =
-        Result::<Vec<_>, _>::from_iter(CertificateDer::pem_slice_iter(certificates)).unwrap_or_default();
-    let parsed = chain.iter().map(|der| X509Certificate::from_der(der).ok().map(|(_, parsed)| parsed));
-    let parsed = Option::<Vec<_>>::from_iter(parsed).unwrap_or_default();
-    let leaf = parsed.first().ok_or_else(|| {
-        message!(
-            "the certificate is not in PEM format, or is damaged";
-            hint: "use the file that contains `-----BEGIN CERTIFICATE-----`; `openssl x509 -inform der` converts a binary one"
-        )
-    })?;
-    let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| {
+pub(crate) fn read(
+    certificates: &[u8],
+    key: &[u8],
+    roots: &RootCertStore,
+    now: Timestamp,
+) -> Result<KeyedChain, Message> {
+    let certificates = blocks::certificates(certificates)?;
+    let mut parsed = Vec::new();
+    for (index, der) in certificates.iter().enumerate() {
+        let Ok(([], certificate)) = X509Certificate::from_der(der) else {
+            return Err(blocks::damaged(index));
+        };
+        parsed.push(certificate);
+    }
+    let key = blocks::private_key(key).ok_or_else(|| {
         message!(
             "there is no unencrypted private key in PEM format";
             hint: "pass its file with --key; to remove a passphrase, run `openssl pkey -in FILE -out NEW`"
@@ -42,20 +43,16 @@ pub(crate) fn read(certificates: &[u8], key: &[u8], now: Timestamp) -> Result<Ke
     let signing = any_supported_type(&key).map_err(
         |_| message!("the key is not supported"; hint: "use RSA with 2048 to 4096 bits, P-256 or P-384"),
     )?;
-    ensure!(
-        signing.public_key().is_some_and(|public| public.as_ref() == leaf.public_key().raw),
-        "the key does not match the certificate";
-        hint: "check both files; the site's certificate must come before its intermediates"
-    );
-    ensure!(
-        !parsed.iter().any(has_weak_signature),
-        "a certificate in the chain is signed with SHA-1 or MD5, which the proxy rejects";
-        hint: "ask your CA for a new chain"
-    );
+    let public_key = signing.public_key();
+    // A renewed certificate can have the same key as its predecessor.
+    let leaf = parsed
+        .iter()
+        .filter(|certificate| public_key.as_deref() == Some(certificate.public_key().raw))
+        .max_by_key(|certificate| certificate.validity().not_after)
+        .ok_or_else(|| message!("the key does not match the certificate"; hint: "check both files"))?;
+    let chain = chain::build(leaf, &parsed, roots, now)?;
     let chain = describe(leaf, chain.iter().map(|der| encode("CERTIFICATE", der)).collect());
     ensure!(chain.pem.len() <= MAX_CHAIN_BYTES, "the chain is larger than 32 KiB"; hint: "leave out the root certificates");
-    ensure!(now < chain.not_after, "the certificate expired at {}", chain.not_after; hint: "renew it");
-    ensure!(chain.not_before <= now + CLOCK_SKEW, "the certificate is not valid until {}", chain.not_before);
     ensure!(
         !chain.names.is_empty(),
         "the certificate names no domain";
@@ -69,13 +66,6 @@ pub(crate) fn read(certificates: &[u8], key: &[u8], now: Timestamp) -> Result<Ke
     Ok(KeyedChain { chain, key: encode(label, key.secret_der()) })
 }
 
-/// Nobody verifies the signature of a root.
-fn has_weak_signature(certificate: &X509Certificate<'_>) -> bool {
-    let is_weak =
-        [OID_PKCS1_SHA1WITHRSA, OID_PKCS1_MD5WITHRSAENC].contains(&certificate.signature_algorithm.algorithm);
-    is_weak && certificate.subject() != certificate.issuer()
-}
-
 fn describe(leaf: &X509Certificate<'_>, pem: String) -> Chain {
     let alternatives = leaf.subject_alternative_name().ok().flatten();
     let names =
@@ -84,13 +74,12 @@ fn describe(leaf: &X509Certificate<'_>, pem: String) -> Chain {
             _ => None,
         });
     let issuer = leaf.issuer().iter_organization().chain(leaf.issuer().iter_common_name());
-    let time = |time: ASN1Time| Timestamp::from_second(time.timestamp()).unwrap_or(Timestamp::MAX);
     Chain {
         pem,
         names: names.filter(|name| is_domain(name)).collect(),
         issuer: Vec::from_iter(issuer.filter_map(|part| part.as_str().ok())).join(" "),
-        not_before: time(leaf.validity().not_before),
-        not_after: time(leaf.validity().not_after),
+        not_before: timestamp(leaf.validity().not_before),
+        not_after: timestamp(leaf.validity().not_after),
     }
 }
 
@@ -107,7 +96,11 @@ fn encode(label: &str, der: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rcgen::{CertificateParams, KeyPair, date_time_ymd};
+    use crate::https::trust;
+    use rcgen::{
+        BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
+        date_time_ymd,
+    };
 
     /// A certificate for 2030, and its key.
     fn pair(names: &[&str]) -> (String, String) {
@@ -119,7 +112,112 @@ mod tests {
     }
 
     fn read_in(year: u16, certificate: &str, key: &str) -> Result<KeyedChain, Message> {
-        read(certificate.as_bytes(), key.as_bytes(), format!("{year}-06-01T00:00:00Z").parse().unwrap())
+        read(certificate.as_bytes(), key.as_bytes(), &RootCertStore::empty(), june(year))
+    }
+
+    fn june(year: u16) -> Timestamp {
+        format!("{year}-06-01T00:00:00Z").parse().unwrap()
+    }
+
+    type Issued = CertifiedIssuer<'static, KeyPair>;
+
+    fn issue(name: &str, by: Option<&Issued>, change: fn(&mut CertificateParams)) -> Issued {
+        let mut params = CertificateParams::new(vec![name.to_owned()]).unwrap();
+        params.distinguished_name.push(DnType::CommonName, name);
+        if name != "shop.test" {
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        }
+        change(&mut params);
+        let key = KeyPair::generate().unwrap();
+        match by {
+            Some(issuer) => CertifiedIssuer::signed_by(params, key, issuer).unwrap(),
+            None => CertifiedIssuer::self_signed(params, key).unwrap(),
+        }
+    }
+
+    /// A root, an intermediate with the change, and a site's certificate.
+    fn hierarchy(change: fn(&mut CertificateParams)) -> [Issued; 3] {
+        let root = issue("root", None, |_| {});
+        let issuing = issue("issuing", Some(&root), change);
+        let site = issue("shop.test", Some(&issuing), |_| {});
+        [root, issuing, site]
+    }
+
+    fn assert_refused(file: &str, site: &Issued, expected: &str) {
+        let refusal = read_in(2030, file, &site.key().serialize_pem()).err().expect(expected).text;
+        assert!(refusal.contains(expected), "{expected}: {refusal}");
+    }
+
+    #[test]
+    fn a_chain_is_complete_and_in_order_however_its_files_were_joined() {
+        let issued = hierarchy(|_| {});
+        let key = issued[2].key().serialize_pem();
+        let spare = issue("spare", Some(&issued[0]), |_| {}).pem();
+        let [root, issuing, site] = issued.map(|one| one.pem());
+        for file in [
+            format!("{}{issuing}", site.trim_end()),
+            format!("{site}\u{feff}{issuing}"),
+            format!("{site}  {}", issuing.replace('\n', "\n  ")),
+            format!("{site}{}", issuing.replace('\n', " ")),
+            format!("{issuing}{site}"),
+            format!("{site}{site}{issuing}{issuing}"),
+            format!("{site}{spare}{issuing}"),
+        ] {
+            assert_eq!(read_in(2030, &file, &key).unwrap().chain.pem, format!("{site}{issuing}"), "{file}");
+        }
+        let reversed = read_in(2030, &format!("{root}{issuing}{site}"), &key).unwrap();
+        assert_eq!(reversed.chain.pem, format!("{site}{issuing}{root}"));
+    }
+
+    #[test]
+    fn a_block_that_cannot_be_read_is_never_skipped() {
+        let [_, issuing, site] = hierarchy(|_| {});
+        let pem = issuing.pem();
+        for (rest, expected) in [
+            (pem[..200].to_owned(), "incomplete"),
+            (pem[1..].to_owned(), "incomplete"),
+            (pem.replace("-----", "\u{2014}"), "incomplete"),
+            (BASE64.encode(issuing.der()), "incomplete"),
+            (String::from_utf8_lossy(issuing.der()).into_owned(), "incomplete"),
+            (pem.replacen("MII", "MI", 1), "certificate 2 in the file is damaged"),
+            (pem.replace("CERTIFICATE", "PKCS7"), "PKCS #7"),
+        ] {
+            assert_refused(&(site.pem() + &rest), &site, expected);
+        }
+    }
+
+    #[test]
+    fn a_chain_that_clients_would_reject_is_refused() {
+        let [root, issuing, site] = hierarchy(|_| {});
+        let with_intermediate = |name| site.pem() + &issue(name, Some(&root), |_| {}).pem();
+        assert_refused(&with_intermediate("earlier"), &site, "needs the certificate of \"CN=issuing\"");
+        assert_refused(&with_intermediate("issuing"), &site, "does not match the signature");
+        assert_refused(&(site.pem() + &root.pem()), &site, "the chain is broken");
+
+        let for_clients: fn(&mut CertificateParams) =
+            |params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        let client = issue("shop.test", Some(&issuing), for_clients);
+        assert_refused(&(client.pem() + &issuing.pem()), &client, "not for TLS servers");
+        for ([_, issuing, site], expected) in [
+            (hierarchy(for_clients), "not for TLS servers"),
+            (hierarchy(|params| params.not_after = date_time_ymd(2029, 1, 1)), "expired at 2029"),
+            (hierarchy(|params| params.is_ca = IsCa::ExplicitNoCa), "not allowed to issue"),
+        ] {
+            assert_refused(&(site.pem() + &issuing.pem()), &site, expected);
+        }
+    }
+
+    #[test]
+    fn a_certificate_without_its_intermediate_is_accepted_but_untrusted() {
+        let [root, issuing, site] = hierarchy(|_| {});
+        let mut roots = RootCertStore::empty();
+        roots.add(root.der().clone()).unwrap();
+        let is_trusted = |file: String| {
+            let found = read_in(2030, &file, &site.key().serialize_pem()).unwrap();
+            trust::is_trusted(&found.chain, &roots, june(2030))
+        };
+        assert!(is_trusted(site.pem() + &issuing.pem()));
+        assert!(!is_trusted(site.pem()));
     }
 
     #[test]

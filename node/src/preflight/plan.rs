@@ -56,6 +56,7 @@ pub(crate) async fn ask_plan(
         // A node applies the policy only once all of its checks have finished.
         let judged = |found| {
             with_policy(&app.spec, found)
+                .map(|check| if plan.runs_tasks { check.before_tasks() } else { check })
                 .map(|check| plan.kind().relax(check.with_effective_severity(&plan.purpose, state.format)))
         };
         *answer = answer.drain(..).map(judged).collect();

@@ -23,7 +23,7 @@ use relupd_release::info::{ReleaseError, ReleaseInfo};
 use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry};
 use relupd_sys::clock::{Monotonic, wall};
 use relupd_sys::durable;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -139,6 +139,10 @@ impl NodeReleases {
             EntryKind::Symlink { .. } => true,
             EntryKind::Directory => false,
         }))
+    }
+
+    pub(crate) async fn migrations(&self, release: &ReleaseId) -> Result<BTreeSet<String>, FetchError> {
+        Ok(relupd_release::migrations::of(&self.partly_fetched(release, |_| false).await?))
     }
 
     /// The contents of a release. Missing files are fetched from other nodes.

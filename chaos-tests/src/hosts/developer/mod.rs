@@ -195,6 +195,12 @@ impl Developer {
     }
 }
 
+pub(super) async fn served_release(host: &ContainerHost) -> anyhow::Result<u32> {
+    let answer = http::get_within((host.public_address(), PORT).into(), "/info", REQUEST_PATIENCE).await?;
+    let info: Value = serde_json::from_str(&answer.body)?;
+    Ok(info["version"].as_str().context("no version")?.parse()?)
+}
+
 /// The release that the host starts next exits at each start. A VM that already runs is not affected.
 pub(super) async fn break_next_start(host: &ContainerHost) -> anyhow::Result<()> {
     host.run(&["install", "--mode=666", "/dev/null", BROKEN_FILE]).await.map(drop)

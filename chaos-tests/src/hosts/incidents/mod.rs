@@ -3,6 +3,8 @@
 
 mod crashes;
 mod dead_host;
+mod full_disk;
+mod long_command;
 mod lost_hosts;
 mod slow_host;
 
@@ -23,6 +25,10 @@ pub enum Incident {
     SlowHost,
     /// A release reads a variable that is not set.
     BootCrash,
+    /// Host variables are edited and deployed while a one-off command runs.
+    LongCommand,
+    /// A host's disk is full during a rollback, and when its VM dies.
+    FullDisk,
     /// All hosts are lost, and the cluster is restored from a backup.
     LostHosts,
 }
@@ -35,10 +41,12 @@ pub async fn play(
     show: Show,
 ) -> anyhow::Result<Vec<Figure>> {
     let incidents = if chosen.is_empty() { Incident::value_variants() } else { chosen };
-    let needs_three = |incident: &Incident| matches!(incident, Incident::DeadHost | Incident::SlowHost);
+    let needs_three = |incident: &Incident| {
+        matches!(incident, Incident::DeadHost | Incident::SlowHost | Incident::FullDisk)
+    };
     ensure!(
         hosts.all().len() >= 3 || !incidents.iter().any(needs_three),
-        "dead-host and slow-host need three hosts; hint: pass --hosts 3, or choose others with --incident"
+        "dead-host, slow-host and full-disk need three hosts; hint: pass --hosts 3, or choose others with --incident"
     );
     hosts.form().await?;
     let mut developer = Developer::install(hosts, hosts.relupctl(), show).await?;
@@ -50,6 +58,8 @@ pub async fn play(
             Incident::DeadHost => dead_host::play(hosts, &mut developer).await?,
             Incident::SlowHost => slow_host::play(hosts, &mut developer).await?,
             Incident::BootCrash => crashes::deploy_boot_crash(hosts, &mut developer).await?,
+            Incident::LongCommand => long_command::play(hosts, &mut developer).await?,
+            Incident::FullDisk => full_disk::play(hosts, &mut developer).await?,
             Incident::LostHosts => lost_hosts::play(hosts, image, &mut developer).await?,
         });
     }

@@ -6,7 +6,7 @@ use crate::output::{OutputFormat, table};
 use crate::{files, human};
 use clap::Subcommand;
 use jiff::Timestamp;
-use relupd_core::Message;
+use relupd_core::{Message, message};
 use relupd_proto::api::v1;
 use relupd_release::saved;
 use std::path::{Path, PathBuf};
@@ -93,6 +93,13 @@ pub(super) async fn run(command: Command, session: &Session) -> anyhow::Result<(
     if !is_renewal {
         note_problems(session.format, &app);
     }
+    if let Some(untrusted) = app.certificates.iter().find(|certificate| certificate.untrusted) {
+        session.format.note(message!(
+            "warning: the certificate from {:?} reaches no trusted root, so browsers will reject it", untrusted.issuer;
+            hint: "add your CA's intermediates to the file, and set it again; for a CDN's origin certificate or a \
+                   private CA, this is expected"
+        ));
+    }
     note.into_iter().for_each(|note| session.format.note(note));
     Ok(())
 }
@@ -132,7 +139,8 @@ pub(crate) fn certificates_table(apps: &[v1::App], now: Timestamp) -> Option<Str
 }
 
 pub(crate) fn state_text(certificate: &v1::SiteCertificate) -> String {
-    let state = human::label(certificate.state());
+    let state =
+        if certificate.untrusted { "untrusted".to_owned() } else { human::label(certificate.state()) };
     match (certificate.error.is_empty(), certificate.own) {
         (false, _) => format!("{state}, failing"),
         (true, true) => format!("{state}, your own"),

@@ -99,7 +99,7 @@ pub(super) async fn run(arguments: Arguments, session: &Session) -> anyhow::Resu
         // Daemons before 0.4.0 leave colours in.
         for text in without_colours(&part.text).lines() {
             let node = if names_nodes { format!("{}  ", part.node_name) } else { String::new() };
-            line(&format!("{node}{}", printable(text)))?;
+            line(&format!("{node}{}", printable(&crate::log_line::with_one_time(text))))?;
         }
     }
     if !has_lines && !errors.is_empty() {

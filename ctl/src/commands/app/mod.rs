@@ -10,17 +10,19 @@ mod logs;
 mod maintenance;
 mod one_off;
 mod peers;
+mod raw_run;
 mod reference;
 mod rpc;
 pub(super) mod secret;
 mod settings;
 pub(crate) mod setup;
 
-use super::confirm::confirmed;
+use super::confirm::{confirm_if_interactive, confirmed};
 use super::node::{instances_text, running};
 use super::rollback::plan_and_start;
 use super::rollout::Override;
 use super::scope::Scope;
+use super::time_limit;
 use crate::connection::{Session, answer, present};
 use crate::error::Context as _;
 use crate::exit::Exit;
@@ -213,6 +215,9 @@ pub(crate) enum DaemonCommand {
     Stop {
         /// Name of the app
         app: String,
+        /// Do not ask for confirmation on a terminal
+        #[arg(long, short)]
+        yes: bool,
     },
     /// Permanently remove an app from the cluster
     ///
@@ -370,10 +375,7 @@ pub(super) async fn run(command: DaemonCommand, scope: &Scope) -> anyhow::Result
         DaemonCommand::Freeze { app, reason } => freeze::set(&session, app, reason).await?,
         DaemonCommand::Unfreeze { app } => freeze::set(&session, app, String::new()).await?,
         DaemonCommand::Maintenance { state, app } => maintenance::set(&session, app, state).await?,
-        DaemonCommand::Stop { app } => {
-            let stopped = answer(apps.stop_app(v1::StopAppRequest { name: app }).await)?;
-            print_request(&session, &present(stopped.app)?, "stop")?;
-        }
+        DaemonCommand::Stop { app, yes } => stop(&session, app, yes).await?,
         DaemonCommand::Remove { app, purge, yes } => remove(&session, app, purge, yes).await?,
     }
     Ok(Exit::Done)
@@ -415,6 +417,22 @@ async fn apply(session: &Session, scope: &Scope, file: &Path) -> anyhow::Result<
         session.format.note(format!("push a release, then deploy it with `relupctl plan {name} VERSION`"));
     }
     Ok(())
+}
+
+async fn stop(session: &Session, name: String, yes: bool) -> anyhow::Result<()> {
+    let mut apps = session.apps();
+    let found = time_limit::call(session, apps.get_app(v1::GetAppRequest { name: name.clone() })).await?;
+    let app = present(found.app)?;
+    if app.should_run() && app.instances.iter().any(v1::Instance::may_be_serving) {
+        session.format.note(format!(
+            "warning: this stops every instance, so the site goes down until you run `relupctl app start {name}`"
+        ));
+        if !yes {
+            confirm_if_interactive(session.format, &format!("Stop {name}?")).await?;
+        }
+    }
+    let stopped = time_limit::call(session, apps.stop_app(v1::StopAppRequest { name })).await?;
+    print_request(session, &present(stopped.app)?, "stop")
 }
 
 async fn remove(session: &Session, app: String, purge: bool, yes: bool) -> anyhow::Result<()> {

@@ -24,6 +24,9 @@ pub(crate) struct Arguments {
     /// Name or ID of the node [default: the connected node if it has the app, otherwise the first that does]
     #[arg(long)]
     node: Option<String>,
+    /// Pass stdin, stdout and stderr unchanged, as ssh does; secrets are not masked
+    #[arg(long)]
+    raw: bool,
 }
 
 /// Splits the words into the app and the command. The name of an app is never a path.
@@ -34,7 +37,7 @@ fn split(mut words: Vec<String>, own: Option<String>) -> Result<(String, Vec<Str
     ensure!(
         is_command(&words) && words != ["eval"],
         "no command to run";
-        hint: "write `eval EXPRESSION`, or the path of a program in the release, such as bin/migrate"
+        hint: "write `eval EXPRESSION`, or the path of a program, such as bin/migrate in the release or /bin/ls"
     );
     let app = app.ok_or_else(
         || message!("no app given"; hint: "outside a project, name it first: `relupctl run APP COMMAND`"),
@@ -58,15 +61,28 @@ pub(super) async fn run(arguments: Arguments, session: &Session, scope: &Scope) 
     let (app, command) = split(arguments.words, scope.own_app())?;
     scope.expect_app(&app)?;
     refuse_ambiguous_options(&command, std::env::args_os().map(|word| word.to_string_lossy().into_owned()))?;
+    let node = arguments.node.unwrap_or_default();
+    if arguments.raw {
+        ensure!(session.format != OutputFormat::Json, "--raw cannot print JSON"; hint: "use --output table, or drop --raw");
+        return super::raw_run::run(v1::RunRawRequest { app, node, command, ..Default::default() }, session)
+            .await;
+    }
+    run_as_text(v1::RunRequest { app, node, command, stop: false }, session).await
+}
+
+async fn run_as_text(first: v1::RunRequest, session: &Session) -> anyhow::Result<Exit> {
+    let app = first.app.clone();
     let (requests, sent) = mpsc::unbounded_channel();
     // Send errors are ignored: the response stream reports why the command ended.
     let send = |request: v1::RunRequest| drop(requests.send(request));
-    send(v1::RunRequest { app: app.clone(), node: arguments.node.unwrap_or_default(), command, stop: false });
+    send(first);
     let mut responses = answer(session.consoles().run(UnboundedReceiverStream::new(sent)).await)?;
     let (mut interrupted, mut terminated) =
         (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let mut timed_out = pin!(tokio::time::sleep(session.timeout.unwrap_or_default()));
-    let (mut has_started, mut has_warned, mut stopping) = (false, false, None::<Message>);
+    let mut has_started = false;
+    let mut warned = Vec::new();
+    let mut stopping = None::<Message>;
     loop {
         let why = tokio::select! {
             _ = interrupted.recv() => message!("interrupted"),
@@ -88,10 +104,11 @@ pub(super) async fn run(arguments: Arguments, session: &Session, scope: &Scope) 
                 if !std::mem::replace(&mut has_started, true) && io::stderr().is_terminal() {
                     session.format.note(format!("running in {app} {} on {}", response.version, response.node_name));
                 }
-                if response.text.contains('\0') && !std::mem::replace(&mut has_warned, true) {
-                    session.format.note(message!(
-                        "warning: the output looks binary, and only text arrives unchanged"; hint: "encode it with base64"
-                    ));
+                for loss in losses(&response, session.format) {
+                    if !warned.contains(&loss) {
+                        warned.push(loss);
+                        session.format.note(message!("warning: {loss}"; hint: "to pass the streams unchanged, add --raw"));
+                    }
                 }
                 // An error of the kind `BrokenPipe` would make relupctl exit with 0.
                 show(&response, session.format)
@@ -108,6 +125,28 @@ pub(super) async fn run(arguments: Arguments, session: &Session, scope: &Scope) 
         session.format.note("stopping the command; press Ctrl-C to stop waiting for it");
         send(v1::RunRequest { stop: true, ..Default::default() });
     }
+}
+
+/// What the user loses without --raw. Nothing is read from stdin, which may be the rest of a script.
+fn losses(response: &v1::RunResponse, format: OutputFormat) -> Vec<&'static str> {
+    let mut losses = Vec::new();
+    if !io::stdin().is_terminal() && rustix::io::ioctl_fionread(io::stdin()).is_ok_and(|waiting| waiting > 0)
+    {
+        losses.push("the command does not get the piped input");
+    }
+    if response.altered {
+        losses.push("the output was changed, because it contains a secret or is not UTF-8");
+    }
+    if format == OutputFormat::Json {
+        return losses;
+    }
+    if io::stdout().is_terminal() && with_colours(&response.text) != response.text {
+        losses.push("control characters in the output were escaped");
+    }
+    if !io::stdout().is_terminal() && response.has_stderr {
+        losses.push("the command's stderr was mixed into stdout");
+    }
+    losses
 }
 
 /// Control characters are escaped only for a terminal.

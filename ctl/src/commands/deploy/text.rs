@@ -30,8 +30,13 @@ pub(super) fn preview(
             let steps = plan.steps.iter().map(|step| v1::PlanStep { preflight: None, ..step.clone() });
             let plan = v1::Plan { steps: steps.collect(), ..plan.clone() };
             let headline = format!("{}; the rollout runs the checks first", headline(&plan));
-            [vec![headline], plan_nodes::failing_and_skipped(&plan), Vec::from_iter(plan::tasks(&plan))]
-                .concat()
+            [
+                vec![headline],
+                plan_nodes::failing_and_skipped(&plan),
+                Vec::from_iter(plan::tasks(&plan)),
+                crate::commands::migrations::plan_text(&plan),
+            ]
+            .concat()
         }
         (Some(plan), _) if !plan.steps.is_empty() => {
             let kinds = plan.steps.iter().map(|step| (step.method, step.method_unknown, &step.from));

@@ -53,7 +53,7 @@ pub(super) fn add(draft: &mut Draft, facts: &Facts) {
             );
         }
         if facts.uses.contains("libcluster") {
-            draft.note("relupd connects the app's VMs itself, so libcluster needs no topology in production");
+            draft.note("relupd connects the app's VMs itself and runs no epmd, so libcluster needs no topology in production");
         }
         "mode = \"tls\" # relupd connects the app's VMs on all hosts, and nothing else can join them"
             .to_owned()

@@ -1,6 +1,7 @@
 //! `relupctl node drain` and `relupctl node undrain`.
 
-use crate::commands::confirm::confirm_quorum_loss;
+use crate::commands::confirm::{confirm_if_interactive, confirm_quorum_loss, is_interactive};
+use crate::commands::{serving, time_limit};
 use crate::connection::{Session, answer, present};
 use crate::exit::Exit;
 use crate::human;
@@ -8,6 +9,7 @@ use clap::Args;
 use jiff::Timestamp;
 use relupd_core::bail;
 use relupd_proto::api::v1;
+use relupd_proto::downtime::Downtime;
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
@@ -26,22 +28,54 @@ pub(crate) struct DrainArgs {
     /// Drain the node even if the cluster could lose its quorum
     #[arg(long)]
     force: bool,
+    /// Drain the node even if an app has no other healthy instance, and do not ask about it
+    #[arg(long)]
+    allow_downtime: bool,
 }
 
 pub(super) async fn drain(args: DrainArgs, session: &Session) -> anyhow::Result<Exit> {
-    let DrainArgs { node, lasts, keep_apps, force } = args;
+    let DrainArgs { node, lasts, keep_apps, force, allow_downtime } = args;
     let lasts: Option<prost_types::Duration> = lasts.map(TryInto::try_into).transpose()?;
+    let affected = apps_that_need(&node, session).await?;
+    let apps = Vec::from_iter(affected.iter().map(|(app, _)| app.as_str())).join(" and ");
+    let will_be_refused =
+        !allow_downtime && affected.iter().any(|(_, why)| *why == Downtime::NoOtherHealthyHost);
+    if !affected.is_empty() && !keep_apps && !will_be_refused {
+        session.format.note(format!(
+            "warning: no other host serves {apps}, so the site goes down until {node} is back"
+        ));
+        if !allow_downtime {
+            confirm_if_interactive(session.format, &format!("Drain {node}?")).await?;
+        }
+    }
     let may_ask = !force && io::stdin().is_terminal();
     let drained = confirm_quorum_loss(may_ask, &format!("Drain {node}"), async |agreed| {
-        let request = v1::DrainNodeRequest { node: node.clone(), lasts, keep_apps, force: force || agreed };
+        let request = v1::DrainNodeRequest {
+            node: node.clone(),
+            lasts,
+            keep_apps,
+            force: force || agreed,
+            allow_downtime,
+        };
         answer(session.nodes().drain_node(request).await)
     })
     .await?;
     let node = wait_until_drained(present(drained.node)?, session).await?;
-    session.format.print(&node, drained_text)?;
+    session.format.print(&node, |node| drained_text(node, &apps))?;
     session.format.note(format!("return it to service with `relupctl node undrain {}`", node.name));
     let has_failed = node.drain.is_some_and(|drain| !drain.failed_hooks.is_empty());
     Ok(if has_failed { Exit::Incomplete } else { Exit::Done })
+}
+
+/// The apps that go down with a node.
+async fn apps_that_need(node: &str, session: &Session) -> anyhow::Result<Vec<(String, Downtime)>> {
+    let list = time_limit::call(session, session.apps().list_apps(v1::ListAppsRequest {})).await?;
+    let downtime = |app: &v1::App| {
+        let is_named = |one: &&v1::Instance| one.node_name == node || one.node_id.eq_ignore_ascii_case(node);
+        let instance = app.instances.iter().find(is_named)?;
+        Some((app.name.clone(), app.downtime_without(&instance.node_id)?))
+    };
+    Ok(list.apps.iter().filter_map(downtime).collect())
 }
 
 /// Waits until other nodes have taken over the node's raft role and its apps have stopped.
@@ -67,7 +101,8 @@ async fn wait_until_drained(mut node: v1::Node, session: &Session) -> anyhow::Re
     Ok(node)
 }
 
-fn drained_text(node: &v1::Node) -> String {
+/// `apps` names those that no other host serves.
+fn drained_text(node: &v1::Node, apps: &str) -> String {
     match &node.drain {
         None => format!("{} is no longer drained", node.name),
         Some(drain) if node.liveness() == v1::Liveness::Dead => {
@@ -77,6 +112,15 @@ fn drained_text(node: &v1::Node) -> String {
         Some(drain) if !drain.failed_hooks.is_empty() => {
             let failures = drain.failed_hooks.join("\n");
             format!("{} is drained and its apps have stopped, but a hook failed:\n{failures}", node.name)
+        }
+        Some(drain) if drain.keeps_apps && !apps.is_empty() => {
+            format!(
+                "{} is drained, with its apps still running; shutting it down takes {apps} down",
+                node.name
+            )
+        }
+        Some(_) if !apps.is_empty() => {
+            format!("{} is drained and can be shut down; no host is serving {apps}", node.name)
         }
         Some(drain) if drain.keeps_apps => {
             format!("{} is drained, with its apps still running; safe to shut down", node.name)
@@ -100,10 +144,28 @@ pub(super) fn drain_text(drain: &v1::Drain, now: Timestamp) -> String {
     format!("{until}{apps}; {state}{failures}")
 }
 
-pub(super) async fn undrain(node: String, session: &Session) -> anyhow::Result<()> {
-    let back = answer(session.nodes().undrain_node(v1::UndrainNodeRequest { node }).await)?;
-    let node = present(back.node)?;
-    session.format.print(&node, |node| format!("{} is back in service", node.name))?;
-    session.format.note(format!("check its progress with `relupctl node show {}`", node.name));
-    Ok(())
+pub(super) async fn undrain(node: String, wait: bool, session: &Session) -> anyhow::Result<Exit> {
+    let request = v1::UndrainNodeRequest { node };
+    let mut node = present(time_limit::call(session, session.nodes().undrain_node(request)).await?.node)?;
+    if !wait && !is_interactive(session.format) {
+        session.format.print(&node, |node| format!("{} is no longer drained", node.name))?;
+        session.format.note(format!(
+            "its apps may still be starting; wait for them with `relupctl node undrain {} --wait`",
+            node.name
+        ));
+        return Ok(Exit::Done);
+    }
+    let not_serving = serving::wait(session, &[&node.name], |_| true).await?;
+    let request = v1::GetNodeRequest { node: node.id };
+    node = present(time_limit::call(session, session.nodes().get_node(request)).await?.node)?;
+    if not_serving.is_empty() && node.liveness() != v1::Liveness::Dead {
+        session.format.print(&node, |node| format!("{} is back in service", node.name))?;
+        return Ok(Exit::Done);
+    }
+    let state = if node.liveness() == v1::Liveness::Dead { "unreachable" } else { "not in service" };
+    session.format.print(&node, |node| format!("{} is no longer drained, but {state}", node.name))?;
+    for app in &not_serving {
+        session.format.note(app.message().context("error"));
+    }
+    Ok(Exit::Incomplete)
 }

@@ -48,6 +48,7 @@ pub(crate) enum Command {
     ///
     /// Other nodes take over its leadership and vote, its apps stop, and rollouts skip it. The node stays drained
     /// across reboots until you run `relupctl node undrain`. The command returns once the host is safe to shut down.
+    /// Take the host out of DNS first, unless a load balancer checks its health.
     #[command(after_long_help = "Example:\n  relupctl node drain web-2 --for 2h")]
     Drain(drain::DrainArgs),
     /// Return a drained node to service
@@ -57,6 +58,9 @@ pub(crate) enum Command {
     Undrain {
         /// Name or ID of the node
         node: String,
+        /// Wait until its apps are healthy, for up to --timeout or 5 minutes [default on a terminal]
+        #[arg(long)]
+        wait: bool,
     },
     /// Repair the apps on a node
     ///
@@ -97,7 +101,7 @@ pub(crate) async fn run(command: Command, session: &Session) -> anyhow::Result<E
         Command::Label(args) => label::label(args, session).await?,
         Command::Drain(args) => return drain::drain(args, session).await,
         Command::Remove(args) => remove::remove(args, session).await?,
-        Command::Undrain { node } => drain::undrain(node, session).await?,
+        Command::Undrain { node, wait } => return drain::undrain(node, wait, session).await,
         Command::Repair { node, app } => {
             let request = v1::RepairNodeRequest { node, app: app.unwrap_or_default() };
             let repaired = present(answer(session.nodes().repair_node(request).await)?.node)?;

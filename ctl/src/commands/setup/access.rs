@@ -129,9 +129,7 @@ impl Access {
     }
 
     /// Connects as later commands will. Returns the members that the cluster does not report alive.
-    pub(super) async fn verify<'a>(&self, members: &'a [Node]) -> anyhow::Result<Vec<&'a Node>> {
-        let target = Target::Remote(Box::new(Contexts::read()?.remote(&self.context)?));
-        let session = Session::open(target, OutputFormat::Json, false, None).await?;
+    pub(super) async fn verify<'a>(session: &Session, members: &'a [Node]) -> anyhow::Result<Vec<&'a Node>> {
         let mut missing = Vec::new();
         for _ in 0..ALIVE_TRIES {
             let status = answer(session.cluster().get_status(v1::GetStatusRequest::default()).await)?;
@@ -146,6 +144,15 @@ impl Access {
             tokio::time::sleep(ALIVE_PAUSE).await;
         }
         Ok(missing)
+    }
+
+    pub(super) async fn connect(
+        &self,
+        format: OutputFormat,
+        timeout: Option<Duration>,
+    ) -> anyhow::Result<Session> {
+        let target = Target::Remote(Box::new(Contexts::read()?.remote(&self.context)?));
+        Session::open(target, format, false, timeout).await
     }
 }
 

@@ -7,6 +7,7 @@ use super::plan::{Failure, Node, Plan};
 use super::shell::Shell;
 use super::{builder, ci, proxy};
 use crate::commands::operator::RoleArg;
+use crate::commands::serving::{self, NotServing};
 use crate::error::{Context as _, describe};
 use crate::output::OutputFormat;
 use crate::ssh::Host;
@@ -14,6 +15,7 @@ use futures::{StreamExt as _, stream};
 use rcgen::KeyPair;
 use relupd_core::{Message, ensure, message};
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// Uploads share the user's link.
 const HOSTS_AT_ONCE: usize = 8;
@@ -33,12 +35,15 @@ pub(super) struct Work {
     pub(super) builder: Option<Host>,
     pub(super) changes_builder: bool,
     pub(super) format: OutputFormat,
+    pub(super) timeout: Option<Duration>,
 }
 
 pub(super) struct Outcome {
     pub(super) cluster_id: String,
     /// The nodes that were to get a new CI key, and did not.
     pub(super) without_ci_key: Vec<String>,
+    /// Instances that were not worth waiting for, such as those of an app that is down everywhere.
+    pub(super) not_serving: Vec<NotServing>,
 }
 
 impl Work {
@@ -122,14 +127,37 @@ impl Work {
         {
             access.set_builder(self.builder.clone())?;
         }
-        let missing = access.verify(&ready).await;
-        for node in missing
-            .with_context(|| format!("the hosts are set up, but context {} does not work", access.context))?
-        {
+        let verified = self.verify(access, ready, failures).await;
+        let not_serving = verified
+            .with_context(|| format!("the hosts are set up, but context {} does not work", access.context))?;
+        Ok(Outcome { cluster_id: status.cluster_id, without_ci_key, not_serving })
+    }
+
+    /// Connects as later commands will, and waits for the hosts that have just joined to serve their apps.
+    async fn verify(
+        &self,
+        access: &Access,
+        mut nodes: Vec<Node>,
+        failures: &mut Vec<Failure>,
+    ) -> anyhow::Result<Vec<NotServing>> {
+        let session = access.connect(self.format, self.timeout).await?;
+        for node in Access::verify(&session, &nodes).await? {
             let error = message!("the cluster does not report it alive"; hint: "run `relupctl status` on it");
             failures.push(Failure { host: node.host.clone(), error });
         }
-        Ok(Outcome { cluster_id: status.cluster_id, without_ci_key })
+        nodes.retain(|node| failures.iter().all(|failure| failure.host != node.host));
+        let is_awaited = |app: &NotServing| {
+            app.is_healthy_elsewhere && nodes.iter().any(|node| node.name == app.node && node.joins)
+        };
+        let names = Vec::from_iter(nodes.iter().map(|node| node.name.as_str()));
+        let not_serving = serving::wait(&session, &names, is_awaited).await?;
+        let (late, others): (Vec<_>, Vec<_>) = not_serving.into_iter().partition(is_awaited);
+        for node in &nodes {
+            if let Some(app) = late.iter().find(|app| app.node == node.name) {
+                failures.push(Failure { host: node.host.clone(), error: app.message() });
+            }
+        }
+        Ok(others)
     }
 
     async fn start(&self, node: &Node) -> anyhow::Result<()> {

@@ -146,12 +146,17 @@ async fn set_up(args: &SetupArgs, scope: &Scope, unshown: &mut Vec<Failure>) -> 
         "failures": failures,
         "unplaced": work.plan.unplaced,
         "without_ci_key": outcome.without_ci_key,
+        "not_serving": outcome.not_serving,
     });
     format.print_next(&result, |_| {
         let unchanged = if changes || work.plan.has_proxy_conflict() { "" } else { "nothing to do; " };
         let but = if work.plan.unplaced.is_some() { ", but none for this app" } else { "" };
-        format!("{unchanged}{} ready in context {}{but}", human::count(ready, "host"), access.context)
+        let state = if outcome.not_serving.is_empty() { "ready" } else { "set up" };
+        format!("{unchanged}{} {state} in context {}{but}", human::count(ready, "host"), access.context)
     })?;
+    for app in &outcome.not_serving {
+        format.note(app.message().context("warning"));
+    }
     let old_key = ci::not_replaced(&outcome.without_ci_key);
     let problems = Vec::from_iter(work.plan.unplaced.iter().cloned().chain(old_key));
     for problem in &problems {
@@ -235,6 +240,7 @@ async fn prepare(
         builder: None,
         changes_builder: false,
         format,
+        timeout: scope.global.timeout,
     })
 }
 

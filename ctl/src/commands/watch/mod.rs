@@ -25,9 +25,13 @@ const RETRIES: u32 = 120;
 /// `rollout` is a rollout ID, an app name, or empty for the rollout in progress.
 pub(super) async fn run(mut session: Session, rollout: String) -> anyhow::Result<Exit> {
     let (format, limit) = (session.format, session.timeout.unwrap_or(Duration::MAX));
-    let mut watch = Watch { view: View::new(format), rollout };
+    let mut watch = Watch { view: View::new(format), rollout, ended: None };
     let why = tokio::select! {
-        ended = watch.until_terminal(&mut session) => return ended.inspect(|_| watch.view.clear()),
+        ended = watch.until_terminal(&mut session) => {
+            let exit = ended?;
+            watch.finish(&session).await;
+            return Ok(exit);
+        }
         interrupted = tokio::signal::ctrl_c() => interrupted.map(|()| "stopped watching".to_owned())?,
         () = tokio::time::sleep(limit) => format!("stopped watching after {}", human::span(limit)),
     };
@@ -43,9 +47,20 @@ struct Watch {
     view: View,
     /// The user's selector, replaced by the ID after the first response so that the watch stays on the same rollout.
     rollout: String,
+    ended: Option<v1::Rollout>,
 }
 
 impl Watch {
+    /// The rollout has ended, so Ctrl-C no longer changes the exit code.
+    async fn finish(&self, session: &Session) {
+        self.view.clear();
+        let Some(rollout) = &self.ended else { return };
+        tokio::select! {
+            () = super::migrations::report_after_rollback(session, rollout) => {}
+            _ = tokio::signal::ctrl_c() => {}
+        }
+    }
+
     async fn until_terminal(&mut self, session: &mut Session) -> anyhow::Result<Exit> {
         let mut failures = 0;
         loop {
@@ -89,6 +104,7 @@ impl Watch {
             self.view.show(&change)?;
             if let Some(exit) = Exit::of_phase(summary(rollout)?.phase()) {
                 self.view.end(rollout, session)?;
+                self.ended = Some(rollout.clone());
                 return Ok(Ok(exit));
             }
         }

@@ -52,6 +52,7 @@ impl CheckName {
     pub const CLEAN_STATE: Self = Self::of(CleanState, "nothing is partially installed");
     pub const SMOKE_BOOT: Self = Self::of(Boot, "the runtime system starts on this host");
     pub const STARTS: Self = Self::of(Boot, "the start script starts the VM");
+    pub const EVALUATES: Self = Self::of(Boot, "the runtime configuration can be evaluated");
     pub const HARDENED: Self = Self::of(Hardening, "programs and NIFs are hardened");
     pub const CLOSED: Self = Self::of(Exposure, "distribution is closed to strangers");
     pub const PRIVATE: Self = Self::of(Exposure, "secrets are closed to other users");

@@ -22,6 +22,19 @@ impl Check {
         if may_refuse { self } else { Self { result: self.result.into_warning(), ..self } }
     }
 
+    /// A task may supply what the runtime configuration lacks, so the node evaluates it again before it stops the app.
+    #[must_use]
+    pub fn before_tasks(self) -> Self {
+        match self.result {
+            CheckResult::Failed { reason, .. } if self.name == CheckName::EVALUATES => {
+                let reason =
+                    format!("{reason}; unless a task fixes that, the rollout fails without stopping the app");
+                Self { name: self.name, result: CheckResult::Warning { reason } }
+            }
+            _ => self,
+        }
+    }
+
     /// The form stored with the rollout: a passed check keeps only its key.
     #[must_use]
     pub fn in_brief(&self) -> Self {

@@ -1,17 +1,20 @@
 //! The `Preparing` phase: every node fetches, places and checks the release. Any problem ends the rollout as `Refused`,
-//! with nothing changed.
+//! with nothing changed. Only a rollback continues with the nodes that are ready.
 
 use super::assessment::{Assessment, View, Waiting, no_nodes_left, paused, refusal};
 use super::{failing, tasks, unreachable};
-use crate::driver::{CheckResult, Running};
+use crate::driver::{Check, CheckResult, Running};
 use crate::format::{Change, FactOrText};
 use crate::ids::NodeId;
-use crate::spec::{AlreadyUnhealthy, Unreachable};
+use crate::spec::{AlreadyUnhealthy, MethodPolicy, Unreachable};
 use crate::state::app::Order;
 use crate::state::command::Decision;
 use crate::state::purpose::Purpose;
 use crate::state::rollout::{LeftOut, NodeProgress, NotReady, Refusal, Step};
 use std::time::Duration;
+
+/// How long a rollback waits for a node once another one is ready. The node catches up afterwards.
+const ROLLBACK_PATIENCE: Duration = Duration::from_secs(60);
 
 enum Readiness {
     Ready,
@@ -64,10 +67,12 @@ pub(super) fn step(view: &View<'_>) -> Assessment {
 
 fn readiness(view: &View<'_>, node: NodeId, progress: &NodeProgress) -> Readiness {
     let deadline = view.rollout.spec.upgrade.progress_deadline;
-    if let Some(readiness) = absent(view, node, progress) {
+    if let Some(readiness) = absent(view, node, progress).or_else(|| left_behind(view, node, progress)) {
         return readiness;
     }
     let failing_first = view.rollout.failing_first;
+    let may_restart = view.rollout.spec.upgrade.method != MethodPolicy::Hot;
+    let has_failed = |check: &Check| matches!(check.result, CheckResult::Failed { .. });
     match &progress.step {
         Step::Planned if !view.app.opens_on(node, view.rollout.plan.to.settings) => {
             Readiness::Wait(Waiting::Secrets { node })
@@ -79,6 +84,8 @@ fn readiness(view: &View<'_>, node: NodeId, progress: &NodeProgress) -> Readines
                 .iter()
                 .filter_map(|check| match &check.result {
                     CheckResult::Passed | CheckResult::Warning { .. } => None,
+                    // The node would have restarted, so this is not why it is refused.
+                    CheckResult::NotHot { .. } if may_restart && checks.iter().any(has_failed) => None,
                     CheckResult::NotHot { reason, remedy } => {
                         let not_hot = NotReady::NotHot { reason: reason.clone(), remedy: remedy.clone() };
                         Some(refusal(Some(node), &check.name.to_string(), not_hot))
@@ -137,6 +144,33 @@ fn absent(view: &View<'_>, node: NodeId, progress: &NodeProgress) -> Option<Read
         true => Readiness::Wait(Waiting::OutOfReach { node, silent_for, deadline }),
         false => give_up(node, silent_for, then),
     })
+}
+
+/// Handles a node that would block a rollback, for example because its disk is full.
+fn left_behind(view: &View<'_>, node: NodeId, progress: &NodeProgress) -> Option<Readiness> {
+    if view.rollout.plan.purpose != Purpose::Rollback || !view.state.format.has(Change::PartialRollbacks) {
+        return None;
+    }
+    let patience = ROLLBACK_PATIENCE.min(view.rollout.spec.upgrade.progress_deadline);
+    let has_failed = matches!(progress.step, Step::PrepareFailed { .. });
+    let is_late = matches!(progress.step, Step::Preparing { .. })
+        && !view.is_unreachable(node)
+        && view.stalled_for(node) >= patience;
+    if !has_failed && !is_late {
+        return None;
+    }
+    let steps = || view.rollout.nodes.values().map(|other| &other.step);
+    if steps().any(|step| matches!(step, Step::Prepared { .. })) {
+        return Some(Readiness::Leave(Decision::Skip {
+            node,
+            reason: FactOrText::Fact(LeftOut::NotPrepared),
+        }));
+    }
+    // The rollout is waiting for those nodes, and is refused only if they fail too.
+    if has_failed && steps().any(|step| matches!(step, Step::Planned | Step::Preparing { .. })) {
+        return Some(Readiness::Ready);
+    }
+    None
 }
 
 fn give_up(node: NodeId, silent_for: Duration, policy: Unreachable) -> Readiness {

@@ -9,7 +9,8 @@ use super::delivery::Topic;
 use super::failure::Failure;
 use super::finding::Finding;
 use super::rejection::Rejection;
-use crate::format::{Change, DecodeError, Format};
+use super::rollout::LeftOut;
+use crate::format::{Change, DecodeError, FactOrText, Format};
 use crate::ids::{CommandId, Digest};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -39,11 +40,13 @@ impl Command {
                 release.origin.is_some().then_some(Change::Deploys.since()),
                 replaces.then_some(Format::OF_0_2),
             ]),
-            Self::Decide { decisions, .. }
-                if decisions.iter().any(|decision| matches!(decision, Decision::MarkFailing { .. })) =>
-            {
-                Change::FailingFirst.since()
-            }
+            Self::Decide { decisions, .. } => highest(decisions.iter().map(|decision| match decision {
+                Decision::MarkFailing { .. } => Some(Change::FailingFirst.since()),
+                Decision::Skip { reason: FactOrText::Fact(LeftOut::NotPrepared), .. } => {
+                    Some(Change::PartialRollbacks.since())
+                }
+                _ => None,
+            })),
             Self::DrainNode { unavailable: Some(_), .. } | Self::RemoveNode { unavailable: Some(_), .. } => {
                 Change::QuorumGuard.since()
             }
@@ -103,7 +106,6 @@ impl Command {
             | Self::Abort { .. }
             | Self::LiftQuarantine { .. }
             | Self::RepairNode { .. }
-            | Self::Decide { .. }
             | Self::Report { .. }
             | Self::ReportOrphan { .. } => Format::FIRST,
         }

@@ -127,6 +127,9 @@ pub enum Accident {
     Unexplained,
 }
 
+const DISK_ERRORS: [&str; 5] =
+    ["enospc", "no space left on device", "edquot", "disk quota exceeded", "input/output error"];
+
 impl Accident {
     /// Recognizes error messages from the Erlang runtime.
     #[must_use]
@@ -136,6 +139,8 @@ impl Accident {
             Some(Self::NameTaken)
         } else if has("eaddrinuse") || has("address already in use") || has("Address already in use") {
             Some(Self::PortTaken)
+        } else if DISK_ERRORS.iter().any(|error| words.to_ascii_lowercase().contains(error)) {
+            Some(Self::Host)
         } else {
             None
         }
@@ -143,6 +148,18 @@ impl Accident {
 }
 
 impl Failure {
+    /// The same kind of failure with the host as its cause, so that the release is not quarantined for it.
+    #[must_use]
+    pub fn caused_by_host(&self, words: String) -> Self {
+        let reason = FactOrText::Fact(Cause::Quoted { words, accident: Some(Accident::Host) });
+        match self {
+            Self::Install { .. } => Self::Install { reason },
+            Self::VmDied { .. } => Self::VmDied { detail: reason },
+            Self::Commit { .. } => Self::Commit { reason },
+            Self::Verify { .. } | Self::Health { .. } | Self::Gate { .. } => Self::Verify { reason },
+        }
+    }
+
     /// Whether the release, rather than the host, may have caused the failure.
     #[must_use]
     pub const fn may_be_caused_by_release(&self) -> bool {

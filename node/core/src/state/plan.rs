@@ -150,4 +150,6 @@ pub enum LeftOut {
     Removed,
     /// An operator named it, although it was reachable. Since format 13.
     Requested,
+    /// It failed the checks of a rollback, or did not finish them in time. Since format 14.
+    NotPrepared,
 }

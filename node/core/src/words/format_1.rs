@@ -105,7 +105,7 @@ fn left_out(reason: &LeftOut) -> String {
         LeftOut::HealthUnknown => "health unknown before the rollout".to_owned(),
         LeftOut::Removed => "removed from the cluster".to_owned(),
         // This never occurs in format 1.
-        LeftOut::Requested => String::new(),
+        LeftOut::Requested | LeftOut::NotPrepared => String::new(),
     }
 }
 

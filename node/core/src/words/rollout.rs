@@ -129,6 +129,10 @@ pub fn left_out(reason: &LeftOut) -> String {
         LeftOut::Unhealthy => "unhealthy before the rollout".to_owned(),
         LeftOut::HealthUnknown => "health unknown before the rollout".to_owned(),
         LeftOut::Removed => "removed from the cluster".to_owned(),
+        LeftOut::NotPrepared => {
+            "it failed its checks or did not finish them; fix the cause, then run `relupctl node repair NODE`"
+                .to_owned()
+        }
         LeftOut::Requested => {
             "left out with --skip-node; it catches up as soon as it is healthy, unless it is drained"
                 .to_owned()

@@ -177,6 +177,15 @@ pub trait Preflight: Send + Sync {
         Ok(Vec::new())
     }
 
+    /// Checks that the target's runtime configuration can be evaluated. `running` are the app's current settings.
+    async fn configuration_check(
+        &self,
+        _next: &NextStart<'_>,
+        _running: Option<StartSettings>,
+    ) -> Result<Option<Check>, DriverError> {
+        Ok(None)
+    }
+
     /// Checks that the next instance finds the data of the current one.
     async fn data_checks(&self, _next: &NextStart<'_>) -> Result<Vec<Check>, DriverError> {
         Ok(Vec::new())

@@ -13,6 +13,7 @@ mod steps;
 
 pub use steps::Steps;
 
+use crate::settings::start::StartSettings;
 use backend::{NextStart, Preflight, Process, ReleaseFiles, ReleaseStore, SettingsSource};
 use checks::{host_variables, relax_for_new_settings, unusable_settings};
 use hooks::{AppHooks, HookTrigger, StepGuard};
@@ -156,8 +157,20 @@ impl Driver {
         if let Some(settings) = &next.settings {
             checks.extend(self.checks.address_check(settings).await?);
         }
+        checks.extend(self.checks.configuration_check(next, self.settings_before(next.transition)).await?);
         checks.extend(host_variables(self.variable_problems().await));
         Ok(checks)
+    }
+
+    /// Repeats the one check whose result a task can change.
+    pub async fn check_configuration(&self, transition: &Transition) -> Result<Option<Check>, DriverError> {
+        let settings = self.steps.source.start_settings(transition.to.settings)?;
+        let next = NextStart { transition, settings, may_overlap: false, node_name: None };
+        self.checks.configuration_check(&next, self.settings_before(transition)).await
+    }
+
+    fn settings_before(&self, transition: &Transition) -> Option<StartSettings> {
+        self.steps.source.start_settings(transition.from.as_ref()?.settings).ok()?
     }
 
     pub async fn verify(&self, transition: &Transition) -> Result<Option<Measured>, DriverError> {

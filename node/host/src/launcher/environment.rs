@@ -196,6 +196,11 @@ pub fn keep_secrets(args: &KeepSecretsArgs) -> Result<(), LaunchError> {
         kept.insert(args.settings, given);
     }
     let text = serde_json::to_vec(&kept).expect("it contains only strings");
+    // The daemon does this before each start, which must also work on a full disk.
+    if std::fs::read(&path).is_ok_and(|stored| stored == text) {
+        let directory = state_directory(&args.app);
+        return durable::sync_directory(&directory).at(&directory).map_err(unreadable);
+    }
     durable::replace(&path, &text, 0o600).at(&path).map_err(unreadable)
 }
 

@@ -1,6 +1,6 @@
 //! `relupd run-errand`, in `relupd-run@.service`: receives jobs from the daemon and runs them as the app's user.
 
-use crate::service::job::{self, Job, JobError};
+use crate::service::job::{self, Job, JobError, JobUnit};
 use crate::service::process;
 use crate::service::systemd::jobs::{Answer, Caller, socket};
 use jiff::Timestamp;
@@ -31,11 +31,11 @@ const READ_BEFORE_START: Duration = Duration::from_millis(100);
 const LONGEST_START: Duration = Duration::from_secs(10);
 
 /// Runs jobs until the unit is idle. Fails only if the async runtime cannot start.
-pub fn run_jobs(app: &AppName, run_directory: &Path) -> io::Result<()> {
+pub fn run_jobs(app: &AppName, run_directory: &Path, unit: JobUnit) -> io::Result<()> {
     let variables = PathBuf::from(format!("/etc/relupd/apps/{app}.env"));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let read_at = wall() - process::own_age().unwrap_or_default().min(LONGEST_START) - READ_BEFORE_START;
-    runtime.block_on(serve(&socket(&run_directory.join(app.as_str())), &variables, read_at));
+    runtime.block_on(serve(&socket(&run_directory.join(app.as_str()), unit), &variables, read_at));
     Ok(())
 }
 
@@ -147,7 +147,7 @@ mod tests {
     #[tokio::test]
     async fn jobs_arrive_unchanged_and_run_concurrently() {
         let run = tempfile::tempdir().expect("a directory");
-        let path = socket(run.path());
+        let path = socket(run.path(), JobUnit::Run);
         let listener = UnixListener::bind(&path).expect("a socket");
         let _serving = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(async move {
             serve(&path, &path, Timestamp::MAX).await
@@ -166,7 +166,7 @@ mod tests {
     #[tokio::test]
     async fn a_unit_takes_no_job_if_the_variables_changed_while_it_started() {
         let run = tempfile::tempdir().expect("a directory");
-        let (path, variables) = (socket(run.path()), run.path().join("shop.env"));
+        let (path, variables) = (socket(run.path(), JobUnit::Run), run.path().join("shop.env"));
         let listener = UnixListener::bind(&path).expect("a socket");
         let (job, read_at) = (shell("true"), wall() - process::own_age().expect("/proc") - READ_BEFORE_START);
         for exists in [true, false] {
@@ -183,7 +183,7 @@ mod tests {
     #[tokio::test]
     async fn a_job_is_killed_when_the_daemon_disconnects_unless_it_is_detached() {
         let run = tempfile::tempdir().expect("a directory");
-        let (path, file) = (socket(run.path()), run.path().join("pid"));
+        let (path, file) = (socket(run.path(), JobUnit::Run), run.path().join("pid"));
         let listener = UnixListener::bind(&path).expect("a socket");
         let _serving = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(async move {
             serve(&path, &path, Timestamp::MAX).await

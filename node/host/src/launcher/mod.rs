@@ -11,5 +11,7 @@ pub mod jobs;
 pub mod libraries;
 pub mod one_off;
 pub mod program;
+pub mod raw;
+pub mod scratch;
 pub mod secrets;
 pub mod task;

@@ -4,12 +4,14 @@
 
 use super::error::{LaunchError, io_error};
 use super::exec::print;
+use super::raw::{self, Pipes};
 use super::task::{
     Files, GRACE, POLL_INTERVAL, PRIVATE, RunTaskArgs, TaskArgs, is_locked, make_directory, spawn, take_lock,
     unreadable,
 };
 use crate::files::{AtPath as _, PathError, read_optional};
 use crate::service::logs::part::{PART, text};
+use relupd_proto::peer::v1::{RawRunQuestion, RunAnswer};
 use relupd_sys::durable::{self, if_found};
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -19,6 +21,7 @@ use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
+use std::process::{Child, Stdio};
 use std::thread;
 use std::time::Duration;
 
@@ -31,6 +34,9 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a poll waits for output.
 const WAIT: Duration = Duration::from_millis(500);
+
+/// How long a poll lets a command refill or empty its pipes.
+const REFILL: Duration = Duration::from_millis(2);
 
 /// A command is stopped if its unread output takes more disk space than this, in bytes.
 const MAX_UNREAD: u64 = 256 << 20;
@@ -64,6 +70,28 @@ pub struct CommandOutput {
     pub next: u64,
     /// Set together with the last output.
     pub end: Option<CommandEnd>,
+    /// `text` is not exactly what the command wrote.
+    #[serde(default)]
+    pub is_altered: bool,
+    /// Set together with `end`, if some of the output came from stderr.
+    #[serde(default)]
+    pub has_stderr: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// stdin is empty, and both output streams go to a log.
+    Text,
+    Raw,
+}
+
+impl CommandEnd {
+    pub fn add_to(self, answer: &mut RunAnswer) {
+        match self {
+            Self::Exited { code } => answer.exit_code = Some(code),
+            Self::Failed { reason } => answer.failure = reason,
+        }
+    }
 }
 
 fn files_of(args: &TaskArgs) -> Files {
@@ -76,21 +104,27 @@ const fn rounds(time: Duration) -> u128 {
 }
 
 /// `relupd run-one-off`: runs the program, and waits until its result has been read.
-pub fn run(args: &RunTaskArgs) -> Result<(), LaunchError> {
-    run_while_polled(args, POLL_TIMEOUT)
+pub fn run(args: &RunTaskArgs, mode: Mode) -> Result<(), LaunchError> {
+    run_while_polled(args, mode, POLL_TIMEOUT)
 }
 
-fn run_while_polled(args: &RunTaskArgs, timeout: Duration) -> Result<(), LaunchError> {
+fn run_while_polled(args: &RunTaskArgs, mode: Mode, timeout: Duration) -> Result<(), LaunchError> {
     let files = files_of(&args.task);
     let temporary = files.path("tmp");
     make_directory(&temporary)?;
     let lock = files.open("lock").map_err(unreadable)?;
     take_lock(&lock, &files)?;
+    let mut log = files.open("log").map_err(unreadable)?;
+    let (mut pipes, streams) = open_streams(&files, &log, mode).map_err(unreadable)?;
     // The daemon waits for this line, and may disconnect afterwards.
     let _written = writeln!(io::stdout(), "begun");
     remove_interrupted(&args.task);
-    let end = supervise(args, &files, &lock, &temporary, timeout)
+    let end = spawn(args, &files, &lock, &temporary, streams)
+        .and_then(|child| supervise(child, &files, &log, pipes.as_mut(), timeout))
         .unwrap_or_else(|error| CommandEnd::Failed { reason: relupd_core::chain(&error) });
+    if log.stream_position().is_ok_and(|position| position > 0) {
+        let _only_for_a_warning = files.open("has-stderr");
+    }
     let json = serde_json::to_vec(&end).expect("it contains only strings and numbers");
     let path = files.path("end");
     // The reader removes the directory as soon as it has the result, possibly before that is synced.
@@ -102,6 +136,16 @@ fn run_while_polled(args: &RunTaskArgs, timeout: Duration) -> Result<(), LaunchE
     }
     let _read = fs::remove_dir_all(&files.directory);
     written
+}
+
+/// As text, only stderr shares its position with `log`, which therefore shows whether the command has written to it.
+fn open_streams(files: &Files, log: &File, mode: Mode) -> Result<(Option<Pipes>, [Stdio; 3]), PathError> {
+    if mode == Mode::Raw {
+        let (pipes, streams) = Pipes::create(files).at(&files.directory)?;
+        return Ok((Some(pipes), streams));
+    }
+    let stderr = log.try_clone().at(&files.directory)?;
+    Ok((None, [Stdio::null(), files.open("log")?.into(), stderr.into()]))
 }
 
 /// Removes what a power cut left behind. A command creates its log only while it holds its lock.
@@ -135,21 +179,23 @@ impl<'a> Polls<'a> {
 }
 
 fn supervise(
-    args: &RunTaskArgs,
+    mut child: Child,
     files: &Files,
-    lock: &File,
-    temporary: &Path,
+    log: &File,
+    mut pipes: Option<&mut Pipes>,
     timeout: Duration,
 ) -> Result<CommandEnd, LaunchError> {
-    let (mut child, log) = spawn(args, files, lock, temporary)?;
     let (group, mut polls) = (Pid::from_child(&child), Polls::of(files, timeout));
     let (mut stopped, mut grace) = (None, rounds(GRACE));
     let status = loop {
         if let Some(status) = child.try_wait().transpose() {
             break status;
         }
+        if let Some(pipes) = &mut pipes {
+            pipes.close_input_if_complete(files);
+        }
         if stopped.is_none() {
-            stopped = reason_to_stop(files, &log, polls.are_recent());
+            stopped = reason_to_stop(files, log, polls.are_recent());
             if stopped.is_some() {
                 let _ended = kill_process_group(group, Signal::TERM);
             }
@@ -191,12 +237,61 @@ pub fn poll(args: &PollCommandArgs) -> Result<(), LaunchError> {
     print(&serde_json::to_string(&output).expect("it contains only strings and numbers"))
 }
 
-fn wait_for_output(args: &PollCommandArgs) -> Result<CommandOutput, PathError> {
-    let files = files_of(&args.task);
-    for mark in ["polled"].into_iter().chain(args.stop.then_some("stop")) {
+/// `relupd poll-raw`: reads a question from stdin, and prints its answer.
+pub fn poll_raw(args: &TaskArgs) -> Result<(), LaunchError> {
+    let question = io::read_to_string(io::stdin()).and_then(|text| raw::decode(&text));
+    let question = question.map_err(|source| io_error("read", Path::new("standard input"), source))?;
+    print(&raw::encode(&exchange(&files_of(args), &question).map_err(unreadable)?))
+}
+
+/// Passes data in both directions until it stops flowing. If none flows, it waits briefly for some.
+fn exchange(files: &Files, question: &RawRunQuestion) -> Result<RunAnswer, PathError> {
+    mark_polled(files, question.stop)?;
+    let mut answer = RunAnswer::default();
+    let mut taken = 0;
+    let mut passed = 0;
+    for _ in 0..WAIT.as_millis() / REFILL.as_millis() {
+        // Once there is a result, the pipes hold all remaining output.
+        let end = read_end(files)?;
+        taken += raw::write(files, &question.stdin[taken..]).at(&files.directory)?;
+        if question.end_of_input && taken == question.stdin.len() {
+            raw::end_input(files).at(&files.directory)?;
+        }
+        if question.paused {
+            break;
+        }
+        raw::read(files, "stdout", &mut answer.stdout).at(&files.directory)?;
+        raw::read(files, "stderr", &mut answer.stderr).at(&files.directory)?;
+        if answer.stdout.len().max(answer.stderr.len()) == raw::MAX_PART {
+            break;
+        }
+        if let Some(end) = end {
+            end.add_to(&mut answer);
+            let _later = fs::remove_dir_all(&files.directory);
+            break;
+        }
+        let total = taken + answer.stdout.len() + answer.stderr.len();
+        if total > 0 && total == passed {
+            break;
+        }
+        passed = total;
+        thread::sleep(REFILL);
+    }
+    answer.taken = taken as u64;
+    Ok(answer)
+}
+
+fn mark_polled(files: &Files, stop: bool) -> Result<(), PathError> {
+    for mark in ["polled"].into_iter().chain(stop.then_some("stop")) {
         let path = files.path(mark);
         if_found(fs::write(&path, "")).at(&path)?;
     }
+    Ok(())
+}
+
+fn wait_for_output(args: &PollCommandArgs) -> Result<CommandOutput, PathError> {
+    let files = files_of(&args.task);
+    mark_polled(&files, args.stop)?;
     let mut output = inspect(&files, args.from)?;
     for _ in 0..rounds(WAIT) {
         if output.next != args.from || output.end.is_some() {
@@ -212,18 +307,22 @@ fn wait_for_output(args: &PollCommandArgs) -> Result<CommandOutput, PathError> {
     Ok(output)
 }
 
-fn inspect(files: &Files, from: u64) -> Result<CommandOutput, PathError> {
+fn read_end(files: &Files) -> Result<Option<CommandEnd>, PathError> {
     // In this order, a command that finishes in between neither counts as interrupted nor loses its last output.
     let is_running = is_locked(&files.path("lock"))?;
     let path = files.path("end");
-    let end = match read_optional(&path).at(&path)? {
+    Ok(match read_optional(&path).at(&path)? {
         Some(json) => Some(serde_json::from_slice(&json).map_err(io::Error::from).at(&path)?),
         None if is_running => None,
         None => {
             let reason = "the command was interrupted, and its result is unknown".to_owned();
             Some(CommandEnd::Failed { reason })
         }
-    };
+    })
+}
+
+fn inspect(files: &Files, from: u64) -> Result<CommandOutput, PathError> {
+    let end = read_end(files)?;
     let path = files.path("log");
     let mut bytes = read_from(&path, from).at(&path)?;
     let is_full = bytes.len() == PART;
@@ -235,7 +334,9 @@ fn inspect(files: &Files, from: u64) -> Result<CommandOutput, PathError> {
         let length = lines.unwrap_or_else(|| if is_full { piece().unwrap_or(PART) } else { 0 });
         bytes.truncate(length);
     }
-    Ok(CommandOutput { text: text(&bytes), next: from + bytes.len() as u64, end })
+    let is_altered = str::from_utf8(&bytes).is_err();
+    let has_stderr = end.is_some() && files.path("has-stderr").exists();
+    Ok(CommandOutput { text: text(&bytes), next: from + bytes.len() as u64, end, is_altered, has_stderr })
 }
 
 /// Reads at most one part, and frees the disk space of the output before it.
@@ -269,7 +370,7 @@ mod tests {
     /// Runs a command to its end, and asks it to stop once it has printed `stop`.
     fn follow(args: &RunTaskArgs) -> (String, CommandEnd) {
         thread::scope(|scope| {
-            scope.spawn(|| run(args).unwrap());
+            scope.spawn(|| run(args, Mode::Text).unwrap());
             while !files_of(&args.task).path("log").exists() {
                 thread::sleep(POLL_INTERVAL);
             }
@@ -311,7 +412,7 @@ mod tests {
     fn a_command_that_is_not_polled_is_stopped() {
         let home = tempfile::tempdir().unwrap();
         let args = args(home.path(), 1, "sleep 60; touch finished");
-        run_while_polled(&args, POLL_INTERVAL).unwrap();
+        run_while_polled(&args, Mode::Text, POLL_INTERVAL).unwrap();
         assert!(!home.path().join("finished").exists() && !files_of(&args.task).directory.exists());
         let late = wait_for_output(&PollCommandArgs { task: args.task, from: 0, stop: false }).unwrap();
         assert!(matches!(late.end, Some(CommandEnd::Failed { .. })), "{late:?}");

@@ -14,6 +14,8 @@ pub fn delete_secrets(home: &Path) -> Result<(), LaunchError> {
     let is_saved = |name: &str| {
         [SECRETS_FILE, VARIABLES_FILE].iter().any(|file| name == *file || name == format!(".{file}.new"))
     };
+    super::scratch::delete(home)
+        .map_err(|source| io_error("delete the files in memory for", home, source))?;
     delete_in(home, is_saved)
         .and_then(|()| delete_in(&home.join(PRIVATE), |name| name != TASKS))
         .map_err(|PathError { path, source }| io_error("delete", &path, source))

@@ -21,7 +21,7 @@ use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread;
 use std::time::Duration;
 
@@ -225,17 +225,16 @@ pub(super) fn spawn(
     files: &Files,
     lock: &File,
     temporary: &Path,
-) -> Result<(Child, File), LaunchError> {
-    let log = files.open("log").map_err(unreadable)?;
-    let dup = |file: &File| file.try_clone().map_err(|source| io_error("open", &files.path("log"), source));
-    let inherited = dup(lock)?;
+    [stdin, stdout, stderr]: [Stdio; 3],
+) -> Result<Child, LaunchError> {
+    let inherited = lock.try_clone().map_err(|source| io_error("open", &files.path("lock"), source))?;
     // The task's processes inherit the lock, in case this process is killed.
     rustix::io::fcntl_setfd(&inherited, FdFlags::empty())
         .map_err(|error| io_error("lock", &files.path("lock"), error.into()))?;
     let Some((program, arguments)) = args.command.split_first() else { return Err(refused("no program")) };
     let mut command = Command::new(program);
-    command.args(arguments).current_dir(&files.home).stdin(std::process::Stdio::null());
-    command.stdout(dup(&log)?).stderr(dup(&log)?).process_group(0);
+    command.args(arguments).current_dir(&files.home);
+    command.stdin(stdin).stdout(stdout).stderr(stderr).process_group(0);
     command.envs(args.host.variables(&args.task.app)?);
     for name in CREDENTIAL_VARIABLES {
         command.env_remove(name);
@@ -252,11 +251,14 @@ pub(super) fn spawn(
     set_defaults(&mut command);
     let child = command.spawn().map_err(|source| io_error("start", Path::new(program), source))?;
     drop(inherited);
-    Ok((child, log))
+    Ok(child)
 }
 
 fn start(args: &RunTaskArgs, files: &Files, lock: &File, temporary: &Path) -> Result<TaskEnd, LaunchError> {
-    let (mut child, log) = spawn(args, files, lock, temporary)?;
+    let open_log = || files.open("log").map_err(unreadable);
+    let log = open_log()?;
+    let mut child =
+        spawn(args, files, lock, temporary, [Stdio::null(), open_log()?.into(), open_log()?.into()])?;
     let program = &args.command[0];
     let group = files.path("group");
     let leader = process::stat(child.id()).ok().flatten().map(|stat| stat.identity());

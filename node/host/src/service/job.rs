@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::process::Stdio;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{Child, Command};
 
 /// The maximum output kept from a job, in bytes. The rest is read and discarded, so that the program does not block.
@@ -59,6 +59,20 @@ pub struct Job {
     /// With `hides_values`, the variables that are not masked.
     #[serde(default)]
     pub declared: BTreeSet<Digest>,
+    /// What the job reads from stdin.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub input: String,
+    #[serde(skip)]
+    pub unit: JobUnit,
+}
+
+/// Where systemd runs a job. A unit rereads the host variables only once all of its jobs have ended. An operator's
+/// command may run for hours, so it gets a unit that no rollout waits for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum JobUnit {
+    #[default]
+    Run,
+    Command,
 }
 
 impl Job {
@@ -148,14 +162,14 @@ pub(crate) async fn begin(job: Job) -> Result<Child, JobError> {
 
 /// Starts a job in its own process group.
 fn start(job: Job) -> Result<Child, JobError> {
-    let Job { program, arguments, environment, directory, user, is_detached, .. } = job;
+    let Job { program, arguments, environment, directory, user, is_detached, input, .. } = job;
     let mut command = Command::new(&program);
     command
         .args(arguments)
         .env_clear()
         .envs(environment)
         .current_dir(directory.as_deref().unwrap_or(Path::new("/")))
-        .stdin(Stdio::null())
+        .stdin(if input.is_empty() { Stdio::null() } else { Stdio::piped() })
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .process_group(0)
@@ -163,7 +177,12 @@ fn start(job: Job) -> Result<Child, JobError> {
     if let Some((uid, gid)) = user {
         command.uid(uid).gid(gid);
     }
-    command.spawn().map_err(|error| JobError::Start { program, error })
+    let mut child = command.spawn().map_err(|error| JobError::Start { program, error })?;
+    if let Some(mut stdin) = child.stdin.take() {
+        // This ends at the latest when the job does, whose exit status then tells what went wrong.
+        tokio::spawn(async move { stdin.write_all(input.as_bytes()).await });
+    }
+    Ok(child)
 }
 
 /// Waits for the job to exit, and kills its process group if dropped earlier. The error masks the values in `hidden`.

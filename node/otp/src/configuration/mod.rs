@@ -23,8 +23,10 @@ use relupd_core::driver::{DriverError, Method};
 use relupd_core::ids::ReleaseVersion;
 use relupd_core::{Message, chain};
 use relupd_host::files::{AtPath as _, PathError, blocking, exists, read_optional};
+use relupd_host::launcher::task::HostArgs;
 use relupd_host::service::Service;
 use relupd_host::service::job::{Job, JobError};
+use relupd_host::settings::start::{Environment, HostSnapshot};
 use relupd_host::variables::START_VARIABLES;
 use relupd_release::fit::has_variables;
 use relupd_release::info::provider_init;
@@ -117,7 +119,7 @@ impl Renderer {
     /// Whether the start script uses a different file than the release handler would.
     async fn has_site_configuration(&self, version: &ReleaseVersion) -> bool {
         let tree = self.root.layout.tree(version);
-        let environment = self.next_start().await.unwrap_or_default().environment;
+        let environment = self.next_start(None).await.unwrap_or_default().environment;
         let is_named = SITE_FILES.iter().any(|name| environment.contains_key(OsStr::new(name)));
         tree.is_standalone(&self.root.layout) && (is_named || tree.root().join("sys.config").exists())
     }
@@ -125,7 +127,7 @@ impl Renderer {
     /// Returns the path of the rendered file, or why there is none.
     async fn render(&self, version: &ReleaseVersion, may_reuse: bool) -> Result<PathBuf, Message> {
         let NextStart { environment, removed } =
-            self.next_start().await.map_err(|error| error.to_string())?;
+            self.next_start(None).await.map_err(|error| error.to_string())?;
         let _lock = self.rendering.lock().await;
         let tried = self.reused.output_of(&self.job(version, TRY_AND_KEEP, &environment)).await;
         let is_kept = tried.is_some_and(|output| {
@@ -171,7 +173,7 @@ impl Renderer {
         }
     }
 
-    async fn next_start(&self) -> Result<NextStart, LinkError> {
+    async fn next_start(&self, changes: Option<&NewVariables>) -> Result<NextStart, LinkError> {
         let mut environment = self.vm.process_environment().await?;
         let given =
             SITE_FILES.map(|name| Some((name.into(), environment.remove(OsStr::new(&given_as(name)))?)));
@@ -179,24 +181,42 @@ impl Renderer {
         for name in own.as_bytes().split(|byte| *byte == b' ') {
             environment.remove(OsStr::from_bytes(name));
         }
+        environment.extend(given.into_iter().flatten());
+        if let Some(NewVariables { unset, set, .. }) = changes {
+            environment.retain(|name, _| !unset.iter().any(|old| name == old.as_str()));
+            environment.extend(set.iter().map(|(name, value)| (name.into(), value.into())));
+        }
         let names = environment.keys().filter(|name| controls_the_vm(name)).filter_map(|name| name.to_str());
         let is_from_app = |name: &&str| !SET_BY_RELUPD.iter().any(|own| name.starts_with(own));
         let removed = names.filter(is_from_app).map(str::to_owned).collect();
         environment
             .retain(|name, _| !controls_the_vm(name) && !START_VARIABLES.iter().any(|own| name == *own));
-        environment.extend(given.into_iter().flatten());
         environment.insert("RELEASE_NAME".into(), self.settings.release.as_str().into());
         Ok(NextStart { environment, removed })
     }
 
     /// The configuration may hold secrets, so it is kept only for the method that installs it.
     pub(crate) async fn try_start(&self, version: &ReleaseVersion, method: Method) -> StartAttempt {
+        self.try_start_with(version, method, None).await
+    }
+
+    pub(crate) async fn try_start_with(
+        &self,
+        version: &ReleaseVersion,
+        method: Method,
+        changes: Option<&NewVariables>,
+    ) -> StartAttempt {
         let flags = if method == Method::Hot { TRY_AND_KEEP } else { &["--try"] };
-        let NextStart { environment, removed } = match self.next_start().await {
+        let NextStart { environment, removed } = match self.next_start(changes).await {
             Ok(next) => next,
             Err(error) => return StartAttempt::unknown(error.to_string()),
         };
-        let (job, _lock) = (self.job(version, flags, &environment), self.rendering.lock().await);
+        let mut job = self.job(version, flags, &environment);
+        if let Some(host) = changes.and_then(|changes| changes.of_host) {
+            job.arguments.extend(HostArgs::of(host));
+            job.reads_variables = true;
+        }
+        let _lock = self.rendering.lock().await;
         let has_passed = |output: &str| StartAttempt::read(output).has_passed();
         let attempt = match self.reused.run(&*self.service, job, RENDER_TIMEOUT, has_passed).await {
             Ok(output) => StartAttempt::read(&output),
@@ -210,6 +230,14 @@ impl Renderer {
         };
         attempt.without(&removed)
     }
+}
+
+/// How new settings change the running VM's variables.
+pub(crate) struct NewVariables {
+    pub(crate) unset: Vec<String>,
+    pub(crate) set: Environment,
+    /// The host variables to add, if only the app's user can read them.
+    pub(crate) of_host: Option<HostSnapshot>,
 }
 
 /// The environment of the app's next start: the running VM's, without the variables that its start script set.
@@ -251,6 +279,8 @@ pub(crate) struct StartAttempt {
     /// The providers succeeded, but returned a value that no file can hold.
     is_unstorable: bool,
     pub(crate) starts: StartOutcome,
+    /// The app's variables that the attempt ran without.
+    pub(crate) withheld: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -263,7 +293,12 @@ pub(crate) enum StartOutcome {
 
 impl StartAttempt {
     pub(crate) fn unknown(reason: String) -> Self {
-        Self { incomplete: Some(reason), is_unstorable: false, starts: StartOutcome::Unknown }
+        Self {
+            incomplete: Some(reason),
+            is_unstorable: false,
+            starts: StartOutcome::Unknown,
+            withheld: Vec::new(),
+        }
     }
 
     /// A value that no file can hold rules out a hot upgrade, but nobody has to fix it.
@@ -285,7 +320,7 @@ impl StartAttempt {
             other => other,
         };
         let incomplete = if self.is_unstorable { self.incomplete } else { self.incomplete.map(named) };
-        Self { incomplete, is_unstorable: self.is_unstorable, starts }
+        Self { incomplete, is_unstorable: self.is_unstorable, starts, withheld: removed.to_vec() }
     }
 
     /// Why the configuration providers failed. The VM has started by then, so the test boot still succeeds.
@@ -296,7 +331,12 @@ impl StartAttempt {
 
     /// Parses the output of `relupd render --try`.
     fn read(output: &str) -> Self {
-        let mut attempt = Self { incomplete: None, is_unstorable: false, starts: StartOutcome::Unknown };
+        let mut attempt = Self {
+            incomplete: None,
+            is_unstorable: false,
+            starts: StartOutcome::Unknown,
+            withheld: Vec::new(),
+        };
         // The first reason of each kind counts, and a failed start outweighs a successful one.
         for reported in output.lines().rev().filter_map(RenderLine::parse) {
             match reported {
@@ -321,10 +361,16 @@ mod tests {
         let read = StartAttempt::read;
         assert_eq!(
             read("Exec: x\nthe VM starts\n"),
-            StartAttempt { incomplete: None, is_unstorable: false, starts: StartOutcome::Starts }
+            StartAttempt {
+                withheld: Vec::new(),
+                incomplete: None,
+                is_unstorable: false,
+                starts: StartOutcome::Starts
+            }
         );
         let both = read("only at boot: a fun\nmore\nthe VM does not start: a flag\n");
         let expected = StartAttempt {
+            withheld: Vec::new(),
             incomplete: Some("a fun".to_owned()),
             is_unstorable: false,
             starts: StartOutcome::Fails("a flag".to_owned()),
@@ -332,7 +378,12 @@ mod tests {
         assert_eq!(both, expected);
         assert_eq!(
             read(""),
-            StartAttempt { incomplete: None, is_unstorable: false, starts: StartOutcome::Unknown }
+            StartAttempt {
+                incomplete: None,
+                is_unstorable: false,
+                starts: StartOutcome::Unknown,
+                withheld: Vec::new()
+            }
         );
     }
 

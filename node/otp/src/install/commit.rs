@@ -87,6 +87,8 @@ impl Committer {
         let booted = self.vm.facts().await.map_err(|error| from_link(what, error))?.booted;
         if !is_shipped || booted != version.as_str() {
             self.vm.make_permanent(&boot, &config).await.map_err(|error| from_link(what, error))?;
+            let built_as = self.root.layout.built_as(version);
+            self.vm.set_built_version(built_as.as_str()).await.map_err(|error| from_link(what, error))?;
         }
         self.vm.reload_handler().await.map_err(|error| from_link(what, error))
     }

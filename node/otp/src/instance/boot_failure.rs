@@ -3,8 +3,10 @@
 use relupd_core::spec::DistributionMode;
 use relupd_core::{Message, message};
 
-/// What OTP and Elixir report if code needs a node name, or starts distribution itself.
-const NEEDS_DISTRIBUTION: [&str; 7] = [
+/// What OTP, Elixir and libcluster report if code needs a node name or epmd, or starts distribution itself.
+const NEEDS_DISTRIBUTION: [&str; 9] = [
+    "LocalEpmd",
+    "local_epmd",
     "nodistribution",
     "distribution_not_started",
     "net_kernel",
@@ -50,6 +52,11 @@ mod tests {
         for (output, mode, hint) in [
             (no_name, Off, "turned Erlang distribution off"),
             (no_name, Release, ""),
+            (
+                "no match of right hand side value: {:error, :address} lib/strategy/local_epmd.ex:34",
+                Tls,
+                "over TLS",
+            ),
             ("Could not start distributed node: {:already_started, #PID<0.9.0>}", Tls, "over TLS"),
             (
                 "could not make directory \"/opt/shop/versions/1/logs\": permission denied",

@@ -3,7 +3,7 @@
 
 use super::arguments::VmArguments;
 use super::boot_script::copy_with_hook;
-use super::home::Home;
+use super::home::{Home, make_private};
 use super::modules::LinkCode;
 use super::rehearsal::update_shared_files;
 use super::script::{ErlexecTask, Handover, StartScript, instance_directory};
@@ -14,6 +14,7 @@ use relupd_host::driver::pointer::{PointerFile, choose_version};
 use relupd_host::launcher::environment::start_with_settings;
 use relupd_host::launcher::error::LaunchError;
 use relupd_host::launcher::exec::{execute, set_default, set_defaults, there};
+use relupd_host::launcher::scratch;
 use relupd_host::settings::files::SettingsFiles;
 use relupd_release::pointer::StartErl;
 use std::convert::Infallible;
@@ -32,14 +33,10 @@ pub fn launch(layout: &Layout, app: &AppName) -> Result<Infallible, LaunchError>
     if !layout.tree(&pointer.release).is_standalone(layout) {
         return launch_without_script(layout, &pointer, &home);
     }
-    update_shared_files(layout, &pointer.release, &home)?;
-    // An adopted unit has its own working directory, where copies would be of no use.
-    if home.directory == home.data {
-        match copy_files::update(layout, &pointer.release, &home.data) {
-            // A full disk may fail a deploy, but must not keep the app down.
-            Err(error) if !is_trial => copy_files::log(&relupd_core::chain(&error)),
-            copied => copied?,
-        }
+    match update_files(layout, &pointer, &home) {
+        // A full disk may fail a deploy, but must not keep the app down.
+        Err(error) if !is_trial => copy_files::log(&relupd_core::chain(&error)),
+        updated => updated?,
     }
     match StartScript::find(layout, &pointer.release)? {
         Some(script) => {
@@ -48,6 +45,15 @@ pub fn launch(layout: &Layout, app: &AppName) -> Result<Infallible, LaunchError>
         }
         None => launch_without_script(layout, &pointer, &home),
     }
+}
+
+fn update_files(layout: &Layout, pointer: &StartErl, home: &Home) -> Result<(), LaunchError> {
+    update_shared_files(layout, &pointer.release, home)?;
+    // An adopted unit has its own working directory, where copies would be of no use.
+    if home.directory == home.data {
+        copy_files::update(layout, &pointer.release, &home.data)?;
+    }
+    Ok(())
 }
 
 /// Runs `erlexec` directly, for a release without a recognized start script. This includes format 1 releases, whose
@@ -80,11 +86,15 @@ fn direct_command(
     let tree = layout.tree(&pointer.release);
     let release = tree.release(&pointer.release);
     let binaries = there(tree.runtime(&pointer.erts).join("bin"))?;
-    let boot = boot_stem(&release);
-    there(boot.with_added_extension("boot"))?;
-    let boot = Layout::boot_instead_of(&layout.release(&pointer.release), &boot).unwrap_or(boot);
-    let private = home.make_private(&instance_directory(pointer.release.as_str())).ok();
-    let boot = private.and_then(|private| copy_with_hook(&boot, &link.boot_hook(), &private)).unwrap_or(boot);
+    let shipped = boot_stem(&release);
+    there(shipped.with_added_extension("boot"))?;
+    let boot = Layout::boot_instead_of(&layout.release(&pointer.release), &shipped)
+        .unwrap_or_else(|| shipped.clone());
+    let private =
+        make_private(&scratch::choose(&home.data), &instance_directory(pointer.release.as_str())).ok();
+    let boot = private
+        .and_then(|private| copy_with_hook(&boot, &shipped, &link.boot_hook(), &private))
+        .unwrap_or(boot);
     let config = release.join("sys");
     there(config.with_added_extension("config"))?;
     let vm_args = release.join("vm.args");

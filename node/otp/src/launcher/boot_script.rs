@@ -1,17 +1,22 @@
-//! Starts the collector and the record of the boot from the boot script. An `-eval` only runs after the boot.
+//! Runs relupd's modules from the boot script. An `-eval` only runs after the boot.
 
 use relupd_release::terms::{Term, external};
 use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The collector starts after the first of these applications, and renews its hooks after the others: Elixir's logger
-/// puts its own filter first, and telemetry accepts no handler until it runs.
-const AFTER: [&str; 3] = ["stdlib", "logger", "telemetry"];
+/// puts its own filter first, and telemetry accepts no handler until it runs. sasl starts the release handler.
+const AFTER: [&str; 4] = ["stdlib", "logger", "telemetry", "sasl"];
 
 /// Writes a copy of the boot script that also evaluates the file `hook`, and returns its path for `-boot`. Both paths
 /// have no extension. If there is no copy, the app can still boot from the original.
-pub(super) fn copy_with_hook(boot: &Path, hook: &str, directory: &Path) -> Option<PathBuf> {
-    let script = external::decode(&fs::read(boot.with_added_extension("boot")).ok()?).ok()?;
+///
+/// `shipped` is the script that the release would boot by itself. It differs if the release was given another version.
+pub(super) fn copy_with_hook(boot: &Path, shipped: &Path, hook: &str, directory: &Path) -> Option<PathBuf> {
+    let mut script = read(boot)?;
+    if boot != shipped {
+        script = with_id_of(&script, &read(shipped)?)?;
+    }
     // The version of a running VM is read from the end of this path.
     let release = directory.join("releases").join(boot.parent()?.file_name()?);
     fs::create_dir_all(&release).ok()?;
@@ -20,11 +25,29 @@ pub(super) fn copy_with_hook(boot: &Path, hook: &str, directory: &Path) -> Optio
     Some(copy)
 }
 
+fn read(boot: &Path) -> Option<Term> {
+    external::decode(&fs::read(boot.with_added_extension("boot")).ok()?).ok()
+}
+
+/// The app sees the version that it was built as. `relupd_releases:script_id/0` reports the other one to the daemon.
+fn with_id_of(script: &Term, shipped: &Term) -> Option<Term> {
+    let [tag, deployed_as, instructions] = script.as_tuple()? else { return None };
+    let built_as = shipped.as_tuple()?.get(1)?;
+    let mut all =
+        vec![apply("persistent_term", "put", vec![Term::atom("relupd_script_id"), deployed_as.clone()])];
+    all.extend_from_slice(instructions.as_list()?);
+    Some(Term::Tuple(vec![tag.clone(), built_as.clone(), Term::List(all)]))
+}
+
+fn apply(module: &str, function: &str, arguments: Vec<Term>) -> Term {
+    let call = vec![Term::atom(module), Term::atom(function), Term::List(arguments)];
+    Term::Tuple(vec![Term::atom("apply"), Term::Tuple(call)])
+}
+
 /// `file:eval/1` returns its errors, and `init` ignores the result, so the hook cannot stop the boot.
 fn with_hook(script: &Term, hook: &str) -> Option<Term> {
     let [tag, id, instructions] = script.as_tuple()? else { return None };
-    let call = vec![Term::atom("file"), Term::atom("eval"), Term::List(vec![Term::string(hook)])];
-    let hook = Term::Tuple(vec![Term::atom("apply"), Term::Tuple(call)]);
+    let hook = apply("file", "eval", vec![Term::string(hook)]);
     let mut all = Vec::new();
     for instruction in instructions.as_list()? {
         all.push(instruction.clone());
@@ -62,7 +85,7 @@ mod tests {
         fs::create_dir(&release).unwrap();
         let copy_of = |content: &[u8]| {
             fs::write(release.join("start.boot"), content).unwrap();
-            copy_with_hook(&release.join("start"), "/hook", &private)
+            copy_with_hook(&release.join("start"), &release.join("start"), "/hook", &private)
         };
         assert_eq!(copy_of(b"damaged"), None);
         assert_eq!(copy_of(&external::encode(&script(""))), Some(private.join("releases/1/start")));

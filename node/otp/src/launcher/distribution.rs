@@ -106,6 +106,8 @@ const PORT: &str = "ERL_EPMD_PORT";
 const ADDRESS: &str = "ERL_EPMD_ADDRESS";
 const DEFAULT_PORT: u16 = 4369;
 const OWN_PORT: u16 = 14369;
+/// `erl_epmd:names/0` connects to the host's name, which Debian and Ubuntu resolve to the second address.
+const OWN_ADDRESSES: &str = "127.0.0.1,127.0.1.1";
 const EPMD_TIMEOUT: Duration = Duration::from_secs(2);
 /// PORT_PLEASE2_REQ, and the response for a registered name (erl_dist_protocol(3)).
 const REQUEST: u8 = 122;
@@ -122,7 +124,7 @@ fn epmd_variables_for(has_address: bool, port: Option<u16>) -> Vec<(&'static str
     if has_address || port == Some(DEFAULT_PORT) {
         return Vec::new();
     }
-    let local = (ADDRESS, Ipv4Addr::LOCALHOST.to_string());
+    let local = (ADDRESS, OWN_ADDRESSES.to_owned());
     if port.is_some() { vec![local] } else { vec![local, (PORT, OWN_PORT.to_string())] }
 }
 

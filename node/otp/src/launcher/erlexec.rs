@@ -107,11 +107,13 @@ fn exec_app(
         let own = Layout::boot_instead_of(&handover.releases.join(&handover.release), Path::new(boot))
             .filter(|_| handover.tree.join("releases").join(&handover.release).is_symlink())
             .unwrap_or_else(|| Path::new(boot).to_owned());
-        let private = handover.private.join(handover.instance());
-        *boot = boot_script::copy_with_hook(&own, &link.boot_hook(), &private).unwrap_or(own).into();
+        let private = handover.scratch().join(handover.instance());
+        *boot = boot_script::copy_with_hook(&own, Path::new(boot), &link.boot_hook(), &private)
+            .unwrap_or(own)
+            .into();
     }
     let (all, is_local) = with_distribution(&given, handover, is_name_taken)?;
-    let resolver = handover.private.join(RESOLVER);
+    let resolver = handover.scratch().join(RESOLVER);
     if is_local {
         command.envs(epmd_variables());
         std::fs::write(&resolver, resolver_for_this_host())
@@ -119,7 +121,7 @@ fn exec_app(
     } else if resolver.exists() {
         std::fs::remove_file(&resolver).map_err(|source| io_error("remove", &resolver, source))?;
     }
-    command.env("RELDIR", &handover.releases).env(PRIVATE, &handover.private);
+    command.env("RELDIR", &handover.releases).env(PRIVATE, handover.scratch());
     dumps::direct(&mut command, &handover.private);
     command.env(SCRIPT_VARIABLES, own_variables(handover));
     command.env("PWD", &handover.home).env_remove("OLDPWD");

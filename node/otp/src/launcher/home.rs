@@ -54,15 +54,6 @@ impl Home {
         self.data.join(PRIVATE)
     }
 
-    /// Creates an empty directory that only the app can access.
-    pub(crate) fn make_private(&self, name: &str) -> Result<PathBuf, LaunchError> {
-        let path = self.private().join(name);
-        durable::if_found(fs::remove_dir_all(&path))
-            .and_then(|_| DirBuilder::new().recursive(true).mode(0o700).create(&path))
-            .map_err(|source| io_error("create", &path, source))?;
-        Ok(path)
-    }
-
     /// Deletes the completed configurations of versions removed from this host, and those of plans that never started.
     /// Failures are retried on the next call.
     pub(crate) fn prune_removed(&self, layout: &Layout) {
@@ -89,6 +80,15 @@ impl Home {
             Some(_) | None => self.directory.clone().into(),
         }
     }
+}
+
+/// Creates an empty directory that only the app can access.
+pub(super) fn make_private(parent: &Path, name: &str) -> Result<PathBuf, LaunchError> {
+    let path = parent.join(name);
+    durable::if_found(fs::remove_dir_all(&path))
+        .and_then(|_| DirBuilder::new().recursive(true).mode(0o700).create(&path))
+        .map_err(|source| io_error("create", &path, source))?;
+    Ok(path)
 }
 
 fn has_expired(entry: &fs::DirEntry) -> bool {

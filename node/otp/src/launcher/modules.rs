@@ -9,7 +9,7 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 
 /// Compiled from the `.erl` files in the same directory.
-const MODULES: [(&str, &[u8]); 23] = [
+const MODULES: [(&str, &[u8]); 24] = [
     ("relupd_clients", include_bytes!("../vm/relupd_clients.beam")),
     ("relupd_console", include_bytes!("../vm/relupd_console.beam")),
     ("relupd_shells", include_bytes!("../vm/relupd_shells.beam")),
@@ -31,6 +31,7 @@ const MODULES: [(&str, &[u8]); 23] = [
     ("relupd_upgrade", include_bytes!("../vm/relupd_upgrade.beam")),
     ("relupd_crashes", include_bytes!("../vm/relupd_crashes.beam")),
     ("relupd_collector", include_bytes!("../vm/relupd_collector.beam")),
+    ("relupd_releases", include_bytes!("../vm/relupd_releases.beam")),
     ("relupd_stop", include_bytes!("../vm/relupd_stop.beam")),
     ("relupd_link", include_bytes!("../vm/relupd_link.beam")),
 ];
@@ -49,7 +50,7 @@ impl LinkCode {
         let modules = MODULES.iter().map(|(name, code)| Ok((*name, sealed(name, code)?)));
         let modules: Vec<_> = modules.collect::<io::Result<_>>().map_err(unprepared)?;
         let hook = format!(
-            "{},relupd_collector:booting(),relupd_boot:start([{}]).\n",
+            "{},relupd_collector:booting(),relupd_boot:start([{}]),relupd_releases:show_own().\n",
             loading(&modules),
             PLATFORM.join(",")
         );

@@ -144,7 +144,9 @@ pub(super) fn completed(HelperOutput { status, printed, .. }: &HelperOutput) -> 
     if status.success() {
         return match after(NO_FILE) {
             Some(keys) => Err(LaunchError::NotStorable { keys: paths(keys) }),
-            None => check_readable(after(MARK).unwrap_or_default().into()),
+            // The providers have succeeded, so a result that relupd cannot parse says nothing about a boot.
+            None => check_readable(after(MARK).unwrap_or_default().into())
+                .map_err(|_| LaunchError::NotStorable { keys: "an unknown key".to_owned() }),
         };
     }
     if let Some(reason) = after(UNREADABLE) {

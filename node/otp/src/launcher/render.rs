@@ -1,15 +1,18 @@
 //! `relupd render`: writes the configuration that a release would boot with, because a hot upgrade reads only the file.
 //! Runs as the app's user. The release's start script runs up to the point where it would start the VM.
 
-use super::home::{COMPLETED, Home, TRIED};
+use super::home::{COMPLETED, Home, TRIED, make_private};
 use super::providers::{Mode, Shipped};
 use super::render_line::RenderLine;
 use super::script::ErlexecTask;
 use super::test_boot::{TestBoot, test_boot};
+use crate::helper::controls_the_vm;
 use crate::root::layout::Layout;
 use relupd_core::ids::{AppName, ReleaseVersion};
 use relupd_host::files::read_optional;
 use relupd_host::launcher::error::{LaunchError, io_error};
+use relupd_host::launcher::exec::{execute, this_program};
+use relupd_host::launcher::task::HostArgs;
 use relupd_sys::durable;
 use std::ffi::OsString;
 use std::io::Write as _;
@@ -19,8 +22,15 @@ use std::process::Command;
 /// Completes this version's configuration and prints its path. With `--try`, also reports whether a VM starts with it,
 /// and leaves the file that the app uses as it is.
 pub fn render(
-    RenderArgs { app, root, run_directory, release: version, dry_run, keep, reuse }: &RenderArgs,
+    RenderArgs { app, root, run_directory, release: version, dry_run, keep, reuse, host }: &RenderArgs,
 ) -> Result<(), LaunchError> {
+    if host.host_since.is_some() {
+        // Everything below reads the host variables from the environment.
+        let arguments = std::env::args_os().skip(1).take_while(|word| word != "--host-since");
+        let mut variables = host.variables(app)?;
+        variables.retain(|name, _| !controls_the_vm(name.as_ref()));
+        return Err(execute(this_program()?.args(arguments).envs(variables)));
+    }
     let layout = &Layout::new(root, run_directory, app);
     let home = Home::find(layout.root(), app)?;
     let [into, tried] = [COMPLETED, TRIED].map(|suffix| home.private().join(format!("{version}{suffix}")));
@@ -43,7 +53,7 @@ pub fn render(
     };
     super::rehearsal::run_script(layout, version, &home, task)?;
     let completed = complete_without_script(layout, version);
-    home.make_private("render")?;
+    make_private(&home.private(), "render")?;
     if *dry_run { report_completed(completed, kept_in.as_deref()) } else { store(&completed?, &into) }
 }
 
@@ -152,4 +162,7 @@ pub struct RenderArgs {
     /// Use the configuration that was kept, if it is still there
     #[arg(long, conflicts_with = "dry_run")]
     pub reuse: bool,
+    // These must come last.
+    #[command(flatten)]
+    pub host: HostArgs,
 }

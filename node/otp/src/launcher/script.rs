@@ -1,12 +1,13 @@
 //! A release's own start script, and the data that relupd passes through it to `relupd erlexec`.
 
-use super::home::{Home, OF_SLOT_B};
+use super::home::{Home, OF_SLOT_B, make_private};
 use super::slot;
 use crate::root::layout::{Layout, script_tree};
 use relupd_core::ids::ReleaseVersion;
 use relupd_host::files::read_optional;
 use relupd_host::launcher::error::{LaunchError, io_error};
 use relupd_host::launcher::exec::{set_default, set_defaults};
+use relupd_host::launcher::scratch;
 use relupd_release::pointer::StartErl;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
@@ -98,6 +99,9 @@ pub(super) struct Handover {
     pub(super) home: PathBuf,
     /// The directory for files that only the app may read.
     pub(super) private: PathBuf,
+    /// Where a boot writes its files. It differs from `private` if the disk is full.
+    #[serde(default)]
+    scratch: Option<PathBuf>,
     /// The variables that the script was started with. It has set all others itself.
     pub(super) given: Vec<String>,
     /// The name and cookie from the app's settings, which override the release's.
@@ -129,6 +133,7 @@ impl Handover {
             (Some(_) | None, None) => None,
         };
         Ok(Self {
+            scratch: (task == ErlexecTask::Boot).then(|| scratch::choose(&home.data)),
             task,
             stand: real(&script_tree(&layout.release(&pointer.release)))?,
             tree: real(layout.tree(&pointer.release).root())?,
@@ -142,6 +147,10 @@ impl Handover {
             cookie: variable("RELEASE_COOKIE").or_else(|| variable("RELX_COOKIE")),
             release: pointer.release.to_string(),
         })
+    }
+
+    pub(super) fn scratch(&self) -> &Path {
+        self.scratch.as_ref().unwrap_or(&self.private)
     }
 
     /// The name of the private directory of the VM that is being started.
@@ -183,10 +192,16 @@ impl StartScript {
     pub(super) fn command(&self, home: &Home, handover: &Handover) -> Result<Command, LaunchError> {
         // Removes files from an earlier start, but not those of the running VM.
         let private = match handover.task {
-            ErlexecTask::Boot => home.make_private(&handover.instance())?,
-            ErlexecTask::Render { .. } | ErlexecTask::Rehearse { .. } => home.make_private("render")?,
-            ErlexecTask::Identify => home.make_private("identify")?,
-            ErlexecTask::Evaluate { .. } => home.make_private("evaluate")?,
+            ErlexecTask::Boot => make_private(handover.scratch(), &handover.instance())?,
+            ErlexecTask::Render { .. } | ErlexecTask::Rehearse { .. } => {
+                make_private(handover.scratch(), "render")?
+            }
+            ErlexecTask::Identify => make_private(handover.scratch(), "identify")?,
+            // Commands and tasks can run at the same time, so each is given its own directory.
+            ErlexecTask::Evaluate { .. } => match std::env::var_os("RELX_OUT_FILE_PATH") {
+                Some(own) => PathBuf::from(own),
+                None => make_private(handover.scratch(), "evaluate")?,
+            },
         };
         let relupd =
             std::env::current_exe().map_err(|source| io_error("find", Path::new("relupd"), source))?;

@@ -1,6 +1,7 @@
 //! Runs the checks in the order an operator should read them: first the files on disk, then the running VM.
 
 use super::data::DataChecks;
+use super::evaluation::EvaluationCheck;
 use super::exposure::exposure_checks;
 use super::files::{
     check_boot, check_new_vm_name, check_own_files, check_peer_list, check_placed, check_vm_args,
@@ -9,7 +10,7 @@ use super::host::HostChecks;
 use super::hot::HotChecks;
 use super::listen::check_address;
 use super::overlap::OverlapChecks;
-use super::start::{StartChecks, check_providers};
+use super::start::StartChecks;
 use super::state::check_position;
 use super::{CheckedFor, WHAT};
 use crate::configuration::{StartOutcome, start_files};
@@ -46,6 +47,7 @@ pub(crate) struct Checker {
     pub(crate) hot_checks: Arc<HotChecks>,
     pub(crate) host: Arc<HostChecks>,
     pub(crate) start: Arc<StartChecks>,
+    pub(crate) evaluation: Arc<EvaluationCheck>,
     pub(crate) data: Arc<DataChecks>,
     pub(crate) files: Arc<WorkingFiles>,
     pub(crate) second_slot: Arc<OverlapChecks>,
@@ -119,7 +121,6 @@ impl Checker {
             );
         }
         checks.extend(self.start.check_start(&attempt, transition).await);
-        checks.extend(check_providers(&attempt, transition));
         checks.extend(exposure_checks(&self.root, &self.app_vm, transition, environment).await?);
         checks.extend(check_own_files(&self.files, &transition.to.version).await);
         checks.extend(check_new_vm_name(&self.root, transition.old_version()).await?);
@@ -182,6 +183,14 @@ impl Preflight for Checker {
 
     async fn overlap_checks(&self) -> Result<Vec<PlannedCheck>> {
         self.second_slot.run(&self.app_vm).await
+    }
+
+    async fn configuration_check(
+        &self,
+        next: &NextStart<'_>,
+        running: Option<StartSettings>,
+    ) -> Result<Option<Check>> {
+        self.evaluation.run(next, running).await
     }
 
     async fn data_checks(&self, next: &NextStart<'_>) -> Result<Vec<Check>> {

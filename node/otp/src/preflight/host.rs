@@ -15,7 +15,7 @@ use relupd_core::driver::{Check, CheckResult};
 use relupd_core::ids::ReleaseVersion;
 use relupd_host::driver::checks::{check, failed, not_hot};
 use relupd_host::driver::start::AppUser;
-use relupd_host::files::{AtPath as _, PathError, blocking, entries};
+use relupd_host::files::{AtPath as _, MIN_FREE, MIN_INODES, PathError, blocking, entries};
 use relupd_host::service::Service;
 use relupd_host::service::job::JobError;
 use relupd_host::settings::start::Environment;
@@ -30,8 +30,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Pointers, RELEASES, crash dumps and logs need some space. With less than this, the disk is considered full.
-const MIN_FREE: u64 = 64 << 20;
+/// What a new release must leave free for crash dumps and logs.
+const RESERVE: u64 = 64 << 20;
 
 /// A VM with kernel and stdlib boots in half a second on a slow disk, so only a VM that hangs reaches this limit.
 const SMOKE_BOOT_TIMEOUT: Duration = Duration::from_secs(90);
@@ -289,8 +289,8 @@ pub(crate) fn permissions_and_space(
     }
     let space = rustix::fs::statvfs(layout.root()).map_err(io::Error::from).at(layout.root())?;
     let free = space.f_bavail.saturating_mul(space.f_frsize);
-    let needed = incoming.saturating_add(MIN_FREE);
-    if free < needed || (space.f_files > 0 && space.f_favail < 100) {
+    let needed = if incoming == 0 { MIN_FREE } else { incoming.saturating_add(RESERVE) };
+    if free < needed || (space.f_files > 0 && space.f_favail < MIN_INODES) {
         let root = layout.root().display();
         let reason = format!(
             "{root} has {} kB and {} inodes free, and needs {} kB",

@@ -4,6 +4,7 @@
 pub(crate) mod checker;
 pub(crate) mod data;
 mod dry_run;
+pub(crate) mod evaluation;
 mod exposure;
 pub(crate) mod files;
 pub(crate) mod host;

@@ -8,10 +8,10 @@ use crate::launcher::script::given_as;
 use crate::observe::classify::{RawState, VmState};
 use crate::queries::app_vm::AppVm;
 use crate::vm::VmClient;
+use relupd_core::Message;
 use relupd_core::checks::CheckName;
 use relupd_core::driver::{Check, CheckResult, Method, Transition};
 use relupd_core::ids::ReleaseVersion;
-use relupd_core::{Message, message};
 use relupd_host::driver::checks::{check, failed, not_hot};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
@@ -122,18 +122,6 @@ impl StartChecks {
             _ => CheckResult::Passed,
         })
     }
-}
-
-/// `configuration`, for a restart. It only warns, because the providers ran beside the app and with the running VM's
-/// variables. With new settings their failure says nothing: those may bring the variable that was missing.
-pub(crate) fn check_providers(attempt: &StartAttempt, transition: &Transition) -> Option<Check> {
-    let is_telling = transition.method != Method::Hot && !transition.changes_settings();
-    let (failure, to) = (attempt.provider_failure().filter(|_| is_telling)?, &transition.to.version);
-    let reason = message!(
-        "{to} will probably fail to boot, because its runtime configuration cannot be evaluated: {failure}";
-        hint: "fix config/runtime.exs or the app's environment"
-    );
-    Some(check(CheckName::completed(to), CheckResult::Warning { reason: reason.line() }))
 }
 
 /// Whether the VM was given `RELEASE_SYS_CONFIG`, but the value was not saved before Mix's script overwrote it.

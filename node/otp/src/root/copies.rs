@@ -46,6 +46,11 @@ pub(crate) fn are_needed(layout: &Layout) -> Result<bool, PathError> {
     Ok(false)
 }
 
+/// What a start of this version copies, relative to the working directory.
+pub(crate) fn paths(layout: &Layout, version: &ReleaseVersion) -> Result<Vec<PathBuf>, PathError> {
+    Ok(shipped(layout.standalone(version).root())?.into_keys().collect())
+}
+
 /// The files that this version changes, but for which the app has something of its own. Runs as the app's user.
 pub(crate) fn conflicts(
     layout: &Layout,

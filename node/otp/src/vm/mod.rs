@@ -322,6 +322,15 @@ impl VmClient {
         expect_ok("make_permanent", &answer)
     }
 
+    /// Sets `RELEASE_VSN` to the version that the release's own script would set.
+    pub(super) async fn set_built_version(&self, version: &str) -> Result<(), LinkError> {
+        match self.query(Term::Tuple(vec![Term::atom("built_as"), Term::string(version)])).await {
+            // Older links do not support this request.
+            Ok(_) | Err(LinkError::Failed(..)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Makes the release handler read RELEASES again. This also clears its `current` release.
     pub(super) async fn reload_handler(&self) -> Result<(), LinkError> {
         let answer = self.query(Term::atom("reload_handler")).await?;

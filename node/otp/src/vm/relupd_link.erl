@@ -285,6 +285,7 @@ work(Operation, {install, Version, Options, Modules, Limit}) ->
 
 %% Recorded beforehand, because an install that fails may already have run code that keeps a path into the release.
 installing(Version) ->
+    relupd_releases:restore(),
     relupd_collector:installing(),
     relupd_upgrade:forget_failures(),
     ?MODULE ! {installing, unicode:characters_to_binary(Version)}.
@@ -311,10 +312,11 @@ whole_environment() ->
 %% Without sasl there is no handler, and nothing that it could believe.
 query(releases) ->
     case has_sasl() of
-        true -> release_handler:which_releases();
+        true -> relupd_releases:of_host();
         false -> []
     end;
 query({check_install, Version}) ->
+    relupd_releases:restore(),
     case release_handler:check_install_release(Version) of
         {ok, From, _Description} -> From;
         Other -> throw(Other)
@@ -336,6 +338,9 @@ query({make_permanent, Boot, Config}) ->
     true = os:putenv("RELEASE_SYS_CONFIG", Config),
     true = os:putenv("RELEASE_VSN", filename:basename(filename:dirname(Config))),
     init:make_permanent(Boot, Config);
+query({built_as, Version}) ->
+    true = os:putenv("RELEASE_VSN", Version),
+    ok;
 query(reload_handler) ->
     case has_sasl() of
         true ->
@@ -439,7 +444,7 @@ facts(Nonce) ->
       otp => list_to_binary(erlang:system_info(otp_release)),
       erts => list_to_binary(erlang:system_info(version)),
       root => unicode:characters_to_binary(code:root_dir()),
-      script => init:script_id(),
+      script => relupd_releases:script_id(),
       phase => element(1, init:get_status()),
       handler => whereis(release_handler) =/= undefined,
       unfinished => unfinished(),

@@ -256,6 +256,24 @@ impl v1::app_service_server::AppService for AppApi {
         queries::list_samples(&self.0, request.into_inner()).await.map(Response::new)
     }
 
+    async fn compare_migrations(
+        &self,
+        request: Request<v1::CompareMigrationsRequest>,
+    ) -> Rpc<v1::CompareMigrationsResponse> {
+        self.0.admit(&request, Role::Viewer)?;
+        let request = request.into_inner();
+        let state = self.0.local_state()?;
+        let app = resolve::app(&state, &request.app)?;
+        let version = match &app.current {
+            Some(current) if request.version.is_empty() => current.version.clone(),
+            Some(_) | None => resolve::parse(&request.version)?,
+        };
+        let release =
+            state.release(&app.spec.release, &version).map_err(|rejection| self.0.status(rejection))?;
+        let migrations = Box::pin(super::migrations::compare(&self.0, &state, app, &release.id)).await;
+        Ok(Response::new(v1::CompareMigrationsResponse { migrations }))
+    }
+
     async fn list_secrets(&self, request: Request<v1::ListSecretsRequest>) -> Rpc<v1::ListSecretsResponse> {
         self.0.admit(&request, Role::Viewer)?;
         let state = self.0.fresh_state().await?;

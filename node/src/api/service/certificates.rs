@@ -5,6 +5,7 @@ use crate::api::error::{internal, invalid, not_found, refused};
 use crate::api::resolve;
 use crate::cluster::SecretKeeper;
 use crate::https::pem::{self, KeyedChain};
+use crate::https::trust::host_roots;
 use relupd_core::format::Change;
 use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
@@ -26,7 +27,7 @@ pub(super) async fn set(
     let unchanged = |error: Message| invalid(error.context("the certificate was not set"));
     change(context, actor, &request.app, |state, app| {
         let KeyedChain { chain, key } =
-            pem::read(&request.certificate, &request.key, wall()).map_err(unchanged)?;
+            pem::read(&request.certificate, &request.key, &host_roots(wall()), wall()).map_err(unchanged)?;
         expect_covered(app, &chain).map_err(unchanged)?;
         let voters = context.member()?.cluster.raft_status().membership.voters.clone();
         let key = SecretKeeper::seal_https_key(state, app.name(), &key, &voters).map_err(internal)?;

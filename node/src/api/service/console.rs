@@ -44,6 +44,15 @@ impl v1::console_service_server::ConsoleService for ConsoleApi {
         Box::pin(one_off::start(self.0.clone(), self.1, peer, requests)).await.map(Response::new)
     }
 
+    type RunRawStream = Answers<v1::RunRawResponse>;
+
+    async fn run_raw(&self, request: Request<Streaming<v1::RunRawRequest>>) -> Rpc<Self::RunRawStream> {
+        let peer = peer(&request)?;
+        Box::pin(super::raw_run::start(self.0.clone(), self.1, peer, request.into_inner()))
+            .await
+            .map(Response::new)
+    }
+
     async fn console(&self, request: Request<Streaming<v1::ConsoleRequest>>) -> Rpc<Self::ConsoleStream> {
         let (peer, mut keys) = (peer(&request)?, request.into_inner());
         let first = timeout(TIMEOUT, keys.message()).await.unwrap_or(Ok(None))?;

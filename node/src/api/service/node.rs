@@ -2,7 +2,7 @@
 
 use crate::api::context::{ApiContext, Rpc};
 use crate::api::control::{ControlError, MemberHandles};
-use crate::api::error::{costs_quorum, invalid};
+use crate::api::error::{costs_quorum, invalid, refused};
 use crate::api::view::node::UpgradeReports;
 use crate::api::{labels, resolve, view};
 use crate::config::{NODE_NAMES, is_node_name};
@@ -17,6 +17,7 @@ use relupd_core::state::command::Command;
 use relupd_core::state::node::{Drain, NodeRecord, Role};
 use relupd_core::{Message, message};
 use relupd_proto::api::v1;
+use relupd_proto::downtime::Downtime;
 use relupd_sys::clock::wall;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
@@ -29,6 +30,26 @@ pub(crate) struct NodeApi(pub(crate) ApiContext);
 impl NodeApi {
     fn view(&self, state: &ClusterState, record: &NodeRecord) -> v1::Node {
         view::node::node(state, &self.0.observed(), record)
+    }
+
+    /// An app with one host has to go down for maintenance, so only apps with several hosts refuse a drain.
+    fn refuse_downtime(&self, state: &ClusterState, node: NodeId) -> Result<(), Status> {
+        let observed = self.0.observed();
+        let mut affected = Vec::new();
+        for app in state.apps.values() {
+            let app = view::node::app(state, &observed, app);
+            if app.downtime_without(&node.to_string()) == Some(Downtime::NoOtherHealthyHost) {
+                affected.push(app.name);
+            }
+        }
+        if affected.is_empty() {
+            return Ok(());
+        }
+        let name = view::node_name(state, node);
+        Err(refused(message!(
+            "draining {name} would take {} down: no other host has a healthy instance", affected.join(" and ");
+            hint: "wait until `relupctl status` shows one, or run `relupctl node drain {name} --allow-downtime`"
+        )))
     }
 
     /// The current view of a node, for the response to a change.
@@ -101,16 +122,20 @@ impl v1::node_service_server::NodeService for NodeApi {
 
     async fn drain_node(&self, request: Request<v1::DrainNodeRequest>) -> Rpc<v1::DrainNodeResponse> {
         let actor = self.0.admit(&request, Role::Admin)?;
-        let v1::DrainNodeRequest { node, lasts, keep_apps, force } = request.into_inner();
+        let v1::DrainNodeRequest { node, lasts, keep_apps, force, allow_downtime } = request.into_inner();
         let until = lasts.map(end_after).transpose()?;
         let state = self.0.fresh_state().await?;
         let node = resolve::node(&state, &node)?.id;
         let checked = |state: &ClusterState, unavailable| {
             let drain = Drain { until, keeps_apps: keep_apps };
-            match view::quorum::drain_costs_quorum(&self.0.observed(), state, node).filter(|_| !force) {
-                Some(reason) => Err(costs_quorum(reason)),
-                None => Ok(Command::DrainNode { node, drain, unavailable }),
+            if !force && let Some(reason) = view::quorum::drain_costs_quorum(&self.0.observed(), state, node)
+            {
+                return Err(costs_quorum(reason));
             }
+            if !keep_apps && !allow_downtime {
+                self.refuse_downtime(state, node)?;
+            }
+            Ok(Command::DrainNode { node, drain, unavailable })
         };
         self.0.propose_checked(actor, checked).await?;
         Ok(Response::new(v1::DrainNodeResponse { node: Some(self.now(node)?) }))

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use tonic::{Status, Streaming};
 
 /// Applies to the first request, and to the last poll of a daemon that is stopping.
-const TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(3);
 
 type Screen = mpsc::Sender<Result<v1::RunResponse, Status>>;
 
@@ -26,14 +26,9 @@ pub(super) async fn start(
     peer: Peer,
     mut requests: Streaming<v1::RunRequest>,
 ) -> Result<Answers<v1::RunResponse>, Status> {
-    if scope == Scope::Host {
-        return Err(refused("this socket cannot run commands"));
-    }
     let first = timeout(TIMEOUT, requests.message()).await.unwrap_or(Ok(None))?;
     let v1::RunRequest { app, node, command, .. } = first.unwrap_or_default();
-    if command.is_empty() {
-        return Err(invalid("the first request must have a command"));
-    }
+    expect_command(scope, &command)?;
     let user = ConsoleUser::admit(context, scope, peer, &app, Some(&node)).await?;
     let (screen, answers) = mpsc::channel(1);
     tokio::spawn(async move {
@@ -43,6 +38,16 @@ pub(super) async fn start(
         let _or_gone = screen.send(last).await;
     });
     Ok(answers.into())
+}
+
+pub(super) fn expect_command(scope: Scope, command: &[String]) -> Result<(), Status> {
+    if scope == Scope::Host {
+        return Err(refused("this socket cannot run commands"));
+    }
+    if command.is_empty() {
+        return Err(invalid("the first request must have a command"));
+    }
+    Ok(())
 }
 
 /// Returns the last response, which has the exit code. If the polls end earlier, the host stops the command.
@@ -59,42 +64,32 @@ async fn relay(
     if screen.is_closed() || asks_to_stop(&mut requests) {
         return Err(refused("the command was cancelled before it started"));
     }
-    let started = ask(user, RunQuestion { id: id.clone(), command, ..RunQuestion::default() }).await;
+    let started =
+        ask(user, AppQuery::Run(RunQuestion { id: id.clone(), command, ..RunQuestion::default() })).await;
     let version = started.map_err(|error| unavailable(on_node(error)))?.version;
     let response = |text: String| v1::RunResponse {
         node_name: node_name.clone(),
         version: version.clone(),
         text,
-        exit_code: None,
+        ..v1::RunResponse::default()
     };
     let _or_gone = screen.send(Ok(response(String::new()))).await;
     let (mut poll, mut denied) = (RunQuestion { id, ..RunQuestion::default() }, None);
     loop {
         poll.stop = poll.stop || denied.is_some() || screen.is_closed() || asks_to_stop(&mut requests);
-        let answer = tokio::select! {
-            answer = ask(user, poll.clone()) => answer,
-            () = user.context.stopping() => {
-                let _or_later = timeout(TIMEOUT, ask(user, RunQuestion { stop: true, ..poll.clone() })).await;
-                return Err(unavailable("this daemon is stopping, and so is the command"));
-            }
-        };
-        let RunAnswer { text, next, exit_code, failure, .. } = answer.map_err(|error| {
-            let lost = message!(
-                "lost contact with the command, so its result is unknown";
-                hint: "if it is still running, its host stops it within a minute"
-            );
-            unavailable(on_node(error).context(lost))
-        })?;
+        let stop = AppQuery::Run(RunQuestion { stop: true, ..poll.clone() });
+        let RunAnswer { text, next, exit_code, failure, altered, has_stderr, .. } =
+            poll_host(user, AppQuery::Run(poll.clone()), stop).await?;
         poll.from = next;
         denied = denied.or_else(|| user.check_again().err());
         if denied.is_none() && !text.is_empty() {
-            let _or_gone = screen.send(Ok(response(text))).await;
+            let _or_gone = screen.send(Ok(v1::RunResponse { altered, ..response(text) })).await;
         }
         if exit_code.is_some() || !failure.is_empty() {
             return match denied {
                 Some(denied) => Err(denied),
                 None if exit_code.is_none() => Err(refused(on_node(Message::from_line(&failure)))),
-                None => Ok(v1::RunResponse { exit_code, ..response(String::new()) }),
+                None => Ok(v1::RunResponse { exit_code, has_stderr, ..response(String::new()) }),
             };
         }
     }
@@ -109,8 +104,30 @@ fn asks_to_stop(requests: &mut Streaming<v1::RunRequest>) -> bool {
     }
 }
 
-async fn ask(user: &ConsoleUser, question: RunQuestion) -> Result<RunAnswer, Message> {
+/// Sends `stop` instead if this daemon is stopping.
+pub(super) async fn poll_host(
+    user: &ConsoleUser,
+    poll: AppQuery,
+    stop: AppQuery,
+) -> Result<RunAnswer, Status> {
+    let answer = tokio::select! {
+        answer = ask(user, poll) => answer,
+        () = user.context.stopping() => {
+            let _or_later = timeout(TIMEOUT, ask(user, stop)).await;
+            return Err(unavailable("this daemon is stopping, and so is the command"));
+        }
+    };
+    answer.map_err(|error| {
+        let lost = message!(
+            "lost contact with the command, so its result is unknown";
+            hint: "if it is still running, its host stops it within a minute"
+        );
+        unavailable(error.context(user.name_of(user.nodes[0])).context(lost))
+    })
+}
+
+pub(super) async fn ask(user: &ConsoleUser, question: AppQuery) -> Result<RunAnswer, Message> {
     let member = user.context.member().map_err(|status| Message::from_line(status.message()))?;
-    let answer = Box::pin(member.queries.ask(user.nodes[0], &user.app, AppQuery::Run(question))).await;
+    let answer = Box::pin(member.queries.ask(user.nodes[0], &user.app, question)).await;
     answer.map_err(|error| Message::of(&error))?.run.ok_or_else(|| "incomplete response".into())
 }

@@ -90,7 +90,16 @@ impl PlanApi {
         let observed = self.0.observed();
         let last_healthy = last_healthy(state, plan, |node| !observed.is_silent(node));
         let last_healthy = view::node_names(state, &last_healthy);
-        v1::Plan { last_healthy, ..view::plan::plan(state, plan, answers, &restarts) }
+        let to = plan.to.release();
+        let keeps_release =
+            plan.steps.iter().all(|step| step.from.as_ref().is_some_and(|from| from.is_of(&to)));
+        let migrations = match state.apps.get(&plan.app) {
+            Some(app) if !keeps_release => {
+                Box::pin(super::migrations::compare(&self.0, state, app, &to)).await
+            }
+            Some(_) | None => None,
+        };
+        v1::Plan { last_healthy, migrations, ..view::plan::plan(state, plan, answers, &restarts) }
     }
 
     /// Rejects a release that lacks a program that one of the app's tasks runs.

@@ -1,6 +1,7 @@
 //! The certificates of an app's domains.
 
 use super::time;
+use crate::https::trust::{host_roots, is_trusted};
 use jiff::Timestamp;
 use relupd_core::https::{self, Domain};
 use relupd_core::state::app::App;
@@ -8,6 +9,8 @@ use relupd_core::{Message, message};
 use relupd_proto::api::v1;
 
 pub(super) fn certificates(app: &App, now: Timestamp) -> Vec<v1::SiteCertificate> {
+    let is_own_trusted =
+        app.https.own.as_ref().is_some_and(|own| is_trusted(&own.chain, &host_roots(now), now));
     let view = |domain: Domain<'_>| {
         let chain = domain.served.map(|served| &served.chain);
         let failure = domain.request.and_then(|request| request.failure.as_ref());
@@ -21,6 +24,7 @@ pub(super) fn certificates(app: &App, now: Timestamp) -> Vec<v1::SiteCertificate
             domain: domain.name.to_owned(),
             state: state.into(),
             own: domain.is_own,
+            untrusted: domain.is_own && domain.is_valid(now) && !is_own_trusted,
             issuer: chain.map(|chain| chain.issuer.clone()).unwrap_or_default(),
             expires_at: chain.map(|chain| time(chain.not_after)),
             renews_at: domain.issued.map(|issued| time(issued.renewal.at)),

@@ -98,6 +98,7 @@ pub(crate) fn plan(
         skipped: skipped.collect(),
         failing_first: app.is_some_and(|app| plan.kind().puts_failing_first(app, state.format)),
         last_healthy: Vec::new(),
+        migrations: None,
     }
 }
 

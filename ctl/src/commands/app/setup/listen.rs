@@ -72,8 +72,10 @@ pub(super) fn make(setup: &Setup) -> anyhow::Result<Vec<Step>> {
         _ => {}
     }
     if setup.is_template() {
-        steps.push(share_drop_ins(setup)?);
+        steps.push(share_drop_ins(&setup.unit, &format!("relupd-app-b@{}.service", setup.app))?);
     }
+    let jobs = format!("relupd-run@{}.service", setup.app);
+    steps.push(share_drop_ins(&jobs, &format!("relupd-command@{}.service", setup.app))?);
     Ok(steps)
 }
 
@@ -99,25 +101,24 @@ fn with_line(text: &str, line: &str) -> String {
     text.lines().chain(is_new.then_some(line)).flat_map(|line| [line, "\n"]).collect()
 }
 
-/// An app's drop-ins apply to both slots, including the one that `systemctl edit` may create later. Each is linked
+/// Applies a unit's drop-ins to its twin, including the one that `systemctl edit` may create later. Each is linked
 /// separately, because systemd 252 ignores a linked directory.
-fn share_drop_ins(setup: &Setup) -> anyhow::Result<Step> {
-    let of_a = Path::new(UNITS).join(format!("{}.d", setup.unit));
-    let of_b = Path::new(UNITS).join(format!("relupd-app-b@{}.service.d", setup.app));
+fn share_drop_ins(unit: &str, twin: &str) -> anyhow::Result<Step> {
+    let of_unit = Path::new(UNITS).join(format!("{unit}.d"));
+    let of_twin = Path::new(UNITS).join(format!("{twin}.d"));
     let link = || {
-        fs::create_dir_all(&of_b)?;
-        let names = fs::read_dir(&of_a)?.map(|entry| Ok(entry?.file_name()));
+        fs::create_dir_all(&of_twin)?;
+        let names = fs::read_dir(&of_unit)?.map(|entry| Ok(entry?.file_name()));
         names.chain([Ok("override.conf".into())]).try_fold(false, |changed, name: io::Result<OsString>| {
             let name = name?;
-            match symlink(of_a.join(&name), of_b.join(&name)) {
+            match symlink(of_unit.join(&name), of_twin.join(&name)) {
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(changed),
                 linked => linked.map(|()| true),
             }
         })
     };
-    let what = of_b.display().to_string();
-    let changed =
-        link().with_context(|| format!("cannot link the drop-ins of {} into {what}", setup.unit))?;
+    let what = of_twin.display().to_string();
+    let changed = link().with_context(|| format!("cannot link the drop-ins of {unit} into {what}"))?;
     Ok(Step { what, changed })
 }
 

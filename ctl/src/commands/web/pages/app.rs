@@ -130,12 +130,19 @@ impl Summary {
         });
         let figures = latest.borrow().of_app(&app);
         let earlier = history.iter().skip(1).find(|revision| revision.unusable.is_empty());
-        let rollback = earlier.filter(|_| feed.may(v1::Role::Operator) && app.rollout.is_empty()).map(|to| {
-            let question = format!("Roll {name} back to {} with settings {}?", to.version, to.settings);
+        let mut rollback = None;
+        if let Some(to) = earlier
+            && feed.may(v1::Role::Operator)
+            && app.rollout.is_empty()
+        {
+            let kept = crate::commands::migrations::kept_under(&feed.session, name, &to.version).await;
+            let warning = human::prefixed(" Warning: ", &kept.unwrap_or_default());
+            let question =
+                format!("Roll {name} back to {} with settings {}?{warning}", to.version, to.settings);
             let mut action = Action::new("Roll back", "rollback", name, question);
             action.seen = format!("{} {}", to.version, to.settings);
-            action
-        });
+            rollback = Some(action);
+        }
         Ok(Self {
             rollouts: answer(rollouts)?.rollouts.into_iter().take(5).collect(),
             // An app that was never deployed has nothing to compare.
@@ -192,7 +199,11 @@ async fn logs(feed: &Feed, name: &str) -> anyhow::Result<String> {
                 {
                     number += 1;
                     let plain = colours.replace_all(&line[..line.floor_char_boundary(2000)], "");
-                    lines.push_back((number, node_name.clone(), printable(&plain.replace('\t', "    "))));
+                    lines.push_back((
+                        number,
+                        node_name.clone(),
+                        printable(&crate::log_line::with_one_time(&plain).replace('\t', "    ")),
+                    ));
                 }
                 lines.drain(..lines.len().saturating_sub(LOG_LINES));
             }

@@ -127,7 +127,8 @@ impl Overview {
         let mut apps: Vec<AppCard> =
             status.apps.iter().map(|app| AppCard::new(app, releases, &status.rollouts, usage)).collect();
         apps.sort_by_key(|app| app.health.tone.min(Tone::Muted));
-        let mut hosts: Vec<Host> = nodes.into_iter().map(|node| Host::new(node, usage, is_admin)).collect();
+        let mut hosts: Vec<Host> =
+            nodes.into_iter().map(|node| Host::new(node, &status.apps, usage, is_admin)).collect();
         hosts.sort_by_cached_key(|host| (host.state.tone, host.node.name.len(), host.node.name.clone()));
         Ok(Self {
             id: cluster_id,
@@ -184,7 +185,7 @@ impl AppCard {
 }
 
 impl Host {
-    fn new(node: v1::Node, usage: &Usage, is_admin: bool) -> Self {
+    fn new(node: v1::Node, apps: &[v1::App], usage: &Usage, is_admin: bool) -> Self {
         let state = match (node.liveness(), &node.drain) {
             (_, Some(drain)) if !drain.waits_for.is_empty() => Badge::new(Tone::Busy, "draining"),
             (_, Some(_)) => Badge::new(Tone::Muted, "drained"),
@@ -193,7 +194,14 @@ impl Host {
             (_, None) => Badge::new(Tone::Warn, "unknown"),
         };
         let name = &node.name;
+        let affected = apps.iter().filter(|app| app.downtime_without(&node.id).is_some());
+        let affected = Vec::from_iter(affected.map(|app| app.name.as_str())).join(" and ");
         let (label, action, question) = match node.drain {
+            None if !affected.is_empty() => (
+                "Drain",
+                "drain",
+                format!("Drain {name}? No other host serves {affected}, so the site goes down."),
+            ),
             None => ("Drain", "drain", format!("Drain {name}? Its apps stop, and rollouts skip it.")),
             Some(_) => ("Undrain", "undrain", format!("Return {name} to service? Its apps start again.")),
         };

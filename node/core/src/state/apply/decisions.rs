@@ -3,12 +3,13 @@
 use super::about::About;
 use super::operators::wrong_phase;
 use super::{Context, DONE};
+use crate::format::FactOrText;
 use crate::ids::{AppName, Generation, NodeId, RolloutId};
 use crate::state::app::Order;
 use crate::state::command::{Decision, TurnLoss};
 use crate::state::event::{Ending, EventDetail};
 use crate::state::rejection::{Rejection, RolloutAction, Superseded};
-use crate::state::rollout::{HaltReason, Phase, Rollout, Stage, Step, Turn};
+use crate::state::rollout::{HaltReason, LeftOut, Phase, Rollout, Stage, Step, Turn};
 use crate::state::{ClusterState, Outcome};
 use std::mem;
 use std::sync::Arc;
@@ -62,6 +63,9 @@ impl ClusterState {
             Decision::Assign { node, order } => return self.assign(context, id, *node, *order),
             Decision::Skip { node, reason } => {
                 if let Some(progress) = rollout.nodes.get_mut(node).map(Arc::make_mut) {
+                    if *reason == FactOrText::Fact(LeftOut::NotPrepared) {
+                        progress.checks = progress.preflight().to_vec();
+                    }
                     progress.step = Step::Skipped { reason: reason.clone() };
                 }
                 self.clear_assignment(&app, *node, id);

@@ -190,7 +190,7 @@ pub(super) fn left_out(reason: &LeftOut) -> String {
     match reason {
         LeftOut::Removed => "removed from the cluster".to_owned(),
         // This never occurs in format 1.
-        LeftOut::Requested => String::new(),
+        LeftOut::Requested | LeftOut::NotPrepared => String::new(),
         // The leader proposes these as text.
         LeftOut::OutOfReach { .. } | LeftOut::Unhealthy | LeftOut::HealthUnknown => String::new(),
     }

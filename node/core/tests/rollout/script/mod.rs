@@ -126,6 +126,8 @@ scenarios! {
     dead_host_during_a_deploy
     dead_host_during_a_rollback
     catch_up_of_a_failing_node
+    full_disk_during_a_rollback
+    no_node_can_roll_back
 }
 
 /// The state that each scenario ends in. The digests of a released format never change.

@@ -3,13 +3,11 @@
 use super::part::{JOURNAL_TIMEOUT, LogError, PART, Start, text};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use regex::Regex;
 use relupd_core::words::without_colours;
 use relupd_proto::peer::v1::LogPart;
 use serde::Deserialize;
 use std::ops::ControlFlow;
 use std::process::Stdio;
-use std::sync::LazyLock;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Command;
@@ -77,23 +75,9 @@ impl Entry {
             (_, SLOT_B) => "slot b: ",
             _ => "",
         };
-        let (message, local) = (without_colours(&self.message()), at.to_zoned(zone.clone()));
-        format!("{} {source}{}\n", local.strftime("%FT%T%.3f%z"), without_time(&message, at))
+        let local = at.to_zoned(zone.clone());
+        format!("{} {source}{}\n", local.strftime("%FT%T%.3f%z"), without_colours(&self.message()))
     }
-}
-
-/// Removes a logger's time from the start of a message, if it only repeats `at`.
-fn without_time(message: &str, at: Timestamp) -> &str {
-    static TIME: LazyLock<Regex> = LazyLock::new(|| {
-        Regex::new(r"(?-u)^(?:\d{4}-\d\d-\d\d[T ])?\d\d:(\d\d):(\d\d)(?:[.,]\d+)?(?:Z|[+-]\d\d:?\d\d)? ")
-            .expect("it is valid")
-    });
-    let Some(found) = TIME.captures(message) else { return message };
-    let (time, [minute, second]) = found.extract::<2>();
-    let number = |digits: &str| digits.parse::<i64>().unwrap_or_default();
-    // The app may use another time zone. Zones differ by multiples of 15 minutes.
-    let delay = (at.as_second() - number(minute) * 60 - number(second)).rem_euclid(15 * 60);
-    if delay <= 1 { &message[time.len()..] } else { message }
 }
 
 /// The first part from `start`, or the part after the cursor.
@@ -226,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_has_one_time_and_names_only_other_sources() {
+    fn a_line_keeps_what_the_app_wrote_and_names_only_other_sources() {
         let line = |pid: &str, program: &str, message: &str| {
             let entry = Entry {
                 microseconds: "60250000".to_owned(),
@@ -237,10 +221,10 @@ mod tests {
             };
             entry.line(&TimeZone::UTC).replace("1970-01-01T00:01:00.250+0000", "TIME")
         };
-        assert_eq!(line("7", "relupd", "\x1b[22m00:00:59.998 [info] up"), "TIME [info] up\n");
+        assert_eq!(line("7", "relupd", "\x1b[22m00:00:59.998 [info] up"), "TIME 00:00:59.998 [info] up\n");
         assert_eq!(
             line("7", SLOT_B, "1970-01-01T05:31:00.249+05:30 notice: up"),
-            "TIME slot b: notice: up\n"
+            "TIME slot b: 1970-01-01T05:31:00.249+05:30 notice: up\n"
         );
         assert_eq!(line("7", "relupd", "00:05:00 is booked"), "TIME 00:05:00 is booked\n");
         assert_eq!(line("1", "systemd", "Started shop."), "TIME systemd: Started shop.\n");

@@ -1,6 +1,7 @@
 //! The connection to the system bus, and the parts of systemd's D-Bus interface that relupd uses
 //! (org.freedesktop.systemd1(5)).
 
+use crate::service::job::JobUnit;
 use relupd_core::ids::AppName;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -16,7 +17,7 @@ pub(super) type Listening = Arc<Mutex<Option<UnixListener>>>;
 pub struct SystemBus {
     connection: Arc<Mutex<Option<Connection>>>,
     /// The sockets that the job units connect to, by app.
-    pub(super) jobs: Arc<Mutex<BTreeMap<AppName, Listening>>>,
+    pub(super) jobs: Arc<Mutex<BTreeMap<(AppName, JobUnit), Listening>>>,
 }
 
 impl SystemBus {

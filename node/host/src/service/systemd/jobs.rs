@@ -7,7 +7,7 @@
 
 use super::SystemdService;
 use crate::service::STATE_DIRECTORIES;
-use crate::service::job::{Job, JobError};
+use crate::service::job::{Job, JobError, JobUnit};
 use relupd_core::{Message, message};
 use serde::{Deserialize, Serialize};
 use std::fs::Permissions;
@@ -26,8 +26,11 @@ const ACCEPT_TIMEOUT: Duration = Duration::from_secs(60);
 const RESTART_DELAY: Duration = Duration::from_millis(200);
 
 /// The socket in the app's run directory. Only relupd can write there, and only the app can enter.
-pub(crate) fn socket(run: &Path) -> PathBuf {
-    run.join("errands.sock")
+pub(crate) fn socket(run: &Path, unit: JobUnit) -> PathBuf {
+    match unit {
+        JobUnit::Run => run.join("errands.sock"),
+        JobUnit::Command => run.join("commands.sock"),
+    }
 }
 
 /// The unit's responses, one per line.
@@ -49,20 +52,21 @@ pub(crate) enum Answer {
 
 impl SystemdService {
     pub(super) async fn run_job(&self, job: Job, limit: Duration) -> Result<String, JobError> {
-        let failed = |error| JobError::Start { program: socket(&self.run), error };
+        let failed = |error| JobError::Start { program: socket(&self.run, job.unit), error };
         let request = serde_json::to_vec(&job).map_err(|error| failed(error.into()))?;
         let handing_over = async {
             loop {
                 // A queued connection may have closed in the meantime.
-                if let Some(caller) = hand_over(self.caller().await?, &request).await {
+                if let Some(caller) = hand_over(self.caller(job.unit).await?, &request).await {
                     return Ok(caller);
                 }
             }
         };
         let taken = tokio::time::timeout(ACCEPT_TIMEOUT, handing_over).await;
+        let unit = self.job_unit(job.unit);
         let mut caller = taken.map_err(|_| JobError::NotRun {
             reason: message!(
-                "relupd-run@{0} accepts no jobs", self.app; hint: "see `journalctl -u relupd-run@{0}`", self.app
+                "{unit} is not accepting jobs"; hint: "see `journalctl -u {unit}`"
             ),
         })??;
         let answer = tokio::time::timeout(limit, next(&mut caller)).await;
@@ -74,11 +78,18 @@ impl SystemdService {
         }
     }
 
+    fn job_unit(&self, unit: JobUnit) -> String {
+        match unit {
+            JobUnit::Run => format!("relupd-run@{}.service", self.app),
+            JobUnit::Command => format!("relupd-command@{}.service", self.app),
+        }
+    }
+
     /// The next connection from the app's job unit, which is started if it is not running.
-    async fn caller(&self) -> Result<UnixStream, JobError> {
-        let listening = Arc::clone(self.bus.jobs.lock().await.entry(self.app.clone()).or_default());
+    async fn caller(&self, unit: JobUnit) -> Result<UnixStream, JobError> {
+        let listening = Arc::clone(self.bus.jobs.lock().await.entry((self.app.clone(), unit)).or_default());
         let mut listening = listening.lock().await;
-        let path = socket(&self.run);
+        let path = socket(&self.run, unit);
         let failed = |error| JobError::Start { program: path.clone(), error };
         // The directory may have been recreated.
         let listener = match listening.take().filter(|_| path.exists()) {
@@ -91,7 +102,7 @@ impl SystemdService {
             }
         };
         let listener = &*listening.insert(listener);
-        let unit = format!("relupd-run@{}.service", self.app);
+        let unit = self.job_unit(unit);
         if let Ok(called) = tokio::time::timeout(Duration::ZERO, self.accept(listener)).await {
             return called.map_err(failed);
         }

@@ -1,0 +1,72 @@
+//! Deploys and rollbacks of releases with migrations.
+
+use crate::support::{TestCluster, assert_says};
+use std::time::Duration;
+
+const MIGRATION: &str = "20270101120000_rename_title.exs";
+
+/// A file stands for the column that the pages read.
+const SERVER: &str = r#"
+  defp serve(socket) do
+    case :gen_tcp.recv(socket, 0) do
+      {:ok, ~c"\r\n"} ->
+        status = if File.exists?(COLUMN), do: "200 OK", else: "500 Internal Server Error"
+        :gen_tcp.send(socket, "HTTP/1.1 #{status}\r\ncontent-length: 0\r\n\r\n")
+        serve(socket)
+
+      {:ok, _header} -> serve(socket)
+      {:error, _closed} -> :ok
+    end
+  end
+
+  def greet(socket) do
+"#;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rollback_names_the_migrations_that_stay_asks_a_person_and_reports_failing_requests() {
+    let mut test = TestCluster::prepared(1).await;
+    test.cluster.enable_proxies().unwrap();
+    test.cluster.form().await.unwrap();
+    let (checkout, port) = test.hello("").await;
+    checkout.overlap_behind_proxy([port, test.cluster.another_app_port().unwrap()]).unwrap();
+    let column = format!("{:?}", checkout.home.join("title"));
+    checkout.edit("lib/server.ex", "  defp serve(socket) do\n", &SERVER.replace("COLUMN", &column)).unwrap();
+    checkout
+        .shell("mkdir -p priv/repo/migrations; touch priv/repo/migrations/1_create.exs ../title")
+        .await
+        .unwrap();
+    checkout.commit("Show titles").await.unwrap();
+    assert_says(&checkout.expect(0, "deploy --yes").await.unwrap(), &["1 new migration", "1_create.exs"]);
+
+    checkout.shell(&format!("touch priv/repo/migrations/{MIGRATION}; mv ../title ../name")).await.unwrap();
+    checkout.edit("lib/server.ex", "/title", "/name").unwrap();
+    checkout.commit("Rename the title").await.unwrap();
+    assert_says(
+        &checkout.expect(0, "deploy --yes --restart").await.unwrap(),
+        &["1 new migration", MIGRATION],
+    );
+
+    let kept = format!("stay applied: {MIGRATION}");
+    let declined = test.on_terminal(1, "rollback hello", "n\n").await;
+    assert_says(&declined, &[&kept, "Roll back anyway?", "nothing was changed"]);
+    let proxy = test.cluster.proxy(0);
+    assert_eq!(proxy.get("hello.test", "/", "").await.unwrap().status, 200);
+
+    let visitors = async {
+        loop {
+            proxy.get("hello.test", "/", "").await.unwrap();
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    let in_script = tokio::select! {
+        output = checkout.expect(0, "rollback --watch") => output.unwrap(),
+        never = visitors => never,
+    };
+    assert_says(&in_script, &[&kept, "requests failed after the rollback", "if a migration is the cause"]);
+
+    // A later release no longer has the migration, but the database still does.
+    checkout.shell(&format!("cd priv/repo/migrations; mv {MIGRATION} 3_index.exs")).await.unwrap();
+    checkout.commit("Add an index").await.unwrap();
+    checkout.expect(0, "deploy --yes --restart").await.unwrap();
+    assert_says(&test.on_terminal(1, "rollback hello", "n\n").await, &[MIGRATION, "3_index.exs"]);
+}

@@ -1,0 +1,80 @@
+//! Whether an app stays up without one of its hosts. Daemons and relupctl share this check.
+
+use crate::api::v1::{App, Health, Instance, RunState};
+
+/// Why an app goes down with a host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Downtime {
+    OnlyHost,
+    NoOtherHealthyHost,
+}
+
+impl Instance {
+    /// Whether it is known to run, and to pass its health checks.
+    #[must_use]
+    pub fn is_healthy(&self) -> bool {
+        !self.drained && self.run_state() == RunState::Up && self.health() == Health::Healthy
+    }
+
+    /// An unhealthy or unreachable instance may still respond to some requests.
+    #[must_use]
+    pub fn may_be_serving(&self) -> bool {
+        let is_installed = !self.settled.is_empty() || !self.running.is_empty();
+        is_installed && !self.drained && self.run_state() != RunState::Down
+    }
+}
+
+impl App {
+    #[must_use]
+    pub const fn should_run(&self) -> bool {
+        self.running && !self.being_removed
+    }
+
+    /// `None` if another host keeps the app up, or if this one is not serving it anyway.
+    #[must_use]
+    pub fn downtime_without(&self, node_id: &str) -> Option<Downtime> {
+        let own = self.instances.iter().find(|instance| instance.node_id == node_id)?;
+        if !self.should_run() || !own.may_be_serving() {
+            return None;
+        }
+        if self.instances.len() == 1 {
+            return Some(Downtime::OnlyHost);
+        }
+        if self.instances.iter().any(|other| other.node_id != node_id && other.is_healthy()) {
+            return None;
+        }
+        Some(Downtime::NoOtherHealthyHost)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_host_that_is_known_to_be_healthy_keeps_an_app_up() {
+        let healthy = (RunState::Up, Health::Healthy);
+        let unhealthy = (RunState::Up, Health::Failed);
+        let booting = (RunState::Up, Health::Unknown);
+        let unreachable = (RunState::Unknown, Health::Unknown);
+        let down = (RunState::Down, Health::Failed);
+        for (states, expected) in [
+            (vec![healthy], Some(Downtime::OnlyHost)),
+            (vec![healthy, down, healthy], None),
+            (vec![healthy, unhealthy, booting, unreachable, down], Some(Downtime::NoOtherHealthyHost)),
+            (vec![unhealthy, unhealthy], Some(Downtime::NoOtherHealthyHost)),
+            (vec![down, down], None),
+        ] {
+            let instances = states.iter().enumerate().map(|(index, &(run_state, health))| Instance {
+                node_id: index.to_string(),
+                settled: "1.0.0".to_owned(),
+                run_state: run_state.into(),
+                health: health.into(),
+                ..Instance::default()
+            });
+            let app = App { running: true, instances: instances.collect(), ..App::default() };
+            assert_eq!(app.downtime_without("0"), expected, "{states:?}");
+            assert_eq!(App { running: false, ..app }.downtime_without("0"), None);
+        }
+    }
+}
