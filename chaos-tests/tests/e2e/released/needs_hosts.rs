@@ -61,7 +61,10 @@ fn recorded(name: &str) -> Value {
 
 async fn expect_site_as_recorded(ctl: &Ctl) {
     let certificates: Value = ctl.json(&["app", "certificate", "list", "hello"]).await.unwrap();
-    assert_eq!(certificates[0], recorded("app-certificate-list-hello")[0]);
+    let mut own = recorded("app-certificate-list-hello")[0].take();
+    // 0.4.0 lacks this field. The certificate is self-signed.
+    own["untrusted"] = true.into();
+    assert_eq!(certificates[0], own);
     assert_eq!(certificates[1]["state"], "pending");
     let status = recorded("status");
     let before = status["apps"].as_array().unwrap().iter().find(|app| app["name"] == "hello").unwrap();
