@@ -195,6 +195,10 @@ mod needs_mounts {
         assert_eq!(failure(&host.preflight(&first).await), None);
         fs::write(host.root().join("filler"), vec![0; 32 << 20]).unwrap();
         disk.resize("64m");
+        assert_eq!(failure(&host.preflight(&first).await), None, "a placed release needs little space");
+        let space = rustix::fs::statvfs(host.root()).unwrap();
+        let free = usize::try_from(space.f_bavail * space.f_frsize).unwrap();
+        fs::write(host.root().join("rest"), vec![0; free - (512 << 10)]).unwrap();
         let checks = host.preflight(&first).await;
         assert_eq!(failure(&checks), Some(("P8", false)), "{checks:#?}");
         assert!(reason_of(&checks, "P8").contains("inodes free"), "{checks:#?}");
@@ -208,6 +212,9 @@ mod needs_mounts {
             planned_checks.into_iter().find(|found| found.name.key() == "P8").unwrap().status
         };
         assert!(matches!(space(0).await, CheckStatus::Known(CheckResult::Failed { .. })));
+        // A new release must also leave room for logs and crash dumps.
+        fs::remove_file(host.root().join("rest")).unwrap();
+        assert!(matches!(space(1).await, CheckStatus::Known(CheckResult::Failed { .. })));
         // The release's size matters, too: there is enough space for the running app, but not for another release.
         disk.resize("256m");
         assert_eq!(space(0).await, CheckStatus::Known(CheckResult::Passed));
