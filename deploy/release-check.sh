@@ -97,7 +97,7 @@ step_walk() {
 }
 
 step_incidents() {
-    one_of down-app dead-host slow-host boot-crash long-command full-disk lost-hosts
+    one_of down-app dead-host slow-host boot-crash long-command full-disk hung-vm exits lost-hosts
     hosts 3 incidents --incident "${picked[0]}"
 }
 

@@ -293,6 +293,9 @@ pub struct InstanceJson {
     pub running: String,
     /// `healthy`, `failed` or `unknown`.
     pub health: String,
+    /// Such as `booting` or `hung`. Unknown before relupd 0.5.0.
+    #[serde(default)]
+    pub state: String,
     /// `clean`, or what the node's agent found.
     pub condition: String,
     /// Names of settings that have changed on the host since the app was started. Unknown to relupd 0.1.0.

@@ -6,7 +6,7 @@ use relupd_core::{AnyError, causes, message};
 use relupd_host::driver::start::is_marked_stopped;
 use relupd_host::launcher::error::{LaunchError, io_error};
 use relupd_host::launcher::exec::print;
-use relupd_host::launcher::{environment, jobs, libraries, one_off, program, secrets, task};
+use relupd_host::launcher::{back_off, environment, jobs, libraries, one_off, program, secrets, task};
 use relupd_host::restart::layout::RestartLayout;
 use relupd_host::service::foreign;
 use relupd_host::service::job::JobUnit;
@@ -32,6 +32,13 @@ pub enum Command {
         /// Run one-off commands instead, in relupd-command@.service
         #[arg(long)]
         commands: bool,
+    },
+    /// Wait if an app keeps crashing. relupd-app@.service runs this before the app
+    #[command(hide = true)]
+    BackOff {
+        app: AppName,
+        #[arg(long, value_name = "DIR", default_value = "/run/relupd")]
+        run_directory: PathBuf,
     },
     /// Kill the processes that an app left behind, except epmd. relupd-app@.service runs this after the app
     #[command(hide = true)]
@@ -130,7 +137,11 @@ impl Command {
                 let unit = if commands { JobUnit::Command } else { JobUnit::Run };
                 jobs::run_jobs(&app, &run_directory, unit).map_err(|error| causes(&error))?
             }
-            Self::EndLeftovers => leftovers::end_leftovers().map_err(|error| causes(&error))?,
+            Self::BackOff { app, run_directory } => back_off::wait(&run_directory.join(app.as_str())),
+            Self::EndLeftovers => {
+                back_off::reset_after_clean_stop();
+                leftovers::end_leftovers().map_err(|error| causes(&error))?;
+            }
             Self::Erlexec { arguments } => erlexec::erlexec(arguments)?,
             Self::Render(args) => render::render(&args)?,
             Self::CopyFiles(args) => copy_files::copy_files(&args)?,

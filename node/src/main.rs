@@ -6,7 +6,7 @@ use relupd::config::{self, ConfigError, Overrides};
 use relupd::{daemon, telemetry, upgrade};
 use relupd_core::{AnyError, Message, causes};
 use relupd_host::launcher::error::LaunchError;
-use relupd_otp::overlap::redirect;
+use relupd_host::traffic::redirect;
 use std::error::Error;
 use std::io::{self, IsTerminal as _};
 use std::path::Path;

@@ -25,6 +25,7 @@ pub(super) async fn try_newer_formats(
     ensure!(format < Format::NEWEST, "the cluster already has the newest format");
     ctl.add_admin(&format!("early{}", rand::random::<u32>()), hosts.directory()).await?;
     reapply_shown_spec(hosts, &ctl).await?;
+    try_format_14(hosts, &ctl).await?;
     if format < Format::OF_0_4 {
         try_format_13(hosts, &ctl).await?;
     }
@@ -50,6 +51,14 @@ async fn reapply_shown_spec(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result
     hosts.apply(before["spec"].as_str().context("the app has no spec")?).await?;
     let after: Value = ctl.json(&["app", "show", APP]).await?;
     ensure!(after["spec"] == before["spec"], "applying {} stored {}", before["spec"], after["spec"]);
+    Ok(())
+}
+
+async fn try_format_14(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result<()> {
+    let path = hosts.directory().join("early.toml").to_string_lossy().into_owned();
+    fs::write(&path, "name = 'early'\nroot = '/opt/early'\nupgrade.hold_drain = '20s'\n")?;
+    let refusal = ctl.expect_refusal(&["app", "apply", &path]).await?;
+    ensure!(refusal.contains("raise-format"), "hold_drain: {refusal}");
     Ok(())
 }
 

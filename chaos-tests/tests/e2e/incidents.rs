@@ -37,7 +37,7 @@ async fn visit(app: SocketAddr) -> String {
     Visitor::connect(app).await.unwrap().visit().await.unwrap()
 }
 
-async fn signal_vm(checkout: &Checkout, node: &str, signal: Signal) {
+pub(crate) async fn signal_vm(checkout: &Checkout, node: &str, signal: Signal) {
     let pid =
         checkout.expect(0, &format!("app rpc --node {node} String.to_integer(System.pid)")).await.unwrap();
     let pid = pid.split_whitespace().find_map(|word| word.parse().ok()).unwrap();

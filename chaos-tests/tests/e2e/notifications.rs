@@ -1,10 +1,13 @@
 //! Webhooks, with a real HTTP receiver.
 
+use crate::incidents::signal_vm;
 use crate::support::{TestCluster, assert_says};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use chaos_tests::cluster::APP;
+use chaos_tests::wait;
 use data_encoding::BASE64;
 use ring::hmac;
+use rustix::process::Signal;
 use serde_json::Value;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -141,4 +144,24 @@ async fn a_failing_webhook_is_shown_and_its_url_never_is() {
     let found =
         grep.args(["-rl", "secret-path"]).arg(node.state_dir()).arg(node.log()).output().await.unwrap();
     assert!(found.stdout.is_empty() && !shown.contains("secret-path"), "{found:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_crash_loop_is_reported_with_its_cause_and_a_restart_is_no_crash() {
+    let test = TestCluster::formed(1).await;
+    let (url, mut requests) = receiver().await;
+    test.ctl().run_with_input(&["notify", "set", "ops", "--event", "crash-loop"], &url).await.unwrap();
+    let (checkout, _) = test.hello("").await;
+    checkout.expect(0, "deploy --yes").await.unwrap();
+    checkout.expect(0, "restart --watch").await.unwrap();
+    for note in [": killed by signal 9", "killed by signal 9, 2 times", "killed by signal 9, 3 times"] {
+        signal_vm(&checkout, "n1", Signal::KILL).await;
+        let is_back = async || {
+            let shown = checkout.expect(0, "app show").await?;
+            anyhow::ensure!(shown.contains(note), "{shown}");
+            checkout.expect(0, "app rpc :ok").await.map(Some)
+        };
+        wait::until(note, Duration::from_secs(120), is_back).await.unwrap();
+    }
+    assert_says(&next(&mut requests).await.respond(200).to_string(), &["crash", "hello", "n1"]);
 }

@@ -142,6 +142,8 @@ pub enum Change {
     KeptDefaults,
     /// A rollback skips the nodes that cannot prepare for it, if another node can.
     PartialRollbacks,
+    /// A spec can set how long open requests may take during a hold.
+    HoldDrain,
 }
 
 impl Change {
@@ -186,7 +188,7 @@ impl Change {
             | Self::RestartsForward
             | Self::AfterLoad
             | Self::CanaryBake => Format::OF_0_4,
-            Self::KeptDefaults | Self::PartialRollbacks => Format::OF_0_5,
+            Self::KeptDefaults | Self::PartialRollbacks | Self::HoldDrain => Format::OF_0_5,
         }
     }
 }

@@ -7,14 +7,12 @@ use crate::clock::Monotonic;
 use crate::driver::Liveness;
 use crate::health::Health;
 use crate::ids::BootNonce;
+use crate::instance::{Contact, InstanceState};
 use crate::slots::Slot;
 use crate::spec::{AppSpec, Listening};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::time::Duration;
-
-/// How long an instance may take to finish its requests while new ones are held.
-pub const HOLD_DRAIN: Duration = Duration::from_secs(10);
 
 /// A hold ends this long after the daemon last renewed it. Requests then go to the serving slot, so that a dead daemon
 /// cannot keep them from a running app.
@@ -27,7 +25,7 @@ pub const MAX_HOLD: Duration = Duration::from_secs(300);
 #[must_use]
 pub fn hold_limit(spec: &AppSpec) -> Duration {
     let verdict = spec.health.interval.saturating_mul(spec.health.unhealthy_after);
-    let parts = [HOLD_DRAIN, spec.stop_grace, spec.health.start_grace, verdict];
+    let parts = [spec.upgrade.hold_drain(), spec.stop_grace, spec.health.start_grace, verdict];
     parts.into_iter().fold(Duration::ZERO, Duration::saturating_add).min(MAX_HOLD)
 }
 
@@ -59,6 +57,8 @@ pub struct Instances {
     pub serving: Slot,
     /// The VMs in slots a and b.
     pub vms: [Liveness; 2],
+    /// With the VM in the serving slot.
+    pub contact: Contact,
     pub stopping: Option<Stopping>,
     /// Whether the app was last started without the proxy, or was removed. It may need the proxy's ports.
     pub is_direct: bool,
@@ -113,10 +113,10 @@ impl Router {
         let (Facts { instances, health, now, .. }, slot) = (facts, facts.instances.serving);
         self.admit(facts);
         let stopping = instances.stopping.filter(|stopping| stopping.slot == slot);
-        if let Some(Admitted { boot, address }) = slot.of(&self.admitted) {
+        if let Some(Admitted { address, .. }) = slot.of(&self.admitted) {
             self.gap = None;
-            let is_unhealthy = health.boot_nonce.as_ref() == Some(boot) && health.flag() == Some(false);
-            let is_ready = facts.should_run && !is_unhealthy;
+            let state = InstanceState::of(slot.of(&instances.vms), instances.contact, health);
+            let is_ready = facts.should_run && !state.is_failing();
             return Route { action: Action::Forward, slot, address: *address, is_ready };
         }
         let refused =
@@ -188,7 +188,13 @@ mod tests {
         /// The instance "old" serves in slot a.
         fn serving() -> Self {
             let vms = [Liveness::Down, Liveness::Down];
-            let instances = Instances { serving: Slot::A, vms, stopping: None, is_direct: false };
+            let instances = Instances {
+                serving: Slot::A,
+                vms,
+                contact: Contact::Normal,
+                stopping: None,
+                is_direct: false,
+            };
             let (router, health) = (Router::default(), Health::UNKNOWN);
             let mut host = Self { router, instances, health, should_run: true, seconds: 0 };
             host.boot(Slot::A, "old");

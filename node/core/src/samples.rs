@@ -142,6 +142,7 @@ pub fn spec() -> AppSpec {
             max_unavailable: 0,
             bake: Duration::from_secs(1),
             canary_bake: None,
+            hold_drain: None,
             permanent: Permanent::AtEnd,
             on_failure: OnFailure::Revert,
             already_unhealthy: AlreadyUnhealthy::Refuse,

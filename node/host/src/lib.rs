@@ -9,4 +9,5 @@ pub mod restart;
 pub mod service;
 pub mod settings;
 pub mod tasks;
+pub mod traffic;
 pub mod variables;

@@ -13,14 +13,11 @@ use crate::install::roll_back::Restorer;
 use crate::install::verify::Verifier;
 use crate::instance::AppInstance;
 use crate::instance::files::WorkingFiles;
-use crate::instance::slots::SlotRecord;
+use crate::instance::linked::LinkedVms;
 use crate::link::Link;
 use crate::observe::classify::VmState;
 use crate::observe::digests::ModuleDigests;
 use crate::observe::observer::Observer;
-use crate::overlap::steering::Steering;
-use crate::overlap::steps::OverlapSteps;
-use crate::overlap::traffic::Traffic;
 use crate::preflight::checker::Checker;
 use crate::preflight::data::DataChecks;
 use crate::preflight::evaluation::EvaluationCheck;
@@ -43,6 +40,7 @@ use relupd_core::driver::{
     Drained, Liveness, Measured, Method, Observation, Purge, RollbackStrategy, Transition,
 };
 use relupd_core::ids::{ReleaseVersion, SettingsId};
+use relupd_core::instance::Contact;
 use relupd_core::slots::Slot;
 use relupd_host::driver::backend::{Installer, Preflight, Process, ReleaseStore, SettingsSource};
 use relupd_host::driver::start::{clear_stopped, mark_stopped, prepare_run_directory, retire};
@@ -52,6 +50,7 @@ use relupd_host::redact::Redactor;
 use relupd_host::service::Service;
 use relupd_host::service::slots::CurrentSlot;
 use relupd_host::settings::app::AppSettings;
+use relupd_host::traffic::{SlotRecord, Traffic};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -75,9 +74,7 @@ pub struct ErlangDriver {
     instance: Arc<AppInstance>,
     files: Arc<WorkingFiles>,
     pub store: Arc<dyn ReleaseStore>,
-    pub steering: Arc<Steering>,
     pub traffic: Arc<Traffic>,
-    overlap: Arc<OverlapSteps>,
     pub checks: Arc<dyn Preflight>,
     hot: Arc<HotInstaller>,
     verifier: Arc<Verifier>,
@@ -111,15 +108,19 @@ impl ErlangDriver {
         let relups = part!(Relups { settings, vm, root });
         let reused = Arc::new(ReusedJobs::default());
         let renderer = part!(Renderer { settings, vm, service, root, reused }, rendering);
-        let slots = part!(SlotRecord { settings, vm, both, record });
-        let traffic = part!(Traffic { settings, vm, slots }, stopping, is_direct, routing);
+        let files = part!(WorkingFiles { settings, service, root, observer });
+        let vms = part!(LinkedVms { vm, root, files });
+        let slots = Arc::new(SlotRecord { app: settings.app.clone(), vms, both, record });
+        let traffic = Arc::new(Traffic::new(
+            slots.clone(),
+            settings.proxy.clone(),
+            settings.stop_grace,
+            layout.lending(),
+        ));
         let instance =
             part!(AppInstance { settings, vm, service, start_settings, root, observer, slots, traffic });
-        let files = part!(WorkingFiles { settings, service, root, observer });
         let store = part!(Placer { settings, vm, start_settings, root, digests, observer, slots });
-        let steering = part!(Steering { settings, vm, root, slots, traffic }, steered, redirect_failure);
-        let app_vm = AppVm::new(&settings, &vm.link, service.clone(), &steering);
-        let overlap = part!(OverlapSteps { settings, vm, root, slots, steering, traffic, files });
+        let app_vm = AppVm::new(&settings, &vm.link, service.clone(), &traffic);
         let hot_checks = part!(HotChecks { settings, vm, root, digests, relups });
         let host = part!(HostChecks { settings, service, root, reused });
         let start = part!(StartChecks { vm, app_vm, renderer });
@@ -169,9 +170,7 @@ impl ErlangDriver {
             instance,
             files,
             store,
-            steering,
             traffic,
-            overlap,
             checks,
             hot,
             verifier,
@@ -186,7 +185,7 @@ impl Backend for ErlangDriver {
     fn into_driver(self: Arc<Self>, source: Arc<dyn SettingsSource>) -> Driver {
         let steps = Steps::new(self.clone(), self.start_settings.clone(), source);
         let (steps, hooks) =
-            (Steps { overlap: Some(self.overlap.clone()), ..steps }, self.settings.hooks.clone());
+            (Steps { overlap: Some(self.traffic.clone()), ..steps }, self.settings.hooks.clone());
         Driver::new(self.root.clone(), self.checks.clone(), self.store.clone(), steps, hooks)
     }
 }
@@ -200,6 +199,10 @@ impl Process for ErlangDriver {
 
     fn liveness(&self) -> watch::Receiver<Liveness> {
         self.vm.link.liveness()
+    }
+
+    fn contact(&self) -> watch::Receiver<Contact> {
+        self.vm.link.contact()
     }
 
     /// Under TLS distribution a VM listens on the address that its host had when it started.
@@ -239,7 +242,7 @@ impl Process for ErlangDriver {
         self.instance.halt().await?;
         // Another app may need the address.
         self.traffic.expect(false).await;
-        if let Err(error) = self.steering.redirect_to(None).await {
+        if let Err(error) = self.traffic.kernel.redirect_to(None).await {
             tracing::warn!(app = %self.settings.app, error = relupd_core::chain(&error), "cannot remove the app's redirect");
         }
         retire(self.root.layout.root(), &self.settings.app, root).await?;

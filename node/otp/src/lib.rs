@@ -10,7 +10,6 @@ mod instance;
 pub mod launcher;
 pub mod link;
 mod observe;
-pub mod overlap;
 pub mod preflight;
 pub mod queries;
 pub mod relup;

@@ -1,6 +1,5 @@
 //! The settings that an app's driver is opened with.
 
-use crate::overlap::proxy::AppProxy;
 use crate::relup::comparisons::Comparisons;
 use relupd_core::ids::{AppName, ReleaseName};
 use relupd_core::spec::HotPolicy;
@@ -8,6 +7,7 @@ use relupd_host::driver::hooks::AppHooks;
 use relupd_host::driver::start::AppUser;
 use relupd_host::service::Launch;
 use relupd_host::settings::host_variables::HostVariables;
+use relupd_host::traffic::AppProxy;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;

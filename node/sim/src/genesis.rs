@@ -168,6 +168,7 @@ pub fn spec(name: &str, random: &mut Random) -> AppSpec {
             max_in_flight: pick(random, &[1, 1, 2]),
             max_unavailable: pick(random, &[0, 1, 2]),
             bake: seconds(pick(random, &[3, 8, 15])),
+            hold_drain: None,
             canary_bake: None,
             permanent: pick(random, &[Permanent::AtEnd, Permanent::AtEnd, Permanent::PerNode]),
             on_failure: pick(

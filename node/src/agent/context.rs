@@ -81,6 +81,11 @@ pub trait AgentContext: Send + Sync + 'static {
         Metrics::new()
     }
 
+    /// What the app's stops have cut short since the last call.
+    fn take_forced_stops(&self, _app: &AppName) -> Vec<String> {
+        Vec::new()
+    }
+
     /// A directory of the app whose disk is full.
     fn full_disk(&self, _app: &AppName) -> Option<PathBuf> {
         None

@@ -10,7 +10,7 @@ use relupd_core::driver::{Drained, DriverError, Revision, RollbackStrategy, Tran
 use relupd_core::format::Change;
 use relupd_core::ids::{AppName, NodeId, ReleaseVersion};
 use relupd_core::state::command::{Command, Report};
-use relupd_core::state::incident::BeforeStopFailure;
+use relupd_core::state::incident::{BeforeStopFailure, ForcedStop};
 use relupd_core::state::node::NodeRecord;
 use relupd_core::state::release::ReleaseId;
 use relupd_core::state::rollout::Stage;
@@ -93,9 +93,17 @@ impl ActionExecutor {
         fail_point::step("begin", effect.name()).await;
         let done = self.apply(effect).await;
         // Report this before the next observation, so that a drain that sees the app stopped also sees the failure.
-        if let Some(reason) = self.driver.take_hook_failure() {
-            let incident = BeforeStopFailure(&reason).incident();
-            // Without a quorum, the failure appears only in the daemon's log.
+        let mut incidents = Vec::from_iter(
+            self.driver.take_hook_failure().map(|reason| BeforeStopFailure(&reason).incident()),
+        );
+        for what in self.context.take_forced_stops(&self.app) {
+            tracing::warn!(app = %self.app, what, "the app was forced to stop");
+            if self.context.state().borrow().format.has(Change::Incidents) {
+                incidents.push(ForcedStop(&what).incident());
+            }
+        }
+        for incident in incidents {
+            // Without a quorum, it appears only in the daemon's log.
             let _reported = self
                 .context
                 .propose(Command::ReportIncident { node: self.node, app: self.app.clone(), incident })

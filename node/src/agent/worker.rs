@@ -15,7 +15,8 @@ use relupd_core::agent::outcome::Ended;
 use relupd_core::agent::work::{NextTask, Task, TaskResult, Work};
 use relupd_core::driver::{Liveness, Revision};
 use relupd_core::gates::{Activity, Judgement};
-use relupd_core::ids::{AppName, BootNonce, Generation, NodeId};
+use relupd_core::ids::{AppName, Generation, NodeId};
+use relupd_core::instance::Contact;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::{Assignment, Order};
 use relupd_core::state::command::{Command, Report};
@@ -42,6 +43,7 @@ pub(super) struct Worker {
     executor: ActionExecutor,
     state: watch::Receiver<Arc<ClusterState>>,
     liveness: watch::Receiver<Liveness>,
+    vm_contact: watch::Receiver<Contact>,
     health: watch::Receiver<Health>,
     differs: watch::Receiver<BTreeSet<String>>,
     activity: watch::Sender<Activity>,
@@ -50,8 +52,6 @@ pub(super) struct Worker {
     span: Span,
     /// The generation of the order in `span`.
     generation: Option<Generation>,
-    /// The VM that was last known to be up.
-    last_boot: Option<BootNonce>,
 }
 
 impl Worker {
@@ -101,6 +101,7 @@ impl Worker {
         let initial = liveness.borrow_and_update().clone();
         let core = Core::new(context.node(), spec, context.host_boot(), entry, initial, monotonic());
         Ok(Some(Self {
+            vm_contact: driver.contact(),
             executor: ActionExecutor {
                 context: Arc::clone(context),
                 driver,
@@ -122,7 +123,6 @@ impl Worker {
             metrics: context.metrics(),
             span: node_step(app, context.node(), None),
             generation: None,
-            last_boot: None,
         }))
     }
 
@@ -153,7 +153,6 @@ impl Worker {
     /// Passes the current inputs to `Work`, with the result of a task if one has finished.
     fn advance(&mut self, answer: Option<TaskResult>) -> NextTask {
         let snapshot = self.snapshot();
-        self.notice_crash(&snapshot.liveness);
         let next = self.span.in_scope(|| match answer {
             Some(answer) => self.work.answer(answer, &snapshot),
             None => self.work.look(&snapshot),
@@ -169,18 +168,6 @@ impl Worker {
             self.report_retry(&snapshot);
         }
         next
-    }
-
-    fn notice_crash(&mut self, liveness: &Liveness) {
-        let boot = match liveness {
-            Liveness::Up { boot_nonce } => Some(boot_nonce.clone()),
-            Liveness::Down => None,
-            Liveness::Unknown => return,
-        };
-        if self.last_boot.is_some() && self.last_boot != boot && !self.work.is_changing() {
-            self.context.report_problem(&self.app, Trouble::Crashed);
-        }
-        self.last_boot = boot;
     }
 
     /// An idle agent is either waiting to retry a step, or has recovered from its last failure.
@@ -200,18 +187,21 @@ impl Worker {
             health: self.health.borrow_and_update().clone(),
             judgement: self.judgement.borrow_and_update().clone(),
             liveness: self.liveness.borrow_and_update().clone(),
+            vm_contact: *self.vm_contact.borrow_and_update(),
             contact_age: self.context.contact_age(now),
             differs: self.differs.borrow_and_update().clone(),
             now,
         };
-        let instance =
-            snapshot.state.apps.get(&self.app).and_then(|app| app.instances.get(&self.context.node()));
-        let is_installed = instance.is_some_and(|instance| {
-            instance.settled.is_some()
-                || instance.observed.as_ref().is_some_and(|seen| seen.permanent.is_some())
-        });
-        self.context
-            .report_problem(&self.app, Trouble::Health(health_failure(&snapshot.health, is_installed)));
+        let state = snapshot.instance_state();
+        self.context.report_problem(&self.app, Trouble::State(state));
+        // An instance fails its checks while relupd stops it.
+        let failure = match &snapshot.health.verdict {
+            Verdict::Unhealthy { check, reason } if state.is_failing() && !self.work.is_changing() => {
+                Some(format!("health check {check} failed: {reason}"))
+            }
+            _ => None,
+        };
+        self.context.report_problem(&self.app, Trouble::Health(failure));
         let order = self.work.core().order(&snapshot.state);
         let generation = order.map(|order| order.generation);
         if std::mem::replace(&mut self.generation, generation) != generation {
@@ -228,6 +218,7 @@ impl Worker {
         tokio::select! {
             () = pushed(&mut self.state) => {}
             () = pushed(&mut self.liveness) => {}
+            () = pushed(&mut self.vm_contact) => {}
             () = pushed(&mut self.health) => {}
             () = pushed(&mut self.differs) => {}
             () = pushed(&mut self.judgement) => {}
@@ -277,6 +268,16 @@ impl Worker {
                     };
                     tracing::info!(%app, action = effect.name(), version, how, "acting");
                     let ended = executor.act(&effect).await;
+                    let replaces = matches!(
+                        effect,
+                        Effect::Install { .. }
+                            | Effect::RollBack { .. }
+                            | Effect::Stop
+                            | Effect::Retire { .. }
+                    );
+                    if replaces && ended.failure().is_none() {
+                        context.report_problem(&app, Trouble::Replaced);
+                    }
                     (Action::from(effect), ended)
                 }
             };
@@ -288,15 +289,6 @@ impl Worker {
             TaskResult::Ended(ended)
         };
         Box::pin(carried_out.instrument(self.span.clone()))
-    }
-}
-
-/// Until the app is installed, no VM is expected to run. A rollout reports a first start that fails.
-fn health_failure(health: &Health, is_installed: bool) -> Option<String> {
-    match &health.verdict {
-        Verdict::Unhealthy { .. } if !is_installed && health.boot_nonce.is_none() => None,
-        Verdict::Unhealthy { check, reason } => Some(format!("health check {check} failed: {reason}")),
-        Verdict::Unknown | Verdict::Healthy { .. } => None,
     }
 }
 
@@ -371,20 +363,5 @@ fn node_step(app: &AppName, node: NodeId, order: Option<&Assignment>) -> Span {
             tracing::info_span!("node_step", %rollout, %app, %node, %generation)
         }
         None => tracing::info_span!("node_step", %app, %node),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_missing_vm_is_a_problem_only_once_the_app_is_installed() {
-        let verdict = Verdict::Unhealthy { check: "vm".to_owned(), reason: "down".to_owned() };
-        let down = Health { boot_nonce: None, judged_at: monotonic(), failing_since: None, verdict };
-        assert_eq!(health_failure(&down, false), None);
-        assert_eq!(health_failure(&down, true).as_deref(), Some("health check vm failed: down"));
-        let running = Health { boot_nonce: Some(BootNonce("1".to_owned())), ..down };
-        assert!(health_failure(&running, false).is_some());
     }
 }

@@ -36,7 +36,7 @@ use relupd_host::driver::backend::{SettingsSource, StagedRelease};
 use relupd_host::service::process;
 use relupd_host::service::systemd::SystemBus;
 use relupd_host::tasks::TaskHost;
-use relupd_otp::overlap::keeper::keep_redirect;
+use relupd_host::traffic::keep_redirect;
 use relupd_otp::queries::app_vm::AppVm;
 use relupd_release::compare::{Changes, UpgradeVerdict};
 use relupd_release::manifest::Manifest;
@@ -147,6 +147,9 @@ impl HostContext {
         let open = CancellationToken::new();
         tokio::spawn(open.clone().run_until_cancelled_owned(reporter.run()));
         if let Some(jobs) = jobs {
+            let crashes =
+                super::crashes::follow(app.name.clone(), self.drivers.service(&app)?, self.troubles.clone());
+            tokio::spawn(open.clone().run_until_cancelled_owned(crashes));
             let libraries = watch_libraries(jobs, backend.liveness(), self.libraries.clone());
             tokio::spawn(open.clone().run_until_cancelled_owned(libraries));
         }
@@ -156,7 +159,7 @@ impl HostContext {
         tokio::spawn(open.clone().run_until_cancelled_owned(monitor.run(activities, judged)));
         if let Some(erlang) = &erlang {
             let redirect =
-                keep_redirect(app.name.clone(), Arc::downgrade(&erlang.steering), backend.liveness());
+                keep_redirect(app.name.clone(), Arc::downgrade(&erlang.traffic), backend.liveness());
             tokio::spawn(open.clone().run_until_cancelled_owned(redirect));
             let (troubles, name) = (self.troubles.clone(), app.name.clone());
             let report = move |problem| problems::change(&troubles, &name, |own| own.proxy = problem);
@@ -212,7 +215,7 @@ impl HostContext {
     /// Rewrites the app's redirect, if it has one, because only that step can inspect the firewall.
     pub(super) async fn inspect_firewall(&self, app: &AppName) -> Result<(), DriverError> {
         match self.open.erlang(app) {
-            Some(erlang) if erlang.steering.has_redirect() => erlang.steering.force_steer().await,
+            Some(erlang) if erlang.traffic.kernel.has_redirect() => erlang.traffic.force_steer().await,
             _ => Ok(()),
         }
     }
@@ -326,6 +329,10 @@ impl AgentContext for HostContext {
 
     fn metrics(&self) -> Metrics {
         self.metrics.clone()
+    }
+
+    fn take_forced_stops(&self, app: &AppName) -> Vec<String> {
+        self.drivers.exits(app).take_forced()
     }
 
     fn full_disk(&self, app: &AppName) -> Option<PathBuf> {

@@ -3,6 +3,7 @@
 use crate::config::Settings;
 use crate::releases::NodeReleases;
 use crate::releases::compare::AppComparisons;
+use relupd_core::ids::AppName;
 use relupd_core::spec::{DriverKind, Hooks, HotPolicy, ResolvedSpec, ServiceKind};
 use relupd_core::{AnyError, message};
 use relupd_host::driver::Backend;
@@ -10,6 +11,7 @@ use relupd_host::driver::hooks::AppHooks;
 use relupd_host::driver::start::AppUser;
 use relupd_host::restart::{RestartDriver, RestartSettings};
 use relupd_host::service::child::ChildService;
+use relupd_host::service::exits::Exits;
 use relupd_host::service::programs::{AppProgramRunner, ProgramContext, ProgramRunner};
 use relupd_host::service::slots::{CurrentSlot, SlotsFile};
 use relupd_host::service::systemd::{SystemBus, SystemdService};
@@ -17,13 +19,15 @@ use relupd_host::service::user::UserError;
 use relupd_host::service::{Service, home};
 use relupd_host::settings::host_variables::HostVariables;
 use relupd_host::tasks::TaskHost;
+use relupd_host::traffic::AppProxy;
 use relupd_otp::driver::ErlangDriver;
-use relupd_otp::overlap::proxy::AppProxy;
 use relupd_otp::settings::{ErlangSettings, Timeouts};
 use relupd_sys::program::{self, is_unit};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// A process that responds within this time is not considered stuck, since the machine may be busy.
 const SHORTEST_SUSPEND: Duration = Duration::from_secs(1);
@@ -52,11 +56,20 @@ pub(super) struct Drivers {
     bus: SystemBus,
     /// Whether systemd runs the daemon.
     is_unit: bool,
+    /// An app's processes outlive the driver that started them.
+    exits: watch::Sender<BTreeMap<AppName, Exits>>,
 }
 
 impl Drivers {
     pub(super) fn new(settings: Arc<Settings>, releases: Arc<NodeReleases>, bus: SystemBus) -> Self {
-        Self { settings, releases, bus, is_unit: is_unit() }
+        Self { settings, releases, bus, is_unit: is_unit(), exits: watch::Sender::default() }
+    }
+
+    pub(super) fn exits(&self, app: &AppName) -> Exits {
+        self.exits.send_modify(|all| {
+            all.entry(app.clone()).or_default();
+        });
+        self.exits.borrow()[app].clone()
     }
 
     pub(super) fn open(
@@ -187,7 +200,7 @@ impl Drivers {
         CurrentSlot::of(Arc::clone(both), SlotsFile::new(&self.settings.run_dir, &app.name), &app.name)
     }
 
-    fn service(&self, app: &ResolvedSpec) -> OpenResult<dyn Service> {
+    pub(super) fn service(&self, app: &ResolvedSpec) -> OpenResult<dyn Service> {
         match &app.service {
             // As child processes, apps would share the daemon's control group, sandbox, limits and user.
             ServiceKind::Child if self.is_unit => Err(message!(
@@ -199,11 +212,12 @@ impl Drivers {
             ServiceKind::Child => {
                 let service = ChildService::open(&self.settings.state_dir)?.at(self.settings.listen.ip());
                 service.reclaim(app.name.as_str(), &app.root)?;
-                Ok(Arc::new(service))
+                Ok(Arc::new(service.with_exits(self.exits(&app.name))))
             }
             ServiceKind::Systemd { unit } => {
                 let (bus, run) = (self.bus.clone(), &self.settings.run_dir);
-                Ok(Arc::new(SystemdService::new(bus, unit.clone(), app.name.clone(), run)))
+                let service = SystemdService::new(bus, unit.clone(), app.name.clone(), run);
+Ok(Arc::new(service.with_exits(self.exits(&app.name))))
             }
         }
     }

@@ -1,6 +1,6 @@
-//! Collects an app's last output and crash dumps when it crashes, and records its problems as events.
+//! Records an app's problems and crash dumps as events.
 
-use super::problems::{AppProblems, HostProblems, change};
+use super::problems::{AppProblems, HostProblems};
 use crate::cluster::Cluster;
 use relupd_core::format::Change;
 use relupd_core::spec::AppSpec;
@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 /// A VM closes its link before it writes its crash dump, and the journal lags behind.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 
-/// Crashes are forgotten after this long without another. It is also the maximum delay between events.
+/// The maximum delay between events.
 const QUIET_PERIOD: Duration = Duration::from_secs(600);
 
 pub(super) struct IncidentReporter {
@@ -31,48 +31,23 @@ pub(super) struct IncidentReporter {
 }
 
 impl IncidentReporter {
-    /// Runs for as long as the app is open.
-    pub(super) async fn run(self) {
-        tokio::join!(self.follow_crashes(), self.report_events());
-    }
-
     fn now(&self) -> AppProblems {
         self.troubles.borrow().get(&self.spec.name).cloned().unwrap_or_default()
     }
 
     /// Waits until the app's problems get worse, keeping `seen` up to date.
-    async fn until(&self, seen: &mut AppProblems, is_worse: impl Fn(&AppProblems, &AppProblems) -> bool) {
+    async fn until_worse(&self, seen: &mut AppProblems) {
         let mut changes = self.troubles.subscribe();
         loop {
             let before = std::mem::replace(seen, self.now());
-            if is_worse(seen, &before) || changes.changed().await.is_err() {
+            if seen.is_worse_than(&before) || changes.changed().await.is_err() {
                 return;
             }
         }
     }
 
-    async fn follow_crashes(&self) {
-        let is_down_again = |now: &AppProblems, before: &AppProblems| {
-            // Failed starts are ignored: their error already includes the output.
-            now.counts().0 > before.counts().0
-        };
-        let mut seen = self.now();
-        loop {
-            if timeout(QUIET_PERIOD, self.until(&mut seen, is_down_again)).await.is_ok() {
-                let lines = self.last_lines().await;
-                change(&self.troubles, &self.spec.name, |own| own.last_lines = lines);
-            } else {
-                change(&self.troubles, &self.spec.name, AppProblems::forget_crashes);
-            }
-        }
-    }
-
-    async fn last_lines(&self) -> Option<String> {
-        Some(self.host.as_ref()?.service.last_output(self.spec.name.as_str()).await)
-    }
-
     /// Each event is a raft log entry, so events for an app that keeps failing are reported with backoff.
-    async fn report_events(&self) {
+    pub(super) async fn run(self) {
         if !self.cluster.state().format.has(Change::Incidents) {
             return;
         }
@@ -98,7 +73,7 @@ impl IncidentReporter {
     }
 
     async fn worsens(&self, seen: &mut AppProblems, within: Duration) -> bool {
-        timeout(within, self.until(seen, AppProblems::is_worse_than)).await.is_ok()
+        timeout(within, self.until_worse(seen)).await.is_ok()
     }
 
     async fn report_dumps(&self) {

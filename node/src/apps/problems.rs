@@ -1,9 +1,11 @@
-//! Tracks why apps on this host are unhealthy. Gossip distributes the reasons, so that any host can show them.
+//! Tracks the state of the apps on this host, and their problems. Gossip distributes both, so that any host can show them.
 
 use jiff::Timestamp;
 use relupd_core::agent::Trouble;
 use relupd_core::ids::AppName;
+use relupd_core::instance::{Exit, InstanceState};
 use relupd_core::{Message, message};
+use relupd_net::membership::StateGossip;
 use relupd_sys::clock::wall;
 use std::collections::BTreeMap;
 use tokio::sync::watch;
@@ -17,15 +19,24 @@ pub(crate) struct AppProblems {
     health: Option<String>,
     /// The last failed step, and the number of consecutive failures.
     step: Option<(String, u32)>,
-    /// The time of the last crash, and the number of crashes.
-    crashes: Option<(Timestamp, u32)>,
-    /// The app's output before the last crash.
-    pub(super) last_lines: Option<String>,
+    crashes: Option<Crashes>,
+    /// With the time at which the instance entered it.
+    state: Option<(InstanceState, Timestamp)>,
     retry: Option<Timestamp>,
     /// Problems with the app's host variables.
     pub(super) variables: Vec<String>,
     /// Why the proxy does not serve the app as it should.
     pub(super) proxy: Option<Message>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Crashes {
+    count: u32,
+    last_at: Timestamp,
+    last: Exit,
+    have_same_cause: bool,
+    /// Set if the last one's output may explain it.
+    output: Option<String>,
 }
 
 /// The problems on this host, by app.
@@ -42,28 +53,31 @@ pub(super) fn change(
     change: impl FnOnce(&mut AppProblems),
 ) {
     troubles.send_if_modified(|all| {
-        let before = all.remove(app).unwrap_or_default();
-        let mut now = before.clone();
-        change(&mut now);
-        if !now.is_unhealthy() {
-            return before.is_unhealthy();
+        let own = all.entry(app.clone()).or_default();
+        let before = own.clone();
+        change(own);
+        if !own.is_unhealthy() {
+            own.retry = None;
         }
-        let is_news = now != before;
-        all.insert(app.clone(), now);
-        is_news
+        *own != before
     });
 }
 
 impl AppProblems {
     fn take(&mut self, trouble: Trouble, now: Timestamp) {
-        let (crashes, failures) = self.counts();
+        let failures = self.step.as_ref().map_or(0, |(_, times)| *times);
         match trouble {
             Trouble::Health(health) => self.health = health,
             Trouble::Step(failure) => {
                 self.step = failure.map(|failure| (failure, failures.saturating_add(1)));
                 self.retry = None;
             }
-            Trouble::Crashed => self.crashes = Some((now, crashes.saturating_add(1))),
+            Trouble::State(state) if self.state.is_some_and(|(known, _)| known.name() == state.name()) => {}
+            Trouble::State(state @ InstanceState::Hung { silent_for }) => {
+                self.state = Some((state, now.checked_sub(silent_for).unwrap_or(now)));
+            }
+            Trouble::State(state) => self.state = Some((state, now)),
+            Trouble::Replaced => self.forget_crashes(),
             Trouble::Retry(after) => {
                 let at = after.and_then(|after| now.checked_add(after).ok());
                 self.retry = at.and_then(|at| at.round(jiff::Unit::Second).ok());
@@ -75,28 +89,60 @@ impl AppProblems {
         self.health.is_some()
             || self.step.is_some()
             || self.crashes.is_some()
+            || self.hung_since().is_some()
             || !self.variables.is_empty()
             || self.proxy.is_some()
     }
 
-    /// The number of crashes, and of consecutive failed steps.
-    pub(super) fn counts(&self) -> (u32, u32) {
-        (self.crashes.map_or(0, |(_, times)| times), self.step.as_ref().map_or(0, |(_, times)| *times))
+    const fn hung_since(&self) -> Option<Timestamp> {
+        match self.state {
+            Some((InstanceState::Hung { .. }, since)) => Some(since),
+            Some(_) | None => None,
+        }
+    }
+
+    /// Any stop by relupd ends a series of crashes, so an instance that is down after a crash has exited.
+    pub(crate) fn state(&self) -> Option<StateGossip> {
+        let (mut state, since) = self.state?;
+        let mut cause = None;
+        if let (InstanceState::Stopped, Some(crashes)) = (state, &self.crashes) {
+            state = InstanceState::Exited(crashes.last);
+            cause = Some(crashes.last.to_string());
+        }
+        Some(StateGossip { name: state.name().to_owned(), since, cause })
+    }
+
+    pub(super) fn add_crash(&mut self, exit: Exit, now: Timestamp) {
+        let have_same_cause =
+            self.crashes.as_ref().is_none_or(|earlier| earlier.have_same_cause && earlier.last == exit);
+        let count = self.crash_count().saturating_add(1);
+        self.crashes = Some(Crashes { count, last_at: now, last: exit, have_same_cause, output: None });
+    }
+
+    pub(super) fn explain_crash(&mut self, output: String) {
+        if let Some(crashes) = &mut self.crashes {
+            crashes.output = Some(output);
+        }
+    }
+
+    fn crash_count(&self) -> u32 {
+        self.crashes.as_ref().map_or(0, |crashes| crashes.count)
     }
 
     pub(crate) fn is_crash_loop(&self) -> bool {
-        self.counts().0 >= 3
+        self.crash_count() >= 3
     }
 
     /// Whether a new problem has occurred since `earlier`.
     pub(super) fn is_worse_than(&self, earlier: &Self) -> bool {
         (self.health.is_some() && earlier.health.is_none())
             || (self.step.is_some() && self.step != earlier.step)
-            || self.crashes > earlier.crashes
+            || self.crash_count() > earlier.crash_count()
+            || (self.hung_since().is_some() && earlier.hung_since().is_none())
     }
 
     pub(super) fn forget_crashes(&mut self) {
-        (self.crashes, self.last_lines) = (None, None);
+        self.crashes = None;
     }
 
     /// `None` if there are no problems.
@@ -107,13 +153,23 @@ impl AppProblems {
             1 => head(failure),
             times => Message::join([head(failure), message!("({times} times)")], " "),
         });
-        let crashes = self.crashes.map(|(at, times)| match times {
-            1 => message!("crashed at {}", time(at)),
-            times => message!("crashed {times} times, last at {}", time(at)),
-        });
+        let hung =
+            self.hung_since().map(|since| message!("hung: its VM has not responded since {}", time(since)));
+        let crashes =
+            self.crashes.as_ref().map(|Crashes { count, last_at, last, have_same_cause, .. }| match count {
+                1 => message!("crashed at {}: {last}", time(*last_at)),
+                _ if *have_same_cause => {
+                    message!("crashed: {last}, {count} times, last at {}", time(*last_at))
+                }
+                _ => message!("crashed {count} times, last at {}: {last}", time(*last_at)),
+            });
         let retry = self.retry.map(|at| message!("retrying at {}", time(at)));
-        let output = self.last_lines.as_ref().map(|lines| message!("last output: {lines}"));
-        let parts = [self.health.as_ref().map(head), crashes, step, retry, output, self.proxy.clone()];
+        let output = self
+            .crashes
+            .as_ref()
+            .and_then(|crashes| crashes.output.as_ref())
+            .map(|lines| message!("last output: {lines}"));
+        let parts = [hung, self.health.as_ref().map(head), crashes, step, retry, output, self.proxy.clone()];
         let text = Message::join(
             parts.into_iter().flatten().chain(self.variables.iter().map(|line| Message::from_line(line))),
             "; ",
@@ -133,12 +189,14 @@ mod tests {
         let mut troubles = AppProblems::default();
         let failed = Trouble::Step(Some("start: port taken".to_owned()));
         let retry = Trouble::Retry(Some(Duration::from_secs(8)));
-        for trouble in [Trouble::Crashed, Trouble::Crashed, failed.clone(), failed, retry] {
+        troubles.add_crash(Exit::Signal(9), Timestamp::UNIX_EPOCH);
+        troubles.add_crash(Exit::Signal(9), Timestamp::UNIX_EPOCH);
+        for trouble in [failed.clone(), failed, retry] {
             troubles.take(trouble, Timestamp::UNIX_EPOCH);
         }
         assert_eq!(
             troubles.text().unwrap(),
-            "crashed 2 times, last at 00:00:00 UTC; start: port taken (2 times); retrying at 00:00:08 UTC"
+            "crashed: killed by signal 9, 2 times, last at 00:00:00 UTC; start: port taken (2 times); retrying at 00:00:08 UTC"
         );
     }
 
@@ -149,7 +207,7 @@ mod tests {
         note(&troubles, &app, Trouble::Retry(Some(Duration::ZERO)));
         assert!(troubles.borrow()[&app].is_worse_than(&AppProblems::default()));
         note(&troubles, &app, Trouble::Health(None));
-        assert!(troubles.borrow().is_empty());
+        assert_eq!(troubles.borrow()[&app].text(), None);
     }
 
     #[test]
@@ -158,7 +216,7 @@ mod tests {
         problems.take(Trouble::Health(Some("the VM is not running".to_owned())), Timestamp::UNIX_EPOCH);
         for is_loop in [false, false, false, true] {
             assert_eq!(problems.is_crash_loop(), is_loop);
-            problems.take(Trouble::Crashed, Timestamp::UNIX_EPOCH);
+            problems.add_crash(Exit::OutOfMemory, Timestamp::UNIX_EPOCH);
         }
     }
 }

@@ -91,5 +91,6 @@ fn app_gossip(
         trouble: problems.and_then(AppProblems::text),
         is_crash_looping: problems.is_some_and(AppProblems::is_crash_loop),
         libraries: libraries.cloned(),
+        state: problems.and_then(AppProblems::state),
     }
 }

@@ -14,6 +14,9 @@ use relupd_sys::clock::monotonic;
 use std::sync::Arc;
 use tokio::sync::{Notify, watch};
 
+/// For the built-in check of a spec that has no others.
+const LISTENER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
+
 /// Monitors the health of one app on this host. Its task ends when the last receiver is dropped.
 #[derive(Clone, Debug)]
 pub struct Monitor {
@@ -36,9 +39,11 @@ impl Monitor {
             policy.checks.iter().map(|check| PreparedCheck::new(check, runner)).collect::<Result<_, _>>()?;
         let slot = listener.as_ref().map(|listener| listener.slot);
         if let Some(listener) = listener {
+            // A round lasts as long as its slowest check, so this one gets no more time than the spec's.
+            let timeout = policy.checks.iter().map(|check| check.timeout).max().unwrap_or(LISTENER_TIMEOUT);
             // The judge must wait for rounds even if the spec has no checks.
-            policy.checks.push(listener.as_check());
-            checks.push(listener.into());
+            policy.checks.push(listener.as_check(timeout));
+            checks.push(PreparedCheck::of_listener(listener, timeout));
         }
         let (publish, health) = watch::channel(Health::UNKNOWN);
         let prompt = Arc::new(Notify::new());
@@ -141,7 +146,7 @@ impl Watcher {
 
     fn announce(&self, health: &Health) {
         let before = self.publish.borrow().flag();
-        if before != health.flag() {
+        if before != health.flag() && health.boot_nonce.is_some() {
             let slot = self.slot.map(tracing::field::display);
             match &health.verdict {
                 Verdict::Unknown => {}

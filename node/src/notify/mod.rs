@@ -132,7 +132,9 @@ impl Notifier {
 
 fn report(peer: &GossipPeer) -> HostReport {
     let looping = peer.apps.iter().filter(|(_, app)| app.is_crash_looping);
+    let hung = peer.apps.iter().filter(|(_, app)| app.state.as_ref().is_some_and(|state| state.is_hung()));
     HostReport {
+        hung: hung.map(|(name, _)| name.clone()).collect(),
         is_low_on_space: peer.is_low_on_space,
         crash_loops: looping.map(|(name, _)| name.clone()).collect(),
     }

@@ -14,7 +14,5 @@ pub use ask::{
     Budget, NoAnswer, PreflightAnswer, PreflightPeers, PreflightQuestion, Responder, TIME_LIMIT, ask_all,
 };
 
-pub(crate) use plan::{
-    ask_plan, emulator_restarts, expected_method, is_hot_confirmed, unsafe_overlaps, with_policy,
-};
+pub(crate) use plan::{ask_plan, emulator_restarts, expected_situation, is_hot_confirmed, with_policy};
 pub use quic::{PreflightServer, QuicPeers};

@@ -2,7 +2,7 @@
 
 use relupd_core::Message;
 use relupd_core::driver::{Check, DriverError, Method, Revision, Transition};
-use relupd_core::rollout::hold::unsafe_overlap;
+use relupd_core::method::{Choice, Situation, choose, overlap_risk};
 use relupd_core::state::app::App;
 use relupd_host::driver::Driver;
 use relupd_host::driver::backend::NextStart;
@@ -24,10 +24,9 @@ pub(crate) async fn expect_safe_overlap(
     let next = NextStart { transition: &unchanged, settings: None, may_overlap: true, node_name: None };
     let mut checks = driver.checks.data_checks(&next).await?;
     checks.extend(driver.checks.overlap_checks().await?.into_iter().map(Check::from));
-    match checks.iter().find_map(|check| unsafe_overlap(&spec, check)) {
-        Some(reason) => {
-            Err(DriverError::Refused { what: "start a second instance", reason: Message::from_line(reason) })
-        }
-        None => Ok(()),
+    if choose(&Situation::of_rollback(Method::Overlap, true).with_checks(&checks)) == Choice::Overlap {
+        return Ok(());
     }
+    let reason = Message::from_line(checks.iter().find_map(overlap_risk).unwrap_or_default());
+    Err(DriverError::Refused { what: "start a second instance", reason })
 }

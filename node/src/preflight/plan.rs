@@ -4,12 +4,11 @@ use super::ask::{Budget, PreflightAnswer, PreflightPeers, PreflightQuestion, ask
 use crate::releases::NodeReleases;
 use relupd_core::agent::decide::apply_check_policy;
 use relupd_core::checks::{CheckId, CheckName, verdict};
-use relupd_core::driver::{Check, CheckResult, CheckStatus, Method, PlannedCheck, Running};
+use relupd_core::driver::{Check, CheckStatus, PlannedCheck, Running};
 use relupd_core::format::FactOrText;
 use relupd_core::ids::{NodeId, ReleaseVersion, SettingsId};
-use relupd_core::rollout::hold::unsafe_overlap;
-use relupd_core::rollout::method::restart_method;
-use relupd_core::spec::{AppSpec, MethodPolicy};
+use relupd_core::method::Situation;
+use relupd_core::spec::AppSpec;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
 use relupd_core::state::release::ReleaseId;
@@ -61,7 +60,7 @@ pub(crate) async fn ask_plan(
         };
         *answer = answer.drain(..).map(judged).collect();
         // The checks that turn an overlap into a hold are kept, because they are its reason.
-        let overlaps = intended_method(app, plan, step, answer) == Method::Overlap;
+        let overlaps = expected_situation(app, plan, step, answer).depends_on_overlap_checks();
         answer.retain(|found| overlaps || !found.name.is_about_overlap());
     }
     answers
@@ -86,38 +85,18 @@ async fn complete_older_answer(
     answer.extend(checks);
 }
 
-/// The method that the node will use if its checks stay as they are.
-pub(crate) fn expected_method(app: &App, plan: &Plan, step: &PlanStep, checks: &[PlannedCheck]) -> Method {
-    match intended_method(app, plan, step, checks) {
-        Method::Overlap if !unsafe_overlaps(app, plan, checks).is_empty() => Method::Restart,
-        method => method,
-    }
-}
-
-/// Why the checks turn an overlap into a hold.
-pub(crate) fn unsafe_overlaps(app: &App, plan: &Plan, checks: &[PlannedCheck]) -> Vec<String> {
-    let next = app.spec_with(plan.to.settings);
-    let reason = |found: &PlannedCheck| unsafe_overlap(&next, &found.clone().into()).map(str::to_owned);
-    checks.iter().filter_map(reason).collect()
-}
-
-/// The method that the node will use if an overlap is safe.
-fn intended_method(app: &App, plan: &Plan, step: &PlanStep, checks: &[PlannedCheck]) -> Method {
-    let is_not_hot =
-        checks.iter().any(|found| matches!(found.status, CheckStatus::Known(CheckResult::NotHot { .. })));
-    let method = match step.method {
-        Method::Hot if is_not_hot && app.spec.upgrade.method != MethodPolicy::Hot => {
-            restart_method(app, &app.spec, step.from.as_ref().map(|from| from.settings), plan.to.settings)
-        }
-        planned => planned,
-    };
+/// What the node will choose its method by, if its checks and its VM stay as they are.
+pub(crate) fn expected_situation(
+    app: &App,
+    plan: &Plan,
+    step: &PlanStep,
+    checks: &[PlannedCheck],
+) -> Situation {
     let seen = app.instances.get(&step.node).and_then(|instance| instance.observed.as_ref());
-    // An app that is down has nothing to overlap with.
-    if method == Method::Overlap && seen.is_some_and(|seen| seen.running == Running::Down) {
-        Method::Restart
-    } else {
-        method
-    }
+    let from = step.from.as_ref().map(|from| from.settings);
+    Situation::of_step(app, app.spec.upgrade.method, step.method, from, plan.to.settings)
+        .with_usable_vm(seen.is_none_or(|seen| matches!(seen.running, Running::Up { .. })))
+        .with_checks(&Vec::from_iter(checks.iter().cloned().map(Check::from)))
 }
 
 /// Whether the node has run every check that could rule out a hot upgrade. `relup-accepted` often has to wait for the

@@ -8,7 +8,7 @@ use relupd_core::ids::Digest;
 use relupd_core::route::{Action, Route};
 use relupd_core::state::ClusterState;
 use relupd_core::{Message, chain};
-use relupd_otp::overlap::traffic::Traffic;
+use relupd_host::traffic::Traffic;
 use relupd_release::manifest::{EntryKind, Manifest};
 use relupd_sys::clock::monotonic;
 use std::sync::{Arc, Weak};

@@ -17,7 +17,7 @@ use relupd_core::spec::{AppSpec, Listening, Proxy, resolve};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
 use relupd_core::state::node::NodeRecord;
-use relupd_otp::overlap::proxy::AppProxy;
+use relupd_host::traffic::AppProxy;
 use relupd_sys::clock::{monotonic, wall};
 use relupd_sys::durable::{self, blocking};
 use std::collections::BTreeMap;
@@ -143,6 +143,10 @@ impl AppRoute {
 impl AppProxy for AppRoute {
     async fn route(&self, instances: &Instances) -> Result<Option<Route>, DriverError> {
         self.update(instances).await.map_err(|reason| DriverError::Failed { what: "route requests", reason })
+    }
+
+    fn hold_drain(&self) -> std::time::Duration {
+        self.cluster.state().apps.get(&self.app).map(|app| app.spec.upgrade.hold_drain()).unwrap_or_default()
     }
 
     async fn open_requests(&self, slot: Slot) -> Result<u64, DriverError> {

@@ -43,7 +43,7 @@ const MAX_COMMANDS: u64 = 5;
 pub(super) const BROKEN_FILE: &str = "/var/lib/relupd-app/hello/broken";
 
 /// It sets no key for unhealthy or unreachable nodes, and keeps the default deadlines.
-fn spec() -> String {
+pub(super) fn spec() -> String {
     format!(
         r#"name = "{HELLO}"
 distribution.mode = "off"

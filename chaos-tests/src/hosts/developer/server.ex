@@ -37,6 +37,11 @@ defmodule Hello.Server do
     end
   end
 
+  defp respond(socket, _boot, "/endless") do
+    :gen_tcp.send(socket, "HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\nunfinished")
+    Process.sleep(:infinity)
+  end
+
   defp respond(socket, boot, path) do
     count = if path == "/bump", do: Agent.get_and_update(:visits, &{&1 + 1, &1 + 1}, :infinity), else: 0
     {version, password} = {Hello.Greeting.release(), System.get_env("PASSWORD")}

@@ -3,9 +3,12 @@
 
 mod crashes;
 mod dead_host;
+mod exits;
 mod full_disk;
+mod hung_vm;
 mod long_command;
 mod lost_hosts;
+mod proxied;
 mod slow_host;
 
 use super::ContainerHosts;
@@ -29,6 +32,10 @@ pub enum Incident {
     LongCommand,
     /// A host's disk is full during a rollback, and when its VM dies.
     FullDisk,
+    /// A VM hangs, and is replaced by a restart, a deploy and a rollback.
+    HungVm,
+    /// An app stops slowly, has open requests, and is killed repeatedly.
+    Exits,
     /// All hosts are lost, and the cluster is restored from a backup.
     LostHosts,
 }
@@ -60,6 +67,8 @@ pub async fn play(
             Incident::BootCrash => crashes::deploy_boot_crash(hosts, &mut developer).await?,
             Incident::LongCommand => long_command::play(hosts, &mut developer).await?,
             Incident::FullDisk => full_disk::play(hosts, &mut developer).await?,
+            Incident::HungVm => hung_vm::play(hosts, &mut developer).await?,
+            Incident::Exits => exits::play(hosts, &mut developer).await?,
             Incident::LostHosts => lost_hosts::play(hosts, image, &mut developer).await?,
         });
     }

@@ -70,21 +70,30 @@ impl Disks {
         self.cluster.join(number.to_string())
     }
 
-    /// Gives an app's VMs the daemons' clock, because they check certificates, too. A daemon passes none of its
-    /// own variables on, so these are added to the ones that each host has stored for the app.
+    /// Gives an app's VMs the daemons' clock, because they check certificates, too.
     pub(super) fn set_clock_of(&self, app: &str) {
+        (1..=3).for_each(|number| self.add_variables(number, app, &self.clock));
+    }
+
+    /// The hosts share this machine's epmd, so of two VMs that boot with one name, the second would crash.
+    pub(super) fn separate_node_names_of(&self, app: &str) {
         for number in 1..=3 {
-            let path = self.node(number).join(format!("state/apps/{app}.variables"));
-            let mut stored: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
-            for variables in stored.as_object_mut().unwrap().values_mut() {
-                for (name, value) in &self.clock {
-                    variables["given"][name] = json!(value);
-                }
-                // They are not in the operator's file, so they must not count as a change of it.
-                variables["parsed"] = variables["written"].clone();
-            }
-            fs::write(path, stored.to_string()).unwrap();
+            self.add_variables(number, app, &[("RELEASE_NODE", format!("{app}_on_{number}"))]);
         }
+    }
+
+    /// A daemon passes none of its own variables on, so these are added to the ones that it has stored for the app.
+    fn add_variables(&self, number: u8, app: &str, added: &[(&str, String)]) {
+        let path = self.node(number).join(format!("state/apps/{app}.variables"));
+        let mut stored: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+        for variables in stored.as_object_mut().unwrap().values_mut() {
+            for (name, value) in added {
+                variables["given"][name] = json!(value);
+            }
+            // They are not in the operator's file, so they must not count as a change of it.
+            variables["parsed"] = variables["written"].clone();
+        }
+        fs::write(path, stored.to_string()).unwrap();
     }
 
     pub(super) fn start(&mut self, number: u8) {

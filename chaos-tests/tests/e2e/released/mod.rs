@@ -44,6 +44,7 @@ fn of_0_3_0(cluster: &str) -> Disks {
     let disks = Disks::unpack("0.3.0.tar.xz", cluster, "2026-12-29T08:00:00Z");
     disks.fill_in_shared_files("0.3.0.tar.xz", &[("0.2.0.tar.xz", "")]);
     disks.set_clock_of("choir");
+    disks.separate_node_names_of("hello");
     disks
 }
 

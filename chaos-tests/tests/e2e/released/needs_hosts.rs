@@ -34,6 +34,7 @@ fn of_0_4_0(cluster: &str) -> Disks {
     let disks = Disks::unpack("0.4.0.tar.xz", cluster, "2027-01-01T04:30:00Z");
     disks.fill_in_shared_files("0.4.0.tar.xz", &[("0.2.0.tar.xz", "0.2.0"), ("0.3.0.tar.xz", "0.3.0")]);
     disks.set_clock_of("choir");
+    disks.separate_node_names_of("hello");
     disks
 }
 

@@ -188,13 +188,14 @@ pub(super) fn instances_text(
     instances: &[v1::Instance],
     verbose: bool,
 ) -> String {
-    let mut table = table(&[header, "running", "permanent", "health", "condition"]);
+    let mut table = table(&[header, "running", "permanent", "state", "condition"]);
     for instance in instances {
         table.add_row([
             name_of(instance).to_owned(),
             running(instance),
             human::or_dash(&instance.permanent),
-            human::label(instance.health()),
+            // Daemons before 0.5.0 send no state.
+            if instance.state.is_empty() { human::label(instance.health()) } else { instance.state.clone() },
             instance.condition.clone(),
         ]);
     }
@@ -221,6 +222,7 @@ pub(super) fn instances_text(
 /// The running version, or the instance's state if it is not running.
 pub(super) fn running(instance: &v1::Instance) -> String {
     match instance.run_state() {
+        _ if matches!(instance.state.as_str(), "hung" | "booting") => instance.state.clone(),
         v1::RunState::Up => instance.running.clone(),
         v1::RunState::Down if instance.drained => "drained".to_owned(),
         other @ (v1::RunState::Unspecified | v1::RunState::Unknown | v1::RunState::Down) => {

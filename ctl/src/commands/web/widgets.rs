@@ -60,6 +60,12 @@ impl Badge {
     }
 
     pub(super) fn of_instance(instance: &v1::Instance, app: &v1::App) -> Self {
+        match instance.state.as_str() {
+            "hung" => return Self::new(Tone::Bad, "hung"),
+            "exited" => return Self::new(Tone::Bad, instance.exit_cause.clone()),
+            "booting" | "checking" => return Self::new(Tone::Busy, instance.state.clone()),
+            _ => {}
+        }
         match (instance.run_state(), instance.health()) {
             (v1::RunState::Down, _) if instance.drained => Self::new(Tone::Muted, "drained"),
             (v1::RunState::Down, _) if !app.running => Self::new(Tone::Muted, "stopped"),

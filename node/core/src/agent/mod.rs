@@ -11,6 +11,7 @@ pub mod work;
 
 use crate::Message;
 use crate::ids::AppName;
+use crate::instance::InstanceState;
 use crate::state::release::ReleaseId;
 use std::time::Duration;
 
@@ -35,8 +36,9 @@ pub enum Trouble {
     Health(Option<String>),
     /// The step that failed.
     Step(Option<String>),
-    /// The app stopped without relupd stopping it.
-    Crashed,
+    State(InstanceState),
+    /// relupd has replaced or stopped the instance, so its crashes no longer matter.
+    Replaced,
     /// The time until a step is retried.
     Retry(Option<Duration>),
 }

@@ -3,7 +3,6 @@
 use super::ContextError;
 use super::action::{Action, Attempt, Authority, Effect};
 use super::core::{CANNOT_OBSERVE, CANNOT_PLACE, CANNOT_START, Core, OBSERVE_EVERY};
-use super::decide::input::UNRESPONSIVE_AFTER;
 use super::ledger::{Trial, TrialProgress};
 use super::memory::{Announcement, Kind, Lingering};
 use crate::chain;
@@ -14,6 +13,7 @@ use crate::driver::{
     Running,
 };
 use crate::ids::BootNonce;
+use crate::instance::GRACE;
 use crate::spec::ServiceKind;
 use crate::state::Outcome;
 use crate::state::rollout::{Accident, Cause, TriedStrategy};
@@ -136,7 +136,7 @@ impl Core {
             self.memory.unknown_observations = self.memory.unknown_observations.saturating_add(1);
             let since = *self.memory.unknown_since.get_or_insert(began);
             self.backoff.failed(Kind::Observe, now);
-            if self.generation.is_some() && now.since(since) < UNRESPONSIVE_AFTER {
+            if self.generation.is_some() && now.since(since) < GRACE {
                 self.backoff.shorten(Kind::Observe, now + OBSERVE_AGAIN_WITH_ORDER);
             }
         } else {

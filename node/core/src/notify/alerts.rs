@@ -23,6 +23,7 @@ const OPERATOR_NOTICE: SignedDuration = SignedDuration::from_hours(30 * 24);
 pub struct HostReport {
     pub is_low_on_space: bool,
     pub crash_loops: BTreeSet<AppName>,
+    pub hung: BTreeSet<AppName>,
 }
 
 /// The problems at this moment.
@@ -58,7 +59,7 @@ pub fn current(
             let Some(instance) = instance else { continue };
             let is_down =
                 instance.observed.as_ref().is_some_and(|observed| observed.running == Running::Down);
-            if is_down || instance.healthy == Some(false) {
+            if is_down || instance.healthy == Some(false) || report.hung.contains(app.name()) {
                 alerts.insert(Alert::InstanceDown { app: app.name().clone(), node });
             }
             if report.crash_loops.contains(app.name()) {
@@ -136,7 +137,8 @@ mod tests {
         (instance.settled, instance.healthy) = (Some(samples::revision("0.1.0")), Some(false));
         let expiry = state.present(node).unwrap().certificates[0].not_after;
         let early = expiry - NODE_NOTICE;
-        let report = HostReport { is_low_on_space: true, crash_loops: [samples::app()].into() };
+        let report =
+            HostReport { is_low_on_space: true, crash_loops: [samples::app()].into(), hung: BTreeSet::new() };
         let down = Alert::InstanceDown { app: samples::app(), node };
         assert_eq!(
             current(&state, &[(node, report)].into(), early),

@@ -1,10 +1,11 @@
 //! Builds plans: ordered lists of node steps, each with its method, the reason for it, and its rollback strategies.
 
 use super::assessment::UNREACHABLE_AFTER;
-use super::method::{choose_method, overlapping, refuse_against_tls, rollback};
+use super::relups::{can_be_hot, refuse_against_tls};
 use crate::driver::{Condition, Method, Revision, Running};
 use crate::format::{Change, FactOrText};
 use crate::ids::{AppName, NodeId, ReleaseVersion, SettingsId};
+use crate::method::{SecondInstance, Situation, choose};
 use crate::spec::{AppSpec, MethodPolicy};
 use crate::state::ClusterState;
 use crate::state::app::{App, Instance};
@@ -274,17 +275,27 @@ fn step_to(state: &ClusterState, app: &App, node: NodeId, target: &Target<'_>) -
     let is_there = instance.settled.as_ref().is_some_and(|settled| settled.is_of(&target.release.id))
         && from.as_ref().is_some_and(|from| from.is_of(&target.release.id));
     let changes = changes(state, app, instance, from.as_ref(), target);
-    let (method, because) = match (&from, changes) {
-        (Some(_), Some(change)) => change,
+    let restart = Situation::of_restart(app, from.as_ref().map(|from| from.settings), &target.spec);
+    let (mut situation, because) = match (&from, changes) {
+        // The policy applies to new code, and not to new settings.
+        (Some(_), Some((needed, because))) => {
+            (Situation { policy: MethodPolicy::Auto, can_be_hot: needed == Method::Hot, ..restart }, because)
+        }
         _ if is_there => return None,
-        _ => choose_method(state, app, from.as_ref(), target.release),
+        _ => {
+            let (can_be_hot, because) = can_be_hot(state, app, from.as_ref(), target.release);
+            (Situation { policy: app.spec.upgrade.method, can_be_hot, ..restart }, because)
+        }
     };
     // Both instances would run in the directory whose links change.
     let relinks = from.as_ref().is_some_and(|from| {
         from.is_of(&target.release.id) && changed_paths(state, app, from, target).is_some()
     });
-    let method =
-        if relinks { method } else { overlapping(app, from.as_ref(), &target.spec, (method, &because)) };
+    // No setting is named if those of the running VM are unknown.
+    if relinks || matches!(&because, Because::Settings { names } if names.is_empty()) {
+        situation.second_instance = SecondInstance::NotAllowed;
+    }
+    let method = choose(&situation.with_usable_vm(because != Because::Adopted)).method();
     Some(step(app, node, from, method, because))
 }
 
@@ -294,7 +305,7 @@ fn restart_of(state: &ClusterState, app: &App, node: NodeId, target: &Target<'_>
     let from = comes_from(state, app, instance).filter(|from| from.is_of(&target.release.id))?;
     // A restart reuses the committed settings, not those in the spec.
     let again = app.spec_with(app.current.as_ref()?.settings);
-    let method = overlapping(app, Some(&from), &again, (Method::Restart, &Because::Ordered));
+    let method = choose(&Situation::of_restart(app, Some(from.settings), &again)).method();
     Some(step(app, node, Some(from), method, Because::Ordered))
 }
 
@@ -304,7 +315,7 @@ fn step(app: &App, node: NodeId, from: Option<RevisionId>, method: Method, becau
         from,
         method,
         because: FactOrText::Fact(because),
-        rollback: rollback(app, method),
+        rollback: choose(&Situation::of_rollback(method, app.spec.is_behind_proxy())).rollback_strategies(),
         canary: false,
         skip: None,
     }

@@ -75,7 +75,7 @@ const SETTINGS: [&str; 6] = ["name", "release", "root", "user", "driver", "keep"
 
 pub(crate) const DEFAULT_STOP_GRACE: Duration = Duration::from_secs(30);
 
-/// `TimeoutStopSec` of the packaged app unit, after which systemd kills the app.
+/// systemd's default `TimeoutStopSec`. An adopted unit keeps its own way to stop, and so this limit.
 const UNIT_STOP_TIMEOUT: Duration = Duration::from_secs(90);
 
 impl AppSpec {
@@ -120,7 +120,8 @@ impl AppSpec {
             let (app, names) = (&self.name, names.join(", "));
             format!("`[environment]` has no effect with `kind = \"systemd\"`; set {names} in /etc/relupd/apps/{app}.env on each host")
         });
-        let grace = (self.stop_grace > UNIT_STOP_TIMEOUT).then(|| {
+        let is_adopted = *unit != format!("relupd-app@{}.service", self.name);
+        let grace = (is_adopted && self.stop_grace > UNIT_STOP_TIMEOUT).then(|| {
             format!("systemd kills the app before `stop_grace` expires, unless TimeoutStopSec of {unit} is at least as long")
         });
         environment.into_iter().chain(grace).collect()

@@ -41,6 +41,7 @@ const KEYS: &[Key] = &[
     ("`[proxy]`", Change::Proxy.since(), |spec| spec.proxy.is_some()),
     ("`upgrade.after_load`", Change::AfterLoad.since(), |spec| spec.upgrade.hot.after_load.is_some()),
     ("`upgrade.canary_bake`", Change::CanaryBake.since(), |spec| spec.upgrade.canary_bake.is_some()),
+    ("`upgrade.hold_drain`", Change::HoldDrain.since(), |spec| spec.upgrade.hold_drain.is_some()),
     ("`upgrade.already_unhealthy`", Format::OF_0_4, |spec| spec.upgrade.explicit.already_unhealthy),
     ("`upgrade.unreachable`", Format::OF_0_4, |spec| spec.upgrade.explicit.unreachable),
     ("`upgrade.old_code`", Format::OF_0_4, |spec| spec.upgrade.explicit.old_code),
@@ -133,6 +134,7 @@ mod tests {
         (13, "proxy.ports = [4000]"),
         (13, "upgrade.after_load.eval = 'ok'"),
         (13, "upgrade.canary_bake = '1s'"),
+        (14, "upgrade.hold_drain = '1s'"),
     ];
 
     fn spec(lines: &str) -> Option<AppSpec> {

@@ -162,7 +162,7 @@ pub(super) fn listen(root: &mut Section<'_, '_>) -> Option<Listen> {
 pub(super) fn overlap(upgrade: &mut Section<'_, '_>) -> Option<Overlap> {
     let overlaps = upgrade.choice("restart", &[("stop", false), ("overlap", true)], false);
     if !overlaps && upgrade.has("drain") {
-        upgrade.reject("drain", "allowed only with `restart = \"overlap\"`");
+        upgrade.reject("drain", "allowed only with `restart = \"overlap\"`; a hold uses `hold_drain`");
     }
     let drain = upgrade.duration("drain", NOT_NEGATIVE, DEFAULT_DRAIN);
     overlaps.then_some(Overlap { drain })

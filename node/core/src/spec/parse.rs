@@ -356,6 +356,7 @@ fn upgrade(root: &mut Section<'_, '_>) -> UpgradePolicy {
     if unhealthy_key == "already_sick" && section.string("already_unhealthy").is_some() {
         section.reject("already_unhealthy", "same as `already_sick`; remove one of them");
     }
+    let has_hold_drain = section.has("hold_drain");
     let has_canary_bake = section.has("canary_bake");
     let policy = UpgradePolicy {
         method: section.choice("method", &methods, MethodPolicy::Auto),
@@ -368,6 +369,7 @@ fn upgrade(root: &mut Section<'_, '_>) -> UpgradePolicy {
         max_in_flight: section.integer("max_in_flight", 1..=MAX_NODES, 1),
         max_unavailable: section.integer("max_unavailable", 0..=MAX_NODES, 0),
         bake: section.duration("bake", NOT_NEGATIVE, 30 * SECOND),
+        hold_drain: has_hold_drain.then_some(section.duration("hold_drain", NOT_NEGATIVE, Duration::ZERO)),
         canary_bake: has_canary_bake.then_some(section.duration("canary_bake", NOT_NEGATIVE, 30 * SECOND)),
         permanent: section.choice(
             "permanent",

@@ -78,6 +78,7 @@ fn two_lines_are_enough() {
             max_unavailable: 0,
             bake: Duration::from_secs(30),
             canary_bake: None,
+            hold_drain: None,
             permanent: Permanent::AtEnd,
             on_failure: OnFailure::Revert,
             already_unhealthy: AlreadyUnhealthy::Refuse,
@@ -145,12 +146,13 @@ fn warns_of_a_setting_in_the_wrong_section() {
 
 #[test]
 fn warns_of_a_stop_grace_that_systemd_cuts_short() {
-    let warnings = |grace| {
-        let service = format!("[service]\nkind = \"systemd\"\nstop_grace = \"{grace}\"");
+    let warnings = |unit, grace| {
+        let service = format!("[service]\nkind = \"systemd\"\n{unit}\nstop_grace = \"{grace}\"");
         parse(&format!("{SMALLEST}{service}")).unwrap().ignored_settings()
     };
-    assert_eq!(warnings("5s"), Vec::<String>::new());
-    let long = warnings("2m");
+    assert_eq!(warnings("unit = 'web.service'", "5s"), Vec::<String>::new());
+    assert_eq!(warnings("", "2m"), Vec::<String>::new());
+    let long = warnings("unit = 'web.service'", "2m");
     assert!(matches!(&long[..], [one] if one.contains("TimeoutStopSec")), "{long:?}");
 }
 

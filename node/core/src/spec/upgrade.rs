@@ -27,6 +27,9 @@ pub struct UpgradePolicy {
     /// Replaces `bake` for the canary. Since format 13.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub canary_bake: Option<Duration>,
+    /// Since format 14.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hold_drain: Option<Duration>,
     pub permanent: Permanent,
     /// What to do when a node fails.
     pub on_failure: OnFailure,
@@ -59,6 +62,12 @@ pub struct UpgradePolicy {
 }
 
 impl UpgradePolicy {
+    /// How long an instance may take to finish its requests while the proxy holds new ones.
+    #[must_use]
+    pub fn hold_drain(&self) -> Duration {
+        self.hold_drain.unwrap_or(Duration::from_secs(10))
+    }
+
     #[must_use]
     pub fn longest_bake(&self) -> Duration {
         self.bake.max(self.canary_bake.unwrap_or_default())

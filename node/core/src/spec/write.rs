@@ -187,6 +187,7 @@ fn upgrade(policy: &UpgradePolicy) -> Table {
     set(&mut table, "max_in_flight", policy.max_in_flight);
     set(&mut table, "max_unavailable", policy.max_unavailable);
     set(&mut table, "bake", duration(policy.bake));
+    set_some(&mut table, "hold_drain", policy.hold_drain.map(duration));
     set_some(&mut table, "canary_bake", policy.canary_bake.map(duration));
     set(&mut table, "permanent", word(policy.permanent));
     set(&mut table, "on_failure", word(policy.on_failure));

@@ -57,6 +57,29 @@ impl fmt::Display for BeforeStopFailure<'_> {
     }
 }
 
+/// An instance was stopped before it had finished its work. It is stored like a [`BeforeStopFailure`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ForcedStop<'a>(pub &'a str);
+
+impl<'a> ForcedStop<'a> {
+    /// This must never be reworded.
+    const PREFIX: &'static str = "forced to stop: ";
+
+    /// Returns `None` for any other incident.
+    #[must_use]
+    pub fn parse(incident: &'a Incident) -> Option<Self> {
+        match incident {
+            Incident::Unhealthy { why } => why.strip_prefix(Self::PREFIX).map(Self),
+            Incident::Dumped { .. } => None,
+        }
+    }
+
+    #[must_use]
+    pub fn incident(self) -> Incident {
+        Incident::Unhealthy { why: format!("{}{}", Self::PREFIX, self.0) }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

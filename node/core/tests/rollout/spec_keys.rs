@@ -86,7 +86,7 @@ const KEYS: &[(&str, &str, &str, Effect)] = &[
 ];
 
 /// Keys that no driver reads. They select the app or its nodes, or are read from the spec that the rollout stores.
-const OF_THE_CLUSTER: [&str; 22] = [
+const OF_THE_CLUSTER: [&str; 23] = [
     "name",
     "nodes.labels",
     "upgrade.already_unhealthy",
@@ -95,6 +95,7 @@ const OF_THE_CLUSTER: [&str; 22] = [
     "upgrade.canary_bake",
     "upgrade.drain",
     "upgrade.gates",
+    "upgrade.hold_drain",
     "upgrade.max_in_flight",
     "upgrade.max_unavailable",
     "upgrade.on_failure",

@@ -14,6 +14,7 @@ use relupd_core::driver::{
     RollbackStrategy, Transition,
 };
 use relupd_core::ids::{PlanId, ReleaseVersion, SettingsId};
+use relupd_core::instance::Contact;
 use relupd_core::slots::OldInstance;
 use relupd_core::spec::ResolvedSpec;
 use relupd_release::Digest;
@@ -199,6 +200,11 @@ pub trait Process: Send + Sync {
     async fn observe(&self) -> Result<Observation, DriverError>;
 
     fn liveness(&self) -> watch::Receiver<Liveness>;
+
+    /// It never changes for an app that the daemon cannot ping.
+    fn contact(&self) -> watch::Receiver<Contact> {
+        watch::Sender::default().subscribe()
+    }
 
     /// The settings that the running instance was started with.
     async fn started_with(&self) -> Result<SettingsId, DriverError>;

@@ -136,7 +136,12 @@ impl AppHooks {
     }
 
     /// A failed hook aborts only a restart, where the app can stay up. Otherwise the app is stopped anyway.
-    pub async fn before_stop(&self, service: &dyn Service, app: &str) -> Result<(), DriverError> {
+    pub async fn before_stop(
+        &self,
+        service: &dyn Service,
+        app: &str,
+        is_hung: bool,
+    ) -> Result<(), DriverError> {
         if self.hooks.before_stop.is_empty() || service.state(app).await? == ServiceState::Stopped {
             return Ok(());
         }
@@ -144,7 +149,8 @@ impl AppHooks {
         let trigger = self.step.borrow().trigger;
         match self.run(&self.hooks.before_stop, trigger.name()).await {
             Ok(()) => Ok(()),
-            Err(reason) if trigger == HookTrigger::Restart => {
+            // A hook that calls the app cannot succeed until the app is replaced.
+            Err(reason) if trigger == HookTrigger::Restart && !is_hung => {
                 let remedy = "fix the hook, then plan again";
                 Err(DriverError::refused("running the hook before_stop", Message::from_line(&reason), remedy))
             }
@@ -230,16 +236,16 @@ mod tests {
         };
         let hooks = Arc::new(hooks(directory.path(), "echo $1; exit 3"));
         let step = hooks.enter(HookTrigger::Restart);
-        hooks.before_stop(&service, "shop").await.expect("there is nothing to stop");
+        hooks.before_stop(&service, "shop", false).await.expect("there is nothing to stop");
         assert!(!hooks.is_pending());
         service.start(&sleep).await.expect("started");
-        let error = hooks.before_stop(&service, "shop").await.expect_err("it exits 3").to_string();
+        let error = hooks.before_stop(&service, "shop", false).await.expect_err("it exits 3").to_string();
         assert!(error.contains("exit status: 3: restart"), "{error}");
         assert!(hooks.is_pending(), "it may have done half of its work");
         drop(step);
         hooks.wait_for_step(false).await;
         let _step = hooks.enter(HookTrigger::Rollback);
-        hooks.before_stop(&service, "shop").await.expect("the rollback continues");
+        hooks.before_stop(&service, "shop", false).await.expect("the rollback continues");
         service.stop("shop", Duration::from_secs(5)).await.expect("stopped");
         for _ in 0..2 {
             hooks.after_start().await.expect("it runs once");

@@ -21,6 +21,7 @@ use relupd_core::Message;
 use relupd_core::driver::{
     Check, Condition, DriverError, Liveness, Measured, Method, Observation, Running, Transition,
 };
+use relupd_core::instance::Contact;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::ops::Deref;
@@ -99,6 +100,11 @@ impl Driver {
     #[must_use]
     pub fn liveness(&self) -> watch::Receiver<Liveness> {
         self.steps.process.liveness()
+    }
+
+    #[must_use]
+    pub fn contact(&self) -> watch::Receiver<Contact> {
+        self.steps.process.contact()
     }
 
     pub async fn observe(&self) -> Result<Observation, DriverError> {

@@ -4,6 +4,7 @@
 //! through the service manager and reads the output. Units installed by older versions call these subcommands, so their
 //! names and arguments never change.
 
+pub mod back_off;
 pub mod environment;
 pub mod error;
 pub mod exec;

@@ -85,7 +85,7 @@ impl RestartDriver {
 
     pub(super) async fn halt(&self) -> Result<(), DriverError> {
         if let Some(hooks) = &self.settings.hooks {
-            hooks.before_stop(&*self.service, self.instance()).await?;
+            hooks.before_stop(&*self.service, self.instance(), false).await?;
         }
         self.service.stop(self.instance(), self.settings.stop_grace).await?;
         self.set_down();

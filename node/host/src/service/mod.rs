@@ -2,6 +2,7 @@
 //! daemon. Either way an app outlives the daemon.
 
 pub mod child;
+pub mod exits;
 pub mod foreign;
 pub mod job;
 pub mod logs;
@@ -16,6 +17,7 @@ pub use relupd_core::driver::ServiceError;
 
 use crate::redact::Redactor;
 use async_trait::async_trait;
+use exits::Exits;
 use job::{Job, JobError};
 use relupd_core::ids::{AppName, ReleaseVersion};
 use relupd_core::spec::ServiceKind;
@@ -103,6 +105,14 @@ pub trait Service: Send + Sync {
 
     /// Sends SIGTERM to the instance, waits for `grace`, then kills it and every process that it started.
     async fn stop(&self, instance: &str, grace: Duration) -> Result<(), ServiceError>;
+
+    /// Where this service records how the app's processes end.
+    fn exits(&self) -> Exits {
+        Exits::default()
+    }
+
+    /// Records the exits of an instance's processes that are not children of this daemon, while there can be any.
+    async fn watch_exits(&self, _instance: &str) {}
 
     /// Saves the settings that `version` runs with, before another version is tried with `planned`. systemd has nothing
     /// to save, because a spec never changes the unit.

@@ -21,4 +21,5 @@ pub use service::{Gossip, GossipError};
 pub use settings::{GenerationError, GossipSettings, raise_generation};
 pub use view::{
     AppGossip, DiskSpace, GossipPeer, GossipView, Libraries, NodeAddresses, NodeFacts, PeerLiveness,
+    StateGossip,
 };

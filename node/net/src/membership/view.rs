@@ -51,6 +51,26 @@ pub struct AppGossip {
     /// `None` if it is unknown. Older daemons neither send nor read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub libraries: Option<Libraries>,
+    /// Daemons before 0.5.0 neither send nor read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state: Option<StateGossip>,
+}
+
+/// An `InstanceState`. Its name is text, so that a newer daemon can send one that this one does not know.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StateGossip {
+    pub name: String,
+    pub since: jiff::Timestamp,
+    /// Why the instance has exited.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<String>,
+}
+
+impl StateGossip {
+    #[must_use]
+    pub fn is_hung(&self) -> bool {
+        self.name == "hung"
+    }
 }
 
 /// Whether a running app uses libraries that were replaced on its host.

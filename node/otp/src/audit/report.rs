@@ -2,9 +2,9 @@
 
 use super::sockets::{EPMD_PORT, ListeningSocket};
 use super::{Exposure, VmFacts, open_epmd, runtime};
-use crate::overlap::redirect::Firewall;
 use relupd_core::ids::AppName;
 use relupd_host::service::user;
+use relupd_host::traffic::redirect::Firewall;
 use relupd_proto::api::v1::{self, FindingKind, Reach};
 use std::io;
 use std::net::IpAddr;

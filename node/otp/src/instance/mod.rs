@@ -2,13 +2,12 @@
 
 mod boot_failure;
 pub(crate) mod files;
-pub(crate) mod slots;
+pub(crate) mod linked;
 
 use crate::error::{Result, from_link};
 use crate::link::LinkError;
 use crate::observe::classify::VmState;
 use crate::observe::observer::Observer;
-use crate::overlap::traffic::Traffic;
 use crate::root::release_root::ReleaseRoot;
 use crate::settings::ErlangSettings;
 use crate::vm::VmClient;
@@ -22,8 +21,8 @@ use relupd_host::service::foreign::{self, ForeignProcess};
 use relupd_host::service::{Launch, PreviousLaunch, Service, ServiceState};
 use relupd_host::settings::app::AppSettings;
 use relupd_host::settings::start::SETTINGS;
+use relupd_host::traffic::{SlotRecord, Traffic};
 use relupd_host::variables::START_VARIABLES;
-use slots::SlotRecord;
 use std::ffi::OsStr;
 use std::path::Path;
 use std::sync::Arc;
@@ -148,11 +147,14 @@ impl AppInstance {
             tokio::select! {
                 connected = &mut waiting => return connected.map_err(|error| from_link(what, error)),
                 _ = poll.tick() => {
-                    if self.service.state(self.settings.app.as_str()).await? == ServiceState::Stopped {
+                    let state = self.service.state(self.settings.app.as_str()).await?;
+                    let ServiceState::Running { pid, .. } = state else {
+                        self.vm.link.no_process();
                         let output = self.service.last_output(self.settings.app.as_str()).await;
                         let reason = boot_failure::explain(&output, mode);
                         return Err(DriverError::Failed { what, reason });
-                    }
+                    };
+                    self.vm.link.awaits(pid);
                 }
             }
         }
@@ -180,17 +182,16 @@ impl AppInstance {
 
     /// Stops the app and waits for the link to disconnect.
     pub(crate) async fn halt(&self) -> Result<()> {
+        let slot = self.slots.record.current();
         if let Some(hooks) = &self.settings.hooks {
-            hooks.before_stop(&*self.service, self.settings.app.as_str()).await?;
+            let is_hung = self.vm.link.contact_of(slot).has_spent_grace();
+            hooks.before_stop(&*self.service, self.settings.app.as_str(), is_hung).await?;
         }
-        let _closed = self.traffic.close(self.slots.record.current()).await;
-        self.service.stop(self.settings.app.as_str(), self.settings.stop_grace).await?;
-        if let Some(found) = self.unmanaged_vm().await? {
-            self.stop_process("stop", &found).await?;
-        }
-        self.vm.link.no_process();
-        self.vm.link.disconnected().await;
-        Ok(())
+        let stop_unmanaged = async {
+            let Some(found) = self.unmanaged_vm().await? else { return Ok(()) };
+            self.stop_process("stop", &found).await
+        };
+        self.traffic.stop(slot, stop_unmanaged).await
     }
 
     /// A VM that relupd started in the current slot, but that the service manager does not know. It may run in

@@ -60,7 +60,7 @@ pub(super) fn open_socket(record: &SlotsFile) -> Result<Option<OwnedFd>, LaunchE
 
 /// If `is_shared`, the app's other instance may be listening on the address. Otherwise the address must be free, even
 /// of another app that runs as the same user.
-pub(crate) fn listen(address: SocketAddr, is_shared: bool) -> io::Result<Socket> {
+fn listen(address: SocketAddr, is_shared: bool) -> io::Result<Socket> {
     let bound = |is_shared| {
         let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
         socket.set_reuse_address(true)?;

@@ -3,6 +3,7 @@
 use super::failure::FailureKind;
 use relupd_core::driver::Liveness;
 use relupd_core::ids::BootNonce;
+use relupd_core::instance::Contact;
 use relupd_core::slots::Slot;
 use relupd_release::terms::Term;
 use std::collections::BTreeMap;
@@ -47,6 +48,7 @@ pub(crate) struct VmRequest {
 #[derive(Clone, Debug)]
 pub(crate) struct VmConnection {
     pub boot_nonce: BootNonce,
+    pub pid: u32,
     pub requests: mpsc::Sender<VmRequest>,
     /// The versions of the loaded applications when the VM connected.
     pub applications: BTreeMap<String, String>,
@@ -55,22 +57,48 @@ pub(crate) struct VmConnection {
 #[derive(Debug)]
 pub(crate) struct Vms {
     pub(super) current: Slot,
-    pub(super) each: [(Option<VmConnection>, Liveness); 2],
+    pub(super) each: [SlotVm; 2],
 }
 
-/// Holds the [`Vms`], and publishes the current VM's liveness whenever it changes.
+#[derive(Debug)]
+pub(super) struct SlotVm {
+    pub(super) connection: Option<VmConnection>,
+    pub(super) liveness: Liveness,
+    /// The process in this slot, even if it is not connected.
+    pub(super) pid: Option<u32>,
+    pub(super) contact: Contact,
+}
+
+impl SlotVm {
+    pub(super) const fn unconnected(liveness: Liveness) -> Self {
+        Self { connection: None, liveness, pid: None, contact: Contact::Normal }
+    }
+
+    pub(super) fn connected(connection: VmConnection) -> Self {
+        Self {
+            liveness: Liveness::Up { boot_nonce: connection.boot_nonce.clone() },
+            pid: Some(connection.pid),
+            connection: Some(connection),
+            contact: Contact::Normal,
+        }
+    }
+}
+
+/// Holds the [`Vms`], and publishes the current VM's liveness and contact whenever they change.
 #[derive(Clone, Debug)]
 pub(crate) struct VmRegistry {
     pub(crate) vms: watch::Sender<Vms>,
     pub(super) liveness: watch::Sender<Liveness>,
+    pub(super) contact: watch::Sender<Contact>,
 }
 
 impl VmRegistry {
     pub(super) fn change(&self, change: impl FnOnce(&mut Vms)) {
         self.vms.send_modify(|vms| {
             change(vms);
-            let (_, now) = vms.current.of(&vms.each);
-            self.liveness.send_if_modified(|known| std::mem::replace(known, now.clone()) != *now);
+            let SlotVm { liveness, contact, .. } = vms.current.of(&vms.each);
+            self.contact.send_if_modified(|known| std::mem::replace(known, *contact) != *contact);
+            self.liveness.send_if_modified(|known| std::mem::replace(known, liveness.clone()) != *liveness);
         });
     }
 }
@@ -80,3 +108,6 @@ pub(crate) fn name_of(request: &Term) -> String {
     let tag = request.as_atom().or_else(|| request.as_tuple()?.first()?.as_atom());
     tag.unwrap_or("something").to_owned()
 }
+
+/// An older link answers this request with an error, which serves just as well.
+pub(super) const PING: &str = "ping";

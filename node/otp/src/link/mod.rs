@@ -4,12 +4,14 @@
 mod connections;
 mod failure;
 mod socket;
+mod watchdog;
 
 pub use connections::LinkError;
-use connections::{VmConnection, VmRegistry, VmRequest, Vms, name_of};
+use connections::{SlotVm, VmConnection, VmRegistry, VmRequest, Vms, name_of};
 pub use failure::FailureKind;
 use relupd_core::driver::Liveness;
 use relupd_core::ids::BootNonce;
+use relupd_core::instance::Contact;
 use relupd_core::slots::Slot;
 use relupd_host::redact::Redactor;
 use relupd_release::terms::Term;
@@ -22,6 +24,7 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
+use watchdog::Watchdog;
 
 const END_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -40,9 +43,12 @@ impl Link {
     /// Listens for the VMs of an app that runs as `uid`. The directory must be writable only by relupd: any process
     /// that can create a socket there can impersonate the daemon.
     pub fn listen(sockets: &[(Slot, PathBuf)], uid: u32) -> Result<Self, LinkError> {
-        let vms = Vms { current: Slot::A, each: Slot::BOTH.map(|_| (None, Liveness::Unknown)) };
-        let board =
-            VmRegistry { vms: watch::Sender::new(vms), liveness: watch::Sender::new(Liveness::Unknown) };
+        let vms = Vms { current: Slot::A, each: Slot::BOTH.map(|_| SlotVm::unconnected(Liveness::Unknown)) };
+        let board = VmRegistry {
+            vms: watch::Sender::new(vms),
+            liveness: watch::Sender::new(Liveness::Unknown),
+            contact: watch::Sender::default(),
+        };
         let closed = CancellationToken::new();
         let _open = Arc::new(closed.clone().drop_guard());
         let uid = Arc::new(AtomicU32::new(uid));
@@ -56,6 +62,9 @@ impl Link {
                 closed: closed.clone(),
             };
             tokio::spawn(closed.clone().run_until_cancelled_owned(acceptor.accept(listener)));
+            let watchdog =
+                Watchdog { slot: *slot, board: board.clone(), record: path.with_extension("silent") };
+            tokio::spawn(closed.clone().run_until_cancelled_owned(watchdog.run()));
         }
         Ok(Self { board, pinned: None, uid, redactor: Redactor::default(), _open })
     }
@@ -77,7 +86,7 @@ impl Link {
     }
 
     fn connection<'v>(&self, vms: &'v Vms) -> Option<&'v VmConnection> {
-        self.pinned.unwrap_or(vms.current).of(&vms.each).0.as_ref()
+        self.pinned.unwrap_or(vms.current).of(&vms.each).connection.as_ref()
     }
 
     /// A clone that does not keep the socket open.
@@ -101,7 +110,28 @@ impl Link {
     }
 
     pub(crate) fn liveness_of(&self, slot: Slot) -> Liveness {
-        slot.of(&self.board.vms.borrow().each).1.clone()
+        slot.of(&self.board.vms.borrow().each).liveness.clone()
+    }
+
+    /// Reports each change of the contact with the current VM.
+    pub(crate) fn contact(&self) -> watch::Receiver<Contact> {
+        self.board.contact.subscribe()
+    }
+
+    pub(crate) fn contact_of(&self, slot: Slot) -> Contact {
+        slot.of(&self.board.vms.borrow().each).contact
+    }
+
+    /// Call this when the service manager reports a process that has not connected.
+    pub(crate) fn awaits(&self, pid: u32) {
+        let slot = self.slot();
+        self.board.change(|vms| {
+            let vm = &mut vms.each[slot as usize];
+            if vm.connection.is_none() && vm.pid != Some(pid) {
+                vm.pid = Some(pid);
+                vm.contact = Contact::Awaited;
+            }
+        });
     }
 
     #[must_use]
@@ -117,8 +147,9 @@ impl Link {
     pub fn no_process(&self) {
         let slot = self.slot();
         self.board.change(|vms| {
-            if let (_, liveness @ Liveness::Unknown) = &mut vms.each[slot as usize] {
-                *liveness = Liveness::Down;
+            let vm = &mut vms.each[slot as usize];
+            if vm.connection.is_none() {
+                *vm = SlotVm::unconnected(Liveness::Down);
             }
         });
     }
@@ -148,12 +179,16 @@ impl Link {
         let name = name_of(&term);
         fail_point::step("ask", &name).await;
         let connection = self.connection(&self.board.vms.borrow()).cloned().ok_or(LinkError::Absent)?;
+        let time_left = self.contact_of(self.slot()).time_left(limit);
+        if time_left.is_zero() {
+            return Err(LinkError::TimedOut(limit));
+        }
         let (answer, answered) = oneshot::channel();
         let asked = async {
             connection.requests.send(VmRequest { term, answer }).await.map_err(|_| LinkError::Gone)?;
             answered.await.map_err(|_| LinkError::Gone)?
         };
-        let answer = timeout(limit, asked).await.map_err(|_| LinkError::TimedOut(limit))?;
+        let answer = timeout(time_left, asked).await.map_err(|_| LinkError::TimedOut(limit))?;
         fail_point::step("answered", &name).await;
         // A crash reason may contain the entire state of a process.
         let mask = |text: &str| self.redactor.mask(text);

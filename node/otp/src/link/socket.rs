@@ -1,6 +1,6 @@
 //! The link's socket: accepts the app's VM, and carries requests and answers in frames.
 
-use super::connections::{LinkError, VmConnection, VmRegistry, VmRequest, name_of};
+use super::connections::{LinkError, PING, SlotVm, VmConnection, VmRegistry, VmRequest, name_of};
 use super::failure::FailureKind;
 use crate::vm::answers::{LinkVersion, VmDescription, as_text};
 use bytes::Bytes;
@@ -112,13 +112,13 @@ impl Acceptor {
         let (requests, received) = mpsc::channel(16);
         let connection = VmConnection {
             boot_nonce: facts.boot_nonce.clone(),
+            pid: facts.os_pid,
             requests: requests.clone(),
             applications: facts.applications,
         };
         let (slot, boot_nonce) = (self.slot, facts.boot_nonce);
         info!(%boot_nonce, os_pid = facts.os_pid, life = %slot, "link: VM connected");
-        let up = Liveness::Up { boot_nonce: boot_nonce.clone() };
-        self.board.change(|vms| vms.each[slot as usize] = (Some(connection), up));
+        self.board.change(|vms| vms.each[slot as usize] = SlotVm::connected(connection));
 
         let end = exchange(frames, received, facts.link).await;
 
@@ -126,10 +126,10 @@ impl Acceptor {
         let mine = |connection: &VmConnection| connection.requests.same_channel(&requests);
         self.board.change(|vms| {
             let vm = &mut vms.each[slot as usize];
-            if vm.0.as_ref().is_some_and(mine) {
+            if vm.connection.as_ref().is_some_and(mine) {
                 let (liveness, reason) = end.meaning();
                 info!(%boot_nonce, reason, life = %slot, "link: VM disconnected");
-                *vm = (None, liveness);
+                *vm = SlotVm::unconnected(liveness);
             }
         });
     }
@@ -198,7 +198,7 @@ async fn exchange(
                 Some(Ok(frame)) => match reply(&frame) {
                     Some((number, answer)) => {
                         if let Some(request) = pending.remove(&number) {
-                            if fail_point::loses(&request.name) {
+                            if request.name != PING && fail_point::loses(&request.name) {
                                 return End::ByVm("response lost");
                             }
                             // The caller may have stopped waiting.

@@ -99,6 +99,7 @@ impl Observer {
                 VmState::None
             }
             ServiceState::Running { pid, .. } => {
+                self.vm.link.awaits(pid);
                 VmState::Silent { reason: format!("process {pid} is running, but its VM has not connected") }
             }
         })

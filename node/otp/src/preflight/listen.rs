@@ -1,7 +1,6 @@
 //! `host-setup` and `second-slot`: the host lets the next instance receive clients at its `listen.address`.
 
 use crate::error::Result;
-use crate::overlap::redirect::permit::Permit;
 use crate::settings::ErlangSettings;
 use relupd_core::chain;
 use relupd_core::checks::CheckName;
@@ -11,6 +10,7 @@ use relupd_core::spec::{ListenBy, Listening};
 use relupd_host::driver::checks::{check, failed};
 use relupd_host::service::Service;
 use relupd_host::settings::start::StartSettings;
+use relupd_host::traffic::redirect::permit::Permit;
 use std::path::Path;
 
 const FIRST_OPEN_PORT: &str = "/proc/sys/net/ipv4/ip_unprivileged_port_start";

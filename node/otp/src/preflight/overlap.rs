@@ -3,7 +3,6 @@
 use super::data::INSPECT_TIMEOUT;
 use crate::audit::sockets::ListeningSocket;
 use crate::error::{Result, from_link};
-use crate::instance::slots::SlotRecord;
 use crate::launcher::distribution::LOOPBACK;
 use crate::launcher::managed::ADDRESS_FLAG;
 use crate::link::LinkError;
@@ -19,6 +18,7 @@ use relupd_core::slots::Slot;
 use relupd_core::spec::ListenBy;
 use relupd_host::driver::checks::{check, failed, warning};
 use relupd_host::service::{Service, ServiceState};
+use relupd_host::traffic::SlotRecord;
 use socket2::{Domain, Socket, Type};
 use std::fs;
 use std::io::{self, ErrorKind};

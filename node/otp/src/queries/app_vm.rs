@@ -6,7 +6,6 @@ use crate::error::Result;
 use crate::launcher::inspect::ProcessFacts;
 use crate::launcher::managed::ADDRESS_FLAG;
 use crate::link::{FailureKind, Link, LinkError};
-use crate::overlap::steering::Steering;
 use crate::settings::ErlangSettings;
 use crate::vm::VmClient;
 use crate::vm::answers::{as_name, named, parse_list};
@@ -18,6 +17,7 @@ use relupd_core::slots::Slot;
 use relupd_core::{Message, chain, message};
 use relupd_host::service::job::Job;
 use relupd_host::service::{Service, ServiceState, process};
+use relupd_host::traffic::Traffic;
 use relupd_release::terms::Term;
 use std::ffi::OsString;
 use std::net::IpAddr;
@@ -58,10 +58,10 @@ impl AppVm {
         settings: &ErlangSettings,
         link: &Link,
         service: Arc<dyn Service>,
-        steering: &Steering,
+        traffic: &Traffic,
     ) -> Self {
         let (app, root, relupd) = (settings.app.clone(), settings.root.clone(), settings.relupd.clone());
-        let redirect_failure = steering.redirect_failure.subscribe();
+        let redirect_failure = traffic.kernel.redirect_failure();
         Self {
             app,
             root,

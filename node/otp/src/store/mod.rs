@@ -3,7 +3,6 @@
 mod remove;
 
 use crate::error::{Result, from_link};
-use crate::instance::slots::SlotRecord;
 use crate::observe::digests::ModuleDigests;
 use crate::observe::observer::Observer;
 use crate::root::assets;
@@ -22,6 +21,7 @@ use relupd_host::driver::backend::{ReleaseFiles as _, ReleaseStore, StagedReleas
 use relupd_host::driver::removal::{MARKER, Removal, marker};
 use relupd_host::files::{AtPath as _, blocking, read_optional};
 use relupd_host::settings::app::AppSettings;
+use relupd_host::traffic::SlotRecord;
 use relupd_release::rel::Rel;
 use relupd_release::{Digest, Manifest};
 use relupd_sys::durable;

@@ -58,10 +58,9 @@ impl Placer {
     pub(crate) async fn remove_release(&self, version: &ReleaseVersion, manifest: Digest) -> Result<Removal> {
         // A VM may have run hundreds of releases, so this comes before the observation, which costs far more.
         if self.vm.link.boot_nonce().is_some() {
-            match tokio::time::timeout(self.settings.timeouts.observe, self.vm.facts()).await {
-                Ok(Ok(facts)) if facts.may_have_run(version.as_str()) => return Ok(Removal::InUse),
-                Ok(Ok(_)) => {}
-                Ok(Err(_)) | Err(_) => return Ok(Removal::Later),
+            let Ok(facts) = self.vm.facts().await else { return Ok(Removal::Later) };
+            if facts.may_have_run(version.as_str()) {
+                return Ok(Removal::InUse);
             }
         }
         // Only the current instance is queried, and the other one of an overlap has run releases of its own.

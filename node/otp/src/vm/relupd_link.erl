@@ -315,6 +315,8 @@ query(releases) ->
         true -> relupd_releases:of_host();
         false -> []
     end;
+query(ping) ->
+    pong;
 query({check_install, Version}) ->
     relupd_releases:restore(),
     case release_handler:check_install_release(Version) of

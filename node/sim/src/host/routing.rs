@@ -46,7 +46,13 @@ impl HostState {
         let has_been_healthy = (*serving.of(&vms) != Liveness::Unknown)
             .then_some(matches!(process, ProcessState::Up(vm) if vm.has_passed));
         let stopping = self.proxy.stopping.values().next_back().copied();
-        let instances = Instances { serving, vms, stopping, is_direct: false };
+        let instances = Instances {
+            serving,
+            vms,
+            contact: relupd_core::instance::Contact::Normal,
+            stopping,
+            is_direct: false,
+        };
         self.proxy.decide(&instances, has_been_healthy, self.now);
     }
 }

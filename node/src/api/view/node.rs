@@ -7,13 +7,14 @@ use crate::upgrade::{DaemonReport, InstallPhase, Progress};
 use relupd_core::driver::{Condition, Observation, Revision, Running};
 use relupd_core::format::FactOrText;
 use relupd_core::ids::{AppName, NodeId};
+use relupd_core::instance::InstanceState;
 use relupd_core::spec::to_toml_in;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::{App, Assignment, Instance, Order};
 use relupd_core::state::event::EventDetail;
 use relupd_core::state::incident::BeforeStopFailure;
 use relupd_core::state::node::{Drain, NodeRecord};
-use relupd_net::membership::{GossipPeer, PeerLiveness};
+use relupd_net::membership::{GossipPeer, PeerLiveness, StateGossip};
 use relupd_proto::api::v1;
 use std::collections::BTreeMap;
 
@@ -141,7 +142,21 @@ fn instance(
         None if is_silent => ("unknown", "the node is unreachable"),
         None => condition(observed.map(|observed| &observed.condition)),
     };
+    let mut health = health(instance.healthy.filter(|_| !is_silent && !drained));
+    let gossiped = seen.gossip.members.get(&node).and_then(|member| member.apps.get(app)?.state.as_ref());
+    let state_name = match observed {
+        _ if is_silent => "unknown",
+        Some(observed) if observed.without_relupd().is_some() => "unmanaged",
+        _ => state_name(gossiped, run_state, health),
+    };
+    let gossiped = gossiped.filter(|gossiped| gossiped.name == state_name);
+    if gossiped.is_some_and(StateGossip::is_hung) {
+        health = v1::Health::Failed;
+    }
     v1::Instance {
+        state: state_name.to_owned(),
+        state_since: gossiped.map(|gossiped| time(gossiped.since)),
+        exit_cause: gossiped.and_then(|gossiped| gossiped.cause.clone()).unwrap_or_default(),
         app: app.to_string(),
         node_id: node.to_string(),
         node_name: node_name(state, node),
@@ -149,7 +164,7 @@ fn instance(
         permanent: optional(permanent.map(|permanent| &permanent.version)),
         run_state: run_state.into(),
         running: optional(running.map(|running| &running.version)),
-        health: health(instance.healthy.filter(|_| !is_silent && !drained)).into(),
+        health: health.into(),
         condition: condition.to_owned(),
         condition_detail: condition_detail.to_owned(),
         assignment: instance.assignment.as_ref().map(assignment).unwrap_or_default(),
@@ -162,6 +177,19 @@ fn instance(
             .map(relupd_core::words::old_instance)
             .unwrap_or_default(),
         replaced_libraries: super::libraries::replaced(seen, node, app),
+    }
+}
+
+/// Gossip can lag behind the log, and older daemons gossip no state. So a verdict in the log comes first, except for a
+/// hang, which the log cannot record.
+fn state_name(gossiped: Option<&StateGossip>, run_state: v1::RunState, health: v1::Health) -> &str {
+    match (gossiped, run_state, health) {
+        (Some(gossiped), ..) if gossiped.is_hung() => &gossiped.name,
+        (_, v1::RunState::Up, v1::Health::Healthy) => InstanceState::Healthy.name(),
+        (_, v1::RunState::Up, v1::Health::Failed) => InstanceState::Unhealthy.name(),
+        (Some(gossiped), ..) if gossiped.name != InstanceState::Healthy.name() => &gossiped.name,
+        (_, v1::RunState::Down, _) => InstanceState::Stopped.name(),
+        _ => InstanceState::Unknown.name(),
     }
 }
 

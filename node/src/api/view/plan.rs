@@ -2,12 +2,12 @@
 
 use super::release::restart_reason;
 use super::{node_name, node_names, settings, time};
-use crate::preflight::{PreflightAnswer, expected_method, is_hot_confirmed, unsafe_overlaps};
+use crate::preflight::{PreflightAnswer, expected_situation, is_hot_confirmed};
 use relupd_core::checks::CheckName;
 use relupd_core::driver::{Check, CheckResult, CheckStatus, Method, PlannedCheck, RollbackStrategy};
 use relupd_core::ids::{NodeId, ReleaseVersion, RolloutId};
-use relupd_core::rollout::hold::gap;
-use relupd_core::rollout::method::rollback;
+use relupd_core::method::{Choice, Situation, choose, overlap_risk};
+use relupd_core::rollout::gap::gap;
 use relupd_core::rollout::plan::drained;
 use relupd_core::route::hold_limit;
 use relupd_core::state::ClusterState;
@@ -37,13 +37,19 @@ pub(crate) fn plan(
             shown.because =
                 format!("the relup between {} and {} restarts the emulator", from.version, plan.to.version);
         }
-        let Some(answer) = answers.get(&one.node) else { return shown };
-        if let Some((app, checks)) = state.apps.get(&plan.app).zip(answer.as_ref().ok()) {
-            let reasons = unsafe_overlaps(app, plan, checks);
-            shown.hold_reason =
-                Message::join(reasons.iter().map(|line| Message::from_line(line)), "; ").line();
-            show_expected_method(&mut shown, app, expected_method(app, plan, one, checks), checks);
+        let answer = answers.get(&one.node);
+        if let Some(app) = state.apps.get(&plan.app)
+            && (answer.is_some() || app.basis == plan.basis)
+        {
+            let checks = answer.and_then(|answer| answer.as_deref().ok()).unwrap_or_default();
+            let choice = choose(&expected_situation(app, plan, one, checks));
+            if choice == Choice::Hold {
+                let risk = |check: &PlannedCheck| overlap_risk(&check.clone().into()).map(Message::from_line);
+                shown.hold_reason = Message::join(checks.iter().filter_map(risk), "; ").line();
+            }
+            show_expected_method(&mut shown, app, choice.method(), checks);
         }
+        let Some(answer) = answer else { return shown };
         let verdict = answer.iter().flatten().find_map(verdict).unwrap_or_default();
         let keeps_code = one.from.as_ref().is_some_and(|from| from.is_of(&plan.to.release()));
         let method_unknown = shown.method() == v1::Method::Hot && !keeps_code && !is_hot_confirmed(answer);
@@ -132,13 +138,15 @@ fn show_expected_method(shown: &mut v1::PlanStep, app: &App, expected: Method, c
     });
     match not_hot {
         Some(reason) => shown.because = reason,
-        None if shown.hold_reason.is_empty() => {
-            shown.because += "; cannot overlap because the app is not running"
-        }
+        None if shown.hold_reason.is_empty() => shown.because += "; the app is not running or not responding",
         None => {}
     }
     shown.set_method(method(expected));
-    shown.way_back = rollback(app, expected).into_iter().map(|found| strategy(found).into()).collect();
+    shown.way_back = choose(&Situation::of_rollback(expected, app.spec.is_behind_proxy()))
+        .rollback_strategies()
+        .into_iter()
+        .map(|found| strategy(found).into())
+        .collect();
 }
 
 fn task_names(app: &App) -> Vec<String> {

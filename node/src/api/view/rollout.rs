@@ -5,10 +5,13 @@ use super::plan::{check, method, version_or_nothing};
 use super::{node_name, node_names, optional, optional_node_name, settings, time};
 use relupd_core::checks::CheckName;
 use relupd_core::driver::{Check, CheckResult, Measured};
+use relupd_core::format::FactOrText;
 use relupd_core::ids::NodeId;
 use relupd_core::message::escaped;
 use relupd_core::spec::{AppSpec, root_on};
 use relupd_core::state::ClusterState;
+use relupd_core::state::event::EventDetail;
+use relupd_core::state::incident::ForcedStop;
 use relupd_core::state::rollout::{
     NodeProgress, Phase, PlanStep, Refusal, Rollout, Stage, Step, TriedStrategy, UnresolvedNode,
 };
@@ -27,7 +30,16 @@ pub(crate) fn rollout(state: &ClusterState, rollout: &Rollout) -> v1::Rollout {
         canary: place.canary,
         ..node(state, rollout, step)
     };
-    let nodes = steps.into_iter().zip(&rollout.plan.steps).map(shown).collect();
+    let mut nodes = Vec::from_iter(steps.into_iter().zip(&rollout.plan.steps).map(shown));
+    for (id, ForcedStop(what)) in forced_stops(state, rollout) {
+        if let Some(node) = nodes.iter_mut().find(|node| node.node_id == id.to_string()) {
+            node.warnings.push(v1::Finding {
+                gate: "stop".to_owned(),
+                text: what.to_owned(),
+                ..Default::default()
+            });
+        }
+    }
     v1::Rollout {
         summary: Some(summary(state, rollout)),
         revision: rollout.sequence,
@@ -38,6 +50,23 @@ pub(crate) fn rollout(state: &ClusterState, rollout: &Rollout) -> v1::Rollout {
         leaving: node_names(state, &rollout.plan.leaving),
         tasks: rollout.tasks.iter().map(|run| task_run(state, &rollout.spec, run)).collect(),
     }
+}
+
+/// Nodes report these as events of the app, so the rollout's own events show which ones belong to it.
+fn forced_stops<'s>(state: &'s ClusterState, rollout: &Rollout) -> Vec<(NodeId, ForcedStop<'s>)> {
+    let mut found = Vec::new();
+    let mut before_last_event = 0;
+    for event in state.events.iter().skip_while(|event| event.rollout != Some(rollout.id)) {
+        if event.rollout == Some(rollout.id) {
+            before_last_event = found.len();
+        } else if let FactOrText::Fact(EventDetail::Incident(incident)) = &event.what
+            && event.app.as_ref() == Some(&rollout.plan.app)
+        {
+            found.extend(event.node.zip(ForcedStop::parse(incident)));
+        }
+    }
+    found.truncate(before_last_event);
+    found
 }
 
 fn task_run(state: &ClusterState, spec: &AppSpec, run: &TaskRun) -> v1::TaskRun {

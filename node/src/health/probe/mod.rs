@@ -9,6 +9,7 @@ use relupd_host::service::job::JobError;
 use relupd_host::service::programs::ProgramRunner;
 use relupd_otp::queries::app_vm::AppVm;
 use relupd_release::saved::misleading;
+use relupd_sys::clock::monotonic;
 use reqwest::header::{HeaderMap, HeaderName, LOCATION};
 use reqwest::{Client, StatusCode};
 use std::borrow::Cow;
@@ -44,10 +45,10 @@ pub struct Listener {
 }
 
 impl Listener {
-    pub(super) fn as_check(&self) -> HealthCheck {
+    pub(super) fn as_check(&self, timeout: Duration) -> HealthCheck {
         let name = if self.listening.by == ListenBy::Proxy { "[proxy]" } else { "[listen]" };
         let probe = Probe::Tcp { address: self.address().to_string() };
-        HealthCheck { name: name.to_owned(), timeout: Duration::from_secs(5), probe }
+        HealthCheck { name: name.to_owned(), timeout, probe }
     }
 
     fn address(&self) -> std::net::SocketAddr {
@@ -73,13 +74,6 @@ impl Listener {
 impl fmt::Debug for Listener {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.address().fmt(f)
-    }
-}
-
-impl From<Listener> for PreparedCheck {
-    fn from(listener: Listener) -> Self {
-        let HealthCheck { name, timeout, .. } = listener.as_check();
-        Self { name, timeout, kind: Kind::Listens(listener) }
     }
 }
 
@@ -132,6 +126,10 @@ enum Mismatch {
 }
 
 impl PreparedCheck {
+    pub(super) fn of_listener(listener: Listener, timeout: Duration) -> Self {
+        Self { name: listener.as_check(timeout).name, timeout, kind: Kind::Listens(listener) }
+    }
+
     /// Fails if the check cannot run at all.
     pub fn new(check: &HealthCheck, runner: &Arc<dyn ProgramRunner>) -> Result<Self, Message> {
         let failed = |what: &str, why: Message| why.context(format!("health check {}: {what}", check.name));
@@ -170,13 +168,14 @@ impl PreparedCheck {
                 Kind::Exec { command, runner } => run_program(&**runner, command, 2 * self.timeout).await,
             }
         };
+        let began = monotonic();
         let answer = tokio::time::timeout(self.timeout, answer).await;
         let mut answer = answer.unwrap_or(Err(Mismatch::NoAnswer(self.timeout)));
         if let (Err(Mismatch::Body { shown, .. }), Kind::Http { runner, .. }) = (&mut answer, &self.kind) {
-            *shown = runner
-                .mask(shown)
-                .await
-                .map_or_else(|| "...".to_owned(), |masked| excerpt(masked.as_bytes()));
+            // Masking runs a job, which must not stretch the round either.
+            let time_left = self.timeout.saturating_sub(monotonic().since(began));
+            let masked = tokio::time::timeout(time_left, runner.mask(shown)).await.ok().flatten();
+            *shown = masked.map_or_else(|| "...".to_owned(), |masked| excerpt(masked.as_bytes()));
         }
         answer.map_err(|mismatch| FailedCheck { subject: self.subject(), mismatch })
     }

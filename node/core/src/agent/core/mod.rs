@@ -14,6 +14,7 @@ use crate::format::Change;
 use crate::gates::{Activity, Judgement};
 use crate::health::Health;
 use crate::ids::{AppName, Generation, NodeId};
+use crate::instance::{Contact, InstanceState};
 use crate::rollout::plan::missed;
 use crate::spec::AppSpec;
 use crate::state::ClusterState;
@@ -83,11 +84,19 @@ pub struct Snapshot {
     pub health: Health,
     pub judgement: Option<Arc<Judgement>>,
     pub liveness: Liveness,
+    pub vm_contact: Contact,
     /// Time since the last message from a leader that had proved its quorum.
     pub contact_age: Duration,
     /// Settings that have changed on this host since the VM started.
     pub differs: BTreeSet<String>,
     pub now: Monotonic,
+}
+
+impl Snapshot {
+    #[must_use]
+    pub fn instance_state(&self) -> InstanceState {
+        InstanceState::of(&self.liveness, self.vm_contact, &self.health)
+    }
 }
 
 /// How to carry out the next action now.
@@ -265,6 +274,7 @@ impl Core {
             observation: self.observation.as_ref().map(|(seen, _)| seen),
             observed_at: self.observation.as_ref().map(|(_, at)| *at),
             liveness: &self.liveness,
+            state: snapshot.instance_state(),
             health: &snapshot.health,
             format: snapshot.state.format,
             judgement: snapshot.judgement.as_deref(),

@@ -2,7 +2,7 @@
 //! reinstalls `to` in its turn. It reports only failed health checks and crashes; the leader decides what happens next.
 
 use super::gates;
-use super::input::{Input, Ordered, STARTS, is_hung, known, repairable, up, wait};
+use super::input::{Input, Ordered, STARTS, known, repairable, stays_unknown, up, wait};
 use super::overlap;
 use crate::agent::action::{Action, Attempt, Effect, WaitingFor};
 use crate::agent::ledger::{Trial, TrialProgress};
@@ -105,7 +105,7 @@ fn verdict(input: &Input<'_>, order: &Ordered<'_>, seen: &Observation, permanent
 
 /// A verified VM that has stopped responding can be evaluated only by its health checks.
 fn hung(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> {
-    let (_, boot) = verified(input, order).filter(|_| is_hung(input))?;
+    let (_, boot) = verified(input, order).filter(|_| stays_unknown(input))?;
     match input.health.of(boot, input.memory.health_from) {
         Verdict::Unhealthy { check, reason } => {
             Some(order.fail(Failure::Health { check: check.clone(), reason: reason.clone() }))

@@ -4,7 +4,7 @@
 use super::gates;
 use super::input::{Input, Ordered, STARTS, announce, known, unresponsive, up, wait};
 use super::overlap;
-use super::prepare::{LONGEST_REASON, apply_check_policy, has_no_vm, hold_if_unsafe, restart_by};
+use super::prepare::{LONGEST_REASON, apply_check_policy, choose_with_checks, situation};
 use crate::agent::action::{Action, Attempt, Effect, WaitingFor};
 use crate::agent::ledger::{Trial, TrialProgress};
 use crate::checks::CheckName;
@@ -13,6 +13,7 @@ use crate::driver::{Check, CheckResult, Condition, Liveness, Method, Observation
 use crate::format::{Change, FactOrText};
 use crate::health::Verdict;
 use crate::ids::BootNonce;
+use crate::method::{Choice, SecondInstance, Situation, choose};
 use crate::spec::{MethodPolicy, OldCode};
 use crate::state::app::Order;
 use crate::state::command::Report;
@@ -66,8 +67,10 @@ fn begin(input: &Input<'_>, order: &Ordered<'_>) -> Action {
     if seen.process_to_stop().is_some() {
         return Attempt::Observe.into();
     }
-    let may_restart = order.failing.is_some() && order.spec.upgrade.method != MethodPolicy::Hot;
-    if may_restart && trial.method == Method::Hot && has_no_vm(input, order) {
+    if order.failing.is_some()
+        && trial.method == Method::Hot
+        && choose(&situation(input, order)) != Choice::Hot
+    {
         return switch_to_restart(input, order, "the app is not running or not responding");
     }
     if is_merely_down(input, order, seen) {
@@ -90,27 +93,29 @@ fn begin(input: &Input<'_>, order: &Ordered<'_>) -> Action {
 /// The VM has changed since it was checked. The restart is checked like a planned one, and the cluster records the new
 /// method before the node acts on it.
 fn switch_to_restart(input: &Input<'_>, order: &Ordered<'_>, reason: &str) -> Action {
-    switch_to(restart_by(input, order), input, order, reason)
+    switch_to(situation(input, order), input, order, reason)
 }
 
-fn switch_to(method: Method, input: &Input<'_>, order: &Ordered<'_>, reason: &str) -> Action {
+fn switch_to(situation: Situation, input: &Input<'_>, order: &Ordered<'_>, reason: &str) -> Action {
+    let situation = Situation { can_be_hot: false, ..situation };
+    let choice = choose(&situation);
     let has_begun = input.ledger.trial_of(order.assignment.rollout).is_some();
     let refuse = |why: &str| {
         let words = format!("a restart is needed ({reason}), but {why}");
         install_failed(order, Cause::Quoted { words, accident: (!has_begun).then_some(Accident::NotBegun) })
     };
-    if order.spec.upgrade.method == MethodPolicy::Hot {
+    if choice == Choice::Refuse {
         return refuse("the spec sets `method = \"hot\"`");
     }
     let Some(checks) = &input.memory.checks else {
-        return Attempt::Preflight { transition: order.transition(method, "preflight") }.into();
+        return Attempt::Preflight { transition: order.transition(choice.method(), "preflight") }.into();
     };
     let mut checks: Vec<Check> = checks.iter().map(|check| apply_check_policy(order.spec, check)).collect();
     // The trial that these two object to is this rollout's own.
     checks.retain(|check| {
         !has_begun || ![CheckName::CLEAN_STATE, CheckName::START_VERSION].contains(&check.name)
     });
-    let method = hold_if_unsafe(input, order, method, &mut checks);
+    let method = choose_with_checks(situation, &mut checks).method();
     let failure = checks.into_iter().find_map(|check| match check.result {
         CheckResult::Failed { reason, .. } => Some(reason),
         CheckResult::Passed | CheckResult::NotHot { .. } | CheckResult::Warning { .. } => None,
@@ -308,7 +313,8 @@ fn restart_if_stuck(
     let reason =
         format!("processes still ran old code after the upgrade: {}", lingering.processes.join("; "));
     // An overlap would keep this VM to roll back to, although it no longer runs the old release.
-    Some(switch_to(Method::Restart, input, order, &reason))
+    let situation = Situation { second_instance: SecondInstance::NotAllowed, ..situation(input, order) };
+    Some(switch_to(situation, input, order, &reason))
 }
 
 /// Reports processes that run old code, and waits for them as long as the policy allows.

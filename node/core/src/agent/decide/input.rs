@@ -9,6 +9,7 @@ use crate::format::Format;
 use crate::gates::Judgement;
 use crate::health::{Health, Verdict};
 use crate::ids::{BootNonce, Generation, NodeId};
+use crate::instance::{GRACE, InstanceState};
 use crate::spec::AppSpec;
 use crate::state::app::{App, Assignment, Instance};
 use crate::state::command::{Report, RolloutNotes};
@@ -36,6 +37,7 @@ pub struct Input<'a> {
     /// Pushed by the driver.
     pub liveness: &'a Liveness,
     pub health: &'a Health,
+    pub state: InstanceState,
     pub format: Format,
     /// The gates' latest judgement, which may be about an earlier rollout.
     pub judgement: Option<&'a Judgement>,
@@ -69,30 +71,31 @@ pub(crate) fn known<'a>(input: &Input<'a>) -> Option<&'a Observation> {
     })
 }
 
-/// The number of consecutive unknown observations after which a VM is considered hung.
-const HUNG_AFTER: u32 = 5;
+/// The number of consecutive unknown observations after which the agent stops waiting for a better one.
+const OBSERVATIONS: u32 = 5;
 
 /// Observations of a VM that is not connected end at once, and a VM redials a restarted daemon only once a second.
 const RECONNECTS_WITHIN: Duration = Duration::from_secs(5);
 
-/// Whether repeated observations could not determine what is running. False until the first one after an effect.
-pub(crate) fn is_hung(input: &Input<'_>) -> bool {
-    let is_lasting =
-        input.memory.unknown_observations >= HUNG_AFTER && unknown_for(input) >= RECONNECTS_WITHIN;
+/// Whether observing again is unlikely to tell what is running. False until the first observation after an effect.
+pub(crate) fn stays_unknown(input: &Input<'_>) -> bool {
+    let patience = if matches!(input.state, InstanceState::Hung { .. }) { GRACE } else { RECONNECTS_WITHIN };
+    let is_lasting = input.memory.unknown_observations >= OBSERVATIONS && unknown_for(input) >= patience;
     input.observation.is_some() && known(input).is_none() && is_lasting
 }
 
-/// Longer than a boot, and much longer than a VM takes to reconnect to a restarted daemon.
-pub(crate) const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(60);
-
-/// How long observations have been unable to determine what is running.
+/// How long it has been impossible to tell what is running. A hang may have begun before this agent first looked.
 pub(crate) fn unknown_for(input: &Input<'_>) -> Duration {
-    input.memory.unknown_since.map_or(Duration::ZERO, |since| input.now.since(since))
+    let observed = input.memory.unknown_since.map_or(Duration::ZERO, |since| input.now.since(since));
+    match input.state {
+        InstanceState::Hung { silent_for } => observed.max(silent_for),
+        _ => observed,
+    }
 }
 
-/// The observation of a process whose VM has not responded for a long time.
+/// The observation of a process whose grace is spent, so that it may be replaced.
 pub(crate) fn unresponsive<'a>(input: &Input<'a>) -> Option<&'a Observation> {
-    input.observation.filter(|_| known(input).is_none() && unknown_for(input) >= UNRESPONSIVE_AFTER)
+    input.observation.filter(|_| known(input).is_none() && unknown_for(input) >= GRACE)
 }
 
 pub(crate) const fn up(running: &Running) -> Option<(&Revision, &BootNonce)> {

@@ -78,6 +78,9 @@ fn decide_without_order(input: &Input<'_>, order: Option<&Ordered<'_>>) -> Actio
     if input.instance.repair > input.ledger.repaired && seen.or_else(|| unresponsive(input)).is_some() {
         return repair::begin(input, seen, decided, Some(input.instance.repair));
     }
+    if is_to_stop && seen.is_none() && unresponsive(input).is_some() {
+        return Effect::Stop.into();
+    }
     let Some(seen) = seen else { return Attempt::Observe.into() };
     // During a rollout, its orders decide what happens to a trial; afterwards, an operator does. Nothing is repaired
     // automatically in either case.

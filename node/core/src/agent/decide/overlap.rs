@@ -1,7 +1,7 @@
 //! Takes a host from two instances to one. Traffic switches to the current instance once it is healthy, and only then
 //! is the other one drained and stopped. Every step follows from the observation, so an agent can resume at any point.
 
-use super::input::{Input, Ordered, announce, is_hung, known, up, wait};
+use super::input::{Input, Ordered, announce, known, stays_unknown, up, wait};
 use super::repair;
 use crate::agent::action::{Action, Attempt, Effect, WaitingFor};
 use crate::clock::Monotonic;
@@ -84,7 +84,7 @@ pub(super) fn rollback(input: &Input<'_>, order: &Ordered<'_>, until: Monotonic)
     else {
         return match known(input) {
             // It may be booting.
-            None if input.now < until || !is_hung(input) => action(Attempt::Observe.into()),
+            None if input.now < until || !stays_unknown(input) => action(Attempt::Observe.into()),
             None => Some(Rollback::Failed("it is not responding".to_owned())),
             Some(_) => Some(Rollback::TryStrategy),
         };

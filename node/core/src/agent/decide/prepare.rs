@@ -4,9 +4,8 @@ use super::input::{Input, Ordered, announcement, known, repairable, unresponsive
 use super::overlap;
 use crate::agent::action::{Action, Attempt, Effect};
 use crate::checks::{CheckName, CheckPolicy};
-use crate::driver::{Check, CheckResult, Method, Observation, Running};
-use crate::rollout::hold::unsafe_overlap;
-use crate::rollout::method::restart_method;
+use crate::driver::{Check, CheckResult, Observation, Running};
+use crate::method::{Choice, Situation, choose, overlap_risk};
 use crate::spec::{AppSpec, MethodPolicy};
 use crate::state::command::Report;
 use crate::state::failing::Failing;
@@ -61,58 +60,42 @@ pub(super) fn prepare(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> 
 /// The method that the checks allow, or a failure.
 fn report_of(input: &Input<'_>, order: &Ordered<'_>, checks: &[Check]) -> Report {
     let mut checks: Vec<Check> = checks.iter().map(|check| apply_check_policy(order.spec, check)).collect();
-    let not_hot = checks.iter().any(|check| matches!(check.result, CheckResult::NotHot { .. }));
-    let method = match (order.assignment.method, order.spec.upgrade.method) {
-        // No VM is running, so there is no state for a hot upgrade to preserve.
-        (Method::Hot, _) if input.waits_for_catch_up => Some(Method::Restart),
-        (Method::Hot, MethodPolicy::Hot) if not_hot => None,
-        (Method::Hot, _) if not_hot => Some(restart_by(input, order)),
-        (Method::Overlap, _) if has_no_vm(input, order) => Some(Method::Restart),
-        (method, _) => Some(method),
-    };
-    // A node with a planned hot upgrade also ran the overlap checks, in case it has to fall back.
-    checks.retain(|check| method == Some(Method::Overlap) || !check.name.is_about_overlap());
-    let method = method.map(|method| hold_if_unsafe(input, order, method, &mut checks));
+    let choice = choose_with_checks(situation(input, order), &mut checks);
     let failed = checks.iter().any(|check| matches!(check.result, CheckResult::Failed { .. }));
-    match method {
-        Some(method) if !failed => Report::Prepared { method, checks },
-        Some(_) | None => Report::PrepareFailed { checks },
+    if failed || choice == Choice::Refuse {
+        return Report::PrepareFailed { checks };
     }
+    Report::Prepared { method: choice.method(), checks }
 }
 
-/// Behind the proxy, an overlap that is not safe becomes a hold. The checks that say why are kept as warnings.
-pub(super) fn hold_if_unsafe(
-    input: &Input<'_>,
-    order: &Ordered<'_>,
-    method: Method,
-    checks: &mut [Check],
-) -> Method {
-    if method != Method::Overlap {
-        return method;
-    }
-    let (next, mut method) = (input.app.spec_with(order.to().settings), method);
-    for check in checks {
-        if let Some(reason) = unsafe_overlap(&next, check) {
-            let reason = format!("the proxy holds requests, because an overlap is not safe: {reason}");
-            (method, check.result) = (Method::Restart, CheckResult::Warning { reason });
-        }
-    }
-    method
-}
-
-/// Whether this is a failing node with nothing to upgrade hot or to overlap with.
-pub(super) fn has_no_vm(input: &Input<'_>, order: &Ordered<'_>) -> bool {
+/// What this node knows about its step, apart from the checks.
+pub(super) fn situation(input: &Input<'_>, order: &Ordered<'_>) -> Situation {
+    // The app is down on purpose, so there is no state that `method = "hot"` could preserve.
+    let policy = if input.waits_for_catch_up { MethodPolicy::Auto } else { order.spec.upgrade.method };
+    let from = order.from().map(|from| from.settings);
     // A VM that keeps crashing may be up at this moment.
     let keeps_crashing = order.failing == Some(Failing::Down);
-    order.accepts_failing() && (keeps_crashing || known(input).and_then(|seen| up(&seen.running)).is_none())
+    let is_up = known(input).is_some_and(|seen| up(&seen.running).is_some());
+    Situation::of_step(input.app, policy, order.assignment.method, from, order.to().settings)
+        .with_usable_vm(is_up && !keeps_crashing)
 }
 
-/// The method that replaces a planned hot upgrade.
-pub(super) fn restart_by(input: &Input<'_>, order: &Ordered<'_>) -> Method {
-    if has_no_vm(input, order) {
-        return Method::Restart;
+/// Also drops the checks of an overlap if they do not matter, and turns those that cause a hold into warnings.
+pub(super) fn choose_with_checks(situation: Situation, checks: &mut Vec<Check>) -> Choice {
+    let situation = situation.with_checks(checks);
+    if !situation.depends_on_overlap_checks() {
+        checks.retain(|check| !check.name.is_about_overlap());
     }
-    restart_method(input.app, order.spec, order.from().map(|from| from.settings), order.to().settings)
+    let choice = choose(&situation);
+    for check in checks {
+        if choice == Choice::Hold
+            && let Some(reason) = overlap_risk(check)
+        {
+            let reason = format!("the proxy holds requests, because an overlap is not safe: {reason}");
+            check.result = CheckResult::Warning { reason };
+        }
+    }
+    choice
 }
 
 /// The state keeps the checks of every node, and a reason could list a thousand modules.

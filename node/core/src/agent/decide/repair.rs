@@ -1,9 +1,10 @@
 //! Repairs outside a rollout. Behind the proxy, one that restarts the app does so by overlap if the spec asks for that.
 
-use super::input::{Input, is_hung, known, up};
+use super::input::{Input, known, stays_unknown, up};
 use crate::agent::action::{Action, Attempt, Effect, WaitingFor};
 use crate::driver::{Condition, Method, Observation, Revision};
 use crate::health::Verdict;
+use crate::method::{Choice, SecondInstance, Situation, choose};
 
 /// `seen` is `None` if the VM is hung.
 pub(super) fn begin(
@@ -13,7 +14,7 @@ pub(super) fn begin(
     ordered: Option<u64>,
 ) -> Action {
     let overlaps = seen.zip(decided.as_ref()).is_some_and(|(seen, decided)| {
-        needs_restart(input, seen, decided) && may_overlap(input, seen, decided)
+        needs_restart(input, seen, decided) && choose(&situation(input, seen, decided)) == Choice::Overlap
     });
     Effect::Repair { decided, ordered, by: None, overlaps }.into()
 }
@@ -32,17 +33,16 @@ fn needs_restart(input: &Input<'_>, seen: &Observation, decided: &Revision) -> b
     }
 }
 
-fn may_overlap(input: &Input<'_>, seen: &Observation, decided: &Revision) -> bool {
-    let (app, next) = (input.app, input.app.spec_with(decided.settings));
+fn situation(input: &Input<'_>, seen: &Observation, decided: &Revision) -> Situation {
+    let app = input.app;
     let running = seen.revision().or(input.memory.last_running.as_ref()).unwrap_or(decided);
+    let mut situation = Situation::of_restart(app, Some(running.settings), &app.spec_with(decided.settings));
     // A rollout that has prepared this node expects a single instance.
-    app.running
-        && app.rollout.is_none()
-        && app.spec.upgrade.overlap.is_some()
-        && next.is_behind_proxy()
-        && app.against_overlap(running.settings, &next).is_none()
-        && seen.permanent.as_ref() == Some(decided)
-        && !input.memory.repair_overlapped
+    let is_settled = app.running && app.rollout.is_none() && seen.permanent.as_ref() == Some(decided);
+    if !is_settled || !situation.is_behind_proxy || input.memory.repair_overlapped {
+        situation.second_instance = SecondInstance::NotAllowed;
+    }
+    situation
 }
 
 /// Gives the traffic to the instance that a repair has started, once it is healthy. If it fails, the instance that is
@@ -50,7 +50,7 @@ fn may_overlap(input: &Input<'_>, seen: &Observation, decided: &Revision) -> boo
 pub(super) fn take_over(input: &Input<'_>) -> Action {
     let until = input.memory.health_from + input.app.spec.upgrade.progress_deadline;
     let Some(seen) = known(input) else {
-        let may_be_booting = input.now < until || !is_hung(input);
+        let may_be_booting = input.now < until || !stays_unknown(input);
         return if may_be_booting { Attempt::Observe.into() } else { Effect::SwapSlots.into() };
     };
     let repaired = up(&seen.running)

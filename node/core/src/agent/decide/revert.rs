@@ -13,13 +13,15 @@
 //! (`permanent = "per-node"`). Its report may already be in transit, and would otherwise be applied to a node that had
 //! moved forward again.
 
-use super::input::{Input, Ordered, UNRESPONSIVE_AFTER, is_hung, known, unknown_for, up, wait};
+use super::input::{Input, Ordered, known, stays_unknown, unknown_for, up, wait};
 use super::overlap::{self, Rollback};
 use crate::agent::action::{Action, Attempt, Authority, Effect, WaitingFor};
 use crate::agent::ledger::{RollbackProgress, TrialProgress};
 use crate::clock::Monotonic;
 use crate::driver::{Method, Observation, Revision, RollbackStrategy, Running, Transition};
 use crate::health::Verdict;
+use crate::instance::GRACE;
+use crate::method::{Situation, choose};
 use crate::spec::{Orphan, Permanent};
 use crate::state::app::Order;
 use crate::state::command::{OrphanOutcome, Report};
@@ -65,7 +67,7 @@ fn next_strategy(
     let failed_in_overlap = match overlap::rollback(input, order, until) {
         Some(Rollback::Do(action)) => return NextStrategy::Do(action),
         Some(Rollback::Failed(reason)) => Some(reason),
-        None if seen.is_none() && (!is_hung(input) || may_be_booting(input, order)) => {
+        None if seen.is_none() && (!stays_unknown(input) || may_be_booting(input, order)) => {
             return NextStrategy::Do(Box::new(Attempt::Observe.into()));
         }
         Some(Rollback::TryStrategy) | None => None,
@@ -124,7 +126,7 @@ fn next_strategy(
 /// finish. A version that was failing before gets less time, because its fix is waiting for this rollout to end.
 fn may_be_booting(input: &Input<'_>, order: &Ordered<'_>) -> bool {
     let time = recovery_time(order);
-    let time = if order.failing.is_some() { time.min(UNRESPONSIVE_AFTER) } else { time };
+    let time = if order.failing.is_some() { time.min(GRACE) } else { time };
     input.memory.restarted_old && unknown_for(input) < time
 }
 
@@ -202,17 +204,14 @@ fn is_to_be_cleared(input: &Input<'_>, order: &Ordered<'_>, fallback: &RollbackP
 
 /// The strategies that suit the observation, least disruptive first.
 fn strategies(input: &Input<'_>, order: &Ordered<'_>, is_unhealthy: bool) -> Vec<RollbackStrategy> {
-    if order.from().is_none() {
-        return vec![RollbackStrategy::Unplace];
-    }
+    let method = if order.from().is_some() { order.assignment.method } else { Method::First };
     let whole = known(input).is_some_and(|seen| seen.is_consistent() && seen.revision() == Some(order.to()));
-    match order.assignment.method {
-        Method::Hot if whole => vec![RollbackStrategy::RelupDown, RollbackStrategy::Restart],
-        Method::Overlap if !is_unhealthy && (whole || overlap::old_instance(input).is_some()) => {
-            vec![RollbackStrategy::Overlap, RollbackStrategy::Restart]
-        }
-        Method::Hot | Method::Overlap | Method::Restart | Method::First => vec![RollbackStrategy::Restart],
-    }
+    let is_usable = match method {
+        Method::Overlap => !is_unhealthy && (whole || overlap::old_instance(input).is_some()),
+        Method::Hot | Method::Restart | Method::First => whole,
+    };
+    let situation = Situation::of_rollback(method, order.spec.is_behind_proxy());
+    choose(&situation.with_usable_vm(is_usable)).rollback_strategies()
 }
 
 fn transition(order: &Ordered<'_>, by: Authority, strategy: RollbackStrategy) -> Transition {

@@ -8,6 +8,7 @@ pub use processes::MARK;
 
 pub use log::rotate_logs;
 
+use super::exits::Exits;
 use super::logs::file as log;
 use super::output::last_lines;
 use super::process::{self, Identity, Process};
@@ -19,6 +20,7 @@ use processes::AppProcesses;
 use records::{LaunchRecord, ProcessRecord, Record, Records, StartStage, contains_address, with_address};
 use relupd_core::driver::ServiceError;
 use relupd_core::ids::ReleaseVersion;
+use relupd_core::instance::Exit;
 use relupd_core::slots::Slot;
 use relupd_core::{Message, message};
 use relupd_sys::durable::blocking;
@@ -29,6 +31,7 @@ use std::fs::{DirBuilder, File};
 use std::io;
 use std::net::IpAddr;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
@@ -54,6 +57,7 @@ pub struct ChildService {
     address: Option<IpAddr>,
     /// Allows one start or stop of an instance at a time.
     locks: Mutex<BTreeMap<String, Arc<Mutex<()>>>>,
+    exits: Exits,
 }
 
 impl ChildService {
@@ -73,6 +77,7 @@ impl ChildService {
             boot_id,
             address: None,
             locks: Mutex::default(),
+            exits: Exits::default(),
         })
     }
 
@@ -80,6 +85,11 @@ impl ChildService {
     #[must_use]
     pub fn at(self, address: IpAddr) -> Self {
         Self { address: Some(address), ..self }
+    }
+
+    #[must_use]
+    pub fn with_exits(self, exits: Exits) -> Self {
+        Self { exits, ..self }
     }
 
     /// Records the app's processes that an earlier daemon started in this release root, if their records were lost with
@@ -254,7 +264,7 @@ impl Service for ChildService {
         };
         let pid = child.id().expect("it was not waited for yet");
         let stat = process::stat(pid).map_err(proc_error)?;
-        reap(instance.to_owned(), pid, child);
+        reap(instance.to_owned(), pid, child, self.exits.clone());
         fail_point::step("spawned", instance).await;
         let Some(stat) = stat else { return Err(exited_immediately(instance)) };
         self.note(instance, StartStage::Started { pid, start_time: stat.start_time }).await
@@ -267,6 +277,7 @@ impl Service for ChildService {
             let processes = self.processes(instance, identity).await?;
             if let Some(process) = Process::open(identity).map_err(proc_error)? {
                 fail_point::step("terminate", instance).await;
+                self.exits.expect(instance, identity.pid);
                 process.signal(Signal::TERM).map_err(proc_error)?;
                 match tokio::time::timeout(grace, process.exited()).await {
                     Ok(exited) => exited.map_err(proc_error)?,
@@ -277,6 +288,7 @@ impl Service for ChildService {
                             ?grace,
                             "did not stop in time; killing it"
                         );
+                        self.exits.killed_after(grace);
                         process.signal(Signal::KILL).map_err(proc_error)?;
                     }
                 }
@@ -289,6 +301,21 @@ impl Service for ChildService {
             tracing::warn!(instance, error = %error, "cannot remove the record of a stopped process");
         }
         Ok(())
+    }
+
+    fn exits(&self) -> Exits {
+        self.exits.clone()
+    }
+
+    async fn watch_exits(&self, instance: &str) {
+        if let Ok(Some(identity)) = self.recorded(instance).await
+            && let Ok(Some(stat)) = process::stat(identity.pid)
+            && stat.parent != std::process::id()
+            && let Ok(Some(inherited)) = Process::open(identity)
+            && inherited.exited().await.is_ok()
+        {
+            self.exits.record(instance, identity.pid, Exit::Unknown);
+        }
     }
 
     async fn save_previous(&self, version: &ReleaseVersion, planned: &Launch) -> Result<(), ServiceError> {
@@ -378,10 +405,14 @@ impl Service for ChildService {
 }
 
 /// Reaps the child, so that it does not remain a zombie. After the daemon restarts, init does this.
-fn reap(instance: String, pid: u32, mut child: Child) {
+fn reap(instance: String, pid: u32, mut child: Child, exits: Exits) {
     tokio::spawn(async move {
         match child.wait().await {
-            Ok(status) => tracing::info!(instance, pid, %status, "app process exited"),
+            Ok(status) => {
+                tracing::info!(instance, pid, %status, "app process exited");
+                let exit = status.code().map(Exit::Code).or_else(|| status.signal().map(Exit::Signal));
+                exits.record(&instance, pid, exit.unwrap_or(Exit::Unknown));
+            }
             Err(error) => tracing::warn!(instance, pid, %error, "cannot wait for the app process"),
         }
     });

@@ -94,7 +94,7 @@ async fn a_daemon_killed_before_recording_the_pid_finds_the_app() {
     let log = service.log("shop").expect("a log");
     let child = service.spawn(&shell("sleep 60; true"), &mark, log).expect("spawned");
     let pid = child.id().expect("a pid");
-    reap("shop".to_owned(), pid, child);
+    reap("shop".to_owned(), pid, child, Exits::default());
     // A process has no mark until it executes its program.
     until(async || running(&service).await.is_some_and(|identity| identity.pid == pid)).await;
     service.start(&shell("exit 1")).await.expect("it runs already");

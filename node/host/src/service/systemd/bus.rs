@@ -70,12 +70,23 @@ pub trait Manager {
 pub(crate) trait AllProperties {
     /// An empty name selects all interfaces.
     fn get_all(&self, interface: &str) -> zbus::Result<HashMap<String, OwnedVariant>>;
+
+    #[zbus(signal)]
+    fn properties_changed(
+        &self,
+        interface: String,
+        changed: HashMap<String, OwnedVariant>,
+        invalidated: Vec<String>,
+    ) -> zbus::Result<()>;
 }
 
 #[proxy(interface = "org.freedesktop.systemd1.Service", default_service = "org.freedesktop.systemd1")]
 pub(crate) trait ServiceUnit {
     #[zbus(property, name = "MainPID")]
     fn main_pid(&self) -> zbus::Result<u32>;
+    #[zbus(property, name = "TimeoutStopUSec")]
+    fn timeout_stop_microseconds(&self) -> zbus::Result<u64>;
+
     #[zbus(property)]
     fn ambient_capabilities(&self) -> zbus::Result<u64>;
     /// As `NAME=value`. Excludes variables from environment files.

@@ -3,14 +3,16 @@
 //! queries units.
 
 pub mod bus;
+mod exit_watch;
 pub mod jobs;
 
 pub use bus::{ManagerProxy, SystemBus};
 
+use super::exits::Exits;
 use super::job::{Job, JobError};
 use super::logs::journal;
 use super::output::last_lines;
-use super::process::{self, Stat};
+use super::process::{self, Identity, Process, Stat};
 use super::slots::{APP_UNITS, SECOND_UNITS, second_unit, slot_of};
 use super::{Launch, Service, ServiceState};
 use crate::redact::Redactor;
@@ -45,6 +47,9 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(25);
 /// How long to wait after SIGKILL.
 const KILL_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// This file exists in the app's run directory while the daemon starts a unit, which then skips its back-off.
+pub(crate) const STARTING: &str = "starting";
+
 #[derive(Clone, Debug)]
 pub struct SystemdService {
     bus: SystemBus,
@@ -52,6 +57,7 @@ pub struct SystemdService {
     app: AppName,
     /// The app's directory below the daemon's run directory.
     run: PathBuf,
+    exits: Exits,
 }
 
 impl SystemdService {
@@ -59,7 +65,12 @@ impl SystemdService {
     #[must_use]
     pub fn new(bus: SystemBus, unit: String, app: AppName, run_directory: &Path) -> Self {
         let run = run_directory.join(app.as_str());
-        Self { bus, unit, app, run }
+        Self { bus, unit, app, run, exits: Exits::default() }
+    }
+
+    #[must_use]
+    pub fn with_exits(self, exits: Exits) -> Self {
+        Self { exits, ..self }
     }
 
     /// The service for this instance's slot.
@@ -204,6 +215,29 @@ impl SystemdService {
         }
     }
 
+    fn is_own(&self) -> bool {
+        [APP_UNITS, SECOND_UNITS].iter().any(|own| self.unit.starts_with(own))
+    }
+
+    async fn stop_timeout(&self) -> Result<Duration, ServiceError> {
+        let asked = async { self.service_unit().await?.timeout_stop_microseconds().await };
+        Ok(Duration::from_micros(self.call("query its stop timeout", asked).await?))
+    }
+
+    /// Ends the main process without a stop job, during which systemd would kill it after `TimeoutStopSec`.
+    async fn terminate(&self, main: Identity, grace: Duration) -> Result<(), ServiceError> {
+        let opened =
+            Process::open(main).map_err(|source| ServiceError::Io { path: "/proc".into(), source })?;
+        let Some(process) = opened else { return Ok(()) };
+        let manager = self.manager().await?;
+        self.call("stop it", manager.kill_unit(&self.unit, "main", Signal::TERM.as_raw())).await?;
+        if tokio::time::timeout(grace, process.exited()).await.is_err() {
+            self.exits.killed_after(grace);
+            self.call("kill it", manager.kill_unit(&self.unit, "main", Signal::KILL.as_raw())).await?;
+        }
+        Ok(())
+    }
+
     async fn stop_app(&self, grace: Duration) -> Result<(), ServiceError> {
         let manager = self.manager().await?;
         let mut ended = self.ended_jobs(&manager).await?;
@@ -214,11 +248,8 @@ impl SystemdService {
             Err(_) => {
                 tracing::warn!(unit = self.unit, ?grace, "did not stop in time; killing it");
                 // relupd's own units kill leftover processes themselves, except for epmd.
-                let whom = if [APP_UNITS, SECOND_UNITS].iter().any(|own| self.unit.starts_with(own)) {
-                    "main"
-                } else {
-                    "all"
-                };
+                let whom = if self.is_own() { "main" } else { "all" };
+                self.exits.killed_after(grace);
                 let killing = manager.kill_unit(&self.unit, whom, Signal::KILL.as_raw());
                 let killed = self.call("kill it", killing).await;
                 match tokio::time::timeout(KILL_TIMEOUT, self.job_result(&mut ended, job.as_str())).await {
@@ -248,7 +279,19 @@ impl SystemdService {
 #[async_trait]
 impl Service for SystemdService {
     async fn start(&self, launch: &Launch) -> Result<(), ServiceError> {
-        self.of(&launch.instance).start_app().await
+        // Without the file, the start only takes longer.
+        let _unwritten = tokio::fs::write(self.run.join(STARTING), "").await;
+        let started = self.of(&launch.instance).start_app().await;
+        let _absent = tokio::fs::remove_file(self.run.join(STARTING)).await;
+        started
+    }
+
+    fn exits(&self) -> Exits {
+        self.exits.clone()
+    }
+
+    async fn watch_exits(&self, instance: &str) {
+        self.of(instance).keep_recording_exits(instance).await;
     }
 
     async fn own_variables(&self) -> Result<BTreeMap<String, String>, ServiceError> {
@@ -275,7 +318,14 @@ impl Service for SystemdService {
     }
 
     async fn stop(&self, instance: &str, grace: Duration) -> Result<(), ServiceError> {
-        self.of(instance).stop_app(grace).await
+        let unit = self.of(instance);
+        if let Ok(ServiceState::Running { pid, start_time }) = unit.state_of_app().await {
+            self.exits.expect(instance, pid);
+            if unit.is_own() && grace >= unit.stop_timeout().await? {
+                unit.terminate(Identity { pid, start_time }, grace).await?;
+            }
+        }
+        unit.stop_app(grace).await
     }
 
     /// Only the app's user can read the host variables.

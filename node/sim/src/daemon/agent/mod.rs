@@ -293,6 +293,7 @@ impl Agent {
             health: self.monitor.health().clone(),
             judgement: self.gates.judgement.clone(),
             liveness: context.app(&self.app).map_or(Liveness::Unknown, SimulatedApp::liveness),
+            vm_contact: relupd_core::instance::Contact::Normal,
             contact_age: context.contact.age(context.now),
             // Simulated hosts have no host variables.
             differs: BTreeSet::new(),

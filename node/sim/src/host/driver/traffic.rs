@@ -1,4 +1,4 @@
-//! Keeps requests away from an instance that is about to stop, like `overlap/traffic.rs` of the Erlang driver.
+//! Keeps requests away from an instance that is about to stop, like `relupd_host::traffic`.
 
 use super::Driver;
 use relupd_core::route::Stopping;

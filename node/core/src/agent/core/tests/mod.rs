@@ -57,6 +57,7 @@ impl Script {
 
     fn snapshot(&self) -> Snapshot {
         Snapshot {
+            vm_contact: crate::instance::Contact::Normal,
             judgement: None,
             state: self.state().into(),
             health: self.case.health.clone(),

@@ -306,6 +306,11 @@ impl Case {
 
     pub(crate) fn input(&self) -> Input<'_> {
         Input {
+            state: crate::instance::InstanceState::of(
+                &self.liveness,
+                crate::instance::Contact::Normal,
+                &self.health,
+            ),
             format: crate::format::Format::NEWEST,
             judgement: self.judgement.as_ref(),
             waits_for_catch_up: false,

@@ -1,9 +1,7 @@
-//! Chooses a node's upgrade method (hot if there is a relup, otherwise restart) and its rollback strategies.
+//! What the catalog says about a hot upgrade between two releases, before any node has checked it.
 
 use crate::checks::CheckId;
-use crate::driver::{Method, RollbackStrategy};
 use crate::format::FactOrText;
-use crate::ids::SettingsId;
 use crate::spec::{AppSpec, DriverKind, MethodPolicy};
 use crate::state::ClusterState;
 use crate::state::app::App;
@@ -14,21 +12,19 @@ use crate::state::rollout::{Because, PlanStep, RelupBack};
 /// Distribution runs these libraries' code in `kernel` processes, which their appups do not cover.
 const TLS_LIBRARIES: [&str; 4] = ["ssl", "crypto", "public_key", "asn1"];
 
-pub(super) fn choose_method(
+/// Whether the upgrade can be hot, and the reason that the plan shows.
+pub(super) fn can_be_hot(
     state: &ClusterState,
     app: &App,
     from: Option<&RevisionId>,
     to: &ReleaseRecord,
-) -> (Method, Because) {
-    let Some(from) = from else { return (Method::First, Because::First) };
+) -> (bool, Because) {
+    let Some(from) = from else { return (false, Because::First) };
     match (app.spec.upgrade.method, hot_reason(state, app, from, to)) {
-        (MethodPolicy::Restart, _) => (Method::Restart, Because::Policy),
-        (MethodPolicy::Auto | MethodPolicy::Hot, Ok(because)) => (Method::Hot, because),
-        (MethodPolicy::Auto, Err(because)) => (Method::Restart, because),
-        // Preflight fails for the same reason. The plan shows the method that the policy requires.
-        (MethodPolicy::Hot, Err(because)) => {
-            (Method::Hot, Because::HotRequired { against: Box::new(because) })
-        }
+        (MethodPolicy::Restart, found) => (found.is_ok(), Because::Policy),
+        (MethodPolicy::Auto | MethodPolicy::Hot, Ok(because)) => (true, because),
+        (MethodPolicy::Auto, Err(because)) => (false, because),
+        (MethodPolicy::Hot, Err(because)) => (false, Because::HotRequired { against: Box::new(because) }),
     }
 }
 
@@ -78,47 +74,6 @@ fn hot_reason(
     let back = if left.hot_up_from.contains(there) { RelupBack::Hot } else { one_way };
     let down = Because::Down { from: here.clone(), to: there.clone(), back };
     if back == RelupBack::Missing { Err(down) } else { Ok(down) }
-}
-
-/// Turns a restart into an overlap if the policy requests it and the settings allow it. `next` has the new settings.
-pub(super) fn overlapping(
-    app: &App,
-    from: Option<&RevisionId>,
-    next: &AppSpec,
-    step: (Method, &Because),
-) -> Method {
-    let is_possible = |from: &RevisionId| app.against_overlap(from.settings, next).is_none();
-    match step {
-        // relupd has no link to the running VM.
-        (Method::Restart, Because::Adopted) => Method::Restart,
-        // No setting is named if those of the running VM are unknown.
-        (Method::Restart, Because::Settings { names }) if names.is_empty() => Method::Restart,
-        (Method::Restart, _) if app.spec.upgrade.overlap.is_some() && from.is_some_and(is_possible) => {
-            Method::Overlap
-        }
-        (method, _) => method,
-    }
-}
-
-/// How a node restarts if its checks rule out the planned hot upgrade. `spec` is the rollout's spec.
-#[must_use]
-pub fn restart_method(app: &App, spec: &AppSpec, from: Option<SettingsId>, to: SettingsId) -> Method {
-    let is_possible = from.is_some_and(|from| app.against_overlap(from, &app.spec_with(to)).is_none());
-    if is_possible && spec.upgrade.overlap.is_some() { Method::Overlap } else { Method::Restart }
-}
-
-#[must_use]
-pub fn rollback(app: &App, method: Method) -> Vec<RollbackStrategy> {
-    match (method, &app.spec.driver) {
-        (Method::First, _) => vec![RollbackStrategy::Unplace],
-        (Method::Hot, DriverKind::Erlang | DriverKind::Fake | DriverKind::Restart { .. }) => {
-            vec![RollbackStrategy::RelupDown, RollbackStrategy::Restart]
-        }
-        (Method::Overlap, _) => vec![RollbackStrategy::Overlap, RollbackStrategy::Restart],
-        (Method::Restart, DriverKind::Erlang | DriverKind::Fake | DriverKind::Restart { .. }) => {
-            vec![RollbackStrategy::Restart]
-        }
-    }
 }
 
 /// Rejects a plan that is incompatible with TLS distribution. `spec` is the spec that the nodes will run with.

@@ -4,9 +4,9 @@
 //! The allowed addresses and ports come from a file that only root can write. The daemon can only choose among them.
 
 mod firewall;
-pub(crate) mod permit;
+pub mod permit;
 
-pub(crate) use firewall::Firewall;
+pub use firewall::Firewall;
 
 pub use permit::RedirectError;
 use permit::{NFT, Permit, read, redirect_state_file};

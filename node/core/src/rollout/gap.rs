@@ -1,21 +1,6 @@
-//! What a restart means for the clients of an app behind the proxy: an overlap, a hold, or a gap.
+//! Describes the downtime of an app that moves behind the proxy, or leaves it.
 
-use crate::driver::{Check, CheckResult};
 use crate::spec::{AppSpec, Probe};
-
-/// Why this check turns an overlap into a hold. `next` has the new settings. A hold loses no request, so a warning is
-/// reason enough, even if `[upgrade.checks]` or a rollback has relaxed the check.
-#[must_use]
-pub fn unsafe_overlap<'c>(next: &AppSpec, check: &'c Check) -> Option<&'c str> {
-    match &check.result {
-        CheckResult::Warning { reason } | CheckResult::Failed { reason, .. }
-            if next.is_behind_proxy() && check.name.is_about_overlap() =>
-        {
-            Some(reason.as_str())
-        }
-        _ => None,
-    }
-}
 
 /// Which clients are refused if the app moves behind the proxy or leaves it. `from` is `None` if the settings of the
 /// running VM are unknown.

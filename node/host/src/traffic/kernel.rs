@@ -1,25 +1,21 @@
-//! Makes the kernel, or the proxy, send new connections to the serving instance. Traffic never passes through relupd.
+//! Makes the kernel send new connections to the serving instance. Traffic never passes through relupd.
 //!
 //! By socket: each instance has its own listening socket on the same address (`SO_REUSEPORT`), and a one-line BPF
 //! program selects which one gets a connection (socket(7)). An instance that is still being checked gets none, and a
 //! draining one keeps its queue. By redirect: `relupd redirect` replaces an nftables rule as root.
 
+use super::interfaces::Result;
 use super::redirect;
 use super::redirect::permit::Permit;
-use super::traffic::Traffic;
-use crate::error::{Result, from_link};
-use crate::instance::slots::SlotRecord;
-use crate::root::release_root::ReleaseRoot;
-use crate::settings::ErlangSettings;
-use crate::vm::VmClient;
+use super::slots::SlotRecord;
+use crate::files::{AtPath as _, blocking};
+use crate::service::ServiceState;
 use nix::libc;
 use nix::sys::socket::{setsockopt, sockopt::AttachReusePortCbpf};
 use relupd_core::chain;
 use relupd_core::driver::DriverError;
 use relupd_core::slots::Slot;
 use relupd_core::spec::{ListenBy, Listening};
-use relupd_host::files::{AtPath as _, blocking};
-use relupd_host::service::ServiceState;
 use relupd_sys::durable;
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 use std::fs::{self, Permissions};
@@ -29,79 +25,59 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::UnixDatagram;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::watch;
 
 const WHAT: &str = "steer connections";
 
 /// For a local connection.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-pub struct Steering {
-    pub(crate) settings: Arc<ErlangSettings>,
-    pub(crate) vm: VmClient,
-    pub(crate) root: Arc<ReleaseRoot>,
-    pub(crate) slots: Arc<SlotRecord>,
-    pub(crate) traffic: Arc<Traffic>,
-    /// The slot that the kernel was last configured to send new connections to, if known.
-    pub(crate) steered: Mutex<Option<Slot>>,
-    /// The error from the last redirect step (which runs as root), if it failed.
-    pub(crate) redirect_failure: watch::Sender<Option<String>>,
+pub struct Kernel {
+    pub(super) slots: Arc<SlotRecord>,
+    /// The socket to which a VM sends its listening socket.
+    pub(super) inbox: PathBuf,
+    pub(super) redirect_failure: watch::Sender<Option<String>>,
 }
 
-impl Steering {
-    /// Does nothing if this daemon has already steered traffic to the serving slot.
-    pub(crate) async fn steer(&self) -> Result<()> {
-        let mut steered = self.steered.lock().await;
-        let slot = self.slots.read().await?.serving();
-        if *steered == Some(slot) {
-            return Ok(());
-        }
-        *steered = None;
-        let (vm, link_error) = (self.vm.of(slot), |error| from_link(WHAT, error));
-        match vm.listening().await.map_err(link_error)? {
+impl Kernel {
+    pub(super) async fn steer(&self, slot: Slot) -> Result<()> {
+        match self.slots.vms.listening(slot).await? {
             Some(Listening { by: ListenBy::Socket, address, .. }) => {
                 self.redirect_to(None).await?;
-                self.prefer_socket(&vm, slot, address).await?;
+                self.prefer_socket(slot, address).await
             }
             Some(listening @ Listening { by: ListenBy::Redirect, .. }) => {
                 let redirected = self.redirect_to(Some((Permit::from(&listening), slot))).await;
                 self.redirect_failure.send_replace(redirected.as_ref().err().map(|error| chain(error)));
                 redirected?;
-                vm.serve(None).await.map_err(link_error)?;
+                self.slots.vms.serve(slot, None).await
             }
-            Some(Listening { by: ListenBy::Proxy, .. }) => {
-                self.redirect_to(None).await?;
-                self.traffic.follow().await?;
-            }
-            None => self.redirect_to(None).await?,
+            Some(Listening { by: ListenBy::Proxy, .. }) | None => self.redirect_to(None).await,
         }
-        *steered = Some(slot);
-        Ok(())
     }
 
-    /// Steers unconditionally, because the VM or the kernel's rules may have changed.
-    pub async fn force_steer(&self) -> Result<()> {
-        *self.steered.lock().await = None;
-        self.steer().await
+    /// The error from the last redirect step, which runs as root, if it failed.
+    #[must_use]
+    pub fn redirect_failure(&self) -> watch::Receiver<Option<String>> {
+        self.redirect_failure.subscribe()
     }
 
     /// Whether root has set up a redirect for the app, or the app has had one.
     #[must_use]
     pub fn has_redirect(&self) -> bool {
-        let app = &self.settings.app;
+        let app = &self.slots.app;
         redirect::is_redirect_requested(app) || !Permit::all(app).is_ok_and(|allowed| allowed.is_empty())
     }
 
-    /// Whether the last attempt failed, or the serving instance accepts connections on its own port while the app's
-    /// address refuses them. Reloading a firewall usually removes all rules.
-    pub(crate) async fn has_lost_redirect(&self) -> bool {
-        let Some(slot) = *self.steered.lock().await else { return true };
+    /// Whether the instance accepts connections on its own port while the app's address refuses them. Reloading a
+    /// firewall usually removes all rules.
+    pub(super) async fn has_lost_redirect(&self, slot: Slot) -> bool {
         let Ok(Some(Listening { by: ListenBy::Redirect, address, ports, .. })) =
-            self.vm.of(slot).listening().await
+            self.slots.vms.listening(slot).await
         else {
             return false;
         };
@@ -116,11 +92,11 @@ impl Steering {
         !opens(address.port()).await && opens(*slot.of(&ports)).await
     }
 
-    pub(crate) async fn redirect_to(&self, to: Option<(Permit, Slot)>) -> Result<()> {
+    pub async fn redirect_to(&self, to: Option<(Permit, Slot)>) -> Result<()> {
         if to.is_none() && !self.has_redirect() {
             return Ok(());
         }
-        let app = &self.settings.app;
+        let app = &self.slots.app;
         if let Some((permit @ Permit { address, ports: [a, b] }, _)) = to
             && Permit::all(app).is_ok_and(|allowed| !allowed.contains(&permit))
         {
@@ -141,7 +117,7 @@ impl Steering {
     }
 
     /// The kernel numbers the sockets of an address from 0, in the order in which they started listening.
-    async fn prefer_socket(&self, vm: &VmClient, slot: Slot, address: SocketAddr) -> Result<()> {
+    async fn prefer_socket(&self, slot: Slot, address: SocketAddr) -> Result<()> {
         let is_younger = match (self.slots.state_of(slot).await?, self.slots.state_of(slot.other()).await?) {
             (
                 ServiceState::Running { start_time: own, .. },
@@ -149,10 +125,10 @@ impl Steering {
             ) => own > other,
             (ServiceState::Stopped, _) | (_, ServiceState::Stopped) => false,
         };
-        let path = self.root.layout.lending();
+        let path = self.inbox.clone();
         let io = |source| DriverError::Io { what: WHAT, path: path.clone(), source };
         let inbox = open_inbox(&path).map_err(io)?;
-        vm.serve(Some(&path)).await.map_err(|error| from_link(WHAT, error))?;
+        self.slots.vms.serve(slot, Some(&path)).await?;
         // The daemon's copy is closed here, so the socket lives exactly as long as its VM.
         prefer(&receive(&inbox, address).map_err(io)?, is_younger.into()).map_err(io)
     }
@@ -195,14 +171,22 @@ fn prefer(socket: &TcpListener, number: u32) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::launcher::slot::listen;
+    use rustix::net::{AddressFamily, SocketType, sockopt};
+
+    fn listen(address: SocketAddr) -> TcpListener {
+        let socket = rustix::net::socket(AddressFamily::INET, SocketType::STREAM, None).unwrap();
+        sockopt::set_socket_reuseport(&socket, true).unwrap();
+        rustix::net::bind(&socket, &address).unwrap();
+        rustix::net::listen(&socket, 128).unwrap();
+        socket.into()
+    }
 
     #[test]
     fn only_the_preferred_socket_gets_connections_and_the_other_keeps_its_queue() {
-        let old = TcpListener::from(listen((Ipv4Addr::LOCALHOST, 0).into(), true).unwrap());
+        let old = listen((Ipv4Addr::LOCALHOST, 0).into());
         let address = old.local_addr().unwrap();
         prefer(&old, 0).unwrap();
-        let new = TcpListener::from(listen(address, true).unwrap());
+        let new = listen(address);
         let connect = || [(); 20].map(|()| std::net::TcpStream::connect(address).unwrap());
         let before = connect();
         prefer(&new, 1).unwrap();

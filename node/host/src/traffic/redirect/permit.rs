@@ -38,20 +38,20 @@ pub enum RedirectError {
 
 /// One line of the root-owned file that `relupctl app setup` writes. Older lines are kept for rollbacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Permit {
+pub struct Permit {
     pub address: SocketAddr,
-    pub(crate) ports: [u16; 2],
+    pub ports: [u16; 2],
 }
 
 impl Permit {
-    pub(crate) fn all(app: &AppName) -> Result<Vec<Self>, RedirectError> {
+    pub fn all(app: &AppName) -> Result<Vec<Self>, RedirectError> {
         let path = PathBuf::from(format!("/etc/relupd/apps/{app}.redirect"));
         let text = read(&path)?.unwrap_or_default();
         let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
         lines.map(Self::parse).collect::<Option<_>>().ok_or(RedirectError::Permit(path))
     }
 
-    pub(crate) fn parse(line: &str) -> Option<Self> {
+    pub fn parse(line: &str) -> Option<Self> {
         let [address, a, b] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
         Some(Self { address: address.parse().ok()?, ports: [a.parse().ok()?, b.parse().ok()?] })
     }

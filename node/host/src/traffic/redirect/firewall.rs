@@ -9,14 +9,14 @@ use std::fs;
 use std::process::Command;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Firewall {
+pub struct Firewall {
     /// The port that clients connect to.
     pub port: u16,
     /// Whether nftables listed its rules. If not, a bypass cannot be detected.
-    pub(crate) is_listed: bool,
+    pub is_listed: bool,
     /// A chain that accepts redirected connections from any source, although `port` itself is restricted.
-    pub(crate) bypassed_in: Option<String>,
-    pub(crate) survives_reload: bool,
+    pub bypassed_in: Option<String>,
+    pub survives_reload: bool,
 }
 
 impl Firewall {
@@ -37,7 +37,7 @@ impl Firewall {
     }
 
     /// The result of the last `relupd redirect`. `None` if the app has no redirect.
-    pub(crate) fn last_seen(app: &AppName) -> Option<Self> {
+    pub fn last_seen(app: &AppName) -> Option<Self> {
         serde_json::from_slice(&fs::read(redirect_state_file(app, "firewall")).ok()?).ok()?
     }
 }

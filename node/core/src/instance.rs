@@ -1,0 +1,185 @@
+//! The state of an app's instance on one host. The agent, the proxy's route and `status` all get it from
+//! [`InstanceState::of`]. It is never stored.
+
+use crate::clock::Monotonic;
+use crate::driver::Liveness;
+use crate::health::{Health, Verdict};
+use std::fmt;
+use std::time::Duration;
+
+/// A silent VM may only be slow, so relupd waits this long for it. After that, no step waits for it again.
+pub const GRACE: Duration = Duration::from_secs(60);
+
+/// A silent VM is hung as soon as its health checks fail. A TCP check never does, so it is also hung after this long.
+const HUNG_AFTER: Duration = Duration::from_secs(20);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum InstanceState {
+    /// The daemon has just started.
+    Unknown,
+    /// No process of relupd's is running.
+    Stopped,
+    /// The same, but relupd did not stop it.
+    Exited(Exit),
+    /// Its process runs, and its VM has not connected yet.
+    Booting,
+    /// It runs, and its health checks have no verdict yet.
+    Checking,
+    Healthy,
+    Unhealthy,
+    Hung {
+        silent_for: Duration,
+    },
+}
+
+/// Whether an instance's VM answers the daemon's pings.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Contact {
+    /// It does, or there is no VM to ask.
+    #[default]
+    Normal,
+    /// The process is running, and still has time to connect.
+    Awaited,
+    /// Its last answer was this long ago.
+    Silent(Duration),
+}
+
+/// How a process ended, according to its service manager.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exit {
+    Code(i32),
+    Signal(i32),
+    OutOfMemory,
+    /// Only a parent learns the cause, and this process was started by an earlier daemon.
+    Unknown,
+}
+
+impl InstanceState {
+    #[must_use]
+    pub fn of(liveness: &Liveness, contact: Contact, health: &Health) -> Self {
+        let state = match liveness {
+            Liveness::Up { boot_nonce } => match health.of(boot_nonce, Monotonic::default()) {
+                Verdict::Unknown => Self::Checking,
+                Verdict::Healthy { .. } => Self::Healthy,
+                Verdict::Unhealthy { .. } => Self::Unhealthy,
+            },
+            Liveness::Down if contact == Contact::Normal => Self::Stopped,
+            Liveness::Down => Self::Booting,
+            Liveness::Unknown => Self::Unknown,
+        };
+        match contact {
+            Contact::Silent(silent_for) if state == Self::Unhealthy || silent_for >= HUNG_AFTER => {
+                Self::Hung { silent_for }
+            }
+            Contact::Silent(_) | Contact::Awaited | Contact::Normal => state,
+        }
+    }
+
+    /// Whether it is running, and known not to work.
+    #[must_use]
+    pub const fn is_failing(self) -> bool {
+        matches!(self, Self::Unhealthy | Self::Hung { .. })
+    }
+
+    /// The name in gossip and in the API.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Unknown => "unknown",
+            Self::Stopped => "stopped",
+            Self::Exited(_) => "exited",
+            Self::Booting => "booting",
+            Self::Checking => "checking",
+            Self::Healthy => "healthy",
+            Self::Unhealthy => "unhealthy",
+            Self::Hung { .. } => "hung",
+        }
+    }
+}
+
+impl Contact {
+    #[must_use]
+    pub fn has_spent_grace(self) -> bool {
+        matches!(self, Self::Silent(silent_for) if silent_for >= GRACE)
+    }
+
+    /// What is left of a request's time limit. The time that the VM has already been silent counts toward it.
+    #[must_use]
+    pub fn time_left(self, limit: Duration) -> Duration {
+        match self {
+            Self::Silent(_) if self.has_spent_grace() => Duration::ZERO,
+            Self::Silent(silent_for) => limit.saturating_sub(silent_for),
+            Self::Normal | Self::Awaited => limit,
+        }
+    }
+}
+
+impl Exit {
+    /// A process that was killed had no chance to say why. A VM aborts itself after it has printed the reason.
+    #[must_use]
+    pub const fn may_be_explained_by_output(self) -> bool {
+        const SIGABRT: i32 = 6;
+        matches!(self, Self::Code(1..) | Self::Signal(SIGABRT))
+    }
+}
+
+impl fmt::Display for Exit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Code(code) => write!(f, "exited with status {code}"),
+            Self::Signal(signal) => write!(f, "killed by signal {signal}"),
+            Self::OutOfMemory => f.write_str("out of memory"),
+            Self::Unknown => f.write_str("cause unknown"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::BootNonce;
+
+    fn silent(seconds: u64) -> Contact {
+        Contact::Silent(Duration::from_secs(seconds))
+    }
+
+    #[test]
+    fn an_instance_has_one_state() {
+        let up = Liveness::Up { boot_nonce: BootNonce("a".to_owned()) };
+        let restarted = Liveness::Up { boot_nonce: BootNonce("b".to_owned()) };
+        let passes = Verdict::Healthy { since: Monotonic::default() };
+        let fails = Verdict::Unhealthy { check: String::new(), reason: String::new() };
+        for (liveness, contact, verdict, expected) in [
+            (&Liveness::Unknown, Contact::Awaited, &Verdict::Unknown, "unknown"),
+            (&Liveness::Down, Contact::Normal, &fails, "stopped"),
+            (&Liveness::Down, Contact::Awaited, &fails, "booting"),
+            (&restarted, Contact::Normal, &passes, "checking"),
+            (&up, Contact::Normal, &passes, "healthy"),
+            (&up, Contact::Normal, &fails, "unhealthy"),
+            (&up, silent(5), &passes, "healthy"),
+            (&up, silent(5), &fails, "hung"),
+            (&up, silent(20), &passes, "hung"),
+            (&Liveness::Unknown, silent(70), &Verdict::Unknown, "hung"),
+        ] {
+            let health = Health {
+                boot_nonce: Some(BootNonce("a".to_owned())),
+                verdict: verdict.clone(),
+                ..Health::UNKNOWN
+            };
+            assert_eq!(
+                InstanceState::of(liveness, contact, &health).name(),
+                expected,
+                "{liveness:?} {contact:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_grace_is_spent_once() {
+        for (contact, limit, left) in
+            [(Contact::Normal, 20, 20), (silent(15), 20, 5), (silent(25), 20, 0), (silent(60), 300, 0)]
+        {
+            assert_eq!(contact.time_left(Duration::from_secs(limit)).as_secs(), left);
+        }
+    }
+}
