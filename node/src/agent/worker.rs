@@ -268,15 +268,13 @@ impl Worker {
                     };
                     tracing::info!(%app, action = effect.name(), version, how, "acting");
                     let ended = executor.act(&effect).await;
-                    let replaces = matches!(
-                        effect,
-                        Effect::Install { .. }
-                            | Effect::RollBack { .. }
-                            | Effect::Stop
-                            | Effect::Retire { .. }
-                    );
-                    if replaces && ended.failure().is_none() {
-                        context.report_problem(&app, Trouble::Replaced);
+                    match effect {
+                        _ if ended.failure().is_some() => {}
+                        Effect::RollBack { .. } => context.report_problem(&app, Trouble::RolledBack),
+                        Effect::Install { .. } | Effect::Stop | Effect::Retire { .. } => {
+                            context.report_problem(&app, Trouble::Replaced);
+                        }
+                        _ => {}
                     }
                     (Action::from(effect), ended)
                 }

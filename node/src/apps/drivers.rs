@@ -217,7 +217,7 @@ impl Drivers {
             ServiceKind::Systemd { unit } => {
                 let (bus, run) = (self.bus.clone(), &self.settings.run_dir);
                 let service = SystemdService::new(bus, unit.clone(), app.name.clone(), run);
-Ok(Arc::new(service.with_exits(self.exits(&app.name))))
+                Ok(Arc::new(service.with_exits(self.exits(&app.name))))
             }
         }
     }

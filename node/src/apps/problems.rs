@@ -35,6 +35,8 @@ struct Crashes {
     last_at: Timestamp,
     last: Exit,
     have_same_cause: bool,
+    /// Whether the release that crashed has been rolled back. Its crashes then only explain why.
+    is_rolled_back: bool,
     /// Set if the last one's output may explain it.
     output: Option<String>,
 }
@@ -78,6 +80,11 @@ impl AppProblems {
             }
             Trouble::State(state) => self.state = Some((state, now)),
             Trouble::Replaced => self.forget_crashes(),
+            Trouble::RolledBack => {
+                if let Some(crashes) = &mut self.crashes {
+                    crashes.is_rolled_back = true;
+                }
+            }
             Trouble::Retry(after) => {
                 let at = after.and_then(|after| now.checked_add(after).ok());
                 self.retry = at.and_then(|at| at.round(jiff::Unit::Second).ok());
@@ -105,18 +112,29 @@ impl AppProblems {
     pub(crate) fn state(&self) -> Option<StateGossip> {
         let (mut state, since) = self.state?;
         let mut cause = None;
-        if let (InstanceState::Stopped, Some(crashes)) = (state, &self.crashes) {
-            state = InstanceState::Exited(crashes.last);
-            cause = Some(crashes.last.to_string());
+        if let Some(crashes) = self.current_crashes() {
+            if state == InstanceState::Stopped {
+                state = InstanceState::Exited(crashes.last);
+            }
+            if matches!(state, InstanceState::Exited(_) | InstanceState::Booting | InstanceState::Checking) {
+                cause = Some(crashes.last.to_string());
+            }
         }
         Some(StateGossip { name: state.name().to_owned(), since, cause })
     }
 
     pub(super) fn add_crash(&mut self, exit: Exit, now: Timestamp) {
         let have_same_cause =
-            self.crashes.as_ref().is_none_or(|earlier| earlier.have_same_cause && earlier.last == exit);
+            self.current_crashes().is_none_or(|earlier| earlier.have_same_cause && earlier.last == exit);
         let count = self.crash_count().saturating_add(1);
-        self.crashes = Some(Crashes { count, last_at: now, last: exit, have_same_cause, output: None });
+        self.crashes = Some(Crashes {
+            count,
+            last_at: now,
+            last: exit,
+            have_same_cause,
+            is_rolled_back: false,
+            output: None,
+        });
     }
 
     pub(super) fn explain_crash(&mut self, output: String) {
@@ -125,8 +143,12 @@ impl AppProblems {
         }
     }
 
+    fn current_crashes(&self) -> Option<&Crashes> {
+        self.crashes.as_ref().filter(|crashes| !crashes.is_rolled_back)
+    }
+
     fn crash_count(&self) -> u32 {
-        self.crashes.as_ref().map_or(0, |crashes| crashes.count)
+        self.current_crashes().map_or(0, |crashes| crashes.count)
     }
 
     pub(crate) fn is_crash_loop(&self) -> bool {
@@ -163,6 +185,8 @@ impl AppProblems {
                 }
                 _ => message!("crashed {count} times, last at {}: {last}", time(*last_at)),
             });
+        let is_past = self.current_crashes().is_none();
+        let crashes = crashes.map(|text| if is_past { text.context("before the rollback") } else { text });
         let retry = self.retry.map(|at| message!("retrying at {}", time(at)));
         let output = self
             .crashes
@@ -208,6 +232,18 @@ mod tests {
         assert!(troubles.borrow()[&app].is_worse_than(&AppProblems::default()));
         note(&troubles, &app, Trouble::Health(None));
         assert_eq!(troubles.borrow()[&app].text(), None);
+    }
+
+    #[test]
+    fn a_crash_explains_the_next_boot_and_a_rollback_but_not_the_release_after_it() {
+        let mut problems = AppProblems::default();
+        (0..3).for_each(|_| problems.add_crash(Exit::OutOfMemory, Timestamp::UNIX_EPOCH));
+        problems.take(Trouble::State(InstanceState::Booting), Timestamp::UNIX_EPOCH);
+        assert_eq!(problems.state().unwrap().cause.unwrap(), "out of memory");
+
+        problems.take(Trouble::RolledBack, Timestamp::UNIX_EPOCH);
+        assert!(problems.text().unwrap().starts_with("before the rollback: crashed: out of memory"));
+        assert!(!problems.is_crash_loop() && problems.state().unwrap().cause.is_none());
     }
 
     #[test]

@@ -39,6 +39,8 @@ pub enum Trouble {
     State(InstanceState),
     /// relupd has replaced or stopped the instance, so its crashes no longer matter.
     Replaced,
+    /// The same, but its crashes may be the reason.
+    RolledBack,
     /// The time until a step is retried.
     Retry(Option<Duration>),
 }

@@ -25,6 +25,7 @@ use crate::service::ServiceState;
 use crate::service::slots::instance;
 use async_trait::async_trait;
 use relupd_core::driver::{DriverError, Revision};
+use relupd_core::instance::Contact;
 use relupd_core::route::{Action, Instances, Route, Stopping};
 use relupd_core::slots::{OldInstance, Role, Slot};
 use relupd_core::spec::ListenBy;
@@ -145,8 +146,9 @@ impl Traffic {
         };
         fail_point::step("proxy", "held").await;
         let limit = self.proxy.as_ref().map(|proxy| proxy.hold_drain()).unwrap_or_default();
-        if !self.has_spent_grace(slot) && timeout(limit, self.drain(slot, is_holding)).await.is_err() {
-            let _logged = self.announce(slot, false).await;
+        let drained = self.within_grace(slot, timeout(limit, self.drain(slot, is_holding))).await;
+        let _logged = self.announce(slot, false).await;
+        if drained.is_some_and(|in_time| in_time.is_err()) {
             self.report_open_requests(slot, "upgrade.hold_drain").await;
         }
         fail_point::step("proxy", "drained").await;
@@ -178,15 +180,29 @@ impl Traffic {
     }
 
     async fn stop_process(&self, slot: Slot) -> Result<()> {
-        let mut grace = self.stop_grace;
-        if self.has_spent_grace(slot) {
-            grace = Duration::ZERO;
-            self.slots
-                .both
-                .exits()
-                .forced(&message!("the VM was killed, because it had not responded for a minute"));
+        let service = &self.slots.both;
+        let name = instance(self.slots.app.as_str(), slot);
+        let stopping = service.stop(&name, self.stop_grace);
+        // A VM may close its link long before it has stopped, so only a silence that has already begun counts.
+        if !matches!(self.slots.vms.contact(slot), Contact::Silent(_)) {
+            return Ok(stopping.await?);
         }
-        Ok(self.slots.both.stop(&instance(self.slots.app.as_str(), slot), grace).await?)
+        if let Some(stopped) = self.within_grace(slot, stopping).await {
+            return Ok(stopped?);
+        }
+        service.exits().forced(&message!("the VM was killed, because it had not responded for a minute"));
+        Ok(service.stop(&name, Duration::ZERO).await?)
+    }
+
+    /// Waits for the VM in this slot, but not once it has been silent for too long.
+    async fn within_grace<T>(&self, slot: Slot, waiting: impl Future<Output = T>) -> Option<T> {
+        let mut waiting = std::pin::pin!(waiting);
+        while !self.has_spent_grace(slot) {
+            if let Ok(result) = timeout(OVERLAP_POLL, &mut waiting).await {
+                return Some(result);
+            }
+        }
+        None
     }
 
     fn has_spent_grace(&self, slot: Slot) -> bool {

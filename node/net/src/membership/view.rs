@@ -61,7 +61,7 @@ pub struct AppGossip {
 pub struct StateGossip {
     pub name: String,
     pub since: jiff::Timestamp,
-    /// Why the instance has exited.
+    /// Why the instance has exited. It stays until the next one has a verdict on its health.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
 }

@@ -179,8 +179,10 @@ impl Link {
         let name = name_of(&term);
         fail_point::step("ask", &name).await;
         let connection = self.connection(&self.board.vms.borrow()).cloned().ok_or(LinkError::Absent)?;
-        let time_left = self.contact_of(self.slot()).time_left(limit);
-        if time_left.is_zero() {
+        let slot = self.slot();
+        let is_spent = |vms: &Vms| slot.of(&vms.each).contact.time_left(limit).is_zero();
+        let mut vms = self.board.vms.subscribe();
+        if is_spent(&vms.borrow()) {
             return Err(LinkError::TimedOut(limit));
         }
         let (answer, answered) = oneshot::channel();
@@ -188,7 +190,12 @@ impl Link {
             connection.requests.send(VmRequest { term, answer }).await.map_err(|_| LinkError::Gone)?;
             answered.await.map_err(|_| LinkError::Gone)?
         };
-        let answer = timeout(time_left, asked).await.map_err(|_| LinkError::TimedOut(limit))?;
+        // A VM that recovers gets the whole limit, and so does one that this request itself keeps busy.
+        let was_silent = matches!(self.contact_of(slot), Contact::Silent(_));
+        let answer = tokio::select! {
+            answer = timeout(limit, asked) => answer.map_err(|_| LinkError::TimedOut(limit))?,
+            _ = vms.wait_for(is_spent), if was_silent => return Err(LinkError::TimedOut(limit)),
+        };
         fail_point::step("answered", &name).await;
         // A crash reason may contain the entire state of a process.
         let mask = |text: &str| self.redactor.mask(text);

@@ -25,7 +25,7 @@ use relupd_core::ids::{AppName, NodeId};
 use relupd_core::state::ClusterState;
 use relupd_core::state::node::NodeRecord;
 use relupd_core::words::Names as _;
-use relupd_net::membership::{GossipPeer, GossipView, PeerLiveness};
+use relupd_net::membership::{GossipPeer, GossipView, PeerLiveness, StateGossip};
 use relupd_proto::api::v1;
 use relupd_raft::MemberStatus;
 use relupd_sys::clock::Monotonic;
@@ -79,6 +79,10 @@ impl Observed {
         let is_relevant = !self.is_silent(node) && !state.present(node).is_ok_and(NodeRecord::stops_apps);
         let member = self.gossip.members.get(&node).filter(|_| is_relevant)?;
         member.apps.get(app)?.trouble.as_deref()
+    }
+
+    pub(crate) fn instance_state(&self, node: NodeId, app: &AppName) -> Option<&StateGossip> {
+        self.gossip.members.get(&node)?.apps.get(app)?.state.as_ref()
     }
 
     fn silent_since(&self, member: &GossipPeer) -> Option<Timestamp> {

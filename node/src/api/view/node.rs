@@ -143,7 +143,7 @@ fn instance(
         None => condition(observed.map(|observed| &observed.condition)),
     };
     let mut health = health(instance.healthy.filter(|_| !is_silent && !drained));
-    let gossiped = seen.gossip.members.get(&node).and_then(|member| member.apps.get(app)?.state.as_ref());
+    let gossiped = seen.instance_state(node, app);
     let state_name = match observed {
         _ if is_silent => "unknown",
         Some(observed) if observed.without_relupd().is_some() => "unmanaged",
@@ -152,6 +152,8 @@ fn instance(
     let gossiped = gossiped.filter(|gossiped| gossiped.name == state_name);
     if gossiped.is_some_and(StateGossip::is_hung) {
         health = v1::Health::Failed;
+    } else if health == v1::Health::Healthy && gossiped.is_some_and(|gossiped| gossiped.cause.is_some()) {
+        health = v1::Health::Unknown;
     }
     v1::Instance {
         state: state_name.to_owned(),
@@ -181,10 +183,10 @@ fn instance(
 }
 
 /// Gossip can lag behind the log, and older daemons gossip no state. So a verdict in the log comes first, except for a
-/// hang, which the log cannot record.
+/// hang, which the log cannot record, and a crash, which it may record only after the next boot.
 fn state_name(gossiped: Option<&StateGossip>, run_state: v1::RunState, health: v1::Health) -> &str {
     match (gossiped, run_state, health) {
-        (Some(gossiped), ..) if gossiped.is_hung() => &gossiped.name,
+        (Some(gossiped), ..) if gossiped.is_hung() || gossiped.cause.is_some() => &gossiped.name,
         (_, v1::RunState::Up, v1::Health::Healthy) => InstanceState::Healthy.name(),
         (_, v1::RunState::Up, v1::Health::Failed) => InstanceState::Unhealthy.name(),
         (Some(gossiped), ..) if gossiped.name != InstanceState::Healthy.name() => &gossiped.name,
