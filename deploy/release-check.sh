@@ -9,7 +9,7 @@ export CARGO_PROFILE_DEV_INCREMENTAL=${CARGO_PROFILE_DEV_INCREMENTAL:-false}
 # A step stops at its first failure and is repeated whole, so each suite has its own.
 steps=(
     lint test integration docs package sim slow upgrade faults walk incidents operations rehearsals distribution
-    proxy https overlap realistic crash changes zoo idle servicing bench compare fuzz
+    proxy sites https overlap realistic crash changes zoo idle servicing bench compare fuzz
 )
 out=target/release-check
 # shellcheck source=deploy/steps.sh
@@ -118,6 +118,11 @@ step_distribution() {
 
 step_proxy() {
     hosts 3 proxy --requests 0
+}
+
+# The integration tests run this scene on Debian 12, whose HAProxy needs a different configuration.
+step_sites() {
+    hosts 1 --debian 13 --ufw sites
 }
 
 step_https() {

@@ -42,6 +42,11 @@ mod needs_hosts {
     }
 
     #[test]
+    fn real_clients_get_one_response_from_the_right_site() {
+        run(&["hosts", "--hosts", "1", "sites"]);
+    }
+
+    #[test]
     fn adoption_low_ports_and_crashes_at_boot_work_under_systemd() {
         run(&["hosts", "--hosts", "2", "takeover"]);
     }

@@ -108,6 +108,8 @@ impl Local {
                 ("upgrade", "window"),
                 ("proxy", "domains"),
                 ("proxy", "https"),
+                ("proxy", "redirects"),
+                ("proxy", "services"),
                 ("proxy", "trusted"),
             ];
             for (section, key) in nested {

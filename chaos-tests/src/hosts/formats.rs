@@ -56,9 +56,18 @@ async fn reapply_shown_spec(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result
 
 async fn try_format_14(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result<()> {
     let path = hosts.directory().join("early.toml").to_string_lossy().into_owned();
-    fs::write(&path, "name = 'early'\nroot = '/opt/early'\nupgrade.hold_drain = '20s'\n")?;
-    let refusal = ctl.expect_refusal(&["app", "apply", &path]).await?;
-    ensure!(refusal.contains("raise-format"), "hold_drain: {refusal}");
+    for line in [
+        "upgrade.hold_drain = '20s'",
+        "proxy = { ports = [4000], domains = ['*.a.org'] }",
+        "proxy = { ports = [4000], domains = ['a.org'], redirects = { 'b.org' = 'a.org' } }",
+        "proxy = { ports = [4000], domains = ['a.org'], services = { 'b.org' = '127.0.0.1:3000' } }",
+        "proxy = { ports = [4000], default_certificate = true }",
+        "proxy = { ports = [4000], request_log = true }",
+    ] {
+        fs::write(&path, format!("name = 'early'\nroot = '/opt/early'\n{line}\n"))?;
+        let refusal = ctl.expect_refusal(&["app", "apply", &path]).await?;
+        ensure!(refusal.contains("raise-format"), "{line}: {refusal}");
+    }
     Ok(())
 }
 

@@ -9,9 +9,10 @@ use relupd_core::toml_reader::Problem;
 use std::collections::BTreeSet;
 
 /// Words in backticks or brackets that look like keys, but belong to Erlang, mix, the shell or another file.
-const NOT_KEYS: [&str; 16] = [
+const NOT_KEYS: [&str; 17] = [
     "applications",
     "apply",
+    "check_origin",
     "contexts",
     "current",
     "date",

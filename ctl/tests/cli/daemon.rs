@@ -151,6 +151,13 @@ service! { AppService {
         Ok(Response::new(Box::pin(tokio_stream::iter(parts.into_iter().map(Ok)))))
     }
 
+    type SearchRequestsStream = Logs;
+
+    /// Like a daemon before 0.5.0.
+    async fn search_requests(&self, _: Request<v1::SearchLogsRequest>) -> Result<Response<Logs>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
     type SearchLogsStream = Logs;
 
     /// Like a daemon before 0.4.0.

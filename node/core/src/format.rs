@@ -144,6 +144,8 @@ pub enum Change {
     PartialRollbacks,
     /// A spec can set how long open requests may take during a hold.
     HoldDrain,
+    /// `[proxy]` can have wildcards, redirects, other services, a default certificate and a request log.
+    Sites,
 }
 
 impl Change {
@@ -188,7 +190,7 @@ impl Change {
             | Self::RestartsForward
             | Self::AfterLoad
             | Self::CanaryBake => Format::OF_0_4,
-            Self::KeptDefaults | Self::PartialRollbacks | Self::HoldDrain => Format::OF_0_5,
+            Self::KeptDefaults | Self::PartialRollbacks | Self::HoldDrain | Self::Sites => Format::OF_0_5,
         }
     }
 }

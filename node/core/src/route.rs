@@ -9,7 +9,7 @@ use crate::health::Health;
 use crate::ids::BootNonce;
 use crate::instance::{Contact, InstanceState};
 use crate::slots::Slot;
-use crate::spec::{AppSpec, Listening};
+use crate::spec::{AppSpec, Listening, MAX_HOLD};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -17,9 +17,6 @@ use std::time::Duration;
 /// A hold ends this long after the daemon last renewed it. Requests then go to the serving slot, so that a dead daemon
 /// cannot keep them from a running app.
 pub const HOLD_LEASE: Duration = Duration::from_secs(15);
-
-/// No client waits this long.
-pub const MAX_HOLD: Duration = Duration::from_secs(300);
 
 /// How long requests are held: enough to drain and stop an instance, and to find out whether the next one is healthy.
 #[must_use]

@@ -45,6 +45,11 @@ pub(crate) fn unavailable(message: impl Into<Message>) -> Status {
     status(Code::Unavailable, "unavailable", message)
 }
 
+/// The caller's role does not allow the request.
+pub(crate) fn forbidden(message: impl Into<Message>) -> Status {
+    status(Code::PermissionDenied, "forbidden", message)
+}
+
 /// A bug in relupd.
 pub(crate) fn internal(message: impl Into<Message>) -> Status {
     status(Code::Internal, "internal", message)
@@ -52,7 +57,7 @@ pub(crate) fn internal(message: impl Into<Message>) -> Status {
 
 impl From<Denied> for Status {
     fn from(denied: Denied) -> Self {
-        status(Code::PermissionDenied, "forbidden", Message::of(&denied))
+        forbidden(Message::of(&denied))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Resolves the names in a request against the state. Users may give a node's name instead of its id, an app instead of
 //! its rollout, and a prefix of a digest.
 
-use super::error::{invalid, not_found, refused};
+use super::error::{forbidden, invalid, not_found, refused};
 use relupd_core::ids::{AppName, Digest, NodeId, PlanId, ReleaseName, ReleaseVersion, RolloutId};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
@@ -187,15 +187,38 @@ pub(crate) fn reason(text: &str) -> Result<Option<String>, Status> {
     Ok(Some(reason).filter(|reason| !reason.is_empty()))
 }
 
-/// Parses a spec, and checks that the cluster can store it and that this host knows its time zones.
-pub(crate) fn spec(state: &ClusterState, text: &str) -> Result<relupd_core::spec::AppSpec, Status> {
+/// Parses a spec, and checks that the caller may set it, that the cluster can store it and that this host knows its
+/// time zones.
+pub(crate) fn spec(
+    state: &ClusterState,
+    text: &str,
+    is_admin: bool,
+) -> Result<relupd_core::spec::AppSpec, Status> {
     let mut spec = relupd_core::spec::parse(text).map_err(|errors| invalid(errors.to_string()))?;
     if state.format.has(relupd_core::format::Change::FailingFirst) {
         spec.upgrade.explicit = relupd_core::spec::ExplicitRefusals::in_text(text);
     }
     spec.check_format(state.format).map_err(refused)?;
+    if !is_admin {
+        refuse_new_services(state, &spec)?;
+    }
     let applied = state.apps.get(&spec.name).map(|app| app.spec.upgrade.window.as_slice());
     crate::window::check(&spec.upgrade.window, applied.unwrap_or_default())
         .map_err(|problem| invalid(problem.context("upgrade.window")))?;
     Ok(spec)
+}
+
+/// A service publishes a port that its owner has kept on loopback. Operators can still deploy a spec that has one.
+fn refuse_new_services(state: &ClusterState, spec: &relupd_core::spec::AppSpec) -> Result<(), Status> {
+    let applied = state.apps.get(&spec.name).and_then(|app| app.spec.proxy.as_ref());
+    for (name, address) in spec.proxy.iter().flat_map(|proxy| &proxy.services) {
+        if applied.and_then(|proxy| proxy.services.get(name)) != Some(address) {
+            let refusal = message!(
+                "only an admin can publish {address} as {name}";
+                hint: "have an admin deploy this spec once, or remove the entry from `proxy.services`"
+            );
+            return Err(forbidden(refusal));
+        }
+    }
+    Ok(())
 }

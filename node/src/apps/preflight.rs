@@ -158,7 +158,7 @@ pub(super) async fn proxy_check(
     let instance = app.instances.get(&node.cluster.me());
     let settled = instance.and_then(|instance| app.deployed_settings(instance.settled.as_ref()?.settings));
     let is_behind_proxy = settled.is_some_and(AppSpec::is_behind_proxy);
-    let is_bound = is_behind_proxy || proxy.is_listening().await;
+    let is_bound = is_behind_proxy || proxy.is_listening();
     let unbound = match node.node.proxy_listen {
         _ if is_bound => Vec::new(),
         Some(address) => vec![address],

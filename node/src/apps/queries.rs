@@ -37,6 +37,9 @@ impl AppHost for HostContext {
             AppQuery::LogSearch(asked) => {
                 answer.log = Some(logs::search(&node.node.state_dir, spec, asked).await?);
             }
+            AppQuery::RequestSearch(asked) => {
+                answer.log = Some(logs::search_requests(&node.node.state_dir, app, asked).await?);
+            }
             AppQuery::Peers(_) => {
                 let (vm, cluster) = (self.vm(app)?, state.app(app)?.cluster.as_ref());
                 let port = cluster.map(|cluster| cluster.port + vm.slot().of(&[0, 1]));
@@ -45,7 +48,7 @@ impl AppHost for HostContext {
             }
             AppQuery::Audit(_) => return self.audit(Some(app)).await,
             AppQuery::Variables(_) => self.report_variables(app).await,
-            AppQuery::Certificates(domains) => self.proxy().check_certificates(&domains.names).await?,
+            AppQuery::Certificates(domains) => self.proxy().check_certificates(&domains.names)?,
             AppQuery::Uid(_) => answer.uid = Some(self.vm(app)?.uid()),
             AppQuery::Console(asked) => {
                 let step = asked.step.ok_or(message!(

@@ -156,7 +156,7 @@ impl Issuer {
         pair.map_err(|error| Setback::new(SetbackKind::Interrupted, error))
     }
 
-    async fn record(&self, command: Command) -> Result<(), Message> {
+    pub(super) async fn record(&self, command: Command) -> Result<(), Message> {
         let proposed = self.cluster.propose(Actor::Reconciler(self.cluster.me()), command).await;
         proposed.map_err(|error| Message::of(&error))?.map(drop).map_err(|rejection| Message::of(&rejection))
     }
@@ -171,6 +171,6 @@ async fn ask(domain: &str, issued: &Issued) -> HttpsChange {
     HttpsChange::Schedule { domain: domain.to_owned(), key: issued.certificate.key, renewal }
 }
 
-fn command(app: &App, change: HttpsChange) -> Command {
+pub(super) fn command(app: &App, change: HttpsChange) -> Command {
     Command::ChangeHttps { app: app.name().clone(), change: Box::new(change) }
 }

@@ -6,6 +6,7 @@ mod blocks;
 mod chain;
 pub(crate) mod issuer;
 pub(crate) mod pem;
+mod pending;
 mod reachability;
 mod transport;
 pub(crate) mod trust;
@@ -43,6 +44,7 @@ pub(crate) async fn run(issuer: Issuer) {
     {
         tokio::select! {
             () = lead(&issuer) => {}
+            () = pending::watch(&issuer) => {}
             _ = leadership.wait_for(|leadership| !leadership.is_self) => {}
         }
     }

@@ -13,6 +13,8 @@ use tokio::net::lookup_host;
 use tokio::time::{sleep, timeout};
 
 const TOKEN: &str = "relupd-check";
+/// The state stores the result of a check only as text, so this must stay the same in all versions.
+const REACHED: &str = "where the cluster reaches the proxy";
 const TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_ADDRESSES: usize = 16;
 
@@ -22,15 +24,13 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// Says where the domain points. An error if the CA will probably fail.
 pub(super) async fn check(domain: &str, thumbprint: &str) -> Result<Message, Message> {
-    // The final dot turns off the resolver's search list.
-    let resolved = timeout(TIMEOUT, lookup_host((format!("{domain}."), 80))).await;
-    let addresses = BTreeSet::from_iter(resolved.into_iter().flatten().flatten().map(|found| found.ip()));
+    let addresses = addresses(domain).await;
     if addresses.is_empty() {
         return Err(message!(
             "{domain} has no address in DNS"; hint: "add an A or AAAA record that points to the app's hosts"
         ));
     }
-    let (addresses, mut problems) = (Vec::from_iter(addresses.into_iter().take(MAX_ADDRESSES)), Vec::new());
+    let mut problems = Vec::new();
     let points =
         format!("{domain} points to {}", Vec::from_iter(addresses.iter().map(IpAddr::to_string)).join(", "));
     for _ in 0..ATTEMPTS {
@@ -38,7 +38,7 @@ pub(super) async fn check(domain: &str, thumbprint: &str) -> Result<Message, Mes
         problems = answers.into_iter().filter_map(Result::err).collect();
         if problems.is_empty() {
             return Ok(message!(
-                "{points}, where the cluster reaches the proxy";
+                "{points}, {REACHED}";
                 hint: "check that port 80 is open to the internet, and that public DNS has the same addresses"
             ));
         }
@@ -48,6 +48,25 @@ pub(super) async fn check(domain: &str, thumbprint: &str) -> Result<Message, Mes
         "{points}, but {}", problems.join(", and ");
         hint: "point the domain only to the app's hosts, and open port 80 in their firewall"
     ))
+}
+
+/// Whether the check that left this warning had failed.
+pub(super) fn was_unreachable(warning: &str) -> bool {
+    !warning.contains(REACHED)
+}
+
+/// A single attempt at each address.
+pub(super) async fn is_reachable(domain: &str, thumbprint: &str) -> bool {
+    let addresses = addresses(domain).await;
+    let answers = join_all(addresses.iter().map(|address| ask(domain, *address, thumbprint))).await;
+    !answers.is_empty() && answers.iter().all(Result::is_ok)
+}
+
+async fn addresses(domain: &str) -> Vec<IpAddr> {
+    // The final dot turns off the resolver's search list.
+    let resolved = timeout(TIMEOUT, lookup_host((format!("{domain}."), 80))).await;
+    let addresses = BTreeSet::from_iter(resolved.into_iter().flatten().flatten().map(|found| found.ip()));
+    addresses.into_iter().take(MAX_ADDRESSES).collect()
 }
 
 async fn ask(domain: &str, address: IpAddr, thumbprint: &str) -> Result<(), String> {

@@ -4,10 +4,10 @@
 use super::files::Files;
 use super::master::Master;
 use super::site::Site;
-use relupd_core::Message;
 use relupd_core::ids::AppName;
+use relupd_core::{Message, message};
 use relupd_sys::clock::{Monotonic, monotonic};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,15 +34,19 @@ impl Certificates {
         self.written.retain(|file, _| wanted.contains_key(file) && files.has(file));
         self.failed
             .retain(|file, (at, _)| wanted.contains_key(file) && monotonic().since(*at) < RETRY_INTERVAL);
-        for (file, pem) in wanted.into_iter().filter_map(|(file, served)| Some((file, served.pem.as_ref()?)))
-        {
-            if self.written.get(file) != Some(pem) && !self.failed.contains_key(file) {
-                match files.write_certificate(file, pem).await {
-                    Ok(()) => drop(self.written.insert(file.clone(), Arc::clone(pem))),
-                    Err(why) => drop(self.failed.insert(file.clone(), (monotonic(), why))),
-                }
+        let mut new = Vec::new();
+        for (file, served) in wanted {
+            let Some(pem) = &served.pem else { continue };
+            if self.written.get(file) == Some(pem) || self.failed.contains_key(file) {
+                continue;
+            }
+            if files.has_certificate(file, pem) {
+                self.written.insert(file.clone(), Arc::clone(pem));
+            } else {
+                new.push((file, pem));
             }
         }
+        self.write_new(files, &new).await;
         let mut sites = sites.clone();
         for site in sites.values_mut() {
             site.certificates.retain(|file, _| files.has(file));
@@ -51,6 +55,23 @@ impl Certificates {
             stale.for_each(|(_, served)| served.is_valid = false);
         }
         sites
+    }
+
+    async fn write_new(&mut self, files: &Files, new: &[(&String, &Arc<str>)]) {
+        let distinct = BTreeSet::from_iter(new.iter().map(|(_, pem)| Arc::clone(pem)));
+        let rejected = rejected(files, &Vec::from_iter(distinct)).await;
+        for &(file, pem) in new {
+            let written = match rejected.get(pem) {
+                Some(why) => {
+                    Err(message!("the proxy cannot use the new certificate for {file}: {}", why.text))
+                }
+                None => files.write_certificate(file, pem).await,
+            };
+            match written {
+                Ok(()) => drop(self.written.insert(file.clone(), Arc::clone(pem))),
+                Err(why) => drop(self.failed.insert(file.clone(), (monotonic(), why))),
+            }
+        }
     }
 
     /// Call this when a worker has just started from the files.
@@ -76,4 +97,18 @@ impl Certificates {
     pub(super) fn problem(&self) -> Option<Message> {
         self.failed.values().next().map(|(_, why)| why.clone())
     }
+}
+
+/// Each check runs haproxy, so certificates are checked one by one only if they fail together.
+async fn rejected(files: &Files, pems: &[Arc<str>]) -> BTreeMap<Arc<str>, Message> {
+    let mut rejected = BTreeMap::new();
+    if pems.is_empty() || files.check_certificates(pems).await.is_ok() {
+        return rejected;
+    }
+    for pem in pems {
+        if let Err(why) = files.check_certificates(std::slice::from_ref(pem)).await {
+            rejected.insert(Arc::clone(pem), why);
+        }
+    }
+    rejected
 }

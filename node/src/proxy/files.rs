@@ -1,6 +1,7 @@
 //! The proxy's files. Only the daemon writes them, and the proxy can start from them without the daemon.
 
 use super::config::{Config, SCRIPT, read_map, script_name, write_map};
+use super::frontend::LOG_SOCKET;
 use super::process;
 use super::site::Site;
 use relupd_core::ids::AppName;
@@ -8,12 +9,12 @@ use relupd_core::{Message, message};
 use relupd_sys::durable::{self, blocking, if_found};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::{fs, io};
 
 const CONFIG: &str = "haproxy.cfg";
 const CANDIDATE: &str = "candidate.cfg";
 const LAST_GOOD: &str = "last-good.cfg";
-const CANDIDATE_CERTIFICATE: &str = "candidate.pem";
 const SITES: &str = "sites.json";
 
 /// The proxy reads through its group, which the directory passes on.
@@ -25,6 +26,8 @@ pub(super) struct Files {
     pub(super) directory: PathBuf,
     /// In the run directory, because no route survives a reboot.
     pub(super) routes: PathBuf,
+    /// Where the daemon receives the request log.
+    pub(super) log_socket: PathBuf,
 }
 
 impl Files {
@@ -45,18 +48,19 @@ impl Files {
         let boot =
             write_map(&sites.iter().map(|(app, site)| (app.clone(), site.boot_route.clone())).collect());
         let sites = serde_json::to_vec(sites).expect("it contains only strings");
-        let routes = self.routes.clone();
+        let links = [("routes.map", self.routes.clone()), (LOG_SOCKET, self.log_socket.clone())];
         self.change(move |directory| {
             fs::create_dir_all(directory)?;
             update(&directory.join(SITES), &sites, MODE)?;
             update(&directory.join("boot.map"), boot.as_bytes(), MODE)?;
             update(&directory.join(script_name()), SCRIPT.as_bytes(), MODE)?;
-            let link = directory.join("routes.map");
-            if fs::read_link(&link).is_ok_and(|to| to == routes) {
-                Ok(())
-            } else {
-                durable::link(&link, &routes)
+            for (name, target) in links {
+                let link = directory.join(name);
+                if !fs::read_link(&link).is_ok_and(|found| found == target) {
+                    durable::link(&link, &target)?;
+                }
             }
+            Ok(())
         })
         .await
     }
@@ -75,28 +79,37 @@ impl Files {
         self.directory.join(file).exists()
     }
 
-    /// Replaces the file only if HAProxy accepts the new one, because the last good configuration uses it too.
-    pub(super) async fn write_certificate(&self, file: &str, pem: &str) -> Result<(), Message> {
-        let path = self.directory.join(file);
-        if fs::read(&path).is_ok_and(|found| found == pem.as_bytes()) {
-            return Ok(());
-        }
-        let pem = pem.to_owned();
+    pub(super) fn has_certificate(&self, file: &str, pem: &str) -> bool {
+        fs::read(self.directory.join(file)).is_ok_and(|found| found == pem.as_bytes())
+    }
+
+    /// Checks that HAProxy accepts all of them.
+    pub(super) async fn check_certificates(&self, pems: &[Arc<str>]) -> Result<(), Message> {
+        let candidate = |number: usize| format!("candidate-{number}.pem");
+        let count = pems.len();
+        let pems = pems.to_vec();
         self.change(move |directory| {
-            let check = format!("frontend check\n    bind 127.0.0.1:443 ssl crt {CANDIDATE_CERTIFICATE}\n");
-            durable::replace(&directory.join(CANDIDATE_CERTIFICATE), pem.as_bytes(), MODE)?;
+            let mut check = "frontend check\n".to_owned();
+            for (number, pem) in pems.iter().enumerate() {
+                durable::replace(&directory.join(candidate(number)), pem.as_bytes(), MODE)?;
+                check += &format!("    bind 127.0.0.1:443 ssl crt {}\n", candidate(number));
+            }
             durable::replace(&directory.join(CANDIDATE), check.as_bytes(), MODE)
         })
         .await?;
         let checked = process::validate(&self.directory, CANDIDATE).await;
-        checked.map_err(|error| {
-            message!("the proxy cannot use the new certificate for {file}: {}", error.text)
-        })?;
         self.change(move |directory| {
-            fs::rename(directory.join(CANDIDATE_CERTIFICATE), path)?;
-            durable::sync_directory(directory)
+            (0..count).try_for_each(|number| fs::remove_file(directory.join(candidate(number))))
         })
-        .await
+        .await?;
+        checked
+    }
+
+    /// It must have been checked, because the last good configuration uses the file too.
+    pub(super) async fn write_certificate(&self, file: &str, pem: &str) -> Result<(), Message> {
+        let path = self.directory.join(file);
+        let pem = pem.to_owned();
+        self.change(move |_| durable::replace(&path, pem.as_bytes(), MODE)).await
     }
 
     /// Replaces the configuration only if HAProxy accepts the new one.

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
+use tokio::sync::RwLock;
 use tokio::time::{sleep, timeout};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -21,6 +22,8 @@ const RELOAD_POLLS: u32 = 40;
 pub(super) struct Master {
     pub(super) socket: PathBuf,
     was_running: AtomicBool,
+    /// Commands wait for the end of a reload, during which the proxy would seem not to be running.
+    reloading: RwLock<()>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -28,6 +31,13 @@ pub(super) struct Processes {
     reloads: u64,
     /// The current worker comes first.
     pub(super) workers: Vec<u32>,
+}
+
+impl Processes {
+    /// The worker that accepts connections.
+    pub(super) fn current(&self) -> Option<u32> {
+        self.workers.first().copied()
+    }
 }
 
 /// What one backend of one worker has seen.
@@ -40,11 +50,12 @@ pub(super) struct Backend {
 
 impl Master {
     pub(super) const fn new(socket: PathBuf) -> Self {
-        Self { socket, was_running: AtomicBool::new(false) }
+        Self { socket, was_running: AtomicBool::new(false), reloading: RwLock::const_new(()) }
     }
 
     /// `None` if the proxy is not running. The command must be safe to repeat.
     async fn ask(&self, command: &str) -> Result<Option<String>, Message> {
+        let _no_reload = self.reloading.read().await;
         let mut response = self.ask_once(command).await?;
         for _ in 0..RELOAD_POLLS {
             if response.is_some() || !self.was_running.load(Ordering::Relaxed) {
@@ -100,14 +111,16 @@ impl Master {
 
     /// Returns the processes afterwards. If HAProxy cannot use the configuration, the workers are the same as before.
     pub(super) async fn reload(&self, before: &Processes) -> Result<Processes, Message> {
+        let _reloading = self.reloading.write().await;
         // HAProxy closes the connection in the middle of the command, and refuses new ones until it is done.
         let _interrupted = self.ask_once("reload").await;
         let reloaded = async {
             loop {
                 sleep(POLL_INTERVAL).await;
-                match self.processes().await {
-                    Ok(Some(after)) if after.reloads > before.reloads => return after,
-                    Ok(_) | Err(_) => {}
+                let listed = self.ask_once("show proc").await.ok().flatten();
+                let after = parse_processes(&listed.unwrap_or_default());
+                if after.reloads > before.reloads {
+                    return after;
                 }
             }
         };

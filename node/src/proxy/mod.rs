@@ -3,14 +3,21 @@
 
 mod certificates;
 mod config;
+mod counters;
 mod files;
+mod frontend;
 pub(crate) mod host;
+mod installation;
 pub(crate) mod keeper;
+mod loader;
 mod master;
 mod opened;
 mod process;
+mod request_log;
 pub(crate) mod route;
+mod routes;
 mod site;
+mod syntax;
 mod tls;
 
 pub use process::haproxy;

@@ -3,9 +3,9 @@
 use super::site::Served;
 use crate::cluster::SecretKeeper;
 use jiff::Timestamp;
-use relupd_core::https;
+use relupd_core::format::{Change, Format};
+use relupd_core::https::Domain;
 use relupd_core::ids::Digest;
-use relupd_core::spec::Proxy;
 use relupd_core::state::app::App;
 use std::collections::BTreeMap;
 
@@ -20,20 +20,40 @@ impl OpenedCertificates {
         Self { secrets, last: BTreeMap::new() }
     }
 
-    pub(super) fn of(&mut self, app: &App, proxy: &Proxy, now: Timestamp) -> BTreeMap<String, Served> {
-        let mut all = BTreeMap::new();
-        for domain in https::domains(&app.https, proxy, now) {
+    pub(super) fn of(
+        &mut self,
+        app: &App,
+        domains: &[Domain<'_>],
+        format: Format,
+        now: Timestamp,
+    ) -> BTreeMap<String, Served> {
+        let mut all: BTreeMap<String, Served> = BTreeMap::new();
+        for domain in domains {
             let Some(certificate) = domain.served else { continue };
+            // 0.4.0 expects a file for each domain, and can be put back until the format is raised.
+            let is_shared = domain.is_own && format.has(Change::Sites);
             // A domain may be longer than a file name.
-            let (name, key) = (Digest::of(domain.name.as_bytes()).short(), certificate.key);
+            let name = if is_shared { "own".to_owned() } else { Digest::of(domain.name.as_bytes()).short() };
             let file = format!("{}.{name}.pem", app.name());
+            if let Some(shared) = all.get_mut(&file) {
+                shared.others.push(domain.name.to_owned());
+                continue;
+            }
+            let key = certificate.key;
             let known =
                 self.last.get(&file).filter(|known| known.key == key).and_then(|known| known.pem.clone());
             let open = || {
                 Some((certificate.chain.pem.clone() + &self.secrets.open_https_key(app, key).ok()?).into())
             };
-            let (is_valid, pem) = (domain.is_valid(now), known.or_else(open));
-            all.insert(file, Served { domain: domain.name.to_owned(), is_valid, key, pem });
+            let served = Served {
+                domain: domain.name.to_owned(),
+                others: Vec::new(),
+                is_own: domain.is_own,
+                is_valid: domain.is_valid(now),
+                key,
+                pem: known.or_else(open),
+            };
+            all.insert(file, served);
         }
         self.last.clone_from(&all);
         all

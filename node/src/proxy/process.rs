@@ -1,10 +1,12 @@
 //! Runs the `haproxy` program: to validate a configuration, and as the proxy itself where systemd does not run it.
 
+use super::config::Binding;
 use relupd_core::{Message, message};
 pub use relupd_sys::program::haproxy;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File};
 use std::io;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -36,6 +38,37 @@ pub(super) async fn validate(directory: &Path, file: &str) -> Result<(), Message
         "haproxy rejected {}: {}", directory.join(file).display(), alert.unwrap_or_else(|| output.status.to_string());
         hint: "the proxy needs HAProxy 2.6 or later with Lua"
     ))
+}
+
+/// How the proxy runs on this host.
+#[derive(Clone)]
+pub(super) struct ProxyService {
+    /// Whether systemd runs it. Otherwise the daemon starts it when an app needs it.
+    pub(super) is_unit: bool,
+    /// `proxy.listen` in relupd.toml.
+    pub(super) listen: Option<SocketAddr>,
+    /// Where an operator finds its messages.
+    pub(super) log: String,
+}
+
+impl ProxyService {
+    pub(super) fn binding(&self) -> Result<Binding, Message> {
+        match self.listen {
+            Some(address) => Ok(Binding::Only(address)),
+            None if self.is_unit => {
+                Ok(Binding::Public { has_ipv6: Path::new("/proc/net/if_inet6").exists() })
+            }
+            None => Err(message!(
+                "this daemon is not a systemd unit, so its proxy has no address";
+                hint: "set `proxy.listen` in its relupd.toml"
+            )),
+        }
+    }
+
+    pub(super) fn not_running(&self) -> Message {
+        let remedy = if self.is_unit { "run `relupctl setup` in the app's project, or see" } else { "see" };
+        message!("the proxy is not running"; hint: "{remedy} {}", self.log)
+    }
 }
 
 /// A proxy that the daemon starts. Like an app, it outlives the daemon.

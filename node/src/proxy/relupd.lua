@@ -1,4 +1,4 @@
--- The parts of relupd's proxy that HAProxy's configuration cannot express. None runs for a forwarded request.
+-- The parts of relupd's proxy that HAProxy's configuration cannot express. Each thread has its own copy.
 -- A route is STATE/SLOT/IP/PORT/UNTIL/READY; see docs/internals/proxy.md.
 
 local routes, boot_routes = Map.new("routes.map", Map._str), Map.new("boot.map", Map._str)
@@ -83,3 +83,39 @@ core.register_service("health", "http", function(applet)
         respond(applet, 503, "text/plain", "not ready\n")
     end
 end)
+
+-- Writes the fields of the frontend's log-format. At any other level, HAProxy would also print the line.
+local function log_bad_gateway(txn)
+    local began = txn:get_var("txn.began")
+    if not began then return end
+    local host = txn:get_var("txn.host") or "-"
+    txn:log(core.debug, table.concat({
+        txn:get_var("txn.app"), 502, txn.f:date(0, "ms") - began, "SH", txn.f:src(), txn:get_var("txn.client"),
+        txn.f:capture_req_method() or "-", txn.c:url_enc(host:sub(1, 253), "query"), txn:get_var("txn.path") or "-",
+    }, " "))
+    -- HAProxy logs some of these requests itself. The daemon drops that line, because no app has this name.
+    txn:set_var("txn.app", "(logged)")
+end
+
+-- A channel also cannot receive while it is full. In doubt, the client gets a 502, so that it repeats nothing.
+local function has_client_left(txn)
+    return txn.res:may_recv() and not txn.req:may_recv() and txn.req:output() == 0
+end
+
+-- If an app closes its connection without a response, HAProxy before 3.0 tells the client that nothing was processed,
+-- and the client repeats the request. No rule runs at that point, but a filter does.
+local bad_gateway = { id = "bad_gateway", flags = filter.FLT_CFG_FL_HTX }
+
+function bad_gateway:new() return self end
+
+function bad_gateway:end_analyze(txn)
+    if txn:get_var("txn.has_response") or has_client_left(txn) then return end
+    pcall(log_bad_gateway, txn)
+    txn:done({
+        status = 502,
+        headers = { ["content-type"] = { "text/html" }, ["cache-control"] = { "no-store" } },
+        body = "<h1>502 Bad Gateway</h1>\nThe app closed the connection without a response.\n",
+    })
+end
+
+core.register_filter("bad_gateway", bad_gateway, function(config) return config end)

@@ -1,8 +1,8 @@
 //! Gathers the facts about one app, has its route decided, and passes that to the host's proxy.
 
-use super::config::route_entry;
 use super::host::HostProxy;
 use super::opened::OpenedCertificates;
+use super::routes::route_entry;
 use super::site::Site;
 use crate::cluster::{Cluster, SecretKeeper, node_variables};
 use crate::config::Settings;
@@ -10,6 +10,7 @@ use crate::health::RunningHealth;
 use async_trait::async_trait;
 use relupd_core::Message;
 use relupd_core::driver::{DriverError, Liveness};
+use relupd_core::https::{self, Domain};
 use relupd_core::ids::{AppName, SettingsId};
 use relupd_core::route::{Action, Facts, Instances, Route, Router, hold_limit};
 use relupd_core::slots::Slot;
@@ -20,7 +21,6 @@ use relupd_core::state::node::NodeRecord;
 use relupd_host::traffic::AppProxy;
 use relupd_sys::clock::{monotonic, wall};
 use relupd_sys::durable::{self, blocking};
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::{fmt, fs};
@@ -56,15 +56,17 @@ impl AppRoute {
 
     async fn site(&self, app: &App, proxy: Proxy, boot_route: String) -> Site {
         let account = app.https.account.as_ref().filter(|_| proxy.https.is_some());
-        let certificates = match self.proxy.serves_https() {
-            true => self.certificates.lock().await.of(app, &proxy, wall()),
-            false => BTreeMap::new(),
-        };
+        let now = wall();
+        let domains =
+            if self.proxy.serves_https() { https::domains(&app.https, &proxy, now) } else { Vec::new() };
+        let certificates = self.certificates.lock().await.of(app, &domains, self.cluster.state().format, now);
+        let is_ordering = domains.iter().any(Domain::is_being_ordered);
         Site {
             proxy,
             boot_route,
             thumbprint: account.map(|account| account.thumbprint.clone()),
             certificates,
+            is_ordering,
         }
     }
 
@@ -113,7 +115,7 @@ impl AppRoute {
         let is_up = instances.vms.iter().any(|vm| matches!(vm, Liveness::Up { .. }));
         let instance = app.instances.get(&me).filter(|instance| is_up || instance.settled.is_some());
         let Some(((spec, listening), instance)) = proxied.zip(instance) else {
-            return self.proxy.set(&self.app, None).await.map(|()| None);
+            return self.proxy.remove(&self.app).await.map(|()| None);
         };
         let is_in_service = !app.ends_on(me) && !state.present(me).is_ok_and(NodeRecord::stops_apps);
         let (should_run, limit) = (app.running && is_in_service, hold_limit(&spec));
@@ -135,7 +137,7 @@ impl AppRoute {
             route_entry(&Route { is_ready, ..route }, is_maintenance, now)
         };
         let site = self.site(app, *spec.proxy.unwrap_or_default(), entry(after_boot)).await;
-        self.proxy.set(&self.app, Some((site, entry(route)))).await.map(|()| Some(route))
+        self.proxy.set(&self.app, site, entry(route)).await.map(|()| Some(route))
     }
 }
 

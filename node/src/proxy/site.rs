@@ -1,10 +1,13 @@
 //! What the proxy serves for one app.
 
+use relupd_core::ids::AppName;
 use relupd_core::spec::Proxy;
 use relupd_core::state::https::KeyId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+pub(super) type Sites = BTreeMap<AppName, Site>;
 
 /// It is stored, so that the configuration stays the same while a daemon starts. Not `Debug`, because it has keys.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,19 +18,41 @@ pub(super) struct Site {
     /// Of the ACME account, if the proxy answers its challenges.
     #[serde(default)]
     pub(super) thumbprint: Option<String>,
-    /// By the name of the file. Each domain has its own, so that a certificate stays until another has taken its place.
+    /// By the name of the file. That stays the same in a renewal, so that a certificate stays until another has taken its place.
     #[serde(default)]
     pub(super) certificates: BTreeMap<String, Served>,
+    /// Whether more certificates are about to arrive.
+    #[serde(skip)]
+    pub(super) is_ordering: bool,
 }
 
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Served {
     /// May be a wildcard.
     pub(super) domain: String,
+    /// The other domains with the same certificate. HAProxy takes milliseconds to load each file.
+    #[serde(default)]
+    pub(super) others: Vec<String>,
+    /// Whether an operator has set it.
+    #[serde(default)]
+    pub(super) is_own: bool,
     /// HTTP is redirected only to a valid certificate.
     pub(super) is_valid: bool,
     pub(super) key: KeyId,
     /// The chain and the key. Without it, the proxy keeps the file that it has.
     #[serde(skip)]
     pub(super) pem: Option<Arc<str>>,
+}
+
+impl Site {
+    /// The domains that have a valid certificate.
+    pub(super) fn secure_domains(&self) -> impl Iterator<Item = &String> {
+        self.certificates.values().filter(|served| served.is_valid).flat_map(Served::domains)
+    }
+}
+
+impl Served {
+    pub(super) fn domains(&self) -> impl Iterator<Item = &String> {
+        std::iter::once(&self.domain).chain(&self.others)
+    }
 }

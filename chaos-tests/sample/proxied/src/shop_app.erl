@@ -9,6 +9,7 @@ start(_Type, _Arguments) ->
     log("vms.log", ["start ", vm()]),
     Routes = [{"/assets/[...]", cowboy_static, {priv_dir, shop, "static/assets"}}, {'_', shop_http, []}],
     Options = #{env => #{dispatch => cowboy_router:compile([{'_', Routes}])},
+                max_header_value_length => 65536,
                 middlewares => [shop_http, cowboy_router, cowboy_handler]},
     {ok, Ip} = inet:parse_address(os:getenv("IP", "127.0.0.1")),
     {ok, _} = cowboy:start_clear(http, [{ip, Ip}, {port, list_to_integer(os:getenv("PORT"))}], Options),

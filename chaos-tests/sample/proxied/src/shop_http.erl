@@ -25,6 +25,22 @@ init(#{path := <<"/upload">>, method := <<"POST">>} = Request, State) ->
                  _ -> 422
              end,
     {ok, cowboy_req:reply(Status, #{}, Received, Read), State};
+init(#{path := <<"/crash">>, pid := Connection} = Request, _State) ->
+    checksum(Request, 0, 0),
+    exit(Connection, kill),
+    timer:sleep(infinity);
+init(#{path := <<"/crash-unread">>, pid := Connection}, _State) ->
+    timer:sleep(300),
+    exit(Connection, kill),
+    timer:sleep(infinity);
+init(#{path := <<"/crash-at-once">>, pid := Connection}, _State) ->
+    exit(Connection, kill),
+    timer:sleep(infinity);
+init(#{path := <<"/forever">>}, _State) ->
+    timer:sleep(infinity);
+init(#{path := <<"/header/", Name/binary>>} = Request, State) ->
+    Value = cowboy_req:header(Name, Request, <<"none">>),
+    {ok, cowboy_req:reply(200, #{<<"x-echo">> => Value}, Value, Request), State};
 init(#{path := Path} = Request, State) ->
     {Status, Body} = page(Path),
     {ok, cowboy_req:reply(Status, #{}, Body, Request), State}.

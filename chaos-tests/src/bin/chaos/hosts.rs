@@ -150,6 +150,8 @@ enum Scene {
     },
     /// Check Debian 13, latency, a slow uplink, ufw, curl and Chromium, and deploy with all of them; on three hosts
     Realistic,
+    /// Visit a site with curl and Chromium over a slow link: crashes, uploads, names, logs and ports; on one host
+    Sites,
     /// Adopt another user's VM and a unit, allow a low port, and crash at boot; on two hosts
     Takeover,
     /// Misconfigure one host, and check that the audit finds each exposure
@@ -205,6 +207,12 @@ impl Arguments {
             ufw: self.ufw,
             clients: self.clients.clone(),
         };
+        if matches!(self.scene, Scene::Sites) {
+            return HostConditions {
+                round_trip: chosen.round_trip.or(Some(proxy::sites::ROUND_TRIP)),
+                ..chosen
+            };
+        }
         if matches!(self.scene, Scene::Realistic) { chosen.or_realistic() } else { chosen }
     }
 
@@ -273,7 +281,7 @@ fn prepare(arguments: &Arguments) -> anyhow::Result<()> {
         arguments.choirs().await?;
         if matches!(
             arguments.scene,
-            Scene::Proxy { .. } | Scene::Https { .. } | Scene::Idle { .. } | Scene::Realistic
+            Scene::Proxy { .. } | Scene::Https { .. } | Scene::Idle { .. } | Scene::Realistic | Scene::Sites
         ) {
             Samples::proxied().await?;
         }
@@ -365,6 +373,8 @@ async fn play(
             let scene = proxy::realistic::play(hosts, arguments.host_suite()?, &samples, Show::Stdout);
             report.extend(Box::pin(scene).await?);
         }
+        Scene::Sites => report
+            .extend(Box::pin(proxy::sites::play(hosts, &Samples::proxied().await?, Show::Stdout)).await?),
         Scene::Servicing => report.extend(servicing::play(hosts, samples, Show::Stdout).await?),
         Scene::Distribution { ipv6, .. } => {
             report.extend(distribution::play(hosts, &arguments.choirs().await?, *ipv6, Show::Stdout).await?)

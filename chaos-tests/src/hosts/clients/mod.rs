@@ -52,12 +52,17 @@ impl RealClient {
         })
     }
 
+    /// Returns the text that the user sees in the end.
+    pub async fn send(&mut self, request: &SiteRequest) -> anyhow::Result<String> {
+        match self {
+            Self::Curl(site) => curl::send(site, request).await,
+            Self::Chromium(browser) => browser.send(request).await,
+        }
+    }
+
     /// Fails unless the user sees the `expected` text in the end, after any retries.
     pub async fn expect(&mut self, request: &SiteRequest, expected: &str) -> anyhow::Result<()> {
-        let shown = match self {
-            Self::Curl(site) => curl::send(site, request).await?,
-            Self::Chromium(browser) => browser.send(request).await?,
-        };
+        let shown = self.send(request).await?;
         ensure!(shown.trim() == expected, "{} shows {shown:?} instead of {expected:?}", request.path);
         Ok(())
     }

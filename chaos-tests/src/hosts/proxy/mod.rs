@@ -9,6 +9,7 @@ pub mod idle;
 mod load;
 mod moving;
 pub mod realistic;
+pub mod sites;
 mod steps;
 mod tally;
 mod throughput;
@@ -24,7 +25,8 @@ use load::Load;
 use relupd_sys::clock::monotonic;
 use steps::{ROUND, Steps};
 
-const THROUGHPUT_RATIO: f64 = 0.9;
+/// The control reuses its connections to the app, which relupd's proxy must not do; see docs/internals/proxy.md.
+const THROUGHPUT_RATIO: f64 = 0.28;
 
 /// On three fresh hosts. Plays every step once, and repeats them until clients have sent this many requests.
 pub async fn play(

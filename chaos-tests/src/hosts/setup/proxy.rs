@@ -25,12 +25,27 @@ pub(super) async fn play(host: &ContainerHost, laptop: &Laptop) -> anyhow::Resul
     ensure!(!host.path("/usr/sbin/haproxy")?.exists(), "haproxy was installed although its port is held");
     host.run(&["systemctl", "stop", "other"]).await?;
 
-    laptop.says(0, &format!("{SETUP} --yes"), &["start proxy", "1 host ready"]).await?;
+    laptop.says(0, &format!("{SETUP} --yes"), &["start proxy", "pass --close-ports", "1 host ready"]).await?;
     laptop.says(0, "deploy --yes --context single", &["completed"]).await?;
     let request =
         format!("curl --silent --show-error --fail --max-time 30 http://{}/", public(host.number()));
     let body = checkout.shell(&request).await?;
     ensure!(body.contains("proxied"), "port 80 responds with {body}");
+
+    let direct = format!("curl --silent --max-time 30 http://{}:7000/ || echo closed", public(host.number()));
+    ensure!(
+        checkout.shell(&direct).await?.contains("proxied"),
+        "the port of an existing app was closed unasked"
+    );
+    for (flag, step, expected) in [
+        ("--close-ports", "close ports", "closed"),
+        ("--open-ports", "leave ports open", "proxied"),
+        ("--close-ports", "close ports", "closed"),
+    ] {
+        laptop.says(0, &format!("{SETUP} --yes {flag}"), &[step]).await?;
+        ensure!(checkout.shell(&direct).await?.contains(expected), "{flag} has no effect");
+    }
+    ensure!(checkout.shell(&request).await?.contains("proxied"), "the proxy cannot reach the closed port");
 
     let proxy = host.unit("relupd-proxy", "InvocationID").await?;
     laptop.says(0, &format!("{SETUP} --yes"), &["nothing to do"]).await?;

@@ -32,6 +32,12 @@ pub(crate) struct Arguments {
     /// Show only lines that match this regular expression; start it with (?i) to ignore case
     #[arg(long, value_name = "PATTERN", value_parser = Regex::new)]
     grep: Option<Regex>,
+    /// Also show this many lines before and after each match; daemons before 0.5.0 ignore this
+    #[arg(long, value_name = "NUMBER", requires = "grep", value_parser = clap::value_parser!(u32).range(..=100))]
+    around: Option<u32>,
+    /// Show the requests that the proxy has handled, instead of the app's output
+    #[arg(long)]
+    requests: bool,
 }
 
 fn since_now(text: &str) -> Result<Timestamp, String> {
@@ -61,19 +67,28 @@ fn since(text: &str, now: &Zoned) -> Result<Timestamp, String> {
 }
 
 pub(super) async fn run(arguments: Arguments, session: &Session) -> anyhow::Result<()> {
-    let Arguments { app, node, lines, follow, since, grep } = arguments;
+    let Arguments { app, node, lines, follow, since, grep, around, requests } = arguments;
     let names_nodes = node.is_none();
     let request = v1::FollowLogsRequest { app, node: node.unwrap_or_default(), lines, follow };
     // A search is a request of its own, so that an older daemon refuses it instead of ignoring the filters.
-    let mut parts = if since.is_none() && grep.is_none() {
+    let mut parts = if since.is_none() && grep.is_none() && !requests {
         answer(session.apps().follow_logs(request).await)?
     } else {
         let search = v1::SearchLogsRequest {
             logs: Some(request),
             since: since.map(|since| SystemTime::from(since).into()),
             pattern: grep.map(|pattern| pattern.as_str().to_owned()).unwrap_or_default(),
+            around: around.unwrap_or_default(),
         };
-        match session.apps().search_logs(search).await {
+        let searched = if requests {
+            session.apps().search_requests(search).await
+        } else {
+            session.apps().search_logs(search).await
+        };
+        match searched {
+            Err(status) if status.code() == tonic::Code::Unimplemented && requests => {
+                bail!("the daemon does not support --requests"; hint: "upgrade relupd")
+            }
             Err(status) if status.code() == tonic::Code::Unimplemented => {
                 bail!("the daemon does not support --since and --grep"; hint: "upgrade relupd, or leave them out")
             }

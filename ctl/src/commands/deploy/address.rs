@@ -3,10 +3,12 @@
 use crate::connection::{Session, answer};
 use crate::local::Local;
 use crate::project::Project;
-use relupd_core::spec::{AppSpec, Probe};
+use relupd_core::spec::{AppSpec, Probe, is_wildcard};
 use relupd_core::{Message, message};
 use relupd_proto::api::v1;
+use std::fs;
 use std::net::SocketAddr;
+use std::path::Path;
 
 /// A warning for the plan, if the local cluster cannot run the app behind the proxy.
 pub(super) fn missing_proxy(project: &Project, spec: &AppSpec) -> Option<Message> {
@@ -19,15 +21,51 @@ pub(super) fn missing_proxy(project: &Project, spec: &AppSpec) -> Option<Message
 /// A warning for the plan, if Phoenix would not know the name that it is served at. Its pages and health checks still
 /// work then, so nothing else reports it.
 pub(super) fn wrong_phoenix_host(spec: &AppSpec) -> Option<Message> {
-    let (domains, host) = (&spec.proxy.as_ref()?.domains, spec.environment.get("PHX_HOST")?);
-    let domain = domains.first()?;
-    let may_match = host.contains("{{") || domains.iter().any(|domain| domain.eq_ignore_ascii_case(host));
+    let proxy = spec.proxy.as_ref()?;
+    let host = spec.environment.get("PHX_HOST")?;
+    let domain = proxy.first_domain()?;
+    let may_match = host.contains("{{") || proxy.serves(&host.to_lowercase());
     (!may_match).then(|| {
         message!(
             "PHX_HOST is {host:?}, which is not in proxy.domains, so Phoenix may reject websockets and link to the wrong site";
             hint: "set PHX_HOST to the name that browsers use, such as {domain:?}"
         )
     })
+}
+
+/// A warning for the plan, if the app has a second domain. By default, Phoenix accepts websockets only from pages of
+/// its own host, so no LiveView connects on the others.
+pub(super) fn unchecked_origins(project: &Path, spec: &AppSpec) -> Option<Message> {
+    let proxy = spec.proxy.as_ref()?;
+    let configuration = production_configuration(project);
+    if configuration.contains("check_origin") {
+        return None;
+    }
+    let host = match spec.environment.get("PHX_HOST") {
+        Some(host) => host.to_lowercase(),
+        None => {
+            proxy.domains.iter().find(|domain| configuration.contains(&format!("host: {domain:?}")))?.clone()
+        }
+    };
+    let other = proxy.domains.iter().find(|domain| **domain != host)?;
+    let redirect = if is_wildcard(other) {
+        String::new()
+    } else {
+        format!("move it from `domains` to `redirects = {{ {other:?} = {host:?} }}`, or ")
+    };
+    proxy.serves(&host).then(|| {
+        message!(
+            "Phoenix accepts websockets only from {host}, so LiveViews on {other} will not connect";
+            hint: "{redirect}list each domain in the endpoint's `check_origin`"
+        )
+    })
+}
+
+/// The lines of a Mix project's configuration, without comments.
+fn production_configuration(project: &Path) -> String {
+    let read = |name| fs::read_to_string(project.join("config").join(name)).unwrap_or_default();
+    let text = ["config.exs", "prod.exs", "runtime.exs"].map(read).join("\n");
+    text.split_inclusive('\n').filter(|line| !line.trim_start().starts_with('#')).collect()
 }
 
 /// A warning for the plan, if it takes a site off hosts that its clients may still connect to.
@@ -56,11 +94,7 @@ pub(super) fn local(project: &Project, spec: &AppSpec, is_running: bool) -> anyh
 
 fn local_url(spec: &AppSpec, proxy: Option<SocketAddr>) -> Option<String> {
     if let Some(own) = &spec.proxy {
-        return Some(format!(
-            "http://{}:{}",
-            own.domains.first().map_or("localhost", String::as_str),
-            proxy?.port()
-        ));
+        return Some(format!("http://{}:{}", own.first_domain().unwrap_or("localhost"), proxy?.port()));
     }
     // A `tcp` check does not show which protocol the app speaks.
     let checked = spec.health.checks.iter().filter_map(|check| match &check.probe {
@@ -80,7 +114,9 @@ pub(super) async fn proxied(
     certificates: &[v1::SiteCertificate],
 ) -> String {
     let is_secure = |one: &&v1::SiteCertificate| {
-        one.state() == v1::CertificateState::Valid && !one.domain.starts_with('*')
+        let is_of_app =
+            spec.proxy.as_ref().is_some_and(|proxy| proxy.domains.is_empty() || proxy.serves(&one.domain));
+        one.state() == v1::CertificateState::Valid && is_of_app && !is_wildcard(&one.domain)
     };
     if let Some(secure) = certificates.iter().find(is_secure) {
         return format!("{} is served at https://{}", spec.name, secure.domain);
@@ -91,7 +127,7 @@ pub(super) async fn proxied(
 
 fn served_at(spec: &AppSpec, nodes: &[v1::Node]) -> String {
     let name = &spec.name;
-    if let Some(domain) = spec.proxy.as_ref().and_then(|proxy| proxy.domains.first()) {
+    if let Some(domain) = spec.proxy.as_ref().and_then(|proxy| proxy.first_domain()) {
         return format!("{name} is served at http://{domain}");
     }
     // The cluster knows only the addresses that its nodes use with each other. A single server's is on loopback.
@@ -131,6 +167,26 @@ mod tests {
         ] {
             let spec = spec(&format!("environment.PHX_HOST = '{host}'\nproxy.domains = {domains}"));
             assert_eq!(wrong_phoenix_host(&spec).is_some(), warns, "{host} and {domains}");
+        }
+    }
+
+    #[test]
+    fn a_second_domain_is_reported_unless_it_redirects_or_phoenix_knows_it() {
+        let project = tempfile::tempdir().unwrap();
+        fs::create_dir(project.path().join("config")).unwrap();
+        let two = "proxy.domains = ['a.org', 'www.a.org']";
+        let redirected = "proxy = { domains = ['a.org'], redirects = { 'www.a.org' = 'a.org' } }";
+        let variable = "environment.PHX_HOST = 'a.org'";
+        for (proxy, environment, configuration, warns) in [
+            (two, variable, "# check_origin: false", true),
+            (two, "", r#"url: [host: "a.org"]"#, true),
+            (two, variable, "check_origin: :conn", false),
+            (two, "", "", false),
+            (redirected, variable, "", false),
+        ] {
+            fs::write(project.path().join("config/runtime.exs"), configuration).unwrap();
+            let warning = unchecked_origins(project.path(), &spec(&format!("{proxy}\n{environment}")));
+            assert_eq!(warning.is_some(), warns, "{proxy} {environment} {configuration}");
         }
     }
 

@@ -227,6 +227,7 @@ async fn prepare(
         maintenance,
         no_proxy,
         address::wrong_phoenix_host(spec),
+        address::unchecked_origins(project.directory(), spec),
         created.plan.as_ref().and_then(|plan| address::leaves_hosts(spec, &plan.leaving)),
     ];
     let warnings = created.unheeded.into_iter().chain(own.iter().flatten().map(Message::line)).collect();

@@ -30,9 +30,11 @@ const HEALTH: [&str; 3] = [
     "unhealthy_after = 2 # failed rounds in a row; raise it to tolerate longer pauses, at the cost of later rollbacks",
 ];
 
+const REQUEST_LOG: &str =
+    "request_log = true # for `relupctl logs APP --requests`; it has the addresses of visitors";
+
 const OVERLAP: &str = "\
-# Two instances run briefly during a restart, so a scheduled job may run twice.
-restart = \"overlap\" # if it must not, remove this line; the proxy then holds requests instead";
+restart = \"overlap\" # two instances run briefly, so a job may run twice; remove this to hold requests instead";
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Serving<'f> {
@@ -133,7 +135,7 @@ fn proxy(draft: &mut Draft, facts: &Facts, port: Port<'_>) -> Option<&'static st
         }
         None => "# domains = [\"example.com\"] # without this, the app gets all requests".to_owned(),
     };
-    draft.section("[proxy]", &[domains, HTTPS.to_owned()]);
+    draft.section("[proxy]", &[domains, HTTPS.to_owned(), REQUEST_LOG.to_owned()]);
     let exclusive = match (local_database(facts), port) {
         (Some(database), _) => Some(format!("the files of {database}")),
         (None, Port::Fixed(port)) => Some(format!("port {}", port.text)),
@@ -142,11 +144,6 @@ fn proxy(draft: &mut Draft, facts: &Facts, port: Port<'_>) -> Option<&'static st
     if let Some(exclusive) = &exclusive {
         draft.note(format!(
             "the proxy holds requests during a restart: two instances cannot share {exclusive}"
-        ));
-    }
-    if let Some(change) = web::change_to_loopback(facts) {
-        draft.note(format!(
-            "clients can bypass the proxy unless a firewall limits the hosts to ssh and ports 80 and 443. Without one: {change}"
         ));
     }
     if web::forces_tls(facts) {

@@ -219,32 +219,6 @@ mod tests {
     }
 
     #[test]
-    fn the_line_that_opens_a_port_past_the_proxy_is_named() {
-        for (path, text, expected) in [
-            (
-                "config/prod.exs",
-                "http: [port: 81,\n ip: {0, 0, 0, 0}]",
-                "prod.exs:2, change {0, 0, 0, 0} to {127, 0, 0, 1}",
-            ),
-            ("config/prod.exs", "http: [ip: {127, 0, 0, 1}, port: 81]", ""),
-            ("config/prod.exs", "http: [port: 81], database: [ip: :loopback]", "prod.exs:1, add the option"),
-            ("config/prod.exs", "http: [port: 81, ip: address]", "make sure"),
-            (
-                "src/a.erl",
-                "\ncowboy:start_clear(http, [{port, 81}], #{})",
-                "a.erl:2, add {ip, {127, 0, 0, 1}}",
-            ),
-            ("src/a.erl", "cowboy:start_clear(http, [{port, 81}, {ip, {127,0,0,1}}], #{})", ""),
-            ("src/a.gleam", "mist.port(81) |> mist.bind(\"0.0.0.0\")", "to \"127.0.0.1\""),
-            ("src/a.gleam", "mist.port(81)", ""),
-        ] {
-            let notes = draft("cowboy mist", &[(path, text)]).notes.concat();
-            assert!(notes.contains(expected), "{text}: {notes}");
-            assert_eq!(notes.contains("bypass"), !expected.is_empty(), "{text}: {notes}");
-        }
-    }
-
-    #[test]
     fn a_release_that_never_becomes_healthy_fails_within_six_seconds_of_its_grace() {
         let without_a_port = draft("", &[]).spec;
         let (before, health) = without_a_port.split_once("# [health]").unwrap();

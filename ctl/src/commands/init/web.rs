@@ -1,4 +1,4 @@
-//! Finds a project's HTTP server: its port, its address, its domain and its routes.
+//! Finds a project's HTTP server: its port, its domain and its routes.
 
 use super::facts::{Facts, Place};
 use std::collections::BTreeSet;
@@ -41,31 +41,6 @@ pub(super) fn port(facts: &Facts) -> Option<Port<'_>> {
     let number =
         facts.locate(&CONFIGURATIONS, &format!(r"(?:{OPTIONS}\bport[:,]\s*|\bmist\.port\()(\d+)\b"))?;
     number.text.parse().is_ok_and(|port: u16| ![0, 80, 443].contains(&port)).then_some(Port::Fixed(number))
-}
-
-/// How to make the server listen on the loopback address, or `None` if it does so already.
-pub(super) fn change_to_loopback(facts: &Facts) -> Option<String> {
-    let address = format!(r#"{OPTIONS}\bip[:,]\s*(\{{[^{{}}]*\}}|[\w:.]+)|\bmist\.bind\(("[^"]*")"#);
-    if let Some(place) = facts.locate(&CONFIGURATIONS, &address) {
-        let compact = place.text.replace(char::is_whitespace, "");
-        let loopback = if place.path.ends_with(".gleam") { "\"127.0.0.1\"" } else { "{127, 0, 0, 1}" };
-        return match compact.trim_matches([':', '"']) {
-            "{127,0,0,1}" | "127.0.0.1" | "loopback" | "localhost" => None,
-            literal if literal.starts_with(['{', '0']) || ["any", ""].contains(&literal) => {
-                Some(format!("in {place}, change {} to {loopback}", place.text))
-            }
-            _ => Some(format!("make sure that the address in {place} is {loopback}")),
-        };
-    }
-    Some(match facts.locate(&CONFIGURATIONS, OPTIONS) {
-        Some(place) if place.path.ends_with(".erl") => {
-            format!("in {place}, add {{ip, {{127, 0, 0, 1}}}} to the listener's options")
-        }
-        Some(place) => format!("in {place}, add the option ip: {{127, 0, 0, 1}}"),
-        // That is its default.
-        None if facts.uses_any(&["mist", "wisp"]) => return None,
-        None => "init did not find the server's address; make sure that it is 127.0.0.1".to_owned(),
-    })
 }
 
 /// The route that is most likely to show whether the app works.

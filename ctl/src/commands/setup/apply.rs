@@ -5,7 +5,7 @@ use super::facts::Status;
 use super::package::Package;
 use super::plan::{Failure, Node, Plan};
 use super::shell::Shell;
-use super::{builder, ci, proxy};
+use super::{builder, ci, ports, proxy};
 use crate::commands::operator::RoleArg;
 use crate::commands::serving::{self, NotServing};
 use crate::error::{Context as _, describe};
@@ -58,6 +58,7 @@ impl Work {
             node.installs
                 || node.joins
                 || node.starts_proxy
+                || !node.closed_ports.is_empty()
                 || node.prepares_builds
                 || !node.packages.is_empty()
                 || node.app_setup.is_some()
@@ -245,7 +246,20 @@ impl Work {
             ))?;
             self.report(node, &format!("installed {}", packages.join(", ")));
         }
+        self.close_ports(node).await?;
         node.proxy_conflict.clone().map_or(Ok(()), |problem| Err(problem.into()))
+    }
+
+    async fn close_ports(&self, node: &Node) -> anyhow::Result<()> {
+        for (app, closed) in &node.closed_ports {
+            let numbers = Vec::from_iter(closed.iter().map(u16::to_string));
+            let arguments = Vec::from_iter([app].into_iter().chain(&numbers).map(String::as_str));
+            let changed = self.shell(node).run(ports::SCRIPT, &arguments, &[]).await;
+            changed.with_context(|| format!("cannot change the firewall for the ports of {app}"))?;
+            let verb = if closed.is_empty() { "opened" } else { "closed" };
+            self.report(node, &format!("{verb} the ports of {app}"));
+        }
+        Ok(())
     }
 
     fn shell(&self, node: &Node) -> &Shell {

@@ -1,5 +1,6 @@
 //! What inspecting a host finds, and whether relupd can run there.
 
+use super::ports::PortFacts;
 use super::proxy::{self, Holder};
 use crate::error::Context as _;
 use crate::human;
@@ -49,6 +50,7 @@ pub(super) struct Facts {
     /// Whether relupd-proxy.service is enabled and active.
     pub(super) proxy_runs: bool,
     pub(super) port_holders: Vec<Holder>,
+    pub(super) ports: PortFacts,
     /// The installed packages, and the names that they provide.
     pub(super) packages: BTreeSet<String>,
     pub(super) build: BuildFacts,
@@ -155,6 +157,7 @@ impl Facts {
             },
             proxy_runs: optional("proxy-runs").is_some(),
             port_holders: proxy::holders(fact("listeners"), fact("configuration")),
+            ports: PortFacts::parse(fact("closed-ports"), fact("ports-table"), fact("listeners")),
             packages: packages(fact("packages")),
             build: BuildFacts {
                 glibc: fact("glibc").trim_start_matches("glibc ").to_owned(),

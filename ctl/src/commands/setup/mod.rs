@@ -9,6 +9,7 @@ mod facts;
 mod network;
 mod package;
 mod plan;
+pub(super) mod ports;
 pub(super) mod posix;
 mod probe;
 pub(super) mod proxy;
@@ -34,6 +35,7 @@ use clap::Args;
 use ipnet::IpNet;
 use package::Package;
 use plan::{Failure, Plan, Request};
+use ports::PortsFlag;
 use relupd_core::spec::AppSpec;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -64,6 +66,12 @@ pub(crate) struct SetupArgs {
     /// Build on this machine, even if it seems unable to build for the hosts
     #[arg(long, conflicts_with = "builder")]
     no_builder: bool,
+    /// Close the app's own ports to other hosts, so that clients must use the proxy [default: only for a new app]
+    #[arg(long)]
+    close_ports: bool,
+    /// Open the ports that setup has closed for the app, and leave them open from now on
+    #[arg(long, conflicts_with = "close_ports")]
+    open_ports: bool,
     /// Role of your identity, if setup creates one [default: admin]
     #[arg(long, value_enum)]
     role: Option<RoleArg>,
@@ -192,6 +200,22 @@ fn load_access(scope: &Scope) -> anyhow::Result<Access> {
     Access::load(Some(context), true)
 }
 
+fn ports_flag(args: &SetupArgs, spec: Option<&AppSpec>) -> anyhow::Result<Option<PortsFlag>> {
+    if args.close_ports {
+        ensure!(
+            spec.is_some_and(AppSpec::is_behind_proxy),
+            "--close-ports needs a spec with [proxy]";
+            hint: "run it in the project of an app that is behind the proxy"
+        );
+        return Ok(Some(PortsFlag::Close));
+    }
+    if args.open_ports {
+        ensure!(spec.is_some(), "--open-ports needs a spec"; hint: "run it in the app's project");
+        return Ok(Some(PortsFlag::Open));
+    }
+    Ok(None)
+}
+
 async fn prepare(
     args: &SetupArgs,
     scope: &Scope,
@@ -200,6 +224,7 @@ async fn prepare(
     failures: &mut Vec<Failure>,
 ) -> anyhow::Result<Work> {
     let format = scope.global.output;
+    let ports = ports_flag(args, spec)?;
     let given = args.package.as_deref().map(Package::read).transpose()?;
     let ci_keys = args.ci_key.as_deref().map(ci::read_keys).transpose()?;
     let hosts = access::distinct(args.hosts.iter().chain(access.ssh()).cloned());
@@ -221,6 +246,7 @@ async fn prepare(
         cluster: access.cluster(),
         network: args.network,
         spec,
+        ports,
     };
     let mut plan = plan::make(&request, usable, failures)?;
     failures.extend(probe::run(&plan.nodes, &shells).await);

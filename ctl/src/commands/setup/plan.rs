@@ -2,6 +2,7 @@
 
 use super::facts::{AppFacts, Configured, Facts, Status};
 use super::network::{self, Network};
+use super::ports::{self, ClosedPorts, OwnApp, PortsFlag};
 use super::{app, proxy};
 use crate::ssh::Host;
 use ipnet::IpNet;
@@ -25,6 +26,7 @@ pub(super) struct Request<'a> {
     pub(super) cluster: Option<&'a str>,
     pub(super) network: Option<IpNet>,
     pub(super) spec: Option<&'a AppSpec>,
+    pub(super) ports: Option<PortsFlag>,
 }
 
 #[derive(Debug)]
@@ -60,6 +62,8 @@ pub(super) struct Node {
     pub(super) starts_proxy: bool,
     /// Why it does not get the proxy that an app needs. Its other steps still run.
     pub(super) proxy_conflict: Option<Message>,
+    /// The apps whose closed ports change, with all the ports that are closed afterwards.
+    pub(super) closed_ports: ClosedPorts,
     /// The system packages that it lacks.
     pub(super) packages: BTreeSet<String>,
     pub(super) prepares_builds: bool,
@@ -87,6 +91,7 @@ impl Node {
             other_app_setups: BTreeMap::new(),
             starts_proxy: false,
             proxy_conflict: None,
+            closed_ports: ClosedPorts::new(),
             packages: BTreeSet::new(),
             prepares_builds: false,
             labels,
@@ -130,8 +135,11 @@ pub(super) fn make(
     });
     hosts.sort_by_key(|(_, facts)| (facts.cluster().is_none(), !facts.is_working_voter()));
     let architecture = architecture(&hosts)?;
-    let apps =
-        hosts.iter().find_map(|(_, facts)| facts.cluster().and(facts.apps.clone())).unwrap_or_default();
+    let apps = hosts.iter().find_map(|(_, facts)| facts.cluster().and(facts.apps.clone()));
+    let own = request.spec.map(|spec| {
+        let is_unknown = apps.as_ref().is_some_and(|apps| apps.iter().all(|app| app.name != spec.name));
+        OwnApp { spec, is_new: cluster.is_none() || is_unknown, flag: request.ports }
+    });
     let is_alone = request.named.len() == 1 && hosts.len() == 1;
     let all: Vec<_> = hosts.iter().map(|(host, facts)| (host, facts)).collect();
     let Network { net, addresses } = network::choose(&all, request.network, is_alone)?;
@@ -154,7 +162,8 @@ pub(super) fn make(
         failures.extend(why.clone().map(|error| Failure { host: node.host.clone(), error }));
         why.is_none()
     });
-    let others = apps.iter().filter(|other| request.spec.is_none_or(|spec| spec.name != other.name));
+    let others =
+        apps.iter().flatten().filter(|other| request.spec.is_none_or(|spec| spec.name != other.name));
     let others = Vec::from_iter(others);
     let mut notes = add_other_apps(&mut nodes, &others);
     for node in &mut nodes {
@@ -162,6 +171,11 @@ pub(super) fn make(
         if let Some(spec) = request.spec.filter(|spec| selects(spec, &node.labels)) {
             node.require_packages(spec.packages.clone());
         }
+    }
+    notes.extend(add_closed_ports(&mut nodes, own.as_ref(), &others));
+    if let Some(apps) = &apps {
+        let known = Vec::from_iter(apps.iter().chain(request.spec));
+        notes.extend(nodes.iter().find_map(|node| ports::left_behind(&node.facts.ports, &known)));
     }
     notes.extend(others.iter().filter_map(|spec| lacks_packages(spec, &nodes)));
     let mut unplaced = None;
@@ -250,6 +264,38 @@ fn add_proxy(node: &mut Node, own: Option<&AppSpec>, others: &[&AppSpec]) {
         node.proxy_conflict = proxy::conflict(&node.facts.port_holders, &units);
         node.starts_proxy = node.proxy_conflict.is_none() && !node.facts.proxy_runs;
     }
+}
+
+/// Any operator can apply a spec, so the other apps get only the ports that root has closed for them on some host.
+fn add_closed_ports(nodes: &mut [Node], own: Option<&OwnApp<'_>>, others: &[&AppSpec]) -> Option<Message> {
+    let elsewhere = ClosedPorts::from_iter(nodes.iter().flat_map(|node| node.facts.ports.closed.clone()));
+    let mut note = None;
+    for node in nodes.iter_mut().filter(|node| node.proxy_conflict.is_none()) {
+        let host = &node.facts.ports;
+        let mut wanted = host.closed.clone();
+        // A host that gets an app follows the hosts that have it.
+        let specs = others.iter().copied().chain(own.map(|own| own.spec));
+        for name in specs.filter(|spec| selects(spec, &node.labels)).map(|spec| spec.name.to_string()) {
+            if let Some(ports) = elsewhere.get(&name).filter(|_| !node.facts.prepared_apps.contains(&name)) {
+                wanted.entry(name).or_insert_with(|| ports.clone());
+            }
+        }
+        if let Some(own) = own {
+            let name = own.spec.name.to_string();
+            if selects(own.spec, &node.labels) || wanted.contains_key(&name) {
+                match ports::choose(own, wanted.get(&name), host) {
+                    Ok(ports) => wanted.extend(ports.map(|ports| (name, ports))),
+                    Err(why) => note = Some(why),
+                }
+            }
+        }
+        wanted.retain(|app, ports| !host.has(app, ports));
+        if wanted.values().any(|ports| !ports.is_empty()) {
+            node.require_packages(["nftables".to_owned()]);
+        }
+        node.closed_ports = wanted;
+    }
+    note
 }
 
 fn cluster_of(request: &Request<'_>, hosts: &[(Host, Facts)]) -> anyhow::Result<Option<Status>> {
@@ -357,8 +403,10 @@ mod tests {
 
     fn planned(named: &str, cluster: Option<&str>, hosts: Vec<(Host, Facts)>) -> String {
         let named: Vec<Host> = named.split_whitespace().map(|host| host.parse().unwrap()).collect();
-        let (request, mut failures) =
-            (Request { named: &named, context: "prod", cluster, network: None, spec: None }, Vec::new());
+        let (request, mut failures) = (
+            Request { named: &named, context: "prod", cluster, network: None, spec: None, ports: None },
+            Vec::new(),
+        );
         let nodes = match make(&request, hosts, &mut failures) {
             Ok(plan) => plan.nodes,
             Err(error) => return crate::error::describe(&error).line(),
@@ -404,8 +452,14 @@ mod tests {
     fn plan_for(spec: &str, hosts: Vec<(Host, Facts)>) -> (Plan, Vec<Failure>) {
         let named: Vec<Host> = hosts.iter().map(|(host, _)| host.clone()).collect();
         let (spec, mut failures) = (project(spec).select(None).unwrap().spec, Vec::new());
-        let request =
-            Request { named: &named, context: "prod", cluster: None, network: None, spec: Some(&spec) };
+        let request = Request {
+            named: &named,
+            context: "prod",
+            cluster: None,
+            network: None,
+            spec: Some(&spec),
+            ports: None,
+        };
         (make(&request, hosts, &mut failures).unwrap(), failures)
     }
 

@@ -2,7 +2,7 @@
 
 use super::apply::Work;
 use super::plan::{Failure, Node};
-use super::{app, ci, network};
+use super::{app, ci, network, ports};
 use crate::connection::contexts;
 use crate::human;
 use crate::output::table;
@@ -27,6 +27,8 @@ pub(super) fn plan(work: &Work, context: &str, spec: Option<&AppSpec>) -> String
         None => format!("New cluster (context {context})"),
     };
     let packages = BTreeSet::from_iter(plan.nodes.iter().flat_map(|node| &node.packages).map(String::as_str));
+    let closed =
+        BTreeSet::from_iter(plan.nodes.iter().flat_map(|node| node.closed_ports.values().flatten().copied()));
     let also = [
         work.package.as_ref().map(|package| format!("The package is {}.", package.path.display())),
         work.operator.as_ref().map(|name| format!("You will be the operator {name:?}, with the {} role, through {}.", work.new_role().name(), contexts::path().display())),
@@ -35,6 +37,9 @@ pub(super) fn plan(work: &Work, context: &str, spec: Option<&AppSpec>) -> String
         }),
         plan.nodes.iter().any(|node| node.starts_proxy).then(|| {
             "The proxy is HAProxy. Where it is missing, apt installs it, with haproxy.service masked.".to_owned()
+        }),
+        (!closed.is_empty()).then(|| {
+            format!("An nftables table of its own closes these ports to other hosts: {}. Other firewalls stay as they are.", ports::list(&closed))
         }),
         (!packages.is_empty()).then(|| {
             format!("Where they are missing, apt installs {}.", Vec::from_iter(packages).join(", "))
@@ -61,8 +66,10 @@ fn steps(node: &Node, is_first: bool, spec: Option<&AppSpec>) -> String {
     let builds = node.prepares_builds.then(|| "prepare builds".to_owned());
     let packages =
         (!node.packages.is_empty()).then(|| format!("add {}", human::count(node.packages.len(), "package")));
-    let steps =
-        Vec::from_iter(steps.into_iter().flatten().chain(others).chain(proxy).chain(builds).chain(packages));
+    let closes = node.closed_ports.values().any(|ports| !ports.is_empty()).then(|| "close ports".to_owned());
+    let opens = node.closed_ports.values().any(BTreeSet::is_empty).then(|| "leave ports open".to_owned());
+    let last = [proxy, builds, packages, closes, opens];
+    let steps = Vec::from_iter(steps.into_iter().flatten().chain(others).chain(last.into_iter().flatten()));
     if steps.is_empty() { "none".to_owned() } else { steps.join(", ") }
 }
 

@@ -2,7 +2,7 @@
 
 pub mod schedule;
 
-use crate::spec::{Acme, Proxy};
+use crate::spec::{Acme, Proxy, is_wildcard};
 use crate::state::app::App;
 use crate::state::https::{Https, Issued, Request, SiteCertificate};
 use jiff::Timestamp;
@@ -13,7 +13,7 @@ const FAILURES_TO_ALERT: u32 = 3;
 /// One domain of an app that uses HTTPS.
 #[derive(Clone, Copy, Debug)]
 pub struct Domain<'a> {
-    /// May be a wildcard if the app has no `domains`.
+    /// May be a wildcard.
     pub name: &'a str,
     /// What the proxy serves. It has expired only if there is no other.
     pub served: Option<&'a SiteCertificate>,
@@ -41,13 +41,14 @@ pub fn domains<'a>(https: &'a Https, proxy: &'a Proxy, now: Timestamp) -> Vec<Do
     let own = https.own.as_deref();
     let names = match (own, &proxy.https) {
         (None, None) => return Vec::new(),
-        (Some(own), _) if proxy.domains.is_empty() => &own.chain.names,
-        _ => &proxy.domains,
+        (Some(own), _) if proxy.domains.is_empty() => Vec::from_iter(&own.chain.names),
+        _ => Vec::from_iter(proxy.names()),
     };
     let domain = |name: &'a String| {
         let own = own.filter(|own| own.chain.covers(name));
-        let acme =
-            proxy.https.as_ref().filter(|_| own.is_none_or(|own| schedule::is_expiring(&own.chain, now)));
+        let is_needed = own.is_none_or(|own| schedule::is_expiring(&own.chain, now));
+        // The HTTP challenge cannot prove a wildcard.
+        let acme = proxy.https.as_ref().filter(|_| is_needed && !is_wildcard(name));
         let issued = acme.and_then(|_| https.issued.get(name)).map(AsRef::as_ref);
         let request =
             acme.and_then(|acme| https.requests.get(name).filter(|open| open.directory == acme.directory));
@@ -55,7 +56,7 @@ pub fn domains<'a>(https: &'a Https, proxy: &'a Proxy, now: Timestamp) -> Vec<Do
         let served = automatic.filter(|automatic| now < automatic.chain.not_after).or(own).or(automatic);
         Domain { name, served, is_own: own.is_some() && served == own, acme, issued, request }
     };
-    names.iter().map(domain).collect()
+    names.into_iter().map(domain).collect()
 }
 
 #[must_use]
@@ -104,6 +105,20 @@ impl Domain<'_> {
     #[must_use]
     pub fn failures(&self) -> u32 {
         self.request.and_then(|request| request.failure.as_ref()).map_or(0, |failure| failure.attempts)
+    }
+
+    /// Whether its first certificate is probably seconds away.
+    #[must_use]
+    pub fn is_being_ordered(&self) -> bool {
+        self.acme.is_some() && self.served.is_none() && self.failures() == 0
+    }
+
+    /// The end of its back-off, if relupd may shorten that. A wait that the CA has asked for must be kept.
+    #[must_use]
+    pub fn backs_off_until(&self, now: Timestamp) -> Option<Timestamp> {
+        let failure = self.request?.failure.as_ref()?;
+        let is_allowed = failure.not_before.is_none_or(|asked| asked <= now);
+        (is_allowed && now < failure.retry_at).then_some(failure.retry_at)
     }
 
     /// Whether an operator has to act.

@@ -2,7 +2,7 @@
 
 use super::app::{AppSpec, Probe};
 use super::check::is_https;
-use super::listen::{DEFAULT_DRAIN, names_port};
+use super::listen::{DEFAULT_DRAIN, is_wildcard, names_port};
 use super::programs::Hooks;
 use super::template::reads_the_same_in_format_1;
 use crate::checks::CheckId;
@@ -42,6 +42,21 @@ const KEYS: &[Key] = &[
     ("`upgrade.after_load`", Change::AfterLoad.since(), |spec| spec.upgrade.hot.after_load.is_some()),
     ("`upgrade.canary_bake`", Change::CanaryBake.since(), |spec| spec.upgrade.canary_bake.is_some()),
     ("`upgrade.hold_drain`", Change::HoldDrain.since(), |spec| spec.upgrade.hold_drain.is_some()),
+    ("wildcards in `proxy.domains`", Change::Sites.since(), |spec| {
+        spec.proxy.as_ref().is_some_and(|proxy| proxy.domains.iter().any(|domain| is_wildcard(domain)))
+    }),
+    ("`proxy.redirects`", Change::Sites.since(), |spec| {
+        spec.proxy.as_ref().is_some_and(|proxy| !proxy.redirects.is_empty())
+    }),
+    ("`proxy.services`", Change::Sites.since(), |spec| {
+        spec.proxy.as_ref().is_some_and(|proxy| !proxy.services.is_empty())
+    }),
+    ("`proxy.default_certificate`", Change::Sites.since(), |spec| {
+        spec.proxy.as_ref().is_some_and(|proxy| proxy.default_certificate)
+    }),
+    ("`proxy.request_log`", Change::Sites.since(), |spec| {
+        spec.proxy.as_ref().is_some_and(|proxy| proxy.request_log)
+    }),
     ("`upgrade.already_unhealthy`", Format::OF_0_4, |spec| spec.upgrade.explicit.already_unhealthy),
     ("`upgrade.unreachable`", Format::OF_0_4, |spec| spec.upgrade.explicit.unreachable),
     ("`upgrade.old_code`", Format::OF_0_4, |spec| spec.upgrade.explicit.old_code),
@@ -135,6 +150,11 @@ mod tests {
         (13, "upgrade.after_load.eval = 'ok'"),
         (13, "upgrade.canary_bake = '1s'"),
         (14, "upgrade.hold_drain = '1s'"),
+        (14, "proxy = { ports = [4000], domains = ['*.a.org'] }"),
+        (14, "proxy = { ports = [4000], domains = ['a.org'], redirects = { 'b.org' = 'a.org' } }"),
+        (14, "proxy = { ports = [4000], domains = ['a.org'], services = { 'b.org' = '127.0.0.1:3000' } }"),
+        (14, "proxy = { ports = [4000], default_certificate = true }"),
+        (14, "proxy = { ports = [4000], request_log = true }"),
     ];
 
     fn spec(lines: &str) -> Option<AppSpec> {

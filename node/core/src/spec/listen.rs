@@ -58,6 +58,46 @@ pub struct Proxy {
     /// Turns on automatic certificates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub https: Option<Acme>,
+    /// Names, and the domain that each redirects to. This and the following fields exist since format 14.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub redirects: BTreeMap<String, String>,
+    /// Names, and the address of the program on the host that serves each.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub services: BTreeMap<String, SocketAddr>,
+    /// Whether a client that sends no name, or one without a certificate, gets this app's certificate.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub default_certificate: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub request_log: bool,
+}
+
+impl Proxy {
+    /// Every name that the app claims, starting with its own domains. Empty if it has no domains.
+    pub fn names(&self) -> impl Iterator<Item = &String> {
+        self.domains.iter().chain(self.redirects.keys()).chain(self.services.keys())
+    }
+
+    /// Whether the app itself responds at this name. As in a certificate, a wildcard stands for exactly one label.
+    #[must_use]
+    pub fn serves(&self, name: &str) -> bool {
+        if self.redirects.contains_key(name) || self.services.contains_key(name) {
+            return false;
+        }
+        let wildcard = name.split_once('.').map(|(_, parent)| format!("*.{parent}"));
+        self.domains.contains(name) || wildcard.is_some_and(|wildcard| self.domains.contains(&wildcard))
+    }
+
+    /// The domain to show in a URL.
+    #[must_use]
+    pub fn first_domain(&self) -> Option<&str> {
+        let exact = self.domains.iter().find(|domain| !is_wildcard(domain));
+        exact.or(self.domains.first()).map(String::as_str)
+    }
+}
+
+#[must_use]
+pub fn is_wildcard(domain: &str) -> bool {
+    domain.starts_with("*.")
 }
 
 /// A CA whose terms the operator has accepted.

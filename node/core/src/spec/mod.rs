@@ -4,6 +4,7 @@
 pub(crate) mod app;
 mod check;
 pub(crate) mod distribution;
+mod domains;
 mod formats;
 pub(crate) mod gates;
 mod listen;
@@ -24,6 +25,7 @@ pub use distribution::{Distribution, DistributionMode, MODE_VARIABLE};
 pub use gates::{GateAction, Gates, PrometheusCheck, Signal, Threshold};
 pub use listen::{
     Acme, LISTEN_VARIABLE, Listen, ListenBy, Listening, Overlap, Proxy, SOCKET_DESCRIPTOR, SOCKET_VARIABLE,
+    is_wildcard,
 };
 pub use parse::{SpecErrors, parse, trimmed};
 pub use programs::{AFTER_START, Hooks, IfUnknown, Programs, Task};
@@ -35,8 +37,8 @@ pub use write::{to_toml, to_toml_in};
 
 pub use app::{AppSpec, DriverKind, HealthCheck, HealthPolicy, Paths, Probe, ServiceKind};
 pub use upgrade::{
-    AfterLoad, AlreadyUnhealthy, ExplicitRefusals, HotPolicy, MethodPolicy, OldCode, OnFailure, Orphan,
-    Permanent, PreflightPolicy, Promote, Unreachable, UpgradePolicy,
+    AfterLoad, AlreadyUnhealthy, ExplicitRefusals, HotPolicy, MAX_HOLD, MethodPolicy, OldCode, OnFailure,
+    Orphan, Permanent, PreflightPolicy, Promote, Unreachable, UpgradePolicy,
 };
 
 #[cfg(test)]

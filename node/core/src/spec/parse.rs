@@ -12,8 +12,8 @@ use super::programs::programs;
 use super::proxy::proxy;
 use super::template::{self, check_text};
 use super::upgrade::{
-    AfterLoad, AlreadyUnhealthy, ExplicitRefusals, HotPolicy, MethodPolicy, OldCode, OnFailure, Orphan,
-    Permanent, PreflightPolicy, Promote, Unreachable, UpgradePolicy,
+    AfterLoad, AlreadyUnhealthy, ExplicitRefusals, HotPolicy, MAX_HOLD, MethodPolicy, OldCode, OnFailure,
+    Orphan, Permanent, PreflightPolicy, Promote, Unreachable, UpgradePolicy,
 };
 use super::window::Window;
 use crate::chain;
@@ -400,6 +400,17 @@ fn upgrade(root: &mut Section<'_, '_>) -> UpgradePolicy {
     let waits = policy.hot.old_code != OldCode::Wait || section.has("old_code_wait");
     if waits && policy.hot.old_code_wait >= policy.progress_deadline {
         section.reject("old_code_wait", "must be shorter than `progress_deadline`, which expires first");
+    }
+    let time_for_restart = policy.progress_deadline.min(MAX_HOLD);
+    if policy.hold_drain.is_some_and(|drain| drain > time_for_restart / 2) {
+        section.reject(
+            "hold_drain",
+            format_args!(
+                "must be at most {}, so that the restart fits in the hold and in `progress_deadline`; for longer \
+                 requests, use `restart = \"overlap\"`",
+                humantime::format_duration(time_for_restart / 2)
+            ),
+        );
     }
     if policy.max_unavailable > 0 && policy.already_unhealthy != AlreadyUnhealthy::Count {
         section.reject("max_unavailable", "allowed only with `already_unhealthy = \"count\"`");

@@ -4,6 +4,7 @@
 //! them like those of `[listen]`. The rest is policy, and takes effect as soon as it is applied.
 
 use super::app::{HealthPolicy, Probe};
+use super::domains::{self, check_count};
 use super::listen::{Acme, Listen, ListenBy, Proxy, names_port};
 use crate::ids::{AppName, Digest};
 use crate::toml_reader::Section;
@@ -11,16 +12,13 @@ use crate::{Message, message};
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
-use url::{Host, Url};
+use url::Url;
 
 /// Default ports are taken from here. They are below the range that Linux uses for outgoing connections.
 const FIRST_DEFAULT_PORT: u16 = 20_000;
 const DEFAULT_PAIRS: u16 = 6_000;
 
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
-
-/// Each entry is a line of the proxy's configuration, and each domain is compared with every request.
-const MAX_ENTRIES: usize = 200;
 
 /// Reads `[proxy]`. The app's address follows from its environment and its health checks, unless `ports` is set.
 pub(super) fn proxy(
@@ -37,10 +35,15 @@ pub(super) fn proxy(
     let domains = section.strings("domains").unwrap_or_default();
     let trusted = section.strings("trusted").unwrap_or_default();
     let proxy = Proxy {
-        domains: entries(&section, "domains", &domains, domain),
+        domains: entries(&section, "domains", &domains, domains::name_or_wildcard),
         trusted: entries(&section, "trusted", &trusted, network),
         https: https(&mut section),
+        redirects: domains::table(&mut section, "redirects", domains::name),
+        services: domains::table(&mut section, "services", domains::service),
+        default_certificate: section.boolean("default_certificate").unwrap_or_default(),
+        request_log: section.boolean("request_log").unwrap_or_default(),
     };
+    domains::check(&section, &proxy);
     if proxy.https.is_some() && domains.is_empty() {
         section.reject(
             "https",
@@ -101,36 +104,8 @@ fn entries(
     texts: &[String],
     parse: fn(&str) -> Result<String, Message>,
 ) -> BTreeSet<String> {
-    if texts.len() > MAX_ENTRIES {
-        section.reject(key, format_args!("has {} entries; use at most {MAX_ENTRIES}", texts.len()));
-    }
+    check_count(section, key, texts.len());
     texts.iter().filter_map(|text| parse(text).map_err(|why| section.reject(key, why)).ok()).collect()
-}
-
-/// The name as clients send it: in lower case and in ASCII, without a final dot.
-fn domain(text: &str) -> Result<String, Message> {
-    let is_label = |label: &str| {
-        (1..=63).contains(&label.len())
-            && label.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
-            && !label.starts_with('-')
-            && !label.ends_with('-')
-    };
-    match Host::parse(text.strip_suffix('.').unwrap_or(text)) {
-        Ok(Host::Domain(name))
-            if name.len() <= 253 && name.split('.').all(is_label) && !text.contains('%') =>
-        {
-            Ok(name)
-        }
-        Ok(Host::Ipv4(_) | Host::Ipv6(_)) => Err(message!(
-            "{text:?} is an IP address; to serve the app at the addresses of its hosts, remove `domains`"
-        )),
-        _ if text.contains('*') => Err(message!(
-            "{text:?} is a wildcard; list each domain, or remove `domains` to serve them all, which needs your own certificate for HTTPS"
-        )),
-        _ => Err(message!(
-            "{text:?} is not a domain name; write it without a scheme, port or path, e.g. \"shop.example.com\""
-        )),
-    }
 }
 
 fn network(text: &str) -> Result<String, Message> {
@@ -236,6 +211,18 @@ mod tests {
     }
 
     #[test]
+    fn every_kind_of_name_is_written_back() {
+        let lines = "domains = ['a.org', '*.A.org']\nredirects = { 'WWW.a.org' = 'a.org' }\n\
+                     services = { 'g.a.org' = '[::1]:3000' }\ndefault_certificate = true\nrequest_log = true";
+        let spec = spec(lines, BY_VARIABLE).unwrap();
+        assert_eq!(parse(&to_toml(&spec)).unwrap(), spec);
+        let proxy = spec.proxy.unwrap();
+        assert_eq!(Vec::from_iter(proxy.names()), ["*.a.org", "a.org", "www.a.org", "g.a.org"]);
+        let served = ["a.org", "x.a.org", "x.y.a.org", "www.a.org", "g.a.org"].map(|name| proxy.serves(name));
+        assert_eq!(served, [true, true, false, false, false]);
+    }
+
+    #[test]
     fn no_value_can_add_configuration() {
         for text in [
             "",
@@ -254,6 +241,14 @@ mod tests {
             for key in ["domains", "trusted"] {
                 assert!(spec(&format!("{key} = [\"{text}\"]"), BY_VARIABLE).is_err(), "{key}: {text}");
             }
+            for line in [
+                format!("redirects = {{ \"{text}\" = 'x.a.org' }}"),
+                format!("redirects = {{ 'b.org' = \"{text}.a.org\" }}"),
+                format!("services = {{ \"{text}\" = '127.0.0.1:3000' }}"),
+                format!("services = {{ 'b.org' = \"127.0.0.1:{text}\" }}"),
+            ] {
+                assert!(spec(&format!("domains = ['*.a.org']\n{line}"), BY_VARIABLE).is_err(), "{line}");
+            }
         }
     }
 
@@ -262,12 +257,23 @@ mod tests {
         let overlapping = format!("{BY_VARIABLE}[upgrade]\nrestart = \"overlap\"");
         for (proxy, rest, expected) in [
             ("", "", "the app's port is unknown"),
+            ("ports = [4000]", "[upgrade]\nhold_drain = '1h'", "at most 2m 30s"),
+            ("domains = ['a.org']\nredirects = { www = 'a.org' }", BY_VARIABLE, "not a full domain name"),
+            ("domains = ['a.org']\nredirects = { www.a.org = 'a.org' }", BY_VARIABLE, "needs quotes"),
             ("ports = [80]", "", "the proxy listens on ports 80 and 443"),
             ("ports = [70000, 1]", BY_VARIABLE, "proxy.ports"),
             ("ports = [4000, 4000]", BY_VARIABLE, "two different ports"),
             ("ports = [4000, 4001]", "", "no variable"),
             ("ports = [4000]", &overlapping, "needs two ports"),
-            ("domains = [\"*.example.com\"]", BY_VARIABLE, "is a wildcard"),
+            ("domains = ['a.*.example.com']", BY_VARIABLE, "whole first label"),
+            ("domains = ['*.com']", BY_VARIABLE, "whole first label"),
+            ("domains = ['my_shop.org']", BY_VARIABLE, "underscore"),
+            ("redirects = { 'www.a.org' = 'a.org' }", BY_VARIABLE, "needs `domains`"),
+            ("domains = ['a.org']\nredirects = { 'www.a.org' = 'b.org' }", BY_VARIABLE, "does not serve"),
+            ("domains = ['*.a.org']\nredirects = { 'x.a.org' = 'x.a.org' }", BY_VARIABLE, "does not serve"),
+            ("domains = ['a.org', 'b.org']\nredirects = { 'B.org' = 'a.org' }", BY_VARIABLE, "only once"),
+            ("domains = ['a.org']\nservices = { 'g.a.org' = '10.0.0.1:3000' }", BY_VARIABLE, "loopback"),
+            ("domains = ['a.org']\nservices = { 'g.a.org' = '127.0.0.1:80' }", BY_VARIABLE, "proxy itself"),
             ("domains = [\"203.0.113.7\"]", BY_VARIABLE, "is an IP address"),
             ("trusted = [\"0.0.0.0/0\"]", BY_VARIABLE, "every client"),
             (

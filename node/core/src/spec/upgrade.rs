@@ -11,6 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The proxy holds no request for longer, because no client would wait.
+pub const MAX_HOLD: Duration = Duration::from_secs(300);
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpgradePolicy {
     pub method: MethodPolicy,

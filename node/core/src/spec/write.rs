@@ -103,6 +103,16 @@ fn proxy(proxy: &Proxy, [a, b]: [u16; 2]) -> Table {
         set(&mut https, "directory", acme.directory.as_str());
         set(&mut table, "https", https);
     }
+    // Older versions of relupctl parse this text, so these keys appear only if the spec uses them.
+    if !proxy.redirects.is_empty() {
+        set(&mut table, "redirects", proxy.redirects.clone());
+    }
+    if !proxy.services.is_empty() {
+        let services = proxy.services.iter().map(|(name, address)| (name.clone(), address.to_string()));
+        set(&mut table, "services", BTreeMap::from_iter(services));
+    }
+    set_some(&mut table, "default_certificate", proxy.default_certificate.then_some(true));
+    set_some(&mut table, "request_log", proxy.request_log.then_some(true));
     table
 }
 

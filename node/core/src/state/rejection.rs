@@ -150,6 +150,8 @@ pub enum Rejection {
         app: AppName,
         domain: Option<String>,
     },
+    /// This other app provides the default certificate.
+    DefaultCertificateTaken(AppName),
     /// A slot of another app has this port.
     SlotPortTaken {
         app: AppName,

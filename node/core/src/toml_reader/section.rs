@@ -207,6 +207,12 @@ impl<'t, 'p> Section<'t, 'p> {
                 DeValue::String(text) => {
                     texts.insert(name, text.into_owned());
                 }
+                DeValue::Table(_) => self.problems.add(
+                    Some(span),
+                    &format!("{}.{name}", self.path_of(key)),
+                    "expected a quoted string, found a table; a key that contains dots needs quotes too"
+                        .to_owned(),
+                ),
                 other => self.problems.add(
                     Some(span),
                     &format!("{}.{name}", self.path_of(key)),

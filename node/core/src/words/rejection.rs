@@ -187,6 +187,10 @@ pub fn rejection(rejection: &Rejection, names: &dyn Names) -> Message {
             "app {app} already gets the requests that no other app claims";
             hint: "set `domains` under `[proxy]` for this app, or first for app {app}"
         ),
+        Rejection::DefaultCertificateTaken(app) => message!(
+            "app {app} already provides the default certificate";
+            hint: "remove `default_certificate` from this spec, or first deploy app {app} without it"
+        ),
         Rejection::SlotPortTaken { app, port } => message!(
             "port {port} belongs to app {app}";
             hint: "set `ports` to two other ports for this app, or first deploy app {app} with others"

@@ -2,6 +2,7 @@
 //! configuration. Evaluating them has no side effects.
 
 pub mod data_files;
+mod ports;
 pub mod report;
 pub mod runtime;
 pub mod sockets;
@@ -98,18 +99,20 @@ impl VmFacts {
     }
 
     /// The sockets at which clients can reach a proxied app directly.
-    fn open_past_proxy(&self) -> Vec<Exposure> {
+    fn open_past_proxy(&self, is_closed: impl Fn(u16) -> bool) -> Vec<Exposure> {
         let Ok(Some(Listening { by: ListenBy::Proxy, ports, .. })) = &self.listening else {
             return Vec::new();
         };
-        let remedy = "make the app listen on 127.0.0.1 (in Phoenix: `ip: {127, 0, 0, 1}`) and check its health there, \
-                      or block its ports in a firewall, which the audit does not inspect";
-        let open =
-            self.process.sockets.iter().filter(|socket| ports.iter().any(|port| socket.is_open_on(*port)));
+        let remedy = "run `relupctl setup --close-ports` in the app's project, or make the app listen on 127.0.0.1; \
+                      the audit does not inspect other firewalls";
+        let is_open = |socket: &&ListeningSocket| {
+            ports.iter().any(|port| socket.is_open_on(*port) && !is_closed(*port))
+        };
+        let open = self.process.sockets.iter().filter(is_open);
         open.map(|ListeningSocket { address, .. }| {
             let text = format!(
-                "the app listens on {address}, so only a firewall keeps clients from bypassing the proxy and forging \
-                 X-Forwarded-* headers"
+                "the app listens on {address}, and relupd's nftables table is not loaded or lacks that port, so \
+                 clients may bypass the proxy and forge X-Forwarded-* headers"
             );
             Exposure::new("proxy-bypass", text, remedy)
         })
@@ -181,7 +184,8 @@ mod tests {
                 distribution: Err(String::new()),
                 listening: Ok(Some(listening)),
             };
-            assert_eq!(facts.open_past_proxy().len(), expected, "{by:?} on {address}");
+            assert_eq!(facts.open_past_proxy(|_| false).len(), expected, "{by:?} on {address}");
+            assert_eq!(facts.open_past_proxy(|_| true), []);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! One host's part of `relupctl audit`.
 
 use super::sockets::{EPMD_PORT, ListeningSocket};
-use super::{Exposure, VmFacts, open_epmd, runtime};
+use super::{Exposure, VmFacts, open_epmd, ports, runtime};
 use relupd_core::ids::AppName;
 use relupd_host::service::user;
 use relupd_host::traffic::redirect::Firewall;
@@ -48,7 +48,11 @@ fn of_vm(app: &str, facts: &Result<VmFacts, String>) -> Vec<v1::AuditFinding> {
         Ok(facts) => facts,
         Err(why) => return vec![unknown(why)],
     };
-    let open = facts.open_distribution().into_iter().chain(facts.open_files()).chain(facts.open_past_proxy());
+    let open = facts
+        .open_distribution()
+        .into_iter()
+        .chain(facts.open_files())
+        .chain(facts.open_past_proxy(ports::is_closed));
     let mut found: Vec<_> = open.map(|open| finding(app, FindingKind::Open, open)).collect();
     found.extend(facts.distribution.as_ref().err().or(facts.listening.as_ref().err()).map(unknown));
     match runtime::advice(&facts.process.programs) {

@@ -41,6 +41,7 @@ impl AppApi {
 
 impl v1::app_service_server::AppService for AppApi {
     type FollowLogsStream = Answers<v1::FollowLogsResponse>;
+    type SearchRequestsStream = Answers<v1::FollowLogsResponse>;
     type SearchLogsStream = Answers<v1::FollowLogsResponse>;
 
     async fn follow_logs(&self, request: Request<v1::FollowLogsRequest>) -> Rpc<Self::FollowLogsStream> {
@@ -48,9 +49,14 @@ impl v1::app_service_server::AppService for AppApi {
     }
 
     async fn search_logs(&self, request: Request<v1::SearchLogsRequest>) -> Rpc<Self::SearchLogsStream> {
-        let v1::SearchLogsRequest { logs: asked, since, pattern } = request.get_ref().clone();
-        let search = logs::Search { since_second: since.map_or(0, |since| since.seconds), pattern };
-        logs::start(&self.0, &request, asked.unwrap_or_default(), Some(search)).map(Response::new)
+        logs::search(&self.0, &request, logs::LogKind::Output).map(Response::new)
+    }
+
+    async fn search_requests(
+        &self,
+        request: Request<v1::SearchLogsRequest>,
+    ) -> Rpc<Self::SearchRequestsStream> {
+        logs::search(&self.0, &request, logs::LogKind::Requests).map(Response::new)
     }
 
     async fn list_peers(&self, request: Request<v1::ListPeersRequest>) -> Rpc<v1::ListPeersResponse> {
@@ -81,7 +87,8 @@ impl v1::app_service_server::AppService for AppApi {
             // What is stored depends on the current format, and the reported changes on the previous spec.
             state = self.0.fresh_state().await?;
         }
-        let spec = resolve::spec(&state, &request.into_inner().spec)?;
+        let is_admin = self.0.admit(&request, Role::Admin).is_ok();
+        let spec = resolve::spec(&state, &request.into_inner().spec, is_admin)?;
         let name = spec.name.clone();
         if !spec.used_secrets().is_empty() {
             self.0.require(&state, Change::Secrets)?;

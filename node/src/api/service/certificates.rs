@@ -44,12 +44,13 @@ fn expect_covered(app: &App, chain: &Chain) -> Result<(), Message> {
     )?;
     let list = |names: &BTreeSet<String>| Vec::from_iter(names.iter().map(String::as_str)).join(", ");
     ensure!(
-        proxy.domains.is_empty() || proxy.domains.iter().any(|domain| chain.covers(domain)),
+        proxy.domains.is_empty() || proxy.names().any(|domain| chain.covers(domain)),
         "it is for {}, not for {}", list(&chain.names), list(&proxy.domains);
         hint: "check the file, or change `domains` in [proxy] and deploy first"
     );
     let Some(own) = &app.https.own else { return Ok(()) };
-    let mut lost = if proxy.domains.is_empty() { own.chain.names.clone() } else { proxy.domains.clone() };
+    let mut lost =
+        if proxy.domains.is_empty() { own.chain.names.clone() } else { proxy.names().cloned().collect() };
     lost.retain(|domain| own.chain.covers(domain) && !chain.covers(domain));
     ensure!(
         lost.is_empty(),

@@ -1,12 +1,16 @@
 //! Streams an app's logs from its hosts.
 
+use super::excerpts::Excerpts;
 use super::queries::nodes_of;
 use crate::api::context::{Answers, ApiContext, Follower, peer};
+use crate::api::error::{invalid, refused};
 use crate::api::{resolve, view};
 use crate::query::{AppQuery, QueryRouter};
-use relupd_core::chain;
+use regex::Regex;
+use relupd_core::format::Change;
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::state::node::Role;
+use relupd_core::{chain, message};
 use relupd_proto::api::v1;
 use relupd_proto::peer::v1::{LogPart, LogQuestion, LogSearch};
 use std::collections::{BTreeMap, VecDeque};
@@ -22,11 +26,55 @@ const MAX_KEPT: usize = 8 << 20;
 /// The size at which they are split into responses, in bytes.
 const RESPONSE: usize = 256 << 10;
 
-/// Selects lines. The hosts apply it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum LogKind {
+    Output,
+    Requests,
+}
+
+/// Selects lines.
 pub(super) struct Search {
-    /// Unix time.
-    pub(super) since_second: i64,
-    pub(super) pattern: String,
+    kind: LogKind,
+    /// Unix time. `None` if the newest lines are wanted, which needs no search through the older ones.
+    since_second: Option<i64>,
+    /// The hosts apply it.
+    pattern: String,
+    /// Takes the place of the pattern. This daemon applies it, because the lines around a match may be in another part.
+    excerpts: Option<Excerpts>,
+}
+
+pub(super) fn search(
+    context: &ApiContext,
+    request: &Request<v1::SearchLogsRequest>,
+    kind: LogKind,
+) -> Result<Answers<v1::FollowLogsResponse>, Status> {
+    context.admit(request, Role::Operator)?;
+    let v1::SearchLogsRequest { logs, since, mut pattern, around } = request.get_ref().clone();
+    let mut logs = logs.unwrap_or_default();
+    let wants_newest = kind == LogKind::Requests && since.is_none() && pattern.is_empty();
+    let since_second = (logs.lines > 0 && !wants_newest).then(|| since.map_or(0, |since| since.seconds));
+    let mut excerpts = None;
+    if around > 0 {
+        let matcher = Regex::new(&pattern).map_err(|error| invalid(format!("invalid search: {error}")))?;
+        excerpts = Some(Excerpts::new(matcher, around));
+        pattern.clear();
+        if logs.lines > 0 {
+            // Fewer lines might not include the last match itself.
+            logs.lines = logs.lines.max(around.saturating_mul(2).saturating_add(1));
+        }
+    }
+    if kind == LogKind::Requests {
+        let state = context.local_state()?;
+        context.require(&state, Change::Sites)?;
+        let app = resolve::app(&state, &logs.app)?;
+        if !app.proxy().is_some_and(|proxy| proxy.request_log) {
+            return Err(refused(message!(
+                "app {} has no request log", app.name();
+                hint: "add `request_log = true` to [proxy] in its spec, and deploy"
+            )));
+        }
+    }
+    start(context, request, logs, Some(Search { kind, since_second, pattern, excerpts }))
 }
 
 /// Sends the existing lines from each node. With `follow`, then sends new lines until the caller disconnects.
@@ -43,8 +91,10 @@ pub(super) fn start<T>(
     let nodes = nodes_of(&state, app, &node)?;
     let (follower, answers) = Follower::start(context.clone(), peer(request)?)?;
     let hosts = context.member()?.queries.clone();
-    let reader =
-        Reader { follower, hosts, app: app.name().clone(), lines, search, progress: BTreeMap::new() };
+    let excerpts = search.as_ref().and_then(|search| search.excerpts.as_ref());
+    let unread = |node: &NodeId| (*node, Progress { excerpts: excerpts.cloned(), ..Progress::default() });
+    let progress = nodes.iter().map(unread).collect();
+    let reader = Reader { follower, hosts, app: app.name().clone(), lines, search, progress };
     tokio::spawn(reader.run(nodes, follow));
     Ok(answers)
 }
@@ -67,6 +117,7 @@ struct Progress {
     /// Whether the lines that existed at the start have been read.
     has_caught_up: bool,
     matches: Newest,
+    excerpts: Option<Excerpts>,
 }
 
 impl Reader {
@@ -95,13 +146,18 @@ impl Reader {
 
     fn query(&self, node: NodeId) -> AppQuery {
         let after = self.progress.get(&node).map(|progress| progress.position.clone()).unwrap_or_default();
-        match &self.search {
-            Some(Search { since_second, pattern }) => AppQuery::LogSearch(LogSearch {
-                since_second: (self.lines > 0).then_some(*since_second),
-                after,
-                pattern: pattern.clone(),
-            }),
-            None => AppQuery::Log(LogQuestion { lines: self.lines, after }),
+        let Some(search) = &self.search else {
+            return AppQuery::Log(LogQuestion { lines: self.lines, after });
+        };
+        let asked = LogSearch {
+            since_second: search.since_second,
+            after,
+            pattern: search.pattern.clone(),
+            lines: self.lines,
+        };
+        match search.kind {
+            LogKind::Output => AppQuery::LogSearch(asked),
+            LogKind::Requests => AppQuery::RequestSearch(asked),
         }
     }
 
@@ -143,7 +199,7 @@ impl Progress {
         part: Result<LogPart, String>,
         limit: Option<usize>,
     ) -> Vec<v1::FollowLogsResponse> {
-        let LogPart { text, next, more, notice } = match part {
+        let LogPart { mut text, next, more, notice } = match part {
             Ok(part) => part,
             // Report each error only once.
             Err(trouble) if trouble == self.trouble => return Vec::new(),
@@ -154,6 +210,9 @@ impl Progress {
         };
         self.trouble.clear();
         self.position = next;
+        if let Some(excerpts) = &mut self.excerpts {
+            text = excerpts.select(&text);
+        }
         let mut responses = vec![v1::FollowLogsResponse { notice, ..Default::default() }];
         match limit.filter(|_| !self.has_caught_up) {
             Some(limit) => {
@@ -198,10 +257,10 @@ impl Newest {
         let notice = match self.dropped {
             0 => String::new(),
             _ if shown == limit => {
-                format!("showing the last {shown} of {all} matching lines; --lines shows more")
+                format!("showing the last {shown} of {all} selected lines; --lines shows more")
             }
             _ => format!(
-                "showing the last {shown} of {all} matching lines, because they fill {} MiB",
+                "showing the last {shown} of {all} selected lines, because they fill {} MiB",
                 MAX_KEPT >> 20
             ),
         };

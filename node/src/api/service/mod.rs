@@ -6,6 +6,7 @@ mod certificates;
 mod cluster;
 mod console;
 mod event;
+mod excerpts;
 mod logs;
 mod lost;
 mod migrations;

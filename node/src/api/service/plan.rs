@@ -30,12 +30,13 @@ impl PlanApi {
         &self,
         state: &ClusterState,
         request: &v1::CreatePlanRequest,
+        is_admin: bool,
     ) -> Result<Option<Arc<Proposal>>, Status> {
         if request.spec.is_empty() {
             return Ok(None);
         }
         self.0.require(state, Change::Deploys)?;
-        let spec = resolve::spec(state, &request.spec)?;
+        let spec = resolve::spec(state, &request.spec, is_admin)?;
         let is_forward = matches!(request.goal(), v1::PlanGoal::Unspecified | v1::PlanGoal::Version);
         if spec.name.as_str() != request.app || !is_forward {
             return Err(invalid("a plan with a spec must deploy a version of the app that the spec names"));
@@ -99,7 +100,11 @@ impl PlanApi {
             }
             Some(_) | None => None,
         };
-        v1::Plan { last_healthy, migrations, ..view::plan::plan(state, plan, answers, &restarts) }
+        v1::Plan {
+            last_healthy,
+            migrations,
+            ..view::plan::plan(state, &self.0.observed(), plan, answers, &restarts)
+        }
     }
 
     /// Rejects a release that lacks a program that one of the app's tasks runs.
@@ -123,12 +128,13 @@ impl PlanApi {
 impl v1::plan_service_server::PlanService for PlanApi {
     async fn create_plan(&self, request: Request<v1::CreatePlanRequest>) -> Rpc<v1::CreatePlanResponse> {
         let actor = self.0.admit(&request, Role::Operator)?;
+        let is_admin = self.0.admit(&request, Role::Admin).is_ok();
         let request = request.into_inner();
         let app = resolve::parse(&request.app)?;
         queries::await_variables(&self.0, &app).await;
         let state = self.0.fresh_state().await?;
         let mut response = v1::CreatePlanResponse::default();
-        let proposal = self.proposal(&state, &request)?;
+        let proposal = self.proposal(&state, &request, is_admin)?;
         if let Some(Proposal { spec, .. }) = proposal.as_deref() {
             let applied = state.apps.get(&app).map(|app| view::settings::changed_keys(&app.spec, spec));
             (response.changed_keys, response.unheeded) =

@@ -4,6 +4,7 @@ use super::time;
 use crate::https::trust::{host_roots, is_trusted};
 use jiff::Timestamp;
 use relupd_core::https::{self, Domain};
+use relupd_core::spec::is_wildcard;
 use relupd_core::state::app::App;
 use relupd_core::{Message, message};
 use relupd_proto::api::v1;
@@ -47,8 +48,13 @@ fn problem(app: &App, domain: &Domain<'_>, now: Timestamp) -> Option<Message> {
         format!("{} at {}", if now < at { "expires" } else { "expired" }, at.strftime("%F %TZ"))
     });
     if domain.acme.is_none() {
+        let otherwise = if is_wildcard(name) {
+            "because relupd cannot order a wildcard"
+        } else {
+            "or turn on `https` in [proxy]"
+        };
         let set = format!(
-            "run `relupctl app certificate set {app_name} --certificate FILE --key FILE`, or turn on `https` in [proxy]"
+            "run `relupctl app certificate set {app_name} --certificate FILE --key FILE`, {otherwise}"
         );
         let problem = match expiry {
             Some(expiry) => {

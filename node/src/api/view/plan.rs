@@ -17,6 +17,7 @@ use relupd_core::state::purpose::Purpose;
 use relupd_core::state::release::RevisionId;
 use relupd_core::state::rollout::{Plan, PlanStep, Rollout};
 use relupd_core::{Message, chain, words};
+use relupd_net::membership::StateGossip;
 use relupd_proto::api::v1;
 use relupd_release::compare::{Reason, RestartCause};
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +28,7 @@ use std::time::Duration;
 /// relup to the plan's release restarts the emulator.
 pub(crate) fn plan(
     state: &ClusterState,
+    seen: &super::Observed,
     plan: &Plan,
     answers: &BTreeMap<NodeId, PreflightAnswer>,
     emulator_restarts: &BTreeSet<ReleaseVersion>,
@@ -42,7 +44,8 @@ pub(crate) fn plan(
             && (answer.is_some() || app.basis == plan.basis)
         {
             let checks = answer.and_then(|answer| answer.as_deref().ok()).unwrap_or_default();
-            let choice = choose(&expected_situation(app, plan, one, checks));
+            let is_hung = seen.instance_state(one.node, &plan.app).is_some_and(StateGossip::is_hung);
+            let choice = choose(&expected_situation(app, plan, one, checks).with_usable_vm(!is_hung));
             if choice == Choice::Hold {
                 let risk = |check: &PlannedCheck| overlap_risk(&check.clone().into()).map(Message::from_line);
                 shown.hold_reason = Message::join(checks.iter().filter_map(risk), "; ").line();

@@ -44,6 +44,8 @@ pub async fn play(
     );
     expect_explanations(hosts, &ca).await?;
     show.confirmed("status says where the failing domains point, and the CA's renewal time is followed");
+    figures.push(Box::pin(point_a_redirect_late(hosts, &trust)).await?);
+    show.confirmed("a name that redirects gets its certificate soon after it points at the cluster");
     Box::pin(deploy_without_a_proxy(hosts, samples, &trust)).await?;
     show.confirmed("a deploy names a host that does not serve HTTPS, and is silent only once all do");
     if is_full {
@@ -80,6 +82,24 @@ async fn deploy(
     let ended = monotonic();
     wait_until_served(hosts, trust, &REACHABLE, &[]).await?;
     Ok(Figure::seconds("certificate_on_all_hosts_s", monotonic().since(ended), Some(FIRST_CERTIFICATE)))
+}
+
+async fn point_a_redirect_late(hosts: &ContainerHosts, trust: &Trust) -> anyhow::Result<Figure> {
+    const LATE: &str = "late.example.com";
+    let ctl = hosts.ctl(0)?;
+    hosts.apply(&format!("{}redirects = {{ {LATE:?} = {DOMAIN:?} }}\n", site::spec())).await?;
+    // Each failure doubles the back-off, until it is longer than this test waits.
+    let too_late = || Some(wall() + PATIENCE * 3);
+    while wait_for_certificate(&ctl, LATE, |found| found.retry_at > Some(wall())).await?.retry_at < too_late()
+    {
+        site::renew(&ctl).await?;
+    }
+    TestCa::point(LATE, &[hosts.all()[0].public_address()])?;
+    let pointed = monotonic();
+    wait_until_served(hosts, trust, &[LATE], &[]).await?;
+    let waited = monotonic().since(pointed);
+    hosts.apply(&site::spec()).await?;
+    Ok(Figure::seconds("certificate_after_dns_s", waited, Some(FIRST_CERTIFICATE)))
 }
 
 async fn deploy_without_a_proxy(

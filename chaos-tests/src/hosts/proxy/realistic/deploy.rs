@@ -15,9 +15,8 @@ use std::fs;
 
 const DEPLOYS: [(&str, Method); 3] = [(HOT, Method::Hot), (RESTARTED, Method::Overlap), (BASE, Method::Hold)];
 
-/// The low rate leaves processor time for the browser. Uploads are small because the proxy accepts only 64 kB for each
-/// round trip over HTTP/2, so one of several megabytes may still be open when a hold stops the VM.
-const LIGHT_LOAD: LoadProfile = LoadProfile { rate: 30, upload_sizes: [200, 20_000, 100_000] };
+/// The low rate leaves processor time for the browser.
+const LIGHT_LOAD: LoadProfile = LoadProfile { rate: 30, upload_sizes: [200, 100_000, 3_000_000] };
 
 /// The load client sends more than this during the bakes alone.
 const MIN_REQUESTS: u64 = 50;

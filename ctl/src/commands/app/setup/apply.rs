@@ -27,12 +27,13 @@ pub(crate) fn run(args: SetupArgs, format: OutputFormat) -> anyhow::Result<Exit>
     if !args.all {
         let has_default_user = args.user.is_none() && args.unit.is_none();
         let wants_proxy = args.proxy;
+        let closed_ports = args.close_ports.clone();
         let setup = Setup::check(args, host::user_of_unit)?;
         if has_default_user {
             let earlier = host::recover(&setup.app).ok().map(|earlier| earlier.user);
             refuse_login_account(&setup.app, host::uid_of(&setup.user)?, earlier.as_deref())?;
         }
-        return set_up(&setup, wants_proxy, format);
+        return set_up(&setup, wants_proxy, &closed_ports, format);
     }
     let mut failed = Vec::new();
     for app in host::apps()? {
@@ -63,7 +64,12 @@ fn set_up_again(setup: &Setup, format: OutputFormat) -> anyhow::Result<Exit> {
     report(setup, steps, format)
 }
 
-fn set_up(setup: &Setup, wants_proxy: bool, format: OutputFormat) -> anyhow::Result<Exit> {
+fn set_up(
+    setup: &Setup,
+    wants_proxy: bool,
+    closed_ports: &[u16],
+    format: OutputFormat,
+) -> anyhow::Result<Exit> {
     refuse_root_in_use(setup)?;
     let earlier = host::recover(&setup.app).ok().filter(|earlier| earlier.unit != setup.unit);
     if let Some(Setup { app, unit, .. }) = &earlier {
@@ -79,7 +85,7 @@ fn set_up(setup: &Setup, wants_proxy: bool, format: OutputFormat) -> anyhow::Res
     steps.extend(make(setup)?);
     steps.push(host::ensure_starts_at_boot(&setup.unit, true)?);
     if wants_proxy {
-        steps.extend(proxy::make(setup)?);
+        steps.extend(proxy::make(setup, closed_ports)?);
     }
     report(setup, steps, format)
 }
@@ -159,7 +165,8 @@ impl Setup {
         args: SetupArgs,
         user_of: impl FnOnce(&str) -> anyhow::Result<Option<String>>,
     ) -> anyhow::Result<Self> {
-        let SetupArgs { app, all: _, proxy: _, user, root, unit, program, arguments, listen } = args;
+        let SetupArgs { app, all: _, proxy: _, close_ports: _, user, root, unit, program, arguments, listen } =
+            args;
         listen.check()?;
         let app = app.unwrap_or_default();
         ensure!(
@@ -230,6 +237,7 @@ mod tests {
             app: Some(app.to_owned()),
             all: false,
             proxy: false,
+            close_ports: Vec::new(),
             user: None,
             root: None,
             unit: None,

@@ -27,6 +27,9 @@ pub(crate) struct SetupArgs {
     /// Install HAProxy if it is missing, and start the proxy for a spec with `[proxy]`
     #[arg(long, conflicts_with = "all")]
     pub(super) proxy: bool,
+    /// Close the spec's `proxy.ports` to other hosts, in place of any earlier ones; needs nftables
+    #[arg(long, value_name = "PORT,PORT", requires = "proxy", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(1024..))]
+    pub(super) close_ports: Vec<u16>,
     #[command(flatten)]
     pub(super) listen: ListenArgs,
     /// Arguments to pass to the program

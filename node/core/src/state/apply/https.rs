@@ -128,7 +128,7 @@ impl App {
     /// A domain that has left the spec keeps its certificate until that expires, because CAs limit how often they issue
     /// the same one.
     fn forget_certificates(&mut self, now: Timestamp) {
-        let domains = self.proxy().map(|proxy| proxy.domains.clone()).unwrap_or_default();
+        let domains = BTreeSet::from_iter(self.proxy().into_iter().flat_map(|proxy| proxy.names().cloned()));
         let https = Arc::make_mut(&mut self.https);
         https
             .issued

@@ -70,9 +70,13 @@ impl App {
 fn conflict(spec: &AppSpec, other: &AppSpec) -> Option<Rejection> {
     let app = other.name.clone();
     if let (Some(ours), Some(theirs)) = (&spec.proxy, &other.proxy) {
-        let domain = ours.domains.intersection(&theirs.domains).next().cloned();
+        let taken = BTreeSet::from_iter(theirs.names());
+        let domain = ours.names().find(|name| taken.contains(name)).cloned();
         if domain.is_some() || (ours.domains.is_empty() && theirs.domains.is_empty()) {
             return Some(Rejection::DomainTaken { app, domain });
+        }
+        if ours.default_certificate && theirs.default_certificate {
+            return Some(Rejection::DefaultCertificateTaken(app));
         }
     }
     // Two apps with `[listen]` may share ports, as in earlier formats. So may apps with a fixed port, which cannot

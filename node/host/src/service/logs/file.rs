@@ -90,7 +90,7 @@ fn length(path: &Path) -> u64 {
     fs::metadata(path).map_or(0, |found| found.len())
 }
 
-fn older(path: &Path) -> PathBuf {
+pub(super) fn older(path: &Path) -> PathBuf {
     path.with_extension("log.1")
 }
 
@@ -150,11 +150,17 @@ fn append_to(path: &Path) -> io::Result<File> {
 /// Opens the log for a new process. If it is too long, it is renamed first.
 pub(crate) fn open(path: &Path) -> io::Result<File> {
     if length(path) > MAX_BYTES {
-        let _lock = lock();
-        drop_older(path);
-        fs::rename(path, older(path))?;
+        start_anew(path)?;
     }
     append_to(path)
+}
+
+/// Rotates a log that no process has open.
+pub(super) fn start_anew(path: &Path) -> io::Result<()> {
+    let _lock = lock();
+    drop_older(path);
+    fs::rename(path, older(path))?;
+    append_to(path).map(drop)
 }
 
 /// Both files of a log. No log is rotated while this exists.

@@ -4,6 +4,7 @@
 pub(super) mod file;
 pub(super) mod journal;
 pub(crate) mod part;
+pub mod requests;
 
 use super::slots::{instance, second_unit};
 use crate::redact::Redactor;
@@ -11,11 +12,13 @@ use file::Log;
 use jiff::Timestamp;
 use part::{LogError, PART, Start, text};
 use regex::Regex;
+use relupd_core::ids::AppName;
 use relupd_core::slots::Slot;
 use relupd_core::spec::{AppSpec, ServiceKind};
 use relupd_core::words::without_colours;
 use relupd_proto::peer::v1::{LogPart, LogSearch};
 use relupd_sys::durable::blocking;
+use requests::RequestLogs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -30,11 +33,34 @@ pub async fn read(state_dir: &Path, app: &AppSpec, lines: u32, after: &str) -> R
 
 /// The lines that match in the next part. There may be none, although more parts follow.
 pub async fn search(state_dir: &Path, app: &AppSpec, asked: LogSearch) -> Result<LogPart, LogError> {
-    let since = asked.since_second.map(Timestamp::from_second).transpose();
-    let since = since.map_err(|error| LogError::Search(error.to_string()))?;
+    read_matching(state_dir, app, start_of(&asked)?, &asked.after, pattern_of(&asked)?).await
+}
+
+/// The same for the requests that the proxy has logged.
+pub async fn search_requests(state_dir: &Path, app: &AppName, asked: LogSearch) -> Result<LogPart, LogError> {
+    let start = start_of(&asked)?;
+    let pattern = pattern_of(&asked)?;
+    let redactor = Redactor::of(app.as_str());
+    // The requests of both slots are in one log.
+    let paths = [RequestLogs::new(state_dir).path(app), PathBuf::new()];
+    blocking(move || {
+        let mut part = read_slots(&paths, start, &asked.after)?;
+        if let Start::Since(since) = start {
+            part.text = requests::since(&part.text, since);
+        }
+        Ok(LogPart { text: shown(&part.text, &redactor, pattern.as_ref()), ..part })
+    })
+    .await
+}
+
+fn start_of(asked: &LogSearch) -> Result<Start, LogError> {
+    let Some(second) = asked.since_second else { return Ok(Start::Newest(asked.lines)) };
+    Timestamp::from_second(second).map(Start::Since).map_err(|error| LogError::Search(error.to_string()))
+}
+
+fn pattern_of(asked: &LogSearch) -> Result<Option<Regex>, LogError> {
     let pattern = (!asked.pattern.is_empty()).then(|| Regex::new(&asked.pattern)).transpose();
-    let pattern = pattern.map_err(|error| LogError::Search(error.to_string()))?;
-    read_matching(state_dir, app, since.map_or(Start::Newest(0), Start::Since), &asked.after, pattern).await
+    pattern.map_err(|error| LogError::Search(error.to_string()))
 }
 
 async fn read_matching(

@@ -1,0 +1,105 @@
+//! Stores the requests that the proxy has logged, in a rotated log for each app. Each line starts with its time.
+
+use super::file;
+use jiff::{SignedDuration, Timestamp};
+use relupd_core::ids::AppName;
+use relupd_sys::durable::{blocking, if_found};
+use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+/// The log has the addresses of visitors, so even a quiet site keeps no line for longer.
+const MAX_AGE: SignedDuration = SignedDuration::from_hours(14 * 24);
+
+#[derive(Clone, Debug)]
+pub struct RequestLogs {
+    directory: PathBuf,
+}
+
+impl RequestLogs {
+    #[must_use]
+    pub fn new(state_dir: &Path) -> Self {
+        Self { directory: state_dir.join("requests") }
+    }
+
+    pub(super) fn path(&self, app: &AppName) -> PathBuf {
+        self.directory.join(format!("{app}.log"))
+    }
+
+    /// Each text consists of whole lines.
+    pub async fn append(&self, texts: BTreeMap<AppName, String>) -> io::Result<()> {
+        let logs = self.clone();
+        blocking(move || {
+            DirBuilder::new().recursive(true).mode(0o700).create(&logs.directory)?;
+            texts.iter().try_for_each(|(app, text)| file::open(&logs.path(app))?.write_all(text.as_bytes()))
+        })
+        .await
+    }
+
+    /// Drops old lines, also those of apps that were removed.
+    pub async fn expire(&self, now: Timestamp) -> io::Result<()> {
+        let Some(entries) = if_found(fs::read_dir(&self.directory))? else { return Ok(()) };
+        blocking(move || {
+            let paths = Vec::from_iter(entries.flatten().map(|entry| entry.path()));
+            for log in paths.iter().filter(|path| path.extension() == Some("log".as_ref())) {
+                // Each of the two files covers half of the time.
+                while starts_before(log, now - MAX_AGE / 2) || starts_before(&file::older(log), now - MAX_AGE)
+                {
+                    file::start_anew(log)?;
+                }
+                // Without this time, a search only starts earlier.
+                let _lost = file::record_time(log);
+            }
+            Ok(())
+        })
+        .await
+    }
+}
+
+fn starts_before(path: &Path, time: Timestamp) -> bool {
+    let Ok(file) = File::open(path) else { return false };
+    let mut lines = BufReader::new(file).lines().map_while(Result::ok);
+    lines.find_map(|line| time_of(&line)).is_some_and(|first| first < time)
+}
+
+fn time_of(line: &str) -> Option<Timestamp> {
+    line.split_once(' ')?.0.parse().ok()
+}
+
+/// The lines from this time on.
+pub(super) fn since(text: &str, time: Timestamp) -> String {
+    text.split_inclusive('\n').skip_while(|line| time_of(line).is_none_or(|at| at < time)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::logs::search_requests;
+    use relupd_proto::peer::v1::LogSearch;
+
+    fn day(number: i64) -> Timestamp {
+        Timestamp::UNIX_EPOCH + SignedDuration::from_hours(24 * number)
+    }
+
+    #[tokio::test]
+    async fn lines_are_kept_for_one_to_two_weeks() {
+        let state = tempfile::tempdir().unwrap();
+        let logs = RequestLogs::new(state.path());
+        let app: AppName = "shop".parse().unwrap();
+        let oldest = async |since: Timestamp| {
+            let search = LogSearch { since_second: Some(since.as_second()), ..LogSearch::default() };
+            time_of(&search_requests(state.path(), &app, search).await.unwrap().text)
+        };
+        for today in 0..40 {
+            logs.append([(app.clone(), format!("{} 200\n", day(today)))].into()).await.unwrap();
+            logs.expire(day(today)).await.unwrap();
+            let kept = day(today - 14)..=day((today - 6).max(0));
+            assert!(kept.contains(&oldest(day(0)).await.unwrap()), "day {today}");
+        }
+        assert_eq!(oldest(day(38)).await, Some(day(38)));
+        logs.expire(day(54)).await.unwrap();
+        assert_eq!(oldest(day(0)).await, None);
+    }
+}

@@ -1,0 +1,168 @@
+//! The rules that each request passes, in their order: find its app, redirect it, find its route, and forward it.
+
+use super::site::Sites;
+use super::syntax::{is_for, is_word, listed, names_acl};
+use super::tls::{self, CHALLENGE_PATH};
+use relupd_core::ids::AppName;
+use relupd_core::spec::{MAX_HOLD, Proxy, is_wildcard};
+
+/// Takes the place of the slot in the route of another service, so that its requests do not count for the app.
+pub(super) const SERVICES: &str = "services";
+
+/// A link to the socket at which the daemon receives the request log.
+pub(super) const LOG_SOCKET: &str = "log.sock";
+
+/// A load balancer checks this path, followed by the name of an app.
+const HEALTH_PATH: &str = "/.relupd/health/";
+
+/// The most trusted proxies that a request may pass before it reaches a host.
+const TRUSTED_HOPS: usize = 4;
+
+/// `request_log` reads these fields, and relupd.lua writes them too.
+const LOG_FORMAT: &str = r#"option dontlognull
+log-format "%[var(txn.app)] %ST %Ta %ts %ci %[var(txn.client)] %HM %[var(txn.host),bytes(0,253),url_enc] %HPO"
+error-log-format "- %ST - - %ci - - - - %[fc_err_str]"
+http-request set-var(txn.began) date(0,ms)
+http-request set-var(txn.path) path,bytes(0,1000)"#;
+
+const FORWARDING: &str = "\
+http-request del-header forwarded
+http-request del-header x-real-ip
+http-request del-header x-forwarded- -m beg
+http-request add-header x-forwarded-for %[var(txn.client)]
+http-request add-header x-forwarded-proto %[var(txn.scheme)]
+# Any tunnel other than a websocket could carry further requests past these rules.
+acl websocket req.hdr(upgrade) -i websocket
+http-request return status 405 if METH_CONNECT
+http-request del-header upgrade unless websocket
+http-request set-header upgrade websocket if websocket
+http-request del-header http2-settings
+http-request set-dst var(txn.route),field(3,/)
+http-request set-dst-port var(txn.route),field(4,/)
+http-after-response set-var(txn.has_response) bool(1)
+# A drain does not wait for connections that never end.
+acl event_stream req.hdr(accept) -i text/event-stream
+use_backend %[var(txn.app)].%[var(txn.route),field(2,/)].endless if websocket || METH_GET event_stream
+use_backend %[var(txn.app)].%[var(txn.route),field(2,/)]";
+
+pub(super) fn rules(sites: &Sites) -> Vec<String> {
+    let mut lines = vec![
+        format!("acl health path_beg {HEALTH_PATH}"),
+        format!("acl challenge path_beg {CHALLENGE_PATH}"),
+        "http-request set-log-level silent if health".to_owned(),
+        "http-request use-service lua.health if health".to_owned(),
+        "http-request set-var(txn.host) req.hdr(host),field(1,:),lower,rtrim(.)".to_owned(),
+        "http-request set-var(txn.client) src".to_owned(),
+        "http-request set-var(txn.scheme) ssl_fc,iif(https,http)".to_owned(),
+    ];
+    lines.extend(find_app(sites));
+    lines.extend(log(sites));
+    lines.extend(sites.iter().flat_map(|(app, site)| trust(app, &site.proxy)));
+    // Challenges and redirects are answered during a hold and in maintenance, too.
+    lines.extend(redirect(sites));
+    lines.extend(find_route(sites));
+    lines.extend(FORWARDING.lines().map(str::to_owned));
+    lines
+}
+
+/// An exact name wins over a wildcard, and both win over an app without domains.
+fn find_app(sites: &Sites) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (kind, takes_wildcards) in [("name", false), ("wildcard", true)] {
+        for (app, site) in sites {
+            let names = site.proxy.names().filter(|name| is_wildcard(name) == takes_wildcards);
+            let acl = names_acl(&format!("{kind}.{app}"), "txn.host", names);
+            if !acl.is_empty() {
+                lines.extend(acl);
+                lines.push(format!("http-request set-var(txn.app,ifnotset) str({app}) if {kind}.{app}"));
+            }
+        }
+    }
+    lines.push(match sites.iter().find(|(_, site)| site.proxy.domains.is_empty()) {
+        Some((app, _)) => format!("http-request set-var(txn.app,ifnotset) str({app})"),
+        None => r#"http-request return status 404 content-type text/plain string "No app has this domain.\n" unless { var(txn.app) -m found }"#.to_owned(),
+    });
+    lines
+}
+
+/// HAProxy drops a datagram that it cannot send at once, so a slow or dead daemon delays no request.
+pub(super) fn log_target(sites: &Sites) -> Option<String> {
+    let is_wanted = sites.values().any(|site| site.proxy.request_log);
+    is_wanted.then(|| format!("log unix@{LOG_SOCKET} len 2048 format raw local0"))
+}
+
+fn log(sites: &Sites) -> Vec<String> {
+    if log_target(sites).is_none() {
+        return Vec::new();
+    }
+    let mut lines = Vec::from_iter(LOG_FORMAT.lines().map(str::to_owned));
+    for (app, site) in sites {
+        if !site.proxy.request_log {
+            lines.push(format!("http-request set-log-level silent if {}", is_for(app)));
+        }
+    }
+    lines
+}
+
+/// Takes the client's address from the right end of `X-Forwarded-For`, for as long as its sender is trusted. Whatever
+/// the client wrote there itself is further left.
+fn trust(app: &AppName, proxy: &Proxy) -> Vec<String> {
+    let mut lines = listed(&format!("acl trusted.{app} var(txn.client) -m ip --"), &proxy.trusted);
+    if lines.is_empty() {
+        return lines;
+    }
+    let mut condition = format!("{} trusted.{app}", is_for(app));
+    let scheme = "req.hdr(x-forwarded-proto,-1)";
+    lines.push(format!(
+        "http-request set-var(txn.scheme) {scheme},lower if {condition} {{ {scheme} -i http https }}"
+    ));
+    for hop in 1..=TRUSTED_HOPS {
+        let address = format!("req.hdr_ip(x-forwarded-for,-{hop})");
+        condition = format!("{condition} {{ {address} -m found }}");
+        lines.push(format!("http-request set-var(txn.client) {address} if {condition}"));
+    }
+    lines
+}
+
+/// `txn.domain` is the name that the client should use, so that one redirect changes both the name and the scheme.
+fn redirect(sites: &Sites) -> Vec<String> {
+    let mut lines = vec!["http-request set-var(txn.domain) var(txn.host)".to_owned()];
+    let redirects = Vec::from_iter(sites.values().flat_map(|site| &site.proxy.redirects));
+    for (name, target) in &redirects {
+        if is_word(name) && is_word(target) {
+            lines.push(format!("http-request set-var(txn.domain) str({target}) if {}", is_host(name)));
+        }
+    }
+    lines.extend(sites.iter().flat_map(|(app, site)| tls::rules(app, site)));
+    if !redirects.is_empty() {
+        lines.push("acl same_domain var(txn.host),strcmp(txn.domain) eq 0".to_owned());
+        lines.push(
+            "http-request redirect prefix %[var(txn.scheme)]://%[var(txn.domain)] code 308 \
+             if { var(txn.domain) -m found } !same_domain !challenge"
+                .to_owned(),
+        );
+    }
+    lines
+}
+
+fn find_route(sites: &Sites) -> Vec<String> {
+    let mut lines = vec![
+        "http-request set-var(txn.route) var(txn.app),map_str(routes.map)".to_owned(),
+        "http-request set-var(txn.route) var(txn.app),map_str(boot.map) unless { var(txn.route) -m found }"
+            .to_owned(),
+    ];
+    for (name, address) in sites.values().flat_map(|site| &site.proxy.services) {
+        if is_word(name) {
+            let route = format!("up/{SERVICES}/{}/{}", address.ip(), address.port());
+            lines.push(format!("http-request set-var(txn.route) str({route}) if {}", is_host(name)));
+        }
+    }
+    let limit = MAX_HOLD.as_secs();
+    lines.push(format!("http-request lua.hold {limit} if {{ var(txn.route) -m beg hold/ drain/ }}"));
+    lines.push("http-request use-service lua.unavailable unless { var(txn.route) -m beg up/ }".to_owned());
+    lines
+}
+
+fn is_host(name: &str) -> String {
+    format!("{{ var(txn.host) -m str -- {name} }}")
+}

@@ -1,0 +1,98 @@
+//! Receives a datagram for each request from the proxy, and appends a line to the log of its app.
+
+mod entry;
+mod mask;
+
+use super::site::Sites;
+use entry::RequestEntry;
+use relupd_core::ids::AppName;
+use relupd_host::service::logs::requests::RequestLogs;
+use relupd_sys::clock::wall;
+use relupd_sys::durable;
+use std::collections::BTreeMap;
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::time::Duration;
+use tokio::net::UnixDatagram;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{MissedTickBehavior, interval, sleep};
+
+/// As in the proxy's configuration.
+const MAX_DATAGRAM: usize = 2048;
+
+/// The lines that may wait for a slow disk. The proxy drops further ones.
+const QUEUE: usize = 8192;
+
+/// Lets lines gather, so that a busy site does not cause a write for each request.
+const WRITE_INTERVAL: Duration = Duration::from_millis(100);
+
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Runs until it is dropped.
+pub(super) async fn run(socket: &Path, mut sites: watch::Receiver<Sites>, logs: &RequestLogs) {
+    let (lines, queued) = mpsc::channel(QUEUE);
+    let receiving = async {
+        while sites.wait_for(|sites| sites.values().any(|site| site.proxy.request_log)).await.is_ok() {
+            if let Err(error) = receive(socket, &sites, &lines).await {
+                tracing::warn!(socket = %socket.display(), %error, "cannot receive the request log; retrying");
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    };
+    tokio::join!(receiving, store(queued, logs));
+}
+
+async fn receive(
+    path: &Path,
+    sites: &watch::Receiver<Sites>,
+    lines: &mpsc::Sender<(AppName, String)>,
+) -> io::Result<()> {
+    durable::remove_if_exists(path)?;
+    let socket = UnixDatagram::bind(path)?;
+    fs::set_permissions(path, Permissions::from_mode(0o660))?;
+    let mut buffer = vec![0; MAX_DATAGRAM];
+    loop {
+        let length = socket.recv(&mut buffer).await?;
+        let text = String::from_utf8_lossy(&buffer[..length]);
+        let Some(entry) = RequestEntry::parse(&text) else { continue };
+        let apps = apps_of(&entry, &sites.borrow());
+        for app in apps {
+            lines.send((app, entry.line(wall()))).await.map_err(io::Error::other)?;
+        }
+    }
+}
+
+/// A request that was rejected before its app was known may have been for any of them.
+fn apps_of(entry: &RequestEntry<'_>, sites: &Sites) -> Vec<AppName> {
+    let logging = sites.iter().filter(|(_, site)| site.proxy.request_log).map(|(app, _)| app);
+    logging.filter(|app| entry.app.is_none_or(|name| name == app.as_str())).cloned().collect()
+}
+
+async fn store(mut queued: mpsc::Receiver<(AppName, String)>, logs: &RequestLogs) {
+    let mut upkeep = interval(UPKEEP_INTERVAL);
+    upkeep.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut was_failing = false;
+    loop {
+        let mut batch = Vec::new();
+        let stored = tokio::select! {
+            _ = queued.recv_many(&mut batch, QUEUE) => logs.append(by_app(batch)).await,
+            _ = upkeep.tick() => logs.expire(wall()).await,
+        };
+        if !was_failing && let Err(error) = &stored {
+            tracing::warn!(%error, "cannot write the request log");
+        }
+        was_failing = stored.is_err();
+        sleep(WRITE_INTERVAL).await;
+    }
+}
+
+fn by_app(lines: Vec<(AppName, String)>) -> BTreeMap<AppName, String> {
+    let mut texts: BTreeMap<AppName, String> = BTreeMap::new();
+    for (app, line) in lines {
+        texts.entry(app).or_default().push_str(&line);
+    }
+    texts
+}

@@ -1,0 +1,102 @@
+//! Passes the apps' routes to every worker. Holds and handovers wait for this, so it does nothing slow.
+
+use super::files::Files;
+use super::master::Master;
+use relupd_core::Message;
+use relupd_core::ids::AppName;
+use relupd_core::route::{Action, HOLD_LEASE, Route};
+use relupd_sys::fail_point;
+use std::collections::BTreeMap;
+
+/// Replaces the route of a removed app in running workers. Without an entry, they would use its boot route.
+const REMOVED: &str = "down/a/127.0.0.1/0/0/0";
+
+/// A hold is renewed this often, in seconds.
+const RENEWAL: u64 = 5;
+
+pub(super) struct Routes {
+    wanted: BTreeMap<AppName, String>,
+    /// The routes that each worker is known to have.
+    workers: BTreeMap<u32, BTreeMap<AppName, String>>,
+    is_applied: bool,
+}
+
+impl Routes {
+    pub(super) const fn new(wanted: BTreeMap<AppName, String>) -> Self {
+        Self { wanted, workers: BTreeMap::new(), is_applied: false }
+    }
+
+    pub(super) fn set(&mut self, app: &AppName, route: Option<String>) {
+        if self.wanted.get(app) != route.as_ref() {
+            self.is_applied = false;
+        }
+        match route {
+            Some(route) => self.wanted.insert(app.clone(), route),
+            None => self.wanted.remove(app),
+        };
+    }
+
+    pub(super) fn has(&self, app: &AppName) -> bool {
+        self.wanted.contains_key(app)
+    }
+
+    pub(super) const fn is_applied(&self) -> bool {
+        self.is_applied
+    }
+
+    /// The file is written before the workers are listed, so a worker that starts meanwhile is covered by one or the other.
+    pub(super) async fn apply(&mut self, files: &Files, master: &Master) -> Result<(), Message> {
+        // The caller may give up while this waits.
+        self.is_applied = false;
+        let mut result = files.write_routes(&self.wanted).await;
+        let workers = master.processes().await?.unwrap_or_default().workers;
+        self.workers.retain(|worker, _| workers.contains(worker));
+        for worker in workers {
+            result = result.and(self.send(master, worker).await);
+        }
+        self.is_applied = result.is_ok();
+        result
+    }
+
+    async fn send(&mut self, master: &Master, worker: u32) -> Result<(), Message> {
+        // If this fails halfway, nothing is known about the worker's routes.
+        let known = self.workers.remove(&worker).unwrap_or_default();
+        let changed = self.wanted.keys().filter(|app| known.get(*app) != self.wanted.get(*app));
+        let removed = known.keys().filter(|app| !self.has(app));
+        for app in Vec::from_iter(changed.chain(removed)) {
+            fail_point::step("proxy", "route").await;
+            master.set_route(worker, app, self.wanted.get(app).map_or(REMOVED, String::as_str)).await?;
+        }
+        self.workers.insert(worker, self.wanted.clone());
+        Ok(())
+    }
+}
+
+/// A route as the value of a map entry. `now` is in seconds since 1970.
+pub(super) fn route_entry(route: &Route, is_maintenance: bool, now: u64) -> String {
+    let lease = (now + HOLD_LEASE.as_secs()) / RENEWAL * RENEWAL;
+    let (state, until) = match route.action {
+        _ if is_maintenance => ("maintenance", 0),
+        Action::Forward => ("up", 0),
+        Action::Hold => ("hold", lease),
+        Action::HoldExceptUploads => ("drain", lease),
+        Action::Refuse => ("down", 0),
+    };
+    let ip = route.address.ip();
+    format!("{state}/{}/{ip}/{}/{until}/{}", route.slot, route.address.port(), u8::from(route.is_ready))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use relupd_core::slots::Slot;
+
+    #[test]
+    fn a_hold_outlasts_its_next_renewal() {
+        let address = "[::1]:4002".parse().unwrap();
+        let route = Route { action: Action::Hold, slot: Slot::B, address, is_ready: true };
+        assert_eq!(route_entry(&route, false, 1004), "hold/b/::1/4002/1015/1");
+        assert_eq!(route_entry(&route, false, 1005), "hold/b/::1/4002/1020/1");
+        assert_eq!(route_entry(&route, true, 1005), "maintenance/b/::1/4002/0/1");
+    }
+}
