@@ -94,8 +94,10 @@ pub(crate) fn expected_situation(
 ) -> Situation {
     let seen = app.instances.get(&step.node).and_then(|instance| instance.observed.as_ref());
     let from = step.from.as_ref().map(|from| from.settings);
+    // What runs is also unknown for a moment after each change to the spec, so that is no sign of a hang.
+    let is_down = seen.is_some_and(|seen| seen.running == Running::Down);
     Situation::of_step(app, app.spec.upgrade.method, step.method, from, plan.to.settings)
-        .with_usable_vm(seen.is_none_or(|seen| matches!(seen.running, Running::Up { .. })))
+        .with_usable_vm(!is_down)
         .with_checks(&Vec::from_iter(checks.iter().cloned().map(Check::from)))
 }
 
