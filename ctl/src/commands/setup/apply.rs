@@ -148,7 +148,7 @@ impl Work {
         }
         nodes.retain(|node| failures.iter().all(|failure| failure.host != node.host));
         let is_awaited = |app: &NotServing| {
-            app.is_healthy_elsewhere && nodes.iter().any(|node| node.name == app.node && node.joins)
+            app.is_healthy_elsewhere && nodes.iter().any(|node| node.name == app.node && node.is_new())
         };
         let names = Vec::from_iter(nodes.iter().map(|node| node.name.as_str()));
         let not_serving = serving::wait(&session, &names, is_awaited).await?;

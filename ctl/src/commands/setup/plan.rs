@@ -102,6 +102,12 @@ impl Node {
         }
     }
 
+    /// A run that was interrupted may have joined the node without preparing any app on it.
+    pub(super) fn is_new(&self) -> bool {
+        let gets_an_app = self.app_setup.is_some() || !self.other_app_setups.is_empty();
+        self.joins || (gets_an_app && self.facts.prepared_apps.is_empty())
+    }
+
     pub(super) fn require_packages(&mut self, packages: impl IntoIterator<Item = String>) {
         self.packages.extend(packages.into_iter().filter(|package| !self.facts.packages.contains(package)));
     }
