@@ -9,7 +9,7 @@ export CARGO_PROFILE_DEV_INCREMENTAL=${CARGO_PROFILE_DEV_INCREMENTAL:-false}
 # A step stops at its first failure and is repeated whole, so each suite has its own.
 steps=(
     lint test integration docs package sim slow upgrade faults walk incidents operations rehearsals distribution
-    proxy sites https overlap realistic crash changes zoo idle servicing bench compare fuzz
+    proxy sites failover https overlap realistic crash changes zoo idle servicing bench compare fuzz
 )
 out=target/release-check
 # shellcheck source=deploy/steps.sh
@@ -123,6 +123,11 @@ step_proxy() {
 # The integration tests run this scene on Debian 12, whose HAProxy needs a different configuration.
 step_sites() {
     hosts 1 --debian 13 --ufw sites
+}
+
+step_failover() {
+    one_of firewall hold partial-outage database canary reboot trust
+    hosts 3 --debian 13 failover --case "drain,crash-loop,hang,${picked[0]}"
 }
 
 step_https() {

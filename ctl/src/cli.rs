@@ -207,7 +207,9 @@ impl Command {
             // Like the commands that they stand for.
             Self::Shortcut(_) => None,
             // Apps can take arbitrarily long to stop and to start.
-            Self::Node(node::Command::Drain(_) | node::Command::Undrain { .. }) => None,
+            Self::Node(
+                node::Command::Drain(_) | node::Command::Undrain { .. } | node::Command::Reboot(_),
+            ) => None,
             // The user may take any time to confirm.
             Self::App(app::Command::Daemon(app::DaemonCommand::Stop { .. })) => None,
             // Sending a large release over a slow link takes a long time.

@@ -102,11 +102,13 @@ impl Local {
             }
             let nested = [
                 ("build", "host"),
+                ("health", "restart_after"),
                 ("upgrade", "canary_bake"),
                 ("upgrade", "gates"),
                 ("upgrade", "promote"),
                 ("upgrade", "window"),
                 ("proxy", "domains"),
+                ("proxy", "failover"),
                 ("proxy", "https"),
                 ("proxy", "redirects"),
                 ("proxy", "services"),

@@ -54,6 +54,8 @@ sed -e 's/^Description=.*/&, in slot b/' -e '/^\[Install\]/,$d' -e '/^AssertPath
     "$deploy/systemd/relupd-app@.service" >"$work/relupd-app-b@.service"
 file "$work/relupd-app-b@.service" usr/lib/systemd/system/relupd-app-b@.service
 file "$deploy/systemd/relupd-redirect@.service" usr/lib/systemd/system/relupd-redirect@.service
+file "$deploy/systemd/relupd-limits@.service" usr/lib/systemd/system/relupd-limits@.service
+file "$deploy/systemd/relupd-shutdown.service" usr/lib/systemd/system/relupd-shutdown.service
 file "$deploy/systemd/relupd-proxy.service" usr/lib/systemd/system/relupd-proxy.service
 file "$deploy/systemd/relupd-run@.service" usr/lib/systemd/system/relupd-run@.service
 # One-off commands can run for hours, and must not keep that unit from restarting with new host variables.

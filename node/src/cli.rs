@@ -36,6 +36,20 @@ pub enum Command {
         /// Name of the app
         app: AppName,
     },
+    /// Apply an app's limits on memory and ports to its units. relupd-limits@.service runs this as root
+    ApplyLimits {
+        /// Name of the app
+        app: AppName,
+    },
+    /// Take this host's proxy out of service until it restarts. relupd-shutdown.service runs this
+    DrainProxy {
+        /// How long to keep serving after the health URL starts to fail
+        #[arg(long, value_name = "DURATION")]
+        notice: humantime::Duration,
+        /// How long to wait for open requests after that
+        #[arg(long, value_name = "DURATION")]
+        grace: humantime::Duration,
+    },
     /// Install the requested relupd package, and roll back if the new daemon is unhealthy. relupd-upgrade.service runs
     /// this as root
     InstallPackage,

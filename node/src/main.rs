@@ -3,9 +3,10 @@
 use clap::{CommandFactory as _, Parser as _};
 use relupd::cli::{Arguments, Command};
 use relupd::config::{self, ConfigError, Overrides};
-use relupd::{daemon, telemetry, upgrade};
+use relupd::{daemon, proxy, telemetry, upgrade};
 use relupd_core::{AnyError, Message, causes};
 use relupd_host::launcher::error::LaunchError;
+use relupd_host::limits;
 use relupd_host::traffic::redirect;
 use std::error::Error;
 use std::io::{self, IsTerminal as _};
@@ -20,6 +21,8 @@ fn main() -> ExitCode {
     let outcome = match arguments.command.take() {
         Some(Command::Launcher(command)) => command.run(),
         Some(Command::Redirect { app }) => redirect::run(&app).map_err(Into::into),
+        Some(Command::ApplyLimits { app }) => limits::apply::run(&app).map_err(Into::into),
+        Some(Command::DrainProxy { notice, grace }) => drain_proxy(notice.into(), grace.into()),
         Some(Command::InstallPackage) => install_package(&arguments),
         Some(Command::Manual { directory }) => write_manual(&directory),
         None => run_daemon(arguments),
@@ -58,6 +61,12 @@ fn exit_code(error: &(dyn Error + 'static)) -> ExitCode {
 fn write_manual(directory: &Path) -> Result<(), AnyError> {
     let command = Arguments::command().disable_help_subcommand(true);
     Ok(clap_mangen::generate_to(command, directory).map_err(|error| causes(&error))?)
+}
+
+fn drain_proxy(notice: Duration, grace: Duration) -> Result<(), AnyError> {
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|error| causes(&error))?;
+    Ok(runtime.block_on(proxy::drain_proxy(notice, grace))?)
 }
 
 fn install_package(arguments: &Arguments) -> Result<(), AnyError> {

@@ -363,6 +363,7 @@ pub(super) fn steps_table(steps: &[v1::PlanStep]) -> String {
 const fn strategy_name(strategy: v1::Rung) -> &'static str {
     match strategy {
         v1::Rung::Unspecified => "unknown",
+        v1::Rung::KeepInstance => "keeping the instance",
         v1::Rung::RelupDown => "relup down",
         v1::Rung::Restart => "restart",
         v1::Rung::Overlap => "overlap",

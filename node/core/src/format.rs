@@ -146,6 +146,14 @@ pub enum Change {
     HoldDrain,
     /// `[proxy]` can have wildcards, redirects, other services, a default certificate and a request log.
     Sites,
+    /// Proxies can forward requests to each other.
+    Failover,
+    /// Instances that stay hung or unhealthy can be replaced.
+    Replacements,
+    /// A spec can limit the app's memory, and apps cannot bind each other's ports.
+    Limits,
+    /// A rollback starts no VM that cannot help: after a failed restart, or while the app fails on every node.
+    SharedFailures,
 }
 
 impl Change {
@@ -190,7 +198,14 @@ impl Change {
             | Self::RestartsForward
             | Self::AfterLoad
             | Self::CanaryBake => Format::OF_0_4,
-            Self::KeptDefaults | Self::PartialRollbacks | Self::HoldDrain | Self::Sites => Format::OF_0_5,
+            Self::KeptDefaults
+            | Self::PartialRollbacks
+            | Self::HoldDrain
+            | Self::Sites
+            | Self::Failover
+            | Self::Replacements
+            | Self::Limits
+            | Self::SharedFailures => Format::OF_0_5,
         }
     }
 }

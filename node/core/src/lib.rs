@@ -8,6 +8,7 @@ pub mod agent;
 pub mod checks;
 pub mod clock;
 pub mod driver;
+pub mod failover;
 pub mod format;
 pub mod gates;
 pub mod health;
@@ -17,6 +18,7 @@ pub mod instance;
 pub mod message;
 pub mod method;
 pub mod notify;
+pub mod replacement;
 pub mod rollout;
 pub mod route;
 #[cfg(any(test, feature = "testing"))]

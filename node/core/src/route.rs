@@ -5,11 +5,13 @@
 
 use crate::clock::Monotonic;
 use crate::driver::Liveness;
-use crate::health::Health;
-use crate::ids::BootNonce;
+use crate::failover::Failover;
+use crate::health::{Health, Verdict};
+use crate::ids::{BootNonce, NodeId};
 use crate::instance::{Contact, InstanceState};
 use crate::slots::Slot;
 use crate::spec::{AppSpec, Listening, MAX_HOLD};
+use crate::state::app::App;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -26,6 +28,15 @@ pub fn hold_limit(spec: &AppSpec) -> Duration {
     parts.into_iter().fold(Duration::ZERO, Duration::saturating_add).min(MAX_HOLD)
 }
 
+/// An instance that starts during a database outage never passes its checks, but serves more pages than none does. With
+/// failover, healthy peers come first anyway. A new release must always prove itself.
+#[must_use]
+pub fn admits_unhealthy(app: &App, node: NodeId) -> bool {
+    let is_proven =
+        app.instances.get(&node).is_some_and(|own| own.settled.is_some() && !own.may_be_on_trial());
+    is_proven && (app.spec.has_failover() || !app.is_healthy_besides(node))
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Route {
     pub action: Action,
@@ -35,6 +46,8 @@ pub struct Route {
     pub address: SocketAddr,
     /// Whether a load balancer should send requests to this host.
     pub is_ready: bool,
+    /// Applies only with `proxy.failover`. A suitable peer then comes before `action`.
+    pub failover: Failover,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,14 +89,16 @@ pub struct Facts<'a> {
     pub listening: &'a Listening,
     /// Whether the app should run on this host.
     pub should_run: bool,
+    /// Whether an instance that has never been healthy may get requests; see [`admits_unhealthy`].
+    pub admits_unhealthy: bool,
     pub limit: Duration,
     pub now: Monotonic,
 }
 
-/// What earlier decisions found. Only the instances that have been healthy are kept when the daemon restarts.
+/// What earlier decisions found. Only the admitted instances are kept when the daemon restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Router {
-    /// By slot. An instance that becomes unhealthy later keeps its traffic, because there is nowhere else to send it.
+    /// By slot. An instance that becomes unhealthy later stays admitted, because there may be no better one.
     admitted: [Option<Admitted>; 2],
     /// Earlier health checks say nothing about an instance that was asked to stop.
     #[serde(skip)]
@@ -96,6 +111,9 @@ pub struct Router {
 struct Admitted {
     boot: BootNonce,
     address: SocketAddr,
+    /// Its last verdict. A new daemon or a new spec starts the health checks over, which heals nothing.
+    #[serde(default)]
+    is_failing: bool,
 }
 
 /// A time in which the app should run, but no instance may get requests.
@@ -110,14 +128,23 @@ impl Router {
         let (Facts { instances, health, now, .. }, slot) = (facts, facts.instances.serving);
         self.admit(facts);
         let stopping = instances.stopping.filter(|stopping| stopping.slot == slot);
-        if let Some(Admitted { address, .. }) = slot.of(&self.admitted) {
+        if let Some(admitted) = &mut self.admitted[slot as usize] {
             self.gap = None;
             let state = InstanceState::of(slot.of(&instances.vms), instances.contact, health);
-            let is_ready = facts.should_run && !state.is_failing();
-            return Route { action: Action::Forward, slot, address: *address, is_ready };
+            admitted.is_failing |= state.is_failing();
+            let failover = if !facts.should_run {
+                Failover::ABSENT
+            } else if admitted.is_failing {
+                Failover::of_failing(state)
+            } else {
+                Failover::HEALTHY
+            };
+            let is_ready = failover == Failover::HEALTHY;
+            return Route { action: Action::Forward, slot, address: admitted.address, is_ready, failover };
         }
+        let address = facts.listening.of_slot(slot);
         let refused =
-            Route { action: Action::Refuse, slot, address: facts.listening.of_slot(slot), is_ready: false };
+            Route { action: Action::Refuse, slot, address, is_ready: false, failover: Failover::ABSENT };
         if !facts.should_run {
             self.gap = None;
             return refused;
@@ -130,8 +157,9 @@ impl Router {
             Some(Stopping { takes_uploads: true, .. }) => Action::HoldExceptUploads,
             Some(_) | None => Action::Hold,
         };
+        let failover = if gap.is_restart { Failover::RESTARTING } else { Failover::ABSENT };
         // A balancer with no other host would fail the requests that a restart only delays.
-        Route { action, is_ready: gap.is_restart, ..refused }
+        Route { action, is_ready: gap.is_restart, failover, ..refused }
     }
 
     /// Whether the instance that last got the requests may still be running.
@@ -146,7 +174,7 @@ impl Router {
         })
     }
 
-    fn admit(&mut self, Facts { instances, health, listening, now, .. }: &Facts<'_>) {
+    fn admit(&mut self, Facts { instances, health, listening, admits_unhealthy, now, .. }: &Facts<'_>) {
         for slot in Slot::BOTH {
             let admitted = &mut self.admitted[slot as usize];
             match slot.of(&instances.vms) {
@@ -157,7 +185,21 @@ impl Router {
                 Liveness::Unknown => {}
                 Liveness::Down => *admitted = None,
                 Liveness::Up { boot_nonce } if health.proves(boot_nonce, self.stopped_at).is_some() => {
-                    *admitted = Some(Admitted { boot: boot_nonce.clone(), address: listening.of_slot(slot) });
+                    *admitted = Some(Admitted {
+                        boot: boot_nonce.clone(),
+                        address: listening.of_slot(slot),
+                        is_failing: false,
+                    });
+                }
+                Liveness::Up { boot_nonce }
+                    if *admits_unhealthy
+                        && matches!(health.of(boot_nonce, self.stopped_at), Verdict::Unhealthy { .. }) =>
+                {
+                    *admitted = Some(Admitted {
+                        boot: boot_nonce.clone(),
+                        address: listening.of_slot(slot),
+                        is_failing: true,
+                    });
                 }
                 Liveness::Up { boot_nonce } => drop(admitted.take_if(|known| known.boot != *boot_nonce)),
             }
@@ -168,7 +210,7 @@ impl Router {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::health::Verdict;
+    use crate::failover::Tier;
     use crate::spec::ListenBy;
 
     const LIMIT: u64 = 60;
@@ -178,6 +220,8 @@ mod tests {
         instances: Instances,
         health: Health,
         should_run: bool,
+        admits_unhealthy: bool,
+        failover: Failover,
         seconds: u64,
     }
 
@@ -193,7 +237,15 @@ mod tests {
                 is_direct: false,
             };
             let (router, health) = (Router::default(), Health::UNKNOWN);
-            let mut host = Self { router, instances, health, should_run: true, seconds: 0 };
+            let mut host = Self {
+                router,
+                instances,
+                health,
+                should_run: true,
+                admits_unhealthy: false,
+                failover: Failover::default(),
+                seconds: 0,
+            };
             host.boot(Slot::A, "old");
             host.pass_checks();
             assert_eq!(host.route(), (Action::Forward, 4001, true));
@@ -231,7 +283,16 @@ mod tests {
             let (instances, health, should_run, now) =
                 (&self.instances, &self.health, self.should_run, self.now());
             let limit = Duration::from_secs(LIMIT);
-            let route = self.router.route(&Facts { instances, health, listening, should_run, limit, now });
+            let route = self.router.route(&Facts {
+                instances,
+                health,
+                listening,
+                should_run,
+                admits_unhealthy: self.admits_unhealthy,
+                limit,
+                now,
+            });
+            self.failover = route.failover;
             (route.action, route.address.port(), route.is_ready)
         }
     }
@@ -298,6 +359,22 @@ mod tests {
         assert_eq!(host.route().0, Action::Hold);
         host.pass_checks();
         assert_eq!(host.route().0, Action::Forward);
+    }
+
+    #[test]
+    fn an_instance_that_starts_during_an_outage_serves_as_a_last_resort() {
+        let mut host = Host::serving();
+        host.boot(Slot::A, "new");
+        host.health.verdict = Verdict::Unhealthy { check: "http".to_owned(), reason: "500".to_owned() };
+        assert_eq!(host.route(), (Action::Hold, 4001, false));
+        host.admits_unhealthy = true;
+        assert_eq!(host.route(), (Action::Forward, 4001, false));
+
+        host.health.verdict = Verdict::Unknown;
+        assert_eq!(host.route(), (Action::Forward, 4001, false));
+        assert_eq!(host.failover, Failover { offers: Some(Tier::Running), forwards_to: Some(Tier::Healthy) });
+        host.pass_checks();
+        assert_eq!(host.route(), (Action::Forward, 4001, true));
     }
 
     #[test]

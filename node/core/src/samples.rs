@@ -159,6 +159,8 @@ pub fn spec() -> AppSpec {
         programs: Box::default(),
         keep: None,
         packages: Vec::new(),
+        restart_after: None,
+        memory_max: None,
         distribution: Box::default(),
         listen: None,
         proxy: None,

@@ -3,6 +3,7 @@
 pub mod driver;
 pub mod files;
 pub mod launcher;
+pub mod limits;
 pub mod packages;
 pub mod redact;
 pub mod restart;

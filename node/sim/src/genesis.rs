@@ -205,6 +205,8 @@ pub fn spec(name: &str, random: &mut Random) -> AppSpec {
         programs: Box::default(),
         keep: None,
         packages: Vec::new(),
+        restart_after: None,
+        memory_max: None,
         distribution: Box::default(),
         listen: None,
         proxy: None,

@@ -3,11 +3,13 @@
 use super::drivers::{Drivers, OpenedDriver};
 use super::incidents::IncidentReporter;
 use super::libraries::{HostLibraries, watch_libraries};
+use super::limits::LimitKeeper;
 use super::open::{OpenApp, OpenDrivers};
 use super::peer_lists::keep_peer_list;
 use super::preflight::proxy_check;
 use super::problems::{self, HostProblems};
 use super::reinstall::uninstall_removed;
+use super::replacement::InstanceReplacer;
 use super::settings::{LocalSettings, NodeSettings, VariablesWatch, follow_checks};
 use super::variables::{until_reported, watch_variables};
 use crate::agent::{AgentContext, ContextError, OpenedApp, Trouble};
@@ -25,13 +27,14 @@ use relupd_core::driver::{Check, DriverError};
 use relupd_core::format::Change;
 use relupd_core::gates::Activity;
 use relupd_core::ids::{AppName, NodeId, SettingsId};
-use relupd_core::spec::{AppSpec, DriverKind, ResolvedSpec, Task};
+use relupd_core::spec::{AppSpec, DriverKind, ResolvedSpec, ServiceKind, Task};
 use relupd_core::state::actor::Actor;
 use relupd_core::state::app::Order;
 use relupd_core::state::command::Command;
 use relupd_core::state::release::ReleaseId;
 use relupd_core::state::{ClusterState, Outcome};
 use relupd_core::{AnyError, Message, message};
+use relupd_host::driver::Driver;
 use relupd_host::driver::backend::{SettingsSource, StagedRelease};
 use relupd_host::service::process;
 use relupd_host::service::systemd::SystemBus;
@@ -153,6 +156,11 @@ impl HostContext {
             let libraries = watch_libraries(jobs, backend.liveness(), self.libraries.clone());
             tokio::spawn(open.clone().run_until_cancelled_owned(libraries));
         }
+        if matches!(app.service, ServiceKind::Systemd { .. }) {
+            tokio::spawn(
+                open.clone().run_until_cancelled_owned(self.limit_keeper(&app)?.run(backend.liveness())),
+            );
+        }
         let ((activity, activities), (judged, judgement)) =
             (watch::channel(Activity::Unknown), watch::channel(None));
         let monitor = self.open_monitor(&app.name, local.vm.clone());
@@ -162,7 +170,12 @@ impl HostContext {
                 keep_redirect(app.name.clone(), Arc::downgrade(&erlang.traffic), backend.liveness());
             tokio::spawn(open.clone().run_until_cancelled_owned(redirect));
             let (troubles, name) = (self.troubles.clone(), app.name.clone());
-            let report = move |problem| problems::change(&troubles, &name, |own| own.proxy = problem);
+            let report = move |problem, forwarding| {
+                problems::change(&troubles, &name, |own| {
+                    own.proxy = problem;
+                    own.forwarding = forwarding;
+                })
+            };
             let (traffic, store) = (Arc::downgrade(&erlang.traffic), self.releases.store().clone());
             let routing = keep_route(route, traffic, backend.liveness(), store, report);
             tokio::spawn(open.clone().run_until_cancelled_owned(routing));
@@ -170,7 +183,9 @@ impl HostContext {
             tokio::spawn(open.clone().run_until_cancelled_owned(peer_list));
         }
         let erlang = erlang.as_ref().map(Arc::downgrade);
-        let driver = Arc::new(backend.into_driver(local.clone()).with_workers(open.drop_guard()));
+        let driver = Arc::new(backend.into_driver(local.clone()).with_workers(open.clone().drop_guard()));
+        let replacer = self.replacer(&local, &driver);
+        tokio::spawn(open.run_until_cancelled_owned(replacer.run()));
         self.open.insert(app.name, OpenApp { driver: Arc::downgrade(&driver), erlang });
         // Start from the reported value: any change to it makes the app's plans stale.
         let state = self.cluster.state();
@@ -182,6 +197,31 @@ impl HostContext {
             tokio::spawn(watch_variables(local, Arc::downgrade(&driver), changed, self.troubles.clone()));
         }
         Ok(OpenedApp { driver, health, differs, activity, judgement })
+    }
+
+    fn limit_keeper(&self, app: &ResolvedSpec) -> Result<LimitKeeper, AnyError> {
+        Ok(LimitKeeper {
+            app: app.name.clone(),
+            cluster: self.cluster.clone(),
+            service: self.drivers.service(app)?,
+            problems: self.troubles.clone(),
+        })
+    }
+
+    fn replacer(&self, local: &LocalSettings, driver: &Arc<Driver>) -> InstanceReplacer {
+        let app = &local.spec.name;
+        InstanceReplacer {
+            app: app.clone(),
+            cluster: self.cluster.clone(),
+            gossip: self.monitoring.gossip.clone(),
+            driver: Arc::downgrade(driver),
+            vm: local.vm.clone(),
+            liveness: driver.liveness(),
+            contact: driver.contact(),
+            health: local.health.health(),
+            record: self.settings.run_dir.join(app.as_str()).join("replacements"),
+            problems: self.troubles.clone(),
+        }
     }
 
     fn open_monitor(&self, app: &AppName, vm: Option<Arc<AppVm>>) -> Arc<AppMonitor> {

@@ -3,6 +3,7 @@
 use super::problems::{AppProblems, HostProblems};
 use crate::cluster::Cluster;
 use relupd_core::format::Change;
+use relupd_core::ids::AppName;
 use relupd_core::spec::AppSpec;
 use relupd_core::state::actor::Actor;
 use relupd_core::state::command::Command;
@@ -91,12 +92,16 @@ impl IncidentReporter {
         }
     }
 
-    /// Retries until there is a quorum.
     async fn report(&self, incident: Incident) {
-        let (node, app) = (self.cluster.me(), self.spec.name.clone());
-        let command = Command::ReportIncident { node, app, incident };
-        while self.cluster.propose(Actor::Agent(node), command.clone()).await.is_err() {
-            sleep(10 * SETTLE_TIME).await;
-        }
+        report(self.cluster.clone(), self.spec.name.clone(), incident).await;
+    }
+}
+
+/// Retries until there is a quorum.
+pub(super) async fn report(cluster: Cluster, app: AppName, incident: Incident) {
+    let node = cluster.me();
+    let command = Command::ReportIncident { node, app, incident };
+    while cluster.propose(Actor::Agent(node), command.clone()).await.is_err() {
+        sleep(10 * SETTLE_TIME).await;
     }
 }

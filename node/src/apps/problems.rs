@@ -5,7 +5,7 @@ use relupd_core::agent::Trouble;
 use relupd_core::ids::AppName;
 use relupd_core::instance::{Exit, InstanceState};
 use relupd_core::{Message, message};
-use relupd_net::membership::StateGossip;
+use relupd_net::membership::{Forwarding, StateGossip};
 use relupd_sys::clock::wall;
 use std::collections::BTreeMap;
 use tokio::sync::watch;
@@ -27,6 +27,11 @@ pub(crate) struct AppProblems {
     pub(super) variables: Vec<String>,
     /// Why the proxy does not serve the app as it should.
     pub(super) proxy: Option<Message>,
+    /// Set while a failing instance is no longer replaced.
+    pub(super) not_replaced: Option<Message>,
+    /// This and the next say nothing about the instance's health, so they are not part of `text`.
+    pub(crate) forwarding: Forwarding,
+    pub(crate) limit: Option<Message>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -193,7 +198,16 @@ impl AppProblems {
             .as_ref()
             .and_then(|crashes| crashes.output.as_ref())
             .map(|lines| message!("last output: {lines}"));
-        let parts = [hung, self.health.as_ref().map(head), crashes, step, retry, output, self.proxy.clone()];
+        let parts = [
+            hung,
+            self.health.as_ref().map(head),
+            crashes,
+            step,
+            retry,
+            output,
+            self.proxy.clone(),
+            self.not_replaced.clone(),
+        ];
         let text = Message::join(
             parts.into_iter().flatten().chain(self.variables.iter().map(|line| Message::from_line(line))),
             "; ",

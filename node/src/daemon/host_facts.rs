@@ -1,6 +1,6 @@
 //! Gossips this host's status to the other nodes, for display.
 
-use super::disk;
+use super::{disk, reboot};
 use crate::apps::libraries::HostLibraries;
 use crate::apps::problems::{AppProblems, HostProblems};
 use crate::cluster::Cluster;
@@ -9,6 +9,7 @@ use relupd_core::driver::Running;
 use relupd_core::ids::AppName;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::Instance;
+use relupd_host::limits::memory;
 use relupd_net::membership::{AppGossip, Gossip, Libraries, NodeFacts};
 use relupd_sys::program::{glibc, program};
 use std::collections::BTreeMap;
@@ -54,6 +55,8 @@ impl HostFacts {
                 is_low_on_space,
                 fullest_disk,
                 glibc: glibc().map(str::to_owned),
+                memory: memory::total(),
+                needs_reboot: reboot::is_needed(),
             });
             tokio::time::sleep(PAUSE).await;
             tokio::select! {
@@ -91,6 +94,8 @@ fn app_gossip(
         trouble: problems.and_then(AppProblems::text),
         is_crash_looping: problems.is_some_and(AppProblems::is_crash_loop),
         libraries: libraries.cloned(),
+        forwarding: problems.map(|problems| problems.forwarding.clone()).unwrap_or_default(),
+        limit_problem: problems.and_then(|problems| problems.limit.as_ref()).map(relupd_core::Message::line),
         state: problems.and_then(AppProblems::state),
     }
 }

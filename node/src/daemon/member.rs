@@ -259,6 +259,7 @@ impl RunningMember {
             cluster: cluster.clone(),
             releases: Arc::clone(&releases),
             peers: peers.clone(),
+            gossip: gossip.views(),
             metrics: daemon.metrics.clone(),
         };
         let host = Arc::new(HostContext::new(node, monitoring, bus, contact, open, troubles, inspected));

@@ -9,6 +9,7 @@ mod error;
 mod host_address;
 mod host_facts;
 mod member;
+mod reboot;
 mod recovery;
 mod removal;
 mod search;

@@ -316,6 +316,7 @@ mod tests {
                 membership: Membership::Present,
                 drain: None,
                 label_changes: BTreeMap::new(),
+                proxy_authority: None,
             };
             state.nodes.insert(node(number), Arc::new(record));
         }

@@ -17,6 +17,7 @@ use relupd_core::spec::{GateAction, PrometheusCheck};
 use relupd_core::state::actor::Actor;
 use relupd_core::state::command::Command;
 use relupd_core::state::late_crash::RepeatedCrash;
+use relupd_net::membership::GossipView;
 use relupd_net::peers::Peers;
 use relupd_otp::queries::app_vm::AppVm;
 use relupd_proto::api::v1;
@@ -49,6 +50,7 @@ pub(crate) struct MonitorContext {
     pub(crate) cluster: Cluster,
     pub(crate) releases: Arc<NodeReleases>,
     pub(crate) peers: Peers,
+    pub(crate) gossip: watch::Receiver<Arc<GossipView>>,
     pub(crate) metrics: Metrics,
 }
 

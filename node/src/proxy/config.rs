@@ -1,8 +1,11 @@
 //! Renders HAProxy's configuration. It changes only with the apps and their domains; routes are in maps.
 
-use super::frontend::{self, SERVICES};
-use super::site::Sites;
+use super::frontend::{self, ENDLESS, SERVICES};
+use super::peers::Peering;
+use super::site::{Site, Sites};
+use super::syntax::endpoint;
 use super::tls;
+use relupd_core::failover::Tier;
 use relupd_core::ids::{AppName, Digest};
 use relupd_core::slots::Slot;
 use std::collections::BTreeMap;
@@ -16,6 +19,8 @@ const GLOBAL: &str = "    fd-hard-limit 131072
     tune.bufsize 36864
     # An HTTP/2 client can upload this much in each round trip.
     tune.h2.initial-window-size 1048576
+    # A new worker takes each peer for healthy until its first check.
+    max-spread-checks 1
     ssl-load-extra-files none";
 
 const DEFAULTS: &str = "
@@ -41,9 +46,10 @@ defaults
     retries 30
 ";
 
-const BACKEND: &str = "    # This address means the destination that the frontend has set.
-    server app 0.0.0.0:0
-.if version_before(3.0)
+/// This address means the destination that the frontend has set.
+const LOCAL_SERVER: &str = "server app 0.0.0.0:0";
+
+const FILTER: &str = ".if version_before(3.0)
     filter lua.bad_gateway
 .endif";
 
@@ -60,8 +66,9 @@ pub(super) struct Config {
     pub(super) text: String,
     /// A worker reports it as its description.
     pub(super) id: String,
-    /// The name of the file with `certificates`. Like the script's, it changes with the content.
-    pub(super) list: String,
+    /// The files that are written with it. Like the script's, their names change with the content.
+    pub(super) files: BTreeMap<String, String>,
+    /// The content of the one that lists the sites' certificates.
     pub(super) certificates: String,
 }
 
@@ -72,7 +79,12 @@ pub(super) fn script_name() -> String {
 
 /// Without an app the proxy listens nowhere, which leaves the ports to an app that serves directly.
 /// `installation` identifies HAProxy's program and libraries, so that an update of them causes a reload.
-pub(super) fn render(binding: Binding, sites: &Sites, installation: &str) -> Config {
+pub(super) fn render(
+    binding: Binding,
+    sites: &Sites,
+    peering: Option<&Peering<'_>>,
+    installation: &str,
+) -> Config {
     let certificates = tls::certificate_list(sites);
     let list = format!("certificates-{}.list", Digest::of(certificates.as_bytes()).short());
     let mut lines = vec![
@@ -85,19 +97,17 @@ pub(super) fn render(binding: Binding, sites: &Sites, installation: &str) -> Con
     // It is among the defaults, because the Lua filter logs through its backend.
     lines.extend(frontend::log_target(sites).map(|line| format!("    {line}")));
     if !sites.is_empty() {
-        lines.push("frontend web".to_owned());
         let binds = binds(binding, &list, tls::default_certificate(sites).is_some());
-        lines.extend(binds.into_iter().chain(frontend::rules(sites)).map(|line| format!("    {line}")));
+        lines.push(section("frontend web", &[binds, frontend::rules(sites)].concat()));
+    }
+    let mut files = BTreeMap::from([(list, certificates.clone())]);
+    if let Some(peering) = peering {
+        lines.extend(peering.sections().map(|(header, lines)| section(&header, &lines)));
+        files.extend(peering.files());
     }
     for (app, site) in sites {
-        for name in Slot::BOTH.into_iter().flat_map(|slot| backends(app, slot)) {
-            lines.push(format!("backend {name}\n{BACKEND}"));
-        }
-        if !site.proxy.services.is_empty() {
-            // relupd does not restart a service, so its clients have nothing to wait for.
-            lines.extend(
-                backends(app, SERVICES).map(|name| format!("backend {name}\n    retries 0\n{BACKEND}")),
-            );
+        for (name, servers) in backends_of(app, site, peering) {
+            lines.extend([section(&format!("backend {name}"), &servers), FILTER.to_owned()]);
         }
     }
     let body = lines.join("\n");
@@ -107,14 +117,40 @@ pub(super) fn render(binding: Binding, sites: &Sites, installation: &str) -> Con
             "# Written by relupd, which overwrites changes.\nglobal\n    description {id}\n{body}\n"
         ),
         id,
-        list,
+        files,
         certificates,
     }
 }
 
+fn section(header: &str, lines: &[String]) -> String {
+    format!("{header}\n    {}", lines.join("\n    "))
+}
+
+/// The name and the lines of each of an app's backends.
+fn backends_of(app: &AppName, site: &Site, peering: Option<&Peering<'_>>) -> Vec<(String, Vec<String>)> {
+    let mut all = Vec::new();
+    let mut local = vec![LOCAL_SERVER.to_owned()];
+    if let Some(peering) = peering.filter(|_| !site.peers.is_empty()) {
+        local.extend(peering.backups(app, site));
+        for tier in Tier::BEST_FIRST {
+            all.extend(backends(app, tier.name()).into_iter().zip(peering.tier(app, site, tier)));
+        }
+    }
+    for slot in Slot::BOTH {
+        all.extend(backends(app, slot).map(|name| (name, local.clone())));
+    }
+    if !site.proxy.services.is_empty() {
+        // relupd does not restart a service, so its clients have nothing to wait for.
+        all.extend(
+            backends(app, SERVICES).map(|name| (name, vec!["retries 0".to_owned(), LOCAL_SERVER.to_owned()])),
+        );
+    }
+    all
+}
+
 /// The backends of a slot: for requests, and for connections that never end.
 pub(super) fn backends(app: &AppName, slot: impl Display) -> [String; 2] {
-    [format!("{app}.{slot}"), format!("{app}.{slot}.endless")]
+    [format!("{app}.{slot}"), format!("{app}.{slot}{ENDLESS}")]
 }
 
 fn binds(binding: Binding, list: &str, has_default_certificate: bool) -> Vec<String> {
@@ -123,8 +159,7 @@ fn binds(binding: Binding, list: &str, has_default_certificate: bool) -> Vec<Str
         tls += " strict-sni";
     }
     match binding {
-        Binding::Only(SocketAddr::V4(address)) => vec![format!("bind {address}")],
-        Binding::Only(SocketAddr::V6(address)) => vec![format!("bind {}:{}", address.ip(), address.port())],
+        Binding::Only(address) => vec![format!("bind {}", endpoint(address))],
         Binding::Public { has_ipv6 } => {
             let ipv6 =
                 has_ipv6.then(|| ["bind :::80 v6only".to_owned(), format!("bind :::443 v6only {tls}")]);
@@ -148,7 +183,7 @@ pub(super) fn read_map(text: &str) -> BTreeMap<AppName, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proxy::site::{Served, Site};
+    use crate::proxy::site::Served;
     use relupd_core::spec::Proxy;
 
     const PUBLIC: Binding = Binding::Public { has_ipv6: true };
@@ -166,13 +201,13 @@ mod tests {
         let served = Served { domain: value(), others: vec![value()], is_valid: true, ..Served::default() };
         let certificates = [("a.pem".to_owned(), served)].into();
         let site = Site { proxy, thumbprint: Some(value()), certificates, ..Site::default() };
-        let config = render(PUBLIC, &[("shop".parse().unwrap(), site)].into(), "");
+        let config = render(PUBLIC, &[("shop".parse().unwrap(), site)].into(), None, "");
         assert!(!config.text.contains(":22"), "{}", config.text);
         assert_eq!(config.certificates, "");
     }
 
     #[test]
     fn without_an_app_no_port_is_taken() {
-        assert!(!render(PUBLIC, &Sites::new(), "").text.contains("bind"));
+        assert!(!render(PUBLIC, &Sites::new(), None, "").text.contains("bind"));
     }
 }

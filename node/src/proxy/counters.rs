@@ -34,7 +34,7 @@ impl Counters {
                     .statistics
                     .get(worker)
                     .and_then(|known| known.get(name))
-                    .copied()
+                    .cloned()
                     .unwrap_or_default();
                 let total = self.totals.entry(name.clone()).or_default();
                 total.responses += now.responses.saturating_sub(before.responses);

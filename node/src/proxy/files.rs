@@ -114,8 +114,9 @@ impl Files {
 
     /// Replaces the configuration only if HAProxy accepts the new one.
     pub(super) async fn install(&self, config: &Config) -> Result<(), Message> {
-        let (list, certificates) = (config.list.clone(), config.certificates.clone());
-        self.change(move |directory| update(&directory.join(list), certificates.as_bytes(), MODE)).await?;
+        for (name, text) in config.files.clone() {
+            self.change(move |directory| update(&directory.join(name), text.as_bytes(), MODE)).await?;
+        }
         if fs::read(self.directory.join(CONFIG)).is_ok_and(|found| found == config.text.as_bytes()) {
             return Ok(());
         }
@@ -133,8 +134,9 @@ impl Files {
     /// Call this once a worker runs with the installed configuration. Removes the files that only earlier ones used.
     pub(super) async fn keep_as_good(&self, config: &Config) -> Result<(), Message> {
         let certificates = config.certificates.lines().filter_map(|line| line.split(' ').next());
-        let used =
-            Vec::from_iter(certificates.map(str::to_owned).chain([script_name(), config.list.clone()]));
+        let used = Vec::from_iter(
+            certificates.map(str::to_owned).chain([script_name()]).chain(config.files.keys().cloned()),
+        );
         self.change(move |directory| {
             update(&directory.join(LAST_GOOD), &fs::read(directory.join(CONFIG))?, MODE)?;
             let names =

@@ -9,6 +9,9 @@ use relupd_core::spec::{MAX_HOLD, Proxy, is_wildcard};
 /// Takes the place of the slot in the route of another service, so that its requests do not count for the app.
 pub(super) const SERVICES: &str = "services";
 
+/// Ends the name of a backend for websockets and event streams.
+pub(super) const ENDLESS: &str = ".endless";
+
 /// A link to the socket at which the daemon receives the request log.
 pub(super) const LOG_SOCKET: &str = "log.sock";
 
@@ -25,12 +28,19 @@ error-log-format "- %ST - - %ci - - - - %[fc_err_str]"
 http-request set-var(txn.began) date(0,ms)
 http-request set-var(txn.path) path,bytes(0,1000)"#;
 
-const FORWARDING: &str = "\
+const HEADERS: &str = "\
 http-request del-header forwarded
 http-request del-header x-real-ip
 http-request del-header x-forwarded- -m beg
 http-request add-header x-forwarded-for %[var(txn.client)]
-http-request add-header x-forwarded-proto %[var(txn.scheme)]
+http-request add-header x-forwarded-proto %[var(txn.scheme)]";
+
+const LOOK_UP_ROUTE: &str = "\
+http-request set-var(txn.route) var(txn.app),map_str(routes.map)
+http-request set-var(txn.route) var(txn.app),map_str(boot.map) unless { var(txn.route) -m found }";
+
+const FORWARDING: &str = "\
+http-request use-service lua.unavailable unless { var(txn.route) -m beg up/ }
 # Any tunnel other than a websocket could carry further requests past these rules.
 acl websocket req.hdr(upgrade) -i websocket
 http-request return status 405 if METH_CONNECT
@@ -61,8 +71,40 @@ pub(super) fn rules(sites: &Sites) -> Vec<String> {
     // Challenges and redirects are answered during a hold and in maintenance, too.
     lines.extend(redirect(sites));
     lines.extend(find_route(sites));
-    lines.extend(FORWARDING.lines().map(str::to_owned));
+    lines.extend(HEADERS.lines().map(str::to_owned));
+    lines.extend(name_peers(sites));
+    lines.extend(forward());
     lines
+}
+
+/// The peer has applied the other rules. `txn.peers` stays unset, so the request takes no second hop.
+pub(super) fn rules_for_peers(sites: &Sites) -> Vec<String> {
+    let apps = sites.iter().filter(|(_, site)| !site.peers.is_empty()).map(|(app, _)| app.as_str());
+    let mut lines = listed("acl shared var(txn.app) -m str --", apps);
+    lines.push("http-request set-var(txn.app) req.hdr(x-forwarded-app)".to_owned());
+    // That is the check of the link.
+    lines.push("http-request return status 204 unless { var(txn.app) -m found }".to_owned());
+    lines.push("http-request return status 503 unless shared".to_owned());
+    lines.extend(LOOK_UP_ROUTE.lines().map(str::to_owned));
+    lines.extend(forward());
+    lines
+}
+
+fn name_peers(sites: &Sites) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (app, site) in sites.iter().filter(|(_, site)| !site.peers.is_empty()) {
+        let peers = Vec::from_iter(site.peers.keys().map(ToString::to_string)).join("/");
+        lines.push(format!("http-request set-var(txn.peers) str({peers}) if {}", is_for(app)));
+        lines.push(format!("http-request add-header x-forwarded-app {app} if {}", is_for(app)));
+    }
+    lines
+}
+
+/// A request for a healthy instance runs no Lua action.
+fn forward() -> impl Iterator<Item = String> {
+    let is_diverted = "{ var(txn.route) -m beg hold/ drain/ } || { var(txn.route) -m end /healthy /running }";
+    let divert = format!("http-request lua.divert {} if {is_diverted}", MAX_HOLD.as_secs());
+    [divert].into_iter().chain(FORWARDING.lines().map(str::to_owned))
 }
 
 /// An exact name wins over a wildcard, and both win over an app without domains.
@@ -146,20 +188,13 @@ fn redirect(sites: &Sites) -> Vec<String> {
 }
 
 fn find_route(sites: &Sites) -> Vec<String> {
-    let mut lines = vec![
-        "http-request set-var(txn.route) var(txn.app),map_str(routes.map)".to_owned(),
-        "http-request set-var(txn.route) var(txn.app),map_str(boot.map) unless { var(txn.route) -m found }"
-            .to_owned(),
-    ];
+    let mut lines = Vec::from_iter(LOOK_UP_ROUTE.lines().map(str::to_owned));
     for (name, address) in sites.values().flat_map(|site| &site.proxy.services) {
         if is_word(name) {
             let route = format!("up/{SERVICES}/{}/{}", address.ip(), address.port());
             lines.push(format!("http-request set-var(txn.route) str({route}) if {}", is_host(name)));
         }
     }
-    let limit = MAX_HOLD.as_secs();
-    lines.push(format!("http-request lua.hold {limit} if {{ var(txn.route) -m beg hold/ drain/ }}"));
-    lines.push("http-request use-service lua.unavailable unless { var(txn.route) -m beg up/ }".to_owned());
     lines
 }
 

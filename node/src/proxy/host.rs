@@ -4,19 +4,21 @@
 use super::counters::{Counters, Counts};
 use super::files::Files;
 use super::loader::Loader;
-use super::master::Master;
+use super::master::{Backend, Master};
 use super::process::{self, ChildProxy, ProxyService};
-use super::request_log;
 use super::routes::Routes;
 use super::site::{Site, Sites};
+use super::{forwarding, identity, request_log};
 use crate::cluster::Cluster;
 use crate::config::Settings;
+use relupd_core::failover::Tier;
 use relupd_core::ids::AppName;
 use relupd_core::slots::Slot;
 use relupd_core::{Message, message};
 use relupd_host::service::logs::requests::RequestLogs;
-use std::collections::BTreeSet;
-use std::path::Path;
+use relupd_net::membership::Forwarding;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, watch};
@@ -24,7 +26,7 @@ use tokio::time::timeout;
 
 /// These match relupd-proxy.service.
 const UNIT_DIRECTORY: &str = "/var/lib/relupd-proxy";
-const UNIT_SOCKET: &str = "/run/relupd-proxy/master.sock";
+pub(super) const UNIT_SOCKET: &str = "/run/relupd-proxy/master.sock";
 const UNIT_ENABLED: &str = "/etc/systemd/system/multi-user.target.wants/relupd-proxy.service";
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -36,6 +38,10 @@ pub(crate) struct HostProxy {
     files: Files,
     master: Arc<Master>,
     logs: RequestLogs,
+    /// The proxy cannot read this file, which has the key of its CA.
+    authority_file: PathBuf,
+    /// The certificate and key for peers.
+    identity: watch::Sender<Option<String>>,
     sites: watch::Sender<Sites>,
     routes: Arc<Mutex<Routes>>,
     loader: Arc<Mutex<Loader>>,
@@ -50,6 +56,8 @@ struct ProxyStatus {
     config_problem: Option<Message>,
     is_listening: bool,
     secure_domains: BTreeSet<String>,
+    /// Those of the current worker, if any app has peers.
+    backends: BTreeMap<String, Backend>,
 }
 
 impl HostProxy {
@@ -69,12 +77,17 @@ impl HostProxy {
             socket = UNIT_SOCKET.into();
             log = "`journalctl -u relupd-proxy`".into();
         }
-        let service = ProxyService { is_unit, listen: settings.proxy_listen, log };
+        let service =
+            ProxyService { is_unit, listen: settings.proxy_listen, cluster_address: settings.listen, log };
         let master = Arc::new(Master::new(socket));
         let child = ChildProxy::new(settings.run_dir.join("proxy.pid"));
         let loader = Loader::new(service.clone(), files.clone(), Arc::clone(&master), child);
         let (sites, routes) = files.read();
+        let authority_file = settings.state_dir.join("proxy-authority.json");
+        let identity = identity::read(&authority_file).ok().flatten().map(|authority| authority.issued);
         Self {
+            authority_file,
+            identity: watch::Sender::new(identity),
             service,
             files,
             master,
@@ -89,7 +102,8 @@ impl HostProxy {
 
     pub(crate) async fn run(self, cluster: Cluster) {
         let logging = request_log::run(&self.files.log_socket, self.sites.subscribe(), &self.logs);
-        tokio::join!(self.reconcile(&cluster), logging);
+        let renewing = identity::keep(&self.authority_file, &cluster, &self.identity);
+        tokio::join!(self.reconcile(&cluster), logging, renewing);
     }
 
     /// Loads changed sites, and repairs what changed without the daemon, such as a proxy that has restarted. All the
@@ -103,9 +117,25 @@ impl HostProxy {
             if has_sites || is_enabled || self.is_listening() {
                 let _reported = self.route(&mut *self.routes.lock().await).await;
                 self.configure().await;
+                let backends = self.backends_with_peers().await.unwrap_or_default();
+                self.status.send_modify(|status| status.backends = backends);
             }
             let _or_due = timeout(CHECK_INTERVAL, sites.changed()).await;
         }
+    }
+
+    async fn backends_with_peers(&self) -> Option<BTreeMap<String, Backend>> {
+        if self.sites.borrow().values().all(|site| site.peers.is_empty()) {
+            return None;
+        }
+        let worker = self.master.processes().await.ok()??.current()?;
+        self.master.backends(worker).await.ok()
+    }
+
+    pub(super) fn forwarding(&self, app: &AppName, forwards_to: Option<Tier>) -> Forwarding {
+        let sites = self.sites.borrow();
+        let Some(site) = sites.get(app) else { return Forwarding::default() };
+        forwarding::of(&self.status.borrow().backends, app, site, forwards_to)
     }
 
     async fn remove_gone_apps(&self, cluster: &Cluster) {
@@ -229,8 +259,12 @@ impl HostProxy {
 
     async fn configure(&self) {
         let mut loader = self.loader.lock().await;
-        let sites = self.sites.borrow().clone();
-        let configured = loader.configure(&sites).await;
+        let mut sites = self.sites.borrow().clone();
+        let identity = self.identity.borrow().clone();
+        if identity.is_none() {
+            sites.values_mut().for_each(|site| site.peers.clear());
+        }
+        let configured = loader.configure(&sites, &identity.unwrap_or_default()).await;
         self.report(|status| {
             status.config_problem = configured.err();
             status.is_listening = loader.is_listening();

@@ -9,6 +9,7 @@ use relupd_core::route::{Action, Route};
 use relupd_core::state::ClusterState;
 use relupd_core::{Message, chain};
 use relupd_host::traffic::Traffic;
+use relupd_net::membership::Forwarding;
 use relupd_release::manifest::{EntryKind, Manifest};
 use relupd_sys::clock::monotonic;
 use std::sync::{Arc, Weak};
@@ -25,13 +26,14 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The proxy keeps the page in memory.
 const MAX_PAGE: u64 = 1 << 20;
 
-/// Runs as long as the app's driver is open. `report` gets the reason why the proxy does not serve the app, if any.
+/// Runs as long as the app's driver is open. `report` gets the reason why the proxy does not serve the app, if any,
+/// and its use of peers.
 pub(crate) async fn keep_route(
     route: Arc<AppRoute>,
     traffic: Weak<Traffic>,
     mut liveness: watch::Receiver<Liveness>,
     store: Store,
-    report: impl Fn(Option<Message>),
+    report: impl Fn(Option<Message>, Forwarding),
 ) {
     let (mut states, mut health) = (route.cluster.states(), route.health.health());
     let (mut vm, mut started, mut page_of) = (Liveness::Unknown, monotonic(), None);
@@ -54,10 +56,12 @@ pub(crate) async fn keep_route(
             Ok(Some(_)) if monotonic().since(started) + HOLDING_INTERVAL * 2 >= grace => Some(INTERVAL),
             Ok(Some(_)) => Some(HOLDING_INTERVAL),
         };
-        report(match routed {
+        let forwards_to = routed.iter().flatten().find_map(|routed| routed.failover.forwards_to);
+        let problem = match routed {
             Ok(routed) => routed.and_then(|_| route.proxy.problem()),
             Err(error) => route.proxy.problem().or_else(|| Some(Message::of(&error))),
-        });
+        };
+        report(problem, route.proxy.forwarding(&route.app, forwards_to));
         page_of = if pause.is_some() { update_page(&route, &state, &store, page_of).await } else { None };
         tokio::select! {
             changed = liveness.changed() => if changed.is_err() { return },

@@ -6,6 +6,7 @@ use super::config::{Config, render};
 use super::files::Files;
 use super::installation::Installation;
 use super::master::{Master, Processes};
+use super::peers::Peering;
 use super::process::{self, ChildProxy, ProxyService};
 use super::site::{Site, Sites};
 use relupd_core::{Message, message};
@@ -75,7 +76,8 @@ impl Loader {
         sites.flat_map(Site::secure_domains).cloned().collect()
     }
 
-    pub(super) async fn configure(&mut self, sites: &Sites) -> Result<(), Message> {
+    /// `identity` is the certificate and key for peers.
+    pub(super) async fn configure(&mut self, sites: &Sites, identity: &str) -> Result<(), Message> {
         if self.written.as_ref() != Some(sites) {
             self.files.write_sites(sites).await?;
             self.written = Some(sites.clone());
@@ -87,7 +89,9 @@ impl Loader {
         }
         let binding = self.service.binding()?;
         let sites = self.certificates.write(&self.files, sites).await;
-        let config = render(binding, &sites, self.installation.id(&process::installed()?).await);
+        let peering = Peering::of(&sites, self.service.cluster_address, identity);
+        let config =
+            render(binding, &sites, peering.as_ref(), self.installation.id(&process::installed()?).await);
 
         let processes = self.master.processes().await?;
         let worker = processes.as_ref().and_then(Processes::current);
@@ -190,6 +194,7 @@ fn can_wait(loaded: &Sites, wanted: &Sites, age: Duration) -> bool {
     let needs_no_reload_yet = |(before, now): (&Site, &Site)| {
         let has_certificates = before.certificates.keys().eq(now.certificates.keys());
         before.proxy == now.proxy
+            && before.peers == now.peers
             && before.thumbprint == now.thumbprint
             && (has_certificates || now.is_ordering)
     };

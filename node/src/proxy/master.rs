@@ -1,6 +1,5 @@
 //! Talks to HAProxy through its master socket. After a reload, old workers keep their clients, so every worker matters.
 
-use relupd_core::ids::AppName;
 use relupd_core::{Message, message};
 use std::collections::BTreeMap;
 use std::io;
@@ -40,12 +39,21 @@ impl Processes {
     }
 }
 
-/// What one backend of one worker has seen.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// What one backend of one worker has seen. Requests that it has passed on to a peer count there.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Backend {
     pub(super) open: u64,
     pub(super) responses: u64,
     pub(super) errors: u64,
+    /// By the name of the server.
+    pub(super) peers: BTreeMap<String, PeerCheck>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct PeerCheck {
+    pub(super) is_up: bool,
+    /// Whether the last check got a response, with any status.
+    pub(super) has_responded: bool,
 }
 
 impl Master {
@@ -127,7 +135,7 @@ impl Master {
         timeout(RELOAD_TIMEOUT, reloaded).await.map_err(|_| message!("the proxy did not finish its reload"))
     }
 
-    pub(super) async fn set_route(&self, worker: u32, app: &AppName, entry: &str) -> Result<(), Message> {
+    pub(super) async fn set_route(&self, worker: u32, app: &str, entry: &str) -> Result<(), Message> {
         let mut response = self.ask_worker(worker, &format!("set map routes.map {app} {entry}")).await?;
         if response.contains("entry not found") {
             response = self.ask_worker(worker, &format!("add map routes.map {app} {entry}")).await?;
@@ -148,8 +156,13 @@ impl Master {
             && self.ask_worker(worker, &format!("commit ssl cert {file}")).await?.contains("Success!"))
     }
 
+    /// Open connections stay.
+    pub(super) async fn refuse_clients(&self, worker: u32) -> Result<(), Message> {
+        self.ask_worker(worker, "disable frontend web").await.map(drop)
+    }
+
     pub(super) async fn backends(&self, worker: u32) -> Result<BTreeMap<String, Backend>, Message> {
-        Ok(parse_backends(&self.ask_worker(worker, "show stat -1 2 -1").await?))
+        Ok(parse_backends(&self.ask_worker(worker, "show stat -1 6 -1").await?))
     }
 }
 
@@ -168,21 +181,45 @@ fn parse_processes(text: &str) -> Processes {
 /// Reads CSV by the names in its header, because versions differ in their columns.
 fn parse_backends(text: &str) -> BTreeMap<String, Backend> {
     let mut lines = text.lines();
-    let header = lines.next().unwrap_or_default();
-    let backend = |line: &str| {
-        let mut backend = Backend::default();
-        for (column, value) in header.split(',').zip(line.split(',')) {
-            let value: u64 = value.parse().unwrap_or_default();
-            match column {
-                "scur" => backend.open = value,
-                "hrsp_5xx" => (backend.errors, backend.responses) = (value, backend.responses + value),
-                "hrsp_2xx" | "hrsp_3xx" | "hrsp_4xx" => backend.responses += value,
-                _ => {}
+    let header = Vec::from_iter(lines.next().unwrap_or_default().split(','));
+    let mut backends = BTreeMap::new();
+    let mut peers = BTreeMap::new();
+    let mut local = None;
+    // The row of a backend follows those of its servers.
+    for line in lines.filter(|line| !line.is_empty()) {
+        let text = |column: &str| {
+            let position = header.iter().position(|name| *name == column);
+            position.and_then(|position| line.split(',').nth(position)).unwrap_or_default()
+        };
+        let number = |column: &str| text(column).parse::<u64>().unwrap_or_default();
+        let counts = |errors: u64| Backend {
+            open: number("scur"),
+            responses: number("hrsp_2xx") + number("hrsp_3xx") + number("hrsp_4xx") + errors,
+            errors,
+            peers: BTreeMap::new(),
+        };
+        match text("svname") {
+            // A server's row has no status for a request that the app has dropped.
+            "app" => local = Some(counts(number("hrsp_5xx") + number("eresp"))),
+            "BACKEND" => {
+                let own =
+                    local.take().filter(|_| !peers.is_empty()).unwrap_or_else(|| counts(number("hrsp_5xx")));
+                backends.insert(
+                    text("# pxname").to_owned(),
+                    Backend { peers: std::mem::take(&mut peers), ..own },
+                );
+            }
+            peer => {
+                let has_responded =
+                    ["L7OK", "L7STS"].iter().any(|result| text("check_status").ends_with(result));
+                peers.insert(
+                    peer.to_owned(),
+                    PeerCheck { is_up: text("status").starts_with("UP"), has_responded },
+                );
             }
         }
-        Some((line.split_once(',')?.0.to_owned(), backend))
-    };
-    lines.filter_map(backend).collect()
+    }
+    backends
 }
 
 #[cfg(test)]
@@ -199,7 +236,15 @@ mod tests {
     #[test]
     fn statistics_are_read_by_column_name() {
         let text = "# pxname,svname,hrsp_5xx,scur,hrsp_1xx,hrsp_2xx,\nshop.a,BACKEND,2,1,9,5,\n\n";
-        let expected = [("shop.a".to_owned(), Backend { open: 1, responses: 7, errors: 2 })];
+        let expected =
+            [("shop.a".to_owned(), Backend { open: 1, responses: 7, errors: 2, ..Backend::default() })];
         assert_eq!(parse_backends(text), expected.into());
+    }
+
+    #[test]
+    fn an_instance_gets_no_credit_for_what_a_peer_has_served() {
+        let text = "# pxname,svname,eresp,hrsp_2xx,hrsp_5xx\nshop.a,app,2,1,1\nshop.a,n2,0,10,0\nshop.a,BACKEND,2,11,3\n";
+        let backend = &parse_backends(text)["shop.a"];
+        assert_eq!((backend.responses, backend.errors), (4, 3));
     }
 }

@@ -47,6 +47,8 @@ pub(super) struct ProxyService {
     pub(super) is_unit: bool,
     /// `proxy.listen` in relupd.toml.
     pub(super) listen: Option<SocketAddr>,
+    /// The daemon's own address, next to which the proxy listens for its peers.
+    pub(super) cluster_address: SocketAddr,
     /// Where an operator finds its messages.
     pub(super) log: String,
 }

@@ -1,24 +1,45 @@
 -- The parts of relupd's proxy that HAProxy's configuration cannot express. Each thread has its own copy.
--- A route is STATE/SLOT/IP/PORT/UNTIL/READY; see docs/internals/proxy.md.
+-- A route is STATE/SLOT/IP/PORT/UNTIL/READY, and with failover also /OFFERS/FORWARDS_TO; see docs/internals/proxy.md.
 
 local routes, boot_routes = Map.new("routes.map", Map._str), Map.new("boot.map", Map._str)
 
 local function route_of(app)
     local line = routes:lookup(app) or boot_routes:lookup(app) or ""
-    local state, slot, ip, port, lease, ready = line:match("^(%a+)/(%a)/(.+)/(%d+)/(%d+)/(%d)$")
+    local state, slot, ip, port, lease, ready, failover = line:match("^(%a+)/(%a)/([^/]+)/(%d+)/(%d+)/(%d)(.*)$")
     if not state then return { state = "down" } end
     -- The daemon renews a hold for as long as it lives.
     if (state == "hold" or state == "drain") and os.time() > tonumber(lease) then state = "up" end
-    return { state = state, slot = slot, ip = ip, port = port, is_ready = ready == "1" }
+    local route = { state = state, slot = slot, ip = ip, port = port, is_ready = ready == "1" }
+    route.offers, route.forwards_to = failover:match("^/(%a+)/(%a+)$")
+    if routes:lookup(".shutdown") then
+        route.is_ready = false
+        route.offers = nil
+    end
+    return route
 end
 
-core.register_action("hold", { "http-req" }, function(txn, limit)
+local tiers_down_to = { healthy = { "healthy" }, running = { "healthy", "running" } }
+
+-- Returns the best tier that has a peer. In an old worker of HAProxy 2.6, nbsrv would find none.
+local function find_peer(txn, app, route)
+    for _, tier in ipairs(tiers_down_to[route.forwards_to] or {}) do
+        for peer in (txn:get_var("txn.peers") or ""):gmatch("[^/]+") do
+            if txn.sf:srv_is_up(app .. "." .. tier .. "/" .. peer) == "1" and txn.sf:srv_is_up("links/" .. peer) == "1" then
+                return tier
+            end
+        end
+    end
+end
+
+-- Sends a request to a peer, or holds it until a peer or the local instance can take it.
+core.register_action("divert", { "http-req" }, function(txn, limit)
     local app, method = txn:get_var("txn.app"), txn.f:method()
     local is_upload = txn.f:fc_http_major() == 2 and method ~= "GET" and method ~= "HEAD"
     for _ = 1, tonumber(limit) * 10 do
         local route = route_of(app)
-        if route.state == "up" or (route.state == "drain" and is_upload) then
-            txn:set_var("txn.route", table.concat({ "up", route.slot, route.ip, route.port }, "/"))
+        local tier = find_peer(txn, app, route)
+        if tier or route.state == "up" or (route.state == "drain" and is_upload) then
+            txn:set_var("txn.route", table.concat({ "up", tier or route.slot, route.ip, route.port }, "/"))
             return
         elseif route.state ~= "hold" and route.state ~= "drain" then
             return
@@ -82,6 +103,14 @@ core.register_service("health", "http", function(applet)
     else
         respond(applet, 503, "text/plain", "not ready\n")
     end
+end)
+
+-- Peers check /APP/TIER. They cannot use the health URL, because that passes during a hold.
+core.register_service("offers", "http", function(applet)
+    local app, tier = applet.path:match("^/([^/]+)/(%a+)$")
+    local route = route_of(app or "")
+    local is_offered = route.offers == "healthy" or (route.offers == "running" and tier == "running")
+    respond(applet, is_offered and is_listening(route) and 200 or 503, "text/plain", "")
 end)
 
 -- Writes the fields of the frontend's log-format. At any other level, HAProxy would also print the line.

@@ -3,28 +3,38 @@
 use super::host::HostProxy;
 use super::opened::OpenedCertificates;
 use super::routes::route_entry;
-use super::site::Site;
+use super::site::{Peer, Site};
 use crate::cluster::{Cluster, SecretKeeper, node_variables};
 use crate::config::Settings;
 use crate::health::RunningHealth;
 use async_trait::async_trait;
 use relupd_core::Message;
 use relupd_core::driver::{DriverError, Liveness};
+use relupd_core::failover::{self, Failover};
+use relupd_core::health::Health;
 use relupd_core::https::{self, Domain};
-use relupd_core::ids::{AppName, SettingsId};
-use relupd_core::route::{Action, Facts, Instances, Route, Router, hold_limit};
+use relupd_core::ids::{AppName, NodeId, SettingsId};
+use relupd_core::route::{Action, Facts, Instances, Route, Router, admits_unhealthy, hold_limit};
 use relupd_core::slots::Slot;
 use relupd_core::spec::{AppSpec, Listening, Proxy, resolve};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
 use relupd_core::state::node::NodeRecord;
 use relupd_host::traffic::AppProxy;
+use relupd_net::identity::pem;
 use relupd_sys::clock::{monotonic, wall};
 use relupd_sys::durable::{self, blocking};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 use std::{fmt, fs};
+use tokio::net::TcpStream;
 use tokio::sync::Mutex;
+use tokio::time::timeout;
+
+/// The app is on this host, and a change of its route waits for this.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub(crate) struct AppRoute {
     pub(super) app: AppName,
@@ -62,12 +72,39 @@ impl AppRoute {
         let certificates = self.certificates.lock().await.of(app, &domains, self.cluster.state().format, now);
         let is_ordering = domains.iter().any(Domain::is_being_ordered);
         Site {
+            peers: if proxy.failover { self.peers(app) } else { BTreeMap::new() },
             proxy,
             boot_route,
             thumbprint: account.map(|account| account.thumbprint.clone()),
             certificates,
             is_ordering,
         }
+    }
+
+    fn peers(&self, app: &App) -> BTreeMap<NodeId, Peer> {
+        let state = self.cluster.state();
+        let mut peers = BTreeMap::new();
+        for node in failover::peers(&state, app, self.cluster.me()) {
+            if let Some(certificate) = &node.proxy_authority {
+                peers.insert(
+                    node.id,
+                    Peer { address: node.address, authority: pem::encode(&certificate.as_slice().into()) },
+                );
+            }
+        }
+        peers
+    }
+
+    /// Whether an unhealthy instance is waiting to be admitted. One that does not listen is worse than the 503 page.
+    async fn has_last_resort(&self, instances: &Instances, health: &Health, listening: &Listening) -> bool {
+        if health.boot_nonce.is_none()
+            || health.flag() != Some(false)
+            || self.router.lock().await.may_be_serving(instances)
+        {
+            return false;
+        }
+        let connecting = TcpStream::connect(listening.of_slot(instances.serving));
+        matches!(timeout(CONNECT_TIMEOUT, connecting).await, Ok(Ok(_)))
     }
 
     /// The app's spec and ports with these settings, if they put it behind the proxy.
@@ -119,18 +156,31 @@ impl AppRoute {
         };
         let is_in_service = !app.ends_on(me) && !state.present(me).is_ok_and(NodeRecord::stops_apps);
         let (should_run, limit) = (app.running && is_in_service, hold_limit(&spec));
-        let facts =
-            Facts { instances, health: &health, listening: &listening, should_run, limit, now: monotonic() };
-        let route = self.decide(&facts).await;
-
+        let admits_unhealthy =
+            admits_unhealthy(app, me) && self.has_last_resort(instances, &health, &listening).await;
+        let facts = Facts {
+            instances,
+            health: &health,
+            listening: &listening,
+            should_run,
+            admits_unhealthy,
+            limit,
+            now: monotonic(),
+        };
+        let mut route = self.decide(&facts).await;
         // After a reboot the permanent revision starts in slot a, with or without the daemon.
         let permanent = instance.settled.as_ref().map_or(settings, |revision| revision.settings);
         let boots = self.proxied(&state, app, permanent)?.map_or(listening, |(_, listening)| listening);
         let action = if should_run { Action::Forward } else { Action::Refuse };
-        let after_boot =
-            Route { action, slot: Slot::A, address: boots.of_slot(Slot::A), is_ready: should_run };
-
-        let (is_maintenance, now) = (app.maintenance.is_some(), wall().as_second().unsigned_abs());
+        let failover = if should_run { Failover::HEALTHY } else { Failover::ABSENT };
+        let mut after_boot =
+            Route { action, slot: Slot::A, address: boots.of_slot(Slot::A), is_ready: should_run, failover };
+        let is_maintenance = app.maintenance.is_some();
+        if is_maintenance || !app.running || !spec.has_failover() {
+            route.failover = Failover::default();
+            after_boot.failover = Failover::default();
+        }
+        let now = wall().as_second().unsigned_abs();
         // A load balancer must pass the maintenance page on, also while the app is stopped.
         let entry = |route: Route| {
             let is_ready = if is_maintenance { is_in_service } else { route.is_ready };
@@ -147,7 +197,16 @@ impl AppProxy for AppRoute {
         self.update(instances).await.map_err(|reason| DriverError::Failed { what: "route requests", reason })
     }
 
-    fn hold_drain(&self) -> std::time::Duration {
+    fn is_leaving_peers(&self) -> bool {
+        let state = self.cluster.state();
+        let me = self.cluster.me();
+        state.apps.get(&self.app).is_some_and(|app| {
+            app.spec.has_failover()
+                && (app.ends_on(me) || state.present(me).is_ok_and(NodeRecord::stops_apps))
+        })
+    }
+
+    fn hold_drain(&self) -> Duration {
         self.cluster.state().apps.get(&self.app).map(|app| app.spec.upgrade.hold_drain()).unwrap_or_default()
     }
 

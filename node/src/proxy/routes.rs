@@ -3,6 +3,7 @@
 use super::files::Files;
 use super::master::Master;
 use relupd_core::Message;
+use relupd_core::failover::{Failover, Tier};
 use relupd_core::ids::AppName;
 use relupd_core::route::{Action, HOLD_LEASE, Route};
 use relupd_sys::fail_point;
@@ -65,7 +66,9 @@ impl Routes {
         let removed = known.keys().filter(|app| !self.has(app));
         for app in Vec::from_iter(changed.chain(removed)) {
             fail_point::step("proxy", "route").await;
-            master.set_route(worker, app, self.wanted.get(app).map_or(REMOVED, String::as_str)).await?;
+            master
+                .set_route(worker, app.as_str(), self.wanted.get(app).map_or(REMOVED, String::as_str))
+                .await?;
         }
         self.workers.insert(worker, self.wanted.clone());
         Ok(())
@@ -83,7 +86,14 @@ pub(super) fn route_entry(route: &Route, is_maintenance: bool, now: u64) -> Stri
         Action::Refuse => ("down", 0),
     };
     let ip = route.address.ip();
-    format!("{state}/{}/{ip}/{}/{until}/{}", route.slot, route.address.port(), u8::from(route.is_ready))
+    let entry =
+        format!("{state}/{}/{ip}/{}/{until}/{}", route.slot, route.address.port(), u8::from(route.is_ready));
+    // The workers of an older relupd accept no further fields.
+    if route.failover == Failover::default() {
+        return entry;
+    }
+    let name = |tier: Option<Tier>| tier.map_or("none", Tier::name);
+    format!("{entry}/{}/{}", name(route.failover.offers), name(route.failover.forwards_to))
 }
 
 #[cfg(test)]
@@ -94,7 +104,15 @@ mod tests {
     #[test]
     fn a_hold_outlasts_its_next_renewal() {
         let address = "[::1]:4002".parse().unwrap();
-        let route = Route { action: Action::Hold, slot: Slot::B, address, is_ready: true };
+        let route = Route {
+            action: Action::Hold,
+            slot: Slot::B,
+            address,
+            is_ready: true,
+            failover: Failover::default(),
+        };
+        let restarting = Route { failover: Failover::RESTARTING, ..route };
+        assert_eq!(route_entry(&restarting, false, 1004), "hold/b/::1/4002/1015/1/none/healthy");
         assert_eq!(route_entry(&route, false, 1004), "hold/b/::1/4002/1015/1");
         assert_eq!(route_entry(&route, false, 1005), "hold/b/::1/4002/1020/1");
         assert_eq!(route_entry(&route, true, 1005), "maintenance/b/::1/4002/0/1");

@@ -1,10 +1,11 @@
 //! What the proxy serves for one app.
 
-use relupd_core::ids::AppName;
+use relupd_core::ids::{AppName, NodeId};
 use relupd_core::spec::Proxy;
 use relupd_core::state::https::KeyId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 pub(super) type Sites = BTreeMap<AppName, Site>;
@@ -24,6 +25,17 @@ pub(super) struct Site {
     /// Whether more certificates are about to arrive.
     #[serde(skip)]
     pub(super) is_ordering: bool,
+    /// Empty without `proxy.failover`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) peers: BTreeMap<NodeId, Peer>,
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Peer {
+    /// Its daemon's.
+    pub(super) address: SocketAddr,
+    /// The CA of its proxy, in PEM.
+    pub(super) authority: String,
 }
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

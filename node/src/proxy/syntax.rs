@@ -2,6 +2,7 @@
 //! checked again here, so that one that took another path cannot add configuration.
 
 use relupd_core::ids::AppName;
+use std::net::SocketAddr;
 
 /// HAProxy accepts 64 words in a line.
 const WORDS_PER_LINE: usize = 50;
@@ -40,4 +41,9 @@ pub(super) fn names_acl<'n>(
 /// The condition that a request is for this app.
 pub(super) fn is_for(app: &AppName) -> String {
     format!("{{ var(txn.app) -m str -- {app} }}")
+}
+
+/// HAProxy takes an IPv6 address without brackets.
+pub(super) fn endpoint(address: SocketAddr) -> String {
+    format!("{}:{}", address.ip(), address.port())
 }

@@ -30,6 +30,11 @@ const HEALTH: [&str; 3] = [
     "unhealthy_after = 2 # failed rounds in a row; raise it to tolerate longer pauses, at the cost of later rollbacks",
 ];
 
+const RESTART_AFTER: &str = "restart_after = \"60s\" # replaces an instance that hangs, or that is unhealthy while another is healthy";
+
+const FAILOVER: &str =
+    "failover = true # a host without a healthy instance forwards its requests to another host";
+
 const REQUEST_LOG: &str =
     "request_log = true # for `relupctl logs APP --requests`; it has the addresses of visitors";
 
@@ -102,7 +107,7 @@ impl<'f> Serving<'f> {
                 (port.text, format!("the port in {port}; "))
             }
             Self::Direct(None) => {
-                draft.spec += &format!("\n# {}\n", HEALTH.join("\n# "));
+                draft.spec += &format!("\n{}\n{RESTART_AFTER}\n", HEALTH.join("\n# "));
                 draft.spec += "\n# [[health.check]]\n# http = \"http://127.0.0.1:8080/health\"\n";
                 return draft
                     .note("init found no port, so only the VM is watched; add a health check to the spec");
@@ -123,7 +128,7 @@ impl<'f> Serving<'f> {
         if path.is_some() && web::forces_tls(facts) {
             lines.push("headers = { x-forwarded-proto = \"https\" }".to_owned());
         }
-        draft.spec += &format!("\n{}\n", HEALTH.join("\n"));
+        draft.spec += &format!("\n{}\n{RESTART_AFTER}\n", HEALTH.join("\n"));
         draft.section("[[health.check]]", &lines);
     }
 }
@@ -135,7 +140,13 @@ fn proxy(draft: &mut Draft, facts: &Facts, port: Port<'_>) -> Option<&'static st
         }
         None => "# domains = [\"example.com\"] # without this, the app gets all requests".to_owned(),
     };
-    draft.section("[proxy]", &[domains, HTTPS.to_owned(), REQUEST_LOG.to_owned()]);
+    let failover = match local_database(facts) {
+        Some(database) => {
+            format!("failover = false # another host would answer from its own files of {database}")
+        }
+        None => FAILOVER.to_owned(),
+    };
+    draft.section("[proxy]", &[domains, HTTPS.to_owned(), failover, REQUEST_LOG.to_owned()]);
     let exclusive = match (local_database(facts), port) {
         (Some(database), _) => Some(format!("the files of {database}")),
         (None, Port::Fixed(port)) => Some(format!("port {}", port.text)),

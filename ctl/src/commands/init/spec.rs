@@ -14,6 +14,8 @@ const BAKES: [&str; 2] = [
     "bake = \"5s\" # the same for each other host; all are watched until the last one is done",
 ];
 
+const MEMORY_MAX: &str = "memory_max = \"60%\" # a leak restarts the app instead of freezing the host; lower it if apps share a host";
+
 /// Has every section but `[build]`.
 pub(super) fn draft(facts: &Facts) -> Draft {
     let mut draft = Draft { lacks: facts.lacks.clone(), notes: facts.doubts.clone(), ..Draft::default() };
@@ -26,6 +28,7 @@ pub(super) fn draft(facts: &Facts) -> Draft {
     let required = required_variables(&mut draft, facts, &variables);
     draft.section("[environment]", &[variables, required].concat());
     optional_keys(&mut draft, facts);
+    draft.section("[service]", &[MEMORY_MAX.to_owned()]);
     migration(&mut draft, facts);
     let restart = serving.add(&mut draft, facts);
     draft.section("[upgrade]", &Vec::from_iter(BAKES.into_iter().chain(restart).map(str::to_owned)));
@@ -178,7 +181,7 @@ mod tests {
             phoenix("bandit ecto_sql", &[("lib/release.ex", "defmodule Shop.Release do\n def migrate do")]);
         insta::assert_snapshot!([draft.spec, draft.lacks.join("\n"), draft.notes.join("\n")].join("\n"));
         let stock = phoenix("ecto_sql", &[]).spec;
-        assert!(stock.lines().count() <= 34 && stock.contains("fetch_env!(:shop, :ecto_repos)"), "{stock}");
+        assert!(stock.lines().count() <= 39 && stock.contains("fetch_env!(:shop, :ecto_repos)"), "{stock}");
     }
 
     #[test]
@@ -191,6 +194,7 @@ mod tests {
             let spec = parse(&phoenix(uses, &[more]).spec).unwrap();
             assert!(spec.is_behind_proxy());
             assert_eq!(spec.upgrade.overlap.is_some(), overlaps, "{uses}");
+            assert_eq!(spec.has_failover(), overlaps, "{uses}");
         }
     }
 

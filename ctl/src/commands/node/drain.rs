@@ -79,7 +79,7 @@ async fn apps_that_need(node: &str, session: &Session) -> anyhow::Result<Vec<(St
 }
 
 /// Waits until other nodes have taken over the node's raft role and its apps have stopped.
-async fn wait_until_drained(mut node: v1::Node, session: &Session) -> anyhow::Result<v1::Node> {
+pub(super) async fn wait_until_drained(mut node: v1::Node, session: &Session) -> anyhow::Result<v1::Node> {
     let (since, mut reported) = (human::now(), Vec::new());
     while let Some(drain) = node.drain.as_ref().filter(|drain| !drain.waits_for.is_empty()) {
         let waits = drain.waits_for.join(", ");

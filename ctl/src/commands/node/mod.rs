@@ -2,6 +2,7 @@
 
 mod drain;
 mod label;
+mod reboot;
 pub(super) mod remove;
 
 use crate::connection::{Session, answer, present};
@@ -48,7 +49,8 @@ pub(crate) enum Command {
     ///
     /// Other nodes take over its leadership and vote, its apps stop, and rollouts skip it. The node stays drained
     /// across reboots until you run `relupctl node undrain`. The command returns once the host is safe to shut down.
-    /// Take the host out of DNS first, unless a load balancer checks its health.
+    /// With `proxy.failover`, its proxy forwards requests to other hosts. Otherwise take the host out of DNS first, unless
+    /// a load balancer checks its health.
     #[command(after_long_help = "Example:\n  relupctl node drain web-2 --for 2h")]
     Drain(drain::DrainArgs),
     /// Return a drained node to service
@@ -62,6 +64,12 @@ pub(crate) enum Command {
         #[arg(long)]
         wait: bool,
     },
+    /// Reboot hosts one at a time
+    ///
+    /// Drains each node, reboots it over ssh, and waits until it serves again. It needs root or sudo on the ssh hosts of
+    /// the context, or on those given with --ssh. It stops at the first failure; run it again to continue.
+    #[command(after_long_help = "Example:\n  relupctl node reboot --all")]
+    Reboot(reboot::RebootArgs),
     /// Repair the apps on a node
     ///
     /// Use this when a rollout has left a node on trial or needs an operator, or to clean up after an interrupted step.
@@ -100,6 +108,7 @@ pub(crate) async fn run(command: Command, session: &Session) -> anyhow::Result<E
         }
         Command::Label(args) => label::label(args, session).await?,
         Command::Drain(args) => return drain::drain(args, session).await,
+        Command::Reboot(args) => Box::pin(reboot::run(args, session.clone())).await?,
         Command::Remove(args) => remove::remove(args, session).await?,
         Command::Undrain { node, wait } => return drain::undrain(node, wait, session).await,
         Command::Repair { node, app } => {

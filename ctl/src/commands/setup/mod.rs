@@ -13,7 +13,7 @@ pub(super) mod ports;
 pub(super) mod posix;
 mod probe;
 pub(super) mod proxy;
-mod shell;
+pub(super) mod shell;
 mod survey;
 mod text;
 

@@ -3,7 +3,7 @@
 use super::posix;
 use crate::commands::hidden::hidden_line;
 use crate::connection::DEFAULT_SOCKET;
-use crate::error::Context as _;
+use crate::error::{Context as _, describe};
 use crate::ssh::{self, Host, Prompts};
 use relupd_core::{Message, bail, ensure, message};
 use std::fs::Permissions;
@@ -34,8 +34,8 @@ enum Privilege {
     Password(String),
 }
 
-pub(super) struct Shell {
-    pub(super) host: Host,
+pub(crate) struct Shell {
+    pub(crate) host: Host,
     /// The host's address that ssh connected to.
     pub(super) arrival: Option<IpAddr>,
     privilege: Privilege,
@@ -44,7 +44,7 @@ pub(super) struct Shell {
 }
 
 impl Shell {
-    pub(super) fn new(host: Host) -> anyhow::Result<Self> {
+    pub(crate) fn new(host: Host) -> anyhow::Result<Self> {
         // A socket's path must be short, which $TMPDIR on macOS is not.
         let mut directory = tempfile::Builder::new();
         let directory = directory.prefix("relupctl-").permissions(Permissions::from_mode(0o700));
@@ -53,7 +53,7 @@ impl Shell {
     }
 
     /// Returns whether sudo still needs a password.
-    pub(super) async fn log_in(&mut self, prompts: Prompts) -> anyhow::Result<bool> {
+    pub(crate) async fn log_in(&mut self, prompts: Prompts) -> anyhow::Result<bool> {
         let output = finish(self.spawn(prompts, LOGIN, &[])?, &[]).await.with_context(|| {
             message!("cannot log in"; hint: "check that the host is up, and that `ssh {}` works", self.host)
         })?;
@@ -69,8 +69,29 @@ impl Shell {
         }
     }
 
+    /// Asks the user for whatever a login without prompts has lacked.
+    pub(crate) async fn finish_login(&mut self, first_try: anyhow::Result<bool>) -> anyhow::Result<()> {
+        let needs_password = match first_try {
+            Err(error) if ssh::can_ask(&describe(&error).text) => self.log_in(Prompts::Allowed).await?,
+            other => other?,
+        };
+        if needs_password { self.ask_for_password().await } else { Ok(()) }
+    }
+
+    /// Runs a script without input. If the shared connection has ended, ssh may ask the user again.
+    pub(crate) async fn run_or_ask(&mut self, script: &str, arguments: &[&str]) -> anyhow::Result<String> {
+        match self.run(script, arguments, &[]).await {
+            Err(error) if ssh::can_ask(&describe(&error).text) => {
+                self.privilege = Privilege::Own;
+                self.finish_login(Err(error)).await?;
+                self.run(script, arguments, &[]).await
+            }
+            other => other,
+        }
+    }
+
     /// Asks for this host's own password: one host must not learn another's.
-    pub(super) async fn ask_for_password(&mut self) -> anyhow::Result<()> {
+    async fn ask_for_password(&mut self) -> anyhow::Result<()> {
         ensure!(
             io::stdin().is_terminal(),
             "cannot become root: sudo needs a password, but stdin is not a terminal";
@@ -89,12 +110,12 @@ impl Shell {
     }
 
     /// Returns the script's output. Other users of both machines can read `arguments`, so secrets go in `input`.
-    pub(super) async fn run(&self, script: &str, arguments: &[&str], input: &[u8]) -> anyhow::Result<String> {
+    pub(crate) async fn run(&self, script: &str, arguments: &[&str], input: &[u8]) -> anyhow::Result<String> {
         finish(self.start(script, arguments).await?, input).await
     }
 
     /// Runs the host's relupctl on the host's own daemon.
-    pub(super) async fn relupctl(&self, arguments: &[&str], input: &[u8]) -> anyhow::Result<String> {
+    pub(crate) async fn relupctl(&self, arguments: &[&str], input: &[u8]) -> anyhow::Result<String> {
         self.run(r#"exec relupctl "$@""#, &[&["--socket", DEFAULT_SOCKET], arguments].concat(), input).await
     }
 

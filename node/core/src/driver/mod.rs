@@ -232,6 +232,8 @@ pub enum RollbackStrategy {
     Unplace,
     /// Switch to the instance that still runs `from`, or start one in the other slot. Since format 11.
     Overlap,
+    /// After a failed restart: the new instance already runs what `from` would start, so it stays. Since format 14.
+    KeepInstance,
 }
 
 impl RollbackStrategy {
@@ -240,7 +242,7 @@ impl RollbackStrategy {
     #[must_use]
     pub const fn tries(self) -> usize {
         match self {
-            Self::RelupDown | Self::Overlap => 1,
+            Self::RelupDown | Self::Overlap | Self::KeepInstance => 1,
             Self::Restart | Self::Unplace => 3,
         }
     }
@@ -252,6 +254,7 @@ impl fmt::Display for RollbackStrategy {
             Self::RelupDown => "relup down",
             Self::Restart => "restart",
             Self::Unplace => "unplace",
+            Self::KeepInstance => "keeping the instance",
             Self::Overlap => "overlap",
         })
     }

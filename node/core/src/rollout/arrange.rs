@@ -1,4 +1,4 @@
-//! Adapts a plan to an incident: failing nodes go first, and skipped nodes last.
+//! Orders the steps of a plan: failing nodes go first, then those with traffic, and skipped nodes last.
 
 use super::plan::{Draft, mark_canary};
 use crate::format::Change;
@@ -21,7 +21,25 @@ pub struct Skips {
     pub dead: BTreeMap<NodeId, Duration>,
 }
 
+/// A node is idle if the busiest one has this many times its requests. Hosts behind a load balancer keep their order.
+const IDLE_RATIO: u64 = 4;
+
+/// Fewer requests than this are as likely to come from a scanner as from visitors.
+const MIN_REQUESTS: u64 = 10;
+
 impl Draft {
+    /// Gates cannot judge a canary without requests. `requests` has the recent ones of each node that could count them.
+    /// Call [`Self::arranged`] afterwards.
+    #[must_use]
+    pub fn with_idle_nodes_last(mut self, requests: &BTreeMap<NodeId, u64>) -> Self {
+        let most = self.steps.iter().filter_map(|step| requests.get(&step.node)).copied().max().unwrap_or(0);
+        if most >= MIN_REQUESTS {
+            self.steps
+                .sort_by_key(|step| requests.get(&step.node).is_none_or(|own| *own < most / IDLE_RATIO));
+        }
+        self
+    }
+
     /// # Errors
     ///
     /// If the cluster's format cannot skip a requested node, or only skipped nodes lack the committed revision.

@@ -2,6 +2,7 @@
 
 use super::distribution::Distribution;
 use super::listen::{Listen, ListenBy, Proxy};
+use super::memory::MemoryMax;
 use super::programs::Programs;
 use super::upgrade::UpgradePolicy;
 use crate::ids::{AppName, ReleaseName};
@@ -55,6 +56,12 @@ pub struct AppSpec {
     /// The Debian packages that its hosts need, sorted and without duplicates. Since format 13.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub packages: Vec<String>,
+    /// `health.restart_after`. Unlike the rest of that section, it takes effect without a rollout. Since format 14.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restart_after: Option<Duration>,
+    /// Since format 14.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory_max: Option<MemoryMax>,
 }
 
 /// Paths inside a release. `*` matches any part of a name.
@@ -93,6 +100,11 @@ impl AppSpec {
     #[must_use]
     pub fn is_behind_proxy(&self) -> bool {
         self.listen.as_ref().is_some_and(|listen| listen.by == ListenBy::Proxy)
+    }
+
+    #[must_use]
+    pub fn has_failover(&self) -> bool {
+        self.proxy.as_ref().is_some_and(|proxy| proxy.failover)
     }
 
     /// Warnings about settings that have no effect, with what to set instead.

@@ -57,6 +57,9 @@ const KEYS: &[Key] = &[
     ("`proxy.request_log`", Change::Sites.since(), |spec| {
         spec.proxy.as_ref().is_some_and(|proxy| proxy.request_log)
     }),
+    ("`proxy.failover`", Change::Failover.since(), AppSpec::has_failover),
+    ("`health.restart_after`", Change::Replacements.since(), |spec| spec.restart_after.is_some()),
+    ("`service.memory_max`", Change::Limits.since(), |spec| spec.memory_max.is_some()),
     ("`upgrade.already_unhealthy`", Format::OF_0_4, |spec| spec.upgrade.explicit.already_unhealthy),
     ("`upgrade.unreachable`", Format::OF_0_4, |spec| spec.upgrade.explicit.unreachable),
     ("`upgrade.old_code`", Format::OF_0_4, |spec| spec.upgrade.explicit.old_code),

@@ -69,6 +69,9 @@ pub struct Proxy {
     pub default_certificate: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub request_log: bool,
+    /// Whether a host without a healthy instance forwards requests to another host.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub failover: bool,
 }
 
 impl Proxy {

@@ -8,6 +8,7 @@ mod domains;
 mod formats;
 pub(crate) mod gates;
 mod listen;
+mod memory;
 mod overlap;
 mod parse;
 mod programs;
@@ -27,6 +28,7 @@ pub use listen::{
     Acme, LISTEN_VARIABLE, Listen, ListenBy, Listening, Overlap, Proxy, SOCKET_DESCRIPTOR, SOCKET_VARIABLE,
     is_wildcard,
 };
+pub use memory::{MemoryMax, SMALLEST_MEMORY_LIMIT};
 pub use parse::{SpecErrors, parse, trimmed};
 pub use programs::{AFTER_START, Hooks, IfUnknown, Programs, Task};
 pub use resolve::{Network, ResolveError, ResolvedSpec, resolve, resolve_for, root_on, secret_variables};

@@ -7,6 +7,7 @@ use super::check;
 use super::distribution::distribution;
 use super::gates::gates;
 use super::listen::{listen, names_port, overlap, with_port};
+use super::memory::MemoryMax;
 use super::overlap::check_together;
 use super::programs::programs;
 use super::proxy::proxy;
@@ -72,10 +73,10 @@ fn app(root: &mut Section<'_, '_>) -> Option<AppSpec> {
     let placement = trimmed(nodes.string_map("labels"));
     nodes.finish();
     let (driver, arguments) = driver(root);
-    let (service, stop_grace) = service(root, name.as_ref(), follows_setup);
+    let (service, stop_grace, memory_max) = service(root, name.as_ref(), follows_setup);
     let environment = environment(root);
     let direct = listen(root);
-    let health = health(root, direct.is_some() || root.has("proxy"));
+    let (health, restart_after) = health(root, direct.is_some() || root.has("proxy"));
     let (proxy, proxied) = proxy(root, name.as_ref(), &environment, &health).unzip();
     if direct.is_some() && proxy.is_some() {
         root.reject("listen", "serves clients directly, and `[proxy]` through the proxy; remove one of them");
@@ -105,6 +106,8 @@ fn app(root: &mut Section<'_, '_>) -> Option<AppSpec> {
         listen: proxied.or(direct).map(Box::new),
         proxy: proxy.map(Box::new),
         packages,
+        restart_after,
+        memory_max,
     };
     check_together(root, &spec);
     Some(spec)
@@ -191,7 +194,7 @@ fn service(
     root: &mut Section<'_, '_>,
     app: Option<&AppName>,
     follows_setup: bool,
-) -> (Option<ServiceKind>, Duration) {
+) -> (Option<ServiceKind>, Duration, Option<MemoryMax>) {
     let mut section = root.section("service");
     let systemd = section.choice("kind", &[("child", false), ("systemd", true)], follows_setup);
     if follows_setup && !systemd {
@@ -216,8 +219,9 @@ fn service(
             app.map(|app| ServiceKind::Systemd { unit: format!("relupd-app@{app}.service") })
         }
     };
+    let memory_max = section.parsed("memory_max");
     section.finish();
-    (service, grace)
+    (service, grace, memory_max)
 }
 
 fn environment(root: &mut Section<'_, '_>) -> BTreeMap<String, String> {
@@ -235,7 +239,8 @@ fn environment(root: &mut Section<'_, '_>) -> BTreeMap<String, String> {
     environment
 }
 
-fn health(root: &mut Section<'_, '_>, has_ports: bool) -> HealthPolicy {
+/// Also returns `restart_after`.
+fn health(root: &mut Section<'_, '_>, has_ports: bool) -> (HealthPolicy, Option<Duration>) {
     let mut section = root.section("health");
     let policy = HealthPolicy {
         interval: section.duration("interval", POSITIVE, 5 * SECOND),
@@ -244,8 +249,20 @@ fn health(root: &mut Section<'_, '_>, has_ports: bool) -> HealthPolicy {
         start_grace: section.duration("start_grace", NOT_NEGATIVE, 30 * SECOND),
         checks: checks(&mut section, has_ports),
     };
+    let is_set = section.has("restart_after");
+    let restart_after = section.duration("restart_after", POSITIVE, Duration::MAX);
+    let shortest = policy.interval.saturating_mul(policy.unhealthy_after).max(10 * SECOND);
+    if restart_after < shortest {
+        section.reject(
+            "restart_after",
+            format_args!(
+                "must be at least {}, so that the other hosts notice a failure that they share",
+                humantime::format_duration(shortest)
+            ),
+        );
+    }
     section.finish();
-    policy
+    (policy, is_set.then_some(restart_after))
 }
 
 fn checks(health: &mut Section<'_, '_>, has_ports: bool) -> Vec<HealthCheck> {

@@ -42,6 +42,7 @@ pub(super) fn proxy(
         services: domains::table(&mut section, "services", domains::service),
         default_certificate: section.boolean("default_certificate").unwrap_or_default(),
         request_log: section.boolean("request_log").unwrap_or_default(),
+        failover: section.boolean("failover").unwrap_or_default(),
     };
     domains::check(&section, &proxy);
     if proxy.https.is_some() && domains.is_empty() {

@@ -65,9 +65,10 @@ fn write(spec: &AppSpec, upgrade: Table) -> String {
         }
     }
     set(&mut service, "stop_grace", duration(spec.stop_grace));
+    set_some(&mut service, "memory_max", spec.memory_max.map(|limit| limit.to_string()));
     set(&mut root, "service", service);
     set(&mut root, "environment", texts(&spec.environment));
-    set(&mut root, "health", health(&spec.health));
+    set(&mut root, "health", health(&spec.health, spec.restart_after));
     set(&mut root, "upgrade", upgrade);
     if !spec.paths.writable.is_empty() {
         let writable = Value::from(spec.paths.writable.iter().cloned().collect::<Vec<_>>());
@@ -113,6 +114,7 @@ fn proxy(proxy: &Proxy, [a, b]: [u16; 2]) -> Table {
     }
     set_some(&mut table, "default_certificate", proxy.default_certificate.then_some(true));
     set_some(&mut table, "request_log", proxy.request_log.then_some(true));
+    set_some(&mut table, "failover", proxy.failover.then_some(true));
     table
 }
 
@@ -140,12 +142,13 @@ fn driver(root: &mut Table, spec: &AppSpec) {
     set(root, "driver", word);
 }
 
-fn health(policy: &HealthPolicy) -> Table {
+fn health(policy: &HealthPolicy, restart_after: Option<Duration>) -> Table {
     let mut table = Table::new();
     set(&mut table, "interval", duration(policy.interval));
     set(&mut table, "healthy_after", policy.healthy_after);
     set(&mut table, "unhealthy_after", policy.unhealthy_after);
     set(&mut table, "start_grace", duration(policy.start_grace));
+    set_some(&mut table, "restart_after", restart_after.map(duration));
     set_list(&mut table, "check", policy.checks.iter().map(check));
     table
 }

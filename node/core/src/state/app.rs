@@ -9,7 +9,7 @@ use super::node::NodeRecord;
 use super::release::RevisionId;
 use super::secret::Secrets;
 use super::task::TaskOrder;
-use crate::driver::{Method, Observation, Running};
+use crate::driver::{Condition, Method, Observation, Running};
 use crate::format::FactOrText;
 use crate::ids::{AppName, Generation, NodeId, ReleaseVersion, RolloutId, SettingsId};
 use crate::spec::{AppSpec, Proxy};
@@ -212,6 +212,16 @@ impl App {
             && (moves || before.labels.keys().chain(after.labels.keys()).any(changes_value))
     }
 
+    pub(super) fn instances_besides(&self, node: NodeId) -> impl Iterator<Item = &Instance> {
+        self.instances.iter().filter(move |(other, _)| **other != node).map(|(_, instance)| &**instance)
+    }
+
+    /// Whether the last report of any other node was that the app is healthy.
+    #[must_use]
+    pub fn is_healthy_besides(&self, node: NodeId) -> bool {
+        self.instances_besides(node).any(|other| other.healthy == Some(true))
+    }
+
     /// Whether the app is being removed from this node.
     #[must_use]
     pub fn ends_on(&self, node: NodeId) -> bool {
@@ -265,6 +275,9 @@ pub struct Instance {
     /// The app is being removed from this node, which does not match the spec. Since format 11.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leaves: bool,
+    /// When the node last got the turn to replace it for being unhealthy. Since format 14.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaced_at: Option<Timestamp>,
 }
 
 /// An order to one node.
@@ -306,6 +319,14 @@ impl Instance {
             Order::Revert | Order::Commit => true,
             Order::Prepare | Order::Upgrade | Order::Drain => false,
         })
+    }
+
+    /// Whether it may run a revision that a rollout has not accepted yet, or has rejected.
+    #[must_use]
+    pub fn may_be_on_trial(&self) -> bool {
+        let is_ordered =
+            self.assignment.as_ref().is_some_and(|assignment| assignment.order != Order::Prepare);
+        is_ordered || self.observed.as_ref().is_some_and(|seen| seen.condition == Condition::Trial)
     }
 
     /// How the app is known to be failing on this node. One that is not installed, or runs without relupd, is not.

@@ -315,6 +315,16 @@ pub enum Command {
         app: AppName,
         crash: RepeatedCrash,
     },
+    /// This and the next are since format 14.
+    SetProxyAuthority {
+        node: NodeId,
+        certificate: Vec<u8>,
+    },
+    /// Asks for the turn to replace an unhealthy instance. If it is granted, the instance's `replaced_at` changes.
+    ClaimReplacement {
+        node: NodeId,
+        app: AppName,
+    },
     SetConsoleRight {
         name: String,
         console: bool,
@@ -380,6 +390,7 @@ impl Admission {
             membership: Membership::Present,
             drain: None,
             label_changes: LabelChanges::new(),
+            proxy_authority: None,
         }
     }
 }

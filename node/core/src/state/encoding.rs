@@ -8,8 +8,10 @@ use super::command::{Command, Decision, Entry, Report};
 use super::delivery::Topic;
 use super::failure::Failure;
 use super::finding::Finding;
+use super::incident::Incident;
 use super::rejection::Rejection;
 use super::rollout::LeftOut;
+use crate::driver::RollbackStrategy;
 use crate::format::{Change, DecodeError, FactOrText, Format};
 use crate::ids::{CommandId, Digest};
 use serde::Serialize;
@@ -57,6 +59,16 @@ impl Command {
                 finding.since()
             }
             Self::SetMaintenance { .. } | Self::ChangeHttps { .. } => Change::Proxy.since(),
+            Self::SetProxyAuthority { .. } => Change::Failover.since(),
+            Self::ClaimReplacement { .. }
+            | Self::ReportIncident {
+                incident: Incident::Replaced { .. } | Incident::NotReplaced { .. },
+                ..
+            } => Change::Replacements.since(),
+            Self::Report {
+                report: Report::Reverted { by: Some(RollbackStrategy::KeepInstance), .. },
+                ..
+            } => Change::SharedFailures.since(),
             Self::SetNodeLabels { .. } => Change::Labels.since(),
             Self::ReportLateCrash { .. } => Change::LateCrashes.since(),
             Self::RecordSession { session, .. } if session.is_run => Change::OneOffCommands.since(),

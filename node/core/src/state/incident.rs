@@ -25,6 +25,10 @@ pub enum Incident {
     Unhealthy { why: String },
     /// The VM wrote a crash dump.
     Dumped { name: String, slogan: String },
+    /// The node replaces its instance after `health.restart_after`. This and the next are since format 14.
+    Replaced { why: String },
+    /// This many replacements did not help, so the node makes no more.
+    NotReplaced { attempts: u32 },
 }
 
 /// An app was stopped although its `before_stop` hook failed for this reason. The cluster stores that as the text of
@@ -41,7 +45,7 @@ impl<'a> BeforeStopFailure<'a> {
     pub fn parse(incident: &'a Incident) -> Option<Self> {
         match incident {
             Incident::Unhealthy { why } => why.strip_prefix(Self::PREFIX).map(Self),
-            Incident::Dumped { .. } => None,
+            Incident::Dumped { .. } | Incident::Replaced { .. } | Incident::NotReplaced { .. } => None,
         }
     }
 
@@ -70,7 +74,7 @@ impl<'a> ForcedStop<'a> {
     pub fn parse(incident: &'a Incident) -> Option<Self> {
         match incident {
             Incident::Unhealthy { why } => why.strip_prefix(Self::PREFIX).map(Self),
-            Incident::Dumped { .. } => None,
+            Incident::Dumped { .. } | Incident::Replaced { .. } | Incident::NotReplaced { .. } => None,
         }
     }
 

@@ -41,6 +41,9 @@ pub struct NodeRecord {
     /// The latest change that an operator made to each label. Since format 13.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub label_changes: LabelChanges,
+    /// The CA (DER) that signs the certificates of its proxy, and nothing else. Since format 14.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxy_authority: Option<Vec<u8>>,
 }
 
 /// The new value of each label. `None` removes the label.

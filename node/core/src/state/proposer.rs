@@ -73,6 +73,8 @@ impl Command {
             | Self::ReportOrphan { node, .. }
             | Self::ReportIncident { node, .. }
             | Self::ReportLateCrash { node, .. }
+            | Self::SetProxyAuthority { node, .. }
+            | Self::ClaimReplacement { node, .. }
             | Self::ReportGone { node, .. } => Source::Node(*node),
             Self::ReportTask(report) => Source::Node(report.node),
             Self::AdmitNode { .. }

@@ -4,6 +4,7 @@
 use super::alert::Alert;
 pub use super::delivery::{Delivery, DeliveryFailure, Topic, WebhookSettings};
 use super::event::{Ending, Event, EventDetail};
+use super::incident::Incident;
 use crate::format::FactOrText;
 use crate::ids::NodeId;
 use serde::{Deserialize, Serialize};
@@ -48,7 +49,8 @@ impl Topic {
             EventDetail::Ended { outcome: Ending::Held | Ending::NeedsOperator } => {
                 Self::RolloutNeedsOperator
             }
-            EventDetail::Alert(Alert::InstanceDown { .. }) => Self::InstanceDown,
+            EventDetail::Alert(Alert::InstanceDown { .. })
+            | EventDetail::Incident(Incident::NotReplaced { .. }) => Self::InstanceDown,
             EventDetail::Alert(Alert::CrashLoop { .. }) => Self::CrashLoop,
             EventDetail::Alert(Alert::HostLost { .. }) => Self::HostLost,
             EventDetail::Alert(Alert::DiskLow { .. }) => Self::DiskLow,

@@ -37,6 +37,15 @@ fn happened(event: &Event, what: &EventDetail, names: &dyn Names) -> String {
         EventDetail::Incident(Incident::Dumped { name, slogan }) => {
             format!("app {app} wrote crash dump {name}: {}", escaped(slogan))
         }
+        EventDetail::Incident(Incident::Replaced { why }) => {
+            format!("replacing an instance of app {app}: {}", escaped(why))
+        }
+        EventDetail::Incident(Incident::NotReplaced { attempts }) => {
+            let node = event.node.map(|node| names.of(node)).unwrap_or_default();
+            format!(
+                "app {app} still fails on {node} after {attempts} replacements, so relupd has stopped replacing it"
+            )
+        }
         EventDetail::Session(VmSession { is_console, is_run, lasted }) => {
             let what = match (is_console, is_run) {
                 (true, _) => "console",

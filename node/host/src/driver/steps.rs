@@ -179,6 +179,12 @@ impl Steps {
             self.installer.restore(transition, strategy).await?;
             return self.write_trial(None).await;
         };
+        if strategy == RollbackStrategy::KeepInstance {
+            let mut pointers = self.pointers().await?.with_permanent(from);
+            pointers.started_as.insert(from.settings, self.started_with().await?);
+            self.settings.write_pointers(&pointers).await?;
+            return self.write_trial(None).await;
+        }
         if strategy == RollbackStrategy::RelupDown {
             if transition.changes_version() {
                 self.installer.restore(transition, strategy).await?;

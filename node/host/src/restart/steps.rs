@@ -171,7 +171,7 @@ impl Installer for RestartDriver {
                 self.restart_as("roll back by restart", from, Direction::Back).await
             }
             (RollbackStrategy::Unplace, None) => self.unplace(&transition.to.version).await,
-            (RollbackStrategy::RelupDown | RollbackStrategy::Overlap, _)
+            (RollbackStrategy::RelupDown | RollbackStrategy::Overlap | RollbackStrategy::KeepInstance, _)
             | (RollbackStrategy::Restart, None)
             | (RollbackStrategy::Unplace, Some(_)) => Err(DriverError::refused(
                 "roll back",

@@ -177,6 +177,11 @@ pub trait Service: Send + Sync {
         Err(ServiceError::Manager { instance: instance.to_owned(), reason })
     }
 
+    /// Runs the privileged unit that applies the requested [`Limits`](crate::limits::request::Limits).
+    async fn apply_limits(&self) -> Result<(), ServiceError> {
+        Ok(())
+    }
+
     /// Masks all of the app's variables known to this host in `text`. `None` if that is currently impossible.
     async fn mask(&self, app: &str, text: &str) -> Option<String> {
         Some(Redactor::of(app).mask(text))

@@ -21,6 +21,9 @@ pub trait AppProxy: Debug + Send + Sync {
     /// The requests that this slot has not answered yet. Websockets and event streams do not count.
     async fn open_requests(&self, slot: Slot) -> Result<u64>;
 
+    /// Whether peers may be forwarding to this host, although it will not start another instance.
+    fn is_leaving_peers(&self) -> bool;
+
     /// The spec's `upgrade.hold_drain`.
     fn hold_drain(&self) -> Duration;
 }

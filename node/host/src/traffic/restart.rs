@@ -29,7 +29,7 @@ use relupd_core::instance::Contact;
 use relupd_core::route::{Action, Instances, Route, Stopping};
 use relupd_core::slots::{OldInstance, Role, Slot};
 use relupd_core::spec::ListenBy;
-use relupd_core::{chain, message};
+use relupd_core::{chain, failover, message};
 use relupd_sys::fail_point;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -133,6 +133,11 @@ impl Traffic {
 
     /// If the instance is serving, new requests are held and it finishes the open ones.
     async fn close(&self, slot: Slot) -> Closed<'_> {
+        if self.slots.is_connected(slot) && self.proxy.as_ref().is_some_and(|proxy| proxy.is_leaving_peers())
+        {
+            let _logged = self.follow_or_warn().await;
+            sleep(failover::NOTICE).await;
+        }
         let closed = Closed(self);
         let is_holding = match self.announce(slot, false).await {
             Ok(None) => return closed,

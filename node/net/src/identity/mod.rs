@@ -11,6 +11,7 @@ mod directory;
 mod key;
 mod node;
 pub mod pem;
+mod proxy_authority;
 mod revocations;
 mod token;
 
@@ -26,6 +27,7 @@ pub use certificate::{
 pub use directory::{DirectoryError, IdentityDirectory, Stored};
 pub use key::{CaKey, KeyError, Keyring, PrivateKey, SealError, SealingPublic, SealingSecret, random};
 pub use node::{Candidate, InvalidMembership, NextKeys, NodeIdentity};
+pub use proxy_authority::ProxyAuthority;
 pub use relupd_core::state::node::{InvalidRole, Role, TokenRecord};
 pub use revocations::{Pins, Revocations};
 pub use token::{JoinToken, PresentedToken, TokenError, TokenSecret, TokenTextError, check_token};

@@ -3,7 +3,7 @@
 use relupd_core::ids::{AppName, NodeId, ReleaseVersion};
 use relupd_sys::clock::Monotonic;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::SocketAddr;
 
@@ -12,6 +12,8 @@ const GLIBC: &str = "glibc";
 const APP_PREFIX: &str = "app.";
 const DISK: &str = "disk";
 const LOW_SPACE: &str = "disk.low";
+const MEMORY: &str = "memory";
+const NEEDS_REBOOT: &str = "reboot";
 const FULLEST_DISK: &str = "disk.fullest";
 
 /// The facts that a node publishes about itself.
@@ -26,6 +28,9 @@ pub struct NodeFacts {
     /// `None` if the node did not report it.
     pub fullest_disk: Option<DiskSpace>,
     pub glibc: Option<String>,
+    /// In bytes.
+    pub memory: Option<u64>,
+    pub needs_reboot: bool,
 }
 
 /// Sizes are in bytes.
@@ -54,6 +59,25 @@ pub struct AppGossip {
     /// Daemons before 0.5.0 neither send nor read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<StateGossip>,
+    #[serde(default, skip_serializing_if = "Forwarding::is_empty")]
+    pub forwarding: Forwarding,
+    /// Why `service.memory_max` is not in effect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limit_problem: Option<String>,
+}
+
+/// How a host's proxy uses its peers for one app.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Forwarding {
+    /// The peers that get its requests now.
+    pub to: BTreeSet<NodeId>,
+    pub unreachable: BTreeSet<NodeId>,
+}
+
+impl Forwarding {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// An `InstanceState`. Its name is text, so that a newer daemon can send one that this one does not know.
@@ -96,7 +120,17 @@ impl NodeFacts {
             (FULLEST_DISK.to_owned(), serde_json::to_string(disk).expect("plain values are always JSON"))
         });
         let glibc = self.glibc.iter().map(|version| (GLIBC.to_owned(), version.clone()));
-        version.chain(apps).chain(disk).chain(low_space).chain(fullest).chain(glibc).collect()
+        let memory = self.memory.map(|bytes| (MEMORY.to_owned(), bytes.to_string()));
+        let reboot = self.needs_reboot.then(|| (NEEDS_REBOOT.to_owned(), String::new()));
+        version
+            .chain(apps)
+            .chain(disk)
+            .chain(low_space)
+            .chain(fullest)
+            .chain(glibc)
+            .chain(memory)
+            .chain(reboot)
+            .collect()
     }
 
     pub(super) fn from_key_values<'a>(key_values: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
@@ -108,6 +142,10 @@ impl NodeFacts {
                 facts.disk = Some(value.to_owned());
             } else if key == LOW_SPACE {
                 facts.is_low_on_space = true;
+            } else if key == MEMORY {
+                facts.memory = value.parse().ok();
+            } else if key == NEEDS_REBOOT {
+                facts.needs_reboot = true;
             } else if key == GLIBC {
                 facts.glibc = Some(value.to_owned());
             } else if key == FULLEST_DISK {
@@ -144,6 +182,9 @@ pub struct GossipPeer {
     pub is_low_on_space: bool,
     pub fullest_disk: Option<DiskSpace>,
     pub glibc: Option<String>,
+    /// In bytes.
+    pub memory: Option<u64>,
+    pub needs_reboot: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -213,8 +254,16 @@ impl GossipView {
 
 impl GossipPeer {
     fn alive(announced: &Announcement) -> Self {
-        let NodeFacts { daemon_version, apps, disk, is_low_on_space, fullest_disk, glibc } =
-            announced.facts.clone();
+        let NodeFacts {
+            daemon_version,
+            apps,
+            disk,
+            is_low_on_space,
+            fullest_disk,
+            glibc,
+            memory,
+            needs_reboot,
+        } = announced.facts.clone();
         Self {
             address: announced.address,
             liveness: PeerLiveness::Alive,
@@ -224,6 +273,8 @@ impl GossipPeer {
             is_low_on_space,
             fullest_disk,
             glibc,
+            memory,
+            needs_reboot,
         }
     }
 
@@ -237,6 +288,8 @@ impl GossipPeer {
             disk,
             is_low_on_space: false,
             fullest_disk: None,
+            memory: None,
+            needs_reboot: false,
             glibc: None,
         }
     }
@@ -264,6 +317,8 @@ mod tests {
             ..AppGossip::default()
         };
         NodeFacts {
+            memory: Some(1),
+            needs_reboot: true,
             daemon_version: Some("0.1.0".to_owned()),
             apps: BTreeMap::from([("shop".parse().unwrap(), app)]),
             disk: Some("/opt has 9 MiB of 9000 MiB left".to_owned()),

@@ -48,6 +48,7 @@ impl Restorer {
             }
             (RollbackStrategy::Unplace, None) => self.unplace(&transition.to.version).await,
             (RollbackStrategy::RelupDown | RollbackStrategy::Restart | RollbackStrategy::Overlap, None)
+            | (RollbackStrategy::KeepInstance, _)
             | (RollbackStrategy::Unplace, Some(_)) => {
                 let (new, old) = (&transition.to.version, or_nothing(transition.old_version()));
                 let reason = format!("strategy `{strategy}` cannot roll back from {new} to {old}");

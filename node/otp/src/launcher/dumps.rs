@@ -9,12 +9,13 @@ use relupd_host::launcher::environment::redactor_of_host;
 use relupd_host::launcher::error::{LaunchError, io_error};
 use relupd_host::launcher::exec::{print, set_default};
 use relupd_host::launcher::task::PRIVATE;
+use relupd_sys::clock::wall;
 use relupd_sys::durable;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -109,6 +110,16 @@ fn describe(path: &Path) -> Option<CrashDump> {
         path.file_name()?.to_str()?.strip_suffix(".dump")?.to_owned()
     };
     Some(CrashDump { name, size: found.len(), slogan })
+}
+
+/// Whether this file is a dump that has grown lately. Its content tells, because an app can give it any name.
+pub(super) fn is_being_written(path: &Path) -> bool {
+    const START: &[u8] = b"=erl_crash_dump";
+    const STUCK_AFTER_SECONDS: i64 = 120;
+    let is_recent =
+        |found: fs::Metadata| found.is_file() && wall().as_second() - found.mtime() < STUCK_AFTER_SECONDS;
+    path.metadata().is_ok_and(is_recent)
+        && read(path, 0, START.len() as u64).is_ok_and(|start| start == START)
 }
 
 fn read(path: &Path, from: u64, length: u64) -> io::Result<Vec<u8>> {

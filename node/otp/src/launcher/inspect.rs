@@ -1,5 +1,6 @@
 //! `relupd inspect`: reads facts about a VM from `/proc`. Runs as the app's user, because other users lack access.
 
+use super::dumps::is_being_written;
 use crate::audit::data_files::{self, DataFile};
 use crate::audit::sockets::{EPMD_PORT, ListeningSocket};
 use data_files::data_files;
@@ -29,6 +30,9 @@ pub struct ProcessFacts {
     /// Whether it was started with a node name.
     pub is_named: bool,
     pub shows_cookie: bool,
+    /// Whether it is writing a crash dump.
+    #[serde(default)]
+    pub is_dumping: bool,
     /// Crash dumps that every user on the host can read.
     pub public_dumps: BTreeSet<PathBuf>,
     pub public_configuration: BTreeSet<PathBuf>,
@@ -109,6 +113,7 @@ fn read_facts(InspectArgs { app, root, pid }: &InspectArgs) -> io::Result<Proces
         epmd,
         is_named: values("-name").chain(values("-sname")).next().is_some(),
         shows_cookie: values("-setcookie").next().is_some(),
+        is_dumping: entries(&proc.join("fd")).iter().any(|file| is_being_written(file)),
         public_dumps: dumps.filter_map(public).collect(),
         public_configuration: configuration.filter_map(public).collect(),
         holdings: Holdings::of(*pid)?,

@@ -9,7 +9,7 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 
 /// Compiled from the `.erl` files in the same directory.
-const MODULES: [(&str, &[u8]); 24] = [
+const MODULES: [(&str, &[u8]); 25] = [
     ("relupd_clients", include_bytes!("../vm/relupd_clients.beam")),
     ("relupd_console", include_bytes!("../vm/relupd_console.beam")),
     ("relupd_shells", include_bytes!("../vm/relupd_shells.beam")),
@@ -24,6 +24,7 @@ const MODULES: [(&str, &[u8]); 24] = [
     ("relupd_boot", include_bytes!("../vm/relupd_boot.beam")),
     ("relupd_stack", include_bytes!("../vm/relupd_stack.beam")),
     ("relupd_tables", include_bytes!("../vm/relupd_tables.beam")),
+    ("relupd_largest", include_bytes!("../vm/relupd_largest.beam")),
     ("relupd_reload", include_bytes!("../vm/relupd_reload.beam")),
     ("relupd_inspect", include_bytes!("../vm/relupd_inspect.beam")),
     ("relupd_convert", include_bytes!("../vm/relupd_convert.beam")),

@@ -14,9 +14,12 @@ use crate::vm::VmClient;
 use relupd_core::chain;
 use relupd_core::checks::CheckName;
 use relupd_core::driver::{CheckResult, CheckStatus, PlannedCheck};
+use relupd_core::ids::AppName;
 use relupd_core::slots::Slot;
 use relupd_core::spec::ListenBy;
 use relupd_host::driver::checks::{check, failed, warning};
+use relupd_host::limits::memory;
+use relupd_host::limits::request::Limits;
 use relupd_host::service::{Service, ServiceState};
 use relupd_host::traffic::SlotRecord;
 use socket2::{Domain, Socket, Type};
@@ -46,7 +49,7 @@ impl OverlapChecks {
             Err(error @ (LinkError::TimedOut(_) | LinkError::Absent)) => {
                 let reason = format!("cannot tell which ports the VM listens on: {error}");
                 let second = PlannedCheck::new(CheckName::SECOND_INSTANCE, CheckStatus::Unknown { reason });
-                return Ok(vec![check_memory(pid), second]);
+                return Ok(vec![check_memory(&self.settings.app, pid), second]);
             }
             answer => answer.map_err(|error| from_link("preflight", error))?,
         };
@@ -72,7 +75,7 @@ impl OverlapChecks {
             };
         }
         let second = check(CheckName::SECOND_INSTANCE, lacking.unwrap_or(CheckResult::Passed));
-        Ok(vec![check_memory(pid), second.into()])
+        Ok(vec![check_memory(&self.settings.app, pid), second.into()])
     }
 
     /// With TLS, the second instance uses the second port of the app's Erlang cluster.
@@ -85,10 +88,10 @@ impl OverlapChecks {
     }
 }
 
-fn check_memory(pid: u32) -> PlannedCheck {
-    let used = kilobytes(&format!("/proc/{pid}/status"), "VmRSS:");
-    let status = match used.zip(kilobytes("/proc/meminfo", "MemAvailable:")) {
-        Some((used, free)) => headroom(used, free),
+fn check_memory(app: &AppName, pid: u32) -> PlannedCheck {
+    let limit = Limits::read(app).and_then(|limits| limits.memory_here());
+    let status = match memory::used_by(pid).zip(memory::available()) {
+        Some((used, free)) => headroom(used, free, limit),
         None => CheckStatus::Unknown { reason: "cannot read memory usage from /proc".to_owned() },
     };
     PlannedCheck::new(CheckName::MEMORY, status)
@@ -147,27 +150,26 @@ fn lacks_name(arguments: &[&str], port: u16) -> Option<CheckResult> {
     })
 }
 
-/// Sizes are in kB. Assumes that the new VM grows as large as the old one, and slightly larger while it boots.
-fn headroom(used: u64, free: u64) -> CheckStatus {
+/// Assumes that the new VM grows as large as the old one, and slightly larger while it boots. `limit` is for both.
+fn headroom(used: u64, free: u64, limit: Option<u64>) -> CheckStatus {
     let needed = used + used / 15;
-    let note = format!("needs {} on top of the {} in use; {} free", size(needed), size(used), size(free));
-    if needed <= free {
+    let (left, kind, remedy) = match limit.map(|limit| limit.saturating_sub(used)) {
+        Some(left) if left < free => (left, "left of `service.memory_max`", "raise the limit"),
+        Some(_) | None => (free, "free", "free some memory"),
+    };
+    let note = format!(
+        "needs {} on top of the {} in use; {} {kind}",
+        memory::text(needed),
+        memory::text(used),
+        memory::text(left)
+    );
+    if needed <= left {
         return CheckStatus::Passes { note };
     }
-    let remedy = "free some memory, or set `restart = \"stop\"`; if a new VM needs less, set `memory = \"warn\"` in [upgrade.checks]";
-    CheckStatus::Known(failed(format!("a second instance {note}"), remedy))
-}
-
-fn size(kilobytes: u64) -> String {
-    match kilobytes * 1024 / 1_000_000 {
-        megabytes @ ..1000 => format!("{megabytes} MB"),
-        megabytes => format!("{}.{} GB", megabytes / 1000, megabytes % 1000 / 100),
-    }
-}
-
-fn kilobytes(file: &str, key: &str) -> Option<u64> {
-    let text = String::from_utf8_lossy(&fs::read(file).ok()?).into_owned();
-    text.lines().find_map(|line| line.strip_prefix(key)?.trim().strip_suffix(" kB")?.parse().ok())
+    let remedy = format!(
+        "{remedy}, or set `restart = \"stop\"`; if a new VM needs less, set `memory = \"warn\"` in [upgrade.checks]"
+    );
+    CheckStatus::Known(failed(format!("a second instance {note}"), &remedy))
 }
 
 #[cfg(test)]
@@ -198,8 +200,13 @@ mod tests {
     #[test]
     fn a_second_instance_needs_slightly_more_memory_than_the_first() {
         let note = "needs 309 MB on top of the 290 MB in use; 1.9 GB free".to_owned();
-        assert_eq!(headroom(283_300, 1_900_000), CheckStatus::Passes { note });
-        assert!(matches!(headroom(283_300, 290_000), CheckStatus::Known(CheckResult::Failed { .. })));
+        assert_eq!(headroom(290_099_200, 1_945_600_000, None), CheckStatus::Passes { note });
+        for (free, limit) in [(296_960_000, None), (1_945_600_000, Some(590_000_000))] {
+            assert!(matches!(
+                headroom(290_099_200, free, limit),
+                CheckStatus::Known(CheckResult::Failed { .. })
+            ));
+        }
     }
 
     #[test]

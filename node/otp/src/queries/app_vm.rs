@@ -15,6 +15,7 @@ use relupd_core::gates::Sample;
 use relupd_core::ids::AppName;
 use relupd_core::slots::Slot;
 use relupd_core::{Message, chain, message};
+use relupd_host::limits::memory;
 use relupd_host::service::job::Job;
 use relupd_host::service::{Service, ServiceState, process};
 use relupd_host::traffic::Traffic;
@@ -27,6 +28,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The host of a failing VM is often overloaded.
+const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A handle that does not keep the app's driver open.
 #[derive(Clone)]
@@ -144,6 +148,28 @@ impl AppVm {
         };
         let output = self.service.job(job, limit).await.map_err(|error| failed(Message::of(&error)))?;
         serde_json::from_str(&output).map_err(|error| failed(error.to_string().into()))
+    }
+
+    /// False if that cannot be found out.
+    pub async fn is_writing_crash_dump(&self) -> bool {
+        let Ok(Some(pid)) = self.pid().await else { return false };
+        self.inspect(pid, DIAGNOSIS_TIMEOUT).await.is_ok_and(|facts| facts.is_dumping)
+    }
+
+    /// What the kernel says about the VM, which need not respond.
+    pub async fn process_summary(&self) -> Option<String> {
+        let pid = self.pid().await.ok()??;
+        let status = tokio::fs::read_to_string(format!("/proc/{pid}/status")).await.ok()?;
+        let state = status.lines().find_map(|line| line.strip_prefix("State:"))?.trim();
+        Some(format!("process {pid} is in state {state} and uses {}", memory::text(memory::used_by(pid)?)))
+    }
+
+    /// Describes the Erlang processes with the most memory and the longest mailboxes.
+    pub async fn largest_processes(&self) -> Result<String> {
+        self.ask(Term::atom("largest"), DIAGNOSIS_TIMEOUT, |answer| {
+            Some(self.link.redactor.mask(&String::from_utf8_lossy(answer.as_bytes()?)))
+        })
+        .await
     }
 
     /// The facts that an audit evaluates. `None` if the VM is not running.

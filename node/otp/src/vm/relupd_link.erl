@@ -363,6 +363,8 @@ query(connections) ->
     relupd_cluster:connections();
 query({clients, Function, Argument}) ->
     relupd_clients:Function(Argument);
+query(largest) ->
+    relupd_largest:describe();
 query(exposure) ->
     relupd_exposure:facts();
 query({console, open, {Language, Work}}) ->

@@ -176,6 +176,7 @@ names! {
         Effect::RollBack { by: Authority::Orphan(_), strategy: RollbackStrategy::Unplace, .. } => "unplace as an orphan",
         Effect::RollBack { by: Authority::Order(_), strategy: RollbackStrategy::Overlap, .. } => "overlap back by order",
         Effect::RollBack { by: Authority::Orphan(_), strategy: RollbackStrategy::Overlap, .. } => "overlap back as an orphan",
+        Effect::RollBack { strategy: RollbackStrategy::KeepInstance, .. } => "keep a restarted instance",
         Effect::HandOver { by_order: true } => "hand over",
         Effect::HandOver { by_order: false } => "hand back",
         Effect::SwapSlots => "give a life up",
@@ -209,6 +210,7 @@ names! {
         RollbackStrategy::Restart => "restart",
         RollbackStrategy::Unplace => "unplace",
         RollbackStrategy::Overlap => "overlap",
+        RollbackStrategy::KeepInstance => "keep the instance",
     }
     CheckResult as "check" {
         CheckResult::Passed => "passed",
@@ -232,6 +234,8 @@ names! {
         Command::RemoveRelease { .. } => "remove release",
         Command::ReportIncident { .. } => "report mishap",
         Command::ReportLateCrash { .. } => "report late crash",
+        Command::SetProxyAuthority { .. } => "set proxy authority",
+        Command::ClaimReplacement { .. } => "claim replacement",
         Command::SealAuthorityKey { .. } => "seal authority key",
         Command::Fenced { .. } => "fenced",
         Command::Keys(_) => "change keys",

@@ -81,8 +81,15 @@ impl AppProxy {
         let Some(inputs) = &self.inputs else { return };
         let (health, listening, should_run, limit) =
             (&inputs.health, &inputs.listening, inputs.should_run, inputs.limit);
-        let facts =
-            Facts { instances, health, listening, should_run, limit, now: Monotonic::from_start(now) };
+        let facts = Facts {
+            instances,
+            health,
+            listening,
+            should_run,
+            admits_unhealthy: false,
+            limit,
+            now: Monotonic::from_start(now),
+        };
         let route = self.router.route(&facts);
         let (action, before) = (route.action, self.route.replace((route.action, route.slot)));
         self.lease = now + HOLD_LEASE;

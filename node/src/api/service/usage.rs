@@ -11,6 +11,7 @@ use relupd_core::state::ClusterState;
 use relupd_core::state::node::Role;
 use relupd_proto::api::v1;
 use relupd_proto::peer::v1::Nothing;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::timeout;
 use tonic::{Request, Response};
@@ -48,6 +49,25 @@ impl v1::usage_service_server::UsageService for UsageApi {
         let instances = stream::iter(queries).buffered(AT_ONCE).collect().await;
         Ok(Response::new(v1::GetUsageResponse { instances, disks }))
     }
+}
+
+/// The usage of an app on each node that reports one.
+pub(super) async fn of_app(
+    context: &ApiContext,
+    state: &ClusterState,
+    app: &AppName,
+) -> BTreeMap<NodeId, v1::Usage> {
+    let Ok(member) = context.member() else { return BTreeMap::new() };
+    let observed = context.observed();
+    let mut queries = Vec::new();
+    for (app, node) in running(state, Some(app)) {
+        let hosts = member.queries.clone();
+        if !observed.is_silent(node) {
+            queries.push(async move { Some((node, ask(&hosts, node, &app).await.ok()??)) });
+        }
+    }
+    let answers: Vec<_> = stream::iter(queries).buffer_unordered(AT_ONCE).collect().await;
+    answers.into_iter().flatten().collect()
 }
 
 /// The instances that are not known to be down.

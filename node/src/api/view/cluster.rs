@@ -131,6 +131,9 @@ fn notes(input: &StatusInput<'_>, state: &ClusterState) -> Vec<Message> {
             app.recent_crashes(input.observed.wall).map(|report| late_crash_note(state, app, report)),
         );
     }
+    notes.extend(super::failover::notes(state, input.observed));
+    notes.extend(super::limits::notes(state, input.observed));
+    notes.extend(reboots(input.observed, state));
     notes.extend(super::authority::notes(state));
     notes.extend(super::uninstalled::notes(state));
     notes.extend(drain_notes(state));
@@ -148,6 +151,15 @@ fn notes(input: &StatusInput<'_>, state: &ClusterState) -> Vec<Message> {
         ));
     }
     notes
+}
+
+fn reboots(observed: &Observed, state: &ClusterState) -> Option<Message> {
+    let waiting = observed.gossip.alive().filter(|(_, member)| member.needs_reboot);
+    let mut nodes = Vec::from_iter(waiting.map(|(node, _)| node_name(state, *node)));
+    nodes.sort();
+    (!nodes.is_empty()).then(|| {
+        message!("updates need a reboot of {}", nodes.join(", "); hint: "run `relupctl node reboot {}`", nodes.join(" "))
+    })
 }
 
 /// Lists the relupd versions, if they differ between nodes.

@@ -15,8 +15,7 @@ const MAX_NAMED: usize = 3;
 
 /// `None` if the node is unreachable, does not run the app, or has an older daemon.
 fn reported<'a>(observed: &'a Observed, node: NodeId, app: &AppName) -> Option<&'a Libraries> {
-    let member = observed.gossip.members.get(&node).filter(|_| !observed.is_silent(node))?;
-    member.apps.get(app)?.libraries.as_ref()
+    observed.app(node, app)?.libraries.as_ref()
 }
 
 /// `None` if it is unknown.

@@ -5,9 +5,11 @@ mod activity;
 pub(crate) mod authority;
 mod certificates;
 pub(crate) mod cluster;
+mod failover;
 pub(crate) mod gates;
 pub(crate) mod labels;
 mod libraries;
+pub(crate) mod limits;
 pub(crate) mod maintenance;
 pub(crate) mod node;
 mod notes;
@@ -25,7 +27,7 @@ use relupd_core::ids::{AppName, NodeId};
 use relupd_core::state::ClusterState;
 use relupd_core::state::node::NodeRecord;
 use relupd_core::words::Names as _;
-use relupd_net::membership::{GossipPeer, GossipView, PeerLiveness, StateGossip};
+use relupd_net::membership::{AppGossip, GossipPeer, GossipView, PeerLiveness, StateGossip};
 use relupd_proto::api::v1;
 use relupd_raft::MemberStatus;
 use relupd_sys::clock::Monotonic;
@@ -79,6 +81,11 @@ impl Observed {
         let is_relevant = !self.is_silent(node) && !state.present(node).is_ok_and(NodeRecord::stops_apps);
         let member = self.gossip.members.get(&node).filter(|_| is_relevant)?;
         member.apps.get(app)?.trouble.as_deref()
+    }
+
+    /// What the node says about an app, unless it is unreachable.
+    fn app(&self, node: NodeId, app: &AppName) -> Option<&AppGossip> {
+        self.gossip.members.get(&node).filter(|_| !self.is_silent(node))?.apps.get(app)
     }
 
     pub(crate) fn instance_state(&self, node: NodeId, app: &AppName) -> Option<&StateGossip> {

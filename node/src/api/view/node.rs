@@ -40,6 +40,7 @@ pub(crate) fn node(state: &ClusterState, observed: &Observed, record: &NodeRecor
         certificate_expires_at: expires.map(time),
         instances: instances.collect(),
         upgrade: None,
+        needs_reboot: member.is_some_and(|member| member.needs_reboot),
         glibc: member.and_then(|member| member.glibc.clone()).unwrap_or_default(),
         drain: record.drain.as_ref().map(|found| drain(state, observed, record, found)),
     }
@@ -155,7 +156,10 @@ fn instance(
     } else if health == v1::Health::Healthy && gossiped.is_some_and(|gossiped| gossiped.cause.is_some()) {
         health = v1::Health::Unknown;
     }
+    let forwarding = seen.app(node, app).map(|reported| reported.forwarding.clone()).unwrap_or_default();
     v1::Instance {
+        forwards_to: super::failover::sorted_names(state, &forwarding.to),
+        unreachable_peers: super::failover::sorted_names(state, &forwarding.unreachable),
         state: state_name.to_owned(),
         state_since: gossiped.map(|gossiped| time(gossiped.since)),
         exit_cause: gossiped.and_then(|gossiped| gossiped.cause.clone()).unwrap_or_default(),

@@ -288,6 +288,7 @@ pub(super) const fn method(method: Method) -> v1::Method {
 
 const fn strategy(strategy: RollbackStrategy) -> v1::Rung {
     match strategy {
+        RollbackStrategy::KeepInstance => v1::Rung::KeepInstance,
         RollbackStrategy::RelupDown => v1::Rung::RelupDown,
         RollbackStrategy::Restart => v1::Rung::Restart,
         RollbackStrategy::Overlap => v1::Rung::Overlap,

@@ -193,6 +193,8 @@ mod tests {
                 disk: None,
                 is_low_on_space: false,
                 fullest_disk: None,
+                memory: None,
+                needs_reboot: false,
                 glibc: None,
             };
             (samples::node(number), peer)

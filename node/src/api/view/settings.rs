@@ -29,6 +29,9 @@ pub(crate) fn ignored(spec: &AppSpec, format: Format) -> Vec<String> {
     let without_environment = AppSpec { environment: BTreeMap::new(), ..spec.clone() };
     let (first, mut more) = (as_child.ignored_settings(), without_environment.ignored_settings());
     more.retain(|warning| !first.contains(warning));
+    if spec.service == ServiceKind::Child && spec.memory_max.is_some() {
+        more.push("`service.memory_max` has no effect with `kind = \"child\"`".to_owned());
+    }
     [first, more].concat()
 }
 

@@ -231,6 +231,8 @@ impl Parts {
             disk: None,
             is_low_on_space: false,
             fullest_disk: None,
+            memory: None,
+            needs_reboot: false,
             glibc: None,
         };
         let members = world.state.present_nodes().map(|record| (record.id, member.clone())).collect();

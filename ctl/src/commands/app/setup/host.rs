@@ -119,6 +119,11 @@ fn drop_in_text(setup: &Setup) -> String {
         return text;
     }
     if !setup.is_template() {
+        let limits = format!("relupd-limits@{}.service", setup.app);
+        text.insert_str(
+            0,
+            &format!("[Unit]\nWants={limits}\nAfter={limits}\nBefore=relupd-shutdown.service\n"),
+        );
         // systemd must supervise the VM directly. The unit's other settings are kept.
         text += "Type=exec\nRemainAfterExit=no\nSuccessExitStatus=78 143\nRestartPreventExitStatus=78\n";
         // See relupd-app@.service for the reasons.

@@ -5,7 +5,7 @@ use crate::agent::ledger::{LedgerEntry, Trial, TrialProgress};
 use crate::agent::memory::{Announcement, Memory};
 use crate::clock::Monotonic;
 use crate::driver::{Condition, Liveness, Method, Observation, Revision, Running, Transition};
-use crate::format::Format;
+use crate::format::{Change, Format};
 use crate::gates::Judgement;
 use crate::health::{Health, Verdict};
 use crate::ids::{BootNonce, Generation, NodeId};
@@ -184,6 +184,19 @@ impl<'a> Ordered<'a> {
         runs.filter(|(version, _)| Some(*version) == self.from()).is_some_and(|(_, boot)| {
             matches!(input.health.of(boot, Monotonic::default()), Verdict::Healthy { .. })
         })
+    }
+
+    /// Whether the app is healthy nowhere, and has become unhealthy on a node that this rollout has not changed. The
+    /// cause is then outside of this VM, and a new one would fail in the same way.
+    pub(super) fn is_failure_shared(&self, input: &Input<'_>) -> bool {
+        let mut nodes = self.rollout.iter().flat_map(|rollout| &rollout.nodes);
+        let fails_unchanged = nodes.any(|(node, progress)| {
+            let failing = input.app.instances.get(node).and_then(|instance| instance.failing());
+            progress.touched.is_none() && progress.failing.is_none() && failing == Some(Failing::Unhealthy)
+        });
+        input.format.has(Change::SharedFailures)
+            && fails_unchanged
+            && !input.app.is_healthy_besides(input.node)
     }
 
     /// The first attempt to install this order's release. `boot` is the VM boot before it.

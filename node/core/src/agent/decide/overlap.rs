@@ -91,6 +91,9 @@ pub(super) fn rollback(input: &Input<'_>, order: &Ordered<'_>, until: Monotonic)
     };
     match input.health.of(boot, input.memory.health_from) {
         Verdict::Healthy { .. } => action(Effect::HandOver { by_order: false }.into()),
+        Verdict::Unhealthy { .. } if order.is_failure_shared(input) => {
+            action(Effect::HandOver { by_order: false }.into())
+        }
         Verdict::Unhealthy { check, reason } => {
             Some(Rollback::Failed(format!("health check {check} failed: {reason}")))
         }

@@ -19,6 +19,7 @@ use crate::agent::action::{Action, Attempt, Authority, Effect, WaitingFor};
 use crate::agent::ledger::{RollbackProgress, TrialProgress};
 use crate::clock::Monotonic;
 use crate::driver::{Method, Observation, Revision, RollbackStrategy, Running, Transition};
+use crate::format::Change;
 use crate::health::Verdict;
 use crate::instance::GRACE;
 use crate::method::{Situation, choose};
@@ -26,6 +27,7 @@ use crate::spec::{Orphan, Permanent};
 use crate::state::app::Order;
 use crate::state::command::{OrphanOutcome, Report};
 use crate::state::rollout::TriedStrategy;
+use crate::state::rollout_kind::RolloutKind;
 use crate::words;
 use std::time::Duration;
 
@@ -82,6 +84,7 @@ fn next_strategy(
         }
         Some(seen) => match after_relup_down(input, order, fallback, seen) {
             Verdict::Healthy { .. } => return NextStrategy::Back,
+            Verdict::Unhealthy { .. } if order.is_failure_shared(input) => return NextStrategy::Back,
             Verdict::Unhealthy { check, reason } => Some(format!("health check {check} failed: {reason}")),
             Verdict::Unknown if input.now < until => {
                 let wait = Action::Wait { until: Some(until), reason: WaitingFor::Recovery };
@@ -206,6 +209,9 @@ fn is_to_be_cleared(input: &Input<'_>, order: &Ordered<'_>, fallback: &RollbackP
 fn strategies(input: &Input<'_>, order: &Ordered<'_>, is_unhealthy: bool) -> Vec<RollbackStrategy> {
     let method = if order.from().is_some() { order.assignment.method } else { Method::First };
     let whole = known(input).is_some_and(|seen| seen.is_consistent() && seen.revision() == Some(order.to()));
+    if whole && overlap::old_instance(input).is_none() && restarted_same_revision(input, order) {
+        return vec![RollbackStrategy::KeepInstance, RollbackStrategy::Restart];
+    }
     let is_usable = match method {
         Method::Overlap => !is_unhealthy && (whole || overlap::old_instance(input).is_some()),
         Method::Hot | Method::Restart | Method::First => whole,
@@ -214,11 +220,20 @@ fn strategies(input: &Input<'_>, order: &Ordered<'_>, is_unhealthy: bool) -> Vec
     choose(&situation.with_usable_vm(is_usable)).rollback_strategies()
 }
 
+/// Whether another restart would only start again what runs already.
+fn restarted_same_revision(input: &Input<'_>, order: &Ordered<'_>) -> bool {
+    let kind = order.rollout.map(|rollout| rollout.plan.kind());
+    input.format.has(Change::SharedFailures)
+        && matches!(kind, Some(RolloutKind::Restart | RolloutKind::RestartOne))
+        && order.assignment.from.as_ref().is_some_and(|from| input.app.is_same(from, &order.assignment.to))
+}
+
 fn transition(order: &Ordered<'_>, by: Authority, strategy: RollbackStrategy) -> Transition {
     let name = match strategy {
         RollbackStrategy::RelupDown => "relup-down",
         RollbackStrategy::Restart => "restart",
         RollbackStrategy::Unplace => "unplace",
+        RollbackStrategy::KeepInstance => "keep",
         RollbackStrategy::Overlap => "overlap",
     };
     let what = match by {

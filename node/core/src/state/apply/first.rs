@@ -114,7 +114,7 @@ fn answer(answer: &Answer) -> String {
         Answer::Reverted { by: Some(RollbackStrategy::Restart) } => "back by restart".to_owned(),
         Answer::Reverted { by: Some(RollbackStrategy::Overlap) } => "back by overlap".to_owned(),
         Answer::Reverted { by: Some(RollbackStrategy::Unplace) } => "back by unplace".to_owned(),
-        Answer::Reverted { by: None } => "back".to_owned(),
+        Answer::Reverted { by: None | Some(RollbackStrategy::KeepInstance) } => "back".to_owned(),
         Answer::RevertFailed => "no way back was found".to_owned(),
     }
 }

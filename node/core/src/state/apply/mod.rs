@@ -20,6 +20,7 @@ mod placement;
 mod proposals;
 mod proxy;
 mod releases;
+mod replacements;
 mod reports;
 mod restore;
 mod rotation;
@@ -131,6 +132,8 @@ impl ClusterState {
             Command::Certify { app, number, authority, credentials } => {
                 self.certify(app, *number, authority, credentials)
             }
+            Command::SetProxyAuthority { node, certificate } => self.set_proxy_authority(*node, certificate),
+            Command::ClaimReplacement { node, app } => self.claim_replacement(context, *node, app),
             Command::ApplyApp { spec } => self.apply_app(context, spec),
             Command::SetRunning { app, running } => self.set_running(context, app, *running),
             Command::SavePlan {

@@ -3,7 +3,7 @@
 use super::about::About;
 use super::settings::settings_of;
 use super::{Context, DONE};
-use crate::ids::{AppName, SettingsId};
+use crate::ids::{AppName, NodeId, SettingsId};
 use crate::spec::AppSpec;
 use crate::state::app::{App, Maintenance};
 use crate::state::event::EventDetail;
@@ -24,6 +24,14 @@ impl ClusterState {
             app.maintenance =
                 on.then(|| Arc::new(Maintenance { by: context.actor.clone(), since: context.at }));
             self.add_event(context, About::app(name), EventDetail::Maintenance { on });
+        }
+        DONE
+    }
+
+    pub(super) fn set_proxy_authority(&mut self, node: NodeId, certificate: &[u8]) -> Outcome {
+        self.present(node)?;
+        if let Some(record) = self.nodes.get_mut(&node).map(Arc::make_mut) {
+            record.proxy_authority = Some(certificate.to_vec());
         }
         DONE
     }

@@ -276,7 +276,9 @@ impl Installer for FakeDriver {
         self.step(FakeStep::RollBack(strategy), "roll back", &key, |host, inner| {
             inner.state.permanent = transition.old_version().cloned();
             match (transition.old_version(), strategy) {
-                (Some(from), RollbackStrategy::RelupDown) => switch_to(host, inner, true, from),
+                (Some(from), RollbackStrategy::RelupDown | RollbackStrategy::KeepInstance) => {
+                    switch_to(host, inner, true, from)
+                }
                 (
                     Some(from),
                     RollbackStrategy::Restart | RollbackStrategy::Overlap | RollbackStrategy::Unplace,

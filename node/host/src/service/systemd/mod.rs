@@ -317,6 +317,14 @@ impl Service for SystemdService {
         self.started(&unit, &mut ended, job.as_str()).await
     }
 
+    async fn apply_limits(&self) -> Result<(), ServiceError> {
+        let unit = format!("relupd-limits@{}.service", self.app);
+        // A restart would interrupt the run that a start of the app is waiting for. The first call may only join that
+        // run, which has read an earlier request.
+        let _superseded = self.start_unit(&unit).await;
+        self.start_unit(&unit).await
+    }
+
     async fn stop(&self, instance: &str, grace: Duration) -> Result<(), ServiceError> {
         let unit = self.of(instance);
         if let Ok(ServiceState::Running { pid, start_time }) = unit.state_of_app().await {

@@ -145,6 +145,7 @@ impl Driver {
             }
             (RollbackStrategy::Unplace, None) => self.unplace(&transition.to.version).await,
             (RollbackStrategy::RelupDown | RollbackStrategy::Restart | RollbackStrategy::Overlap, None)
+            | (RollbackStrategy::KeepInstance, _)
             | (RollbackStrategy::Unplace, Some(_)) => {
                 let reason = format!("`{strategy}` cannot roll back from {}", transition.to.version);
                 Err(refused("roll back", reason, "use another strategy"))

@@ -1,0 +1,182 @@
+//! `relupctl node reboot`.
+
+mod host;
+
+use super::drain::wait_until_drained;
+use crate::commands::confirm::confirm_if_interactive;
+use crate::commands::{serving, time_limit};
+use crate::connection::{Session, present};
+use crate::error::Context as _;
+use clap::Args;
+use host::RebootHost;
+use relupd_core::{Message, bail, message, spec};
+use relupd_proto::api::v1;
+use relupd_proto::downtime::Downtime;
+use serde_json::json;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// A dedicated server can take minutes to get past its firmware.
+const DEFAULT_TIMEOUT: Duration = Duration::from_mins(15);
+
+/// A load balancer needs a few checks to take a host back, and must do so before it loses the next one.
+const BALANCER_PAUSE: Duration = Duration::from_secs(15);
+
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Args)]
+pub(crate) struct RebootArgs {
+    /// Names or IDs of the nodes
+    #[arg(value_name = "NODE", required_unless_present = "all", conflicts_with = "all")]
+    nodes: Vec<String>,
+    /// Reboot every node
+    #[arg(long)]
+    all: bool,
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    yes: bool,
+}
+
+pub(super) async fn run(args: RebootArgs, mut session: Session) -> anyhow::Result<()> {
+    let mut hosts = host::log_in(chosen(&args, &session).await?, &session).await?;
+    if hosts.iter().any(|host| host.is_pending) && args.all {
+        hosts.retain(|host| host.is_pending);
+        session.format.note("continuing the reboots that an earlier run has left");
+    }
+    // A drained node already counts against the quorum. With the leader last, there is only one election.
+    hosts.sort_by_key(|host| (host.node.drain.is_none(), host.node.leader, host.node.name.clone()));
+    let names = Vec::from_iter(hosts.iter().map(|host| host.node.name.clone()));
+    for app in apps(&session).await? {
+        if hosts.iter().any(|host| app.downtime_without(&host.node.id) == Some(Downtime::OnlyHost)) {
+            session
+                .format
+                .note(format!("warning: {} has only one host, so it is down while that reboots", app.name));
+        }
+    }
+    if !args.yes {
+        confirm_if_interactive(session.format, &format!("Reboot {}?", names.join(", then "))).await?;
+    }
+    for host in &mut hosts {
+        host.mark_pending().await?;
+    }
+    for (index, host) in hosts.iter_mut().enumerate() {
+        if index > 0 {
+            sleep(BALANCER_PAUSE).await;
+        }
+        Box::pin(reboot(host, &mut session)).await.with_context(|| {
+            let left = names[index..].join(" ");
+            message!("stopped at {}", names[index]; hint: "to continue, run `relupctl node reboot {left}`")
+        })?;
+    }
+    session.format.print(&json!({ "rebooted": names }), |_| format!("rebooted {}", names.join(", ")))
+}
+
+async fn chosen(args: &RebootArgs, session: &Session) -> anyhow::Result<Vec<v1::Node>> {
+    if args.all {
+        return Ok(time_limit::call(session, session.nodes().list_nodes(v1::ListNodesRequest {}))
+            .await?
+            .nodes);
+    }
+    let mut nodes: Vec<v1::Node> = Vec::new();
+    for node in args.nodes.iter().cloned() {
+        let node = present(
+            time_limit::call(session, session.nodes().get_node(v1::GetNodeRequest { node })).await?.node,
+        )?;
+        if nodes.iter().all(|known| known.id != node.id) {
+            nodes.push(node);
+        }
+    }
+    Ok(nodes)
+}
+
+async fn apps(session: &Session) -> anyhow::Result<Vec<v1::App>> {
+    Ok(time_limit::call(session, session.apps().list_apps(v1::ListAppsRequest {})).await?.apps)
+}
+
+async fn reboot(host: &mut RebootHost, session: &mut Session) -> anyhow::Result<()> {
+    let node = host.node.clone();
+    let limit = session.timeout.unwrap_or(DEFAULT_TIMEOUT);
+    if !host.has_rebooted().await? {
+        session.format.note(format!("draining {}", node.name));
+        drain(&node, host.stays_drained, session).await?;
+        session.format.note(format!("rebooting {}", node.name));
+        host.reboot(limit).await?;
+    }
+    timeout(limit, until_rejoined(&node, session)).await.ok().context(message!(
+        "it has booted, but its daemon has not rejoined the cluster"; hint: "see `journalctl -u relupd` on that host"
+    ))?;
+    if host.stays_drained {
+        session.format.note(format!("{} was drained before, and stays drained", node.name));
+        return host.mark_done().await;
+    }
+    time_limit::call(session, session.nodes().undrain_node(v1::UndrainNodeRequest { node: node.id })).await?;
+    let not_serving = serving::wait(session, &[&node.name], |_| true).await?;
+    if !not_serving.is_empty() {
+        return Err(Message::join(not_serving.iter().map(serving::NotServing::message), "; ").into());
+    }
+    session.format.note(format!("{} is back in service", node.name));
+    host.mark_done().await
+}
+
+/// The cluster refuses a drain that would cost its quorum.
+async fn drain(node: &v1::Node, is_drained: bool, session: &Session) -> anyhow::Result<()> {
+    let mut apps = apps(session).await?;
+    apps.retain(|app| app.should_run() && app.instances.iter().any(|instance| instance.node_id == node.id));
+    if let Some(app) =
+        apps.iter().find(|app| app.downtime_without(&node.id) == Some(Downtime::NoOtherHealthyHost))
+    {
+        bail!("a reboot would take {} down: no other host has a healthy instance", app.name; hint: "see `relupctl status`");
+    }
+    let mut node = node.clone();
+    if !is_drained {
+        let request =
+            v1::DrainNodeRequest { node: node.id, keep_apps: keeps_apps(&apps), ..Default::default() };
+        node = present(time_limit::call(session, session.nodes().drain_node(request)).await?.node)?;
+    }
+    let drain = wait_until_drained(node, session).await?.drain.context("somebody has undrained it")?;
+    if let Some(failure) = drain.failed_hooks.first().filter(|_| !is_drained) {
+        bail!("{failure}"; hint: "fix the hook, and undrain the node");
+    }
+    Ok(())
+}
+
+/// A site that no peer takes over must keep serving while the shutdown warns its load balancer. But only a stop by
+/// relupd runs the hook `before_stop`.
+fn keeps_apps(apps: &[v1::App]) -> bool {
+    let mut is_needed = false;
+    for app in apps {
+        let Ok(spec) = spec::parse(&app.spec) else { continue };
+        if !spec.programs.hooks.before_stop.is_empty() {
+            return false;
+        }
+        is_needed |= spec.is_behind_proxy() && (!spec.has_failover() || app.instances.len() == 1);
+    }
+    is_needed
+}
+
+/// The session may have been with the host that has rebooted. The cluster may also still have the health that the
+/// host reported before, so its instances must have a state from the new daemon.
+async fn until_rejoined(node: &v1::Node, session: &mut Session) {
+    let is_back = |now: &v1::Node| {
+        let is_stale = |instance: &v1::Instance| {
+            let is_old = node.instances.iter().any(|before| before.state_since == instance.state_since);
+            instance.is_healthy() && (is_old || instance.state_since.is_none())
+        };
+        now.id == node.id && now.liveness() == v1::Liveness::Alive && !now.instances.iter().any(is_stale)
+    };
+    loop {
+        match time_limit::call(session, session.cluster().get_status(v1::GetStatusRequest::default())).await {
+            Ok(status)
+                if status
+                    .cluster
+                    .iter()
+                    .any(|cluster| cluster.confirmed && cluster.nodes.iter().any(is_back)) =>
+            {
+                return;
+            }
+            Ok(_) => {}
+            Err(_) => drop(session.reconnect().await),
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,42 @@
+//! Reads the memory of the host and of its processes. All sizes are in bytes.
+
+use std::fs;
+
+#[must_use]
+pub fn total() -> Option<u64> {
+    read("/proc/meminfo", "MemTotal:")
+}
+
+#[must_use]
+pub fn available() -> Option<u64> {
+    read("/proc/meminfo", "MemAvailable:")
+}
+
+#[must_use]
+pub fn used_by(pid: u32) -> Option<u64> {
+    read(&format!("/proc/{pid}/status"), "VmRSS:")
+}
+
+/// What the kernel enforces on the process's control group, which may be `u64::MAX`. `None` if it cannot limit it.
+#[must_use]
+pub fn limit_of(pid: u32) -> Option<u64> {
+    let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
+    let group = groups.lines().find_map(|line| line.strip_prefix("0::"))?;
+    let limit = fs::read_to_string(format!("/sys/fs/cgroup{group}/memory.max")).ok()?;
+    Some(limit.trim().parse().unwrap_or(u64::MAX))
+}
+
+#[must_use]
+pub fn text(bytes: u64) -> String {
+    match bytes / 1_000_000 {
+        megabytes @ ..1000 => format!("{megabytes} MB"),
+        megabytes => format!("{}.{} GB", megabytes / 1000, megabytes % 1000 / 100),
+    }
+}
+
+fn read(file: &str, key: &str) -> Option<u64> {
+    let text = String::from_utf8_lossy(&fs::read(file).ok()?).into_owned();
+    let kilobytes: u64 =
+        text.lines().find_map(|line| line.strip_prefix(key)?.trim().strip_suffix(" kB")?.parse().ok())?;
+    Some(kilobytes * 1024)
+}
