@@ -13,6 +13,7 @@ pub mod genesis;
 pub mod host;
 pub mod intervention;
 pub mod machine;
+pub mod outages;
 pub mod promises;
 pub mod random;
 pub mod rare_cases;

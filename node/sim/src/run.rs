@@ -2,6 +2,7 @@
 
 use crate::coverage::Coverage;
 use crate::genesis::Shape;
+use crate::outages;
 use crate::promises::Violation;
 use crate::rare_cases::RareCase;
 use crate::schedule::Schedule;
@@ -77,7 +78,11 @@ pub struct RunResult {
 }
 
 pub fn run(case: &Case) -> RunResult {
-    run_schedule(case, case.shape(), case.schedule())
+    let mut result = run_schedule(case, case.shape(), case.schedule());
+    if result.broken.is_none() {
+        result.broken = outages::play(case.seed, &mut result.coverage).err();
+    }
+    result
 }
 
 /// Runs an explicitly given cluster and schedule. The seed still determines delays and timeouts.
