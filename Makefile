@@ -8,7 +8,7 @@ export PATH := $(PATH):$(CURDIR)/target/tools/usr/bin
 
 .PHONY: all setup demo clean-demo test test-integration test-slow release-check test-all lint debug harness bench simulator \
 	sim sim-bugs hosts programs chaos idle upgrade rehearsals zoo changes distribution overlap https compare walk \
-	crash-matrix fuzz deb dist arm64 link
+	failover kernel crash-matrix fuzz deb dist arm64 link
 
 # A suite fails if it misses any bound. On a busy machine, pass MEASURE= to judge only counts.
 MEASURE ?= --measure
@@ -108,6 +108,16 @@ chaos: setup hosts
 # Measures idle daemons on real systemd hosts, with one app behind the proxy. Needs root.
 idle: setup hosts
 	$(HOSTS) $(MEASURE) --hosts 3 --report target/chaos/report.json idle
+
+# Fails instances, hosts and the database under load, on real systemd hosts. Needs root.
+failover: setup hosts
+	mkdir -p target/chaos
+	$(HOSTS) $(MEASURE) --hosts 3 --report target/chaos/report.json failover
+
+# Checks memory limits and a reboot on Debian's own kernel, under qemu. Needs root.
+kernel: setup programs
+	./deploy/setup.sh kernel
+	./chaos-tests/kernel/run.sh target/dist
 
 # Gets certificates from pebble on real systemd hosts, through faults, and renews them under load. Needs root.
 https: setup hosts

@@ -47,6 +47,11 @@ mod needs_hosts {
     }
 
     #[test]
+    fn a_host_without_an_instance_forwards_to_its_peers() {
+        run(&["hosts", "--hosts", "3", "failover", "--case", "drain,no-daemons"]);
+    }
+
+    #[test]
     fn adoption_low_ports_and_crashes_at_boot_work_under_systemd() {
         run(&["hosts", "--hosts", "2", "takeover"]);
     }

@@ -63,6 +63,9 @@ async fn try_format_14(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result<()> 
         "proxy = { ports = [4000], domains = ['a.org'], services = { 'b.org' = '127.0.0.1:3000' } }",
         "proxy = { ports = [4000], default_certificate = true }",
         "proxy = { ports = [4000], request_log = true }",
+        "proxy = { ports = [4000], failover = true }",
+        "health.restart_after = '60s'",
+        "service.memory_max = '60%'",
     ] {
         fs::write(&path, format!("name = 'early'\nroot = '/opt/early'\n{line}\n"))?;
         let refusal = ctl.expect_refusal(&["app", "apply", &path]).await?;

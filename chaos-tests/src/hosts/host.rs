@@ -199,6 +199,17 @@ impl ContainerHost {
         .await
     }
 
+    /// A container ends when its system reboots, and does not start again by itself. Returns whether it had ended.
+    pub async fn finish_reboot(&mut self) -> anyhow::Result<bool> {
+        let Some(container) = &mut self.container else { return Ok(false) };
+        if container.try_wait()?.is_none() {
+            return Ok(false);
+        }
+        self.cut_power();
+        self.power_on()?;
+        self.wait_until_booted().await.map(|()| true)
+    }
+
     /// Cuts the power. Data that processes have not passed to the kernel is lost. The rest survives, since
     /// the kernel is this machine's.
     pub fn cut_power(&mut self) {

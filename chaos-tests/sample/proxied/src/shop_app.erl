@@ -2,11 +2,12 @@
 -module(shop_app).
 -behaviour(application).
 -behaviour(supervisor).
--export([start/2, prep_stop/1, stop/1, init/1, vm/0, data/1, log/2]).
+-export([start/2, prep_stop/1, stop/1, init/1, vm/0, data/1, log/2, leak/1]).
 
 start(_Type, _Arguments) ->
     persistent_term:put(?MODULE, iolist_to_binary([os:getpid(), $-, integer_to_list(os:system_time(millisecond))])),
     log("vms.log", ["start ", vm()]),
+    leak(list_to_integer(os:getenv("LEAK_MB", "0"))),
     Routes = [{"/assets/[...]", cowboy_static, {priv_dir, shop, "static/assets"}}, {'_', shop_http, []}],
     Options = #{env => #{dispatch => cowboy_router:compile([{'_', Routes}])},
                 max_header_value_length => 65536,
@@ -30,3 +31,7 @@ data(Name) -> filename:join(os:getenv("DATA"), Name).
 
 %% One write for each line, so that the lines of two VMs do not mix.
 log(Name, Line) -> ok = file:write_file(data(Name), iolist_to_binary([Line, $\n]), [append, raw]).
+
+leak(Megabytes) ->
+    Kilobyte = binary:copy(<<1>>, 1000),
+    persistent_term:put(make_ref(), [binary:copy(Kilobyte, 1000) || _ <- lists:seq(1, Megabytes)]).

@@ -50,10 +50,31 @@ page(<<"/hello">>) ->
 page(<<"/slow">>) ->
     timer:sleep(300),
     {200, "hello\n"};
+page(<<"/sleep/", Seconds/binary>>) ->
+    timer:sleep(1000 * binary_to_integer(Seconds)),
+    {200, "hello\n"};
+page(<<"/stick">>) ->
+    register(stuck_worker, spawn(timer, sleep, [infinity])),
+    [stuck_worker ! Job || Job <- lists:seq(1, 5000)],
+    {200, "stuck\n"};
+page(<<"/burn/", Seconds/binary>>) ->
+    Spin = fun Loop() -> Loop() end,
+    [timer:kill_after(1000 * binary_to_integer(Seconds), spawn(Spin)) || _ <- lists:seq(1, 200)],
+    {200, "burning\n"};
+page(<<"/leak/", Megabytes/binary>>) ->
+    shop_app:leak(binary_to_integer(Megabytes)),
+    {200, "leaked\n"};
+page(<<"/dump">>) ->
+    erlang:halt("asked to");
+page(<<"/checkout">>) ->
+    {case version() of "3.0.0" -> 500; _ -> 200 end, "hello\n"};
+page(<<"/host">>) ->
+    {ok, Name} = inet:gethostname(),
+    {200, Name};
 page(<<"/port">>) ->
     {200, os:getenv("PORT")};
 page(<<"/health">>) ->
-    case filelib:is_file(shop_app:data("unhealthy-" ++ version())) of
+    case filelib:is_file(shop_app:data("unhealthy-" ++ version())) orelse whereis(stuck_worker) =/= undefined of
         true -> {500, "unhealthy\n"};
         false -> {200, "healthy\n"}
     end;

@@ -11,6 +11,7 @@ use chaos_tests::hosts::faults::HostFault;
 use chaos_tests::hosts::host::Disks;
 use chaos_tests::hosts::image::{Image, Suite, build_root};
 use chaos_tests::hosts::incidents::{self, Incident};
+use chaos_tests::hosts::proxy::failover::{self, FailoverCase};
 use chaos_tests::hosts::sandbox;
 use chaos_tests::hosts::setup::builder::Downloads;
 use chaos_tests::hosts::ufw::UfwScope;
@@ -152,6 +153,12 @@ enum Scene {
     Realistic,
     /// Visit a site with curl and Chromium over a slow link: crashes, uploads, names, logs and ports; on one host
     Sites,
+    /// Drain, crash, hang and reboot hosts, and fail their database, while visitors keep coming; on three hosts
+    Failover {
+        /// Play only these cases, separated by commas
+        #[arg(long, value_delimiter = ',')]
+        case: Vec<FailoverCase>,
+    },
     /// Adopt another user's VM and a unit, allow a low port, and crash at boot; on two hosts
     Takeover,
     /// Misconfigure one host, and check that the audit finds each exposure
@@ -281,7 +288,12 @@ fn prepare(arguments: &Arguments) -> anyhow::Result<()> {
         arguments.choirs().await?;
         if matches!(
             arguments.scene,
-            Scene::Proxy { .. } | Scene::Https { .. } | Scene::Idle { .. } | Scene::Realistic | Scene::Sites
+            Scene::Proxy { .. }
+                | Scene::Https { .. }
+                | Scene::Idle { .. }
+                | Scene::Realistic
+                | Scene::Sites
+                | Scene::Failover { .. }
         ) {
             Samples::proxied().await?;
         }
@@ -375,6 +387,8 @@ async fn play(
         }
         Scene::Sites => report
             .extend(Box::pin(proxy::sites::play(hosts, &Samples::proxied().await?, Show::Stdout)).await?),
+        Scene::Failover { case } => report
+            .extend(Box::pin(failover::play(hosts, &Samples::proxied().await?, case, Show::Stdout)).await?),
         Scene::Servicing => report.extend(servicing::play(hosts, samples, Show::Stdout).await?),
         Scene::Distribution { ipv6, .. } => {
             report.extend(distribution::play(hosts, &arguments.choirs().await?, *ipv6, Show::Stdout).await?)

@@ -3,6 +3,7 @@
 
 mod app;
 mod client;
+pub mod failover;
 mod faults;
 pub mod https;
 pub mod idle;

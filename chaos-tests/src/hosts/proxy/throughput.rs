@@ -65,8 +65,8 @@ listen bare
 }
 
 /// Returns the mean requests per second of each address. They take turns to go first.
-async fn alternate(addresses: [SocketAddr; 3]) -> anyhow::Result<[f64; 3]> {
-    let mut rates = [0.0; 3];
+pub(super) async fn alternate<const N: usize>(addresses: [SocketAddr; N]) -> anyhow::Result<[f64; N]> {
+    let mut rates = [0.0; N];
     for turn in 0..TURNS {
         for side in (turn..turn + rates.len()).map(|side| side % addresses.len()) {
             let rate = timeout(PATIENCE, round(addresses[side])).await.context("no response")??;

@@ -44,7 +44,7 @@ pub(super) async fn keep_open(host: String, client: Client, data: PathBuf, tally
 }
 
 /// Also returns the VM at the other end.
-async fn open(client: &Client) -> anyhow::Result<(WebSocketStream<Box<Stream>>, String)> {
+pub(super) async fn open(client: &Client) -> anyhow::Result<(WebSocketStream<Box<Stream>>, String)> {
     let stream = client.connect("http/1.1").await?;
     let (socket, response) = client_async(format!("ws://{DOMAIN}/echo"), stream).await?;
     let vm = response.headers().get("x-vm").context("the response names no VM")?.to_str()?;
