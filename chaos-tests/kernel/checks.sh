@@ -42,20 +42,27 @@ check_overlap() {
     eventually is_healthy
     prints overlap relupctl restart --watch || fail "a second instance fits, but did not start"
     eventually has_whole_limit
+}
+
+check_fallback() {
     visit /leak/330
     eventually is_healthy
-    prints "left of \`service.memory_max\`" relupctl restart --dry-run || fail "the overlap does not fall back"
-    relupctl restart --watch
+    spec shop 'environment.LEAK_MB = "1"' >relupd.app.toml
+    prints 'an overlap is not safe' deploy || fail "the overlap does not fall back"
+    spec shop >relupd.app.toml
     eventually has_whole_limit
 }
 
 check_builder() {
     local before
     before="$(services) $(vms)"
+    # The app and the builder's share now add up to more than the host has.
+    visit /leak/330
     spec shop "build = { archive = 'none', command = 'tail /dev/zero' }" >relupd.app.toml
     prints 'ran out of memory' relupctl deploy --yes || fail "the build was not stopped by its limit"
     spec shop >relupd.app.toml
     [ "$(services) $(vms)" = "$before" ] || fail "the build took down another service"
+    visit /hello || fail "the site does not serve"
 }
 
 # as_blog EXPRESSION: evaluates Erlang in the VM of the second app.

@@ -52,6 +52,8 @@ prints() {
 boot() {
     ssh-keygen -q -t ed25519 -N '' -f "$work/key"
     install -D -m 600 "$work/key.pub" "$image/root/.ssh/authorized_keys"
+    # Starting a user manager for each login takes an emulated processor longer than relupctl waits.
+    ln -sf /dev/null "$image/etc/systemd/system/user@.service"
     mke2fs -q -t ext4 -d "$image" "$work/disk" 8G
     printf '%s\n' "IdentityFile $work/key" "UserKnownHostsFile $work/known" 'StrictHostKeyChecking accept-new' \
         'BatchMode yes' >"$work/ssh_config"
@@ -100,7 +102,7 @@ deploy
 
 # shellcheck source=chaos-tests/kernel/checks.sh
 . "$here/checks.sh"
-[ $# -gt 0 ] || set -- leak overlap builder neighbors reboot
+[ $# -gt 0 ] || set -- leak overlap fallback builder reboot neighbors
 for check in "$@"; do
     "check_$check"
     echo "PASSED: $check, on Linux $(guest uname -r) after $SECONDS s"

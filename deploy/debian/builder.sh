@@ -67,11 +67,30 @@ watch_client() {
     done
 }
 
+memory_mb() {
+    awk -v "key=$1:" '$1 == key { print int($2 / 1024) }' /proc/meminfo
+}
+
+# Sets the build's memory limit, and what to do if that is too little. A host that is nearly full freezes long before
+# the kernel kills anything, so the build must leave room for the code of the running programs.
+choose_memory() {
+    spare_mb=$(($(memory_mb MemAvailable) - 128))
+    [ $spare_mb -gt 0 ] || fail "the builder has no memory to spare; build on another host, or with --local"
+    if [ $spare_mb -lt $(($(memory_mb MemTotal) * ${MEMORY_PERCENT%.*} / 100)) ]; then
+        memory_max=${spare_mb}M
+        memory_hint="the builder has only $spare_mb MB to spare; build on another host, or with --local"
+    else
+        memory_max=$MEMORY_PERCENT%
+        memory_hint="raise MEMORY_PERCENT, which is $MEMORY_PERCENT, in $settings on the builder"
+    fi
+}
+
 # Runs the command in $home. The arguments are more options for systemd-run.
 sandbox() {
     { systemctl stop $unit; systemctl reset-failed $unit; } 2>/dev/null || true
     rm -rf $base/tmp
     install -d -m 700 -o $user "$home" $base/tmp
+    choose_memory
     : >$base/stopped
     watch 1 leaves_space "it left less than $KEEP_FREE_MB MB of disk free; free some space, or lower KEEP_FREE_MB" \
         >>$base/stopped 2>/dev/null 9>&- &
@@ -85,7 +104,7 @@ sandbox() {
         -p User=$user -p "BindPaths=$home:/build $base/tmp:/tmp $base/tmp:/var/tmp" -p WorkingDirectory=/build \
         -p MountAPIVFS=yes -p ProtectSystem=strict -p TimeoutStopSec=2 \
         -p "CPUQuota=$(($(nproc) * CPU_PERCENT))%" -p CPUWeight=10 -p IOWeight=10 -p Nice=19 -p TasksMax=4096 \
-        -p "MemoryMax=$MEMORY_PERCENT%" -p MemorySwapMax=0 -p OOMScoreAdjust=1000 -p LimitCORE=0 \
+        -p "MemoryMax=$memory_max" -p MemorySwapMax=0 -p OOMScoreAdjust=1000 -p LimitCORE=0 \
         -E HOME=/build -E LANG=C.UTF-8 -E "COMMAND=$command" "$@" /bin/sh -c 'eval "$$COMMAND"' 9>&- || status=$?
     kill $space_watcher $size_watcher 2>/dev/null || true
     rm -rf $base/tmp
@@ -96,8 +115,7 @@ sandbox() {
         rm -rf $base/homes $base/images
         fail "the build was stopped, and all builds and images were deleted: $(head -n 1 $base/stopped) in $settings on the builder"
     fi
-    [ "$result" != oom-kill ] ||
-        fail "the build ran out of memory; raise MEMORY_PERCENT, which is $MEMORY_PERCENT, in $settings on the builder"
+    [ "$result" != oom-kill ] || fail "the build ran out of memory; $memory_hint"
     return $status
 }
 
