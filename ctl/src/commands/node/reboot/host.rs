@@ -12,8 +12,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// Has the ID of the boot that is to end, and whether an operator had drained the node before.
-const RECORD: &str = "/var/lib/relupd-reboot";
+/// Exists from the start of `--all` until the host has been rebooted.
+const QUEUED: &str = "/var/lib/relupd-reboot.queued";
+
+/// Exists while this command has the node drained, and has the ID of the boot that is to end.
+const DRAINED: &str = "/var/lib/relupd-reboot.drained";
 
 const BOOT_ID: &str = "cat /proc/sys/kernel/random/boot_id";
 
@@ -25,8 +28,8 @@ pub(super) struct RebootHost {
     shell: Shell,
     old_boot: String,
     pub(super) stays_drained: bool,
-    /// Whether an earlier run has left it unfinished.
-    pub(super) is_pending: bool,
+    /// Whether an earlier `--all` has left it unfinished.
+    pub(super) is_queued: bool,
 }
 
 /// Fails unless there is a login with root's rights for each of the nodes.
@@ -69,28 +72,41 @@ async fn identify(shell: &mut Shell) -> anyhow::Result<String> {
     Ok(status["cluster"]["this_node"].as_str().context("its daemon names no node")?.to_owned())
 }
 
+/// After a day, a record more likely belongs to an abandoned run than to this one.
+async fn recent_record(shell: &Shell, path: &str) -> anyhow::Result<Option<String>> {
+    let text = shell.run("[ ! -e \"$1\" ] || find \"$1\" -mtime -1 -exec cat {} +", &[path], &[]).await?;
+    Ok(text.split_whitespace().next().map(str::to_owned))
+}
+
 impl RebootHost {
     async fn read(node: v1::Node, shell: Shell) -> anyhow::Result<Self> {
-        // After a day, a record more likely belongs to an abandoned run than to this one.
-        let script = format!("{BOOT_ID}; [ ! -e {RECORD} ] || find {RECORD} -mtime -1 -exec cat {{}} +");
-        let output = shell.run(&script, &[], &[]).await?;
-        let (old_boot, stays_drained, is_pending) = match Vec::from_iter(output.split_whitespace())[..] {
-            [_, old_boot, was_drained] => (old_boot, was_drained == "true" && node.drain.is_some(), true),
-            [boot, ..] => (boot, node.drain.is_some(), false),
-            [] => bail!("{} has no boot ID", node.name),
+        let is_queued = recent_record(&shell, QUEUED).await?.is_some();
+        // Whoever undrains the node by hand has ended that run.
+        let drained_in = recent_record(&shell, DRAINED).await?.filter(|_| node.drain.is_some());
+        let stays_drained = node.drain.is_some() && drained_in.is_none();
+        let old_boot = match drained_in {
+            Some(boot) => boot,
+            None => shell.run(BOOT_ID, &[], &[]).await?.trim().to_owned(),
         };
-        Ok(Self { node, shell, old_boot: old_boot.to_owned(), stays_drained, is_pending })
+        Ok(Self { node, shell, old_boot, stays_drained, is_queued })
     }
 
-    pub(super) async fn mark_pending(&mut self) -> anyhow::Result<()> {
-        let record = format!("{} {}", self.old_boot, self.stays_drained);
+    pub(super) async fn mark_queued(&mut self) -> anyhow::Result<()> {
+        self.write_record(QUEUED).await
+    }
+
+    pub(super) async fn mark_drained(&mut self) -> anyhow::Result<()> {
+        self.write_record(DRAINED).await
+    }
+
+    async fn write_record(&mut self, path: &str) -> anyhow::Result<()> {
         let written =
-            self.shell.run_or_ask(&format!("echo \"$1\" >{RECORD} && sync {RECORD}"), &[&record]).await;
-        written.map(drop).with_context(|| format!("cannot write {RECORD} on {}", self.node.name))
+            self.shell.run_or_ask("echo \"$2\" >\"$1\" && sync \"$1\"", &[path, &self.old_boot]).await;
+        written.map(drop).with_context(|| format!("cannot write {path} on {}", self.node.name))
     }
 
     pub(super) async fn mark_done(&mut self) -> anyhow::Result<()> {
-        self.shell.run_or_ask(&format!("rm -f {RECORD}"), &[]).await.map(drop)
+        self.shell.run_or_ask(&format!("rm -f {QUEUED} {DRAINED}"), &[]).await.map(drop)
     }
 
     pub(super) async fn has_rebooted(&mut self) -> anyhow::Result<bool> {

@@ -7,7 +7,7 @@ use crate::commands::confirm::confirm_if_interactive;
 use crate::commands::{serving, time_limit};
 use crate::connection::{Session, present};
 use crate::error::Context as _;
-use clap::Args;
+use clap::{ArgGroup, Args};
 use host::RebootHost;
 use relupd_core::{Message, bail, message, spec};
 use relupd_proto::api::v1;
@@ -25,9 +25,10 @@ const BALANCER_PAUSE: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Args)]
+#[command(group = ArgGroup::new("hosts").args(["nodes", "all"]).required(true))]
 pub(crate) struct RebootArgs {
     /// Names or IDs of the nodes
-    #[arg(value_name = "NODE", required_unless_present = "all", conflicts_with = "all")]
+    #[arg(value_name = "NODE")]
     nodes: Vec<String>,
     /// Reboot every node
     #[arg(long)]
@@ -39,25 +40,24 @@ pub(crate) struct RebootArgs {
 
 pub(super) async fn run(args: RebootArgs, mut session: Session) -> anyhow::Result<()> {
     let mut hosts = host::log_in(chosen(&args, &session).await?, &session).await?;
-    if hosts.iter().any(|host| host.is_pending) && args.all {
-        hosts.retain(|host| host.is_pending);
+    if hosts.iter().any(|host| host.is_queued) && args.all {
+        hosts.retain(|host| host.is_queued);
         session.format.note("continuing the reboots that an earlier run has left");
     }
     // A drained node already counts against the quorum. With the leader last, there is only one election.
     hosts.sort_by_key(|host| (host.node.drain.is_none(), host.node.leader, host.node.name.clone()));
     let names = Vec::from_iter(hosts.iter().map(|host| host.node.name.clone()));
-    for app in apps(&session).await? {
-        if hosts.iter().any(|host| app.downtime_without(&host.node.id) == Some(Downtime::OnlyHost)) {
-            session
-                .format
-                .note(format!("warning: {} has only one host, so it is down while that reboots", app.name));
-        }
+    let apps = apps(&session).await?;
+    for warning in hosts.iter().flat_map(|host| warnings(&apps, &host.node)) {
+        session.format.note(format!("warning: {warning}"));
     }
     if !args.yes {
         confirm_if_interactive(session.format, &format!("Reboot {}?", names.join(", then "))).await?;
     }
-    for host in &mut hosts {
-        host.mark_pending().await?;
+    if args.all {
+        for host in &mut hosts {
+            host.mark_queued().await?;
+        }
     }
     for (index, host) in hosts.iter_mut().enumerate() {
         if index > 0 {
@@ -98,7 +98,7 @@ async fn reboot(host: &mut RebootHost, session: &mut Session) -> anyhow::Result<
     let limit = session.timeout.unwrap_or(DEFAULT_TIMEOUT);
     if !host.has_rebooted().await? {
         session.format.note(format!("draining {}", node.name));
-        drain(&node, host.stays_drained, session).await?;
+        drain(host, session).await?;
         session.format.note(format!("rebooting {}", node.name));
         host.reboot(limit).await?;
     }
@@ -119,23 +119,27 @@ async fn reboot(host: &mut RebootHost, session: &mut Session) -> anyhow::Result<
 }
 
 /// The cluster refuses a drain that would cost its quorum.
-async fn drain(node: &v1::Node, is_drained: bool, session: &Session) -> anyhow::Result<()> {
+async fn drain(host: &mut RebootHost, session: &Session) -> anyhow::Result<()> {
+    let mut node = host.node.clone();
     let mut apps = apps(session).await?;
-    apps.retain(|app| app.should_run() && app.instances.iter().any(|instance| instance.node_id == node.id));
+    apps.retain(|app| runs_on(app, &node));
     if let Some(app) =
         apps.iter().find(|app| app.downtime_without(&node.id) == Some(Downtime::NoOtherHealthyHost))
     {
         bail!("a reboot would take {} down: no other host has a healthy instance", app.name; hint: "see `relupctl status`");
     }
-    let mut node = node.clone();
-    if !is_drained {
+    if !host.stays_drained {
         let request =
             v1::DrainNodeRequest { node: node.id, keep_apps: keeps_apps(&apps), ..Default::default() };
         node = present(time_limit::call(session, session.nodes().drain_node(request)).await?.node)?;
+        host.mark_drained().await?;
     }
     let drain = wait_until_drained(node, session).await?.drain.context("somebody has undrained it")?;
-    if let Some(failure) = drain.failed_hooks.first().filter(|_| !is_drained) {
-        bail!("{failure}"; hint: "fix the hook, and undrain the node");
+    if let Some(failure) = drain.failed_hooks.first() {
+        if !host.stays_drained {
+            bail!("{failure}"; hint: "fix the hook, and undrain the node");
+        }
+        session.format.note(format!("warning: {failure}"));
     }
     Ok(())
 }
@@ -143,15 +147,37 @@ async fn drain(node: &v1::Node, is_drained: bool, session: &Session) -> anyhow::
 /// A site that no peer takes over must keep serving while the shutdown warns its load balancer. But only a stop by
 /// relupd runs the hook `before_stop`.
 fn keeps_apps(apps: &[v1::App]) -> bool {
-    let mut is_needed = false;
-    for app in apps {
-        let Ok(spec) = spec::parse(&app.spec) else { continue };
-        if !spec.programs.hooks.before_stop.is_empty() {
-            return false;
+    apps.iter().any(lacks_failover) && !apps.iter().any(has_stop_hook)
+}
+
+fn lacks_failover(app: &v1::App) -> bool {
+    spec::parse(&app.spec)
+        .is_ok_and(|spec| spec.is_behind_proxy() && (!spec.has_failover() || app.instances.len() == 1))
+}
+
+fn has_stop_hook(app: &v1::App) -> bool {
+    spec::parse(&app.spec).is_ok_and(|spec| !spec.programs.hooks.before_stop.is_empty())
+}
+
+fn runs_on(app: &v1::App, node: &v1::Node) -> bool {
+    app.should_run() && app.instances.iter().any(|instance| instance.node_id == node.id)
+}
+
+/// What the visitors of each app lose when this node reboots.
+fn warnings(apps: &[v1::App], node: &v1::Node) -> Vec<String> {
+    let apps = Vec::from_iter(apps.iter().filter(|app| runs_on(app, node)).cloned());
+    let mut warnings = Vec::new();
+    for app in &apps {
+        if app.downtime_without(&node.id) == Some(Downtime::OnlyHost) {
+            warnings.push(format!("{} has only one host, so it is down while that reboots", app.name));
+        } else if lacks_failover(app) && !has_stop_hook(app) && !keeps_apps(&apps) {
+            warnings.push(format!(
+                "{} has no failover, so it may lose requests while {} drains",
+                app.name, node.name
+            ));
         }
-        is_needed |= spec.is_behind_proxy() && (!spec.has_failover() || app.instances.len() == 1);
     }
-    is_needed
+    warnings
 }
 
 /// The session may have been with the host that has rebooted. The cluster may also still have the health that the
