@@ -36,10 +36,16 @@ pub(super) fn holds_and_gaps(plan: &v1::Plan) -> Option<String> {
     for step in plan.steps.iter().filter(|step| step.method() == v1::Method::Restart) {
         if let Some(limit) = step.hold_limit.and_then(|limit| Duration::try_from(limit).ok()) {
             let why = human::prefixed("; an overlap is not safe: ", &with_hints(&step.hold_reason));
-            let text = format!(
-                "the proxy holds requests during the restart, for at most {}{why}",
-                human::span(limit)
-            );
+            let text = if step.fails_over {
+                format!(
+                    "the proxy forwards requests to a healthy host during the restart, or else holds them{why}"
+                )
+            } else {
+                format!(
+                    "the proxy holds requests during the restart, for at most {}{why}",
+                    human::span(limit)
+                )
+            };
             lines.add(text, &step.node_name);
         } else if !step.gap.is_empty() {
             lines.add(format!("there is a gap: {}", step.gap), &step.node_name);

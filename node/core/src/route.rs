@@ -31,10 +31,10 @@ pub fn hold_limit(spec: &AppSpec) -> Duration {
 /// An instance that starts during a database outage never passes its checks, but serves more pages than none does. With
 /// failover, healthy peers come first anyway. A new release must always prove itself.
 #[must_use]
-pub fn admits_unhealthy(app: &App, node: NodeId) -> bool {
+pub fn admits_unhealthy(app: &App, node: NodeId, has_healthy_peer: bool) -> bool {
     let is_proven =
         app.instances.get(&node).is_some_and(|own| own.settled.is_some() && !own.may_be_on_trial());
-    is_proven && (app.spec.has_failover() || !app.is_healthy_besides(node))
+    is_proven && (app.spec.has_failover() || !has_healthy_peer)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,6 +105,9 @@ pub struct Router {
     stopped_at: Monotonic,
     #[serde(skip)]
     gap: Option<Gap>,
+    /// A VM that failed its checks before it could be admitted. A rollback that keeps it starts the checks over.
+    #[serde(skip)]
+    rejected: Option<BootNonce>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -174,12 +177,23 @@ impl Router {
         })
     }
 
+    /// Whether the VM in the serving slot failed its checks before it could be admitted.
+    #[must_use]
+    pub fn has_rejected(&self, instances: &Instances) -> bool {
+        match instances.serving.of(&instances.vms) {
+            Liveness::Up { boot_nonce } => self.rejected.as_ref() == Some(boot_nonce),
+            Liveness::Unknown | Liveness::Down => false,
+        }
+    }
+
     fn admit(&mut self, Facts { instances, health, listening, admits_unhealthy, now, .. }: &Facts<'_>) {
         for slot in Slot::BOTH {
             let admitted = &mut self.admitted[slot as usize];
             match slot.of(&instances.vms) {
                 _ if instances.stopping.is_some_and(|stopping| stopping.slot == slot) => {
-                    (*admitted, self.stopped_at) = (None, *now);
+                    *admitted = None;
+                    self.stopped_at = *now;
+                    self.rejected = None;
                 }
                 // The VM reconnects to a restarted daemon within a second, and keeps serving meanwhile.
                 Liveness::Unknown => {}
@@ -192,16 +206,18 @@ impl Router {
                     });
                 }
                 Liveness::Up { boot_nonce }
-                    if *admits_unhealthy
-                        && matches!(health.of(boot_nonce, self.stopped_at), Verdict::Unhealthy { .. }) =>
-                {
-                    *admitted = Some(Admitted {
-                        boot: boot_nonce.clone(),
+                    if admitted.as_ref().is_some_and(|known| known.boot == *boot_nonce) => {}
+                Liveness::Up { boot_nonce } => {
+                    if matches!(health.of(boot_nonce, self.stopped_at), Verdict::Unhealthy { .. }) {
+                        self.rejected = Some(boot_nonce.clone());
+                    }
+                    let last_resort = self.rejected.take_if(|boot| *admits_unhealthy && boot == boot_nonce);
+                    *admitted = last_resort.map(|boot| Admitted {
+                        boot,
                         address: listening.of_slot(slot),
                         is_failing: true,
                     });
                 }
-                Liveness::Up { boot_nonce } => drop(admitted.take_if(|known| known.boot != *boot_nonce)),
             }
         }
     }
@@ -375,6 +391,19 @@ mod tests {
         assert_eq!(host.failover, Failover { offers: Some(Tier::Running), forwards_to: Some(Tier::Healthy) });
         host.pass_checks();
         assert_eq!(host.route(), (Action::Forward, 4001, true));
+    }
+
+    #[test]
+    fn an_instance_that_a_rollback_keeps_does_not_wait_for_a_second_verdict() {
+        let mut host = Host::serving();
+        host.boot(Slot::A, "new");
+        host.health.verdict = Verdict::Unhealthy { check: "http".to_owned(), reason: "500".to_owned() };
+        assert_eq!(host.route().0, Action::Hold);
+        host.health.verdict = Verdict::Unknown;
+        host.admits_unhealthy = true;
+        assert_eq!(host.route().0, Action::Forward);
+        host.boot(Slot::A, "next");
+        assert_eq!(host.route().0, Action::Hold);
     }
 
     #[test]

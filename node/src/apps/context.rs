@@ -116,6 +116,7 @@ impl HostContext {
             proxy,
             Arc::clone(&checked),
             self.node.secrets.clone(),
+            self.monitoring.gossip.clone(),
         );
         let route = Arc::new(route);
         let OpenedDriver { backend, erlang, runner, hooks } = self.drivers.open(&app, route.clone())?;

@@ -5,7 +5,7 @@ use super::problems::{HostProblems, change};
 use crate::cluster::Cluster;
 use relupd_core::driver::Liveness;
 use relupd_core::health::{Health, Verdict};
-use relupd_core::ids::{AppName, NodeId};
+use relupd_core::ids::AppName;
 use relupd_core::instance::{Contact, InstanceState};
 use relupd_core::replacement::{
     Attempts, MAX_ATTEMPTS, Replacement, ReplacementFacts, Replacer, is_replaceable,
@@ -20,7 +20,6 @@ use relupd_host::driver::hooks::HookTrigger;
 use relupd_net::membership::GossipView;
 use relupd_otp::queries::app_vm::AppVm;
 use relupd_sys::clock::{monotonic, wall};
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -83,19 +82,9 @@ impl InstanceReplacer {
             app,
             node,
             state: self.state(),
-            healthy_peers: &self.healthy_peers(),
+            healthy_peers: &self.gossip.borrow().healthy_peers(&self.app, node),
             now: monotonic(),
         })
-    }
-
-    /// The replicated state would still have the last report of a dead host.
-    fn healthy_peers(&self) -> BTreeSet<NodeId> {
-        let gossip = self.gossip.borrow();
-        let healthy = gossip.alive().filter(|(_, peer)| {
-            let state = peer.apps.get(&self.app).and_then(|app| app.state.as_ref());
-            state.is_some_and(|state| state.name == InstanceState::Healthy.name())
-        });
-        healthy.map(|(node, _)| *node).filter(|node| *node != self.cluster.me()).collect()
     }
 
     async fn is_dumping(&self) -> bool {

@@ -22,6 +22,7 @@ use relupd_core::state::app::App;
 use relupd_core::state::node::NodeRecord;
 use relupd_host::traffic::AppProxy;
 use relupd_net::identity::pem;
+use relupd_net::membership::GossipView;
 use relupd_sys::clock::{monotonic, wall};
 use relupd_sys::durable::{self, blocking};
 use std::collections::BTreeMap;
@@ -30,7 +31,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, fs};
 use tokio::net::TcpStream;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 
 /// The app is on this host, and a change of its route waits for this.
@@ -42,6 +43,7 @@ pub(crate) struct AppRoute {
     pub(super) proxy: HostProxy,
     pub(super) health: Arc<RunningHealth>,
     settings: Arc<Settings>,
+    gossip: watch::Receiver<Arc<GossipView>>,
     /// In the run directory, so that it survives the daemon but not a reboot.
     record: PathBuf,
     router: Mutex<Router>,
@@ -56,12 +58,13 @@ impl AppRoute {
         proxy: HostProxy,
         health: Arc<RunningHealth>,
         secrets: SecretKeeper,
+        gossip: watch::Receiver<Arc<GossipView>>,
     ) -> Self {
         let record = settings.run_dir.join(app.as_str()).join("admitted");
         let router = fs::read(&record).ok().and_then(|text| serde_json::from_slice(&text).ok());
         let (router, certificates) =
             (Mutex::new(router.unwrap_or_default()), Mutex::new(OpenedCertificates::new(secrets)));
-        Self { app, cluster, proxy, health, settings, record, router, certificates }
+        Self { app, cluster, proxy, health, settings, gossip, record, router, certificates }
     }
 
     async fn site(&self, app: &App, proxy: Proxy, boot_route: String) -> Site {
@@ -97,10 +100,9 @@ impl AppRoute {
 
     /// Whether an unhealthy instance is waiting to be admitted. One that does not listen is worse than the 503 page.
     async fn has_last_resort(&self, instances: &Instances, health: &Health, listening: &Listening) -> bool {
-        if health.boot_nonce.is_none()
-            || health.flag() != Some(false)
-            || self.router.lock().await.may_be_serving(instances)
-        {
+        let router = self.router.lock().await.clone();
+        let is_unhealthy = health.boot_nonce.is_some() && health.flag() == Some(false);
+        if router.may_be_serving(instances) || !(is_unhealthy || router.has_rejected(instances)) {
             return false;
         }
         let connecting = TcpStream::connect(listening.of_slot(instances.serving));
@@ -156,8 +158,9 @@ impl AppRoute {
         };
         let is_in_service = !app.ends_on(me) && !state.present(me).is_ok_and(NodeRecord::stops_apps);
         let (should_run, limit) = (app.running && is_in_service, hold_limit(&spec));
-        let admits_unhealthy =
-            admits_unhealthy(app, me) && self.has_last_resort(instances, &health, &listening).await;
+        let has_healthy_peer = !self.gossip.borrow().healthy_peers(&self.app, me).is_empty();
+        let admits_unhealthy = admits_unhealthy(app, me, has_healthy_peer)
+            && self.has_last_resort(instances, &health, &listening).await;
         let facts = Facts {
             instances,
             health: &health,

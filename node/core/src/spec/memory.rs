@@ -42,20 +42,21 @@ impl FromStr for MemoryMax {
     type Err = Message;
 
     fn from_str(text: &str) -> Result<Self, Message> {
-        let invalid =
-            || message!("{text:?} is not a whole size or share; use e.g. \"1500MB\", \"2GiB\" or \"60%\"");
+        let invalid = || {
+            message!("{text:?} is not a size or a whole percentage; use e.g. \"1500MB\", \"2GiB\" or \"60%\"")
+        };
         let trimmed = text.trim();
         let (number, unit) =
-            trimmed.split_at(trimmed.find(|c: char| !c.is_ascii_digit()).ok_or_else(invalid)?);
-        let number: u64 = number.parse().map_err(|_| invalid())?;
+            trimmed.split_at(trimmed.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or_else(invalid)?);
         if unit.trim() == "%" {
+            let number: u64 = number.parse().map_err(|_| invalid())?;
             let percent = u8::try_from(number).ok().filter(|percent| (1..=100).contains(percent));
             return percent
                 .map(Self::Percent)
                 .ok_or_else(|| message!("{text:?} is out of range: it must be from 1% to 100%"));
         }
         let found = UNITS.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit.trim()));
-        let bytes = found.and_then(|(_, size)| number.checked_mul(*size)).ok_or_else(invalid)?;
+        let bytes = found.and_then(|(_, size)| multiply(number, *size)).ok_or_else(invalid)?;
         ensure!(
             bytes >= SMALLEST_MEMORY_LIMIT,
             "{text:?} is too small: it must be at least {}",
@@ -63,6 +64,14 @@ impl FromStr for MemoryMax {
         );
         Ok(Self::Bytes(bytes))
     }
+}
+
+/// Multiplies a decimal number without the rounding errors of floating point.
+fn multiply(number: &str, factor: u64) -> Option<u64> {
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let digits: u64 = format!("{whole}{fraction}").parse().ok()?;
+    let scale = 10_u64.checked_pow(fraction.len().try_into().ok()?)?;
+    Some(digits.checked_mul(factor)? / scale)
 }
 
 impl fmt::Display for MemoryMax {
@@ -87,6 +96,7 @@ mod tests {
         for (text, printed, bytes) in [
             ("60 %", "60%", 600_000_000),
             ("1%", "1%", SMALLEST_MEMORY_LIMIT),
+            ("1.1GB", "1100MB", 1_100_000_000),
             ("2g", "2GiB", 2 << 30),
             ("1500 MB", "1500MB", 1_500_000_000),
             ("100000001B", "100000001B", 100_000_001),
@@ -96,7 +106,9 @@ mod tests {
             assert_eq!(printed.parse(), Ok(limit));
             assert_eq!(limit.on_host_with(1_000_000_000), bytes);
         }
-        for text in ["", "60", "0%", "356%", "60MB", "1.5GB", "-1GB", "99999999999999GB", "infinity"] {
+        for text in
+            ["", "60", "0%", "356%", "60MB", "1.5.1GB", "0.6%", "-1GB", "99999999999999GB", "infinity"]
+        {
             assert!(text.parse::<MemoryMax>().is_err(), "{text}");
         }
     }

@@ -250,7 +250,7 @@ fn health(root: &mut Section<'_, '_>, has_ports: bool) -> (HealthPolicy, Option<
         checks: checks(&mut section, has_ports),
     };
     let is_set = section.has("restart_after");
-    let restart_after = section.duration("restart_after", POSITIVE, Duration::MAX);
+    let restart_after = section.duration("restart_after", NOT_NEGATIVE, Duration::MAX);
     let shortest = policy.interval.saturating_mul(policy.unhealthy_after).max(10 * SECOND);
     if restart_after < shortest {
         section.reject(

@@ -216,12 +216,6 @@ impl App {
         self.instances.iter().filter(move |(other, _)| **other != node).map(|(_, instance)| &**instance)
     }
 
-    /// Whether the last report of any other node was that the app is healthy.
-    #[must_use]
-    pub fn is_healthy_besides(&self, node: NodeId) -> bool {
-        self.instances_besides(node).any(|other| other.healthy == Some(true))
-    }
-
     /// Whether the app is being removed from this node.
     #[must_use]
     pub fn ends_on(&self, node: NodeId) -> bool {

@@ -6,6 +6,7 @@ use super::world::{
 use relupd_core::checks::CheckPolicy;
 use relupd_core::driver::{Method, RollbackStrategy};
 use relupd_core::ids::{Digest, Generation, PlanId, RolloutId};
+use relupd_core::rollout::plan;
 use relupd_core::samples::{admission, pushed};
 use relupd_core::spec::MethodPolicy;
 use relupd_core::state::app::{Assignment, Instance, Order};
@@ -181,5 +182,17 @@ fn a_relup_that_cannot_downgrade_is_planned_hot_and_the_plan_notes_that_prefligh
         Arc::make_mut(releases.get_mut(&version("0.1.0")).unwrap()).hot_down_to.insert(version("0.0.9"));
         let plan = world.plan("0.0.9").unwrap();
         assert_eq!(methods(&world, plan), [if allowed { Method::Hot } else { Method::Restart }]);
+    }
+}
+
+#[test]
+fn idle_nodes_come_last_once_there_is_enough_traffic_to_tell() {
+    let world = World::settled(3, spec());
+    for (requests, expected) in [([0, 0, 900], [3, 1, 2]), ([2, 700, 900], [2, 3, 1]), ([0, 0, 1], [1, 2, 3])]
+    {
+        let goal = plan::Goal::Version(version("0.2.0"));
+        let draft = plan::draft(&world.state, &app(), &goal).unwrap();
+        let draft = draft.with_idle_nodes_last(&(1..).map(node).zip(requests).collect());
+        assert_eq!(Vec::from_iter(draft.steps.iter().map(|step| step.node)), expected.map(node));
     }
 }

@@ -1,6 +1,7 @@
 //! The gossip data: what each node announces about itself, and this node's view of the cluster. Has no side effects.
 
 use relupd_core::ids::{AppName, NodeId, ReleaseVersion};
+use relupd_core::instance::InstanceState;
 use relupd_sys::clock::Monotonic;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -217,6 +218,16 @@ pub(super) struct Announcement {
 impl GossipView {
     pub fn alive(&self) -> impl Iterator<Item = (&NodeId, &GossipPeer)> {
         self.members.iter().filter(|(_, peer)| peer.liveness == PeerLiveness::Alive)
+    }
+
+    /// The other nodes on which the app is healthy. The replicated state would still have the last report of a dead one.
+    #[must_use]
+    pub fn healthy_peers(&self, app: &AppName, me: NodeId) -> BTreeSet<NodeId> {
+        let healthy = self.alive().filter(|(_, peer)| {
+            let state = peer.apps.get(app).and_then(|app| app.state.as_ref());
+            state.is_some_and(|state| state.name == InstanceState::Healthy.name())
+        });
+        healthy.map(|(node, _)| *node).filter(|node| *node != me).collect()
     }
 
     #[must_use]

@@ -105,7 +105,7 @@ impl SiteHost {
         }
     }
 
-    pub(super) fn route(&mut self, app: &App, now: Monotonic) -> Route {
+    pub(super) fn route(&mut self, app: &App, has_healthy_peer: bool, now: Monotonic) -> Route {
         let instances = &Instances {
             serving: Slot::A,
             vms: [self.liveness.clone(), Liveness::Down],
@@ -119,7 +119,7 @@ impl SiteHost {
             health: self.monitor.health(),
             listening: &Listening { address, by: ListenBy::Proxy, ports: [4000; 2], of_b: [].into() },
             should_run: !self.is_drained,
-            admits_unhealthy: admits_unhealthy(app, self.node),
+            admits_unhealthy: admits_unhealthy(app, self.node, has_healthy_peer),
             limit: hold_limit(&app.spec),
             now,
         })

@@ -158,18 +158,20 @@ impl<'c> SimulatedSite<'c> {
         self.judge("S18", index, problem)
     }
 
+    fn healthy_peers(&self, host: &SiteHost) -> BTreeSet<NodeId> {
+        let peers = self.hosts.iter().filter(|peer| peer.node != host.node && host.reaches(peer));
+        peers.filter(|peer| peer.state(self.now) == InstanceState::Healthy).map(|peer| peer.node).collect()
+    }
+
     /// Acts like the daemon's `InstanceReplacer`.
     fn replace(&mut self, index: usize) -> Result<(), Violation> {
         let now = self.now;
         let host = &self.hosts[index];
-        let peers = self.hosts.iter().filter(|peer| peer.node != host.node && host.reaches(peer));
-        let healthy_peers =
-            &peers.filter(|peer| peer.state(now) == InstanceState::Healthy).map(|peer| peer.node).collect();
         let facts = ReplacementFacts {
             app: &self.state.apps[&self.app],
             node: host.node,
             state: host.state(now),
-            healthy_peers,
+            healthy_peers: &self.healthy_peers(host),
             now,
         };
         let is_replaced = match self.hosts[index].replacer.decide(&facts) {
@@ -194,7 +196,11 @@ impl<'c> SimulatedSite<'c> {
 
     fn route(&mut self) -> Result<(), Violation> {
         let app = &self.state.apps[&self.app];
-        let routes = Vec::from_iter(self.hosts.iter_mut().map(|host| host.route(app, self.now)));
+        let mut routes = Vec::new();
+        for index in 0..self.hosts.len() {
+            let has_healthy_peer = !self.healthy_peers(&self.hosts[index]).is_empty();
+            routes.push(self.hosts[index].route(app, has_healthy_peer, self.now));
+        }
         let routed = Vec::from_iter(self.hosts.iter().zip(routes).map(|(host, route)| RoutedHost {
             host,
             route,

@@ -93,6 +93,10 @@ impl v1::app_service_server::AppService for AppApi {
         if !spec.used_secrets().is_empty() {
             self.0.require(&state, Change::Secrets)?;
         }
+        if spec.memory_max.is_some() {
+            let usage = Box::pin(super::usage::of_app(&self.0, &state, &name)).await;
+            super::usage::refuse_low_limit(&self.0, &state, &spec, &usage)?;
+        }
         let before = state.apps.get(&name).map(|app| app.spec.clone());
         let mut unheeded = view::settings::ignored(&spec, state.format);
         self.0.propose(actor, Command::ApplyApp { spec }).await?;

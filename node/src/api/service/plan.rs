@@ -18,7 +18,6 @@ use relupd_core::state::rejection::Rejection;
 use relupd_core::state::release::RevisionId;
 use relupd_core::state::rollout::{Plan, Proposal};
 use relupd_core::{Message, message};
-use relupd_host::limits::memory;
 use relupd_proto::api::v1;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -108,29 +107,6 @@ impl PlanApi {
         }
     }
 
-    /// The limit is not part of a revision, so a rollback would run out of memory too.
-    fn refuse_low_limit(
-        &self,
-        state: &ClusterState,
-        spec: &AppSpec,
-        usage: &BTreeMap<NodeId, v1::Usage>,
-    ) -> Result<(), Status> {
-        let applied = state.apps.get(&spec.name).and_then(|app| app.spec.memory_max);
-        let Some(limit) = spec.memory_max.filter(|limit| Some(*limit) != applied) else { return Ok(()) };
-        let gossip = self.0.observed().gossip;
-        for (node, usage) in usage {
-            let total = gossip.members.get(node).and_then(|member| member.memory);
-            if total.is_some_and(|total| usage.memory_bytes >= limit.on_host_with(total)) {
-                return Err(refused(message!(
-                    "`service.memory_max` is {limit}, but {} already uses {} on {}",
-                    spec.name, memory::text(usage.memory_bytes), view::node_name(state, *node);
-                    hint: "raise the limit; if the app has leaked, run `relupctl app restart {}` first", spec.name
-                )));
-            }
-        }
-        Ok(())
-    }
-
     /// Rejects a release that lacks a program that one of the app's tasks runs.
     async fn refuse_missing_programs(&self, spec: &AppSpec, to: &RevisionId) -> Result<(), Status> {
         let member = self.0.member()?;
@@ -161,7 +137,7 @@ impl v1::plan_service_server::PlanService for PlanApi {
         let proposal = self.proposal(&state, &request, is_admin)?;
         let usage = Box::pin(super::usage::of_app(&self.0, &state, &app)).await;
         if let Some(Proposal { spec, .. }) = proposal.as_deref() {
-            self.refuse_low_limit(&state, spec, &usage)?;
+            super::usage::refuse_low_limit(&self.0, &state, spec, &usage)?;
             let applied = state.apps.get(&app).map(|app| view::settings::changed_keys(&app.spec, spec));
             (response.changed_keys, response.unheeded) =
                 (applied.unwrap_or_default(), view::settings::ignored(spec, state.format));

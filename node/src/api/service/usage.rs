@@ -1,20 +1,23 @@
 //! The traffic, errors and memory of apps, and the disks of hosts.
 
 use crate::api::context::{ApiContext, Rpc};
+use crate::api::error::refused;
 use crate::api::{resolve, view};
 use crate::query::{AT_ONCE, AppQuery, QueryRouter};
 use futures::{StreamExt as _, stream};
-use relupd_core::chain;
 use relupd_core::driver::Running;
 use relupd_core::ids::{AppName, NodeId};
+use relupd_core::spec::AppSpec;
 use relupd_core::state::ClusterState;
 use relupd_core::state::node::Role;
+use relupd_core::{chain, message};
+use relupd_host::limits::memory;
 use relupd_proto::api::v1;
 use relupd_proto::peer::v1::Nothing;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::timeout;
-use tonic::{Request, Response};
+use tonic::{Request, Response, Status};
 
 /// Hosts respond from memory, so this only ends the wait for one whose loss gossip has not noticed yet.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -68,6 +71,29 @@ pub(super) async fn of_app(
     }
     let answers: Vec<_> = stream::iter(queries).buffer_unordered(AT_ONCE).collect().await;
     answers.into_iter().flatten().collect()
+}
+
+/// The limit is not part of a revision, so a rollback would run out of memory too.
+pub(super) fn refuse_low_limit(
+    context: &ApiContext,
+    state: &ClusterState,
+    spec: &AppSpec,
+    usage: &BTreeMap<NodeId, v1::Usage>,
+) -> Result<(), Status> {
+    let applied = state.apps.get(&spec.name).and_then(|app| app.spec.memory_max);
+    let Some(limit) = spec.memory_max.filter(|limit| Some(*limit) != applied) else { return Ok(()) };
+    let gossip = context.observed().gossip;
+    for (node, usage) in usage {
+        let total = gossip.members.get(node).and_then(|member| member.memory);
+        if total.is_some_and(|total| usage.memory_bytes >= limit.on_host_with(total)) {
+            return Err(refused(message!(
+                "`service.memory_max` is {limit}, but {} already uses {} on {}",
+                spec.name, memory::text(usage.memory_bytes), view::node_name(state, *node);
+                hint: "raise the limit; if the app has leaked, run `relupctl app restart {}` first", spec.name
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// The instances that are not known to be down.

@@ -174,6 +174,10 @@ fn plan_step(state: &ClusterState, plan: &Plan, order: u32, step: &PlanStep) -> 
         failing: failing(state, plan, step.node).into(),
         hold_limit: hold_limit.and_then(|limit| limit.try_into().ok()),
         gap: gap.unwrap_or_default(),
+        fails_over: state
+            .apps
+            .get(&plan.app)
+            .is_some_and(|app| app.spec.has_failover() && app.instances.len() > 1),
         ..Default::default()
     }
 }

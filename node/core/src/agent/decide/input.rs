@@ -194,9 +194,13 @@ impl<'a> Ordered<'a> {
             let failing = input.app.instances.get(node).and_then(|instance| instance.failing());
             progress.touched.is_none() && progress.failing.is_none() && failing == Some(Failing::Unhealthy)
         });
-        input.format.has(Change::SharedFailures)
-            && fails_unchanged
-            && !input.app.is_healthy_besides(input.node)
+        // A rollout skips a dead node, whose last report may have been that it is healthy.
+        let has_healthy_peer =
+            self.rollout.iter().flat_map(|rollout| &rollout.nodes).any(|(node, progress)| {
+                let is_healthy = input.app.instances.get(node).is_some_and(|peer| peer.healthy == Some(true));
+                *node != input.node && is_healthy && !matches!(progress.step, Step::Skipped { .. })
+            });
+        input.format.has(Change::SharedFailures) && fails_unchanged && !has_healthy_peer
     }
 
     /// The first attempt to install this order's release. `boot` is the VM boot before it.

@@ -18,7 +18,8 @@ impl App {
             let is_recent = other.replaced_at.is_some_and(|at| now.duration_since(at).abs() < LONGEST_TURN);
             is_recent && other.healthy != Some(true)
         });
-        self.rollout.is_none() && self.is_healthy_besides(node) && !is_taken
+        let has_healthy_peer = self.instances_besides(node).any(|other| other.healthy == Some(true));
+        self.rollout.is_none() && has_healthy_peer && !is_taken
     }
 }
 
