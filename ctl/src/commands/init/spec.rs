@@ -225,7 +225,7 @@ mod tests {
     #[test]
     fn a_release_that_never_becomes_healthy_fails_within_six_seconds_of_its_grace() {
         let without_a_port = draft("", &[]).spec;
-        let (before, health) = without_a_port.split_once("# [health]").unwrap();
+        let (before, health) = without_a_port.split_once("[health]").unwrap();
         let (health, after) = health.split_once("/health\"").unwrap();
         let uncommented = format!("{before}[health]{}/health\"{after}", health.replace("\n# ", "\n"));
         for spec in [phoenix("bandit", &[]).spec, uncommented] {
