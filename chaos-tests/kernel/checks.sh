@@ -49,6 +49,7 @@ check_fallback() {
     eventually is_healthy
     spec shop 'environment.LEAK_MB = "1"' >relupd.app.toml
     prints 'an overlap is not safe' deploy || fail "the overlap does not fall back"
+    guest "grep -qz '^LEAK_MB=1$' /proc/$(vms)/environ" || fail "the restart was rolled back"
     spec shop >relupd.app.toml
     eventually has_whole_limit
 }
