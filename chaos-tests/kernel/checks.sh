@@ -80,7 +80,7 @@ check_neighbors() {
     prints '{ok,' as_blog 'gen_tcp:listen(4999, []).' || fail "the app cannot bind a free port"
     prints eperm as_blog "gen_tcp:listen($free_port, [])." || fail "an app can bind the port of another"
     prints enoent as_blog "file:read_file(\"/proc/$(vms)/cmdline\")." || fail "an app sees the processes of another"
-    relupctl app stop blog --yes
+    guest 'relupctl app stop blog --yes'
 }
 
 check_reboot() {
