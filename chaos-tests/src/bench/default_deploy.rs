@@ -24,8 +24,10 @@ pub(super) async fn measure(bench: &Benchmarks, report: &mut RunReport) -> anyho
     let spec = format!(
         r#"root = "{root}/{{{{node.name}}}}/opt/hello"
 environment = {{ ADDRESS = "{{{{node.address}}}}", PORT = "{port}" }}
-health.check = [{{ tcp = "{{{{node.address}}}}:{port}" }}]
-{}"#,
+{}
+[[health.check]]
+tcp = "{{{{node.address}}}}:{port}"
+"#,
         std::fs::read_to_string(checkout.directory.join(SPEC))?
     );
 

@@ -145,18 +145,22 @@ async fn show_maintenance_pages(shop: &Shop) {
     }
 }
 
-/// The VM crashes, and the next one does not become healthy in time.
+/// The VM crashes, and the next one does not listen in time. It then serves unhealthy, because no instance is better.
 async fn exceed_the_limit_of_a_hold(shop: &Shop) {
     let vm = ProcessId::of(info(shop, DOMAIN).await.os_pid).unwrap();
     let unhealthy = shop.test.cluster.unhealthy_file(0);
+    let blocked = unhealthy.with_file_name("blocked");
     fs::write(&unhealthy, "").unwrap();
+    fs::write(&blocked, "").unwrap();
     vm.signal(Signal::KILL, false);
     let is_held = async || Ok((shop.proxy.route(APP).await?.state == "hold").then_some(()));
     wait::until("requests are held", PATIENCE, is_held).await.unwrap();
     let response = shop.proxy.get(DOMAIN, "/info", "").await.unwrap();
     assert_eq!((response.status, response.body.as_str()), (503, OWN_PAGE));
-    fs::remove_file(unhealthy).unwrap();
+    fs::remove_file(blocked).unwrap();
     shop.wait_for_status(DOMAIN, "/info", 200).await;
+    assert_eq!(shop.proxy.health(APP).await.unwrap(), 503);
+    fs::remove_file(unhealthy).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,11 +7,18 @@ start_link() -> proc_lib:start_link(?MODULE, init, []).
 
 init() ->
     record_start(),
+    wait_while_blocked(),
     {ok, Address} = inet:parse_address(os:getenv("LISTEN_IP")),
     Options = [binary, {ip, Address}, {active, false}, {reuseaddr, true}, {backlog, 1024}],
     {ok, Listener} = gen_tcp:listen(list_to_integer(os:getenv("PORT")), Options),
     proc_lib:init_ack({ok, self()}),
     accept(Listener).
+
+wait_while_blocked() ->
+    case filelib:is_file(path("blocked")) of
+        true -> timer:sleep(50), wait_while_blocked();
+        false -> ok
+    end.
 
 %% Each line has a VM's pid, and the number of earlier VMs that were still running when it started.
 record_start() ->

@@ -28,6 +28,9 @@ pub(super) async fn database(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figu
     let (_, before) = tokio::try_join!(site.run(ROLLED_BACK, "restart --watch"), fail_during_bake(site))?;
     let mut visits = running.stop(site).await?;
 
+    // A peer that still takes this host for healthy would forward a request into its hold.
+    site.wait_until_local(1, true).await?;
+    site.wait_until_local(2, true).await?;
     // This VM's successor has never been healthy, and must get requests anyway.
     site.signal(0, "KILL").await?;
     site.wait_until_local(0, false).await?;
