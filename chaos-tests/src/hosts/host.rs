@@ -199,7 +199,7 @@ impl ContainerHost {
         .await
     }
 
-    /// A container ends when its system reboots, and does not start again by itself. Returns whether it had ended.
+    /// A container ends when its system reboots, and does not restart automatically. Returns whether it had ended.
     pub async fn finish_reboot(&mut self) -> anyhow::Result<bool> {
         let Some(container) = &mut self.container else { return Ok(false) };
         if container.try_wait()?.is_none() {

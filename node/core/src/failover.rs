@@ -1,7 +1,7 @@
 //! Decides when a host's proxy forwards an app's requests to a peer, and which hosts are its peers.
 //!
 //! A request goes to the first of these: a healthy local instance, a healthy peer, a running local instance, a planned
-//! hold, a running peer, any other hold, and the 503 page. The daemon only says where its own instance stands in that
+//! hold, a running peer, any other hold, and the 503 page. The daemon only ranks its own instance in that
 //! order. Each proxy checks its peers itself, so failover needs neither the daemon nor a quorum.
 
 use crate::ids::NodeId;
