@@ -187,6 +187,9 @@ pub(super) fn verdicts(steps: &[v1::PlanStep]) -> Vec<String> {
     for step in steps.iter().filter(|step| !step.verdict.is_empty() && !step.method_unknown) {
         grouped.add(step.verdict.clone(), &step.node_name);
     }
+    for step in steps.iter().filter(|step| !step.safe_point.is_empty()) {
+        grouped.add(format!("safe point: {}", step.safe_point), &step.node_name);
+    }
     let line = |(verdict, nodes): (String, Vec<String>)| match nodes.len() == steps.len() {
         true => verdict,
         false => format!("{verdict} ({})", nodes.join(", ")),

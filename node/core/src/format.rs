@@ -154,6 +154,10 @@ pub enum Change {
     Limits,
     /// A rollback starts no VM that cannot help: after a failed restart, or while the app fails on every node.
     SharedFailures,
+    /// A derived relup loads at a safe point, and renews channels, sockets and the views that hold outdated values.
+    SafePoints,
+    /// Two releases whose hot upgrade has failed on old state are planned as a restart.
+    FailedPairs,
 }
 
 impl Change {
@@ -205,7 +209,9 @@ impl Change {
             | Self::Failover
             | Self::Replacements
             | Self::Limits
-            | Self::SharedFailures => Format::OF_0_5,
+            | Self::SharedFailures
+            | Self::SafePoints
+            | Self::FailedPairs => Format::OF_0_5,
         }
     }
 }

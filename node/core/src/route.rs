@@ -20,6 +20,9 @@ use std::time::Duration;
 /// cannot keep them from a running app.
 pub const HOLD_LEASE: Duration = Duration::from_secs(15);
 
+/// The longest hold for a load at a safe point. It is also the lease of such a hold.
+pub const HOLD_FOR_LOAD: Duration = Duration::from_secs(2);
+
 /// How long requests are held: enough to drain and stop an instance, and to find out whether the next one is healthy.
 #[must_use]
 pub fn hold_limit(spec: &AppSpec) -> Duration {
@@ -70,6 +73,8 @@ pub struct Instances {
     /// With the VM in the serving slot.
     pub contact: Contact,
     pub stopping: Option<Stopping>,
+    /// Whether the serving instance is finishing its requests, to load new code between them.
+    pub is_loading: bool,
     /// Whether the app was last started without the proxy, or was removed. It may need the proxy's ports.
     pub is_direct: bool,
 }
@@ -143,7 +148,12 @@ impl Router {
                 Failover::HEALTHY
             };
             let is_ready = failover == Failover::HEALTHY;
-            return Route { action: Action::Forward, slot, address: admitted.address, is_ready, failover };
+            let serving =
+                Route { action: Action::Forward, slot, address: admitted.address, is_ready, failover };
+            if instances.is_loading {
+                return Route { action: Action::Hold, failover: Failover::RESTARTING, ..serving };
+            }
+            return serving;
         }
         let address = facts.listening.of_slot(slot);
         let refused =
@@ -250,6 +260,7 @@ mod tests {
                 vms,
                 contact: Contact::Normal,
                 stopping: None,
+                is_loading: false,
                 is_direct: false,
             };
             let (router, health) = (Router::default(), Health::UNKNOWN);
@@ -311,6 +322,17 @@ mod tests {
             self.failover = route.failover;
             (route.action, route.address.port(), route.is_ready)
         }
+    }
+
+    #[test]
+    fn an_instance_serves_again_after_a_load_without_a_new_health_check() {
+        let mut host = Host::serving();
+        host.health = Health::UNKNOWN;
+        host.instances.is_loading = true;
+        assert_eq!(host.route(), (Action::Hold, 4001, true));
+        assert_eq!(host.failover.forwards_to, Some(Tier::Healthy));
+        host.instances.is_loading = false;
+        assert_eq!(host.route(), (Action::Forward, 4001, true));
     }
 
     #[test]

@@ -35,7 +35,8 @@ end
 core.register_action("divert", { "http-req" }, function(txn, limit)
     local app, method = txn:get_var("txn.app"), txn.f:method()
     local is_upload = txn.f:fc_http_major() == 2 and method ~= "GET" and method ~= "HEAD"
-    for _ = 1, tonumber(limit) * 10 do
+    local waited = 0
+    while waited < tonumber(limit) * 1000 do
         local route = route_of(app)
         local tier = find_peer(txn, app, route)
         if tier or route.state == "up" or (route.state == "drain" and is_upload) then
@@ -44,7 +45,10 @@ core.register_action("divert", { "http-req" }, function(txn, limit)
         elseif route.state ~= "hold" and route.state ~= "drain" then
             return
         end
-        core.msleep(100)
+        -- The hold for a hot upgrade usually lasts as long as one request.
+        local interval = waited < 500 and 20 or 100
+        core.msleep(interval)
+        waited = waited + interval
     end
 end, 1)
 

@@ -2,7 +2,7 @@
 
 use super::host::HostProxy;
 use super::opened::OpenedCertificates;
-use super::routes::route_entry;
+use super::routes::{end_of_lease, route_entry};
 use super::site::{Peer, Site};
 use crate::cluster::{Cluster, SecretKeeper, node_variables};
 use crate::config::Settings;
@@ -183,11 +183,11 @@ impl AppRoute {
             route.failover = Failover::default();
             after_boot.failover = Failover::default();
         }
-        let now = wall().as_second().unsigned_abs();
+        let lease = end_of_lease(wall().as_second().unsigned_abs(), instances.is_loading);
         // A load balancer must pass the maintenance page on, also while the app is stopped.
         let entry = |route: Route| {
             let is_ready = if is_maintenance { is_in_service } else { route.is_ready };
-            route_entry(&Route { is_ready, ..route }, is_maintenance, now)
+            route_entry(&Route { is_ready, ..route }, is_maintenance, lease)
         };
         let site = self.site(app, *spec.proxy.unwrap_or_default(), entry(after_boot)).await;
         self.proxy.set(&self.app, site, entry(route)).await.map(|()| Some(route))

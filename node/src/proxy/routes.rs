@@ -5,7 +5,7 @@ use super::master::Master;
 use relupd_core::Message;
 use relupd_core::failover::{Failover, Tier};
 use relupd_core::ids::AppName;
-use relupd_core::route::{Action, HOLD_LEASE, Route};
+use relupd_core::route::{Action, HOLD_FOR_LOAD, HOLD_LEASE, Route};
 use relupd_sys::fail_point;
 use std::collections::BTreeMap;
 
@@ -75,9 +75,16 @@ impl Routes {
     }
 }
 
-/// A route as the value of a map entry. `now` is in seconds since 1970.
-pub(super) fn route_entry(route: &Route, is_maintenance: bool, now: u64) -> String {
-    let lease = (now + HOLD_LEASE.as_secs()) / RENEWAL * RENEWAL;
+/// The last second of a hold that is not renewed. Both are in seconds since 1970.
+pub(super) const fn end_of_lease(now: u64, is_for_load: bool) -> u64 {
+    if is_for_load {
+        return now + HOLD_FOR_LOAD.as_secs() - 1;
+    }
+    (now + HOLD_LEASE.as_secs()) / RENEWAL * RENEWAL
+}
+
+/// A route as the value of a map entry.
+pub(super) fn route_entry(route: &Route, is_maintenance: bool, lease: u64) -> String {
     let (state, until) = match route.action {
         _ if is_maintenance => ("maintenance", 0),
         Action::Forward => ("up", 0),
@@ -112,9 +119,13 @@ mod tests {
             failover: Failover::default(),
         };
         let restarting = Route { failover: Failover::RESTARTING, ..route };
-        assert_eq!(route_entry(&restarting, false, 1004), "hold/b/::1/4002/1015/1/none/healthy");
-        assert_eq!(route_entry(&route, false, 1004), "hold/b/::1/4002/1015/1");
-        assert_eq!(route_entry(&route, false, 1005), "hold/b/::1/4002/1020/1");
-        assert_eq!(route_entry(&route, true, 1005), "maintenance/b/::1/4002/0/1");
+        assert_eq!(
+            route_entry(&restarting, false, end_of_lease(1004, false)),
+            "hold/b/::1/4002/1015/1/none/healthy"
+        );
+        assert_eq!(route_entry(&route, false, end_of_lease(1004, false)), "hold/b/::1/4002/1015/1");
+        assert_eq!(route_entry(&route, false, end_of_lease(1005, false)), "hold/b/::1/4002/1020/1");
+        assert_eq!(route_entry(&route, false, end_of_lease(1005, true)), "hold/b/::1/4002/1006/1");
+        assert_eq!(route_entry(&route, true, end_of_lease(1005, false)), "maintenance/b/::1/4002/0/1");
     }
 }

@@ -127,7 +127,13 @@ fn vsn(text: &str) -> ReleaseVersion {
 
 fn transition(from: &str, to: &str) -> Transition {
     let operation = format!("test/{from}-{to}");
-    Transition { from: Some(vsn(from).into()), to: vsn(to).into(), method: Method::Restart, operation }
+    Transition {
+        from: Some(vsn(from).into()),
+        to: vsn(to).into(),
+        method: Method::Restart,
+        operation,
+        patience: Duration::ZERO,
+    }
 }
 
 #[tokio::test]

@@ -453,6 +453,26 @@ fn a_boot_that_does_too_much_has_an_incomplete_record() {
     run_with_modules("harmless", "too_much_to_record", "no harm was done");
 }
 
+#[test]
+fn no_work_is_under_way_at_a_safe_point() {
+    run_with_modules("safe_points", "nothing_under_way", "the check has passed");
+}
+
+#[test]
+fn a_long_job_is_named_without_its_terms_and_holds_no_request() {
+    run_with_modules("safe_points", "long_job", "the check has passed");
+}
+
+#[test]
+fn a_load_that_is_killed_leaves_nothing_suspended_or_held() {
+    run_with_modules("safe_points", "killed", "the check has passed");
+}
+
+#[test]
+fn many_connections_end_without_handling_another_event() {
+    run_with_modules("safe_points", "renewal", "the check has passed");
+}
+
 mod needs_otp_25 {
     use super::*;
 

@@ -189,6 +189,9 @@ pub struct Transition {
     pub method: Method,
     /// Idempotency key: repeating an operation attaches to its first run.
     pub operation: String,
+    /// How long a hot upgrade keeps trying to reach a safe point. It always tries once.
+    #[serde(skip)]
+    pub patience: Duration,
 }
 
 impl Transition {

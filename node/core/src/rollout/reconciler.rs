@@ -6,6 +6,7 @@ use super::forward::awaits_promotion;
 use super::plan::{Draft, catch_ups};
 use super::step;
 use crate::clock::Monotonic;
+use crate::driver::Method;
 use crate::ids::{AppName, NodeId, RolloutId};
 use crate::state::command::{Applied, Command, Decision};
 use crate::state::rollout::{Elapsed, Phase, Rollout, Step};
@@ -197,7 +198,8 @@ pub struct Stopwatch {
     pub elapsed: Elapsed,
     /// How long each node has been in its current step.
     pub stalled: BTreeMap<NodeId, Duration>,
-    steps: BTreeMap<NodeId, Step>,
+    /// A node that falls back to a restart begins its step again.
+    steps: BTreeMap<NodeId, (Step, Method)>,
 }
 
 impl Timers {
@@ -234,10 +236,14 @@ impl Stopwatch {
             self.elapsed.revert += passed;
         }
         for (node, progress) in &rollout.nodes {
-            if self.steps.get(node) == Some(&progress.step) {
+            if self
+                .steps
+                .get(node)
+                .is_some_and(|(step, method)| *step == progress.step && *method == progress.method)
+            {
                 *self.stalled.entry(*node).or_default() += passed;
             } else {
-                self.steps.insert(*node, progress.step.clone());
+                self.steps.insert(*node, (progress.step.clone(), progress.method));
                 self.stalled.insert(*node, Duration::ZERO);
             }
         }

@@ -1,7 +1,8 @@
 //! What the catalog says about a hot upgrade between two releases, before any node has checked it.
 
+use super::stale_state::failed_pair;
 use crate::checks::CheckId;
-use crate::format::FactOrText;
+use crate::format::{Change, FactOrText};
 use crate::spec::{AppSpec, DriverKind, MethodPolicy};
 use crate::state::ClusterState;
 use crate::state::app::App;
@@ -55,6 +56,12 @@ fn hot_reason(
         return Err(Because::CarriesTls { library: (*library).to_owned() });
     }
     if state.derived_relup(&from.name, here, there).is_some() {
+        if state.format.has(Change::FailedPairs)
+            && app.spec.upgrade.method == MethodPolicy::Auto
+            && let Some(rollout) = failed_pair(state, &app.spec.name, from.manifest, to.id.manifest)
+        {
+            return Err(Because::FailedHot { rollout });
+        }
         return Ok(Because::Derived { from: here.clone(), to: there.clone() });
     }
     let one_way = if app.spec.upgrade.preflight.checks.contains_key(CheckId::RelupDown.number()) {

@@ -3,7 +3,7 @@
 
 use crate::driver::Method;
 use crate::format::FactOrText;
-use crate::ids::NodeId;
+use crate::ids::{AppName, Digest, NodeId, RolloutId};
 use crate::spec::AFTER_START;
 use crate::spec::gates::Signal;
 use crate::state::ClusterState;
@@ -23,6 +23,34 @@ pub(crate) fn suspect(state: &ClusterState, rollout: &Rollout) -> Option<NodeId>
     };
     let is_open = !state.rollouts.values().any(|other| settles_it(other));
     (is_open && suggests_stale_state(method, failure)).then_some(node)
+}
+
+/// The last rollout that upgraded a node hot between these releases, if it failed in a way that suggests stale state.
+pub(super) fn failed_pair(
+    state: &ClusterState,
+    app: &AppName,
+    from: Digest,
+    to: Digest,
+) -> Option<RolloutId> {
+    let was_hot = |rollout: &Rollout, node: NodeId| {
+        let start = rollout.planned_step(node).and_then(|step| step.from.as_ref());
+        start.is_some_and(|start| start.manifest == from)
+            && rollout.nodes.get(&node).is_some_and(|progress| progress.method == Method::Hot)
+    };
+    let earlier = state.rollouts.values().filter(|one| one.plan.app == *app && one.plan.to.manifest == to);
+    for rollout in earlier.rev() {
+        if rollout.phase == Phase::Completed && rollout.nodes.keys().any(|node| was_hot(rollout, *node)) {
+            return None;
+        }
+        if let Some((node, method, failure)) = failure_of(rollout)
+            && was_hot(rollout, node)
+            && suggests_stale_state(method, failure)
+            && !failed_in_after_load(rollout)
+        {
+            return Some(rollout.id);
+        }
+    }
+    None
 }
 
 /// Whether the spec's own expression failed. The VM's message begins with its key.

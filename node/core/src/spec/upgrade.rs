@@ -71,6 +71,13 @@ impl UpgradePolicy {
         self.hold_drain.unwrap_or(Duration::from_secs(10))
     }
 
+    /// How long a node keeps trying to reach a safe point. It tries for longer if it cannot fall back to a restart.
+    #[must_use]
+    pub fn safe_point_patience(&self) -> Duration {
+        let seconds = if self.method == MethodPolicy::Hot { 60 } else { 8 };
+        Duration::from_secs(seconds).min(self.progress_deadline / 2)
+    }
+
     #[must_use]
     pub fn longest_bake(&self) -> Duration {
         self.bake.max(self.canary_bake.unwrap_or_default())

@@ -5,7 +5,7 @@ use super::purpose::Purpose;
 use super::release::RevisionId;
 use crate::driver::{Method, RollbackStrategy};
 use crate::format::FactOrText;
-use crate::ids::{AppName, Digest, NodeId, PlanId, ReleaseVersion};
+use crate::ids::{AppName, Digest, NodeId, PlanId, ReleaseVersion, RolloutId};
 use crate::spec::{AppSpec, MethodPolicy};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -108,6 +108,10 @@ pub enum Because {
     Derived {
         from: ReleaseVersion,
         to: ReleaseVersion,
+    },
+    /// A hot upgrade between the same releases has failed, possibly on old state. Since format 14.
+    FailedHot {
+        rollout: RolloutId,
     },
     /// These settings have changed, and a VM reads them only at startup. Empty if the VM's settings are unknown.
     Settings {

@@ -197,6 +197,7 @@ fn because(why: &Because) -> String {
         Because::HotRequired { against } => format!("the app's policy is hot, although {}", because(against)),
         Because::CarriesTls { .. }
         | Because::Derived { .. }
+        | Because::FailedHot { .. }
         | Because::Settings { .. }
         | Because::Adopted
         | Because::Ordered => rollout::because(why),

@@ -11,6 +11,7 @@ pub(crate) mod names;
 mod observed;
 mod rejection;
 mod rollout;
+mod safe_point;
 mod stale_state;
 
 pub use controls::{is_display_control, without_colours};
@@ -22,6 +23,7 @@ pub use rejection::rejection;
 pub use rollout::{
     because, halt_reason, left_out, refusal, refusal_remedy, unresolved, unresolved_remedy, waiting,
 };
+pub use safe_point::safe_point;
 pub use stale_state::stale_state;
 
 use crate::ids::NodeId;

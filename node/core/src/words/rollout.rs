@@ -275,6 +275,11 @@ pub fn because(because: &Because) -> String {
             format!("the relup of {from} downgrades to {to}{back}")
         }
         Because::NoRelup { from, to } => format!("there is no relup from {from} to {to}"),
+        Because::FailedHot { rollout } => {
+            format!(
+                "the same hot upgrade failed in rollout {rollout}, possibly on state that the old code left"
+            )
+        }
         Because::Derived { from, to } => format!("a relup was derived between {from} and {to}"),
         Because::Settings { names } if names.is_empty() => "the current settings are unknown".to_owned(),
         Because::Settings { names } => format!("changed: {}", names.join(", ")),

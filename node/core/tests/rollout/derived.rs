@@ -4,10 +4,12 @@ use super::world::{World, methods, release, spec, version};
 use relupd_core::driver::Method;
 use relupd_core::format::Format;
 use relupd_core::ids::Digest;
+use relupd_core::samples::{app, node};
 use relupd_core::state::Outcome;
-use relupd_core::state::command::Command;
+use relupd_core::state::command::{Command, Report};
 use relupd_core::state::rejection::Rejection;
 use relupd_core::state::release::Attachment;
+use relupd_core::state::rollout::{Failure, Step};
 use relupd_release::compare::Direction;
 
 fn derive(world: &mut World, from: &str, to: &str, content: &str) -> Outcome {
@@ -60,5 +62,33 @@ fn derived_relups_and_their_spec_keys_wait_for_format_12() {
     restarting.upgrade.hot.restart_children.insert("shop_cart".to_owned());
     for spec in [safe, restarting] {
         assert_eq!(world.apply(Command::ApplyApp { spec }), refused);
+    }
+}
+
+#[test]
+fn a_pair_that_failed_hot_is_planned_as_a_restart_from_format_14() {
+    for (format, expected) in [(Format::OF_0_4, Method::Hot), (Format::OF_0_5, Method::Restart)] {
+        let mut world = World::with_releases(format, spec(), &[Some(version("0.1.0"))]);
+        for next in ["1.0", "2.0"] {
+            world.push(next, &[]);
+            derive(&mut world, "0.1.0", next, next).unwrap();
+        }
+        let rollout = world.start("1.0");
+        world.run_until(rollout, |rollout| matches!(rollout.nodes[&node(1)].step, Step::Upgrading { .. }));
+        let Step::Upgrading { generation, .. } = *world.step_of(rollout, 1) else { unreachable!() };
+        let failure = Failure::Health { check: "ready".to_owned(), reason: "500".to_owned() };
+        world
+            .apply(Command::Report {
+                node: node(1),
+                app: app(),
+                generation,
+                report: Report::Failed { failure },
+            })
+            .unwrap();
+        world.run(rollout);
+        world.observe_all();
+        world.state.quarantine.clear();
+        assert_eq!(planned(&mut world, "1.0"), [expected]);
+        assert_eq!(planned(&mut world, "2.0"), [Method::Hot]);
     }
 }

@@ -22,6 +22,7 @@ use relupd_core::words::seen;
 use relupd_core::{Message, message};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The steps of one app. The daemon and the simulator both run them.
 pub struct Steps {
@@ -285,7 +286,13 @@ impl Steps {
             return self.installer.repair(Some(&decided.version)).await;
         }
         let (from, to) = (Some(decided.clone()), permanent.clone());
-        let transition = Transition { from, to, method: Method::Restart, operation: "repair".to_owned() };
+        let transition = Transition {
+            from,
+            to,
+            method: Method::Restart,
+            operation: "repair".to_owned(),
+            patience: Duration::ZERO,
+        };
         self.roll_back(&transition, RollbackStrategy::Restart).await
     }
 

@@ -14,6 +14,8 @@
 //! 4. `drain_old` waits for the old instance's requests, until the agent cancels it after `upgrade.drain`.
 //! 5. `end_old` stops the old instance.
 //!
+//! A hot upgrade keeps the instance, and may need [`Traffic::hold_for_load`].
+//!
 //! No step sets a route. Each records a fact and calls `follow`, and [`relupd_core::route`] derives the route from the
 //! facts. That lets the next step, or the next daemon, finish a step that was interrupted.
 
@@ -26,7 +28,7 @@ use crate::service::slots::instance;
 use async_trait::async_trait;
 use relupd_core::driver::{DriverError, Revision};
 use relupd_core::instance::Contact;
-use relupd_core::route::{Action, Instances, Route, Stopping};
+use relupd_core::route::{Action, HOLD_FOR_LOAD, Instances, Route, Stopping};
 use relupd_core::slots::{OldInstance, Role, Slot};
 use relupd_core::spec::ListenBy;
 use relupd_core::{chain, failover, message};
@@ -47,8 +49,14 @@ const OVERLAP_POLL: Duration = Duration::from_millis(250);
 /// If requests are still open after this long, a held upload may be blocking them.
 const UPLOADS_HELD: Duration = Duration::from_secs(1);
 
-/// Held requests check their route every 100 ms.
+/// Held requests check their route at least this often.
+const ROUTE_CHECK: Duration = Duration::from_millis(100);
+
+/// Enough for every held upload to check its route.
 const UPLOADS_RELEASED: Duration = Duration::from_millis(250);
+
+/// The lease of a hold for a load ends with a whole second, so it lasts between one and two.
+const LOAD_RENEWAL: Duration = Duration::from_millis(500);
 
 pub struct Traffic {
     slots: Arc<SlotRecord>,
@@ -58,6 +66,7 @@ pub struct Traffic {
     stop_grace: Duration,
     /// It is not stored: the next daemon finds out for itself whether the instance is still healthy.
     stopping: watch::Sender<Option<Stopping>>,
+    is_loading: AtomicBool,
     is_direct: AtomicBool,
     /// Keeps a route that was decided on older facts from replacing a newer one.
     routing: Mutex<()>,
@@ -71,6 +80,7 @@ struct Closed<'t>(&'t Traffic);
 impl Drop for Closed<'_> {
     fn drop(&mut self) {
         self.0.stopping.send_replace(None);
+        self.0.is_loading.store(false, Ordering::Relaxed);
     }
 }
 
@@ -88,6 +98,7 @@ impl Traffic {
             proxy,
             stop_grace,
             stopping: watch::Sender::default(),
+            is_loading: AtomicBool::default(),
             is_direct: AtomicBool::default(),
             routing: Mutex::default(),
             steered: Mutex::default(),
@@ -104,6 +115,7 @@ impl Traffic {
             vms: Slot::BOTH.map(|slot| self.slots.vms.liveness(slot)),
             contact: self.slots.vms.contact(serving),
             stopping: *self.stopping.borrow(),
+            is_loading: self.is_loading.load(Ordering::Relaxed),
             is_direct: self.is_direct.load(Ordering::Relaxed),
         };
         proxy.route(&instances).await
@@ -119,6 +131,23 @@ impl Traffic {
     /// Call this before a start and after a removal. Without the proxy, the app may need the proxy's ports.
     pub async fn expect(&self, is_behind_proxy: bool) {
         self.is_direct.store(!is_behind_proxy, Ordering::Relaxed);
+        let _logged = self.follow_or_warn().await;
+    }
+
+    /// Holds new requests until `loading` has ended, which is first polled once they are held.
+    pub async fn hold_for_load(&self, loading: impl Future) {
+        let closed = Closed(self);
+        self.is_loading.store(true, Ordering::Relaxed);
+        let holding = async {
+            let mut loading = std::pin::pin!(loading);
+            let _logged = self.follow_or_warn().await;
+            fail_point::step("proxy", "held").await;
+            while timeout(LOAD_RENEWAL, &mut loading).await.is_err() {
+                let _logged = self.follow_or_warn().await;
+            }
+        };
+        let _expired = timeout(HOLD_FOR_LOAD.saturating_sub(ROUTE_CHECK), holding).await;
+        drop(closed);
         let _logged = self.follow_or_warn().await;
     }
 

@@ -1,10 +1,13 @@
 //! Installs a derived relup in the running VM.
 
 use super::hot::HotInstaller;
+use super::safe_point::{SafePoint, with_holds};
 use crate::error::{Result, from_link};
 use crate::link::LinkError;
 use crate::root::layout::Layout;
-use crate::vm::inspection::{binaries, boolean, map, names, replaced_at_boot, shapes, system_loops};
+use crate::vm::inspection::{
+    binaries, boolean, connections, map, names, replaced_at_boot, shapes, system_loops,
+};
 use crate::vm::{Installed, after_load, install_options, millis, path};
 use relupd_core::driver::DriverError;
 use relupd_core::ids::ReleaseVersion;
@@ -15,6 +18,7 @@ use relupd_release::terms::{Term, external, to_file};
 use relupd_sys::durable;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::time::Duration;
 
 impl HotInstaller {
     /// Asks the VM again first, because funs and loops come and go. A repeated call attaches to the same operation.
@@ -24,6 +28,7 @@ impl HotInstaller {
         operation: &str,
         [from, to]: [&ReleaseVersion; 2],
         upgrade: &Upgrade,
+        patience: Duration,
     ) -> Result<()> {
         let mut kept = BTreeSet::new();
         if !self.vm.has_begun(operation).await.map_err(|error| from_link(what, error))? {
@@ -37,8 +42,15 @@ impl HotInstaller {
             let (layout, pair) = (self.root.layout.clone(), [from, to].map(Clone::clone));
             blocking(what, move || write_relup(&layout, &pair, script)).await?;
         }
-        let job = self.job([from, to], upgrade, &kept);
-        match self.vm.install_derived(operation, job, self.settings.timeouts.install).await {
+        let safe_point = self.safe_point(upgrade, patience).await;
+        let job = self.job([from, to], upgrade, &kept, safe_point.as_ref());
+        let installing = self.vm.install_derived(operation, job, self.settings.timeouts.install);
+        let installed = if safe_point.is_some_and(|point| point.is_behind_proxy) {
+            Box::pin(with_holds(&self.vm, &self.instance.traffic, installing)).await
+        } else {
+            installing.await
+        };
+        match installed {
             Ok(Installed::Done) => Ok(()),
             Ok(Installed::NeedsRestart(reason)) => Err(DriverError::NeedsRestart { reason: reason.into() }),
             Ok(Installed::Failed(reason)) => Err(DriverError::Failed { what, reason: reason.into() }),
@@ -57,8 +69,20 @@ impl HotInstaller {
         }
     }
 
+    async fn safe_point(&self, upgrade: &Upgrade, patience: Duration) -> Option<SafePoint> {
+        let work = upgrade.changes.work(&self.settings.hot.accepted())?;
+        let is_behind_proxy = matches!(self.instance.traffic.follow_or_warn().await, Ok(Some(_)));
+        Some(SafePoint { work, patience, is_behind_proxy })
+    }
+
     /// The argument of `relupd_upgrade:install/1`.
-    fn job(&self, [from, to]: [&ReleaseVersion; 2], upgrade: &Upgrade, kept: &BTreeSet<String>) -> Term {
+    fn job(
+        &self,
+        [from, to]: [&ReleaseVersion; 2],
+        upgrade: &Upgrade,
+        kept: &BTreeSet<String>,
+        safe_point: Option<&SafePoint>,
+    ) -> Term {
         let (changes, timeouts) = (&upgrade.changes, &self.settings.timeouts);
         let layout = &self.root.layout;
         let (old, new) = (layout.tree(from), layout.tree(to));
@@ -74,7 +98,7 @@ impl HotInstaller {
         let both = |of: &dyn Fn(&ReleaseVersion) -> PathBuf| Term::List(vec![path(&of(from)), path(&of(to))]);
         let timeout = timeouts.abandon.unwrap_or(timeouts.code_change);
         let without_funs = loads.iter().filter(|load| load.funs.is_some_and(|funs| !funs.may_be_kept));
-        map([
+        let job = [
             ("version", Term::string(to.as_str())),
             ("options", install_options(timeouts.code_change, timeout)),
             ("directory", path(&layout.derived())),
@@ -86,7 +110,6 @@ impl HotInstaller {
             ("conversions", names(changes.conversions.difference(&changes.by_appup))),
             ("shapes", shapes(changes, |change| change.is_verifiable)),
             ("loops", system_loops(changes)),
-            ("remounts", names(&changes.remounts)),
             ("has_new_assets", boolean(changes.has_new_assets)),
             ("is_downgrade", boolean(upgrade.is_downgrade)),
             ("timeout", millis(timeout)),
@@ -96,7 +119,9 @@ impl HotInstaller {
             ("after_load", after_load(self.settings.hot.after_load.as_ref())),
             ("boot", replaced_at_boot(changes)),
             ("without_funs", names(without_funs.map(|load| &load.module))),
-        ])
+        ];
+        let work = safe_point.map(|point| ("work", point.to_term(changes, &self.settings.hot)));
+        map(job.into_iter().chain(work).chain(connections(changes, &self.settings.hot.accepted())))
     }
 }
 

@@ -65,7 +65,8 @@ impl HotInstaller {
         }
         // Code that runs during the installation may read them.
         self.files.switch_to(&transition.to.version).await?;
-        self.install_relup(WHAT, &transition.operation, [from, &transition.to.version]).await?;
+        self.install_relup(WHAT, &transition.operation, [from, &transition.to.version], transition.patience)
+            .await?;
         let after = self.observer.answered_observation(WHAT).await?;
         if after.version() == Some(&transition.to.version) && after.is_consistent() {
             return Ok(());
@@ -80,9 +81,10 @@ impl HotInstaller {
         what: &'static str,
         operation: &str,
         [from, to]: [&ReleaseVersion; 2],
+        patience: Duration,
     ) -> Result<()> {
         if let Some(upgrade) = self.relups.derived(from, to).await? {
-            return self.install_derived(what, operation, [from, to], &upgrade).await;
+            return self.install_derived(what, operation, [from, to], &upgrade, patience).await;
         }
         let replaced = self.relups.replaced_modules(what, from, to).await?;
         let timeouts = self.settings.timeouts;

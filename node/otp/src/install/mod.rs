@@ -5,4 +5,5 @@ mod derived;
 pub(crate) mod hot;
 pub(crate) mod restart;
 pub(crate) mod roll_back;
+mod safe_point;
 pub(crate) mod verify;

@@ -22,6 +22,7 @@ use relupd_host::driver::start::Direction;
 use relupd_host::files::blocking;
 use relupd_sys::clock;
 use std::sync::Arc;
+use std::time::Duration;
 
 pub(crate) struct Restorer {
     pub(crate) settings: Arc<ErlangSettings>,
@@ -69,7 +70,8 @@ impl Restorer {
             let operation = format!("{}/down", transition.operation);
             // The driver tries again afterwards, and a failure must not stop a rollback.
             let _retried = self.hot.files.switch_to(from).await;
-            self.hot.install_relup(WHAT, &operation, [&transition.to.version, from]).await?;
+            // The failed release is serving meanwhile, so there is only one attempt at a safe point.
+            self.hot.install_relup(WHAT, &operation, [&transition.to.version, from], Duration::ZERO).await?;
         }
         if observed.permanent_version() != Some(from) || !matches!(observed.condition, Condition::Clean) {
             self.root.point_host_at(WHAT, from).await?;
@@ -208,6 +210,7 @@ impl Restorer {
             method: Method::Hot,
             // Each repair needs a unique id, or it would get an earlier repair's result.
             operation: format!("repair-{}", clock::wall().as_nanosecond()),
+            patience: Duration::ZERO,
         };
         match self.relup_down(&transition, decided).await {
             Ok(()) => Ok(()),

@@ -9,7 +9,7 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 
 /// Compiled from the `.erl` files in the same directory.
-const MODULES: [(&str, &[u8]); 25] = [
+const MODULES: [(&str, &[u8]); 31] = [
     ("relupd_clients", include_bytes!("../vm/relupd_clients.beam")),
     ("relupd_console", include_bytes!("../vm/relupd_console.beam")),
     ("relupd_shells", include_bytes!("../vm/relupd_shells.beam")),
@@ -26,6 +26,12 @@ const MODULES: [(&str, &[u8]); 25] = [
     ("relupd_tables", include_bytes!("../vm/relupd_tables.beam")),
     ("relupd_largest", include_bytes!("../vm/relupd_largest.beam")),
     ("relupd_reload", include_bytes!("../vm/relupd_reload.beam")),
+    ("relupd_pause", include_bytes!("../vm/relupd_pause.beam")),
+    ("relupd_hold", include_bytes!("../vm/relupd_hold.beam")),
+    ("relupd_work", include_bytes!("../vm/relupd_work.beam")),
+    ("relupd_sources", include_bytes!("../vm/relupd_sources.beam")),
+    ("relupd_safe_point", include_bytes!("../vm/relupd_safe_point.beam")),
+    ("relupd_connections", include_bytes!("../vm/relupd_connections.beam")),
     ("relupd_inspect", include_bytes!("../vm/relupd_inspect.beam")),
     ("relupd_convert", include_bytes!("../vm/relupd_convert.beam")),
     ("relupd_load", include_bytes!("../vm/relupd_load.beam")),

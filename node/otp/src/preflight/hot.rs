@@ -62,14 +62,16 @@ impl HotChecks {
         let link = self.vm.facts().await.map_err(|error| from_link(WHAT, error))?.link;
         let is_older = link < LinkVersion::DERIVES;
         let cannot_reload = link < LinkVersion::RELOADS && hot.after_load.is_some();
-        if cannot_reload || (is_older && !(changes.is_shipped && children.is_empty())) {
+        let renews = changes.renews_connections && !changes.remounts.is_empty();
+        let is_unprotected = link < LinkVersion::SAFE_POINTS && (renews || changes.work(accepted).is_some());
+        if cannot_reload || is_unprotected || (is_older && !(changes.is_shipped && children.is_empty())) {
             return Ok(UpgradeVerdict::without_vm(changes, RestartCause::OlderVm, accepted));
         }
         // For a shipped relup, nothing but a changed shape depends on the VM.
         if is_older || (changes.is_shipped && changes.shapes.is_empty()) {
             return Ok(UpgradeVerdict::of(changes, None, accepted));
         }
-        Ok(match self.vm.inspect(changes, children).await {
+        Ok(match self.vm.inspect(changes, hot).await {
             Ok(seen) => {
                 // This lets a verdict be reproduced without the VM. It holds names and counts, and no values.
                 let inspection = serde_json::json!(seen);

@@ -54,6 +54,9 @@ impl LinkVersion {
 
     /// The first version that evaluates `after_load`.
     pub(crate) const RELOADS: Self = Self(6);
+
+    /// The first version that loads at a safe point, and renews channels and sockets.
+    pub(crate) const SAFE_POINTS: Self = Self(7);
 }
 
 impl VmDescription {

@@ -1,15 +1,16 @@
 //! The request for an inspection of the VM (`relupd_inspect`), and its response.
 
 use super::answers::{as_name, as_text, atoms};
+use relupd_core::spec::HotPolicy;
 use relupd_release::beam::{FunctionId, Kind, key_term, source_name};
 use relupd_release::compare::{
-    BootFact, BootRecord, Changes, Funs, HeldFun, HeldShape, Holder, Inspection, Load, PLATFORM, Shape,
-    ShapeChange, Store,
+    Accepted, BootFact, BootRecord, Changes, Funs, HeldFun, HeldShape, Holder, Inspection, Load, PLATFORM,
+    Shape, ShapeChange, Store,
 };
 use relupd_release::terms::Term;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-pub(crate) fn map<const N: usize>(pairs: [(&str, Term); N]) -> Term {
+pub(crate) fn map<'k>(pairs: impl IntoIterator<Item = (&'k str, Term)>) -> Term {
     Term::Map(pairs.into_iter().map(|(key, value)| (Term::atom(key), value)).collect())
 }
 
@@ -33,11 +34,11 @@ fn function(FunctionId { module, name, arity }: &FunctionId) -> Term {
     Term::Tuple(vec![Term::atom(module), Term::atom(name), Term::Integer((*arity).into())])
 }
 
-fn functions(all: &BTreeSet<FunctionId>) -> Term {
+pub(crate) fn functions(all: &BTreeSet<FunctionId>) -> Term {
     Term::List(all.iter().map(function).collect())
 }
 
-pub(super) fn request(changes: &Changes, children: &BTreeSet<String>) -> Term {
+pub(super) fn request(changes: &Changes, hot: &HotPolicy) -> Term {
     let loaded = |is_wanted: fn(Funs) -> bool| {
         let replaced = changes.loads.iter().filter(|load| !load.is_rebuilt);
         let wanted = replaced.filter(|load: &&Load| load.funs.is_none_or(is_wanted));
@@ -49,24 +50,35 @@ pub(super) fn request(changes: &Changes, children: &BTreeSet<String>) -> Term {
         changes.startup.iter().map(|change| &change.module).chain(&changes.conversions).chain(starters);
     let facts =
         (0..).zip(&changes.boot).map(|(id, one)| Term::Tuple(vec![Term::Integer(id), fact(&one.fact)]));
-    let near = changes.near.iter().map(|(module, near)| (Term::atom(module), names(near)));
     let recursive = changes.recursive.as_ref().map(|recursive| ("recursive", functions(recursive)));
     let request = [
         ("changed", loaded(|_| true)),
         ("watched", names(BTreeSet::from_iter(watched))),
         ("shapes", shapes(changes, |_| true)),
         ("loops", system_loops(changes)),
-        ("remounts", names(&changes.remounts)),
-        ("children", binaries(children)),
+        ("children", binaries(&hot.restart_children)),
         ("platform", atoms(PLATFORM)),
         ("names_holders", boolean(true)),
         ("boot", Term::List(facts.collect())),
         ("kept_funs", loaded(|funs| funs.kept_one_changed)),
         ("changed_funs", loaded(|funs| funs.any_changed)),
-        ("near", Term::Map(near.collect())),
+        ("names_listers", boolean(true)),
         ("timed", names(&changes.timed_servers)),
     ];
-    Term::Map(request.into_iter().chain(recursive).map(|(key, value)| (Term::atom(key), value)).collect())
+    map(request.into_iter().chain(recursive).chain(connections(changes, &hot.accepted())))
+}
+
+/// The keys of `relupd_connections:selection()`.
+pub(crate) fn connections(changes: &Changes, accepted: &Accepted) -> Vec<(&'static str, Term)> {
+    let mut selection = vec![("remounts", names(&changes.remounts)), ("near", by_module(&changes.near))];
+    if changes.renews_connections {
+        selection.push(("outdated", shapes(changes, |change| !change.is_accepted(accepted))));
+    }
+    selection
+}
+
+pub(crate) fn by_module(all: &BTreeMap<String, BTreeSet<String>>) -> Term {
+    map(all.iter().map(|(module, own)| (module.as_str(), names(own))))
 }
 
 pub(crate) fn system_loops(changes: &Changes) -> Term {
@@ -180,6 +192,10 @@ fn add(
         ("old_code", [module]) => seen.old_code.extend([as_name(module)?]),
         ("unknown_child", [child]) => seen.unknown_children.push(as_text(child)?),
         ("view", []) => seen.views = count,
+        ("channel", []) => seen.channels = count,
+        ("listed_by", [id, module]) => {
+            record.listed_by.entry(usize::try_from(id.as_u64()?).ok()?).or_default().insert(as_name(module)?);
+        }
         ("late" | "too_large", [what]) => seen.skipped.push(place(kind, what)?),
         ("unsearched" | "closure" | "stack_fun", [name, why]) => {
             let places = match kind {

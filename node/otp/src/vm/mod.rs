@@ -248,13 +248,9 @@ impl VmClient {
         self.run_for_problems(&operation, "restart_children", vec![children], timeouts.install).await
     }
 
-    /// What the VM holds that bears on these changes. `children` are to be restarted after the upgrade.
-    pub(super) async fn inspect(
-        &self,
-        changes: &Changes,
-        children: &BTreeSet<String>,
-    ) -> Result<Inspection, LinkError> {
-        let request = Term::Tuple(vec![Term::atom("observe"), inspection::request(changes, children)]);
+    /// What the VM holds that bears on these changes.
+    pub(super) async fn inspect(&self, changes: &Changes, hot: &HotPolicy) -> Result<Inspection, LinkError> {
+        let request = Term::Tuple(vec![Term::atom("observe"), inspection::request(changes, hot)]);
         let answer = self.link.request(request, INSPECT_TIMEOUT).await?;
         inspection::parse(&answer).ok_or_else(|| malformed("observe", &answer))
     }
@@ -270,6 +266,16 @@ impl VmClient {
             self.run(operation, Term::Tuple(vec![Term::atom("install_derived"), job]), limit).await?;
         Installed::parse(&answer, |text| self.link.redactor.mask(text))
             .ok_or_else(|| malformed("install_derived", &answer))
+    }
+
+    /// Waits briefly for a load to ask that the proxy hold new requests.
+    pub(super) async fn is_hold_wanted(&self) -> Result<bool, LinkError> {
+        Ok(self.query(Term::atom("is_hold_wanted")).await?.as_atom() == Some("true"))
+    }
+
+    /// Tells the load that requests are held, and returns once it no longer needs that.
+    pub(super) async fn end_of_hold(&self) -> Result<(), LinkError> {
+        expect_ok("end_of_hold", &self.query(Term::atom("end_of_hold")).await?)
     }
 
     /// Returns a message if the expression cannot be parsed.

@@ -4,7 +4,7 @@
 %% included. A counter cannot tell a request from start-up work, so acceptors are paused meanwhile. A request that gets
 %% through anyway can only cause a needless restart. Afterwards nothing is traced, and the record is a table.
 -module(relupd_boot).
--export([start/1, finish/0, await/0, evidence/1, knows/1, replaced/1, enclosing/1, in_application/1]).
+-export([start/1, finish/0, await/0, evidence/1, listers/1, knows/1, replaced/1, enclosing/1, in_application/1]).
 -export([init/2, idle/0]).
 -export_type([fact/0]).
 
@@ -22,8 +22,10 @@
 -define(MOST_QUEUED, 100000).
 
 -define(WATCHED, [{gen_tcp, accept}, {erlang, function_exported}, {erlang, get_module_info}, {code, ensure_loaded},
-                  {code, all_loaded}, {code, all_available}, {application, get_key}, {application, get_all_key},
                   {file, open}, {file, read_file}, {file, read_file_info}, {file, list_dir}, {file, list_dir_all}]).
+%% The record also has the callers of these.
+-define(LISTING, [{code, all_loaded}, {code, all_available}, {application, get_key}, {application, get_all_key},
+                  {'Elixir.Application', spec}]).
 
 -type fact() :: {ran | probed, mfa()}
               | {attributes, module()}
@@ -88,14 +90,26 @@ may_be_lost(Fact) ->
 is_true({probed, {Module, _, _}} = Fact) ->
     has(Fact) orelse has({exports, Module});
 is_true({module, Application, Module}) ->
-    has({module, Module}) orelse has({modules, Application}) orelse has({modules, all})
-        orelse has({listed, atom_to_binary(Application), [<<"ebin">>]});
+    was_looked_up(Application, Module) orelse has({modules, Application}) orelse has({modules, all});
 is_true({file, Application, Path}) ->
     {Name, Parts} = {atom_to_binary(Application), filename:split(Path)},
     has({file, Name, Parts})
         orelse lists:any(fun(Length) -> has({listed, Name, lists:sublist(Parts, Length)}) end, lists:seq(1, length(Parts)));
 is_true(Fact) ->
     has(Fact).
+
+was_looked_up(Application, Module) ->
+    has({module, Module}) orelse has({listed, atom_to_binary(Application), [<<"ebin">>]}).
+
+%% For the modules that the boot has only seen in a list: the modules that asked for that list, if all of them are known.
+-spec listers([{Id :: non_neg_integer(), fact()}]) -> [{listed_by, non_neg_integer(), module()}].
+listers(Facts) ->
+    Listed = [{Id, Application} || has(read), not has(overflowed), {Id, {module, Application, Module}} <- Facts,
+                                   not was_looked_up(Application, Module)],
+    All = [{Of, Caller} || Listed =/= [], [Of, Caller] <- ets:match(?MODULE, {{lister, '$1', '$2'}})],
+    [{listed_by, Id, Caller} || {Id, Application} <- Listed,
+                                Callers <- [[Caller || {Of, Caller} <- All, Of =:= Application orelse Of =:= all]],
+                                not lists:member(unknown, Callers), Caller <- Callers].
 
 has(Key) ->
     try ets:member(?MODULE, Key) catch error:badarg -> false end.
@@ -128,8 +142,9 @@ init(Starter, Platform) ->
         _ = [erlang:trace_pattern({Module, '_', '_'}, true, [call_count]) || Module <- own_modules(Platform)],
         %% In interactive mode, modules are loaded when they are first called.
         _ = erlang:trace_pattern(on_load, true, [call_count]),
-        _ = [code:ensure_loaded(Module) || {Module, _} <- ?WATCHED],
+        _ = [code:ensure_loaded(Module) || {Module, _} <- ?WATCHED ++ ?LISTING],
         _ = [erlang:trace_pattern({Module, Function, '_'}, true, [meta]) || {Module, Function} <- ?WATCHED],
+        _ = [erlang:trace_pattern({Module, Function, '_'}, [{'_', [], [{message, {caller}}]}], [meta]) || {Module, Function} <- ?LISTING],
         Starter ! {self(), started},
         Recorded = record(#state{platform = Platform}),
         _ = erlang:trace_pattern({'_', '_', '_'}, pause, [call_count]),
@@ -143,7 +158,7 @@ init(Starter, Platform) ->
     idle().
 
 stop_watching() ->
-    lists:foreach(fun({Module, Function}) -> erlang:trace_pattern({Module, Function, '_'}, false, [meta]) end, ?WATCHED).
+    lists:foreach(fun({Module, Function}) -> erlang:trace_pattern({Module, Function, '_'}, false, [meta]) end, ?WATCHED ++ ?LISTING).
 
 record(#state{quiet_polls = ?QUIET_POLLS} = State) ->
     State;
@@ -153,6 +168,8 @@ record(#state{acceptors = Acceptors, until = Until} = State) ->
             record(pause(Pid, Socket, State));
         {trace_ts, _Pid, call, Call, _} ->
             record(note(Call, State));
+        {trace_ts, _Pid, call, Call, Caller, _} ->
+            record(note({Call, Caller}, State));
         {resume, Pid} when Until =:= infinity ->
             resume(Pid),
             record(State#state{acceptors = Acceptors#{Pid := resumed}});
@@ -199,6 +216,9 @@ note(Call, #state{seen = Seen} = State) ->
         false -> stop_watching(), State#state{is_complete = false}
     end.
 
+facts({{application, _, _}, {'Elixir.Application', spec, _}}) -> [];
+facts({Call, Caller}) -> [Fact || {modules, Of} <- facts(Call), Fact <- [{modules, Of}, {lister, Of, Caller}]];
+facts({'Elixir.Application', spec, [Application | Key]}) when Key =:= []; Key =:= [modules] -> [{modules, Application}];
 facts({erlang, function_exported, [Module, Function, Arity]}) -> [{probed, {Module, Function, Arity}}];
 facts({erlang, get_module_info, [Module]}) -> [{exports, Module}, {attributes, Module}];
 facts({erlang, get_module_info, [Module, Item]}) when Item =:= exports; Item =:= attributes -> [{Item, Module}];
@@ -216,22 +236,33 @@ read(#state{acceptors = Acceptors, platform = Platform} = Recorded) ->
     Delivered = erlang:trace_delivered(all),
     State = drain(Delivered, Recorded),
     Unfinished = [Module || Pid <- others(State), not relupd_sys:is_idle(Pid),
-                            #{stack := Stack, module := Own} <- [relupd_sys:describe(Pid, #{})],
+                            #{stack := Stack, module := Initial} <- [relupd_sys:describe(Pid, #{})],
                             %% The stack of a server that is computing is not described.
-                            Module <- Stack ++ [Own || relupd_sys:is_at_work(Pid)]],
+                            Module <- Stack ++ [Initial || relupd_sys:is_at_work(Pid)]],
     true = ets:insert(?MODULE, [{{process, Pid}} || Pid <- erlang:processes()] ++ [{{unfinished, Module}} || Module <- Unfinished]),
     _ = [resume(Pid) || {Pid, paused} <- maps:to_list(Acceptors)],
     receive {stopped, Alias} -> Alias ! Alias after 0 -> ok end,
     _ = process_flag(priority, normal),
+    Own = own_modules(Platform),
     Ran = [{ran, enclosing({Module, Name, Arity})}
-           || Module <- own_modules(Platform), {Name, Arity} <- erlang:get_module_info(Module, functions),
+           || Module <- Own, {Name, Arity} <- erlang:get_module_info(Module, functions),
               {call_count, Count} <- [erlang:trace_info({Module, Name, Arity}, call_count)], is_integer(Count), Count > 0],
-    true = ets:insert(?MODULE, [{Fact} || Fact <- Ran ++ maps:keys(State#state.seen)]),
+    true = ets:insert(?MODULE, [{with_lister(Fact, Own)} || Fact <- Ran ++ maps:keys(State#state.seen)]),
     State.
+
+%% After a tail call, the VM reports a caller such as lists:map/2, which stands for no library.
+with_lister({lister, Of, Caller}, Own) ->
+    case is_tuple(Caller) andalso lists:member(element(1, Caller), Own) of
+        true -> {lister, Of, element(1, Caller)};
+        false -> {lister, Of, unknown}
+    end;
+with_lister(Fact, _Own) ->
+    Fact.
 
 drain(Delivered, State) ->
     receive
         {trace_ts, _Pid, call, Call, _} -> drain(Delivered, note(Call, State));
+        {trace_ts, _Pid, call, Call, Caller, _} -> drain(Delivered, note({Call, Caller}, State));
         {trace_delivered, all, Delivered} -> State
     end.
 

@@ -1,7 +1,7 @@
 %% Converts the state of generic servers with their own code_change, in a way that can be undone: each process keeps its
 %% old state in its dictionary until it is resumed.
 -module(relupd_convert).
--export([suspend/2, convert/2, undo/1, resume/1]).
+-export([suspend/2, convert/2, undo/1, processes/1, resume/2]).
 -export_type([suspended/0, conversion/0]).
 
 %% A process that calls a suspended one cannot suspend, so all are resumed long before that call times out.
@@ -11,7 +11,7 @@
 -define(TOTAL_MS, 60000).
 -define(SAVED, '$relupd_saved_state').
 
--record(suspended, {servers :: [{pid(), module()}], all :: [pid()], since :: integer()}).
+-record(suspended, {servers :: [{pid(), module()}], all :: [pid()], guards :: [pid()], since :: integer()}).
 -opaque suspended() :: #suspended{}.
 -type conversion() :: #{%% The first argument of code_change, for each module.
                         versions := #{module() => term()},
@@ -29,10 +29,13 @@ suspend(Modules, Others, Tries) ->
     Since = erlang:monotonic_time(microsecond),
     %% Supervisors come first, so that none starts a server that would miss the conversion.
     Supervisors = lists:usort([Parent || {_Pid, _Module, Parent} <- servers(Modules), is_pid(Parent)]),
+    SupervisorsGuard = guard(Supervisors),
     {_, BusySupervisors} = tell(Supervisors, suspend, ?SUSPEND_MS),
     Servers = [{Pid, Module} || BusySupervisors =:= [], {Pid, Module, _Parent} <- servers(Modules)],
-    {_, Busy} = tell([Pid || {Pid, _} <- Servers] ++ Others, suspend, ?SUSPEND_MS),
-    Suspended = #suspended{servers = Servers, all = [Pid || {Pid, _} <- Servers] ++ Others ++ Supervisors, since = Since},
+    Workers = [Pid || {Pid, _} <- Servers] ++ Others,
+    Guards = [SupervisorsGuard, guard(Workers)],
+    {_, Busy} = tell(Workers, suspend, ?SUSPEND_MS),
+    Suspended = #suspended{servers = Servers, all = Workers ++ Supervisors, guards = Guards, since = Since},
     %% A server that something else has started meanwhile would miss it too.
     Known = maps:from_list(Servers),
     Missed = [Pid || {Pid, _Module, _Parent} <- servers(Modules), not is_map_key(Pid, Known)],
@@ -41,8 +44,16 @@ suspend(Modules, Others, Tries) ->
             {ok, Suspended};
         [Pid | _] ->
             _ = tell(Suspended#suspended.all, resume, ?SUSPEND_MS),
+            lists:foreach(fun relupd_pause:cancel/1, Guards),
             case Tries of 1 -> {busy, Pid}; _ -> suspend(Modules, Others, Tries - 1) end
     end.
+
+guard(Pids) ->
+    relupd_pause:on_exit(fun() -> [relupd_sys:send(Pid, resume) || Pid <- Pids] end).
+
+-spec processes(suspended()) -> [pid()].
+processes(#suspended{all = All}) ->
+    All.
 
 servers([]) ->
     [];
@@ -103,11 +114,12 @@ undo(#suspended{servers = Servers}) ->
     ok.
 
 %% Returns the measurements, in the form of relupd_meter.
--spec resume(suspended()) -> #{atom() => non_neg_integer()}.
-resume(#suspended{servers = Servers, all = All, since = Since}) ->
+-spec resume(suspended(), Except :: [pid()]) -> #{atom() => non_neg_integer()}.
+resume(#suspended{servers = Servers, all = All, guards = Guards, since = Since}, Except) ->
     Queues = [Length || Pid <- All, {_, Length} <- [erlang:process_info(Pid, message_queue_len)]],
     _ = tell([Pid || {Pid, _} <- Servers], relupd_sys:inside(fun(_State) -> erase(?SAVED) end), ?TOTAL_MS),
-    _ = tell(All, resume, ?TOTAL_MS),
+    _ = tell(All -- Except, resume, ?TOTAL_MS),
+    lists:foreach(fun relupd_pause:cancel/1, Guards),
     #{processes => length(All),
       code_changes => length(Servers),
       longest_queue => lists:max([0 | Queues]),

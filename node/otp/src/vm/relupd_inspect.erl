@@ -1,7 +1,7 @@
 %% Observes what a hot upgrade would run into: outdated values, funs of changed modules, and processes that stay in them.
 %% This changes nothing, and the daemon draws the conclusions. Only what may hold something is searched.
 -module(relupd_inspect).
--export([observe/1, views/2]).
+-export([observe/1]).
 
 %% For one process to answer, and for the whole observation.
 -define(PATIENCE_MS, 2000).
@@ -36,7 +36,10 @@
                      changed_funs => [module()],
                      near => #{module() => [atom()]},
                      recursive => [mfa()],
-                     timed => [module()]}.
+                     timed => [module()],
+                     %% relupd 0.4.0 does not send these either.
+                     outdated => [relupd_terms:shape()],
+                     names_listers => boolean()}.
 %% What was found, and how often.
 -type tally() :: #{tuple() => pos_integer()}.
 
@@ -46,6 +49,8 @@
                   own :: #{module() => atom()},
                   loops :: relupd_sys:loops(),
                   search :: relupd_terms:search() | none,
+                  %% For views and channels. The load renews those that hold an outdated value, whenever they have opened.
+                  search_of_connections :: relupd_terms:search() | none,
                   near :: #{module() => [atom()]},
                   %% The modules whose funs matter on a stack, and the names near those whose funs matter anywhere.
                   stack_funs :: #{module() => true},
@@ -53,7 +58,7 @@
                   recursive :: #{mfa() => true} | all,
                   timed :: #{module() => true},
                   %% The processes that the upgrade replaces anyway.
-                  replaced :: #{pid() => view | child},
+                  replaced :: #{pid() => view | channel | child},
                   names_holders :: boolean(),
                   until :: integer()}).
 
@@ -66,14 +71,14 @@ observe(#{changed := Changed, watched := Watched, children := Names, shapes := S
         ++ [{thorough} | [{old_funs, Module} || Module <- OldFuns]]
         ++ [{idle_child, Module} || Watched =/= [], Module <- relupd_children:idle(Names), lists:member(Module, Watched)]
         ++ relupd_boot:evidence(maps:get(boot, Request, []))
+        ++ [Lister || is_map_key(names_listers, Request), Lister <- relupd_boot:listers(map_get(boot, Request))]
         ++ relupd_tables:stored(Shapes, Platform),
     Context = context(Request, Children, lists:usort(OldFuns ++ maps:get(kept_funs, Request, Changed))),
     Tally = sample([{Pid, first} || Pid <- erlang:processes(), Pid =/= self()], 1, Context, add(Found, #{})),
     [One || {Finding, _Count} = One <- maps:to_list(add(in_tables(Context), Tally)),
             is_map_key(boot, Request) orelse lists:member(element(1, Finding), ?OF_0_3)].
 
-context(#{changed := Changed, watched := Watched, shapes := Shapes, loops := Loops, remounts := Remounts,
-          platform := Platform} = Request, Children, Funs) ->
+context(#{changed := Changed, watched := Watched, shapes := Shapes, loops := Loops, platform := Platform} = Request, Children, Funs) ->
     Own = [{Module, Application} || {Application, _, _} <- application:loaded_applications(), not lists:member(Application, Platform),
                                     {ok, Modules} <- [application:get_key(Application, modules)], Module <- Modules],
     Restarted = [{Pid, child} || Child <- Children, Pid <- relupd_children:processes(Child)],
@@ -82,36 +87,19 @@ context(#{changed := Changed, watched := Watched, shapes := Shapes, loops := Loo
              watched = Set(Watched),
              own = maps:from_list(Own),
              loops = Set(Loops),
-             search = case Shapes ++ Funs of [] -> none; _ -> relupd_terms:search(Shapes, Funs, Near) end,
+             search = search_for(Shapes, Funs, Near),
+             search_of_connections = search_for(Shapes -- maps:get(outdated, Request, []), Funs, Near),
              near = Near,
              stack_funs = Set(maps:get(changed_funs, Request, []) ++ lists:filter(fun erlang:check_old_code/1, Changed)),
              near_funs = Set([Name || Module <- Funs, Name <- maps:get(Module, Near, [])]),
              recursive = case Request of #{recursive := Functions} -> Set(Functions); #{} -> all end,
              timed = Set(maps:get(timed, Request, [])),
-             replaced = maps:from_list([{Pid, view} || Pid <- views(Remounts, ?PATIENCE_MS)] ++ Restarted),
+             replaced = maps:from_list(relupd_connections:find(Request) ++ Restarted),
              names_holders = maps:get(names_holders, Request, false),
              until = relupd_sys:now_ms() + ?TOTAL_MS}.
 
-%% The LiveViews that are one of these modules, or that use one of them as a component or a hook.
--spec views([module()], Patience :: non_neg_integer()) -> [pid()].
-views([], _Patience) ->
-    [];
-views(Modules, Patience) ->
-    All = [{Pid, Module} || Pid <- erlang:processes(),
-                            {Module, mount, 3} = Initial <- [proc_lib:translate_initial_call(Pid)], relupd_sys:is_server(Initial)],
-    {Own, Others} = lists:partition(fun({_Pid, Module}) -> lists:member(Module, Modules) end, All),
-    [Pid || {Pid, _} <- Own] ++ users([Module || Module <- Modules, not erlang:function_exported(Module, mount, 3)], Others, Patience).
-
-%% A view that cannot be searched counts as a user.
-users([], _Views, _Patience) ->
-    [];
-users(Parts, Views, Patience) ->
-    Shapes = [#{id => 0, pattern => {atom, Part, true}, modules => [], is_local => false} || Part <- Parts],
-    {Asker, Tag, Query} = {self(), make_ref(), relupd_terms:query([], relupd_terms:search(Shapes, [], #{}))},
-    Search = fun(State) -> [Asker ! {Tag, self()} || _ <- relupd_terms:find(State, state, Query)] end,
-    {Large, Small} = lists:partition(fun relupd_sys:is_large/1, [Pid || {Pid, _} <- Views]),
-    {_Replies, Late} = relupd_sys:ask([{Pid, relupd_sys:inside(Search)} || Pid <- Small], Patience, relupd_sys:now_ms() + ?TOTAL_MS),
-    lists:usort(Large ++ Late ++ relupd_sys:received(Tag)).
+search_for([], [], _Near) -> none;
+search_for(Shapes, Funs, Near) -> relupd_terms:search(Shapes, Funs, Near).
 
 %% Pending are the processes that need another look, each with what has been true of it all along.
 -spec sample([{pid(), first | second | [tuple()]}], pos_integer(), #context{}, tally()) -> tally().
@@ -126,10 +114,36 @@ in_batches([], _IsLast, _Context, Again, Tally) ->
     {Again, Tally};
 in_batches(Pending, IsLast, Context, Again, Tally) ->
     {Now, Later} = split(?BATCH, Pending),
-    Looks = [look(Process, Before, IsLast, Context)
-             || {Process, Before} <- described([One || {Pid, _} = One <- Now, may_matter(Pid, Context)], Context#context.loops)],
+    Described = described([One || {Pid, _} = One <- Now, may_matter(Pid, Context)], Context#context.loops),
+    Suspects = [Process || IsLast, {Process, Before} <- Described, may_be_stuck(Process, Before, Context)],
+    Responsive = responsive(Suspects, Context),
+    Looks = [case is_map_key(Pid, Responsive) of
+                 true -> {[], {ask, Process#{kind := server}}};
+                 false -> look(Process, Before, IsLast, Context)
+             end || {#{pid := Pid} = Process, Before} <- Described],
     Found = [One || {Some, _Next} <- Looks, One <- Some] ++ in_states([Process || {_, {ask, Process}} <- Looks], Context),
     in_batches(Later, IsLast, Context, [Next || {_, {again, Next}} <- Looks] ++ Again, add(Found, Tally)).
+
+%% A server under load is inside a callback in every sample, like one that loops there. Only a reply tells them apart.
+responsive(Processes, #context{until = Until} = Context) ->
+    Requests = [{Pid, {debug, {statistics, get}}} || #{pid := Pid} = Process <- Processes, can_be_asked(Process, Context)],
+    {Replies, _Late} = relupd_sys:ask(Requests, ?PATIENCE_MS, Until),
+    maps:from_list(Replies).
+
+%% A receive in a callback could take the message, and a changed function that calls itself may have one.
+can_be_asked(#{pid := Pid, dictionary := Dictionary} = Process, Context) ->
+    case erlang:process_info(Pid, [current_function, status]) of
+        [{_, Function}, {_, Status}] ->
+            relupd_sys:is_server(relupd_sys:initial_call(Pid, Dictionary))
+                andalso relupd_sys:waits_for([Function], Status) =/= message
+                andalso in_recursion(Process, Context) =:= [];
+        undefined ->
+            false
+    end.
+
+%% Whether it would stand in the way of this upgrade if it never left its callback.
+may_be_stuck(_Process, [_Finding | _], _Context) -> true;
+may_be_stuck(#{module := Module}, _Before, #context{changed = Changed}) -> is_map_key(Module, Changed).
 
 %% process_info/2 waits for the other process. With one question at a time, its scheduler and ours would wake each other
 %% for every process, which costs five times as much as the answer.
@@ -159,6 +173,7 @@ may_matter(_Pid, _Context) ->
 look(#{pid := Pid} = Process, _Before, _IsLast, #context{replaced = Replaced}) when is_map_key(Pid, Replaced) ->
     case map_get(Pid, Replaced) of
         view -> {[{view}], done};
+        channel -> {[{channel}], done};
         child -> {[{restarted, Module} || Module <- names(Process)], done}
     end;
 look(#{pid := Pid, dictionary := Dictionary} = Process, first, IsLast, Context) ->
@@ -229,7 +244,11 @@ opaque(#{module := Module, stack := Stack}, #context{own = Own}) ->
     lists:sublist([{opaque, One} || One <- [Module | Stack], is_map_key(One, Own)], 1).
 
 %% Empty if there is nothing to find in this process. The two of OTP list every module and directory.
-query(#{name := Name} = Process, #context{search = Search}) ->
+query(#{name := Name, module := Module, started_in := StartedIn} = Process, Context) ->
+    Search = case lists:member(StartedIn, [mount, join]) andalso relupd_sys:is_server({Module, StartedIn, 3}) of
+        true -> Context#context.search_of_connections;
+        false -> Context#context.search
+    end,
     [Query || Search =/= none, Name =/= release_handler, Name =/= application_controller,
               Query <- [relupd_terms:query(names(Process), Search)], Query =/= none].
 

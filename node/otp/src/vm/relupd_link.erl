@@ -26,8 +26,9 @@
 -define(PROTOCOL, 1).
 %% What this link can do beyond the first one, which says nothing of itself: 2 looks at processes without harm, and
 %% installs with the modules that it is to hold; 3 installs with a limit for suspensions; 4 installs derived relups,
-%% and restarts children; 5 tags errors and suspended processes; 6 evaluates an expression after a load.
--define(REVISION, 6).
+%% and restarts children; 5 tags errors and suspended processes; 6 evaluates an expression after a load; 7 loads at a safe
+%% point, and renews channels and sockets.
+-define(REVISION, 7).
 -define(FIRST_PAUSE_MS, 50).
 -define(LONGEST_PAUSE_MS, 1000).
 %% After a connection ended: short, because the daemon may just have restarted, but not so short
@@ -357,6 +358,10 @@ query({mistakes, Expression}) ->
     relupd_reload:mistakes(Expression);
 query({observe, Request}) ->
     relupd_inspect:observe(Request);
+query(is_hold_wanted) ->
+    relupd_hold:is_wanted();
+query(end_of_hold) ->
+    relupd_hold:await_end();
 query({sample, Platform}) ->
     relupd_collector:sample(Platform);
 query(connections) ->

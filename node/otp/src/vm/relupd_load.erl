@@ -25,19 +25,23 @@
                  %% relupd 0.3.0 sends neither of these. The first lists the modules whose funs nothing can keep.
                  without_funs => [module()],
                  boot => [{relupd_boot:fact(), [mfa()]}],
+                 %% Without this, the code is loaded at once.
+                 work => relupd_work:work(),
                  atom() => term()}.
 %% restart and failed: the VM is as it was. stuck: it is neither as it was nor upgraded.
 -type outcome() :: {ok, Measurements :: map()} | {restart | failed | stuck, Reason :: unicode:chardata()}.
 
 -spec load(job()) -> outcome().
-load(#{loads := Loads, removes := Removes, conversions := Conversions, remounts := Remounts} = Job) ->
+load(#{loads := Loads, removes := Removes, loops := Loops} = Job) ->
     try
         Prepared = prepare([{Module, File} || {Module, File, _Old} <- Loads]),
         [throw({restart, ["a process still runs an earlier version of ", name(Module)]})
          || Module <- modules(Job) ++ Removes, not code:soft_purge(Module)],
-        case relupd_convert:suspend(Conversions, relupd_inspect:views(Remounts, ?PATIENCE_MS)) of
-            {ok, Suspended} -> switch(Prepared, Suspended, Job);
-            {busy, Pid} -> {restart, [relupd_processes:printed(relupd_processes:name(Pid)), " is too busy to be suspended"]}
+        Connections = connections(Job),
+        Load = fun(Point) -> load_at(Point, Prepared, Connections, Job) end,
+        case Job of
+            #{work := Work} -> relupd_safe_point:reach(Work, Loops, Load);
+            #{} -> Load(none)
         end
     catch
         throw:{restart, _Reason} = Refusal -> Refusal
@@ -50,39 +54,58 @@ prepare(Files) ->
         {error, [{Module, Why} | _]} -> throw({restart, ["cannot load ", name(Module), ": ", atom_to_list(Why)]})
     end.
 
-%% As in OTP, the newer code converts in both directions: after it is loaded, or before it is replaced.
-switch(Prepared, Suspended, #{is_downgrade := IsDowngrade} = Job) ->
-    {Path, Conversion} = {code:get_path(), conversion(Job)},
-    Convert = fun() -> relupd_convert:convert(Suspended, Conversion) end,
-    Steps = case IsDowngrade of
-        false -> case finish(Prepared, Job) of ok -> {loaded, Convert()}; Error -> {not_loaded, Error} end;
-        true -> case Convert() of
-                    {ok, _} = Converted -> case finish(Prepared, Job) of ok -> {loaded, Converted}; Error -> {converted, Error} end;
-                    Failure -> {converted, Failure}
-                end
-    end,
-    case Steps of
-        {loaded, {ok, Took}} ->
-            Errors = follow_up(Job),
-            Measured = relupd_convert:resume(Suspended),
-            {ok, Measured#{code_change_time => Took, longest_code_change => Took, errors => Errors}};
-        {_, {stuck, Module}} ->
-            {stuck, ["code_change of ", name(Module), " did not return in time"]};
-        {Reached, Problem} ->
-            go_back(Reached, Suspended, Path, Job, describe(Problem, IsDowngrade))
+connections(Job) ->
+    [Pid || {Pid, _Kind} <- relupd_connections:find(Job)].
+
+load_at(Point, Prepared, Connections, #{conversions := Conversions} = Job) ->
+    case relupd_convert:suspend(Conversions, Connections) of
+        {ok, Suspended} ->
+            Path = code:get_path(),
+            Finish = fun() -> finish(Point, Prepared, Job) end,
+            case relupd_safe_point:take_over(Point, relupd_convert:processes(Suspended)) andalso switch(Finish, Suspended, Job) of
+                {loaded, {ok, Measured}} -> {ok, follow_up(Suspended, Connections, Measured, Job)};
+                {_, {stuck, Module}} -> {stuck, ["code_change of ", name(Module), " did not return in time"]};
+                {Reached, Problem} -> go_back(Reached, Suspended, Path, Job, describe(Problem, map_get(is_downgrade, Job)));
+                false -> go_back(not_loaded, Suspended, Path, Job, {missed, Point})
+            end;
+        {busy, Pid} ->
+            {restart, [relupd_processes:printed(relupd_processes:name(Pid)), " is too busy to be suspended"]}
     end.
 
-finish(Prepared, #{paths := Paths} = Job) ->
-    _ = [persistent_term:put({?MODULE, without_old_funs, Module}, false) || Module <- modules(Job)],
-    lists:foreach(fun({Application, Directory}) -> code:replace_path(Application, Directory) end, Paths),
-    code:finish_loading(Prepared).
+%% As in OTP, the newer code converts in both directions: after it is loaded, or before it is replaced.
+switch(Finish, Suspended, #{is_downgrade := false} = Job) ->
+    Conversion = conversion(Job),
+    case Finish() of
+        {ok, Paused} -> {loaded, measured(Paused, relupd_convert:convert(Suspended, Conversion))};
+        Error -> {not_loaded, Error}
+    end;
+switch(Finish, Suspended, #{is_downgrade := true} = Job) ->
+    case relupd_convert:convert(Suspended, conversion(Job)) of
+        {ok, _Took} = Converted ->
+            case Finish() of
+                {ok, Paused} -> {loaded, measured(Paused, Converted)};
+                Error -> {converted, Error}
+            end;
+        Failure ->
+            {converted, Failure}
+    end.
+
+measured(Paused, {ok, Took}) -> {ok, Paused#{code_change_time => Took, longest_code_change => Took}};
+measured(_Paused, Failure) -> Failure.
+
+finish(Point, Prepared, #{paths := Paths} = Job) ->
+    relupd_safe_point:enter(Point, fun() ->
+        _ = [persistent_term:put({?MODULE, without_old_funs, Module}, false) || Module <- modules(Job)],
+        lists:foreach(fun({Application, Directory}) -> code:replace_path(Application, Directory) end, Paths),
+        code:finish_loading(Prepared)
+    end).
 
 go_back(Reached, Suspended, Path, Job, {_Kind, Reason} = Outcome) ->
-    _ = code:set_path(Path),
+    _ = code:get_path() =:= Path orelse code:set_path(Path),
     case Reached =/= loaded orelse reload_old(Job) of
         true ->
             [relupd_convert:undo(Suspended) || Reached =/= not_loaded],
-            _ = relupd_convert:resume(Suspended),
+            _ = relupd_convert:resume(Suspended, []),
             Outcome;
         false ->
             {stuck, [Reason, ", and the old code could not be loaded again"]}
@@ -106,6 +129,8 @@ describe({failed, Module, Reason}, IsDowngrade) ->
     Cause = case Reason of {'EXIT', {Exception, [_ | _]}} -> Exception; _ -> Reason end,
     {case IsDowngrade of true -> restart; false -> failed end,
      ["code_change of ", name(Module), " failed with ", io_lib:format("~0tP", [Cause, 8])]};
+describe({missed, _Point} = Missed, _IsDowngrade) ->
+    Missed;
 describe({unconverted, Module}, _IsDowngrade) ->
     {restart, ["code_change of ", name(Module), " did not convert the state"]};
 describe({error, [{Module, Why} | _]}, _IsDowngrade) ->
@@ -124,16 +149,19 @@ version(File) ->
         {error, beam_lib, _Stripped} -> undefined
     end.
 
-%% What has to follow the load at once. Returns what went wrong.
-follow_up(#{kept := Kept, remounts := Remounts, has_new_assets := HasNewAssets} = Job) ->
+%% What has to follow the load at once. Returns the measurements, with what went wrong.
+follow_up(Suspended, Connections, Measured, #{kept := Kept, has_new_assets := HasNewAssets} = Job) ->
     _ = [persistent_term:put({?MODULE, without_old_funs, Module}, loaded_version(Module)) || Module <- maps:get(without_funs, Job, [])],
     relupd_boot:replaced(maps:get(boot, Job, unknown)),
     Errors = [Error || HasNewAssets, Name <- erlang:registered(), is_endpoint(Name), Error <- reload_assets(Name)],
-    %% The client of a LiveView that exits with this reason rejoins, and nothing is logged as a crash.
-    Remount = [{Pid, {terminate, {shutdown, remount}}} || Pid <- relupd_inspect:views(Remounts, ?PATIENCE_MS)],
-    _ = relupd_sys:ask(Remount, ?PATIENCE_MS, relupd_sys:now_ms() + ?PATIENCE_MS),
+    Late = ["loading took so long that the app had to be resumed, so a request may have run both versions" || is_map_key(is_late, Measured)],
     lists:foreach(fun stand_in/1, Kept),
-    Errors.
+    Guard = relupd_pause:on_exit(fun() -> relupd_connections:renew(Connections) end),
+    Resumed = relupd_convert:resume(Suspended, Connections),
+    %% More connections may have opened since the first search.
+    relupd_connections:renew(lists:uniq(Connections ++ connections(Job))),
+    relupd_pause:cancel(Guard),
+    maps:merge_with(fun(_Key, One, Other) -> max(One, Other) end, Measured#{errors => Errors ++ Late}, Resumed).
 
 is_endpoint(Name) ->
     erlang:function_exported(Name, config_change, 2) andalso erlang:function_exported(Name, '__sockets__', 0).
@@ -190,4 +218,4 @@ modules(#{loads := Loads}) ->
     [Module || {Module, _New, _Old} <- Loads].
 
 name(Module) ->
-    case atom_to_list(Module) of "Elixir." ++ Name -> Name; Name -> Name end.
+    relupd_sys:source_name(Module).

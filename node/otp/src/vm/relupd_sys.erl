@@ -4,7 +4,8 @@
 %% loop that is known to handle them.
 -module(relupd_sys).
 -export([describe/2, is_idle/1, is_between_messages/1, is_at_work/1, is_large/1, is_server/1, ask/3, inside/1, received/1, now_ms/0]).
--export_type([process/0, kind/0, loops/0]).
+-export([initial_call/2, is_idle_in/1, waits_for/2, send/2, source_name/1]).
+-export_type([process/0, kind/0, loops/0, wait/0]).
 
 %% More would fill the run queues, and delay the app's own work.
 -define(AT_ONCE, 500).
@@ -27,6 +28,8 @@
                      stack := [module()],
                      dictionary := [{term(), term()}]}.
 -type loops() :: #{mfa() => true}.
+%% reply: to a call. event: a timer or a socket. resume: it is a suspended server. message: in any other receive.
+-type wait() :: reply | event | resume | message | nothing.
 
 %% Each process_info/2 wakes the process, which costs more than the answer, so one call asks for everything.
 -spec describe(pid(), loops()) -> process() | gone.
@@ -45,6 +48,7 @@ describe(Pid, Loops) ->
             gone
     end.
 
+-spec initial_call(pid(), [{term(), term()}]) -> {module(), atom(), term()}.
 initial_call(Pid, Dictionary) ->
     case lists:keyfind('$initial_call', 1, Dictionary) of
         {_, {Module, Function, _} = Call} when is_atom(Module), is_atom(Function) ->
@@ -85,6 +89,15 @@ waits_within_work(undefined) ->
 is_large(Pid) ->
     case erlang:process_info(Pid, total_heap_size) of {_, Words} -> Words > ?LARGE_HEAP_WORDS; undefined -> false end.
 
+-spec waits_for(Frames :: [mfa()], Status :: atom()) -> wait().
+waits_for([{gen, do_call, _} | _], _Status) -> reply;
+waits_for([{sys, suspend_loop, _} | _], _Status) -> resume;
+waits_for([{Module, sleep, 1} | _], _Status) when Module =:= timer; Module =:= 'Elixir.Process' -> event;
+waits_for([{prim_inet, _, _} | _], _Status) -> event;
+waits_for(_Frames, waiting) -> message;
+waits_for(_Frames, _Status) -> nothing.
+
+-spec is_idle_in(mfa() | undefined) -> boolean().
 is_idle_in({gen_server, Function, _}) -> Function =:= loop orelse Function =:= loop_hibernate;
 is_idle_in({gen_statem, _, _} = Function) -> is_dispatch(Function);
 is_idle_in({gen_event, _, _} = Function) -> is_dispatch(Function);
@@ -135,6 +148,13 @@ is_server(_Initial) -> false.
 
 exports_any(Module, Functions) ->
     lists:any(fun({Name, Arity}) -> erlang:function_exported(Module, Name, Arity) end, Functions).
+
+%% Sends a request without waiting for it. The alias is not active, so the reply is dropped.
+-spec send(pid(), Request :: term()) -> ok.
+-dialyzer({no_improper_lists, send/2}).
+send(Pid, Request) ->
+    Pid ! {system, {self(), [alias | make_ref()]}, Request},
+    ok.
 
 %% Takes at most one request for each process.
 %% Returns the replies, and the processes that did not reply in time. A process that has exited is in neither list.
@@ -198,6 +218,10 @@ unchanged() ->
 -spec received(reference()) -> [term()].
 received(Tag) ->
     receive {Tag, Value} -> [Value | received(Tag)] after 0 -> [] end.
+
+-spec source_name(module()) -> string().
+source_name(Module) ->
+    case atom_to_list(Module) of "Elixir." ++ Name -> Name; Name -> Name end.
 
 -spec now_ms() -> integer().
 now_ms() ->

@@ -5,6 +5,7 @@ use super::code::{FunctionCode, ModuleCode, Resolved};
 use super::digest::{digest, digest_of_parts};
 use super::effects::{Effects, key_name};
 use super::flow::{self, Place};
+use super::generated;
 use super::instructions::{BeamInstruction, Operand, opcode};
 use super::name::FunctionId;
 use super::texts::as_path;
@@ -239,7 +240,17 @@ impl Body {
         }
         body.built_maps.insert(updated);
         body.built_maps.retain(|keys| !keys.is_empty() && !keys.contains("__struct__"));
+        body.forget_generated_maps(code.functions[*functions.first()?].name);
         Some(body)
+    }
+
+    fn forget_generated_maps(&mut self, function: &str) {
+        if generated::builds_no_state(function, &self.atoms) {
+            self.built_maps.clear();
+            self.effects.stored.clear();
+        }
+        let is_generated = |key: &String| generated::is_part_of_a_query(key, &self.atoms);
+        self.effects.stored.retain(|(key, _)| !key.as_ref().is_some_and(is_generated));
     }
 
     fn mention(&mut self, code: &ModuleCode<'_>, operand: &Resolved<'_>) {

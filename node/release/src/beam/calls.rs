@@ -3,49 +3,159 @@
 use super::code::{ModuleCode, Resolved};
 use super::instructions::{Operand, opcode};
 use super::name::FunctionId;
-use super::symbols::{Symbol, Symbols};
+use super::symbols::{Name, Symbol, Symbols};
 use crate::terms::{Term, external};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Functions with these names block until something happens, in whichever module.
 const WAITING: [&str; 4] = ["sleep", "accept", "transport_accept", "recv"];
 
+const SERVERS: [&str; 3] = ["gen_server", "gen_statem", "Elixir.GenServer"];
+
 /// Funs and comprehensions count as part of the function that contains them.
 #[derive(Debug, Default)]
 pub(crate) struct Calls {
     pub(crate) callees: BTreeMap<Symbol, Vec<Symbol>>,
+    /// What each function may call without the call showing it.
+    pub(crate) references: BTreeMap<Symbol, References>,
     /// The functions that wait for a message, a timer or a socket.
     waiting: BTreeSet<Symbol>,
+    /// The calls and waits of each function, in the order of its code. Empty if no function waits.
+    steps: BTreeMap<Symbol, Vec<Step>>,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct References {
+    /// The atoms that a function uses as values.
+    pub(crate) names: BTreeSet<Name>,
+    /// The arities of its calls through a variable. `None` is a computed list of arguments.
+    applies: BTreeSet<Option<u64>>,
+    /// Whether it sends a call or a cast to a generic server.
+    pub(crate) calls_a_server: bool,
+}
+
+impl References {
+    pub(crate) fn may_apply(&self, arity: u64) -> bool {
+        self.applies.contains(&None) || self.applies.contains(&Some(arity))
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    Call(Symbol),
+    Wait,
+}
+
+/// Collects the steps and the references of one function.
+struct Reader<'s> {
+    symbols: &'s mut Symbols,
+    steps: Vec<Step>,
+    references: References,
+    has_received: bool,
+}
+
+impl Reader<'_> {
+    fn read(&mut self, code: &ModuleCode<'_>, function: usize) -> Option<()> {
+        for instruction in &code.functions[function].instructions {
+            let number = instruction.number;
+            // The `wait` of a `receive` follows the code of its clauses.
+            if number == opcode::LOOP_REC || (opcode::WAITS.contains(&number) && !self.has_received) {
+                self.steps.push(Step::Wait);
+            }
+            self.has_received |= number == opcode::LOOP_REC;
+            if opcode::APPLIES.contains(&number) {
+                self.references.applies.insert(instruction.operands.first()?.number());
+            }
+            for (place, operand) in instruction.operands.iter().enumerate() {
+                let is_jump = matches!(operand, Operand::Label(_)) && !opcode::CALLS.contains(&number);
+                if !is_jump && !matches!(operand, Operand::Packed(..)) {
+                    self.add(code, &code.operand(function, instruction, place)?);
+                }
+            }
+        }
+        Some(())
+    }
+
+    fn add(&mut self, code: &ModuleCode<'_>, operand: &Resolved<'_>) {
+        match *operand {
+            Resolved::Import("erlang", "apply" | "make_fun", 3) => {
+                self.references.applies.insert(None);
+            }
+            Resolved::Import(module, name, arity) if module != "erlang" => self.call(module, name, arity),
+            Resolved::Function(callee) if !code.functions[callee].is_generated() => {
+                self.call(code.name(), code.functions[callee].name, code.functions[callee].arity);
+            }
+            Resolved::Atom(name) => {
+                self.references.names.insert(self.symbols.name(name));
+            }
+            Resolved::Literal(literal) => {
+                for thunk in thunks(&literal.encoded) {
+                    self.call(&thunk.module, &thunk.name, thunk.arity);
+                }
+                let names = external::names(&literal.encoded).map(|name| self.symbols.name(name));
+                self.references.names.extend(names);
+            }
+            _ => {}
+        }
+    }
+
+    fn call(&mut self, module: &str, name: &str, arity: u64) {
+        if WAITING.contains(&name) {
+            self.steps.push(Step::Wait);
+        }
+        self.references.calls_a_server |= SERVERS.contains(&module) && matches!(name, "call" | "cast");
+        self.steps.push(Step::Call(self.symbols.of(module, name, arity)));
+    }
 }
 
 impl Calls {
     pub(super) fn of(code: &ModuleCode<'_>, symbols: &mut Symbols) -> Option<Self> {
         let mut calls = Self::default();
         for (index, function) in code.functions.iter().enumerate().filter(|(_, one)| !one.is_generated()) {
-            let (mut callees, mut waits, mut receives) = (Vec::new(), false, false);
-            let mut add = |module: &str, name: &str, arity| {
-                waits |= WAITING.contains(&name);
-                callees.push(symbols.of(module, name, arity));
-            };
+            let mut reader =
+                Reader { symbols, steps: Vec::new(), references: References::default(), has_received: false };
             for part in code.reached(index, |one| one.is_generated()) {
-                for instruction in &code.functions[part].instructions {
-                    receives |= opcode::WAITS.contains(&instruction.number);
-                    for (place, operand) in instruction.operands.iter().enumerate() {
-                        let is_jump = matches!(operand, Operand::Label(_))
-                            && !opcode::CALLS.contains(&instruction.number);
-                        if !is_jump && !matches!(operand, Operand::Packed(..) | Operand::Atom(_)) {
-                            add_callees(code, code.operand(part, instruction, place)?, &mut add);
-                        }
-                    }
+                reader.read(code, part)?;
+            }
+            let caller = reader.symbols.of(code.name(), function.name, function.arity);
+            let mut callees = Vec::new();
+            for step in &reader.steps {
+                match step {
+                    Step::Call(callee) => callees.push(*callee),
+                    Step::Wait => calls.waiting.extend([caller]),
                 }
             }
-            let caller = symbols.of(code.name(), function.name, function.arity);
-            calls.waiting.extend((waits || receives).then_some(caller));
             callees.sort_unstable();
             callees.dedup();
             calls.callees.insert(caller, callees);
+            calls.references.insert(caller, reader.references);
+            calls.steps.insert(caller, reader.steps);
+        }
+        if calls.waiting.is_empty() {
+            calls.steps.clear();
         }
         Some(calls)
+    }
+
+    /// Whether one round of a loop may wait between two of the selected calls.
+    pub(crate) fn waits_between(&self, function: Symbol, is_selected: impl Fn(Symbol) -> bool) -> bool {
+        let mut has_called = false;
+        let mut has_waited = false;
+        for step in self.steps.get(&function).into_iter().flatten() {
+            match *step {
+                Step::Wait => has_waited |= has_called,
+                // This begins the next round.
+                Step::Call(callee) if self.below(callee).contains(&function) => {}
+                Step::Call(callee) if is_selected(callee) && has_waited => return true,
+                Step::Call(callee) if is_selected(callee) => has_called = true,
+                Step::Call(callee) => {
+                    let waits =
+                        self.waiting.contains(&callee) || !self.below(callee).is_disjoint(&self.waiting);
+                    has_waited |= has_called && waits;
+                }
+            }
+        }
+        false
     }
 
     /// Whether it is the loop of a process: it waits, and calls itself again.
@@ -80,19 +190,6 @@ pub(crate) fn reachable<F: Copy + Ord, Callees: IntoIterator<Item = F>>(
         }
     }
     found
-}
-
-fn add_callees(code: &ModuleCode<'_>, operand: Resolved<'_>, add: &mut impl FnMut(&str, &str, u64)) {
-    match operand {
-        Resolved::Import(module, name, arity) if module != "erlang" => add(module, name, arity),
-        Resolved::Function(callee) if !code.functions[callee].is_generated() => {
-            add(code.name(), code.functions[callee].name, code.functions[callee].arity);
-        }
-        Resolved::Literal(literal) => {
-            thunks(&literal.encoded).for_each(|one| add(&one.module, &one.name, one.arity))
-        }
-        _ => {}
-    }
 }
 
 /// The references of the form `fun M:F/0` in encoded terms. Such a fun is usually called right away, as by a task or an
@@ -130,6 +227,7 @@ mod tests {
             let [all, some] = [ModuleCode::read(&chunks, &atoms), ModuleCode::read_calls(&chunks, &atoms)]
                 .map(|code| Calls::of(&code.unwrap(), &mut symbols).unwrap());
             assert!(all.callees == some.callees && all.waiting == some.waiting, "{}", path.display());
+            assert!(all.references == some.references && all.steps == some.steps, "{}", path.display());
             compared += 1;
         }
         assert!(compared > 70);

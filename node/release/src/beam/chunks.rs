@@ -39,6 +39,10 @@ impl Atoms {
         self.names.get(self.spans.get(usize::try_from(number).ok()?.checked_sub(1)?)?.clone())
     }
 
+    pub(super) fn all(&self) -> impl Iterator<Item = &str> {
+        self.spans.iter().filter_map(|span| self.names.get(span.clone()))
+    }
+
     pub(super) fn contains(&self, name: &str) -> bool {
         self.spans.iter().any(|span| span.len() == name.len() && self.names.get(span.clone()) == Some(name))
     }

@@ -84,11 +84,11 @@ impl<'b> ModuleCode<'b> {
             is_at_entry |= number == opcode::FUNC_INFO;
             (number == opcode::LABEL && std::mem::take(&mut is_at_entry))
                 || number == opcode::FUNC_INFO
-                || [&opcode::CALLS[..], &opcode::WAITS, &opcode::FUNS]
+                || [&opcode::CALLS[..], &opcode::WAITS, &[opcode::LOOP_REC], &opcode::APPLIES, &opcode::FUNS]
                     .iter()
                     .any(|kind| kind.contains(&number))
                 || IMPORTS.iter().any(|(import, _)| *import == number)
-                || operands.iter().any(|operand| matches!(operand, Operand::Literal(_)))
+                || operands.iter().any(|operand| matches!(operand, Operand::Literal(_) | Operand::Atom(1..)))
         };
         Self::with(read(chunks.get(b"Code")?, keeps)?, chunks, atoms)
     }

@@ -114,7 +114,12 @@ impl Effects {
     }
 
     fn store(&mut self, key: Option<Value>, value: Option<Value>) {
-        let key = if let Some(Value::Constant(term)) = &key { key_name(term) } else { None };
+        let key = match &key {
+            // A fixed position, as in the map of an Ecto query's bindings, says nothing about maps with computed keys.
+            Some(Value::Constant(Term::Integer(_))) => return,
+            Some(Value::Constant(term)) => key_name(term),
+            _ => None,
+        };
         self.stored.extend(value.and_then(|value| value.kind()).map(|kind| (key, kind)));
     }
 

@@ -22,6 +22,10 @@ pub(super) mod opcode {
     pub(crate) const CALLS: [u8; 3] = [4, 5, 6];
     /// `wait` and `wait_timeout`, which a `receive` compiles to.
     pub(crate) const WAITS: [u8; 2] = [25, 26];
+    /// The start of a `receive` that has clauses.
+    pub(crate) const LOOP_REC: u8 = 23;
+    /// Calls whose module or name is in a register. Their first operand is the arity.
+    pub(crate) const APPLIES: [u8; 2] = [112, 113];
     pub(crate) const FUN_CALLS: [u8; 2] = [75, 178];
     pub(crate) const RETURN: u8 = 19;
     pub(crate) const SEND: u8 = 20;

@@ -14,7 +14,7 @@ pub struct Interface {
     /// The atoms of a module and a function, and an arity.
     imports: Vec<[u32; 3]>,
     thunks: Vec<FunctionId>,
-    /// The modules of the tuples `{Module, Function, Arguments}` in its literals, among other atoms.
+    /// The atoms in its literals that could name a module or a function.
     in_literals: BTreeSet<String>,
     /// The atom of a function, its arity and its label.
     exports: Vec<[u32; 3]>,
@@ -29,7 +29,10 @@ impl Interface {
             behaviours: behaviours(chunks),
             imports: table(chunks.get(b"ImpT")),
             thunks: thunks(&literals).collect(),
-            in_literals: external::tags_of_triples(&literals).collect(),
+            in_literals: BTreeSet::from_iter(external::names(&literals))
+                .into_iter()
+                .map(str::to_owned)
+                .collect(),
             exports: table(chunks.get(b"ExpT")),
             atoms,
         })
@@ -71,6 +74,11 @@ impl Interface {
     /// Whether its instructions contain this atom. Literals are not searched.
     pub(crate) fn mentions(&self, name: &str) -> bool {
         self.atoms.contains(name)
+    }
+
+    /// Every module and function that it could refer to, in instructions or in literals.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        self.atoms.all().chain(self.in_literals.iter().map(String::as_str))
     }
 
     /// Whether it may start a function of this module by name.

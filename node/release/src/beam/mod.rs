@@ -9,6 +9,7 @@ mod code;
 mod digest;
 mod effects;
 mod flow;
+mod generated;
 mod instructions;
 mod interface;
 mod name;
@@ -17,17 +18,18 @@ mod symbols;
 mod texts;
 
 pub(crate) use body::{Bodies, Body, Keys};
-pub(crate) use calls::{Calls, reachable};
+pub(crate) use calls::{Calls, References, reachable};
 pub use children::Function;
 pub use chunks::BeamError;
 pub(crate) use effects::Message;
 pub use effects::key_term;
 pub use flow::Kind;
+pub(crate) use generated::{is_for_the_compiler, is_template};
 pub use interface::Interface;
 pub(crate) use name::is_elixir;
 pub use name::{FunctionId, source_name};
 pub use records::Records;
-pub(crate) use symbols::{BySymbol, Symbol, Symbols};
+pub(crate) use symbols::{BySymbol, Name, Symbol, Symbols};
 pub(crate) use texts::{Texts, file_name};
 
 use crate::ids::Digest;
@@ -112,6 +114,15 @@ fn attributes_digest(chunks: &Chunks<'_>, noise: Noise<'_>) -> Digest {
 
 pub(crate) fn texts(content: &[u8]) -> Result<Texts, BeamError> {
     with_chunks(content, |chunks| Texts::of(chunks).ok_or(BeamError("corrupt literal table")))
+}
+
+/// The constant terms of a module.
+pub(crate) fn literals(content: &[u8]) -> Result<Vec<Term>, BeamError> {
+    with_chunks(content, |chunks| {
+        let all = chunks::literal_table(chunks).and_then(|table| code::literals(&table));
+        let all = all.ok_or(BeamError("corrupt literal table"))?;
+        Ok(all.iter().filter_map(|literal| literal.term().cloned()).collect())
+    })
 }
 
 pub(crate) fn interface(content: &[u8]) -> Result<Interface, BeamError> {

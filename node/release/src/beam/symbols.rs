@@ -9,6 +9,10 @@ use std::rc::Rc;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Symbol(usize);
 
+/// The number of a module's or a function's name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Name(usize);
+
 /// The numbers of a module's name and a function's, and the arity.
 type Key = (usize, usize, u64);
 
@@ -50,6 +54,10 @@ impl Symbols {
     pub(crate) fn have_one_name(&self, one: Symbol, other: Symbol) -> bool {
         let (one, other) = (self.functions[one.0], self.functions[other.0]);
         (one.0, one.1) == (other.0, other.1)
+    }
+
+    pub(crate) fn name(&mut self, name: &str) -> Name {
+        Name(self.number(name))
     }
 
     fn number(&mut self, name: &str) -> usize {

@@ -104,6 +104,23 @@ impl BootChange {
         })
     }
 
+    /// The cause if `library` has listed the modules of an application. Accepting it covers every later module too.
+    pub(super) fn listed_by(&self, library: &str) -> RestartCause {
+        let BootFact::Module(application, module) = &self.fact else { return self.to_cause() };
+        RestartCause::Startup {
+            change: format!(
+                "the module {} was added or removed, and {} listed the modules of {application} while the app started",
+                source_name(module),
+                source_name(library)
+            ),
+            module: library.to_owned(),
+            changed: library.to_owned(),
+            is_restartable: false,
+            path: Vec::new(),
+            subject: StartupSubject::Code,
+        }
+    }
+
     pub(super) fn to_cause(&self) -> RestartCause {
         let change = match &self.fact {
             BootFact::Ran(function) => format!("{}, and it ran", changed(function, self.is_reordered)),

@@ -1,6 +1,8 @@
 //! What the files of two releases show about a hot upgrade in one direction.
 
+use super::accepted::Accepted;
 use super::boot::{BootChange, BootFact};
+use super::callers::Callers;
 use super::environment::{Environment, PrivateFile, applications};
 use super::graph::Graph;
 use super::modules::{self, ChangedModule, Conversion, Funs};
@@ -10,8 +12,9 @@ use super::script::{converted_by, left_out, left_unstarted};
 use super::shapes::{Shape, ShapeChange, Shapes};
 use super::startup::Startup;
 use super::startup_change::StartupChange;
-use super::{children, files, values};
-use crate::beam::{FunctionId, Symbol};
+use super::work::Work;
+use super::{children, connections, files, phoenix, values};
+use crate::beam::{FunctionId, Symbol, is_for_the_compiler};
 use crate::ids::ApplicationName;
 use crate::info::ReleaseError;
 use crate::relup::RelupScript;
@@ -44,7 +47,7 @@ pub struct Changes {
     pub struct_users: BTreeSet<String>,
     /// The modules whose processes convert their state with `code_change`.
     pub conversions: BTreeSet<String>,
-    /// The LiveViews, components and hooks whose `mount` changed.
+    /// The LiveViews, components, hooks, channels and sockets whose connections are renewed.
     pub remounts: BTreeSet<String>,
     /// The functions in which a process that is not a generic server waits for system messages.
     pub system_loops: BTreeSet<FunctionId>,
@@ -60,6 +63,13 @@ pub struct Changes {
     pub recursive: Option<BTreeSet<FunctionId>>,
     /// The servers that may have an idle timeout, which a system message would restart.
     pub timed_servers: BTreeSet<String>,
+    /// What must not be under way during the load. Since format 14.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub work: Option<Work>,
+    /// Whether channels, sockets and the holders of outdated values are renewed too, and not only the views in `remounts`.
+    /// Since format 14.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub renews_connections: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -140,6 +150,7 @@ impl Changes {
         }
         (changes.remounts, changes.boot, changes.outdated) = (startup.remounts, startup.boot, startup.stored);
         changes.add_new_callees([from, to])?;
+        changes.add_work_and_connections([from, to], &graph, &analyzed)?;
         changes.add_surroundings(from, &graph, &modules)?;
         changes.outdated.extend(values::outdated(to, &analyzed, &changes.near)?);
         changes.conversions.extend(converted_by(appups.script, [from, to], &written, is_downgrade)?);
@@ -167,6 +178,32 @@ impl Changes {
     /// Everything to search the VM for. An inspection refers to them by their position.
     pub fn all_shapes(&self) -> impl Iterator<Item = &ShapeChange> {
         self.shapes.iter().chain(&self.outdated)
+    }
+
+    /// The work that a load has to wait for.
+    #[must_use]
+    pub fn work(&self, accepted: &Accepted) -> Option<Work> {
+        self.work.as_ref()?.unless_accepted(accepted)
+    }
+
+    fn add_work_and_connections(
+        &mut self,
+        [from, to]: [&Program<'_, '_>; 2],
+        graph: &Graph<'_, '_, '_>,
+        modules: &[&ChangedModule<'_>],
+    ) -> Result<(), ReleaseError> {
+        // A consolidated protocol only dispatches.
+        let own = modules.iter().filter(|module| module.application.is_some());
+        let changed = own.flat_map(|module| module.changed_functions());
+        let changed = Vec::from_iter(changed.filter(|function| !is_for_the_compiler(&function.name)));
+        self.renews_connections = graph.interfaces.values().any(|module| phoenix::has_connections(module));
+        if changed.len() < 2 && !self.renews_connections {
+            return Ok(());
+        }
+        let callers = Callers::of(from, graph, &changed)?;
+        self.work = Work::find(from, &callers);
+        self.remounts.extend(connections::to_renew([from, to], modules, &callers)?);
+        Ok(())
     }
 
     fn add_new_callees(&mut self, [from, to]: [&Program<'_, '_>; 2]) -> Result<(), ReleaseError> {

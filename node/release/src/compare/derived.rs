@@ -2,6 +2,7 @@
 
 use super::changes::{ByAppup, Changes};
 use super::program::{Files, Program, ReadEntry, Release};
+use crate::beam::FunctionId;
 use crate::ids::ApplicationName;
 use crate::info::ReleaseError;
 use crate::relup::{Instruction, RelupScript};
@@ -76,7 +77,7 @@ impl Upgrade {
             instructions: instructions.iter().map(Instruction::from_term).collect(),
         };
         let by_appup = ByAppup { applications: &appups.applications, script: &script };
-        let changes = Changes::derived([from, to], is_downgrade, by_appup)?;
+        let mut changes = Changes::derived([from, to], is_downgrade, by_appup)?;
         // A release lists an application after those that it depends on. Callees are upgraded before their callers, and
         // downgraded after them. A conversion has to precede the point of no return, so that it can be undone.
         let last = |has: &dyn Fn(&ApplicationName) -> bool| {
@@ -86,6 +87,9 @@ impl Upgrade {
             < last(&|name| changes.applications.contains_key(name));
         let converts = changes.conversions.iter().any(|module| !changes.by_appup.contains(module));
         let loads_first = instructions.is_empty() || converts || appups_are_callees == is_downgrade;
+        // Past the point of no return, a load can no longer be given up. An appup decides itself when its modules load.
+        let is_derived = |function: &FunctionId| !changes.by_appup.contains(&function.module);
+        changes.work = changes.work.filter(|work| loads_first && work.changed.iter().any(is_derived));
         Ok(Self { script: merged(instructions, loads_first).to_string(), changes, is_downgrade })
     }
 

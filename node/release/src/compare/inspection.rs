@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Leaves out the processes that the upgrade replaces anyway: listed children, and LiveViews that remount.
+/// Leaves out the processes that the upgrade replaces anyway: listed children, and connections that are renewed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Inspection {
@@ -23,6 +23,8 @@ pub struct Inspection {
     pub old_code: BTreeSet<String>,
     /// The number of LiveViews that would remount.
     pub views: u64,
+    /// The number of channels and sockets that would reconnect.
+    pub channels: u64,
     /// The number of processes that take no system messages, by the module that they run in. Their state is unknown.
     pub opaque: BTreeMap<String, u64>,
     /// Processes and tables that did not answer in time or are too large, each described in words.
@@ -56,6 +58,8 @@ pub struct BootRecord {
     pub unfinished: BTreeSet<String>,
     /// The modules with a process that has started since.
     pub started_later: BTreeSet<String>,
+    /// The facts that are true only because these modules listed the modules of an application.
+    pub listed_by: BTreeMap<usize, BTreeSet<String>>,
 }
 
 /// Where a value is stored.

@@ -23,8 +23,7 @@ impl VerdictInputs<'_> {
         let (changes, mut causes): (Vec<_>, Vec<_>) = missed.unzip();
         let found = self.seen.boot.iter().flat_map(|record| &record.found);
         let unexplained = found.filter(|index| !changes.iter().any(|change| change.evidence.contains(index)));
-        let recorded = unexplained.filter_map(|index| self.changes.boot.get(*index));
-        causes.extend(recorded.filter(|change| !self.is_made_up_for(change)).map(BootChange::to_cause));
+        causes.extend(unexplained.filter_map(|index| self.recorded(*index)));
         if let Some(record) = &self.seen.boot {
             let is_kept =
                 |module: &&String| !self.accepted.covers(module) && !self.seen.restarted.contains(*module);
@@ -33,6 +32,16 @@ impl VerdictInputs<'_> {
             causes.extend(open.filter_map(|change| change.after_the_record(&unfinished)));
         }
         causes
+    }
+
+    /// The cause for a fact that the record has found to be true.
+    fn recorded(&self, index: usize) -> Option<RestartCause> {
+        let change = self.changes.boot.get(index).filter(|change| !self.is_made_up_for(change))?;
+        let Some(libraries) = self.seen.boot.as_ref()?.listed_by.get(&index) else {
+            return Some(change.to_cause());
+        };
+        let library = libraries.iter().find(|library| !self.accepted.covers(library))?;
+        Some(change.listed_by(library))
     }
 
     fn missed(&self, change: &StartupChange) -> Option<RestartCause> {

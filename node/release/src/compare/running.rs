@@ -1,4 +1,4 @@
-//! Finds the changes that a process has missed just by running: it may be in a state, wait for a timer or have assigns
+//! Finds the changes that a process has missed just by running: it may be in a state or wait for a timer
 //! that the new code does not expect.
 
 use super::modules::ChangedModule;
@@ -69,15 +69,4 @@ pub(super) fn sends_at_start(bodies: &Bodies) -> bool {
     inits.any(|(_, body)| {
         body.effects.sent.iter().any(|one| !body.effects.timers.contains(&Some(one.clone())))
     })
-}
-
-/// A LiveView runs `handle_params` right after `mount`, so an open view lacks an assign that is new there.
-pub(super) fn params_set_new_assign(module: &ChangedModule<'_>) -> bool {
-    let callback = FunctionId::new(module.name, "handle_params", 3);
-    let atoms = |bodies: &Bodies| -> BTreeSet<String> {
-        bodies.below(&callback).flat_map(|body| body.atoms.iter().cloned()).collect()
-    };
-    let is_required =
-        |key: &String| module.after.functions.values().any(|body| body.required_keys.contains(key));
-    atoms(&module.after).difference(&atoms(&module.before)).any(is_required)
 }

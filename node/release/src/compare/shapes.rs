@@ -1,5 +1,6 @@
 //! Finds the structs, records and maps that the new code expects in another shape than the old code built.
 
+use super::accepted::Accepted;
 use super::modules::ChangedModule;
 use super::program::Program;
 use crate::beam::{Bodies, Body, FunctionId, Keys, Kind, Records, is_elixir, source_name};
@@ -84,6 +85,21 @@ pub struct ShapeChange {
     pub is_local: bool,
     /// Whether a value that fits the new code can be told from one that does not.
     pub is_verifiable: bool,
+}
+
+impl ShapeChange {
+    /// Whether the spec lets the VM keep such values.
+    #[must_use]
+    pub fn is_accepted(&self, accepted: &Accepted) -> bool {
+        match &self.shape {
+            Shape::Path { paths, .. } => {
+                paths.iter().all(|path| accepted.covers_file(path))
+                    || self.modules.iter().any(|module| accepted.covers(module))
+            }
+            Shape::Stored { .. } => self.modules.iter().all(|module| accepted.covers(module)),
+            _ => self.modules.iter().all(|module| accepted.is_safe(module)),
+        }
+    }
 }
 
 #[derive(Default)]

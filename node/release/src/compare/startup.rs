@@ -66,9 +66,6 @@ impl Startup {
             startup.changes.extend(interface.and_then(|interface| running::removed_state(interface, module)));
             startup.changes.extend(running::removed_timer(module));
             startup.boot.extend(BootChange::of_interface(module));
-            if running::params_set_new_assign(module) {
-                startup.remounts.insert(module.name.to_owned());
-            }
         }
         Ok(startup)
     }

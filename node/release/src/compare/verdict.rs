@@ -22,6 +22,8 @@ pub struct UpgradeVerdict {
     pub is_shipped: bool,
     /// Rebuilt modules that stay loaded, because replacing them could disturb something and would change nothing.
     pub kept: BTreeSet<String>,
+    /// Whether the load waits until no request or job is in the middle of the changed code.
+    pub needs_safe_point: bool,
     /// What a hot upgrade does, such as `4 modules`.
     summary: Vec<String>,
     not_inspected: Vec<String>,
@@ -30,6 +32,9 @@ pub struct UpgradeVerdict {
 }
 
 impl UpgradeVerdict {
+    /// Part of the details of a hot upgrade that needs a safe point.
+    pub const AT_A_SAFE_POINT: &str = ", at a safe point";
+
     /// `seen` is `None` if no VM was inspected.
     #[must_use]
     pub fn of(changes: &Changes, seen: Option<&Inspection>, accepted: &Accepted) -> Self {
@@ -57,6 +62,7 @@ impl UpgradeVerdict {
             reasons: distinct(certain.cloned().chain(found.map(Reason::from))),
             warnings: distinct(changes.warnings.iter().cloned()),
             is_shipped: changes.is_shipped,
+            needs_safe_point: changes.work(accepted).is_some(),
             summary: judge.summary(&kept),
             not_inspected: judge.not_inspected(),
             unknown_children: judge.unknown_children().collect(),
@@ -81,7 +87,8 @@ impl UpgradeVerdict {
     /// The verdict in one line, without its first word.
     #[must_use]
     pub fn details(&self) -> String {
-        match (self.is_hot(), self.summary.join(", ")) {
+        let when = if self.needs_safe_point { Self::AT_A_SAFE_POINT } else { "" };
+        match (self.is_hot(), self.summary.join(", ") + when) {
             (false, _) => {
                 let reasons = first_few(self.reasons.iter().map(|reason| &reason.description), "; ");
                 match self.unknown_children.is_empty() {
@@ -127,15 +134,7 @@ impl VerdictInputs<'_> {
         // Most changes leave some atom or name behind. Without a VM, only the likelier faults count.
         let is_suspected = !self.is_inspected && index < self.changes.shapes.len();
         let is_held = !holders.is_empty() || (!is_shipped && (skipped.is_some() || is_suspected));
-        let is_accepted = match &change.shape {
-            Shape::Path { paths, .. } => {
-                paths.iter().all(|path| self.accepted.covers_file(path))
-                    || change.modules.iter().any(|one| self.accepted.covers(one))
-            }
-            Shape::Stored { .. } => change.modules.iter().all(|module| self.accepted.covers(module)),
-            _ => change.modules.iter().all(|module| self.accepted.is_safe(module)),
-        };
-        (is_held && !is_accepted).then(|| RestartCause::Shape {
+        (is_held && !change.is_accepted(self.accepted)).then(|| RestartCause::Shape {
             change: change.description.clone(),
             noun: change.shape.noun().to_owned(),
             modules: change.modules.iter().cloned().collect(),
@@ -219,14 +218,17 @@ impl VerdictInputs<'_> {
         let (protocols, modules): (Vec<_>, Vec<_>) =
             loads.iter().filter(|load| !kept.contains(&load.module)).partition(|load| load.is_protocol);
         let converted: u64 = conversions.iter().filter_map(|module| self.seen.processes.get(module)).sum();
+        let Inspection { views, channels, .. } = *self.seen;
         let parts = [
             Some(count((modules.len() + removes.len() + by_appup.len()) as u64, "module", "modules") + by),
             (!protocols.is_empty()).then(|| count(protocols.len() as u64, "protocol", "protocols")),
             has_new_assets.then(|| "the asset manifest".to_owned()),
             (converted > 0)
                 .then(|| count(converted, "process converts its state", "processes convert their state")),
-            (!self.changes.remounts.is_empty())
-                .then(|| count(self.seen.views, "LiveView remounts", "LiveViews remount")),
+            (views > 0 || (channels == 0 && !self.changes.remounts.is_empty()))
+                .then(|| count(views, "LiveView remounts", "LiveViews remount")),
+            (channels > 0)
+                .then(|| count(channels, "channel or socket reconnects", "channels or sockets reconnect")),
         ];
         parts.into_iter().flatten().collect()
     }

@@ -64,12 +64,17 @@ pub(crate) fn decode_fun(rest: &[u8]) -> Option<Term> {
     Reader { rest, budget: 0 }.fun().ok()
 }
 
-/// The atoms that begin tuples of three elements in encoded terms, found without decoding anything else.
-pub(crate) fn tags_of_triples(encoded: &[u8]) -> impl Iterator<Item = String> {
-    let starts =
-        encoded.windows(3).enumerate().filter(|(_, bytes)| matches!(bytes, [104, 3, 100 | 115 | 118 | 119]));
-    starts.filter_map(|(at, _)| {
-        Some(Reader { rest: &encoded[at + 2..], budget: 1 }.term(0).ok()?.as_atom()?.to_owned())
+/// The atoms in encoded terms that could name a module or a function. Other bytes may look like one too.
+pub(crate) fn names(encoded: &[u8]) -> impl Iterator<Item = &str> {
+    (0..encoded.len()).filter_map(|at| {
+        let ([115 | 119, length, rest @ ..] | [100 | 118, 0, length, rest @ ..]) = &encoded[at..] else {
+            return None;
+        };
+        let name = rest.get(..usize::from(*length))?;
+        if !name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"_.@?!".contains(byte)) {
+            return None;
+        }
+        str::from_utf8(name).ok()
     })
 }
 

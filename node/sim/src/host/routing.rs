@@ -51,6 +51,7 @@ impl HostState {
             vms,
             contact: relupd_core::instance::Contact::Normal,
             stopping,
+            is_loading: false,
             is_direct: false,
         };
         self.proxy.decide(&instances, has_been_healthy, self.now);

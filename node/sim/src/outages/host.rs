@@ -111,6 +111,7 @@ impl SiteHost {
             vms: [self.liveness.clone(), Liveness::Down],
             contact: self.contact(now),
             stopping: self.is_stopping.then_some(Stopping { slot: Slot::A, takes_uploads: false }),
+            is_loading: false,
             is_direct: false,
         };
         let address = ([127, 0, 0, 1], 4000).into();

@@ -19,7 +19,7 @@ use relupd_core::state::rollout::{Plan, PlanStep, Rollout};
 use relupd_core::{Message, chain, words};
 use relupd_net::membership::StateGossip;
 use relupd_proto::api::v1;
-use relupd_release::compare::{Reason, RestartCause};
+use relupd_release::compare::{Reason, RestartCause, UpgradeVerdict};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,7 +45,11 @@ pub(crate) fn plan(
         {
             let checks = answer.and_then(|answer| answer.as_deref().ok()).unwrap_or_default();
             let is_hung = seen.instance_state(one.node, &plan.app).is_some_and(StateGossip::is_hung);
-            let choice = choose(&expected_situation(app, plan, one, checks).with_usable_vm(!is_hung));
+            let situation = expected_situation(app, plan, one, checks).with_usable_vm(!is_hung);
+            let choice = choose(&situation);
+            if choice == Choice::Hot && checks.iter().any(needs_safe_point) {
+                shown.safe_point = words::safe_point(&app.spec, situation);
+            }
             if choice == Choice::Hold {
                 let risk = |check: &PlannedCheck| overlap_risk(&check.clone().into()).map(Message::from_line);
                 shown.hold_reason = Message::join(checks.iter().filter_map(risk), "; ").line();
@@ -118,6 +122,10 @@ fn verdict(check: &PlannedCheck) -> Option<String> {
         CheckStatus::Known(CheckResult::NotHot { reason, .. }) => Some(format!("restart: {reason}")),
         CheckStatus::Known(_) | CheckStatus::Unknown { .. } | CheckStatus::Fetching => None,
     }
+}
+
+fn needs_safe_point(check: &PlannedCheck) -> bool {
+    verdict(check).is_some_and(|verdict| verdict.contains(UpgradeVerdict::AT_A_SAFE_POINT))
 }
 
 /// Why this check rules out a hot upgrade, if it does.

@@ -14,10 +14,11 @@ use crate::format::{Change, FactOrText};
 use crate::health::Verdict;
 use crate::ids::BootNonce;
 use crate::method::{Choice, SecondInstance, Situation, choose};
-use crate::spec::{MethodPolicy, OldCode};
+use crate::spec::{AppSpec, MethodPolicy, OldCode};
 use crate::state::app::Order;
 use crate::state::command::Report;
 use crate::state::rollout::{Accident, Cause, Failure, Interruption, Stage, Step};
+use std::time::Duration;
 
 pub(super) fn decide(input: &Input<'_>, order: &Ordered<'_>) -> Action {
     if order.reported_failed() {
@@ -307,7 +308,7 @@ fn restart_if_stuck(
     let drain =
         || Attempt::Drain { transition: order.transition(trial.method, "drain"), purge: Purge::Soft }.into();
     let Some(lingering) = &memory.lingering else { return Some(drain()) };
-    if input.now.since(lingering.since) < policy.hot.old_code_wait {
+    if input.now < restart_at(order.spec, lingering.since, memory.health_from) {
         return Some(announce(input).unwrap_or_else(drain));
     }
     let reason =
@@ -315,6 +316,19 @@ fn restart_if_stuck(
     // An overlap would keep this VM to roll back to, although it no longer runs the old release.
     let situation = Situation { second_instance: SecondInstance::NotAllowed, ..situation(input, order) };
     Some(switch_to(situation, input, order, &reason))
+}
+
+/// When to stop waiting for processes in old code. Without the proxy, a restart drops other requests too, so the node
+/// waits for as long as the leader lets it.
+fn restart_at(spec: &AppSpec, lingers_since: Monotonic, installed_at: Monotonic) -> Monotonic {
+    let policy = &spec.upgrade;
+    let earliest = lingers_since + policy.hot.old_code_wait;
+    if spec.is_behind_proxy() {
+        return earliest;
+    }
+    let time_for_checks = Duration::from_secs(30).min(spec.verdict_deadline() / 2);
+    let latest = installed_at + spec.verdict_deadline().saturating_sub(time_for_checks);
+    (lingers_since + policy.progress_deadline).min(latest).max(earliest)
 }
 
 /// Reports processes that run old code, and waits for them as long as the policy allows.

@@ -106,7 +106,13 @@ impl TestHost {
 
 fn up(method: Method) -> Transition {
     let operation = "shop-g1-install".to_owned();
-    Transition { from: Some(revision("1.0.0", 0)), to: revision("2.0.0", 0), method, operation }
+    Transition {
+        from: Some(revision("1.0.0", 0)),
+        to: revision("2.0.0", 0),
+        method,
+        operation,
+        patience: Duration::ZERO,
+    }
 }
 
 fn revision(text: &str, settings: u64) -> Revision {

@@ -451,7 +451,8 @@ fn s5_s6_what_changes_during_a_slow_observation_is_excused() {
 #[test]
 fn s15_only_an_orphan_may_cancel_a_step_to_observe_its_app() {
     let (from, to) = (None, truth("2.0.0", "2.0.0").permanent.unwrap());
-    let transition = Transition { from, to, method: Method::Hot, operation: String::new() };
+    let transition =
+        Transition { from, to, method: Method::Hot, operation: String::new(), patience: Duration::ZERO };
     let running = Attempt::Drain { transition, purge: Purge::Soft };
     let observe = NextTask::Begin(Task::Attempt(Attempt::Observe));
     for is_orphan in [false, true] {

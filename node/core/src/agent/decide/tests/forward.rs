@@ -282,6 +282,26 @@ fn a_restart_that_follows_a_hot_upgrade_replaces_the_vm_that_runs_the_new_versio
     assert!(matches!(case.decide(), Action::Effect(Effect::Install { .. })), "{}", case.name());
 }
 
+#[test]
+fn without_the_proxy_a_slow_client_in_old_code_gets_the_whole_progress_deadline() {
+    let is_waiting = |spec: &str| {
+        let mut case = Case::ordered(Order::Upgrade).verified().with_health(healthy(30));
+        let text = format!("name = 'shop'\nupgrade.bake = '1s'\nupgrade.old_code_wait = '10s'\n{spec}");
+        case.rollout.spec = crate::spec::parse(&text).unwrap();
+        case.memory.health_from = at(30);
+        case.memory.drained = None;
+        case.memory.lingering = Some(Lingering { since: at(45), processes: vec!["a client".to_owned()] });
+        !matches!(case.decide(), Action::Attempt(Attempt::Preflight { .. }))
+    };
+    assert!(is_waiting(""));
+    assert!(!is_waiting("upgrade.progress_deadline = '50s'"));
+    assert!(
+        !is_waiting("upgrade.progress_deadline = '70s'\nhealth.start_grace = '1s'"),
+        "the leader would halt first"
+    );
+    assert!(!is_waiting("listen.address = '127.0.0.1:4000'\n[proxy]"));
+}
+
 /// A draining node at second 100; a process has run old code since second 90.
 fn draining(policy: OldCode, wait: Duration) -> Case {
     let mut case = Case::ordered(Order::Drain).verified();

@@ -1,0 +1,164 @@
+%% Makes a moment at which no process is in the middle of work that could run two versions of the code.
+%%
+%% One attempt has these steps:
+%%   1. It waits for the jobs that are already running, so that a long one holds up no request.
+%%   2. The proxy holds new requests, the sources of other work are suspended, and open work finishes.
+%%   3. All of the app's processes are suspended, and checked once more. Nothing can begin between that and the load.
+-module(relupd_safe_point).
+-export([reach/3, take_over/2, enter/2]).
+-export_type([point/0]).
+
+%% With the time that the proxy needs to react, a hold lasts at most two seconds.
+-define(ATTEMPT_MS, 1800).
+%% A process that keeps running below a dispatcher for this long is in an unrelated callback.
+-define(PASSING_MS, 600).
+-define(JOBS_MS, 2000).
+%% Loading takes milliseconds, unless a scheduler is stuck in native code.
+-define(LOAD_MS, 3000).
+%% Between attempts. It doubles each time, so that the app mostly serves while a rollout keeps trying.
+-define(FIRST_REST_MS, 500).
+-define(LONGEST_REST_MS, 8000).
+-define(POLL_MS, 2).
+
+-record(point, {rules :: relupd_work:rules(),
+                looks :: relupd_work:looks(),
+                sources :: relupd_sources:sources(),
+                pause :: pid(),
+                hold :: pid() | none,
+                began :: integer()}).
+-opaque point() :: #point{}.
+
+%% Calls Load whenever a safe point seems to have come, until it returns anything but `{missed, Point}`.
+%% Work also has `patience` and `max_suspend` in milliseconds, and `can_hold`.
+-spec reach(relupd_work:work(), SystemLoops :: [mfa()], Load :: fun((point()) -> {missed, point()} | Outcome)) ->
+          Outcome | {restart, unicode:chardata()}.
+reach(#{patience := Patience} = Work, SystemLoops, Load) ->
+    Depth = erlang:system_flag(backtrace_depth, relupd_work:depth()),
+    Restore = fun() -> erlang:system_flag(backtrace_depth, Depth) end,
+    Guard = relupd_pause:on_exit(Restore),
+    try
+        Rules = relupd_work:rules(Work, SystemLoops),
+        retry(fun() -> attempt(Work, Rules, Load) end, ?FIRST_REST_MS, relupd_sys:now_ms() + Patience)
+    after
+        Restore(),
+        relupd_pause:cancel(Guard)
+    end.
+
+retry(Attempt, Rest, Until) ->
+    Result = Attempt(),
+    HasTime = relupd_sys:now_ms() + Rest < Until,
+    case Result of
+        {busy, _Looks} when HasTime ->
+            timer:sleep(Rest),
+            retry(Attempt, min(2 * Rest, ?LONGEST_REST_MS), Until);
+        {busy, []} ->
+            {restart, "there was no safe point to load the code: the app's processes could not be checked in time"};
+        {busy, Looks} ->
+            {restart, ["there was no safe point to load the code: ", relupd_work:describe(Looks)]};
+        Outcome ->
+            Outcome
+    end.
+
+attempt(Work, Rules, Load) ->
+    Looks = relupd_work:refresh(others([]), #{}, Rules),
+    case await_jobs(jobs(Looks), Rules, relupd_sys:now_ms() + ?JOBS_MS) of
+        [] -> with_hold(Work, Rules, Looks, Load);
+        Jobs -> {busy, Jobs}
+    end.
+
+%% A busy server always seems to be at work, but can be suspended between two messages.
+jobs(Looks) ->
+    maps:filter(fun(_Pid, #{state := State, origin := Origin}) -> is_tuple(State) andalso not relupd_sys:is_server(Origin) end, Looks).
+
+await_jobs(Jobs, Rules, Until) ->
+    case map_size(Jobs) > 0 andalso relupd_sys:now_ms() < Until of
+        true ->
+            timer:sleep(?POLL_MS),
+            await_jobs(jobs(relupd_work:refresh(maps:keys(Jobs), Jobs, Rules)), Rules, Until);
+        false ->
+            maps:values(Jobs)
+    end.
+
+with_hold(#{can_hold := CanHold, max_suspend := MaxSuspend}, Rules, Earlier, Load) ->
+    Hold = case CanHold of true -> relupd_hold:request(); false -> none end,
+    Began = relupd_sys:now_ms(),
+    Pause = relupd_pause:start(min(MaxSuspend, ?ATTEMPT_MS)),
+    Priority = process_flag(priority, high),
+    try
+        Looks = relupd_work:refresh(others([Pause]), Earlier, Rules),
+        settle(#point{rules = Rules, looks = Looks, sources = relupd_sources:new(Looks), pause = Pause, hold = Hold, began = Began}, Load)
+    after
+        _ = relupd_pause:stop(Pause),
+        relupd_hold:release(Hold),
+        process_flag(priority, Priority)
+    end.
+
+settle(Point, Load) ->
+    case blockers(Point) =:= [] andalso Load(Point) of
+        false -> wait(Point, Load);
+        {missed, Checked} -> wait(Checked, Load);
+        Outcome -> Outcome
+    end.
+
+wait(#point{looks = Looks, sources = Before, pause = Pause} = Point, Load) ->
+    Sources = relupd_sources:update(Looks, Before),
+    case elapsed(Point) < ?ATTEMPT_MS andalso relupd_pause:set(Pause, relupd_sources:paused(Sources)) of
+        ok ->
+            timer:sleep(?POLL_MS),
+            settle(refresh(others([Pause]), Point#point{sources = Sources}), Load);
+        _Expired ->
+            {busy, blockers(Point)}
+    end.
+
+blockers(#point{looks = Looks} = Point) ->
+    IsEarly = elapsed(Point) < ?PASSING_MS,
+    [Look || #{state := State} = Look <- maps:values(Looks), is_tuple(State) orelse (IsEarly andalso State =:= passing)].
+
+elapsed(#point{began = Began}) ->
+    relupd_sys:now_ms() - Began.
+
+refresh(Pids, #point{looks = Looks, rules = Rules} = Point) ->
+    Point#point{looks = relupd_work:refresh(Pids, Looks, Rules)}.
+
+others(Own) ->
+    erlang:processes() -- [self() | Own].
+
+%% The caller has suspended these servers too, and will resume them. False if they may have been resumed already.
+-spec take_over(point() | none, [pid()]) -> boolean().
+take_over(none, _Servers) ->
+    true;
+take_over(#point{pause = Pause}, Servers) ->
+    relupd_pause:forget(Pause, Servers) =:= ok.
+
+%% Calls Load if this is still a safe point, and then lets the app go on. Load must not wait for any of the app's processes.
+-spec enter(point() | none, fun(() -> ok | {error, Reason})) -> {ok, map()} | {error, Reason} | {missed, point()}.
+enter(none, Load) ->
+    with_report(Load(), #{});
+enter(#point{pause = Pause, hold = Hold} = Point, Load) ->
+    Checked = freeze(others([Pause]), [], Point),
+    case blockers(Checked) =:= [] andalso relupd_pause:extend(Pause, ?LOAD_MS) =:= ok of
+        true ->
+            Result = Load(),
+            relupd_hold:release(Hold),
+            with_report(Result, relupd_pause:stop(Pause));
+        false ->
+            _ = relupd_pause:thaw(Pause),
+            {missed, Checked}
+    end.
+
+%% The processes were resumed while the code was loading.
+with_report(ok, expired) -> {ok, #{is_late => true}};
+with_report(ok, Report) -> {ok, Report};
+with_report(Error, _Report) -> Error.
+
+%% A process may spawn another one just before it is suspended. Those of the runtime and the kernel load the code.
+freeze(Pids, Earlier, #point{pause = Pause} = Point) ->
+    Leaders = [{group_leader, whereis(init)}, erlang:process_info(whereis(code_server), group_leader)],
+    New = [Pid || Pid <- Pids -- Earlier, not lists:member(erlang:process_info(Pid, group_leader), Leaders)],
+    case New =/= [] andalso relupd_pause:freeze(Pause, New) of
+        ok ->
+            Checked = refresh(Pids, Point),
+            freeze(others([Pause]), Pids, Checked);
+        _NoneOrExpired ->
+            Point
+    end.

@@ -1,0 +1,97 @@
+%% Checks safe points and the renewal of connections, in a VM without a daemon.
+%%
+%% erl -noshell -pa RELUPD_MODULES -run safe_points main CHECK
+-module(safe_points).
+-behaviour(gen_server).
+-export([main/1, init/1, handle_call/3, handle_cast/2, handle_info/2]).
+
+main([Check]) ->
+    %% The app's processes have another group leader than the runtime's.
+    true = group_leader(whereis(user), self()),
+    ?MODULE = ets:new(?MODULE, [named_table, public]),
+    check(list_to_atom(Check)),
+    io:format("the check has passed~n"),
+    halt().
+
+%% Servers that are never idle, servers that wake at random, and a loop that spawns jobs. All of them call one more server.
+check(nothing_under_way) ->
+    Shared = server(),
+    Call = fun() -> gen_server:call(Shared, {run, fun() -> work(fun() -> ok end) end}, infinity) end,
+    Slowly = fun() -> work(fun() -> timer:sleep(20), Call() end) end,
+    [server() ! {repeat, Pause, Slowly} || Pause <- [0, 0, 0 | lists:seq(100, 300)]],
+    spawn_link(fun() -> spawner(Slowly) end),
+    Foreign = server(),
+    ok = sys:suspend(Foreign),
+    [begin
+         until(fun() -> ets:info(?MODULE, size) > 3 end),
+         {ok, _} = reach(#{patience => 60000}, fun() -> timer:sleep(10), [] = ets:tab2list(?MODULE), ok end)
+     end || _ <- lists:seq(1, 10)],
+    until(fun() -> suspended() =:= [Foreign] end);
+check(long_job) ->
+    Secret = lists:reverse("2retnuh"),
+    Job = spawn_link(fun() -> {work(fun() -> deep(100) end), Secret} end),
+    until(fun() -> erlang:process_info(Job, current_function) =:= {current_function, {timer, sleep, 1}} end),
+    spawn_link(fun() -> until(fun relupd_hold:is_wanted/0), halt(1) end),
+    {restart, Reason} = reach(#{can_hold => true}, fun() -> halt(1) end),
+    <<"there was no safe point to load the code: 1 process was in safe_points:work/1">> = iolist_to_binary(Reason),
+    8 = erlang:system_flag(backtrace_depth, 8);
+check(killed) ->
+    [server() ! {repeat, 0, fun() -> work(fun() -> timer:sleep(20) end) end} || _ <- lists:seq(1, 5)],
+    Daemon = spawn(fun() -> until(fun relupd_hold:is_wanted/0), relupd_hold:await_end() end),
+    Converted = server(),
+    {_, Monitor} = spawn_monitor(fun() ->
+        {ok, _} = relupd_convert:suspend([], [Converted]),
+        reach(#{can_hold => true, patience => 60000}, fun() -> [_, _ | _] = suspended(), exit(self(), kill) end)
+    end),
+    receive {'DOWN', Monitor, _, _, Why} -> killed = Why end,
+    until(fun() -> suspended() =:= [] andalso not is_process_alive(Daemon) end);
+check(renewal) ->
+    Views = [server() || _ <- lists:seq(1, 200)],
+    [First | Others] = [erlang:monitor(process, View) || View <- Views],
+    spawn_link(fun() -> relupd_connections:renew(Views) end),
+    Ends = fun(Monitor) -> receive {'DOWN', Monitor, _, _, Why} -> {shutdown, remount} = Why end end,
+    Ends(First),
+    [View ! {repeat, 0, fun() -> halt(1) end} || View <- Views],
+    lists:foreach(Ends, Others).
+
+reach(Options, Load) ->
+    Work = #{functions => #{?MODULE => [work, spawner]}, loops => [{?MODULE, spawner, 1}], dispatchers => #{}, receivers => [],
+             funs => [], patience => 0, max_suspend => 60000, can_hold => false},
+    relupd_safe_point:reach(maps:merge(Work, Options), [], fun(Point) -> relupd_safe_point:enter(Point, Load) end).
+
+work(Fun) ->
+    true = ets:insert(?MODULE, {self()}),
+    Fun(),
+    true = ets:delete(?MODULE, self()).
+
+spawner(Fun) ->
+    spawn(Fun),
+    timer:sleep(5),
+    spawner(Fun).
+
+deep(0) -> timer:sleep(infinity);
+deep(Depth) -> {deeper(Depth - 1)}.
+
+deeper(Depth) -> [deep(Depth)].
+
+suspended() ->
+    [Pid || Pid <- erlang:processes(), [{_, Status}, {_, Function}] <- [erlang:process_info(Pid, [status, current_function])],
+            Status =:= suspended orelse Function =:= {sys, suspend_loop, 6}].
+
+until(Condition) ->
+    Condition() orelse (timer:sleep(1) =:= ok andalso until(Condition)).
+
+server() ->
+    {ok, Server} = gen_server:start(?MODULE, [], []),
+    Server.
+
+init([]) -> {ok, []}.
+
+handle_call({run, Fun}, _From, State) -> {reply, Fun(), State}.
+
+handle_cast(_Request, State) -> {noreply, State}.
+
+handle_info({repeat, Pause, Fun} = Message, State) ->
+    erlang:send_after(Pause, self(), Message),
+    Fun(),
+    {noreply, State}.
