@@ -39,6 +39,8 @@ build() {
     for overlay in "$@"; do cp "$source_dir/$overlay"/* "$work/src/"; done
     # The appup of the version before must not travel along.
     case " $* " in *" $version "*) ;; *) rm -f "$work/src/shop.appup.src" ;; esac
+    # A derived relup from 0.1.0 can be hot only if nothing but the code differs.
+    [ "$version" != 0.1.5 ] || sed -i "s/@VSN@/0.1.0/g" "$work"/config/*
     find "$work/src" "$work/config" "$work/rebar.config" -type f -exec sed -i "s/@VSN@/$version/g" {} +
     (
         cd "$work"
@@ -61,4 +63,5 @@ build 0.2.0 0.1.0 0.2.0
 build 0.3.0 0.2.0 0.2.0 0.3.0
 build 0.3.1 0.2.0 0.2.0 0.3.1
 build 0.4.0 - 0.2.0
+build 0.1.5 - 0.2.0
 echo "$now" >"$out/stamp"

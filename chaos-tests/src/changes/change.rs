@@ -8,8 +8,9 @@ use std::path::Path;
 
 pub(crate) const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/changes");
 
-/// Each has a project, and a file of changes to it. The last one has what only a running VM can show.
-pub const LANGUAGES: [&str; 3] = ["erlang", "elixir", "evidence"];
+/// Each has a project, and a file of changes to it. `evidence` has what only a running VM can show, and `traffic` has
+/// requests, jobs and connections that are open during the load.
+pub const LANGUAGES: [&str; 4] = ["erlang", "elixir", "evidence", "traffic"];
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -47,7 +48,7 @@ pub enum Kind {
 #[serde(deny_unknown_fields)]
 pub struct Step {
     pub verdict: Outcome,
-    /// Words that the reason for a restart must contain.
+    /// Words that the verdict, or the reason for a fallback or a failure, must contain.
     #[serde(default)]
     pub names: Vec<String>,
     /// How the app returns to the previous release. Only the last step has it.
@@ -65,6 +66,8 @@ pub struct Step {
 pub enum Outcome {
     Hot,
     Restart,
+    /// The plan is hot, but the node finds no safe point and restarts.
+    FallsBack,
     Fails,
 }
 

@@ -6,13 +6,15 @@ pub mod costs;
 mod play;
 mod probes;
 mod project;
+mod requests;
+pub mod safe_points;
 pub mod stage;
 pub mod vm_costs;
 
 pub use play::Played;
-pub use probes::Requests;
 pub use project::Toolchain;
 pub(crate) use project::copy;
+pub use requests::Requests;
 
 use crate::artifacts::Binaries;
 use crate::cluster::clean_up;

@@ -1,7 +1,8 @@
 //! Upgrades a loaded VM by one change, rolls it back, and compares it with a fresh boot each time.
 
 use super::change::{Change, Outcome, Step};
-use super::probes::{Probes, Reference, Requests};
+use super::probes::{Probes, Reference};
+use super::requests::Requests;
 use super::stage::{BASE, Stage, completed};
 use crate::cluster::APP;
 use crate::ctl::RolloutJson;
@@ -15,7 +16,7 @@ pub struct Played {
     pub verdicts: Vec<String>,
     /// Whether every upgrade kept the VM.
     pub was_hot: bool,
-    /// How the app differed from a fresh boot, although relupd reported success.
+    /// How the app differed from a fresh boot, or a result from those of both releases, although relupd reported success.
     pub differences: Vec<String>,
     /// How the outcome differed from the expected one.
     pub surprises: Vec<String>,
@@ -41,16 +42,24 @@ impl Stage {
             if completed(&rollout).is_err() {
                 played.verdicts.push(rollout.summary.reason.clone());
                 played.expect("the upgrade", Some(step.verdict), Outcome::Fails);
+                played.expect_names(step, &rollout.summary.reason);
                 played.expect("the return", step.back, outcome);
                 self.compare("after the failure", &reference, outcome == Outcome::Hot, step, &mut played)
                     .await?;
                 break;
             }
-            played.expect("the upgrade", Some(step.verdict), outcome);
-            let missing =
-                step.names.iter().filter(|name| !verdict.to_lowercase().contains(&name.to_lowercase()));
-            played.surprises.extend(missing.map(|name| format!("the verdict does not name {name}")));
-            if (planned.method == "hot") != (outcome == Outcome::Hot) {
+            if planned.method == "hot" && outcome == Outcome::Restart {
+                let shown = self.ctl.run(&["rollout", "show", &rollout.summary.id]).await?.stdout;
+                played
+                    .verdicts
+                    .extend(shown.lines().filter(|line| line.contains("not hot")).map(str::to_owned));
+                played.expect("the upgrade", Some(step.verdict), Outcome::FallsBack);
+                played.expect_names(step, &shown);
+            } else {
+                played.expect("the upgrade", Some(step.verdict), outcome);
+                played.expect_names(step, verdict);
+            }
+            if planned.method != "hot" && outcome == Outcome::Hot {
                 played.surprises.push(format!("the plan said {}", planned.method));
             }
             let fresh = self.project.reference().await?;
@@ -68,6 +77,11 @@ impl Stage {
                 played.expect("the rollback", step.back, back);
                 self.compare("after the rollback", &reference, back == Outcome::Hot, step, &mut played)
                     .await?;
+            }
+            for (line, count) in played.requests.take_mixed([&reference, &fresh]) {
+                played
+                    .differences
+                    .push(format!("{count} requests or jobs gave {line:?}, which neither release does"));
             }
             (version, reference) = (next, fresh);
         }
@@ -127,6 +141,11 @@ impl Stage {
 }
 
 impl Played {
+    fn expect_names(&mut self, step: &Step, text: &str) {
+        let missing = step.names.iter().filter(|name| !text.to_lowercase().contains(&name.to_lowercase()));
+        self.surprises.extend(missing.map(|name| format!("the verdict does not name {name}")));
+    }
+
     fn expect(&mut self, what: &str, expected: Option<Outcome>, found: Outcome) {
         if expected != Some(found) {
             self.surprises.push(format!("{what}: expected {expected:?}, found {found:?}"));

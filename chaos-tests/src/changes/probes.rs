@@ -1,21 +1,19 @@
-//! What an app answers, and the load on it.
+//! What an app answers.
 
 use crate::http;
 use anyhow::{Context as _, ensure};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::time::Duration;
-use tokio::task::JoinSet;
-use tokio_util::sync::CancellationToken;
-
-const CLIENTS: usize = 2;
-const PAUSE: Duration = Duration::from_millis(5);
 
 /// The answer of each feature of the app.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Probes(BTreeMap<String, String>);
 
 impl Probes {
+    pub(super) fn get(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str)
+    }
+
     pub(super) async fn of(app: SocketAddr) -> anyhow::Result<Self> {
         let response = http::get(app, "/probe").await?;
         ensure!(response.status == 200 && !response.body.is_empty(), "/probe answers {response:?}");
@@ -39,6 +37,12 @@ pub(super) struct Reference {
 }
 
 impl Reference {
+    /// Whether this release can give a line of the form `name: value`.
+    pub(super) fn can_give(&self, line: &str) -> bool {
+        let Some((name, value)) = line.split_once(": ") else { return false };
+        [&self.empty, &self.loaded].iter().any(|probes| probes.0.get(name).is_some_and(|own| own == value))
+    }
+
     /// `has_state` selects the probes that should answer as in a loaded VM.
     pub(super) fn differences(&self, found: &Probes, has_state: impl Fn(&str) -> bool) -> Vec<String> {
         let names: BTreeSet<_> = found.0.keys().chain(self.loaded.0.keys()).collect();
@@ -48,45 +52,5 @@ impl Reference {
             (found != expected).then(|| format!("{name} is {found:?}, but {expected:?} after a fresh boot"))
         };
         names.into_iter().filter_map(difference).collect()
-    }
-}
-
-#[derive(Clone, Debug, Default)]
-pub struct Requests {
-    pub sent: u64,
-    pub failed: Vec<String>,
-}
-
-impl Requests {
-    /// Sends requests to the app until `work` is done.
-    pub async fn during<T>(app: SocketAddr, work: impl Future<Output = T>) -> (T, Self) {
-        let (stop, mut clients) = (CancellationToken::new(), JoinSet::new());
-        for _ in 0..CLIENTS {
-            clients.spawn(Self::until(app, stop.clone()));
-        }
-        let done = work.await;
-        stop.cancel();
-        let mut all = Self::default();
-        clients.join_all().await.into_iter().for_each(|one| all.add(one));
-        (done, all)
-    }
-
-    pub(super) fn add(&mut self, more: Self) {
-        self.sent += more.sent;
-        self.failed.extend(more.failed);
-    }
-
-    async fn until(app: SocketAddr, stop: CancellationToken) -> Self {
-        let mut requests = Self::default();
-        while !stop.is_cancelled() {
-            requests.sent += 1;
-            match http::get(app, "/work").await {
-                Ok(response) if response.status == 200 => {}
-                Ok(response) => requests.failed.push(response.body),
-                Err(error) => requests.failed.push(format!("{error:#}")),
-            }
-            tokio::time::sleep(PAUSE).await;
-        }
-        requests
     }
 }

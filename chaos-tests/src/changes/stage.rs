@@ -6,13 +6,16 @@ use super::project::{Project, Toolchain, copy};
 use crate::artifacts::Binaries;
 use crate::cluster::{APP, LocalCluster};
 use crate::ctl::{Ctl, RolloutJson};
-use crate::{http, verdicts};
+use crate::{http, verdicts, wait};
 use anyhow::ensure;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 pub const BASE: &str = "1.0.0";
+
+const PROXY_PATIENCE: Duration = Duration::from_secs(60);
 
 pub struct Stage {
     pub ctl: Ctl,
@@ -26,6 +29,8 @@ pub struct Stage {
     builds: u32,
     /// The last VM that was loaded.
     used_vm: String,
+    /// The ports of the app behind the proxy, which then has the address `app`.
+    slots: Option<[u16; 2]>,
     pub(super) cluster: LocalCluster,
 }
 
@@ -38,6 +43,7 @@ impl Stage {
     ) -> anyhow::Result<Self> {
         let mut cluster = LocalCluster::prepare(directory, binaries, 1)?;
         cluster.set_environment("RELUPD_LOG", verdicts::LOG_LEVEL);
+        cluster.enable_proxies()?;
         cluster.form().await?;
         let directory = cluster.directory().to_owned();
         let mut project = Project::copied(toolchain, language, directory.join("project")).await?;
@@ -53,6 +59,7 @@ impl Stage {
             pushed: Vec::new(),
             builds: 0,
             used_vm: String::new(),
+            slots: None,
             cluster,
         };
         stage.apply_spec("", "").await?;
@@ -84,6 +91,14 @@ impl Stage {
         self.load().await
     }
 
+    pub async fn move_behind_proxy(&mut self) -> anyhow::Result<()> {
+        self.slots = Some([self.cluster.another_app_port()?, self.cluster.another_app_port()?]);
+        self.apply_spec("", "").await?;
+        completed(&self.ctl.carry_out(&self.ctl.plan_settings(APP).await?).await?)?;
+        wait::until("the proxy serves the app", PROXY_PATIENCE, async || self.vm().await.map(|_| Some(())))
+            .await
+    }
+
     pub(super) async fn load(&mut self) -> anyhow::Result<()> {
         self.used_vm = self.vm().await?;
         ensure!(http::get(self.app, "/load").await?.status == 200, "/load failed");
@@ -113,7 +128,9 @@ impl Stage {
 
     /// The arguments are further lines for `[environment]` and `[upgrade]`.
     pub async fn apply_spec(&self, environment: &str, upgrade: &str) -> anyhow::Result<()> {
-        let (directory, port) = (self.directory.display(), self.app.port());
+        let directory = self.directory.display();
+        let port = if self.slots.is_some() { "{{app.port}}".to_owned() } else { self.app.port().to_string() };
+        let proxy = self.slots.map(|ports| format!("proxy.ports = {ports:?}")).unwrap_or_default();
         let libraries =
             self.toolchain.libraries().map(|path| format!("LD_LIBRARY_PATH = \"{}\"", path.display()));
         let bake = if upgrade.contains("bake") { "" } else { "bake = \"200ms\"" };
@@ -121,6 +138,7 @@ impl Stage {
             r#"name = "{APP}"
 root = "{directory}/n1/opt/{APP}"
 distribution.mode = "off"
+{proxy}
 
 [environment]
 LANG = "C.UTF-8"

@@ -143,7 +143,7 @@ pub enum RevertedBy {
 pub(super) const OVERLAP: &str = "overlap";
 
 /// 0.1.0 and 0.2.0 have relups for each other, 0.3.0 has one for 0.2.0, and 0.4.0 has none.
-pub(super) const TRANSITIONS: [CellTransition; 22] = [
+pub(super) const TRANSITIONS: [CellTransition; 23] = [
     forward("first", None, "0.1.0", "first"),
     forward("hot-up", Some("0.1.0"), "0.2.0", "hot"),
     forward("hot-down", Some("0.2.0"), "0.1.0", "hot"),
@@ -177,7 +177,8 @@ pub(super) const TRANSITIONS: [CellTransition; 22] = [
         direction: Direction::AfterRemoval,
         ..forward("removal", Some("0.4.0"), "0.1.0", "restart")
     },
-    // Behind the proxy: a hold, an overlap, their rollbacks, and a change of domains.
+    // Behind the proxy: a load at a safe point, a hold, an overlap, their rollbacks, and a change of domains.
+    proxied(forward("proxy-safe-point", Some("0.1.0"), DERIVED, "hot")),
     proxied(forward("proxy-hold", Some("0.2.0"), "0.4.0", "restart")),
     proxied(backward("proxy-hold-back", Some("0.4.0"), "restart", RevertedBy::Operator)),
     proxied(forward("proxy-overlap", Some("0.2.0"), "0.4.0", OVERLAP)),
@@ -255,6 +256,7 @@ impl CellTransition {
         let certain = if self.direction == Direction::Forward && self.method != OVERLAP { 2 } else { 1 };
         let is_of_proxy = match point.split_once(' ').unwrap_or_default() {
             ("proxy" | "stopped" | "spawned", _) | ("begin" | "end", "hand_over") => true,
+            ("ask" | "answered" | "lose", "end_of_hold") => true,
             // Each file is replaced atomically, so one of its operations stands for all.
             ("write", file) => {
                 file.starts_with("proxy/") || file.ends_with("/proxy.map") || file.ends_with("/admitted")
@@ -297,6 +299,9 @@ const UNHEALTHY: &str = "0.3.0";
 
 /// Not in the node's store until a cell pushes it.
 pub(super) const PUSHED_LATER: &str = "0.3.1";
+
+/// Pushed with a derived relup from 0.1.0, which needs a safe point and suspends a server. It has the task of 0.1.0.
+pub(super) const DERIVED: &str = "0.1.5";
 
 /// In the node's store.
 pub(super) const VERSIONS: [&str; 4] = ["0.1.0", "0.2.0", UNHEALTHY, "0.4.0"];

@@ -25,6 +25,8 @@ pub(super) struct RunningCode {
     pub(super) environment: String,
     /// `init:script_id/0`.
     pub(super) booted: String,
+    /// The number of suspended processes.
+    suspended: u64,
     /// Permanent release, according to the release handler.
     pub(super) permanent: String,
     /// Release on trial, according to the release handler.
@@ -117,6 +119,9 @@ impl RunningCode {
             if self.environment != expected_code.environment {
                 found.push(format!("the environment is not that of {version}"));
             }
+        }
+        if self.suspended > 0 {
+            found.push(format!("{} processes are suspended", self.suspended));
         }
         if self.booted != version && Some(self.booted.as_str()) != expected.booted {
             found.push(format!("the VM was booted as {}", self.booted));

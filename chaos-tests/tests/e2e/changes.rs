@@ -58,6 +58,23 @@ async fn the_app_restarts_if_after_load_also_fails_during_the_rollback() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn no_request_behind_the_proxy_runs_two_versions() {
+    let (_directory, suite) = suite();
+    let mut stage = suite.stage("stage", "traffic").await.unwrap();
+    stage.move_behind_proxy().await.unwrap();
+    for load in stage.series("swapped-in-flight", [2, 0]).await.unwrap().at_safe_points {
+        assert!(load.is_hot && load.mixed == 0 && load.failed.is_empty(), "{load:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all runs it"]
+async fn long_jobs_and_open_connections_behave_like_a_fresh_boot() {
+    play("traffic", &["long-job", "long-job-must-be-hot", "policy-behind-a-library", "assign-in-a-channel"])
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_syntax_error_in_after_load_refuses_the_plan() {
     let ((_directory, suite), change) = (suite(), change("code-change-up-and-down"));
     let mut stage = suite.stage("stage", "erlang").await.unwrap();

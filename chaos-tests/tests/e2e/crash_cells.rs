@@ -46,6 +46,7 @@ mod needs_mounts {
                 ("hot-up", CrashFault::KillVm, "answered check_install", 2),
                 ("hot-down", CrashFault::LostReply, "lose run", 1),
                 ("proxy-hold", CrashFault::KillDaemon, "proxy drained", 1),
+                ("proxy-safe-point", CrashFault::KillDaemon, "proxy held", 1),
                 // The pointers to the version and to its settings cannot be updated atomically.
                 ("pair-up", CrashFault::PowerCut, "rename versions/.settings", 1),
                 ("push", CrashFault::DiskFull, "write store/incoming", 2),

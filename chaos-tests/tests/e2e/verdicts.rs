@@ -60,10 +60,13 @@ fn verdicts_on_changes(language: &str) -> String {
             let up = verdict(&relup.up.changes, before_upgrade, &change.upgrade);
             // Either method can fail.
             assert!(
-                step.verdict == Outcome::Fails || up.is_hot() == (step.verdict == Outcome::Hot),
+                step.verdict == Outcome::Fails || up.is_hot() == (step.verdict != Outcome::Restart),
                 "{name}: {up}"
             );
             text += &describe(&name, &up);
+            for module in &relup.up.changes.remounts {
+                writeln!(text, "  renews: {module}").unwrap();
+            }
             if before_rollback.is_some() {
                 text += &describe(
                     &format!("{name}, back"),
@@ -88,6 +91,11 @@ fn every_elixir_change_keeps_its_verdict() {
 #[test]
 fn every_change_that_needs_evidence_keeps_its_verdict() {
     insta::assert_snapshot!("evidence", verdicts_on_changes("evidence"));
+}
+
+#[test]
+fn every_change_that_meets_traffic_keeps_its_verdict() {
+    insta::assert_snapshot!("traffic", verdicts_on_changes("traffic"));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 defmodule Shop.Probe do
   @moduledoc """
-  What /load, /probe and /work do. No change edits this module, because requests hold its funs.
+  What /load, /probe, /slow and /work do. No change edits this module, because requests hold its funs.
   No line shows a map: since OTP 26 the order of atom keys differs between VMs.
   """
 
@@ -22,6 +22,13 @@ defmodule Shop.Probe do
 
   def probe do
     for {name, feature} <- busy() ++ quiet(), do: "#{name}: #{inspect(attempt(feature), limit: :infinity)}\n"
+  end
+
+  def slow do
+    for {name, feature} <- busy() do
+      Process.sleep(4)
+      "#{name}: #{inspect(attempt(feature), limit: :infinity)}\n"
+    end
   end
 
   def work do

@@ -1,6 +1,6 @@
-%% What /load, /probe and /work do. No change edits this module, because requests hold its funs.
+%% What /load, /probe, /slow and /work do. No change edits this module, because requests hold its funs.
 -module(shop_probe).
--export([load/0, probe/0, work/0]).
+-export([load/0, probe/0, slow/0, work/0]).
 
 load() ->
     [shop_cart:add(Item) || Item <- [tea, milk]],
@@ -21,6 +21,8 @@ load() ->
     persistent_term:put(shop_loaded, true).
 
 probe() -> [io_lib:format("~s: ~0p~n", [Name, attempt(Feature)]) || {Name, Feature} <- busy() ++ quiet()].
+
+slow() -> [io_lib:format("~s: ~0p~n", [Name, attempt(Feature)]) || {Name, Feature} <- busy(), timer:sleep(3) =:= ok].
 
 work() ->
     [Feature() || {_, Feature} <- busy()],

@@ -8,6 +8,7 @@ defmodule Shop.HTTP do
     {:ok, listener} = :gen_tcp.listen(String.to_integer(System.fetch_env!("PORT")), options)
     pid = :proc_lib.spawn_link(__MODULE__, :accept, [listener, "#{System.pid()}-#{System.os_time()}"])
     :ok = :gen_tcp.controlling_process(listener, pid)
+    Process.register(spawn_link(__MODULE__, :collect, [[]]), :job_results)
     {:ok, pid}
   end
 
@@ -31,6 +32,37 @@ defmodule Shop.HTTP do
     :gen_tcp.close(socket)
   end
 
+  def job, do: exit({:shutdown, IO.iodata_to_binary(Shop.Probe.slow())})
+
+  # A job outlives its request, as one in a queue does.
+  defp start_job do
+    send(:job_results, :start)
+    "started\n"
+  end
+
+  defp results do
+    send(:job_results, {:take, self()})
+    receive do: ({:results, all} -> all)
+  end
+
+  def collect(jobs) do
+    receive do
+      :start ->
+        collect([spawn_monitor(__MODULE__, :job, []) | jobs])
+
+      {:take, client} ->
+        send(client, {:results, for({_, monitor} <- jobs, do: result(monitor))})
+        collect([])
+    end
+  end
+
+  defp result(monitor) do
+    receive do
+      {:DOWN, ^monitor, _, _, {:shutdown, lines}} -> lines
+      {:DOWN, ^monitor, _, _, _} -> "job: crashed\n"
+    end
+  end
+
   # Reads the headers too, because closing a socket with unread data resets the connection.
   defp path(socket, path) do
     case :gen_tcp.recv(socket, 0, 10_000) do
@@ -48,6 +80,9 @@ defmodule Shop.HTTP do
       "/load" -> {"200 OK", "#{Shop.Probe.load()}\n"}
       "/probe" -> {"200 OK", Shop.Probe.probe()}
       "/work" -> {"200 OK", "#{Shop.Probe.work()}\n"}
+      "/slow" -> {"200 OK", Shop.Probe.slow()}
+      "/job" -> {"200 OK", start_job()}
+      "/results" -> {"200 OK", results()}
       _ -> {"404 Not Found", "not found\n"}
     end
   catch

@@ -1,5 +1,5 @@
 defmodule Shop.Probe do
-  @moduledoc "What /load, /probe and /work do."
+  @moduledoc "What /load, /probe, /slow and /work do."
   @loaded [Shop.Basket, Shop.Wizard, Shop.Scores, Shop.Pricing, Shop.Blocklist, Shop.Tariff, Shop.Team, Shop.Memo] ++
             [Shop.Inbox, Shop.Import, Shop.Heartbeat, Shop.Tail, Shop.Relay, Shop.Report, :till_server, :sorting] ++
             [Shop.Visit, Shop.Parcel, Shop.Printer, Shop.Backlog, Shop.Stock, Shop.Voucher, Shop.Customer, Shop.Hooks] ++
@@ -12,7 +12,13 @@ defmodule Shop.Probe do
 
   def load, do: Enum.each(@loaded, & &1.load())
   def work, do: Shop.Files.page()
-  def probe, do: for(module <- @loaded ++ @others, do: "#{inspect(module)}: #{inspect(attempt(module))}\n")
+  def probe, do: ["page: #{work()}\n" | for(module <- @loaded ++ @others, do: "#{inspect(module)}: #{inspect(attempt(module))}\n")]
+
+  # Most probes change the state that they show.
+  def slow do
+    Process.sleep(100)
+    "page: #{work()}\n"
+  end
 
   defp attempt(module) do
     module.probe()

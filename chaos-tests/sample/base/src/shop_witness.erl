@@ -46,8 +46,13 @@ code() ->
     #{modules => digest(lists:sort(Modules)),
       environment => digest(lists:sort(application:get_all_env(shop))),
       booted => Booted,
+      suspended => length([Pid || Pid <- processes(), is_suspended(process_info(Pid, [status, current_function]))]),
       permanent => known(permanent),
       current => known(current)}.
+
+is_suspended([{status, suspended}, _]) -> true;
+is_suspended([_, {current_function, {sys, suspend_loop, _}}]) -> true;
+is_suspended(_) -> false.
 
 digest(Term) ->
     hex(erlang:md5(term_to_binary(Term))).

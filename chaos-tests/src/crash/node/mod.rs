@@ -5,8 +5,8 @@ mod proxied;
 mod removal;
 
 use super::cell::{
-    CellRevision, CellSettings, CellTransition, CellVerdict, CrashCell, Direction, OVERLAP, PUSHED_LATER,
-    ReleaseLayout, RevertedBy, SNAPSHOTS, VERSIONS,
+    CellRevision, CellSettings, CellTransition, CellVerdict, CrashCell, DERIVED, Direction, OVERLAP,
+    PUSHED_LATER, ReleaseLayout, RevertedBy, SNAPSHOTS, VERSIONS,
 };
 use super::disk::NodeDisk;
 use super::evidence::{ReleaseArchives, RunningCode};
@@ -315,6 +315,10 @@ impl TestNode {
             // Only a VM that was started with `[listen]` can be overlapped.
             self.apply(&SpecConfig { slots, ..self.spec(CellSettings::Old, PEACE) }).await?;
             self.ctl().carry_out(&self.ctl().plan_settings(APP).await?).await?;
+        }
+        if transition.to == DERIVED {
+            self.push(DERIVED).await?;
+            self.ctl().run(&["release", "relup", "--derive", "--from", "0.1.0", "--to", DERIVED]).await?;
         }
         let mut spec = SpecConfig { slots, proxy, ..self.spec(transition.settings, deadline) };
         if transition.direction == Direction::Backward(RevertedBy::LateOperator) {

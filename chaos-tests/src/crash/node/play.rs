@@ -2,7 +2,7 @@
 
 use super::{PEACE, SETTLE, TestNode, end};
 use crate::cluster::APP;
-use crate::crash::cell::{CellRevision, CellTransition, CellVerdict, CrashCell, CrashFault};
+use crate::crash::cell::{CellRevision, CellTransition, CellVerdict, CrashCell, CrashFault, DERIVED};
 use crate::crash::evidence::{Expected, mismatches, mistakes_of_programs};
 use crate::ctl::{CommandOutput, Ctl, RolloutJson};
 use crate::wait;
@@ -227,7 +227,8 @@ impl TestNode {
             );
         }
         if self.has_programs {
-            wrong.extend(mistakes_of_programs(&root, version));
+            let task = if version == DERIVED { "0.1.0" } else { version };
+            wrong.extend(mistakes_of_programs(&root, task));
         }
         let reported = self.ctl().status().await;
         match reported.and_then(|status| status.instance(member.name(), APP).cloned()) {
