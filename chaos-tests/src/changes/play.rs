@@ -52,7 +52,7 @@ impl Stage {
                 let shown = self.ctl.run(&["rollout", "show", &rollout.summary.id]).await?.stdout;
                 played
                     .verdicts
-                    .extend(shown.lines().filter(|line| line.contains("not hot")).map(str::to_owned));
+                    .extend(shown.lines().filter(|line| line.contains("safe point")).map(str::to_owned));
                 played.expect("the upgrade", Some(step.verdict), Outcome::FallsBack);
                 played.expect_names(step, &shown);
             } else {

@@ -1,7 +1,8 @@
 //! Which functions each function of a module calls.
 
 use super::code::{ModuleCode, Resolved};
-use super::instructions::{Operand, opcode};
+use super::generated::describes_its_module;
+use super::instructions::{Operand, Register, opcode};
 use super::name::FunctionId;
 use super::symbols::{Name, Symbol, Symbols};
 use crate::terms::{Term, external};
@@ -28,15 +29,19 @@ pub(crate) struct Calls {
 pub(crate) struct References {
     /// The atoms that a function uses as values.
     pub(crate) names: BTreeSet<Name>,
-    /// The arities of its calls through a variable. `None` is a computed list of arguments.
-    applies: BTreeSet<Option<u64>>,
+    /// The names that it calls in a module from a variable. The arity is unknown for a computed list of arguments.
+    applies: BTreeSet<(Name, Option<u64>)>,
+    /// Whether it calls a function whose name is in a variable.
+    pub(crate) applies_any: bool,
     /// Whether it sends a call or a cast to a generic server.
     pub(crate) calls_a_server: bool,
 }
 
 impl References {
-    pub(crate) fn may_apply(&self, arity: u64) -> bool {
-        self.applies.contains(&None) || self.applies.contains(&Some(arity))
+    pub(crate) fn may_apply(&self, name: Name, arity: u64) -> bool {
+        self.applies.contains(&(name, None))
+            || self.applies.contains(&(name, Some(arity)))
+            || (self.applies_any && self.names.contains(&name))
     }
 }
 
@@ -52,6 +57,8 @@ struct Reader<'s> {
     steps: Vec<Step>,
     references: References,
     has_received: bool,
+    /// The atoms that were put into registers since the last call.
+    arguments: BTreeMap<Register, Name>,
 }
 
 impl Reader<'_> {
@@ -64,7 +71,13 @@ impl Reader<'_> {
             }
             self.has_received |= number == opcode::LOOP_REC;
             if opcode::APPLIES.contains(&number) {
-                self.references.applies.insert(instruction.operands.first()?.number());
+                let arity = instruction.operands.first()?.number()?;
+                self.apply(Register::X(arity.saturating_add(1)), Some(arity));
+            }
+            if number == opcode::MOVE
+                && let Resolved::Atom(name) = code.operand(function, instruction, 0)?
+            {
+                self.arguments.insert(instruction.register(1)?, self.symbols.name(name));
             }
             for (place, operand) in instruction.operands.iter().enumerate() {
                 let is_jump = matches!(operand, Operand::Label(_)) && !opcode::CALLS.contains(&number);
@@ -78,9 +91,7 @@ impl Reader<'_> {
 
     fn add(&mut self, code: &ModuleCode<'_>, operand: &Resolved<'_>) {
         match *operand {
-            Resolved::Import("erlang", "apply" | "make_fun", 3) => {
-                self.references.applies.insert(None);
-            }
+            Resolved::Import("erlang", "apply" | "make_fun", 3) => self.apply(Register::X(1), None),
             Resolved::Import(module, name, arity) if module != "erlang" => self.call(module, name, arity),
             Resolved::Function(callee) if !code.functions[callee].is_generated() => {
                 self.call(code.name(), code.functions[callee].name, code.functions[callee].arity);
@@ -99,7 +110,16 @@ impl Reader<'_> {
         }
     }
 
+    fn apply(&mut self, name: Register, arity: Option<u64>) {
+        match self.arguments.get(&name) {
+            Some(name) => self.references.applies.extend([(*name, arity)]),
+            None => self.references.applies_any = true,
+        }
+        self.arguments.clear();
+    }
+
     fn call(&mut self, module: &str, name: &str, arity: u64) {
+        self.arguments.clear();
         if WAITING.contains(&name) {
             self.steps.push(Step::Wait);
         }
@@ -112,8 +132,13 @@ impl Calls {
     pub(super) fn of(code: &ModuleCode<'_>, symbols: &mut Symbols) -> Option<Self> {
         let mut calls = Self::default();
         for (index, function) in code.functions.iter().enumerate().filter(|(_, one)| !one.is_generated()) {
-            let mut reader =
-                Reader { symbols, steps: Vec::new(), references: References::default(), has_received: false };
+            let mut reader = Reader {
+                symbols,
+                steps: Vec::new(),
+                references: References::default(),
+                has_received: false,
+                arguments: BTreeMap::new(),
+            };
             for part in code.reached(index, |one| one.is_generated()) {
                 reader.read(code, part)?;
             }
@@ -128,6 +153,9 @@ impl Calls {
             callees.sort_unstable();
             callees.dedup();
             calls.callees.insert(caller, callees);
+            if describes_its_module(function.name) {
+                reader.references = References::default();
+            }
             calls.references.insert(caller, reader.references);
             calls.steps.insert(caller, reader.steps);
         }

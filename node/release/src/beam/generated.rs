@@ -16,8 +16,37 @@ const FOR_THE_COMPILER: [&str; 7] = [
 /// These describe an Ecto schema, whose struct is compared instead.
 const OF_SCHEMAS: [&str; 2] = ["__changeset__", "__schema__"];
 
+/// The fields of `Ecto.Query` and of its parts.
+const OF_QUERIES: [&str; 18] = [
+    "aliases",
+    "assocs",
+    "distinct",
+    "expr",
+    "from",
+    "group_bys",
+    "havings",
+    "joins",
+    "limit",
+    "offset",
+    "order_bys",
+    "params",
+    "preloads",
+    "select",
+    "source",
+    "subqueries",
+    "take",
+    "wheres",
+];
+
 pub(crate) fn is_for_the_compiler(function: &str) -> bool {
     FOR_THE_COMPILER.contains(&function) || function.starts_with("MACRO-")
+}
+
+/// Whether it returns the names of modules and functions as data, and not to have them called.
+pub(crate) fn describes_its_module(function: &str) -> bool {
+    const OTHERS: [&str; 6] =
+        ["__channel__", "__impl__", "__protocol__", "__routes__", "__struct__", "module_info"];
+    is_for_the_compiler(function) || OF_SCHEMAS.contains(&function) || OTHERS.contains(&function)
 }
 
 /// Whether a function with these atoms renders HEEx.
@@ -32,6 +61,5 @@ pub(super) fn builds_no_state(function: &str, atoms: &BTreeSet<String>) -> bool 
 
 /// Whether a function with these atoms stores under this key only as part of an Ecto query.
 pub(super) fn is_part_of_a_query(key: &str, atoms: &BTreeSet<String>) -> bool {
-    ["aliases", "expr", "params", "source", "subqueries", "take"].contains(&key)
-        && atoms.iter().any(|atom| atom.starts_with("Elixir.Ecto.Query."))
+    OF_QUERIES.contains(&key) && atoms.iter().any(|atom| atom.starts_with("Elixir.Ecto.Query."))
 }

@@ -24,7 +24,7 @@ pub use chunks::BeamError;
 pub(crate) use effects::Message;
 pub use effects::key_term;
 pub use flow::Kind;
-pub(crate) use generated::{is_for_the_compiler, is_template};
+pub(crate) use generated::{describes_its_module, is_for_the_compiler, is_template};
 pub use interface::Interface;
 pub(crate) use name::is_elixir;
 pub use name::{FunctionId, source_name};

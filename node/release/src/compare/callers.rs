@@ -3,7 +3,9 @@
 use super::graph::Graph;
 use super::phoenix;
 use super::program::Program;
-use crate::beam::{BySymbol, Calls, FunctionId, Interface, Name, References, Symbol, reachable};
+use crate::beam::{
+    BySymbol, Calls, FunctionId, Interface, Name, References, Symbol, describes_its_module, reachable,
+};
 use crate::info::ReleaseError;
 use rustc_hash::{FxHashMap, FxHashSet};
 use smallvec::SmallVec;
@@ -166,30 +168,41 @@ impl<'g, 'p, 'r> Index<'g, 'p, 'r> {
         }
         let own = self.program.calls(&function.module)?;
         let is_callback = found.iter().all(|(caller, _)| own.callees.contains_key(caller));
-        if is_callback && !STARTERS.contains(&function.name.as_str()) {
-            self.decode_mentions_of(&function.name)?;
-            let appliers = self.users_of(&function.name).filter(|(_, user)| user.may_apply(function.arity));
-            found.extend(appliers.map(|(caller, _)| (caller, Via::Callback)));
+        let name = self.name(&function.name);
+        let appliers = if is_callback { self.appliers(function)? } else { Vec::new() };
+        let may_be_called = is_callback && is_called_for_its_users(module, function);
+        for (user, references) in self.users_of(&function.module) {
+            // A module mentions itself in every log statement, and others mention it to match its struct.
+            let is_a_mere_mention = (own.callees.contains_key(&user) || module.exports("__struct__", 0))
+                && appliers.is_empty()
+                && !references.applies_any;
+            if references.names.contains(&name) {
+                found.push((user, Via::Reference));
+            } else if may_be_called && !is_a_mere_mention && !self.is_starter(user) {
+                found.push((user, Via::Callback));
+            }
         }
-        found
-            .extend(self.with_its_module(function, is_callback && is_called_for_its_users(module, function)));
+        // All of Ecto calls `__schema__/1`, and all of Phoenix a router, but only for code that has named the module.
+        if !describes_its_module(&function.name) && !phoenix::is_router(module) {
+            found.extend(appliers.into_iter().map(|caller| (caller, Via::Callback)));
+        }
         found.extend(self.through_otp(function, &own));
         Ok(found)
     }
 
-    /// The callers among the functions that use its module as a value.
-    fn with_its_module(&self, function: &FunctionId, is_callback: bool) -> Vec<(Symbol, Via)> {
-        let name = self.name(&function.name);
-        let mut found = Vec::new();
-        for (user, references) in self.users_of(&function.module) {
-            if references.names.contains(&name) {
-                found.push((user, Via::Reference));
-            } else if is_callback && !STARTERS.contains(&&*self.program.files.symbols.borrow().id(user).name)
-            {
-                found.push((user, Via::Callback));
-            }
+    /// The functions that call one of this name in a module from a variable.
+    fn appliers(&mut self, function: &FunctionId) -> Result<Vec<Symbol>, ReleaseError> {
+        if STARTERS.contains(&function.name.as_str()) {
+            return Ok(Vec::new());
         }
-        found
+        self.decode_mentions_of(&function.name)?;
+        let name = self.name(&function.name);
+        let users = self.users_of(&function.name);
+        Ok(users.filter(|(_, user)| user.may_apply(name, function.arity)).map(|(caller, _)| caller).collect())
+    }
+
+    fn is_starter(&self, function: Symbol) -> bool {
+        STARTERS.contains(&self.program.files.symbols.borrow().id(function).name.as_str())
     }
 
     /// The functions that make a generic server run this callback. `own` are the calls of its module.

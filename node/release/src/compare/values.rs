@@ -5,7 +5,7 @@ use super::environment::PrivateFile;
 use super::modules::ChangedModule;
 use super::program::Program;
 use super::shapes::{Shape, ShapeChange};
-use crate::beam::{Bodies, FunctionId, Keys, Kind, is_elixir, source_name};
+use crate::beam::{Bodies, FunctionId, Keys, Kind, is_elixir, is_for_the_compiler, is_template, source_name};
 use crate::info::ReleaseError;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -113,16 +113,22 @@ fn lost_atoms(module: &ChangedModule<'_>, is_known: impl Fn(&String) -> bool) ->
                 && keys(&module.after, function).iter().any(|key| !before.contains(key))
         })
     };
-    let lost = before.difference(&after).filter(|atom| !is_known(atom)).map(|&atom| {
-        let description =
-            format!("{} no longer knows {}", source_name(module.name), literal(module.name, atom));
-        change(
-            module.name,
-            Shape::Atom { name: atom.clone(), counts_as_key: is_replaced(atom) },
-            description,
-            true,
-        )
-    });
+    let could_be_stored = |atom: &String| {
+        module.before.functions.iter().any(|(function, body)| {
+            body.atoms.contains(atom) && !is_template(&body.atoms) && !is_for_the_compiler(&function.name)
+        })
+    };
+    let lost =
+        before.difference(&after).filter(|atom| !is_known(atom) && could_be_stored(atom)).map(|&atom| {
+            let description =
+                format!("{} no longer knows {}", source_name(module.name), literal(module.name, atom));
+            change(
+                module.name,
+                Shape::Atom { name: atom.clone(), counts_as_key: is_replaced(atom) },
+                description,
+                true,
+            )
+        });
     lost.collect()
 }
 

@@ -144,7 +144,11 @@ fn is_dispatch(
     match via {
         Via::Call | Via::Message => false,
         Via::Reference => is_router(),
-        Via::Callback => is_router() || application(caller) != application(callee),
+        Via::Callback => {
+            is_router()
+                || phoenix::has_connections(&callers.nodes[&callee].module)
+                || application(caller) != application(callee)
+        }
     }
 }
 
