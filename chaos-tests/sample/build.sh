@@ -39,8 +39,12 @@ build() {
     for overlay in "$@"; do cp "$source_dir/$overlay"/* "$work/src/"; done
     # The appup of the version before must not travel along.
     case " $* " in *" $version "*) ;; *) rm -f "$work/src/shop.appup.src" ;; esac
-    # A derived relup from 0.1.0 can be hot only if nothing but the code differs.
-    [ "$version" != 0.1.5 ] || sed -i "s/@VSN@/0.1.0/g" "$work"/config/*
+    # This one differs from 0.1.0 only in the routes and in a function that they call, so it loads at a safe point.
+    if [ "$version" = 0.1.5 ]; then
+        rm -rf "$work/_build/prod/rel/shop/bin"
+        sed -i "s/@VSN@/0.1.0/g" "$work"/config/*
+        sed -i 's/drowsy}, Ms)/drowsy}, max(0, Ms))/' "$work/src/shop_witness.erl"
+    fi
     find "$work/src" "$work/config" "$work/rebar.config" -type f -exec sed -i "s/@VSN@/$version/g" {} +
     (
         cd "$work"
@@ -63,5 +67,5 @@ build 0.2.0 0.1.0 0.2.0
 build 0.3.0 0.2.0 0.2.0 0.3.0
 build 0.3.1 0.2.0 0.2.0 0.3.1
 build 0.4.0 - 0.2.0
-build 0.1.5 - 0.2.0
+build 0.1.5 -
 echo "$now" >"$out/stamp"

@@ -300,7 +300,7 @@ const UNHEALTHY: &str = "0.3.0";
 /// Not in the node's store until a cell pushes it.
 pub(super) const PUSHED_LATER: &str = "0.3.1";
 
-/// Pushed with a derived relup from 0.1.0, which needs a safe point and suspends a server. It has the task of 0.1.0.
+/// Pushed with a derived relup from 0.1.0, which needs a safe point. It runs no task.
 pub(super) const DERIVED: &str = "0.1.5";
 
 /// In the node's store.

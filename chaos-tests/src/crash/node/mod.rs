@@ -316,11 +316,13 @@ impl TestNode {
             self.apply(&SpecConfig { slots, ..self.spec(CellSettings::Old, PEACE) }).await?;
             self.ctl().carry_out(&self.ctl().plan_settings(APP).await?).await?;
         }
+        let mut spec = SpecConfig { slots, proxy, ..self.spec(transition.settings, deadline) };
         if transition.to == DERIVED {
+            // These modules have routes that store values, which would call for a restart.
+            spec.upgrade = "after_load = { eval = 'ok', covers = ['shop_routes', 'shop_witness'] }";
             self.push(DERIVED).await?;
             self.ctl().run(&["release", "relup", "--derive", "--from", "0.1.0", "--to", DERIVED]).await?;
         }
-        let mut spec = SpecConfig { slots, proxy, ..self.spec(transition.settings, deadline) };
         if transition.direction == Direction::Backward(RevertedBy::LateOperator) {
             spec.bake = PEACE;
         }

@@ -6,6 +6,7 @@ use super::instructions::{Operand, Register, opcode};
 use super::name::FunctionId;
 use super::symbols::{Name, Symbol, Symbols};
 use crate::terms::{Term, external};
+use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Functions with these names block until something happens, in whichever module.
@@ -28,7 +29,7 @@ pub(crate) struct Calls {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct References {
     /// The atoms that a function uses as values.
-    pub(crate) names: BTreeSet<Name>,
+    pub(crate) names: Vec<Name>,
     /// The names that it calls in a module from a variable. The arity is unknown for a computed list of arguments.
     applies: BTreeSet<(Name, Option<u64>)>,
     /// Whether it calls a function whose name is in a variable.
@@ -58,7 +59,7 @@ struct Reader<'s> {
     references: References,
     has_received: bool,
     /// The atoms that were put into registers since the last call.
-    arguments: BTreeMap<Register, Name>,
+    arguments: SmallVec<[(Register, Name); 4]>,
 }
 
 impl Reader<'_> {
@@ -77,7 +78,7 @@ impl Reader<'_> {
             if number == opcode::MOVE
                 && let Resolved::Atom(name) = code.operand(function, instruction, 0)?
             {
-                self.arguments.insert(instruction.register(1)?, self.symbols.name(name));
+                self.arguments.push((instruction.register(1)?, self.symbols.name(name)));
             }
             for (place, operand) in instruction.operands.iter().enumerate() {
                 let is_jump = matches!(operand, Operand::Label(_)) && !opcode::CALLS.contains(&number);
@@ -97,7 +98,7 @@ impl Reader<'_> {
                 self.call(code.name(), code.functions[callee].name, code.functions[callee].arity);
             }
             Resolved::Atom(name) => {
-                self.references.names.insert(self.symbols.name(name));
+                self.references.names.push(self.symbols.name(name));
             }
             Resolved::Literal(literal) => {
                 for thunk in thunks(&literal.encoded) {
@@ -111,8 +112,8 @@ impl Reader<'_> {
     }
 
     fn apply(&mut self, name: Register, arity: Option<u64>) {
-        match self.arguments.get(&name) {
-            Some(name) => self.references.applies.extend([(*name, arity)]),
+        match self.arguments.iter().rfind(|(register, _)| *register == name) {
+            Some((_, name)) => self.references.applies.extend([(*name, arity)]),
             None => self.references.applies_any = true,
         }
         self.arguments.clear();
@@ -131,13 +132,14 @@ impl Reader<'_> {
 impl Calls {
     pub(super) fn of(code: &ModuleCode<'_>, symbols: &mut Symbols) -> Option<Self> {
         let mut calls = Self::default();
+        let mut steps = Vec::new();
         for (index, function) in code.functions.iter().enumerate().filter(|(_, one)| !one.is_generated()) {
             let mut reader = Reader {
                 symbols,
                 steps: Vec::new(),
                 references: References::default(),
                 has_received: false,
-                arguments: BTreeMap::new(),
+                arguments: SmallVec::new(),
             };
             for part in code.reached(index, |one| one.is_generated()) {
                 reader.read(code, part)?;
@@ -156,11 +158,13 @@ impl Calls {
             if describes_its_module(function.name) {
                 reader.references = References::default();
             }
+            reader.references.names.sort_unstable();
+            reader.references.names.dedup();
             calls.references.insert(caller, reader.references);
-            calls.steps.insert(caller, reader.steps);
+            steps.push((caller, reader.steps));
         }
-        if calls.waiting.is_empty() {
-            calls.steps.clear();
+        if !calls.waiting.is_empty() {
+            calls.steps.extend(steps);
         }
         Some(calls)
     }

@@ -27,7 +27,7 @@ pub struct BeamError(pub(super) &'static str);
 pub(crate) type Chunks<'b> = BTreeMap<[u8; 4], &'b [u8]>;
 
 /// The names in an atom table. They share one string, because a release has hundreds of thousands.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Atoms {
     names: String,
     spans: Vec<Range<usize>>,

@@ -3,10 +3,11 @@
 use super::calls::thunks;
 use super::chunks::{Atoms, BeamError, Chunks, literal_table, table};
 use super::name::FunctionId;
+use super::symbols::{Symbol, Symbols};
 use crate::terms::{Term, external};
 use std::collections::BTreeSet;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Interface {
     pub module: String,
     /// Empty if the module was stripped of its attributes.
@@ -60,6 +61,10 @@ impl Interface {
         self.exports
             .iter()
             .map(|&[name, arity, _]| FunctionId::new(&self.module, self.atom(name), arity.into()))
+    }
+
+    pub(crate) fn exported_symbols(&self, symbols: &mut Symbols) -> impl Iterator<Item = Symbol> {
+        self.exports.iter().map(|&[name, arity, _]| symbols.of(&self.module, self.atom(name), arity.into()))
     }
 
     pub(crate) fn calls(&self, module: &str, name: &str) -> bool {

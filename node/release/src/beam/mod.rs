@@ -29,7 +29,7 @@ pub use interface::Interface;
 pub(crate) use name::is_elixir;
 pub use name::{FunctionId, source_name};
 pub use records::Records;
-pub(crate) use symbols::{BySymbol, Name, Symbol, Symbols};
+pub(crate) use symbols::{BySymbol, Name, Symbol, SymbolSet, Symbols};
 pub(crate) use texts::{Texts, file_name};
 
 use crate::ids::Digest;

@@ -56,6 +56,10 @@ impl Symbols {
         (one.0, one.1) == (other.0, other.1)
     }
 
+    pub(crate) fn module_of(&self, symbol: Symbol) -> Name {
+        Name(self.functions[symbol.0].0)
+    }
+
     pub(crate) fn name(&mut self, name: &str) -> Name {
         Name(self.number(name))
     }
@@ -71,8 +75,13 @@ impl Symbols {
 }
 
 /// A list for each symbol. Most lists have one or two items.
-#[derive(Default)]
 pub(crate) struct BySymbol<T>(Vec<SmallVec<[T; 2]>>);
+
+impl<T> Default for BySymbol<T> {
+    fn default() -> Self {
+        Self(Vec::new())
+    }
+}
 
 impl<T> BySymbol<T> {
     pub(crate) fn push(&mut self, symbol: Symbol, item: T) {
@@ -82,5 +91,48 @@ impl<T> BySymbol<T> {
 
     pub(crate) fn get(&self, symbol: Symbol) -> &[T] {
         self.0.get(symbol.0).map_or(&[], SmallVec::as_slice)
+    }
+}
+
+/// A set that takes no hashing, and lists its symbols in the order in which they were added.
+#[derive(Default)]
+pub(crate) struct SymbolSet {
+    is_member: Vec<bool>,
+    members: Vec<Symbol>,
+}
+
+impl SymbolSet {
+    /// These symbols, and all that `next` leads to.
+    pub(crate) fn reachable<Next: IntoIterator<Item = Symbol>>(
+        from: impl IntoIterator<Item = Symbol>,
+        next: impl Fn(Symbol) -> Next,
+    ) -> Self {
+        let mut found = Self::default();
+        let mut pending = Vec::from_iter(from);
+        while let Some(symbol) = pending.pop() {
+            if found.insert(symbol) {
+                pending.extend(next(symbol));
+            }
+        }
+        found
+    }
+
+    /// Returns whether it is new.
+    pub(crate) fn insert(&mut self, symbol: Symbol) -> bool {
+        if self.contains(symbol) {
+            return false;
+        }
+        self.is_member.resize(self.is_member.len().max(symbol.0 + 1), false);
+        self.is_member[symbol.0] = true;
+        self.members.push(symbol);
+        true
+    }
+
+    pub(crate) fn contains(&self, symbol: Symbol) -> bool {
+        self.is_member.get(symbol.0) == Some(&true)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Symbol> {
+        self.members.iter().copied()
     }
 }

@@ -4,12 +4,15 @@ use super::graph::Graph;
 use super::phoenix;
 use super::program::Program;
 use crate::beam::{
-    BySymbol, Calls, FunctionId, Interface, Name, References, Symbol, describes_its_module, reachable,
+    BySymbol, Calls, FunctionId, Interface, Name, References, Symbol, SymbolSet, Symbols,
+    describes_its_module,
 };
 use crate::info::ReleaseError;
 use rustc_hash::{FxHashMap, FxHashSet};
 use smallvec::SmallVec;
+use std::cell::RefCell;
 use std::collections::BTreeSet;
+use std::collections::hash_map::Entry;
 use std::rc::Rc;
 
 /// Functions with these names mention a module to start its processes, and not to call it.
@@ -30,49 +33,81 @@ pub(super) enum Via {
     Message,
 }
 
-/// A changed function, or one that leads to one.
-pub(super) struct Node {
-    pub(super) function: FunctionId,
-    pub(super) module: Rc<Interface>,
+/// A module that has a changed function, or one that leads to one.
+pub(super) struct Module {
+    pub(super) interface: Rc<Interface>,
     pub(super) calls: Rc<Calls>,
-    pub(super) callers: Vec<(Symbol, Via)>,
+    exports: FxHashSet<Symbol>,
+    /// The functions that use its name as a value.
+    users: Vec<User>,
 }
 
-#[derive(Default)]
-pub(super) struct Callers {
+/// A function, with the calls of its module.
+type User = (Symbol, Rc<Calls>);
+
+type Edges = SmallVec<[(Symbol, Via); 2]>;
+
+pub(super) struct Callers<'s> {
+    symbols: &'s RefCell<Symbols>,
     pub(super) changed: BTreeSet<Symbol>,
-    pub(super) nodes: FxHashMap<Symbol, Node>,
+    /// The changed functions, and those that lead to one.
+    pub(super) all: SymbolSet,
+    modules: FxHashMap<Name, Module>,
+    callers: BySymbol<(Symbol, Via)>,
+    callees: BySymbol<Symbol>,
 }
 
-impl Callers {
+impl<'s> Callers<'s> {
     pub(super) fn of(
-        program: &Program<'_, '_>,
+        program: &'s Program<'_, '_>,
         graph: &Graph<'_, '_, '_>,
         changed: &[&FunctionId],
     ) -> Result<Self, ReleaseError> {
         let symbols = &program.files.symbols;
-        let mut changed = BTreeSet::from_iter(changed.iter().map(|one| symbols.borrow_mut().of_id(one)));
+        let mut found = Self {
+            symbols,
+            changed: changed.iter().map(|one| symbols.borrow_mut().of_id(one)).collect(),
+            all: SymbolSet::default(),
+            modules: FxHashMap::default(),
+            callers: BySymbol::default(),
+            callees: BySymbol::default(),
+        };
         let mut index = Index::of(program, graph);
-        let mut nodes = FxHashMap::default();
-        let mut next = Vec::from_iter(changed.iter().copied());
+        let mut function = FunctionId::new("", "", 0);
+        let mut next = Vec::from_iter(found.changed.iter().copied());
         while let Some(symbol) = next.pop() {
-            if nodes.contains_key(&symbol) {
+            if !found.all.insert(symbol) {
                 continue;
             }
-            let function = symbols.borrow().id(symbol);
-            let Some(module) = graph.interfaces.get(function.module.as_str()).cloned() else { continue };
-            let callers = index.callers(symbol, &function, &module)?;
-            next.extend(callers.iter().map(|(caller, _)| *caller));
-            let calls = program.calls(&function.module)?;
-            nodes.insert(symbol, Node { function, module, calls, callers });
+            symbols.borrow().copy_id(symbol, &mut function);
+            let name = symbols.borrow().module_of(symbol);
+            let module = match found.modules.entry(name) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(new) => new.insert(index.module(&function.module)?),
+            };
+            for (caller, via) in index.callers(symbol, &function, module)? {
+                found.callers.push(symbol, (caller, via));
+                found.callees.push(caller, symbol);
+                next.push(caller);
+            }
         }
-        // A damaged file may claim to be a module that the release does not have.
-        let known = FxHashSet::from_iter(nodes.keys().copied());
-        changed.retain(|symbol| known.contains(symbol));
-        for node in nodes.values_mut() {
-            node.callers.retain(|(caller, _)| known.contains(caller));
-        }
-        Ok(Self { changed, nodes })
+        Ok(found)
+    }
+
+    pub(super) fn function(&self, symbol: Symbol) -> FunctionId {
+        self.symbols.borrow().id(symbol)
+    }
+
+    pub(super) fn module(&self, function: Symbol) -> &Module {
+        &self.modules[&self.symbols.borrow().module_of(function)]
+    }
+
+    pub(super) fn is_exported(&self, function: Symbol) -> bool {
+        self.module(function).exports.contains(&function)
+    }
+
+    pub(super) fn of_function(&self, function: Symbol) -> impl Iterator<Item = (Symbol, Via)> {
+        self.callers.get(function).iter().copied()
     }
 
     /// These functions, and those that lead to them. `follows` gets a caller, its callee, and how it reaches that.
@@ -80,23 +115,17 @@ impl Callers {
         &self,
         from: impl IntoIterator<Item = Symbol>,
         follows: impl Fn(Symbol, Symbol, Via) -> bool,
-    ) -> BTreeSet<Symbol> {
+    ) -> SymbolSet {
         let follows = &follows;
-        reachable(from, |callee| {
-            let callers = self.nodes[&callee].callers.iter();
-            callers.filter(move |(caller, via)| follows(*caller, callee, *via)).map(|(caller, _)| *caller)
+        SymbolSet::reachable(from, |callee| {
+            let callers = self.of_function(callee);
+            callers.filter_map(move |(caller, via)| follows(caller, callee, via).then_some(caller))
         })
     }
 
     /// These functions, and those on their way to a changed one.
-    pub(super) fn below(&self, from: impl IntoIterator<Item = Symbol>) -> BTreeSet<Symbol> {
-        let mut callees = BySymbol::default();
-        for (callee, node) in &self.nodes {
-            for (caller, _) in &node.callers {
-                callees.push(*caller, *callee);
-            }
-        }
-        reachable(from, |caller| callees.get(caller).iter().copied())
+    pub(super) fn below(&self, from: impl IntoIterator<Item = Symbol>) -> SymbolSet {
+        SymbolSet::reachable(from, |caller| self.callees.get(caller).iter().copied())
     }
 }
 
@@ -107,8 +136,8 @@ struct Index<'g, 'p, 'r> {
     mentions: FxHashMap<&'g str, SmallVec<[&'g str; 1]>>,
     decoded: FxHashSet<&'g str>,
     callers: BySymbol<Symbol>,
-    /// The functions that use each name as a value, each with the calls of its module.
-    users: FxHashMap<Name, Vec<(Symbol, Rc<Calls>)>>,
+    /// The functions that use each name as a value.
+    users: FxHashMap<Name, Vec<User>>,
 }
 
 impl<'g, 'p, 'r> Index<'g, 'p, 'r> {
@@ -150,43 +179,53 @@ impl<'g, 'p, 'r> Index<'g, 'p, 'r> {
         self.program.files.symbols.borrow_mut().name(name)
     }
 
-    fn users_of(&self, name: &str) -> impl Iterator<Item = (Symbol, &References)> {
-        let users = self.users.get(&self.name(name)).into_iter().flatten();
-        users.map(|(user, calls)| (*user, &calls.references[user]))
+    fn users_of(&self, name: &str) -> &[User] {
+        self.users.get(&self.name(name)).map_or(&[], Vec::as_slice)
+    }
+
+    fn module(&mut self, name: &str) -> Result<Module, ReleaseError> {
+        self.decode_mentions_of(name)?;
+        // A damaged file may claim to be a module that the release does not have.
+        let interface = self.program.interface(name)?.unwrap_or_default();
+        let exports = interface.exported_symbols(&mut self.program.files.symbols.borrow_mut()).collect();
+        Ok(Module {
+            interface,
+            calls: self.program.calls(name)?,
+            exports,
+            users: self.users_of(name).to_vec(),
+        })
     }
 
     fn callers(
         &mut self,
         symbol: Symbol,
         function: &FunctionId,
-        module: &Interface,
-    ) -> Result<Vec<(Symbol, Via)>, ReleaseError> {
-        self.decode_mentions_of(&function.module)?;
-        let mut found = Vec::from_iter(self.callers.get(symbol).iter().map(|caller| (*caller, Via::Call)));
-        if !module.exports(&function.name, function.arity) {
+        module: &Module,
+    ) -> Result<Edges, ReleaseError> {
+        let mut found = Edges::from_iter(self.callers.get(symbol).iter().map(|caller| (*caller, Via::Call)));
+        if !module.exports.contains(&symbol) {
             return Ok(found);
         }
-        let own = self.program.calls(&function.module)?;
+        let Module { interface, calls: own, users, .. } = module;
         let is_callback = found.iter().all(|(caller, _)| own.callees.contains_key(caller));
-        let name = self.name(&function.name);
         let appliers = if is_callback { self.appliers(function)? } else { Vec::new() };
-        let may_be_called = is_callback && is_called_for_its_users(module, function);
-        for (user, references) in self.users_of(&function.module) {
+        let may_be_called = is_callback && is_called_for_its_users(interface, function);
+        for (user, references) in references_of(users) {
             // A module mentions itself in every log statement, and others mention it to match its struct.
-            let is_a_mere_mention = (own.callees.contains_key(&user) || module.exports("__struct__", 0))
+            let is_a_mere_mention = (own.callees.contains_key(&user) || interface.exports("__struct__", 0))
                 && appliers.is_empty()
                 && !references.applies_any;
-            if references.names.contains(&name) {
+            if references.names.contains(&self.name(&function.name)) {
                 found.push((user, Via::Reference));
             } else if may_be_called && !is_a_mere_mention && !self.is_starter(user) {
                 found.push((user, Via::Callback));
             }
         }
         // All of Ecto calls `__schema__/1`, and all of Phoenix a router, but only for code that has named the module.
-        if !describes_its_module(&function.name) && !phoenix::is_router(module) {
+        if is_callback && !describes_its_module(&function.name) && !phoenix::is_router(interface) {
             found.extend(appliers.into_iter().map(|caller| (caller, Via::Callback)));
         }
-        found.extend(self.through_otp(function, &own));
+        found.extend(self.through_otp(function, module));
         Ok(found)
     }
 
@@ -197,7 +236,7 @@ impl<'g, 'p, 'r> Index<'g, 'p, 'r> {
         }
         self.decode_mentions_of(&function.name)?;
         let name = self.name(&function.name);
-        let users = self.users_of(&function.name);
+        let users = references_of(self.users_of(&function.name));
         Ok(users.filter(|(_, user)| user.may_apply(name, function.arity)).map(|(caller, _)| caller).collect())
     }
 
@@ -205,12 +244,12 @@ impl<'g, 'p, 'r> Index<'g, 'p, 'r> {
         STARTERS.contains(&self.program.files.symbols.borrow().id(function).name.as_str())
     }
 
-    /// The functions that make a generic server run this callback. `own` are the calls of its module.
-    fn through_otp(&self, function: &FunctionId, own: &Calls) -> Vec<(Symbol, Via)> {
-        let own = own.references.iter().map(|(caller, references)| (*caller, references));
+    /// The functions that make a generic server run this callback.
+    fn through_otp(&self, function: &FunctionId, module: &Module) -> Vec<(Symbol, Via)> {
+        let own = module.calls.references.iter().map(|(caller, references)| (*caller, references));
         match (function.name.as_str(), function.arity) {
             ("handle_call", 3) | ("handle_cast", 2) | ("handle_event", 4) => {
-                let clients = own.chain(self.users_of(&function.module));
+                let clients = own.chain(references_of(&module.users));
                 clients
                     .filter(|(_, one)| one.calls_a_server)
                     .map(|(client, _)| (client, Via::Message))
@@ -225,6 +264,10 @@ impl<'g, 'p, 'r> Index<'g, 'p, 'r> {
             _ => Vec::new(),
         }
     }
+}
+
+fn references_of(users: &[User]) -> impl Iterator<Item = (Symbol, &References)> {
+    users.iter().map(|(user, calls)| (*user, &calls.references[user]))
 }
 
 /// Whether passing its module to a library may run this callback. Code names a router or an endpoint to build URLs.

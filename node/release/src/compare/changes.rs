@@ -202,7 +202,9 @@ impl Changes {
         }
         let callers = Callers::of(from, graph, &changed)?;
         self.work = Work::find(from, &callers);
-        self.remounts.extend(connections::to_renew([from, to], modules, &callers)?);
+        if self.renews_connections {
+            self.remounts.extend(connections::to_renew([from, to], modules, &callers)?);
+        }
         Ok(())
     }
 

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 pub(super) fn to_renew(
     [from, to]: [&Program<'_, '_>; 2],
     modules: &[&ChangedModule<'_>],
-    callers: &Callers,
+    callers: &Callers<'_>,
 ) -> Result<BTreeSet<String>, ReleaseError> {
     let mut found = opened_by_changed_code(callers);
     for module in modules.iter().filter(|module| !module.is_rebuilt()) {
@@ -37,16 +37,21 @@ pub(super) fn to_renew(
     Ok(found)
 }
 
-fn opened_by_changed_code(callers: &Callers) -> BTreeSet<String> {
+fn opened_by_changed_code(callers: &Callers<'_>) -> BTreeSet<String> {
     let leading = callers.above(callers.changed.iter().copied(), |caller, callee, via| match via {
         Via::Call | Via::Message => true,
-        Via::Reference => !phoenix::is_router(&callers.nodes[&caller].module),
+        Via::Reference => !phoenix::is_router(&callers.module(caller).interface),
         // Otherwise a `mount` that mentions its own module would lead to every template and event handler.
-        Via::Callback => !phoenix::is_called_by_phoenix(&callers.nodes[&callee].module),
+        Via::Callback => !phoenix::is_called_by_phoenix(&callers.module(callee).interface),
     });
-    let nodes = leading.iter().map(|symbol| &callers.nodes[symbol]);
-    let callbacks = nodes.filter(|node| phoenix::opens_a_connection(&node.module, &node.function));
-    callbacks.map(|node| node.function.module.clone()).collect()
+    let mut found = BTreeSet::new();
+    for symbol in leading.iter() {
+        let function = callers.function(symbol);
+        if phoenix::opens_a_connection(&callers.module(symbol).interface, &function) {
+            found.insert(function.module);
+        }
+    }
+    found
 }
 
 /// Whether a component requires an assign that a template has only now begun to pass to it.

@@ -7,7 +7,7 @@ use super::accepted::Accepted;
 use super::callers::{Callers, Via};
 use super::phoenix;
 use super::program::Program;
-use crate::beam::{FunctionId, Symbol};
+use crate::beam::{BySymbol, FunctionId, Symbol, SymbolSet};
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,35 +34,28 @@ pub struct Work {
 
 impl Work {
     /// `None` if no two changed functions can meet.
-    pub(super) fn find(program: &Program<'_, '_>, callers: &Callers) -> Option<Self> {
+    pub(super) fn find(program: &Program<'_, '_>, callers: &Callers<'_>) -> Option<Self> {
         let changed = entered_from_unchanged_code(callers);
-        let meetings = meetings(callers, &changed);
-        if meetings.is_empty() {
-            return None;
-        }
-        let involved = callers.below(meetings.iter().copied());
+        let meetings = meetings(callers, &changed)?;
+        let involved = callers.below(meetings.iter());
         let idle_loops = idle_loops(callers);
         let certain = callers.above(callers.changed.iter().copied(), |caller, callee, via| {
-            let is_same_loop = || callers.nodes[&callee].calls.below(callee).contains(&caller);
+            let is_same_loop = || callers.module(callee).calls.below(callee).contains(&caller);
             // The function that starts a loop may stay on its stack forever.
             (!idle_loops.contains(&callee) || is_same_loop())
                 && !is_dispatch(program, callers, caller, callee, via)
         });
         let mut work = Self { receivers: receivers(callers), ..Self::default() };
-        for symbol in involved {
-            let function = &callers.nodes[&symbol].function;
+        for symbol in involved.iter() {
             if changed.contains(&symbol) {
-                work.changed.insert(function.clone());
+                work.changed.insert(callers.function(symbol));
             }
-            if certain.contains(&symbol) {
-                add(&mut work.functions, function);
-                if idle_loops.contains(&symbol) {
-                    work.loops.insert(function.clone());
-                }
-            } else if meetings.contains(&symbol) {
-                add(&mut work.dispatchers, function);
+            if certain.contains(symbol) && idle_loops.contains(&symbol) {
+                work.loops.insert(callers.function(symbol));
             }
         }
+        work.functions = by_module(callers, involved.iter().filter(|symbol| certain.contains(*symbol)));
+        work.dispatchers = by_module(callers, meetings.iter().filter(|symbol| !certain.contains(*symbol)));
         Some(work)
     }
 
@@ -78,89 +71,91 @@ impl Work {
     }
 }
 
-fn add(names: &mut FunctionNames, function: &FunctionId) {
-    names.entry(function.module.clone()).or_default().insert(function.name.clone());
+fn by_module(callers: &Callers<'_>, functions: impl Iterator<Item = Symbol>) -> FunctionNames {
+    let mut names = FxHashMap::<_, Vec<_>>::default();
+    for symbol in functions {
+        let function = callers.function(symbol);
+        names.entry(function.module).or_default().push(function.name);
+    }
+    names.into_iter().map(|(module, own)| (module, BTreeSet::from_iter(own))).collect()
 }
 
 /// A local call stays in its caller's version, so a private function is part of the changed functions that call it.
-fn entered_from_unchanged_code(callers: &Callers) -> BTreeSet<Symbol> {
-    let is_exported = |symbol: Symbol| {
-        let node = &callers.nodes[&symbol];
-        node.module.exports(&node.function.name, node.function.arity)
-    };
+fn entered_from_unchanged_code(callers: &Callers<'_>) -> BTreeSet<Symbol> {
+    let is_exported = |symbol| callers.is_exported(symbol);
     let is_entered = |symbol: &Symbol| {
         let is_unchanged_and_local =
             |caller, callee, _| !is_exported(callee) && !callers.changed.contains(&caller);
-        callers.above([*symbol], is_unchanged_and_local).into_iter().any(is_exported)
+        is_exported(*symbol) || callers.above([*symbol], is_unchanged_and_local).iter().any(is_exported)
     };
     callers.changed.iter().copied().filter(is_entered).collect()
 }
 
 /// The functions that are, or lead to, at least two of these.
-fn meetings(callers: &Callers, changed: &BTreeSet<Symbol>) -> BTreeSet<Symbol> {
-    let mut first_reached = FxHashMap::default();
+fn meetings(callers: &Callers<'_>, changed: &BTreeSet<Symbol>) -> Option<SymbolSet> {
+    let mut first_reached = BySymbol::default();
     let mut found = Vec::new();
     for &origin in changed {
         let mut next = vec![origin];
         while let Some(function) = next.pop() {
-            match first_reached.get(&function) {
+            match first_reached.get(function).first() {
                 Some(first) if *first == origin => {}
                 Some(_) => found.push(function),
                 None => {
-                    first_reached.insert(function, origin);
-                    next.extend(callers.nodes[&function].callers.iter().map(|(caller, _)| *caller));
+                    first_reached.push(function, origin);
+                    next.extend(callers.of_function(function).map(|(caller, _)| caller));
                 }
             }
         }
     }
-    callers.above(found, |_, _, _| true)
+    (!found.is_empty()).then(|| callers.above(found, |_, _, _| true))
 }
 
 /// The unchanged loops that wait only before or after their calls to changed code.
-fn idle_loops(callers: &Callers) -> BTreeSet<Symbol> {
+fn idle_loops(callers: &Callers<'_>) -> BTreeSet<Symbol> {
     let leading = callers.above(callers.changed.iter().copied(), |_, _, via| via != Via::Callback);
     let is_idle_loop = |symbol: &Symbol| {
-        let calls = &callers.nodes[symbol].calls;
+        let calls = &callers.module(*symbol).calls;
         calls.is_loop(*symbol)
             && !callers.changed.contains(symbol)
-            && !calls.waits_between(*symbol, |callee| leading.contains(&callee))
+            && !calls.waits_between(*symbol, |callee| leading.contains(callee))
     };
-    callers.nodes.keys().copied().filter(is_idle_loop).collect()
+    callers.all.iter().filter(is_idle_loop).collect()
 }
 
 /// Whether the callee is merely one of many that the caller may choose.
 fn is_dispatch(
     program: &Program<'_, '_>,
-    callers: &Callers,
+    callers: &Callers<'_>,
     caller: Symbol,
     callee: Symbol,
     via: Via,
 ) -> bool {
     let application = |symbol| {
-        let module = callers.nodes[&symbol].function.module.as_str();
+        let module = callers.module(symbol).interface.module.as_str();
         program.modules.get(module).map(|file| &file.application)
     };
-    let is_router = || phoenix::is_router(&callers.nodes[&caller].module);
+    let is_router = || phoenix::is_router(&callers.module(caller).interface);
     match via {
         Via::Call | Via::Message => false,
         Via::Reference => is_router(),
         Via::Callback => {
             is_router()
-                || phoenix::has_connections(&callers.nodes[&callee].module)
+                || phoenix::has_connections(&callers.module(callee).interface)
                 || application(caller) != application(callee)
         }
     }
 }
 
-fn receivers(callers: &Callers) -> BTreeSet<String> {
+fn receivers(callers: &Callers<'_>) -> BTreeSet<String> {
     let leading = callers.above(callers.changed.iter().copied(), |_, _, via| via == Via::Call);
     let mut found = BTreeSet::new();
-    for handler in leading {
-        let node = &callers.nodes[&handler];
-        let clients = node.callers.iter().filter(|(_, via)| *via == Via::Message).map(|(client, _)| *client);
+    for handler in leading.iter() {
+        let clients =
+            callers.of_function(handler).filter(|(_, via)| *via == Via::Message).map(|(client, _)| client);
         let senders = callers.above(clients, |_, _, via| via == Via::Call);
-        if senders.intersection(&callers.changed).any(|sender| *sender != handler) {
-            found.insert(node.function.module.clone());
+        if senders.iter().any(|sender| sender != handler && callers.changed.contains(&sender)) {
+            found.insert(callers.function(handler).module);
         }
     }
     found
