@@ -91,10 +91,11 @@ impl NodeReleases {
         if !self.cluster.state().format.has(Change::RestartsForward) {
             (relup.up.changes.recursive, relup.down.changes.recursive) = (None, None);
         }
-        // An older daemon would ignore both, and load the code all the same.
+        // An older daemon would ignore these, and load the code all the same.
         if !self.cluster.state().format.has(Change::SafePoints) {
             for changes in [&mut relup.up.changes, &mut relup.down.changes] {
                 changes.work = None;
+                changes.uninterruptible = None;
                 changes.renews_connections = false;
             }
         }

@@ -464,6 +464,11 @@ fn a_long_job_is_named_without_its_terms_and_holds_no_request() {
 }
 
 #[test]
+fn an_event_stream_gets_no_system_message_and_causes_only_one_hold() {
+    run_with_modules("safe_points", "stream", "the check has passed");
+}
+
+#[test]
 fn a_load_that_is_killed_leaves_nothing_suspended_or_held() {
     run_with_modules("safe_points", "killed", "the check has passed");
 }

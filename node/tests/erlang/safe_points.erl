@@ -35,6 +35,13 @@ check(long_job) ->
     {restart, Reason} = reach(#{can_hold => true}, fun() -> halt(1) end),
     <<"there was no safe point to load the code: 1 process was in safe_points:work/1">> = iolist_to_binary(Reason),
     8 = erlang:system_flag(backtrace_depth, 8);
+%% An event stream stays in one callback, and passes on whatever it receives.
+check(stream) ->
+    Stream = fun Stream() -> timer:sleep(20), receive _ -> halt(1) after 0 -> Stream() end end,
+    server() ! {run, fun() -> work(Stream) end},
+    until(fun() -> ets:info(?MODULE, size) =:= 1 end),
+    spawn_link(fun() -> until(fun relupd_hold:is_wanted/0), relupd_hold:await_end(), until(fun relupd_hold:is_wanted/0), halt(1) end),
+    {restart, _} = reach(#{uninterruptible => [?MODULE], can_hold => true, patience => 3000}, fun() -> halt(1) end);
 check(killed) ->
     [server() ! {repeat, 0, fun() -> work(fun() -> timer:sleep(20) end) end} || _ <- lists:seq(1, 5)],
     Daemon = spawn(fun() -> until(fun relupd_hold:is_wanted/0), relupd_hold:await_end() end),
@@ -56,7 +63,7 @@ check(renewal) ->
 
 reach(Options, Load) ->
     Work = #{functions => #{?MODULE => [work, spawner]}, loops => [{?MODULE, spawner, 1}], dispatchers => #{}, receivers => [],
-             funs => [], patience => 0, max_suspend => 60000, can_hold => false},
+             uninterruptible => [], funs => [], patience => 0, max_suspend => 60000, can_hold => false},
     relupd_safe_point:reach(maps:merge(Work, Options), [], fun(Point) -> relupd_safe_point:enter(Point, Load) end).
 
 work(Fun) ->
@@ -91,6 +98,9 @@ handle_call({run, Fun}, _From, State) -> {reply, Fun(), State}.
 
 handle_cast(_Request, State) -> {noreply, State}.
 
+handle_info({run, Fun}, State) ->
+    Fun(),
+    {noreply, State};
 handle_info({repeat, Pause, Fun} = Message, State) ->
     erlang:send_after(Pause, self(), Message),
     Fun(),

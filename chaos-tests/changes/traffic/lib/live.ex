@@ -26,6 +26,11 @@ defmodule Shop.AuditPolicy do
   def authorize(user), do: if(user != nil, do: :ok, else: :error)
 end
 
+defmodule Shop.Menu do
+  @moduledoc "Calls directly what others call through a variable."
+  def show(user), do: {Shop.AuditPolicy.authorize(user), Shop.Decode.step(7)}
+end
+
 defmodule Shop.ReportPolicy do
   def allows?(user), do: user != "banned"
 end

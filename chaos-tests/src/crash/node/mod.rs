@@ -81,7 +81,7 @@ impl TestNode {
         let mut cluster = LocalCluster::prepare(&directory, binaries, 1)?;
         cluster.enable_proxies()?;
         let points = FailPoints::new(&directory.join("points"))?;
-        let shipped = ReleaseArchives::read(&samples, VERSIONS.iter().chain([&PUSHED_LATER]))?;
+        let shipped = ReleaseArchives::read(&samples, VERSIONS.iter().chain([&PUSHED_LATER, &DERIVED]))?;
         fs::write(cluster.unhealthy_file(0), "")?;
         let has_programs = layout == ReleaseLayout::Whole;
         let running_code = BTreeMap::new();

@@ -30,6 +30,7 @@ impl SafePoint {
             ("loops", functions(&work.loops)),
             ("dispatchers", by_module(&work.dispatchers)),
             ("receivers", names(&work.receivers)),
+            ("uninterruptible", names(changes.uninterruptible.iter().flatten())),
             ("funs", names(with_funs)),
             ("patience", millis(self.patience)),
             ("max_suspend", millis(max_suspend)),

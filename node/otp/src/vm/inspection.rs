@@ -51,6 +51,7 @@ pub(super) fn request(changes: &Changes, hot: &HotPolicy) -> Term {
     let facts =
         (0..).zip(&changes.boot).map(|(id, one)| Term::Tuple(vec![Term::Integer(id), fact(&one.fact)]));
     let recursive = changes.recursive.as_ref().map(|recursive| ("recursive", functions(recursive)));
+    let uninterruptible = changes.uninterruptible.as_ref().map(|servers| ("uninterruptible", names(servers)));
     let request = [
         ("changed", loaded(|_| true)),
         ("watched", names(BTreeSet::from_iter(watched))),
@@ -65,7 +66,11 @@ pub(super) fn request(changes: &Changes, hot: &HotPolicy) -> Term {
         ("names_listers", boolean(true)),
         ("timed", names(&changes.timed_servers)),
     ];
-    map(request.into_iter().chain(recursive).chain(connections(changes, &hot.accepted())))
+    map(request
+        .into_iter()
+        .chain(recursive)
+        .chain(uninterruptible)
+        .chain(connections(changes, &hot.accepted())))
 }
 
 /// The keys of `relupd_connections:selection()`.

@@ -1,10 +1,13 @@
 %% Finds and renews Phoenix's connections: LiveViews, channels, and the sockets that carry them.
 -module(relupd_connections).
--export([find/1, renew/1]).
+-export([find/1, renew/1, connecting/1, renew_when_connected/2]).
 -export_type([selection/0]).
 
 -define(PATIENCE_MS, 2000).
 -define(TOTAL_MS, 10000).
+%% For a socket that was connecting during the load.
+-define(CONNECT_MS, 5000).
+-define(POLL_MS, 10).
 %% Every client mounts again, usually with queries, so connections end in up to this many batches.
 -define(BATCHES, 30).
 -define(BATCH_MS, 100).
@@ -20,16 +23,22 @@
 
 %% The connections that are one of the modules, that use one as a component or a hook, or that hold an outdated value.
 -spec find(selection()) -> [{pid(), view | channel}].
-find(#{remounts := Modules} = Selection) ->
+find(Selection) ->
+    find(erlang:processes(), Selection).
+
+find(Pids, #{remounts := Modules} = Selection) ->
     Outdated = maps:get(outdated, Selection, []),
-    All = [{Pid, Kind, Module} || Modules ++ Outdated =/= [], Pid <- erlang:processes(), {Kind, Module} <- [kind(Pid)],
+    All = [{Pid, Kind, Module} || Modules ++ Outdated =/= [], Pid <- Pids, {Kind, Module} <- [kind(Pid)],
                                   Kind =:= view orelse is_map_key(outdated, Selection)],
     {Own, Others} = lists:partition(fun({_Pid, _Kind, Module}) -> lists:member(Module, Modules) end, All),
     Search = fun(Shapes) -> relupd_terms:search(Shapes, [], maps:get(near, Selection, #{})) end,
     Searches = #{view => Search(Outdated ++ [name(Module) || Module <- Modules, is_part(Module)]),
                  channel => Search(Outdated),
-                 transport => Search([name(Module) || Module <- Modules, erlang:function_exported(Module, '__channel__', 1)])},
+                 transport => Search([name(Module) || Module <- Modules, is_socket(Module)])},
     [{Pid, case Kind of view -> view; _ -> channel end} || {Pid, Kind, _Module} <- Own ++ holders(Others, Searches)].
+
+is_socket(Module) ->
+    erlang:function_exported(Module, '__channel__', 1).
 
 is_part(Module) ->
     Exports = fun(Name, Arity) -> erlang:function_exported(Module, Name, Arity) end,
@@ -39,7 +48,7 @@ name(Module) ->
     #{id => 0, pattern => {atom, Module, true}, modules => [], is_local => false}.
 
 %% A socket counts as a channel. A transport may be a socket, or an idle HTTP connection.
--spec kind(pid()) -> {view | channel | transport, module()} | none.
+-spec kind(pid()) -> {view | channel | transport, module()} | busy_transport | none.
 kind(Pid) ->
     case erlang:process_info(Pid, [dictionary, current_function]) of
         [{_, Dictionary}, {_, Function}] ->
@@ -58,8 +67,9 @@ kind({_, {'Elixir.Phoenix.Socket', Handler, _Id}}, {Module, _, _}, IsServer, _Fu
     {channel, Handler};
 kind(_Label, {Module, _, _}, _IsServer, Function) ->
     IsIdle = relupd_sys:is_idle_in(Function) orelse lists:member(Function, [{erlang, hibernate, 3}, {cowboy_websocket, loop, 3}]),
-    case IsIdle andalso lists:member(Module, ?TRANSPORTS) of
-        true -> {transport, Module};
+    case lists:member(Module, ?TRANSPORTS) of
+        true when IsIdle -> {transport, Module};
+        true -> busy_transport;
         false -> none
     end.
 
@@ -80,6 +90,26 @@ holders(Connections, Searches) ->
 search(Tag, Query) ->
     Asker = self(),
     relupd_sys:inside(fun(State) -> [Asker ! {Tag, self()} || relupd_terms:find([State, get()], state, Query) =/= []] end).
+
+%% The processes that may have passed the old `connect` of an affected socket, and do not show it yet.
+-spec connecting(selection()) -> [pid()].
+connecting(#{remounts := Modules} = Selection) ->
+    [Pid || is_map_key(outdated, Selection), lists:any(fun is_socket/1, Modules), Pid <- erlang:processes(), kind(Pid) =:= busy_transport].
+
+-spec renew_when_connected([pid()], selection()) -> ok.
+renew_when_connected(Pids, Selection) ->
+    renew_when_connected(Pids, Selection, relupd_sys:now_ms() + ?CONNECT_MS).
+
+renew_when_connected(Pids, Selection, Until) ->
+    {Busy, Settled} = lists:partition(fun(Pid) -> kind(Pid) =:= busy_transport end, Pids),
+    close([Pid || {Pid, _Kind} <- find(Settled, Selection)]),
+    case Busy =/= [] andalso relupd_sys:now_ms() < Until of
+        true ->
+            timer:sleep(?POLL_MS),
+            renew_when_connected(Busy, Selection, Until);
+        false ->
+            ok
+    end.
 
 %% Until its turn, a connection stays suspended, so that it handles no event under the old rules.
 -spec renew([pid()]) -> ok.

@@ -7,6 +7,7 @@
 %% A process that calls a suspended one cannot suspend, so all are resumed long before that call times out.
 -define(SUSPEND_MS, 500).
 -define(TRIES, 6).
+-define(OTHERS_MS, 100).
 %% For all processes together to answer a request that runs none of the app's code.
 -define(TOTAL_MS, 60000).
 -define(SAVED, '$relupd_saved_state').
@@ -20,7 +21,7 @@
                         shapes := [relupd_terms:shape()],
                         timeout := pos_integer()}.
 
-%% Suspends the servers of these modules, and the other processes.
+%% Suspends the servers of these modules, and the other processes. One of those that is busy suspends when it is done.
 -spec suspend([module()], Others :: [pid()]) -> {ok, suspended()} | {busy, pid()}.
 suspend(Modules, Others) ->
     suspend(Modules, Others, ?TRIES).
@@ -34,7 +35,8 @@ suspend(Modules, Others, Tries) ->
     Servers = [{Pid, Module} || BusySupervisors =:= [], {Pid, Module, _Parent} <- servers(Modules)],
     Workers = [Pid || {Pid, _} <- Servers] ++ Others,
     Guards = [SupervisorsGuard, guard(Workers)],
-    {_, Busy} = tell(Workers, suspend, ?SUSPEND_MS),
+    _ = tell(Others, suspend, ?OTHERS_MS),
+    {_, Busy} = tell([Pid || {Pid, _} <- Servers], suspend, ?SUSPEND_MS),
     Suspended = #suspended{servers = Servers, all = Workers ++ Supervisors, guards = Guards, since = Since},
     %% A server that something else has started meanwhile would miss it too.
     Known = maps:from_list(Servers),
@@ -118,7 +120,7 @@ undo(#suspended{servers = Servers}) ->
 resume(#suspended{servers = Servers, all = All, guards = Guards, since = Since}, Except) ->
     Queues = [Length || Pid <- All, {_, Length} <- [erlang:process_info(Pid, message_queue_len)]],
     _ = tell([Pid || {Pid, _} <- Servers], relupd_sys:inside(fun(_State) -> erase(?SAVED) end), ?TOTAL_MS),
-    _ = tell(All -- Except, resume, ?TOTAL_MS),
+    _ = tell(All -- Except, resume, ?SUSPEND_MS),
     lists:foreach(fun relupd_pause:cancel/1, Guards),
     #{processes => length(All),
       code_changes => length(Servers),

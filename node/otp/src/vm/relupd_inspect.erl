@@ -39,6 +39,7 @@
                      timed => [module()],
                      %% relupd 0.4.0 does not send these either.
                      outdated => [relupd_terms:shape()],
+                     uninterruptible => [module()],
                      names_listers => boolean()}.
 %% What was found, and how often.
 -type tally() :: #{tuple() => pos_integer()}.
@@ -56,6 +57,7 @@
                   stack_funs :: #{module() => true},
                   near_funs :: #{atom() => true},
                   recursive :: #{mfa() => true} | all,
+                  uninterruptible :: [module()] | all,
                   timed :: #{module() => true},
                   %% The processes that the upgrade replaces anyway.
                   replaced :: #{pid() => view | channel | child},
@@ -93,6 +95,7 @@ context(#{changed := Changed, watched := Watched, shapes := Shapes, loops := Loo
              stack_funs = Set(maps:get(changed_funs, Request, []) ++ lists:filter(fun erlang:check_old_code/1, Changed)),
              near_funs = Set([Name || Module <- Funs, Name <- maps:get(Module, Near, [])]),
              recursive = case Request of #{recursive := Functions} -> Set(Functions); #{} -> all end,
+             uninterruptible = maps:get(uninterruptible, Request, all),
              timed = Set(maps:get(timed, Request, [])),
              replaced = maps:from_list(relupd_connections:find(Request) ++ Restarted),
              names_holders = maps:get(names_holders, Request, false),
@@ -130,11 +133,14 @@ responsive(Processes, #context{until = Until} = Context) ->
     {Replies, _Late} = relupd_sys:ask(Requests, ?PATIENCE_MS, Until),
     maps:from_list(Replies).
 
-%% A receive in a callback could take the message, and a changed function that calls itself may have one.
-can_be_asked(#{pid := Pid, dictionary := Dictionary} = Process, Context) ->
+%% A receive in a callback could take the message. A server in a changed function that calls itself would not reply.
+can_be_asked(_Process, #context{uninterruptible = all}) ->
+    false;
+can_be_asked(#{pid := Pid, module := Module, dictionary := Dictionary} = Process, Context) ->
     case erlang:process_info(Pid, [current_function, status]) of
         [{_, Function}, {_, Status}] ->
             relupd_sys:is_server(relupd_sys:initial_call(Pid, Dictionary))
+                andalso not lists:member(Module, Context#context.uninterruptible)
                 andalso relupd_sys:waits_for([Function], Status) =/= message
                 andalso in_recursion(Process, Context) =:= [];
         undefined ->

@@ -159,7 +159,9 @@ follow_up(Suspended, Connections, Measured, #{kept := Kept, has_new_assets := Ha
     Guard = relupd_pause:on_exit(fun() -> relupd_connections:renew(Connections) end),
     Resumed = relupd_convert:resume(Suspended, Connections),
     %% More connections may have opened since the first search.
+    Connecting = relupd_connections:connecting(Job),
     relupd_connections:renew(lists:uniq(Connections ++ connections(Job))),
+    relupd_connections:renew_when_connected(Connecting, Job),
     relupd_pause:cancel(Guard),
     maps:merge_with(fun(_Key, One, Other) -> max(One, Other) end, Measured#{errors => Errors ++ Late}, Resumed).
 

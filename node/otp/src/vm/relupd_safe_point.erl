@@ -23,13 +23,14 @@
 -record(point, {rules :: relupd_work:rules(),
                 looks :: relupd_work:looks(),
                 sources :: relupd_sources:sources(),
+                slow :: [pid()],
                 pause :: pid(),
                 hold :: pid() | none,
                 began :: integer()}).
 -opaque point() :: #point{}.
 
 %% Calls Load whenever a safe point seems to have come, until it returns anything but `{missed, Point}`.
-%% Work also has `patience` and `max_suspend` in milliseconds, and `can_hold`.
+%% Work also has `patience` and `max_suspend` in milliseconds, `can_hold`, and `uninterruptible`.
 -spec reach(relupd_work:work(), SystemLoops :: [mfa()], Load :: fun((point()) -> {missed, point()} | Outcome)) ->
           Outcome | {restart, unicode:chardata()}.
 reach(#{patience := Patience} = Work, SystemLoops, Load) ->
@@ -38,55 +39,57 @@ reach(#{patience := Patience} = Work, SystemLoops, Load) ->
     Guard = relupd_pause:on_exit(Restore),
     try
         Rules = relupd_work:rules(Work, SystemLoops),
-        retry(fun() -> attempt(Work, Rules, Load) end, ?FIRST_REST_MS, relupd_sys:now_ms() + Patience)
+        retry(fun(Slow) -> attempt(Work, Rules, Slow, Load) end, [], ?FIRST_REST_MS, relupd_sys:now_ms() + Patience)
     after
         Restore(),
         relupd_pause:cancel(Guard)
     end.
 
-retry(Attempt, Rest, Until) ->
-    Result = Attempt(),
+%% Slow are the processes that were at work throughout the last attempt.
+retry(Attempt, Slow, Rest, Until) ->
+    Result = Attempt(Slow),
     HasTime = relupd_sys:now_ms() + Rest < Until,
     case Result of
-        {busy, _Looks} when HasTime ->
+        {busy, _Looks, StillSlow} when HasTime ->
             timer:sleep(Rest),
-            retry(Attempt, min(2 * Rest, ?LONGEST_REST_MS), Until);
-        {busy, []} ->
+            retry(Attempt, StillSlow, min(2 * Rest, ?LONGEST_REST_MS), Until);
+        {busy, [], _} ->
             {restart, "there was no safe point to load the code: the app's processes could not be checked in time"};
-        {busy, Looks} ->
+        {busy, Looks, _} ->
             {restart, ["there was no safe point to load the code: ", relupd_work:describe(Looks)]};
         Outcome ->
             Outcome
     end.
 
-attempt(Work, Rules, Load) ->
+attempt(Work, Rules, Slow, Load) ->
     Looks = relupd_work:refresh(others([]), #{}, Rules),
-    case await_jobs(jobs(Looks), Rules, relupd_sys:now_ms() + ?JOBS_MS) of
+    %% A busy server always seems to be at work, but can usually be suspended between two messages.
+    IsJob = fun(Pid, #{origin := Origin}) -> lists:member(Pid, Slow) orelse not relupd_sys:is_server(Origin) end,
+    Jobs = await(maps:filter(IsJob, relupd_work:working(Looks)), Rules, relupd_sys:now_ms() + ?JOBS_MS),
+    case maps:values(Jobs) of
         [] -> with_hold(Work, Rules, Looks, Load);
-        Jobs -> {busy, Jobs}
+        Unfinished -> {busy, Unfinished, maps:keys(Jobs)}
     end.
 
-%% A busy server always seems to be at work, but can be suspended between two messages.
-jobs(Looks) ->
-    maps:filter(fun(_Pid, #{state := State, origin := Origin}) -> is_tuple(State) andalso not relupd_sys:is_server(Origin) end, Looks).
-
-await_jobs(Jobs, Rules, Until) ->
+await(Jobs, Rules, Until) ->
     case map_size(Jobs) > 0 andalso relupd_sys:now_ms() < Until of
         true ->
             timer:sleep(?POLL_MS),
-            await_jobs(jobs(relupd_work:refresh(maps:keys(Jobs), Jobs, Rules)), Rules, Until);
+            await(relupd_work:working(relupd_work:refresh(maps:keys(Jobs), Jobs, Rules)), Rules, Until);
         false ->
-            maps:values(Jobs)
+            Jobs
     end.
 
-with_hold(#{can_hold := CanHold, max_suspend := MaxSuspend}, Rules, Earlier, Load) ->
+with_hold(#{can_hold := CanHold, max_suspend := MaxSuspend, uninterruptible := Uninterruptible}, Rules, Earlier, Load) ->
     Hold = case CanHold of true -> relupd_hold:request(); false -> none end,
     Began = relupd_sys:now_ms(),
     Pause = relupd_pause:start(min(MaxSuspend, ?ATTEMPT_MS)),
     Priority = process_flag(priority, high),
     try
         Looks = relupd_work:refresh(others([Pause]), Earlier, Rules),
-        settle(#point{rules = Rules, looks = Looks, sources = relupd_sources:new(Looks), pause = Pause, hold = Hold, began = Began}, Load)
+        Sources = relupd_sources:new(Looks, Uninterruptible),
+        Slow = maps:keys(relupd_work:working(Looks)),
+        settle(#point{rules = Rules, looks = Looks, sources = Sources, slow = Slow, pause = Pause, hold = Hold, began = Began}, Load)
     after
         _ = relupd_pause:stop(Pause),
         relupd_hold:release(Hold),
@@ -107,7 +110,7 @@ wait(#point{looks = Looks, sources = Before, pause = Pause} = Point, Load) ->
             timer:sleep(?POLL_MS),
             settle(refresh(others([Pause]), Point#point{sources = Sources}), Load);
         _Expired ->
-            {busy, blockers(Point)}
+            {busy, blockers(Point), Point#point.slow}
     end.
 
 blockers(#point{looks = Looks} = Point) ->
@@ -117,8 +120,9 @@ blockers(#point{looks = Looks} = Point) ->
 elapsed(#point{began = Began}) ->
     relupd_sys:now_ms() - Began.
 
-refresh(Pids, #point{looks = Looks, rules = Rules} = Point) ->
-    Point#point{looks = relupd_work:refresh(Pids, Looks, Rules)}.
+refresh(Pids, #point{looks = Earlier, rules = Rules, slow = Slow} = Point) ->
+    Looks = relupd_work:refresh(Pids, Earlier, Rules),
+    Point#point{looks = Looks, slow = maps:keys(relupd_work:working(maps:with(Slow, Looks)))}.
 
 others(Own) ->
     erlang:processes() -- [self() | Own].
@@ -151,10 +155,9 @@ with_report(ok, expired) -> {ok, #{is_late => true}};
 with_report(ok, Report) -> {ok, Report};
 with_report(Error, _Report) -> Error.
 
-%% A process may spawn another one just before it is suspended. Those of the runtime and the kernel load the code.
+%% A process may spawn another one just before it is suspended.
 freeze(Pids, Earlier, #point{pause = Pause} = Point) ->
-    Leaders = [{group_leader, whereis(init)}, erlang:process_info(whereis(code_server), group_leader)],
-    New = [Pid || Pid <- Pids -- Earlier, not lists:member(erlang:process_info(Pid, group_leader), Leaders)],
+    New = [Pid || Pid <- Pids -- Earlier, not loads_code(Pid)],
     case New =/= [] andalso relupd_pause:freeze(Pause, New) of
         ok ->
             Checked = refresh(Pids, Point),
@@ -162,3 +165,9 @@ freeze(Pids, Earlier, #point{pause = Pause} = Point) ->
         _NoneOrExpired ->
             Point
     end.
+
+%% Loading needs the code server, and the processes of the runtime that started before it.
+loads_code(Pid) ->
+    Server = whereis(code_server),
+    Pid =< Server andalso lists:member(erlang:process_info(Pid, group_leader),
+                                       [{group_leader, whereis(init)}, erlang:process_info(Server, group_leader)]).

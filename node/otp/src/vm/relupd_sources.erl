@@ -1,6 +1,6 @@
 %% Decides which processes to suspend, so that no new work begins while the work that is under way can still finish.
 -module(relupd_sources).
--export([new/1, update/2, paused/1]).
+-export([new/2, update/2, paused/1]).
 -export_type([sources/0]).
 
 %% Only this many calls in a row are followed to find what a process is waiting for.
@@ -14,12 +14,14 @@
                   supervisors = #{} :: #{pid() => true},
                   %% Servers that were suspended already have to stay so.
                   foreign :: #{pid() => term()},
+                  uninterruptible :: [module()],
                   paused = #{} :: #{pid() => relupd_pause:method()}}).
 -opaque sources() :: #sources{}.
 
--spec new(relupd_work:looks()) -> sources().
-new(Looks) ->
-    #sources{seen = working(Looks), foreign = maps:filter(fun(_Pid, #{waits_for := Wait}) -> Wait =:= resume end, Looks)}.
+-spec new(relupd_work:looks(), Uninterruptible :: [module()]) -> sources().
+new(Looks, Uninterruptible) ->
+    Foreign = maps:filter(fun(_Pid, #{waits_for := Wait}) -> Wait =:= resume end, Looks),
+    #sources{seen = relupd_work:working(Looks), foreign = Foreign, uninterruptible = Uninterruptible}.
 
 -spec paused(sources()) -> #{pid() => relupd_pause:method()}.
 paused(#sources{paused = Paused}) ->
@@ -27,15 +29,12 @@ paused(#sources{paused = Paused}) ->
 
 -spec update(relupd_work:looks(), sources()) -> sources().
 update(Looks, #sources{seen = Seen, foreign = Foreign} = Before) ->
-    Working = working(Looks),
+    Working = relupd_work:working(Looks),
     Newcomers = [Pid || Pid <- maps:keys(Working), not is_map_key(Pid, Seen)],
     Parents = [Parent || Pid <- Newcomers, not is_server(map_get(Pid, Looks)), {parent, Parent} <- [erlang:process_info(Pid, parent)]],
     Sources = maps:fold(fun add/3, Before#sources{seen = maps:merge(Seen, Working)}, maps:with(Newcomers ++ Parents, Looks)),
     Wanted = maps:filtermap(fun(Pid, Look) -> method(Pid, Look, Sources) end, Looks),
     Sources#sources{paused = maps:without(needed(Working, Looks) ++ maps:keys(Foreign), Wanted)}.
-
-working(Looks) ->
-    maps:filter(fun(_Pid, #{state := State}) -> is_tuple(State) end, Looks).
 
 is_server(#{origin := Origin}) ->
     relupd_sys:is_server(Origin).
@@ -50,8 +49,8 @@ method(_Pid, #{state := {working, mail}}, _Sources) ->
 method(Pid, _Look, #sources{paused = Paused}) when is_map_key(Pid, Paused), map_get(Pid, Paused) =:= server ->
     {true, server};
 %% A `receive` in a callback could take the system message for one of its own.
-method(_Pid, #{state := {working, _}, waits_for := Wait} = Look, _Sources) when Wait =/= message ->
-    is_server(Look) andalso {true, server};
+method(_Pid, #{state := {working, _}, waits_for := Wait, origin := {Module, _, _}} = Look, Sources) when Wait =/= message ->
+    is_server(Look) andalso not lists:member(Module, Sources#sources.uninterruptible) andalso {true, server};
 method(Pid, #{state := idle, origin := Origin}, #sources{seen = Seen, origins = Origins, supervisors = Supervisors})
   when is_map_key(Pid, Seen); is_map_key(Origin, Origins); is_map_key(Pid, Supervisors) ->
     {true, server};

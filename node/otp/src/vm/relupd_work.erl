@@ -1,6 +1,6 @@
 %% Tells from its stack whether a process is in the middle of work that could run two versions of the code.
 -module(relupd_work).
--export([rules/2, refresh/3, describe/1, depth/0]).
+-export([rules/2, refresh/3, working/1, describe/1, depth/0]).
 -export_type([work/0, rules/0, look/0, looks/0]).
 
 %% The VM reports no more frames than this without also printing the terms on the stack.
@@ -165,6 +165,10 @@ has_requests(Pid, #{state := State, waits_for := Wait}) ->
         _ -> [] =/= [Tag || {_, Messages} <- [erlang:process_info(Pid, messages)], Tag <- ['$gen_call', '$gen_cast'],
                             lists:keymember(Tag, 1, Messages)]
     end.
+
+-spec working(looks()) -> looks().
+working(Looks) ->
+    maps:filter(fun(_Pid, #{state := State}) -> is_tuple(State) end, Looks).
 
 %% Says what these processes are doing. It names functions, and never their arguments.
 -spec describe([look(), ...]) -> unicode:chardata().

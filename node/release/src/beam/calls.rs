@@ -1,6 +1,6 @@
 //! Which functions each function of a module calls.
 
-use super::code::{ModuleCode, Resolved};
+use super::code::{FunctionCode, ModuleCode, Resolved};
 use super::generated::describes_its_module;
 use super::instructions::{Operand, Register, opcode};
 use super::name::FunctionId;
@@ -20,6 +20,8 @@ pub(crate) struct Calls {
     pub(crate) callees: BTreeMap<Symbol, Vec<Symbol>>,
     /// What each function may call without the call showing it.
     pub(crate) references: BTreeMap<Symbol, References>,
+    /// Whether the module has a `receive` that matches any message.
+    pub(crate) receives_anything: bool,
     /// The functions that wait for a message, a timer or a socket.
     waiting: BTreeSet<Symbol>,
     /// The calls and waits of each function, in the order of its code. Empty if no function waits.
@@ -131,7 +133,8 @@ impl Reader<'_> {
 
 impl Calls {
     pub(super) fn of(code: &ModuleCode<'_>, symbols: &mut Symbols) -> Option<Self> {
-        let mut calls = Self::default();
+        let mut calls =
+            Self { receives_anything: code.functions.iter().any(receives_anything), ..Self::default() };
         let mut steps = Vec::new();
         for (index, function) in code.functions.iter().enumerate().filter(|(_, one)| !one.is_generated()) {
             let mut reader = Reader {
@@ -208,6 +211,11 @@ impl Calls {
     pub(crate) fn of_function(&self, function: Symbol) -> impl Iterator<Item = Symbol> {
         self.callees.get(&function).into_iter().flatten().copied()
     }
+}
+
+fn receives_anything(function: &FunctionCode<'_>) -> bool {
+    let count = |number| function.instructions.iter().filter(|one| one.number == number).count();
+    count(opcode::LOOP_REC) > count(opcode::LOOP_REC_END)
 }
 
 /// These functions, and all that they call, directly or not.

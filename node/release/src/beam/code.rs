@@ -84,9 +84,15 @@ impl<'b> ModuleCode<'b> {
             is_at_entry |= number == opcode::FUNC_INFO;
             (number == opcode::LABEL && std::mem::take(&mut is_at_entry))
                 || number == opcode::FUNC_INFO
-                || [&opcode::CALLS[..], &opcode::WAITS, &[opcode::LOOP_REC], &opcode::APPLIES, &opcode::FUNS]
-                    .iter()
-                    .any(|kind| kind.contains(&number))
+                || [
+                    &opcode::CALLS[..],
+                    &opcode::WAITS,
+                    &[opcode::LOOP_REC, opcode::LOOP_REC_END],
+                    &opcode::APPLIES,
+                    &opcode::FUNS,
+                ]
+                .iter()
+                .any(|kind| kind.contains(&number))
                 || IMPORTS.iter().any(|(import, _)| *import == number)
                 || operands.iter().any(|operand| matches!(operand, Operand::Literal(_) | Operand::Atom(1..)))
         };

@@ -24,6 +24,8 @@ pub(super) mod opcode {
     pub(crate) const WAITS: [u8; 2] = [25, 26];
     /// The start of a `receive` that has clauses.
     pub(crate) const LOOP_REC: u8 = 23;
+    /// It skips a message that no clause matches.
+    pub(crate) const LOOP_REC_END: u8 = 24;
     /// Calls whose module or name is in a register. Their first operand is the arity.
     pub(crate) const APPLIES: [u8; 2] = [112, 113];
     pub(crate) const FUN_CALLS: [u8; 2] = [75, 178];

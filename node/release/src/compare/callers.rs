@@ -27,7 +27,7 @@ pub(super) enum Via {
     Call,
     /// It has both the module and the name, as in `&Policy.allows?/1`.
     Reference,
-    /// It has either the module or the name of a function that no other module calls directly.
+    /// It has only the module or only the name, and other code may supply the rest.
     Callback,
     /// It sends a call or a cast that the function may handle.
     Message,
@@ -37,6 +37,7 @@ pub(super) enum Via {
 pub(super) struct Module {
     pub(super) interface: Rc<Interface>,
     pub(super) calls: Rc<Calls>,
+    pub(super) is_router: bool,
     exports: FxHashSet<Symbol>,
     /// The functions that use its name as a value.
     users: Vec<User>,
@@ -58,9 +59,9 @@ pub(super) struct Callers<'s> {
 }
 
 impl<'s> Callers<'s> {
-    pub(super) fn of(
-        program: &'s Program<'_, '_>,
-        graph: &Graph<'_, '_, '_>,
+    pub(super) fn of<'p, 'r>(
+        program: &'s Program<'p, 'r>,
+        graph: &Graph<'_, 'p, 'r>,
         changed: &[&FunctionId],
     ) -> Result<Self, ReleaseError> {
         let symbols = &program.files.symbols;
@@ -132,6 +133,7 @@ impl<'s> Callers<'s> {
 /// Decodes only the modules that mention a wanted name.
 struct Index<'g, 'p, 'r> {
     program: &'g Program<'p, 'r>,
+    graph: &'g Graph<'g, 'p, 'r>,
     /// The modules that mention each name. A name is removed once they are decoded.
     mentions: FxHashMap<&'g str, SmallVec<[&'g str; 1]>>,
     decoded: FxHashSet<&'g str>,
@@ -141,7 +143,7 @@ struct Index<'g, 'p, 'r> {
 }
 
 impl<'g, 'p, 'r> Index<'g, 'p, 'r> {
-    fn of(program: &'g Program<'p, 'r>, graph: &'g Graph<'_, '_, '_>) -> Self {
+    fn of(program: &'g Program<'p, 'r>, graph: &'g Graph<'g, 'p, 'r>) -> Self {
         let mut mentions = FxHashMap::<_, SmallVec<_>>::default();
         for (module, interface) in &graph.interfaces {
             for name in interface.names() {
@@ -150,6 +152,7 @@ impl<'g, 'p, 'r> Index<'g, 'p, 'r> {
         }
         Self {
             program,
+            graph,
             mentions,
             decoded: FxHashSet::default(),
             callers: BySymbol::default(),
@@ -189,6 +192,7 @@ impl<'g, 'p, 'r> Index<'g, 'p, 'r> {
         let interface = self.program.interface(name)?.unwrap_or_default();
         let exports = interface.exported_symbols(&mut self.program.files.symbols.borrow_mut()).collect();
         Ok(Module {
+            is_router: phoenix::is_router(&interface),
             interface,
             calls: self.program.calls(name)?,
             exports,
@@ -208,8 +212,10 @@ impl<'g, 'p, 'r> Index<'g, 'p, 'r> {
         }
         let Module { interface, calls: own, users, .. } = module;
         let is_callback = found.iter().all(|(caller, _)| own.callees.contains_key(caller));
-        let appliers = if is_callback { self.appliers(function)? } else { Vec::new() };
-        let may_be_called = is_callback && is_called_for_its_users(interface, function);
+        let appliers = self.appliers(function)?;
+        // A direct call somewhere does not rule out others. But most users of a struct want only the struct.
+        let is_also_applied = !appliers.is_empty() && !interface.exports("__struct__", 0);
+        let may_be_called = (is_callback || is_also_applied) && is_called_for_its_users(interface, function);
         for (user, references) in references_of(users) {
             // A module mentions itself in every log statement, and others mention it to match its struct.
             let is_a_mere_mention = (own.callees.contains_key(&user) || interface.exports("__struct__", 0))
@@ -222,8 +228,12 @@ impl<'g, 'p, 'r> Index<'g, 'p, 'r> {
             }
         }
         // All of Ecto calls `__schema__/1`, and all of Phoenix a router, but only for code that has named the module.
-        if is_callback && !describes_its_module(&function.name) && !phoenix::is_router(interface) {
-            found.extend(appliers.into_iter().map(|caller| (caller, Via::Callback)));
+        if !appliers.is_empty() && !describes_its_module(&function.name) && !module.is_router {
+            // Names such as `get/1` are common, and a library can only call a module that it was given.
+            let is_given = is_callback || self.graph.is_configured(&function.module);
+            let callers =
+                appliers.into_iter().filter(|caller| is_given || self.share_an_application(*caller, symbol));
+            found.extend(callers.map(|caller| (caller, Via::Callback)));
         }
         found.extend(self.through_otp(function, module));
         Ok(found)
@@ -238,6 +248,14 @@ impl<'g, 'p, 'r> Index<'g, 'p, 'r> {
         let name = self.name(&function.name);
         let users = references_of(self.users_of(&function.name));
         Ok(users.filter(|(_, user)| user.may_apply(name, function.arity)).map(|(caller, _)| caller).collect())
+    }
+
+    fn share_an_application(&self, one: Symbol, other: Symbol) -> bool {
+        let application = |function| {
+            let module = self.program.files.symbols.borrow().id(function).module;
+            self.program.modules.get(module.as_str()).map(|file| &file.application)
+        };
+        application(one) == application(other)
     }
 
     fn is_starter(&self, function: Symbol) -> bool {

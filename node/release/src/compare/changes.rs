@@ -13,7 +13,7 @@ use super::shapes::{Shape, ShapeChange, Shapes};
 use super::startup::Startup;
 use super::startup_change::StartupChange;
 use super::work::Work;
-use super::{children, connections, files, phoenix, values};
+use super::{children, connections, files, phoenix, receives, values};
 use crate::beam::{FunctionId, Symbol, is_for_the_compiler};
 use crate::ids::ApplicationName;
 use crate::info::ReleaseError;
@@ -70,6 +70,9 @@ pub struct Changes {
     /// Since format 14.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub renews_connections: bool,
+    /// The servers whose callbacks could take a system message for one of their own. Since format 14.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub uninterruptible: Option<BTreeSet<String>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -156,6 +159,7 @@ impl Changes {
         changes.conversions.extend(converted_by(appups.script, [from, to], &written, is_downgrade)?);
         changes.add_shapes(Shapes::compare([from, to], &modules, true)?, &graph);
         changes.add_system_loops(from, &graph)?;
+        changes.uninterruptible = Some(receives::uninterruptible(from, &graph, &modules)?);
         changes.has_new_assets = environment.files.iter().any(PrivateFile::lists_assets);
         let with_files = environment.files.iter().map(|file| &file.application.name);
         let touched: BTreeSet<_> =
@@ -186,10 +190,10 @@ impl Changes {
         self.work.as_ref()?.unless_accepted(accepted)
     }
 
-    fn add_work_and_connections(
+    fn add_work_and_connections<'p, 'r>(
         &mut self,
-        [from, to]: [&Program<'_, '_>; 2],
-        graph: &Graph<'_, '_, '_>,
+        [from, to]: [&Program<'p, 'r>; 2],
+        graph: &Graph<'_, 'p, 'r>,
         modules: &[&ChangedModule<'_>],
     ) -> Result<(), ReleaseError> {
         // A consolidated protocol only dispatches.

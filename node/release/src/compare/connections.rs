@@ -40,7 +40,7 @@ pub(super) fn to_renew(
 fn opened_by_changed_code(callers: &Callers<'_>) -> BTreeSet<String> {
     let leading = callers.above(callers.changed.iter().copied(), |caller, callee, via| match via {
         Via::Call | Via::Message => true,
-        Via::Reference => !phoenix::is_router(&callers.module(caller).interface),
+        Via::Reference => !callers.module(caller).is_router,
         // Otherwise a `mount` that mentions its own module would lead to every template and event handler.
         Via::Callback => !phoenix::is_called_by_phoenix(&callers.module(callee).interface),
     });

@@ -2,7 +2,7 @@
 
 use super::environment::resource;
 use super::program::Program;
-use crate::beam::{BySymbol, Calls, FunctionId, Interface, Symbol, reachable};
+use crate::beam::{BySymbol, Calls, FunctionId, Interface, Symbol, reachable, source_name};
 use crate::info::{ReleaseError, elixir_providers};
 use crate::terms::consult_one;
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -100,6 +100,7 @@ pub(super) struct Graph<'g, 'p, 'r> {
     pub(super) interfaces: BTreeMap<&'p str, Rc<Interface>>,
     applications: BTreeSet<String>,
     providers: Vec<String>,
+    configuration: String,
     runtime_configuration: String,
     /// The modules that call each function from outside its module.
     importers: BySymbol<&'p str>,
@@ -127,13 +128,14 @@ impl<'g, 'p, 'r> Graph<'g, 'p, 'r> {
             let module = resource.get("mod").and_then(|start| start.as_tuple()?.first()?.as_atom());
             applications.extend(module.map(str::to_owned));
         }
-        let configuration = consult_one(&program.own_file("sys.config")?.unwrap_or_default());
+        let configuration = program.own_file("sys.config")?.unwrap_or_default();
         let runtime_configuration = program.own_file("runtime.exs")?.unwrap_or_default();
         Ok(Self {
             program,
             interfaces,
             applications,
-            providers: configuration.iter().flat_map(elixir_providers).collect(),
+            providers: consult_one(&configuration).iter().flat_map(elixir_providers).collect(),
+            configuration: String::from_utf8_lossy(&configuration).into_owned(),
             runtime_configuration: String::from_utf8_lossy(&runtime_configuration).into_owned(),
             importers,
             callers: BySymbol::default(),
@@ -181,6 +183,11 @@ impl<'g, 'p, 'r> Graph<'g, 'p, 'r> {
             }
         }
         Ok(found)
+    }
+
+    /// Whether the configuration may name this module.
+    pub(super) fn is_configured(&self, module: &str) -> bool {
+        self.configuration.contains(module) || self.runtime_configuration.contains(source_name(module))
     }
 
     /// The modules that call one of this module's functions, and those that it calls.

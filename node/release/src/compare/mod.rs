@@ -24,6 +24,7 @@ mod phoenix;
 mod program;
 mod readers;
 mod reason;
+mod receives;
 mod running;
 mod script;
 mod shapes;

@@ -54,7 +54,9 @@ impl Work {
                 work.loops.insert(callers.function(symbol));
             }
         }
-        work.functions = by_module(callers, involved.iter().filter(|symbol| certain.contains(*symbol)));
+        let functions = Vec::from_iter(involved.iter().filter(|symbol| certain.contains(*symbol)));
+        let pipelines = pipelines(callers, &functions);
+        work.functions = by_module(callers, functions.into_iter().chain(pipelines));
         work.dispatchers = by_module(callers, meetings.iter().filter(|symbol| !certain.contains(*symbol)));
         Some(work)
     }
@@ -69,6 +71,15 @@ impl Work {
         work.receivers.retain(|module| !accepted.is_safe(module));
         (work.changed.len() > 1).then_some(work)
     }
+}
+
+/// The other functions of the routers among these. A request in any pipeline has yet to reach its controller.
+fn pipelines(callers: &Callers<'_>, functions: &[Symbol]) -> BTreeSet<Symbol> {
+    let routers =
+        functions.iter().map(|function| callers.module(*function)).filter(|module| module.is_router);
+    let mut all = BTreeSet::from_iter(routers.flat_map(|router| router.calls.callees.keys().copied()));
+    all.retain(|function| !callers.function(*function).name.starts_with("call"));
+    all
 }
 
 fn by_module(callers: &Callers<'_>, functions: impl Iterator<Item = Symbol>) -> FunctionNames {
@@ -135,12 +146,14 @@ fn is_dispatch(
         let module = callers.module(symbol).interface.module.as_str();
         program.modules.get(module).map(|file| &file.application)
     };
-    let is_router = || phoenix::is_router(&callers.module(caller).interface);
+    let is_router = callers.module(caller).is_router;
     match via {
-        Via::Call | Via::Message => false,
-        Via::Reference => is_router(),
+        // Every request passes through here, also an event stream that has long left the router behind.
+        Via::Call => is_router && callers.function(caller).name.starts_with("call"),
+        Via::Message => false,
+        Via::Reference => is_router,
         Via::Callback => {
-            is_router()
+            is_router
                 || phoenix::has_connections(&callers.module(callee).interface)
                 || application(caller) != application(callee)
         }

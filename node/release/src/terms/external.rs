@@ -422,7 +422,7 @@ mod tests {
         let longest = Term::atom(&"\u{1f600}".repeat(MAX_ATOM));
         assert_eq!(decode(&encode(&longest)), Ok(longest));
         assert_eq!(decode(&encode(&Term::atom(&"a".repeat(MAX_ATOM + 1)))), Err(ExternalError::Damaged));
-        assert_eq!(tags_of_triples(&b"\x68\x03\x64\xff".repeat(20_000)).count(), 0);
+        assert_eq!(names(&b"\x68\x03\x64\xff".repeat(20_000)).count(), 0);
         // The name of this fun is a binary, which is rejected before its content is read.
         assert_eq!(decode(b"\x83\x71\x77\x01m\x6d\0\xff\xff\xff"), Err(ExternalError::Damaged));
     }

@@ -106,7 +106,7 @@ fn switch_to(situation: Situation, input: &Input<'_>, order: &Ordered<'_>, reaso
         install_failed(order, Cause::Quoted { words, accident: (!has_begun).then_some(Accident::NotBegun) })
     };
     if choice == Choice::Refuse {
-        return refuse("the spec sets `method = \"hot\"`");
+        return refuse("`--hot` or `method = \"hot\"` forbids it");
     }
     let Some(checks) = &input.memory.checks else {
         return Attempt::Preflight { transition: order.transition(choice.method(), "preflight") }.into();

@@ -120,6 +120,7 @@ pub(super) fn transition() -> Transition {
         to: version("2.0.0").into(),
         method: Method::Hot,
         operation,
+        patience: Duration::ZERO,
     }
 }
 
