@@ -125,8 +125,15 @@ async fn a_process_lingering_in_old_code_causes_a_rollback_if_the_policy_says_so
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_process_lingering_in_old_code_causes_a_restart_into_the_new_release_by_default() {
-    let upgrade = "old_code_wait = \"2s\"\nprogress_deadline = \"30s\"";
-    let test = TestCluster::installed_as(1, &["0.1.0", "0.2.0"], &SpecConfig { upgrade, ..quick() }).await;
+    let upgrade = "old_code_wait = \"2s\"";
+    // Without the proxy, the node waits for this long.
+    let progress_deadline = Duration::from_secs(30);
+    let test = TestCluster::installed_as(
+        1,
+        &["0.1.0", "0.2.0"],
+        &SpecConfig { upgrade, progress_deadline, ..quick() },
+    )
+    .await;
     let (_, app) = test.cluster.apps().remove(0);
     http::get(app, "/linger").await.unwrap();
     let ended = test.ctl().roll(APP, "0.2.0").await.unwrap();

@@ -469,6 +469,11 @@ fn an_event_stream_gets_no_system_message_and_causes_only_one_hold() {
 }
 
 #[test]
+fn an_idle_loop_does_not_look_busy_because_it_was_inspected() {
+    run_with_modules("safe_points", "questions", "the check has passed");
+}
+
+#[test]
 fn a_load_that_is_killed_leaves_nothing_suspended_or_held() {
     run_with_modules("safe_points", "killed", "the check has passed");
 }

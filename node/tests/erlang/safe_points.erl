@@ -27,6 +27,15 @@ check(nothing_under_way) ->
          {ok, _} = reach(#{patience => 60000}, fun() -> timer:sleep(10), [] = ets:tab2list(?MODULE), ok end)
      end || _ <- lists:seq(1, 10)],
     until(fun() -> suspended() =:= [Foreign] end);
+%% A conversion asks every process what it is, just before the load.
+check(questions) ->
+    [spawn_link(fun listener/0) || _ <- lists:seq(1, 500)],
+    server() ! {repeat, 0, fun() -> work(fun() -> timer:sleep(20) end) end},
+    Load = fun(Point) ->
+        [relupd_sys:describe(Pid, #{}) || _ <- lists:seq(1, 3), Pid <- erlang:processes()],
+        relupd_safe_point:enter(Point, fun() -> ok end)
+    end,
+    {ok, _} = relupd_safe_point:reach(work_with(#{patience => 30000}), [], Load);
 check(long_job) ->
     Secret = lists:reverse("2retnuh"),
     Job = spawn_link(fun() -> {work(fun() -> deep(100) end), Secret} end),
@@ -62,9 +71,16 @@ check(renewal) ->
     lists:foreach(Ends, Others).
 
 reach(Options, Load) ->
-    Work = #{functions => #{?MODULE => [work, spawner]}, loops => [{?MODULE, spawner, 1}], dispatchers => #{}, receivers => [],
-             uninterruptible => [], funs => [], patience => 0, max_suspend => 60000, can_hold => false},
-    relupd_safe_point:reach(maps:merge(Work, Options), [], fun(Point) -> relupd_safe_point:enter(Point, Load) end).
+    relupd_safe_point:reach(work_with(Options), [], fun(Point) -> relupd_safe_point:enter(Point, Load) end).
+
+work_with(Options) ->
+    Work = #{functions => #{?MODULE => [work, spawner, listener]}, loops => [{?MODULE, spawner, 1}, {?MODULE, listener, 0}],
+             dispatchers => #{}, receivers => [], uninterruptible => [], funs => [],
+             patience => 0, max_suspend => 60000, can_hold => false},
+    maps:merge(Work, Options).
+
+listener() ->
+    receive again -> listener() end.
 
 work(Fun) ->
     true = ets:insert(?MODULE, {self()}),

@@ -139,7 +139,9 @@ take_over(#point{pause = Pause}, Servers) ->
 enter(none, Load) ->
     with_report(Load(), #{});
 enter(#point{pause = Pause, hold = Hold} = Point, Load) ->
-    Checked = freeze(others([Pause]), [], Point),
+    Pids = others([Pause]),
+    %% The fewer processes have run since their last look, the shorter the app stands still.
+    Checked = freeze(Pids, [], refresh(Pids, Point)),
     case blockers(Checked) =:= [] andalso relupd_pause:extend(Pause, ?LOAD_MS) =:= ok of
         true ->
             Result = Load(),

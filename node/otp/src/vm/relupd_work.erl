@@ -37,6 +37,8 @@
                   %% Its initial call, which processes of one kind share.
                   origin := {module(), atom(), term()},
                   waits_for := relupd_sys:wait(),
+                  %% A hash of its frames, with their lines.
+                  position := integer(),
                   %% The look is valid while the process has no more reductions than this.
                   reductions := integer()}.
 -type looks() :: #{pid() => look()}.
@@ -72,22 +74,27 @@ current(Pid, Looks, Rules) ->
     case {erlang:process_info(Pid, [reductions, status]), Looks} of
         {undefined, _} -> gone;
         {[{_, Reductions}, _], #{Pid := #{reductions := Valid} = Look}} when Reductions =< Valid -> Look;
-        {[{_, Reductions}, {_, Status}], _} -> look(Pid, Reductions, Status, Rules)
+        {[{_, Reductions}, {_, Status}], _} -> look(Pid, Reductions, Status, maps:get(Pid, Looks, none), Rules)
     end.
 
-look(Pid, Reductions, Status, Rules) ->
+look(Pid, Reductions, Status, Previous, Rules) ->
     case erlang:process_info(Pid, [current_stacktrace, dictionary]) of
         [{_, Trace}, {_, Dictionary}] ->
             Frames = [{Module, Name, Arity} || {Module, Name, Arity, _Location} <- Trace],
             Origin = relupd_sys:initial_call(Pid, Dictionary),
-            Wait = relupd_sys:waits_for(Frames, Status),
+            Position = erlang:phash2(Trace),
+            Wait = case Previous of
+                %% A suspension hides whether it waits, and any question about it counts as running.
+                #{position := Position, waits_for := Before} when Status =:= suspended -> Before;
+                _ -> relupd_sys:waits_for(Frames, Status)
+            end,
             {State, Questions} = with_whole_stack(Pid, Frames, fun(All) -> state(All, Origin, Wait, Rules) end, Rules),
             %% Each question costs the process one reduction. One that seemed to run may only have been suspended.
             Valid = case Wait =:= nothing andalso State =/= idle of
                 true -> -1;
                 false -> Reductions + Questions
             end,
-            #{state => State, origin => Origin, waits_for => Wait, reductions => Valid};
+            #{state => State, origin => Origin, waits_for => Wait, position => Position, reductions => Valid};
         undefined ->
             gone
     end.
