@@ -299,7 +299,7 @@ fn without_the_proxy_a_slow_client_in_old_code_gets_the_whole_progress_deadline(
         !is_waiting("upgrade.progress_deadline = '70s'\nhealth.start_grace = '1s'"),
         "the leader would halt first"
     );
-    assert!(!is_waiting("listen.address = '127.0.0.1:4000'\n[proxy]"));
+    assert!(!is_waiting("proxy.ports = [4000]"));
 }
 
 /// A draining node at second 100; a process has run old code since second 90.
