@@ -14,7 +14,9 @@ defmodule Shop.Room do
 
   @impl true
   def handle_cast({:say, _name, text}, garbled) do
-    Process.sleep(1)
+    # Some messages should be waiting, but on a busy machine the backlog must not grow without end.
+    {_, waiting} = Process.info(self(), :message_queue_len)
+    if waiting < 10, do: Process.sleep(1)
     {:noreply, if(text == "hello", do: garbled, else: garbled + 1)}
   end
 end

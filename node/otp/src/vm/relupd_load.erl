@@ -155,6 +155,7 @@ follow_up(Suspended, Connections, Measured, #{kept := Kept, has_new_assets := Ha
     relupd_boot:replaced(maps:get(boot, Job, unknown)),
     Errors = [Error || HasNewAssets, Name <- erlang:registered(), is_endpoint(Name), Error <- reload_assets(Name)],
     Late = ["loading took so long that the app had to be resumed, so a request may have run both versions" || is_map_key(is_late, Measured)],
+    Slipped = [["work began during the load, and may have run both versions: ", Work] || #{slipped := Work} <- [Measured]],
     lists:foreach(fun stand_in/1, Kept),
     Guard = relupd_pause:on_exit(fun() -> relupd_connections:renew(Connections) end),
     Resumed = relupd_convert:resume(Suspended, Connections),
@@ -163,7 +164,7 @@ follow_up(Suspended, Connections, Measured, #{kept := Kept, has_new_assets := Ha
     relupd_connections:renew(lists:uniq(Connections ++ connections(Job))),
     relupd_connections:renew_when_connected(Connecting, Job),
     relupd_pause:cancel(Guard),
-    maps:merge_with(fun(_Key, One, Other) -> max(One, Other) end, Measured#{errors => Errors ++ Late}, Resumed).
+    maps:merge_with(fun(_Key, One, Other) -> max(One, Other) end, Measured#{errors => Errors ++ Late ++ Slipped}, Resumed).
 
 is_endpoint(Name) ->
     erlang:function_exported(Name, config_change, 2) andalso erlang:function_exported(Name, '__sockets__', 0).

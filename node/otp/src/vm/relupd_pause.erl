@@ -1,6 +1,6 @@
 %% Keeps processes suspended for its owner, and resumes them when the owner exits or a time limit passes.
 -module(relupd_pause).
--export([start/1, set/2, freeze/2, thaw/1, forget/2, extend/2, stop/1, on_exit/1, cancel/1]).
+-export([start/1, can_freeze/0, set/2, freeze/2, thaw/1, forget/2, extend/2, stop/1, on_exit/1, cancel/1]).
 -export_type([method/0, report/0]).
 
 %% A server suspends itself when it gets to a system message. Any other process is suspended where it is.
@@ -30,6 +30,11 @@ start(Limit) ->
 -spec set(pid(), #{pid() => method()}) -> ok | expired.
 set(Pause, Wanted) ->
     call(Pause, {set, Wanted}).
+
+%% Newer runtimes pause the timeout of a suspended process. OTP 29 loses one that is due, and the process waits forever.
+-spec can_freeze() -> boolean().
+can_freeze() ->
+    list_to_integer(erlang:system_info(otp_release)) < 27.
 
 %% Suspends these processes where they are, until `thaw/1`.
 -spec freeze(pid(), [pid()]) -> ok | expired.
@@ -84,7 +89,7 @@ handle({set, Wanted}, #state{paused = Paused, most = Most} = State) ->
     maps:foreach(fun suspend/2, difference(Wanted, Paused)),
     State#state{paused = Wanted, most = max(Most, map_size(Wanted))};
 handle({freeze, Pids}, #state{frozen = Frozen} = State) ->
-    lists:foreach(fun(Pid) -> suspend(Pid, process) end, Pids),
+    lists:foreach(fun suspend_process/1, Pids),
     State#state{frozen = Pids ++ Frozen};
 handle(thaw, #state{frozen = Frozen} = State) ->
     lists:foreach(fun(Pid) -> resume(Pid, process) end, Frozen),
@@ -112,7 +117,17 @@ report(#state{since = Since, most = Most}) ->
 
 %% One process sends both messages, so a server that is late still gets them in this order.
 suspend(Pid, server) -> relupd_sys:send(Pid, suspend);
-suspend(Pid, process) -> try erlang:suspend_process(Pid, [asynchronous]) catch error:_Gone -> false end.
+suspend(Pid, process) -> (can_freeze() orelse is_accepting(Pid)) andalso suspend_process(Pid).
+
+suspend_process(Pid) ->
+    try erlang:suspend_process(Pid, [asynchronous]) catch error:_Gone -> false end.
+
+%% It then waits without a timeout of its own.
+is_accepting(Pid) ->
+    case erlang:process_info(Pid, current_function) of
+        {_, {prim_inet, accept0, _}} -> true;
+        _ -> false
+    end.
 
 resume(Pid, server) -> relupd_sys:send(Pid, resume);
 resume(Pid, process) -> try erlang:resume_process(Pid) catch error:_Gone -> false end.

@@ -4,6 +4,7 @@
 %%   1. It waits for the jobs that are already running, so that a long one holds up no request.
 %%   2. The proxy holds new requests, the sources of other work are suspended, and open work finishes.
 %%   3. All of the app's processes are suspended, and checked once more. Nothing can begin between that and the load.
+%%      Where that would harm them, they are checked again after the load, and work that has slipped in is reported.
 -module(relupd_safe_point).
 -export([reach/3, take_over/2, enter/2]).
 -export_type([point/0]).
@@ -145,12 +146,22 @@ enter(#point{pause = Pause, hold = Hold} = Point, Load) ->
     case blockers(Checked) =:= [] andalso relupd_pause:extend(Pause, ?LOAD_MS) =:= ok of
         true ->
             Result = Load(),
+            Slipped = slipped(Checked),
             relupd_hold:release(Hold),
-            with_report(Result, relupd_pause:stop(Pause));
+            case with_report(Result, relupd_pause:stop(Pause)) of
+                {ok, Report} when Slipped =/= [] -> {ok, Report#{slipped => relupd_work:describe(Slipped)}};
+                Outcome -> Outcome
+            end;
         false ->
             _ = relupd_pause:thaw(Pause),
             {missed, Checked}
     end.
+
+%% The work that has begun in the old code since the last check.
+slipped(#point{looks = Looks, rules = Rules, pause = Pause}) ->
+    [Look || not relupd_pause:can_freeze(),
+             {Pid, #{state := {working, [_ | _] = Frames}} = Look} <- maps:to_list(relupd_work:refresh(others([Pause]), Looks, Rules)),
+             lists:any(fun({Module, _, _}) -> erlang:check_process_code(Pid, Module) end, Frames)].
 
 %% The processes were resumed while the code was loading.
 with_report(ok, expired) -> {ok, #{is_late => true}};
@@ -160,7 +171,7 @@ with_report(Error, _Report) -> Error.
 %% A process may spawn another one just before it is suspended.
 freeze(Pids, Earlier, #point{pause = Pause} = Point) ->
     New = [Pid || Pid <- Pids -- Earlier, not loads_code(Pid)],
-    case New =/= [] andalso relupd_pause:freeze(Pause, New) of
+    case relupd_pause:can_freeze() andalso New =/= [] andalso relupd_pause:freeze(Pause, New) of
         ok ->
             Checked = refresh(Pids, Point),
             freeze(others([Pause]), Pids, Checked);
