@@ -15,7 +15,7 @@ const HOT: &str = "safe_point_hot_percent";
 const HOLD: &str = "hot_hold_ms";
 pub const FIGURES: [&str; 3] = [MIXED, HOT, HOLD];
 
-/// For each of the two changes. Loads alternate between the upgrade and the way back.
+/// For each of the two changes. Loads alternate between the upgrade and the downgrade.
 const LOADS: usize = 50;
 const LOADS_WITHOUT_SAFE_POINT: usize = 10;
 

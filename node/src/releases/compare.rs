@@ -91,7 +91,7 @@ impl NodeReleases {
         if !self.cluster.state().format.has(Change::RestartsForward) {
             (relup.up.changes.recursive, relup.down.changes.recursive) = (None, None);
         }
-        // An older daemon would ignore these, and load the code all the same.
+        // An older daemon would ignore these, and load the code anyway.
         if !self.cluster.state().format.has(Change::SafePoints) {
             for changes in [&mut relup.up.changes, &mut relup.down.changes] {
                 changes.work = None;
