@@ -9,7 +9,6 @@ use relupd_otp::link::{Link, LinkError};
 use relupd_release::compare::{Changes, RestartCause};
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -389,116 +388,6 @@ async fn the_death_of_a_vm_is_pushed_immediately() {
     assert!(killed.success());
     tokio::time::timeout(Duration::from_secs(60), liveness.changed()).await.unwrap().unwrap();
     assert_eq!(*liveness.borrow(), Liveness::Down);
-}
-
-/// The directory of the modules that relupd loads into each VM.
-fn modules() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("otp/src/vm")
-}
-
-/// Compiles a test module, runs its `main` in a temporary directory, and expects it to print `success`.
-fn run_with_modules(module: &str, argument: &str, success: &str) {
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/erlang/{module}.erl"));
-    let out = tempfile::tempdir().unwrap();
-    let built = Command::new("erlc").arg("-o").arg(out.path()).arg(source).status().unwrap();
-    assert!(built.success());
-    let output = Command::new("erl")
-        .current_dir(out.path())
-        .args(["-noshell", "-kernel", "logger_level", "critical", "-pa"])
-        .args([out.path(), &modules()])
-        .args(["-run", module, "main", argument])
-        .output()
-        .unwrap();
-    let stdout = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && stdout.contains(success), "{stdout}");
-}
-
-#[test]
-fn no_process_exits_because_it_was_probed() {
-    run_with_modules("misbehaving", "60", "all of them live");
-}
-
-#[test]
-fn the_link_sends_tags_only_to_a_daemon_that_asks_for_them() {
-    run_with_modules("link_tags", "link.sock", "all tags are right");
-}
-
-#[test]
-fn a_stop_waits_for_output_sockets_and_programs() {
-    run_with_modules("stopping", "link.sock", "nothing was lost");
-}
-
-#[test]
-fn the_collector_counts_each_request_and_crash_once() {
-    run_with_modules("collected", "link.sock", "all counts are right");
-}
-
-#[test]
-fn an_inspection_names_only_a_few_persistent_terms() {
-    run_with_modules("persistent_holders", "100", "all terms are counted");
-}
-
-#[test]
-fn an_inspection_sends_nothing_to_a_server_with_an_idle_timeout_that_it_cannot_affect() {
-    run_with_modules("harmless", "idle_timeouts", "no harm was done");
-}
-
-#[test]
-fn an_app_can_call_itself_while_its_boot_is_recorded() {
-    run_with_modules("harmless", "requests_to_itself", "no harm was done");
-}
-
-#[test]
-fn a_boot_that_does_too_much_has_an_incomplete_record() {
-    run_with_modules("harmless", "too_much_to_record", "no harm was done");
-}
-
-#[test]
-fn no_work_is_under_way_at_a_safe_point() {
-    run_with_modules("safe_points", "nothing_under_way", "the check has passed");
-}
-
-#[test]
-fn a_long_job_is_named_without_its_terms_and_holds_no_request() {
-    run_with_modules("safe_points", "long_job", "the check has passed");
-}
-
-#[test]
-fn an_event_stream_gets_no_system_message_and_causes_only_one_hold() {
-    run_with_modules("safe_points", "stream", "the check has passed");
-}
-
-#[test]
-fn an_idle_loop_does_not_look_busy_because_it_was_inspected() {
-    run_with_modules("safe_points", "questions", "the check has passed");
-}
-
-#[test]
-fn a_load_that_is_killed_leaves_nothing_suspended_or_held() {
-    run_with_modules("safe_points", "killed", "the check has passed");
-}
-
-#[test]
-fn many_connections_end_without_handling_another_event() {
-    run_with_modules("safe_points", "renewal", "the check has passed");
-}
-
-mod needs_otp_25 {
-    use super::*;
-
-    /// Another compiler gives other bytes.
-    #[test]
-    fn the_link_modules_are_what_their_sources_compile_to() {
-        let (source, out) = (modules(), tempfile::tempdir().unwrap());
-        let built = Command::new(source.join("build.sh")).arg(out.path()).status().unwrap();
-        assert!(built.success());
-        for entry in out.path().read_dir().unwrap() {
-            let name = &entry.unwrap().file_name().into_string().unwrap();
-            let (committed, compiled) = (source.join(name), out.path().join(name));
-            let same = std::fs::read(committed).unwrap() == std::fs::read(compiled).unwrap();
-            assert!(same, "{name}: run {}/build.sh and commit the modules", source.display());
-        }
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

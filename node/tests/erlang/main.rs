@@ -13,3 +13,4 @@ mod release_contents;
 mod removal;
 mod starts;
 mod support;
+mod vm_modules;

@@ -36,6 +36,27 @@ check(questions) ->
         relupd_safe_point:enter(Point, fun() -> ok end)
     end,
     {ok, _} = relupd_safe_point:reach(work_with(#{patience => 30000}), [], Load);
+check(slipped) ->
+    Job = spawn_link(fun() -> receive go -> work(fun() -> timer:sleep(infinity) end) end end),
+    Load = fun() ->
+        Job ! go,
+        until(fun() -> lists:member(Job, suspended()) orelse ets:member(?MODULE, Job) end),
+        put(has_begun, ets:member(?MODULE, Job)),
+        code:finish_loading(get(prepared))
+    end,
+    {ok, Prepared} = code:prepare_loading([?MODULE]),
+    put(prepared, Prepared),
+    {ok, Report} = reach(#{patience => 60000}, Load),
+    case get(has_begun) of
+        true -> <<"1 process was in safe_points:work/1">> = iolist_to_binary(map_get(slipped, Report));
+        false -> false = is_map_key(slipped, Report)
+    end;
+%% OTP 29 loses the timeout of a process that is suspended just as it is due.
+check(timeouts) ->
+    Sleepers = [spawn_link(fun() -> sleeper(1 + Number rem 7) end) || Number <- lists:seq(1, 100)],
+    [{ok, _} = reach(#{patience => 60000}, fun() -> timer:sleep(3) end) || _ <- lists:seq(1, 60)],
+    true = ets:delete_all_objects(?MODULE),
+    until(fun() -> ets:info(?MODULE, size) =:= length(Sleepers) end);
 check(long_job) ->
     Secret = lists:reverse("2retnuh"),
     Job = spawn_link(fun() -> {work(fun() -> deep(100) end), Secret} end),
@@ -57,7 +78,7 @@ check(killed) ->
     Converted = server(),
     {_, Monitor} = spawn_monitor(fun() ->
         {ok, _} = relupd_convert:suspend([], [Converted]),
-        reach(#{can_hold => true, patience => 60000}, fun() -> [_, _ | _] = suspended(), exit(self(), kill) end)
+        reach(#{can_hold => true, patience => 60000}, fun() -> until(fun() -> length(suspended()) > 1 end), exit(self(), kill) end)
     end),
     receive {'DOWN', Monitor, _, _, Why} -> killed = Why end,
     until(fun() -> suspended() =:= [] andalso not is_process_alive(Daemon) end);
@@ -78,6 +99,11 @@ work_with(Options) ->
              dispatchers => #{}, receivers => [], uninterruptible => [], funs => [],
              patience => 0, max_suspend => 60000, can_hold => false},
     maps:merge(Work, Options).
+
+sleeper(Milliseconds) ->
+    timer:sleep(Milliseconds),
+    true = ets:insert(?MODULE, {self()}),
+    sleeper(Milliseconds).
 
 listener() ->
     receive again -> listener() end.
