@@ -160,7 +160,7 @@ step_changes() {
     make hosts
     ./deploy/setup.sh newest-otp
     sample 20 < <(sed -n 's/^name = "\(.*\)"$/\1/p' chaos-tests/changes/*.toml)
-    "${changes[@]}" --toolchain target/tools/conda/elixir "${picked[@]}"
+    "${changes[@]}" --toolchain target/tools/conda/elixir --generated 30 "${picked[@]}"
     "${changes[@]}" --only inspection_pause_ms --only inspection_extra_mb
 }
 

@@ -298,6 +298,6 @@ fn transition(from: Option<&str>, to: &str, method: Method) -> anyhow::Result<Tr
         to: to.parse::<ReleaseVersion>()?.into(),
         method,
         operation: format!("bench-{method}-{to}"),
-        patience: Duration::ZERO,
+        hot: Default::default(),
     })
 }

@@ -8,9 +8,9 @@ use std::path::Path;
 
 pub(crate) const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/changes");
 
-/// Each has a project, and a file of changes to it. `evidence` has what only a running VM can show, and `traffic` has
-/// requests, jobs and connections that are open during the load.
-pub const LANGUAGES: [&str; 4] = ["erlang", "elixir", "evidence", "traffic"];
+/// Each has a project, and a file of changes to it. `evidence` has what only a running VM can show, `traffic` has
+/// requests, jobs and connections that are open during the load, and `holders` has what outlives a request.
+pub const LANGUAGES: [&str; 5] = ["erlang", "elixir", "evidence", "traffic", "holders"];
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -105,6 +105,29 @@ impl Change {
         }
         all.retain(|change| names.is_empty() || names.contains(&change.name));
         Ok(all)
+    }
+
+    /// A change that replaces one file, and expects no particular verdict.
+    pub(super) fn of_file(language: &'static str, name: String, file: &str, text: String) -> Self {
+        let edits = vec![Edit { file: file.to_owned(), from: None, to: text, delete: false }];
+        let step = Step {
+            verdict: Outcome::Hot,
+            names: Vec::new(),
+            back: None,
+            resets: Vec::new(),
+            edits,
+            after: None,
+        };
+        Self {
+            name,
+            about: String::new(),
+            kind: Kind::Other,
+            language,
+            upgrade: String::new(),
+            elsewhere: false,
+            without_build: false,
+            steps: vec![step],
+        }
     }
 
     #[must_use]

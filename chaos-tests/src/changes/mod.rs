@@ -3,6 +3,8 @@
 
 pub mod change;
 pub mod costs;
+mod edits;
+pub mod generated;
 mod play;
 mod probes;
 mod project;
@@ -76,7 +78,10 @@ impl Played {
     /// Everything that went wrong. A known blind spot is expected to differ.
     #[must_use]
     pub fn problems(&self, change: &Change) -> Vec<String> {
-        let differences = self.differences.iter().filter(|_| change.kind != Kind::KnownBlind);
+        let differences = self
+            .differences
+            .iter()
+            .filter(|_| change.kind != Kind::KnownBlind || self.is_stateless_and_wrong);
         let failed = self
             .requests
             .failed

@@ -1,6 +1,7 @@
 //! Upgrades a loaded VM by one change, rolls it back, and compares it with a fresh boot each time.
 
 use super::change::{Change, Outcome, Step};
+use super::generated::is_stateless;
 use super::probes::{Probes, Reference};
 use super::requests::Requests;
 use super::stage::{BASE, Stage, completed};
@@ -18,6 +19,8 @@ pub struct Played {
     pub was_hot: bool,
     /// How the app differed from a fresh boot, or a result from those of both releases, although relupd reported success.
     pub differences: Vec<String>,
+    /// Whether it differed after a verdict that promised to leave nothing of the old code. No blind spot excuses that.
+    pub is_stateless_and_wrong: bool,
     /// How the outcome differed from the expected one.
     pub surprises: Vec<String>,
     /// During the upgrades and rollbacks that kept the VM.
@@ -63,7 +66,9 @@ impl Stage {
                 played.surprises.push(format!("the plan said {}", planned.method));
             }
             let fresh = self.project.reference().await?;
+            let known = played.differences.len();
             self.compare("after the upgrade", &fresh, outcome == Outcome::Hot, step, &mut played).await?;
+            played.is_stateless_and_wrong |= is_stateless(verdict) && played.differences.len() > known;
             if outcome == Outcome::Restart {
                 self.load().await?;
             }

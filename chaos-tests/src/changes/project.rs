@@ -71,7 +71,8 @@ impl Project {
         directory: PathBuf,
     ) -> anyhow::Result<Self> {
         let project = Self { toolchain: toolchain.clone(), directory, start: String::new() };
-        copy(&Path::new(SOURCES).join(language), &project.directory).await?;
+        // The projects share files through links.
+        copy_with("-aL", &Path::new(SOURCES).join(language), &project.directory).await?;
         Ok(project)
     }
 
@@ -107,9 +108,13 @@ impl Project {
 
 /// Replaces `to` with a copy that keeps the times, so that a build in it is incremental.
 pub(crate) async fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
+    copy_with("-a", from, to).await
+}
+
+async fn copy_with(flags: &str, from: &Path, to: &Path) -> anyhow::Result<()> {
     if to.exists() {
         tokio::fs::remove_dir_all(to).await?;
     }
-    let copied = Command::new("cp").arg("-a").arg(from).arg(to).status().await?;
+    let copied = Command::new("cp").arg(flags).arg(from).arg(to).status().await?;
     copied.success().then_some(()).with_context(|| format!("cannot copy {}", from.display()))
 }

@@ -7,7 +7,7 @@ use crate::artifacts::Binaries;
 use crate::cluster::{APP, LocalCluster};
 use crate::ctl::{Ctl, RolloutJson};
 use crate::{http, verdicts, wait};
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -77,6 +77,12 @@ impl Stage {
         if self.vm().await? == self.used_vm {
             completed(&self.ctl.roll_by(&["app", "restart", APP]).await?)?;
         }
+        self.undo_edits(change).await?;
+        self.load().await
+    }
+
+    /// Leaves the unchanged project, ready for this change.
+    pub(super) async fn undo_edits(&mut self, change: &Change) -> anyhow::Result<()> {
         for version in self.pushed.drain(..) {
             // One of them may still be the target of a rollback.
             self.ctl.try_run(&["release", "rm", "--drop-plans", &version]).await?;
@@ -88,7 +94,7 @@ impl Stage {
             copy(&self.directory.join("unchanged"), &directory).await?;
             self.project.directory = directory;
         }
-        self.load().await
+        Ok(())
     }
 
     pub async fn move_behind_proxy(&mut self) -> anyhow::Result<()> {
@@ -107,18 +113,35 @@ impl Stage {
 
     /// Builds and pushes the next release, and derives its relup. Returns its version.
     pub async fn push(&mut self, change: &Change, step: &Step, from: &str) -> anyhow::Result<String> {
+        let version = self.build(step).await?;
+        self.derive(change, from, &version).await?;
+        Ok(version)
+    }
+
+    pub(super) async fn build(&mut self, step: &Step) -> anyhow::Result<String> {
         self.builds += 1;
         let version = format!("1.0.{}", self.builds);
         self.project.build(&version, Some(step)).await?;
+        Ok(version)
+    }
+
+    /// Pushes the last build, and derives its relup. Returns the verdict.
+    pub(super) async fn derive(
+        &mut self,
+        change: &Change,
+        from: &str,
+        version: &str,
+    ) -> anyhow::Result<String> {
         let mut release = self.project.release();
         if change.without_build {
             release = self.directory.join("alone");
             copy(&self.project.release(), &release).await?;
         }
         self.ctl.run(&["release", "push", &release.to_string_lossy()]).await?;
-        self.pushed.push(version.clone());
-        self.ctl.run(&["release", "relup", "--derive", "--from", from, "--to", &version]).await?;
-        Ok(version)
+        self.pushed.push(version.to_owned());
+        let derived =
+            self.ctl.run(&["release", "relup", "--derive", "--from", from, "--to", version]).await?;
+        derived.stdout.lines().next().map(str::to_owned).context("the derived relup has no verdict")
     }
 
     /// Identifies this boot of the app's VM. It starts with the process id.

@@ -58,6 +58,7 @@ async fn try_format_14(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result<()> 
     let path = hosts.directory().join("early.toml").to_string_lossy().into_owned();
     for line in [
         "upgrade.hold_drain = '20s'",
+        "upgrade.stateful = 'restart'",
         "proxy = { ports = [4000], domains = ['*.a.org'] }",
         "proxy = { ports = [4000], domains = ['a.org'], redirects = { 'b.org' = 'a.org' } }",
         "proxy = { ports = [4000], domains = ['a.org'], services = { 'b.org' = '127.0.0.1:3000' } }",

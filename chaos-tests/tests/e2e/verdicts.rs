@@ -23,7 +23,8 @@ fn recording<'s>(
 /// `upgrade` holds the lines of the spec's `[upgrade]`.
 fn verdict(changes: &Changes, seen: Option<&Inspection>, upgrade: &str) -> UpgradeVerdict {
     let policy = spec::parse(&format!("name = 'shop'\n[upgrade]\n{upgrade}")).unwrap().upgrade;
-    under_policy(UpgradeVerdict::of(changes, seen, &policy.hot.accepted()), &policy.preflight, Format::NEWEST)
+    let accepted = policy.hot.for_rollout(policy.hot_options().is_required).accepted();
+    under_policy(UpgradeVerdict::of(changes, seen, &accepted), &policy.preflight, Format::NEWEST)
 }
 
 /// The verdict's line, and everything that `--verbose` adds.
@@ -96,6 +97,11 @@ fn every_change_that_needs_evidence_keeps_its_verdict() {
 #[test]
 fn every_change_that_meets_traffic_keeps_its_verdict() {
     insta::assert_snapshot!("traffic", verdicts_on_changes("traffic"));
+}
+
+#[test]
+fn every_change_with_a_holder_keeps_its_verdict() {
+    insta::assert_snapshot!("holders", verdicts_on_changes("holders"));
 }
 
 #[test]

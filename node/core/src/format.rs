@@ -156,6 +156,8 @@ pub enum Change {
     SharedFailures,
     /// A derived relup loads at a safe point, and renews channels, sockets and the views that hold outdated values.
     SafePoints,
+    /// A derived relup lists the candidates for a holder, and a spec may have `upgrade.stateful`.
+    Holders,
     /// Two releases whose hot upgrade has failed on old state are planned as a restart.
     FailedPairs,
 }
@@ -211,6 +213,7 @@ impl Change {
             | Self::Limits
             | Self::SharedFailures
             | Self::SafePoints
+            | Self::Holders
             | Self::FailedPairs => Format::OF_0_5,
         }
     }

@@ -276,9 +276,11 @@ impl HostContext {
         let state = self.cluster.state();
         let instance = state.apps.get(app).and_then(|app| app.instances.get(&self.cluster.me()));
         let running = instance.and_then(|instance| instance.observed.as_ref()?.version());
+        let policy = &state.app(app)?.spec.upgrade;
+        let hot = policy.hot.for_rollout(policy.hot_options().is_required);
         Ok(erlang
             .hot_checks
-            .verdict(running.ok_or("the app is not running on this node")?, changes, None)
+            .verdict(running.ok_or("the app is not running on this node")?, changes, &hot)
             .await?)
     }
 

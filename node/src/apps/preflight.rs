@@ -96,7 +96,7 @@ impl Responder for LocalResponder {
             to: Revision { version: question.to.version.clone(), settings: to },
             method: question.method,
             operation: "plan".to_owned(),
-            patience: Duration::ZERO,
+            hot: app.spec.upgrade.hot_options(),
         };
         // The size of an unknown release is taken as 0, so the check only reports the free space.
         let size = state.release(&question.to.name, &question.to.version).map_or(0, |record| record.size);

@@ -6,7 +6,6 @@ use relupd_core::method::{Choice, Situation, choose, overlap_risk};
 use relupd_core::state::app::App;
 use relupd_host::driver::Driver;
 use relupd_host::driver::backend::NextStart;
-use std::time::Duration;
 
 /// Refuses to start a second instance alongside the running one if that is not safe.
 pub(crate) async fn expect_safe_overlap(
@@ -22,7 +21,7 @@ pub(crate) async fn expect_safe_overlap(
     // With no change of revision, only the running VM is checked, and no start script runs.
     let (from, to) = (Some(running.clone()), running.clone());
     let unchanged =
-        Transition { from, to, method: Method::Overlap, operation: String::new(), patience: Duration::ZERO };
+        Transition { from, to, method: Method::Overlap, operation: String::new(), hot: Default::default() };
     let next = NextStart { transition: &unchanged, settings: None, may_overlap: true, node_name: None };
     let mut checks = driver.checks.data_checks(&next).await?;
     checks.extend(driver.checks.overlap_checks().await?.into_iter().map(Check::from));

@@ -99,6 +99,10 @@ impl NodeReleases {
                 changes.renews_connections = false;
             }
         }
+        if !self.cluster.state().format.has(Change::Holders) {
+            relup.up.changes.holders = None;
+            relup.down.changes.holders = None;
+        }
         Ok(Derivation { relup, by_appup })
     }
 

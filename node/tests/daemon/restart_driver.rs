@@ -132,7 +132,7 @@ fn transition(from: &str, to: &str) -> Transition {
         to: vsn(to).into(),
         method: Method::Restart,
         operation,
-        patience: Duration::ZERO,
+        hot: Default::default(),
     }
 }
 

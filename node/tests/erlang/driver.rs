@@ -396,7 +396,8 @@ async fn code_that_is_not_of_the_running_release_is_part_of_the_verdict() {
     host.place("0.2.0").await;
     host.driver.install(&transition("0.1.0", "0.2.0", Method::Hot)).await.unwrap();
     let has_leftover = async |running: &str, changes: Changes| {
-        let verdict = host.driver.hot_checks.verdict(&vsn(running), &changes, None).await.unwrap();
+        let verdict =
+            host.driver.hot_checks.verdict(&vsn(running), &changes, &Default::default()).await.unwrap();
         verdict.reasons.iter().any(|reason| matches!(reason.cause, RestartCause::Leftover { .. }))
     };
 

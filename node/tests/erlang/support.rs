@@ -338,7 +338,7 @@ pub(crate) fn transition(from: &str, to: &str, method: Method) -> Transition {
         to: vsn(to).into(),
         method,
         operation: format!("test/{from}-{to}"),
-        patience: Duration::ZERO,
+        hot: Default::default(),
     }
 }
 

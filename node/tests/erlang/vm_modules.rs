@@ -103,11 +103,11 @@ fn many_connections_end_without_handling_another_event() {
 mod needs_otp_25 {
     use super::*;
 
-/// Newer runtimes cannot suspend the loop that spawns jobs.
-#[test]
-fn no_work_is_under_way_at_a_safe_point() {
-    run_with_modules("safe_points", "nothing_under_way", "the check has passed");
-}
+    /// Newer runtimes cannot suspend the loop that spawns jobs.
+    #[test]
+    fn no_work_is_under_way_at_a_safe_point() {
+        run_with_modules("safe_points", "nothing_under_way", "the check has passed");
+    }
 
     /// Another compiler gives other bytes.
     #[test]
@@ -123,4 +123,3 @@ fn no_work_is_under_way_at_a_safe_point() {
         }
     }
 }
-

@@ -2,7 +2,7 @@
 
 use crate::common::{self, Options};
 use chaos_tests::changes::change::{Change, LANGUAGES};
-use chaos_tests::changes::{Suite, Toolchain, costs, report, safe_points, vm_costs};
+use chaos_tests::changes::{Suite, Toolchain, costs, generated, report, safe_points, vm_costs};
 use chaos_tests::report::{RunReport, Show, machine};
 use clap::Args;
 use clap::builder::PossibleValuesParser;
@@ -12,6 +12,9 @@ use tokio::runtime::Builder;
 
 /// The whole suite has at least this many changes.
 const WHOLE_SUITE: u64 = 200;
+
+/// The whole suite also generates this many.
+const GENERATED: usize = 350;
 
 /// For each language. A stage spends much of its time waiting.
 const STAGES: usize = 2;
@@ -26,6 +29,12 @@ pub(crate) struct Arguments {
     /// Directory with bin/erl and bin/mix of another OTP version [default: those on the PATH]
     #[arg(long, value_name = "DIR")]
     toolchain: Option<PathBuf>,
+    /// Play this many generated changes, only those written ones that are named, and measure no costs
+    #[arg(long, value_name = "COUNT", conflicts_with_all = ["costs", "only"])]
+    generated: Option<usize>,
+    /// Seed for the generated changes [default: a random one]
+    #[arg(long)]
+    seed: Option<u64>,
     /// Measure only the costs
     #[arg(long, conflicts_with = "changes")]
     costs: bool,
@@ -40,7 +49,6 @@ pub(crate) fn main(options: &Options, arguments: &Arguments) -> anyhow::Result<b
 }
 
 async fn run(options: &Options, arguments: &Arguments) -> anyhow::Result<bool> {
-    let changes = Change::all(&arguments.changes)?;
     let toolchain =
         Toolchain { prefix: arguments.toolchain.as_deref().map(std::path::absolute).transpose()? };
     let otp = toolchain.otp().await?;
@@ -51,16 +59,9 @@ async fn run(options: &Options, arguments: &Arguments) -> anyhow::Result<bool> {
     suite.show.heading(&format!("OTP {otp}"));
     let mut figures = RunReport::default();
     if !arguments.costs && arguments.only.is_empty() {
-        let share = |first| Vec::from_iter(changes.iter().skip(first).step_by(STAGES).cloned());
-        let shares: Vec<_> = (0..STAGES).map(share).collect();
-        let played = try_join_all(
-            shares.iter().flat_map(|share| LANGUAGES.map(|language| suite.play(language, share))),
-        )
-        .await?;
-        let least = if arguments.changes.is_empty() { WHOLE_SUITE } else { 1 };
-        figures = report(&Vec::from_iter(played.into_iter().flatten()), &suffix, least);
+        figures = play(&suite, arguments, &suffix).await?;
     }
-    if arguments.changes.is_empty() {
+    if arguments.is_whole() {
         let wants =
             |figure: &str| arguments.only.is_empty() || arguments.only.iter().any(|only| only == figure);
         let mut measured = Vec::new();
@@ -77,4 +78,36 @@ async fn run(options: &Options, arguments: &Arguments) -> anyhow::Result<bool> {
         figures.note(machine());
     }
     options.conclude(figures, Some(&arguments.directory.join("report.json")))
+}
+
+impl Arguments {
+    const fn is_whole(&self) -> bool {
+        self.changes.is_empty() && self.generated.is_none()
+    }
+}
+
+async fn play(suite: &Suite, arguments: &Arguments, suffix: &str) -> anyhow::Result<RunReport> {
+    let mut figures = RunReport::default();
+    let mut wrong = Vec::new();
+    if arguments.is_whole() || !arguments.changes.is_empty() {
+        let changes = Change::all(&arguments.changes)?;
+        let share = |first| Vec::from_iter(changes.iter().skip(first).step_by(STAGES).cloned());
+        let shares: Vec<_> = (0..STAGES).map(share).collect();
+        let stages = shares.iter().flat_map(|share| LANGUAGES.map(|language| suite.play(language, share)));
+        let all = Vec::from_iter(try_join_all(stages).await?.into_iter().flatten());
+        figures = report(&all, suffix, if arguments.is_whole() { WHOLE_SUITE } else { 1 });
+        wrong.extend(
+            all.iter()
+                .filter(|(_, played)| played.is_stateless_and_wrong)
+                .map(|(change, _)| change.name.clone()),
+        );
+    }
+    let count = arguments.generated.unwrap_or(if arguments.is_whole() { GENERATED } else { 0 });
+    let mut all = Vec::new();
+    if count > 0 {
+        let seed = arguments.seed.unwrap_or_else(rand::random);
+        suite.show.heading(&format!("Generated changes, with --seed {seed}"));
+        all = suite.play_generated(seed, count).await?;
+    }
+    Ok(generated::report(figures, &all, count, wrong, suffix))
 }

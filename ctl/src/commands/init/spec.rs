@@ -13,6 +13,9 @@ const BAKES: [&str; 2] = [
     "canary_bake = \"30s\" # how long the first host must stay healthy before the others follow",
     "bake = \"5s\" # the same for each other host; all are watched until the last one is done",
 ];
+/// Behind the proxy, a restart loses no request.
+const STATEFUL: &str =
+    "stateful = \"restart\" # if a process or table may keep what the old code made; or \"hot\"";
 
 const MEMORY_MAX: &str = "memory_max = \"60%\" # a leak restarts the app instead of freezing the host; lower it if apps share a host";
 
@@ -30,8 +33,12 @@ pub(super) fn draft(facts: &Facts) -> Draft {
     optional_keys(&mut draft, facts);
     draft.section("[service]", &[MEMORY_MAX.to_owned()]);
     migration(&mut draft, facts);
+    let stateful = matches!(serving, Serving::Proxy(_)).then_some(STATEFUL);
     let restart = serving.add(&mut draft, facts);
-    draft.section("[upgrade]", &Vec::from_iter(BAKES.into_iter().chain(restart).map(str::to_owned)));
+    draft.section(
+        "[upgrade]",
+        &Vec::from_iter(BAKES.into_iter().chain(restart).chain(stateful).map(str::to_owned)),
+    );
     if let Some(database) = local_database(facts) {
         draft.note(format!(
             "each host has its own files of {database}, and a task such as a migration runs on only one host"
@@ -181,7 +188,7 @@ mod tests {
             phoenix("bandit ecto_sql", &[("lib/release.ex", "defmodule Shop.Release do\n def migrate do")]);
         insta::assert_snapshot!([draft.spec, draft.lacks.join("\n"), draft.notes.join("\n")].join("\n"));
         let stock = phoenix("ecto_sql", &[]).spec;
-        assert!(stock.lines().count() <= 39 && stock.contains("fetch_env!(:shop, :ecto_repos)"), "{stock}");
+        assert!(stock.lines().count() <= 40 && stock.contains("fetch_env!(:shop, :ecto_repos)"), "{stock}");
     }
 
     #[test]

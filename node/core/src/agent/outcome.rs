@@ -455,7 +455,7 @@ mod tests {
             to: version("0.2.0").into(),
             method: Method::Restart,
             operation: "restart".to_owned(),
-            patience: Duration::ZERO,
+            hot: Default::default(),
         };
         let rollback = Some(Rollback { generation: Generation(3), fallback: fallback.clone() });
         let entry = LedgerEntry { lost_up_to, rollback, ..LedgerEntry::default() };

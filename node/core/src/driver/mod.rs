@@ -11,6 +11,7 @@ pub use unmanaged::UnmanagedProcess;
 
 use crate::ids::{BootNonce, ReleaseVersion};
 use crate::slots::OldInstance;
+use crate::spec::HotOptions;
 pub use revision::Revision;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -189,9 +190,8 @@ pub struct Transition {
     pub method: Method,
     /// Idempotency key: repeating an operation attaches to its first run.
     pub operation: String,
-    /// How long a hot upgrade keeps trying to reach a safe point. It always tries once.
     #[serde(skip)]
-    pub patience: Duration,
+    pub hot: HotOptions,
 }
 
 impl Transition {

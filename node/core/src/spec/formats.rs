@@ -41,6 +41,7 @@ const KEYS: &[Key] = &[
     ("`[proxy]`", Change::Proxy.since(), |spec| spec.proxy.is_some()),
     ("`upgrade.after_load`", Change::AfterLoad.since(), |spec| spec.upgrade.hot.after_load.is_some()),
     ("`upgrade.canary_bake`", Change::CanaryBake.since(), |spec| spec.upgrade.canary_bake.is_some()),
+    ("`upgrade.stateful`", Change::Holders.since(), |spec| spec.upgrade.hot.stateful.is_some()),
     ("`upgrade.hold_drain`", Change::HoldDrain.since(), |spec| spec.upgrade.hold_drain.is_some()),
     ("wildcards in `proxy.domains`", Change::Sites.since(), |spec| {
         spec.proxy.as_ref().is_some_and(|proxy| proxy.domains.iter().any(|domain| is_wildcard(domain)))
@@ -152,6 +153,7 @@ mod tests {
         (13, "proxy.ports = [4000]"),
         (13, "upgrade.after_load.eval = 'ok'"),
         (13, "upgrade.canary_bake = '1s'"),
+        (14, "upgrade.stateful = 'hot'"),
         (14, "upgrade.hold_drain = '1s'"),
         (14, "proxy = { ports = [4000], domains = ['*.a.org'] }"),
         (14, "proxy = { ports = [4000], domains = ['a.org'], redirects = { 'b.org' = 'a.org' } }"),

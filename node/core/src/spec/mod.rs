@@ -39,8 +39,8 @@ pub use write::{to_toml, to_toml_in};
 
 pub use app::{AppSpec, DriverKind, HealthCheck, HealthPolicy, Paths, Probe, ServiceKind};
 pub use upgrade::{
-    AfterLoad, AlreadyUnhealthy, ExplicitRefusals, HotPolicy, MAX_HOLD, MethodPolicy, OldCode, OnFailure,
-    Orphan, Permanent, PreflightPolicy, Promote, Unreachable, UpgradePolicy,
+    AfterLoad, AlreadyUnhealthy, ExplicitRefusals, HotOptions, HotPolicy, MAX_HOLD, MethodPolicy, OldCode,
+    OnFailure, Orphan, Permanent, PreflightPolicy, Promote, Stateful, Unreachable, UpgradePolicy,
 };
 
 #[cfg(test)]

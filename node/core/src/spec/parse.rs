@@ -14,7 +14,7 @@ use super::proxy::proxy;
 use super::template::{self, check_text};
 use super::upgrade::{
     AfterLoad, AlreadyUnhealthy, ExplicitRefusals, HotPolicy, MAX_HOLD, MethodPolicy, OldCode, OnFailure,
-    Orphan, Permanent, PreflightPolicy, Promote, Unreachable, UpgradePolicy,
+    Orphan, Permanent, PreflightPolicy, Promote, Stateful, Unreachable, UpgradePolicy,
 };
 use super::window::Window;
 use crate::chain;
@@ -457,6 +457,11 @@ fn hot(upgrade: &mut Section<'_, '_>) -> HotPolicy {
         safe_modules: atoms(upgrade, "safe_modules"),
         restart_children: atoms(upgrade, "restart_children"),
         after_load: after_load(upgrade),
+        stateful: upgrade.choice(
+            "stateful",
+            &[("hot", Some(Stateful::Hot)), ("restart", Some(Stateful::Restart))],
+            None,
+        ),
     }
 }
 

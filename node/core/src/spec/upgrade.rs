@@ -79,6 +79,11 @@ impl UpgradePolicy {
     }
 
     #[must_use]
+    pub fn hot_options(&self) -> HotOptions {
+        HotOptions { patience: self.safe_point_patience(), is_required: self.method == MethodPolicy::Hot }
+    }
+
+    #[must_use]
     pub fn longest_bake(&self) -> Duration {
         self.bake.max(self.canary_bake.unwrap_or_default())
     }
@@ -163,14 +168,41 @@ pub struct HotPolicy {
     /// Since format 13.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after_load: Option<AfterLoad>,
+    /// `None` means hot. Since format 14.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stateful: Option<Stateful>,
 }
 
 impl HotPolicy {
     #[must_use]
     pub fn accepted(&self) -> Accepted {
         let reloaded = self.after_load.iter().flat_map(|one| one.covers.iter().cloned()).collect();
-        Accepted { safe_modules: self.safe_modules.clone(), reloaded }
+        let refuses_state = self.stateful == Some(Stateful::Restart);
+        Accepted { safe_modules: self.safe_modules.clone(), reloaded, refuses_state }
     }
+
+    /// The policy for one rollout. Asking for a hot upgrade overrides `stateful`.
+    #[must_use]
+    pub fn for_rollout(&self, must_be_hot: bool) -> Self {
+        Self { stateful: self.stateful.filter(|_| !must_be_hot), ..self.clone() }
+    }
+}
+
+/// What a rollout's method means for a hot upgrade. The driver has the app's spec, whose method `--hot` does not change.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct HotOptions {
+    /// How long to keep trying to reach a safe point. There is always one attempt.
+    pub patience: Duration,
+    /// Whether the rollout must not restart the app.
+    pub is_required: bool,
+}
+
+/// How to upgrade if something may keep what the old code made, although no conflict was found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Stateful {
+    Hot,
+    Restart,
 }
 
 /// An expression that the VM evaluates after each hot upgrade and hot rollback.
@@ -191,6 +223,7 @@ impl Default for HotPolicy {
             safe_modules: BTreeSet::new(),
             restart_children: BTreeSet::new(),
             after_load: None,
+            stateful: None,
         }
     }
 }

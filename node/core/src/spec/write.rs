@@ -212,6 +212,7 @@ fn upgrade(policy: &UpgradePolicy) -> Table {
     set(&mut table, "old_code", word(policy.hot.old_code));
     set(&mut table, "old_code_wait", duration(policy.hot.old_code_wait));
     set_some(&mut table, "max_suspend", policy.hot.max_suspend.map(duration));
+    set_some(&mut table, "stateful", policy.hot.stateful.map(word));
     set_list(&mut table, "safe_modules", policy.hot.safe_modules.clone());
     set_list(&mut table, "restart_children", policy.hot.restart_children.clone());
     if let Some(after_load) = &policy.hot.after_load {

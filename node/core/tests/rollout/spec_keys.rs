@@ -86,6 +86,7 @@ const KEYS: &[(&str, &str, &str, Effect)] = &[
     ("upgrade.method", "", "upgrade.method = 'restart'", Policy),
     ("upgrade.checks", "", "upgrade.checks.boot = 'warn'", Policy),
     ("upgrade.require_hardening", "", "upgrade.require_hardening = ['pie']", Policy),
+    ("upgrade.stateful", "", "upgrade.stateful = 'restart'", Policy),
     ("upgrade.safe_modules", "", "upgrade.safe_modules = ['shop_cart']", Policy),
     ("upgrade.restart_children", "", "upgrade.restart_children = ['shop_cart']", Policy),
     ("upgrade.max_suspend", "", "upgrade.max_suspend = '2s'", Policy),

@@ -22,7 +22,6 @@ use relupd_core::words::seen;
 use relupd_core::{Message, message};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// The steps of one app. The daemon and the simulator both run them.
 pub struct Steps {
@@ -291,7 +290,7 @@ impl Steps {
             to,
             method: Method::Restart,
             operation: "repair".to_owned(),
-            patience: Duration::ZERO,
+            hot: Default::default(),
         };
         self.roll_back(&transition, RollbackStrategy::Restart).await
     }

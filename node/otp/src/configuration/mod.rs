@@ -59,11 +59,13 @@ pub(crate) struct Renderer {
 }
 
 impl Renderer {
-    /// Renders the configuration of each version that completes it at boot.
+    /// Renders the configuration of each version that completes it at boot. A derived relup leaves the application
+    /// environment as it is, so its files may lack the values that no file can hold.
     pub(crate) async fn render_configurations(
         &self,
         what: &'static str,
         versions: [&ReleaseVersion; 2],
+        is_derived: bool,
     ) -> Result<()> {
         for version in versions {
             let is_completed = self.is_completed_at_boot(what, version).await?;
@@ -75,7 +77,7 @@ impl Renderer {
             let remedy = "fix config/runtime.exs or the app's environment, or upgrade by restart";
             // The providers may read a shared file, which only now gets this version's content.
             let completed = self
-                .render(version, linked_paths.is_empty())
+                .render(version, linked_paths.is_empty(), is_derived)
                 .await
                 .map_err(|reason| DriverError::refused(what, reason, remedy))?;
             if is_completed {
@@ -125,14 +127,17 @@ impl Renderer {
     }
 
     /// Returns the path of the rendered file, or why there is none.
-    async fn render(&self, version: &ReleaseVersion, may_reuse: bool) -> Result<PathBuf, Message> {
+    async fn render(
+        &self,
+        version: &ReleaseVersion,
+        may_reuse: bool,
+        may_lack_keys: bool,
+    ) -> Result<PathBuf, Message> {
         let NextStart { environment, removed } =
             self.next_start(None).await.map_err(|error| error.to_string())?;
         let _lock = self.rendering.lock().await;
         let tried = self.reused.output_of(&self.job(version, TRY_AND_KEEP, &environment)).await;
-        let is_kept = tried.is_some_and(|output| {
-            output.lines().any(|line| RenderLine::parse(line) == Some(RenderLine::Kept))
-        });
+        let is_kept = tried.is_some_and(|output| StartAttempt::read(&output).is_kept);
         let flags: &[&str] = if may_reuse && is_kept { &["--reuse"] } else { &[] };
         let rendered = self.service.job(self.job(version, flags, &environment), RENDER_TIMEOUT).await;
         let rendered = rendered.map_err(|error| {
@@ -143,6 +148,10 @@ impl Renderer {
             naming_removed(why, &removed)
                 .context(format!("cannot evaluate the runtime configuration of {version}"))
         })?;
+        if !may_lack_keys && let Some(reason) = StartAttempt::read(&rendered).incomplete {
+            return Err(Message::from_line(&reason)
+                .context(format!("cannot evaluate the runtime configuration of {version}")));
+        }
         Ok(PathBuf::from(rendered.lines().last().unwrap_or_default()))
     }
 
@@ -278,6 +287,8 @@ pub(crate) struct StartAttempt {
     pub(crate) incomplete: Option<String>,
     /// The providers succeeded, but returned a value that no file can hold.
     is_unstorable: bool,
+    /// A file was rendered, if only without such values.
+    pub(crate) is_kept: bool,
     pub(crate) starts: StartOutcome,
     /// The app's variables that the attempt ran without.
     pub(crate) withheld: Vec<String>,
@@ -296,12 +307,13 @@ impl StartAttempt {
         Self {
             incomplete: Some(reason),
             is_unstorable: false,
+            is_kept: false,
             starts: StartOutcome::Unknown,
             withheld: Vec::new(),
         }
     }
 
-    /// A value that no file can hold rules out a hot upgrade, but nobody has to fix it.
+    /// A value that no file can hold rules out a relup from appups, but nobody has to fix it.
     fn has_passed(&self) -> bool {
         (self.incomplete.is_none() || self.is_unstorable) && !matches!(self.starts, StartOutcome::Fails(_))
     }
@@ -320,7 +332,7 @@ impl StartAttempt {
             other => other,
         };
         let incomplete = if self.is_unstorable { self.incomplete } else { self.incomplete.map(named) };
-        Self { incomplete, is_unstorable: self.is_unstorable, starts, withheld: removed.to_vec() }
+        Self { incomplete, starts, withheld: removed.to_vec(), ..self }
     }
 
     /// Why the configuration providers failed. The VM has started by then, so the test boot still succeeds.
@@ -334,6 +346,7 @@ impl StartAttempt {
         let mut attempt = Self {
             incomplete: None,
             is_unstorable: false,
+            is_kept: false,
             starts: StartOutcome::Unknown,
             withheld: Vec::new(),
         };
@@ -342,7 +355,7 @@ impl StartAttempt {
             match reported {
                 RenderLine::OnlyAtBoot(reason) => attempt.incomplete = Some(reason),
                 RenderLine::NotStorable => attempt.is_unstorable = true,
-                RenderLine::Kept => {}
+                RenderLine::Kept => attempt.is_kept = true,
                 RenderLine::Starts if attempt.starts != StartOutcome::Unknown => {}
                 RenderLine::Starts => attempt.starts = StartOutcome::Starts,
                 RenderLine::DoesNotStart(reason) => attempt.starts = StartOutcome::Fails(reason),
@@ -365,6 +378,7 @@ mod tests {
                 withheld: Vec::new(),
                 incomplete: None,
                 is_unstorable: false,
+                is_kept: false,
                 starts: StartOutcome::Starts
             }
         );
@@ -373,6 +387,7 @@ mod tests {
             withheld: Vec::new(),
             incomplete: Some("a fun".to_owned()),
             is_unstorable: false,
+            is_kept: false,
             starts: StartOutcome::Fails("a flag".to_owned()),
         };
         assert_eq!(both, expected);
@@ -381,6 +396,7 @@ mod tests {
             StartAttempt {
                 incomplete: None,
                 is_unstorable: false,
+                is_kept: false,
                 starts: StartOutcome::Unknown,
                 withheld: Vec::new()
             }

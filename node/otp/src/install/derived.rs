@@ -11,6 +11,7 @@ use crate::vm::inspection::{
 use crate::vm::{Installed, after_load, install_options, millis, path};
 use relupd_core::driver::DriverError;
 use relupd_core::ids::ReleaseVersion;
+use relupd_core::spec::{HotOptions, HotPolicy};
 use relupd_host::files::{AtPath as _, PathError, blocking, ensure_directory, remove_tree};
 use relupd_release::ApplicationName;
 use relupd_release::compare::{Load, Upgrade};
@@ -28,11 +29,12 @@ impl HotInstaller {
         operation: &str,
         [from, to]: [&ReleaseVersion; 2],
         upgrade: &Upgrade,
-        patience: Duration,
+        options: HotOptions,
     ) -> Result<()> {
+        let hot = self.settings.hot.for_rollout(options.is_required);
         let mut kept = BTreeSet::new();
         if !self.vm.has_begun(operation).await.map_err(|error| from_link(what, error))? {
-            let verdict = self.hot_checks.inspect(&upgrade.changes, None).await?;
+            let verdict = self.hot_checks.inspect(&upgrade.changes, &hot).await?;
             if !verdict.is_hot() {
                 return Err(DriverError::NeedsRestart { reason: verdict.details().into() });
             }
@@ -42,8 +44,8 @@ impl HotInstaller {
             let (layout, pair) = (self.root.layout.clone(), [from, to].map(Clone::clone));
             blocking(what, move || write_relup(&layout, &pair, script)).await?;
         }
-        let safe_point = self.safe_point(upgrade, patience).await;
-        let job = self.job([from, to], upgrade, &kept, safe_point.as_ref());
+        let safe_point = self.safe_point(upgrade, options.patience).await;
+        let job = self.job([from, to], upgrade, &kept, safe_point.as_ref(), &hot);
         let installing = self.vm.install_derived(operation, job, self.settings.timeouts.install);
         let installed = if safe_point.is_some_and(|point| point.is_behind_proxy) {
             Box::pin(with_holds(&self.vm, &self.instance.traffic, installing)).await
@@ -82,6 +84,7 @@ impl HotInstaller {
         upgrade: &Upgrade,
         kept: &BTreeSet<String>,
         safe_point: Option<&SafePoint>,
+        hot: &HotPolicy,
     ) -> Term {
         let (changes, timeouts) = (&upgrade.changes, &self.settings.timeouts);
         let layout = &self.root.layout;
@@ -115,13 +118,13 @@ impl HotInstaller {
             ("timeout", millis(timeout)),
             ("configurations", both(&|version| layout.config(version).with_added_extension("config"))),
             ("protocols", both(&|version| layout.tree(version).release(version).join("consolidated"))),
-            ("children", binaries(&self.settings.hot.restart_children)),
-            ("after_load", after_load(self.settings.hot.after_load.as_ref())),
+            ("children", binaries(&hot.restart_children)),
+            ("after_load", after_load(hot.after_load.as_ref())),
             ("boot", replaced_at_boot(changes)),
             ("without_funs", names(without_funs.map(|load| &load.module))),
         ];
-        let work = safe_point.map(|point| ("work", point.to_term(changes, &self.settings.hot)));
-        map(job.into_iter().chain(work).chain(connections(changes, &self.settings.hot.accepted())))
+        let work = safe_point.map(|point| ("work", point.to_term(changes, hot)));
+        map(job.into_iter().chain(work).chain(connections(changes, &hot.accepted())))
     }
 }
 

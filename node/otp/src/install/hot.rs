@@ -14,6 +14,7 @@ use crate::settings::ErlangSettings;
 use crate::vm::VmClient;
 use relupd_core::driver::{CheckResult, Condition, DriverError, Liveness, Observation, Transition};
 use relupd_core::ids::ReleaseVersion;
+use relupd_core::spec::HotOptions;
 use relupd_core::words::seen;
 use relupd_core::{Message, message};
 use relupd_host::files::blocking;
@@ -56,16 +57,17 @@ impl HotInstaller {
             }
             expect(WHAT, &observed, from, &transition.operation)?;
             self.instance.save_launch(from).await?;
-            if self.relups.derived(from, &transition.to.version).await?.is_none() {
+            let is_derived = self.relups.derived(from, &transition.to.version).await?.is_some();
+            if !is_derived {
                 self.relups.expect_relup(WHAT, from, &transition.to.version).await?;
             }
-            self.renderer.render_configurations(WHAT, [from, &transition.to.version]).await?;
+            self.renderer.render_configurations(WHAT, [from, &transition.to.version], is_derived).await?;
             self.expect_configuration(WHAT, &transition.to.version).await?;
             self.expect_suspendable(WHAT, from, &transition.to.version).await?;
         }
         // Code that runs during the installation may read them.
         self.files.switch_to(&transition.to.version).await?;
-        self.install_relup(WHAT, &transition.operation, [from, &transition.to.version], transition.patience)
+        self.install_relup(WHAT, &transition.operation, [from, &transition.to.version], transition.hot)
             .await?;
         let after = self.observer.answered_observation(WHAT).await?;
         if after.version() == Some(&transition.to.version) && after.is_consistent() {
@@ -81,10 +83,10 @@ impl HotInstaller {
         what: &'static str,
         operation: &str,
         [from, to]: [&ReleaseVersion; 2],
-        patience: Duration,
+        options: HotOptions,
     ) -> Result<()> {
         if let Some(upgrade) = self.relups.derived(from, to).await? {
-            return self.install_derived(what, operation, [from, to], &upgrade, patience).await;
+            return self.install_derived(what, operation, [from, to], &upgrade, options).await;
         }
         let replaced = self.relups.replaced_modules(what, from, to).await?;
         let timeouts = self.settings.timeouts;

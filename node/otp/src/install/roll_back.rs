@@ -15,6 +15,7 @@ use crate::vm::VmClient;
 use relupd_core::chain;
 use relupd_core::driver::{Condition, DriverError, Method, Observation, RollbackStrategy, Transition};
 use relupd_core::ids::ReleaseVersion;
+use relupd_core::spec::HotOptions;
 use relupd_core::words::seen;
 use relupd_host::driver::backend::ReleaseFiles as _;
 use relupd_host::driver::checks::or_nothing;
@@ -71,7 +72,8 @@ impl Restorer {
             // The driver tries again afterwards, and a failure must not stop a rollback.
             let _retried = self.hot.files.switch_to(from).await;
             // The failed release is serving meanwhile, so there is only one attempt at a safe point.
-            self.hot.install_relup(WHAT, &operation, [&transition.to.version, from], Duration::ZERO).await?;
+            let options = HotOptions { patience: Duration::ZERO, ..transition.hot };
+            self.hot.install_relup(WHAT, &operation, [&transition.to.version, from], options).await?;
         }
         if observed.permanent_version() != Some(from) || !matches!(observed.condition, Condition::Clean) {
             self.root.point_host_at(WHAT, from).await?;
@@ -210,7 +212,7 @@ impl Restorer {
             method: Method::Hot,
             // Each repair needs a unique id, or it would get an earlier repair's result.
             operation: format!("repair-{}", clock::wall().as_nanosecond()),
-            patience: Duration::ZERO,
+            hot: Default::default(),
         };
         match self.relup_down(&transition, decided).await {
             Ok(()) => Ok(()),

@@ -9,7 +9,7 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 
 /// Compiled from the `.erl` files in the same directory.
-const MODULES: [(&str, &[u8]); 31] = [
+const MODULES: [(&str, &[u8]); 33] = [
     ("relupd_clients", include_bytes!("../vm/relupd_clients.beam")),
     ("relupd_console", include_bytes!("../vm/relupd_console.beam")),
     ("relupd_shells", include_bytes!("../vm/relupd_shells.beam")),
@@ -28,6 +28,8 @@ const MODULES: [(&str, &[u8]); 31] = [
     ("relupd_reload", include_bytes!("../vm/relupd_reload.beam")),
     ("relupd_pause", include_bytes!("../vm/relupd_pause.beam")),
     ("relupd_hold", include_bytes!("../vm/relupd_hold.beam")),
+    ("relupd_holders", include_bytes!("../vm/relupd_holders.beam")),
+    ("relupd_waits", include_bytes!("../vm/relupd_waits.beam")),
     ("relupd_work", include_bytes!("../vm/relupd_work.beam")),
     ("relupd_sources", include_bytes!("../vm/relupd_sources.beam")),
     ("relupd_safe_point", include_bytes!("../vm/relupd_safe_point.beam")),

@@ -50,18 +50,20 @@ const COMPLETE: &str = r#"
                   IsFun = is_function(Value) andalso erlang:fun_info(Value, type) =/= {type, external},
                   [lists:reverse(Path) || IsFun orelse is_pid(Value) orelse is_port(Value) orelse is_reference(Value)]
           end,
-    case Odd([], Done) of
-        [] -> ok;
-        Keys -> io:format("~n~s~n~0tp.~n", ["relupd: no file can hold", Keys]), halt(0)
-    end,
-    Booted = [{elixir, [{config_provider_booted, {booted, nil}}]} || Mode =:= "booted"],
-    io:format("~n~s~n~w.~n", ["relupd: completed", Merge(Done, Booted)]),
+    Keys = Odd([], Done),
+    [io:format("~n~s~n~0tp.~n", ["relupd: no file can hold", Keys]) || Keys =/= []],
+    Storable = [{App, [One || One <- All, Odd([], One) =:= []]} || {App, All} <- Done],
+    Booted = [{elixir, [{config_provider_booted, {booted, nil}}]} || Mode =:= "booted", Keys =:= []],
+    io:format("~n~s~n~w.~n", ["relupd: completed", Merge(case Keys of [] -> Done; _ -> Merge(Shipped, Storable) end, Booted)]),
     halt(0)."#;
 
 /// Precedes the configuration that `COMPLETE` prints.
 const MARK: &str = "\nrelupd: completed\n";
 /// Precedes the keys whose values cannot be written to a file. The values themselves are not printed.
 const NO_FILE: &str = "\nrelupd: no file can hold\n";
+/// Begins a configuration without those keys. It is not marked as completed, so `init:restart` runs the providers again.
+const LEFT_OUT: &str = "%% Left out: ";
+
 /// These precede a provider's failure and its location. The provider's own message is omitted, because it may contain
 /// secrets. The first kind of failure does not depend on the environment.
 const UNREADABLE: &str = "\nrelupd: providers cannot read\n";
@@ -142,12 +144,12 @@ pub(super) fn completed(HelperOutput { status, printed, .. }: &HelperOutput) -> 
         return Err(LaunchError::OnlyAtBoot { reason });
     };
     if status.success() {
-        return match after(NO_FILE) {
-            Some(keys) => Err(LaunchError::NotStorable { keys: paths(keys) }),
-            // The providers have succeeded, so a result that relupd cannot parse says nothing about a boot.
-            None => check_readable(after(MARK).unwrap_or_default().into())
-                .map_err(|_| LaunchError::NotStorable { keys: "an unknown key".to_owned() }),
-        };
+        // The providers have succeeded, so a result that relupd cannot parse says nothing about a boot.
+        let configuration = check_readable(after(MARK).unwrap_or_default().into())
+            .map_err(|_| LaunchError::NotStorable { keys: "an unknown key".to_owned() })?;
+        let keys = after(NO_FILE).and_then(|rest| rest.lines().next());
+        let comment = keys.map(|keys| format!("{LEFT_OUT}{}\n", paths(keys))).unwrap_or_default();
+        return Ok([comment.into_bytes(), configuration].concat());
     }
     if let Some(reason) = after(UNREADABLE) {
         return Err(LaunchError::Configuration { reason: reason.trim_end().to_owned().into() });
@@ -156,6 +158,12 @@ pub(super) fn completed(HelperOutput { status, printed, .. }: &HelperOutput) -> 
     let reason = after(FAILED)
         .map_or_else(|| format!("its providers failed ({status})"), |why| why.trim_end().to_owned());
     Err(LaunchError::OnlyAtBoot { reason })
+}
+
+/// Why a completed configuration lacks some keys, if it does.
+pub(super) fn left_out(configuration: &[u8]) -> Option<LaunchError> {
+    let keys = configuration.strip_prefix(LEFT_OUT.as_bytes())?.split(|byte| *byte == b'\n').next()?;
+    Some(LaunchError::NotStorable { keys: String::from_utf8_lossy(keys).into_owned() })
 }
 
 /// Formats keys as they appear in `runtime.exs`.

@@ -2,7 +2,7 @@
 //! Runs as the app's user. The release's start script runs up to the point where it would start the VM.
 
 use super::home::{COMPLETED, Home, TRIED, make_private};
-use super::providers::{Mode, Shipped};
+use super::providers::{Mode, Shipped, left_out};
 use super::render_line::RenderLine;
 use super::script::ErlexecTask;
 use super::test_boot::{TestBoot, test_boot};
@@ -110,6 +110,9 @@ fn report_completed(
     completed: Result<Vec<u8>, LaunchError>,
     kept_in: Option<&Path>,
 ) -> Result<(), LaunchError> {
+    if let Ok(completed) = &completed {
+        report_left_out(completed)?;
+    }
     match completed {
         Ok(completed) => match kept_in.map(|path| durable::replace(path, &completed, PRIVATE_FILE)) {
             Some(Ok(())) => report(&RenderLine::Kept),
@@ -123,6 +126,12 @@ fn report_completed(
         }
         Err(error) => Err(error),
     }
+}
+
+fn report_left_out(configuration: &[u8]) -> Result<(), LaunchError> {
+    let Some(reason) = left_out(configuration) else { return Ok(()) };
+    report(&RenderLine::OnlyAtBoot(reason.to_string()))?;
+    report(&RenderLine::NotStorable)
 }
 
 fn report(reported: &RenderLine) -> Result<(), LaunchError> {
@@ -140,6 +149,7 @@ const PRIVATE_FILE: u32 = 0o600;
 
 fn store(configuration: &[u8], into: &Path) -> Result<(), LaunchError> {
     durable::replace(into, configuration, PRIVATE_FILE).map_err(|source| io_error("write", into, source))?;
+    report_left_out(configuration)?;
     // The daemon reads this line to link the release handler's configuration to the file.
     writeln!(std::io::stdout(), "{}", into.display()).map_err(|source| io_error("print", into, source))
 }

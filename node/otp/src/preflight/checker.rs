@@ -91,7 +91,7 @@ impl Checker {
         let hot_from = transition.hot_from();
         let mut hot = Vec::new();
         if let Some(from) = hot_from {
-            hot = self.hot_checks.run(raw, [from, &transition.to.version], purpose).await?;
+            hot = self.hot_checks.run(raw, [from, &transition.to.version], purpose, transition.hot).await?;
         }
         let with_hot = |others: &[Check]| {
             let others = others.iter().cloned().map(PlannedCheck::from);
@@ -126,8 +126,11 @@ impl Checker {
         checks.extend(check_new_vm_name(&self.root, transition.old_version()).await?);
         // Without a VM to take the environment from, `release-handler` reports the problem.
         if let (Some(from), VmState::Answers(_)) = (hot_from, &raw.process) {
+            let is_derived = hot.iter().any(|one| one.name == CheckName::DERIVED);
             checks.extend(
-                self.start.check_completed_configuration([from, &transition.to.version], attempt).await?,
+                self.start
+                    .check_completed_configuration([from, &transition.to.version], attempt, is_derived)
+                    .await?,
             );
             checks.push(check(CheckName::ONE_CONFIGURATION, self.start.check_one_configuration().await?));
         }

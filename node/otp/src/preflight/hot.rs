@@ -12,7 +12,7 @@ use crate::vm::{LinkVersion, VmClient};
 use relupd_core::checks::{CheckName, verdict};
 use relupd_core::driver::{Check, CheckResult, CheckStatus, DriverError, PlannedCheck};
 use relupd_core::ids::ReleaseVersion;
-use relupd_core::spec::HotPolicy;
+use relupd_core::spec::{HotOptions, HotPolicy};
 use relupd_core::{chain, message};
 use relupd_host::driver::checks::{check, failed, not_hot, reason_and_remedy, warning};
 use relupd_release::compare::{Accepted, Changes, RestartCause, UpgradeVerdict, is_platform};
@@ -47,7 +47,7 @@ impl HotChecks {
         &self,
         running: &ReleaseVersion,
         changes: &Changes,
-        hot: Option<&HotPolicy>,
+        hot: &HotPolicy,
     ) -> Result<UpgradeVerdict> {
         let mut verdict = self.inspect(changes, hot).await?;
         let leftover = self.leftover(running, changes).await?;
@@ -56,14 +56,15 @@ impl HotChecks {
     }
 
     /// The part of the verdict that can change from one moment to the next.
-    pub(crate) async fn inspect(&self, changes: &Changes, hot: Option<&HotPolicy>) -> Result<UpgradeVerdict> {
-        let hot = hot.unwrap_or(&self.settings.hot);
+    pub(crate) async fn inspect(&self, changes: &Changes, hot: &HotPolicy) -> Result<UpgradeVerdict> {
         let (accepted, children) = (&hot.accepted(), &hot.restart_children);
         let link = self.vm.facts().await.map_err(|error| from_link(WHAT, error))?.link;
         let is_older = link < LinkVersion::DERIVES;
         let cannot_reload = link < LinkVersion::RELOADS && hot.after_load.is_some();
         let renews = changes.renews_connections && !changes.remounts.is_empty();
-        let is_unprotected = link < LinkVersion::SAFE_POINTS && (renews || changes.work(accepted).is_some());
+        let needs_holders = accepted.refuses_state && !changes.is_shipped;
+        let is_unprotected =
+            link < LinkVersion::SAFE_POINTS && (renews || needs_holders || changes.work(accepted).is_some());
         if cannot_reload || is_unprotected || (is_older && !(changes.is_shipped && children.is_empty())) {
             return Ok(UpgradeVerdict::without_vm(changes, RestartCause::OlderVm, accepted));
         }
@@ -91,11 +92,13 @@ impl HotChecks {
         raw: &RawState,
         versions: [&ReleaseVersion; 2],
         purpose: CheckedFor<'_>,
+        options: HotOptions,
     ) -> Result<Vec<PlannedCheck>> {
-        let mut checks = self.check_relup(raw, versions, purpose).await?;
+        let hot =
+            &purpose.spec().map_or(&self.settings.hot, |spec| &spec.hot).for_rollout(options.is_required);
+        let mut checks = self.check_relup(raw, versions, purpose, hot).await?;
         // A restart never evaluates the expression, so a mistake in it must not prevent one.
         if !checks.iter().any(|one| matches!(one.status, CheckStatus::Known(CheckResult::NotHot { .. }))) {
-            let hot = purpose.spec().map_or(&self.settings.hot, |spec| &spec.hot);
             checks.extend(self.check_after_load(raw, hot).await?.map(PlannedCheck::from));
         }
         Ok(checks)
@@ -106,8 +109,9 @@ impl HotChecks {
         raw: &RawState,
         versions @ [from, to]: [&ReleaseVersion; 2],
         purpose: CheckedFor<'_>,
+        hot: &HotPolicy,
     ) -> Result<Vec<PlannedCheck>> {
-        let (hot, handler) = (purpose.spec().map(|spec| &spec.hot), self.check_handler(raw).await?);
+        let handler = self.check_handler(raw).await?;
         let derived = match self.relups.derived(from, to).await {
             Ok(None) => None,
             Ok(Some(upgrade)) => Some(self.verdict_from(raw, from, &upgrade.changes, hot).await?),
@@ -188,10 +192,10 @@ impl HotChecks {
         raw: &RawState,
         running: &ReleaseVersion,
         changes: &Changes,
-        hot: Option<&HotPolicy>,
+        hot: &HotPolicy,
     ) -> Result<UpgradeVerdict> {
         if !matches!(raw.process, VmState::Answers(_)) {
-            let accepted = &hot.unwrap_or(&self.settings.hot).accepted();
+            let accepted = &hot.accepted();
             return Ok(match changes.is_shipped {
                 // `release-handler` reports it.
                 true => UpgradeVerdict::of(changes, None, accepted),

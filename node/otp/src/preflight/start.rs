@@ -72,6 +72,7 @@ impl StartChecks {
         &self,
         [from, to]: [&ReleaseVersion; 2],
         of_target: StartAttempt,
+        is_derived: bool,
     ) -> Result<Vec<Check>> {
         let mut checks = Vec::new();
         for (version, known) in [(from, None), (to, Some(of_target))] {
@@ -84,6 +85,8 @@ impl StartChecks {
             };
             let result = match attempt.incomplete {
                 None => CheckResult::Passed,
+                // A derived relup leaves the application environment as it is.
+                Some(_) if is_derived && attempt.is_kept => CheckResult::Passed,
                 Some(reason) => not_hot(
                     Message::from_line(&reason)
                         .context(format!("cannot evaluate the runtime configuration of {version}")),

@@ -4,8 +4,8 @@ use super::answers::{as_name, as_text, atoms};
 use relupd_core::spec::HotPolicy;
 use relupd_release::beam::{FunctionId, Kind, key_term, source_name};
 use relupd_release::compare::{
-    Accepted, BootFact, BootRecord, Changes, Funs, HeldFun, HeldShape, Holder, Inspection, Load, PLATFORM,
-    Shape, ShapeChange, Store,
+    Accepted, BootFact, BootRecord, Candidate, Changes, Funs, HeldFun, HeldShape, Holder, Inspection, Load,
+    PLATFORM, Place, Shape, ShapeChange, Store,
 };
 use relupd_release::terms::Term;
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,8 +46,17 @@ pub(super) fn request(changes: &Changes, hot: &HotPolicy) -> Term {
     };
     let starters =
         changes.boot.iter().flat_map(|one| one.starters.processes.iter().chain(&one.starters.converted));
-    let watched =
-        changes.startup.iter().map(|change| &change.module).chain(&changes.conversions).chain(starters);
+    let servers = changes.holders.iter().flatten().filter_map(|candidate| match &candidate.place {
+        Place::Server(name) => Some(name),
+        _ => None,
+    });
+    let watched = changes
+        .startup
+        .iter()
+        .map(|change| &change.module)
+        .chain(&changes.conversions)
+        .chain(starters)
+        .chain(servers);
     let facts =
         (0..).zip(&changes.boot).map(|(id, one)| Term::Tuple(vec![Term::Integer(id), fact(&one.fact)]));
     let recursive = changes.recursive.as_ref().map(|recursive| ("recursive", functions(recursive)));
@@ -70,12 +79,38 @@ pub(super) fn request(changes: &Changes, hot: &HotPolicy) -> Term {
         .into_iter()
         .chain(recursive)
         .chain(uninterruptible)
+        .chain(changes.holders.as_deref().map(|all| ("holders", candidates(all))))
         .chain(connections(changes, &hot.accepted())))
+}
+
+/// A list of `relupd_holders:candidate()`.
+fn candidates(all: &[Candidate]) -> Term {
+    let described = |Candidate { place, functions, loops, finite, .. }: &Candidate| match place {
+        Place::Table(name) => Some(tagged("table", [Term::atom(name)])),
+        Place::Term(key) => Some(tagged("term", [Term::atom(key)])),
+        Place::Connections(module) => Some(tagged("connections", [Term::atom(module)])),
+        Place::Running(module) => {
+            Some(tagged("running", [Term::atom(module), names(functions), names(loops), names(finite)]))
+        }
+        Place::Server(_) | Place::Other(_) => None,
+    };
+    Term::List(all.iter().filter_map(described).collect())
+}
+
+fn existing(kind: &str, name: String) -> Option<Place> {
+    match kind {
+        "table" => Some(Place::Table(name)),
+        "term" => Some(Place::Term(name)),
+        "connections" => Some(Place::Connections(name)),
+        "running" => Some(Place::Running(name)),
+        _ => None,
+    }
 }
 
 /// The keys of `relupd_connections:selection()`.
 pub(crate) fn connections(changes: &Changes, accepted: &Accepted) -> Vec<(&'static str, Term)> {
-    let mut selection = vec![("remounts", names(&changes.remounts)), ("near", by_module(&changes.near))];
+    let mut selection =
+        vec![("remounts", names(&changes.remounts(accepted))), ("near", by_module(&changes.near))];
     if changes.renews_connections {
         selection.push(("outdated", shapes(changes, |change| !change.is_accepted(accepted))));
     }
@@ -214,6 +249,13 @@ fn add(
             let known = places.entry(name).or_insert_with(|| place.clone());
             *known = place.min(known.clone());
         }
+        ("holders", []) => {
+            seen.holders.get_or_insert_default();
+        }
+        ("holder", [kind, name]) => {
+            seen.holders.get_or_insert_default().insert((existing(kind.as_atom()?, as_name(name)?)?, count));
+        }
+        ("waiting_at_boot", [module]) => record.waiting.extend([as_name(module)?]),
         ("thorough", []) => seen.is_thorough = true,
         ("old_funs", [module]) => seen.with_old_funs.extend([as_name(module)?]),
         ("idle_child", [module]) => seen.idle_children.extend([as_name(module)?]),

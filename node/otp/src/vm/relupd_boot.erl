@@ -4,7 +4,7 @@
 %% included. A counter cannot tell a request from start-up work, so acceptors are paused meanwhile. A request that gets
 %% through anyway can only cause a needless restart. Afterwards nothing is traced, and the record is a table.
 -module(relupd_boot).
--export([start/1, finish/0, await/0, evidence/1, listers/1, knows/1, replaced/1, enclosing/1, in_application/1]).
+-export([start/1, finish/0, await/0, evidence/1, listers/1, knows/1, was_waiting_in/2, replaced/1, enclosing/1, in_application/1]).
 -export([init/2, idle/0]).
 -export_type([fact/0]).
 
@@ -119,6 +119,11 @@ has(Key) ->
 knows(Pid) ->
     has({process, Pid}).
 
+%% Whether a process had yet to go on in this function when the record ended.
+-spec was_waiting_in(module(), atom()) -> boolean().
+was_waiting_in(Module, Name) ->
+    has({waiting, {Module, Name}}).
+
 %% Keeps the record valid after a hot upgrade. If something that the boot used was replaced anyway, a boot of the new
 %% release would also run these callees, and may take other branches. After appups, nothing is known about that.
 -spec replaced([{fact(), NewCallees :: [mfa()]}] | unknown) -> ok.
@@ -187,7 +192,7 @@ record(#state{acceptors = Acceptors, until = Until} = State) ->
     end.
 
 quiet_polls(#state{quiet_polls = Polls} = State) ->
-    case lists:any(fun relupd_sys:is_at_work/1, others(State)) of true -> 0; false -> Polls + 1 end.
+    case lists:any(fun relupd_waits:is_starting/1, others(State)) of true -> 0; false -> Polls + 1 end.
 
 others(#state{acceptors = Acceptors}) ->
     [Pid || Pid <- erlang:processes(), Pid =/= self(), not is_map_key(Pid, Acceptors)].
@@ -240,6 +245,7 @@ read(#state{acceptors = Acceptors, platform = Platform} = Recorded) ->
                             %% The stack of a server that is computing is not described.
                             Module <- Stack ++ [Initial || relupd_sys:is_at_work(Pid)]],
     true = ets:insert(?MODULE, [{{process, Pid}} || Pid <- erlang:processes()] ++ [{{unfinished, Module}} || Module <- Unfinished]),
+    true = ets:insert(?MODULE, [{{waiting, Function}} || Pid <- others(State), Function <- relupd_waits:functions(Pid)]),
     _ = [resume(Pid) || {Pid, paused} <- maps:to_list(Acceptors)],
     receive {stopped, Alias} -> Alias ! Alias after 0 -> ok end,
     _ = process_flag(priority, normal),

@@ -1,6 +1,6 @@
 %% Finds and renews Phoenix's connections: LiveViews, channels, and the sockets that carry them.
 -module(relupd_connections).
--export([find/1, renew/1, connecting/1, renew_when_connected/2]).
+-export([find/1, find/2, module/1, renew/1, connecting/1, renew_when_connected/2]).
 -export_type([selection/0]).
 
 -define(PATIENCE_MS, 2000).
@@ -26,6 +26,7 @@
 find(Selection) ->
     find(erlang:processes(), Selection).
 
+-spec find([pid()], selection()) -> [{pid(), view | channel}].
 find(Pids, #{remounts := Modules} = Selection) ->
     Outdated = maps:get(outdated, Selection, []),
     All = [{Pid, Kind, Module} || Modules ++ Outdated =/= [], Pid <- Pids, {Kind, Module} <- [kind(Pid)],
@@ -36,6 +37,10 @@ find(Pids, #{remounts := Modules} = Selection) ->
                  channel => Search(Outdated),
                  transport => Search([name(Module) || Module <- Modules, is_socket(Module)])},
     [{Pid, case Kind of view -> view; _ -> channel end} || {Pid, Kind, _Module} <- Own ++ holders(Others, Searches)].
+
+-spec module(pid()) -> module() | none.
+module(Pid) ->
+    case kind(Pid) of {_Kind, Module} -> Module; _ -> none end.
 
 is_socket(Module) ->
     erlang:function_exported(Module, '__channel__', 1).

@@ -40,6 +40,7 @@
                      %% relupd 0.4.0 does not send these either.
                      outdated => [relupd_terms:shape()],
                      uninterruptible => [module()],
+                     holders => [relupd_holders:candidate()],
                      names_listers => boolean()}.
 %% What was found, and how often.
 -type tally() :: #{tuple() => pos_integer()}.
@@ -61,6 +62,7 @@
                   timed :: #{module() => true},
                   %% The processes that the upgrade replaces anyway.
                   replaced :: #{pid() => view | channel | child},
+                  holder_frames :: relupd_holders:frames(),
                   names_holders :: boolean(),
                   until :: integer()}).
 
@@ -76,7 +78,8 @@ observe(#{changed := Changed, watched := Watched, children := Names, shapes := S
         ++ [Lister || is_map_key(names_listers, Request), Lister <- relupd_boot:listers(map_get(boot, Request))]
         ++ relupd_tables:stored(Shapes, Platform),
     Context = context(Request, Children, lists:usort(OldFuns ++ maps:get(kept_funs, Request, Changed))),
-    Tally = sample([{Pid, first} || Pid <- erlang:processes(), Pid =/= self()], 1, Context, add(Found, #{})),
+    Holders = [One || #{holders := Candidates} <- [Request], One <- relupd_holders:find(Candidates, Context#context.replaced)],
+    Tally = sample([{Pid, first} || Pid <- erlang:processes(), Pid =/= self()], 1, Context, add(Holders ++ Found, #{})),
     [One || {Finding, _Count} = One <- maps:to_list(add(in_tables(Context), Tally)),
             is_map_key(boot, Request) orelse lists:member(element(1, Finding), ?OF_0_3)].
 
@@ -98,6 +101,7 @@ context(#{changed := Changed, watched := Watched, shapes := Shapes, loops := Loo
              uninterruptible = maps:get(uninterruptible, Request, all),
              timed = Set(maps:get(timed, Request, [])),
              replaced = maps:from_list(relupd_connections:find(Request) ++ Restarted),
+             holder_frames = relupd_holders:frames(maps:get(holders, Request, [])),
              names_holders = maps:get(names_holders, Request, false),
              until = relupd_sys:now_ms() + ?TOTAL_MS}.
 
@@ -218,7 +222,7 @@ in_recursion(#{pid := Pid, is_idle := IsIdle}, #context{changed = Changed, recur
                                    is_map_key(Module, Changed), is_map_key(relupd_boot:enclosing({Module, Name, Arity}), Recursive)]).
 
 %% The changed modules that a process is not likely to leave, and the closures that may be or hide an outdated fun.
-on_stack(#{pid := Pid, kind := Kind, module := Initial, stack := Modules}, Context) ->
+on_stack(#{pid := Pid, kind := Kind, module := Initial, stack := Modules} = Process, Context) ->
     #context{changed = Changed, recursive = Recursive, own = Own, stack_funs = StackFuns, near_funs = NearFuns} = Context,
     {Frames, Closures} = case Kind =:= special orelse relupd_stack:read(Pid) of
         {_, _} = Whole -> Whole;
@@ -234,6 +238,7 @@ on_stack(#{pid := Pid, kind := Kind, module := Initial, stack := Modules}, Conte
     Wrappers = [Name || Module <- Closures, Name <- [Module | [map_get(Module, Own) || is_map_key(Module, Own)]]]
         ++ [elixir || Involved =:= [], Closures -- ['Elixir.Enum', 'Elixir.Stream'] =/= Closures],
     lists:usort([{loop, Module} || {Module, _, _} = Frame <- Frames, is_map_key(Module, Changed), Stays(Frame)]
+                ++ [One || Kind =/= special, One <- relupd_holders:on_stack(Process, Frames, Context#context.holder_frames)]
                 ++ [{stack_fun, Module, Place} || Closures =/= [], Module <- Involved, is_map_key(Module, StackFuns)]
                 ++ [{closure, Name, Place} || Name <- Wrappers, is_map_key(Name, NearFuns)]).
 

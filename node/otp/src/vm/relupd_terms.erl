@@ -70,8 +70,8 @@ scope(#{modules := Modules}, Near) -> Modules ++ [Name || Module <- Modules, Nam
 %% What to look for in a holder with these names. A table also goes by `{rows, Name}`.
 -spec query(Names :: [atom() | {rows, atom()}], search()) -> query() | none.
 query(Names, #search{local = Local, everywhere = #query{shapes = Global, funs = Funs} = Everywhere}) ->
-    Own = [case Name of {rows, _} -> Shape#{pattern := {rows, element(2, Pattern)}}; _ -> Shape end
-           || Name <- Names, #{pattern := Pattern} = Shape <- maps:get(Name, Local, [])],
+    Own = [One || Name <- Names, #{pattern := Pattern} = Shape <- maps:get(Name, Local, []),
+                  One <- [Shape | [Shape#{pattern := {rows, element(2, Pattern)}} || is_tuple(Name)]]],
     case Own of
         [] when Global =:= [], map_size(Funs) =:= 0 -> none;
         [] -> Everywhere;

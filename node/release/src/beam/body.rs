@@ -56,8 +56,8 @@ pub(crate) struct Body {
     pub(crate) optional_keywords: Keys,
     /// The tags and sizes of the tuples that it matches. A record is such a tuple.
     pub(crate) tagged_tuples: BTreeSet<(String, u64)>,
-    /// The sizes of the other tuples that it matches.
-    pub(crate) tuple_sizes: BTreeSet<u64>,
+    /// The size of each other tuple that it matches.
+    pub(crate) tuple_sizes: Vec<u64>,
     /// Whether it contains an operation that only records compile to.
     pub(crate) uses_records: bool,
     pub(crate) calls_a_fun: bool,
@@ -208,7 +208,7 @@ impl Body {
             texts: BTreeSet::new(),
             local_calls: BTreeSet::new(),
             starts: BTreeSet::new(),
-            tuple_sizes: BTreeSet::new(),
+            tuple_sizes: Vec::new(),
             built_maps: BTreeSet::new(),
             required_keys: Keys::new(),
             tagged_tuples: BTreeSet::new(),

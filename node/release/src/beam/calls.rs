@@ -22,6 +22,8 @@ pub(crate) struct Calls {
     pub(crate) references: BTreeMap<Symbol, References>,
     /// Whether the module has a `receive` that matches any message.
     pub(crate) receives_anything: bool,
+    /// Whether it sends, waits, captures a remote function or calls through a variable. Its imports show none of that.
+    pub(crate) has_hidden_effects: bool,
     /// The functions that wait for a message, a timer or a socket.
     waiting: BTreeSet<Symbol>,
     /// The calls and waits of each function, in the order of its code. Empty if no function waits.
@@ -60,6 +62,7 @@ struct Reader<'s> {
     steps: Vec<Step>,
     references: References,
     has_received: bool,
+    has_hidden_effects: bool,
     /// The atoms that were put into registers since the last call.
     arguments: SmallVec<[(Register, Name); 4]>,
 }
@@ -73,6 +76,7 @@ impl Reader<'_> {
                 self.steps.push(Step::Wait);
             }
             self.has_received |= number == opcode::LOOP_REC;
+            self.has_hidden_effects |= opcode::is_call(number) && !opcode::is_direct_call(number);
             if opcode::APPLIES.contains(&number) {
                 let arity = instruction.operands.first()?.number()?;
                 self.apply(Register::X(arity.saturating_add(1)), Some(arity));
@@ -103,6 +107,7 @@ impl Reader<'_> {
                 self.references.names.push(self.symbols.name(name));
             }
             Resolved::Literal(literal) => {
+                self.has_hidden_effects |= captures(&literal.encoded).next().is_some();
                 for thunk in thunks(&literal.encoded) {
                     self.call(&thunk.module, &thunk.name, thunk.arity);
                 }
@@ -142,12 +147,14 @@ impl Calls {
                 steps: Vec::new(),
                 references: References::default(),
                 has_received: false,
+                has_hidden_effects: false,
                 arguments: SmallVec::new(),
             };
             for part in code.reached(index, |one| one.is_generated()) {
                 reader.read(code, part)?;
             }
             let caller = reader.symbols.of(code.name(), function.name, function.arity);
+            calls.has_hidden_effects |= reader.has_hidden_effects || reader.steps.contains(&Step::Wait);
             let mut callees = Vec::new();
             for step in &reader.steps {
                 match step {
@@ -202,6 +209,11 @@ impl Calls {
         reached.contains(&function) && !reached.is_disjoint(&self.waiting)
     }
 
+    /// Whether it is such a loop, or enters one in its module.
+    pub(crate) fn leads_to_loop(&self, function: Symbol) -> bool {
+        !self.waiting.is_empty() && self.below(function).into_iter().any(|one| self.is_loop(one))
+    }
+
     /// What a function calls, directly or through other functions of its module.
     pub(crate) fn below(&self, function: Symbol) -> BTreeSet<Symbol> {
         reachable(self.of_function(function), |caller| self.of_function(caller))
@@ -236,9 +248,13 @@ pub(crate) fn reachable<F: Copy + Ord, Callees: IntoIterator<Item = F>>(
 /// agent, whereas one with arguments is usually a handler for later. Searching the bytes is much faster than decoding
 /// every literal.
 pub(super) fn thunks(encoded: &[u8]) -> impl Iterator<Item = FunctionId> {
+    captures(encoded).filter(|function| function.arity == 0)
+}
+
+fn captures(encoded: &[u8]) -> impl Iterator<Item = FunctionId> {
     let starts = encoded.iter().enumerate().filter(|(_, byte)| **byte == external::FUN);
     starts.filter_map(|(at, _)| match external::decode_fun(&encoded[at + 1..])? {
-        Term::Fun { module, name, arity: 0 } => Some(FunctionId { module, name, arity: 0 }),
+        Term::Fun { module, name, arity } => Some(FunctionId { module, name, arity: arity.into() }),
         _ => None,
     })
 }

@@ -16,7 +16,7 @@ const HEAD: usize = 6;
 const SEGMENT: usize = 6;
 
 /// No function has more arguments. The analysis visits each of them, so a damaged file must not claim billions.
-const MAX_ARITY: u32 = 255;
+pub(super) const MAX_ARITY: u32 = 255;
 
 pub(super) struct ModuleCode<'b> {
     pub(super) functions: Vec<FunctionCode<'b>>,
@@ -83,17 +83,10 @@ impl<'b> ModuleCode<'b> {
         let keeps = |number, operands: &[Operand<'_>]| {
             is_at_entry |= number == opcode::FUNC_INFO;
             (number == opcode::LABEL && std::mem::take(&mut is_at_entry))
-                || number == opcode::FUNC_INFO
-                || [
-                    &opcode::CALLS[..],
-                    &opcode::WAITS,
-                    &[opcode::LOOP_REC, opcode::LOOP_REC_END],
-                    &opcode::APPLIES,
-                    &opcode::FUNS,
-                ]
-                .iter()
-                .any(|kind| kind.contains(&number))
-                || IMPORTS.iter().any(|(import, _)| *import == number)
+                || matches!(number, opcode::FUNC_INFO | opcode::LOOP_REC | opcode::LOOP_REC_END)
+                || opcode::is_call(number)
+                || opcode::WAITS.contains(&number)
+                || opcode::FUNS.contains(&number)
                 || operands.iter().any(|operand| matches!(operand, Operand::Literal(_) | Operand::Atom(1..)))
         };
         Self::with(read(chunks.get(b"Code")?, keeps)?, chunks, atoms)

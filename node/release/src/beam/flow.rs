@@ -165,7 +165,9 @@ impl<'c, 'b> Place<'c, 'b> {
                 }
                 (number, ..) if opcode::is_call(number) => {
                     let is_saved = holders.iter().any(|register| matches!(register, Register::Y(_)));
-                    return is_saved || !self.code.operand(self.function, next, 1).is_some_and(is_eager);
+                    let callee = self.code.operand(self.function, next, 1);
+                    return is_saved
+                        || !matches!(callee, Some(Resolved::Import(module, name, _)) if is_eager(module, name));
                 }
                 (opcode::LABEL | opcode::RETURN, ..) => return true,
                 _ if (0..next.operands.len()).any(holds) => return true,
@@ -186,8 +188,8 @@ fn constructed_by(module: &str, name: &str) -> Option<Kind> {
     })
 }
 
-fn is_eager(callee: Resolved<'_>) -> bool {
-    let Resolved::Import(module, name, _) = callee else { return false };
+/// Whether this function is done with a fun when it returns.
+pub(crate) fn is_eager(module: &str, name: &str) -> bool {
     EAGER.iter().any(|(eager, names)| *eager == module && (names.is_empty() || names.contains(&name)))
 }
 

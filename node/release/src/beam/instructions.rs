@@ -49,6 +49,24 @@ pub(super) mod opcode {
     pub(crate) const PUT_TUPLE2: u8 = 164;
     pub(crate) const BS_CREATE_BIN: u8 = 177;
     pub(crate) const BADRECORD: u8 = 180;
+    pub(crate) const BIF0: u8 = 9;
+    pub(crate) const GET_LIST: u8 = 65;
+    pub(crate) const INIT_YREGS: u8 = 172;
+    pub(crate) const MAKE_FUN2: u8 = 103;
+    pub(crate) const MAKE_FUN3: u8 = 171;
+    pub(crate) const CALL_FUN2: u8 = 178;
+    /// `catch` and `try`.
+    pub(crate) const HANDLERS: [u8; 2] = [62, 104];
+    pub(crate) const CATCH_END: u8 = 63;
+    pub(crate) const TRY_END: u8 = 105;
+    pub(crate) const TRY_CASE: u8 = 106;
+    /// From `fmove` to `fnegate`.
+    pub(crate) const FLOATS: [u8; 7] = [96, 97, 98, 99, 100, 101, 102];
+    /// `loop_rec_end`, `wait`, `try_case_end` and `raise`, which do not continue with the next instruction either.
+    pub(crate) const RAISES_OR_WAITS: [u8; 4] = [24, 25, 107, 108];
+    /// Opcodes, each with an operand that only tells the garbage collector how many registers are in use.
+    pub(crate) const LIVE_COUNTS: [(u8, usize); 7] =
+        [(124, 1), (125, 1), (152, 1), (154, 3), (155, 3), (166, 2), (177, 2)];
     /// `label`, `test_heap` and `return`.
     pub(crate) const BOOKKEEPING: [u8; 3] = [1, 16, 19];
     /// These only hold a position in the source.
@@ -57,6 +75,36 @@ pub(super) mod opcode {
     pub(crate) const FUNS: [u8; 3] = [103, 171, 178];
     /// Tail calls, jumps, `return` and errors, none of which continues with the next instruction.
     pub(crate) const ENDS: [u8; 13] = [5, 6, 8, 19, 59, 60, 61, 72, 73, 74, 78, 113, 180];
+
+    /// Whether it is a test, or another instruction that writes none of its registers.
+    pub(crate) const fn only_reads(number: u8) -> bool {
+        matches!(number, 26 | 39..=60 | 77 | 114 | 115 | 121 | 129 | 131 | 156 | 157 | 159 | 173 | 174 | 176)
+    }
+
+    /// The operand that gets the result, for an instruction that only reads its others.
+    pub(crate) const fn result_place(number: u8) -> Option<usize> {
+        Some(match number {
+            PUT_TUPLE2 => 0,
+            // Also `fmove`, `get_hd`, `get_tl`, `bs_get_tail` and `bs_get_position`.
+            BIF0 | LOOP_REC | MOVE | 96 | 162 | 163 | 165 | 167 => 1,
+            // Also `get_tuple_element`.
+            PUT_LIST | PUT_MAP_ASSOC | PUT_MAP_EXACT | 66 => 2,
+            // `bif1`, `bs_start_match3`, `bs_start_match4` and `update_record`.
+            10 | 166 | 170 | 181 => 3,
+            // Also `bif2` and `gc_bif1`.
+            BS_CREATE_BIN | 11 | 124 => 4,
+            // `gc_bif2` and `bif3`.
+            125 | 185 => 5,
+            // `gc_bif3`.
+            152 => 6,
+            _ => return None,
+        })
+    }
+
+    /// Whether it names the function that it calls. Its first operand is then the arity.
+    pub(crate) const fn is_direct_call(number: u8) -> bool {
+        matches!(number, 4..=8 | 78)
+    }
 
     /// Whether it calls a function or a fun, which overwrites the X registers.
     pub(crate) const fn is_call(number: u8) -> bool {
@@ -83,7 +131,7 @@ pub(super) enum Register {
     Y(u64),
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Hash)]
 pub(super) enum Operand<'b> {
     Plain(u64),
     /// A 1-based index into the atom table; 0 is the empty list.
@@ -96,7 +144,17 @@ pub(super) enum Operand<'b> {
     Packed(u8, &'b [u8]),
 }
 
-impl Operand<'_> {
+impl<'b> Operand<'b> {
+    fn of(tag: u8, value: Option<u64>, bytes: &'b [u8]) -> Option<Self> {
+        match tag {
+            0 => value.map(Self::Plain),
+            2 => value.map(Self::Atom),
+            5 => value.map(Self::Label),
+            EXTENDED => None,
+            _ => Some(Self::Packed(tag, bytes)),
+        }
+    }
+
     pub(super) const fn number(&self) -> Option<u64> {
         match self {
             Self::Plain(value) | Self::Atom(value) | Self::Label(value) | Self::Literal(value) => {
@@ -127,6 +185,7 @@ impl Operand<'_> {
 const INTEGER: u8 = 1;
 const X_REGISTER: u8 = 3;
 const Y_REGISTER: u8 = 4;
+const EXTENDED: u8 = 7;
 
 /// Decodes the instructions that `keeps` selects by their opcode and operands. Returns `None` if any instruction is
 /// unknown, or the content is corrupt.
@@ -194,8 +253,15 @@ impl<'b> Reader<'b> {
 
     /// Decodes an operand and appends it. A list appends its elements; lists do not contain lists.
     fn operand(&mut self, operands: &mut Vec<Operand<'b>>) -> Option<()> {
+        let (first, rest) = self.rest.split_at_checked(1)?;
+        // Most operands have their tag and their value in one byte.
+        if first[0] & 0x0f < EXTENDED {
+            operands.push(Operand::of(first[0] & 0x07, Some(u64::from(first[0] >> 4)), first)?);
+            self.rest = rest;
+            return Some(());
+        }
         // The first bytes of an extended operand that is a list, and of one that is an allocation list.
-        let width = match self.rest.first()? {
+        let width = match first[0] {
             0x17 => 1,
             0x37 => 2,
             _ => return self.single(operands),
@@ -210,19 +276,15 @@ impl<'b> Reader<'b> {
     fn single(&mut self, operands: &mut Vec<Operand<'b>>) -> Option<()> {
         let before = self.rest;
         let mut found = self.value()?;
-        let is_typed = found == (7, Some(5));
+        let is_typed = found == (EXTENDED, Some(5));
         let start = if is_typed { self.rest } else { before };
         if is_typed {
             found = self.value()?;
         }
         operands.push(match found {
-            (0, Some(value)) => Operand::Plain(value),
-            (2, Some(value)) => Operand::Atom(value),
-            (5, Some(value)) => Operand::Label(value),
-            (7, Some(2)) => Operand::Plain(self.plain()?),
-            (7, Some(4)) => Operand::Literal(self.plain()?),
-            (0 | 2 | 5 | 7, _) => return None,
-            (kind, _) => Operand::Packed(kind, start.get(..start.len() - self.rest.len())?),
+            (EXTENDED, Some(2)) => Operand::Plain(self.plain()?),
+            (EXTENDED, Some(4)) => Operand::Literal(self.plain()?),
+            (tag, value) => Operand::of(tag, value, start.get(..start.len() - self.rest.len())?)?,
         });
         // Skip the compiler's type annotation, which does not affect behaviour.
         if is_typed { self.plain().map(drop) } else { Some(()) }

@@ -6,6 +6,7 @@ mod calls;
 mod children;
 pub(crate) mod chunks;
 mod code;
+pub(crate) mod dependence;
 mod digest;
 mod effects;
 mod flow;
@@ -24,6 +25,7 @@ pub use chunks::BeamError;
 pub(crate) use effects::Message;
 pub use effects::key_term;
 pub use flow::Kind;
+pub(crate) use flow::is_eager;
 pub(crate) use generated::{describes_its_module, is_for_the_compiler, is_template};
 pub use interface::Interface;
 pub(crate) use name::is_elixir;
@@ -37,6 +39,7 @@ use crate::noise::Noise;
 use crate::terms::{Term, external};
 use chunks::{Chunks, atoms, chunks, unpack};
 use code::ModuleCode;
+use dependence::{Context, Dependence};
 
 /// The chunks that make up the code, as in `beam_lib:md5/1`. Excludes compile time, paths and debug information.
 const CODE_CHUNKS: [&[u8; 4]; 8] = [b"Atom", b"AtU8", b"Code", b"StrT", b"ImpT", b"ExpT", b"FunT", b"LitT"];
@@ -86,16 +89,22 @@ pub(crate) fn code_digest(content: &[u8]) -> Result<Digest, BeamError> {
     with_chunks(content, |chunks| Ok(digest_of(chunks, &CODE_CHUNKS)))
 }
 
-/// Two versions of a module that agree in both differ only in what a build adds.
+/// Two versions of a module that agree in all of these differ only in what a build adds.
 pub(crate) struct Digests {
     /// The value of [`Beam::code`].
     pub(crate) code: Digest,
     pub(crate) attributes: Digest,
+    /// Part of `code`.
+    pub(crate) literals: Digest,
 }
 
 pub(crate) fn digests(content: &[u8], noise: Noise<'_>) -> Result<Digests, BeamError> {
     with_chunks(content, |chunks| {
-        Ok(Digests { code: digest_of(chunks, &CODE_CHUNKS), attributes: attributes_digest(chunks, noise) })
+        Ok(Digests {
+            code: digest_of(chunks, &CODE_CHUNKS),
+            attributes: attributes_digest(chunks, noise),
+            literals: digest_of(chunks, &[b"LitT"]),
+        })
     })
 }
 
@@ -141,6 +150,14 @@ pub(crate) fn bodies(content: &[u8], noise: Noise<'_>) -> Result<Bodies, BeamErr
     with_chunks(content, |chunks| {
         ModuleCode::read(chunks, &atoms(chunks)?)
             .and_then(|code| Bodies::of(&code, noise))
+            .ok_or(UNKNOWN_CODE)
+    })
+}
+
+pub(crate) fn dependences(content: &[u8], context: Context<'_>) -> Result<Vec<Dependence>, BeamError> {
+    with_chunks(content, |chunks| {
+        ModuleCode::read(chunks, &atoms(chunks)?)
+            .and_then(|code| dependence::of_module(&code, context))
             .ok_or(UNKNOWN_CODE)
     })
 }

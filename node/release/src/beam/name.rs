@@ -18,6 +18,11 @@ impl FunctionId {
         Self { module: module.to_owned(), name: name.to_owned(), arity }
     }
 
+    /// Whether the compiler made it from a fun or a comprehension.
+    pub(crate) fn is_generated(&self) -> bool {
+        self.name.starts_with('-')
+    }
+
     pub(crate) fn is(&self, name: &str, arity: u64) -> bool {
         self.name == name && self.arity == arity
     }

@@ -11,6 +11,8 @@ pub struct Accepted {
     pub safe_modules: BTreeSet<String>,
     /// The modules, and the files and directories in `priv`, that the app reads again after each load.
     pub reloaded: BTreeSet<String>,
+    /// Whether any other holder calls for a restart, even without a conflict.
+    pub refuses_state: bool,
 }
 
 impl Accepted {

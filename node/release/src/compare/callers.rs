@@ -59,12 +59,8 @@ pub(super) struct Callers<'s> {
 }
 
 impl<'s> Callers<'s> {
-    pub(super) fn of<'p, 'r>(
-        program: &'s Program<'p, 'r>,
-        graph: &Graph<'_, 'p, 'r>,
-        changed: &[&FunctionId],
-    ) -> Result<Self, ReleaseError> {
-        let symbols = &program.files.symbols;
+    pub(super) fn of(index: &mut Index<'s, '_, '_>, changed: &[&FunctionId]) -> Result<Self, ReleaseError> {
+        let symbols = &index.program.files.symbols;
         let mut found = Self {
             symbols,
             changed: changed.iter().map(|one| symbols.borrow_mut().of_id(one)).collect(),
@@ -73,26 +69,37 @@ impl<'s> Callers<'s> {
             callers: BySymbol::default(),
             callees: BySymbol::default(),
         };
-        let mut index = Index::of(program, graph);
+        for symbol in found.changed.clone() {
+            found.include(index, symbol)?;
+        }
+        Ok(found)
+    }
+
+    /// Adds a function, and everything that leads to it.
+    pub(super) fn include(
+        &mut self,
+        index: &mut Index<'_, '_, '_>,
+        first: Symbol,
+    ) -> Result<(), ReleaseError> {
         let mut function = FunctionId::new("", "", 0);
-        let mut next = Vec::from_iter(found.changed.iter().copied());
+        let mut next = SmallVec::<[Symbol; 4]>::from_slice(&[first]);
         while let Some(symbol) = next.pop() {
-            if !found.all.insert(symbol) {
+            if !self.all.insert(symbol) {
                 continue;
             }
-            symbols.borrow().copy_id(symbol, &mut function);
-            let name = symbols.borrow().module_of(symbol);
-            let module = match found.modules.entry(name) {
+            self.symbols.borrow().copy_id(symbol, &mut function);
+            let name = self.symbols.borrow().module_of(symbol);
+            let module = match self.modules.entry(name) {
                 Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(new) => new.insert(index.module(&function.module)?),
             };
             for (caller, via) in index.callers(symbol, &function, module)? {
-                found.callers.push(symbol, (caller, via));
-                found.callees.push(caller, symbol);
+                self.callers.push(symbol, (caller, via));
+                self.callees.push(caller, symbol);
                 next.push(caller);
             }
         }
-        Ok(found)
+        Ok(())
     }
 
     pub(super) fn function(&self, symbol: Symbol) -> FunctionId {
@@ -131,7 +138,7 @@ impl<'s> Callers<'s> {
 }
 
 /// Decodes only the modules that mention a wanted name.
-struct Index<'g, 'p, 'r> {
+pub(super) struct Index<'g, 'p, 'r> {
     program: &'g Program<'p, 'r>,
     graph: &'g Graph<'g, 'p, 'r>,
     /// The modules that mention each name. A name is removed once they are decoded.
@@ -143,7 +150,7 @@ struct Index<'g, 'p, 'r> {
 }
 
 impl<'g, 'p, 'r> Index<'g, 'p, 'r> {
-    fn of(program: &'g Program<'p, 'r>, graph: &'g Graph<'g, 'p, 'r>) -> Self {
+    pub(super) fn of(program: &'g Program<'p, 'r>, graph: &'g Graph<'g, 'p, 'r>) -> Self {
         let mut mentions = FxHashMap::<_, SmallVec<_>>::default();
         for (module, interface) in &graph.interfaces {
             for name in interface.names() {
@@ -184,6 +191,16 @@ impl<'g, 'p, 'r> Index<'g, 'p, 'r> {
 
     fn users_of(&self, name: &str) -> &[User] {
         self.users.get(&self.name(name)).map_or(&[], Vec::as_slice)
+    }
+
+    pub(super) fn is_configured(&self, module: &str) -> bool {
+        self.graph.is_configured(module)
+    }
+
+    /// The functions that use this name as a value.
+    pub(super) fn users(&mut self, name: &str) -> Result<Vec<Symbol>, ReleaseError> {
+        self.decode_mentions_of(name)?;
+        Ok(self.users_of(name).iter().map(|(user, _)| *user).collect())
     }
 
     fn module(&mut self, name: &str) -> Result<Module, ReleaseError> {
@@ -240,7 +257,7 @@ impl<'g, 'p, 'r> Index<'g, 'p, 'r> {
     }
 
     /// The functions that call one of this name in a module from a variable.
-    fn appliers(&mut self, function: &FunctionId) -> Result<Vec<Symbol>, ReleaseError> {
+    pub(super) fn appliers(&mut self, function: &FunctionId) -> Result<Vec<Symbol>, ReleaseError> {
         if STARTERS.contains(&function.name.as_str()) {
             return Ok(Vec::new());
         }

@@ -2,9 +2,10 @@
 
 use super::accepted::Accepted;
 use super::boot::{BootChange, BootFact};
-use super::callers::Callers;
+use super::callers::{Callers, Index};
 use super::environment::{Environment, PrivateFile, applications};
 use super::graph::Graph;
+use super::holders::{self, Candidate, Differences, Place};
 use super::modules::{self, ChangedModule, Conversion, Funs};
 use super::program::Program;
 use super::reason::{Reason, RestartCause, StartupSubject};
@@ -13,7 +14,7 @@ use super::shapes::{Shape, ShapeChange, Shapes};
 use super::startup::Startup;
 use super::startup_change::StartupChange;
 use super::work::Work;
-use super::{children, connections, files, phoenix, receives, values};
+use super::{children, connections, files, phoenix, receives, timers, values};
 use crate::beam::{FunctionId, Symbol, is_for_the_compiler};
 use crate::ids::ApplicationName;
 use crate::info::ReleaseError;
@@ -73,6 +74,9 @@ pub struct Changes {
     /// The servers whose callbacks could take a system message for one of their own. Since format 14.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub uninterruptible: Option<BTreeSet<String>>,
+    /// Everything that may hold what the old code made. Since format 14.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub holders: Option<Vec<Candidate>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -153,11 +157,24 @@ impl Changes {
         }
         (changes.remounts, changes.boot, changes.outdated) = (startup.remounts, startup.boot, startup.stored);
         changes.add_new_callees([from, to])?;
-        changes.add_work_and_connections([from, to], &graph, &analyzed)?;
+        let mut index = Index::of(from, &graph);
+        let callers = Callers::of(&mut index, &Vec::from_iter(changed_functions(analyzed.iter().copied())))?;
+        changes.work = Work::find(from, &callers);
+        changes.renews_connections = graph.interfaces.values().any(|module| phoenix::has_connections(module));
+        if changes.renews_connections {
+            changes.remounts.extend(connections::to_renew([from, to], &analyzed, &callers)?);
+        }
+        let differences =
+            Differences { functions: changed_functions(&modules).collect(), readers: &startup.readers };
+        let mut candidates = holders::find([from, to], &graph, &mut index, callers, &differences)?;
         changes.add_surroundings(from, &graph, &modules)?;
         changes.outdated.extend(values::outdated(to, &analyzed, &changes.near)?);
         changes.conversions.extend(converted_by(appups.script, [from, to], &written, is_downgrade)?);
+        let converted = |module: &String| Candidate::new(Place::Server(module.clone()), module, Vec::new());
+        candidates.extend(changes.conversions.iter().map(converted));
+        changes.holders = Some(candidates);
         changes.add_shapes(Shapes::compare([from, to], &modules, true)?, &graph);
+        changes.add_timers(from, &graph)?;
         changes.add_system_loops(from, &graph)?;
         changes.uninterruptible = Some(receives::uninterruptible(from, &graph, &modules)?);
         changes.has_new_assets = environment.files.iter().any(PrivateFile::lists_assets);
@@ -190,24 +207,47 @@ impl Changes {
         self.work.as_ref()?.unless_accepted(accepted)
     }
 
-    fn add_work_and_connections<'p, 'r>(
-        &mut self,
-        [from, to]: [&Program<'p, 'r>; 2],
-        graph: &Graph<'_, 'p, 'r>,
-        modules: &[&ChangedModule<'_>],
-    ) -> Result<(), ReleaseError> {
-        // A consolidated protocol only dispatches.
-        let own = modules.iter().filter(|module| module.application.is_some());
-        let changed = own.flat_map(|module| module.changed_functions());
-        let changed = Vec::from_iter(changed.filter(|function| !is_for_the_compiler(&function.name)));
-        self.renews_connections = graph.interfaces.values().any(|module| phoenix::has_connections(module));
-        if changed.len() < 2 && !self.renews_connections {
-            return Ok(());
+    /// The modules whose connections are renewed. Those that only keep state are included if the alternative is a restart.
+    #[must_use]
+    pub fn remounts(&self, accepted: &Accepted) -> BTreeSet<String> {
+        let mut all = self.remounts.clone();
+        for candidate in self.holders.iter().flatten().filter(|_| accepted.refuses_state) {
+            if matches!(candidate.place, Place::Connections(_)) && !self.accepts(candidate, accepted) {
+                all.insert(candidate.module.clone());
+            }
         }
-        let callers = Callers::of(from, graph, &changed)?;
-        self.work = Work::find(from, &callers);
-        if self.renews_connections {
-            self.remounts.extend(connections::to_renew([from, to], modules, &callers)?);
+        all
+    }
+
+    /// Whether the spec lists this holder, its writer, or everything that changed.
+    pub(super) fn accepts(&self, candidate: &Candidate, accepted: &Accepted) -> bool {
+        let is_listed = match &candidate.place {
+            Place::Server(name) | Place::Table(name) | Place::Term(name) => accepted.covers(name),
+            Place::Connections(_) | Place::Running(_) | Place::Other(_) => false,
+        };
+        let loaded = self.loads.iter().filter(|load| !load.is_rebuilt && !load.is_protocol);
+        let modules = loaded.map(|load| &load.module).chain(&self.removes).chain(&self.by_appup);
+        let files = self.boot.iter().filter_map(BootChange::path);
+        let mut covered = modules
+            .map(|module| accepted.covers(module))
+            .chain(files.map(|path| accepted.covers_file(path)))
+            .peekable();
+        is_listed
+            || accepted.covers(&candidate.module)
+            || (covered.peek().is_some() && covered.all(|is_covered| is_covered))
+    }
+
+    fn add_timers(&mut self, from: &Program<'_, '_>, graph: &Graph<'_, '_, '_>) -> Result<(), ReleaseError> {
+        for change in timers::carrying(from, graph, &self.shapes)? {
+            if graph
+                .interfaces
+                .get(change.module.as_str())
+                .is_some_and(|module| phoenix::has_connections(module))
+            {
+                self.remounts.insert(change.module);
+            } else if !self.conversions.contains(&change.module) {
+                self.startup.push(change);
+            }
         }
         Ok(())
     }
@@ -337,7 +377,8 @@ impl Changes {
         Ok(())
     }
 
-    fn add_shapes(&mut self, shapes: Shapes, graph: &Graph<'_, '_, '_>) {
+    fn add_shapes(&mut self, mut shapes: Shapes, graph: &Graph<'_, '_, '_>) {
+        shapes.add_tables_of_callers(graph);
         self.refuse(shapes.unknown.into_iter().map(|module| RestartCause::UnknownRecords { module }));
         for change in &shapes.changes {
             if let Shape::Struct { module, .. } = &change.shape {
@@ -358,4 +399,13 @@ impl Changes {
         }
         Ok(())
     }
+}
+
+/// The old version's functions that differ or are gone. A consolidated protocol only dispatches.
+fn changed_functions<'m, 'p: 'm>(
+    modules: impl IntoIterator<Item = &'m ChangedModule<'p>>,
+) -> impl Iterator<Item = &'m FunctionId> {
+    let own = modules.into_iter().filter(|module| module.application.is_some());
+    own.flat_map(ChangedModule::changed_functions)
+        .filter(|function| !is_for_the_compiler(&function.name) && function.name != "module_info")
 }

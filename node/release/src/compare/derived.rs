@@ -1,6 +1,7 @@
 //! A derived relup: the changes in both directions, and the instructions from appups.
 
 use super::changes::{ByAppup, Changes};
+use super::holders;
 use super::program::{Files, Program, ReadEntry, Release};
 use crate::beam::FunctionId;
 use crate::ids::ApplicationName;
@@ -51,10 +52,14 @@ impl DerivedRelup {
     ) -> Result<Self, ReleaseError> {
         let files = Files::new(read);
         let (from, to) = (&Program::open(from, &files)?, &Program::open(to, &files)?);
-        Ok(Self {
-            up: Upgrade::between([from, to], appups, Direction::Up)?,
-            down: Upgrade::between([to, from], appups, Direction::Down)?,
-        })
+        let mut up = Upgrade::between([from, to], appups, Direction::Up)?;
+        let mut down = Upgrade::between([to, from], appups, Direction::Down)?;
+        // A holder also counts if only the other release feeds it, because it then lacks something.
+        if let Some((old, new)) = up.changes.holders.take().zip(down.changes.holders.take()) {
+            up.changes.holders = Some(holders::merged(old.iter().chain(&new).cloned()));
+            down.changes.holders = Some(holders::merged(new.into_iter().chain(old)));
+        }
+        Ok(Self { up, down })
     }
 
     #[must_use]

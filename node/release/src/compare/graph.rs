@@ -190,13 +190,31 @@ impl<'g, 'p, 'r> Graph<'g, 'p, 'r> {
         self.configuration.contains(module) || self.runtime_configuration.contains(source_name(module))
     }
 
+    /// Whether the configuration may name this function, as in `{M, F, A}` or `&M.f/1`.
+    pub(super) fn is_configured_function(&self, function: &FunctionId) -> bool {
+        let alias = function.module.rsplit('.').next().unwrap_or_default();
+        let is_named_next = |rest: &str| {
+            let rest = rest.trim_start_matches(['\'', ',', ':', '.', ' ', '\n', '\t']);
+            rest.strip_prefix(&function.name).is_some_and(|after| after.starts_with(['\'', ',', '}', '/']))
+        };
+        self.configuration.split(&function.module).skip(1).any(is_named_next)
+            || self.runtime_configuration.split(alias).skip(1).any(is_named_next)
+    }
+
     /// The modules that call one of this module's functions, and those that it calls.
     pub(super) fn neighbors(&self, module: &str) -> BTreeSet<&str> {
         let Some(interface) = self.interfaces.get(module) else { return BTreeSet::new() };
-        let mut symbols = self.program.files.symbols.borrow_mut();
-        let callers = interface.exported().flat_map(|function| self.importers.get(symbols.of_id(&function)));
         let callees = interface.imports().map(|(callee, ..)| callee);
-        callers.copied().chain(callees.filter(|callee| self.interfaces.contains_key(callee))).collect()
+        let mut all = self.importers_of(module);
+        all.extend(callees.filter(|callee| self.interfaces.contains_key(callee)));
+        all
+    }
+
+    /// The modules that call one of this module's functions.
+    pub(super) fn importers_of(&self, module: &str) -> BTreeSet<&str> {
+        let mut symbols = self.program.files.symbols.borrow_mut();
+        let exports = self.interfaces.get(module).into_iter().flat_map(|interface| interface.exported());
+        exports.flat_map(|function| self.importers.get(symbols.of_id(&function))).copied().collect()
     }
 
     /// The functions that start this one by name. Few modules can, so only those are decoded.

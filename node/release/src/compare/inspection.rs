@@ -1,5 +1,6 @@
 //! What a VM holds that bears on a set of changes.
 
+use super::holders::Place;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,6 +43,8 @@ pub struct Inspection {
     pub with_old_funs: BTreeSet<String>,
     /// The modules of the supervisors' children that have no process.
     pub idle_children: BTreeSet<String>,
+    /// How many the VM has of each candidate for a holder. Servers are in `processes`. `None` if it has not looked.
+    pub holders: Option<BTreeSet<(Place, u64)>>,
     /// `None` if the VM has no record of its boot.
     pub boot: Option<BootRecord>,
 }
@@ -56,6 +59,8 @@ pub struct BootRecord {
     pub is_complete: bool,
     /// The modules that were still at work when the record ended.
     pub unfinished: BTreeSet<String>,
+    /// The modules whose start-up work leads to a change, and was still waiting then, for example for a query.
+    pub waiting: BTreeSet<String>,
     /// The modules with a process that has started since.
     pub started_later: BTreeSet<String>,
     /// The facts that are true only because these modules listed the modules of an application.

@@ -65,7 +65,7 @@ pub(super) fn changed<'p>(
         let digests = from.digests(name)?.zip(to.digests(name)?);
         let has_other_attributes =
             digests.as_ref().is_some_and(|(old, new)| old.attributes != new.attributes);
-        if !has_other_attributes && digests.is_some_and(|(old, new)| old.code == new.code) {
+        if !has_other_attributes && digests.as_ref().is_some_and(|(old, new)| old.code == new.code) {
             continue;
         }
         let exported = |one: &Program<'_, '_>| {
@@ -91,7 +91,8 @@ pub(super) fn changed<'p>(
             has_other_attributes,
             is_reordered: false,
         };
-        module.is_reordered = is_reordered(from, to, &module)?;
+        let has_other_literals = digests.is_none_or(|(old, new)| old.literals != new.literals);
+        module.is_reordered = has_other_literals && is_reordered(from, to, &module)?;
         changed.push(module);
     }
     Ok(changed)

@@ -1,6 +1,7 @@
 //! The modules of a release, parsed on demand and only as far as needed.
 
 use super::build::BuildInfo;
+use crate::beam::dependence::{Context, Dependence};
 use crate::beam::{
     self, Beam, BeamError, Bodies, Calls, Digests, FunctionId, Interface, Records, Symbols, Texts,
 };
@@ -103,13 +104,23 @@ pub(super) struct Files<'r> {
     calls: Cache<Calls>,
     pub(super) symbols: RefCell<Symbols>,
     bodies: Cache<Bodies>,
+    dependences: Cache<Vec<Dependence>>,
     unreadable: RefCell<BTreeSet<String>>,
 }
 
 impl<'r> Files<'r> {
     pub(super) fn new(read: ReadEntry<'r>) -> Self {
-        let (digests, texts, interfaces, calls, symbols, bodies, unreadable) = Default::default();
-        Self { read: RefCell::new(read), digests, texts, interfaces, calls, symbols, bodies, unreadable }
+        Self {
+            read: RefCell::new(read),
+            digests: RefCell::default(),
+            texts: RefCell::default(),
+            interfaces: RefCell::default(),
+            calls: RefCell::default(),
+            symbols: RefCell::default(),
+            bodies: RefCell::default(),
+            dependences: RefCell::default(),
+            unreadable: RefCell::default(),
+        }
     }
 
     /// The modules that were needed so far and could not be parsed.
@@ -250,6 +261,25 @@ impl<'p, 'r> Program<'p, 'r> {
         Ok(self
             .parsed(&self.files.bodies, module, |content| beam::bodies(content, self.noise()))?
             .unwrap_or_default())
+    }
+
+    /// Empty if the release has no such module. The result is cached for both releases, so it depends on both.
+    pub(super) fn dependences(
+        &self,
+        module: &str,
+        other: &Self,
+    ) -> Result<Rc<Vec<Dependence>>, ReleaseError> {
+        let is_same = same([self, other].map(|one| one.modules.get(module).map(|file| file.entry)));
+        let context = Context {
+            is_module: &|name| self.modules.contains_key(name) || other.modules.contains_key(name),
+            noise: (!is_same).then(|| self.noise()),
+        };
+        let parse = |content: &[u8]| beam::dependences(content, context);
+        Ok(self.parsed(&self.files.dependences, module, parse)?.unwrap_or_default())
+    }
+
+    pub(super) fn application(&self, module: &str) -> Option<&ApplicationName> {
+        self.modules.get(module)?.application.as_ref()
     }
 
     /// The result of `parse` for a module's file. `None` if there is no such module, or if it cannot be parsed.

@@ -143,6 +143,11 @@ pub enum RestartCause {
     Fun { module: String, is_purged: bool, holders: Vec<(Holder, u64)> },
     #[error("a fun of {} changed or would be purged, and {place}, which may hold it, cannot be inspected", source_name(.module))]
     HiddenFun { module: String, place: String },
+    /// No conflict was found, but the spec lets no holder keep its state. `path` leads from a change to `module`.
+    #[error("{holder} may keep what the old code made")]
+    Stateful { holder: String, module: String, is_process: bool, path: Vec<String> },
+    #[error("the relup was derived before format 14, so the state that it keeps is unknown")]
+    UnknownHolders,
     #[error("an earlier hot upgrade left old code of {} in the VM", source_name(.module))]
     Leftover { module: String },
     #[error("the VM was started by an older relupd")]
@@ -162,10 +167,10 @@ pub enum RestartCause {
 }
 
 impl RestartCause {
-    /// The functions from the one that runs at start to the one that changed.
+    /// The functions from the one that runs at start to the one that changed, or from that to a holder.
     #[must_use]
     pub fn call_path(&self) -> &[String] {
-        if let Self::Startup { path, .. } = self { path } else { &[] }
+        if let Self::Startup { path, .. } | Self::Stateful { path, .. } = self { path } else { &[] }
     }
 
     /// Everything that holds the outdated value.
@@ -227,6 +232,8 @@ impl RestartCause {
                 }
             }
             Self::Loop { module, .. } => format!("{}, or make the loop a generic server for later deploys", restart_child(module)),
+            Self::Stateful { module, is_process, .. } => stateful_remedy(module, *is_process),
+            Self::UnknownHolders => "run `relupctl release relup --derive --from OLD --to NEW` again".to_owned(),
             Self::OldCode { .. } => "wait until that process exits, or stop it".to_owned(),
             Self::Fun { .. } | Self::HiddenFun { .. } => "store the fun as `fun M:F/A` or `&M.f/1`, which always calls the current code; later deploys can then be hot".to_owned(),
             Self::Leftover { .. } | Self::OlderVm => "restart the app once; deploys after that can be hot".to_owned(),
@@ -247,6 +254,18 @@ impl RestartCause {
 
 fn restart_child(module: &str) -> String {
     format!("add the child that runs {} to `restart_children` in [upgrade]", source_name(module))
+}
+
+fn stateful_remedy(module: &str, is_process: bool) -> String {
+    let name = source_name(module);
+    let renew = if is_process {
+        restart_child(module)
+    } else {
+        format!("if the app can refill it, cover {name} with `after_load` in [upgrade]")
+    };
+    format!(
+        "deploy with --hot; or, {renew}; or, if old state is harmless there, add {name} to `safe_modules` in [upgrade]"
+    )
 }
 
 /// `safe_modules` only suppresses the reason, so a new child would never start. A changed file counts with any appup.

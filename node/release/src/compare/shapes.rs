@@ -1,9 +1,10 @@
 //! Finds the structs, records and maps that the new code expects in another shape than the old code built.
 
 use super::accepted::Accepted;
+use super::graph::Graph;
 use super::modules::ChangedModule;
 use super::program::Program;
-use crate::beam::{Bodies, Body, FunctionId, Keys, Kind, Records, is_elixir, source_name};
+use crate::beam::{Bodies, Body, FunctionId, Keys, Kind, Records, is_elixir, reachable, source_name};
 use crate::ids::ApplicationName;
 use crate::info::ReleaseError;
 use serde::{Deserialize, Serialize};
@@ -107,6 +108,8 @@ pub(super) struct Shapes {
     pub(super) changes: Vec<ShapeChange>,
     /// Changed modules that use records whose field names are unknown.
     pub(super) unknown: BTreeSet<String>,
+    /// Changed modules that use a table without naming it.
+    with_computed_tables: BTreeSet<String>,
 }
 
 impl Shapes {
@@ -198,19 +201,39 @@ impl Shapes {
 
     /// Such tuples are everywhere, so they only count in the module's own processes, and in the tables that it names.
     fn compare_plain_tuples(&mut self, module: &ChangedModule<'_>) {
+        let mut calls = module.before.functions.values().flat_map(|body| &body.effects.calls);
+        if calls.any(|(callee, _, arguments)| {
+            ["ets", "dets"].contains(&callee.as_str()) && arguments.starts_with('_')
+        }) {
+            self.with_computed_tables.insert(module.name.to_owned());
+        }
         for function in module.changed_functions() {
             let (before, Some(after)) =
                 (&module.before.functions[function], module.after.functions.get(function))
             else {
                 continue;
             };
-            let Some(new) = after.tuple_sizes.difference(&before.tuple_sizes).next() else { continue };
-            for &size in before.tuple_sizes.difference(&after.tuple_sizes) {
+            let Some(new) = new_pattern(before, after) else { continue };
+            for size in surplus(&before.tuple_sizes, &after.tuple_sizes) {
                 let tables =
                     module.before.functions.values().flat_map(|body| body.atoms.iter().cloned()).collect();
-                let description = format!("{function} matches tuples of {new} elements instead of {size}");
+                let description = format!("{function} matches {new} {size}");
                 self.add(module.name, Shape::Plain { size, tables }, description, [true, false]);
             }
+        }
+    }
+
+    /// A module that gets its table as an argument may use any that its callers name.
+    pub(super) fn add_tables_of_callers(&mut self, graph: &Graph<'_, '_, '_>) {
+        for change in &mut self.changes {
+            let Shape::Plain { tables, .. } = &mut change.shape else { continue };
+            let users = change.modules.intersection(&self.with_computed_tables).map(String::as_str);
+            let callers = reachable(users, |module| graph.importers_of(module));
+            let names = callers
+                .into_iter()
+                .filter_map(|module| graph.interfaces.get(module))
+                .flat_map(|one| one.names());
+            tables.extend(names.map(str::to_owned));
         }
     }
 
@@ -234,10 +257,13 @@ impl Shapes {
                 required.entry(key).or_default().insert(module.name);
             }
         }
+        let new_maps = BTreeSet::from_iter(modules.iter().flat_map(new_maps));
         for module in modules {
             for function in module.changed_functions() {
-                let Some(after) = module.after.functions.get(function) else { continue };
-                for (has, lacks) in extended_maps(&module.before.functions[function], after) {
+                let before = &module.before.functions[function];
+                let after = module.after.functions.get(function);
+                let extended = after.map(|after| extended_maps(before, after)).unwrap_or_default();
+                for (has, lacks) in extended.into_iter().chain(moved_maps(before, after, &new_maps)) {
                     let Some(readers) = required.get(lacks) else { continue };
                     let sigil = if is_elixir(module.name) && !lacks.starts_with('"') { ":" } else { "" };
                     let description =
@@ -264,6 +290,57 @@ fn extended_maps<'b>(before: &Body, after: &'b Body) -> Vec<(Keys, &'b String)> 
         found.extend(new.iter().filter(|key| !old.contains(*key)).map(|key| (has.clone(), key)));
     }
     found
+}
+
+/// The maps that a function of the module builds, and did not build before.
+fn new_maps<'m>(module: &'m ChangedModule<'_>) -> Vec<&'m Keys> {
+    let mut found = Vec::new();
+    for (function, after) in &module.after.functions {
+        let before = module.before.functions.get(function);
+        found.extend(
+            after
+                .built_maps
+                .iter()
+                .filter(|keys| before.is_none_or(|before| !before.built_maps.contains(*keys))),
+        );
+    }
+    found
+}
+
+/// Like `extended_maps`, for the maps that another function builds now, with at least half of their keys.
+fn moved_maps<'b>(
+    before: &Body,
+    after: Option<&Body>,
+    new_maps: &BTreeSet<&'b Keys>,
+) -> Vec<(Keys, &'b String)> {
+    let is_gone =
+        |old: &&Keys| !new_maps.contains(*old) && after.is_none_or(|after| !after.built_maps.contains(*old));
+    let mut found = Vec::new();
+    for old in before.built_maps.iter().filter(is_gone) {
+        for new in new_maps.iter().filter(|new| 2 * old.intersection(new).count() >= old.len()) {
+            found.extend(new.iter().filter(|key| !old.contains(*key)).map(|key| (old & new, key)));
+        }
+    }
+    found
+}
+
+/// The sizes that occur more often in the first list.
+fn surplus(sizes: &[u64], others: &[u64]) -> BTreeSet<u64> {
+    let times = |all: &[u64], size: &u64| all.iter().filter(|one| *one == size).count();
+    sizes.iter().copied().filter(|size| times(sizes, size) > times(others, size)).collect()
+}
+
+/// What a function now matches in place of a tuple, in the words that precede the tuple's size.
+fn new_pattern(before: &Body, after: &Body) -> Option<String> {
+    if let Some(size) = surplus(&after.tuple_sizes, &before.tuple_sizes).first() {
+        Some(format!("tuples of {size} elements instead of"))
+    } else if !after.required_keys.is_subset(&before.required_keys) {
+        Some("a map instead of a tuple of size".to_owned())
+    } else if !after.tagged_tuples.is_subset(&before.tagged_tuples) {
+        Some("a tagged tuple instead of a plain one of size".to_owned())
+    } else {
+        None
+    }
 }
 
 fn matched_tuples(bodies: &Bodies) -> BTreeSet<(String, u64)> {

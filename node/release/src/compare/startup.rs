@@ -29,6 +29,8 @@ pub(super) struct Startup {
     pub(super) stored: Vec<ShapeChange>,
     /// The LiveViews, components and hooks whose `mount` changed.
     pub(super) remounts: BTreeSet<String>,
+    /// The functions that may read a changed file.
+    pub(super) readers: BTreeSet<FunctionId>,
 }
 
 /// A function that changed, or that may read a changed file.
@@ -121,6 +123,7 @@ impl Startup {
                 }
                 cause.evidence.extend((!file.lists_assets()).then_some(index));
                 read.modules.insert(reader.module.clone());
+                self.readers.insert(reader.clone());
             }
             for namer in readers.naming(file) {
                 self.changes.extend(under_the_root(program, &namer.module, file)?);

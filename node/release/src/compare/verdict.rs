@@ -3,6 +3,7 @@
 use super::accepted::Accepted;
 use super::changes::Changes;
 use super::inspection::{HeldFun, Holder, Inspection};
+use super::kept::Holders;
 use super::missed::VerdictInputs;
 use super::modules::Funs;
 use super::reason::{Reason, RestartCause, count, first_few};
@@ -24,6 +25,8 @@ pub struct UpgradeVerdict {
     pub kept: BTreeSet<String>,
     /// Whether the load waits until no request or job is in the middle of the changed code.
     pub needs_safe_point: bool,
+    /// `None` for a relup from appups, and for one that was derived before format 14.
+    pub holders: Option<Holders>,
     /// What a hot upgrade does, such as `4 modules`.
     summary: Vec<String>,
     not_inspected: Vec<String>,
@@ -58,13 +61,30 @@ impl UpgradeVerdict {
                 .chain(outdated.filter_map(|(index, change)| judge.shape(index, change)))
                 .chain(unconvertible.map(|module| RestartCause::Unconvertible { module: module.clone() }))
                 .chain(judge.code_in_use(&kept));
+        let mut reasons = distinct(certain.cloned().chain(found.map(Reason::from)));
+        if reasons.is_empty() {
+            reasons = distinct(judge.missed_after_the_record().map(Reason::from));
+        }
+        let (holders, stateful) = judge.holders().unzip();
+        // `--hot` overrides these, so they are given only if nothing else rules it out.
+        if reasons.is_empty() && accepted.refuses_state && !changes.is_shipped {
+            let causes = stateful.unwrap_or_else(|| vec![RestartCause::UnknownHolders]);
+            reasons = distinct(causes.into_iter().map(Reason::from));
+        }
+        let is_stateless =
+            judge.is_inspected && holders.as_ref().is_some_and(|holders| holders.kept.is_empty());
         Self {
-            reasons: distinct(certain.cloned().chain(found.map(Reason::from))),
+            reasons,
+            holders,
             warnings: distinct(changes.warnings.iter().cloned()),
             is_shipped: changes.is_shipped,
             needs_safe_point: changes.work(accepted).is_some(),
             summary: judge.summary(&kept),
-            not_inspected: judge.not_inspected(),
+            not_inspected: if is_stateless {
+                judge.unknown_children().collect()
+            } else {
+                judge.not_inspected()
+            },
             unknown_children: judge.unknown_children().collect(),
             kept,
         }
@@ -87,18 +107,43 @@ impl UpgradeVerdict {
     /// The verdict in one line, without its first word.
     #[must_use]
     pub fn details(&self) -> String {
+        if self.is_hot() { self.details_of_hot() } else { self.details_of_restart() }
+    }
+
+    fn details_of_hot(&self) -> String {
         let when = if self.needs_safe_point { Self::AT_A_SAFE_POINT } else { "" };
-        match (self.is_hot(), self.summary.join(", ") + when) {
-            (false, _) => {
-                let reasons = first_few(self.reasons.iter().map(|reason| &reason.description), "; ");
-                match self.unknown_children.is_empty() {
-                    true => reasons,
-                    false => format!("{reasons}; ignored: {}", first_few(&self.unknown_children, ", ")),
-                }
-            }
-            (true, summary) if self.not_inspected.is_empty() => summary,
-            (true, summary) => format!("{summary}; not inspected: {}", first_few(&self.not_inspected, ", ")),
+        let Holders { kept, converted, accepted } = self.holders.clone().unwrap_or_default();
+        let lists = [
+            ("keeps state", &kept),
+            ("converted", &converted),
+            ("accepted", &accepted),
+            ("not inspected", &self.not_inspected),
+        ];
+        let mut parts = vec![self.summary.join(", ") + when];
+        for (label, list) in lists.into_iter().filter(|(_, list)| !list.is_empty()) {
+            parts.push(format!("{label}: {}", first_few(list, ", ")));
         }
+        parts.join("; ")
+    }
+
+    fn details_of_restart(&self) -> String {
+        let mut parts = Vec::new();
+        if let Some(Reason { cause: RestartCause::Stateful { path, .. }, description, .. }) =
+            self.reasons.first()
+        {
+            parts.push(format!("{description} ({})", path.join(" -> ")));
+            let others = self.reasons.len() as u64 - 1;
+            parts.extend(
+                (others > 0).then(|| format!("so may {}", count(others, "other holder", "other holders"))),
+            );
+            parts.push("--hot would keep that state".to_owned());
+        } else {
+            parts.push(first_few(self.reasons.iter().map(|reason| &reason.description), "; "));
+        }
+        if !self.unknown_children.is_empty() {
+            parts.push(format!("ignored: {}", first_few(&self.unknown_children, ", ")));
+        }
+        parts.join("; ")
     }
 }
 
@@ -243,7 +288,14 @@ impl VerdictInputs<'_> {
         });
         let lacks_record = self.seen.boot.is_none() && !self.changes.boot.is_empty();
         let boot = lacks_record.then(|| "the boot, of which the VM has no record".to_owned());
-        self.unknown_children().chain(boot).chain(skipped.iter().cloned()).chain(opaque).collect()
+        let lacks_holders = self.seen.holders.is_none() && !self.changes.is_shipped;
+        let holders = lacks_holders.then(|| "the holders".to_owned());
+        self.unknown_children()
+            .chain(holders)
+            .chain(boot)
+            .chain(skipped.iter().cloned())
+            .chain(opaque)
+            .collect()
     }
 
     fn unknown_children(&self) -> impl Iterator<Item = String> {

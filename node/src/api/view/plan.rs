@@ -57,7 +57,11 @@ pub(crate) fn plan(
             show_expected_method(&mut shown, app, choice.method(), checks);
         }
         let Some(answer) = answer else { return shown };
-        let verdict = answer.iter().flatten().find_map(verdict).unwrap_or_default();
+        let mut verdict = answer.iter().flatten().find_map(verdict).unwrap_or_default();
+        // Another check can rule out what the comparison of the releases allows.
+        if verdict.starts_with("hot") && shown.method() != v1::Method::Hot {
+            verdict = format!("restart: {}", shown.because);
+        }
         let keeps_code = one.from.as_ref().is_some_and(|from| from.is_of(&plan.to.release()));
         let method_unknown = shown.method() == v1::Method::Hot && !keeps_code && !is_hot_confirmed(answer);
         let reasons = answer.iter().flatten().flat_map(restart_reasons).collect();

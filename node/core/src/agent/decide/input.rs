@@ -227,7 +227,7 @@ impl<'a> Ordered<'a> {
             to: self.to().clone(),
             method,
             operation: format!("{}-{}-{what}", self.spec.name, self.generation()),
-            patience: self.spec.upgrade.safe_point_patience(),
+            hot: self.spec.upgrade.hot_options(),
         }
     }
 

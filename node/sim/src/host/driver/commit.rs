@@ -11,7 +11,6 @@ use relupd_core::driver::{
     Condition, Drained, DriverError, Method, Observation, Purge, RollbackStrategy, Transition,
 };
 use relupd_core::ids::ReleaseVersion;
-use std::time::Duration;
 
 impl Driver {
     pub(super) async fn drain(&self, transition: &Transition, purge: Purge) -> Result<Drained, DriverError> {
@@ -283,7 +282,7 @@ impl Driver {
             method: Method::Hot,
             // Each repair has its own id, so that it does not get the result of an earlier one.
             operation: format!("repair-{}", self.id.0),
-            patience: Duration::ZERO,
+            hot: Default::default(),
         };
         match self.relup_down(&transition, decided).await {
             Ok(()) => Ok(()),

@@ -111,7 +111,7 @@ fn up(method: Method) -> Transition {
         to: revision("2.0.0", 0),
         method,
         operation,
-        patience: Duration::ZERO,
+        hot: Default::default(),
     }
 }
 

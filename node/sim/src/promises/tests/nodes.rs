@@ -120,7 +120,7 @@ pub(super) fn transition() -> Transition {
         to: version("2.0.0").into(),
         method: Method::Hot,
         operation,
-        patience: Duration::ZERO,
+        hot: Default::default(),
     }
 }
 
@@ -453,7 +453,7 @@ fn s5_s6_what_changes_during_a_slow_observation_is_excused() {
 fn s15_only_an_orphan_may_cancel_a_step_to_observe_its_app() {
     let (from, to) = (None, truth("2.0.0", "2.0.0").permanent.unwrap());
     let transition =
-        Transition { from, to, method: Method::Hot, operation: String::new(), patience: Duration::ZERO };
+        Transition { from, to, method: Method::Hot, operation: String::new(), hot: Default::default() };
     let running = Attempt::Drain { transition, purge: Purge::Soft };
     let observe = NextTask::Begin(Task::Attempt(Attempt::Observe));
     for is_orphan in [false, true] {

@@ -1,0 +1,106 @@
+//! Decides which holders outlive a hot upgrade.
+
+use super::holders::{Candidate, Place};
+use super::missed::VerdictInputs;
+use super::reason::{RestartCause, StartupSubject};
+use crate::beam::source_name;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+/// The holders that exist and are not renewed, in words.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Holders {
+    /// They may keep what the old code made.
+    pub kept: Vec<String>,
+    pub converted: Vec<String>,
+    pub accepted: Vec<String>,
+}
+
+impl VerdictInputs<'_> {
+    /// The holders, and a cause for each that is kept. `None` if the relup does not list its candidates, or
+    /// the VM is too old to look for them.
+    pub(super) fn holders(&self) -> Option<(Holders, Vec<RestartCause>)> {
+        if self.is_inspected && self.seen.holders.is_none() {
+            return None;
+        }
+        let remounts = self.changes.remounts(self.accepted);
+        let mut holders = Holders::default();
+        let mut causes = Vec::new();
+        for candidate in self.changes.holders.as_ref()? {
+            let number = self.seen.holders.as_ref().map(|found| match &candidate.place {
+                Place::Server(name) => self.seen.processes.get(name).copied().unwrap_or_default(),
+                place => found.iter().find(|(one, _)| one == place).map_or(0, |(_, number)| *number),
+            });
+            if !self.remains(candidate, number, &remounts) {
+                continue;
+            }
+            let holder = candidate.describe(number);
+            if self.is_converted(candidate) {
+                add_once(&mut holders.converted, source_name(&candidate.module));
+            } else if self.changes.accepts(candidate, self.accepted) || self.has_restarted_writer(candidate) {
+                add_once(&mut holders.accepted, &holder);
+            } else {
+                add_once(&mut holders.kept, &holder);
+                causes.push(RestartCause::Stateful {
+                    holder,
+                    module: candidate.module.clone(),
+                    is_process: matches!(candidate.place, Place::Server(_) | Place::Running(_)),
+                    path: candidate.path.clone(),
+                });
+            }
+        }
+        Some((holders, causes))
+    }
+
+    fn remains(&self, candidate: &Candidate, number: Option<u64>, remounts: &BTreeSet<String>) -> bool {
+        match &candidate.place {
+            Place::Other(_) => true,
+            Place::Connections(module) if remounts.contains(module) => false,
+            // Without a VM, every function of a request would count. Only the loops do.
+            Place::Running(_) if !self.is_inspected => !candidate.loops.is_empty(),
+            _ => number != Some(0),
+        }
+    }
+
+    fn is_converted(&self, candidate: &Candidate) -> bool {
+        matches!(&candidate.place, Place::Server(name) | Place::Running(name) if self.changes.conversions.contains(name))
+    }
+
+    /// The VM cannot tell whether such a holder belongs to a child in `restart_children`, so the plan names it.
+    fn has_restarted_writer(&self, candidate: &Candidate) -> bool {
+        matches!(candidate.place, Place::Other(_)) && self.seen.restarted.contains(&candidate.module)
+    }
+
+    /// The start-up work that was still waiting when the record of the boot ended, and that leads to changed code.
+    pub(super) fn missed_after_the_record(&self) -> impl Iterator<Item = RestartCause> {
+        let was_waiting = |candidate: &&Candidate| {
+            !candidate.finite.is_empty()
+                && self.seen.boot.as_ref().is_some_and(|record| record.waiting.contains(&candidate.module))
+        };
+        let candidates = self.changes.holders.iter().flatten().filter(was_waiting);
+        let is_missed = |candidate: &&Candidate| {
+            !self.changes.accepts(candidate, self.accepted)
+                && !self.is_converted(candidate)
+                && !self.seen.restarted.contains(&candidate.module)
+        };
+        candidates.filter(is_missed).map(|candidate| RestartCause::Startup {
+            change: format!(
+                "{} changed, and {} may have called it while it started",
+                candidate.path.first().map_or("code", String::as_str),
+                source_name(&candidate.module)
+            ),
+            module: candidate.module.clone(),
+            changed: candidate.module.clone(),
+            is_restartable: true,
+            path: candidate.path.iter().rev().cloned().collect(),
+            subject: StartupSubject::Code,
+        })
+    }
+}
+
+fn add_once(all: &mut Vec<String>, holder: &str) {
+    if !all.iter().any(|one| one == holder) {
+        all.push(holder.to_owned());
+    }
+}
