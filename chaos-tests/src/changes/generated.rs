@@ -87,7 +87,15 @@ impl Stage {
         if !is_stateless(&played.verdict) {
             return Ok(Some(played));
         }
-        let fresh = self.project.reference().await?;
+        let fresh = match self.project.reference().await {
+            Ok(fresh) => fresh,
+            Err(error) => {
+                return Ok(Some(Generated {
+                    differences: vec![format!("a fresh boot fails: {error:#}")],
+                    ..played
+                }));
+            }
+        };
         played.changes_behaviour = fresh.loaded != self.base.loaded;
         let remounts = played.verdict.contains("remount");
         let vm = self.vm().await?;

@@ -16,7 +16,7 @@ defmodule Shop.Browser do
     # The view ended before its DOWN message was handled.
     :exit, {reason, _} when reason != :timeout ->
       pid = mount(view)
-      {:reply, GenServer.call(pid, request), %{open | view => pid}}
+      {:reply, pid && attempt(pid, request), %{open | view => pid}}
   end
 
   @impl true
@@ -24,9 +24,17 @@ defmodule Shop.Browser do
     {:noreply, Map.new(open, fn {view, pid} -> {view, if(pid == ended, do: mount(view), else: pid)} end)}
   end
 
+  defp attempt(pid, request) do
+    GenServer.call(pid, request)
+  catch
+    :exit, _ -> :crashed
+  end
+
   defp mount(view) do
-    {:ok, pid} = DynamicSupervisor.start_child(Shop.LiveSocket, {MiniWeb.Channel, view})
-    Process.monitor(pid)
-    pid
+    case DynamicSupervisor.start_child(Shop.LiveSocket, {MiniWeb.Channel, view}) do
+      {:ok, pid} -> tap(pid, &Process.monitor/1)
+      # A real browser is outside the VM, so a broken view must not keep the app from starting.
+      {:error, _} -> nil
+    end
   end
 end

@@ -85,12 +85,12 @@ pub(super) fn request(changes: &Changes, hot: &HotPolicy) -> Term {
 
 /// A list of `relupd_holders:candidate()`.
 fn candidates(all: &[Candidate]) -> Term {
-    let described = |Candidate { place, functions, loops, finite, .. }: &Candidate| match place {
+    let described = |Candidate { place, functions, finite, .. }: &Candidate| match place {
         Place::Table(name) => Some(tagged("table", [Term::atom(name)])),
         Place::Term(key) => Some(tagged("term", [Term::atom(key)])),
         Place::Connections(module) => Some(tagged("connections", [Term::atom(module)])),
         Place::Running(module) => {
-            Some(tagged("running", [Term::atom(module), names(functions), names(loops), names(finite)]))
+            Some(tagged("running", [Term::atom(module), names(functions), names(finite)]))
         }
         Place::Server(_) | Place::Other(_) => None,
     };

@@ -4,10 +4,9 @@
 -export_type([candidate/0, frames/0]).
 
 -type candidate() :: {table | term | connections, atom()}
-                   | {running, module(), Functions :: [atom()], Loops :: [atom()], Finite :: [atom()]}.
+                   | {running, module(), Functions :: [atom()], Finite :: [atom()]}.
 -type holder() :: {holder, table | term | connections | running, atom()}.
-%% Whether each function is a loop.
--opaque frames() :: #{{module(), atom()} => boolean()}.
+-opaque frames() :: #{{module(), atom()} => true}.
 
 %% One finding for each table, term and connection. The processes in Replaced take their tables with them.
 -spec find([candidate()], Replaced :: #{pid() => term()}) -> [{holders} | holder() | {waiting_at_boot, module()}].
@@ -17,7 +16,7 @@ find(All, Replaced) ->
         ++ [{holder, table, Name} || {table, Name} <- Candidates, Owner <- [ets:info(Name, owner)], is_pid(Owner), not is_map_key(Owner, Replaced)]
         ++ [{holder, term, Name} || {term, Name} <- Candidates, {Key, _} <- persistent_term:get(), has_name(Key, Name)]
         ++ [{holder, connections, Module} || Module <- connections([Module || {connections, Module} <- Candidates], Replaced)]
-        ++ [{waiting_at_boot, Module} || {running, Module, _, _, Finite} <- Candidates,
+        ++ [{waiting_at_boot, Module} || {running, Module, _, Finite} <- Candidates,
                                          lists:any(fun(Name) -> relupd_boot:was_waiting_in(Module, Name) end, Finite)].
 
 has_name(Key, Name) ->
@@ -36,13 +35,10 @@ using(Modules, Pids) ->
 
 -spec frames([candidate()]) -> frames().
 frames(Candidates) ->
-    Known = [{{Module, Name}, lists:member(Name, Loops)} || {running, Module, Functions, Loops, _} <- Candidates, Name <- Functions],
-    %% Of a stack that is too large to read, only the modules are known.
-    Unknown = [{{Module, unknown}, Loops =/= []} || {running, Module, _, Loops, _} <- Candidates],
-    maps:from_list(Known ++ Unknown).
+    maps:from_keys([{Module, Name} || {running, Module, Functions, _} <- Candidates, Name <- [unknown | Functions]], true).
 
-%% A server that handles one request after another is always in the same functions, so only a loop counts for it.
--spec on_stack(relupd_sys:process(), Stack :: [mfa()], frames()) -> [holder()].
-on_stack(#{pid := Pid, dictionary := Dictionary}, Stack, Frames) ->
-    [{holder, running, Module} || {Module, Name, _} <- Stack, #{{Module, Name} := IsLoop} <- [Frames],
-                                  IsLoop orelse not relupd_sys:is_server(relupd_sys:initial_call(Pid, Dictionary))].
+%% After a tail call into a library, only a closure is left. Its function is unknown, like those of a stack that is too large.
+-spec on_stack(Stack :: [mfa()], Closures :: [module()], frames()) -> [holder()].
+on_stack(Stack, Closures, Frames) ->
+    Functions = [{Module, Name} || {Module, Name, _} <- Stack] ++ [{Module, unknown} || Module <- Closures],
+    [{holder, running, Module} || {Module, _} = Function <- Functions, is_map_key(Function, Frames)].

@@ -222,7 +222,7 @@ in_recursion(#{pid := Pid, is_idle := IsIdle}, #context{changed = Changed, recur
                                    is_map_key(Module, Changed), is_map_key(relupd_boot:enclosing({Module, Name, Arity}), Recursive)]).
 
 %% The changed modules that a process is not likely to leave, and the closures that may be or hide an outdated fun.
-on_stack(#{pid := Pid, kind := Kind, module := Initial, stack := Modules} = Process, Context) ->
+on_stack(#{pid := Pid, kind := Kind, module := Initial, stack := Modules}, Context) ->
     #context{changed = Changed, recursive = Recursive, own = Own, stack_funs = StackFuns, near_funs = NearFuns} = Context,
     {Frames, Closures} = case Kind =:= special orelse relupd_stack:read(Pid) of
         {_, _} = Whole -> Whole;
@@ -238,7 +238,7 @@ on_stack(#{pid := Pid, kind := Kind, module := Initial, stack := Modules} = Proc
     Wrappers = [Name || Module <- Closures, Name <- [Module | [map_get(Module, Own) || is_map_key(Module, Own)]]]
         ++ [elixir || Involved =:= [], Closures -- ['Elixir.Enum', 'Elixir.Stream'] =/= Closures],
     lists:usort([{loop, Module} || {Module, _, _} = Frame <- Frames, is_map_key(Module, Changed), Stays(Frame)]
-                ++ [One || Kind =/= special, One <- relupd_holders:on_stack(Process, Frames, Context#context.holder_frames)]
+                ++ [One || Kind =/= special, One <- relupd_holders:on_stack(Frames, Closures, Context#context.holder_frames)]
                 ++ [{stack_fun, Module, Place} || Closures =/= [], Module <- Involved, is_map_key(Module, StackFuns)]
                 ++ [{closure, Name, Place} || Name <- Wrappers, is_map_key(Name, NearFuns)]).
 

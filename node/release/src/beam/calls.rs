@@ -4,7 +4,7 @@ use super::code::{FunctionCode, ModuleCode, Resolved};
 use super::generated::describes_its_module;
 use super::instructions::{Operand, Register, opcode};
 use super::name::FunctionId;
-use super::symbols::{Name, Symbol, Symbols};
+use super::symbols::{Name, Renumbering, Symbol, Symbols};
 use crate::terms::{Term, external};
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
@@ -179,6 +179,33 @@ impl Calls {
         Some(calls)
     }
 
+    pub(super) fn renumbered(mut self, new: &Renumbering) -> Self {
+        fn rekeyed<T>(map: BTreeMap<Symbol, T>, new: &Renumbering) -> BTreeMap<Symbol, T> {
+            map.into_iter().map(|(function, value)| (new.symbol(function), value)).collect()
+        }
+        for callees in self.callees.values_mut() {
+            callees.iter_mut().for_each(|callee| *callee = new.symbol(*callee));
+            callees.sort_unstable();
+        }
+        for references in self.references.values_mut() {
+            references.names.iter_mut().for_each(|name| *name = new.name(*name));
+            references.applies =
+                references.applies.iter().map(|(name, arity)| (new.name(*name), *arity)).collect();
+        }
+        for step in self.steps.values_mut().flatten() {
+            if let Step::Call(callee) = step {
+                *callee = new.symbol(*callee);
+            }
+        }
+        Self {
+            callees: rekeyed(self.callees, new),
+            references: rekeyed(self.references, new),
+            waiting: self.waiting.iter().map(|function| new.symbol(*function)).collect(),
+            steps: rekeyed(self.steps, new),
+            ..self
+        }
+    }
+
     /// Whether one round of a loop may wait between two of the selected calls.
     pub(crate) fn waits_between(&self, function: Symbol, is_selected: impl Fn(Symbol) -> bool) -> bool {
         let mut has_called = false;
@@ -209,7 +236,12 @@ impl Calls {
         reached.contains(&function) && !reached.is_disjoint(&self.waiting)
     }
 
-    /// Whether it is such a loop, or enters one in its module.
+    /// Whether a function calls one whose name is in a variable.
+    pub(crate) fn applies_any(&self, function: Symbol) -> bool {
+        self.references.get(&function).is_some_and(|references| references.applies_any)
+    }
+
+    /// Whether it is the loop of a process, or enters one in its module.
     pub(crate) fn leads_to_loop(&self, function: Symbol) -> bool {
         !self.waiting.is_empty() && self.below(function).into_iter().any(|one| self.is_loop(one))
     }

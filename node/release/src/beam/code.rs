@@ -120,7 +120,11 @@ impl<'b> ModuleCode<'b> {
                     });
                 }
                 (number, _) if opcode::POSITIONS.contains(&number) => {}
-                _ => code.functions.last_mut()?.instructions.extend(labels.drain(..).chain([instruction])),
+                _ => {
+                    let own = &mut code.functions.last_mut()?.instructions;
+                    own.append(&mut labels);
+                    own.push(instruction);
+                }
             }
         }
         for (index, function) in code.functions.iter().enumerate() {

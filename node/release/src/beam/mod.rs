@@ -14,6 +14,7 @@ mod generated;
 mod instructions;
 mod interface;
 mod name;
+mod outline;
 mod records;
 mod symbols;
 mod texts;
@@ -30,6 +31,7 @@ pub(crate) use generated::{describes_its_module, is_for_the_compiler, is_templat
 pub use interface::Interface;
 pub(crate) use name::is_elixir;
 pub use name::{FunctionId, source_name};
+pub(crate) use outline::outlines;
 pub use records::Records;
 pub(crate) use symbols::{BySymbol, Name, Symbol, SymbolSet, Symbols};
 pub(crate) use texts::{Texts, file_name};

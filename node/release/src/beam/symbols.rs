@@ -4,7 +4,7 @@
 use super::name::FunctionId;
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
-use std::rc::Rc;
+use std::sync::Arc;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Symbol(usize);
@@ -18,8 +18,8 @@ type Key = (usize, usize, u64);
 
 #[derive(Default)]
 pub(crate) struct Symbols {
-    names: Vec<Rc<str>>,
-    name_numbers: FxHashMap<Rc<str>, usize>,
+    names: Vec<Arc<str>>,
+    name_numbers: FxHashMap<Arc<str>, usize>,
     functions: Vec<Key>,
     symbols: FxHashMap<Key, Symbol>,
 }
@@ -27,6 +27,17 @@ pub(crate) struct Symbols {
 impl Symbols {
     pub(crate) fn of(&mut self, module: &str, name: &str, arity: u64) -> Symbol {
         let key = (self.number(module), self.number(name), arity);
+        self.of_key(key)
+    }
+
+    /// Adds the names and functions of another table, in its order.
+    pub(super) fn merge(&mut self, other: &Self) -> Renumbering {
+        let names = Vec::from_iter(other.names.iter().map(|name| self.number(name)));
+        let merged = |&(module, name, arity): &Key| self.of_key((names[module], names[name], arity));
+        Renumbering { symbols: other.functions.iter().map(merged).collect(), names }
+    }
+
+    fn of_key(&mut self, key: Key) -> Symbol {
         *self.symbols.entry(key).or_insert_with(|| {
             self.functions.push(key);
             Symbol(self.functions.len() - 1)
@@ -66,11 +77,27 @@ impl Symbols {
 
     fn number(&mut self, name: &str) -> usize {
         self.name_numbers.get(name).copied().unwrap_or_else(|| {
-            let (name, number) = (Rc::<str>::from(name), self.names.len());
-            self.names.push(Rc::clone(&name));
+            let (name, number) = (Arc::<str>::from(name), self.names.len());
+            self.names.push(Arc::clone(&name));
             self.name_numbers.insert(name, number);
             number
         })
+    }
+}
+
+/// The numbers that the entries of one table have in another.
+pub(super) struct Renumbering {
+    names: Vec<usize>,
+    symbols: Vec<Symbol>,
+}
+
+impl Renumbering {
+    pub(super) fn name(&self, name: Name) -> Name {
+        Name(self.names[name.0])
+    }
+
+    pub(super) fn symbol(&self, symbol: Symbol) -> Symbol {
+        self.symbols[symbol.0]
     }
 }
 

@@ -142,6 +142,8 @@ impl Changes {
             changes.add_module([from, to], module)?;
             changes.add_conversion(if is_downgrade { from } else { to }, module, is_downgrade)?;
         }
+        let edited = modules.iter().filter(|module| !module.is_rebuilt());
+        from.read_ahead(&edited.filter_map(|module| module.application.as_ref()).collect())?;
         let mut graph = Graph::of(from)?;
         let analyzed = [&derived[..], &left_unstarted(appups.script, &written)].concat();
         let startup =

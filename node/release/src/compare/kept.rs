@@ -104,3 +104,42 @@ fn add_once(all: &mut Vec<String>, holder: &str) {
         all.push(holder.to_owned());
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::compare::{Accepted, Candidate, Changes, Inspection, Place, UpgradeVerdict};
+
+    fn verdict(has_candidates: bool, tables: Option<&[&str]>, refuses_state: bool) -> String {
+        let table = |name: &str| Place::Table(name.to_owned());
+        let candidate = Candidate::new(table("prices"), "shop_cache", vec!["shop_tax:rate/0".to_owned()]);
+        let changes = Changes { holders: has_candidates.then(|| vec![candidate]), ..Changes::default() };
+        let seen = Inspection {
+            holders: tables.map(|names| names.iter().map(|name| (table(name), 1)).collect()),
+            opaque: [("shop_http".to_owned(), 1)].into(),
+            ..Inspection::default()
+        };
+        UpgradeVerdict::of(&changes, Some(&seen), &Accepted { refuses_state, ..Accepted::default() })
+            .to_string()
+    }
+
+    #[test]
+    fn only_a_holder_that_exists_keeps_state() {
+        assert_eq!(verdict(true, Some(&[]), true), "hot: 0 modules");
+        assert_eq!(
+            verdict(true, Some(&["prices"]), false),
+            "hot: 0 modules; keeps state: ETS table prices; not inspected: 1 process in shop_http"
+        );
+        assert_eq!(
+            verdict(true, Some(&["prices"]), true),
+            "restart: ETS table prices may keep what the old code made (shop_tax:rate/0); a deploy with --hot would keep that state"
+        );
+    }
+
+    #[test]
+    fn an_older_relup_or_vm_gets_no_promise() {
+        for has_candidates in [false, true] {
+            assert!(verdict(has_candidates, None, false).contains("not inspected: the holders"));
+            assert!(verdict(has_candidates, None, true).starts_with("restart: "));
+        }
+    }
+}

@@ -7,7 +7,7 @@ pub(super) fn is_live(module: &Interface) -> bool {
     module.exports("__live__", 0)
 }
 
-fn is_channel(module: &Interface) -> bool {
+pub(super) fn is_channel(module: &Interface) -> bool {
     module.exports("__intercepts__", 0)
 }
 

@@ -61,6 +61,9 @@ pub const PLATFORM: [&str; 42] = [
     "xmerl",
 ];
 
+/// The files of this many modules are in memory at once.
+const READ_AHEAD: usize = 256;
+
 #[must_use]
 pub fn is_platform(application: &str) -> bool {
     PLATFORM.contains(&application)
@@ -232,6 +235,26 @@ impl<'p, 'r> Program<'p, 'r> {
     pub(super) fn calls(&self, module: &str) -> Result<Rc<Calls>, ReleaseError> {
         let parse = |content: &[u8]| beam::calls(content, &mut self.files.symbols.borrow_mut());
         Ok(self.parsed(&self.files.calls, module, parse)?.unwrap_or_default())
+    }
+
+    /// Fills the caches of `interface` and `calls` for these applications, which is faster than one module at a time.
+    pub(super) fn read_ahead(&self, applications: &BTreeSet<&ApplicationName>) -> Result<(), ReleaseError> {
+        let is_wanted = |file: &&ModuleFile<'_>| {
+            file.application.as_ref().is_some_and(|one| applications.contains(one))
+                && !self.files.calls.borrow().contains_key(&file.digest)
+        };
+        for files in Vec::from_iter(self.modules.values().filter(is_wanted)).chunks(READ_AHEAD) {
+            let contents =
+                files.iter().map(|file| self.files.content(file.entry)).collect::<Result<Vec<_>, _>>()?;
+            for (file, outline) in
+                files.iter().zip(beam::outlines(&contents, &mut self.files.symbols.borrow_mut()))
+            {
+                let Some((interface, calls)) = outline else { continue };
+                self.files.interfaces.borrow_mut().insert(file.digest, Some(Rc::new(interface)));
+                self.files.calls.borrow_mut().insert(file.digest, Some(Rc::new(calls)));
+            }
+        }
+        Ok(())
     }
 
     /// The functions of a module that call one that `is_wanted` selects.

@@ -136,7 +136,7 @@ impl UpgradeVerdict {
             parts.extend(
                 (others > 0).then(|| format!("so may {}", count(others, "other holder", "other holders"))),
             );
-            parts.push("--hot would keep that state".to_owned());
+            parts.push("a deploy with --hot would keep that state".to_owned());
         } else {
             parts.push(first_few(self.reasons.iter().map(|reason| &reason.description), "; "));
         }

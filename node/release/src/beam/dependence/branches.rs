@@ -82,7 +82,8 @@ impl Branches {
     fn simplified(&self, mut edges: BTreeSet<Edge>) -> BTreeSet<Edge> {
         loop {
             let is_complete = |position: &usize| {
-                (0..self.0[position].outcomes.len()).all(|outcome| edges.contains(&(*position, outcome)))
+                let has_arrived = |outcome| edges.contains(&(*position, outcome));
+                self.0.get(position).is_some_and(|branch| (0..branch.outcomes.len()).all(has_arrived))
             };
             let first_outcomes = edges.iter().filter(|(_, outcome)| *outcome == 0);
             let Some(complete) = first_outcomes.map(|(position, _)| *position).rfind(is_complete) else {

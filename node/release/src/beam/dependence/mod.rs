@@ -67,6 +67,13 @@ pub(super) fn of_module(code: &ModuleCode<'_>, context: Context<'_>) -> Option<V
     (0..code.functions.len()).map(|function| Reader::new(code, function, context).read()).collect()
 }
 
+impl Site {
+    /// The atom in its first argument, which names the table or the key in a call to a store.
+    pub(crate) fn store(&self) -> Option<&str> {
+        self.arguments.first()?.known.parts().iter().find_map(Known::atom)
+    }
+}
+
 impl Dependence {
     /// The sites that these values come from, directly or through the arguments of those that `passes_on` selects.
     pub(crate) fn sites_behind<'v>(

@@ -11,6 +11,8 @@ use crate::beam::name::FunctionId;
 use crate::terms::{Term, external};
 use rustc_hash::FxHashMap;
 
+const LOGGERS: [&str; 5] = ["Elixir.IO", "Elixir.Logger", "io", "logger", "telemetry"];
+
 pub(super) struct Reader<'c, 'b> {
     code: &'c ModuleCode<'b>,
     function: usize,
@@ -69,7 +71,9 @@ impl<'c, 'b> Reader<'c, 'b> {
     fn successors(&self) -> Vec<Vec<usize>> {
         let all = self.instructions.iter().enumerate();
         let labels = all.clone().filter(|(_, one)| one.number == opcode::LABEL);
-        let labels = FxHashMap::from_iter(labels.map(|(position, one)| (one.operands[0].number(), position)));
+        let labels = FxHashMap::from_iter(
+            labels.map(|(position, one)| (one.operands.first().and_then(Operand::number), position)),
+        );
         let of = |(position, instruction): (usize, &BeamInstruction<'b>)| {
             let mut next = Vec::new();
             if !self.ends_a_path(instruction) {
@@ -185,7 +189,7 @@ impl<'c, 'b> Reader<'c, 'b> {
     /// A call such as `authorize!(user)` decides whether the rest of its caller runs, by raising.
     fn may_be_a_check(&self, target: &Target, position: usize) -> bool {
         let name = match target {
-            Target::Remote(callee) if !(self.context.is_module)(&callee.module) => return false,
+            Target::Remote(callee) if LOGGERS.contains(&callee.module.as_str()) => return false,
             Target::Remote(callee) => callee.name.as_str(),
             Target::Local(callee) => self.code.functions[*callee].name,
             Target::Dynamic { .. } | Target::Fun | Target::Module(_) => "",

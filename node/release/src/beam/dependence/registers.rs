@@ -2,7 +2,7 @@
 
 use super::branches::State;
 use super::value::{Known, Value};
-use crate::beam::instructions::{BeamInstruction, Register, opcode};
+use crate::beam::instructions::{BeamInstruction, Operand, Register, opcode};
 
 impl State {
     pub(super) fn get(&self, register: Register) -> Value {
@@ -34,7 +34,9 @@ impl State {
                 let known = Known::tuple(elements.iter().map(|element| element.known.clone()));
                 self.set(instruction.register(0), Value { known, ..inputs.clone() });
             }
-            (opcode::TRIM, _) => self.trim(instruction.operands[0].number().unwrap_or_default()),
+            (opcode::TRIM, _) => {
+                self.trim(instruction.operands.first().and_then(Operand::number).unwrap_or_default())
+            }
             _ if opcode::FLOATS.contains(&number) => {
                 self.floats = Value::computed(number, [&self.floats, &inputs]);
                 self.set(instruction.register(1), self.floats.clone());
@@ -79,7 +81,8 @@ pub(super) fn discard_result(instructions: &[BeamInstruction<'_>]) -> bool {
             return written(next).is_some_and(|places| uses.all(|place| places.contains(&place)));
         }
         if opcode::is_call(next.number) {
-            return opcode::is_direct_call(next.number) && next.operands[0].number() == Some(0);
+            return opcode::is_direct_call(next.number)
+                && next.operands.first().and_then(Operand::number) == Some(0);
         }
         if opcode::ENDS.contains(&next.number) {
             return false;

@@ -1,7 +1,7 @@
 //! The functions whose result may differ between the two releases, because they changed or lead to a change.
 
 use super::code::Code;
-use super::libraries::Effect;
+use super::libraries::{self, Effect};
 use super::processes::{self, Role};
 use crate::beam::dependence::{Dependence, Site, Target};
 use crate::beam::{BySymbol, FunctionId, Interface, Name, Symbol, SymbolSet};
@@ -125,7 +125,8 @@ impl<'p> Affected<'p> {
             Target::Local(callee) => self.contains(code.symbol(&module[*callee].id)),
             Target::Remote(callee) => {
                 let awaits_reply = callee.name == "call" && code.effect_of(site) == Some(Effect::Send);
-                self.contains(code.symbol(callee)) || (awaits_reply && indirect.is_some())
+                self.contains(code.symbol(callee))
+                    || (indirect.is_some() && (awaits_reply || code.reads_a_store(site)))
             }
             Target::Module(name) => indirect.is_some_and(|modules| modules.contains(name)),
             Target::Dynamic { .. } => self.dynamic_callee(code, &module[0].id.module, &site.target).is_some(),
@@ -165,7 +166,9 @@ impl<'p> Walk<'_, '_, 'p, '_> {
             Facts {
                 name: self.code.modules.get_key_value(module.module.as_str()).map(|(name, _)| *name),
                 role: processes::role(module),
-                spawns: self.code.imports(module, Effect::Spawn),
+                spawns: module
+                    .imports()
+                    .any(|(callee, name, _)| libraries::of_call(None, callee, name) == Some(Effect::Spawn)),
                 has_struct: module.exports("__struct__", 0),
                 is_implementation: module.exports("__impl__", 1),
                 is_called_by_phoenix: phoenix::is_called_by_phoenix(module),
@@ -208,9 +211,7 @@ impl<'p> Walk<'_, '_, 'p, '_> {
                 self.add_indirect(caller, function, &self.code.id(function).module)?;
             }
         }
-        if facts.name.is_some()
-            && (facts.has_struct || facts.is_implementation || facts.role == Some(Role::Server))
-        {
+        if facts.has_struct || facts.is_implementation || facts.role == Some(Role::Server) {
             self.add_implicit_callers(function, facts)?;
         }
         Ok(())
@@ -229,6 +230,10 @@ impl<'p> Walk<'_, '_, 'p, '_> {
         if (is_phoenix && facts.is_called_by_phoenix)
             || (facts.role == Some(Role::Connection) && via == Via::Callback)
         {
+            return false;
+        }
+        // A controller puts its own name into the `conn`, which makes no action depend on another.
+        if user == module && self.code.modules[module].exports("action", 2) {
             return false;
         }
         if facts.is_implementation && self.callers.module(caller).interface.exports("__protocol__", 1) {
@@ -251,7 +256,7 @@ impl<'p> Walk<'_, '_, 'p, '_> {
         if is_listed {
             is_callback && self.index.is_configured(module) && !self.code.modules[module].can_be_child()
         } else {
-            is_callback || !self.callers.module(caller).calls.references[&caller].applies_any
+            is_callback || !self.callers.module(caller).calls.applies_any(caller)
         }
     }
 
@@ -264,7 +269,7 @@ impl<'p> Walk<'_, '_, 'p, '_> {
     /// The calls that OTP, Elixir and Ecto make on the app's behalf.
     fn add_implicit_callers(&mut self, symbol: Symbol, facts: Facts<'_>) -> Result<(), ReleaseError> {
         let function = self.code.id(symbol);
-        let module = function.module.as_str();
+        let Some(module) = facts.name else { return Ok(()) };
         let interface = self.code.modules[module];
         // It is enough to taint a struct where it is made or matched, because it reaches all other code from there.
         let mut structs = Vec::new();
@@ -286,7 +291,7 @@ impl<'p> Walk<'_, '_, 'p, '_> {
         {
             for applier in self.index.appliers(&function)? {
                 let user = self.code.id(applier).module;
-                let is_exact = !self.code.program.calls(&user)?.references[&applier].applies_any;
+                let is_exact = !self.code.program.calls(&user)?.applies_any(applier);
                 if is_exact
                     && (user == "Elixir.Ecto.Changeset" || self.code.modules.contains_key(user.as_str()))
                 {
@@ -294,9 +299,25 @@ impl<'p> Walk<'_, '_, 'p, '_> {
                 }
             }
         }
+        if processes::keeps_state(interface, &function) && interface.calls("ets", "new") {
+            self.add_readers_of_tables(module, symbol)?;
+        }
         // Any reply of a server may come from its state.
         if processes::keeps_state(interface, &function) && interface.exports("handle_call", 3) {
             self.add(self.code.symbol(&FunctionId::new(module, "handle_call", 3)), Some(symbol))?;
+        }
+        Ok(())
+    }
+
+    /// Restarting a server renews its tables, but not what others have copied from them.
+    fn add_readers_of_tables(&mut self, server: &str, callback: Symbol) -> Result<(), ReleaseError> {
+        let creation = Target::Remote(FunctionId::new("ets", "new", 2));
+        let module = self.code.functions(server)?;
+        for site in module.iter().flat_map(|function| &function.sites).filter(|site| site.target == creation)
+        {
+            for reader in self.code.readers(server, site.store())? {
+                self.add_indirect(self.code.symbol(&reader), callback, "ets")?;
+            }
         }
         Ok(())
     }

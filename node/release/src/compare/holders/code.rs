@@ -69,8 +69,39 @@ impl<'c, 'p, 'r> Code<'c, 'p, 'r> {
         self.effect(&callee.module, &callee.name)
     }
 
-    pub(super) fn imports(&self, module: &Interface, effect: Effect) -> bool {
-        module.imports().any(|(callee, name, _)| self.effect(callee, name) == Some(effect))
+    /// The function that a site in this module names, if its code is read.
+    pub(super) fn callee(&self, module: &[Dependence], site: &Site) -> Option<FunctionId> {
+        match &site.target {
+            Target::Local(callee) => Some(module[*callee].id.clone()),
+            Target::Remote(callee) if self.effect_of(site).is_none() => Some(callee.clone()),
+            _ => None,
+        }
+    }
+
+    /// Whether a site reads an ETS table or a persistent term.
+    pub(super) fn reads_a_store(&self, site: &Site) -> bool {
+        matches!(&site.target, Target::Remote(callee) if ["ets", "persistent_term"].contains(&callee.module.as_str()))
+            && matches!(self.effect_of(site), Some(Effect::None | Effect::Read))
+    }
+
+    /// The function of each read that may be of a store of this module. `name` is `None` if it is computed.
+    pub(super) fn readers(&self, owner: &str, name: Option<&str>) -> Result<Vec<FunctionId>, ReleaseError> {
+        let mut found = Vec::new();
+        for (other, interface) in &self.modules {
+            let is_named = self.is_own(other) && name.is_some_and(|name| interface.may_start(name));
+            if *other != owner && !is_named {
+                continue;
+            }
+            let module = self.functions(other)?;
+            let is_it = |site: &&Site| {
+                self.reads_a_store(site) && site.store().zip(name).is_none_or(|(one, other)| one == other)
+            };
+            for function in module.iter().filter(|function| !function.id.is_generated()) {
+                let sites = function.parts.iter().flat_map(|part| &module[*part].sites);
+                found.extend(sites.filter(is_it).map(|_| function.id.clone()));
+            }
+        }
+        Ok(found)
     }
 
     /// The exports with this name in all modules that are read.

@@ -19,6 +19,7 @@ pub(super) enum Effect {
     Read,
     Subscribe,
     Spawn,
+    Stream,
     Table,
     Term,
     Environment,
@@ -26,6 +27,7 @@ pub(super) enum Effect {
     Timer,
     Start,
     Broadcast,
+    View,
     Cache,
     Unknown,
 }

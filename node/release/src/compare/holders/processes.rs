@@ -72,7 +72,7 @@ pub(super) fn subscribers(
     let mut subscribing = Vec::new();
     for (name, module) in &code.modules {
         // Phoenix subscribes a channel to its own topic, and a presence module sees every change that it tracks.
-        if module.exports("handle_out", 3)
+        if (phoenix::is_channel(module) && module.exports_any(&["handle_info", "handle_out"]))
             || module.exports("handle_metas", 4)
             || module.exports("handle_diff", 2)
         {

@@ -42,6 +42,8 @@ pub(super) struct Search<'s, 'p, 'r> {
     pending: VecDeque<Symbol>,
     /// The modules whose callbacks all count as tainted.
     entered: BTreeSet<&'p str>,
+    /// The functions whose returned funs were followed.
+    makers_of_funs: BTreeSet<Symbol>,
     found: BTreeMap<(Place, String), Candidate>,
     /// The first function that broadcasts something tainted.
     pub(super) broadcast: Option<Symbol>,
@@ -62,6 +64,7 @@ impl<'s, 'p, 'r> Search<'s, 'p, 'r> {
             visits: FxHashMap::default(),
             pending: VecDeque::new(),
             entered: BTreeSet::new(),
+            makers_of_funs: BTreeSet::new(),
             found: BTreeMap::new(),
             broadcast: None,
         }
@@ -92,9 +95,13 @@ impl<'s, 'p, 'r> Search<'s, 'p, 'r> {
         let mut symbols = Vec::from_iter(successors(Some(to), |one| self.visits.get(one)?.from));
         let source = symbols.pop().unwrap_or(to);
         symbols.extend(self.affected.path(source));
-        let named =
-            symbols.into_iter().rev().map(|symbol| self.code.id(symbol)).filter(|id| !id.is_generated());
-        let mut path = Vec::from_iter(named.map(|id| id.to_string()));
+        let named = symbols.into_iter().rev().map(|symbol| self.code.id(symbol)).filter(is_in_the_source);
+        let mut path = Vec::from_iter(named.map(|mut id| {
+            // Elixir appends ` (overridable 1)` to the name of a function that a macro wraps.
+            id.name.truncate(id.name.find(" (").unwrap_or(id.name.len()));
+            id.to_string()
+        }));
+        path.dedup();
         if path.len() > 2 * PATH_END {
             path.splice(PATH_END..path.len() - PATH_END, ["...".to_owned()]);
         }
@@ -189,7 +196,7 @@ impl<'s, 'p, 'r> Search<'s, 'p, 'r> {
         for (index, site) in function.sites.iter().enumerate() {
             let mut taint = taints[index];
             if taint != Taint::NONE
-                && let Some(ignored) = caches::ignored_by(self.code, module, function, index)
+                && let Some(ignored) = caches::ignored_by(self.code, module, function, index)?
             {
                 taint = taint::of_sites(function, entry.without(ignored), &given)[index];
             }
@@ -202,7 +209,7 @@ impl<'s, 'p, 'r> Search<'s, 'p, 'r> {
                 self.enter(&module[fun].id, Taint::NONE, symbol);
             }
             if site.is_call && (taint != Taint::NONE || given[index].is_source) {
-                self.follow_funs(within, site, taint, given[index].is_source);
+                self.follow_funs(within, site, taint, given[index].is_source)?;
             }
         }
         Ok(())
@@ -227,24 +234,57 @@ impl<'s, 'p, 'r> Search<'s, 'p, 'r> {
     }
 
     /// A callee may call the funs that it is given. Their effects are charged to the function that made them.
-    fn follow_funs(&mut self, within: Within<'_>, call: &Site, taint: Taint, is_source: bool) {
-        let sites = &within.function.sites;
-        let may_return_funs = |site: &Site| !matches!(&site.target, Target::Remote(callee) if is_eager(&callee.module, &callee.name));
+    fn follow_funs(
+        &mut self,
+        within: Within<'_>,
+        call: &Site,
+        taint: Taint,
+        is_source: bool,
+    ) -> Result<(), ReleaseError> {
+        let is_built_in = matches!(&call.target, Target::Remote(callee) if callee.module == "erlang");
+        if is_built_in && self.code.effect_of(call) == Some(Effect::None) {
+            return Ok(());
+        }
         for (number, argument) in (0..).zip(&call.arguments) {
             let others_differ = is_source || taint.without(Taint::argument(number)) != Taint::NONE;
             let is_called = call.target == Target::Fun && number + 1 == call.arguments.len() as u64;
             for index in within.function.sites_behind([argument], may_return_funs) {
-                let site = &sites[index];
+                let site = &within.function.sites[index];
                 if !site.is_call {
                     self.follow(within, site, if others_differ { Taint::ALL } else { Taint::ARGUMENTS });
                 } else if is_called && others_differ && self.code.effect_of(site) == Some(Effect::Read) {
                     self.add_unknown_callee(within);
-                } else if is_called && others_differ {
-                    // The fun is the result of this call.
-                    self.follow(within, site, Taint::CONTROL);
+                } else if others_differ {
+                    self.follow_returned_funs(within, site)?;
                 }
             }
         }
+        Ok(())
+    }
+
+    /// The funs in the result of this call may be called with anything.
+    fn follow_returned_funs(&mut self, within: Within<'_>, call: &Site) -> Result<(), ReleaseError> {
+        let mut next = Vec::from_iter(self.code.callee(within.module, call));
+        while let Some(id) = next.pop() {
+            if !self.makers_of_funs.insert(self.code.symbol(&id)) {
+                continue;
+            }
+            let module = self.code.functions(&id.module)?;
+            let Some(function) = module.iter().find(|function| function.id == id) else { continue };
+            for index in function.sites_behind([&function.result], may_return_funs) {
+                let site = &function.sites[index];
+                if site.is_call {
+                    next.extend(self.code.callee(&module, site));
+                } else {
+                    self.follow(
+                        Within { module: &module, function, symbol: within.symbol },
+                        site,
+                        Taint::ALL,
+                    );
+                }
+            }
+        }
+        Ok(())
     }
 
     fn follow(&mut self, within: Within<'_>, site: &Site, taint: Taint) {
@@ -255,9 +295,10 @@ impl<'s, 'p, 'r> Search<'s, 'p, 'r> {
                 self.enter(callee, taint, within.symbol)
             }
             Target::Remote(callee) => {
-                for sink in sinks::of(code, within.function, site, callee, taint) {
+                for sink in sinks::of(code, within.module, within.function, site, callee, taint) {
                     match sink {
                         Sink::Processes(module) => self.feed(&module, within.symbol),
+                        Sink::Function(function) => self.enter(&function, Taint::ALL, within.symbol),
                         Sink::Subscribers => self.broadcast = self.broadcast.or(Some(within.symbol)),
                         Sink::Place(place) => {
                             self.add(place, &within.function.id.module, within.symbol);
@@ -293,4 +334,12 @@ impl<'s, 'p, 'r> Search<'s, 'p, 'r> {
         let place = Place::Other(format!("whatever {} calls through a variable", source_name(module)));
         self.add(place, module, within.symbol);
     }
+}
+
+fn may_return_funs(call: &Site) -> bool {
+    !matches!(&call.target, Target::Remote(callee) if is_eager(&callee.module, &callee.name))
+}
+
+fn is_in_the_source(function: &FunctionId) -> bool {
+    !function.is_generated() && function.name != "phoenix_controller_pipeline"
 }

@@ -108,3 +108,28 @@ pub(super) fn edits(own: &[Site], other: &[Site]) -> Vec<Taint> {
     };
     own.iter().map(edit).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::beam::dependence::Target;
+
+    /// Each call has a number for its arguments, and one for its condition.
+    fn calls(all: &[(u64, u64)]) -> Vec<Site> {
+        let call = |&(fingerprint, condition): &(u64, u64)| {
+            let control = Value { fingerprint: condition, ..Value::default() };
+            Site { is_call: true, target: Target::Fun, arguments: Vec::new(), control, fingerprint }
+        };
+        all.iter().map(call).collect()
+    }
+
+    #[test]
+    fn a_call_differs_by_its_arguments_its_condition_its_count_or_its_order() {
+        let against = |other: &[(u64, u64)]| edits(&calls(&[(1, 0), (2, 0)]), &calls(other));
+        assert_eq!(against(&[(9, 0), (1, 0), (2, 0)]), [Taint::NONE; 2]);
+        assert_eq!(against(&[(9, 0), (2, 0)]), [Taint::ALL, Taint::NONE]);
+        assert_eq!(against(&[(1, 0), (2, 9)]), [Taint::NONE, Taint::CONTROL]);
+        assert_eq!(against(&[(1, 0), (1, 0), (2, 0)]), [Taint::CONTROL, Taint::NONE]);
+        assert_eq!(against(&[(2, 0), (1, 0)]), [Taint::CONTROL; 2]);
+    }
+}
