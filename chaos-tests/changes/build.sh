@@ -9,7 +9,9 @@ export SHOP_RELEASE_VERSION="$1" MIX_ENV=prod LC_ALL=C.UTF-8
 # Where deploy/setup.sh has unpacked rebar3.
 PATH=$PATH:$(cd "$(dirname "$0")" && pwd)/../../target/tools/usr/bin
 # The compiler's VM must not pick up the flags of a VM that runs this script.
-unset ERL_FLAGS ERL_AFLAGS ERL_ZFLAGS ERL_LIBS
+unset ERL_AFLAGS ERL_ZFLAGS ERL_LIBS
+# Many builds run at once, so none may spin while it waits.
+export ERL_FLAGS="+S 1 +sbwt none +sbwtdcpu none +sbwtdio none"
 
 release=_build/prod/rel/shop
 sums=_build/sources.sha256

@@ -10,7 +10,8 @@ defmodule Shop.Browser do
   def init(tabs), do: {:ok, tabs}
 
   @impl true
-  def handle_call(:open, _from, _tabs) do
+  def handle_call(:open, _from, earlier) do
+    for {_name, {:ok, pid}} <- earlier, do: Process.exit(pid, :shutdown)
     tabs = Map.new(targets(), fn {name, target} -> {name, join(target)} end)
     for {_name, {:ok, pid}} <- tabs, do: GenServer.call(pid, :click)
     {:reply, :ok, tabs}

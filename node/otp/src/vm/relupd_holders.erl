@@ -40,5 +40,5 @@ frames(Candidates) ->
 %% After a tail call into a library, only a closure is left. Its function is unknown, like those of a stack that is too large.
 -spec on_stack(Stack :: [mfa()], Closures :: [module()], frames()) -> [holder()].
 on_stack(Stack, Closures, Frames) ->
-    Functions = [{Module, Name} || {Module, Name, _} <- Stack] ++ [{Module, unknown} || Module <- Closures],
+    Functions = [{Module, Name} || {Module, Name, _} <- Stack] ++ [{Module, unknown} || Module <- Closures, not lists:keymember(Module, 1, Stack)],
     [{holder, running, Module} || {Module, _} = Function <- Functions, is_map_key(Function, Frames)].

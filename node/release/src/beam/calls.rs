@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Functions with these names block until something happens, in whichever module.
 const WAITING: [&str; 4] = ["sleep", "accept", "transport_accept", "recv"];
 
-const SERVERS: [&str; 3] = ["gen_server", "gen_statem", "Elixir.GenServer"];
+pub(super) const SERVERS: [&str; 3] = ["gen_server", "gen_statem", "Elixir.GenServer"];
 
 /// Funs and comprehensions count as part of the function that contains them.
 #[derive(Debug, Default)]

@@ -113,6 +113,8 @@ impl<'b> ModuleCode<'b> {
                 (opcode::FUNC_INFO, [_, name, arity]) => {
                     let (name, arity) = (code.atom(name.number()?)?, arity.number()?);
                     is_at_entry = true;
+                    // This is enough for most functions, whose lists then never have to grow.
+                    labels.reserve(16);
                     code.functions.push(FunctionCode {
                         name,
                         arity,

@@ -195,7 +195,8 @@ pub(super) fn read(
 ) -> Option<Vec<BeamInstruction<'_>>> {
     let head = usize::try_from(u32::from_be_bytes(*content.first_chunk()?)).ok()?;
     let mut reader = Reader { rest: content.get(head.checked_add(4)?..)? };
-    let (mut instructions, mut operands) = (Vec::new(), Vec::new());
+    let mut instructions = Vec::with_capacity(content.len() / 8);
+    let mut operands = Vec::new();
     loop {
         let number = reader.byte()?;
         if number == opcode::INT_CODE_END {

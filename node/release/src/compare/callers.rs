@@ -263,7 +263,7 @@ impl<'g, 'p, 'r> Index<'g, 'p, 'r> {
         }
         self.decode_mentions_of(&function.name)?;
         let name = self.name(&function.name);
-        let users = references_of(self.users_of(&function.name));
+        let users = references_of(self.users.get(&name).map_or(&[], Vec::as_slice));
         Ok(users.filter(|(_, user)| user.may_apply(name, function.arity)).map(|(caller, _)| caller).collect())
     }
 

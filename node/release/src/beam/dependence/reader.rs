@@ -4,6 +4,7 @@ use super::branches::{Branches, State, in_order};
 use super::registers::discard_result;
 use super::value::{Known, Origin, Value};
 use super::{Context, Dependence, Site, Target};
+use crate::beam::calls::SERVERS;
 use crate::beam::code::{Literal, MAX_ARITY, ModuleCode, Resolved};
 use crate::beam::digest::digest;
 use crate::beam::instructions::{BeamInstruction, Operand, Register, opcode};
@@ -169,7 +170,9 @@ impl<'c, 'b> Reader<'c, 'b> {
     fn call(&mut self, position: usize) -> Option<()> {
         let instruction = &self.instructions[position];
         let (target, mut arguments) = self.callee(instruction)?;
-        if matches!(target, Target::Remote(_)) {
+        // In `GenServer.call(Cart, :total)`, the two atoms are a process and a message.
+        if matches!(&target, Target::Remote(callee) if !SERVERS.contains(&callee.module.as_str()) && !callee.name.starts_with("send"))
+        {
             self.capture_by_name(&mut arguments);
         }
         let is_a_check = self.may_be_a_check(&target, position);

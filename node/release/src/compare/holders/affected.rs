@@ -9,7 +9,8 @@ use crate::compare::callers::{Callers, Index, Via};
 use crate::compare::phoenix;
 use crate::info::ReleaseError;
 use rustc_hash::FxHashMap;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use smallvec::SmallVec;
+use std::collections::{BTreeSet, VecDeque};
 use std::iter::successors;
 
 /// Elixir and Ecto call these for whoever has a struct of their module.
@@ -32,7 +33,7 @@ const NAMES_VIEWS: [&str; 2] = ["__live__", "phoenix_controller_pipeline"];
 pub(super) struct Affected<'p> {
     all: SymbolSet,
     /// Those in modules that are read, and the functions that merely spawn one.
-    pub(super) by_module: BTreeMap<&'p str, Vec<Symbol>>,
+    pub(super) by_module: FxHashMap<&'p str, Vec<Symbol>>,
     /// The next function on a shortest way to a change.
     callee: BySymbol<Symbol>,
     /// The modules that each function may reach an affected one through, without calling it by name.
@@ -168,7 +169,7 @@ impl<'p> Walk<'_, '_, 'p, '_> {
                 role: processes::role(module),
                 spawns: module
                     .imports()
-                    .any(|(callee, name, _)| libraries::of_call(None, callee, name) == Some(Effect::Spawn)),
+                    .any(|(callee, name, _)| libraries::of_function(callee, name) == Some(Effect::Spawn)),
                 has_struct: module.exports("__struct__", 0),
                 is_implementation: module.exports("__impl__", 1),
                 is_called_by_phoenix: phoenix::is_called_by_phoenix(module),
@@ -204,7 +205,7 @@ impl<'p> Walk<'_, '_, 'p, '_> {
 
     fn add_callers(&mut self, function: Symbol) -> Result<(), ReleaseError> {
         let facts = self.facts(function);
-        for (caller, via) in Vec::from_iter(self.callers.of_function(function)) {
+        for (caller, via) in SmallVec::<[_; 4]>::from_iter(self.callers.of_function(function)) {
             if via == Via::Call {
                 self.add(caller, Some(function))?;
             } else if self.may_get_result(caller, function, via) {

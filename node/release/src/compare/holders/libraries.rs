@@ -82,9 +82,13 @@ pub(super) fn of_module(application: Option<&ApplicationName>, module: &str) -> 
 }
 
 pub(super) fn of_call(application: Option<&ApplicationName>, module: &str, name: &str) -> Option<Effect> {
-    let function = |module: &str| KNOWN.functions.get(module)?.get(name).copied();
-    function(source_name(module))
-        .or_else(|| of_module(application, module).map(|whole| function("*").unwrap_or(whole)))
+    let of_module = || of_module(application, module).map(|whole| of_function("*", name).unwrap_or(whole));
+    of_function(module, name).or_else(of_module)
+}
+
+/// The entry for exactly this function.
+pub(super) fn of_function(module: &str, name: &str) -> Option<Effect> {
+    KNOWN.functions.get(source_name(module))?.get(name).copied()
 }
 
 #[cfg(test)]
