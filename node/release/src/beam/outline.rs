@@ -1,8 +1,10 @@
 //! Reads the interfaces and calls of many modules on two threads. That is half of the analysis of a large app.
 
-use super::chunks::{BeamError, atoms};
+use super::calls::Calls;
+use super::chunks::{atoms, chunks, unpack};
 use super::code::ModuleCode;
-use super::{Calls, Interface, Symbols, UNKNOWN_CODE, with_chunks};
+use super::interface::Interface;
+use super::symbols::Symbols;
 use std::thread;
 
 type Outline = (Interface, Calls);
@@ -11,7 +13,7 @@ type Outline = (Interface, Calls);
 /// thread can be started.
 pub(crate) fn outlines(contents: &[Vec<u8>], symbols: &mut Symbols) -> Vec<Option<Outline>> {
     let read = |part: &[Vec<u8>], symbols: &mut Symbols| {
-        Vec::from_iter(part.iter().map(|content| outline(content, symbols).ok()))
+        Vec::from_iter(part.iter().map(|content| outline(content, symbols)))
     };
     let (first, second) = contents.split_at(contents.len() / 2);
     let mut other_symbols = Symbols::default();
@@ -27,10 +29,10 @@ pub(crate) fn outlines(contents: &[Vec<u8>], symbols: &mut Symbols) -> Vec<Optio
     all
 }
 
-fn outline(content: &[u8], symbols: &mut Symbols) -> Result<Outline, BeamError> {
-    with_chunks(content, |chunks| {
-        let atoms = atoms(chunks)?;
-        let calls = ModuleCode::read_calls(chunks, &atoms).and_then(|code| Calls::of(&code, symbols));
-        Ok((Interface::of(chunks, atoms)?, calls.ok_or(UNKNOWN_CODE)?))
-    })
+fn outline(content: &[u8], symbols: &mut Symbols) -> Option<Outline> {
+    let unpacked = unpack(content).ok()?;
+    let chunks = chunks(&unpacked).ok()?;
+    let atoms = atoms(&chunks).ok()?;
+    let calls = Calls::of(&ModuleCode::read_calls(&chunks, &atoms)?, symbols)?;
+    Some((Interface::of(&chunks, atoms).ok()?, calls))
 }

@@ -1,6 +1,7 @@
 //! Decides which holders outlive a hot upgrade.
 
-use super::holders::{Candidate, Place};
+use super::holders::Candidate;
+use super::inspection::Place;
 use super::missed::VerdictInputs;
 use super::reason::{RestartCause, StartupSubject};
 use crate::beam::source_name;

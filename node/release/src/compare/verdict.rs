@@ -355,7 +355,9 @@ mod tests {
 
     fn verdict(changes: &Changes, seen: Option<&Inspection>, safe: &[&str]) -> String {
         let safe_modules = safe.iter().map(|name| (*name).to_owned()).collect();
-        UpgradeVerdict::of(changes, seen, &Accepted { safe_modules, ..Accepted::default() }).to_string()
+        let seen = seen.map(|seen| Inspection { holders: Some(BTreeSet::new()), ..seen.clone() });
+        UpgradeVerdict::of(changes, seen.as_ref(), &Accepted { safe_modules, ..Accepted::default() })
+            .to_string()
     }
 
     #[test]

@@ -2,8 +2,8 @@
 
 use super::branches::{Branches, State, in_order};
 use super::registers::discard_result;
+use super::site::{Context, Dependence, Site, Target};
 use super::value::{Known, Origin, Value};
-use super::{Context, Dependence, Site, Target};
 use crate::beam::calls::SERVERS;
 use crate::beam::code::{Literal, MAX_ARITY, ModuleCode, Resolved};
 use crate::beam::digest::digest;

@@ -1,25 +1,10 @@
 //! Something that may hold what the old code made.
 
 use crate::beam::source_name;
+use crate::compare::inspection::Place;
 use crate::compare::reason::count;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Place {
-    /// The processes of this module, or the one with this name, with their timers and subscriptions.
-    Server(String),
-    /// The open connections of this LiveView, component, hook, channel or socket.
-    Connections(String),
-    /// The processes that stay in one of the candidate's functions of this module, such as a loop or a long job.
-    Running(String),
-    Table(String),
-    /// The persistent terms whose key is this atom, or a tuple with it.
-    Term(String),
-    /// What the VM cannot look for, in words. It is taken to exist.
-    Other(String),
-}
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Candidate {
@@ -40,7 +25,7 @@ pub struct Candidate {
 }
 
 impl Candidate {
-    pub(in crate::compare) fn new(place: Place, module: &str, path: Vec<String>) -> Self {
+    pub(crate) fn new(place: Place, module: &str, path: Vec<String>) -> Self {
         Self {
             place,
             module: module.to_owned(),
@@ -52,7 +37,7 @@ impl Candidate {
     }
 
     /// `number` is how many the VM has, if that is known.
-    pub(in crate::compare) fn describe(&self, number: Option<u64>) -> String {
+    pub(crate) fn describe(&self, number: Option<u64>) -> String {
         let some =
             |one, several| number.map_or_else(|| format!("any {one}"), |number| count(number, one, several));
         match &self.place {
@@ -69,7 +54,7 @@ impl Candidate {
 }
 
 /// Each place once for each module, with its first path. Those closest to a change come first.
-pub(in crate::compare) fn merged(all: impl IntoIterator<Item = Candidate>) -> Vec<Candidate> {
+pub(crate) fn merged(all: impl IntoIterator<Item = Candidate>) -> Vec<Candidate> {
     let mut by_place = BTreeMap::<_, Candidate>::new();
     for candidate in all {
         let key = (candidate.place.clone(), candidate.module.clone());

@@ -17,8 +17,8 @@ mod sinks;
 mod taint;
 mod visitor;
 
+pub use candidate::Candidate;
 pub(super) use candidate::merged;
-pub use candidate::{Candidate, Place};
 pub(super) use visitor::Differences;
 
 use super::callers::{Callers, Index};

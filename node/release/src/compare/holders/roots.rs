@@ -1,13 +1,13 @@
 //! Where the search begins: at the affected functions, and at the holders that get their results from a library.
 
 use super::affected::Affected;
-use super::candidate::Place;
 use super::code::Code;
 use super::processes::{keeps_state, role};
 use super::search::Search;
 use super::taint::Taint;
 use crate::beam::{FunctionId, Symbol};
 use crate::compare::graph::Graph;
+use crate::compare::inspection::Place;
 use crate::compare::phoenix;
 use crate::info::ReleaseError;
 

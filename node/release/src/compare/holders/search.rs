@@ -1,11 +1,12 @@
 //! The state of the search: the functions that get a tainted value, the way to each, and the candidates found so far.
 
 use super::affected::Affected;
-use super::candidate::{Candidate, Place, merged};
+use super::candidate::{Candidate, merged};
 use super::code::Code;
 use super::processes::{Role, keeps_state, role};
 use super::taint::Taint;
 use crate::beam::{FunctionId, Symbol, source_name};
+use crate::compare::inspection::Place;
 use crate::compare::phoenix;
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

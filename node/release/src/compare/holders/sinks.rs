@@ -1,12 +1,12 @@
 //! Where a tainted call to a library leaves its arguments.
 
-use super::candidate::Place;
 use super::code::Code;
 use super::libraries::Effect;
 use super::processes::{Role, keeps_state, role};
 use super::taint::Taint;
 use crate::beam::dependence::{Dependence, Known, Site, Target};
 use crate::beam::{FunctionId, reachable, source_name};
+use crate::compare::inspection::Place;
 use crate::compare::phoenix;
 
 pub(super) enum Sink {

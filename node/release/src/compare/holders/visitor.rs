@@ -2,7 +2,6 @@
 
 use super::affected::Affected;
 use super::caches;
-use super::candidate::Place;
 use super::code::Code;
 use super::libraries::Effect;
 use super::search::Search;
@@ -10,16 +9,17 @@ use super::sinks::{self, Sink};
 use super::taint::{self, Given, Taint};
 use crate::beam::dependence::{Dependence, Site, Target};
 use crate::beam::{FunctionId, Symbol, describes_its_module, is_eager, source_name};
+use crate::compare::inspection::Place;
 use crate::compare::phoenix;
 use crate::info::ReleaseError;
 use std::collections::BTreeSet;
 
 /// What differs in one of the two releases.
-pub(in crate::compare) struct Differences<'d> {
+pub(crate) struct Differences<'d> {
     /// The functions that changed, or that the other release lacks.
-    pub(in crate::compare) functions: BTreeSet<&'d FunctionId>,
+    pub(crate) functions: BTreeSet<&'d FunctionId>,
     /// The functions that may read a changed file.
-    pub(in crate::compare) readers: &'d BTreeSet<FunctionId>,
+    pub(crate) readers: &'d BTreeSet<FunctionId>,
 }
 
 /// A function that is being visited.
@@ -90,6 +90,10 @@ impl<'v, 'p, 'r> Visitor<'v, 'p, 'r> {
         {
             self.search.enter_callbacks(&id.module, symbol);
         }
+        // Unchanged funs may get other values, or not run at all, if a changed function returns them among others.
+        if self.differences.functions.contains(id) && !renders_or_routes(function) {
+            self.follow_returned_funs(within, Some(id.clone()))?;
+        }
         let taints = taint::of_sites(function, entry, &given);
         for (index, site) in function.sites.iter().enumerate() {
             let mut taint = taints[index];
@@ -154,16 +158,20 @@ impl<'v, 'p, 'r> Visitor<'v, 'p, 'r> {
                 } else if is_called && others_differ && self.code.effect_of(site) == Some(Effect::Read) {
                     self.add_unknown_callee(within);
                 } else if others_differ {
-                    self.follow_returned_funs(within, site)?;
+                    self.follow_returned_funs(within, self.code.callee(within.module, site))?;
                 }
             }
         }
         Ok(())
     }
 
-    /// The funs in the result of this call may be called with anything.
-    fn follow_returned_funs(&mut self, within: Within<'_>, call: &Site) -> Result<(), ReleaseError> {
-        let mut next = Vec::from_iter(self.code.callee(within.module, call));
+    /// The funs in the result of this function may be called with anything.
+    fn follow_returned_funs(
+        &mut self,
+        within: Within<'_>,
+        maker: Option<FunctionId>,
+    ) -> Result<(), ReleaseError> {
+        let mut next = Vec::from_iter(maker);
         while let Some(id) = next.pop() {
             if !self.makers_of_funs.insert(self.code.symbol(&id)) {
                 continue;
@@ -251,4 +259,12 @@ fn may_return_funs(module: &[Dependence], site: &Site) -> bool {
         }
         Target::Dynamic { .. } | Target::Fun | Target::Module(_) => true,
     }
+}
+
+/// Phoenix calls the funs of a template or a route with the same values, whatever else the function returns.
+fn renders_or_routes(function: &Dependence) -> bool {
+    let is_rendered = |site: &Site| matches!(&site.target, Target::Module(name) if name == "Elixir.Phoenix.LiveView.Rendered");
+    function.id.name == "__match_route__"
+        || describes_its_module(&function.id.name)
+        || function.sites.iter().any(is_rendered)
 }
