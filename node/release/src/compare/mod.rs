@@ -10,6 +10,7 @@ mod build;
 mod callers;
 mod changes;
 mod children;
+mod conflicts;
 mod connections;
 mod derived;
 mod diff;
