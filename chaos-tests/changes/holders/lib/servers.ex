@@ -30,15 +30,15 @@ defmodule Shop.Client do
 end
 
 defmodule Shop.Digest do
-  @moduledoc "Sets a long timer."
+  @moduledoc "Sets a long timer. It reports the time that was left then, so that an old VM matches a new one."
   use GenServer
 
   def start_link(argument), do: GenServer.start_link(__MODULE__, argument, name: __MODULE__)
   def schedule, do: GenServer.call(__MODULE__, :schedule)
   def hours_left, do: GenServer.call(__MODULE__, :left)
   def init(_), do: {:ok, nil}
-  def handle_call(:schedule, _from, _timer), do: {:reply, :ok, Process.send_after(self(), :send, :timer.hours(24))}
-  def handle_call(:left, _from, timer), do: {:reply, timer && round(Process.read_timer(timer) / 3_600_000), timer}
+  def handle_call(:schedule, _from, _delay), do: {:reply, :ok, Process.read_timer(Process.send_after(self(), :send, :timer.hours(24)))}
+  def handle_call(:left, _from, delay), do: {:reply, delay && round(delay / 3_600_000), delay}
 end
 
 defmodule Shop.Limiter do
