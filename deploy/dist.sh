@@ -4,7 +4,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 out=target/artifacts
 glibc=2.28
-version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
+version=$(./deploy/install/version.sh)
 link=()
 
 case $(uname -m) in

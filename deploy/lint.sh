@@ -100,6 +100,22 @@ lint_clippy() {
     "$CARGO" clippy --workspace --all-targets --all-features -- -D warnings
 }
 
+# This compiles all dependencies again, so it runs only if it is named.
+lint_macos() {
+    local target=aarch64-apple-darwin path=$PATH
+    if [ ! -d "$(rustc --print target-libdir --target $target)" ]; then
+        ./deploy/setup.sh macos || return
+        [ -x target/tools/conda/macos/bin/cargo ] || {
+            skip "macos" "it needs \`rustup target add $target\`, or micromamba"
+            return
+        }
+        path=$PWD/target/tools/conda/macos/bin:$PATH
+    fi
+    # Nothing is linked, so the C code of dependencies need not be compiled.
+    PATH=$path CC_aarch64_apple_darwin=true AR_aarch64_apple_darwin=true \
+        cargo check --locked -p relupctl --target $target --target-dir target/macos
+}
+
 lints=("$@")
 [ $# -gt 0 ] || lints=(format planted_bugs shell perl web erlang workflows dependencies advisories clippy compatibility)
 git rev-parse --git-dir >/dev/null || {

@@ -1,5 +1,5 @@
 #!/bin/sh
-# setup.sh [compiler|demo|test|integration|test-all|compare|lint|dialyzer|newest-otp|arm64|fuzz|sim-bugs|kernel]: installs what is missing on Debian for that purpose; the default is test.
+# setup.sh [compiler|demo|test|integration|test-all|compare|lint|dialyzer|newest-otp|arm64|fuzz|sim-bugs|kernel|package|macos]: installs what is missing on Debian for that purpose; the default is test.
 # Does nothing where all of it is there. `compiler` installs only what cargo needs, so that the rest can be installed while it runs.
 #
 # Debian's rebar3 depends on all of Erlang, and so on GTK. It is a single file that needs a tenth of it, so its package is
@@ -24,13 +24,13 @@ purpose=${1:-test}
 is_for() { # is_for PURPOSE...
     case " $* " in *" $purpose "*) ;; *) return 1 ;; esac
 }
-is_for compiler demo test integration test-all compare lint dialyzer newest-otp arm64 fuzz sim-bugs kernel || { echo "usage: $0 [compiler|demo|test|integration|test-all|compare|lint|dialyzer|newest-otp|arm64|fuzz|sim-bugs|kernel]" >&2; exit 2; }
-if ! is_for compiler lint fuzz sim-bugs; then
+is_for compiler demo test integration test-all compare lint dialyzer newest-otp arm64 fuzz sim-bugs kernel package macos || { echo "usage: $0 [compiler|demo|test|integration|test-all|compare|lint|dialyzer|newest-otp|arm64|fuzz|sim-bugs|kernel|package|macos]" >&2; exit 2; }
+if ! is_for compiler lint fuzz sim-bugs package macos; then
     need erlc erlang-base
     need mix elixir
     need git git
 fi
-if ! is_for compiler demo lint fuzz sim-bugs; then
+if ! is_for compiler demo lint fuzz sim-bugs package macos; then
     command -v rebar3 >/dev/null 2>&1 ||
         missing="$missing erlang-crypto erlang-eunit erlang-inets erlang-parsetools erlang-ssl erlang-syntax-tools erlang-tools"
     need sqlite3 sqlite3
@@ -39,6 +39,7 @@ fi
 if is_for compiler && [ -n "$run" ] && command -v apt-get >/dev/null 2>&1; then
     { command -v erlc && command -v mix && command -v git; } >/dev/null 2>&1 || sudo true
 fi
+! is_for package || need dpkg-shlibdeps dpkg-dev
 ! is_for lint || need shellcheck shellcheck
 ! is_for lint || need perlcritic libperl-critic-perl
 ! is_for lint integration test-all || need npm npm
@@ -143,7 +144,7 @@ EOF
     chmod +x "$tools/haproxy.new"
     mv "$tools/haproxy.new" "$tools/haproxy"
 }
-is_for compiler demo lint fuzz sim-bugs || unpack rebar3 rebar3
+is_for compiler demo lint fuzz sim-bugs package macos || unpack rebar3 rebar3
 ! is_for demo test integration test-all || unpack_haproxy
 if is_for test integration test-all; then
     unpack hardening-check devscripts
@@ -181,4 +182,9 @@ if is_for newest-otp && [ ! -x target/tools/conda/elixir/bin/mix ] && command -v
     echo "installing Erlang and Elixir from conda-forge into target/tools"
     micromamba create --quiet --yes --override-channels --channel conda-forge --prefix "$PWD/target/tools/conda/elixir" \
         'erlang>=28' elixir >/dev/null
+fi
+if is_for macos && [ ! -x target/tools/conda/macos/bin/cargo ] && command -v micromamba >/dev/null 2>&1; then
+    echo "installing Rust with its library for macOS from conda-forge into target/tools"
+    micromamba create --quiet --yes --override-channels --channel conda-forge --prefix "$PWD/target/tools/conda/macos" \
+        'rust>=1.95' rust-std-aarch64-apple-darwin >/dev/null
 fi

@@ -9,7 +9,16 @@ permissions:
   contents: read
 
 jobs:
+  version:
+    runs-on: ubuntu-latest
+    timeout-minutes: 5
+    steps:
+      - uses: actions/checkout@v4
+      - if: github.ref_type == 'tag'
+        run: ./deploy/install/version.sh "$GITHUB_REF_NAME"
+
   check:
+    needs: version
     runs-on: ubuntu-latest
     timeout-minutes: 240
     container:
@@ -34,6 +43,7 @@ jobs:
             target/release-check/*.log
 
   linux:
+    needs: version
     strategy:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
@@ -51,6 +61,7 @@ jobs:
           path: target/artifacts
 
   macos:
+    needs: version
     strategy:
       matrix:
         runner: [macos-15, macos-15-intel]
@@ -59,6 +70,11 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: ./deploy/dist.sh
+      - name: Start the program in the tarball
+        run: |
+          tar -xzf target/artifacts/relupctl-*.tar.gz -C "$RUNNER_TEMP"
+          "$RUNNER_TEMP/relupctl" --version | grep -F "$(./deploy/install/version.sh)"
+          "$RUNNER_TEMP/relupctl" setup --help
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.runner }}
@@ -72,6 +88,7 @@ jobs:
     permissions:
       contents: write
     steps:
+      - uses: actions/checkout@v4
       - uses: actions/download-artifact@v4
         with:
           path: built
@@ -83,6 +100,7 @@ jobs:
           mkdir files
           cp built/*/relup* files
           cat built/*/SHA256SUMS >files/SHA256SUMS
-          cd files
-          sha256sum --check SHA256SUMS
-          gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes 'See CHANGELOG.md.' ./*
+          address=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/releases/download/$GITHUB_REF_NAME
+          ./deploy/install/make-installer.sh files "$address"
+          printf 'To install relupctl:\n\n    curl -fsSL %s/install.sh | sh\n\nSee CHANGELOG.md.\n' "$address" >notes.md
+          gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes-file notes.md files/*

@@ -4,6 +4,7 @@
 mod answers;
 mod daemon;
 mod exit_codes;
+mod installer;
 mod logs;
 mod settings;
 mod target;
