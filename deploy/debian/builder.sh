@@ -51,7 +51,8 @@ watch() {
     done
 }
 leaves_space() {
-    [ "$(df -m --output=avail $base | tail -n 1)" -ge "$KEEP_FREE_MB" ]
+    # A disk that cannot be measured does not count as full.
+    df -Pk $base | awk -v "keep=$KEEP_FREE_MB" 'NR == 2 && $4 / 1024 < keep { exit 1 }'
 }
 is_small() {
     [ "$(nice ionice -t -c 3 du -smx $base | cut -f 1)" -le "$DISK_MB" ]
@@ -78,10 +79,10 @@ choose_memory() {
     [ $spare_mb -gt 0 ] || fail "the builder has no memory to spare; build on another host, or with --local"
     if [ $spare_mb -lt $(($(memory_mb MemTotal) * ${MEMORY_PERCENT%.*} / 100)) ]; then
         memory_max=${spare_mb}M
-        memory_hint="the builder has only $spare_mb MB to spare; build on another host, or with --local"
+        memory_hint="the builder has only $spare_mb MB to spare; add a swap file there, or build on another host"
     else
         memory_max=$MEMORY_PERCENT%
-        memory_hint="raise MEMORY_PERCENT, which is $MEMORY_PERCENT, in $settings on the builder"
+        memory_hint="add a swap file on the builder, or raise MEMORY_PERCENT, which is $MEMORY_PERCENT, in $settings there"
     fi
 }
 
@@ -104,7 +105,7 @@ sandbox() {
         -p User=$user -p "BindPaths=$home:/build $base/tmp:/tmp $base/tmp:/var/tmp" -p WorkingDirectory=/build \
         -p MountAPIVFS=yes -p ProtectSystem=strict -p TimeoutStopSec=2 \
         -p "CPUQuota=$(($(nproc) * CPU_PERCENT))%" -p CPUWeight=10 -p IOWeight=10 -p Nice=19 -p TasksMax=4096 \
-        -p "MemoryMax=$memory_max" -p MemorySwapMax=0 -p OOMScoreAdjust=1000 -p LimitCORE=0 \
+        -p "MemoryMax=$memory_max" -p "MemorySwapMax=$(($(memory_mb SwapFree) * 3 / 4))M" -p OOMScoreAdjust=1000 -p LimitCORE=0 \
         -E HOME=/build -E LANG=C.UTF-8 -E "COMMAND=$command" "$@" /bin/sh -c 'eval "$$COMMAND"' 9>&- || status=$?
     kill $space_watcher $size_watcher 2>/dev/null || true
     rm -rf $base/tmp
@@ -147,8 +148,9 @@ pull)
     ;;
 run)
     take_turn
+    # RestrictSUIDSGID would also block openat2, which tar needs. No other user can reach what a build writes.
     set -- -p NoNewPrivileges=yes -p CapabilityBoundingSet= -p PrivateDevices=yes -p RestrictNamespaces=yes \
-        -p RestrictSUIDSGID=yes -p ProtectKernelTunables=yes -p ProtectKernelModules=yes -p ProtectKernelLogs=yes \
+        -p ProtectKernelTunables=yes -p ProtectKernelModules=yes -p ProtectKernelLogs=yes \
         -p ProtectControlGroups=yes -p LockPersonality=yes -p RemoveIPC=yes -p ProtectProc=invisible \
         -p 'TemporaryFileSystem=/dev/shm:mode=1777'
     if [ "$toolchain" = host ]; then with_system "$@"; else with_image "$@"; fi

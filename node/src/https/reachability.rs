@@ -26,6 +26,8 @@ const PAUSE: Duration = Duration::from_secs(1);
 pub(super) async fn check(domain: &str, thumbprint: &str) -> Result<Message, Message> {
     let addresses = addresses(domain).await;
     if addresses.is_empty() {
+        // The CA may resolve the domain anyway, so the proxies still need that moment.
+        sleep(PAUSE * ATTEMPTS).await;
         return Err(message!(
             "{domain} has no address in DNS"; hint: "add an A or AAAA record that points to the app's hosts"
         ));

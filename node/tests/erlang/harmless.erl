@@ -36,6 +36,13 @@ check(requests_to_itself) ->
     {boot_record, true} = end_of_record(),
     [] = [Pid || Pid <- erlang:processes(), erlang:process_info(Pid, status) =:= {status, suspended}],
     {all, false} = erlang:trace_info({gen_tcp, accept, 1}, all);
+%% recon_trace:clear/0 makes this call.
+check(cleared_counters) ->
+    ok = relupd_boot:start([kernel, stdlib]),
+    _ = erlang:trace_pattern({'_', '_', '_'}, false, [local, meta, call_count, call_time]),
+    ok = relupd_boot:finish(),
+    until(fun() -> relupd_boot:knows(self()) end),
+    [] = relupd_boot:evidence([]);
 check(too_much_to_record) ->
     ok = relupd_boot:start([kernel, stdlib]),
     _ = [erlang:function_exported(?MODULE, list_to_atom(integer_to_list(Name)), Arity) || Name <- lists:seq(1, 1000), Arity <- lists:seq(0, 255)],

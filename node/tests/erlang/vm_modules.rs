@@ -66,6 +66,11 @@ fn a_boot_that_does_too_much_has_an_incomplete_record() {
 }
 
 #[test]
+fn a_boot_has_no_record_if_another_tracer_has_cleared_its_counters() {
+    run_with_modules("harmless", "cleared_counters", "no harm was done");
+}
+
+#[test]
 fn work_that_begins_during_a_load_waits_or_is_reported() {
     run_with_modules("safe_points", "slipped", "the check has passed");
 }

@@ -21,6 +21,9 @@
 -define(MOST_FACTS, 200000).
 -define(MOST_QUEUED, 100000).
 
+%% If this function has lost its counter, another tracer has cleared them all, and there is no record.
+-define(WITNESS, {?MODULE, finish, 0}).
+
 -define(WATCHED, [{gen_tcp, accept}, {erlang, function_exported}, {erlang, get_module_info}, {code, ensure_loaded},
                   {file, open}, {file, read_file}, {file, read_file_info}, {file, list_dir}, {file, list_dir_all}]).
 %% The record also has the callers of these.
@@ -143,7 +146,8 @@ init(Starter, Platform) ->
     _ = process_flag(priority, high),
     _ = process_flag(message_queue_data, off_heap),
     ?MODULE = ets:new(?MODULE, [named_table, public]),
-    State = try
+    {State, IsIntact} = try
+        _ = erlang:trace_pattern(?WITNESS, true, [call_count]),
         _ = [erlang:trace_pattern({Module, '_', '_'}, true, [call_count]) || Module <- own_modules(Platform)],
         %% In interactive mode, modules are loaded when they are first called.
         _ = erlang:trace_pattern(on_load, true, [call_count]),
@@ -154,12 +158,14 @@ init(Starter, Platform) ->
         Recorded = record(#state{platform = Platform}),
         _ = erlang:trace_pattern({'_', '_', '_'}, pause, [call_count]),
         stop_watching(),
-        read(Recorded)
+        Read = read(Recorded),
+        {Read, erlang:trace_info(?WITNESS, call_count) =/= {call_count, false}}
     after
         _ = erlang:trace_pattern(on_load, false, [call_count]),
         _ = erlang:trace_pattern({'_', '_', '_'}, false, [call_count])
     end,
-    true = ets:insert(?MODULE, [{read}, {case State#state.is_complete of true -> complete; false -> overflowed end}]),
+    Extent = case State#state.is_complete of true -> complete; false -> overflowed end,
+    _ = IsIntact andalso ets:insert(?MODULE, [{read}, {Extent}]),
     idle().
 
 stop_watching() ->

@@ -20,6 +20,8 @@
 -define(HOSTS_ARE_OURS, "%% Written by relupd.\n").
 %% Of the distribution protocol, since OTP 23.
 -define(VERSION, 6).
+%% IP_FREEBIND, which IPv6 sockets have too. The app must start even if the host does not have its private address yet.
+-define(FREEBIND, {raw, 0, 15, <<1:32/little>>}).
 
 %% Evaluated as the VM's -ssl_dist_optfile, before distribution starts. Plain is the release's own protocol in the mode
 %% `both`, else none.
@@ -30,6 +32,8 @@ boot(Path, Plain) ->
     ?MODULE = ets:new(?MODULE, [named_table, public]),
     relupd_plain_dist:prepare(Plain),
     ok = application:set_env(kernel, inet_dist_use_interface, Address),
+    Listen = application:get_env(kernel, inet_dist_listen_options, []),
+    ok = application:set_env(kernel, inet_dist_listen_options, [?FREEBIND | Listen]),
     options(Roster).
 
 read(Path) ->
