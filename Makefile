@@ -6,7 +6,7 @@ export CARGO_PROFILE_DEV_INCREMENTAL ?= false
 # Where deploy/setup.sh puts tools that it does not install.
 export PATH := $(PATH):$(CURDIR)/target/tools/usr/bin
 
-.PHONY: all setup demo clean-demo test test-integration test-slow release-check test-all lint debug harness bench simulator \
+.PHONY: all install first-site setup demo clean-demo test test-integration test-slow release-check test-all lint debug harness bench simulator \
 	sim sim-bugs hosts programs chaos idle upgrade rehearsals zoo changes distribution overlap https compare walk \
 	failover kernel crash-matrix fuzz deb dist arm64 link
 
@@ -16,6 +16,11 @@ MEASURE ?= --measure
 # The binaries to install.
 all:
 	$(CARGO) build --release
+
+# Installs relupctl, and the package that `relupctl setup` puts on hosts. PACKAGE names one that was built elsewhere.
+PREFIX ?= $(HOME)/.local
+install:
+	./deploy/install/from-clone.sh "$(patsubst ~/%,$(HOME)/%,$(PREFIX))" "$(patsubst ~/%,$(HOME)/%,$(PACKAGE))"
 
 # Installs missing Debian packages. As root, it also adds the user that sshd needs.
 setup:
@@ -113,6 +118,15 @@ idle: setup hosts
 failover: setup hosts
 	mkdir -p target/chaos
 	$(HOSTS) $(MEASURE) --hosts 3 --report target/chaos/report.json failover
+
+# Takes a laptop from the installer to HTTPS on a new server with ufw, over a home uplink, and then to three. Needs root.
+DEBIAN ?= 12 13
+first-site: setup hosts
+	mkdir -p target/chaos
+	for debian in $(DEBIAN); do \
+		$(HOSTS) $(MEASURE) --hosts 4 --debian $$debian --round-trip-ms 80 --uplink-kbit 1000 \
+			--report target/chaos/report.json first-site || exit 1; \
+	done
 
 # Checks memory limits and a reboot on Debian's own kernel, under qemu. Needs root.
 kernel: setup programs

@@ -8,7 +8,7 @@ export CARGO_PROFILE_DEV_INCREMENTAL=${CARGO_PROFILE_DEV_INCREMENTAL:-false}
 
 # A step stops at its first failure and is repeated whole, so each suite has its own.
 steps=(
-    lint test integration docs package sim slow upgrade faults walk incidents operations rehearsals distribution
+    lint test integration docs macos package first_site sim slow upgrade faults walk incidents operations rehearsals distribution
     proxy sites failover https overlap realistic crash changes zoo idle servicing bench compare fuzz
 )
 out=target/release-check
@@ -68,6 +68,15 @@ step_docs() {
 
 step_package() {
     make deb
+}
+
+step_macos() {
+    CI=true make lint LINTS=macos
+}
+
+step_first_site() {
+    one_of 12 13
+    hosts 4 --debian "${picked[0]}" --round-trip-ms 80 --uplink-kbit 1000 first-site
 }
 
 step_sim() {

@@ -4,7 +4,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 # Each is a target of the Makefile.
-steps=(test-slow sim changes upgrade rehearsals distribution overlap failover kernel zoo chaos compare bench arm64 crash-matrix fuzz sim-bugs)
+steps=(test-slow sim changes upgrade first-site rehearsals distribution overlap failover kernel zoo chaos compare bench arm64 crash-matrix fuzz sim-bugs)
 out=target/test-all
 # shellcheck source=deploy/steps.sh
 . deploy/steps.sh

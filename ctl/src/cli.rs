@@ -223,6 +223,9 @@ impl Command {
             | Self::Release(release::Command::Push(_))
             | Self::Plan(_)
             | Self::Cluster(cluster::Command::Upgrade(_) | cluster::Command::RotateCa(_)) => None,
+            // ssh and sudo may ask the user, and a backup can be large.
+            Self::Operator(operator::Command::Invite(_) | operator::Command::Accept { .. })
+            | Self::Cluster(cluster::Command::Backup { .. }) => None,
             // The user may have to look up the password first.
             Self::App(app::Command::Daemon(app::DaemonCommand::Secret(_))) => None,
             // Joining includes the transfer of the cluster state.

@@ -1,12 +1,13 @@
 //! Reads user-written files, whatever their encoding and line endings.
 
 use crate::error::Context as _;
+use relupd_core::ensure;
 use relupd_release::saved;
 use relupd_release::saved::read_at_most;
 use std::fs::File;
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Seek as _};
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The size limit for user-written input: specs, appups, tokens, keys and expressions.
 pub(crate) const MAX_TEXT_MIB: u64 = 1;
@@ -54,6 +55,41 @@ pub(crate) fn explain_toml(error: &toml::de::Error, text: &str) -> anyhow::Error
 /// Creates a file that only its owner can read. It must not exist.
 pub(crate) fn create_private(path: &Path) -> io::Result<File> {
     File::options().write(true).create_new(true).mode(0o600).open(path)
+}
+
+/// A file that only its owner can read, and that appears only once it is complete. Until then it has no name, so Ctrl-C
+/// leaves nothing behind.
+pub(crate) struct NewFile {
+    path: PathBuf,
+    content: File,
+}
+
+impl NewFile {
+    /// Fails if the file exists, or its directory is not writable.
+    pub(crate) fn create(path: &Path) -> anyhow::Result<Self> {
+        ensure!(path.symlink_metadata().is_err(), "{} already exists", path.display(); hint: "choose another name");
+        let path = std::path::absolute(path)?;
+        let content = tempfile::tempfile_in(path.with_file_name(""));
+        Ok(Self { content: content.with_context(|| format!("cannot create {}", path.display()))?, path })
+    }
+
+    pub(crate) const fn content(&mut self) -> &mut File {
+        &mut self.content
+    }
+
+    /// Returns its size.
+    pub(crate) fn finish(mut self) -> anyhow::Result<u64> {
+        let directory = self.path.with_file_name("");
+        let mut write = || {
+            let mut named = tempfile::NamedTempFile::new_in(&directory)?;
+            self.content.rewind()?;
+            let size = io::copy(&mut self.content, named.as_file_mut())?;
+            named.as_file().sync_all()?;
+            named.persist_noclobber(&self.path)?;
+            File::open(&directory)?.sync_all().map(|()| size)
+        };
+        write().with_context(|| format!("cannot write {}", self.path.display()))
+    }
 }
 
 /// Replaces a file atomically and durably. Only its owner can read it.

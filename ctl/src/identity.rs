@@ -118,6 +118,11 @@ impl Identity {
         Ok(())
     }
 
+    /// The ID of its cluster, in lower case.
+    pub(crate) fn cluster(&self) -> &str {
+        self.issued.profile.server_name.split('.').next().unwrap_or_default()
+    }
+
     pub(crate) fn is_of_same_cluster(&self, other: &Self) -> bool {
         self.issued.profile.server_name == other.issued.profile.server_name
     }

@@ -17,6 +17,7 @@ mod local;
 mod log_line;
 mod output;
 mod private_keys;
+mod progress;
 mod project;
 mod ssh;
 mod suggestions;

@@ -83,3 +83,12 @@ tests:
       - expr: count(ALERTS{alertname="RelupdHttpsCertificateExpiring",alertstate="firing"})
         eval_time: 20m
         exp_samples: [{ labels: "{}", value: 1 }]
+  - name: two VMs that miss each other fire one alert
+    interval: 1m
+    input_series:
+      - { series: 'relupd_app_unconnected_vms{job="relupd",instance="a",app="shop"}', values: 1x30 }
+      - { series: 'relupd_app_unconnected_vms{job="relupd",instance="b",app="shop"}', values: 1x30 }
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="RelupdUnconnectedVms",alertstate="firing"})
+        eval_time: 3m
+        exp_samples: [{ labels: "{}", value: 1 }]

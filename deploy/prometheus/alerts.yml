@@ -27,6 +27,12 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "An instance of {{ $labels.app }} is unhealthy."
+      - alert: RelupdUnconnectedVms
+        expr: max by (job, app) (relupd_app_unconnected_vms) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "Some VMs of {{ $labels.app }} are not connected to each other. Run relupctl app peers."
       - alert: RelupdRolloutNeedsOperator
         expr: max by (job, app) (relupd_app_last_rollout{phase=~"needs-operator|held"}) == 1
         labels: { severity: critical }

@@ -72,6 +72,13 @@ async fn try_format_14(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result<()> 
         let refusal = ctl.expect_refusal(&["app", "apply", &path]).await?;
         ensure!(refusal.contains("raise-format"), "{line}: {refusal}");
     }
+    let webhook = ctl
+        .run_with_input(&["notify", "set", "early", "--event", "unconnected-vms"], "http://127.0.0.1:9/")
+        .await;
+    ensure!(
+        webhook.is_err_and(|error| error.to_string().contains("raise-format")),
+        "a webhook selects a new event"
+    );
     Ok(())
 }
 

@@ -17,6 +17,7 @@ pub(crate) mod plan;
 mod plan_nodes;
 pub(crate) mod release;
 mod risk;
+mod role;
 pub(crate) mod rollback;
 pub(crate) mod rollout;
 mod rollout_selector;
@@ -53,8 +54,8 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<Exit> {
 
 /// Runs a command, connecting to a daemon only if the command needs one.
 async fn dispatch(command: Command, global: Global, named_app: Option<String>) -> anyhow::Result<Exit> {
-    // Only `setup` takes the name of a context that does not exist yet.
-    if !matches!(command, Command::Setup(_)) {
+    // Only these take the name of a context that does not exist yet.
+    if !matches!(command, Command::Setup(_) | Command::Operator(operator::Command::Accept { .. })) {
         global.target.require_known_context()?;
     }
     let project = named_project(&command, &global)?;
@@ -71,7 +72,7 @@ async fn dispatch(command: Command, global: Global, named_app: Option<String>) -
         Command::Cluster(command) => Box::pin(cluster::run(command, &scope)).await,
         Command::Web(args) => Box::pin(web::run(args, scope.connect().await?)).await,
         Command::Notify(command) => notify::run(command, &scope.connect().await?).await,
-        Command::Operator(command) => operator::run(command, &scope.connect().await?).await,
+        Command::Operator(command) => Box::pin(operator::run(command, &scope)).await,
         Command::Node(command) => node::run(command, &scope.connect().await?).await,
         Command::Release(command) => release::run(command, &scope.connect().await?).await,
         Command::App(app::Command::Setup(args)) => app::setup::run(args, scope.global.output),
@@ -137,7 +138,9 @@ const fn changes_the_cluster(command: &Command) -> bool {
                 app::Shortcut::Logs(_) | app::Shortcut::Secrets(app::secret::Command::List { .. })
             )
             | Command::Notify(notify::Command::List)
-            | Command::Operator(operator::Command::List)
+            | Command::Operator(
+                operator::Command::Accept { .. } | operator::Command::Daemon(operator::DaemonCommand::List)
+            )
             | Command::Node(node::Command::List | node::Command::Show { .. })
             | Command::Release(
                 release::Command::List { .. } | release::Command::Show { .. } | release::Command::Diff { .. }

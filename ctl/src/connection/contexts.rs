@@ -77,7 +77,13 @@ impl Contexts {
         } else {
             identity::check_addresses(&entry.addresses, &path())?
         };
-        Ok(Remote { identity, addresses, ssh: entry.ssh.clone(), builder: entry.builder.clone() })
+        Ok(Remote {
+            identity,
+            addresses,
+            ssh: entry.ssh.clone(),
+            builder: entry.builder.clone(),
+            context: Some(name.to_owned()),
+        })
     }
 }
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod contexts;
 mod fingerprint;
+pub(crate) mod membership;
 mod remote;
 mod renewal;
 mod target;
@@ -17,18 +18,27 @@ use crate::output::OutputFormat;
 use hyper_util::rt::TokioIo;
 use relupd_core::{bail, message};
 use relupd_proto::api::v1;
+use remote::Channels;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 use tokio::net::UnixStream;
+use tonic::codec::CompressionEncoding::Gzip;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Response, Status};
 use tower::service_fn;
+use v1::release_service_client::ReleaseServiceClient;
+
+/// Up to this many bytes pass even a slow link before a ping times out.
+const SMALL_TRANSFER: u64 = 32 << 10;
 
 impl Target {
-    async fn connect(&self) -> anyhow::Result<Channel> {
+    async fn connect(&self) -> anyhow::Result<Channels> {
         match self {
-            Self::Socket(path) => connect_socket(path).await,
+            Self::Socket(path) => {
+                let calls = connect_socket(path).await?;
+                Ok(Channels { transfers: calls.clone(), calls })
+            }
             Self::Remote(remote) => remote.connect(None).await,
         }
     }
@@ -60,7 +70,7 @@ async fn connect_socket(path: &Path) -> anyhow::Result<Channel> {
 #[derive(Clone)]
 pub(crate) struct Session {
     target: Target,
-    channel: Channel,
+    channels: Channels,
     pub(crate) format: OutputFormat,
     pub(crate) verbose: bool,
     /// As given with --timeout.
@@ -74,8 +84,8 @@ impl Session {
         verbose: bool,
         timeout: Option<Duration>,
     ) -> anyhow::Result<Self> {
-        let channel = target.connect().await?;
-        let mut session = Self { target, channel, format, verbose, timeout };
+        let channels = target.connect().await?;
+        let mut session = Self { target, channels, format, verbose, timeout };
         if let Some(warning) = session.refresh_identity().await? {
             format.note(warning);
         }
@@ -84,6 +94,26 @@ impl Session {
 
     pub(crate) const fn target(&self) -> &Target {
         &self.target
+    }
+
+    /// The session for calls that send or receive this many bytes.
+    pub(crate) fn for_transfer(&self, bytes: u64) -> Self {
+        let mut session = self.clone();
+        if bytes > SMALL_TRANSFER {
+            session.channels.calls = self.channels.transfers.clone();
+        }
+        session
+    }
+
+    /// Over a network, it asks for compressed responses, and compresses its requests if the daemon `accepts_gzip`.
+    pub(crate) fn compressed_releases(&self, accepts_gzip: bool) -> ReleaseServiceClient<Channel> {
+        match self.target {
+            Target::Socket(_) => self.releases(),
+            Target::Remote(_) if accepts_gzip => {
+                self.releases().accept_compressed(Gzip).send_compressed(Gzip)
+            }
+            Target::Remote(_) => self.releases().accept_compressed(Gzip),
+        }
     }
 
     /// A session with a voter, if this one is with a remote learner and a voter can be reached.
@@ -97,8 +127,8 @@ impl Session {
             return None;
         }
         let addresses = voters.into_iter().map(|voter| voter.address).collect();
-        let target = Target::Remote(Box::new(Remote { addresses, ..(**remote).clone() }));
-        Some(Self { channel: target.connect().await.ok()?, target, ..self.clone() })
+        let target = Target::Remote(Box::new(Remote { addresses, context: None, ..(**remote).clone() }));
+        Some(Self { channels: target.connect().await.ok()?, target, ..self.clone() })
     }
 
     /// Reconnects, possibly to another node.
@@ -109,7 +139,7 @@ impl Session {
         {
             remote.identity = identity;
         }
-        self.channel = self.target.connect().await?;
+        self.channels = self.target.connect().await?;
         Ok(())
     }
 }
@@ -118,7 +148,7 @@ macro_rules! clients {
     ($($name:ident: $module:ident :: $client:ident),* $(,)?) => {
         impl Session {
             $(pub(crate) fn $name(&self) -> v1::$module::$client<Channel> {
-                v1::$module::$client::new(self.channel.clone())
+                v1::$module::$client::new(self.channels.calls.clone())
             })*
         }
     };

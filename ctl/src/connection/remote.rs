@@ -27,12 +27,17 @@ const TUNNEL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A host that is down never responds, so the next route is tried in parallel after this delay.
 const HEAD_START: Duration = Duration::from_millis(250);
-const TUNNEL_HEAD_START: Duration = Duration::from_secs(1);
+
+/// A login takes about a dozen round trips.
+const TUNNEL_HEAD_START: Duration = Duration::from_secs(3);
 
 /// A watch detects a dead node within this interval plus `CONNECT_TIMEOUT`.
 const KEEPALIVE: Duration = Duration::from_secs(10);
 
-/// Each costs a login.
+/// A ping queues behind the data that is in flight, which is up to 1 MiB. That takes this long at 14 kbit/s.
+const TRANSFER_PING_TIMEOUT: Duration = Duration::from_mins(10);
+
+/// Limits the attempts in a large cluster.
 const NODES_PER_SSH_HOST: usize = 3;
 
 #[derive(Clone)]
@@ -43,6 +48,16 @@ pub(crate) struct Remote {
     pub(crate) ssh: Vec<Host>,
     /// The host that builds for this machine.
     pub(crate) builder: Option<Host>,
+    /// The name of the context, unless an option overrides its hosts.
+    pub(crate) context: Option<String>,
+}
+
+/// Two connections to the same daemon.
+#[derive(Clone)]
+pub(super) struct Channels {
+    pub(super) calls: Channel,
+    /// Waits much longer for a ping's response. It connects when it is first used.
+    pub(super) transfers: Channel,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,6 +86,11 @@ impl Route<'_> {
         self.through.is_some() && self.through == other.through && !tunnel::is_behind_host(failure)
     }
 
+    fn would_repeat_a_login(&self, running: &[Self]) -> bool {
+        running.iter().any(|other| other.through == self.through)
+            && self.through.is_some_and(|host| !host.is_logged_in())
+    }
+
     fn name(&self) -> String {
         self.through.map_or_else(|| self.address.to_owned(), Host::to_string)
     }
@@ -84,11 +104,12 @@ impl Remote {
             identity,
             ssh: Vec::new(),
             builder: None,
+            context: None,
         }
     }
 
     /// With a fingerprint, nodes are verified by that CA instead of the identity's.
-    pub(super) async fn connect(&self, fingerprint: Option<Digest>) -> anyhow::Result<Channel> {
+    pub(super) async fn connect(&self, fingerprint: Option<Digest>) -> anyhow::Result<Channels> {
         ensure!(
             !self.addresses.is_empty(),
             "no node addresses are configured";
@@ -116,8 +137,9 @@ impl Remote {
                 }
             }
             None => "try another --address HOST:PORT, or reach the cluster with --ssh HOST".to_owned(),
-            Some(_) if failures.iter().any(|(_, failure)| failure.text.contains("prohibited")) => {
-                "check AllowTcpForwarding and PermitOpen in the hosts' sshd_config".to_owned()
+            Some(_) if failures.iter().any(|(_, failure)| tunnel::is_behind_host(&failure.text)) => {
+                "check that relupd runs there, and AllowTcpForwarding and PermitOpen in sshd_config"
+                    .to_owned()
             }
             Some(host) => format!("check that `ssh {host}` works, and that relupd runs there"),
         };
@@ -129,24 +151,32 @@ impl Remote {
             .into())
     }
 
-    async fn race(&self, fingerprint: Option<Digest>) -> Result<Channel, Vec<(Route<'_>, Message)>> {
+    async fn race(&self, fingerprint: Option<Digest>) -> Result<Channels, Vec<(Route<'_>, Message)>> {
         let head_start = if self.ssh.is_empty() { HEAD_START } else { TUNNEL_HEAD_START };
-        let mut later = routes(&self.ssh, &self.addresses).into_iter();
-        let (mut attempts, mut failures) = (FuturesUnordered::new(), Vec::<(Route<'_>, Message)>::new());
+        let mut waiting = routes(&self.ssh, &self.addresses);
+        // A deploy logs in to the builder anyway.
+        if let Some(index) = waiting.iter().position(|route| route.through == self.builder.as_ref()) {
+            waiting[..=index].rotate_right(1);
+        }
+        let mut running = Vec::new();
+        let mut attempts = FuturesUnordered::new();
+        let mut failures = Vec::new();
         loop {
-            let next =
-                later.find(|route| !failures.iter().any(|(failed, why)| failed.rules_out(&why.text, route)));
-            attempts
-                .extend(next.map(async |route| (route, self.open(route, Prompts::Never, fingerprint).await)));
-            let finished = match next {
-                Some(_) => timeout(head_start, attempts.next()).await.ok(),
-                None => Some(attempts.next().await),
-            };
-            match finished {
-                None => {}
-                Some(None) => return Err(failures),
-                Some(Some((_, Ok(channel)))) => return Ok(channel),
-                Some(Some((route, Err(error)))) => failures.push((route, describe(&error))),
+            if let Some(index) = waiting.iter().position(|route| !route.would_repeat_a_login(&running)) {
+                let route = waiting.remove(index);
+                running.push(route);
+                attempts.push(async move { (route, self.open(route, Prompts::Never, fingerprint).await) });
+            }
+            match timeout(head_start, attempts.next()).await {
+                Err(_) => {}
+                Ok(None) => return Err(failures),
+                Ok(Some((_, Ok(channels)))) => return Ok(channels),
+                Ok(Some((route, Err(error)))) => {
+                    let failure = describe(&error);
+                    running.retain(|other| *other != route);
+                    waiting.retain(|other| !route.rules_out(&failure.text, other));
+                    failures.push((route, failure));
+                }
             }
         }
     }
@@ -156,26 +186,28 @@ impl Remote {
         Route { through, address }: Route<'_>,
         prompts: Prompts,
         fingerprint: Option<Digest>,
-    ) -> anyhow::Result<Channel> {
+    ) -> anyhow::Result<Channels> {
         let endpoint = self.endpoint(address, fingerprint)?;
         let Some(host) = through else {
-            return Ok(endpoint.connect_timeout(CONNECT_TIMEOUT).connect().await?);
+            let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT);
+            let calls = endpoint.connect().await?;
+            return Ok(Channels { calls, transfers: for_transfers(endpoint).connect_lazy() });
         };
-        let log = tempfile::tempfile().context("cannot create a temporary file")?;
-        let (host, address, stderr) = (host.clone(), address.to_owned(), log.try_clone()?);
+        let log = Arc::new(tempfile::tempfile().context("cannot create a temporary file")?);
+        let stderr = Arc::clone(&log);
+        let host = host.clone();
+        let address = address.to_owned();
         let connector = service_fn(move |_: Uri| {
             ready(Tunnel::open(&host, &address, prompts, &stderr).map(TokioIo::new))
         });
         let endpoint =
             if prompts == Prompts::Never { endpoint.connect_timeout(TUNNEL_TIMEOUT) } else { endpoint };
-        endpoint.connect_with_connector(connector).await.map_err(|error| {
+        let calls = endpoint.connect_with_connector(connector.clone()).await.map_err(|error| {
             // A certificate error is not in ssh's output, which may be just a banner.
             let own = describe(&error.into());
-            tunnel::failure(&log)
-                .filter(|_| !own.text.contains("certificate"))
-                .map_or(own, Message::from)
-                .into()
-        })
+            tunnel::failure(&log).filter(|_| !own.text.contains("certificate")).map_or(own, Message::from)
+        })?;
+        Ok(Channels { calls, transfers: for_transfers(endpoint).connect_with_connector_lazy(connector) })
     }
 
     fn endpoint(&self, address: &str, fingerprint: Option<Digest>) -> anyhow::Result<Endpoint> {
@@ -195,6 +227,11 @@ impl Remote {
         let endpoint = endpoint.context("the identity has an invalid certificate or key")?;
         Ok(endpoint.http2_keep_alive_interval(KEEPALIVE).keep_alive_timeout(CONNECT_TIMEOUT))
     }
+}
+
+/// The daemon pings too. An adaptive window keeps its pings from queueing behind more data than the link can carry.
+fn for_transfers(endpoint: Endpoint) -> Endpoint {
+    endpoint.keep_alive_timeout(TRANSFER_PING_TIMEOUT).http2_adaptive_window(true)
 }
 
 #[cfg(test)]

@@ -27,6 +27,7 @@ impl Session {
             // The command's own request reports it. Daemons before 0.3.0 lack this call.
             Err(_) => return Ok(None),
         };
+        remote.follow(&caller.routes);
         let problem = match caller.renewal() {
             Renewal::Unspecified | Renewal::Unrecorded => None,
             Renewal::Expiring => Some(format!(
@@ -71,7 +72,8 @@ impl Remote {
         );
         let mut addresses = self.addresses.clone();
         for _ in 0..REQUESTS {
-            let channel = Self { addresses: addresses.clone(), ..self.clone() }.connect(fingerprint).await?;
+            let channel =
+                Self { addresses: addresses.clone(), ..self.clone() }.connect(fingerprint).await?.calls;
             let renewed = answer(
                 AuthorityServiceClient::new(channel).renew_operator(v1::RenewOperatorRequest {}).await,
             )?;

@@ -181,6 +181,7 @@ impl TargetArgs {
         };
         if !self.ssh.is_empty() {
             remote.ssh = self.ssh;
+            remote.context = None;
         }
         Ok(Target::Remote(Box::new(remote)))
     }
@@ -196,7 +197,7 @@ impl TargetArgs {
                         "the identity is for another cluster than context {name:?}";
                         hint: "name only one of them, with --identity or --context"
                     );
-                    Remote { identity, ..named }
+                    Remote { identity, context: None, ..named }
                 }
             };
             if let Some(address) = &self.address {

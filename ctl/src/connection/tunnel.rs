@@ -16,13 +16,14 @@ pub(super) struct Tunnel {
     input: ChildStdin,
     /// Killed when dropped.
     ssh: Child,
+    host: Host,
     has_connected: bool,
 }
 
 impl Tunnel {
     /// Returns at once. If ssh fails, the stream ends, and [`failure`] finds the reason in `log`.
     pub(super) fn open(host: &Host, address: &str, prompts: Prompts, log: &File) -> io::Result<Self> {
-        let mut command = host.command(prompts, &[prompts.connect_timeout(), "-W", address]);
+        let mut command = host.command(prompts, &["-W", address]);
         let mut ssh = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -30,15 +31,15 @@ impl Tunnel {
             .spawn()
             .map_err(|_| io::Error::other(ssh::missing()))?;
         let (output, input) = ssh.stdout.take().zip(ssh.stdin.take()).ok_or(io::ErrorKind::BrokenPipe)?;
-        Ok(Self { output, input, ssh, has_connected: false })
+        Ok(Self { output, input, ssh, host: host.clone(), has_connected: false })
     }
 }
 
 impl Drop for Tunnel {
-    /// The ssh of a jump host would keep trying. Once connected, it ends by itself, or serves the user's ControlMaster.
+    /// The ssh of a jump host would keep trying. Once connected, it ends by itself, or serves a shared connection.
     fn drop(&mut self) {
         let group = self.ssh.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
-        if let Some(group) = group.filter(|_| !self.has_connected) {
+        if let Some(group) = group.filter(|_| !self.has_connected && !self.host.is_logged_in()) {
             let _or_no_leader = kill_process_group(group, Signal::KILL);
         }
     }

@@ -84,3 +84,34 @@ impl Build {
         self.tool_in(directory).filter(|_| self.command.is_none()).map(Tool::program)
     }
 }
+
+/// The text of a spec with this image.
+pub(super) fn with_image(spec: &str, environment: Option<&str>, image: &str) -> anyhow::Result<String> {
+    let mut document: toml_edit::DocumentMut = spec.parse()?;
+    let build = match environment {
+        Some(name) => &mut document["env"][name]["build"],
+        None => document["build"].or_insert(toml_edit::table()),
+    };
+    build["image"] = toml_edit::value(image);
+    Ok(document.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_image_is_added_or_replaced_and_nothing_else_changes() {
+        for (spec, environment, expected) in [
+            ("name = 'a' # ours\n", None, "name = 'a' # ours\n\n[build]\nimage = \"new\"\n"),
+            (
+                "[build]\nimage = 'old' # guess\ntool = 'mix'\n",
+                None,
+                "[build]\nimage = \"new\"\ntool = 'mix'\n",
+            ),
+            ("[env.test]\n", Some("test"), "[env.test]\nbuild = { image = \"new\" }\n"),
+        ] {
+            assert_eq!(with_image(spec, environment, "new").unwrap(), expected);
+        }
+    }
+}

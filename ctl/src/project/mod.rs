@@ -1,8 +1,10 @@
 //! A project's `relupd.app.toml`: an app spec, plus the two sections that only relupctl reads, `[build]` and `[env.*]`.
 
 mod build;
+pub(crate) mod dockerfile;
 pub(crate) mod git;
 pub(crate) mod tool;
+pub(crate) mod versions;
 
 pub(crate) use build::Build;
 
@@ -74,6 +76,18 @@ impl Project {
 
     pub(crate) fn directory(&self) -> &Path {
         self.path.parent().unwrap_or(Path::new("/"))
+    }
+
+    /// Edits the file, and keeps its layout. An environment gets its own image, because its hosts may differ.
+    pub(crate) fn set_image(&self, environment: Option<&str>, image: &str) -> anyhow::Result<()> {
+        let write = || {
+            let text = build::with_image(&files::read_text(&self.path)?, environment, image)?;
+            let path = self.path.canonicalize()?;
+            let permissions = path.metadata()?.permissions();
+            files::replace(&path, &text)?;
+            anyhow::Ok(std::fs::set_permissions(&path, permissions)?)
+        };
+        write().with_context(|| message!("cannot edit {}", self.path.display(); hint: "write `image = \"{image}\"` in [build]"))
     }
 
     /// Whether the cluster can take the file as it is.

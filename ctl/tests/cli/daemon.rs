@@ -188,6 +188,7 @@ service! { NodeService {
     repair_node(RepairNodeRequest) -> RepairNodeResponse,
     rename_node(RenameNodeRequest) -> RenameNodeResponse,
     set_node_labels(SetNodeLabelsRequest) -> SetNodeLabelsResponse,
+    set_host_addresses(SetHostAddressesRequest) -> SetHostAddressesResponse,
     drain_node(DrainNodeRequest) -> DrainNodeResponse,
     undrain_node(UndrainNodeRequest) -> UndrainNodeResponse,
 }}

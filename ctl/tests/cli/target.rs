@@ -154,7 +154,7 @@ fn no_error_shows_a_private_key() {
 }
 
 #[test]
-fn ssh_becomes_a_master_only_if_that_persists() {
+fn ssh_shares_the_users_own_connection_only_if_that_persists() {
     let laptop = Laptop::new();
     let (certificate, key) = {
         let made = rcgen::generate_simple_self_signed(["production".to_owned()]).unwrap();
@@ -163,13 +163,17 @@ fn ssh_becomes_a_master_only_if_that_persists() {
     laptop.write("ada/key.pem", &key);
     laptop.write("ada/certificate.pem", &certificate);
     laptop.write("ada/ca.pem", &certificate);
-    laptop.write("bin/ssh", "#!/bin/sh\nif [ \"$1\" = -G ]; then echo \"controlpersist $PERSIST\"; else echo \"$*\" >arguments; fi\n");
+    laptop.write("bin/ssh", "#!/bin/sh\nif [ \"$1\" = -G ]; then echo controlmaster auto; echo controlpath own; echo \"controlpersist $PERSIST\"; else echo \"$*\" >arguments; fi\n");
     let bin = laptop.home.path().join("bin");
     fs::set_permissions(bin.join("ssh"), fs::Permissions::from_mode(0o755)).unwrap();
     for (persist, is_kept_from_it) in [("no", true), ("600", false)] {
         let variables = [("PATH", bin.to_str().unwrap()), ("PERSIST", persist)];
         laptop.refuses(&variables, "--identity ada --ssh web status", "cannot connect");
-        assert_eq!(laptop.read("arguments").contains("-oControlMaster=no"), is_kept_from_it, "{persist}");
+        assert_eq!(
+            laptop.read("arguments").contains("-oControlPath=/tmp/relupctl-"),
+            is_kept_from_it,
+            "{persist}"
+        );
     }
 }
 

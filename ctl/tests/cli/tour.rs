@@ -256,7 +256,7 @@ async fn a_release_is_pushed_and_shown() {
     };
     let failed = v1::Release { quarantined: "health check ready failed".to_owned(), ..release("0.3.0") };
     let daemon = Prepared::default()
-        .with(v1::CheckManifestResponse { missing: Vec::new() })
+        .with(v1::CheckManifestResponse { accepts_gzip: false, missing: Vec::new() })
         .with(v1::CommitPushResponse { release: Some(release("0.2.0")) })
         .with(v1::ListReleasesResponse { releases: vec![release("0.2.0"), failed], retired: Vec::new() })
         .with(v1::DescribeReleaseResponse { description: Some(description) })

@@ -9,6 +9,7 @@ use crate::instance::InstanceState;
 use crate::state::ClusterState;
 use crate::state::app::App;
 use crate::state::node::NodeRecord;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 /// The time in which peers notice that a host has stopped offering its instance.
@@ -16,6 +17,16 @@ pub const NOTICE: Duration = Duration::from_secs(3);
 
 /// Each peer costs two checks a second, so a host has at most twice this many.
 const PEERS_ON_EACH_SIDE: usize = 3;
+
+/// How far the ports for requests and for checks are above the daemon's.
+const REQUEST_PORT: u16 = 1;
+const CHECK_PORT: u16 = 2;
+
+/// The two ports of the proxy whose daemon has this address.
+#[must_use]
+pub fn peer_ports(daemon: SocketAddr) -> [u16; 2] {
+    [REQUEST_PORT, CHECK_PORT].map(|offset| daemon.port().saturating_add(offset))
+}
 
 /// How well an instance can serve, from worst to best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -160,6 +160,10 @@ pub enum Change {
     Holders,
     /// Two releases whose hot upgrade has failed on old state are planned as a restart.
     FailedPairs,
+    /// Nodes record the ssh and public addresses of their hosts.
+    HostAddresses,
+    /// Webhooks are told about VMs that cannot connect to each other.
+    UnconnectedVms,
 }
 
 impl Change {
@@ -214,7 +218,9 @@ impl Change {
             | Self::SharedFailures
             | Self::SafePoints
             | Self::Holders
-            | Self::FailedPairs => Format::OF_0_5,
+            | Self::FailedPairs
+            | Self::HostAddresses
+            | Self::UnconnectedVms => Format::OF_0_5,
         }
     }
 }

@@ -12,7 +12,7 @@ use relupd_core::state::command::Command;
 use relupd_core::state::https::{Chain, HttpsChange, SealedKey};
 use relupd_core::state::incident::{Incident, VmSession};
 use relupd_core::state::late_crash::RepeatedCrash;
-use relupd_core::state::node::{Certificate, OperatorRecord, Role};
+use relupd_core::state::node::{Certificate, HostAddresses, OperatorRecord, Role};
 use relupd_core::state::release::Attachment;
 use relupd_core::state::rotation::KeyCommand;
 use relupd_core::state::webhook::WebhookSettings;
@@ -157,6 +157,12 @@ impl Chore {
             Self::RenewOperator => state.fenced(keys(KeyCommand::RenewOperator { name, certificate, key })),
             Self::ConfirmOperator => keys(KeyCommand::ConfirmOperator { name }),
             Self::RevokeOperator => Command::RevokeOperator { name },
+            Self::RenameNode
+                if state.format.has(Change::HostAddresses) && state.next.event.is_multiple_of(3) =>
+            {
+                let addresses = HostAddresses { ssh: "root@203.0.113.7".to_owned(), public: Vec::new() };
+                Command::SetHostAddresses { node: host, addresses }
+            }
             Self::RenameNode if state.format.has(Change::Labels) && state.next.event.is_multiple_of(2) => {
                 let has_it = state.nodes.get(&host)?.labels.contains_key(LABEL);
                 let changes = [(LABEL.to_owned(), (!has_it).then(|| "r1".to_owned()))].into();

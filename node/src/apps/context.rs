@@ -182,6 +182,14 @@ impl HostContext {
             tokio::spawn(open.clone().run_until_cancelled_owned(routing));
             let peer_list = keep_peer_list(self.node.clone(), app.name.clone(), Arc::downgrade(erlang));
             tokio::spawn(open.clone().run_until_cancelled_owned(peer_list));
+            let vm = erlang.app_vm.clone();
+            let peers = super::missing_peers::follow(
+                self.cluster.clone(),
+                app.name.clone(),
+                vm,
+                self.troubles.clone(),
+            );
+            tokio::spawn(open.clone().run_until_cancelled_owned(peers));
         }
         let erlang = erlang.as_ref().map(Arc::downgrade);
         let driver = Arc::new(backend.into_driver(local.clone()).with_workers(open.clone().drop_guard()));

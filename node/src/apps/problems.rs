@@ -2,12 +2,12 @@
 
 use jiff::Timestamp;
 use relupd_core::agent::Trouble;
-use relupd_core::ids::AppName;
+use relupd_core::ids::{AppName, NodeId};
 use relupd_core::instance::{Exit, InstanceState};
 use relupd_core::{Message, message};
 use relupd_net::membership::{Forwarding, StateGossip};
 use relupd_sys::clock::wall;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::watch;
 
 /// The maximum number of bytes quoted from a response, an error or the app's output.
@@ -29,9 +29,10 @@ pub(crate) struct AppProblems {
     pub(super) proxy: Option<Message>,
     /// Set while a failing instance is no longer replaced.
     pub(super) not_replaced: Option<Message>,
-    /// This and the next say nothing about the instance's health, so they are not part of `text`.
+    /// This and the following say nothing about the instance's health, so they are not part of `text`.
     pub(crate) forwarding: Forwarding,
     pub(crate) limit: Option<Message>,
+    pub(crate) missing_peers: BTreeSet<NodeId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

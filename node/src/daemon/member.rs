@@ -394,6 +394,7 @@ fn record(member: &RunningMember, metrics: &Metrics) {
     let is_alive = |node| gossip.is_alive(node);
     metrics.count_instances(&state, is_alive);
     metrics.cluster.record(&state, member.cluster().me(), is_alive);
+    metrics.cluster.record_connections(&state, member.cluster().me(), &gossip);
 }
 
 fn gauge(value: u64) -> i64 {

@@ -317,6 +317,7 @@ mod tests {
                 drain: None,
                 label_changes: BTreeMap::new(),
                 proxy_authority: None,
+                host: None,
             };
             state.nodes.insert(node(number), Arc::new(record));
         }

@@ -6,6 +6,7 @@ use crate::cluster::Cluster;
 use crate::cluster::signer::CertificateSigner;
 use receiver::Receiver;
 use relupd_core::chain;
+use relupd_core::ids::NodeId;
 use relupd_core::notify::alerts::{self, Debounce, HostReport};
 use relupd_core::notify::message::WebhookMessage;
 use relupd_core::notify::progress::{DeliveryProgress, Post, PostFailure};
@@ -63,7 +64,9 @@ impl Notifier {
                     deliveries.spawn(self.clone().deliver(name.clone(), progress));
                 }
             }
-            let reachable = self.gossip.borrow().alive().map(|(node, peer)| (*node, report(peer))).collect();
+            let gossip = self.gossip.borrow().clone();
+            let reachable =
+                gossip.alive().map(|(node, peer)| (*node, report(&gossip, *node, peer))).collect();
             if let Some(alerts) = debounce.next(&state.alerts, &alerts::current(&state, &reachable, now), now)
             {
                 self.propose(Command::SetAlerts { alerts }).await;
@@ -130,10 +133,16 @@ impl Notifier {
     }
 }
 
-fn report(peer: &GossipPeer) -> HostReport {
+fn report(gossip: &GossipView, node: NodeId, peer: &GossipPeer) -> HostReport {
     let looping = peer.apps.iter().filter(|(_, app)| app.is_crash_looping);
     let hung = peer.apps.iter().filter(|(_, app)| app.state.as_ref().is_some_and(|state| state.is_hung()));
     HostReport {
+        unconnected: peer
+            .apps
+            .keys()
+            .filter(|app| !gossip.unconnected(app, node).is_empty())
+            .cloned()
+            .collect(),
         hung: hung.map(|(name, _)| name.clone()).collect(),
         is_low_on_space: peer.is_low_on_space,
         crash_loops: looping.map(|(name, _)| name.clone()).collect(),

@@ -24,7 +24,6 @@ mod site;
 mod syntax;
 mod tls;
 
-pub(crate) use peers::peer_ports;
 pub use process::haproxy;
 pub use shutdown::drain_proxy;
 pub(crate) use tls::CHALLENGE_PATH;

@@ -4,7 +4,7 @@
 use super::frontend;
 use super::site::{Peer, Site, Sites};
 use super::syntax::{endpoint, listed};
-use relupd_core::failover::Tier;
+use relupd_core::failover::{Tier, peer_ports};
 use relupd_core::ids::{AppName, Digest, NodeId};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,20 +12,11 @@ use std::net::SocketAddr;
 /// The backend that checks whether each peer accepts this proxy's certificate.
 pub(super) const LINKS: &str = "links";
 
-/// How far the ports for requests and for checks are above the daemon's.
-const REQUEST_PORT: u16 = 1;
-const CHECK_PORT: u16 = 2;
-
 /// A connection that fails goes to the next server. Nothing has been sent on it, so no request is sent twice.
 const REDISPATCH: &str = "option redispatch 1
 option srvtcpka
 srvtcpka-idle 5s
 srvtcpka-intvl 1s";
-
-/// The two ports of the proxy whose daemon has this address.
-pub(crate) fn peer_ports(daemon: SocketAddr) -> [u16; 2] {
-    [REQUEST_PORT, CHECK_PORT].map(|offset| daemon.port().saturating_add(offset))
-}
 
 /// How this proxy and its peers reach and recognize each other.
 pub(super) struct Peering<'s> {

@@ -1,4 +1,4 @@
-//! The gauges that the alert rules in `deploy/prometheus` need from the replicated state.
+//! The gauges that the alert rules in `deploy/prometheus` need from the replicated state and from gossip.
 
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -8,6 +8,7 @@ use relupd_core::ids::NodeId;
 use relupd_core::state::ClusterState;
 use relupd_core::state::purpose::Purpose;
 use relupd_core::state::rollout::Phase;
+use relupd_net::membership::GossipView;
 use relupd_sys::clock::wall;
 use std::collections::BTreeMap;
 
@@ -21,6 +22,7 @@ pub(crate) struct ClusterMetrics {
     failing_webhooks: Labelled,
     site_expiry: Labelled,
     site_failures: Labelled,
+    unconnected_vms: Labelled,
 }
 
 impl ClusterMetrics {
@@ -37,6 +39,8 @@ impl ClusterMetrics {
         registry.register("https_certificate_expiry_timestamp_seconds", help, self.site_expiry.clone());
         let help = "Consecutive failures to get a certificate for a domain";
         registry.register("https_certificate_failures", help, self.site_failures.clone());
+        let help = "Running VMs of an app that its VM on this host should be connected to, and is not";
+        registry.register("app_unconnected_vms", help, self.unconnected_vms.clone());
     }
 
     pub(crate) fn record(&self, state: &ClusterState, me: NodeId, is_alive: impl Fn(NodeId) -> bool) {
@@ -64,6 +68,16 @@ impl ClusterMetrics {
                 .set(webhook.failure.is_some().into());
         }
         self.record_domains(state);
+    }
+
+    pub(crate) fn record_connections(&self, state: &ClusterState, me: NodeId, gossip: &GossipView) {
+        self.unconnected_vms.clear();
+        for name in state.apps.keys() {
+            let count = gossip.unconnected(name, me).len();
+            self.unconnected_vms
+                .get_or_create(&vec![("app", name.to_string())])
+                .set(count.try_into().unwrap_or(i64::MAX));
+        }
     }
 
     fn record_domains(&self, state: &ClusterState) {

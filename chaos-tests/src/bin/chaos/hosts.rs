@@ -13,7 +13,8 @@ use chaos_tests::hosts::image::{Image, Suite, build_root};
 use chaos_tests::hosts::incidents::{self, Incident};
 use chaos_tests::hosts::proxy::failover::{self, FailoverCase};
 use chaos_tests::hosts::sandbox;
-use chaos_tests::hosts::setup::builder::Downloads;
+use chaos_tests::hosts::setup::first_site::{self, OwnProject};
+use chaos_tests::hosts::setup::server::Downloads;
 use chaos_tests::hosts::ufw::UfwScope;
 use chaos_tests::hosts::walk::{self, WalkOptions};
 use chaos_tests::hosts::{
@@ -80,6 +81,8 @@ enum Scene {
         #[arg(long)]
         otp: Option<u16>,
     },
+    /// Install relupctl, take a server with ufw to HTTPS, add a teammate and two hosts, and restore a backup; on four hosts
+    FirstSite(OwnProject),
     /// Rotate the CA under load and through faults, replace it after a compromise, and outlive all certificates; on five hosts
     Rotation,
     /// Run both phases of the Ansible role, each of them twice
@@ -214,6 +217,9 @@ impl Arguments {
             ufw: self.ufw,
             clients: self.clients.clone(),
         };
+        if matches!(self.scene, Scene::FirstSite(_)) {
+            return HostConditions { ufw: Some(UfwScope::All), ..chosen };
+        }
         if matches!(self.scene, Scene::Sites) {
             return HostConditions {
                 round_trip: chosen.round_trip.or(Some(proxy::sites::ROUND_TRIP)),
@@ -225,10 +231,13 @@ impl Arguments {
 
     /// Refuses options that the scene would ignore, because its result would seem to cover them.
     fn check_options(&self) -> anyhow::Result<()> {
-        let has_laptop = matches!(self.scene, Scene::Setup { .. } | Scene::Builder { .. } | Scene::Realistic);
+        let has_laptop = matches!(
+            self.scene,
+            Scene::Setup { .. } | Scene::Builder { .. } | Scene::FirstSite(_) | Scene::Realistic
+        );
         ensure!(
             has_laptop || self.uplink_kbit.is_none(),
-            "this scene has no laptop; use --uplink-kbit with `setup`, `builder` or `realistic`"
+            "this scene has no laptop; use --uplink-kbit with `setup`, `builder`, `first-site` or `realistic`"
         );
         let has_visitors =
             matches!(self.scene, Scene::Proxy { .. } | Scene::Https { full: true } | Scene::Realistic);
@@ -279,7 +288,7 @@ fn prepare(arguments: &Arguments) -> anyhow::Result<()> {
         bail!("{why}");
     }
     arguments.image()?;
-    if matches!(arguments.scene, Scene::Builder { .. }) {
+    if matches!(arguments.scene, Scene::Builder { .. } | Scene::FirstSite(_)) {
         arguments.downloads()?;
     }
     let runtime = Builder::new_current_thread().enable_all().build()?;
@@ -366,6 +375,10 @@ async fn play(
         Scene::Setup { quick: true } => report.extend(setup::play_quick(hosts, Show::Stdout).await?),
         Scene::Setup { quick: false } => report.extend(setup::play(hosts, Show::Stdout).await?),
         Scene::Builder { .. } => setup::builder::play(hosts, &arguments.downloads()?, Show::Stdout).await?,
+        Scene::FirstSite(project) => {
+            let system = (arguments.host_suite()?, &arguments.downloads()?);
+            report.extend(Box::pin(first_site::play(hosts, system, project, Show::Stdout)).await?);
+        }
         Scene::Rotation => {
             report.extend(rotation::play(hosts, &arguments.choirs().await?, Show::Stdout).await?)
         }

@@ -28,15 +28,15 @@ pub(super) async fn replace_key(hosts: &ContainerHosts, admin: &Laptop, show: Sh
     let forget =
         format!("sed -i 's/^ssh = .*/ssh = [\"root@{}\"]/' ~/.config/relupctl/contexts.toml", public(1));
     admin.checkout.shell(&forget).await?;
-    admin
-        .says(1, "setup --yes --ci-key ../new.pub", &["error: the new CI key does not reach n2, n3,"])
-        .await?;
-    ensure!(with_old_key()? == ["n2", "n3"], "the old key is on {:?}", with_old_key()?);
-    admin
-        .says(0, &format!("setup --yes --ci-key ../new.pub root@{} root@{}", public(2), public(3)), &[])
-        .await?;
+    hosts.all()[2].run(&["systemctl", "stop", "ssh"]).await?;
+    admin.says(1, "setup --yes --ci-key ../new.pub", &["error: the new CI key does not reach n3,"]).await?;
+    ensure!(with_old_key()? == ["n3"], "the old key is on {:?}", with_old_key()?);
+    hosts.all()[2].run(&["systemctl", "start", "ssh"]).await?;
+    admin.says(0, "setup --yes", &["update ssh access"]).await?;
     ensure!(with_old_key()?.is_empty(), "the old key is on {:?}", with_old_key()?);
-    show.confirmed("setup fails until a new CI key has replaced the old one on every host");
+    show.confirmed(
+        "setup finds the cluster's other hosts, and one that has missed a new CI key gets it later",
+    );
     Ok(())
 }
 

@@ -2,8 +2,10 @@
 
 pub mod builder;
 mod ci;
+pub mod first_site;
 pub(super) mod laptop;
 mod proxy;
+pub mod server;
 
 use super::{ContainerHosts, network};
 use crate::artifacts::Samples;
@@ -234,7 +236,6 @@ async fn through_tunnel(hosts: &ContainerHosts, laptop: &Laptop) -> anyhow::Resu
     let archive = Samples::shared().await?.archive("0.1.0");
     laptop.checkout.shell(&format!("cp '{}' ~/shop.tar.gz", archive.display())).await?;
     laptop.says(0, "release push ../shop.tar.gz", &["0.1.0"]).await?;
-    laptop.says(0, "operator allow admin console", &[]).await?;
     let mut console = laptop.terminal(hosts.relupctl(), "app console --node n2")?;
     console
         .answer("> ", "require Logger; Logger.error(\"logged \" <> \"remotely\"); Process.sleep(:infinity)\r")

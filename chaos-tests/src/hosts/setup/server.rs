@@ -1,5 +1,6 @@
 //! The servers that a build needs: a Debian mirror, a container registry and a git server with a private repository.
 
+use crate::hosts::host::ContainerHost;
 use crate::hosts::image::{Suite, build_root};
 use crate::hosts::{network, sandbox};
 use anyhow::Context as _;
@@ -27,7 +28,7 @@ mkdir -p /tmp/mirror/partial && cd /tmp/mirror
 apt-get -qq update
 apt-get -qq install --download-only --no-install-recommends -o Dir::Cache::archives=/tmp/mirror \
     -o Dir::State::status=/dev/null buildah build-essential ca-certificates elixir erlang-dev erlang-nox git haproxy \
-    libyaml-0-2
+    libyaml-0-2 netavark
 for deb in *.deb; do
     name=$(echo "$deb" | tr -c 'a-z0-9.\n-' _)
     [ "$deb" = "$name" ] || mv "$deb" "$name"
@@ -55,6 +56,15 @@ impl Downloads {
             )?;
         }
         Ok(Self(done))
+    }
+
+    /// The versions of Elixir and OTP in the image.
+    pub(super) fn versions(&self) -> anyhow::Result<[String; 2]> {
+        let root = self.0.with_extension("").display().to_string();
+        let read = |script| {
+            sandbox::run_tool("chroot", &[&root, "sh", "-c", script]).map(|text| text.trim().to_owned())
+        };
+        Ok([read("elixir --short-version")?, read("cat /usr/lib/erlang/releases/*/OTP_VERSION")?])
     }
 }
 
@@ -87,6 +97,18 @@ impl Server {
 
     pub(super) fn apt_source(&self) -> String {
         format!("deb [trusted=yes] http://{}/debian ./\n", self.address)
+    }
+
+    /// Lets a host pull from this registry, which also stands in for hexpm's.
+    pub(super) async fn be_registry_of(&self, host: &ContainerHost) -> anyhow::Result<()> {
+        let entry = |prefix: &str| {
+            format!("[[registry]]\nprefix = '{prefix}'\nlocation = '{}'\ninsecure = true\n", self.address)
+        };
+        host.run(&["mkdir", "-p", "/etc/containers/registries.conf.d"]).await?;
+        host.write(
+            "/etc/containers/registries.conf.d/test.conf",
+            &(entry(&self.address.to_string()) + &entry("docker.io/hexpm")),
+        )
     }
 
     /// Publishes a Debian with Elixir, but like most such images without git. `changes` is a script that writes the files

@@ -4,6 +4,7 @@ use crate::connection::{Session, answer};
 use crate::error::Context as _;
 use crate::human;
 use crate::output::table;
+use crate::progress::Lines;
 use crate::project::git::Git;
 use clap::Args;
 use relupd_core::{bail, ensure};
@@ -40,7 +41,7 @@ pub(super) async fn run(arguments: Arguments, session: &Session) -> anyhow::Resu
     };
     let to = to.unwrap_or_else(|| format!("{app}-{}-{name}.dump", dump.node_name).replace('/', "_").into());
     ensure!(!to.exists(), "{} already exists", to.display(); hint: "choose another file with --to");
-    download(session, app, dump, &to).await?;
+    download(&session.for_transfer(dump.size), app, dump, &to).await?;
     session.format.print(dump, |dump| format!("wrote {} ({})", to.display(), human::size(dump.size)))
 }
 
@@ -51,6 +52,7 @@ async fn download(session: &Session, app: String, dump: &v1::Dump, to: &Path) ->
         NamedTempFile::new_in(std::path::absolute(to)?.with_file_name("")).with_context(unwritten)?;
     let mut request =
         v1::ReadDumpRequest { app, node: dump.node_name.clone(), name: dump.name.clone(), from: 0 };
+    let mut progress = Lines::new("received", Some(dump.size));
     loop {
         let part = answer(session.apps().read_dump(request.clone()).await)?.data;
         if part.is_empty() {
@@ -60,6 +62,9 @@ async fn download(session: &Session, app: String, dump: &v1::Dump, to: &Path) ->
         }
         file.write_all(&part).with_context(unwritten)?;
         request.from += part.len() as u64;
+        if let Some(line) = progress.advance_to(request.from) {
+            session.format.progress(&line);
+        }
     }
 }
 

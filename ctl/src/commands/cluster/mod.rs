@@ -94,8 +94,9 @@ pub(crate) enum Command {
     /// Back up this node and the cluster state to a file
     ///
     /// A backup lets you restore the cluster if every host is lost. Take one after each change to nodes, operators,
-    /// apps or secrets. Keep the file secret: anyone who can read it can impersonate the cluster. It does not include
-    /// releases.
+    /// apps or secrets. Keep the file secret: anyone who can read it can impersonate the cluster. On your own
+    /// machine, this logs in to a host as root and includes its releases; restore that with `relupctl setup --restore FILE HOST`.
+    /// On a host, it does not include releases.
     #[command(after_long_help = "Example:\n  relupctl cluster backup relupd.backup")]
     Backup {
         /// File to write; must not exist
@@ -163,6 +164,12 @@ pub(super) async fn run(command: Command, scope: &Scope) -> anyhow::Result<Exit>
         && let Target::Remote(remote) = scope.target().await?
     {
         return ca::rejoin_operator(*remote, ca, scope.global.output).await;
+    }
+    if let Command::Backup { file } = &command
+        && let Target::Remote(remote) = scope.target().await?
+        && !remote.ssh.is_empty()
+    {
+        return super::setup::backup::take(&remote, file, scope.global.output).await;
     }
     let session = scope.connect().await?;
     match command {
@@ -258,7 +265,8 @@ async fn backup(session: &Session, path: &Path) -> anyhow::Result<()> {
         files::create_private(path).with_context(|| format!("cannot create {}", path.display()))?;
     let written = async {
         let mut client = session.cluster().max_decoding_message_size((MAX_BACKUP_MIB << 20) as usize);
-        let answered = answer(client.backup_cluster(v1::BackupClusterRequest {}).await)?;
+        let answered =
+            super::time_limit::call(session, client.backup_cluster(v1::BackupClusterRequest {})).await?;
         file.write_all(&answered.backup)?;
         file.sync_all()?;
         Git::warn_unless_ignored(path, session.format);
@@ -277,7 +285,13 @@ async fn backup(session: &Session, path: &Path) -> anyhow::Result<()> {
 }
 
 async fn restore(session: &Session, path: &Path) -> anyhow::Result<()> {
+    const GZIP: [u8; 2] = [0x1f, 0x8b];
     let backup = files::read(path, MAX_BACKUP_MIB)?;
+    ensure!(
+        !backup.starts_with(&GZIP),
+        "{} is the backup of a whole server", path.display();
+        hint: "run `relupctl setup --restore FILE HOST` on your own machine"
+    );
     let restored = answer(session.cluster().restore_cluster(v1::RestoreClusterRequest { backup }).await)?;
     session.format.print(&restored, |restored| {
         format!("restored cluster {} with this host as its only node", restored.cluster_id)

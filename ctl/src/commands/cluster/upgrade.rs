@@ -2,11 +2,13 @@
 //! succeed. It stores nothing, so running the command again resumes an interrupted upgrade.
 
 use super::planner::{self, AskedNode, ClusterView, InstalledRelupd, NewRelupd, UpgradeStep};
+use crate::commands::release::push::CHUNK;
 use crate::commands::upgrade::{Signer, SignerArgs};
 use crate::connection::{Session, answer};
 use crate::error::{Context as _, describe};
 use crate::exit::Exit;
 use crate::human;
+use crate::progress::Upload;
 use clap::Args;
 use relupd_core::{Message, bail, ensure, message};
 use relupd_proto::api::v1::{self, HostUpgradePhase as Phase};
@@ -15,8 +17,6 @@ use relupd_release::package::{self, PackageInfo, Statement};
 use serde::Serialize;
 use std::path::PathBuf;
 use std::time::Duration;
-
-const CHUNK: usize = 256 << 10;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -251,7 +251,15 @@ impl ClusterUpgrade {
                 chunk: chunk.to_vec(),
                 last: index + 1 == count,
             }));
-        answer(session.releases().upload_files(tokio_stream::iter(parts)).await)?;
+        let mut progress = Upload::new(content.len() as u64, session.format);
+        let parts = parts.into_iter().inspect(move |part| progress.add(part.chunk.len()));
+        answer(
+            session
+                .for_transfer(content.len() as u64)
+                .releases()
+                .upload_files(tokio_stream::iter(parts))
+                .await,
+        )?;
         let size = human::size(content.len() as u64);
         emit(session, "uploaded", "", format!("uploaded relupd {} ({size})", self.package.new.version))
     }

@@ -141,13 +141,17 @@ fn served_at(spec: &AppSpec, nodes: &[v1::Node]) -> String {
     if let Some(domain) = spec.proxy.as_ref().and_then(|proxy| proxy.first_domain()) {
         return format!("{name} is served at http://{domain}");
     }
-    // The cluster knows only the addresses that its nodes use with each other. A single server's is on loopback.
-    let host = nodes
+    let selected = nodes
         .iter()
-        .filter(|node| spec.placement.iter().all(|(label, value)| node.labels.get(label) == Some(value)))
+        .filter(|node| spec.placement.iter().all(|(label, value)| node.labels.get(label) == Some(value)));
+    let public =
+        selected.clone().flat_map(|node| &node.public_addresses).find(|address| !address.contains(':'));
+    // A single server's own address may be on loopback.
+    let private = selected
         .filter(|node| node.address.parse().is_ok_and(|address: SocketAddr| !address.ip().is_loopback()))
         .find_map(|node| node.address.rsplit_once(':'));
-    let example = host.map(|(host, _)| format!(", such as http://{host}")).unwrap_or_default();
+    let host = public.map(String::as_str).or(private.map(|(host, _)| host));
+    let example = host.map(|host| format!(", such as http://{host}")).unwrap_or_default();
     format!("{name} is served by the proxy of each host, by default on port 80{example}")
 }
 

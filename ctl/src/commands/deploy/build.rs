@@ -9,7 +9,8 @@ use crate::error::Context as _;
 use crate::files;
 use crate::project::git::Git;
 use crate::project::tool::{Recipe, WORK};
-use crate::project::{Project, Selected};
+use crate::project::versions::{Versions, Wanted};
+use crate::project::{Build, Project, Selected};
 use relupd_core::{bail, ensure};
 use relupd_proto::api::v1;
 use std::fs::{self, File, TryLockError};
@@ -55,6 +56,14 @@ pub(super) async fn run(project: &Project, selected: &Selected, session: &Sessio
     {
         session.format.note(note);
     }
+    // The builder's toolchain was checked before the build.
+    if machine.is_none_or(|machine| machine.as_builder.is_none()) {
+        let built = Versions::of_release(offer.manifest.entries().iter().map(|entry| entry.path.as_str()));
+        let wanted = Wanted::of(&directory, &Build { image: None, ..build.clone() });
+        if let Some(warning) = wanted.difference(&built, "the release") {
+            session.format.note(warning.with_hint("install those versions on the machine that builds"));
+        }
+    }
     offer.commit = commit.ok();
     Ok(offer)
 }
@@ -89,7 +98,7 @@ async fn machine<'a>(
         |node: &v1::Node| spec.placement.iter().all(|(key, value)| node.labels.get(key) == Some(value));
     // The preflight checks still judge a node that does not report its C library.
     let known = nodes.into_iter().filter(|node| is_selected(node) && !node.glibc.is_empty());
-    let needs = Needs::of(directory, program, known.map(|node| (node.name, node.glibc)).collect());
+    let needs = Needs::of(directory, build, known.map(|node| (node.name, node.glibc)).collect());
     Ok(Some(Machine { host, build, as_builder: Some(needs) }))
 }
 

@@ -9,9 +9,10 @@ mod deployed;
 mod https;
 mod ignored;
 mod output;
+mod peers;
 mod quarantine;
 mod recipe;
-mod remote;
+pub(super) mod remote;
 mod reverts;
 mod secrets;
 mod step;
@@ -147,6 +148,12 @@ pub(super) async fn run(args: DeployArgs, scope: &Scope) -> anyhow::Result<Exit>
         }
         Next::End => Exit::Done,
     };
+    if exit == Exit::Done
+        && !is_local
+        && let Some(warning) = peers::warning(&session, &selected.spec).await
+    {
+        format.note(warning);
+    }
     if is_local {
         format.note(address::local(scope.project()?, &selected.spec, exit == Exit::Done && !args.dry_run)?);
     } else if selected.spec.proxy.is_some() && exit == Exit::Done && !args.dry_run {

@@ -5,7 +5,7 @@ use crate::error::Context as _;
 use crate::identity;
 use crate::output::{OutputFormat, with_colours};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use relupd_core::bail;
+use relupd_core::{Message, bail};
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _};
 use std::os::fd::AsFd as _;
@@ -78,7 +78,7 @@ impl Step {
         String::from_utf8_lossy(&output).into_owned()
     }
 
-    pub(super) fn note(&self, text: String) {
+    pub(super) fn note(&self, text: impl Into<Message>) {
         self.progress.suspend(|| self.format.note(text));
     }
 

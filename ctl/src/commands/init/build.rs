@@ -1,8 +1,8 @@
 //! Drafts `[build]`, and finds assets that the build would leave out.
 
-use super::dockerfile;
 use super::draft::{Draft, string};
 use super::facts::Facts;
+use crate::project::dockerfile;
 use crate::project::tool::{Tool, code_of};
 use std::path::Path;
 
@@ -23,8 +23,7 @@ pub(super) fn add(draft: &mut Draft, facts: &Facts, project: &Path, is_chosen: b
     if project.join("configure.ac").is_file() {
         lines.extend(after_configure(draft, facts, project));
     }
-    if let Some(file) = ["Dockerfile", "Containerfile"].into_iter().find(|file| project.join(file).is_file())
-    {
+    if let Some(file) = dockerfile::NAMES.into_iter().find(|file| project.join(file).is_file()) {
         match dockerfile::image(&code_of(&project.join(file)), tool) {
             Ok(image) => {
                 let why = format!("from {file}, without its RUN steps; only the cluster's builder uses it");

@@ -2,7 +2,6 @@
 
 mod build;
 mod distribution;
-mod dockerfile;
 mod draft;
 mod erlang_mk;
 mod facts;

@@ -172,6 +172,10 @@ fn node_text(node: &v1::Node, now: Timestamp, verbose: bool) -> String {
         ("joined", human::ago(node.joined_at.as_ref(), now)),
         ("certificate", format!("expires {}", human::ago(node.certificate_expires_at.as_ref(), now))),
     ];
+    if !node.ssh.is_empty() {
+        rows.push(("ssh", node.ssh.clone()));
+        rows.push(("public", human::or_dash(&node.public_addresses.join(", "))));
+    }
     rows.extend(node.drain.as_ref().map(|drain| ("drained", drain::drain_text(drain, now))));
     let head = fields(&rows);
     let apps = if node.instances.is_empty() {

@@ -6,8 +6,8 @@ use super::source::ReleaseSource;
 use crate::connection::{Session, answer, present};
 use crate::error::Context as _;
 use crate::human;
+use crate::progress::Upload;
 use futures::{StreamExt as _, stream};
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use relupd_core::{Message, message};
 use relupd_proto::api::v1;
 use relupd_release::Digest;
@@ -20,9 +20,11 @@ use std::path::PathBuf;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
+use v1::release_service_client::ReleaseServiceClient;
 
-/// File bytes per message: far below gRPC's limit of 4 MiB, far above its overhead.
-const CHUNK: usize = 256 << 10;
+/// File bytes per message. The daemon expects a message every minute, which this allows down to 9 kbit/s.
+pub(crate) const CHUNK: usize = 64 << 10;
 
 /// The number of messages buffered during an upload.
 const AHEAD: usize = 8;
@@ -54,6 +56,7 @@ pub(crate) struct Missing {
     pub(crate) digests: BTreeSet<Digest>,
     pub(crate) bytes: u64,
     request: v1::CommitPushRequest,
+    accepts_gzip: bool,
 }
 
 impl Offer {
@@ -101,7 +104,9 @@ impl Offer {
         let read = async |is_it: fn(&str) -> bool| {
             let found = manifest.entries().iter().find(|entry| is_it(entry.path.as_str()));
             match found.map(|entry| &entry.kind) {
-                Some(EntryKind::File { digest, .. }) => read_file(&session, *digest).await.map(Some),
+                Some(EntryKind::File { digest, size, .. }) => {
+                    read_file(&session.for_transfer(*size), *digest).await.map(Some)
+                }
                 Some(EntryKind::Symlink { .. } | EntryKind::Directory) | None => Ok(None),
             }
         };
@@ -130,12 +135,15 @@ impl Offer {
         let platform = self.platform.as_ref().map(serde_json::to_vec).transpose()?.unwrap_or_default();
         let request =
             v1::CheckManifestRequest { manifest: manifest.clone(), replace, base: base.clone(), platform };
-        let checked = session.releases().max_decoding_message_size(MAX_ANSWER).check_manifest(request).await;
-        let (digests, sizes) = (parse_digests(&answer(checked)?.missing)?, self.manifest.contents());
+        let client = session.for_transfer(manifest.len() as u64).compressed_releases(false);
+        let checked = answer(client.max_decoding_message_size(MAX_ANSWER).check_manifest(request).await)?;
+        let digests = parse_digests(&checked.missing)?;
+        let sizes = self.manifest.contents();
         let (build, commit) = (Some(self.build.clone()), self.commit.clone());
         Ok(Missing {
             bytes: digests.iter().filter_map(|digest| sizes.get(digest)).sum(),
             digests,
+            accepts_gzip: checked.accepts_gzip,
             request: v1::CommitPushRequest { manifest, replace, build, base, commit },
         })
     }
@@ -143,14 +151,21 @@ impl Offer {
     pub(crate) async fn send(
         self,
         session: &Session,
-        Missing { digests, bytes, request }: Missing,
+        Missing { digests, bytes, request, accepts_gzip }: Missing,
     ) -> anyhow::Result<v1::Release> {
+        let mut client =
+            session.for_transfer(bytes + request.manifest.len() as u64).compressed_releases(accepts_gzip);
+        let progress = || Upload::new(bytes, session.format);
         match self.files {
             _ if digests.is_empty() => {}
-            Files::Archive(source) => upload(session, source, &self.manifest, digests, bytes).await?,
-            Files::Cluster(source) => copy(&source, session, digests, bytes).await?,
+            Files::Archive(source) => {
+                upload(&mut client, source, &self.manifest, digests, progress()).await?
+            }
+            Files::Cluster(source) => {
+                copy(&source.for_transfer(bytes), &mut client, digests, progress()).await?
+            }
         }
-        present(answer(session.releases().commit_push(request).await)?.release)
+        present(answer(client.commit_push(request).await)?.release)
     }
 
     /// What is sent, and what was skipped.
@@ -196,17 +211,25 @@ async fn get_manifest(
     session: &Session,
     request: v1::GetManifestRequest,
 ) -> anyhow::Result<v1::GetManifestResponse> {
-    Ok(answer(session.releases().max_decoding_message_size(MAX_ANSWER).get_manifest(request).await)?)
+    Ok(answer(
+        session.compressed_releases(false).max_decoding_message_size(MAX_ANSWER).get_manifest(request).await,
+    )?)
 }
 
 pub(crate) async fn read_file(session: &Session, digest: Digest) -> anyhow::Result<Vec<u8>> {
-    let mut client = session.releases().max_decoding_message_size(2 * MAX_PUSHED_FILE as usize);
+    let mut client =
+        session.compressed_releases(false).max_decoding_message_size(2 * MAX_PUSHED_FILE as usize);
     Ok(answer(client.read_file(v1::ReadFileRequest { digest: digest.to_string() }).await)?.content)
 }
 
 /// The receiving daemon checks each file against its digest.
-async fn copy(from: &Session, to: &Session, digests: BTreeSet<Digest>, total: u64) -> anyhow::Result<()> {
-    let ((parts, receiver), progress) = (mpsc::channel(AHEAD), progress_bar(total));
+async fn copy(
+    from: &Session,
+    to: &mut ReleaseServiceClient<Channel>,
+    digests: BTreeSet<Digest>,
+    mut progress: Upload,
+) -> anyhow::Result<()> {
+    let (parts, receiver) = mpsc::channel(AHEAD);
     let reading = async move {
         let mut files =
             stream::iter(digests).map(async |digest| (digest, read_file(from, digest).await)).buffered(AHEAD);
@@ -222,41 +245,31 @@ async fn copy(from: &Session, to: &Session, digests: BTreeSet<Digest>, total: u6
                 if parts.send(part).await.is_err() {
                     return Ok(());
                 }
-                progress.inc(chunk.len() as u64);
+                progress.add(chunk.len());
             }
         }
         anyhow::Ok(())
     };
-    let mut client = to.releases();
-    let (uploaded, read) = tokio::join!(client.upload_files(ReceiverStream::new(receiver)), reading);
+    let (uploaded, read) = tokio::join!(to.upload_files(ReceiverStream::new(receiver)), reading);
     read.and_then(|()| Ok(answer(uploaded).map(drop)?))
 }
 
-/// It is only drawn on a terminal.
-fn progress_bar(total: u64) -> ProgressBar {
-    let style = ProgressStyle::with_template("{bar:30} {decimal_bytes}/{decimal_total_bytes} {eta}");
-    ProgressBar::new(total)
-        .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
-        .with_finish(ProgressFinish::AndClear)
-}
-
 async fn upload(
-    session: &Session,
+    client: &mut ReleaseServiceClient<Channel>,
     source: ReleaseSource,
     manifest: &Manifest,
     missing: BTreeSet<Digest>,
-    total: u64,
+    progress: Upload,
 ) -> anyhow::Result<()> {
     let (parts, receiver) = mpsc::channel(AHEAD);
     let files = manifest.entries().iter().filter_map(|entry| match &entry.kind {
         EntryKind::File { digest, .. } => Some((entry.path.clone(), *digest)),
         EntryKind::Directory | EntryKind::Symlink { .. } => None,
     });
-    let mut sender = Sender { digests: files.collect(), missing, progress: progress_bar(total), parts };
+    let mut sender = Sender { digests: files.collect(), missing, progress, parts };
     let reading = spawn_blocking(move || {
         anyhow::Ok(archive::read(source.open()?, Limits::default(), &mut sender).map(drop))
     });
-    let mut client = session.releases();
     let (uploaded, read) = tokio::join!(client.upload_files(ReceiverStream::new(receiver)), reading);
     match read?? {
         // Everything was sent, or the daemon stopped reading and its response has the reason.
@@ -274,7 +287,7 @@ struct Sender {
     digests: BTreeMap<MemberPath, Digest>,
     /// What is still to be sent. Identical files are sent once.
     missing: BTreeSet<Digest>,
-    progress: ProgressBar,
+    progress: Upload,
     parts: mpsc::Sender<v1::UploadFilesRequest>,
 }
 
@@ -296,7 +309,7 @@ impl Sink for Sender {
             let last = left == 0;
             let part = v1::UploadFilesRequest { digest: digest.to_string(), chunk, last };
             self.parts.blocking_send(part).map_err(|_| io::ErrorKind::BrokenPipe)?;
-            self.progress.inc(length as u64);
+            self.progress.add(length);
             if last {
                 return Ok(());
             }

@@ -1,8 +1,9 @@
 //! Gives the user access to the cluster: an identity, and a context that tunnels to its hosts.
 
-use super::plan::{Node, free_name};
+use super::facts::Operator;
+use super::node::{Node, free_name};
 use super::shell::Shell;
-use crate::commands::operator::RoleArg;
+use crate::commands::role::RoleArg;
 use crate::connection::contexts::{self, Contexts, Update};
 use crate::connection::{Remote, Session, Target, answer, present};
 use crate::error::Context as _;
@@ -51,7 +52,7 @@ impl Access {
 
     /// The ID of the context's cluster, in lower case.
     pub(super) fn cluster(&self) -> Option<&str> {
-        self.remote.as_ref()?.identity.issued.profile.server_name.split('.').next()
+        Some(self.remote.as_ref()?.identity.cluster())
     }
 
     pub(super) fn ssh(&self) -> &[Host] {
@@ -59,8 +60,9 @@ impl Access {
     }
 
     /// The name for a new identity, if the user has none or it was revoked. `operators` is `None` if unknown.
-    pub(super) fn new_operator(&self, operators: Option<&[String]>) -> Option<String> {
-        let mut taken: BTreeSet<String> = operators.into_iter().flatten().cloned().collect();
+    pub(super) fn new_operator(&self, operators: Option<&[Operator]>) -> Option<String> {
+        let mut taken: BTreeSet<String> =
+            operators.into_iter().flatten().map(|operator| operator.name.clone()).collect();
         if let Some(own) = self.remote.as_ref().map(|remote| &remote.identity.issued.profile.name) {
             return (operators.is_some() && !taken.contains(own)).then(|| own.clone());
         }
@@ -95,7 +97,7 @@ impl Access {
         let addresses = identity.issued.profile.addresses.clone();
         let first = || (vec![member.host.clone()], None);
         let (ssh, builder) = self.remote.take().map_or_else(first, |remote| (remote.ssh, remote.builder));
-        self.remote = Some(Remote { identity, addresses, ssh, builder });
+        self.remote = Some(Remote { identity, addresses, ssh, builder, context: None });
         self.save(true)
     }
 
@@ -111,6 +113,14 @@ impl Access {
         self.save(false)
     }
 
+    /// After a restore, the context's other hosts are gone.
+    pub(super) fn keep_only(&mut self, host: &Host) -> anyhow::Result<()> {
+        let Some(remote) = &mut self.remote else { return Ok(()) };
+        remote.ssh = vec![host.clone()];
+        remote.builder.take_if(|builder| builder != host);
+        self.save(false)
+    }
+
     pub(super) fn builder(&self) -> Option<&Host> {
         self.remote.as_ref()?.builder.as_ref()
     }
@@ -121,7 +131,7 @@ impl Access {
     }
 
     fn save(&self, has_new_identity: bool) -> anyhow::Result<()> {
-        let Remote { identity, addresses, ssh, builder } =
+        let Remote { identity, addresses, ssh, builder, .. } =
             self.remote.as_ref().context("there is no context")?;
         let identity = has_new_identity.then_some(identity);
         let (builder, may_be_default) = (builder.as_ref(), self.may_be_default);
@@ -151,7 +161,9 @@ impl Access {
         format: OutputFormat,
         timeout: Option<Duration>,
     ) -> anyhow::Result<Session> {
-        let target = Target::Remote(Box::new(Contexts::read()?.remote(&self.context)?));
+        // The context must not follow the cluster before the cluster has learned of the new hosts.
+        let target =
+            Target::Remote(Box::new(Remote { context: None, ..Contexts::read()?.remote(&self.context)? }));
         Session::open(target, format, false, timeout).await
     }
 }

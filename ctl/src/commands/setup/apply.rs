@@ -1,13 +1,16 @@
 //! Carries out the plan. Every step can be repeated, and a host that fails one skips the rest.
 
 use super::access::Access;
-use super::facts::Status;
+use super::addresses::{self, DnsRecord};
+use super::node::{Failure, Node};
 use super::package::Package;
-use super::plan::{Failure, Node, Plan};
+use super::plan::Plan;
 use super::shell::Shell;
-use super::{builder, ci, ports, proxy};
-use crate::commands::operator::RoleArg;
+use super::toolchain::Toolchain;
+use super::{builder, daemon, ports, proxy, tunnel};
+use crate::commands::role::RoleArg;
 use crate::commands::serving::{self, NotServing};
+use crate::connection::Session;
 use crate::error::{Context as _, describe};
 use crate::output::OutputFormat;
 use crate::ssh::Host;
@@ -20,6 +23,8 @@ use std::time::Duration;
 /// Uploads share the user's link.
 const HOSTS_AT_ONCE: usize = 8;
 
+const PACKAGES: &str = concat!(include_str!("scripts/apt.sh"), include_str!("scripts/packages.sh"));
+
 /// The plan, and all that was gathered to carry it out.
 pub(super) struct Work {
     pub(super) plan: Plan,
@@ -29,7 +34,16 @@ pub(super) struct Work {
     pub(super) operator: Option<String>,
     /// The role that the user asked for.
     pub(super) role: Option<RoleArg>,
-    pub(super) ci_keys: Option<String>,
+    pub(super) replaces_ci_key: bool,
+    /// The hosts on the command line.
+    pub(super) named: Vec<Host>,
+    /// Whether the apps have to come back from a backup.
+    pub(super) is_restored: bool,
+    /// What keeps the hosts from being ready, and is up to the user.
+    pub(super) problems: Vec<Message>,
+    /// The commands that open blocked ports.
+    pub(super) firewall: Vec<String>,
+    pub(super) toolchain: Option<Toolchain>,
     pub(super) trusts_upgrade_key: bool,
     /// The host that is to build for this machine.
     pub(super) builder: Option<Host>,
@@ -44,29 +58,37 @@ pub(super) struct Outcome {
     pub(super) without_ci_key: Vec<String>,
     /// Instances that were not worth waiting for, such as those of an app that is down everywhere.
     pub(super) not_serving: Vec<NotServing>,
+    pub(super) toolchain_problem: Option<Message>,
+    pub(super) dns_records: Vec<DnsRecord>,
 }
 
 impl Work {
     /// Why the plan cannot replace the CI key on every node.
     pub(super) fn ci_key_problem(&self) -> Option<Message> {
-        self.ci_keys.as_ref()?;
-        ci::not_replaced(&ci::unreached(self.plan.cluster.as_ref()?, &self.plan.nodes))
+        let cluster = self.plan.cluster.as_ref().filter(|_| self.replaces_ci_key)?;
+        tunnel::not_replaced(&tunnel::unreached(cluster, &self.plan.nodes))
     }
 
     pub(super) fn changes_anything(&self) -> bool {
-        self.plan.nodes.iter().any(|node| {
-            node.installs
-                || node.joins
-                || node.starts_proxy
-                || !node.closed_ports.is_empty()
-                || node.prepares_builds
-                || !node.packages.is_empty()
-                || node.app_setup.is_some()
-                || !node.other_app_setups.is_empty()
-        }) || self.operator.is_some()
-            || self.ci_keys.is_some()
+        self.plan.nodes.iter().any(Node::has_steps)
+            || self.operator.is_some()
+            || self.new_image().is_some()
             || self.trusts_upgrade_key
             || self.changes_builder
+    }
+
+    pub(super) fn new_image(&self) -> Option<&str> {
+        self.toolchain.as_ref().filter(|toolchain| toolchain.is_new)?.build.image.as_deref()
+    }
+
+    /// Only the admin of a new cluster gets the console. An interrupted run may have left that cluster empty.
+    pub(super) fn grants_console(&self) -> bool {
+        let is_empty = |node: &Node| {
+            node.facts.operators.as_ref().is_some_and(Vec::is_empty)
+                && node.facts.apps.as_ref().is_some_and(Vec::is_empty)
+        };
+        let is_new = self.plan.cluster.is_none() || self.plan.nodes.first().is_some_and(is_empty);
+        is_new && self.operator.is_some() && self.new_role() == RoleArg::Admin
     }
 
     pub(super) fn new_role(&self) -> RoleArg {
@@ -83,7 +105,11 @@ impl Work {
             "new_operator": self.operator,
             "new_operator_role": self.operator.as_ref().map(|_| self.new_role().name()),
             "unplaced": self.plan.unplaced,
-            "ci_key": self.ci_keys.is_some(),
+            "ci_key": self.replaces_ci_key,
+            "console": self.grants_console(),
+            "new_image": self.new_image(),
+            "firewall_commands": self.firewall,
+            "problems": self.problems,
             "trust_upgrade_key": self.trusts_upgrade_key,
             "builder": self.builder,
             "failures": failures,
@@ -108,50 +134,75 @@ impl Work {
         // With the context saved, a run after an interruption cannot create a second cluster.
         if let Some(name) = &self.operator {
             access.create_identity(name, self.new_role(), &first, self.shell(&first)).await?;
+            if self.grants_console() {
+                let allowed = self.shell(&first).relupctl(&["operator", "allow", name, "console"], &[]).await;
+                allowed.context("cannot give you the console")?;
+            }
         }
         let mut members = on_each(started, 1, failures, async |node| self.join(node, &first).await).await;
-        let status = self.shell(&first).relupctl(&["--output=json", "cluster", "status"], &[]).await;
-        let status: Status =
-            serde_json::from_str(&status.with_context(|| format!("cannot query {}", first.host))?)?;
+        let status = daemon::status(self.shell(&first)).await?;
         let addresses: Vec<String> = status.nodes.iter().map(|node| node.address.to_string()).collect();
         access.record(&members, &addresses)?;
-        let mut without_ci_key = Vec::new();
-        // The old key may have leaked, so a failure of another step must not keep it in place.
-        if let Some(keys) = &self.ci_keys {
-            let allow = async |node: &Node| self.allow_ci(node, keys, &addresses).await;
-            members = on_each(members, HOSTS_AT_ONCE, failures, allow).await;
-            without_ci_key = ci::unreached(&status, &members);
-        }
-        let ready =
-            on_each(members, HOSTS_AT_ONCE, failures, async |node| self.finish(node, access).await).await;
+        // An old key may have leaked, so a failure of another step must not keep it in place.
+        members = on_each(members, HOSTS_AT_ONCE, failures, async |node| {
+            self.update_tunnel(node, &addresses).await
+        })
+        .await;
+        let without_ci_key =
+            if self.replaces_ci_key { tunnel::unreached(&status, &members) } else { Vec::new() };
+        let mut ready =
+            on_each(members.clone(), HOSTS_AT_ONCE, failures, async |node| self.finish(node, access).await)
+                .await;
         if self.changes_builder && self.builder.iter().all(|host| ready.iter().any(|node| node.host == *host))
         {
             access.set_builder(self.builder.clone())?;
         }
-        let verified = self.verify(access, ready, failures).await;
-        let not_serving = verified
-            .with_context(|| format!("the hosts are set up, but context {} does not work", access.context))?;
-        Ok(Outcome { cluster_id: status.cluster_id, without_ci_key, not_serving })
+        let broken = || format!("the hosts are set up, but context {} does not work", access.context);
+        let session = access.connect(self.format, self.timeout).await.with_context(broken)?;
+        addresses::record(&session, &members, &self.named)
+            .await
+            .context("cannot record the addresses of the hosts")?;
+        let toolchain_problem =
+            self.prove_toolchain(&ready, &session).await.err().map(|error| describe(&error));
+        let not_serving = self.verify(&session, ready.clone(), failures).await.with_context(broken)?;
+        ready.retain(|node| failures.iter().all(|failure| failure.host != node.host));
+        let dns_records = addresses::dns_records(&ready, &self.plan.apps);
+        Ok(Outcome {
+            cluster_id: status.cluster_id,
+            without_ci_key,
+            not_serving,
+            toolchain_problem,
+            dns_records,
+        })
     }
 
-    /// Connects as later commands will, and waits for the hosts that have just joined to serve their apps.
+    async fn prove_toolchain(&self, ready: &[Node], session: &Session) -> anyhow::Result<()> {
+        let builder = ready.iter().find(|node| self.builder.as_ref() == Some(&node.host));
+        let Some((toolchain, builder)) = self.toolchain.as_ref().zip(builder) else { return Ok(()) };
+        toolchain.prove(&builder.host, session).await
+    }
+
+    /// Waits for the hosts that have just joined or moved to serve their apps.
     async fn verify(
         &self,
-        access: &Access,
+        session: &Session,
         mut nodes: Vec<Node>,
         failures: &mut Vec<Failure>,
     ) -> anyhow::Result<Vec<NotServing>> {
-        let session = access.connect(self.format, self.timeout).await?;
-        for node in Access::verify(&session, &nodes).await? {
+        for node in Access::verify(session, &nodes).await? {
             let error = message!("the cluster does not report it alive"; hint: "run `relupctl status` on it");
             failures.push(Failure { host: node.host.clone(), error });
         }
         nodes.retain(|node| failures.iter().all(|failure| failure.host != node.host));
         let is_awaited = |app: &NotServing| {
-            app.is_healthy_elsewhere && nodes.iter().any(|node| node.name == app.node && node.is_new())
+            let has_changed =
+                |node: &Node| node.name == app.node && (node.is_new() || node.moves_from.is_some());
+            // While the only server restarts its apps, they are healthy nowhere.
+            let is_starting = self.is_restored || nodes.iter().any(|node| node.moves_from.is_some());
+            (app.is_healthy_elsewhere || is_starting) && nodes.iter().any(has_changed)
         };
         let names = Vec::from_iter(nodes.iter().map(|node| node.name.as_str()));
-        let not_serving = serving::wait(&session, &names, is_awaited).await?;
+        let not_serving = serving::wait(session, &names, is_awaited).await?;
         let (late, others): (Vec<_>, Vec<_>) = not_serving.into_iter().partition(is_awaited);
         for node in &nodes {
             if let Some(app) = late.iter().find(|app| app.node == node.name) {
@@ -163,32 +214,19 @@ impl Work {
 
     async fn start(&self, node: &Node) -> anyhow::Result<()> {
         let shell = self.shell(node);
-        if let Some(Package { bytes, version, .. }) = self.package.as_ref().filter(|_| node.installs) {
-            let installed =
-                shell.run(include_str!("scripts/install.sh"), &[&bytes.len().to_string()], bytes).await;
-            let missing = installed.context(message!(
-                "cannot install the package"; hint: "check its free space, and that apt-get works there"
-            ))?;
-            self.report(node, &format!("installed relupd {version}"));
-            if !missing.trim().is_empty() {
-                self.format.note(message!(
-                    "warning: {}: cannot install {}", node.host, missing.trim();
-                    hint: "deploy windows need tzdata, and HTTPS needs ca-certificates, so install them \
-                     there with apt-get"
-                ));
-            }
+        if let Some(package) = self.package.as_ref().filter(|_| node.installs) {
+            daemon::install(shell, package).await?;
+        }
+        if node.moves_from.is_some() {
+            daemon::move_to(shell, &node.facts.configuration, node.address).await?;
+        }
+        if let Some(from) = node.forwards {
+            daemon::forward(shell, from, node.address).await?;
         }
         if node.joins {
-            let status = shell.run(include_str!("scripts/start.sh"), &[&node.configuration], &[]).await;
-            let status = status.context(message!(
-                "cannot start relupd"; hint: "see `journalctl -u relupd` there"
-            ))?;
-            // Its configuration may name another state directory, or a join token.
-            let Status { cluster_id, .. } = serde_json::from_str(&status)?;
-            ensure!(
-                cluster_id.is_empty(),
-                "once started, relupd reported that it is in cluster {cluster_id}"
-            );
+            daemon::start(shell, &node.configuration).await?;
+        } else if node.moves_from.is_some() {
+            daemon::wait_until_leading(shell, node.address).await?;
         }
         Ok(())
     }
@@ -204,30 +242,23 @@ impl Work {
         Ok(())
     }
 
-    async fn allow_ci(&self, node: &Node, keys: &str, addresses: &[String]) -> anyhow::Result<()> {
-        ci::allow(self.shell(node), keys, addresses).await?;
-        self.report(node, &format!("the CI key can log in as {}", ci::USER));
+    async fn update_tunnel(&self, node: &Node, addresses: &[String]) -> anyhow::Result<()> {
+        let Some(keys) = &node.tunnel_keys else { return Ok(()) };
+        let mut destinations = tunnel::destinations(&node.facts.tunnel, addresses);
+        destinations.extend(node.forwards.map(|address| address.to_string()));
+        tunnel::allow(self.shell(node), keys, destinations).await?;
+        self.report(node, &format!("updated who can log in as {}", tunnel::USER));
         Ok(())
     }
 
     async fn finish(&self, node: &Node, access: &Access) -> anyhow::Result<()> {
         let shell = self.shell(node);
-        if let Some(arguments) = &node.app_setup {
-            let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-            shell.relupctl(&arguments, &[]).await.context("cannot prepare the app")?;
-            self.report(node, "prepared the app's user and unit");
-        }
         if let Some(remote) = access.remote.as_ref().filter(|_| self.trusts_upgrade_key) {
             let key = KeyPair::from_pem(&remote.identity.key)?.public_key_pem();
             let name = format!("--name={}", remote.identity.issued.profile.name.replace('.', "-"));
             let trusted = shell.relupctl(&["upgrade", "trust", "/dev/stdin", &name], key.as_bytes()).await;
             trusted.context("cannot trust your key for upgrades")?;
             self.report(node, "trusts your key for upgrades of relupd");
-        }
-        for (app, arguments) in &node.other_app_setups {
-            let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-            shell.relupctl(&arguments, &[]).await.with_context(|| format!("cannot prepare app {app}"))?;
-            self.report(node, &format!("prepared the user and unit of {app}"));
         }
         if node.starts_proxy {
             shell.run(proxy::START_SCRIPT, &[], &[]).await.context("cannot set up the proxy")?;
@@ -240,14 +271,31 @@ impl Work {
         }
         if !node.packages.is_empty() {
             let packages = Vec::from_iter(node.packages.iter().map(String::as_str));
-            shell.run(include_str!("scripts/packages.sh"), &packages, &[]).await.context(message!(
+            shell.run(PACKAGES, &packages, &[]).await.context(message!(
                 "cannot install {}", packages.join(", ");
                 hint: "check the names in the spec with `apt-cache policy` there"
             ))?;
             self.report(node, &format!("installed {}", packages.join(", ")));
         }
         self.close_ports(node).await?;
+        // A node catches up as soon as an app is prepared, and would be refused if it still lacked anything above.
+        self.prepare_apps(node).await?;
         node.proxy_conflict.clone().map_or(Ok(()), |problem| Err(problem.into()))
+    }
+
+    async fn prepare_apps(&self, node: &Node) -> anyhow::Result<()> {
+        let shell = self.shell(node);
+        if let Some(arguments) = &node.app_setup {
+            let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+            shell.relupctl(&arguments, &[]).await.context("cannot prepare the app")?;
+            self.report(node, "prepared the app's user and unit");
+        }
+        for (app, arguments) in &node.other_app_setups {
+            let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+            shell.relupctl(&arguments, &[]).await.with_context(|| format!("cannot prepare app {app}"))?;
+            self.report(node, &format!("prepared the user and unit of {app}"));
+        }
+        Ok(())
     }
 
     async fn close_ports(&self, node: &Node) -> anyhow::Result<()> {
@@ -267,7 +315,7 @@ impl Work {
     }
 
     fn report(&self, node: &Node, what: &str) {
-        self.format.progress(&format!("{}: {what}", node.host));
+        self.shell(node).report(what);
     }
 }
 
@@ -287,28 +335,4 @@ async fn on_each(
         }
     }
     succeeded
-}
-
-#[cfg(test)]
-mod tests {
-    use std::process::{Command, Stdio};
-
-    /// apt installs relupd's package, and others only if there is a mirror.
-    const HOST: &str = r#"
-        apt_get() { case $* in *.deb) ;; *) [ -n "$MIRROR" ] && echo "$*" >>installed;; esac; }
-        dpkg() { grep -qs "$2" installed && echo 'Status: install ok installed'; }"#;
-
-    #[test]
-    fn time_zones_and_public_cas_are_installed_or_reported_missing() {
-        for (mirror, missing) in [("yes", ""), ("", "ca-certificates tzdata ")] {
-            let host = tempfile::tempdir().unwrap();
-            let script =
-                format!("{HOST}\n{}", include_str!("scripts/install.sh").replace("apt-get", "apt_get"));
-            let mut sh = Command::new("sh");
-            sh.args(["-ec", &script, "sh", "0"]).current_dir(host.path()).env("MIRROR", mirror);
-            let output = sh.stdin(Stdio::null()).output().unwrap();
-            assert!(output.status.success(), "{output:?}");
-            assert_eq!(String::from_utf8_lossy(&output.stdout), missing);
-        }
-    }
 }

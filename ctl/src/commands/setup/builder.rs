@@ -1,6 +1,6 @@
 //! Decides whether one of the hosts builds for this machine, which one, and what it needs for that.
 
-use super::plan::Node;
+use super::node::Node;
 use crate::files;
 use crate::human::version_numbers;
 use crate::project::Build;
@@ -105,7 +105,8 @@ pub(super) fn without_builder(host: &Host, obstacle: &str) -> Message {
 /// What the builder itself needs. The packages for an image are installed in the image.
 pub(super) fn packages(build: &Build, tool: Option<Tool>) -> Vec<String> {
     if build.image.is_some() {
-        return ["buildah", "ca-certificates"].map(str::to_owned).into();
+        // On Debian 13, buildah asks for netavark, although its package accepts an alternative.
+        return ["buildah", "ca-certificates", "netavark"].map(str::to_owned).into();
     }
     let of_tool = match tool {
         Some(Tool::Mix) => Some("elixir"),
@@ -123,7 +124,13 @@ mod tests {
     use crate::commands::setup::facts::{BuildFacts, Facts};
 
     fn node(name: &str, glibc: &str, memory_kb: u64, is_builder: bool) -> Node {
-        let build = BuildFacts { glibc: glibc.into(), memory_kb, is_builder, is_allowed: false };
+        let build = BuildFacts {
+            glibc: glibc.into(),
+            memory_kb,
+            is_builder,
+            is_allowed: false,
+            ..BuildFacts::default()
+        };
         let facts = Facts { architecture: "amd64".into(), build, ..Facts::default() };
         Node::new(host(name), name.into(), ([10, 0, 0, 1], 7400).into(), Default::default(), facts)
     }

@@ -4,6 +4,7 @@ use super::ports::PortFacts;
 use super::proxy::{self, Holder};
 use crate::error::Context as _;
 use crate::human;
+use crate::project::versions::Versions;
 use ipnet::IpNet;
 use jiff::Timestamp;
 use relupd_core::spec::{self, AppSpec, HostSetup};
@@ -16,7 +17,9 @@ use std::time::Duration;
 pub(super) const SCRIPT: &str = concat!(
     "listeners() {\n",
     include_str!("scripts/listeners.sh"),
-    "}\n",
+    "}\ntoolchain() (\nexport HOME=/nonexistent\n",
+    include_str!("../deploy/remote/probe.sh"),
+    ")\n",
     include_str!("scripts/inspect.sh")
 );
 
@@ -38,10 +41,14 @@ pub(super) struct Facts {
     pub(super) package: Option<String>,
     /// From a relupd.toml that already exists.
     pub(super) configured: Option<Configured>,
+    /// The text of that file.
+    pub(super) configuration: String,
+    /// Set by the plan if the daemon is to move to a network.
+    pub(super) leaves_loopback: bool,
     /// `None` unless the daemon runs.
     pub(super) status: Option<Status>,
     /// The cluster's operators; `None` if the host cannot list them.
-    pub(super) operators: Option<Vec<String>>,
+    pub(super) operators: Option<Vec<Operator>>,
     /// The cluster's apps; `None` if the host cannot list them.
     pub(super) apps: Option<Vec<AppSpec>>,
     /// The names of the apps that `relupctl app setup` has run for.
@@ -54,10 +61,34 @@ pub(super) struct Facts {
     /// The installed packages, and the names that they provide.
     pub(super) packages: BTreeSet<String>,
     pub(super) build: BuildFacts,
+    /// The first port for Erlang distribution of each of the cluster's apps that has one.
+    pub(super) distribution_ports: BTreeMap<String, u16>,
+    pub(super) firewall: Option<Firewall>,
+    pub(super) tunnel: TunnelFacts,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Firewall {
+    Ufw,
+    Firewalld,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct TunnelFacts {
+    pub(super) keys: String,
+    /// Where the account may forward to.
+    pub(super) addresses: BTreeSet<String>,
+    /// The daemon's earlier address on loopback, which still leads to it.
+    pub(super) former_address: Option<SocketAddr>,
+    pub(super) forwarded_to: Option<SocketAddr>,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct BuildFacts {
+    /// As in the tags of images, such as `debian-bookworm`.
+    pub(super) distribution: String,
+    /// What is installed, if the host is a builder.
+    pub(super) toolchain: Versions,
     pub(super) glibc: String,
     pub(super) memory_kb: u64,
     pub(super) is_builder: bool,
@@ -108,6 +139,8 @@ pub(super) struct Node {
     #[serde(default)]
     pub(super) labels: BTreeMap<String, String>,
     raft_role: String,
+    #[serde(default)]
+    pub(super) ssh: String,
 }
 
 impl Facts {
@@ -132,7 +165,8 @@ impl Facts {
             "it has the state of a cluster, but relupd does not report its status";
             hint: "run `systemctl start relupd` and `relupctl status` there"
         );
-        let operators = serde_json::from_str::<Vec<Named>>(fact("operators")).ok();
+        let listed = serde_json::from_str::<Vec<App>>(fact("apps")).ok();
+        let ports = listed.iter().flatten().filter(|app| app.distribution_port != 0);
         Ok(Self {
             hostname: hostname.to_owned(),
             system: system.to_owned(),
@@ -142,8 +176,22 @@ impl Facts {
             package: fact("package").strip_prefix("installed ").map(str::to_owned),
             configured,
             status,
-            operators: operators.map(|all| all.into_iter().map(|operator| operator.name).collect()),
-            apps: apps(fact("apps")),
+            configuration: fact("configuration").to_owned(),
+            leaves_loopback: false,
+            operators: serde_json::from_str(fact("operators")).ok(),
+            apps: listed.as_deref().map(specs),
+            distribution_ports: ports.map(|app| (app.name.clone(), app.distribution_port)).collect(),
+            firewall: match fact("firewall") {
+                "ufw" => Some(Firewall::Ufw),
+                "firewalld" => Some(Firewall::Firewalld),
+                _ => None,
+            },
+            tunnel: TunnelFacts {
+                keys: fact("tunnel-keys").to_owned(),
+                addresses: fact("tunnel-addresses").split_whitespace().map(str::to_owned).collect(),
+                former_address: fact("former-address").parse().ok(),
+                forwarded_to: fact("forwarded-to").parse().ok(),
+            },
             prepared_apps: fact("tmpfiles")
                 .lines()
                 .filter_map(|file| file.strip_prefix("relupd-app-")?.strip_suffix(".conf"))
@@ -160,6 +208,8 @@ impl Facts {
             ports: PortFacts::parse(fact("closed-ports"), fact("ports-table"), fact("listeners")),
             packages: packages(fact("packages")),
             build: BuildFacts {
+                distribution: fact("distribution").to_owned(),
+                toolchain: Versions::of_probe(fact("toolchain")),
                 glibc: fact("glibc").trim_start_matches("glibc ").to_owned(),
                 memory_kb: fact("memory").parse().unwrap_or_default(),
                 is_builder: optional("build-user").is_some(),
@@ -173,7 +223,7 @@ impl Facts {
         self.status.as_ref().filter(|status| !status.cluster_id.is_empty())
     }
 
-    fn node(&self) -> Option<&Node> {
+    pub(super) fn node(&self) -> Option<&Node> {
         self.cluster().and_then(|status| status.nodes.iter().find(|node| node.id == status.this_node))
     }
 
@@ -183,7 +233,12 @@ impl Facts {
             && self.cluster().is_some_and(|status| !status.leader.is_empty())
     }
 
-    /// The name, address and labels that the host already has, which setup never changes.
+    /// The address that the daemon has, and keeps.
+    pub(super) fn fixed_address(&self) -> Option<SocketAddr> {
+        self.fixed().filter(|_| !self.leaves_loopback).map(|fixed| fixed.listen)
+    }
+
+    /// The name, address and labels that the host already has.
     pub(super) fn fixed(&self) -> Option<Configured> {
         let Some(Node { name, address, labels, .. }) = self.node().cloned() else {
             return self.configured.clone();
@@ -192,21 +247,24 @@ impl Facts {
     }
 }
 
-#[derive(Deserialize)]
-struct Named {
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct Operator {
+    pub(super) name: String,
+    pub(super) added_at: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct App {
     name: String,
+    spec: String,
+    being_removed: bool,
+    distribution_port: u16,
 }
 
 /// Leaves out the apps that are being removed, and specs that only a newer relupctl can read.
-fn apps(json: &str) -> Option<Vec<AppSpec>> {
-    #[derive(Deserialize)]
-    struct App {
-        spec: String,
-        #[serde(default)]
-        being_removed: bool,
-    }
-    let all: Vec<App> = serde_json::from_str(json).ok()?;
-    Some(all.iter().filter(|app| !app.being_removed).filter_map(|app| spec::parse(&app.spec).ok()).collect())
+fn specs(apps: &[App]) -> Vec<AppSpec> {
+    apps.iter().filter(|app| !app.being_removed).filter_map(|app| spec::parse(&app.spec).ok()).collect()
 }
 
 fn packages(list: &str) -> BTreeSet<String> {
@@ -277,7 +335,7 @@ fn addresses(json: &str, arrival: Option<IpAddr>) -> anyhow::Result<Vec<Address>
     Ok(all)
 }
 
-fn configured(text: &str, hostname: &str, addresses: &[Address]) -> anyhow::Result<Configured> {
+pub(super) fn configured(text: &str, hostname: &str, addresses: &[Address]) -> anyhow::Result<Configured> {
     let table: toml::Table =
         text.parse().map_err(|error: toml::de::Error| anyhow::anyhow!("{}", error.message()))?;
     let listen = table.get("listen").and_then(toml::Value::as_str).context("it has no `listen`")?;

@@ -42,7 +42,7 @@ pub(super) fn choose(
         let line = |(host, facts): &(&Host, &Facts)| {
             let own =
                 facts.addresses.iter().map(|address| address.net.to_string()).collect::<Vec<_>>().join(", ");
-            let own = facts.fixed().map_or(own, |fixed| format!("relupd listens on {}", fixed.listen));
+            let own = facts.fixed_address().map_or(own, |fixed| format!("relupd listens on {fixed}"));
             format!("{host}: {own}")
         };
         hosts.iter().map(line).collect::<Vec<_>>().join("; ")
@@ -71,22 +71,13 @@ pub(super) fn choose(
         return Ok(network);
     }
     let fixed: Vec<Option<IpAddr>> =
-        hosts.iter().map(|(_, facts)| Some(facts.fixed()?.listen.ip())).collect();
+        hosts.iter().map(|(_, facts)| Some(facts.fixed_address()?.ip())).collect();
     if let Some(addresses) = fixed.iter().copied().collect::<Option<Vec<IpAddr>>>() {
         return Ok(Network { net: covering(&addresses), addresses });
     }
     if is_alone {
         let loopback = IpAddr::from(Ipv4Addr::LOCALHOST);
         return Ok(Network { net: loopback.into(), addresses: vec![loopback] });
-    }
-    if let Some(((host, _), _)) =
-        hosts.iter().zip(&fixed).find(|(_, own)| own.is_some_and(|own| own.is_loopback()))
-    {
-        bail!(
-            "relupd on {host} listens on loopback, where no other host can reach it";
-            hint: "there, set `listen` in /etc/relupd/relupd.toml to an address on the shared network, and \
-             run `systemctl restart relupd`"
-        );
     }
     let everywhere = ["0.0.0.0/0", "::/0"].iter().filter_map(|net| on(net.parse().ok()?, hosts));
     match public.into_iter().chain(everywhere).next() {
@@ -106,8 +97,8 @@ fn usable(facts: &Facts) -> impl Iterator<Item = &Address> {
 
 /// `None` unless each host has an address of its own in `net`.
 fn on(net: IpNet, hosts: &[(&Host, &Facts)]) -> Option<Network> {
-    let address = |facts: &Facts| match facts.fixed() {
-        Some(fixed) => Some(fixed.listen.ip()).filter(|own| net.contains(own)),
+    let address = |facts: &Facts| match facts.fixed_address() {
+        Some(fixed) => Some(fixed.ip()).filter(|own| net.contains(own)),
         None => {
             // Only --network can name a host-only bridge exactly.
             let exact = facts.addresses.iter().filter(|address| address.net.trunc() == net);
@@ -195,6 +186,5 @@ mod tests {
             chosen(&["listen=203.0.113.6:7400", "listen=203.0.113.7:7400"], None),
             "203.0.113.6/31 [203.0.113.6, 203.0.113.7]"
         );
-        assert!(chosen(&["listen=127.0.0.1:7400", "eth1=10.0.0.8/24"], None).contains("listens on loopback"));
     }
 }

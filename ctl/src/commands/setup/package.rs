@@ -41,10 +41,19 @@ impl Package {
 }
 
 fn directories() -> Vec<PathBuf> {
-    let beside = std::env::current_exe().ok().and_then(|own| Some(own.parent()?.to_owned()));
+    let beside = std::env::current_exe()
+        .and_then(fs::canonicalize)
+        .ok()
+        .and_then(|own| Some(own.parent()?.to_owned()));
     let own_target = beside.as_deref().and_then(Path::parent).filter(|parent| parent.ends_with("target"));
     let targets = own_target.into_iter().chain([Path::new("target")]);
-    beside.iter().cloned().chain(targets.flat_map(|target| BUILT.map(|built| target.join(built)))).collect()
+    let installed = beside.as_deref().map(|bin| bin.with_file_name("share").join("relupd"));
+    beside
+        .iter()
+        .cloned()
+        .chain(installed)
+        .chain(targets.flat_map(|target| BUILT.map(|built| target.join(built))))
+        .collect()
 }
 
 fn find(directories: &[PathBuf], architecture: &str) -> anyhow::Result<PathBuf> {
@@ -56,9 +65,9 @@ fn find(directories: &[PathBuf], architecture: &str) -> anyhow::Result<PathBuf> 
     let newest = fitting.max_by_key(|entry| entry.metadata().and_then(|found| found.modified()).ok());
     newest.map(|entry| entry.path()).with_context(|| {
         message!(
-            "there is no {start}*{end} next to relupctl or in target/";
-            hint: "download it from where you got relupctl, or run `make deb` in relupd's repository on \
-             Debian for {architecture}; then pass it with --package"
+            "{start}*{end} was not installed with this relupctl";
+            hint: "run the installer again, or run `make deb` in relupd's repository on \
+             Debian for {architecture} and pass its package with --package"
         )
     })
 }

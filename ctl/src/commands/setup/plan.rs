@@ -2,21 +2,18 @@
 
 use super::facts::{AppFacts, Configured, Facts, Status};
 use super::network::{self, Network};
+use super::node::{Failure, Node, free_name, node_name, selects};
 use super::ports::{self, ClosedPorts, OwnApp, PortsFlag};
 use super::{app, proxy};
 use crate::ssh::Host;
 use ipnet::IpNet;
 use relupd_core::spec::{AppSpec, ServiceKind};
 use relupd_core::{Message, bail, ensure, message};
-use serde::Serialize;
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 const PORT: u16 = 7400;
-
-/// Leaves room for a number within the 63 characters of a node's name.
-const MAX_NAME: usize = 56;
 
 pub(super) struct Request<'a> {
     /// From the command line. The other hosts come from the context, and are used only if they are members.
@@ -35,6 +32,8 @@ pub(super) struct Plan {
     pub(super) cluster: Option<Status>,
     /// Voters come first, then the other members.
     pub(super) nodes: Vec<Node>,
+    /// The cluster's apps, with the project's spec in place of the stored one.
+    pub(super) apps: Vec<AppSpec>,
     pub(super) network: IpNet,
     pub(super) architecture: String,
     pub(super) notes: Vec<Message>,
@@ -46,78 +45,26 @@ impl Plan {
     pub(super) fn has_proxy_conflict(&self) -> bool {
         self.nodes.iter().any(|node| node.proxy_conflict.is_some())
     }
-}
 
-#[derive(Clone, Debug, Serialize)]
-pub(super) struct Node {
-    pub(super) host: Host,
-    pub(super) name: String,
-    pub(super) address: SocketAddr,
-    pub(super) installs: bool,
-    pub(super) joins: bool,
-    /// The arguments of `relupctl app setup`.
-    pub(super) app_setup: Option<Vec<String>>,
-    /// The same for the cluster's other apps, by name.
-    pub(super) other_app_setups: BTreeMap<String, Vec<String>>,
-    pub(super) starts_proxy: bool,
-    /// Why it does not get the proxy that an app needs. Its other steps still run.
-    pub(super) proxy_conflict: Option<Message>,
-    /// The apps whose closed ports change, with all the ports that are closed afterwards.
-    pub(super) closed_ports: ClosedPorts,
-    /// The system packages that it lacks.
-    pub(super) packages: BTreeSet<String>,
-    pub(super) prepares_builds: bool,
-    pub(super) labels: BTreeMap<String, String>,
-    #[serde(skip)]
-    pub(super) configuration: String,
-    #[serde(skip)]
-    pub(super) facts: Facts,
-}
+    /// The addresses of all nodes, once the plan has been carried out.
+    pub(super) fn addresses(&self) -> Vec<String> {
+        let members = self.cluster.iter().flat_map(|cluster| &cluster.nodes);
+        let others = members.filter(|member| self.nodes.iter().all(|node| node.name != member.name));
+        let all = self.nodes.iter().map(|node| node.address).chain(others.map(|member| member.address));
+        all.map(|address| address.to_string()).collect()
+    }
 
-impl Node {
-    /// A node with the steps that make it a member, and no others.
-    pub(super) fn new(
-        host: Host,
-        name: String,
-        address: SocketAddr,
-        labels: BTreeMap<String, String>,
-        facts: Facts,
-    ) -> Self {
-        Self {
-            configuration: configuration(&name, address, &labels),
-            installs: facts.package.is_none(),
-            joins: facts.cluster().is_none(),
-            app_setup: None,
-            other_app_setups: BTreeMap::new(),
-            starts_proxy: false,
-            proxy_conflict: None,
-            closed_ports: ClosedPorts::new(),
-            packages: BTreeSet::new(),
-            prepares_builds: false,
-            labels,
-            host,
-            name,
-            address,
-            facts,
+    /// A server stays on loopback if all the hosts that it was to move for are left out.
+    pub(super) fn leave_out(&mut self, failures: &[Failure]) {
+        let before = self.nodes.len();
+        self.nodes.retain(|node| failures.iter().all(|failure| failure.host != node.host));
+        if let [only] = &mut self.nodes[..]
+            && let Some(loopback) = only.moves_from.take_if(|_| before > 1)
+        {
+            only.address = loopback;
+            self.network = loopback.ip().into();
         }
     }
-
-    /// A run that was interrupted may have joined the node without preparing any app on it.
-    pub(super) fn is_new(&self) -> bool {
-        let gets_an_app = self.app_setup.is_some() || !self.other_app_setups.is_empty();
-        self.joins || (gets_an_app && self.facts.prepared_apps.is_empty())
-    }
-
-    pub(super) fn require_packages(&mut self, packages: impl IntoIterator<Item = String>) {
-        self.packages.extend(packages.into_iter().filter(|package| !self.facts.packages.contains(package)));
-    }
-}
-
-/// A host that is left out, or on which a step failed.
-#[derive(Clone, Debug, Serialize)]
-pub(super) struct Failure {
-    pub(super) host: Host,
-    pub(super) error: Message,
 }
 
 /// Adds the hosts that it leaves out to `failures`. An error means that nothing can be done.
@@ -147,19 +94,23 @@ pub(super) fn make(
         OwnApp { spec, is_new: cluster.is_none() || is_unknown, flag: request.ports }
     });
     let is_alone = request.named.len() == 1 && hosts.len() == 1;
+    let needs_network = hosts.len() > 1 || request.network.is_some_and(|net| !net.addr().is_loopback());
+    for (_, facts) in hosts.iter_mut().filter(|_| needs_network) {
+        facts.leaves_loopback = facts.fixed().is_some_and(|fixed| fixed.listen.ip().is_loopback());
+    }
     let all: Vec<_> = hosts.iter().map(|(host, facts)| (host, facts)).collect();
     let Network { net, addresses } = network::choose(&all, request.network, is_alone)?;
     let members = cluster.iter().flat_map(|cluster| &cluster.nodes).map(|node| node.name.clone());
     let mut taken: BTreeSet<String> =
         members.chain(all.iter().filter_map(|(_, facts)| Some(facts.fixed()?.name))).collect();
     let nodes = hosts.into_iter().zip(addresses).map(|((host, facts), ip)| {
-        let Configured { name, listen: address, labels } = facts.fixed().unwrap_or_else(|| Configured {
+        let Configured { name, listen, labels } = facts.fixed().unwrap_or_else(|| Configured {
             name: free_name(&node_name(&facts.hostname), &mut taken),
             listen: SocketAddr::new(ip, PORT),
             labels: request.spec.map(|spec| spec.placement.clone()).unwrap_or_default(),
         });
         let app_setup = request.spec.and_then(|spec| app::arguments(spec, &facts.app));
-        Node { app_setup, ..Node::new(host, name, address, labels, facts) }
+        Node { app_setup, ..Node::new(host, name, SocketAddr::new(ip, listen.port()), labels, facts) }
     });
     let mut nodes: Vec<Node> = nodes.collect();
     nodes.retain(|node| {
@@ -195,11 +146,8 @@ pub(super) fn make(
             unplaced = Some(lacks_labels(spec, "any node"));
         }
     }
-    Ok(Plan { nodes, cluster, network: net, architecture, notes, unplaced })
-}
-
-fn selects(spec: &AppSpec, labels: &BTreeMap<String, String>) -> bool {
-    spec.placement.iter().all(|(key, value)| labels.get(key) == Some(value))
+    let apps = request.spec.into_iter().chain(others).cloned().collect();
+    Ok(Plan { nodes, apps, cluster, network: net, architecture, notes, unplaced })
 }
 
 /// Setup never labels an existing node: another label can move any app of the cluster.
@@ -369,32 +317,10 @@ fn architecture(hosts: &[(Host, Facts)]) -> anyhow::Result<String> {
     Ok(facts.architecture.clone())
 }
 
-fn node_name(hostname: &str) -> String {
-    let short = hostname.split('.').next().unwrap_or_default().trim_start_matches(['-', '_']);
-    let name: String =
-        short.chars().filter(|c| c.is_ascii_alphanumeric() || "-_".contains(*c)).take(MAX_NAME).collect();
-    if name.starts_with(|c: char| c.is_ascii_alphanumeric()) { name } else { "node".to_owned() }
-}
-
-/// `wanted`, or else the first free one of `wanted-2`, `wanted-3` and so on.
-pub(super) fn free_name(wanted: &str, taken: &mut BTreeSet<String>) -> String {
-    let mut names =
-        std::iter::once(wanted.to_owned()).chain((2_u32..).map(|number| format!("{wanted}-{number}")));
-    names.find(|name| taken.insert(name.clone())).unwrap_or_default()
-}
-
-fn configuration(name: &str, address: SocketAddr, labels: &BTreeMap<String, String>) -> String {
-    let labels = toml::Value::try_from(labels).ok().filter(|_| !labels.is_empty());
-    let labels = labels.map(|labels| format!("labels = {labels}\n")).unwrap_or_default();
-    format!(
-        "# Written once by `relupctl setup`. All settings: /usr/share/doc/relupd/examples/relupd.toml\n\
-         listen = \"{address}\"\n\n[node]\nname = \"{name}\"\n{labels}"
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::commands::setup::node::configuration;
     use crate::project::tests::project;
     use serde_json::json;
 
@@ -527,6 +453,19 @@ mod tests {
             let (plan, failures) = plan_for(spec, vec![host(1, ""), second]);
             assert_eq!((plan.nodes.len(), failures.len()), (2 - refused, refused), "{spec} {uid}");
         }
+    }
+
+    #[test]
+    fn a_server_leaves_loopback_only_for_a_host_that_joins() {
+        let mut single = host(1, "A");
+        let loopback = "127.0.0.1:7400".parse().unwrap();
+        single.1.status.as_mut().unwrap().nodes[0].address = loopback;
+        assert_eq!(plan_for("", vec![single.clone()]).0.nodes[0].moves_from, None);
+        let (mut plan, _) = plan_for("", vec![single, host(2, "")]);
+        assert_eq!(plan.nodes[0].moves_from, Some(loopback));
+        assert_eq!(plan.addresses(), ["10.0.0.1:7400", "10.0.0.2:7400"]);
+        plan.leave_out(&[Failure { host: host(2, "").0, error: "blocked".into() }]);
+        assert_eq!(plan.addresses(), ["127.0.0.1:7400"]);
     }
 
     #[test]

@@ -1,31 +1,73 @@
-//! Checks that the hosts reach each other over TCP and UDP, before anything is installed.
+//! Checks that the hosts reach each other on every port that they need, before anything is installed.
 
-use super::plan::{Failure, Node};
-use super::shell::{Shell, finish};
+use super::firewall::{self, Blocked, Port, WEB_PORTS};
+use super::node::{Failure, Node};
+use super::plan::Plan;
+use super::shell::Shell;
 use crate::error::{Context as _, describe};
 use crate::ssh::Host;
 use futures::future::join_all;
 use relupd_core::{Message, bail, message};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::net::TcpStream;
 use tokio::process::Child;
 
 const PROGRAM: &str = include_str!("scripts/probe.pl");
 const SCRIPT: &str = r#"program=$1; shift; exec perl -e "$program" -- "$@""#;
 
-/// A direction and a protocol that do not work. The numbers index the nodes.
+const WEB_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// A direction and a port that do not work. The numbers index the nodes.
 #[derive(Clone, Copy, Debug)]
 struct Gap {
     from: usize,
     to: usize,
-    protocol: &'static str,
+    port: Port,
 }
 
-/// Returns the new hosts that cannot join. Links between members are the cluster's own concern.
-pub(super) async fn run(nodes: &[Node], shells: &BTreeMap<Host, Shell>) -> Vec<Failure> {
+pub(super) struct Findings {
+    /// The hosts that cannot be set up.
+    pub(super) failures: Vec<Failure>,
+    /// Set if members of the cluster do not reach each other.
+    pub(super) between_members: Option<Message>,
+    /// A line for each host with blocked ports.
+    pub(super) remedies: Vec<String>,
+}
+
+pub(super) async fn run(plan: &Plan, shells: &BTreeMap<Host, Shell>) -> Findings {
+    let nodes = &plan.nodes;
+    let web = join_all(nodes.iter().map(|node| blocked_web_ports(plan, node)));
+    let ((gaps, mut failures), web) = tokio::join!(find_gaps(plan, shells), web);
+    let mut remedies = Vec::new();
+    for (index, (node, web)) in nodes.iter().zip(web).enumerate() {
+        let incoming = gaps.iter().filter(|gap| gap.to == index);
+        let peers = incoming.clone().map(|gap| nodes[gap.from].address.ip()).collect();
+        let blocked = Blocked { peers, ports: incoming.map(|gap| gap.port).collect(), web };
+        if blocked != Blocked::default() {
+            remedies.push(blocked.remedy(node, shells[&node.host].is_root()));
+        }
+    }
+    let is_new: Vec<bool> = nodes.iter().map(|node| node.joins).collect();
+    let between_members =
+        gaps.iter().find(|gap| !is_new[gap.from] && !is_new[gap.to]).map(|gap| explain(nodes, *gap));
+    for (index, gap) in blame(&is_new, gaps) {
+        let hint = "open the ports that are listed, or choose another --network";
+        failures.insert(index, explain(nodes, gap).context("cannot join").with_hint(hint));
+    }
+    let failures =
+        failures.into_iter().map(|(index, error)| Failure { host: nodes[index].host.clone(), error });
+    Findings { failures: failures.collect(), between_members, remedies }
+}
+
+/// Also returns why a node could not be tested, by its index.
+async fn find_gaps(plan: &Plan, shells: &BTreeMap<Host, Shell>) -> (Vec<Gap>, BTreeMap<usize, Message>) {
+    let nodes = &plan.nodes;
     let mut failures = BTreeMap::new();
     let mut servers = Vec::new();
-    let started = join_all(nodes.iter().map(|node| serve(node, &shells[&node.host]))).await;
+    let started = join_all(nodes.iter().map(|node| serve(plan, node, &shells[&node.host]))).await;
     for (index, served) in started.into_iter().enumerate() {
         match served {
             Ok(server) => servers.extend(server),
@@ -33,11 +75,7 @@ pub(super) async fn run(nodes: &[Node], shells: &BTreeMap<Host, Shell>) -> Vec<F
         }
     }
     let usable: Vec<usize> = (0..nodes.len()).filter(|index| !failures.contains_key(index)).collect();
-    let reached = usable.iter().map(async |&from| {
-        let others =
-            usable.iter().copied().filter(|&to| to != from && (nodes[from].joins || nodes[to].joins));
-        reach(nodes, from, others.collect(), &shells[&nodes[from].host]).await
-    });
+    let reached = usable.iter().map(|&from| reach(plan, from, &usable, &shells[&nodes[from].host]));
     let mut gaps = Vec::new();
     for (&from, reached) in usable.iter().zip(join_all(reached).await) {
         match reached {
@@ -45,46 +83,85 @@ pub(super) async fn run(nodes: &[Node], shells: &BTreeMap<Host, Shell>) -> Vec<F
             Err(error) => drop(failures.insert(from, describe(&error))),
         }
     }
-    // The ports must be free again before the daemons start.
-    join_all(servers.into_iter().map(|server| finish(server, &[]))).await;
+    // Waiting closes their input. The ports must be free again before the daemons start.
+    join_all(servers.iter_mut().map(Child::wait)).await;
     gaps.retain(|gap| !failures.contains_key(&gap.to));
-    let is_new: Vec<bool> = nodes.iter().map(|node| node.joins).collect();
-    failures.extend(blame(&is_new, gaps).into_iter().map(|(index, gap)| (index, explain(nodes, gap))));
-    failures.into_iter().map(|(index, error)| Failure { host: nodes[index].host.clone(), error }).collect()
+    (gaps, failures)
 }
 
-/// `None` for a member, whose daemon answers on the port.
-async fn serve(node: &Node, shell: &Shell) -> anyhow::Result<Option<Child>> {
-    if !node.joins {
+fn needed(plan: &Plan, from: &Node, to: &Node) -> BTreeSet<Port> {
+    // The first node is a member, if there is any.
+    firewall::needed(from, to, &plan.apps, &plan.nodes[0].facts.distribution_ports)
+}
+
+/// Elsewhere the daemon answers on its port, and an app may want one of the others at any moment.
+const fn gets_a_server(node: &Node) -> bool {
+    node.joins || node.moves_from.is_some()
+}
+
+async fn serve(plan: &Plan, node: &Node, shell: &Shell) -> anyhow::Result<Option<Child>> {
+    if !gets_a_server(node) {
         return Ok(None);
     }
-    let (ip, port) = (node.address.ip().to_string(), node.address.port().to_string());
-    let mut ssh = shell.start(SCRIPT, &[PROGRAM, "serve", &ip, &port]).await?;
+    let mut words = vec![node.address.ip().to_string(), node.address.port().to_string()];
+    words.extend(needed(plan, node, node).iter().map(|port| port.number.to_string()));
+    let mut ssh = shell.start(SCRIPT, &arguments("serve", &words)).await?;
     let mut lines = BufReader::new(ssh.stdout.as_mut().context("ssh has no output")?).split(b'\n');
     while let Some(line) = lines.next_segment().await? {
         if line.ends_with(b"\0ready") {
             return Ok(Some(ssh));
         }
     }
-    let cause = finish(ssh, &[]).await.err().map(|error| describe(&error).text).unwrap_or_default();
+    let cause = shell.finish(ssh, &[]).await.err().map(|error| describe(&error).text).unwrap_or_default();
     bail!("cannot listen on {}: {cause}", node.address; hint: "stop the program that uses this port")
 }
 
-async fn reach(nodes: &[Node], from: usize, others: Vec<usize>, shell: &Shell) -> anyhow::Result<Vec<Gap>> {
-    if others.is_empty() {
-        return Ok(Vec::new());
+async fn reach(plan: &Plan, from: usize, usable: &[usize], shell: &Shell) -> anyhow::Result<Vec<Gap>> {
+    let nodes = &plan.nodes;
+    let mut links = Vec::new();
+    for &to in usable.iter().filter(|to| **to != from) {
+        links.extend(needed(plan, &nodes[from], &nodes[to]).into_iter().map(|port| Gap { from, to, port }));
     }
-    let address = |index: usize| nodes[index].address;
-    let targets =
-        others.iter().flat_map(|&to| [address(to).ip().to_string(), address(to).port().to_string()]);
-    let words: Vec<String> = [address(from).ip().to_string()].into_iter().chain(targets).collect();
-    let arguments: Vec<&str> =
-        [PROGRAM, "reach"].into_iter().chain(words.iter().map(String::as_str)).collect();
-    let output = shell.run(SCRIPT, &arguments, &[]).await.context("cannot test the network")?;
-    let links = others.into_iter().flat_map(|to| ["tcp", "udp"].map(|protocol| Gap { from, to, protocol }));
-    let works =
-        |gap: &Gap| output.lines().any(|line| line == format!("{} {}", address(gap.to).ip(), gap.protocol));
-    Ok(links.filter(|gap| !works(gap)).collect())
+    if links.is_empty() {
+        return Ok(links);
+    }
+    let mut words = vec![nodes[from].address.ip().to_string()];
+    words.extend(
+        links.iter().flat_map(|link| [nodes[link.to].address.ip().to_string(), link.port.to_string()]),
+    );
+    let output =
+        shell.run(SCRIPT, &arguments("reach", &words), &[]).await.context("cannot test the network")?;
+    links.retain(|link| {
+        let to = &nodes[link.to];
+        let has =
+            |result| output.lines().any(|line| line == format!("{} {} {result}", to.address.ip(), link.port));
+        let may_be_unused = !gets_a_server(to) && link.port.number != to.address.port();
+        !(has("open") || (may_be_unused && has("refused")))
+    });
+    Ok(links)
+}
+
+fn arguments<'a>(mode: &'a str, words: &'a [String]) -> Vec<&'a str> {
+    [PROGRAM, mode].into_iter().chain(words.iter().map(String::as_str)).collect()
+}
+
+/// A refused connection has passed the firewall. Behind a load balancer, a host need not accept visitors at all.
+async fn blocked_web_ports(plan: &Plan, node: &Node) -> BTreeSet<Port> {
+    let mut proxies = plan.apps.iter().filter(|spec| node.runs(spec)).filter_map(|spec| spec.proxy.as_ref());
+    let is_public = proxies.any(|proxy| proxy.trusted.is_empty())
+        && super::proxy::own_address(&node.facts.configuration).is_none();
+    // Many home networks have no IPv6.
+    let Some(address) = node.public_addresses.iter().find(|address| is_public && address.is_ipv4()) else {
+        return BTreeSet::new();
+    };
+    let attempts = WEB_PORTS.map(async |port| {
+        match tokio::time::timeout(WEB_TIMEOUT, TcpStream::connect((*address, port))).await {
+            Ok(Ok(_)) => None,
+            Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => None,
+            Ok(Err(_)) | Err(_) => Some(Port::tcp(port)),
+        }
+    });
+    join_all(attempts).await.into_iter().flatten().collect()
 }
 
 /// Leaves out the new host with the most gaps, until the others all reach each other.
@@ -105,12 +182,14 @@ fn blame(is_new: &[bool], mut gaps: Vec<Gap>) -> Vec<(usize, Gap)> {
     }
 }
 
-fn explain(nodes: &[Node], Gap { from, to, protocol }: Gap) -> Message {
-    let (from, to) = (&nodes[from], &nodes[to]);
+fn explain(nodes: &[Node], Gap { from, to, port }: Gap) -> Message {
+    let mut address = nodes[to].address;
+    address.set_port(port.number);
     message!(
-        "cannot join: {} does not reach {} on {} over {}", from.host, to.host, to.address, protocol.to_uppercase();
-        hint: "allow TCP and UDP port {} between the hosts in their firewalls, or choose another --network",
-        to.address.port()
+        "{} does not reach {} on {address} over {}",
+        nodes[from].host,
+        nodes[to].host,
+        port.protocol.to_uppercase()
     )
 }
 
@@ -119,7 +198,7 @@ mod tests {
     use super::*;
 
     fn blamed(is_new: &[bool], gaps: &[(usize, usize)]) -> Vec<usize> {
-        let gaps = gaps.iter().map(|&(from, to)| Gap { from, to, protocol: "udp" }).collect();
+        let gaps = gaps.iter().map(|&(from, to)| Gap { from, to, port: Port::tcp(7400) }).collect();
         blame(is_new, gaps).into_iter().map(|(index, _)| index).collect()
     }
 

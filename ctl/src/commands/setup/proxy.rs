@@ -3,7 +3,8 @@
 use relupd_core::{Message, message};
 use std::net::{IpAddr, SocketAddr};
 
-pub(crate) const START_SCRIPT: &str = include_str!("scripts/proxy.sh");
+pub(crate) const START_SCRIPT: &str =
+    concat!(include_str!("scripts/apt.sh"), include_str!("scripts/proxy.sh"));
 
 const UNIT: &str = "relupd-proxy.service";
 
@@ -16,11 +17,14 @@ pub(crate) struct Holder {
     unit: String,
 }
 
+/// `proxy.listen` in a host's relupd.toml, which replaces ports 80 and 443.
+pub(super) fn own_address(configuration: &str) -> Option<SocketAddr> {
+    configuration.parse::<toml::Table>().ok()?.get("proxy")?.get("listen")?.as_str()?.parse().ok()
+}
+
 /// `listeners` is the output of listeners.sh, and `configuration` is the host's relupd.toml.
 pub(crate) fn holders(listeners: &str, configuration: &str) -> Vec<Holder> {
-    let table = configuration.parse::<toml::Table>().unwrap_or_default();
-    let only: Option<SocketAddr> =
-        table.get("proxy").and_then(|proxy| proxy.get("listen")?.as_str()?.parse().ok());
+    let only = own_address(configuration);
     let holder = |line: &str| {
         let mut fields = line.split('\t');
         let (host, port) = fields.next()?.rsplit_once(':')?;

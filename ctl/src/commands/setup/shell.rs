@@ -1,23 +1,31 @@
-//! Runs scripts as root on a host. They share one ssh connection, so the user is asked for a passphrase at most once.
+//! Runs scripts as root on a host.
 
 use super::posix;
 use crate::commands::hidden::hidden_line;
 use crate::connection::DEFAULT_SOCKET;
 use crate::error::{Context as _, describe};
+use crate::output::OutputFormat;
+use crate::progress::Lines;
 use crate::ssh::{self, Host, Prompts};
 use relupd_core::{Message, bail, ensure, message};
-use std::fs::Permissions;
 use std::io::{self, IsTerminal as _};
 use std::net::IpAddr;
-use std::os::unix::fs::PermissionsExt as _;
 use std::process::Stdio;
 use std::time::Duration;
-use tempfile::TempDir;
-use tokio::io::AsyncWriteExt as _;
-use tokio::process::Child;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::process::{Child, ChildStderr, ChildStdin};
+use tokio::time::timeout;
 
-/// Longer than any step, including a wait for dpkg's lock.
-const STEP_TIMEOUT: Duration = Duration::from_secs(900);
+/// How long a script may neither read nor print anything. That includes a wait for apt, and an installation.
+const IDLE_TIMEOUT: Duration = Duration::from_hours(1);
+
+const CHUNK: usize = 64 << 10;
+
+/// A line of a script's stderr that starts with this is shown at once.
+const PROGRESS: &str = "progress: ";
+
+/// What sudo and sudo-rs report.
+const WRONG_PASSWORD: [&str; 3] = ["incorrect password", "Authentication failed", "incorrect authentication"];
 
 /// Prints where ssh arrived, and how to become root.
 const LOGIN: &str = r#"echo "$SSH_CONNECTION" | cut -d ' ' -f 3
@@ -39,24 +47,28 @@ pub(crate) struct Shell {
     /// The host's address that ssh connected to.
     pub(super) arrival: Option<IpAddr>,
     privilege: Privilege,
-    /// Holds the socket of the shared connection.
-    control: TempDir,
+    format: OutputFormat,
 }
 
 impl Shell {
-    pub(crate) fn new(host: Host) -> anyhow::Result<Self> {
-        // A socket's path must be short, which $TMPDIR on macOS is not.
-        let mut directory = tempfile::Builder::new();
-        let directory = directory.prefix("relupctl-").permissions(Permissions::from_mode(0o700));
-        let control = directory.tempdir_in("/tmp").context("cannot create a directory in /tmp")?;
-        Ok(Self { host, arrival: None, privilege: Privilege::Own, control })
+    pub(crate) const fn new(host: Host, format: OutputFormat) -> Self {
+        Self { host, arrival: None, privilege: Privilege::Own, format }
+    }
+
+    pub(super) const fn is_root(&self) -> bool {
+        matches!(self.privilege, Privilege::Own)
     }
 
     /// Returns whether sudo still needs a password.
     pub(crate) async fn log_in(&mut self, prompts: Prompts) -> anyhow::Result<bool> {
-        let output = finish(self.spawn(prompts, LOGIN, &[])?, &[]).await.with_context(|| {
-            message!("cannot log in"; hint: "check that the host is up, and that `ssh {}` works", self.host)
-        })?;
+        let output = match self.finish(self.spawn(prompts, LOGIN, &[])?, &[]).await {
+            Err(error) if error.to_string().contains("Session open refused") => {
+                bail!("this login may not run commands"; hint: "ask an admin who has root on the hosts")
+            }
+            other => other.with_context(|| {
+                message!("cannot log in"; hint: "check that the host is up, and that `ssh {}` works", self.host)
+            })?,
+        };
         self.arrival = output.lines().next().and_then(|address| address.parse().ok());
         match output.lines().last().unwrap_or_default() {
             "root" => Ok(false),
@@ -100,7 +112,7 @@ impl Shell {
         let password = hidden_line(&format!("sudo password for {}: ", self.host)).await?;
         self.privilege = Privilege::Password(password.unwrap_or_default());
         match self.run("true", &[], &[]).await {
-            Err(error) if error.to_string().contains("incorrect password") => {
+            Err(error) if WRONG_PASSWORD.iter().any(|sign| error.to_string().contains(sign)) => {
                 bail!("cannot become root: sudo rejected the password"; hint: "run this command again")
             }
             checked => checked.map(drop).context(message!(
@@ -111,7 +123,7 @@ impl Shell {
 
     /// Returns the script's output. Other users of both machines can read `arguments`, so secrets go in `input`.
     pub(crate) async fn run(&self, script: &str, arguments: &[&str], input: &[u8]) -> anyhow::Result<String> {
-        finish(self.start(script, arguments).await?, input).await
+        self.finish(self.start(script, arguments).await?, input).await
     }
 
     /// Runs the host's relupctl on the host's own daemon.
@@ -137,42 +149,108 @@ impl Shell {
         };
         // The NUL sets the output apart from whatever the user's shell prints when it starts.
         let script = format!("printf '\\0'; export LC_ALL=C.UTF-8 PATH=\"$PATH:/usr/sbin:/sbin\"\n{script}");
-        let shared = ["-oControlMaster=auto", "-oControlPersist=300", &self.control_path()];
-        let options = [&shared[..], &[prompts.connect_timeout(), "-oServerAliveInterval=10"]].concat();
-        let mut command = self.host.command(prompts, &options);
+        let mut command = self.host.command(prompts, &[]);
         command.arg(format!("{sudo}{}", posix::command(&script, arguments)));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command.spawn().with_context(ssh::missing)
     }
 
-    fn control_path(&self) -> String {
-        format!("-oControlPath={}/ssh", self.control.path().display())
+    pub(super) async fn finish(&self, ssh: Child, input: &[u8]) -> anyhow::Result<String> {
+        let mut output = Vec::new();
+        self.exchange(ssh, input, &mut output).await?;
+        Ok(String::from_utf8_lossy(&output).into_owned())
     }
-}
 
-impl Drop for Shell {
-    fn drop(&mut self) {
-        let mut exit = self.host.command(Prompts::Never, &[&self.control_path(), "-Oexit"]).into_std();
-        // Otherwise the connection ends with ControlPersist.
-        let _or_never_opened = exit.stdin(Stdio::null()).output();
+    /// Runs a script whose output is large, or is not text.
+    pub(super) async fn download(
+        &self,
+        script: &str,
+        arguments: &[&str],
+        output: &mut impl io::Write,
+    ) -> anyhow::Result<()> {
+        self.exchange(self.start(script, arguments).await?, &[], output).await
     }
-}
 
-pub(super) async fn finish(mut ssh: Child, input: &[u8]) -> anyhow::Result<String> {
-    let stdin = ssh.stdin.take();
-    let write = async move {
-        if let Some(mut stdin) = stdin {
-            // A script that fails early closes its input, and its own message explains why.
-            let _or_closed = stdin.write_all(input).await;
+    pub(super) fn report(&self, what: &str) {
+        self.format.progress(&format!("{}: {what}", self.host));
+    }
+
+    /// A script must read all of its input before it prints much.
+    async fn exchange(
+        &self,
+        mut ssh: Child,
+        input: &[u8],
+        output: &mut impl io::Write,
+    ) -> anyhow::Result<()> {
+        let stdin = ssh.stdin.take().context("ssh has no input")?;
+        let stderr = ssh.stderr.take().context("ssh has no output")?;
+        let mut stdout = BufReader::new(ssh.stdout.take().context("ssh has no output")?);
+        let mut greeting = Vec::new();
+        let transfer = async {
+            // Some versions of sudo-rs swallow whatever follows the password, so the input waits for the script.
+            if matches!(self.privilege, Privilege::Password(_)) && !input.is_empty() {
+                unless_idle(stdout.read_until(0, &mut greeting)).await??;
+            }
+            self.send(stdin, input).await?;
+            if greeting.is_empty() {
+                unless_idle(stdout.read_until(0, &mut greeting)).await??;
+            }
+            let mut progress = Lines::new("received", None);
+            let mut chunk = Vec::with_capacity(CHUNK);
+            let mut received = 0;
+            while unless_idle(stdout.read_buf(&mut chunk)).await?? > 0 {
+                output.write_all(&chunk)?;
+                received += chunk.len() as u64;
+                chunk.clear();
+                if received > CHUNK as u64
+                    && let Some(line) = progress.advance_to(received)
+                {
+                    self.report(&line);
+                }
+            }
+            anyhow::Ok(())
+        };
+        let ((), errors) = tokio::try_join!(transfer, self.errors(stderr))?;
+        let status = ssh.wait().await?;
+        if !status.success() {
+            let cause = ssh::last_lines(errors.as_bytes());
+            ensure!(!cause.is_empty(), "ssh ended with {status}");
+            return Err(Message::from_line(cause.trim_start_matches("error: ")).into());
         }
-    };
-    let both = tokio::time::timeout(STEP_TIMEOUT, async { tokio::join!(write, ssh.wait_with_output()).1 });
-    let output = both.await.ok().context("timed out")??;
-    if !output.status.success() {
-        let cause = ssh::last_lines(&output.stderr);
-        ensure!(!cause.is_empty(), "ssh ended with {}", output.status);
-        return Err(Message::from_line(cause.trim_start_matches("error: ")).into());
+        ensure!(greeting.ends_with(&[0]), "the host ran another command than the one given");
+        Ok(())
     }
-    let text = String::from_utf8_lossy(&output.stdout);
-    Ok(text.split_once('\0').context("the host ran another command than the one given")?.1.to_owned())
+
+    async fn send(&self, mut stdin: ChildStdin, input: &[u8]) -> anyhow::Result<()> {
+        let mut progress = Lines::new("sent", Some(input.len() as u64));
+        let mut sent = 0;
+        for chunk in input.chunks(CHUNK) {
+            // A script that fails early closes its input, and its own message explains why.
+            if unless_idle(stdin.write_all(chunk)).await?.is_err() {
+                break;
+            }
+            sent += chunk.len() as u64;
+            if let Some(line) = progress.advance_to(sent) {
+                self.report(&line);
+            }
+        }
+        Ok(())
+    }
+
+    async fn errors(&self, stderr: ChildStderr) -> anyhow::Result<String> {
+        let mut lines = BufReader::new(stderr).split(b'\n');
+        let mut errors = Vec::new();
+        while let Some(line) = lines.next_segment().await? {
+            let line = String::from_utf8_lossy(&line);
+            match line.strip_prefix(PROGRESS) {
+                Some(progress) => self.report(progress),
+                None => errors.push(line.into_owned()),
+            }
+        }
+        Ok(errors.join("\n"))
+    }
+}
+
+async fn unless_idle<T>(work: impl Future<Output = T>) -> anyhow::Result<T> {
+    timeout(IDLE_TIMEOUT, work).await.ok().context("timed out")
 }

@@ -1,8 +1,9 @@
-//! What setup shows before it asks.
+//! What setup shows before it asks, and when it has finished.
 
+use super::addresses::DnsRecord;
 use super::apply::Work;
-use super::plan::{Failure, Node};
-use super::{app, ci, network, ports};
+use super::node::{Failure, Node};
+use super::{app, network, ports, tunnel};
 use crate::connection::contexts;
 use crate::human;
 use crate::output::table;
@@ -32,8 +33,12 @@ pub(super) fn plan(work: &Work, context: &str, spec: Option<&AppSpec>) -> String
     let also = [
         work.package.as_ref().map(|package| format!("The package is {}.", package.path.display())),
         work.operator.as_ref().map(|name| format!("You will be the operator {name:?}, with the {} role, through {}.", work.new_role().name(), contexts::path().display())),
-        work.ci_keys.as_ref().map(|_| {
-            format!("sshd will let the CI key log in as {}, only to forward to the API. It replaces earlier keys.", ci::USER)
+        work.grants_console().then(|| "You will also have the console, in which you can do anything that an app can.".to_owned()),
+        plan.nodes.iter().find(|node| node.moves_from.is_some()).map(|node| {
+            format!("relupd on {} moves from loopback to {}. Apps that use its address restart once.", node.host, node.address)
+        }),
+        work.replaces_ci_key.then(|| {
+            format!("sshd will let the CI key log in as {}, only to forward to the API. It replaces earlier keys.", tunnel::USER)
         }),
         plan.nodes.iter().any(|node| node.starts_proxy).then(|| {
             "The proxy is HAProxy. Where it is missing, apt installs it, with haproxy.service masked.".to_owned()
@@ -48,6 +53,7 @@ pub(super) fn plan(work: &Work, context: &str, spec: Option<&AppSpec>) -> String
             Some(host) => format!("Your deploys will build on {host}, in a sandbox, as the user relupd-build."),
             None => "Your deploys will build on this machine.".to_owned(),
         }),
+        work.new_image().map(|image| format!("The toolchain will be the image {image}. If it works, setup writes it to the spec.")),
         work.trusts_upgrade_key.then(|| "The hosts will install relupd packages that your identity signs.".to_owned()),
     ];
     let notes = notes(work, spec).into_iter().map(|note| format!("note: {}", note.lines("  ")));
@@ -58,6 +64,7 @@ pub(super) fn plan(work: &Work, context: &str, spec: Option<&AppSpec>) -> String
 fn steps(node: &Node, is_first: bool, spec: Option<&AppSpec>) -> String {
     let steps = [
         node.installs.then(|| "install".to_owned()),
+        node.moves_from.map(|_| "move".to_owned()),
         node.joins.then(|| if is_first { "create cluster" } else { "join" }.to_owned()),
         node.app_setup.as_ref().and(spec).map(|spec| format!("prepare {}", spec.name)),
     ];
@@ -68,7 +75,9 @@ fn steps(node: &Node, is_first: bool, spec: Option<&AppSpec>) -> String {
         (!node.packages.is_empty()).then(|| format!("add {}", human::count(node.packages.len(), "package")));
     let closes = node.closed_ports.values().any(|ports| !ports.is_empty()).then(|| "close ports".to_owned());
     let opens = node.closed_ports.values().any(BTreeSet::is_empty).then(|| "leave ports open".to_owned());
-    let last = [proxy, builds, packages, closes, opens];
+    let keys =
+        (node.tunnel_keys.is_some() || node.forwards.is_some()).then(|| "update ssh access".to_owned());
+    let last = [keys, proxy, builds, packages, closes, opens];
     let steps = Vec::from_iter(steps.into_iter().flatten().chain(others).chain(last.into_iter().flatten()));
     if steps.is_empty() { "none".to_owned() } else { steps.join(", ") }
 }
@@ -76,7 +85,8 @@ fn steps(node: &Node, is_first: bool, spec: Option<&AppSpec>) -> String {
 fn notes(work: &Work, spec: Option<&AppSpec>) -> Vec<Message> {
     let nodes = &work.plan.nodes;
     let new = || nodes.iter().filter(|node| node.joins).map(|node| node.address.ip());
-    let mut notes: Vec<Message> = work.plan.unplaced.iter().chain(&work.plan.notes).cloned().collect();
+    let mut notes: Vec<Message> =
+        work.plan.unplaced.iter().chain(&work.problems).chain(&work.plan.notes).cloned().collect();
     notes.extend(
         nodes.iter().filter_map(|node| Some(node.proxy_conflict.clone()?.context(node.host.to_string()))),
     );
@@ -85,10 +95,9 @@ fn notes(work: &Work, spec: Option<&AppSpec>) -> Vec<Message> {
         notes.push("you already have an identity, so --role changes nothing".into());
     }
     if new().any(|ip| ip.is_loopback()) {
-        notes.push(message!(
-            "this host has no private network, so relupd will listen on loopback";
-            hint: "to add hosts later, pass --network now"
-        ));
+        notes.push(
+            "this host has no private network, so relupd will listen on loopback until you add hosts".into(),
+        );
     }
     if new().any(|ip| !network::is_private(ip)) {
         notes.push(message!(
@@ -114,6 +123,22 @@ fn notes(work: &Work, spec: Option<&AppSpec>) -> Vec<Message> {
         )),
     }
     notes
+}
+
+pub(super) fn firewall(remedies: &[String]) -> Option<String> {
+    let title = "A firewall blocks ports that the hosts need. Open them as follows, and in your provider's firewall if you use one:";
+    (!remedies.is_empty()).then(|| format!("\n{title}\n\n  {}\n", remedies.join("\n  ")))
+}
+
+pub(super) fn dns(records: &[DnsRecord]) -> Option<String> {
+    let lines =
+        records.iter().map(|DnsRecord { name, kind, address }| format!("  {name}.  {kind}  {address}\n"));
+    (!records.is_empty()).then(|| {
+        format!(
+            "\nAdd these DNS records, unless a load balancer is in front:\n\n{}",
+            String::from_iter(lines)
+        )
+    })
 }
 
 pub(super) fn next_step(spec: &AppSpec) -> String {

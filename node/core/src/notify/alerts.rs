@@ -1,6 +1,7 @@
 //! Finds lasting problems in the state and in gossip.
 
 use crate::driver::Running;
+use crate::format::Change;
 use crate::https;
 use crate::ids::{AppName, NodeId};
 use crate::state::ClusterState;
@@ -24,6 +25,8 @@ pub struct HostReport {
     pub is_low_on_space: bool,
     pub crash_loops: BTreeSet<AppName>,
     pub hung: BTreeSet<AppName>,
+    /// The apps whose VM on this host lacks a connection to another running one.
+    pub unconnected: BTreeSet<AppName>,
 }
 
 /// The problems at this moment.
@@ -61,6 +64,9 @@ pub fn current(
                 instance.observed.as_ref().is_some_and(|observed| observed.running == Running::Down);
             if is_down || instance.healthy == Some(false) || report.hung.contains(app.name()) {
                 alerts.insert(Alert::InstanceDown { app: app.name().clone(), node });
+            }
+            if report.unconnected.contains(app.name()) && state.format.has(Change::UnconnectedVms) {
+                alerts.insert(Alert::UnconnectedVms { app: app.name().clone() });
             }
             if report.crash_loops.contains(app.name()) {
                 alerts.insert(Alert::CrashLoop { app: app.name().clone(), node });
@@ -137,8 +143,11 @@ mod tests {
         (instance.settled, instance.healthy) = (Some(samples::revision("0.1.0")), Some(false));
         let expiry = state.present(node).unwrap().certificates[0].not_after;
         let early = expiry - NODE_NOTICE;
-        let report =
-            HostReport { is_low_on_space: true, crash_loops: [samples::app()].into(), hung: BTreeSet::new() };
+        let report = HostReport {
+            is_low_on_space: true,
+            crash_loops: [samples::app()].into(),
+            ..HostReport::default()
+        };
         let down = Alert::InstanceDown { app: samples::app(), node };
         assert_eq!(
             current(&state, &[(node, report)].into(), early),

@@ -32,6 +32,10 @@ pub enum Alert {
         app: AppName,
         domain: String,
     },
+    /// Since format 14.
+    UnconnectedVms {
+        app: AppName,
+    },
 }
 
 impl Alert {
@@ -43,7 +47,7 @@ impl Alert {
                 (None, Some(*node))
             }
             Self::OperatorCertificate { .. } => (None, None),
-            Self::SiteCertificate { app, .. } => (Some(app), None),
+            Self::SiteCertificate { app, .. } | Self::UnconnectedVms { app } => (Some(app), None),
         }
     }
 }

@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+/// The first app's port. It is close to relupd's own, to keep firewall rules simple.
+pub const FIRST_PORT: u16 = 7410;
+
 /// Created by the first spec that enables TLS, and kept afterwards for rollbacks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppCluster {

@@ -10,7 +10,9 @@ use super::failing::Failing;
 use super::https::HttpsChange;
 use super::incident::{Incident, VmSession};
 use super::late_crash::RepeatedCrash;
-use super::node::{Certificate, Drain, LabelChanges, Membership, NodeRecord, OperatorRecord, TokenRecord};
+use super::node::{
+    Certificate, Drain, HostAddresses, LabelChanges, Membership, NodeRecord, OperatorRecord, TokenRecord,
+};
 use super::purpose::Purpose;
 use super::release::{Attachment, ReleaseId, ReleaseRecord, RevisionId};
 use super::rollout::{
@@ -90,6 +92,11 @@ pub enum Command {
     SetNodeLabels {
         node: NodeId,
         changes: LabelChanges,
+    },
+    /// Since format 14.
+    SetHostAddresses {
+        node: NodeId,
+        addresses: HostAddresses,
     },
     /// Takes a node out of service temporarily.
     DrainNode {
@@ -391,6 +398,7 @@ impl Admission {
             drain: None,
             label_changes: LabelChanges::new(),
             proxy_authority: None,
+            host: None,
         }
     }
 }

@@ -52,13 +52,15 @@ pub enum Topic {
     CertificateExpiring,
     /// Since format 13.
     NewCrash,
+    /// Since format 14.
+    UnconnectedVms,
     /// Goes to one webhook, whatever its filters.
     Test,
 }
 
 impl Topic {
     /// Those that a webhook can select.
-    pub const NAMES: [(&str, Self); 11] = [
+    pub const NAMES: [(&str, Self); 12] = [
         ("rollout-started", Self::RolloutStarted),
         ("rollout-completed", Self::RolloutCompleted),
         ("rollout-rolled-back", Self::RolloutRolledBack),
@@ -67,6 +69,7 @@ impl Topic {
         ("new-crash", Self::NewCrash),
         ("instance-down", Self::InstanceDown),
         ("crash-loop", Self::CrashLoop),
+        ("unconnected-vms", Self::UnconnectedVms),
         ("host-lost", Self::HostLost),
         ("disk-low", Self::DiskLow),
         ("certificate-expiring", Self::CertificateExpiring),

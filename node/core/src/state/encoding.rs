@@ -4,6 +4,7 @@
 //! conversions that could each miss a field. Compatibility therefore depends on the serde attributes of these types.
 
 use super::ClusterState;
+use super::alert::Alert;
 use super::command::{Command, Decision, Entry, Report};
 use super::delivery::Topic;
 use super::failure::Failure;
@@ -69,6 +70,17 @@ impl Command {
                 report: Report::Reverted { by: Some(RollbackStrategy::KeepInstance), .. },
                 ..
             } => Change::SharedFailures.since(),
+            Self::SetHostAddresses { .. } => Change::HostAddresses.since(),
+            Self::SetAlerts { alerts }
+                if alerts.iter().any(|alert| matches!(alert, Alert::UnconnectedVms { .. })) =>
+            {
+                Change::UnconnectedVms.since()
+            }
+            Self::SetWebhook { settings: Some(settings), .. }
+                if settings.topics.contains(&Topic::UnconnectedVms) =>
+            {
+                Change::UnconnectedVms.since()
+            }
             Self::SetNodeLabels { .. } => Change::Labels.since(),
             Self::ReportLateCrash { .. } => Change::LateCrashes.since(),
             Self::RecordSession { session, .. } if session.is_run => Change::OneOffCommands.since(),

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 
 /// A node. The record is kept after removal, so that its raft id and certificates are never reused.
@@ -44,6 +44,17 @@ pub struct NodeRecord {
     /// The CA (DER) that signs the certificates of its proxy, and nothing else. Since format 14.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy_authority: Option<Vec<u8>>,
+    /// Since format 14.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<HostAddresses>,
+}
+
+/// How people reach a host. Daemons never connect to these addresses.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostAddresses {
+    /// `USER@HOST` or `ssh://USER@HOST:PORT`.
+    pub ssh: String,
+    pub public: Vec<IpAddr>,
 }
 
 /// The new value of each label. `None` removes the label.

@@ -93,6 +93,7 @@ impl Command {
             | Self::RemoveNode { .. }
             | Self::RenameNode { .. }
             | Self::SetNodeLabels { .. }
+            | Self::SetHostAddresses { .. }
             | Self::DrainNode { .. }
             | Self::UndrainNode { due: None, .. }
             | Self::RaiseFormat { .. }

@@ -52,6 +52,7 @@ impl Topic {
             EventDetail::Alert(Alert::InstanceDown { .. })
             | EventDetail::Incident(Incident::NotReplaced { .. }) => Self::InstanceDown,
             EventDetail::Alert(Alert::CrashLoop { .. }) => Self::CrashLoop,
+            EventDetail::Alert(Alert::UnconnectedVms { .. }) => Self::UnconnectedVms,
             EventDetail::Alert(Alert::HostLost { .. }) => Self::HostLost,
             EventDetail::Alert(Alert::DiskLow { .. }) => Self::DiskLow,
             EventDetail::Alert(

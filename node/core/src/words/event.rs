@@ -171,6 +171,9 @@ fn alert(alert: &Alert, names: &dyn Names) -> String {
     match alert {
         Alert::InstanceDown { app, node } => format!("app {app} is down or unhealthy on {}", names.of(*node)),
         Alert::CrashLoop { app, node } => format!("app {app} keeps crashing on {}", names.of(*node)),
+        Alert::UnconnectedVms { app } => {
+            format!("some VMs of app {app} are not connected to each other; see `relupctl app peers {app}`")
+        }
         Alert::HostLost { node } => format!("node {} is unreachable", names.of(*node)),
         Alert::DiskLow { node } => format!("node {} is low on disk space", names.of(*node)),
         Alert::NodeCertificate { node } => {

@@ -12,6 +12,7 @@ mod deliveries;
 mod derived;
 mod drains;
 mod freezes;
+mod hosts;
 mod https;
 mod identities;
 mod labels;

@@ -65,6 +65,9 @@ pub struct AppGossip {
     /// Why `service.memory_max` is not in effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit_problem: Option<String>,
+    /// The members of the app's Erlang cluster that its VM has no connection to, whether or not they run.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub missing_peers: BTreeSet<NodeId>,
 }
 
 /// How a host's proxy uses its peers for one app.
@@ -218,6 +221,18 @@ pub(super) struct Announcement {
 impl GossipView {
     pub fn alive(&self) -> impl Iterator<Item = (&NodeId, &GossipPeer)> {
         self.members.iter().filter(|(_, peer)| peer.liveness == PeerLiveness::Alive)
+    }
+
+    /// The nodes whose VM should be connected to the one on `node`, and is not. Both sides must say so, because only a
+    /// running VM reports anything.
+    #[must_use]
+    pub fn unconnected(&self, app: &AppName, node: NodeId) -> BTreeSet<NodeId> {
+        let missing_on = |node: NodeId| {
+            let reported = self.members.get(&node)?.apps.get(app)?;
+            self.is_alive(node).then_some(&reported.missing_peers)
+        };
+        let agrees = |peer: &NodeId| missing_on(*peer).is_some_and(|missing| missing.contains(&node));
+        missing_on(node).into_iter().flatten().copied().filter(agrees).collect()
     }
 
     /// The other nodes on which the app is healthy. The replicated state would still have the last report of a dead one.

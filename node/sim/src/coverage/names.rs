@@ -226,6 +226,7 @@ names! {
         Command::RenewCertificate { .. } => "renew certificate",
         Command::RemoveNode { .. } => "remove node",
         Command::RenameNode { .. } => "rename node",
+        Command::SetHostAddresses { .. } => "set host addresses",
         Command::SetNodeLabels { .. } => "set node labels",
         Command::DrainNode { .. } => "drain node",
         Command::UndrainNode { .. } => "undrain node",

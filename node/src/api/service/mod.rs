@@ -26,6 +26,7 @@ mod webhook;
 
 use super::context::ApiContext;
 use relupd_proto::api::v1;
+use tonic::codec::CompressionEncoding::Gzip;
 use tonic::service::Routes;
 use v1::app_service_server::AppServiceServer;
 use v1::audit_service_server::AuditServiceServer;
@@ -53,7 +54,9 @@ const MAX_BACKUP_MESSAGE: usize = 64 << 20;
 const MAX_UNTRUSTED_MESSAGE: usize = 2 << 20;
 
 pub(crate) fn routes(context: &ApiContext) -> Routes {
-    let releases = ReleaseServiceServer::new(release::ReleaseApi::new(context.clone()));
+    let releases = ReleaseServiceServer::new(release::ReleaseApi::new(context.clone()))
+        .accept_compressed(Gzip)
+        .send_compressed(Gzip);
     let clusters = ClusterServiceServer::new(cluster::ClusterApi(context.clone()));
     Routes::new(clusters.max_decoding_message_size(MAX_BACKUP_MESSAGE))
         .add_service(NodeServiceServer::new(node::NodeApi(context.clone())))

@@ -14,7 +14,7 @@ use relupd_core::format::Change;
 use relupd_core::ids::NodeId;
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::Command;
-use relupd_core::state::node::{Drain, NodeRecord, Role};
+use relupd_core::state::node::{Drain, HostAddresses, NodeRecord, Role};
 use relupd_core::{Message, message};
 use relupd_proto::api::v1;
 use relupd_proto::downtime::Downtime;
@@ -24,6 +24,9 @@ use tonic::{Request, Response, Status};
 
 /// The number of nodes queried concurrently for their package.
 const REPORTS_AT_ONCE: usize = 32;
+
+/// Fits a user, a DNS name and a port.
+const MAX_SSH_ADDRESS: usize = 512;
 
 pub(crate) struct NodeApi(pub(crate) ApiContext);
 
@@ -68,6 +71,16 @@ fn end_after(lasts: prost_types::Duration) -> Result<Timestamp, Status> {
     let lasts = SignedDuration::try_from(lasts).map_err(|error| invalid(format!("lasts: {error}")))?;
     let until = wall().checked_add(lasts).and_then(|until| until.round(Unit::Second));
     until.map_err(|error| invalid(format!("lasts: {error}")))
+}
+
+/// relupctl checks the syntax of `ssh` before it uses it.
+fn host_addresses(request: &v1::SetHostAddressesRequest) -> Result<HostAddresses, Status> {
+    let ssh = request.ssh.clone();
+    if !(1..=MAX_SSH_ADDRESS).contains(&ssh.len()) || !ssh.chars().all(|c| c.is_ascii_graphic()) {
+        return Err(invalid("ssh: expected USER@HOST or ssh://USER@HOST:PORT"));
+    }
+    let public = request.public_addresses.iter().map(|address| address.parse()).collect::<Result<_, _>>();
+    Ok(HostAddresses { ssh, public: public.map_err(|_| invalid("public_addresses: expected IP addresses"))? })
 }
 
 impl v1::node_service_server::NodeService for NodeApi {
@@ -118,6 +131,19 @@ impl v1::node_service_server::NodeService for NodeApi {
         self.0.propose(actor, Command::SetNodeLabels { node, changes }).await?;
         let notes = view::labels::notes(&*self.0.local_state()?, before).iter().map(Message::line).collect();
         Ok(Response::new(v1::SetNodeLabelsResponse { node: Some(self.now(node)?), notes }))
+    }
+
+    async fn set_host_addresses(
+        &self,
+        request: Request<v1::SetHostAddressesRequest>,
+    ) -> Rpc<v1::SetHostAddressesResponse> {
+        let actor = self.0.admit(&request, Role::Admin)?;
+        let addresses = host_addresses(request.get_ref())?;
+        let state = self.0.fresh_state().await?;
+        self.0.require(&state, Change::HostAddresses)?;
+        let node = resolve::node(&state, &request.get_ref().node)?.id;
+        self.0.propose(actor, Command::SetHostAddresses { node, addresses }).await?;
+        Ok(Response::new(v1::SetHostAddressesResponse {}))
     }
 
     async fn drain_node(&self, request: Request<v1::DrainNodeRequest>) -> Rpc<v1::DrainNodeResponse> {

@@ -55,6 +55,7 @@ impl v1::operator_service_server::OperatorService for OperatorApi {
         let mut caller = v1::GetCallerResponse {
             name: view::cluster::actor(&state, &actor),
             role: v1::Role::Admin.into(),
+            routes: state.nodes.values().filter_map(|node| view::node::route(node)).collect(),
             ..Default::default()
         };
         if let Peer::Certificate(certificate) = peer(&request)? {

@@ -109,7 +109,7 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
         let asked = self.context.member()?.releases.missing(&manifest, replace).await;
         let missing = asked.map_err(|error| self.context.status(error))?;
         let missing = missing.iter().map(ToString::to_string).collect();
-        Ok(Response::new(v1::CheckManifestResponse { missing }))
+        Ok(Response::new(v1::CheckManifestResponse { missing, accepts_gzip: true }))
     }
 
     async fn upload_files(

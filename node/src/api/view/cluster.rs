@@ -132,6 +132,7 @@ fn notes(input: &StatusInput<'_>, state: &ClusterState) -> Vec<Message> {
         );
     }
     notes.extend(super::failover::notes(state, input.observed));
+    notes.extend(super::distribution::notes(state, input.observed));
     notes.extend(super::limits::notes(state, input.observed));
     notes.extend(reboots(input.observed, state));
     notes.extend(super::authority::notes(state));

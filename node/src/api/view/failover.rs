@@ -1,7 +1,7 @@
 //! Status notes on the hosts that forward requests, and on the peers that they cannot reach.
 
 use super::{Observed, node_name, node_names};
-use crate::proxy::peer_ports;
+use relupd_core::failover::peer_ports;
 use relupd_core::ids::NodeId;
 use relupd_core::state::ClusterState;
 use relupd_core::{Message, message};

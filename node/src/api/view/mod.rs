@@ -5,6 +5,7 @@ mod activity;
 pub(crate) mod authority;
 mod certificates;
 pub(crate) mod cluster;
+mod distribution;
 mod failover;
 pub(crate) mod gates;
 pub(crate) mod labels;

@@ -40,10 +40,17 @@ pub(crate) fn node(state: &ClusterState, observed: &Observed, record: &NodeRecor
         certificate_expires_at: expires.map(time),
         instances: instances.collect(),
         upgrade: None,
+        ssh: record.host.as_ref().map(|host| host.ssh.clone()).unwrap_or_default(),
+        public_addresses: record.host.iter().flat_map(|host| &host.public).map(ToString::to_string).collect(),
         needs_reboot: member.is_some_and(|member| member.needs_reboot),
         glibc: member.and_then(|member| member.glibc.clone()).unwrap_or_default(),
         drain: record.drain.as_ref().map(|found| drain(state, observed, record, found)),
     }
+}
+
+pub(crate) fn route(record: &NodeRecord) -> Option<v1::NodeRoute> {
+    let ssh = record.host.as_ref()?.ssh.clone();
+    Some(v1::NodeRoute { address: record.address.to_string(), ssh, removed: !record.is_present() })
 }
 
 fn drain(state: &ClusterState, observed: &Observed, record: &NodeRecord, drain: &Drain) -> v1::Drain {
@@ -111,6 +118,7 @@ pub(crate) fn app(state: &ClusterState, observed: &Observed, app: &App) -> v1::A
         instances,
         editable_spec: spec.clone(),
         spec,
+        distribution_port: app.cluster.as_ref().map_or(0, |cluster| cluster.port.into()),
         being_removed: app.removal.is_some(),
         late_crashes: super::gates::late_crashes(state, app, observed.wall),
         restriction: crate::window::restriction(app, observed.wall),

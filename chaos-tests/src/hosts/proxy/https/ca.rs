@@ -17,7 +17,7 @@ use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 
 /// The harness's address on the public network.
-pub(super) const ADDRESS: Ipv4Addr = network::public_address(254);
+pub(in crate::hosts) const ADDRESS: Ipv4Addr = network::public_address(254);
 
 /// relupd renews a certificate after a twentieth of this at the earliest.
 const LIFETIME_SECONDS: u32 = 1200;
@@ -34,7 +34,7 @@ pub(super) enum Behaviour {
     WantsRenewals,
 }
 
-pub(super) struct TestCa {
+pub(in crate::hosts) struct TestCa {
     directory: PathBuf,
     /// Signs the certificate of the CA's API, and those that an operator brings.
     own_root: CertifiedIssuer<'static, KeyPair>,
@@ -45,7 +45,7 @@ pub(super) struct TestCa {
 }
 
 impl TestCa {
-    pub(super) async fn start(directory: &Path, now: Timestamp) -> anyhow::Result<Self> {
+    pub(in crate::hosts) async fn start(directory: &Path, now: Timestamp) -> anyhow::Result<Self> {
         let directory = directory.join("ca");
         fs::create_dir(&directory)?;
         let mut root = CertificateParams::default();
@@ -78,23 +78,23 @@ impl TestCa {
         Ok(ca)
     }
 
-    pub(super) fn url() -> String {
+    pub(in crate::hosts) fn url() -> String {
         format!("https://{ADDRESS}/dir")
     }
 
     /// Makes a host use this DNS server, and trust only this CA.
-    pub(super) async fn serve(&self, host: &ContainerHost) -> anyhow::Result<()> {
+    pub(in crate::hosts) async fn serve(&self, host: &ContainerHost) -> anyhow::Result<()> {
         host.run(&["sh", "-ec", "rm -f /etc/resolv.conf; mkdir -p /etc/ssl/certs"]).await?;
         host.write("/etc/resolv.conf", &format!("nameserver {ADDRESS}\n"))?;
         host.write("/etc/ssl/certs/ca-certificates.crt", &self.own_root.pem())
     }
 
     /// What clients have to trust, as PEM.
-    pub(super) fn roots(&self) -> anyhow::Result<String> {
+    pub(in crate::hosts) fn roots(&self) -> anyhow::Result<String> {
         Ok(curl(&["--insecure", "https://127.0.0.1:15000/roots/0"])? + &self.own_root.pem())
     }
 
-    pub(super) fn point(domain: &str, addresses: &[Ipv4Addr]) -> anyhow::Result<()> {
+    pub(in crate::hosts) fn point(domain: &str, addresses: &[Ipv4Addr]) -> anyhow::Result<()> {
         let record = json!({ "host": domain, "addresses": addresses }).to_string();
         curl(&["--data", &record, "http://127.0.0.1:8055/add-a"]).map(drop)
     }

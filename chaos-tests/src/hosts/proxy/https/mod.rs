@@ -1,6 +1,6 @@
 //! Automatic certificates from pebble on real hosts, and an operator's own certificate.
 
-mod ca;
+pub(in crate::hosts) mod ca;
 mod faults;
 mod site;
 

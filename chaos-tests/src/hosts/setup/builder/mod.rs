@@ -2,18 +2,15 @@
 //! image's.
 
 mod sandbox;
-mod server;
-
-pub use server::Downloads;
 
 use super::laptop::{Laptop, public};
+use super::server::{Downloads, LOGIN, Server};
 use super::{PASSWORD, add_sudo_user, prepare};
 use crate::checkout::{GREETING, SPEC, Visitor, quick_spec};
 use crate::hosts::ContainerHosts;
 use crate::hosts::host::ContainerHost;
 use crate::report::Show;
 use anyhow::ensure;
-use server::{LOGIN, Server};
 
 const PORT: u16 = 7000;
 
@@ -121,14 +118,14 @@ impl Scene<'_> {
 
     /// Returns the line of `[build]` that names the image.
     async fn with_image(&self) -> anyhow::Result<String> {
-        let registry = format!("[[registry]]\nlocation = '{}'\ninsecure = true\n", self.server.address);
         let name = self.server.publish("usual", "")?;
         let image = format!("image = '{name}'");
         self.with_build(&image)?;
         self.laptop.says(1, "deploy --yes", &["buildah is missing"]).await?;
-        self.set_up("--yes", &[]).await?;
-        self.builder().write("/etc/containers/registries.conf.d/test.conf", &registry)?;
-        self.laptop.says(0, "deploy --yes", &["pulling", "completed"]).await?;
+        self.server.be_registry_of(self.builder()).await?;
+        let shown = self.set_up("--yes", &[]).await?;
+        ensure!(shown.contains("pulling") && shown.contains("builds with Elixir 1."), "{shown}");
+        self.laptop.says(0, "deploy --yes", &["completed"]).await?;
         self.expect_greeting("Howdy").await?;
         let shown = self.sees_nothing(&image).await?;
         ensure!(shown.contains("origin: the image's own") && !shown.contains("pulling"), "{shown}");
@@ -138,7 +135,7 @@ impl Scene<'_> {
         let newer = "mkdir -p usr/local/bin; printf '#!/bin/sh\\necho glibc 9.9\\n' >usr/local/bin/getconf
                      chmod +x usr/local/bin/getconf";
         self.with_build(&format!("image = '{}'", self.server.publish("newer", newer)?))?;
-        self.laptop.says(1, "deploy --yes", &["nothing was built", "has glibc 9.9, but n"]).await?;
+        self.laptop.says(1, "deploy --yes", &["cannot build", "has glibc 9.9, but n"]).await?;
         Ok(image)
     }
 
@@ -180,6 +177,7 @@ impl Scene<'_> {
         ensure!(shown.contains("installed libyaml-0-2"), "{shown}");
         laptop.says(0, "deploy --yes", &["completed"]).await?;
 
+        laptop.says(0, "operator deny admin console", &[]).await?;
         laptop.says(1, "run eval :ok", &["no console access"]).await?;
         laptop.says(0, "operator allow admin console", &[]).await?;
         let expression = "IO.puts(elem(System.cmd(~s(whoami),[]),0));System.halt(7)";

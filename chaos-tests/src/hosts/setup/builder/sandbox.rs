@@ -13,6 +13,7 @@ for path in /opt/hello /var/lib/relupd /var/lib/relupd-app /run/relupd /etc/relu
 done
 for path in /usr /etc /; do ! touch $path/file 2>/dev/null || echo writes $path; done
 ! grep -qs beam /proc/*/comm || echo sees the app
+perl -e 'syscall 437, -1, 0, 0, 0; print qq(lacks openat2\\n) if $!{ENOSYS}'
 echo looked; exit 1";
 
 impl Scene<'_> {

@@ -80,13 +80,13 @@ fn set_up(
             hint: "to keep that unit, add `--unit {unit}`; to change it, run `relupctl app stop {app}` first"
         );
     }
+    // The node catches up as soon as the app is prepared, and needs the proxy by then.
+    let proxy_steps = if wants_proxy { proxy::make(setup, closed_ports) } else { Ok(Vec::new()) };
     // The earlier unit is disabled before the record forgets it.
     let mut steps = disable_others(setup, earlier.map(|earlier| earlier.unit))?;
     steps.extend(make(setup)?);
     steps.push(host::ensure_starts_at_boot(&setup.unit, true)?);
-    if wants_proxy {
-        steps.extend(proxy::make(setup, closed_ports)?);
-    }
+    steps.extend(proxy_steps?);
     report(setup, steps, format)
 }
 

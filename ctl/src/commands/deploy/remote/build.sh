@@ -1,6 +1,6 @@
 #!/bin/sh
 # build.sh DIRECTORY PREFIX PATTERN ASIDE: updates the copy of the working tree from the files next to this script,
-# builds it, and prints the output as an archive.
+# builds it, and prints what is new in the output as an archive.
 set -eu
 sent=$(cd "$(dirname "$0")" && pwd)
 pattern=$3 aside=$4
@@ -51,6 +51,15 @@ for ebin in _build/prod/lib/*/ebin _build/prod/checkouts/*/ebin ebin apps/*/ebin
     [ ! -d "$ebin" ] || [ -e "$ebin/../.mix" ] || set -- "$@" "$ebin/."
 done
 printf %s "$output" >"$sent/.relupd-output"
-tar -cf "$sent/output.tar" -C "$sent" .relupd-output
-if [ -d "$output" ]; then tar -rf "$sent/output.tar" -- "$@"; else tar -rhf "$sent/output.tar" -- "$@"; fi
-gzip -1 <"$sent/output.tar"
+
+# Files whose content relupctl already has are only listed, as MODE DIGEST NAME. Those with unusual names are always sent.
+find "$@" -type f -exec sha256sum -- {} + | LC_ALL=C awk -v "known=$sent/known" '
+    BEGIN { while ((getline digest <known) > 0) has[digest] }
+    /^[!-~]+  [!-~]+$/ && substr($1, 1, 16) in has { print substr($1, 1, 16), $2 }' >"$sent/unchanged"
+cut -d ' ' -f 2 "$sent/unchanged" >"$sent/names"
+xargs -r -d '\n' stat -c %a -- <"$sent/names" | paste -d ' ' - "$sent/unchanged" >"$sent/.relupd-unchanged"
+
+tar -cf "$sent/output.tar" -C "$sent" .relupd-unchanged .relupd-output
+set -- --anchored --no-wildcards --exclude-from="$sent/names" -- "$@"
+if [ -d "$output" ]; then tar -rf "$sent/output.tar" "$@"; else tar -rhf "$sent/output.tar" "$@"; fi
+gzip <"$sent/output.tar"

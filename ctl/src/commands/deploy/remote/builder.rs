@@ -45,7 +45,7 @@ impl Builder<'_> {
         }
         let is_ready = status.lines().any(|line| line.ends_with("ready"));
         if let Some(image) = self.build.image.as_deref().filter(|_| !is_ready) {
-            step.note(format!("note: pulling {image}, which only the first build does"));
+            step.note(format!("note: pulling {image}, which happens only once"));
             let arguments =
                 Vec::from_iter([image].into_iter().chain(self.build.packages.iter().map(|one| &**one)));
             let mut pull = login.command(&self.action("pull", "cat >pull.sh && sh pull.sh"));
@@ -61,10 +61,14 @@ impl Builder<'_> {
         }
         let probed = login.output(&self.sandboxed("sh -s"), &format!("{PROBE}{script}")).await?;
         let output = output_of(&probed, host)?;
-        match Toolchain(&output).problem(self.needs, self.build.image.as_deref()) {
-            Some(problem) => Err(problem.context("nothing was built").into()),
-            None => Ok((login, output)),
+        let image = self.build.image.as_deref();
+        if let Some(problem) = Toolchain(&output).problem(self.needs, image) {
+            return Err(problem.context("cannot build").into());
         }
+        if let Some(warning) = Toolchain(&output).warning(self.needs, image) {
+            step.note(warning);
+        }
+        Ok((login, output))
     }
 
     /// The remote command that runs `command` in the sandbox.

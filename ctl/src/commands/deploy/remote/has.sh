@@ -15,4 +15,5 @@ fi
 echo
 [ ! -e .git/shallow ] || sed 's/^/shallow /' .git/shallow
 git for-each-ref --format='commit %(objectname)' refs/tags refs/relupd/head
-git rev-list --objects --no-object-names --ignore-missing refs/relupd/snapshot 2>/dev/null | sed 's/^/object /'
+printf 'objects '
+git rev-list --objects --no-object-names --ignore-missing refs/relupd/snapshot 2>/dev/null | cut -c -16 | tr '\n' ' '

@@ -37,8 +37,7 @@ impl<'a> Login<'a> {
     }
 
     pub(super) fn command(&self, remote: &str) -> Command {
-        let options = [self.prompts.connect_timeout(), "-oServerAliveInterval=15"];
-        let mut command = self.host.command(self.prompts, &options);
+        let mut command = self.host.command(self.prompts, &[]);
         command.arg(remote);
         command
     }

@@ -3,42 +3,49 @@
 
 mod builder;
 mod login;
+mod received;
 mod secrets;
 mod snapshot;
 mod toolchain;
 
-pub(super) use toolchain::Needs;
+pub(crate) use toolchain::Needs;
 
 use super::output;
 use super::step::Step;
 use crate::commands::setup::posix::with_arguments;
 use crate::connection::Session;
 use crate::error::Context as _;
+use crate::progress::Lines;
 use crate::project::Build;
 use crate::project::git::Git;
-use crate::project::tool::{Recipe, WORK};
+use crate::project::tool::Recipe;
+use crate::project::versions::Versions;
 use crate::ssh::{self, Host};
 use builder::{Builder, PREAMBLE};
-use flate2::read::GzDecoder;
+use flate2::Compression;
+use flate2::write::GzEncoder;
 use login::Login;
+use received::Received;
 use relupd_core::{bail, message};
 use relupd_release::Digest;
 use snapshot::{Snapshot, with_input};
 use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::io::{BufReader, Read, Seek as _};
+use std::fs::File;
+use std::io::{Read, Seek as _};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::process::Command;
 use tokio::task::spawn_blocking;
+use toolchain::Toolchain;
 
 const HAS: &str = include_str!("has.sh");
 const BUILD: &str = include_str!("build.sh");
 
 /// Exports the secrets on the first line of its input, unpacks the rest, and runs the script in it. Any login shell can
 /// pass this line on, even tcsh or fish.
-const RUN_ARCHIVE: &str = r#"sh -c 'read -r s && eval "$(printf %b "$s")"; d=$(mktemp -d) && tar -xmf - -C "$d" && sh "$d/run.sh"; s=$?; rm -rf "$d"; exit $s'"#;
+const RUN_ARCHIVE: &str = r#"sh -c 'read -r s && eval "$(printf %b "$s")"; d=$(mktemp -d) && tar -xzmf - -C "$d" && sh "$d/run.sh"; s=$?; rm -rf "$d"; exit $s'"#;
 
-/// The file in which the build host names the output.
-const OUTPUT_NAME: &str = ".relupd-output";
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A machine that builds.
 pub(super) struct Machine<'a> {
@@ -60,7 +67,7 @@ pub(super) async fn build(
     let ask = |option| git.run(&["rev-parse", option]);
     let (top, prefix, format) =
         (ask("--show-toplevel")?, ask("--show-prefix")?, ask("--show-object-format")?);
-    let name = Digest::of(project.as_os_str().as_encoded_bytes()).short();
+    let name = checkout_id(project);
     let there = format!(".cache/relupctl/{name}");
     let has = with_arguments(HAS, &[&there, &format]);
     let ((login, has), start, script) =
@@ -76,9 +83,12 @@ pub(super) async fn build(
         };
 
     let run = with_arguments(BUILD, &[&there, &prefix, &recipe.output, &output::aside(recipe)]);
-    let (input, outside_links) = spawn_blocking(move || {
+    let project = project.to_owned();
+    let (input, received, outside_links) = spawn_blocking(move || {
         let snapshot = Snapshot::take(Path::new(&top), &format)?;
-        anyhow::Ok((bundle(&snapshot, &has, &run, &script, &secrets)?, snapshot.outside_links))
+        let received = Received::scan(&project);
+        let files = [("run.sh", &*run), ("build.sh", &script), ("known", &received.digests())];
+        anyhow::Ok((bundle(&snapshot, &has, &files, &secrets)?, received, snapshot.outside_links))
     })
     .await?
     .context("cannot record the working tree")?;
@@ -88,19 +98,48 @@ pub(super) async fn build(
             .format
             .note(format!("note: {link} links to a file outside the checkout, which {host} does not get"));
     }
-    let (mut command, mut archive) = (login.command(&start), tempfile::tempfile()?);
-    command.stdin(input).stdout(archive.try_clone()?);
-    step.run(command).await?;
-
-    let received = project.join(WORK).join("received");
-    let _or_absent = fs::remove_dir_all(&received);
-    archive.rewind()?;
-    tar::Archive::new(GzDecoder::new(BufReader::new(archive))).unpack(&received).with_context(|| {
+    let archive = exchange(login.command(&start), input, step).await?;
+    spawn_blocking(move || received.update(&archive)).await?.with_context(|| {
         message!(
             "cannot unpack the release from {host}"; hint: "check that its shell prints nothing when it starts"
         )
-    })?;
-    Ok(received.join(fs::read_to_string(received.join(OUTPUT_NAME))?))
+    })
+}
+
+/// Prepares the builder's toolchain as a deploy would, and runs it in the sandbox. Fails if a deploy would refuse it.
+pub(crate) async fn try_toolchain(
+    host: &Host,
+    build: &Build,
+    needs: &Needs,
+    project: &Path,
+    session: &Session,
+) -> anyhow::Result<Versions> {
+    let step = Step::begin(format!("Checking the toolchain on {host}..."), session)?;
+    let builder = Builder { build, needs, project: &checkout_id(project) };
+    let (_, probed) = builder.open(host, "", &step, session.timeout).await?;
+    Ok(Toolchain(&probed).versions())
+}
+
+fn checkout_id(project: &Path) -> String {
+    Digest::of(project.as_os_str().as_encoded_bytes()).short()
+}
+
+/// Runs a command with this input, and returns its output.
+async fn exchange(mut command: Command, mut input: File, step: &Step) -> anyhow::Result<File> {
+    let mut output = tempfile::tempfile()?;
+    // The clones share their positions with these files, which therefore show the progress.
+    command.stdin(input.try_clone()?).stdout(output.try_clone()?);
+    let mut sent = Lines::new("sent", Some(input.metadata()?.len()));
+    let mut received = Lines::new("received", None);
+    let mut running = Box::pin(step.run(command));
+    loop {
+        if let Ok(ended) = tokio::time::timeout(PROGRESS_INTERVAL, &mut running).await {
+            return ended.map(|()| output);
+        }
+        let lines =
+            [sent.advance_to(input.stream_position()?), received.advance_to(output.stream_position()?)];
+        lines.into_iter().flatten().for_each(|line| step.note(line));
+    }
 }
 
 /// Runs the first script on a build host, and returns its output.
@@ -119,15 +158,16 @@ async fn connect<'a>(
 }
 
 /// The archive for `RUN_ARCHIVE`. `has` is the output of `HAS`.
-fn bundle(snapshot: &Snapshot, has: &str, run: &str, build: &str, secrets: &str) -> anyhow::Result<File> {
+fn bundle(snapshot: &Snapshot, has: &str, files: &[(&str, &str)], secrets: &str) -> anyhow::Result<File> {
     let listed = |kind| has.lines().filter_map(move |line| line.strip_prefix(kind));
     // A commit stands for its whole history only if both sides have cut that at the same place.
     let is_cut_alike = listed("shallow ").eq(snapshot.shallow.lines());
     let commits = Vec::from_iter(listed("commit ").filter(|_| is_cut_alike));
-    let pack = snapshot.pack(&commits, &BTreeSet::from_iter(listed("object ")))?;
+    let pack =
+        snapshot.pack(&commits, &BTreeSet::from_iter(listed("objects ").flat_map(str::split_whitespace)))?;
     with_input(|input| {
         input.write_all(secrets.as_bytes())?;
-        let mut archive = tar::Builder::new(input);
+        let mut archive = tar::Builder::new(GzEncoder::new(input, Compression::fast()));
         let mut add = |name: &str, size: u64, content: &mut dyn Read| {
             let mut header = tar::Header::new_gnu();
             header.set_size(size);
@@ -137,16 +177,16 @@ fn bundle(snapshot: &Snapshot, has: &str, run: &str, build: &str, secrets: &str)
             archive.append_data(&mut header, name, content)
         };
         add("pack", pack.metadata()?.len(), &mut &pack)?;
-        for (name, text) in [
-            ("run.sh", run),
-            ("build.sh", build),
+        let own = [
             ("output.sh", output::SCRIPT),
             ("shallow", &snapshot.shallow),
             ("references", &snapshot.references),
-        ] {
+        ];
+        for (name, text) in files.iter().chain(&own) {
             add(name, text.len() as u64, &mut text.as_bytes())?;
         }
-        Ok(archive.finish()?)
+        archive.into_inner()?.finish()?;
+        Ok(())
     })
 }
 

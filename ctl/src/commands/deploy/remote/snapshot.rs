@@ -15,6 +15,9 @@ use tempfile::TempDir;
 
 const REFERENCE: &str = "refs/relupd/snapshot";
 
+/// The length of the IDs of objects in the output of has.sh.
+const SHORT_ID: usize = 16;
+
 /// A checkout, and a temporary repository that borrows its objects. The user's repository is only read.
 pub(super) struct Snapshot {
     scratch: TempDir,
@@ -70,7 +73,9 @@ impl Snapshot {
             "--stdin",
         ];
         let needed = git::output(self.git(&list).stdin(revisions))?;
-        let needed = with_lines(needed.lines().filter(|id| !objects.contains(id)))?;
+        let needed = with_lines(
+            needed.lines().filter(|id| id.get(..SHORT_ID).is_none_or(|id| !objects.contains(id))),
+        )?;
         let mut pack = tempfile::tempfile()?;
         git::output(self.git(&["pack-objects", "-q", "--stdout"]).stdin(needed).stdout(pack.try_clone()?))?;
         pack.rewind()?;

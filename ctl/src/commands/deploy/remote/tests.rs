@@ -33,14 +33,28 @@ impl Machines {
 
     /// Builds the checkout on the host. Returns the number of bytes that were sent.
     fn build(&self, checkout: &str) -> u64 {
+        self.build_with(checkout, "_build/*.tgz", "mkdir -p _build; touch _build/$$.tgz")[0]
+    }
+
+    /// Returns the numbers of bytes that were sent and received.
+    fn build_with(&self, checkout: &str, pattern: &str, script: &str) -> [u64; 2] {
         let has = self.shell("host", &with_arguments(HAS, &["cache/shop", "sha1"]));
         let snapshot = Snapshot::take(&self.0.path().join(checkout), "sha1").unwrap();
-        let run = with_arguments(BUILD, &["cache/shop", "", "_build/*.tgz", ""]);
-        let input = bundle(&snapshot, &has, &run, "mkdir -p _build; touch _build/$$.tgz", "\n").unwrap();
+        let received = Received::scan(self.0.path());
+        let run = with_arguments(BUILD, &["cache/shop", "", pattern, ""]);
+        let files = [("run.sh", &*run), ("build.sh", script), ("known", &received.digests())];
+        let input = bundle(&snapshot, &has, &files, "\n").unwrap();
         let sent = input.metadata().unwrap().len();
-        let ran = self.command("host", RUN_ARCHIVE).stdin(input).output().unwrap();
+        let output = tempfile::tempfile().unwrap();
+        let ran = self
+            .command("host", RUN_ARCHIVE)
+            .stdin(input)
+            .stdout(output.try_clone().unwrap())
+            .output()
+            .unwrap();
         assert!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
-        sent
+        assert!(received.update(&output).unwrap().exists());
+        [sent, output.metadata().unwrap().len()]
     }
 
     /// How the host's copy differs from the checkout.
@@ -127,4 +141,33 @@ fn the_build_sees_the_history_and_tags_of_the_checkout() {
         assert_eq!(machines.shell("host/cache/shop", history), machines.shell(checkout, history), "{change}");
         assert_eq!(machines.differences(checkout), "");
     }
+}
+
+#[test]
+fn only_new_content_comes_back_and_the_copy_is_exact() {
+    const COPY: &str = "_build/relupd/received/_build/out";
+    const LIST: &str = "find . -printf '%y %m %p %l\\n' -type f -exec cksum {} + | sort";
+    let machines = Machines::new();
+    machines.shell("laptop", "touch file; git add .; git commit -qm Begin");
+    let build = |change: &str| {
+        let script =
+            format!("mkdir -p _build/out/releases/1; cd _build/out; touch releases/1/a.rel; {change}");
+        let [_, received] = machines.build_with("laptop", "_build/out", &script);
+        assert_eq!(
+            machines.shell(COPY, LIST),
+            machines.shell("host/cache/shop/_build/out", LIST),
+            "{change}"
+        );
+        received
+    };
+    let first =
+        r"mkdir lib-1 empty; head -c 200000 /dev/urandom >lib-1/large; echo a | tee 'a b' 'c\d' '*' gone";
+    assert!(build(first) > 200_000);
+    assert!(
+        build(
+            "mv lib-1 lib-2; chmod +x lib-2/large; ln lib-2/large twin; ln -s twin link; rm gone; echo b >new"
+        ) < 5_000
+    );
+    machines.shell(COPY, "echo edited >>twin; rm lib-2/large; touch stray");
+    assert!(build("true") > 200_000);
 }

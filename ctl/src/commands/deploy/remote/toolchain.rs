@@ -1,13 +1,17 @@
 //! Judges a toolchain on the builder before the build: by the project's requirements, and by the hosts' C library.
 
 use crate::human::version_numbers as numbers;
-use crate::project::tool::code_of;
-use regex::Regex;
+use crate::project::Build;
+use crate::project::versions::{Versions, Wanted};
 use relupd_core::{Message, message};
 use std::path::Path;
 
 /// Prints what `Toolchain` reads. It ends the script that follows it if git is missing.
 pub(super) const PROBE: &str = include_str!("probe.sh");
+
+const CHOOSE: &str = "run `relupctl setup`, which chooses a toolchain that fits";
+const CHOOSE_AGAIN: &str =
+    "remove `image` from [build], and run `relupctl setup`, which chooses a toolchain that fits";
 
 /// The output of `PROBE`.
 pub(super) struct Toolchain<'a>(pub(super) &'a str);
@@ -17,57 +21,54 @@ pub(super) struct Toolchain<'a>(pub(super) &'a str);
 pub(crate) struct Needs {
     /// The build tool's program, unless the project has its own command.
     pub(super) program: Option<&'static str>,
-    pub(super) elixir: Option<String>,
-    pub(super) otp: Option<String>,
+    pub(super) versions: Wanted,
     /// The name and the version of glibc of each node that may run the app.
     pub(super) c_libraries: Vec<(String, String)>,
 }
 
 impl Needs {
-    pub(crate) fn of(
-        project: &Path,
-        program: Option<&'static str>,
-        c_libraries: Vec<(String, String)>,
-    ) -> Self {
-        let find = |file: &str, pattern: &str| {
-            Some(Regex::new(pattern).ok()?.captures(&code_of(&project.join(file)))?[1].to_owned())
-        };
-        let elixir = find("mix.exs", r#"\belixir\w*:?\s+"(?:~>|>=)\s*(\d+(?:\.\d+)+)"#);
-        Self {
-            elixir: elixir.filter(|_| program.is_none_or(|program| program == "mix")),
-            otp: find("rebar.config", r#"\b(?:minimum|require_min)_otp_vsn\s*,\s*"(\d+)"#),
-            program,
-            c_libraries,
-        }
+    pub(crate) fn of(project: &Path, build: &Build, c_libraries: Vec<(String, String)>) -> Self {
+        Self { program: build.program(project), versions: Wanted::of(project, build), c_libraries }
     }
 }
 
 impl Toolchain<'_> {
+    pub(super) fn versions(&self) -> Versions {
+        Versions::of_probe(self.0)
+    }
+
+    /// Set if the project names other versions.
+    pub(super) fn warning(&self, needs: &Needs, image: Option<&str>) -> Option<Message> {
+        let warning = needs.versions.difference(&self.versions(), &source(image))?;
+        Some(warning.with_hint(if image.is_some() { CHOOSE_AGAIN } else { CHOOSE }))
+    }
+
     fn values(&self, name: &str) -> impl Iterator<Item = &str> {
         self.0.lines().filter_map(move |line| line.strip_prefix(name)?.strip_prefix(' '))
     }
 
     /// Why a build would fail, or its release would not run. Without an image, the toolchain is the builder's own.
     pub(super) fn problem(&self, needs: &Needs, image: Option<&str>) -> Option<Message> {
-        let source = image.map_or_else(|| "the builder".to_owned(), |image| format!("image {image}"));
+        let source = source(image);
+        let choose = if image.is_some() { CHOOSE_AGAIN } else { CHOOSE };
         let Some(glibc) = self.values("glibc").next() else {
             return Some(message!(
                 "{source} does not use glibc, so its releases do not run on the hosts";
-                hint: "set `image` in [build] to one that is based on the hosts' Debian, not on Alpine"
+                hint: "{choose}"
             ));
         };
         let oldest = needs.c_libraries.iter().min_by_key(|(_, version)| numbers(version));
         if let Some((node, own)) = oldest.filter(|(_, own)| numbers(own) < numbers(glibc)) {
             return Some(message!(
                 "{source} has glibc {glibc}, but {node} has {own}, so the release would not run there";
-                hint: "set `image` in [build] to one that is based on the distribution of {node}"
+                hint: "{choose}"
             ));
         }
         // No distribution that relupd supports has this library.
         if self.0.contains("libcrypto.so.1") {
             return Some(message!(
                 "the Erlang of {source} needs OpenSSL 1, which the hosts do not have";
-                hint: "set `image` in [build] to one that is based on the hosts' distribution"
+                hint: "{choose}"
             ));
         }
         let has = |program: &&str| self.values("program").any(|found| found == *program);
@@ -82,18 +83,14 @@ impl Toolchain<'_> {
                 None => "run `relupctl setup`, or set `image` in [build] to one that has it",
             }));
         }
-        [("elixir", "Elixir", &needs.elixir), ("otp", "OTP", &needs.otp)].into_iter().find_map(
-            |(key, name, least)| {
-                let (found, least) = (self.values(key).next()?, least.as_ref()?);
-                (numbers(found) < numbers(least)).then(|| {
-                    message!(
-                        "the project needs {name} {least} or newer, but {source} has {found}";
-                        hint: "set `image` in [build] to a container image with a newer one"
-                    )
-                })
-            },
-        )
+        let versions = self.versions();
+        let (required, found) = needs.versions.unmet(&versions)?;
+        Some(message!("the project needs {required}, but {source} has {found}"; hint: "{choose}"))
     }
+}
+
+fn source(image: Option<&str>) -> String {
+    image.map_or_else(|| "the builder".to_owned(), |image| format!("image {image}"))
 }
 
 #[cfg(test)]
@@ -102,11 +99,11 @@ mod tests {
 
     const BOOKWORM: &str = "glibc 2.36\notp 25\nelixir 1.14.0\nprogram git\nprogram mix\n";
 
-    fn needs(file: &str, text: &str, program: &'static str) -> Needs {
+    fn needs(file: &str, text: &str) -> Needs {
         let project = tempfile::tempdir().unwrap();
         std::fs::write(project.path().join(file), text).unwrap();
         let hosts = [("new", "2.41"), ("old", "2.36")].map(|(node, glibc)| (node.into(), glibc.into()));
-        Needs::of(project.path(), Some(program), hosts.into())
+        Needs::of(project.path(), &Build::default(), hosts.into())
     }
 
     fn problem(toolchain: &str, needs: &Needs, image: Option<&str>) -> String {
@@ -124,9 +121,9 @@ mod tests {
                 "the project needs Elixir 1.18.1 or newer, but the builder has 1.14.0",
             ),
         ] {
-            assert_eq!(problem(BOOKWORM, &needs("mix.exs", text, "mix"), None), expected);
+            assert_eq!(problem(BOOKWORM, &needs("mix.exs", text), None), expected);
         }
-        let erlang = needs("rebar.config", "{minimum_otp_vsn, \"27\"}.", "rebar3");
+        let erlang = needs("rebar.config", "{minimum_otp_vsn, \"27\"}.");
         assert_eq!(problem(BOOKWORM, &erlang, None), "the builder has no rebar3");
         assert_eq!(
             problem(&format!("{BOOKWORM}program rebar3"), &erlang, Some("erlang:25")),
@@ -136,7 +133,7 @@ mod tests {
 
     #[test]
     fn the_c_library_must_not_be_newer_than_that_of_any_host() {
-        let needs = needs("mix.exs", "", "mix");
+        let needs = needs("mix.exs", "");
         assert_eq!(problem(&BOOKWORM.replace("2.36", "2.9"), &needs, Some("a")), "");
         assert_eq!(
             problem(&BOOKWORM.replace("2.36", "2.41"), &needs, Some("a")),

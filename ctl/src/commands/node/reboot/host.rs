@@ -44,7 +44,7 @@ pub(super) async fn log_in(nodes: Vec<v1::Node>, session: &Session) -> anyhow::R
         if nodes.iter().all(|node| shells.contains_key(&node.id)) {
             break;
         }
-        let mut shell = Shell::new(host)?;
+        let mut shell = Shell::new(host, session.format);
         match identify(&mut shell).await {
             Ok(node) => drop(shells.insert(node, shell)),
             Err(error) => failures.push(describe(&error).context(shell.host.to_string())),

@@ -1,6 +1,6 @@
 #!/bin/sh
 # inspect.sh APP: prints facts about this host as NAME, NUL, VALUE, NUL. A missing fact is empty. Changes nothing.
-# relupctl puts listeners.sh in front of it, as the function `listeners`.
+# relupctl puts the functions `listeners` and `toolchain` in front of it.
 fact() {
     printf '%s\0' "$1"
     shift
@@ -32,6 +32,13 @@ proxy_runs() {
 may_build() {
     [ -x /usr/lib/relupd/builder ] && { [ "${SUDO_UID:-0}" = 0 ] || [ -e "/etc/sudoers.d/zz-relupd-build-$SUDO_UID" ]; } && echo yes
 }
+firewall() {
+    if ufw status | grep -q '^Status: active'; then
+        echo ufw
+    elif systemctl is-active --quiet firewalld.service; then
+        echo firewalld
+    fi
+}
 fact hostname uname -n
 fact system sed -n 's/^PRETTY_NAME="\{0,1\}\([^"]*\).*/\1/p' /etc/os-release
 fact architecture dpkg --print-architecture
@@ -59,4 +66,12 @@ fact glibc getconf GNU_LIBC_VERSION
 fact memory sed -n 's/^MemTotal: *\([0-9]*\).*/\1/p' /proc/meminfo
 fact build-user id -u relupd-build
 fact may-build may_build
+! id relupd-build >/dev/null 2>&1 || fact toolchain toolchain
+# shellcheck disable=SC2016 # the inner shell expands these
+fact distribution sh -c '. /etc/os-release && echo "$ID-$VERSION_CODENAME"'
+fact firewall firewall
+fact tunnel-keys cat /etc/relupd/tunnel-keys
+fact tunnel-addresses sed -n 's/^ *PermitOpen //p' /etc/ssh/sshd_config.d/50-relupd-tunnel.conf
+fact former-address sed -n 's/^ListenStream=//p' /etc/systemd/system/relupd-loopback.socket
+fact forwarded-to sed -n 's/^ExecStart=.* //p' /etc/systemd/system/relupd-loopback.service
 fact clock date +%s

@@ -1,18 +1,10 @@
 #!/bin/sh
 # Installs haproxy if it is missing, and enables and starts relupd-proxy.service. Prints a line for each change.
+# relupctl puts apt.sh in front of it.
 unit=relupd-proxy.service
-# Once dpkg has started, it must finish even if the connection is lost.
-trap '' HUP PIPE
 fail() { # fail PROBLEM HINT
     printf '%s; hint: %s\n' "$(printf %s "$1" | tr '\n' ' ')" "$2" >&2
     exit 1
-}
-apt() {
-    log=$(DEBIAN_FRONTEND=noninteractive apt-get --quiet=2 --yes --option DPkg::Lock::Timeout=300 \
-        --option DPkg::Options::=--force-confold "$@" 2>&1 </dev/null)
-}
-install() {
-    apt install --no-remove --no-install-recommends haproxy
 }
 
 [ -e "/usr/lib/systemd/system/$unit" ] ||
@@ -26,8 +18,7 @@ if [ ! -e /usr/sbin/haproxy ]; then
     echo "haproxy.service is masked"
 fi
 if [ ! -e /usr/sbin/haproxy ] || dpkg --status haproxy 2>/dev/null | grep -Eq '^Status: .* (half-.*|unpacked)$'; then
-    # A new host may have stale package lists, and one that lost power may have half-configured packages.
-    install || { dpkg --configure --pending >/dev/null 2>&1 || true; apt update || true; install; } ||
+    install_packages haproxy ||
         fail "cannot install haproxy: $(printf '%s\n' "$log" | tail -n 2)" \
             "check that \`apt-get install haproxy\` works on that host"
     echo "package haproxy"

@@ -53,7 +53,7 @@ id "$user" >/dev/null 2>&1 ||
 # Only these rules name the file of keys, so the keys open nothing unless the rules apply.
 mkdir -p "${rules%/*}"
 cat >"$rules.new" <<END
-# Written by \`relupctl setup --ci-key\`.
+# Written by \`relupctl setup\`.
 Match User $user
     AuthorizedKeysFile $keys
     AuthenticationMethods publickey

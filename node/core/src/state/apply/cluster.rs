@@ -8,7 +8,7 @@ use crate::spec::template;
 use crate::state::app::App;
 use crate::state::command::{Admission, Applied};
 use crate::state::event::EventDetail;
-use crate::state::node::{Certificate, Membership, NodeRecord, OperatorRecord, TokenRecord};
+use crate::state::node::{Certificate, HostAddresses, Membership, NodeRecord, OperatorRecord, TokenRecord};
 use crate::state::rejection::{BadToken, Rejection};
 use crate::state::{ClusterState, Outcome};
 use jiff::SignedDuration;
@@ -144,6 +144,14 @@ impl ClusterState {
         self.end_removed_apps_on(context, node);
         self.leave_rollouts(node);
         self.add_event(context, About::node(node), EventDetail::NodeRemoved { name });
+        DONE
+    }
+
+    pub(super) fn set_host_addresses(&mut self, node: NodeId, addresses: &HostAddresses) -> Outcome {
+        self.present(node)?;
+        if let Some(record) = self.nodes.get_mut(&node).map(Arc::make_mut) {
+            record.host = Some(addresses.clone());
+        }
         DONE
     }
 

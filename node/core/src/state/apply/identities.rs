@@ -6,15 +6,12 @@ use crate::spec::AppSpec;
 use crate::spec::distribution::is_node_name;
 use crate::spec::resolve::text_on;
 use crate::state::app::App;
-use crate::state::app_cluster::{AppCluster, AppCredentials, AppIdentity};
+use crate::state::app_cluster::{AppCluster, AppCredentials, AppIdentity, FIRST_PORT};
 use crate::state::node::NodeRecord;
 use crate::state::rejection::Rejection;
 use crate::state::{ClusterState, Outcome};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-
-/// The first app's port. It is close to relupd's own, to keep firewall rules simple.
-const FIRST_PORT: u16 = 7410;
 
 /// A node name that contains one of these is a long name.
 const LONG: [char; 2] = ['.', ':'];

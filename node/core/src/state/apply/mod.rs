@@ -102,6 +102,7 @@ impl ClusterState {
                 self.remove_node(context, *node)
             }
             Command::RenameNode { node, name } => self.rename_node(context, *node, name),
+            Command::SetHostAddresses { node, addresses } => self.set_host_addresses(*node, addresses),
             Command::SetNodeLabels { node, changes } => self.set_node_labels(context, *node, changes),
             Command::DrainNode { node, drain, unavailable } => {
                 self.expect_unavailable(unavailable.as_ref())?;

@@ -1,21 +1,22 @@
-//! The ssh account for CI, which can only forward to the API.
+//! The ssh account for CI and teammates, which can only forward to the API.
 
-use super::facts::Status;
-use super::plan::Node;
+use super::facts::{Status, TunnelFacts};
+use super::node::Node;
 use super::shell::Shell;
 use crate::error::Context as _;
 use crate::files;
 use data_encoding::BASE64;
 use relupd_core::{Message, ensure, message};
+use std::collections::BTreeSet;
 use std::path::Path;
 
-pub(super) const USER: &str = "relupd-tunnel";
+pub(crate) const USER: &str = "relupd-tunnel";
 
 const ACCOUNT: &str = include_str!("scripts/tunnel-account.sh");
 const RELOAD: &str = include_str!("scripts/reload-sshd.sh");
 
 /// Returns the keys without their comments.
-pub(super) fn read_keys(path: &Path) -> anyhow::Result<String> {
+pub(crate) fn read_keys(path: &Path) -> anyhow::Result<String> {
     keys(&files::read_text(path)?).with_context(|| {
         message!(
             "cannot use {}", path.display(); hint: "pass the .pub file that `ssh-keygen -t ed25519` writes"
@@ -67,13 +68,19 @@ pub(super) fn not_replaced(unreached: &[String]) -> Option<Message> {
     }
     Some(message!(
         "the new CI key does not reach {}, where any earlier key still works", unreached.join(", ");
-        hint: "name each of these hosts, as in `relupctl setup --ci-key FILE USER@HOST`; remove one that is gone \
+        hint: "once you can reach such a host, run `relupctl setup USER@HOST`; remove one that is gone \
          with `relupctl node remove NODE`"
     ))
 }
 
-pub(super) async fn allow(shell: &Shell, keys: &str, addresses: &[String]) -> anyhow::Result<()> {
-    let (addresses, bytes) = (addresses.join(" "), keys.len().to_string());
+/// Where the account on one host may forward to, in a cluster whose nodes have these addresses.
+pub(super) fn destinations(host: &TunnelFacts, nodes: &[String]) -> BTreeSet<String> {
+    nodes.iter().cloned().chain(host.former_address.map(|address| address.to_string())).collect()
+}
+
+pub(super) async fn allow(shell: &Shell, keys: &str, destinations: BTreeSet<String>) -> anyhow::Result<()> {
+    let addresses = Vec::from_iter(destinations).join(" ");
+    let bytes = keys.len().to_string();
     let allowed = shell.run(ACCOUNT, &[&addresses, &bytes, RELOAD], keys.as_bytes()).await;
     allowed.map(drop).with_context(|| format!("cannot set the keys of {USER}"))
 }

@@ -1,8 +1,10 @@
 //! Finds the image in which a Dockerfile builds the release.
 
-use crate::project::tool::Tool;
+use super::tool::Tool;
 use regex::{Captures, Regex};
 use std::collections::BTreeMap;
+
+pub(crate) const NAMES: [&str; 2] = ["Dockerfile", "Containerfile"];
 
 struct Stage {
     name: String,
@@ -12,7 +14,16 @@ struct Stage {
 }
 
 /// Fails with the reason why the spec cannot name one.
-pub(super) fn image(dockerfile: &str, tool: Tool) -> Result<String, String> {
+pub(crate) fn image(dockerfile: &str, tool: Tool) -> Result<String, String> {
+    let base = base_image(dockerfile, tool)?;
+    if base.contains("alpine") {
+        return Err(format!("{base} has the C library musl, so its releases do not run on Debian"));
+    }
+    Ok(base)
+}
+
+/// The image that provides the toolchain, whether or not it suits the hosts.
+pub(super) fn base_image(dockerfile: &str, tool: Tool) -> Result<String, String> {
     let regex = |pattern| Regex::new(pattern).expect("the patterns are constants");
     let builds = regex(match tool {
         Tool::Mix => r"(?i)^RUN\b.*\bmix\b[^;&]*\brelease\b",
@@ -37,9 +48,6 @@ pub(super) fn image(dockerfile: &str, tool: Tool) -> Result<String, String> {
         }
         match stages[..at].iter().rposition(|earlier| earlier.name.eq_ignore_ascii_case(base)) {
             Some(earlier) => at = earlier,
-            None if base.contains("alpine") => {
-                return Err(format!("{base} has the C library musl, so its releases do not run on Debian"));
-            }
             None => return Ok(base.clone()),
         }
     }

@@ -1,8 +1,15 @@
 //! Runs the system's `ssh`, so that the user's configuration, agent, jump hosts and host key checks apply.
 
+mod destination;
+mod settings;
+mod sockets;
+
+pub(crate) use destination::Destination;
+
 use crate::identity::{FROM_VARIABLE, VARIABLE};
 use relupd_core::{Message, message};
 use serde::{Deserialize, Serialize};
+use settings::Settings;
 use std::fmt;
 use std::io::{self, IsTerminal as _};
 use std::str::FromStr;
@@ -70,7 +77,7 @@ pub(crate) enum Prompts {
 
 impl Prompts {
     /// With prompts, it includes the time that the user takes to answer a jump host.
-    pub(crate) const fn connect_timeout(self) -> &'static str {
+    const fn connect_timeout(self) -> &'static str {
         match self {
             Self::Never => "-oConnectTimeout=10",
             Self::Allowed => "-oConnectTimeout=120",
@@ -90,30 +97,44 @@ impl Host {
         }
         // Settings for interactive logins would garble the data.
         command.args(["-T", "-oRemoteCommand=none", "-oClearAllForwardings=yes", "-oPermitLocalCommand=no"]);
-        command.args(options);
-        // A master that does not persist ends with relupctl, and cuts the user's other sessions. One that exists is
-        // still used. A caller with a ControlPath of its own shares nothing with the user.
-        if !options.iter().any(|option| option.contains("ControlPath")) && !persists(&self.settings()) {
-            command.arg("-oControlMaster=no");
-        }
+        command
+            .args([prompts.connect_timeout(), "-oServerAliveInterval=10"])
+            .args(options)
+            .args(self.sharing());
         command.args(["--", &self.0]).env_remove(VARIABLE).env_remove(FROM_VARIABLE).kill_on_drop(true);
         command
     }
 
-    /// The user's configuration for this host, which ssh prints without connecting. Empty if that fails.
-    fn settings(&self) -> String {
-        let mut command = std::process::Command::new("ssh");
-        command.args(["-G", "-T", "--", &self.0]).env_remove(VARIABLE).env_remove(FROM_VARIABLE);
-        command
-            .output()
-            .map(|output| String::from_utf8_lossy(&output.stdout).into_owned())
-            .unwrap_or_default()
+    /// The options that let all commands share one login. The user's own shared connection saves even that one.
+    fn sharing(&self) -> Vec<String> {
+        let settings = Settings::of(&self.0);
+        if settings.keeps_connections() {
+            return Vec::new();
+        }
+        match sockets::path(&self.0) {
+            Some(path) if !settings.has_open_connection() => {
+                let path = format!("-oControlPath={}", path.display());
+                vec![path, "-oControlMaster=auto".to_owned(), "-oControlPersist=1h".to_owned()]
+            }
+            // As the master of the user's connection, relupctl would cut their other sessions when it exits.
+            Some(_) | None => vec!["-oControlMaster=no".to_owned()],
+        }
     }
-}
 
-fn persists(settings: &str) -> bool {
-    let mut pairs = settings.lines().filter_map(|line| line.split_once(' '));
-    pairs.any(|(key, value)| key.eq_ignore_ascii_case("controlpersist") && value != "no")
+    /// Whether this process has a connection that further commands share.
+    pub(crate) fn is_logged_in(&self) -> bool {
+        sockets::path(&self.0).is_some_and(|path| path.exists())
+    }
+
+    /// What the user's ssh configuration makes of this name.
+    pub(crate) fn destination(&self) -> Option<Destination> {
+        let settings = Settings::of(&self.0);
+        Some(Destination {
+            user: settings.get("user")?.to_owned(),
+            name: settings.get("hostname")?.to_owned(),
+            port: settings.get("port")?.parse().ok()?,
+        })
+    }
 }
 
 /// Whether somebody is at the terminal who could answer the prompt that this failure calls for.

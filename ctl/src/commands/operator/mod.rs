@@ -1,25 +1,54 @@
 //! `relupctl operator`.
 
-use crate::connection::{Session, answer, present};
+mod invitation;
+mod signing;
+
+use super::role::RoleArg;
+use super::scope::Scope;
+use crate::connection::{Session, answer};
 use crate::exit::Exit;
 use crate::files::MAX_TEXT_MIB;
 use crate::human;
-use crate::identity::{self, Identity, Issued, VARIABLE};
+use crate::identity::{self, Issued, VARIABLE};
 use crate::output::{self, table};
-use clap::{Subcommand, ValueEnum};
+use clap::Subcommand;
 use jiff::Timestamp;
 use relupd_core::message;
 use relupd_proto::api::v1;
 use relupd_release::saved::read_at_most;
+use signing::{create, sign};
 use std::path::PathBuf;
 use std::{fs, io};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    /// Give a teammate access, with their ssh public key
+    ///
+    /// Adds an operator, lets the key log in to each host only to reach relupd, and writes an invitation for
+    /// `relupctl operator accept`. You need to be an admin, and to have root on the hosts over ssh.
+    #[command(
+        after_long_help = "Example:\n  relupctl operator invite oncall --role operator --ssh-key oncall.pub"
+    )]
+    Invite(invitation::InviteArgs),
+    /// Accept an invitation, and save it as a context
+    ///
+    /// The context gets the name that it has for the admin who invited you, unless you pass --context.
+    #[command(after_long_help = "Example:\n  relupctl operator accept oncall.invitation")]
+    Accept {
+        /// File written by `relupctl operator invite`
+        file: PathBuf,
+    },
+    #[command(flatten)]
+    Daemon(DaemonCommand),
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum DaemonCommand {
     /// Add an operator and create an identity for remote access
     ///
     /// Creates a directory with a private key and a certificate that is valid for a year. Move the directory to the
-    /// operator's machine and pass it with --identity. For CI, use --print.
+    /// operator's machine and pass it with --identity. For CI, use --print. For a teammate who has no login on
+    /// the hosts, use `relupctl operator invite`.
     #[command(
         after_long_help = "Example:\n  relupctl operator add oncall --role operator --out /root/oncall"
     )]
@@ -71,16 +100,6 @@ pub(crate) enum Command {
     },
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum RoleArg {
-    /// Read-only access
-    Viewer,
-    /// Viewer access, plus push releases, plan, and control rollouts and apps
-    Operator,
-    /// Full access, including managing nodes and operators
-    Admin,
-}
-
 #[derive(Debug, clap::Args)]
 pub(crate) struct RightArgs {
     /// Name of the operator
@@ -90,50 +109,38 @@ pub(crate) struct RightArgs {
     right: String,
 }
 
-impl RoleArg {
-    pub(crate) const fn name(self) -> &'static str {
-        match self {
-            Self::Viewer => "viewer",
-            Self::Operator => "operator",
-            Self::Admin => "admin",
-        }
-    }
-}
-
-impl From<RoleArg> for v1::Role {
-    fn from(role: RoleArg) -> Self {
-        match role {
-            RoleArg::Viewer => Self::Viewer,
-            RoleArg::Operator => Self::Operator,
-            RoleArg::Admin => Self::Admin,
-        }
-    }
-}
-
-pub(crate) async fn run(command: Command, session: &Session) -> anyhow::Result<Exit> {
+pub(super) async fn run(command: Command, scope: &Scope) -> anyhow::Result<Exit> {
     match command {
-        Command::Add { name, role, print: true, .. } => {
+        Command::Invite(args) => invitation::invite(args, &scope.connect().await?).await,
+        Command::Accept { file } => invitation::accept(&file, scope).await,
+        Command::Daemon(command) => run_on_daemon(command, &scope.connect().await?).await,
+    }
+}
+
+async fn run_on_daemon(command: DaemonCommand, session: &Session) -> anyhow::Result<Exit> {
+    match command {
+        DaemonCommand::Add { name, role, print: true, .. } => {
             let line = create(session, name, role).await?.0.encode()?;
             session.format.print(&serde_json::json!({ "identity_data": line }), |_| line.clone())?;
             session
                 .format
                 .note(format!("this line contains a private key; store it as the secret {VARIABLE}"));
         }
-        Command::Add { name, role, out, print: false } => add(session, name, role, out).await?,
-        Command::Sign { name, role } => {
+        DaemonCommand::Add { name, role, out, print: false } => add(session, name, role, out).await?,
+        DaemonCommand::Sign { name, role } => {
             let request = read_at_most(io::stdin(), MAX_TEXT_MIB)?;
             let added = sign(session, name, role, request).await?;
             output::line(&serde_json::to_string(&Issued::from(&added))?)?;
         }
-        Command::List => {
+        DaemonCommand::List => {
             let list = answer(session.operators().list_operators(v1::ListOperatorsRequest {}).await)?;
             session
                 .format
                 .print(&list.operators, |all| operators_table(all, human::now(), session.verbose))?;
         }
-        Command::Allow(args) => set_right(session, args, true).await?,
-        Command::Deny(args) => set_right(session, args, false).await?,
-        Command::Revoke { name } => {
+        DaemonCommand::Allow(args) => set_right(session, args, true).await?,
+        DaemonCommand::Deny(args) => set_right(session, args, false).await?,
+        DaemonCommand::Revoke { name } => {
             let request = v1::RevokeOperatorRequest { name: name.clone() };
             let revoked = answer(session.operators().revoke_operator(request).await)?;
             session.format.print(&revoked, |_| format!("operator {name} revoked"))?;
@@ -180,27 +187,6 @@ async fn add(session: &Session, name: String, role: RoleArg, out: Option<PathBuf
         directory.display()
     ));
     Ok(())
-}
-
-async fn create(session: &Session, name: String, role: RoleArg) -> anyhow::Result<(Identity, v1::Operator)> {
-    let (key, request) = identity::new_key()?;
-    let added = sign(session, name, role, request).await?;
-    Ok((
-        Identity { key: key.serialize_pem(), issued: Issued::from(&added), directory: None },
-        present(added.operator)?,
-    ))
-}
-
-async fn sign(
-    session: &Session,
-    name: String,
-    role: RoleArg,
-    certificate_request: Vec<u8>,
-) -> anyhow::Result<v1::AddOperatorResponse> {
-    let request = v1::AddOperatorRequest { name, role: v1::Role::from(role).into(), certificate_request };
-    // Only voters hold the CA's key.
-    let voter = session.with_voter().await;
-    Ok(answer(voter.as_ref().unwrap_or(session).operators().add_operator(request).await)?)
 }
 
 fn operators_table(operators: &[v1::Operator], now: Timestamp, verbose: bool) -> String {

@@ -1,0 +1,51 @@
+//! The options of `relupctl setup`.
+
+use super::network;
+use crate::commands::role::RoleArg;
+use crate::ssh::Host;
+use clap::Args;
+use ipnet::IpNet;
+use std::path::PathBuf;
+
+#[derive(Debug, Args)]
+pub(crate) struct SetupArgs {
+    /// Hosts to add, as you pass them to ssh; the cluster's own are always included
+    #[arg(value_name = "[USER@]HOST")]
+    pub(super) hosts: Vec<Host>,
+    /// Network on which the nodes talk to each other, e.g. 10.0.0.0/24 [default: the private one that they share]
+    #[arg(long, value_name = "CIDR", value_parser = network::parse)]
+    pub(super) network: Option<IpNet>,
+    /// Debian package to install [default: the one that was installed with relupctl]
+    #[arg(long, value_name = "FILE")]
+    pub(super) package: Option<PathBuf>,
+    /// Let this ssh public key log in as relupd-tunnel, only to forward to the API
+    #[arg(long, value_name = "FILE")]
+    pub(super) ci_key: Option<PathBuf>,
+    /// Let your identity sign packages for `relupctl cluster upgrade`, which the hosts install as root
+    #[arg(long)]
+    pub(super) trust_upgrade_key: bool,
+    /// Build on this host from now on, instead of on this machine
+    #[arg(long, value_name = "[USER@]HOST")]
+    pub(super) builder: Option<Host>,
+    /// Build on this machine, even if it seems unable to build for the hosts
+    #[arg(long, conflicts_with = "builder")]
+    pub(super) no_builder: bool,
+    /// Close the app's own ports to other hosts, so that clients must use the proxy [default: only for a new app]
+    #[arg(long)]
+    pub(super) close_ports: bool,
+    /// Open the ports that setup has closed for the app, and leave them open from now on
+    #[arg(long, conflicts_with = "close_ports")]
+    pub(super) open_ports: bool,
+    /// Role of your identity, if setup creates one [default: admin]
+    #[arg(long, value_enum)]
+    pub(super) role: Option<RoleArg>,
+    /// First restore this file from `relupctl cluster backup` on the host, which replaces all earlier ones
+    #[arg(long, value_name = "FILE", conflicts_with = "dry_run")]
+    pub(super) restore: Option<PathBuf>,
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    pub(super) yes: bool,
+    /// Inspect the hosts and show the plan, but change nothing
+    #[arg(long)]
+    pub(super) dry_run: bool,
+}

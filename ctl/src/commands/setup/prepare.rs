@@ -1,0 +1,192 @@
+//! Gathers everything that the plan needs, and changes nothing.
+
+use super::access::{self, Access};
+use super::apply::Work;
+use super::args::SetupArgs;
+use super::builder::{self, Choice, Laptop};
+use super::node::{Failure, Node};
+use super::package::Package;
+use super::plan::{self, Plan, Request};
+use super::ports::PortsFlag;
+use super::survey::Survey;
+use super::toolchain::Toolchain;
+use super::tunnel_keys::TunnelKeys;
+use super::{addresses, probe, tunnel};
+use crate::commands::confirm::agrees;
+use crate::commands::scope::Scope;
+use crate::error::describe;
+use crate::human;
+use crate::project::Selected;
+use crate::ssh::Host;
+use relupd_core::ensure;
+use relupd_core::spec::AppSpec;
+use std::collections::BTreeMap;
+
+pub(super) async fn prepare(
+    args: &SetupArgs,
+    scope: &Scope,
+    access: &Access,
+    selected: Option<&Selected>,
+    failures: &mut Vec<Failure>,
+) -> anyhow::Result<Work> {
+    let format = scope.global.output;
+    let spec = selected.map(|selected| &selected.spec);
+    let ports = ports_flag(args, spec)?;
+    let given = args.package.as_deref().map(Package::read).transpose()?;
+    let ci_keys = args.ci_key.as_deref().map(tunnel::read_keys).transpose()?;
+    let hosts = access::distinct(args.hosts.iter().chain(access.ssh()).cloned());
+    format.progress(&format!("Inspecting {}...", human::count(hosts.len(), "host")));
+    let survey =
+        Survey::of(&hosts, access.cluster(), spec.map_or("", |spec| spec.name.as_str()), format).await;
+    failures.extend(survey.failures);
+    let mut shells = BTreeMap::new();
+    let mut usable = Vec::new();
+    for (shell, facts) in survey.hosts {
+        usable.push((shell.host.clone(), facts));
+        shells.insert(shell.host.clone(), shell);
+    }
+    let request = Request {
+        named: &args.hosts,
+        context: &access.context,
+        cluster: access.cluster(),
+        network: args.network,
+        spec,
+        ports,
+    };
+    let mut plan = plan::make(&request, usable, failures)?;
+    for node in &mut plan.nodes {
+        node.public_addresses = addresses::public(node).await;
+    }
+    let network = probe::run(&plan, &shells).await;
+    failures.extend(network.failures);
+    plan.leave_out(failures);
+    ensure!(!plan.nodes.is_empty(), "no host can be set up");
+    add_forwarding(&mut plan.nodes);
+    add_tunnel_keys(&mut plan, ci_keys.as_deref());
+    let installs = plan.nodes.iter().any(|node| node.installs);
+    let package = installs.then(|| Package::choose(given, &plan.architecture)).transpose()?;
+    let operator = access.new_operator(plan.nodes.iter().find_map(|node| node.facts.operators.as_deref()));
+    let built = selected.filter(|selected| selected.build.host.is_none());
+    let builder = choose_builder(args, scope, built, &mut plan, access.builder(), failures).await?;
+    let mut work = Work {
+        plan,
+        shells,
+        package,
+        operator,
+        role: args.role,
+        replaces_ci_key: ci_keys.is_some(),
+        named: args.hosts.clone(),
+        is_restored: args.restore.is_some(),
+        problems: Vec::from_iter(network.between_members),
+        firewall: network.remedies,
+        toolchain: None,
+        trusts_upgrade_key: args.trust_upgrade_key,
+        changes_builder: builder.as_ref() != access.builder(),
+        builder,
+        format,
+        timeout: scope.global.timeout,
+    };
+    if let Err(error) = equip_builder(&mut work, scope, built).await {
+        work.problems.push(describe(&error));
+    }
+    Ok(work)
+}
+
+fn ports_flag(args: &SetupArgs, spec: Option<&AppSpec>) -> anyhow::Result<Option<PortsFlag>> {
+    if args.close_ports {
+        ensure!(
+            spec.is_some_and(AppSpec::is_behind_proxy),
+            "--close-ports needs a spec with [proxy]";
+            hint: "run it in the project of an app that is behind the proxy"
+        );
+        return Ok(Some(PortsFlag::Close));
+    }
+    if args.open_ports {
+        ensure!(spec.is_some(), "--open-ports needs a spec"; hint: "run it in the app's project");
+        return Ok(Some(PortsFlag::Open));
+    }
+    Ok(None)
+}
+
+/// An identity that was made for a single server knows only its address on loopback, and CI's cannot be updated. So that
+/// address keeps leading to a daemon, on every host.
+fn add_forwarding(nodes: &mut [Node]) {
+    let former = nodes.iter().find_map(|node| {
+        node.moves_from.or(node.facts.tunnel.former_address).filter(|address| address.ip().is_loopback())
+    });
+    for node in nodes.iter_mut().filter(|node| !node.address.ip().is_loopback()) {
+        node.forwards = former.filter(|_| node.facts.tunnel.forwarded_to != Some(node.address));
+    }
+}
+
+fn add_tunnel_keys(plan: &mut Plan, new_ci_keys: Option<&str>) {
+    let addresses = plan.addresses();
+    let nodes = plan.nodes.clone();
+    let members = Vec::from_iter(nodes.iter().filter(|node| !node.joins).map(|node| &node.facts));
+    for node in &mut plan.nodes {
+        let mut wanted = TunnelKeys::wanted(&node.facts, &members);
+        if let Some(keys) = new_ci_keys {
+            wanted.replace_ci(keys);
+        }
+        let account = &node.facts.tunnel;
+        let is_outdated = !wanted.is_empty()
+            && (node.forwards.is_some() || account.addresses != tunnel::destinations(account, &addresses));
+        if is_outdated || wanted != TunnelKeys::of(&node.facts) {
+            node.tunnel_keys = Some(wanted.to_string());
+        }
+    }
+}
+
+/// Returns the host that is to build for this machine. `built` is the project, unless it has its own build host.
+async fn choose_builder(
+    args: &SetupArgs,
+    scope: &Scope,
+    built: Option<&Selected>,
+    plan: &mut Plan,
+    current: Option<&Host>,
+    failures: &[Failure],
+) -> anyhow::Result<Option<Host>> {
+    if args.no_builder {
+        return Ok(None);
+    }
+    // That host's own failure says what to do.
+    if failures
+        .iter()
+        .any(|failure| args.builder.as_ref() == Some(&failure.host) && args.hosts.contains(&failure.host))
+    {
+        return Ok(current.cloned());
+    }
+    let program =
+        built.zip(scope.project.as_ref()).map(|(built, project)| built.build.program(project.directory()));
+    let obstacle = program.and_then(|program| Laptop::inspect(program).obstacle(&plan.nodes));
+    match builder::choose(&plan.nodes, args.builder.as_ref(), current, obstacle)? {
+        Choice::Nobody => Ok(None),
+        Choice::Use(host) => Ok(Some(host)),
+        Choice::Offer { host, obstacle } => {
+            // --yes is consent to the plan, and not to running other people's code on a server.
+            if args.yes || args.dry_run || !agrees(builder::question(&host, &obstacle)).await? {
+                plan.notes.push(builder::without_builder(&host, &obstacle));
+                return Ok(None);
+            }
+            Ok(Some(host))
+        }
+    }
+}
+
+/// Adds what the builder lacks for the project. Fails if no toolchain fits.
+async fn equip_builder(work: &mut Work, scope: &Scope, built: Option<&Selected>) -> anyhow::Result<()> {
+    let nodes = &mut work.plan.nodes;
+    let Some(index) = nodes.iter().position(|node| work.builder.as_ref() == Some(&node.host)) else {
+        return Ok(());
+    };
+    let facts = &nodes[index].facts.build;
+    nodes[index].prepares_builds = !(facts.is_builder && facts.is_allowed);
+    let Some(Selected { spec, build, .. }) = built else { return Ok(()) };
+    let project = scope.project()?;
+    let hosts = Vec::from_iter(nodes.iter().filter(|node| node.runs(spec)));
+    let toolchain =
+        Toolchain::choose((project, scope.global.environment()), build, &nodes[index], &hosts).await?;
+    nodes[index].require_packages(builder::packages(&toolchain.build, build.tool_in(project.directory())));
+    work.toolchain = Some(toolchain);
+    Ok(())
+}

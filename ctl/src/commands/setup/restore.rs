@@ -1,0 +1,97 @@
+//! `setup --restore`: makes a new host the server of a backup. The rest of setup then prepares its apps.
+
+use super::access::{Access, distinct};
+use super::backup::{Contents, state_directory};
+use super::daemon;
+use super::facts::{self, Facts};
+use super::package::Package;
+use super::survey::Survey;
+use crate::commands::confirm::agrees;
+use crate::error::Context as _;
+use crate::files;
+use crate::output::OutputFormat;
+use crate::ssh::Host;
+use relupd_core::{bail, ensure, message};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
+
+const MAX_MIB: u64 = 8 << 10;
+
+/// Setup moves the daemon to a network once it gets peers.
+const LOOPBACK: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 7400);
+
+pub(super) struct Restore<'a> {
+    pub(super) file: &'a Path,
+    pub(super) hosts: &'a [Host],
+    pub(super) package: Option<&'a Path>,
+    pub(super) is_confirmed: bool,
+}
+
+impl Restore<'_> {
+    pub(super) async fn run(&self, access: &mut Access, format: OutputFormat) -> anyhow::Result<()> {
+        let [host] = self.hosts else {
+            bail!("--restore needs exactly one host"; hint: "add the others afterwards")
+        };
+        let archive = files::read(self.file, MAX_MIB)?;
+        let backup = Contents::read(&*archive).with_context(|| {
+            message!(
+                "cannot use {}", self.file.display();
+                hint: "a backup that was taken on a host is restored on a host, with `relupctl cluster restore FILE`"
+            )
+        })?;
+        ensure!(
+            access.cluster().is_none_or(|own| own.eq_ignore_ascii_case(&backup.cluster)),
+            "the backup is of another cluster than context {}", access.context;
+            hint: "pass --context with a new name"
+        );
+        let mut survey = Survey::default();
+        survey.inspect(&distinct(self.hosts.iter().chain(access.ssh()).cloned()), "", format).await;
+        if let Some(failure) = survey.failures.iter().find(|failure| failure.host == *host) {
+            return Err(failure.error.clone().context(host.to_string()).into());
+        }
+        let (shell, facts) = &survey.hosts[0];
+        if let Some(own) = facts.cluster() {
+            ensure!(own.cluster_id == backup.cluster, "{host} is in another cluster"; hint: "restore to a new host");
+            format.note(format!("note: {host} already runs the backup's cluster, so nothing is restored"));
+            return Ok(());
+        }
+        if let Some((survivor, _)) = survey.best_informed(Some(&backup.cluster)) {
+            bail!("the cluster still runs on {survivor}, and a restore would create a second one"; hint: "drop --restore to add a host");
+        }
+        let given = self.package.map(Package::read).transpose()?;
+        let package =
+            facts.package.is_none().then(|| Package::choose(given, &facts.architecture)).transpose()?;
+        let question = format!(
+            "Restore cluster {} on {host}? Its earlier hosts must never return. [y/N] ",
+            backup.cluster
+        );
+        ensure!(self.is_confirmed || agrees(question).await?, "cancelled; nothing was changed");
+        if let Some(package) = &package {
+            daemon::install(shell, package).await?;
+        }
+        let configuration = configuration(&backup, facts)?;
+        daemon::start(shell, &configuration).await?;
+        let restored = shell
+            .run(include_str!("scripts/restore.sh"), &[&state_directory(&configuration)], &archive)
+            .await;
+        restored.with_context(|| format!("cannot restore the backup on {host}"))?;
+        access.keep_only(host)?;
+        let address = facts::configured(&configuration, "", &facts.addresses)?.listen;
+        daemon::wait_until_leading(shell, address).await?;
+        shell.report("restored the backup");
+        Ok(())
+    }
+}
+
+/// The node keeps its name, and also its address if the new host has that.
+fn configuration(backup: &Contents, host: &Facts) -> anyhow::Result<String> {
+    if host.configured.is_some() {
+        return Ok(host.configuration.clone());
+    }
+    let is_here = |old: &SocketAddr| host.addresses.iter().any(|own| own.net.addr() == old.ip());
+    let old = facts::configured(&backup.configuration, "", &host.addresses).ok().map(|old| old.listen);
+    let mut document =
+        daemon::listening_on(&backup.configuration, old.filter(is_here).unwrap_or(LOOPBACK.into()))?;
+    document["node"]["name"].or_insert(toml_edit::value(&backup.hostname));
+    Ok(document.to_string())
+}
