@@ -123,6 +123,10 @@ impl Identity {
         self.issued.profile.server_name.split('.').next().unwrap_or_default()
     }
 
+    pub(crate) fn has_key_of(&self, other: &Self) -> bool {
+        without_whitespace(&self.key) == without_whitespace(&other.key)
+    }
+
     pub(crate) fn is_of_same_cluster(&self, other: &Self) -> bool {
         self.issued.profile.server_name == other.issued.profile.server_name
     }

@@ -19,6 +19,7 @@ else
     fail "only Debian and Ubuntu can build the package; run \`make deb\` on such a machine, then \`make install PACKAGE=FILE\` here"
 fi
 mkdir -p "$prefix/bin" "$prefix/share/relupd"
+prefix=$(cd "$prefix" && pwd)
 
 if [ "$(uname -s)" = Linux ]; then
     # `relupctl deploy --local` needs the daemon too.

@@ -47,6 +47,7 @@ main() {
     prefix=${PREFIX:-$HOME/.local}
     tarball=relupctl-$version-$(platform).tar.gz
     mkdir -p "$prefix/bin" "$prefix/share/relupd" || fail "cannot write to $prefix; set PREFIX to another directory"
+    prefix=$(cd "$prefix" && pwd)
     work=$(mktemp -d "$prefix/share/relupd/download.XXXXXX") || fail "cannot write to $prefix; set PREFIX to another directory"
     trap 'rm -rf "$work"' EXIT
     trap 'exit 1' HUP INT TERM

@@ -72,7 +72,8 @@ pub(super) async fn wait(
         }
         if !reported.contains(next) {
             let waiting = format!("waiting for {} on {}", next.app, next.node);
-            session.format.note(Message::from_line(&next.reason).context(waiting));
+            // Hints are for a problem that outlasts the wait.
+            session.format.note(format!("{waiting}: {}", Message::from_line(&next.reason).text));
             reported.push(next.clone());
         }
         sleep(POLL_INTERVAL).await;

@@ -2,7 +2,9 @@
 
 use super::contexts::Update;
 use super::remote::Remote;
+use crate::output::OutputFormat;
 use crate::ssh::{Destination, Host};
+use relupd_core::message;
 use relupd_proto::api::v1::NodeRoute;
 
 /// One of a context's ssh hosts, and the node that it runs, if the cluster knows it.
@@ -13,14 +15,21 @@ struct Entry<'a> {
 }
 
 impl Remote {
-    pub(super) fn follow(&mut self, routes: &[NodeRoute]) {
+    pub(super) fn follow(&mut self, routes: &[NodeRoute], format: OutputFormat) {
         let Some(name) = self.context.as_deref().filter(|_| !routes.is_empty()) else { return };
         let entries = self.ssh.iter().map(|host| entry(host, routes, Host::destination));
         let Some((ssh, addresses)) = updated(entries.collect(), &self.addresses, routes) else { return };
         if ssh == self.ssh && addresses == self.addresses {
             return;
         }
-        self.builder.take_if(|builder| self.ssh.contains(builder) && !ssh.contains(builder));
+        if let Some(builder) =
+            self.builder.take_if(|builder| self.ssh.contains(builder) && !ssh.contains(builder))
+        {
+            format.note(message!(
+                "warning: the builder {builder} was removed from the cluster, so deploys now build on this machine";
+                hint: "to build on another host, run `relupctl setup --builder HOST`"
+            ));
+        }
         let builder = self.builder.as_ref();
         let update =
             Update { name, identity: None, addresses: &addresses, ssh: &ssh, builder, may_be_default: false };

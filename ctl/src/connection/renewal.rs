@@ -27,7 +27,7 @@ impl Session {
             // The command's own request reports it. Daemons before 0.3.0 lack this call.
             Err(_) => return Ok(None),
         };
-        remote.follow(&caller.routes);
+        remote.follow(&caller.routes, self.format);
         let problem = match caller.renewal() {
             Renewal::Unspecified | Renewal::Unrecorded => None,
             Renewal::Expiring => Some(format!(

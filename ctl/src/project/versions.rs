@@ -7,10 +7,11 @@ use crate::files;
 use crate::human::version_numbers as numbers;
 use regex::Regex;
 use relupd_core::{Message, message};
+use relupd_release::saved;
 use std::fmt;
 use std::path::Path;
 use std::sync::LazyLock;
-use toml::Value;
+use toml_edit::DocumentMut;
 
 /// In mise's order of precedence. asdf reads only the last.
 const FILES: [&str; 7] = [
@@ -103,6 +104,7 @@ pub(crate) struct Wanted {
     /// What a version manager or the Dockerfile selects.
     pub(crate) named: Versions,
     files: Vec<&'static str>,
+    invalid: Option<&'static str>,
     /// The oldest that mix.exs or rebar.config accepts.
     pub(crate) oldest: Versions,
     /// A requirement such as `~> 1.18.1` also excludes later minor versions.
@@ -110,15 +112,23 @@ pub(crate) struct Wanted {
 }
 
 impl Wanted {
+    /// What a build is compared with. An image in the spec does not excuse a difference from the Dockerfile.
+    pub(crate) fn by_all_files(project: &Path, build: &Build) -> Self {
+        Self::of(project, &Build { image: None, ..build.clone() })
+    }
+
     pub(crate) fn of(project: &Path, build: &Build) -> Self {
         let mut wanted = Self::default();
         let top = own_ancestors(project).position(|directory| directory.join(".git").exists());
         for directory in project.ancestors().take(top.unwrap_or_default() + 1) {
             for file in FILES {
-                wanted.add(
-                    file,
-                    of_manager(file, &files::read_text(&directory.join(file)).unwrap_or_default()),
-                );
+                let Ok(bytes) = files::read(&directory.join(file), files::MAX_TEXT_MIB) else { continue };
+                let text =
+                    saved::text(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned());
+                match of_manager(file, &text) {
+                    Some(versions) => wanted.add(file, versions),
+                    None => wanted.invalid = Some(file),
+                }
             }
         }
         // An image in the spec takes the place of the Dockerfile's.
@@ -167,44 +177,48 @@ impl Wanted {
         self.named.allows(found) && self.unmet(found).is_none()
     }
 
-    /// A warning if `source` has other versions than the project names.
-    pub(crate) fn difference(&self, found: &Versions, source: &str) -> Option<Message> {
+    /// A warning if `source` has other versions than the project names, or may have.
+    pub(crate) fn difference(&self, found: &Versions, source: &str, remedy: &str) -> Option<Message> {
+        if let Some(file) = self.invalid {
+            return Some(message!(
+                "warning: {file} is not valid TOML, so its versions are ignored; {source} has {found}"
+            ));
+        }
         if self.named.allows(found) {
             return None;
         }
-        Some(message!(
-            "warning: the project names {} in {}, but {source} has {found}",
-            self.named,
-            self.files.join(" and ")
-        ))
+        let files = self.files.join(" and ");
+        Some(
+            message!("warning: the project names {} in {files}, but {source} has {found}", self.named; hint: "{remedy}"),
+        )
     }
 }
 
-/// Values such as `latest` and `ref:main` name no version.
-fn of_manager(file: &str, text: &str) -> Versions {
-    let value = |tool: &str| {
-        if file.ends_with(".toml") {
-            of_mise(text, tool)
-        } else {
-            find(&format!(r"(?m)^\s*{tool}[^\S\n]+(\S+)"), text)
-        }
+/// `None` if the file is invalid. Values such as `latest` and `ref:main` name no version.
+fn of_manager(file: &str, text: &str) -> Option<Versions> {
+    let tools = ["elixir", "erlang"];
+    let [elixir, erlang] = if file.ends_with(".toml") {
+        let document: DocumentMut = text.parse().ok()?;
+        tools.map(|tool| of_mise(&document, tool).unwrap_or_default())
+    } else {
+        tools.map(|tool| find(&format!(r"(?m)^\s*{tool}[^\S\n]+(\S+)"), text).unwrap_or_default())
     };
-    let version = |text: &str| find(r"^(?:prefix:|v|OTP-)?(\d+(?:\.\d+)*(?:-rc\.?\d+)?)", text.trim());
-    let elixir = value("elixir").unwrap_or_default();
-    let otp = version(&value("erlang").unwrap_or_default());
-    Versions { elixir: version(&elixir), otp: otp.or_else(|| find(r"-otp-(\d+)", &elixir)) }
+    let version =
+        |text: &str| find(r"^(?:prefix:|(?:ref:)?(?:v|OTP-))?(\d+(?:\.\d+)*(?:-rc\.?\d+)?)", text.trim());
+    Some(Versions {
+        elixir: version(&elixir),
+        otp: version(&erlang).or_else(|| find(r"-otp-(\d+)", &elixir)),
+    })
 }
 
-fn of_mise(text: &str, tool: &str) -> Option<String> {
-    let table: toml::Table = text.parse().ok()?;
-    let tools = table.get("tools")?.as_table()?;
+fn of_mise(document: &DocumentMut, tool: &str) -> Option<String> {
+    let tools = document.get("tools")?.as_table_like()?;
     // A name may start with its backend, as in `core:erlang`.
     let (_, entry) = tools.iter().find(|(name, _)| name.rsplit(':').next() == Some(tool))?;
     let first = entry.get(0).unwrap_or(entry);
-    match first.get("version").unwrap_or(first) {
-        Value::String(text) => Some(text.clone()),
-        other => Some(other.to_string()),
-    }
+    let version = first.get("version").unwrap_or(first);
+    // A number is taken as it was written, because 1.20 is not 1.2.
+    Some(version.as_str().map_or_else(|| version.to_string(), str::to_owned))
 }
 
 fn find(pattern: &str, text: &str) -> Option<String> {
@@ -240,6 +254,7 @@ pub(crate) mod tests {
             ("../.tool-versions", "\u{feff}elixir 1.18.4\r\nerlang 27.3\r\n"),
             ("mise.toml", "[tools]\nerlang = ['27.3', '26']\nelixir = { version = '1.18.4-otp-27' }"),
             (".mise.toml", "tools = { 'core:erlang' = 'prefix:27.3', elixir = '1.18.4' }"),
+            (".tool-versions", "elixir ref:v1.18.4\nerlang ref:OTP-27.3"),
             ("Dockerfile", dockerfile),
         ] {
             assert_eq!(wanted(&[file]).named.to_string(), "Elixir 1.18.4 and OTP 27.3", "{file:?}");
@@ -251,12 +266,19 @@ pub(crate) mod tests {
     #[test]
     fn other_versions_than_the_named_ones_are_reported() {
         let wanted = wanted(&[(".tool-versions", "elixir 1.18\nerlang 27.3.4")]);
-        let differs = |found: Versions| wanted.difference(&found, "it").is_some();
+        let differs = |found: Versions| wanted.difference(&found, "it", "").is_some();
         assert!(!differs(Versions::of_probe("elixir 1.18.4\notp 27.3.4.1")));
         assert!(differs(Versions::of_probe("elixir 1.18.4\notp 27.3")));
         assert!(differs(Versions::of_probe("elixir 1.180.0\notp 27.3.4")));
         assert!(!differs(Versions::of_release(["erts-15.2/bin", "lib/elixir-1.18.0/ebin"].into_iter())));
         assert!(differs(Versions::of_release(["erts-16.0/bin", "lib/elixir-1.18.0/ebin"].into_iter())));
+    }
+
+    #[test]
+    fn a_version_without_quotes_is_read_as_written_or_reported() {
+        assert_eq!(wanted(&[("mise.toml", "tools.elixir = 1.20")]).named.to_string(), "Elixir 1.20");
+        let invalid = wanted(&[("mise.toml", "tools.erlang = 27.3.4")]);
+        assert!(invalid.difference(&Versions::default(), "it", "").unwrap().text.contains("not valid TOML"));
     }
 
     #[test]

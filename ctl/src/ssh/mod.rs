@@ -126,6 +126,11 @@ impl Host {
         sockets::path(&self.0).is_some_and(|path| path.exists())
     }
 
+    pub(crate) fn is_behind_jump_host(&self) -> bool {
+        let settings = Settings::of(&self.0);
+        settings.get("proxyjump").or(settings.get("proxycommand")).is_some()
+    }
+
     /// What the user's ssh configuration makes of this name.
     pub(crate) fn destination(&self) -> Option<Destination> {
         let settings = Settings::of(&self.0);

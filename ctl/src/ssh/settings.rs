@@ -1,7 +1,7 @@
 //! The user's ssh configuration for one host, which ssh prints without connecting.
 
 use crate::identity::{FROM_VARIABLE, VARIABLE};
-use std::path::Path;
+use std::os::unix::net::UnixStream;
 use std::process::Command;
 
 pub(super) struct Settings(String);
@@ -27,6 +27,6 @@ impl Settings {
     }
 
     pub(super) fn has_open_connection(&self) -> bool {
-        self.get("controlpath").is_some_and(|path| Path::new(path).exists())
+        self.get("controlpath").is_some_and(|path| UnixStream::connect(path).is_ok())
     }
 }

@@ -10,7 +10,7 @@ use crate::files;
 use crate::project::git::Git;
 use crate::project::tool::{Recipe, WORK};
 use crate::project::versions::{Versions, Wanted};
-use crate::project::{Build, Project, Selected};
+use crate::project::{Project, Selected};
 use relupd_core::{bail, ensure};
 use relupd_proto::api::v1;
 use std::fs::{self, File, TryLockError};
@@ -59,9 +59,11 @@ pub(super) async fn run(project: &Project, selected: &Selected, session: &Sessio
     // The builder's toolchain was checked before the build.
     if machine.is_none_or(|machine| machine.as_builder.is_none()) {
         let built = Versions::of_release(offer.manifest.entries().iter().map(|entry| entry.path.as_str()));
-        let wanted = Wanted::of(&directory, &Build { image: None, ..build.clone() });
-        if let Some(warning) = wanted.difference(&built, "the release") {
-            session.format.note(warning.with_hint("install those versions on the machine that builds"));
+        let remedy = "install those versions on the machine that builds";
+        if let Some(warning) =
+            Wanted::by_all_files(&directory, build).difference(&built, "the release", remedy)
+        {
+            session.format.note(warning);
         }
     }
     offer.commit = commit.ok();

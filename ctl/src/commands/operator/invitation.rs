@@ -53,13 +53,16 @@ pub(super) async fn invite(args: InviteArgs, session: &Session) -> anyhow::Resul
     let mut file = files::NewFile::create(&path)?;
     let hosts = team::Hosts::log_in(remote, session.format).await?;
     let (identity, operator) = create(session, name.clone(), role).await?;
-    let team::Admission { routes, missed, errors } = hosts.admit(&operator, &keys).await;
+    let team::Admission { routes, missed, errors } = tokio::select! {
+        admission = hosts.admit(&operator, &keys) => admission,
+        _ = tokio::signal::ctrl_c() => team::Admission::default(),
+    };
     for error in errors {
         session.format.note(error.context("warning"));
     }
     if routes.is_empty() {
         answer(session.operators().revoke_operator(v1::RevokeOperatorRequest { name }).await)?;
-        bail!("no host accepts the key, so nobody was invited");
+        bail!("the key was not installed, so nobody was invited");
     }
     let (ssh, addresses) = routes.into_iter().unzip();
     let context = remote.context.clone().unwrap_or_else(|| "default".to_owned());
@@ -75,6 +78,11 @@ pub(super) async fn invite(args: InviteArgs, session: &Session) -> anyhow::Resul
         session.format.note(message!(
             "warning: the key does not work on {} yet", missed.join(", "); hint: "run `relupctl setup` later to copy it there"
         ));
+    }
+    if remote.ssh.iter().any(Host::is_behind_jump_host) {
+        session
+            .format
+            .note("warning: you reach the hosts through a jump host, which your teammate must configure too");
     }
     // The command is for another machine, so it does not get this one's options.
     session.format.progress(&format!(
@@ -93,6 +101,7 @@ pub(super) async fn accept(file: &Path, scope: &Scope) -> anyhow::Result<Exit> {
         Some(environment) => scope.project()?.context(environment)?,
         None => global.target.context.clone().unwrap_or(invitation.context),
     };
+    ensure!(!name.trim().is_empty(), "the context's name is empty"; hint: "pass --context with a name");
     let contexts = Contexts::read()?;
     let is_same_operator = |known: Remote| {
         known.identity.is_of_same_cluster(&identity)
@@ -116,7 +125,16 @@ pub(super) async fn accept(file: &Path, scope: &Scope) -> anyhow::Result<Exit> {
     let caller = answer(session.operators().get_caller(v1::GetCallerRequest {}).await)?;
     let Remote { identity, addresses, ssh, .. } = &remote;
     let may_be_default = global.target.env.is_none();
-    Update { name: &name, identity: Some(identity), addresses, ssh, builder: None, may_be_default }.save()?;
+    let is_saved = contexts.remote(&name).is_ok_and(|known| known.identity.has_key_of(identity));
+    Update {
+        name: &name,
+        identity: (!is_saved).then_some(identity),
+        addresses,
+        ssh,
+        builder: None,
+        may_be_default,
+    }
+    .save()?;
     let role = human::label(caller.role());
     let operator = &identity.issued.profile.name;
     global.output.print(&json!({ "context": name, "operator": operator, "role": role }), |_| {

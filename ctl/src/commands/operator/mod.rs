@@ -92,7 +92,8 @@ pub(crate) enum DaemonCommand {
     ///
     /// Use this when an operator leaves or loses their key. The certificate is rejected immediately, and its open
     /// connections are closed. If hosts trust the operator's key for relupd packages, also run
-    /// `relupctl upgrade untrust NAME` on each of them as root.
+    /// `relupctl upgrade untrust NAME` on each of them as root. The next `relupctl setup` deletes an invited
+    /// teammate's ssh key.
     #[command(after_long_help = "Example:\n  relupctl operator revoke oncall")]
     Revoke {
         /// Name of the operator

@@ -117,7 +117,8 @@ impl Access {
     pub(super) fn keep_only(&mut self, host: &Host) -> anyhow::Result<()> {
         let Some(remote) = &mut self.remote else { return Ok(()) };
         remote.ssh = vec![host.clone()];
-        remote.builder.take_if(|builder| builder != host);
+        // The plan then shows that the new server builds, as the old one did.
+        remote.builder = remote.builder.as_ref().map(|_| host.clone());
         self.save(false)
     }
 

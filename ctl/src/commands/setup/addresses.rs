@@ -57,11 +57,14 @@ pub(super) async fn record(session: &Session, nodes: &[Node], named: &[Host]) ->
     Ok(())
 }
 
-/// For each app, the hosts that have just been prepared for it.
-pub(super) fn dns_records(nodes: &[Node], apps: &[AppSpec]) -> Vec<DnsRecord> {
+/// For each app, the hosts that have just been prepared for it. Those that the user has `named` count too, because an
+/// earlier run may have ended before it printed them.
+pub(super) fn dns_records(nodes: &[Node], apps: &[AppSpec], named: &[Host]) -> Vec<DnsRecord> {
     let mut records = Vec::new();
     for spec in apps {
-        let is_new = |node: &&Node| node.joins || !node.facts.prepared_apps.contains(&spec.name.to_string());
+        let is_new = |node: &&Node| {
+            named.contains(&node.host) || !node.facts.prepared_apps.contains(&spec.name.to_string())
+        };
         let hosts = nodes.iter().filter(is_new).filter(|node| node.runs(spec));
         for address in hosts.flat_map(|node| node.public_addresses.iter().copied()) {
             let kind = if address.is_ipv4() { "A" } else { "AAAA" };

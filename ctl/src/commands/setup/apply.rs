@@ -166,7 +166,8 @@ impl Work {
             self.prove_toolchain(&ready, &session).await.err().map(|error| describe(&error));
         let not_serving = self.verify(&session, ready.clone(), failures).await.with_context(broken)?;
         ready.retain(|node| failures.iter().all(|failure| failure.host != node.host));
-        let dns_records = addresses::dns_records(&ready, &self.plan.apps);
+        ready.retain(|node| not_serving.iter().all(|app| app.node != node.name));
+        let dns_records = addresses::dns_records(&ready, &self.plan.apps, &self.named);
         Ok(Outcome {
             cluster_id: status.cluster_id,
             without_ci_key,
@@ -217,10 +218,9 @@ impl Work {
         if let Some(package) = self.package.as_ref().filter(|_| node.installs) {
             daemon::install(shell, package).await?;
         }
-        if node.moves_from.is_some() {
-            daemon::move_to(shell, &node.facts.configuration, node.address).await?;
-        }
-        if let Some(from) = node.forwards {
+        if let Some(from) = node.moves_from {
+            daemon::move_to(shell, &node.facts.configuration, from, node.address).await?;
+        } else if let Some(from) = node.forwards {
             daemon::forward(shell, from, node.address).await?;
         }
         if node.joins {

@@ -15,6 +15,9 @@ use std::collections::BTreeSet;
 use std::io::{self, BufReader, Read, Seek as _};
 use std::path::Path;
 
+/// A restore reads the whole file into memory.
+pub(super) const MAX_MIB: u64 = 8 << 10;
+
 /// What an archive from backup.sh says about itself.
 #[derive(Debug, Default)]
 pub(super) struct Contents {
@@ -38,6 +41,11 @@ pub(crate) async fn take(remote: &Remote, path: &Path, format: OutputFormat) -> 
     let arguments = [&*state_directory(&facts.configuration), &status.cluster_id];
     let copied = shell.download(include_str!("scripts/backup.sh"), &arguments, file.content()).await;
     copied.with_context(|| format!("cannot back up {}", shell.host))?;
+    ensure!(
+        file.content().stream_position()? <= MAX_MIB << 20,
+        "the backup exceeds {MAX_MIB} MiB, so it could not be restored";
+        hint: "set `keep` in the spec, or run `relupctl release rm VERSION`"
+    );
     file.content().rewind()?;
     let contents =
         Contents::read(file.content()).with_context(|| format!("the backup of {} is damaged", shell.host))?;

@@ -11,6 +11,9 @@ use toml_edit::{DocumentMut, value};
 
 const INSTALL: &str = concat!(include_str!("scripts/apt.sh"), include_str!("scripts/install.sh"));
 
+/// One script, so that no interruption can come between the two and lose the old address.
+const MOVE: &str = concat!(include_str!("scripts/move.sh"), "shift\n", include_str!("scripts/forward.sh"));
+
 /// A single voter elects itself within seconds.
 const LEADER_TRIES: u32 = 120;
 const LEADER_PAUSE: Duration = Duration::from_millis(500);
@@ -46,10 +49,15 @@ pub(super) async fn status(shell: &Shell) -> anyhow::Result<Status> {
     Ok(serde_json::from_str(&status.with_context(|| format!("cannot query {}", shell.host))?)?)
 }
 
-pub(super) async fn move_to(shell: &Shell, configuration: &str, to: SocketAddr) -> anyhow::Result<()> {
+pub(super) async fn move_to(
+    shell: &Shell,
+    configuration: &str,
+    from: SocketAddr,
+    to: SocketAddr,
+) -> anyhow::Result<()> {
     let configuration = listening_on(configuration, to)?.to_string();
-    let arguments = [&*configuration.len().to_string()];
-    let moved = shell.run(include_str!("scripts/move.sh"), &arguments, configuration.as_bytes()).await;
+    let arguments = [&*configuration.len().to_string(), &from.to_string(), &to.to_string()];
+    let moved = shell.run(MOVE, &arguments, configuration.as_bytes()).await;
     moved.with_context(|| format!("cannot move relupd to {to}"))?;
     shell.report(&format!("moved relupd to {to}"));
     Ok(())

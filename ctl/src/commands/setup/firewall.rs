@@ -112,9 +112,10 @@ impl Blocked {
         for peer in &self.peers {
             let family = if peer.is_ipv4() { "ipv4" } else { "ipv6" };
             for Port { number, protocol } in &self.ports {
-                options.push(format!(
-                    "--add-rich-rule=\"rule family={family} source address={peer} port port={number} protocol={protocol} accept\""
-                ));
+                let rule = format!(
+                    "rule family={family} source address={peer} port port={number} protocol={protocol} accept"
+                );
+                options.push(format!("--add-rich-rule={rule:?}"));
             }
         }
         vec![format!("firewall-cmd --permanent {}", options.join(" ")), "firewall-cmd --reload".to_owned()]

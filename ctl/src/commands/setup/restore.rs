@@ -1,10 +1,12 @@
 //! `setup --restore`: makes a new host the server of a backup. The rest of setup then prepares its apps.
 
 use super::access::{Access, distinct};
-use super::backup::{Contents, state_directory};
+use super::backup::{Contents, MAX_MIB, state_directory};
 use super::daemon;
 use super::facts::{self, Facts};
+use super::node::Failure;
 use super::package::Package;
+use super::proxy;
 use super::survey::Survey;
 use crate::commands::confirm::agrees;
 use crate::error::Context as _;
@@ -15,7 +17,8 @@ use relupd_core::{bail, ensure, message};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
-const MAX_MIB: u64 = 8 << 10;
+/// What ssh reports for a host that does not respond at all.
+const GONE: [&str; 4] = ["timed out", "No route to host", "Host is down", "Could not resolve"];
 
 /// Setup moves the daemon to a network once it gets peers.
 const LOOPBACK: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 7400);
@@ -33,12 +36,14 @@ impl Restore<'_> {
             bail!("--restore needs exactly one host"; hint: "add the others afterwards")
         };
         let archive = files::read(self.file, MAX_MIB)?;
-        let backup = Contents::read(&*archive).with_context(|| {
-            message!(
-                "cannot use {}", self.file.display();
-                hint: "a backup that was taken on a host is restored on a host, with `relupctl cluster restore FILE`"
-            )
-        })?;
+        ensure!(
+            !archive.starts_with(b"{"),
+            "{} was taken on a host, and has no releases", self.file.display();
+            hint: "restore it on a host, with `relupctl cluster restore FILE`"
+        );
+        let backup = Contents::read(&*archive).with_context(
+            || message!("{} is damaged, or is not a backup", self.file.display(); hint: "use another copy"),
+        )?;
         ensure!(
             access.cluster().is_none_or(|own| own.eq_ignore_ascii_case(&backup.cluster)),
             "the backup is of another cluster than context {}", access.context;
@@ -58,6 +63,15 @@ impl Restore<'_> {
         if let Some((survivor, _)) = survey.best_informed(Some(&backup.cluster)) {
             bail!("the cluster still runs on {survivor}, and a restore would create a second one"; hint: "drop --restore to add a host");
         }
+        for Failure { host, error } in &survey.failures {
+            ensure!(
+                !self.is_confirmed || GONE.iter().any(|sign| error.text.contains(sign)),
+                "cannot tell whether the cluster still runs on {host}: {error}";
+                hint: "if that host is gone for good, run this without --yes"
+            );
+            format.note(format!("note: cannot check {host}: {error}"));
+        }
+        let configuration = configuration(&backup, facts)?;
         let given = self.package.map(Package::read).transpose()?;
         let package =
             facts.package.is_none().then(|| Package::choose(given, &facts.architecture)).transpose()?;
@@ -69,7 +83,6 @@ impl Restore<'_> {
         if let Some(package) = &package {
             daemon::install(shell, package).await?;
         }
-        let configuration = configuration(&backup, facts)?;
         daemon::start(shell, &configuration).await?;
         let restored = shell
             .run(include_str!("scripts/restore.sh"), &[&state_directory(&configuration)], &archive)
@@ -79,6 +92,10 @@ impl Restore<'_> {
         let address = facts::configured(&configuration, "", &facts.addresses)?.listen;
         daemon::wait_until_leading(shell, address).await?;
         shell.report("restored the backup");
+        format.note(message!(
+            "warning: operators, CI keys and upgrade keys that you have revoked since the backup work again";
+            hint: "check `relupctl operator list` and `relupctl audit`, and pass --ci-key again if you have replaced it"
+        ));
         Ok(())
     }
 }
@@ -89,6 +106,13 @@ fn configuration(backup: &Contents, host: &Facts) -> anyhow::Result<String> {
         return Ok(host.configuration.clone());
     }
     let is_here = |old: &SocketAddr| host.addresses.iter().any(|own| own.net.addr() == old.ip());
+    if let Some(proxy) = proxy::own_address(&backup.configuration) {
+        ensure!(
+            proxy.ip().is_unspecified() || proxy.ip().is_loopback() || is_here(&proxy),
+            "the backup's proxy listens on {proxy}, which the new host does not have";
+            hint: "copy etc/relupd/relupd.toml from the backup to that host, and change its addresses"
+        );
+    }
     let old = facts::configured(&backup.configuration, "", &host.addresses).ok().map(|old| old.listen);
     let mut document =
         daemon::listening_on(&backup.configuration, old.filter(is_here).unwrap_or(LOOPBACK.into()))?;

@@ -135,7 +135,7 @@ pub(super) fn dns(records: &[DnsRecord]) -> Option<String> {
         records.iter().map(|DnsRecord { name, kind, address }| format!("  {name}.  {kind}  {address}\n"));
     (!records.is_empty()).then(|| {
         format!(
-            "\nAdd these DNS records, unless a load balancer is in front:\n\n{}",
+            "\nAdd these DNS records, unless they exist or a load balancer is in front:\n\n{}",
             String::from_iter(lines)
         )
     })

@@ -30,6 +30,9 @@ const PACKAGED: [(&str, &str, &str); 3] = [
     ("debian-trixie", "1.18.3", "27.3.4"),
 ];
 
+/// For an Erlang project that names none. Its official image is based on Debian 12, so it suits all hosts.
+const USUAL_OTP: &str = "27";
+
 pub(super) struct Toolchain {
     project: Project,
     environment: Option<String>,
@@ -54,9 +57,11 @@ impl Toolchain {
             hosts.iter().copied().min_by_key(|node| numbers(&node.facts.build.glibc)).unwrap_or(builder);
         let directory = Tool::around(project.directory())
             .map_or_else(|_| project.directory().to_owned(), |(_, found)| found);
+        let wanted = Wanted::of(&directory, build);
+        let is_outdated = |image: &str| is_from_hexpm(image) && !wanted.accepts(&Versions::of_image(image));
         let fits = match &build.image {
             Some(image) => may_fit(image, &oldest.facts),
-            None => own_fits(&Wanted::of(&directory, build), &builder.facts, &oldest.facts),
+            None => own_fits(&wanted, &builder.facts, &oldest.facts),
         };
         let mut chosen = Self {
             project: project.clone(),
@@ -66,7 +71,15 @@ impl Toolchain {
             is_new: false,
             oldest: oldest.clone(),
         };
-        if !fits && let Some(image) = chosen.find_image().await? {
+        let better = if !fits {
+            chosen.find_image().await?
+        } else if build.image.as_deref().is_some_and(is_outdated) {
+            // The user may have settled for this image because there is no better one. Each build then warns.
+            chosen.find_image().await.unwrap_or_default()
+        } else {
+            None
+        };
+        if let Some(image) = better {
             chosen.build.image = Some(image);
             chosen.is_new = true;
         }
@@ -113,7 +126,11 @@ impl Toolchain {
             Some(Tool::Mix) => self.find_elixir(&wanted).await.map(Some),
             // Unlike hexpm's, the official images have rebar3.
             Some(Tool::Rebar3 | Tool::ErlangMk) => {
-                Ok(wanted.named.otp.or(wanted.oldest.otp).map(|otp| format!("erlang:{otp}-slim")))
+                let newer = wanted.oldest.otp.filter(|oldest| numbers(oldest) > numbers(USUAL_OTP));
+                Ok(Some(format!(
+                    "erlang:{}-slim",
+                    wanted.named.otp.or(newer).as_deref().unwrap_or(USUAL_OTP)
+                )))
             }
             Some(Tool::Gleam) | None => Ok(None),
         }
@@ -154,10 +171,14 @@ impl Toolchain {
     }
 }
 
+fn is_from_hexpm(image: &str) -> bool {
+    image.trim_start_matches("docker.io/").starts_with(&format!("{REPOSITORY}:"))
+}
+
 /// Only the names of hexpm's images show their distribution. Any other image has to be tried.
 fn may_fit(image: &str, host: &Facts) -> bool {
     let is_based_on = |distribution: &str| image.contains(&format!("-{distribution}-"));
-    !image.trim_start_matches("docker.io/").starts_with(&format!("{REPOSITORY}:"))
+    !is_from_hexpm(image)
         || is_based_on(&host.build.distribution)
         || GLIBC
             .iter()

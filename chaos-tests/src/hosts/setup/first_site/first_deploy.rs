@@ -41,7 +41,9 @@ pub(super) async fn reach_https(world: &World<'_>, user: &User, text: &str) -> a
         user.shell("echo SECRET_KEY_BASE=$(head -c 48 /dev/urandom | base64) >~/secrets").await?;
         user.run(0, "app secret import ../secrets", &[]).await?;
     }
-    user.run(0, "deploy --yes", &[&format!("served at https://{DOMAIN}")]).await?;
+    let deployed = user.run(0, "deploy --yes", &[&format!("served at https://{DOMAIN}")]).await?;
+    let is_slow = world.hosts.conditions().uplink_kbit.is_some_and(|rate| rate <= 1000);
+    ensure!(!is_slow || deployed.contains("\nuploaded "), "a slow upload showed no progress");
     ensure!(user.visit(1).await?.contains(text), "the site does not show {text:?}");
     user.run(0, &format!("app rpc '{TRY_OPENAT2}'"), &[r#"{"", 0}"#]).await.map(drop)
 }

@@ -9,10 +9,6 @@ use std::path::Path;
 /// Prints what `Toolchain` reads. It ends the script that follows it if git is missing.
 pub(super) const PROBE: &str = include_str!("probe.sh");
 
-const CHOOSE: &str = "run `relupctl setup`, which chooses a toolchain that fits";
-const CHOOSE_AGAIN: &str =
-    "remove `image` from [build], and run `relupctl setup`, which chooses a toolchain that fits";
-
 /// The output of `PROBE`.
 pub(super) struct Toolchain<'a>(pub(super) &'a str);
 
@@ -28,7 +24,7 @@ pub(crate) struct Needs {
 
 impl Needs {
     pub(crate) fn of(project: &Path, build: &Build, c_libraries: Vec<(String, String)>) -> Self {
-        Self { program: build.program(project), versions: Wanted::of(project, build), c_libraries }
+        Self { program: build.program(project), versions: Wanted::by_all_files(project, build), c_libraries }
     }
 }
 
@@ -39,8 +35,7 @@ impl Toolchain<'_> {
 
     /// Set if the project names other versions.
     pub(super) fn warning(&self, needs: &Needs, image: Option<&str>) -> Option<Message> {
-        let warning = needs.versions.difference(&self.versions(), &source(image))?;
-        Some(warning.with_hint(if image.is_some() { CHOOSE_AGAIN } else { CHOOSE }))
+        needs.versions.difference(&self.versions(), &source(image), remedy(image))
     }
 
     fn values(&self, name: &str) -> impl Iterator<Item = &str> {
@@ -50,7 +45,7 @@ impl Toolchain<'_> {
     /// Why a build would fail, or its release would not run. Without an image, the toolchain is the builder's own.
     pub(super) fn problem(&self, needs: &Needs, image: Option<&str>) -> Option<Message> {
         let source = source(image);
-        let choose = if image.is_some() { CHOOSE_AGAIN } else { CHOOSE };
+        let choose = remedy(image);
         let Some(glibc) = self.values("glibc").next() else {
             return Some(message!(
                 "{source} does not use glibc, so its releases do not run on the hosts";
@@ -86,6 +81,15 @@ impl Toolchain<'_> {
         let versions = self.versions();
         let (required, found) = needs.versions.unmet(&versions)?;
         Some(message!("the project needs {required}, but {source} has {found}"; hint: "{choose}"))
+    }
+}
+
+const fn remedy(image: Option<&str>) -> &'static str {
+    match image {
+        Some(_) => {
+            "remove `image` from [build], and run `relupctl setup`, which chooses a toolchain that fits"
+        }
+        None => "run `relupctl setup`, which chooses a toolchain that fits",
     }
 }
 
@@ -129,6 +133,17 @@ mod tests {
             problem(&format!("{BOOKWORM}program rebar3"), &erlang, Some("erlang:25")),
             "the project needs OTP 27 or newer, but image erlang:25 has 25"
         );
+    }
+
+    #[test]
+    fn an_image_that_has_fallen_behind_the_dockerfile_is_reported() {
+        let project = tempfile::tempdir().unwrap();
+        std::fs::write(project.path().join("mix.exs"), "").unwrap();
+        std::fs::write(project.path().join("Dockerfile"), "FROM elixir:1.19\nRUN mix release").unwrap();
+        let build = Build { image: Some("elixir:1.14".to_owned()), ..Build::default() };
+        let warning = Toolchain(BOOKWORM)
+            .warning(&Needs::of(project.path(), &build, Vec::new()), build.image.as_deref());
+        assert!(warning.unwrap().text.contains("names Elixir 1.19 in Dockerfile"));
     }
 
     #[test]
