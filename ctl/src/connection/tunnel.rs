@@ -36,7 +36,7 @@ impl Tunnel {
 }
 
 impl Drop for Tunnel {
-    /// The ssh of a jump host would keep trying. Once connected, it ends by itself, or serves a shared connection.
+    /// The ssh of a jump host would keep trying. Once connected, it exits automatically, or serves a shared connection.
     fn drop(&mut self) {
         let group = self.ssh.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
         if let Some(group) = group.filter(|_| !self.has_connected && !self.host.is_logged_in()) {

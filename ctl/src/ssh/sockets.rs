@@ -20,7 +20,7 @@ struct Directory {
     _closer: Child,
 }
 
-/// `None` if /tmp is not writable. Each ssh command then logs in by itself.
+/// `None` if /tmp is not writable. Each ssh command then logs in separately.
 pub(super) fn path(host: &str) -> Option<PathBuf> {
     static DIRECTORY: OnceLock<Option<Directory>> = OnceLock::new();
     let directory = DIRECTORY.get_or_init(|| create().ok()).as_ref()?;

@@ -99,7 +99,7 @@ impl Server {
         format!("deb [trusted=yes] http://{}/debian ./\n", self.address)
     }
 
-    /// Lets a host pull from this registry, which also stands in for hexpm's.
+    /// Lets a host pull from this registry, which also serves the hexpm images.
     pub(super) async fn be_registry_of(&self, host: &ContainerHost) -> anyhow::Result<()> {
         let entry = |prefix: &str| {
             format!("[[registry]]\nprefix = '{prefix}'\nlocation = '{}'\ninsecure = true\n", self.address)

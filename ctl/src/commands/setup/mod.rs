@@ -176,7 +176,7 @@ fn load_access(scope: &Scope) -> anyhow::Result<Access> {
     Access::load(Some(context), true)
 }
 
-/// A host that only the context names may be a jump host, or gone for good, so it does not fail the command.
+/// A host that only the context names may be a jump host, or deleted, so it does not fail the command.
 fn show(args: &SetupArgs, scope: &Scope, failures: &[Failure]) {
     for failure in failures {
         let label = if args.hosts.contains(&failure.host) { "error" } else { "skipped" };

@@ -67,7 +67,7 @@ impl Restore<'_> {
             ensure!(
                 !self.is_confirmed || GONE.iter().any(|sign| error.text.contains(sign)),
                 "cannot tell whether the cluster still runs on {host}: {error}";
-                hint: "if that host is gone for good, run this without --yes"
+                hint: "if that host no longer exists, run this without --yes"
             );
             format.note(format!("note: cannot check {host}: {error}"));
         }
