@@ -9,7 +9,7 @@ export CARGO_PROFILE_DEV_INCREMENTAL=${CARGO_PROFILE_DEV_INCREMENTAL:-false}
 # A step stops at its first failure and is repeated whole, so each suite has its own.
 steps=(
     lint test integration docs macos package first_site sim slow upgrade faults walk incidents operations rehearsals distribution
-    proxy sites failover https overlap realistic crash changes zoo idle servicing bench compare fuzz
+    proxy sites failover alerts https overlap realistic crash changes zoo idle servicing bench compare fuzz
 )
 out=target/release-check
 # shellcheck source=deploy/steps.sh
@@ -137,6 +137,11 @@ step_sites() {
 step_failover() {
     one_of firewall hold partial-outage database canary reboot trust
     hosts 3 --debian 13 failover --case "drain,crash-loop,hang,${picked[0]}"
+}
+
+step_alerts() {
+    one_of failing-site false-alerts
+    hosts 3 failover --case "${picked[0]}"
 }
 
 step_https() {

@@ -2,8 +2,8 @@
 
 use crate::commands::scope::Global;
 use crate::commands::{
-    app, cluster, deploy, init, local, node, notify, operator, plan, release, rollback, rollout, setup,
-    status, upgrade, web,
+    app, cluster, deploy, events, init, local, node, notify, operator, plan, release, rollback, rollout,
+    setup, upgrade, web,
 };
 use crate::output::printable;
 use crate::{error, help, unknown_command};
@@ -172,7 +172,7 @@ pub(crate) enum Command {
     ///
     /// Events record who did what, and when. Each node keeps about 10,000 rollout events and 10,000 other events.
     #[command(after_long_help = "Example:\n  relupctl events --follow")]
-    Events(status::EventsArgs),
+    Events(events::EventsArgs),
     /// List listening sockets and check the hosts for security risks
     ///
     /// Run this before an app goes live, and regularly afterwards. It queries each host's kernel and VMs and changes

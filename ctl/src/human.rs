@@ -106,6 +106,25 @@ pub(crate) fn size(bytes: u64) -> String {
     format!("{value:.1} {}", UNITS[unit])
 }
 
+/// Never rounds to zero, which would hide a rare error.
+pub(crate) fn number(value: f64) -> String {
+    if value <= 0.0 {
+        "0".to_owned()
+    } else if value < 0.1 {
+        "<0.1".to_owned()
+    } else if value < 10.0 {
+        format!("{value:.1}")
+    } else {
+        format!("{value:.0}")
+    }
+}
+
+/// A sort key that puts `web-2` before `web-10`.
+pub(crate) fn name_order(name: &str) -> (String, Option<u64>) {
+    let stem = name.trim_end_matches(|c: char| c.is_ascii_digit());
+    (stem.to_owned(), name[stem.len()..].parse().ok())
+}
+
 /// `1 node`, `3 nodes`.
 pub(crate) fn count(number: usize, one: &str) -> String {
     format!("{number} {one}{}", if number == 1 { "" } else { "s" })

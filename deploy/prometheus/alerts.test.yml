@@ -92,3 +92,21 @@ tests:
       - expr: count(ALERTS{alertname="RelupdUnconnectedVms",alertstate="firing"})
         eval_time: 3m
         exp_samples: [{ labels: "{}", value: 1 }]
+  - name: a failing site fires one alert until it recovers, and a burst or a quiet site none
+    interval: 30s
+    input_series:
+      - { series: 'relupd_site_requests_total{job="relupd",instance="a",app="shop"}', values: 0+60x40 }
+      - { series: 'relupd_site_requests_total{job="relupd",instance="b",app="shop"}', values: 0+60x40 }
+      - { series: 'relupd_site_failed_requests_total{job="relupd",instance="a",app="shop"}', values: 0+30x12 360x28 }
+      - { series: 'relupd_site_failed_requests_total{job="relupd",instance="b",app="shop"}', values: 0+30x12 360x28 }
+      - { series: 'relupd_site_requests_total{job="relupd",instance="a",app="burst"}', values: 0+60x40 }
+      - { series: 'relupd_site_failed_requests_total{job="relupd",instance="a",app="burst"}', values: 0x7 60x33 }
+      - { series: 'relupd_site_requests_total{job="relupd",instance="a",app="quiet"}', values: 0+3x40 }
+      - { series: 'relupd_site_failed_requests_total{job="relupd",instance="a",app="quiet"}', values: 0+1x40 }
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="RelupdSiteFailing",alertstate="firing"})
+        eval_time: 5m
+        exp_samples: [{ labels: "{}", value: 1 }]
+      - expr: count(ALERTS{alertname="RelupdSiteFailing"})
+        eval_time: 10m
+        exp_samples: []

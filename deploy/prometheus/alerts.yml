@@ -21,6 +21,16 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "A node of {{ $labels.job }} is unreachable and not drained."
+      # The window is shorter than the wait, so that a single burst does not fire it.
+      - alert: RelupdSiteFailing
+        expr: >
+          sum by (job, app) (increase(relupd_site_failed_requests_total[2m])) >= 10
+          and sum by (job, app) (rate(relupd_site_failed_requests_total[2m]))
+          / sum by (job, app) (rate(relupd_site_requests_total[2m])) >= 0.05
+        for: 3m
+        labels: { severity: critical }
+        annotations:
+          summary: "Visitors of {{ $labels.app }} get errors. Run relupctl status."
       - alert: RelupdInstanceUnhealthy
         expr: max by (job, app) (relupd_app_instances{health="failed"}) > 0
         for: 2m

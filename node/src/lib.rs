@@ -19,6 +19,7 @@ pub mod proxy;
 pub mod query;
 pub mod reconciler;
 pub mod releases;
+mod sites;
 pub mod store;
 pub mod telemetry;
 pub mod upgrade;

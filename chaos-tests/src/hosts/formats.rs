@@ -72,13 +72,14 @@ async fn try_format_14(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result<()> 
         let refusal = ctl.expect_refusal(&["app", "apply", &path]).await?;
         ensure!(refusal.contains("raise-format"), "{line}: {refusal}");
     }
-    let webhook = ctl
-        .run_with_input(&["notify", "set", "early", "--event", "unconnected-vms"], "http://127.0.0.1:9/")
-        .await;
-    ensure!(
-        webhook.is_err_and(|error| error.to_string().contains("raise-format")),
-        "a webhook selects a new event"
-    );
+    for event in ["unconnected-vms", "site-failing", "site-recovered"] {
+        let webhook =
+            ctl.run_with_input(&["notify", "set", "early", "--event", event], "http://127.0.0.1:9/").await;
+        ensure!(
+            webhook.is_err_and(|error| error.to_string().contains("raise-format")),
+            "a webhook selects {event}"
+        );
+    }
     Ok(())
 }
 

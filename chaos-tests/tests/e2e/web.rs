@@ -32,7 +32,7 @@ async fn an_operator_follows_and_controls_rollouts() {
         }
     };
 
-    look("overview", "idle", &["total of 3 nodes", "/s", "5xx responses", " MB", "B free"]).await;
+    look("overview", "idle", &["total of 3 nodes", "/s", "Failed", " MB", "B free"]).await;
     let text = desk.evaluate("document.querySelector('#section-cluster').innerText").await.unwrap();
     let text = text.as_str().unwrap();
     assert!(

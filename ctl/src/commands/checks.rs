@@ -17,8 +17,10 @@ pub(super) fn checks_text<'a>(
     for result in [Failed, NotHot, Unspecified, Warning] {
         for (node, checks) in &nodes {
             for check in checks.iter().filter(|check| check.result() == result) {
-                let mut text =
-                    format!("{}: {}", CheckName::from(check.name.as_str()).label(), human::label(result));
+                let name = CheckName::from(check.name.as_str());
+                let label =
+                    if verbose || result == Failed { name.label() } else { name.label_without_number() };
+                let mut text = format!("{label}: {}", human::label(result));
                 let details = [("", &check.reason), ("hint: ", &check.remedy)];
                 for (label, detail) in details.into_iter().filter(|(_, detail)| !detail.is_empty()) {
                     text += &format!("\n  {label}{}", with_hints(detail));

@@ -6,6 +6,7 @@ mod checks;
 pub(crate) mod cluster;
 mod confirm;
 pub(crate) mod deploy;
+pub(crate) mod events;
 mod hidden;
 pub(crate) mod init;
 pub(crate) mod local;
@@ -26,6 +27,7 @@ pub(crate) mod scope;
 mod selectors;
 mod serving;
 pub(crate) mod setup;
+mod site;
 mod skip;
 pub(crate) mod status;
 pub(crate) mod time_limit;
@@ -82,7 +84,7 @@ async fn dispatch(command: Command, global: Global, named_app: Option<String>) -
         Command::Rollout(command) => Box::pin(rollout::run(command, &scope)).await,
         Command::Rollback(args) => rollback::run(args, scope.connect().await?).await,
         Command::Quarantine(command) => release::run_quarantine(command, &scope.connect().await?).await,
-        Command::Events(args) => status::run_events(args, &scope.connect().await?).await,
+        Command::Events(args) => events::run(args, &scope.connect().await?).await,
         Command::Audit { app } => audit::run(app.unwrap_or_default(), &scope.connect().await?).await,
         Command::Upgrade(command) => {
             // With --local there is no identity, and the cluster need not run.

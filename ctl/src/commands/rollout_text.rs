@@ -102,7 +102,7 @@ pub(super) fn rollout_text(rollout: &v1::Rollout, now: Timestamp, verbose: bool)
     parts.extend(left_behind_text(rollout));
     parts.extend(observed_text(&rollout.nodes, verbose));
     parts.extend(warnings_text(&rollout.nodes));
-    parts.extend(cost_table(&rollout.nodes));
+    parts.extend(cost_table(&rollout.nodes, verbose));
     let checks = rollout.nodes.iter().map(|node| (node.node_name.as_str(), node.checks.as_slice()));
     if let Some(text) = checks_text(checks, verbose).filter(|_| !only_remedies) {
         parts.push(format!("checks:\n{text}"));
@@ -110,6 +110,27 @@ pub(super) fn rollout_text(rollout: &v1::Rollout, now: Timestamp, verbose: bool)
     parts.extend(remedies_text(&rollout.remedies));
     parts.extend(partial_rollback_hint(rollout));
     parts.join("\n\n")
+}
+
+/// The result and what it was judged by. `None` unless the rollout has upgraded all of its nodes in the same way.
+pub(super) fn success_text(rollout: &v1::Rollout, now: Timestamp) -> Option<String> {
+    let summary = rollout.summary.as_ref().filter(|summary| summary.phase() == v1::Phase::Completed)?;
+    let method = rollout.nodes.first()?.method();
+    let is_plain = |node: &v1::NodeProgress| {
+        node.step() == v1::NodeStep::Committed && node.method() == method && node.detail.is_empty()
+    };
+    if !rollout.nodes.iter().all(is_plain) || !rollout.remedies.is_empty() {
+        return None;
+    }
+    let how =
+        if method == v1::Method::First { String::new() } else { format!(" ({})", human::label(method)) };
+    let mut lines = vec![headline(summary, now) + &how];
+    lines.extend(leaving_text(summary, &rollout.leaving));
+    lines.extend(observed_text(&rollout.nodes, false));
+    lines.extend(warnings_text(&rollout.nodes));
+    let checks = rollout.nodes.iter().map(|node| (node.node_name.as_str(), node.checks.as_slice()));
+    lines.extend(checks_text(checks, false).map(|text| format!("checks:\n{text}")));
+    Some(lines.join("\n"))
 }
 
 /// The state of a task, with its output unless it succeeded.
@@ -224,10 +245,10 @@ fn warnings_text(nodes: &[v1::NodeProgress]) -> Option<String> {
 }
 
 /// Hot upgrade timings, for the nodes that measured them.
-fn cost_table(nodes: &[v1::NodeProgress]) -> Option<String> {
+fn cost_table(nodes: &[v1::NodeProgress], verbose: bool) -> Option<String> {
     let measured: Vec<(&str, &v1::Measured)> =
         nodes.iter().filter_map(|node| Some((node.node_name.as_str(), node.measured.as_ref()?))).collect();
-    if measured.is_empty() {
+    if !measured.iter().any(|(_, measured)| verbose || measured.suspended > 0) {
         return None;
     }
     let mut table =

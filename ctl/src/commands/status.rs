@@ -1,52 +1,57 @@
-//! `relupctl status` and `relupctl events`.
+//! `relupctl status`: first whether each app is all right, then what needs attention, then the hosts.
 
-use super::app::apps_table;
 use super::app::certificate::certificates_table;
-use super::cluster::cluster_text;
+use super::app::versions;
+use super::cluster::raft_text;
+use super::node::{liveness, nodes_table, sorted};
 use super::release::quarantines_text;
 use super::rollout_text::rollouts_text;
-use crate::connection::{Session, answer, present};
-use crate::exit::{Exit, ServerError};
+use super::site::{SiteState, failed_percent, healthy_instances, take_tolerance};
+use crate::connection::{Session, answer};
+use crate::exit::Exit;
 use crate::human;
-use crate::output::one_line;
-use clap::Args;
+use crate::output::{fields, table, with_hints};
 use jiff::Timestamp;
 use relupd_proto::api::v1;
-use std::time::{Duration, SystemTime};
-
-#[derive(Debug, Args)]
-pub(crate) struct EventsArgs {
-    /// Stream new events until you press Ctrl-C
-    #[arg(long, short)]
-    follow: bool,
-    /// Number of past events to show, or 0 for all
-    #[arg(long, value_name = "NUMBER", default_value_t = 50)]
-    last: u32,
-    /// Show only events newer than this, e.g. 2h or 3days
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
-    since: Option<Duration>,
-    /// Show only events for this app
-    #[arg(long, value_name = "NAME")]
-    app: Option<String>,
-    /// Show only events for this node
-    #[arg(long, value_name = "NAME")]
-    node: Option<String>,
-}
 
 pub(crate) async fn run(session: &Session) -> anyhow::Result<Exit> {
-    let status = answer(session.cluster().get_status(v1::GetStatusRequest::default()).await)?;
+    let status = with_traffic(session).await?;
     session.format.print(&status, |status| status_text(status, human::now(), session.verbose))?;
     Ok(Exit::Done)
 }
 
+pub(super) async fn with_traffic(session: &Session) -> anyhow::Result<v1::GetStatusResponse> {
+    let request = v1::GetStatusRequest { with_traffic: true, ..Default::default() };
+    Ok(answer(session.cluster().get_status(request).await)?)
+}
+
 fn status_text(status: &v1::GetStatusResponse, now: Timestamp, verbose: bool) -> String {
-    let mut parts: Vec<String> =
-        status.cluster.iter().map(|cluster| cluster_text(cluster, now, verbose)).collect();
-    if !status.apps.is_empty() {
-        parts.push(apps_table(&status.apps));
+    let Some(cluster) = &status.cluster else { return String::new() };
+    let mut notes = cluster.notes.clone();
+    if cluster.cluster_id.is_empty() {
+        return notes_text(&notes);
     }
-    parts.extend(certificates_table(&status.apps, now));
-    if !status.rollouts.is_empty() {
+    let tolerance = take_tolerance(&mut notes, cluster.confirmed);
+
+    let mut apps = Vec::from_iter(&status.apps);
+    apps.sort_by_key(|app| SiteState::of(app));
+    let mut parts = Vec::from_iter(apps.into_iter().map(|app| app_text(app, &status.rollouts, now)));
+    if parts.is_empty() {
+        parts.push("no apps yet; run `relupctl deploy` in your project".to_owned());
+    }
+    if !notes.is_empty() {
+        parts.push(notes_text(&notes));
+    }
+    parts.push(hosts_table(&cluster.nodes, now));
+    if verbose {
+        parts.push(raft_text(cluster, verbose));
+        parts.push(nodes_table(&cluster.nodes, now, verbose));
+    }
+    if verbose || cluster.nodes.iter().any(|node| node.liveness() != v1::Liveness::Alive) {
+        parts.push(tolerance);
+    }
+    if verbose {
+        parts.extend(certificates_table(&status.apps, now));
         parts.push(rollouts_text(&status.rollouts, now));
     }
     if !status.quarantines.is_empty() {
@@ -55,40 +60,82 @@ fn status_text(status: &v1::GetStatusResponse, now: Timestamp, verbose: bool) ->
     parts.join("\n\n")
 }
 
-pub(crate) async fn run_events(args: EventsArgs, session: &Session) -> anyhow::Result<Exit> {
-    let printing = print_events(args, session);
-    match session.timeout {
-        None => printing.await?,
-        // Here --timeout only limits how long to follow, so it is not an error.
-        Some(limit) => tokio::time::timeout(limit, printing).await.unwrap_or(Ok(()))?,
-    }
-    Ok(Exit::Done)
+fn notes_text(notes: &[String]) -> String {
+    Vec::from_iter(notes.iter().map(|note| format!("note: {}", with_hints(note)))).join("\n")
 }
 
-async fn print_events(args: EventsArgs, session: &Session) -> anyhow::Result<()> {
-    let since = args.since.and_then(|since| SystemTime::from(human::now()).checked_sub(since));
-    let request = v1::ListEventsRequest {
-        rollout: String::new(),
-        follow: args.follow,
-        last: args.last,
-        app: args.app.unwrap_or_default(),
-        node: args.node.unwrap_or_default(),
-        since: since.map(Into::into),
+fn app_text(app: &v1::App, rollouts: &[v1::RolloutSummary], now: Timestamp) -> String {
+    let (healthy, expected) = healthy_instances(app);
+    let is_uniform = app.instances.iter().all(|instance| instance.running == app.current);
+    let running = if is_uniform { String::new() } else { format!(" ({})", versions(&app.instances)) };
+    let rollout = rollouts.iter().rfind(|rollout| rollout.app == app.name);
+    let mut rows = vec![
+        ("  url", app.url.clone()),
+        ("  version", app.current.clone()),
+        ("  commit", app.commit.as_ref().map(human::commit).unwrap_or_default()),
+        ("  requests", requests_text(app)),
+        ("  errors", app.traffic.as_ref().and_then(errors_text).unwrap_or_default()),
+        ("  latency", app.traffic.as_ref().and_then(latency_text).unwrap_or_default()),
+        ("  instances", format!("{healthy} of {expected} healthy{running}")),
+        ("  rollout", rollout.map(|rollout| rollout_line(rollout, now)).unwrap_or_default()),
+    ];
+    rows.retain(|(_, value)| !value.is_empty());
+    format!("{} {}\n{}", app.name, SiteState::of(app).text(), fields(&rows))
+}
+
+/// Empty for an app that serves no HTTP, as far as relupd knows.
+fn requests_text(app: &v1::App) -> String {
+    let Some(traffic) = &app.traffic else {
+        return if app.url.is_empty() { String::new() } else { "unknown".to_owned() };
     };
-    let mut events = answer(session.events().list_events(request).await)?;
-    while let Some(next) = events.message().await.map_err(ServerError::from)? {
-        session.format.print_next(&present(next.event)?, event_line)?;
+    let mut text = if traffic.requests_per_second > 0.0 {
+        format!("{}/s in the last minute", human::number(traffic.requests_per_second))
+    } else {
+        "none in the last minute".to_owned()
+    };
+    if traffic.maintenance > 0 {
+        text += &format!("; {} got the maintenance page", traffic.maintenance);
     }
-    Ok(())
+    if traffic.missing_hosts > 0 {
+        text += &format!("; unknown on {}", human::count(traffic.missing_hosts as usize, "host"));
+    }
+    text
 }
 
-/// `2026-11-21 10:58:14Z  shop r2 web-1: healthy (agent on web-1)`
-fn event_line(event: &v1::Event) -> String {
-    let about: Vec<&str> = [&event.app, &event.rollout, &event.node_name]
-        .into_iter()
-        .map(String::as_str)
-        .filter(|text| !text.is_empty())
-        .collect();
-    let about = if about.is_empty() { String::new() } else { format!("{}: ", about.join(" ")) };
-    format!("{}  {about}{} ({})", human::clock_time(event.at.as_ref()), one_line(&event.text), event.actor)
+fn errors_text(traffic: &v1::SiteTraffic) -> Option<String> {
+    Some(format!("{}% ({} of {})", human::number(failed_percent(traffic)?), traffic.failed, traffic.requests))
+}
+
+fn latency_text(traffic: &v1::SiteTraffic) -> Option<String> {
+    Some(format!("median {} ms, p95 {} ms", traffic.p50_ms?, traffic.p95_ms?))
+}
+
+/// `r7 to 1.4.0, completed 2 h ago`
+fn rollout_line(rollout: &v1::RolloutSummary, now: Timestamp) -> String {
+    let phase = match rollout.phase() {
+        v1::Phase::Reverted => "rolled back".to_owned(),
+        v1::Phase::Reverting => "rolling back".to_owned(),
+        phase => human::label(phase),
+    };
+    let progress = match &rollout.ended_at {
+        Some(end) => format!(" {}", human::ago(Some(end), now)),
+        None => {
+            format!(", {} of {} done", rollout.nodes_done, human::count(rollout.nodes_total as usize, "node"))
+        }
+    };
+    let paused = human::prefixed(", paused by ", &rollout.paused_by);
+    let reason = human::prefixed(": ", &with_hints(&rollout.reason));
+    format!("{} to {}, {phase}{progress}{paused}{reason}", rollout.id, rollout.version)
+}
+
+fn hosts_table(nodes: &[v1::Node], now: Timestamp) -> String {
+    let mut table = table(&["node", "public address", "state"]);
+    for node in sorted(nodes) {
+        table.add_row([
+            node.name.clone(),
+            human::or_dash(&node.public_addresses.join(", ")),
+            liveness(node, now),
+        ]);
+    }
+    table.text()
 }

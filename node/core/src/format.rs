@@ -164,6 +164,8 @@ pub enum Change {
     HostAddresses,
     /// Webhooks are told about VMs that cannot connect to each other.
     UnconnectedVms,
+    /// The start and the end of a lasting share of failed requests are recorded.
+    SiteFailures,
 }
 
 impl Change {
@@ -220,7 +222,8 @@ impl Change {
             | Self::Holders
             | Self::FailedPairs
             | Self::HostAddresses
-            | Self::UnconnectedVms => Format::OF_0_5,
+            | Self::UnconnectedVms
+            | Self::SiteFailures => Format::OF_0_5,
         }
     }
 }

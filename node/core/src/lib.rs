@@ -23,6 +23,7 @@ pub mod rollout;
 pub mod route;
 #[cfg(any(test, feature = "testing"))]
 pub mod samples;
+pub mod site;
 pub mod slots;
 pub mod spec;
 pub mod state;

@@ -297,6 +297,7 @@ pub fn cluster_with(rollout: Rollout) -> ClusterState {
         removal: None,
         freeze: None,
         late_crashes: Vec::new(),
+        site_failure: None,
         maintenance: None,
         https: Arc::default(),
         cluster: None,

@@ -35,6 +35,8 @@ pub struct MemberHandles {
     pub history: EventHistory,
     /// Queries about apps on any host, for example for their logs.
     pub queries: QueryRouter,
+    /// `proxy.listen` in relupd.toml.
+    pub proxy_listen: Option<SocketAddr>,
     pub gossip: watch::Receiver<Arc<GossipView>>,
     /// What each rollout is waiting for. Empty unless this node is the leader.
     pub waits: watch::Receiver<Waits>,

@@ -126,6 +126,7 @@ mod tests {
             removal: None,
             freeze: None,
             late_crashes: Vec::new(),
+            site_failure: None,
             maintenance: None,
             https: Default::default(),
             cluster: None,

@@ -21,6 +21,7 @@ use crate::proxy::host::HostProxy;
 use crate::proxy::keeper::keep_route;
 use crate::proxy::route::AppRoute;
 use crate::releases::NodeReleases;
+use crate::sites::meter::SharedMeter;
 use crate::telemetry::Metrics;
 use async_trait::async_trait;
 use relupd_core::driver::{Check, DriverError};
@@ -243,6 +244,10 @@ impl HostContext {
 
     pub(super) const fn proxy(&self) -> &HostProxy {
         &self.monitoring.proxy
+    }
+
+    pub(super) const fn meter(&self) -> &SharedMeter {
+        &self.monitoring.meter
     }
 
     pub(super) fn monitor(&self, app: &AppName) -> Option<Arc<AppMonitor>> {

@@ -9,6 +9,7 @@ mod drivers;
 pub(crate) mod incidents;
 pub(crate) mod libraries;
 mod limits;
+pub(crate) mod metering;
 mod missing_peers;
 mod one_off;
 pub(crate) mod open;

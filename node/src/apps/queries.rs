@@ -64,7 +64,7 @@ impl AppHost for HostContext {
                 let changes = serde_json::from_slice(&changes).map_err(|error| causes(&error))?;
                 let verdict = self.verdict(app, &changes).await?;
                 answer.verdict = verdict.to_string();
-                answer.data = serde_json::to_vec(&verdict).map_err(|error| causes(&error))?;
+                answer.data = to_json(&verdict)?;
             }
             AppQuery::Errors(_) => {
                 self.vm(app)?;
@@ -74,6 +74,12 @@ impl AppHost for HostContext {
             }
             AppQuery::Samples(_) => answer.samples = monitor()?.samples().await,
             AppQuery::Usage(_) => answer.usage = Some(monitor()?.usage().await?),
+            AppQuery::RecentResponses(_) => answer.data = to_json(&self.meter().lock().await.recent(app))?,
+            AppQuery::Minutes(_) => {
+                let minutes = self.meter().lock().await.minutes(app);
+                answer.data = to_json(&minutes)?;
+            }
+            AppQuery::FailedRequests(_) => answer.failed_requests = self.meter().lock().await.failures(app),
             AppQuery::Window(_) => {
                 answer.verdict = crate::window::closed(&spec.upgrade.window, wall()).unwrap_or_default()
             }
@@ -121,6 +127,10 @@ impl AppHost for HostContext {
         let audit = audit.map_err(|error| causes(&error))?.map_err(|error| causes(&error))?;
         Ok(AppAnswer { audit: Some(audit), ..AppAnswer::default() })
     }
+}
+
+fn to_json(value: &impl serde::Serialize) -> Result<Vec<u8>, HostError> {
+    Ok(serde_json::to_vec(value).map_err(|error| causes(&error))?)
 }
 
 fn app_error((signature, Known { count, first, last, .. }): (&Signature, &Known)) -> v1::AppError {

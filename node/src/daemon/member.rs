@@ -12,6 +12,7 @@ use crate::apps::address_change::{OutdatedApps, restart_outdated_apps};
 use crate::apps::cleanup::ReleaseCleaner;
 use crate::apps::context::HostContext;
 use crate::apps::libraries::HostLibraries;
+use crate::apps::metering::meter_apps;
 use crate::apps::open::OpenDrivers;
 use crate::apps::plan_placement::PlanPlacement;
 use crate::apps::preflight::LocalResponder;
@@ -29,6 +30,8 @@ use crate::preflight::{PreflightServer, QuicPeers};
 use crate::proxy::host::HostProxy;
 use crate::query::QueryRouter;
 use crate::releases::NodeReleases;
+use crate::sites::leader::watch_sites;
+use crate::sites::meter::SharedMeter;
 use crate::store::StoreError;
 use crate::store::server::StoreServer;
 use crate::telemetry::Metrics;
@@ -249,12 +252,14 @@ impl RunningMember {
         };
         tasks.spawn(upkeep.run());
         tasks.spawn(placement.clean_up());
-        tasks.spawn(proxy.clone().run(cluster.clone()));
+        let meter = SharedMeter::default();
+        tasks.spawn(proxy.clone().run(cluster.clone(), meter.clone()));
         let (outdated, outdated_apps) = watch::channel(OutdatedApps::new());
         tasks.spawn(restart_outdated_apps(cluster.clone(), settings.listen.ip(), open.clone(), outdated));
 
         let monitoring = MonitorContext {
             proxy,
+            meter,
             settings: Arc::clone(settings),
             cluster: cluster.clone(),
             releases: Arc::clone(&releases),
@@ -266,6 +271,8 @@ impl RunningMember {
         let queries = QueryRouter::new(cluster.me(), host.clone(), peers);
         transport.register(Protocol::Apps, Arc::new(queries.clone()));
         tasks.spawn(run_tasks(Arc::clone(&host)));
+        tasks.spawn(meter_apps(Arc::clone(&host), daemon.metrics.clone()));
+        tasks.spawn(watch_sites(cluster.clone(), queries.clone(), gossip.views()));
         tasks.spawn(agent::run(host));
         let handles = MemberHandles {
             cluster,
@@ -277,6 +284,7 @@ impl RunningMember {
             preflight_peers: Arc::new(preflight_peers),
             history,
             queries,
+            proxy_listen: settings.proxy_listen,
             gossip: gossip.views(),
             waits: waits_seen,
         };

@@ -7,6 +7,7 @@ use crate::cluster::{Cluster, node_variables};
 use crate::config::Settings;
 use crate::proxy::host::HostProxy;
 use crate::releases::NodeReleases;
+use crate::sites::meter::SharedMeter;
 use crate::telemetry::Metrics;
 use futures::FutureExt as _;
 use futures::future::join_all;
@@ -46,6 +47,7 @@ const HAS_GAP: &str = "the collector exited within the last 24 hours, and some c
 #[derive(Clone)]
 pub(crate) struct MonitorContext {
     pub(crate) proxy: HostProxy,
+    pub(crate) meter: SharedMeter,
     pub(crate) settings: Arc<Settings>,
     pub(crate) cluster: Cluster,
     pub(crate) releases: Arc<NodeReleases>,
@@ -292,6 +294,9 @@ impl AppMonitor {
         // The proxy has metrics of its own.
         self.context.metrics.apps.sampled(&self.app, sample.as_ref().ok());
         if let Ok(sample) = &mut sample {
+            if sample.sees_requests {
+                self.context.meter.lock().await.add_sample(self.app.clone(), &sample.rates);
+            }
             monitor.fill_requests(sample, totals);
         }
         monitor.record(sample.as_ref().map_err(String::as_str), wall());

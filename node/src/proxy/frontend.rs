@@ -23,8 +23,8 @@ const TRUSTED_HOPS: usize = 4;
 
 /// `request_log` reads these fields, and relupd.lua writes them too.
 const LOG_FORMAT: &str = r#"option dontlognull
-log-format "%[var(txn.app)] %ST %Ta %ts %ci %[var(txn.client)] %HM %[var(txn.host),bytes(0,253),url_enc] %HPO"
-error-log-format "- %ST - - %ci - - - - %[fc_err_str]"
+log-format "%pid/%lc %b %[var(txn.app)] %ST %Ta/%Td %ts %ci %[var(txn.client)] %HM %[var(txn.host),bytes(0,253),url_enc] %HPO"
+error-log-format "%pid/%lc - - %ST - - %ci - - - - %[fc_err_str]"
 http-request set-var(txn.began) date(0,ms)
 http-request set-var(txn.path) path,bytes(0,1000)"#;
 
@@ -66,7 +66,7 @@ pub(super) fn rules(sites: &Sites) -> Vec<String> {
         "http-request set-var(txn.scheme) ssl_fc,iif(https,http)".to_owned(),
     ];
     lines.extend(find_app(sites));
-    lines.extend(log(sites));
+    lines.extend(LOG_FORMAT.lines().map(str::to_owned));
     lines.extend(sites.iter().flat_map(|(app, site)| trust(app, &site.proxy)));
     // Challenges and redirects are answered during a hold and in maintenance, too.
     lines.extend(redirect(sites));
@@ -129,21 +129,7 @@ fn find_app(sites: &Sites) -> Vec<String> {
 
 /// HAProxy drops a datagram that it cannot send at once, so a slow or dead daemon delays no request.
 pub(super) fn log_target(sites: &Sites) -> Option<String> {
-    let is_wanted = sites.values().any(|site| site.proxy.request_log);
-    is_wanted.then(|| format!("log unix@{LOG_SOCKET} len 2048 format raw local0"))
-}
-
-fn log(sites: &Sites) -> Vec<String> {
-    if log_target(sites).is_none() {
-        return Vec::new();
-    }
-    let mut lines = Vec::from_iter(LOG_FORMAT.lines().map(str::to_owned));
-    for (app, site) in sites {
-        if !site.proxy.request_log {
-            lines.push(format!("http-request set-log-level silent if {}", is_for(app)));
-        }
-    }
-    lines
+    (!sites.is_empty()).then(|| format!("log unix@{LOG_SOCKET} len 2048 format raw local0"))
 }
 
 /// Takes the client's address from the right end of `X-Forwarded-For`, for as long as its sender is trusted. Whatever

@@ -11,6 +11,7 @@ use super::site::{Site, Sites};
 use super::{forwarding, identity, request_log};
 use crate::cluster::Cluster;
 use crate::config::Settings;
+use crate::sites::meter::SharedMeter;
 use relupd_core::failover::Tier;
 use relupd_core::ids::AppName;
 use relupd_core::slots::Slot;
@@ -100,8 +101,9 @@ impl HostProxy {
         }
     }
 
-    pub(crate) async fn run(self, cluster: Cluster) {
-        let logging = request_log::run(&self.files.log_socket, self.sites.subscribe(), &self.logs);
+    pub(crate) async fn run(self, cluster: Cluster, meter: SharedMeter) {
+        let counter = request_log::RequestCounter::new(cluster.states(), meter);
+        let logging = request_log::run(&self.files.log_socket, self.sites.subscribe(), &self.logs, counter);
         let renewing = identity::keep(&self.authority_file, &cluster, &self.identity);
         tokio::join!(self.reconcile(&cluster), logging, renewing);
     }
@@ -207,6 +209,10 @@ impl HostProxy {
         self.service.listen.is_none()
     }
 
+    pub(crate) fn has_site(&self, app: &AppName) -> bool {
+        self.sites.borrow().contains_key(app)
+    }
+
     /// Whether the proxy has its ports, which it takes only for its first app.
     pub(crate) fn is_listening(&self) -> bool {
         self.status.borrow().is_listening
@@ -222,8 +228,11 @@ impl HostProxy {
         }
     }
 
-    /// Checks that the proxy serves these domains over HTTPS. With `proxy.listen`, that is another program's job.
+    /// Checks that the proxy listens, and serves these domains over HTTPS. With `proxy.listen`, that is another program's job.
     pub(crate) fn check_certificates(&self, domains: &[String]) -> Result<(), Message> {
+        if domains.is_empty() && !self.is_listening() {
+            return Err(self.problem().unwrap_or_else(|| self.service.not_running()));
+        }
         let is_served = |domain: &String| {
             let status = self.status.borrow();
             status.route_problem.is_none() && status.secure_domains.contains(domain)

@@ -123,6 +123,7 @@ local function log_bad_gateway(txn)
     if not began then return end
     local host = txn:get_var("txn.host") or "-"
     txn:log(core.debug, table.concat({
+        "-", txn.sf:be_name(),
         txn:get_var("txn.app"), 502, txn.f:date(0, "ms") - began, "SH", txn.f:src(), txn:get_var("txn.client"),
         txn.f:capture_req_method() or "-", txn.c:url_enc(host:sub(1, 253), "query"), txn:get_var("txn.path") or "-",
     }, " "))

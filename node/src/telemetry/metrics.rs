@@ -3,6 +3,7 @@
 
 use super::apps::AppMetrics;
 use super::cluster::{ClusterMetrics, PHASE_WORDS, phase_word};
+use super::sites::SiteMetrics;
 use axum::Router;
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
@@ -40,6 +41,7 @@ pub struct Metrics {
     /// The nodes that gossip considers alive, including this one.
     pub gossip_live_nodes: Gauge,
     pub(crate) apps: AppMetrics,
+    pub(crate) sites: SiteMetrics,
     pub(crate) cluster: ClusterMetrics,
     proposals: Family<Labels, Counter>,
     rollouts: Family<Labels, Gauge>,
@@ -66,6 +68,7 @@ impl Metrics {
             proposal_seconds: seconds(),
             gossip_live_nodes: Gauge::default(),
             apps: AppMetrics::default(),
+            sites: SiteMetrics::default(),
             cluster: ClusterMetrics::default(),
             proposals: Family::default(),
             rollouts: Family::default(),
@@ -194,6 +197,7 @@ impl Metrics {
         let help = "For each running app slot on this node, 1 if it receives new connections";
         registry.register("app_life_serves", help, self.slots.clone());
         self.apps.register(&mut registry);
+        self.sites.register(&mut registry);
         self.cluster.register(&mut registry);
         registry
     }

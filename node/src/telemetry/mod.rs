@@ -3,6 +3,7 @@
 mod apps;
 mod cluster;
 pub mod metrics;
+mod sites;
 
 pub use metrics::Metrics;
 

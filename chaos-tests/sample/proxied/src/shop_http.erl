@@ -68,6 +68,8 @@ page(<<"/dump">>) ->
     erlang:halt("asked to");
 page(<<"/checkout">>) ->
     {case version() of "3.0.0" -> 500; _ -> 200 end, "hello\n"};
+page(<<"/broken", _/binary>>) ->
+    {500, "broken\n"};
 page(<<"/host">>) ->
     {ok, Name} = inet:gethostname(),
     {200, Name};

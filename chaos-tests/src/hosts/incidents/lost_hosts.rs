@@ -76,7 +76,7 @@ async fn lose_and_deploy(
 
 async fn check_nothing_runs(hosts: &ContainerHosts, developer: &Developer) -> anyhow::Result<()> {
     let text = developer.expect(hosts, 0, "status").await?;
-    let is_row = |line: &str| line.trim_start().starts_with(HELLO) && line.contains(" 0 of ");
+    let is_row = |line: &str| line.trim_start().starts_with("instances") && line.contains(" 0 of ");
     ensure!(text.lines().any(is_row), "status does not say that no instance is healthy:\n{text}");
     for node in hosts.ctl(0)?.status().await?.cluster.nodes {
         let running = node.instances.iter().find(|instance| !instance.running.is_empty());

@@ -1,6 +1,7 @@
 //! Apps behind a real HAProxy that the daemon starts itself.
 
 mod shop;
+mod visitors;
 
 use crate::support::assert_says;
 use chaos_tests::artifacts::ElixirSamples;

@@ -72,6 +72,8 @@ respond(Behaviour, _Path, _Headers, _Body) when Behaviour =/= healthy ->
     {500, atom_to_list(Behaviour)};
 respond(_Behaviour, <<"/headers">>, Headers, _Body) ->
     {200, [[Name, ": ", Value, "\n"] || {Name, Value} <- Headers]};
+respond(_Behaviour, <<"/broken", _/binary>>, _Headers, _Body) ->
+    {500, "broken"};
 respond(_Behaviour, <<"/orders">>, _Headers, Body) ->
     append("orders", Body),
     {200, "ordered"};

@@ -10,13 +10,24 @@ use std::fs;
 /// Fields that may differ: the responding daemon, the leader, and liveness.
 const CHANGES: [&str; 4] = ["daemon_version", "leader", "liveness", "liveness_since"];
 
-/// The events of 0.2.0 whose wording differs. It stored them as values, which are printed in the current wording.
-const REWORDED: [(&str, &str); 5] = [
+/// The events whose wording has changed, in that order. Since 0.2.0 they are stored as values, and printed in today's words.
+const REWORDED: &[(&str, &str)] = &[
     ("ordered to run the task migrate", "ordered to run task migrate"),
     ("ordered to revert", "ordered to roll back"),
     ("has its turn", "was given its turn"),
     ("reverted by relup down", "rolled back by relup down"),
     ("drained until an operator ends it", "drained until further notice"),
+    ("ordered to run task", "starting task"),
+    ("commit decided", "making the release permanent on all nodes"),
+    ("was given its turn", "may restart the app now"),
+    ("requested its turn", "waiting to restart the app"),
+    ("ready to commit", "waiting for the other nodes"),
+    ("ordered to prepare", "fetching and checking the release"),
+    ("ordered to upgrade", "starting the upgrade"),
+    ("ordered to drain", "waiting for old code to finish"),
+    ("ordered to commit", "making the release permanent"),
+    ("ordered to roll back", "rolling back"),
+    (" reverted\"", " rolled back\""),
 ];
 
 /// Applies [`REWORDED`] to the unpacked recording. Not for 0.1.0, which stored the text of its events.

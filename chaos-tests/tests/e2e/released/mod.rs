@@ -198,6 +198,7 @@ async fn a_rollout_that_0_2_0_left_unfinished_ends_and_can_be_repeated() {
 #[tokio::test(flavor = "multi_thread")]
 async fn disks_of_0_3_0_keep_their_lists_secrets_and_tls_peers_before_and_after_the_raise() {
     let mut disks = of_0_3_0("three");
+    reword_recorded_events();
     let ctl = disks.start_all().await;
     let questions = [&LISTS[..], &LIVE_VIEWS, &LISTS_SINCE_0_2_0, &LISTS_SINCE_0_3_0].concat();
     expect_recorded_answers(&ctl, &questions).await;

@@ -1,7 +1,7 @@
 //! The disks of 0.4.0. Their leader looks up the domain of a pending certificate in DNS, so these tests run in a network
 //! namespace.
 
-use super::answers::{correct_recorded_spec, expect_recorded_answers};
+use super::answers::{correct_recorded_spec, expect_recorded_answers, reword_recorded_events};
 use super::disks::{Disks, FOLDER};
 use super::{
     LISTS, LISTS_SINCE_0_2_0, LISTS_SINCE_0_3_0, LIVE_VIEWS, PATIENCE, address,
@@ -80,6 +80,7 @@ fn disks_of_0_4_0_keep_their_lists_secrets_and_site_before_and_after_the_raise()
     in_network_namespace(async || {
         let mut disks = of_0_4_0("three");
         correct_recorded_spec();
+        reword_recorded_events();
         let ctl = disks.start_all().await;
         let questions = [&LISTS[..], &LIVE_VIEWS, &LISTS_SINCE_0_2_0, &LISTS_SINCE_0_3_0].concat();
         expect_recorded_answers(&ctl, &questions).await;

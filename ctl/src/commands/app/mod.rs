@@ -460,21 +460,19 @@ fn print_request(session: &Session, app: &v1::App, action: &str) -> anyhow::Resu
     Ok(())
 }
 
-pub(super) fn apps_table(apps: &[v1::App]) -> String {
+fn apps_table(apps: &[v1::App]) -> String {
     if apps.is_empty() {
         return "no apps yet; create one with `relupctl app apply FILE`".to_owned();
     }
     let mut table = table(&["app", "version", "desired", "running", "healthy", "rollout"]);
     for app in apps {
-        // Instances on drained nodes are stopped on purpose.
-        let due: Vec<_> = app.instances.iter().filter(|instance| !instance.drained).collect();
-        let healthy = due.iter().filter(|instance| instance.health() == v1::Health::Healthy).count();
+        let (healthy, expected) = super::site::healthy_instances(app);
         table.add_row([
             app.name.clone(),
             human::or_dash(&app.current),
             desired(app).to_owned(),
             versions(&app.instances),
-            format!("{healthy} of {}", due.len()),
+            format!("{healthy} of {expected}"),
             human::or_dash(&app.rollout),
         ]);
     }
@@ -495,7 +493,7 @@ const fn desired(app: &v1::App) -> &'static str {
 }
 
 /// The number of nodes per version, e.g. `0.1.0 on 2, unknown on 1`.
-fn versions(instances: &[v1::Instance]) -> String {
+pub(super) fn versions(instances: &[v1::Instance]) -> String {
     let mut counts: Vec<(String, usize)> = Vec::new();
     for instance in instances {
         let runs = running(instance);

@@ -225,7 +225,7 @@ async fn join(session: &Session, token: String) -> anyhow::Result<()> {
 }
 
 async fn status(session: &Session, with_state_digest: bool) -> anyhow::Result<()> {
-    let request = v1::GetStatusRequest { with_state_digest };
+    let request = v1::GetStatusRequest { with_state_digest, with_traffic: false };
     let status = answer(session.cluster().get_status(request).await)?;
     let has_digest = status.cluster.as_ref().is_some_and(|cluster| !cluster.state_digest.is_empty());
     ensure!(
@@ -314,11 +314,20 @@ async fn raise_format(session: &Session, yes: bool) -> anyhow::Result<()> {
     })
 }
 
-pub(super) fn cluster_text(cluster: &v1::ClusterStatus, now: Timestamp, verbose: bool) -> String {
+fn cluster_text(cluster: &v1::ClusterStatus, now: Timestamp, verbose: bool) -> String {
     let notes: Vec<String> = cluster.notes.iter().map(|note| format!("note: {}", with_hints(note))).collect();
     if cluster.cluster_id.is_empty() {
         return notes.join("\n");
     }
+    let mut parts = vec![raft_text(cluster, verbose)];
+    if !notes.is_empty() {
+        parts.push(notes.join("\n"));
+    }
+    parts.push(nodes_table(&cluster.nodes, now, verbose));
+    parts.join("\n\n")
+}
+
+pub(super) fn raft_text(cluster: &v1::ClusterStatus, verbose: bool) -> String {
     let name = |id: &str| {
         let node = cluster.nodes.iter().find(|node| node.id == id);
         node.map_or_else(|| human::or_dash(id), |node| node.name.clone())
@@ -333,12 +342,7 @@ pub(super) fn cluster_text(cluster: &v1::ClusterStatus, now: Timestamp, verbose:
         rows.push(("last command", cluster.last_command.clone()));
         rows.push(("state digest", human::digest(&cluster.state_digest, verbose)));
     }
-    let mut parts = vec![fields(&rows)];
-    if !notes.is_empty() {
-        parts.push(notes.join("\n"));
-    }
-    parts.push(nodes_table(&cluster.nodes, now, verbose));
-    parts.join("\n\n")
+    fields(&rows)
 }
 
 /// Reads a token from stdin. On a terminal, reads until the paste ends: email and chat clients wrap long tokens, and

@@ -65,6 +65,30 @@ pub(super) async fn wait_for_hosts(session: &Session, app: &v1::App) -> Vec<Mess
     warnings
 }
 
+/// Fails if no host's proxy listens. Health checks go to the app directly, so a rollout completes without one.
+pub(super) async fn require_proxy(session: &Session, app: &v1::App) -> anyhow::Result<()> {
+    let request = v1::CheckCertificatesRequest { app: app.name.clone(), domains: Vec::new() };
+    let mut problem = None;
+    let polling = async {
+        while let Ok(checked) = answer(session.apps().check_certificates(request.clone()).await) {
+            let is_served = checked.unconfirmed.len() < app.instances.len();
+            problem = checked.unconfirmed.into_iter().next().filter(|_| !is_served);
+            if problem.is_none() {
+                return;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        _ = timeout(LOAD_TIMEOUT, polling) => {}
+        _ = tokio::signal::ctrl_c() => {}
+    }
+    let Some(host) = problem else { return Ok(()) };
+    let context =
+        format!("{} is deployed, but the proxy on {} is not ready for it", app.name, host.node_name);
+    Err(Message::from_line(&host.reason).context(context).into())
+}
+
 fn is_being_ordered(certificate: &v1::SiteCertificate) -> bool {
     certificate.state() == v1::CertificateState::Pending && certificate.error.is_empty()
 }

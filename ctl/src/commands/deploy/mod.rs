@@ -154,10 +154,14 @@ pub(super) async fn run(args: DeployArgs, scope: &Scope) -> anyhow::Result<Exit>
     {
         format.note(warning);
     }
+    let mut proxied = None;
+    if selected.spec.proxy.is_some() && exit == Exit::Done && !args.dry_run {
+        let app = proxied.insert(https::wait(&session, &selected.spec).await);
+        https::require_proxy(&session, app).await?;
+    }
     if is_local {
         format.note(address::local(scope.project()?, &selected.spec, exit == Exit::Done && !args.dry_run)?);
-    } else if selected.spec.proxy.is_some() && exit == Exit::Done && !args.dry_run {
-        let app = https::wait(&session, &selected.spec).await;
+    } else if let Some(app) = proxied {
         note_problems(format, &app);
         let warnings = https::wait_for_hosts(&session, &app).await;
         warnings.iter().for_each(|warning| format.note(warning.clone().context("warning")));

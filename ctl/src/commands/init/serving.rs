@@ -41,6 +41,16 @@ const REQUEST_LOG: &str =
 const OVERLAP: &str = "\
 restart = \"overlap\" # two instances run briefly, so a job may run twice; remove this to hold requests instead";
 
+/// A visitor can send any user agent, but the proxy adds its header to every request.
+const QUIET_HEALTH_CHECKS: &str = r#"plug Plug.Telemetry, event_prefix: [:phoenix, :endpoint], log: {__MODULE__, :log_level, []}
+
+def log_level(conn) do
+  case {get_req_header(conn, "user-agent"), get_req_header(conn, "x-forwarded-for")} do
+    {["relupd/" <> _], []} -> false
+    _ -> :info
+  end
+end"#;
+
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Serving<'f> {
     Proxy(Port<'f>),
@@ -130,6 +140,13 @@ impl<'f> Serving<'f> {
         }
         draft.spec += &format!("\n{}\n{RESTART_AFTER}\n", HEALTH.join("\n"));
         draft.section("[[health.check]]", &lines);
+        if path.is_some() && web::logs_every_request(facts) {
+            draft.note(format!(
+                "Phoenix will log each health check. To keep them out of `relupctl logs`, replace the line with \
+                 Plug.Telemetry in your endpoint:\n\n{}",
+                indented(QUIET_HEALTH_CHECKS)
+            ));
+        }
     }
 }
 

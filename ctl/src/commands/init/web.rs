@@ -68,6 +68,13 @@ fn routes(facts: &Facts) -> BTreeSet<String> {
     routes
 }
 
+/// Whether the endpoint still has Phoenix's generated line, without a `log` option.
+pub(super) fn logs_every_request(facts: &Facts) -> bool {
+    !facts
+        .find("endpoint.ex", r"(?m)\bplug[ (]Plug\.Telemetry, event_prefix: \[:phoenix, :endpoint\]\)?\s*$")
+        .is_empty()
+}
+
 pub(super) fn forces_tls(facts: &Facts) -> bool {
     !facts.find("", r"\bforce_ssl:\s*(?:\[|true)|\bplug[ (]Plug\.SSL").is_empty()
 }

@@ -121,11 +121,17 @@ pub(crate) async fn run(command: Command, session: &Session) -> anyhow::Result<E
     Ok(Exit::Done)
 }
 
+pub(super) fn sorted(nodes: &[v1::Node]) -> Vec<&v1::Node> {
+    let mut nodes = Vec::from_iter(nodes);
+    nodes.sort_by_cached_key(|node| human::name_order(&node.name));
+    nodes
+}
+
 pub(super) fn nodes_table(nodes: &[v1::Node], now: Timestamp, verbose: bool) -> String {
     let mut header = vec!["node", "address", "raft", "state", "relupd", "labels"];
     header.extend(verbose.then_some("id"));
     let mut table = table(&header);
-    for node in nodes {
+    for node in sorted(nodes) {
         let mut row = vec![
             node.name.clone(),
             node.address.clone(),
@@ -149,7 +155,7 @@ fn raft_role(node: &v1::Node) -> String {
 }
 
 /// `alive for 2 h`
-fn liveness(node: &v1::Node, now: Timestamp) -> String {
+pub(super) fn liveness(node: &v1::Node, now: Timestamp) -> String {
     let drained = if node.drain.is_some() { ", drained" } else { "" };
     let liveness = human::label(node.liveness());
     format!("{liveness}{}{drained}", human::lasting(node.liveness_since.as_ref(), now))

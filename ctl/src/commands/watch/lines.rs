@@ -10,7 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Prints a line for each change, and remembers what was printed last.
 #[derive(Default)]
 pub(crate) struct Lines {
+    /// Leaves out the steps and phases that a good rollout passes in a moment.
+    is_brief: bool,
     phase: String,
+    was_routine: bool,
     reason: String,
     /// The step of each node, by node ID.
     nodes: BTreeMap<String, String>,
@@ -72,6 +75,10 @@ impl Tasks {
 }
 
 impl Lines {
+    pub(crate) fn new(verbose: bool) -> Self {
+        Self { is_brief: !verbose, ..Self::default() }
+    }
+
     pub(crate) fn print(&mut self, change: &v1::WatchRolloutResponse, now: Timestamp) -> anyhow::Result<()> {
         let time = now.strftime("%TZ");
         let summary = change.rollout.as_ref().and_then(|rollout| rollout.summary.as_ref());
@@ -90,7 +97,7 @@ impl Lines {
             // Every node starts as planned, so that step is not printed.
             let before =
                 self.nodes.entry(node.node_id.clone()).or_insert_with(|| human::label(v1::NodeStep::Planned));
-            if *before != now {
+            if *before != now && !(self.is_brief && is_routine_step(node)) {
                 lines.push(format!("{}: {now}", node.node_name));
                 *before = now;
             }
@@ -98,7 +105,10 @@ impl Lines {
         lines.extend(self.warnings.updates(rollout));
         if let Some(summary) = &rollout.summary {
             let now = phase_line(summary);
-            if self.phase != now {
+            // The first line names the rollout, and a line after a pause says that it continues.
+            let is_skipped = self.is_brief && is_routine_phase(summary) && self.was_routine;
+            self.was_routine = is_routine_phase(summary);
+            if self.phase != now && !is_skipped {
                 // The phases after a failure share its reason; print it only once.
                 let is_known = self.reason == summary.reason;
                 lines.push(if is_known { phase_text(summary) } else { now.clone() });
@@ -108,6 +118,20 @@ impl Lines {
         }
         lines
     }
+}
+
+fn is_routine_step(node: &v1::NodeProgress) -> bool {
+    use v1::NodeStep::{Assigned, Committed, Committing, Draining, Prepared, Preparing, ReadyToCommit};
+    node.detail.is_empty()
+        && matches!(
+            node.step(),
+            Preparing | Prepared | Assigned | Draining | ReadyToCommit | Committing | Committed
+        )
+}
+
+fn is_routine_phase(summary: &v1::RolloutSummary) -> bool {
+    use v1::Phase::{Committing, Completed, Preparing, Rolling};
+    summary.paused_by.is_empty() && matches!(summary.phase(), Preparing | Rolling | Committing | Completed)
 }
 
 /// `reverted: by relup down`

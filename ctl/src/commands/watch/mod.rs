@@ -4,7 +4,7 @@
 mod lines;
 mod live;
 
-use super::rollout_text::{rollout_text, summary};
+use super::rollout_text::{rollout_text, success_text, summary};
 use crate::connection::{Session, present};
 use crate::exit::{Exit, ServerError};
 use crate::human;
@@ -25,7 +25,7 @@ const RETRIES: u32 = 120;
 /// `rollout` is a rollout ID, an app name, or empty for the rollout in progress.
 pub(super) async fn run(mut session: Session, rollout: String) -> anyhow::Result<Exit> {
     let (format, limit) = (session.format, session.timeout.unwrap_or(Duration::MAX));
-    let mut watch = Watch { view: View::new(format), rollout, ended: None };
+    let mut watch = Watch { view: View::new(format, session.verbose), rollout, ended: None };
     let why = tokio::select! {
         ended = watch.until_terminal(&mut session) => {
             let exit = ended?;
@@ -121,13 +121,13 @@ enum View {
 }
 
 impl View {
-    fn new(format: OutputFormat) -> Self {
+    fn new(format: OutputFormat, verbose: bool) -> Self {
         match format {
             OutputFormat::Json => Self::Json,
             OutputFormat::Table if io::stderr().is_terminal() && io::stdout().is_terminal() => {
                 Self::Live(Live::new())
             }
-            OutputFormat::Table => Self::Lines(Lines::default()),
+            OutputFormat::Table => Self::Lines(Lines::new(verbose)),
         }
     }
 
@@ -160,7 +160,8 @@ impl View {
         // Task output has already been streamed.
         let mut ended = rollout.clone();
         ended.tasks.iter_mut().for_each(|task| (task.output, task.output_dropped) = (String::new(), 0));
-        let text = rollout_text(&ended, human::now(), session.verbose);
+        let brief = success_text(&ended, human::now()).filter(|_| !session.verbose);
+        let text = brief.unwrap_or_else(|| rollout_text(&ended, human::now(), session.verbose));
         match self {
             Self::Live(_) => session.format.print(rollout, |_| text),
             Self::Lines(_) => session.format.print(rollout, |_| format!("\n{text}")),
@@ -199,6 +200,22 @@ mod tests {
         assert!(lines.changes(&first).is_empty());
         let second = change(v1::Phase::Rolling, &[("beam1", Baking), ("beam2", Planned)]);
         assert_eq!(lines.changes(&second), ["beam1: baking"]);
+    }
+
+    #[test]
+    fn a_good_rollout_prints_only_its_progress() {
+        use v1::NodeStep::{Assigned, Baking, Committed, Draining, Preparing};
+        use v1::Phase::{self, Committing, Completed, Rolling};
+        let mut lines = Lines::new(false);
+        let steps = [
+            (Phase::Preparing, Preparing),
+            (Rolling, Assigned),
+            (Rolling, Baking),
+            (Committing, Draining),
+            (Completed, Committed),
+        ];
+        let printed = steps.map(|(phase, step)| lines.changes(&change(phase, &[("beam1", step)])));
+        assert_eq!(printed.concat(), ["rollout r1 is preparing", "beam1: baking"]);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Does what the buttons ask for. The daemon checks the operator's role.
 
 use crate::commands::plan;
+use crate::commands::skip::SkipArgs;
 use crate::connection::{Session, answer, present};
 use relupd_core::{bail, ensure};
 use relupd_proto::api::v1;
@@ -30,6 +31,7 @@ pub(super) async fn perform(
             drop(answer(session.nodes().undrain_node(v1::UndrainNodeRequest { node: target }).await)?)
         }
         "rollback" => return roll_back(session, target, seen).await,
+        "restart" => return restart(session, target).await,
         other => bail!("unknown action {other:?}"),
     }
     Ok(String::new())
@@ -48,6 +50,27 @@ async fn roll_back(session: &Session, app: String, seen: &str) -> anyhow::Result
         "nothing was changed: the app's history has changed, and a rollback would now take {}",
         plan::destination(&plan)
     );
+    start(session, plan).await
+}
+
+/// The dashboard cannot ask a second question, so it leaves a risky restart to the command line.
+async fn restart(session: &Session, app: String) -> anyhow::Result<String> {
+    let request = v1::CreatePlanRequest {
+        app,
+        goal: v1::PlanGoal::Restart.into(),
+        unchecked: true,
+        ..Default::default()
+    };
+    let created = answer(session.plans().create_plan(request).await)?;
+    let plan = present(created.plan)?;
+    if let Some(risk) = SkipArgs::default().risks(&plan, &created.unconfirmed_skips).into_iter().next() {
+        let hint = format!("to continue anyway, run `relupctl restart {} {}`", plan.app, risk.flags);
+        return Err(risk.what.context("nothing was changed").with_hint(hint).into());
+    }
+    start(session, plan).await
+}
+
+async fn start(session: &Session, plan: v1::Plan) -> anyhow::Result<String> {
     let request = v1::StartRolloutRequest { plan_id: plan.id, ..Default::default() };
     let started = present(answer(session.rollouts().start_rollout(request).await)?.rollout)?;
     Ok(format!("rollouts/{}", present(started.summary)?.id))

@@ -5,6 +5,7 @@ mod actions;
 mod chart;
 mod feed;
 mod guard;
+mod hours;
 mod pages;
 mod server;
 mod timeline;

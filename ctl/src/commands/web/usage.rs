@@ -1,9 +1,10 @@
 //! The traffic, errors and memory of apps, and the disks of hosts. What was not measured is "unknown", never zero.
 
 use super::widgets::{self, MessageView};
+use crate::commands::site::failed_percent;
 use crate::connection::{Session, answer};
 use crate::error::describe;
-use crate::human;
+use crate::human::{self, number};
 use askama::Template;
 use relupd_core::message;
 use relupd_proto::api::v1;
@@ -16,6 +17,7 @@ use tokio::time::{sleep, timeout};
 const INTERVAL: Duration = Duration::from_secs(10);
 
 const UNKNOWN: &str = "unknown";
+const PERIOD_PREFIX: &str = "Last";
 const LOADING: &str = "…";
 
 #[derive(Debug, Default)]
@@ -70,13 +72,15 @@ pub(super) async fn follow(
 }
 
 impl Usage {
-    /// `None` if the app is down everywhere.
+    /// `None` if the app is down everywhere, and no proxy answers for it.
     pub(super) fn of_app(&self, app: &v1::App) -> Option<Figures> {
-        if app.instances.iter().all(|instance| instance.run_state() == v1::RunState::Down) {
+        if app.traffic.is_none()
+            && app.instances.iter().all(|instance| instance.run_state() == v1::RunState::Down)
+        {
             return None;
         }
         let all = |text: &str| [(); 4].map(|()| text.to_owned());
-        let (texts, notes) = match self {
+        let ([rate, failed, errors, memory], mut notes) = match self {
             Self::Loading => (all(LOADING), Vec::new()),
             Self::Unknown(reason) => (all(UNKNOWN), vec![reason.clone()]),
             Self::Known(found) => {
@@ -84,8 +88,22 @@ impl Usage {
                 (totals(&Vec::from_iter(own.iter().filter_map(|one| one.usage))), coverage(&own))
             }
         };
-        let names = ["Requests", "5xx responses", "Logged errors", "Memory"];
-        Some(Figures { values: names.into_iter().zip(texts).collect(), notes })
+        // Daemons before 0.5.0 only report what the instances have seen.
+        let mut values = vec![("Requests", rate), ("5xx responses", failed)];
+        if let Some(traffic) = &app.traffic {
+            values = of_visitors(traffic);
+            if let Some(period) = notes.first_mut().filter(|note| note.starts_with(PERIOD_PREFIX)) {
+                *period = format!("Requests: last minute. Logged errors: {}", period.to_lowercase());
+            }
+            if traffic.missing_hosts > 0 {
+                notes.push(format!(
+                    "Requests are unknown on {}",
+                    human::count(traffic.missing_hosts as usize, "host")
+                ));
+            }
+        }
+        values.extend([("Logged errors", errors), ("Memory", memory)]);
+        Some(Figures { values, notes })
     }
 
     /// Empty if the figures are unknown, which the app's totals explain.
@@ -121,6 +139,16 @@ impl Usage {
     }
 }
 
+fn of_visitors(traffic: &v1::SiteTraffic) -> Vec<(&'static str, String)> {
+    let failed = failed_percent(traffic).map(|percent| format!("{}%", number(percent)));
+    let latency = traffic.p95_ms.map(|milliseconds| format!("{milliseconds} ms"));
+    vec![
+        ("Requests", format!("{}/s", number(traffic.requests_per_second))),
+        ("Failed", failed.unwrap_or_else(|| "none".to_owned())),
+        ("Latency, p95", human::or_dash(&latency.unwrap_or_default())),
+    ]
+}
+
 /// The request rate, the share of 5xx responses, the logged errors and the memory of these instances together.
 fn totals(all: &[v1::Usage]) -> [String; 4] {
     if all.is_empty() {
@@ -143,19 +171,6 @@ fn sum(counts: impl Iterator<Item = u64>) -> u64 {
     counts.fold(0, u64::saturating_add)
 }
 
-/// Never rounds to zero, which would hide a rare error.
-fn number(value: f64) -> String {
-    if value <= 0.0 {
-        "0".to_owned()
-    } else if value < 0.1 {
-        "<0.1".to_owned()
-    } else if value < 10.0 {
-        format!("{value:.1}")
-    } else {
-        format!("{value:.0}")
-    }
-}
-
 /// The period and the nodes that the totals cover, then why they lack the others.
 fn coverage(instances: &[&v1::InstanceUsage]) -> Vec<String> {
     let mut missing: BTreeMap<&str, Vec<String>> = BTreeMap::new();
@@ -174,7 +189,10 @@ fn coverage(instances: &[&v1::InstanceUsage]) -> Vec<String> {
         let period =
             if seconds < 90 { format!("{seconds} s") } else { format!("{} min", (seconds + 30) / 60) };
         let part = if missing.is_empty() { String::new() } else { format!("{} of ", spans.len()) };
-        notes.push(format!("Last {period}, total of {part}{}", human::count(instances.len(), "node")));
+        notes.push(format!(
+            "{PERIOD_PREFIX} {period}, total of {part}{}",
+            human::count(instances.len(), "node")
+        ));
     }
     if !without_traffic.is_empty() {
         let nodes = widgets::few(&without_traffic);

@@ -2,6 +2,7 @@
 
 use crate::commands::app::certificate::state_text;
 use crate::commands::node::running;
+use crate::commands::site::SiteState;
 use crate::human;
 use askama::Template;
 use relupd_core::Message;
@@ -91,12 +92,31 @@ impl Badge {
         let tones: Vec<Tone> =
             app.instances.iter().map(|instance| Self::of_instance(instance, app).tone).collect();
         let healthy = tones.iter().filter(|tone| **tone == Tone::Good).count();
-        match tones.iter().min() {
+        let instances = |tone| Self::new(tone, format!("{healthy} of {} healthy", tones.len()));
+        match (SiteState::of(app), tones.iter().min()) {
             _ if !app.running => Self::new(Tone::Muted, "stopped"),
-            None => Self::new(Tone::Muted, "no instances"),
-            Some(worst) => Self::new(*worst, format!("{healthy} of {} healthy", tones.len())),
+            (_, None) => Self::new(Tone::Muted, "no instances"),
+            (SiteState::Failing, _) => Self::new(Tone::Bad, "failing"),
+            (SiteState::InMaintenance, _) => Self::new(Tone::Warn, "in maintenance"),
+            (SiteState::HasErrors, Some(worst)) => Self::new(Tone::Warn.min(*worst), "has errors"),
+            (SiteState::NeedsAttention, Some(Tone::Good)) => Self::new(Tone::Warn, "needs attention"),
+            (_, Some(worst)) => instances(*worst),
         }
     }
+}
+
+/// The address of an app's site. It comes from a daemon, so no other scheme becomes a link.
+#[derive(Template)]
+#[template(
+    ext = "html",
+    source = r#"{% if url.starts_with("https://") || url.starts_with("http://") %}<a href="{{ url }}" target="_blank" rel="noreferrer">{{ url }}</a>{% endif %}"#
+)]
+pub(super) struct SiteLink<'a> {
+    url: &'a str,
+}
+
+pub(super) const fn site_link(url: &str) -> SiteLink<'_> {
+    SiteLink { url }
 }
 
 /// A button. The page asks `question` before it acts.

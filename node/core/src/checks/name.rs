@@ -134,17 +134,29 @@ impl CheckName {
     /// The form for people: `native-libraries (P7, TITLE)`.
     #[must_use]
     pub fn label(&self) -> String {
+        match (self.id, self.shown_title()) {
+            (None, title) => title.to_owned(),
+            (Some(id), "") => format!("{} ({})", id.name(), id.number()),
+            (Some(id), title) => format!("{} ({}, {title})", id.name(), id.number()),
+        }
+    }
+
+    #[must_use]
+    pub fn label_without_number(&self) -> String {
+        match (self.id, self.shown_title()) {
+            (None, title) => title.to_owned(),
+            (Some(id), "") => id.name().to_owned(),
+            (Some(id), title) => format!("{} ({title})", id.name()),
+        }
+    }
+
+    fn shown_title(&self) -> &str {
         let reworded = [
             (Self::CLOSED, "distribution is not exposed"),
             (Self::MEMORY, "memory for a second instance"),
             (Self::SECOND_INSTANCE, "a port and a name for a second instance"),
         ];
-        let title = reworded.iter().find(|(name, _)| name == self).map_or(&*self.title, |(_, title)| title);
-        match self.id {
-            None => title.to_owned(),
-            Some(id) if title.is_empty() => format!("{} ({})", id.name(), id.number()),
-            Some(id) => format!("{} ({}, {title})", id.name(), id.number()),
-        }
+        reworded.iter().find(|(name, _)| name == self).map_or(&*self.title, |(_, title)| title)
     }
 }
 

@@ -191,7 +191,7 @@ impl Monitor {
             // A rollback's sample begins with more crashes of the release that failed.
             let is_of_failed_release = matches!(self.activity, Activity::Changing(_))
                 && self.trial.as_ref().is_none_or(|trial| trial.crashes.contains_key(&crashes.signature));
-            watch.add(crashes, is_of_failed_release || self.history.had(&crashes.signature));
+            watch.add(crashes, is_of_failed_release || self.history.had(&crashes.signature), at);
         }
         self.history.watch = Some(watch);
     }

@@ -3,6 +3,7 @@
 use super::sample::Crashes;
 use super::signature::{Cause, Signature};
 use crate::ids::ReleaseVersion;
+use crate::state::site::SOON_AFTER_DEPLOY;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
@@ -41,7 +42,12 @@ impl Watch {
     }
 
     /// `is_known` is whether this node has had the crash before, which may have been during this watch.
-    pub(super) fn add(&mut self, Crashes { signature, count, .. }: &Crashes, is_known: bool) {
+    pub(super) fn add(&mut self, Crashes { signature, count, .. }: &Crashes, is_known: bool, now: Timestamp) {
+        // A release that has reached its database for minutes is not why it can no longer.
+        let is_late = self.since.is_some_and(|since| now.duration_since(since) > SOON_AFTER_DEPLOY);
+        if is_late && signature.cause == Cause::Outage {
+            return;
+        }
         if let Some(total) = self.counts.get_mut(signature) {
             *total = total.saturating_add(*count);
         } else if !is_known && signature.cause != Cause::Shutdown && self.counts.len() < SIGNATURES {

@@ -8,6 +8,7 @@ use super::late_crash::CrashReport;
 use super::node::NodeRecord;
 use super::release::RevisionId;
 use super::secret::Secrets;
+use super::site::SiteFailure;
 use super::task::TaskOrder;
 use crate::driver::{Condition, Method, Observation, Running};
 use crate::format::FactOrText;
@@ -69,6 +70,9 @@ pub struct App {
     /// Since format 13.
     #[serde(default, skip_serializing_if = "Https::is_empty")]
     pub https: Arc<Https>,
+    /// Since format 14.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site_failure: Option<Arc<SiteFailure>>,
 }
 
 /// The proxy responds to the app's requests with the 503 page.
@@ -121,6 +125,12 @@ impl App {
     #[must_use]
     pub fn name(&self) -> &AppName {
         &self.spec.name
+    }
+
+    /// Whether visitors are meant to get the 503 page, which is also the case before the first deploy has finished.
+    #[must_use]
+    pub const fn is_offline_on_purpose(&self) -> bool {
+        self.maintenance.is_some() || !self.running || self.current.is_none() || self.removal.is_some()
     }
 
     /// The applied `[proxy]`, or else the one that the app still runs with.

@@ -21,6 +21,7 @@ use super::rollout::{
 };
 use super::rotation::KeyCommand;
 use super::secret::SealedFor;
+use super::site::SiteFailure;
 use super::task::TaskReport;
 use crate::driver::{Check, Method, Observation, Revision, RollbackStrategy};
 use crate::format::{FactOrText, Format};
@@ -232,6 +233,11 @@ pub enum Command {
     /// Replaces the alerts. Each new one becomes an event.
     SetAlerts {
         alerts: BTreeSet<Alert>,
+    },
+    /// `None` records that the site has recovered. Since format 14.
+    SetSiteFailure {
+        app: AppName,
+        failure: Option<SiteFailure>,
     },
     /// Since format 13.
     SetMaintenance {

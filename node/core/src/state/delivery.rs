@@ -52,20 +52,24 @@ pub enum Topic {
     CertificateExpiring,
     /// Since format 13.
     NewCrash,
-    /// Since format 14.
+    /// This and the next two are since format 14.
     UnconnectedVms,
+    SiteFailing,
+    SiteRecovered,
     /// Goes to one webhook, whatever its filters.
     Test,
 }
 
 impl Topic {
     /// Those that a webhook can select.
-    pub const NAMES: [(&str, Self); 12] = [
+    pub const NAMES: [(&str, Self); 14] = [
         ("rollout-started", Self::RolloutStarted),
         ("rollout-completed", Self::RolloutCompleted),
         ("rollout-rolled-back", Self::RolloutRolledBack),
         ("rollout-refused", Self::RolloutRefused),
         ("rollout-needs-operator", Self::RolloutNeedsOperator),
+        ("site-failing", Self::SiteFailing),
+        ("site-recovered", Self::SiteRecovered),
         ("new-crash", Self::NewCrash),
         ("instance-down", Self::InstanceDown),
         ("crash-loop", Self::CrashLoop),

@@ -81,6 +81,13 @@ impl Command {
             {
                 Change::UnconnectedVms.since()
             }
+            Self::SetSiteFailure { .. } => Change::SiteFailures.since(),
+            Self::SetWebhook { settings: Some(settings), .. }
+                if settings.topics.contains(&Topic::SiteFailing)
+                    || settings.topics.contains(&Topic::SiteRecovered) =>
+            {
+                Change::SiteFailures.since()
+            }
             Self::SetNodeLabels { .. } => Change::Labels.since(),
             Self::ReportLateCrash { .. } => Change::LateCrashes.since(),
             Self::RecordSession { session, .. } if session.is_run => Change::OneOffCommands.since(),

@@ -12,6 +12,7 @@ use super::node::LabelChanges;
 use super::release::ReleaseId;
 use super::rollout::{AbortMode, HaltReason, LeftOut, Phase, Stage};
 use super::rotation::RotationStep;
+use super::site::SiteFailure;
 use super::task::TaskEnd;
 use crate::driver::{Method, RollbackStrategy};
 use crate::format::{FactOrText, Format};
@@ -88,6 +89,11 @@ pub enum EventDetail {
     },
     /// Since format 13.
     Https(HttpsEvent),
+    /// This and the next are since format 14.
+    SiteFailing(Box<SiteFailure>),
+    SiteRecovered {
+        failing_since: Timestamp,
+    },
     AppCreated,
     SpecChanged,
     /// The app's removal was requested.

@@ -21,6 +21,9 @@ pub struct CrashReport {
     pub crash: RepeatedCrash,
     pub node: NodeId,
     pub at: Timestamp,
+    /// It began while the whole site was failing, well after the deploy. Since format 14.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub in_outage: bool,
 }
 
 impl RepeatedCrash {

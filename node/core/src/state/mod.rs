@@ -36,6 +36,7 @@ mod rotation_progress;
 pub mod sealed;
 pub mod secret;
 mod secret_access;
+pub mod site;
 pub mod task;
 pub mod webhook;
 

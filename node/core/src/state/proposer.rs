@@ -87,6 +87,7 @@ impl Command {
             Self::ChangeHttps { .. }
             | Self::Decide { .. }
             | Self::ReportDelivery { .. }
+            | Self::SetSiteFailure { .. }
             | Self::SetAlerts { .. } => Source::Reconciler,
             Self::SavePlan { .. } | Self::StartRollout { .. } => Source::PersonOrReconciler,
             Self::IssueToken { .. }

@@ -60,6 +60,8 @@ impl Topic {
                 | Alert::OperatorCertificate { .. }
                 | Alert::SiteCertificate { .. },
             ) => Self::CertificateExpiring,
+            EventDetail::SiteFailing(_) => Self::SiteFailing,
+            EventDetail::SiteRecovered { .. } => Self::SiteRecovered,
             EventDetail::LateCrash { .. } => Self::NewCrash,
             EventDetail::WebhookTested { .. } => Self::Test,
             _ => return None,

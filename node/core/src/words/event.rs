@@ -64,6 +64,13 @@ fn happened(event: &Event, what: &EventDetail, names: &dyn Names) -> String {
         EventDetail::Maintenance { on: true } => format!("maintenance of app {app} turned on"),
         EventDetail::Maintenance { on: false } => format!("maintenance of app {app} turned off"),
         EventDetail::Https(what) => https(what),
+        EventDetail::SiteFailing(failure) => super::site::failing(&app, failure, names),
+        EventDetail::SiteRecovered { failing_since } => {
+            format!(
+                "app {app} has recovered from the failures that began at {}",
+                failing_since.strftime("%F %TZ")
+            )
+        }
         EventDetail::Overridden { reason } => format!("any freeze or deploy window was overridden: {reason}"),
         EventDetail::Alert(raised) => alert(raised, names),
         EventDetail::LateCrash { crash, commit: of } => {
@@ -82,7 +89,7 @@ fn happened(event: &Event, what: &EventDetail, names: &dyn Names) -> String {
         }
         EventDetail::SecretSet { name } => format!("secret {name} of app {app} set"),
         EventDetail::SecretRemoved { name } => format!("secret {name} of app {app} removed"),
-        EventDetail::TaskOrdered { name } => format!("ordered to run task {name}"),
+        EventDetail::TaskOrdered { name } => format!("starting task {name}"),
         EventDetail::TaskEnded { name, end } => format!("task {name}: {}", task_end(end)),
         EventDetail::TaskSettled { name, again: true } => format!("task {name} marked to run again"),
         EventDetail::TaskSettled { name, again: false } => format!("task {name} marked as done"),
@@ -133,13 +140,17 @@ fn happened(event: &Event, what: &EventDetail, names: &dyn Names) -> String {
         EventDetail::Aborted { mode: AbortMode::Hold } => "aborted; nodes are left as they are".to_owned(),
         EventDetail::Aborted { mode: AbortMode::Revert } => "aborted; rolling back changed nodes".to_owned(),
         EventDetail::Halted { reason } => format!("halted: {}", halt_reason(reason, names)),
-        EventDetail::CommitDecided => "commit decided".to_owned(),
+        EventDetail::CommitDecided => "making the release permanent on all nodes".to_owned(),
         EventDetail::Ended { outcome } => format!("rollout {rollout} {}", ending(*outcome)),
         EventDetail::LeftOut { reason } => format!("skipped: {}", reason.words(left_out)),
-        EventDetail::TurnGiven => "was given its turn".to_owned(),
-        EventDetail::TurnTaken { why: TurnLoss::Silent } => "lost its turn: unreachable".to_owned(),
-        EventDetail::TurnTaken { why: TurnLoss::NoProgress } => "lost its turn: no progress".to_owned(),
-        EventDetail::Ordered { order } => format!("ordered to {}", order.verb()),
+        EventDetail::TurnGiven => "may restart the app now".to_owned(),
+        EventDetail::TurnTaken { why: TurnLoss::Silent } => {
+            "may no longer restart the app: unreachable".to_owned()
+        }
+        EventDetail::TurnTaken { why: TurnLoss::NoProgress } => {
+            "may no longer restart the app: no progress".to_owned()
+        }
+        EventDetail::Ordered { order } => ordered(*order).to_owned(),
         EventDetail::Answered { answer: given } => answer(given),
         EventDetail::Orphaned { back: true } => "lost contact with the leader and rolled back".to_owned(),
         EventDetail::Orphaned { back: false } => "lost contact with the leader; rollback failed".to_owned(),
@@ -203,6 +214,16 @@ fn https(event: &HttpsEvent) -> String {
     }
 }
 
+const fn ordered(order: Order) -> &'static str {
+    match order {
+        Order::Prepare => "fetching and checking the release",
+        Order::Upgrade => "starting the upgrade",
+        Order::Drain => "waiting for old code to finish",
+        Order::Commit => "making the release permanent",
+        Order::Revert => "rolling back",
+    }
+}
+
 fn answer(answer: &Answer) -> String {
     match answer {
         Answer::CannotFetch { reason } => format!("cannot fetch the release, retrying: {reason}"),
@@ -212,8 +233,8 @@ fn answer(answer: &Answer) -> String {
         Answer::Stage { stage } => stage.verb().to_owned(),
         Answer::Healthy => "healthy".to_owned(),
         Answer::Failed { failure: what } => failure(what),
-        Answer::ReadyToCommit => "ready to commit".to_owned(),
-        Answer::AskedTurn => "requested its turn".to_owned(),
+        Answer::ReadyToCommit => "waiting for the other nodes".to_owned(),
+        Answer::AskedTurn => "waiting to restart the app".to_owned(),
         Answer::Committed => "made the release permanent".to_owned(),
         Answer::Reverted { by: Some(RollbackStrategy::Unplace) } => {
             "rolled back by removing the release".to_owned()
@@ -228,7 +249,7 @@ const fn ending(outcome: Ending) -> &'static str {
     match outcome {
         Ending::Completed => "completed",
         Ending::Refused => "refused",
-        Ending::Reverted => "reverted",
+        Ending::Reverted => "rolled back",
         Ending::Held => "held",
         Ending::NeedsOperator => "needs an operator",
     }

@@ -12,6 +12,7 @@ mod observed;
 mod rejection;
 mod rollout;
 mod safe_point;
+mod site;
 mod stale_state;
 
 pub use controls::{is_display_control, without_colours};
@@ -24,6 +25,7 @@ pub use rollout::{
     because, halt_reason, left_out, refusal, refusal_remedy, unresolved, unresolved_remedy, waiting,
 };
 pub use safe_point::safe_point;
+pub use site::site_failure;
 pub use stale_state::stale_state;
 
 use crate::ids::NodeId;

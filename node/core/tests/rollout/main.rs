@@ -31,6 +31,7 @@ mod restores;
 mod rotation;
 mod script;
 mod settings;
+mod sites;
 mod spec_keys;
 mod tasks;
 mod turns;

@@ -71,6 +71,8 @@ pub struct Stat {
     pub(super) group: u32,
     pub(super) session: u32,
     pub(super) start_time: u64,
+    /// User and system time, in clock ticks.
+    cpu_ticks: u64,
 }
 
 impl Stat {
@@ -81,6 +83,10 @@ impl Stat {
 
     pub fn identity(&self) -> Identity {
         Identity { pid: self.pid, start_time: self.start_time }
+    }
+
+    pub fn cpu_time(&self) -> Duration {
+        Duration::from_millis(self.cpu_ticks * 1000 / rustix::param::clock_ticks_per_second())
     }
 
     /// The second field is the program's name in parentheses. It may contain any bytes, including parentheses, and the
@@ -99,6 +105,7 @@ impl Stat {
             group: small(field(5)?)?,
             session: small(field(6)?)?,
             start_time: number(field(22)?)?,
+            cpu_ticks: number(field(14)?)? + number(field(15)?)?,
         })
     }
 }
@@ -116,7 +123,7 @@ pub(super) fn is_alive(identity: Identity) -> io::Result<bool> {
 }
 
 /// Returns `None` if there is no such process.
-pub(crate) fn stat(pid: u32) -> io::Result<Option<Stat>> {
+pub fn stat(pid: u32) -> io::Result<Option<Stat>> {
     let Some(line) = read(pid, "stat")? else { return Ok(None) };
     Stat::parse(&line).map(Some).ok_or_else(|| {
         let line = line.escape_ascii();
@@ -321,7 +328,8 @@ mod tests {
     #[test]
     fn a_program_may_be_called_anything() {
         let numbers = b" S 1 40 39 0 -1 4194560 10 0 0 0 1 2 0 0 20 0 1 0 777 1000 10 1844\n";
-        let stat = Stat { pid: 42, state: b'S', parent: 1, group: 40, session: 39, start_time: 777 };
+        let stat =
+            Stat { pid: 42, state: b'S', parent: 1, group: 40, session: 39, start_time: 777, cpu_ticks: 3 };
         // The third name is "\u{dc}berwachungsz\u{e4}hler" as the kernel truncates it.
         for name in [&b"a) R (b"[..], b"", b"\xc3\x9cberwachungsz\xc3", b"\n) (\xff"] {
             assert_eq!(Stat::parse(&[b"42 (", name, b")", numbers].concat()), Some(stat), "{name:?}");

@@ -202,7 +202,8 @@ impl AppVm {
         .await
     }
 
-    async fn pid(&self) -> Result<Option<u32>> {
+    /// `None` if the VM is not running.
+    pub async fn pid(&self) -> Result<Option<u32>> {
         Ok(match self.service.state(self.app.as_str()).await? {
             ServiceState::Running { pid, .. } => Some(pid),
             ServiceState::Stopped => None,

@@ -257,6 +257,7 @@ names! {
         Command::SetWebhook { .. } => "set webhook",
         Command::TestWebhook { .. } => "test webhook",
         Command::ReportDelivery { .. } => "report delivery",
+        Command::SetSiteFailure { .. } => "set site failure",
         Command::SetAlerts { .. } => "set alerts",
         Command::Pause { .. } => "pause",
         Command::Resume { .. } => "resume",

@@ -9,6 +9,7 @@ use relupd_core::format::Change;
 use relupd_core::ids::{CommandId, NodeId, RaftId};
 use relupd_core::notify::alerts::{self, Debounce, HostReport};
 use relupd_core::notify::schedule::{self, Due};
+use relupd_core::site::{RecentResponses, SiteSurvey, Tally};
 use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
 use relupd_core::state::app_cluster::AppCredentials;
@@ -86,6 +87,9 @@ impl UpkeepLoop {
         if let Some(alerts) = self.alerts.next(&state.alerts, &alerts::current(state, &reachable, now), now) {
             return Some(Command::SetAlerts { alerts });
         }
+        if let Some(command) = judge_sites(state, context) {
+            return Some(command);
+        }
         state.webhooks.iter().find_map(|(name, webhook)| {
             let delivery = match (schedule::due(webhook, now), webhook.message.map(|message| message.through))
             {
@@ -100,6 +104,22 @@ impl UpkeepLoop {
             Some(Command::ReportDelivery { name: name.clone(), delivery })
         })
     }
+}
+
+/// The visitors of a simulated site get errors for as long as one of its instances is unhealthy.
+fn judge_sites(state: &ClusterState, context: &Context<'_>) -> Option<Command> {
+    if !state.format.has(Change::SiteFailures) {
+        return None;
+    }
+    state.apps.values().find_map(|app| {
+        let mut survey = SiteSurvey::default();
+        for (node, instance) in &app.instances {
+            let failed = if instance.healthy == Some(false) { 10 } else { 0 };
+            let periods = vec![Tally { requests: 10, failed }; 12];
+            survey.hosts.insert(*node, RecentResponses { periods, ..RecentResponses::default() });
+        }
+        survey.decide(state, app, context.wall())
+    })
 }
 
 /// A new sealing key, a new certificate, or the confirmation of a rotation's step.

@@ -49,8 +49,11 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         if let Some(how) = control.removed() {
             return Ok(Response::new(view::cluster::outside(control.me(), how)));
         }
-        let (confirmed, troubles) =
-            tokio::join!(timeout(CONFIRM_TIMEOUT, self.0.read_barrier()), control.troubles());
+        let surveying = async {
+            if request.get_ref().with_traffic { super::usage::survey_sites(&self.0).await.ok() } else { None }
+        };
+        let (confirmed, troubles, surveys) =
+            tokio::join!(timeout(CONFIRM_TIMEOUT, self.0.read_barrier()), control.troubles(), surveying);
         let unconfirmed = match confirmed {
             Ok(Ok(())) => None,
             Ok(Err(error)) => Some(Message::of(&error)),
@@ -64,6 +67,8 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
             unconfirmed,
             troubles,
             with_digest: request.get_ref().with_state_digest,
+            surveys: surveys.unwrap_or_default(),
+            proxy_listen: self.0.member().ok().and_then(|member| member.proxy_listen),
         };
         Ok(Response::new(view::cluster::status(&input)))
     }

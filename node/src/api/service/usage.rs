@@ -4,23 +4,23 @@ use crate::api::context::{ApiContext, Rpc};
 use crate::api::error::refused;
 use crate::api::{resolve, view};
 use crate::query::{AT_ONCE, AppQuery, QueryRouter};
+use crate::sites::meter::KEPT_FAILURES;
+use crate::sites::survey::{Surveyor, ask_promptly, decoded};
 use futures::{StreamExt as _, stream};
 use relupd_core::driver::Running;
 use relupd_core::ids::{AppName, NodeId};
+use relupd_core::message;
+use relupd_core::site::SiteSurvey;
 use relupd_core::spec::AppSpec;
 use relupd_core::state::ClusterState;
+use relupd_core::state::app::App;
 use relupd_core::state::node::Role;
-use relupd_core::{chain, message};
 use relupd_host::limits::memory;
 use relupd_proto::api::v1;
-use relupd_proto::peer::v1::Nothing;
+use relupd_proto::peer::v1::{AppAnswer, Nothing};
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::time::Duration;
-use tokio::time::timeout;
 use tonic::{Request, Response, Status};
-
-/// Hosts respond from memory, so this only ends the wait for one whose loss gossip has not noticed yet.
-const TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct UsageApi(pub(super) ApiContext);
 
@@ -52,6 +52,74 @@ impl v1::usage_service_server::UsageService for UsageApi {
         let instances = stream::iter(queries).buffered(AT_ONCE).collect().await;
         Ok(Response::new(v1::GetUsageResponse { instances, disks }))
     }
+
+    async fn get_usage_history(
+        &self,
+        request: Request<v1::GetUsageHistoryRequest>,
+    ) -> Rpc<v1::GetUsageHistoryResponse> {
+        self.0.admit(&request, Role::Viewer)?;
+        let state = self.0.local_state()?;
+        let app = resolve::app(&state, &request.get_ref().app)?;
+        let query = AppQuery::Minutes(Nothing {});
+        let (of_hosts, unanswered) = self.gather(&state, app, &query, |answer| decoded(&answer)).await?;
+        Ok(Response::new(v1::GetUsageHistoryResponse {
+            minutes: view::site::minutes(&state, app, &of_hosts),
+            unanswered,
+        }))
+    }
+
+    async fn list_failed_requests(
+        &self,
+        request: Request<v1::ListFailedRequestsRequest>,
+    ) -> Rpc<v1::ListFailedRequestsResponse> {
+        self.0.admit(&request, Role::Operator)?;
+        let state = self.0.local_state()?;
+        let app = resolve::app(&state, &request.get_ref().app)?;
+        let query = AppQuery::FailedRequests(Nothing {});
+        let (of_hosts, unanswered) =
+            self.gather(&state, app, &query, |answer| Ok(answer.failed_requests)).await?;
+        let mut requests = Vec::new();
+        for (node, failed) in of_hosts {
+            let named = |request| v1::FailedRequest { node_name: view::node_name(&state, node), ..request };
+            requests.extend(failed.into_iter().map(named));
+        }
+        requests.sort_by_key(|request| Reverse(request.at.map(|at| (at.seconds, at.nanos))));
+        requests.truncate(KEPT_FAILURES);
+        Ok(Response::new(v1::ListFailedRequestsResponse { requests, unanswered }))
+    }
+}
+
+impl UsageApi {
+    /// What each host of the app has answered, and the hosts that have not.
+    async fn gather<T>(
+        &self,
+        state: &ClusterState,
+        app: &App,
+        query: &AppQuery,
+        read: fn(AppAnswer) -> Result<T, String>,
+    ) -> Result<(BTreeMap<NodeId, T>, Vec<v1::Unanswered>), Status> {
+        let member = self.0.member()?;
+        let gossip = self.0.observed().gossip;
+        let answers = Surveyor { state, gossip: &gossip, hosts: &member.queries }.ask_all(app, query).await;
+        let mut found = BTreeMap::new();
+        let mut unanswered = Vec::new();
+        for (node, answer) in answers {
+            match answer.and_then(read) {
+                Ok(value) => drop(found.insert(node, value)),
+                Err(reason) => {
+                    unanswered.push(v1::Unanswered { node_name: view::node_name(state, node), reason })
+                }
+            }
+        }
+        Ok((found, unanswered))
+    }
+}
+
+pub(super) async fn survey_sites(context: &ApiContext) -> Result<BTreeMap<AppName, SiteSurvey>, Status> {
+    let state = context.local_state()?;
+    let member = context.member()?;
+    let gossip = context.observed().gossip;
+    Ok(Surveyor { state: &state, gossip: &gossip, hosts: &member.queries }.all_sites().await)
 }
 
 /// The usage of an app on each node that reports one.
@@ -112,11 +180,7 @@ fn running(state: &ClusterState, only: Option<&AppName>) -> Vec<(AppName, NodeId
 }
 
 async fn ask(hosts: &QueryRouter, node: NodeId, app: &AppName) -> Result<Option<v1::Usage>, String> {
-    match timeout(TIMEOUT, hosts.ask(node, app, AppQuery::Usage(Nothing {}))).await {
-        Ok(Ok(answer)) => Ok(answer.usage),
-        Ok(Err(error)) => Err(chain(&error)),
-        Err(_) => Err(format!("the node did not respond within {TIMEOUT:?}")),
-    }
+    Ok(ask_promptly(hosts, node, app, AppQuery::Usage(Nothing {})).await?.usage)
 }
 
 fn disks(observed: &view::Observed) -> Vec<v1::HostDisk> {

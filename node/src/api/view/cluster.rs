@@ -7,11 +7,13 @@ use super::notes::{app_notes, drain_notes, freeze_notes, problem_note, stop_note
 use super::quorum::tolerance;
 use super::release::quarantines;
 use super::rollout::summary;
-use super::{Observed, node_name, optional, optional_node_name, time};
+use super::{Observed, node_name, optional, optional_node_name, site, time};
 use crate::api::control::ControlError;
-use relupd_core::ids::NodeId;
+use relupd_core::ids::{AppName, NodeId};
+use relupd_core::site::SiteSurvey;
 use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
+use relupd_core::state::app::App;
 use relupd_core::state::event::Event;
 use relupd_core::state::node::{OperatorRecord, Role};
 use relupd_core::state::rollout::Rollout;
@@ -20,6 +22,7 @@ use relupd_core::{Message, message};
 use relupd_net::membership::PeerLiveness;
 use relupd_proto::api::v1;
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 pub(crate) struct StatusInput<'a> {
@@ -31,9 +34,16 @@ pub(crate) struct StatusInput<'a> {
     /// Problems between hosts, each with its remedy.
     pub(crate) troubles: Vec<Message>,
     pub(crate) with_digest: bool,
+    /// Empty unless the caller has asked for the traffic.
+    pub(crate) surveys: BTreeMap<AppName, SiteSurvey>,
+    pub(crate) proxy_listen: Option<SocketAddr>,
 }
 
 impl StatusInput<'_> {
+    fn failure_note(&self, state: &ClusterState, app: &App) -> Option<Message> {
+        site::failure_note(state, app, self.surveys.get(app.name()), self.observed.wall)
+    }
+
     fn applied(&self) -> u64 {
         self.observed.raft.as_ref().map_or(0, |raft| raft.applied)
     }
@@ -45,9 +55,18 @@ pub(crate) fn status(input: &StatusInput<'_>) -> v1::GetStatusResponse {
     };
     v1::GetStatusResponse {
         cluster: Some(cluster(input, state)),
-        apps: state.apps.values().map(|found| app(state, input.observed, found)).collect(),
+        apps: state.apps.values().map(|found| app_with_site(input, state, found)).collect(),
         rollouts: rollouts(state).into_iter().map(|found| summary(state, found)).collect(),
         quarantines: quarantines(state),
+    }
+}
+
+fn app_with_site(input: &StatusInput<'_>, state: &ClusterState, found: &App) -> v1::App {
+    v1::App {
+        url: site::url(state, found, input.observed.wall, input.proxy_listen).unwrap_or_default(),
+        failing: input.failure_note(state, found).map(|note| note.line()).unwrap_or_default(),
+        traffic: input.surveys.get(found.name()).and_then(|survey| site::last_minute(state, found, survey)),
+        ..app(state, input.observed, found)
     }
 }
 
@@ -103,14 +122,16 @@ fn notes(input: &StatusInput<'_>, state: &ClusterState) -> Vec<Message> {
         );
     }
     notes.push(tolerance(input.observed, state).into());
+    notes.extend(state.apps.values().filter_map(|app| input.failure_note(state, app)));
     let members = &input.observed.gossip.members;
-    let silent: Vec<String> = members
+    let mut silent: Vec<String> = members
         .iter()
         .filter(|(node, member)| {
             matches!(member.liveness, PeerLiveness::Dead { .. }) && state.present(**node).is_ok()
         })
         .map(|(node, _)| node_name(state, *node))
         .collect();
+    silent.sort();
     if !silent.is_empty() {
         notes.push(message!(
             "unreachable: {}", silent.join(", ");

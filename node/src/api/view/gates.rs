@@ -67,7 +67,11 @@ pub(super) fn late_crash_note(state: &ClusterState, app: &App, report: &CrashRep
     let text = words::late_crash(name.as_str(), &report.crash, commit, &node_name(state, report.node));
     let note = Message::from(text).with_hint(format!("see `relupctl app errors {name}`"));
     let can_roll_back = app.history.len() > 1 && app.rollout.is_none();
-    if can_roll_back {
+    if report.in_outage {
+        note.with_hint(
+            "it began when the whole site failed, well after the deploy, so the release is an unlikely cause",
+        )
+    } else if can_roll_back {
         note.with_hint(format!("to undo the deploy, run `relupctl rollback {name}`"))
     } else {
         note
@@ -135,7 +139,7 @@ mod tests {
         let (mut app, at) = (state.apps[&samples::app()].clone(), Timestamp::UNIX_EPOCH);
         let revision = app.current.clone().unwrap();
         let crash = RepeatedCrash::new(revision.version.clone(), "KeyError", 3);
-        app.late_crashes.push(CrashReport { crash, node: samples::node(1), at });
+        app.late_crashes.push(CrashReport { crash, node: samples::node(1), at, in_outage: false });
         let entry = HistoryEntry { revision, rollout: None, by: None, at };
         for (revisions, end) in [
             (1, "KeyError, 3 times on n1; hint: see `relupctl app errors shop`"),

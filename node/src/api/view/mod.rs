@@ -20,6 +20,7 @@ pub(crate) mod release;
 pub(crate) mod rollout;
 pub(crate) mod secrets;
 pub(crate) mod settings;
+pub(crate) mod site;
 pub(crate) mod uninstalled;
 pub(crate) mod waits;
 

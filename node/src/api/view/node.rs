@@ -119,6 +119,11 @@ pub(crate) fn app(state: &ClusterState, observed: &Observed, app: &App) -> v1::A
         editable_spec: spec.clone(),
         spec,
         distribution_port: app.cluster.as_ref().map_or(0, |cluster| cluster.port.into()),
+        url: String::new(),
+        failing: super::site::failure_note(state, app, None, observed.wall)
+            .map(|note| note.line())
+            .unwrap_or_default(),
+        traffic: None,
         being_removed: app.removal.is_some(),
         late_crashes: super::gates::late_crashes(state, app, observed.wall),
         restriction: crate::window::restriction(app, observed.wall),

@@ -1,9 +1,12 @@
-//! Receives a datagram for each request from the proxy, and appends a line to the log of its app.
+//! Receives a datagram for each request from the proxy, counts it, and appends a line to the log of an app that
+//! has one.
 
+mod counter;
 mod entry;
 mod mask;
 
 use super::site::Sites;
+pub(super) use counter::RequestCounter;
 use entry::RequestEntry;
 use relupd_core::ids::AppName;
 use relupd_host::service::logs::requests::RequestLogs;
@@ -22,7 +25,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 /// As in the proxy's configuration.
 const MAX_DATAGRAM: usize = 2048;
 
-/// The lines that may wait for a slow disk. The proxy drops further ones.
+/// The lines that may wait for a slow disk. Further ones are dropped, so that requests are still counted.
 const QUEUE: usize = 8192;
 
 /// Lets lines gather, so that a busy site does not cause a write for each request.
@@ -32,11 +35,16 @@ const UPKEEP_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs until it is dropped.
-pub(super) async fn run(socket: &Path, mut sites: watch::Receiver<Sites>, logs: &RequestLogs) {
+pub(super) async fn run(
+    socket: &Path,
+    mut sites: watch::Receiver<Sites>,
+    logs: &RequestLogs,
+    mut counter: RequestCounter,
+) {
     let (lines, queued) = mpsc::channel(QUEUE);
     let receiving = async {
-        while sites.wait_for(|sites| sites.values().any(|site| site.proxy.request_log)).await.is_ok() {
-            if let Err(error) = receive(socket, &sites, &lines).await {
+        while sites.wait_for(|sites| !sites.is_empty()).await.is_ok() {
+            if let Err(error) = receive(socket, &sites, &lines, &mut counter).await {
                 tracing::warn!(socket = %socket.display(), %error, "cannot receive the request log; retrying");
             }
             sleep(RETRY_INTERVAL).await;
@@ -49,6 +57,7 @@ async fn receive(
     path: &Path,
     sites: &watch::Receiver<Sites>,
     lines: &mpsc::Sender<(AppName, String)>,
+    counter: &mut RequestCounter,
 ) -> io::Result<()> {
     durable::remove_if_exists(path)?;
     let socket = UnixDatagram::bind(path)?;
@@ -58,9 +67,10 @@ async fn receive(
         let length = socket.recv(&mut buffer).await?;
         let text = String::from_utf8_lossy(&buffer[..length]);
         let Some(entry) = RequestEntry::parse(&text) else { continue };
+        counter.count(&entry).await;
         let apps = apps_of(&entry, &sites.borrow());
         for app in apps {
-            lines.send((app, entry.line(wall()))).await.map_err(io::Error::other)?;
+            let _or_full = lines.try_send((app, entry.line(wall())));
         }
     }
 }

@@ -257,6 +257,7 @@ impl Parts {
             releases,
             upgrades: Arc::new(upgrades),
             history: EventHistory::new(&settings.state_dir),
+            proxy_listen: None,
             queries: QueryRouter::new(node(1), Arc::new(NoApps), peers.clone()),
             upgrade_peers: UpgradeClient::new(peers),
             preflight_peers: Arc::new(FirstNode),

@@ -168,7 +168,7 @@ async fn digest_and_last_command_belong_to_one_state_and_are_sent_on_request() {
     let channel = connect(&served).await;
     let mut client = v1::cluster_service_client::ClusterServiceClient::new(channel.clone());
     let mut query = async |with_state_digest| {
-        let request = v1::GetStatusRequest { with_state_digest };
+        let request = v1::GetStatusRequest { with_state_digest, with_traffic: false };
         let cluster = client.get_status(request).await.unwrap().into_inner().cluster.unwrap();
         (cluster.last_command, cluster.state_digest)
     };

@@ -1,5 +1,6 @@
 //! What visitors get while an instance, a host or the database fails, on three hosts with `init`'s spec.
 
+mod alerts;
 mod forwarding;
 mod outages;
 mod peers;
@@ -18,6 +19,10 @@ use site::DeployedSite;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum FailoverCase {
+    /// Half of all requests fail while health checks pass, and then a host dies. Leaves screenshots in target/web.
+    FailingSite,
+    /// Deploys, a drain, maintenance and stray errors must alarm nobody.
+    FalseAlerts,
     /// A host is drained, and forwards requests and websockets.
     Drain,
     /// A VM is killed again and again.
@@ -82,6 +87,8 @@ async fn play_case(site: &mut DeployedSite<'_>, case: FailoverCase) -> anyhow::R
         FailoverCase::Database => outages::database(site).await,
         FailoverCase::Overload => outages::overload(site).await,
         FailoverCase::Canary => outages::canary(site).await,
+        FailoverCase::FailingSite => alerts::failing_site(site).await,
+        FailoverCase::FalseAlerts => alerts::false_alerts(site).await,
         FailoverCase::Reboot => reboots::play(site).await,
         FailoverCase::Trust => peers::trust(site).await,
     }

@@ -1,11 +1,14 @@
 //! One app: its usage, instances, history, crashes, logs, peers and audit findings.
 
+use super::visitors;
 use crate::commands::node::running;
 use crate::commands::plan::purpose;
+use crate::commands::status;
 use crate::commands::web::feed::{Feed, Refresh};
 use crate::commands::web::usage::{self, Figures, Usage};
 use crate::commands::web::widgets::{self, Action, Badge, Errors, MessageView, ROWS};
 use crate::connection::{answer, present};
+use crate::error::Context as _;
 use crate::exit::ServerError;
 use crate::human;
 use crate::output::printable;
@@ -17,7 +20,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio_stream::StreamExt as _;
 
-pub(super) const LAYOUT: &[&str] = &["app", "history", "errors", "logs", "peers", "audit"];
+pub(super) const LAYOUT: &[&str] =
+    &["app", "charts", "failures", "instances", "history", "errors", "logs", "peers", "audit"];
 
 const REVISIONS: usize = 10;
 const LOG_LINES: usize = 300;
@@ -27,11 +31,17 @@ const LOG_LINES: usize = 300;
 struct Summary {
     app: v1::App,
     figures: Option<Figures>,
+    pending: Vec<v1::SettingDiff>,
+    actions: Vec<Action>,
+}
+
+#[derive(Template)]
+#[template(path = "instances.html")]
+struct InstanceCards {
+    app: v1::App,
     instances: Vec<Row>,
     rollouts: Vec<v1::RolloutSummary>,
-    pending: Vec<v1::SettingDiff>,
     secrets: Vec<v1::Secret>,
-    rollback: Option<Action>,
 }
 
 struct Row {
@@ -74,6 +84,12 @@ pub(super) async fn show(feed: &Feed, name: &str) -> anyhow::Result<()> {
     let measured = usage::follow(session, name, &latest);
     let summary = feed
         .section("app", Refresh::Live, async || Ok(Summary::query(feed, name, &latest).await?.render()?));
+    let charts = feed.section("charts", Refresh::Seconds(10), async || visitors::charts(feed, name).await);
+    let failures =
+        feed.section("failures", Refresh::Seconds(5), async || visitors::failures(feed, name).await);
+    let instances = feed.section("instances", Refresh::Live, async || {
+        Ok(InstanceCards::query(feed, name, &latest).await?.render()?)
+    });
     let mut diffs = BTreeMap::new();
     let history =
         feed.section("history", Refresh::Seconds(2), async || history(feed, name, &mut diffs).await);
@@ -104,20 +120,67 @@ pub(super) async fn show(feed: &Feed, name: &str) -> anyhow::Result<()> {
         Ok(Audit { findings, unanswered }.render()?)
     });
     let events = feed.follow_events(v1::ListEventsRequest { last: 1, ..Default::default() });
-    tokio::try_join!(summary, measured, history, errors, logs, peers, audit, events).map(drop)
+    tokio::try_join!(
+        summary, measured, charts, failures, instances, history, errors, logs, peers, audit, events
+    )
+    .map(drop)
 }
 
 impl Summary {
+    /// The status needs no quorum, so the page shows what visitors get even without one.
     async fn query(feed: &Feed, name: &str, latest: &watch::Sender<Usage>) -> anyhow::Result<Self> {
-        let (session, own) = (&feed.session, || name.to_owned());
-        let (found, rollouts, diff, secrets) = tokio::join!(
+        let session = &feed.session;
+        let status = status::with_traffic(session).await?;
+        let app = status.apps.into_iter().find(|app| app.name == name);
+        let app = app.with_context(|| format!("there is no app {name:?}"))?;
+        let mut pending = Vec::new();
+        let mut actions = Vec::new();
+        if status.cluster.is_some_and(|cluster| cluster.confirmed) {
+            let diff = session.apps().diff_app(v1::DiffAppRequest { name: name.to_owned() }).await;
+            // An app that was never deployed has nothing to compare.
+            pending = answer(diff).map(|diff| diff.changes).unwrap_or_default();
+            if feed.may(v1::Role::Operator) && app.rollout.is_empty() {
+                actions.extend(restart_action(&app));
+                actions.extend(rollback_action(feed, name).await?);
+            }
+        }
+        let figures = latest.borrow().of_app(&app);
+        Ok(Self { app, figures, pending, actions })
+    }
+}
+
+fn restart_action(app: &v1::App) -> Option<Action> {
+    let question = format!(
+        "Restart {}? A rollout replaces each instance, and what they keep in memory is lost.",
+        app.name
+    );
+    (app.running && !app.current.is_empty()).then(|| Action::new("Restart", "restart", &app.name, question))
+}
+
+async fn rollback_action(feed: &Feed, name: &str) -> anyhow::Result<Option<Action>> {
+    let history =
+        answer(feed.session.apps().get_app(v1::GetAppRequest { name: name.to_owned() }).await)?.history;
+    let Some(to) = history.iter().skip(1).find(|revision| revision.unusable.is_empty()) else {
+        return Ok(None);
+    };
+    let kept = crate::commands::migrations::kept_under(&feed.session, name, &to.version).await;
+    let warning = human::prefixed(" Warning: ", &kept.unwrap_or_default());
+    let question = format!("Roll {name} back to {} with settings {}?{warning}", to.version, to.settings);
+    let mut action = Action::new("Roll back", "rollback", name, question);
+    action.seen = format!("{} {}", to.version, to.settings);
+    Ok(Some(action))
+}
+
+impl InstanceCards {
+    async fn query(feed: &Feed, name: &str, latest: &watch::Sender<Usage>) -> anyhow::Result<Self> {
+        let session = &feed.session;
+        let own = || name.to_owned();
+        let (found, rollouts, secrets) = tokio::join!(
             async { session.apps().get_app(v1::GetAppRequest { name: own() }).await },
             async { session.rollouts().list_rollouts(v1::ListRolloutsRequest { app: own() }).await },
-            async { session.apps().diff_app(v1::DiffAppRequest { name: own() }).await },
             async { session.apps().list_secrets(v1::ListSecretsRequest { app: own() }).await },
         );
-        let v1::GetAppResponse { app, history } = answer(found)?;
-        let app = present(app)?;
+        let app = present(answer(found)?.app)?;
         let row = |instance: &v1::Instance| Row {
             instance: instance.clone(),
             badge: Badge::of_instance(instance, &app),
@@ -125,34 +188,9 @@ impl Summary {
             usage: latest.borrow().of_instance(instance),
         };
         let mut instances: Vec<Row> = app.instances.iter().map(row).collect();
-        instances.sort_by_cached_key(|row| {
-            (row.badge.tone, row.instance.node_name.len(), row.instance.node_name.clone())
-        });
-        let figures = latest.borrow().of_app(&app);
-        let earlier = history.iter().skip(1).find(|revision| revision.unusable.is_empty());
-        let mut rollback = None;
-        if let Some(to) = earlier
-            && feed.may(v1::Role::Operator)
-            && app.rollout.is_empty()
-        {
-            let kept = crate::commands::migrations::kept_under(&feed.session, name, &to.version).await;
-            let warning = human::prefixed(" Warning: ", &kept.unwrap_or_default());
-            let question =
-                format!("Roll {name} back to {} with settings {}?{warning}", to.version, to.settings);
-            let mut action = Action::new("Roll back", "rollback", name, question);
-            action.seen = format!("{} {}", to.version, to.settings);
-            rollback = Some(action);
-        }
-        Ok(Self {
-            rollouts: answer(rollouts)?.rollouts.into_iter().take(5).collect(),
-            // An app that was never deployed has nothing to compare.
-            pending: answer(diff).map(|diff| diff.changes).unwrap_or_default(),
-            secrets: answer(secrets)?.secrets,
-            app,
-            figures,
-            instances,
-            rollback,
-        })
+        instances.sort_by_cached_key(|row| (row.badge.tone, human::name_order(&row.instance.node_name)));
+        let rollouts = answer(rollouts)?.rollouts.into_iter().take(5).collect();
+        Ok(Self { app, instances, rollouts, secrets: answer(secrets)?.secrets })
     }
 }
 

@@ -1,6 +1,8 @@
 //! The cluster at a glance, with whatever needs attention first.
 
 use crate::commands::plan::purpose;
+use crate::commands::site::take_tolerance;
+use crate::commands::status;
 use crate::commands::web::feed::{Feed, Refresh};
 use crate::commands::web::usage::{self, Disk, Figures, Usage};
 use crate::commands::web::widgets::{self, Action, Badge, Events, MessageView, ROWS, Tone};
@@ -41,6 +43,7 @@ struct Attention {
 
 struct AppCard {
     name: String,
+    url: String,
     health: Badge,
     is_frozen: bool,
     figures: Option<Figures>,
@@ -60,7 +63,7 @@ struct Host {
 pub(super) async fn show(feed: &Feed) -> anyhow::Result<()> {
     let latest = watch::Sender::new(Usage::Loading);
     let cluster = feed.section("cluster", Refresh::Live, async || {
-        let status = answer(feed.session.cluster().get_status(v1::GetStatusRequest::default()).await)?;
+        let status = status::with_traffic(&feed.session).await?;
         let (mut releases, mut explanations) = (Vec::new(), Explanations::new());
         // Without a quorum this would only time out.
         if status.cluster.as_ref().is_some_and(|cluster| cluster.confirmed) {
@@ -102,9 +105,7 @@ impl Overview {
         is_admin: bool,
     ) -> anyhow::Result<Self> {
         let v1::ClusterStatus { cluster_id, confirmed, nodes, mut notes, .. } = present(status.cluster)?;
-        // The note on fault tolerance is always there: first, or after the one about a lost quorum.
-        let position = usize::from(!confirmed);
-        let tolerance = if position < notes.len() { notes.remove(position) } else { String::new() };
+        let tolerance = take_tolerance(&mut notes, confirmed);
         let alive = nodes.iter().filter(|node| node.liveness() == v1::Liveness::Alive).count();
         let quorum =
             if confirmed { Badge::new(Tone::Good, "available") } else { Badge::new(Tone::Bad, "lost") };
@@ -112,8 +113,9 @@ impl Overview {
             if alive == nodes.len() { Tone::Good } else { Tone::Bad },
             format!("{alive} of {} reachable", nodes.len()),
         );
+        let is_about_visitors = |note: &String| status.apps.iter().any(|app| app.failing == *note);
         let notes = notes.iter().enumerate().map(|(index, note)| Attention {
-            tone: if index == 0 && !confirmed { Tone::Bad } else { Tone::Warn },
+            tone: if (index == 0 && !confirmed) || is_about_visitors(note) { Tone::Bad } else { Tone::Warn },
             message: MessageView::new(note),
             rollout: None,
             waits: Vec::new(),
@@ -129,7 +131,7 @@ impl Overview {
         apps.sort_by_key(|app| app.health.tone.min(Tone::Muted));
         let mut hosts: Vec<Host> =
             nodes.into_iter().map(|node| Host::new(node, &status.apps, usage, is_admin)).collect();
-        hosts.sort_by_cached_key(|host| (host.state.tone, host.node.name.len(), host.node.name.clone()));
+        hosts.sort_by_cached_key(|host| (host.state.tone, human::name_order(&host.node.name)));
         Ok(Self {
             id: cluster_id,
             attention,
@@ -175,6 +177,7 @@ impl AppCard {
         };
         Self {
             name: app.name.clone(),
+            url: app.url.clone(),
             health: Badge::of_app(app),
             is_frozen: app.freeze.is_some(),
             figures: usage.of_app(app),

@@ -241,6 +241,7 @@ fn new_app(spec: &AppSpec) -> App {
         removal: None,
         freeze: None,
         late_crashes: Vec::new(),
+        site_failure: None,
         maintenance: None,
         https: Arc::default(),
         cluster: None,

@@ -37,6 +37,8 @@ pub(super) fn event(about: &About<'_>, what: &EventDetail) -> String {
         | EventDetail::LateCrash { .. }
         | EventDetail::Maintenance { .. }
         | EventDetail::Https(_)
+        | EventDetail::SiteFailing(_)
+        | EventDetail::SiteRecovered { .. }
         | EventDetail::OperatorRenewed { .. }
         | EventDetail::RotationStarted { .. }
         | EventDetail::RotationStep(_)

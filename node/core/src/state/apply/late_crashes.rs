@@ -15,6 +15,9 @@ const MAX_PER_RELEASE: usize = 5;
 
 const SHOWN_FOR: SignedDuration = SignedDuration::from_hours(24);
 
+/// Background jobs may notice an outage before the first visitor does.
+const ONSET_TOLERANCE: SignedDuration = SignedDuration::from_secs(30);
+
 impl ClusterState {
     /// Whether this node's report would be recorded. Nodes propose no others.
     #[must_use]
@@ -41,7 +44,13 @@ impl ClusterState {
             && let Some(app) = self.apps.get_mut(name)
         {
             app.forget_late_crashes();
-            app.late_crashes.push(CrashReport { crash: crash.clone(), node, at: context.at });
+            app.late_crashes.push(CrashReport {
+                crash: crash.clone(),
+                node,
+                at: context.at,
+                in_outage: false,
+            });
+            app.mark_crashes_in_outage();
             let current = app.current.clone();
             let commit = current.and_then(|current| self.commit_of(&current).cloned()).map(Box::new);
             let about = About { app: Some(name), node: Some(node), rollout: None };
@@ -60,6 +69,16 @@ impl App {
     fn current_crashes(&self) -> impl Iterator<Item = &CrashReport> {
         let current = self.current.as_ref().map(|current| &current.version);
         self.late_crashes.iter().filter(move |report| Some(&report.crash.version) == current)
+    }
+
+    /// A crash is often reported before the failure that it belongs to has lasted long enough to be recorded.
+    pub(super) fn mark_crashes_in_outage(&mut self) {
+        let Some(failure) = self.site_failure.as_ref().filter(|failure| failure.is_external()) else {
+            return;
+        };
+        for report in &mut self.late_crashes {
+            report.in_outage |= failure.since.duration_since(report.at) <= ONSET_TOLERANCE;
+        }
     }
 
     /// Drops the crashes of other releases than the committed one.

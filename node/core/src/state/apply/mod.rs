@@ -26,6 +26,7 @@ mod restore;
 mod rotation;
 mod secrets;
 mod settings;
+mod sites;
 mod tasks;
 mod webhooks;
 
@@ -171,6 +172,7 @@ impl ClusterState {
             Command::SetWebhook { name, settings } => self.set_webhook(context, name, settings.as_ref()),
             Command::TestWebhook { name } => self.test_webhook(context, name),
             Command::ReportDelivery { name, delivery } => self.report_delivery(name, delivery),
+            Command::SetSiteFailure { app, failure } => self.set_site_failure(context, app, failure.as_ref()),
             Command::SetAlerts { alerts } => self.set_alerts(context, alerts),
             Command::Pause { rollout } => self.pause(context, *rollout),
             Command::Resume { rollout } => self.resume(context, *rollout),

@@ -153,6 +153,7 @@ impl Case {
                 removal: None,
                 freeze: None,
                 late_crashes: Vec::new(),
+                site_failure: None,
                 maintenance: None,
                 https: Default::default(),
                 cluster: None,

@@ -1,0 +1,60 @@
+//! Text about a site that fails its visitors.
+
+use super::names::Names;
+use crate::state::ClusterState;
+use crate::state::app::App;
+use crate::state::site::SiteFailure;
+use crate::{Message, message};
+
+/// More hosts are only counted.
+const NAMED_HOSTS: usize = 5;
+
+pub(super) fn failing(app: &str, failure: &SiteFailure, names: &dyn Names) -> String {
+    let SiteFailure { failed, requests, since, .. } = failure;
+    let percent = failed.saturating_mul(100) / requests.max(&1);
+    let since = since.strftime("%TZ");
+    let place = place(failure, names);
+    format!(
+        "app {app} is failing: {failed} of {requests} requests ({percent}%) have failed since {since}{place}"
+    )
+}
+
+fn place(failure: &SiteFailure, names: &dyn Names) -> String {
+    let mut hosts = Vec::from_iter(failure.only_on.iter().map(|node| names.of(*node)));
+    hosts.sort();
+    let hosts = match hosts.len() {
+        0 => String::new(),
+        1..=NAMED_HOSTS => format!(", on {}", hosts.join(", ")),
+        count => format!(", on {count} hosts"),
+    };
+    match failure.after {
+        Some(rollout) => format!("{hosts}, starting around rollout {rollout}"),
+        None => hosts,
+    }
+}
+
+/// The note in `status`.
+#[must_use]
+pub fn site_failure(state: &ClusterState, app: &App, failure: &SiteFailure) -> Message {
+    let name = app.name();
+    let note = message!(
+        "app {name} has been failing requests since {}{}",
+        failure.since.strftime("%F %TZ"),
+        place(failure, state)
+    );
+    let logs = format!("see `relupctl logs {name}`");
+    let deployed_by = app.history.last().and_then(|entry| entry.rollout);
+    if let Some(rollout) = app.rollout {
+        note.with_hint(format!("{logs} and `relupctl rollout show {rollout}`"))
+    } else if !failure.only_on.is_empty() {
+        note.with_hint(format!("the other hosts serve their requests; {logs} and `relupctl app show {name}`"))
+    } else if failure.is_external() {
+        note.with_hint(format!(
+            "it did not start with a deploy, so check what the app depends on, such as its database; {logs}"
+        ))
+    } else if failure.after == deployed_by && app.history.len() > 1 {
+        note.with_hint(format!("{logs}; to undo the deploy, run `relupctl rollback {name}`"))
+    } else {
+        note.with_hint(logs)
+    }
+}
