@@ -16,6 +16,11 @@ use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
+/// Analyzing a release needs many times the daemon's usual memory, and glibc keeps most of that afterwards. The options
+/// are in `.cargo/config.toml`.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 fn main() -> ExitCode {
     let mut arguments = Arguments::parse();
     let outcome = match arguments.command.take() {

@@ -201,12 +201,6 @@ impl LocalCluster {
         self.environment.push((name.to_owned(), value.to_owned()));
     }
 
-    /// Gives the daemons the environment of the package's unit.
-    pub fn run_as_packaged(&mut self) {
-        self.set_environment("MALLOC_ARENA_MAX", "1");
-        self.set_environment("MALLOC_MMAP_THRESHOLD_", "32768");
-    }
-
     #[must_use]
     pub fn members(&self) -> &[LocalNode] {
         &self.members

@@ -60,7 +60,6 @@ pub(super) async fn play(binaries: &Binaries, directory: &Path) -> anyhow::Resul
 async fn start_relupd(binaries: &Binaries, directory: &Path) -> anyhow::Result<(LocalCluster, Vec<Member>)> {
     let mut cluster = LocalCluster::prepare(directory, binaries.clone(), NODES)?;
     cluster.configure("\n[log]\nformat = \"json\"\n")?;
-    cluster.run_as_packaged();
     cluster.form().await?;
     let mut members = Vec::new();
     for node in cluster.members() {
