@@ -17,7 +17,10 @@ use relupd_host::driver::Driver;
 use relupd_host::driver::backend::Wanted;
 use relupd_host::driver::removal::{Remains, Removal};
 use relupd_sys::clock::monotonic;
-use std::collections::BTreeSet;
+use relupd_sys::durable::blocking;
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -40,6 +43,9 @@ pub(crate) struct ReleaseCleaner {
     /// A note for operators about what could not be deleted.
     pub(crate) told: watch::Sender<Option<String>>,
 }
+
+/// The disk space of removed releases that are still in use, by manifest. Each is measured once.
+type ReleaseSizes = BTreeMap<Digest, u64>;
 
 /// What remains after a round.
 #[derive(Default)]
@@ -66,9 +72,10 @@ impl ReleaseCleaner {
     /// Runs until the member has stopped.
     pub(crate) async fn run(self) {
         let (mut states, mut pause) = (self.cluster.states(), MIN_DELAY);
+        let mut sizes = ReleaseSizes::new();
         loop {
             let before = self.cluster.state();
-            let is_unfinished = self.round().await;
+            let is_unfinished = self.round(&mut sizes).await;
             // A finished rollout may have blocked the deletion, or restarted a VM.
             let ended = |state: &ClusterState| state.apps.values().map(|app| app.basis).sum::<u64>();
             let is_news = |now: &Arc<ClusterState>| {
@@ -82,7 +89,7 @@ impl ReleaseCleaner {
     }
 
     /// Returns whether another round is needed.
-    async fn round(&self) -> bool {
+    async fn round(&self, sizes: &mut ReleaseSizes) -> bool {
         if !self.cluster.state().format.has(Change::Removals) {
             return false;
         }
@@ -92,7 +99,7 @@ impl ReleaseCleaner {
         }
         let (state, mut left, mut knows_all) = (self.cluster.state(), Leftover::default(), true);
         for app in state.apps.values().filter(|app| app.instances.contains_key(&self.cluster.me())) {
-            let cleared = self.clear_root(&state, app, &mut left).await;
+            let cleared = self.clear_root(&state, app, &mut left, sizes).await;
             knows_all &= cleared.is_ok();
             if let Err(error @ (CleanupError::Driver(_) | CleanupError::Store(_))) = cleared {
                 left.notes.push(
@@ -101,6 +108,7 @@ impl ReleaseCleaner {
                 );
             }
         }
+        sizes.retain(|manifest, _| left.placed.contains(manifest));
         if !state.removed.is_empty()
             && let Err(error) = self.releases.sweep(knows_all.then_some(left.placed)).await
         {
@@ -127,6 +135,7 @@ impl ReleaseCleaner {
         state: &ClusterState,
         app: &App,
         left: &mut Leftover,
+        sizes: &mut ReleaseSizes,
     ) -> Result<(), CleanupError> {
         // Hold the driver only briefly: the worker cannot open the app's next driver until this one is dropped.
         let driver = || self.open.get(app.name()).ok_or(CleanupError::Closed);
@@ -134,7 +143,8 @@ impl ReleaseCleaner {
             .nodes
             .get(&self.cluster.me())
             .and_then(|me| root_on(&*self.settings.complete(&app.spec).ok()?, me));
-        let remains = Remains::of(&root.ok_or(CleanupError::Closed)?);
+        let root = root.ok_or(CleanupError::Closed)?;
+        let remains = Remains::of(&root);
         let (cluster, name) = (self.cluster.clone(), app.name().clone());
         let commands = self.open.commands.clone();
         let is_wanted: Wanted = Arc::new(move |version| {
@@ -163,9 +173,11 @@ impl ReleaseCleaner {
             left.placed.insert(manifest);
             left.is_unfinished = true;
             if removal == Removal::InUse {
-                // The size is only for the note, so a missing manifest must not stop the cleanup.
-                bytes_in_use +=
-                    self.releases.store().manifest(manifest).await.map_or(0, |found| found.size());
+                let known = sizes.get(&manifest).copied();
+                let tree = root.join("versions").join(version.as_str());
+                let size = blocking(move || known.unwrap_or_else(|| unshared_bytes(&tree))).await;
+                sizes.insert(manifest, size);
+                bytes_in_use += size;
             }
         }
         left.notes.extend(restart_note(app.name(), bytes_in_use));
@@ -180,6 +192,17 @@ impl ReleaseCleaner {
         }
         Ok(())
     }
+}
+
+/// The space that deleting this tree would free. It is only for a note, so what cannot be read counts as nothing.
+fn unshared_bytes(path: &Path) -> u64 {
+    let Ok(found) = path.symlink_metadata() else { return 0 };
+    let own = found.blocks() * 512;
+    if found.is_dir() {
+        let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
+        return own + entries.map(|entry| unshared_bytes(&entry.path())).sum::<u64>();
+    }
+    if found.nlink() == 1 { own } else { 0 }
 }
 
 fn restart_note(app: &AppName, bytes_in_use: u64) -> Option<Message> {

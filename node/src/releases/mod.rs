@@ -10,9 +10,10 @@ pub(crate) mod relup;
 use crate::cluster::Cluster;
 use crate::config::Settings;
 use crate::store::fetch::{FetchError, fetch, fetch_file, fetch_some};
-use crate::store::{Store, StoreError, StorePeers};
+use crate::store::{SharedFiles, Store, StoreError, StorePeers};
 use bytes::Bytes;
 use relupd_core::ids::{Digest, NodeId};
+use relupd_core::spec::root_on;
 use relupd_core::state::rejection::Rejection;
 use relupd_core::state::release::{Attachments, ReleaseId, ReleaseRecord};
 use relupd_core::{AnyError, Message, causes};
@@ -92,6 +93,8 @@ pub struct NodeReleases {
     /// Counts the staged trees, to give each a unique name.
     staged: AtomicU64,
     pushes: Mutex<Pushes>,
+    /// Removed releases whose files have been deleted from the store.
+    swept: Mutex<Vec<ReleaseId>>,
 }
 
 impl NodeReleases {
@@ -119,6 +122,7 @@ impl NodeReleases {
             relups: Semaphore::new(1),
             staged: AtomicU64::new(0),
             pushes: Mutex::default(),
+            swept: Mutex::default(),
         })
     }
 
@@ -156,11 +160,14 @@ impl NodeReleases {
         let (store, peers, others) = (self.store.clone(), Arc::clone(&self.peers), self.others());
         let runtime = tokio::runtime::Handle::current();
         move |entry: &ManifestEntry| match entry.kind {
-            EntryKind::File { digest, size, .. } => runtime.block_on(async {
-                let fetched = fetch_file(&store, &*peers, &others, digest, size).await;
-                fetched.map_err(std::io::Error::other)?;
-                store.read(digest).await.map(Vec::from).map_err(std::io::Error::other)
-            }),
+            EntryKind::File { digest, size, .. } => {
+                store.read_blocking(digest).or_else(|_missing_or_corrupt| {
+                    runtime
+                        .block_on(fetch_file(&store, &*peers, &others, digest, size))
+                        .map_err(std::io::Error::other)?;
+                    store.read_blocking(digest).map_err(std::io::Error::other)
+                })
+            }
             EntryKind::Symlink { .. } | EntryKind::Directory => Err(std::io::ErrorKind::InvalidInput.into()),
         }
     }
@@ -221,8 +228,26 @@ impl NodeReleases {
         let number = self.staged.fetch_add(1, Ordering::Relaxed);
         let tree =
             directory.unwrap_or_else(|| self.staging.clone()).join(format!("{}-{number}", release.manifest));
-        self.store.materialize(Arc::new(manifest), tree.clone()).await?;
+        let shared = self.installed_beside(&tree).await.unwrap_or_default();
+        self.store.materialize_sharing(Arc::new(manifest), tree.clone(), shared).await?;
         Ok(StagedRelease { version: release.version.clone(), manifest: release.manifest, tree, whole })
+    }
+
+    /// The files of the release that is installed in the root in which this tree is staged.
+    async fn installed_beside(&self, tree: &Path) -> Option<SharedFiles> {
+        let state = self.cluster.state();
+        let me = state.nodes.get(&self.cluster.me())?;
+        let (app, spec, versions) = state.apps.values().find_map(|app| {
+            let spec = self.settings.complete(&app.spec).ok()?;
+            let versions = root_on(&spec, me)?.join("versions");
+            tree.starts_with(&versions).then_some((app, spec, versions))
+        })?;
+        let installed = app.instances.get(&me.id)?.settled.as_ref()?;
+        let manifest = self.store.manifest(installed.manifest).await.ok()?;
+        // Only under systemd does the daemon have a user that no app has.
+        let is_read_only =
+            self.is_unit && spec.user.as_deref().is_some_and(|user| !["root", "relupd"].contains(&user));
+        Some(SharedFiles::of(&versions.join(installed.version.as_str()), &manifest, is_read_only))
     }
 
     /// Reads one of a release's files; `None` if there is no such file.

@@ -142,6 +142,13 @@ impl NodeReleases {
         let held: BTreeSet<Digest> =
             in_progress.flat_map(|(manifest, (_, files))| files.iter().chain([manifest])).copied().collect();
         let state = self.cluster.state();
+        // A VM may have run hundreds of removed releases, and reading their manifests again would delay every push.
+        let mut swept = self.swept.lock().await;
+        swept.retain(|release| {
+            state.removed_release(&release.name, &release.version).is_some()
+                && placed.as_ref().is_some_and(|placed| placed.contains(&release.manifest))
+        });
+        let skipped = swept.iter().map(|release| release.manifest).collect();
         let is_removed =
             move |manifest: &Manifest| state.removed_release(manifest.name(), manifest.version()).is_some();
         let is_spared = move |key| match key {
@@ -150,6 +157,7 @@ impl NodeReleases {
             }
             StoreKey::Manifest(digest) | StoreKey::Blob(digest) => held.contains(&digest),
         };
-        self.store.sweep(is_removed, is_spared).await
+        swept.extend(self.store.sweep(skipped, is_removed, is_spared).await?);
+        Ok(())
     }
 }

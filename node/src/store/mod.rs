@@ -14,11 +14,13 @@ mod files;
 pub(crate) mod key;
 mod protocol;
 pub mod server;
+mod sharing;
 mod sweep;
 mod tree;
 
 pub use files::Writer;
 pub use protocol::{ReplyStream, RequestStream, StorePeers};
+pub use sharing::SharedFiles;
 
 use bytes::Bytes;
 use files::Files;
@@ -79,6 +81,11 @@ impl Store {
         blocking(move || files.read(StoreKey::Blob(digest))).await.map(Bytes::from)
     }
 
+    /// The same for a caller that is already on a blocking thread.
+    pub(crate) fn read_blocking(&self, digest: Digest) -> Result<Vec<u8>, StoreError> {
+        self.files.read(StoreKey::Blob(digest))
+    }
+
     /// Creates a hard link to a blob, outside the store but on the same file system. `to` must not exist. The blob is
     /// not verified: the caller must copy it and verify the copy. Blocks.
     pub fn link(&self, digest: Digest, to: &Path) -> Result<(), StoreError> {
@@ -125,8 +132,18 @@ impl Store {
     /// existing directory is replaced; after an error it is either unchanged or gone. The files are copies, so changing
     /// them does not affect the store.
     pub async fn materialize(&self, manifest: Arc<Manifest>, into: PathBuf) -> Result<(), StoreError> {
+        self.materialize_sharing(manifest, into, SharedFiles::default()).await
+    }
+
+    /// The same, with links to the files that another tree already has.
+    pub async fn materialize_sharing(
+        &self,
+        manifest: Arc<Manifest>,
+        into: PathBuf,
+        shared: SharedFiles,
+    ) -> Result<(), StoreError> {
         let files = Arc::clone(&self.files);
-        blocking(move || tree::build(&files, &manifest, &into)).await
+        blocking(move || tree::build(&files, &manifest, &into, shared)).await
     }
 
     async fn writer_of(&self, wanted: StoreKey, size: u64) -> Result<Writer, StoreError> {

@@ -5,6 +5,7 @@ use super::files::Files;
 use super::key::{StoreError, StoreKey};
 use super::{Store, parse};
 use relupd_core::ids::Digest;
+use relupd_core::state::release::ReleaseId;
 use relupd_release::manifest::Manifest;
 use relupd_sys::durable::blocking;
 use std::collections::BTreeSet;
@@ -18,26 +19,39 @@ const PACKAGE: &[u8] = b"!<arch>\ndebian-binary";
 impl Store {
     /// Deletes the manifests of removed releases and the blobs that only they reference, except those that `is_spared`
     /// selects. After an error, the next sweep picks up where this one stopped.
+    ///
+    /// Does not read the `skipped` manifests, which must be of removed releases. Returns the other removed ones.
     pub async fn sweep(
         &self,
+        skipped: BTreeSet<Digest>,
         is_removed: impl Fn(&Manifest) -> bool + Send + 'static,
         is_spared: impl Fn(StoreKey) -> bool + Send + 'static,
-    ) -> Result<(), StoreError> {
+    ) -> Result<Vec<ReleaseId>, StoreError> {
         let files = Arc::clone(&self.files);
         blocking(move || {
-            let (mut needed, mut blobs, mut manifests) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
-            for key in files.list(StoreKey::Manifest)? {
+            let mut needed = BTreeSet::new();
+            let mut blobs = BTreeSet::new();
+            let mut removed = Vec::new();
+            for key in
+                files.list(StoreKey::Manifest)?.into_iter().filter(|key| !skipped.contains(&key.digest()))
+            {
                 let manifest = parse(key, &files.read(key)?)?;
                 if is_removed(&manifest) {
                     blobs.extend(blobs_of(&manifest));
-                    manifests.push(key);
+                    removed.push(ReleaseId {
+                        name: manifest.name().clone(),
+                        version: manifest.version().clone(),
+                        manifest: key.digest(),
+                    });
                 } else {
                     needed.extend(blobs_of(&manifest));
                 }
             }
             // Delete manifests last, because the next sweep needs them to find their blobs.
-            let surplus = blobs.difference(&needed).chain(&manifests);
-            surplus.filter(|key| !is_spared(**key)).try_for_each(|key| files.delete(*key))
+            let manifests = removed.iter().map(|release| StoreKey::Manifest(release.manifest));
+            let surplus = blobs.difference(&needed).copied().chain(manifests);
+            surplus.filter(|key| !is_spared(*key)).try_for_each(|key| files.delete(key))?;
+            Ok(removed)
         })
         .await
     }

@@ -202,6 +202,29 @@ async fn a_tree_is_laid_out_with_its_modes_links_and_empty_directories() {
 }
 
 #[tokio::test]
+async fn a_tree_shares_only_intact_code_with_one_that_the_app_can_write_to() {
+    use std::os::unix::fs::MetadataExt as _;
+    let (store, folder) = store().await;
+    let manifest = Arc::new(push(&store).await);
+    let first = folder.path().join("first");
+    store.materialize(Arc::clone(&manifest), first.clone()).await.unwrap();
+    let linked_in = async |name: &str| {
+        let tree = folder.path().join(name);
+        let shared = super::SharedFiles::of(&first, &manifest, false);
+        store.materialize_sharing(Arc::clone(&manifest), tree.clone(), shared).await.unwrap();
+        assert_eq!(relupd_release::verify::verify_tree(&tree, manifest.entries()).unwrap(), []);
+        let paths = FILES.into_iter().map(|(path, ..)| path);
+        Vec::from_iter(paths.filter(|path| fs::metadata(tree.join(path)).unwrap().nlink() > 1))
+    };
+    let linked = linked_in("second").await;
+    assert!(!linked.is_empty() && linked.iter().all(|path| path.ends_with(".beam")), "{linked:?}");
+    for path in linked {
+        fs::write(first.join(path), "FOR2").unwrap();
+    }
+    assert_eq!(linked_in("third").await, [""; 0]);
+}
+
+#[tokio::test]
 async fn a_tree_with_a_corrupt_file_is_not_laid_out() {
     let (store, folder) = store().await;
     let manifest = Arc::new(push(&store).await);

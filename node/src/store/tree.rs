@@ -1,8 +1,9 @@
 //! Copies a release's files from the store into a directory tree, using reflinks where the file system supports them.
-//! It never uses hard links: the app's user has access to the tree, and a write through a link would corrupt the store.
+//! It never links to the store, which is what a damaged tree is repaired from.
 
 use super::files::{Files, require_space, sync_folder};
 use super::key::{StoreError, StoreKey};
+use super::sharing::SharedFiles;
 use relupd_core::ids::Digest;
 use relupd_release::manifest::{EntryKind, Manifest, Mode};
 use relupd_sys::durable::if_found;
@@ -19,7 +20,12 @@ const DIRECTORY: u32 = 0o755;
 
 /// Builds the tree next to `into`, syncs it, then renames it, so that `into` is complete once it exists. Replaces a
 /// tree left by an earlier call.
-pub(super) fn build(files: &Files, manifest: &Manifest, into: &Path) -> Result<(), StoreError> {
+pub(super) fn build(
+    files: &Files,
+    manifest: &Manifest,
+    into: &Path,
+    shared: SharedFiles,
+) -> Result<(), StoreError> {
     let parent = into.parent().unwrap_or(Path::new("/"));
     fs::create_dir_all(parent).map_err(StoreError::io("create the directory", parent, 0))?;
     let partial = partial(into);
@@ -28,7 +34,7 @@ pub(super) fn build(files: &Files, manifest: &Manifest, into: &Path) -> Result<(
     };
     remove_tree(&partial)?;
     require_space(parent, manifest.size())?;
-    let built = fill(files, manifest, &partial).and_then(|()| {
+    let built = fill(files, manifest, &partial, shared).and_then(|()| {
         remove_tree(into)?;
         point("rename")?;
         fs::rename(&partial, into).map_err(StoreError::io("rename to", into, 0))?;
@@ -42,7 +48,7 @@ pub(super) fn build(files: &Files, manifest: &Manifest, into: &Path) -> Result<(
     built
 }
 
-fn fill(files: &Files, manifest: &Manifest, root: &Path) -> Result<(), StoreError> {
+fn fill(files: &Files, manifest: &Manifest, root: &Path, mut shared: SharedFiles) -> Result<(), StoreError> {
     create_folder(root)?;
     for folder in folders(manifest) {
         create_folder(&root.join(folder))?;
@@ -52,7 +58,9 @@ fn fill(files: &Files, manifest: &Manifest, root: &Path) -> Result<(), StoreErro
         let path = entry.path.below(root);
         match &entry.kind {
             EntryKind::File { mode, size, digest } => {
-                copy(files, (*digest, *size, *mode), &path, &mut chunk)?
+                if !shared.link(entry, &path).map_err(StoreError::io("create", &path, *size))? {
+                    copy(files, (*digest, *size, *mode), &path, &mut chunk)?;
+                }
             }
             EntryKind::Symlink { target } => {
                 symlink(target.as_str(), &path).map_err(StoreError::io("create the link", &path, 0))?;
