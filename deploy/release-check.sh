@@ -9,7 +9,7 @@ export CARGO_PROFILE_DEV_INCREMENTAL=${CARGO_PROFILE_DEV_INCREMENTAL:-false}
 # A step stops at its first failure and is repeated whole, so each suite has its own.
 steps=(
     lint test integration docs macos package first_site sim slow upgrade faults walk incidents operations rehearsals distribution
-    proxy sites failover alerts https overlap realistic crash changes zoo idle servicing bench compare fuzz
+    proxy sites failover alerts https overlap realistic crash changes zoo idle servicing bench compare large_app fuzz
 )
 out=target/release-check
 # shellcheck source=deploy/steps.sh
@@ -195,7 +195,7 @@ step_bench() {
     make hosts
     # The other benchmarks take too long, or need an optimized harness.
     one_of large_release_push_to_health_s websockets_cut console_first_prompt_ms many_processes_memory_to_otp \
-        deploy_overhead_s default_deploy_three_hosts_s web_event_to_page_ms
+        deploy_overhead_s web_event_to_page_ms
     with_figures target/bench/report.json "${chaos[@]}" bench --only hot_upgrade_outage_ms --only "${picked[0]}"
 }
 
@@ -203,6 +203,12 @@ step_compare() {
     make hosts
     one_of hot restart overlap
     with_figures target/compare/report.json "${chaos[@]}" compare --only "${picked[0]}"
+}
+
+step_large_app() {
+    make hosts
+    one_of edits growth local-growth
+    with_figures "$out/$step/report.json" "${chaos[@]}" compare --directory "$out/$step" --only "${picked[0]}"
 }
 
 step_fuzz() {

@@ -99,6 +99,15 @@ pub(crate) async fn closely_if_measured<T>(
     every(interval, what, patience, poll).await
 }
 
+/// Polls at a steady pace, for a measured time of several seconds.
+pub(crate) async fn steadily<T>(
+    what: &str,
+    patience: Duration,
+    poll: impl AsyncFnMut() -> anyhow::Result<Option<T>>,
+) -> anyhow::Result<T> {
+    every(*INTERVAL.start()..=*INTERVAL.start(), what, patience, poll).await
+}
+
 async fn every<T>(
     interval: RangeInclusive<Duration>,
     what: &str,

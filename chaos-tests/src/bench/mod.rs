@@ -9,7 +9,6 @@ mod console;
 mod costs;
 mod cuts;
 mod decisions;
-mod default_deploy;
 mod deploy;
 mod fake;
 mod hot;
@@ -47,9 +46,6 @@ const MEASUREMENTS: &[(&[&str], Measure)] = &[
     }),
     (&[deploy::OVERHEAD, deploy::UPLOADED], |bench, report| Box::pin(deploy::measure(bench, report))),
     (&[checks::CPU], |bench, report| Box::pin(checks::measure(bench, report))),
-    (&[default_deploy::THREE_HOSTS, default_deploy::BASELINE], |bench, report| {
-        Box::pin(default_deploy::measure(bench, report))
-    }),
     (&[web::LATENCY], |bench, report| Box::pin(web::measure(bench, report))),
     (&[aging::ELECTIONS, aging::CPU], |bench, report| Box::pin(aging::measure(bench, report))),
 ];

@@ -4,13 +4,14 @@
 mod agents;
 mod commits;
 mod edits;
+mod growth;
+mod large_app;
 mod members;
 mod over_ssh;
 mod relupd;
 mod table;
 mod upgrades;
 
-pub use edits::ratio_to_ansible;
 pub use table::markdown;
 
 use crate::artifacts::{Binaries, Samples};
@@ -34,12 +35,12 @@ pub enum Part {
     Ansible,
     /// A shell script over ssh
     Script,
-    /// A one-line change, by `relupctl deploy`
-    EditRelupd,
-    /// The same by `mix release` and Ansible
-    EditAnsible,
-    /// The same by `mix release` and the script
-    EditScript,
+    /// A one-line change of a large app on distant hosts, by `relupctl deploy` and by Ansible
+    Edits,
+    /// Memory and disk space after many hot deploys of that app
+    Growth,
+    /// The same memory with `--local`
+    LocalGrowth,
     /// The latency of a commit, compared with etcd
     Commits,
     /// Fifty idle daemons and the death of some, compared with serf
@@ -55,7 +56,12 @@ impl Part {
 
     #[must_use]
     pub const fn needs_hosts(self) -> bool {
-        !matches!(self, Self::Commits | Self::Members)
+        !matches!(self, Self::Commits | Self::Members | Self::LocalGrowth)
+    }
+
+    #[must_use]
+    pub const fn has_large_app(self) -> bool {
+        matches!(self, Self::Edits | Self::Growth | Self::LocalGrowth)
     }
 
     /// Plays on hosts that have just booted.
@@ -73,10 +79,9 @@ impl Part {
             Self::Overlap => by_relupd(relupd::OVERLAP).await,
             Self::Ansible => over_ssh(Deployer::Ansible).await,
             Self::Script => over_ssh(Deployer::Script).await,
-            Self::EditRelupd => edits::play(self, hosts, None).await,
-            Self::EditAnsible => edits::play(self, hosts, Some(Deployer::Ansible)).await,
-            Self::EditScript => edits::play(self, hosts, Some(Deployer::Script)).await,
-            Self::Commits | Self::Members => bail!("{} needs no hosts", self.name()),
+            Self::Edits => Box::pin(edits::play(hosts)).await,
+            Self::Growth => Box::pin(growth::on_hosts(hosts)).await,
+            Self::Commits | Self::Members | Self::LocalGrowth => bail!("{} needs no hosts", self.name()),
         }
     }
 
@@ -85,6 +90,7 @@ impl Part {
         match self {
             Self::Commits => commits::play(binaries, directory).await,
             Self::Members => members::play(binaries, directory).await,
+            Self::LocalGrowth => growth::locally(binaries, directory).await,
             _ => bail!("{} needs hosts", self.name()),
         }
     }

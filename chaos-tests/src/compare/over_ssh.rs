@@ -39,7 +39,7 @@ impl<'a> OverSsh<'a> {
     }
 
     pub(super) async fn run(&self, archive: &Path, version: &str) -> anyhow::Result<Output> {
-        let addresses = self.hosts.all().iter().map(|host| host.cluster_address().to_string());
+        let addresses = self.hosts.all().iter().map(|host| host.public_address().to_string());
         let mut command = match self.deployer {
             Deployer::Script => {
                 let mut command = Command::new(Path::new(FILES).join("deploy.sh"));

@@ -14,13 +14,6 @@ const UPGRADERS: [(&str, &str); 5] = [
 const UPGRADES: &str = "| three hosts, 200 requests/s each | time per host | requests lost per host | \
                         a release that is unhealthy on the second host |\n|---|---|---|---|\n";
 
-/// The parts that deploy a one-line change, with their titles.
-const EDITORS: [(&str, &str); 3] =
-    [("edit_relupd", "`relupctl deploy`"), ("edit_ansible", "Ansible"), ("edit_script", "shell script")];
-
-const EDITS: &str = "| one changed line, three hosts | from the saved file until all serve it | connections lost | \
-                     in-memory state lost |\n|---|---|---|---|\n";
-
 const PEERS: &str = "| | relupd | the other | ratio |\n|---|---|---|---|\n";
 
 /// Title, the other tool, the end of the figures' names, unit and decimals.
@@ -45,16 +38,9 @@ pub fn markdown(report: &RunReport) -> String {
             "| {title} | {ours:.decimals$} {unit} | {other}: {theirs:.decimals$} {unit} | {ratio:.2} |\n"
         ))
     });
-    let edits = EDITORS.iter().filter_map(|(part, title)| edit(report, part, title)).collect();
-    let tables = [(EDITS, edits), (UPGRADES, upgrades), (PEERS, daemons.collect())];
+    let tables = [(UPGRADES, upgrades), (PEERS, daemons.collect())];
     let filled = tables.iter().filter(|(_, rows)| !rows.is_empty());
     filled.map(|(head, rows)| format!("{head}{rows}")).collect::<Vec<_>>().join("\n")
-}
-
-fn edit(report: &RunReport, part: &str, title: &str) -> Option<String> {
-    let value = |figure: &str| report.value(&format!("{part}_{figure}"));
-    let lost = |what| Some(format!("{} of {}", value(&format!("{what}_lost"))?, value(what)?));
-    Some(format!("| {title} | {:.1} s | {} | {} |\n", value("s")?, lost("connections")?, lost("states")?))
 }
 
 fn upgrade(report: &RunReport, part: &str, title: &str) -> Option<String> {

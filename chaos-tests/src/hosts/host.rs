@@ -344,7 +344,7 @@ impl ContainerHost {
     }
 
     /// Pid of a service's only process, as seen from outside.
-    pub(super) fn main_pid(&self, service: &str) -> anyhow::Result<u32> {
+    pub(crate) fn main_pid(&self, service: &str) -> anyhow::Result<u32> {
         match self.pids(service)?.as_slice() {
             [pid] => Ok(*pid),
             pids => bail!("{service} on {} has these processes: {pids:?}", self.name),

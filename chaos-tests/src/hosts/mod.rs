@@ -33,6 +33,7 @@ pub mod servicing;
 mod settings;
 pub mod setup;
 pub mod smoke;
+pub(crate) mod ssh_access;
 pub mod takeover;
 pub mod ufw;
 pub mod upgrade;

@@ -138,7 +138,7 @@ async fn fill(hosts: &ContainerHosts, samples: &Samples, show: Show) -> anyhow::
         "{ROLLOUTS} hot rollouts of {one} KiB each leave {without_restart} KiB, and {after_restart} KiB after a restart"
     ));
     Ok([
-        Figure::measured("disk_after_100_rollouts", without_restart / one, "releases"),
+        Figure::measured("disk_before_a_restart", without_restart / one, "releases"),
         Figure::at_most("disk_after_a_restart", after_restart / one, "releases", AFTER_RESTART_BOUND),
     ])
 }

@@ -5,12 +5,14 @@ use anyhow::{Context as _, ensure};
 use chaos_tests::artifacts::Samples;
 use chaos_tests::cluster;
 use chaos_tests::compare::{self, Part};
+use chaos_tests::hosts::conditions::HostConditions;
 use chaos_tests::hosts::host::Disks;
 use chaos_tests::hosts::sandbox;
 use chaos_tests::report::{RunReport, Show, machine};
 use clap::{Args, ValueEnum as _};
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 use tokio::runtime::Builder;
 
 #[derive(Debug, Args)]
@@ -64,9 +66,6 @@ async fn run(options: &Options, arguments: &Arguments) -> anyhow::Result<bool> {
             is_consistent = false;
         }
     }
-    let mut ratios = RunReport::default();
-    ratios.extend(compare::ratio_to_ansible(&RunReport::read(&arguments.report())?));
-    ratios.write_into(&arguments.report())?;
     let report = RunReport::read(&arguments.report())?;
     common::print_with_notes(&report);
     Show::Stdout.say(&format!("\n{}", compare::markdown(&report)));
@@ -85,6 +84,7 @@ async fn play(options: &Options, arguments: &Arguments, part: Part) -> anyhow::R
     // These need the machine's own network.
     common::image(None)?;
     Samples::shared().await?;
+    Samples::proxied().await?;
     let mut again = tokio::process::Command::new(std::env::current_exe()?);
     again.args(std::env::args_os().skip(1)).args(["--on-hosts", &part.name()]).kill_on_drop(true);
     ensure!(again.status().await.context("cannot run this program again")?.success(), "see above");
@@ -94,7 +94,10 @@ async fn play(options: &Options, arguments: &Arguments, part: Part) -> anyhow::R
 /// Passes once the figures are written. The parent process judges them.
 async fn play_on_hosts(options: &Options, arguments: &Arguments, part: Part) -> anyhow::Result<bool> {
     let (image, samples) = (common::image(None)?, Samples::shared().await?);
-    let hosts = common::boot(options, &image, 3, Disks::Small).await?;
+    let disks = if part.has_large_app() { Disks::Large } else { Disks::Small };
+    let mut hosts = common::boot(options, &image, 3, disks).await?;
+    let round_trip = part.has_large_app().then_some(Duration::from_millis(80));
+    hosts.set_conditions(HostConditions { round_trip, ..HostConditions::default() }).await?;
     let played = part.play_on(&hosts, &samples).await;
     if played.is_err() {
         eprintln!("{}", hosts.journals().await);

@@ -3,10 +3,10 @@
 use crate::artifacts::Samples;
 use crate::checkout::{Checkout, SPEC};
 use crate::cluster::APP;
-use crate::hosts::ContainerHosts;
 use crate::hosts::host::ContainerHost;
 use crate::hosts::proxy::app::{self, BASE, VMS_LOG};
 use crate::hosts::proxy::client::{DOMAIN, get};
+use crate::hosts::{ContainerHosts, ssh_access};
 use crate::report::Show;
 use crate::wait;
 use anyhow::{bail, ensure};
@@ -17,12 +17,6 @@ use std::time::Duration;
 pub(super) const PATIENCE: Duration = Duration::from_secs(240);
 
 const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/sample/proxied");
-
-/// ssh ignores `HOME`, so a wrapper points it at the checkout's own files. Prints the public key.
-const PREPARE_SSH: &str = r#"mkdir ~/bin; ssh-keygen -q -t ed25519 -N '' -f ~/key
-printf '%s\n' "IdentityFile $HOME/key" "UserKnownHostsFile $HOME/known" 'StrictHostKeyChecking accept-new' >~/ssh_config
-printf '#!/bin/sh\nexec %s -F ~/ssh_config "$@"\n' "$(command -v ssh)" >~/bin/ssh
-chmod +x ~/bin/ssh; cat ~/key.pub"#;
 
 pub(super) struct DeployedSite<'h> {
     pub(super) hosts: &'h mut ContainerHosts,
@@ -39,17 +33,8 @@ impl<'h> DeployedSite<'h> {
     ) -> anyhow::Result<Self> {
         let mut checkout =
             Checkout::empty(&hosts.directory().join("developer"), &std::path::absolute(hosts.relupctl())?)?;
-        checkout.machine = Some(std::process::id());
-        let key = checkout.shell(&format!("cp -r '{SOURCES}'/. .; {PREPARE_SSH}")).await?;
-        let mut setup = format!(
-            "setup --yes --no-builder --network 10.77.0.0/24 --package {}",
-            hosts.package().display()
-        );
-        for host in hosts.all() {
-            let allow = r#"mkdir -p /root/.ssh; echo "$0" >/root/.ssh/authorized_keys; systemctl enable --quiet --now ssh"#;
-            host.run(&["sh", "-ec", allow, &key]).await?;
-            setup += &format!(" root@{}", host.public_address());
-        }
+        checkout.shell(&format!("cp -r '{SOURCES}'/. .")).await?;
+        let setup = ssh_access::grant(hosts, &mut checkout).await?;
         let site = Self { hosts, checkout, samples, show };
         site.run(0, "init").await?;
         // init cannot know the sample's data directory and health path.

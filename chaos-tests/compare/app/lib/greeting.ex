@@ -1,0 +1,3 @@
+defmodule Hello.Greeting do
+  def text, do: "Hello 0"
+end
