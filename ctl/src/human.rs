@@ -82,6 +82,10 @@ pub(crate) fn span(duration: Duration) -> String {
     humantime::format_duration(Duration::from_secs(shown)).to_string()
 }
 
+pub(crate) fn millis(millis: u64) -> String {
+    if millis < 1_000 { format!("{millis} ms") } else { format!("{} s", millis as f64 / 1e3) }
+}
+
 pub(crate) fn micros(micros: u64) -> String {
     match micros {
         0..1_000 => format!("{micros} us"),
@@ -143,9 +147,9 @@ pub(crate) fn label<T: Serialize>(value: T) -> String {
     }
 }
 
-/// "Draining" alone would read as if the node were being taken out of service.
+/// "Draining" would read as if the node were being taken out of service.
 pub(crate) fn step(step: v1::NodeStep) -> String {
-    if step == v1::NodeStep::Draining { "draining old code".to_owned() } else { label(step) }
+    if step == v1::NodeStep::Draining { "waiting for old code".to_owned() } else { label(step) }
 }
 
 /// The numbers of a version, without a suffix such as `-rc.1`. They order versions.

@@ -110,3 +110,14 @@ tests:
       - expr: count(ALERTS{alertname="RelupdSiteFailing"})
         eval_time: 10m
         exp_samples: []
+  - name: a site that fails every visitor fires one alert, however quiet it is
+    interval: 1m
+    input_series:
+      - { series: 'relupd_site_requests_total{job="relupd",instance="a",app="quiet"}', values: 0+3x30 }
+      - { series: 'relupd_site_failed_requests_total{job="relupd",instance="a",app="quiet"}', values: 0+3x30 }
+      - { series: 'relupd_site_requests_total{job="relupd",instance="a",app="busy"}', values: 0+300x30 }
+      - { series: 'relupd_site_failed_requests_total{job="relupd",instance="a",app="busy"}', values: 0+300x30 }
+    promql_expr_test:
+      - expr: count by (app) (ALERTS{alertname=~".*SiteFailing",alertstate="firing"})
+        eval_time: 25m
+        exp_samples: [{ labels: '{app="quiet"}', value: 1 }, { labels: '{app="busy"}', value: 1 }]

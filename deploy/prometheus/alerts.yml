@@ -31,6 +31,16 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Visitors of {{ $labels.app }} get errors. Run relupctl status."
+      - alert: RelupdQuietSiteFailing
+        expr: >
+          sum by (job, app) (increase(relupd_site_failed_requests_total[10m])) >= 10
+          and sum by (job, app) (rate(relupd_site_failed_requests_total[10m]))
+          / sum by (job, app) (rate(relupd_site_requests_total[10m])) >= 0.5
+          unless on (job, app) max_over_time(ALERTS{alertname="RelupdSiteFailing", alertstate="firing"}[15m])
+        for: 12m
+        labels: { severity: critical }
+        annotations:
+          summary: "Most visitors of {{ $labels.app }} get errors. Run relupctl status."
       - alert: RelupdInstanceUnhealthy
         expr: max by (job, app) (relupd_app_instances{health="failed"}) > 0
         for: 2m

@@ -8,7 +8,7 @@ static OMITTED: LazyLock<RegexSet> = LazyLock::new(|| {
         // Empty lines and tables.
         r"^($|─| \S)",
         // The steps between those that change what clients see.
-        r"^[\d:]+Z  \S+: (preparing|prepared|assigned|baking|draining|ready to commit|committing|committed)\b",
+        r"^[\d:]+Z  \S+: (preparing|prepared|assigned|baking|waiting for old code|ready to commit|committing|committed)\b",
         // The summary repeats the last phase, and a node has reported the reason.
         r"^[\d:]+Z  rollout \S+ is ",
         r"^(started|reason)  ",

@@ -72,6 +72,8 @@ async fn try_format_14(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result<()> 
         let refusal = ctl.expect_refusal(&["app", "apply", &path]).await?;
         ensure!(refusal.contains("raise-format"), "{line}: {refusal}");
     }
+    let refusal = ctl.expect_refusal(&["restart", crate::cluster::APP, "--run-tasks"]).await?;
+    ensure!(refusal.contains("raise-format"), "--run-tasks: {refusal}");
     for event in ["unconnected-vms", "site-failing", "site-recovered"] {
         let webhook =
             ctl.run_with_input(&["notify", "set", "early", "--event", event], "http://127.0.0.1:9/").await;

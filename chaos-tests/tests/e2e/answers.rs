@@ -91,7 +91,7 @@ async fn a_crash_is_reported_without_secrets_and_its_dump_is_fetched_from_anothe
         shown
     };
     let events = shows(&["events", "--node", "n1"], "wrote crash dump").await;
-    assert_says(&events, &["crashed at", "Z: gave up with $TOKEN"]);
+    assert_says(&events, &["went down at", "Z: gave up with $TOKEN"]);
     shows(&["node", "show", "n1"], "last output").await;
 
     // The dump is complete once the next VM serves.

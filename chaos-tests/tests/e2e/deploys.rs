@@ -66,6 +66,40 @@ async fn missing_secrets_stop_a_deploy_before_the_build_and_are_imported_from_a_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn new_settings_need_no_build_and_run_the_tasks_only_on_request() {
+    let test = TestCluster::formed(1).await;
+    let (checkout, _) = hello(&test).await;
+    let task = "task = [{ name = 'migrate', run = ['bin/hello', 'version'] }]\nupgrade.bake";
+    checkout.edit(SPEC, "upgrade.bake", task).unwrap();
+    checkout.edit(SPEC, "PORT =", "A = \"{{secret.A}}\", PORT =").unwrap();
+    checkout.commit("Add a task and a secret").await.unwrap();
+    let set_secret =
+        async |value| test.ctl().run_with_input(&["secrets", "set", "hello", "A"], value).await.unwrap();
+    set_secret("first").await;
+    says(&checkout, 0, "deploy --yes", &["Building", "task migrate"]).await;
+    says(&checkout, 1, "deploy --yes --run-tasks", &["Building", "no task was run"]).await;
+
+    set_secret("second").await;
+    let output = checkout.expect(0, "deploy --yes").await.unwrap();
+    assert!(
+        output.contains("is completed") && !output.contains("Building") && !output.contains("migrate"),
+        "{output}"
+    );
+    says(&checkout, 0, "restart --run-tasks --watch", &["migrate: hello 1.0.0", "is completed"]).await;
+
+    checkout.edit(SPEC, "PORT =", "COLOR = \"red\", PORT =").unwrap();
+    says(&checkout, 0, "deploy --dry-run", &["not built again", "environment.COLOR"]).await;
+    checkout.commit("Choose a color").await.unwrap();
+    says(&checkout, 0, "deploy --dry-run", &["not built again"]).await;
+    for change in ["echo \"build.tool = 'mix'\" >>relupd.app.toml", "git checkout -q .; touch lib/new.ex"] {
+        checkout.shell(change).await.unwrap();
+        says(&checkout, 0, "deploy --dry-run", &["Building"]).await;
+    }
+    checkout.commit("Add a file").await.unwrap();
+    says(&checkout, 0, "deploy --dry-run", &["Building"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: make test-all runs it"]
 async fn a_checkout_goes_through_a_day_of_deploys() {
     let test = TestCluster::formed(2).await;

@@ -59,7 +59,7 @@ async fn long_requests_survive_hot_upgrades_up_and_down() {
             let why = ctl.run(&["rollout", "why", &rollout]).await?.stdout;
             Ok(why.contains("in shop_routes").then_some(why))
         });
-        assert_says(&why.await.unwrap(), &["committing", "draining old code"]);
+        assert_says(&why.await.unwrap(), &["committing", "waiting for old code"]);
         assert!(requests.iter().all(|request| !request.is_finished()));
         let shown = ctl.rollout(&rollout).await.unwrap();
         assert!(shown.nodes.iter().any(|node| node.detail.contains("still in old code")), "{shown:?}");

@@ -97,7 +97,7 @@ async fn a_long_connection_keeps_the_old_instance_until_the_drain_expires_and_an
     AppSnapshot::wait_for_version(address, VERSIONS[1], PATIENCE).await.unwrap();
     let is_shown = async || {
         let shown = app.ctl.run(&["app", "show", APP]).await?.stdout;
-        Ok(shown.contains("is draining connections in the other slot").then_some(()))
+        Ok(shown.contains("is finishing its requests in the other slot").then_some(()))
     };
     wait::until("the old instance is shown", PATIENCE, is_shown).await.unwrap();
     app.ctl.run(&["rollout", "abort", &id]).await.unwrap();

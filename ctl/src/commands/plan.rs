@@ -61,12 +61,21 @@ pub(super) async fn create(
     let timeout = session.timeout.unwrap_or(DEFAULT_TIMEOUT);
     let (mut time_is_up, mut client) = (pin!(sleep(timeout)), session.plans());
     let mut created = tokio::select! {
-        created = client.create_plan(request) => answer(created)?,
+        created = client.create_plan(request.clone()) => answer(created)?,
         () = &mut time_is_up => bail!(
             "planning timed out after {}", human::span(timeout);
             hint: "check `relupctl status`, or raise --timeout"
         ),
     };
+    match &created.plan {
+        None if request.run_tasks => {
+            bail!("nothing has changed, so no task was run"; hint: "run `relupctl restart {} --run-tasks`", request.app)
+        }
+        Some(plan) if request.run_tasks && plan.tasks.is_empty() => {
+            bail!("the daemon does not support --run-tasks"; hint: "upgrade relupd")
+        }
+        Some(_) | None => {}
+    }
     let Some(plan) = &mut created.plan else { return Ok((created, None)) };
     let incomplete = tokio::select! {
         completed = complete(session, plan) => completed.err().map(|error| describe(&error).context("some checks did not complete")),

@@ -126,8 +126,9 @@ pub(super) fn success_text(rollout: &v1::Rollout, now: Timestamp) -> Option<Stri
         if method == v1::Method::First { String::new() } else { format!(" ({})", human::label(method)) };
     let mut lines = vec![headline(summary, now) + &how];
     lines.extend(leaving_text(summary, &rollout.leaving));
-    lines.extend(observed_text(&rollout.nodes, false));
-    lines.extend(warnings_text(&rollout.nodes));
+    lines.push(
+        observed_text(&rollout.nodes, false).unwrap_or_else(|| "it was judged by health alone".to_owned()),
+    );
     let checks = rollout.nodes.iter().map(|node| (node.node_name.as_str(), node.checks.as_slice()));
     lines.extend(checks_text(checks, false).map(|text| format!("checks:\n{text}")));
     Some(lines.join("\n"))

@@ -28,10 +28,13 @@ impl SiteState {
         let is_known = |instance: &v1::Instance| {
             instance.drained
                 || instance.health() == v1::Health::Failed
-                || instance.run_state() == v1::RunState::Down
+                || (instance.run_state() == v1::RunState::Down && instance.state != "booting")
         };
         let has_errors = |traffic: v1::SiteTraffic| {
-            traffic.failed >= NOTABLE_FAILURES && failed_percent(&traffic) >= Some(NOTABLE_PERCENT)
+            let is_mostly_abandoned =
+                traffic.abandoned >= NOTABLE_FAILURES && traffic.abandoned > traffic.requests;
+            is_mostly_abandoned
+                || (traffic.failed >= NOTABLE_FAILURES && failed_percent(&traffic) >= Some(NOTABLE_PERCENT))
         };
         if app.being_removed {
             Self::BeingRemoved
@@ -112,6 +115,7 @@ mod tests {
         };
         assert_eq!(state(|_| {}), SiteState::Healthy);
         assert_eq!(state(|app| app.traffic.as_mut().unwrap().failed = 4), SiteState::HasErrors);
+        assert_eq!(state(|app| app.traffic.as_mut().unwrap().abandoned = 50), SiteState::HasErrors);
         assert_eq!(state(|app| app.failing = "since noon".to_owned()), SiteState::Failing);
         assert_eq!(state(|app| app.instances[0].trouble = "no proxy".to_owned()), SiteState::NeedsAttention);
         assert_eq!(state(|app| app.instances[0].set_health(v1::Health::Unknown)), SiteState::NeedsAttention);

@@ -96,6 +96,9 @@ fn requests_text(app: &v1::App) -> String {
     if traffic.maintenance > 0 {
         text += &format!("; {} got the maintenance page", traffic.maintenance);
     }
+    if traffic.abandoned > 0 {
+        text += &format!("; {} cancelled by the client", traffic.abandoned);
+    }
     if traffic.missing_hosts > 0 {
         text += &format!("; unknown on {}", human::count(traffic.missing_hosts as usize, "host"));
     }
@@ -107,7 +110,7 @@ fn errors_text(traffic: &v1::SiteTraffic) -> Option<String> {
 }
 
 fn latency_text(traffic: &v1::SiteTraffic) -> Option<String> {
-    Some(format!("median {} ms, p95 {} ms", traffic.p50_ms?, traffic.p95_ms?))
+    Some(format!("median {}, p95 {}", human::millis(traffic.p50_ms?), human::millis(traffic.p95_ms?)))
 }
 
 /// `r7 to 1.4.0, completed 2 h ago`
@@ -129,13 +132,17 @@ fn rollout_line(rollout: &v1::RolloutSummary, now: Timestamp) -> String {
 }
 
 fn hosts_table(nodes: &[v1::Node], now: Timestamp) -> String {
-    let mut table = table(&["node", "public address", "state"]);
+    let mut table = table(&["node", "address", "state"]);
     for node in sorted(nodes) {
-        table.add_row([
-            node.name.clone(),
-            human::or_dash(&node.public_addresses.join(", ")),
-            liveness(node, now),
-        ]);
+        table.add_row([node.name.clone(), address_text(node), liveness(node, now)]);
     }
     table.text()
+}
+
+/// A host has no public address behind NAT, or if `setup` has not seen it.
+fn address_text(node: &v1::Node) -> String {
+    match node.address.rsplit_once(':') {
+        Some((private, _port)) if node.public_addresses.is_empty() => format!("{private} (private)"),
+        Some(_) | None => node.public_addresses.join(", "),
+    }
 }

@@ -74,6 +74,15 @@ impl Project {
         Self::parse(self.path.clone(), text).ok()
     }
 
+    /// Whether both have the same `[build]` in this environment.
+    pub(crate) fn builds_like(&self, other: &Self, environment: Option<&str>) -> bool {
+        let build = |project: &Self| {
+            let overrides = environment.and_then(|name| project.section(name)).unwrap_or_default();
+            merged(project.table.clone(), overrides).remove("build")
+        };
+        build(self) == build(other)
+    }
+
     pub(crate) fn directory(&self) -> &Path {
         self.path.parent().unwrap_or(Path::new("/"))
     }

@@ -55,7 +55,7 @@ async fn without_a_terminal_changes_are_lines() {
     let stdout = text(&assert.get_output().stdout);
     assert!(stdout.contains("beam1: baking\n"), "{stdout}");
     assert!(stdout.contains("rollout r7 is rolling\n"), "{stdout}");
-    assert!(stdout.contains("rollout r7 is completed\n"), "{stdout}");
+    assert!(stdout.contains("rollout r7 is completed: "), "{stdout}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

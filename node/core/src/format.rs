@@ -166,6 +166,8 @@ pub enum Change {
     UnconnectedVms,
     /// The start and the end of a lasting share of failed requests are recorded.
     SiteFailures,
+    /// An operator can run the tasks of a release that is not new.
+    RepeatedTasks,
 }
 
 impl Change {
@@ -223,7 +225,8 @@ impl Change {
             | Self::FailedPairs
             | Self::HostAddresses
             | Self::UnconnectedVms
-            | Self::SiteFailures => Format::OF_0_5,
+            | Self::SiteFailures
+            | Self::RepeatedTasks => Format::OF_0_5,
         }
     }
 }

@@ -22,7 +22,7 @@ pub(super) async fn follow(app: AppName, service: Arc<dyn Service>, problems: wa
         loop {
             match timeout(FORGOTTEN_AFTER, crashes.recv()).await {
                 Ok(Ok(Crash { instance, exit })) => {
-                    tracing::warn!(%app, cause = %exit, "the app crashed");
+                    tracing::warn!(%app, cause = %exit, "the app exited");
                     change(&problems, &app, |own| own.add_crash(exit, wall()));
                     if exit.may_be_explained_by_output() && crashes.is_empty() {
                         let output = service.last_output(&instance).await;

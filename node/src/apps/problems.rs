@@ -185,11 +185,11 @@ impl AppProblems {
             self.hung_since().map(|since| message!("hung: its VM has not responded since {}", time(since)));
         let crashes =
             self.crashes.as_ref().map(|Crashes { count, last_at, last, have_same_cause, .. }| match count {
-                1 => message!("crashed at {}: {last}", time(*last_at)),
+                1 => message!("went down at {}: {last}", time(*last_at)),
                 _ if *have_same_cause => {
-                    message!("crashed: {last}, {count} times, last at {}", time(*last_at))
+                    message!("went down: {last}, {count} times, last at {}", time(*last_at))
                 }
-                _ => message!("crashed {count} times, last at {}: {last}", time(*last_at)),
+                _ => message!("went down {count} times, last at {}: {last}", time(*last_at)),
             });
         let is_past = self.current_crashes().is_none();
         let crashes = crashes.map(|text| if is_past { text.context("before the rollback") } else { text });
@@ -235,7 +235,7 @@ mod tests {
         }
         assert_eq!(
             troubles.text().unwrap(),
-            "crashed: killed by signal 9, 2 times, last at 00:00:00 UTC; start: port taken (2 times); retrying at 00:00:08 UTC"
+            "went down: killed by signal 9, 2 times, last at 00:00:00 UTC; start: port taken (2 times); retrying at 00:00:08 UTC"
         );
     }
 
@@ -257,7 +257,7 @@ mod tests {
         assert_eq!(problems.state().unwrap().cause.unwrap(), "out of memory");
 
         problems.take(Trouble::RolledBack, Timestamp::UNIX_EPOCH);
-        assert!(problems.text().unwrap().starts_with("before the rollback: crashed: out of memory"));
+        assert!(problems.text().unwrap().starts_with("before the rollback: went down: out of memory"));
         assert!(!problems.is_crash_loop() && problems.state().unwrap().cause.is_none());
     }
 

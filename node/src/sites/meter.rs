@@ -50,6 +50,7 @@ pub(crate) enum RequestEnd {
     Served,
     Failed(v1::FailedRequest),
     Maintenance,
+    Abandoned,
 }
 
 /// Who has counted an app's requests during a period.
@@ -77,6 +78,10 @@ impl SiteMeter {
                 meter.by_proxy.tally.failed += 1;
                 meter.failures.truncate(KEPT_FAILURES - 1);
                 meter.failures.push_front(request);
+            }
+            RequestEnd::Abandoned => {
+                meter.by_proxy.abandoned += 1;
+                return;
             }
             RequestEnd::Maintenance => {
                 meter.by_proxy.maintenance += 1;

@@ -76,7 +76,7 @@ async fn cut_short(
     restart_with_open_request(hosts, host, developer, "`upgrade.hold_drain`").await?;
     host.run(&["rm", STOPS]).await?;
     let events = developer.expect(hosts, 0, "events").await?;
-    ensure!(!events.contains("crashed"), "a restart by relupd counts as a crash:\n{events}");
+    ensure!(!events.contains("went down"), "a restart by relupd counts as a crash:\n{events}");
     developer.show.confirmed("restarts that cut off a request and killed the VM named the keys to raise");
     Ok(())
 }

@@ -25,11 +25,11 @@ async fn visit_until(shop: &Shop, path: &str, command: &str, text: &str) -> Stri
 async fn failed_requests_are_reported_apart_from_maintenance_and_only_operators_see_their_paths() {
     let shop = Shop::installed("").await;
     let ctl = shop.test.ctl();
-    ctl.run(&["app", "maintenance", APP, "on"]).await.unwrap();
+    ctl.run(&["app", "maintenance", "on", APP]).await.unwrap();
     let status = visit_until(&shop, "/info", "status", "got the maintenance page").await;
-    assert_says(&status, &["shop is in maintenance", "http://127."]);
+    assert_says(&status, &["shop is in maintenance", "http://"]);
     assert_eq!(ctl.json::<serde_json::Value>(&["status"]).await.unwrap()["apps"][0]["traffic"]["failed"], 0);
-    ctl.run(&["app", "maintenance", APP, "off"]).await.unwrap();
+    ctl.run(&["app", "maintenance", "off", APP]).await.unwrap();
 
     visit_until(&shop, BROKEN, "events", "app shop is failing").await;
     let status = ctl.run(&["status"]).await.unwrap().stdout;

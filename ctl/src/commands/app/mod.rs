@@ -146,7 +146,7 @@ pub(crate) enum DaemonCommand {
     Certificate(certificate::Command),
     /// Start an app on all of its nodes
     ///
-    /// Use this after `relupctl app stop`. Crashed apps restart automatically.
+    /// Use this after `relupctl app stop`. An app that exits restarts automatically.
     #[command(after_long_help = "Example:\n  relupctl app start shop")]
     Start {
         /// Name of the app
@@ -240,6 +240,9 @@ pub(crate) enum DaemonCommand {
 pub(crate) struct RestartArgs {
     /// Name of the app
     app: String,
+    /// Run the spec's tasks first, such as the migrations that a restored database lacks
+    #[arg(long)]
+    run_tasks: bool,
     /// Restart only on this node (name or ID)
     #[arg(long)]
     node: Option<String>,
@@ -358,9 +361,9 @@ pub(super) async fn run(command: DaemonCommand, scope: &Scope) -> anyhow::Result
             let started = answer(apps.start_app(v1::StartAppRequest { name: app }).await)?;
             print_request(&session, &present(started.app)?, "start")?;
         }
-        DaemonCommand::Restart(RestartArgs { app, node, watch, exception, consent }) => {
+        DaemonCommand::Restart(RestartArgs { app, run_tasks, node, watch, exception, consent }) => {
             let (goal, node) = (v1::PlanGoal::Restart.into(), node.unwrap_or_default());
-            let request = v1::CreatePlanRequest { app, goal, node, ..Default::default() };
+            let request = v1::CreatePlanRequest { app, goal, node, run_tasks, ..Default::default() };
             return super::rollback::start_with_consent(request, session, watch, exception, consent).await;
         }
         DaemonCommand::Adopt { app, watch, dry_run, exception } => {

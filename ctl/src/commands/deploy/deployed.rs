@@ -25,8 +25,13 @@ pub(super) struct Deployed {
 impl Deployed {
     /// Fails while a rollout is in progress.
     pub(super) async fn read(session: &Session, name: &AppName) -> anyhow::Result<Self> {
-        let request = v1::GetAppRequest { name: name.to_string() };
-        let v1::GetAppResponse { app, history } = match answer(session.apps().get_app(request).await) {
+        let (found, rollouts) = tokio::join!(
+            async { session.apps().get_app(v1::GetAppRequest { name: name.to_string() }).await },
+            async {
+                session.rollouts().list_rollouts(v1::ListRolloutsRequest { app: name.to_string() }).await
+            },
+        );
+        let v1::GetAppResponse { app, history } = match answer(found) {
             Err(error) if error.has_code("not-found") => return Ok(Self::default()),
             found => found?,
         };
@@ -37,13 +42,11 @@ impl Deployed {
                  rollout abort {rollout}`"
             );
         }
-        let request = v1::ListRolloutsRequest { app: name.to_string() };
-        let last =
-            answer(session.rollouts().list_rollouts(request).await)?.rollouts.into_iter().find(|one| {
-                one.phase() == v1::Phase::Completed
-                    && one.goal() != v1::PlanGoal::Restart
-                    && one.started_by != CLUSTER
-            });
+        let last = answer(rollouts)?.rollouts.into_iter().find(|one| {
+            one.phase() == v1::Phase::Completed
+                && one.goal() != v1::PlanGoal::Restart
+                && one.started_by != CLUSTER
+        });
         Ok(Self { app, revision: history.into_iter().next(), last })
     }
 

@@ -68,10 +68,12 @@ pub(super) async fn wait_for_hosts(session: &Session, app: &v1::App) -> Vec<Mess
 /// Fails if no host's proxy listens. Health checks go to the app directly, so a rollout completes without one.
 pub(super) async fn require_proxy(session: &Session, app: &v1::App) -> anyhow::Result<()> {
     let request = v1::CheckCertificatesRequest { app: app.name.clone(), domains: Vec::new() };
+    // The daemon asks only the reachable hosts that have the app.
+    let asked = app.instances.iter().filter(|one| !one.settled.is_empty() && one.state != "unknown").count();
     let mut problem = None;
     let polling = async {
         while let Ok(checked) = answer(session.apps().check_certificates(request.clone()).await) {
-            let is_served = checked.unconfirmed.len() < app.instances.len();
+            let is_served = checked.unconfirmed.len() < asked;
             problem = checked.unconfirmed.into_iter().next().filter(|_| !is_served);
             if problem.is_none() {
                 return;

@@ -13,6 +13,7 @@ mod peers;
 mod quarantine;
 mod recipe;
 pub(super) mod remote;
+mod reuse;
 mod reverts;
 mod secrets;
 mod step;
@@ -70,6 +71,9 @@ pub(crate) struct DeployArgs {
     /// Deploy the release even if it is quarantined, and lift the quarantine
     #[arg(long)]
     retry: bool,
+    /// Run the spec's tasks even if the release is not new, as after a move to a restored database
+    #[arg(long)]
+    run_tasks: bool,
     /// Continue even if somebody else deploys or rolls back while this command runs
     #[arg(long)]
     force: bool,
@@ -95,6 +99,7 @@ impl DeployArgs {
         let own = [
             self.release.as_ref().map(path),
             self.from.clone().map(|environment| format!("--from {}", shell_word(environment))),
+            self.run_tasks.then(|| "--run-tasks".to_owned()),
             (self.yes && !self.dry_run).then(|| "--yes".to_owned()),
         ];
         let skips = self.skip.nodes.iter().map(|node| format!("--skip-node {}", shell_word(node.clone())));
@@ -103,6 +108,11 @@ impl DeployArgs {
 }
 
 const NOTHING: &str = "nothing was deployed";
+
+enum ReleaseSource {
+    Deployed(Box<v1::Release>),
+    Offered(Box<Offer>),
+}
 
 enum Next {
     Start { plan: String, changes_spec: bool },
@@ -182,17 +192,16 @@ async fn prepare(
     session: &Session,
 ) -> anyhow::Result<Next> {
     let (spec, project) = (&selected.spec, scope.project()?);
-    let caller = deployer(session).await?;
-    let at_start = Deployed::read(session, &spec.name).await?;
-    refuse_early(args, selected, at_start.app.as_ref(), session).await?;
-    secrets::require(session, spec, &scope.global.target).await?;
-    let offer = match (&args.release, &args.from) {
-        (Some(file), _) => Offer::of_file(file.clone()).await?,
-        (_, Some(environment)) => running_in(environment, scope).await?,
-        (None, None) => build::run(project, selected, session).await?,
-    };
-
-    offer.skipped_directories().into_iter().for_each(|note| session.format.note(note));
+    let (caller, at_start) = tokio::join!(deployer(session), Deployed::read(session, &spec.name));
+    let caller = caller?;
+    let at_start = at_start?;
+    // Each request takes a round trip, so they run together. Their errors keep their order.
+    let (allowed, has_secrets) = tokio::join!(
+        refuse_early(args, selected, at_start.app.as_ref(), session),
+        secrets::require(session, spec, &scope.global.target),
+    );
+    allowed.and(has_secrets)?;
+    let source = source(args, scope, selected, at_start.app.as_ref(), session).await?;
 
     let deployed = Deployed::read(session, &spec.name).await?;
     let overtaken = deployed.change_since(&at_start).filter(|_| !args.force);
@@ -200,11 +209,18 @@ async fn prepare(
         return Err(risk::refusal(&[risk], NOTHING));
     }
     let (app, git) = (deployed.app.as_ref(), Git(project.directory()));
-    let missing_work = offer.commit.as_ref().and_then(|next| deployed.missing_work(git, next, &caller));
     let commit = app.and_then(|app| app.commit.as_ref());
-    let has_own_recipe = args.release.is_none() && args.from.is_none() && selected.build.command.is_none();
-    let origin = cookie::Origin::of(&offer, project.directory(), commit, has_own_recipe);
-    let release = upload::push(session, spec, app, offer, origin, args.lifts()).await?;
+    let (release, missing_work) = match source {
+        ReleaseSource::Deployed(release) => (*release, None),
+        ReleaseSource::Offered(offer) => {
+            let missing_work =
+                offer.commit.as_ref().and_then(|next| deployed.missing_work(git, next, &caller));
+            let has_own_recipe =
+                args.release.is_none() && args.from.is_none() && selected.build.command.is_none();
+            let origin = cookie::Origin::of(&offer, project.directory(), commit, has_own_recipe);
+            (upload::push(session, spec, app, *offer, origin, args.lifts()).await?, missing_work)
+        }
+    };
     let quarantine = quarantine::risk(session, &release, args.lifts()).await?;
     if let Some(risk) = quarantine.clone().filter(|_| args.yes || args.dry_run) {
         return Err(risk::refusal(&[risk], NOTHING));
@@ -220,6 +236,7 @@ async fn prepare(
         version: release.version.clone(),
         spec: selected.text.clone(),
         method: method.into(),
+        run_tasks: args.run_tasks,
         // Nothing is lifted unless the plan starts, and that takes the operator's consent.
         retry: !release.quarantined.is_empty(),
         ..Default::default()
@@ -261,16 +278,48 @@ async fn prepare(
     Ok(next)
 }
 
+async fn source(
+    args: &DeployArgs,
+    scope: &Scope,
+    selected: &Selected,
+    app: Option<&v1::App>,
+    session: &Session,
+) -> anyhow::Result<ReleaseSource> {
+    let project = scope.project()?;
+    let offer = if let Some(file) = &args.release {
+        Offer::of_file(file.clone()).await?
+    } else if let Some(environment) = &args.from {
+        running_in(environment, scope).await?
+    } else if let Some(app) = app
+        && let Some(release) =
+            reuse::deployed_release(session, project, scope.global.environment(), selected, app).await
+    {
+        session.format.progress(&format!(
+            "{} {}: only settings have changed, so it is not built again",
+            app.name, release.version
+        ));
+        return Ok(ReleaseSource::Deployed(Box::new(release)));
+    } else {
+        build::run(project, selected, session).await?
+    };
+    offer.skipped_directories().into_iter().for_each(|note| session.format.note(note));
+    Ok(ReleaseSource::Offered(Box::new(offer)))
+}
+
 /// The caller's name. Fails if this cluster takes no deploy from them.
 async fn deployer(session: &Session) -> anyhow::Result<String> {
-    let status = answer(session.cluster().get_status(v1::GetStatusRequest::default()).await)?;
+    let (status, caller) =
+        tokio::join!(async { session.cluster().get_status(v1::GetStatusRequest::default()).await }, async {
+            session.operators().get_caller(v1::GetCallerRequest {}).await
+        },);
+    let status = answer(status)?;
     let needs = Change::Deploys.since();
     ensure!(
         present(status.cluster)?.format >= needs.0.into(),
         "deploy needs format {needs}";
         hint: "upgrade relupd on every host, then run `relupctl cluster raise-format`"
     );
-    let caller = answer(session.operators().get_caller(v1::GetCallerRequest {}).await)?;
+    let caller = answer(caller)?;
     if caller.role() == v1::Role::Viewer {
         // The cluster's own refusal has the code that scripts expect, and a request without a release reads nothing.
         answer(session.releases().get_manifest(v1::GetManifestRequest::default()).await)?;

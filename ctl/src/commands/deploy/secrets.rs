@@ -26,7 +26,7 @@ pub(super) async fn require(session: &Session, spec: &AppSpec, target: &TargetAr
     ensure!(
         missing.is_empty(),
         "these secrets of {app} are not set: {}", missing.join(", ");
-        hint: "run `relupctl app secret import {app} FILE` with a .env file, or `relupctl app secret set \
+        hint: "run `relupctl secrets import {app} FILE` with a .env file, or `relupctl secrets set \
          {app} NAME` for each"
     );
     Ok(())

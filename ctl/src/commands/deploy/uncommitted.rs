@@ -19,7 +19,7 @@ pub(super) fn head(project: &Path) -> anyhow::Result<v1::Commit> {
     Ok(v1::Commit { dirty: !edits(project)?.is_empty(), ..commit })
 }
 
-fn edits(project: &Path) -> anyhow::Result<BTreeSet<PathBuf>> {
+pub(super) fn edits(project: &Path) -> anyhow::Result<BTreeSet<PathBuf>> {
     let record = fs::read(record_of(project)).unwrap_or_default();
     let output: Output = serde_json::from_slice(&record).unwrap_or_default();
     let is_output = |path: &Path| output.get(path).is_some_and(|written| digest(path) == Some(*written));

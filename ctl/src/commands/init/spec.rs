@@ -100,7 +100,7 @@ fn required_variables(draft: &mut Draft, facts: &Facts, set: &[String]) -> Vec<S
     }
     if !names.is_empty() {
         draft.note(format!(
-            "the app needs {}. Put the values in a .env file that git ignores, and run `relupctl app secret import {} .env`",
+            "the app needs {}. Put the values in a .env file that git ignores, and run `relupctl secrets import {} .env`",
             Vec::from_iter(names.iter().copied()).join(", "),
  app_name(&facts.release)
         ));

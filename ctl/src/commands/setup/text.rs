@@ -145,10 +145,7 @@ pub(super) fn next_step(spec: &AppSpec) -> String {
     if spec.used_secrets().is_empty() {
         return "next: `relupctl deploy`".to_owned();
     }
-    format!(
-        "next: `relupctl app secret import {} FILE` if you have not yet, then `relupctl deploy`",
-        spec.name
-    )
+    format!("next: `relupctl secrets import {} FILE` if you have not yet, then `relupctl deploy`", spec.name)
 }
 
 pub(super) fn failure(label: &str, Failure { host, error }: &Failure) -> Message {

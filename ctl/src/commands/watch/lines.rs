@@ -122,7 +122,8 @@ impl Lines {
 
 fn is_routine_step(node: &v1::NodeProgress) -> bool {
     use v1::NodeStep::{Assigned, Committed, Committing, Draining, Prepared, Preparing, ReadyToCommit};
-    node.detail.is_empty()
+    // The detail of a prepared node repeats its checks, which the result lists.
+    (node.detail.is_empty() || node.step() == Prepared)
         && matches!(
             node.step(),
             Preparing | Prepared | Assigned | Draining | ReadyToCommit | Committing | Committed

@@ -64,7 +64,7 @@ async fn restart(session: &Session, app: String) -> anyhow::Result<String> {
     let created = answer(session.plans().create_plan(request).await)?;
     let plan = present(created.plan)?;
     if let Some(risk) = SkipArgs::default().risks(&plan, &created.unconfirmed_skips).into_iter().next() {
-        let hint = format!("to continue anyway, run `relupctl restart {} {}`", plan.app, risk.flags);
+        let hint = format!("to continue anyway, run `relupctl restart {}` with `{}`", plan.app, risk.flags);
         return Err(risk.what.context("nothing was changed").with_hint(hint).into());
     }
     start(session, plan).await

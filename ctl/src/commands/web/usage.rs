@@ -102,7 +102,7 @@ impl Usage {
                 ));
             }
         }
-        values.extend([("Logged errors", errors), ("Memory", memory)]);
+        values.extend([("Logged errors", errors), ("Erlang memory", memory)]);
         Some(Figures { values, notes })
     }
 
@@ -114,7 +114,9 @@ impl Usage {
         let usage = own.and_then(|own| own.usage).filter(|_| instance.run_state() == v1::RunState::Up);
         let Some(usage) = usage else { return String::new() };
         let [requests, failed, errors, memory] = totals(&[usage]);
-        format!("requests {requests} · 5xx {failed} · logged errors {errors} · memory {memory}")
+        format!(
+            "in its VM, last 5 min: requests {requests} · 5xx {failed} · logged errors {errors} · memory {memory}"
+        )
     }
 
     pub(super) fn of_host(&self, node: &v1::Node) -> Disk {
@@ -141,7 +143,7 @@ impl Usage {
 
 fn of_visitors(traffic: &v1::SiteTraffic) -> Vec<(&'static str, String)> {
     let failed = failed_percent(traffic).map(|percent| format!("{}%", number(percent)));
-    let latency = traffic.p95_ms.map(|milliseconds| format!("{milliseconds} ms"));
+    let latency = traffic.p95_ms.map(human::millis);
     vec![
         ("Requests", format!("{}/s", number(traffic.requests_per_second))),
         ("Failed", failed.unwrap_or_else(|| "none".to_owned())),

@@ -246,5 +246,8 @@ pub(super) fn by_revision(app: &v1::App) -> BTreeMap<(String, String), Vec<Strin
             .or_default()
             .push(instance.node_name.clone());
     }
+    for names in groups.values_mut() {
+        names.sort_by_cached_key(|name| human::name_order(name));
+    }
     groups
 }

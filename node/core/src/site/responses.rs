@@ -60,6 +60,8 @@ pub struct Responses {
     pub tally: Tally,
     /// Requests that got the 503 page because an operator wanted that. They are not part of `tally`.
     pub maintenance: u64,
+    /// Requests whose client left early. They were neither served nor failed, so they are not part of `tally` either.
+    pub abandoned: u64,
     latencies: [u64; BOUNDS.len()],
 }
 
@@ -91,6 +93,7 @@ impl Responses {
             span: self.span.saturating_add(more.span),
             tally: self.tally.plus(more.tally),
             maintenance: self.maintenance.saturating_add(more.maintenance),
+            abandoned: self.abandoned.saturating_add(more.abandoned),
             latencies: std::array::from_fn(|bucket| {
                 self.latencies[bucket].saturating_add(more.latencies[bucket])
             }),
@@ -108,6 +111,7 @@ impl Responses {
             span: self.span,
             tally: Tally { requests: scale(self.tally.requests), failed: scale(self.tally.failed) },
             maintenance: scale(self.maintenance),
+            abandoned: scale(self.abandoned),
             latencies: self.latencies.map(scale),
         }
     }
@@ -115,7 +119,7 @@ impl Responses {
     /// `None` if it is unknown.
     #[must_use]
     pub fn per_second(&self) -> Option<f64> {
-        let all = self.tally.requests.saturating_add(self.maintenance);
+        let all = self.tally.requests.saturating_add(self.maintenance).saturating_add(self.abandoned);
         (!self.span.is_zero()).then(|| all as f64 / self.span.as_secs_f64())
     }
 

@@ -32,6 +32,9 @@ const RECOVERED_PERCENT: u64 = 2;
 /// Fewer requests say little about a host or a minute.
 const ENOUGH_REQUESTS: u64 = 10;
 
+/// A crawler that asks for robots.txt does not show that a site works.
+const LEAST_SERVED: u64 = 5;
+
 /// The reports of an app's hosts.
 #[derive(Debug, Default)]
 pub struct SiteSurvey {
@@ -47,7 +50,7 @@ impl SiteSurvey {
         let failure = self.failure(state, app, now);
         let is_due = match app.site_failure {
             None => failure.is_some(),
-            Some(_) => self.has_recovered(),
+            Some(_) => self.has_recovered() && !app.is_offline_on_purpose(),
         };
         is_due.then(|| Command::SetSiteFailure { app: app.name().clone(), failure })
     }
@@ -65,7 +68,14 @@ impl SiteSurvey {
         let since = now.checked_sub(PERIOD * u32::try_from(length).ok()?).ok()?;
         let Tally { requests, failed } = periods[..length].iter().sum();
         let only_on = self.only_failing_hosts(rule, length);
-        Some(SiteFailure { since, requests, failed, only_on, after: deploy_before(state, app, since) })
+        Some(SiteFailure {
+            since,
+            requests,
+            failed,
+            only_on,
+            after: rollout_before(state, app, since),
+            was_serving: is_serving(&periods[length..]),
+        })
     }
 
     fn has_recovered(&self) -> bool {
@@ -115,7 +125,7 @@ impl FailureRule {
     }
 }
 
-/// Judges the last minute, or more if that has few requests. A site without any is unknown.
+/// Judges the last minute, or more if that has few requests. A site with hardly any is unknown.
 fn is_serving(periods: &[Tally]) -> bool {
     let mut latest = Tally::default();
     for (index, period) in periods.iter().enumerate() {
@@ -124,20 +134,19 @@ fn is_serving(periods: &[Tally]) -> bool {
         }
         latest = latest.plus(*period);
     }
-    latest.requests > 0 && !latest.fails_at_least(RECOVERED_PERCENT)
+    latest.requests >= LEAST_SERVED && !latest.fails_at_least(RECOVERED_PERCENT)
 }
 
-/// The deploy that was running, or had just ended, when the failures began.
-fn deploy_before(state: &ClusterState, app: &App, since: Timestamp) -> Option<RolloutId> {
+/// The rollout that was running, or had just ended, when the failures began.
+fn rollout_before(state: &ClusterState, app: &App, since: Timestamp) -> Option<RolloutId> {
     // The first failure can lie anywhere in its period, and the hosts' periods do not end together.
     let latest_start = since.checked_add(PERIOD).ok()?;
-    let deploy = state.rollouts.values().rfind(|rollout| {
-        let is_deploy = matches!(rollout.plan.kind(), RolloutKind::Deploy | RolloutKind::Planned);
+    let latest = state.rollouts.values().rfind(|rollout| {
         let has_changed_a_node = rollout.nodes.values().any(|node| node.touched.is_some());
         rollout.plan.app == *app.name()
-            && is_deploy
+            && rollout.plan.kind() != RolloutKind::CatchUp
             && has_changed_a_node
             && rollout.started_at <= latest_start
     })?;
-    deploy.ended_at.is_none_or(|end| since.duration_since(end) <= SOON_AFTER_DEPLOY).then_some(deploy.id)
+    latest.ended_at.is_none_or(|end| since.duration_since(end) <= SOON_AFTER_DEPLOY).then_some(latest.id)
 }

@@ -17,14 +17,16 @@ pub struct SiteFailure {
     pub failed: u64,
     /// Empty if it affects every host that has visitors.
     pub only_on: BTreeSet<NodeId>,
-    /// The deploy that was running or had just ended.
+    /// The rollout that was running or had just ended.
     pub after: Option<RolloutId>,
+    /// Whether requests had succeeded just before. Otherwise the release may never have worked.
+    pub was_serving: bool,
 }
 
 impl SiteFailure {
     /// Whether the likely cause is something that all hosts depend on.
     #[must_use]
     pub fn is_external(&self) -> bool {
-        self.only_on.is_empty() && self.after.is_none()
+        self.only_on.is_empty() && self.after.is_none() && self.was_serving
     }
 }

@@ -68,7 +68,7 @@ fn happened(event: &Event, what: &EventDetail, names: &dyn Names) -> String {
         EventDetail::SiteRecovered { failing_since } => {
             format!(
                 "app {app} has recovered from the failures that began at {}",
-                failing_since.strftime("%F %TZ")
+                failing_since.strftime("%F %T UTC")
             )
         }
         EventDetail::Overridden { reason } => format!("any freeze or deploy window was overridden: {reason}"),
@@ -140,7 +140,7 @@ fn happened(event: &Event, what: &EventDetail, names: &dyn Names) -> String {
         EventDetail::Aborted { mode: AbortMode::Hold } => "aborted; nodes are left as they are".to_owned(),
         EventDetail::Aborted { mode: AbortMode::Revert } => "aborted; rolling back changed nodes".to_owned(),
         EventDetail::Halted { reason } => format!("halted: {}", halt_reason(reason, names)),
-        EventDetail::CommitDecided => "making the release permanent on all nodes".to_owned(),
+        EventDetail::CommitDecided => "all nodes have passed, so the release stays".to_owned(),
         EventDetail::Ended { outcome } => format!("rollout {rollout} {}", ending(*outcome)),
         EventDetail::LeftOut { reason } => format!("skipped: {}", reason.words(left_out)),
         EventDetail::TurnGiven => "may restart the app now".to_owned(),
@@ -181,7 +181,7 @@ pub fn late_crash(app: &str, crash: &RepeatedCrash, of: Option<&Commit>, node: &
 fn alert(alert: &Alert, names: &dyn Names) -> String {
     match alert {
         Alert::InstanceDown { app, node } => format!("app {app} is down or unhealthy on {}", names.of(*node)),
-        Alert::CrashLoop { app, node } => format!("app {app} keeps crashing on {}", names.of(*node)),
+        Alert::CrashLoop { app, node } => format!("app {app} keeps exiting on {}", names.of(*node)),
         Alert::UnconnectedVms { app } => {
             format!("some VMs of app {app} are not connected to each other; see `relupctl app peers {app}`")
         }
@@ -233,7 +233,7 @@ fn answer(answer: &Answer) -> String {
         Answer::Stage { stage } => stage.verb().to_owned(),
         Answer::Healthy => "healthy".to_owned(),
         Answer::Failed { failure: what } => failure(what),
-        Answer::ReadyToCommit => "waiting for the other nodes".to_owned(),
+        Answer::ReadyToCommit => "runs no old code".to_owned(),
         Answer::AskedTurn => "waiting to restart the app".to_owned(),
         Answer::Committed => "made the release permanent".to_owned(),
         Answer::Reverted { by: Some(RollbackStrategy::Unplace) } => {

@@ -120,7 +120,7 @@ pub fn old_instance(old_instance: &OldInstance) -> String {
     let what = old_instance.revision.as_ref().map_or_else(|| "an instance".to_owned(), ToString::to_string);
     match old_instance.role {
         Role::Serving => format!("{what} is serving in the other slot"),
-        Role::Draining => format!("{what} is draining connections in the other slot"),
+        Role::Draining => format!("{what} is finishing its requests in the other slot"),
         Role::Ending => format!("{what} is stopping in the other slot"),
     }
 }

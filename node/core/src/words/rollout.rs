@@ -82,7 +82,7 @@ pub fn waiting(waiting: &Waiting, names: &dyn Names) -> String {
         Waiting::Draining { node, waited, deadline, processes } => {
             let who =
                 if processes.is_empty() { String::new() } else { format!(": {}", processes.join("; ")) };
-            format!("{} {}{who}", progress(*node, "draining old code", waited), limit(deadline))
+            format!("{} {}{who}", progress(*node, "waiting for old code", waited), limit(deadline))
         }
         Waiting::Committing { node, waited } => progress(*node, "making the release permanent", waited),
         Waiting::Reverting { node, waited, deadline } => {

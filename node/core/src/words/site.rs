@@ -3,6 +3,8 @@
 use super::names::Names;
 use crate::state::ClusterState;
 use crate::state::app::App;
+use crate::state::failing::Failing;
+use crate::state::purpose::Purpose;
 use crate::state::site::SiteFailure;
 use crate::{Message, message};
 
@@ -12,7 +14,7 @@ const NAMED_HOSTS: usize = 5;
 pub(super) fn failing(app: &str, failure: &SiteFailure, names: &dyn Names) -> String {
     let SiteFailure { failed, requests, since, .. } = failure;
     let percent = failed.saturating_mul(100) / requests.max(&1);
-    let since = since.strftime("%TZ");
+    let since = since.strftime("%T UTC");
     let place = place(failure, names);
     format!(
         "app {app} is failing: {failed} of {requests} requests ({percent}%) have failed since {since}{place}"
@@ -39,22 +41,30 @@ pub fn site_failure(state: &ClusterState, app: &App, failure: &SiteFailure) -> M
     let name = app.name();
     let note = message!(
         "app {name} has been failing requests since {}{}",
-        failure.since.strftime("%F %TZ"),
+        failure.since.strftime("%F %T UTC"),
         place(failure, state)
     );
     let logs = format!("see `relupctl logs {name}`");
     let deployed_by = app.history.last().and_then(|entry| entry.rollout);
+    let deployed_by = deployed_by
+        .filter(|id| state.rollout(*id).is_ok_and(|rollout| rollout.plan.purpose == Purpose::Roll));
+    let has_lost_instance = app.instances.iter().any(|(node, instance)| {
+        let should_run = state.present(*node).is_ok_and(|node| !node.stops_apps());
+        should_run && matches!(instance.failing(), Some(Failing::Down | Failing::Unresponsive))
+    });
     if let Some(rollout) = app.rollout {
         note.with_hint(format!("{logs} and `relupctl rollout show {rollout}`"))
     } else if !failure.only_on.is_empty() {
         note.with_hint(format!("the other hosts serve their requests; {logs} and `relupctl app show {name}`"))
+    } else if failure.is_external() && has_lost_instance {
+        note.with_hint(format!("an instance is down or hangs; {logs} and `relupctl app show {name}`"))
     } else if failure.is_external() {
         note.with_hint(format!(
             "it did not start with a deploy, so check what the app depends on, such as its database; {logs}"
         ))
-    } else if failure.after == deployed_by && app.history.len() > 1 {
+    } else if failure.after.is_some() && failure.after == deployed_by && app.history.len() > 1 {
         note.with_hint(format!("{logs}; to undo the deploy, run `relupctl rollback {name}`"))
     } else {
-        note.with_hint(logs)
+        note.with_hint(format!("{logs} and `relupctl app errors {name}`"))
     }
 }

@@ -130,3 +130,11 @@ fn a_rollback_is_advised_only_for_failures_that_began_with_the_deploy() {
     let (note, _) = fail(600, [[15, 15], [15, 0]]);
     assert!(note.contains("the other hosts serve"), "{note}");
 }
+
+#[test]
+fn a_release_that_has_never_served_is_not_excused() {
+    let mut site = Site::just_deployed();
+    site.serve(600, SILENT);
+    site.serve(60, HALF);
+    assert!(!site.note().contains("database"), "{}", site.note());
+}

@@ -62,6 +62,16 @@ impl PlanApi {
         state.supposing(proposal).map(Arc::new).map_err(|rejection| self.0.status(rejection))
     }
 
+    fn require_tasks(&self, state: &ClusterState, app: &str) -> Result<(), Status> {
+        self.0.require(state, Change::RepeatedTasks)?;
+        if resolve::app(state, app)?.spec.programs.tasks.is_empty() {
+            return Err(refused(
+                message!("app {app} has no tasks"; hint: "add a [[task]] to its spec, or remove --run-tasks"),
+            ));
+        }
+        Ok(())
+    }
+
     fn skips(&self, state: &ClusterState, request: &v1::CreatePlanRequest) -> Result<Skips, Status> {
         let named = request.skip_nodes.iter().map(|text| resolve::node(state, text).map(|node| node.id));
         let requested: BTreeSet<NodeId> = named.collect::<Result<_, _>>()?;
@@ -148,11 +158,15 @@ impl v1::plan_service_server::PlanService for PlanApi {
                 .unheeded
                 .extend(view::limits::overcommitted(&state, &self.0.observed()).iter().map(Message::line));
         }
+        if request.run_tasks {
+            self.require_tasks(&state, &request.app)?;
+        }
         let requests =
             usage.iter().filter_map(|(node, usage)| Some((*node, usage.traffic?.requests))).collect();
         let (skips, brings_spec) = (self.skips(&state, &request)?, proposal.is_some());
         let draft = plan::draft(&state, &app, &goal(&state, &request)?).and_then(|draft| {
-            Draft { proposal, ..draft }.with_idle_nodes_last(&requests).arranged(&state, &skips)
+            let runs_tasks = draft.runs_tasks || request.run_tasks;
+            Draft { runs_tasks, proposal, ..draft }.with_idle_nodes_last(&requests).arranged(&state, &skips)
         });
         let draft = match draft {
             Err(Rejection::NothingToDo { .. }) if brings_spec => return Ok(Response::new(response)),

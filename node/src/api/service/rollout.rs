@@ -11,11 +11,11 @@ use relupd_core::state::actor::Actor;
 use relupd_core::state::command::{Applied, Command};
 use relupd_core::state::node::Role;
 use relupd_core::state::rejection::Rejection;
-use relupd_core::state::rollout::{AbortMode, NodeProgress, Rollout, Step};
+use relupd_core::state::rollout::{AbortMode, NodeProgress, Phase, Rollout, Step};
 use relupd_core::state::task::TaskEnd;
 use relupd_net::membership::{GossipView, PeerLiveness};
 use relupd_proto::api::v1;
-use relupd_sys::clock::monotonic;
+use relupd_sys::clock::{monotonic, wall};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -242,8 +242,7 @@ fn unreported(state: &ClusterState, rollout: &Rollout) -> impl Iterator<Item = N
     })
 }
 
-/// What a rollout is waiting for. The leader has the exact reasons. Other nodes derive them from the state and gossip,
-/// and cannot tell how long a node has been stalled.
+/// What a rollout is waiting for. The leader has the exact reasons. Other nodes derive them from the state and gossip.
 fn waits_of(context: &ApiContext, id: RolloutId) -> Result<Vec<Waiting>, Status> {
     let member = context.member()?;
     if let Some(waiting) = member.waits.borrow().get(&id) {
@@ -258,8 +257,22 @@ fn derive_waits(
     id: RolloutId,
     silence: &BTreeMap<NodeId, Duration>,
 ) -> Result<Vec<Waiting>, Rejection> {
-    let (rollout, stalled) = (state.rollout(id)?, BTreeMap::new());
-    let view = View::new(state, rollout, silence, rollout.elapsed, &stalled)?;
+    let rollout = state.rollout(id)?;
+    // Only the leader runs the timers. A node's last event shows when its present step began.
+    let age = |at| Duration::try_from(wall().duration_since(at)).unwrap_or_default();
+    let events = state.events.iter().filter(|event| event.rollout == Some(id));
+    let stalled = events.filter_map(|event| Some((event.node?, age(event.at)))).collect();
+    let mut elapsed = rollout.elapsed;
+    if rollout.phase == Phase::Preparing && rollout.paused.is_none() {
+        elapsed.rollout = age(rollout.started_at);
+    }
+    let estimated = step(&View::new(state, rollout, silence, elapsed, &stalled)?);
+    if !estimated.waiting.is_empty() {
+        return Ok(estimated.waiting);
+    }
+    // After a pause or with a wrong clock, a deadline can seem to have passed.
+    let unknown = BTreeMap::new();
+    let view = View::new(state, rollout, silence, rollout.elapsed, &unknown)?;
     Ok(step(&view).waiting)
 }
 

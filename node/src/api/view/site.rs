@@ -11,7 +11,7 @@ use relupd_core::state::node::NodeRecord;
 use relupd_core::{Message, words};
 use relupd_proto::api::v1;
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 /// `listen` is `proxy.listen` of the host that responds. It is only known to be the site's address if that host is alone.
 pub(super) fn url(
@@ -24,7 +24,10 @@ pub(super) fn url(
     if let Some(listen) =
         listen.filter(|listen| listen.ip().is_loopback() && state.present_nodes().count() == 1)
     {
-        let host = proxy.first_domain().map_or_else(|| host_of(listen.ip()), str::to_owned);
+        // Phoenix accepts websockets only from the name that it was given, and `--local` gives it this one.
+        let own =
+            if listen.ip() == Ipv4Addr::LOCALHOST { "localhost".to_owned() } else { host_of(listen.ip()) };
+        let host = proxy.first_domain().unwrap_or(&own);
         return Some(format!("http://{host}:{}", listen.port()));
     }
     let secure = super::certificates::certificates(app, now).into_iter().find(|certificate| {
@@ -37,9 +40,11 @@ pub(super) fn url(
     if !proxy.domains.is_empty() {
         return Some(format!("http://{}", proxy.first_domain()?));
     }
-    let public =
-        hosts(state, app).filter_map(|node| node.host.as_ref()).flat_map(|host| &host.public).min()?;
-    listen.is_none().then(|| format!("http://{}", host_of(*public)))
+    let public = hosts(state, app).filter_map(|node| node.host.as_ref()).flat_map(|host| &host.public).min();
+    let private =
+        hosts(state, app).map(|node| node.address.ip()).filter(|address| !address.is_loopback()).min();
+    let address = public.copied().or(private)?;
+    listen.is_none().then(|| format!("http://{}", host_of(address)))
 }
 
 fn host_of(address: IpAddr) -> String {
@@ -80,6 +85,7 @@ fn traffic<'r>(
         requests: total.tally.requests,
         failed: total.tally.failed,
         maintenance: total.maintenance,
+        abandoned: total.abandoned,
         p50_ms: total.percentile(50),
         p95_ms: total.percentile(95),
         missing_hosts: missing(expected_hosts, known.len()),

@@ -43,7 +43,7 @@ impl RequestCounter {
 
     fn end_of(&mut self, app: &AppName, entry: &RequestEntry<'_>) -> RequestEnd {
         if !entry.has_failed() {
-            return RequestEnd::Served;
+            return if entry.is_abandoned() { RequestEnd::Abandoned } else { RequestEnd::Served };
         }
         let now = monotonic();
         if self.states.borrow().apps.get(app).is_some_and(App::is_offline_on_purpose) {

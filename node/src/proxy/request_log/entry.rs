@@ -15,7 +15,7 @@ const UNKNOWN: &str = "-";
 const UNPARSED: &str = "<BADREQ>";
 
 /// A client that leaves sooner has probably just opened another page.
-const PATIENCE_MS: u64 = 10_000;
+const PATIENCE_MS: u64 = 4_000;
 
 /// The length to which the method and the path of a failed request are cut.
 const MAX_KEPT: usize = 200;
@@ -77,7 +77,7 @@ impl<'t> RequestEntry<'t> {
     }
 
     /// HAProxy records 400 or 503 for a client that has left, although nobody got that response.
-    fn is_abandoned(&self) -> bool {
+    pub(super) fn is_abandoned(&self) -> bool {
         ["CC", "CH", "CQ"].contains(&self.termination)
     }
 
@@ -159,7 +159,7 @@ mod tests {
             ("503 0/0 LR", true, 0),
             ("502 7 SH", true, 7),
             ("503 200/-1 CC", false, 200),
-            ("400 30000/-1 CH", true, 30_000),
+            ("400 5000/-1 CH", true, 5_000),
         ] {
             let text = format!("7/1 shop.a shop {reported} ::1 ::1 GET a.org /");
             let entry = RequestEntry::parse(&text).unwrap();

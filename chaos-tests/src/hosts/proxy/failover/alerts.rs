@@ -71,7 +71,7 @@ pub(super) async fn false_alerts(site: &DeployedSite<'_>) -> anyhow::Result<Vec<
     site.deploy_version(0, RESTARTED).await?;
     site.run(0, "rollback --yes --watch").await?;
     for (begin, end) in
-        [("node drain n2", "node undrain n2 --wait"), ("app maintenance shop on", "app maintenance shop off")]
+        [("node drain n2", "node undrain n2 --wait"), ("app maintenance on", "app maintenance off")]
     {
         site.run(0, begin).await?;
         sleep(OVER_A_MINUTE).await;

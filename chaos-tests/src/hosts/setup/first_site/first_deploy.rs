@@ -37,7 +37,7 @@ pub(super) async fn reach_https(world: &World<'_>, user: &User, text: &str) -> a
     TestCa::point(DOMAIN, &[public(1)])?;
     let next = user.run(0, &setup, &["nothing to do; 1 host ready"]).await?;
     user.commit("Choose the toolchain").await?;
-    if next.contains("secret import") {
+    if next.contains("secrets import") {
         user.shell("echo SECRET_KEY_BASE=$(head -c 48 /dev/urandom | base64) >~/secrets").await?;
         user.run(0, "app secret import ../secrets", &[]).await?;
     }
