@@ -4,7 +4,7 @@
 # target/fuzzing holds the logs, the inputs that failed, and the corpus, from which the next run continues.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-all=(terms external beam archive env token)
+all=(terms external beam archive env token manifest pem request spec)
 out=target/fuzzing
 
 [[ ${1:-} =~ ^[1-9][0-9]*$ ]] || {

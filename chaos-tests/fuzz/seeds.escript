@@ -8,7 +8,8 @@ main([Directory]) ->
             [write(filename:join([Directory, Target, integer_to_list(erlang:phash2(Seed))]), Seed) || Seed <- Seeds]
         end,
         [{"archive", archives(Directory)}, {"beam", beams()}, {"env", env_files()},
-         {"external", external()}, {"terms", texts()}, {"token", tokens()}]
+         {"external", external()}, {"terms", texts()}, {"token", tokens()},
+         {"manifest", manifests()}, {"pem", pem_files()}, {"request", requests()}, {"spec", specs()}]
     ).
 
 write(Path, Content) ->
@@ -94,3 +95,22 @@ tokens() ->
     Fields = [{1, Id}, {2, Id}, {3, <<1:256>>}, {4, <<2:256>>}, {5, <<"10.0.0.1:7400">>}, {5, <<"[fd00::2%3]:7400">>}],
     [[[Number bsl 3 bor 2, byte_size(Value), Value] || {Number, Value} <- Fields],
      <<"Relupd\x{2011}join-v1.AAAA\n> BB-_ \x{200b}"/utf8>>].
+
+manifests() ->
+    File = fun(Path) -> ["file 644 3 ", lists:duplicate(64, $a), " ", Path, "\n"] end,
+    [["relupd manifest 1\nname shop\nversion 1\n", File("bin/shop"), File("releases/1/shop.rel"),
+      "<part>=3\n-1\n+", File("lib/shop-1/ebin/shop.beam"), "=1\n"]].
+
+pem_files() ->
+    Block = fun(Label) -> ["-----BEGIN ", Label, "-----\nMAMCAQE=\n-----END ", Label, "-----\r\n"] end,
+    [[Block("CERTIFICATE"), Block(Key)] || Key <- ["PRIVATE KEY", "EC PRIVATE KEY", "RSA PRIVATE KEY"]].
+
+requests() ->
+    ["7/1 shop.a shop 502 12/3 SH ::1 203.0.113.7 GET a.org /reset/Zm9vYmFyMTIzNDU2Nzg5/app-v2.css?x\n",
+     "7/2 - - - - - ::1 - - - - SSL handshake failure"].
+
+specs() ->
+    {ok, Example} = file:read_file("docs/examples/app.toml"),
+    [Example,
+     "name = 'shop'\nservice.memory_max = '60%'\nhealth.restart_after = '60s'\nenvironment.PORT = '{{app.port}}'\n"
+     "[proxy]\ndomains = ['a.org', '*.a.org']\nredirects = { 'b.org' = 'a.org' }\nservices = { 'c.org' = '[::1]:3000' }\n"].

@@ -7,8 +7,12 @@ mod archive;
 mod beam;
 mod env;
 mod external;
+mod manifest;
+mod pem;
+mod proxy;
 #[cfg(not(libfuzzer))]
 mod replay;
+mod spec;
 mod terms;
 mod token;
 
@@ -19,6 +23,10 @@ static TARGET: LazyLock<fn(&[u8])> = LazyLock::new(|| match std::env::var("FUZZ_
     Ok("beam") => beam::check,
     Ok("env") => env::check,
     Ok("external") => external::check,
+    Ok("manifest") => manifest::check,
+    Ok("pem") => pem::check,
+    Ok("request") => proxy::check,
+    Ok("spec") => spec::check,
     Ok("terms") => terms::check,
     Ok("token") => token::check,
     _ => panic!("set FUZZ_TARGET to the name of a target, or run `make fuzz`"),

@@ -142,7 +142,7 @@ impl<'f> Serving<'f> {
         draft.section("[[health.check]]", &lines);
         if path.is_some() && web::logs_every_request(facts) {
             draft.note(format!(
-                "Phoenix will log each health check. To keep them out of `relupctl logs`, replace the line with \
+                "Phoenix will log each health check. To keep them out of the logs, replace the line with \
                  Plug.Telemetry in your endpoint:\n\n{}",
                 indented(QUIET_HEALTH_CHECKS)
             ));
