@@ -111,7 +111,7 @@ const NOTHING: &str = "nothing was deployed";
 
 enum ReleaseSource {
     Deployed(Box<v1::Release>),
-    Offered(Box<Offer>),
+    Offered(Box<upload::Candidate>),
 }
 
 enum Next {
@@ -212,13 +212,14 @@ async fn prepare(
     let commit = app.and_then(|app| app.commit.as_ref());
     let (release, missing_work) = match source {
         ReleaseSource::Deployed(release) => (*release, None),
-        ReleaseSource::Offered(offer) => {
+        ReleaseSource::Offered(candidate) => {
+            let offer = &candidate.offer;
             let missing_work =
                 offer.commit.as_ref().and_then(|next| deployed.missing_work(git, next, &caller));
             let has_own_recipe =
                 args.release.is_none() && args.from.is_none() && selected.build.command.is_none();
-            let origin = cookie::Origin::of(&offer, project.directory(), commit, has_own_recipe);
-            (upload::push(session, spec, app, *offer, origin, args.lifts()).await?, missing_work)
+            let origin = cookie::Origin::of(offer, project.directory(), commit, has_own_recipe);
+            (upload::push(session, spec, app, *candidate, origin, args.lifts()).await?, missing_work)
         }
     };
     let quarantine = quarantine::risk(session, &release, args.lifts()).await?;
@@ -286,6 +287,7 @@ async fn source(
     session: &Session,
 ) -> anyhow::Result<ReleaseSource> {
     let project = scope.project()?;
+    let mut base = None;
     let offer = if let Some(file) = &args.release {
         Offer::of_file(file.clone()).await?
     } else if let Some(environment) = &args.from {
@@ -300,10 +302,14 @@ async fn source(
         ));
         return Ok(ReleaseSource::Deployed(Box::new(release)));
     } else {
-        build::run(project, selected, session).await?
+        let download = async {
+            base = upload::deployed_manifest(session, app).await;
+            Ok(())
+        };
+        tokio::try_join!(download, build::run(project, selected, session))?.1
     };
     offer.skipped_directories().into_iter().for_each(|note| session.format.note(note));
-    Ok(ReleaseSource::Offered(Box::new(offer)))
+    Ok(ReleaseSource::Offered(Box::new(upload::Candidate { offer, base })))
 }
 
 /// The caller's name. Fails if this cluster takes no deploy from them.

@@ -17,6 +17,19 @@ use relupd_release::manifest::{COOKIE, EntryKind, ManifestEntry};
 use std::collections::BTreeSet;
 use std::path::Path;
 
+/// A release that the cluster may not have yet.
+pub(super) struct Candidate {
+    pub(super) offer: Offer,
+    /// The deployed release's manifest, if it was downloaded during the build.
+    pub(super) base: Option<Manifest>,
+}
+
+/// After an error, [`push`] asks again and reports it.
+pub(super) async fn deployed_manifest(session: &Session, app: Option<&v1::App>) -> Option<Manifest> {
+    let app = app.filter(|app| !app.current.is_empty())?;
+    available_manifest(session, &app.release, &app.current).await.ok()?
+}
+
 async fn catalog(session: &Session, name: &str) -> anyhow::Result<v1::ListReleasesResponse> {
     Ok(answer(session.releases().list_releases(v1::ListReleasesRequest { name: name.to_owned() }).await)?)
 }
@@ -26,7 +39,7 @@ pub(super) async fn push(
     session: &Session,
     spec: &AppSpec,
     app: Option<&v1::App>,
-    mut offer: Offer,
+    Candidate { mut offer, base: downloaded }: Candidate,
     cookie_origin: Origin,
     lifts: Lifts,
 ) -> anyhow::Result<v1::Release> {
@@ -39,7 +52,11 @@ pub(super) async fn push(
     let (mut catalog, current) = (catalog(session, &name).await?, app.map_or("", |app| &app.current));
     let mut base = None;
     if let Some(running) = catalog.releases.iter_mut().find(|release| release.version == current) {
-        base = available_manifest(session, &name, current).await?;
+        // Somebody else may have deployed during the build.
+        base = downloaded.filter(|base| base.name().as_str() == name && base.version().as_str() == current);
+        if base.is_none() {
+            base = available_manifest(session, &name, current).await?;
+        }
         match &base {
             Some(manifest) if running.content.is_empty() => running.content = manifest.content().to_string(),
             Some(_) => {}
