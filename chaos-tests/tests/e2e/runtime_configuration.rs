@@ -29,6 +29,19 @@ async fn a_deploy_evaluates_each_configuration_once_and_never_reuses_that_of_ano
     let rendered =
         format!("cat {}/n1/opt/hello/releases/1.0.0+*/sys.config", test.cluster.directory().display());
     assert_says(&checkout.shell(&rendered).await.unwrap(), &["{motto,second}", "{pool,3}"]);
+
+    // The running release now has a rendered file, which is evaluated again only if it is lost.
+    let rendered_files = rendered.replace("cat ", "readlink ");
+    for (old, new, is_lost) in [("Welcome,", "Hi,", false), ("Hi,", "Howdy,", true)] {
+        if is_lost {
+            checkout.shell(&format!("{rendered_files} | xargs rm")).await.unwrap();
+        }
+        checkout.edit(GREETING, old, new).unwrap();
+        checkout.commit("Change the greeting").await.unwrap();
+        fs::write(&evaluations, "").unwrap();
+        assert_says(&checkout.expect(0, "deploy --yes").await.unwrap(), &["Hot upgrade", "is completed"]);
+        assert_eq!(fs::read_to_string(&evaluations).unwrap(), if is_lost { "xx" } else { "x" });
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -107,7 +107,7 @@ impl ErlangDriver {
         let observer = part!(Observer { settings, vm, service, root, digests }, observing);
         let relups = part!(Relups { settings, vm, root });
         let reused = Arc::new(ReusedJobs::default());
-        let renderer = part!(Renderer { settings, vm, service, root, reused }, rendering);
+        let renderer = part!(Renderer { settings, vm, service, root, reused }, rendering, last_rendered);
         let files = part!(WorkingFiles { settings, service, root, observer });
         let vms = part!(LinkedVms { vm, root, files });
         let slots = Arc::new(SlotRecord { app: settings.app.clone(), vms, both, record });

@@ -48,6 +48,16 @@ const TRY_AND_KEEP: &[&str] = &["--try", "--keep"];
 /// The prefixes of the variables that relupd gives a VM, and withholds from a helper VM.
 const SET_BY_RELUPD: [&str; 4] = ["ERL_CRASH_DUMP", "ERL_EPMD_", "RELDIR", "RELUPD_"];
 
+/// The earlier result that may replace an evaluation.
+#[derive(Clone, Copy)]
+enum Reuse {
+    Nothing,
+    /// That of this plan's preflight check.
+    Checked,
+    /// That of the hot upgrade that installed the version.
+    Installed,
+}
+
 pub(crate) struct Renderer {
     pub(crate) settings: Arc<ErlangSettings>,
     pub(crate) vm: VmClient,
@@ -56,6 +66,8 @@ pub(crate) struct Renderer {
     pub(crate) reused: Arc<ReusedJobs>,
     /// Allows one `relupd render` at a time, because each starts with an empty directory for the scripts' output.
     pub(crate) rendering: Mutex<()>,
+    /// The job that wrote the latest configuration, without its flags.
+    pub(crate) last_rendered: Mutex<Option<Job>>,
 }
 
 impl Renderer {
@@ -64,10 +76,10 @@ impl Renderer {
     pub(crate) async fn render_configurations(
         &self,
         what: &'static str,
-        versions: [&ReleaseVersion; 2],
+        [from, to]: [&ReleaseVersion; 2],
         is_derived: bool,
     ) -> Result<()> {
-        for version in versions {
+        for version in [from, to] {
             let is_completed = self.is_completed_at_boot(what, version).await?;
             let (layout, of) = (self.root.layout.clone(), version.clone());
             let linked_paths = blocking(what, move || writable::linked_paths(&layout.release(&of))).await?;
@@ -75,9 +87,16 @@ impl Renderer {
                 continue;
             }
             let remedy = "fix config/runtime.exs or the app's environment, or upgrade by restart";
-            // The providers may read a shared file, which only now gets this version's content.
+            let reuse = if version == from && is_derived && self.is_up_to_date(from).await {
+                Reuse::Installed
+            } else if linked_paths.is_empty() {
+                Reuse::Checked
+            } else {
+                // The providers may read a shared file, which only now gets this version's content.
+                Reuse::Nothing
+            };
             let completed = self
-                .render(version, linked_paths.is_empty(), is_derived)
+                .render(version, reuse, is_derived)
                 .await
                 .map_err(|reason| DriverError::refused(what, reason, remedy))?;
             if is_completed {
@@ -86,6 +105,13 @@ impl Renderer {
             }
         }
         Ok(())
+    }
+
+    /// Whether the last hot upgrade rendered this version, with the variables that the VM still has. A derived relup can
+    /// then roll back to that file, which saves a helper VM.
+    pub(crate) async fn is_up_to_date(&self, version: &ReleaseVersion) -> bool {
+        let Ok(next) = self.next_start(None).await else { return false };
+        *self.last_rendered.lock().await == Some(self.job(version, &[], &next.environment))
     }
 
     /// Whether the release handler's configuration is a link to a rendered one.
@@ -130,7 +156,7 @@ impl Renderer {
     async fn render(
         &self,
         version: &ReleaseVersion,
-        may_reuse: bool,
+        reuse: Reuse,
         may_lack_keys: bool,
     ) -> Result<PathBuf, Message> {
         let NextStart { environment, removed } =
@@ -138,7 +164,12 @@ impl Renderer {
         let _lock = self.rendering.lock().await;
         let tried = self.reused.output_of(&self.job(version, TRY_AND_KEEP, &environment)).await;
         let is_kept = tried.is_some_and(|output| StartAttempt::read(&output).is_kept);
-        let flags: &[&str] = if may_reuse && is_kept { &["--reuse"] } else { &[] };
+        let flags: &[&str] = match reuse {
+            Reuse::Installed => &["--if-missing"],
+            Reuse::Checked if is_kept => &["--reuse"],
+            Reuse::Checked | Reuse::Nothing => &[],
+        };
+        *self.last_rendered.lock().await = None;
         let rendered = self.service.job(self.job(version, flags, &environment), RENDER_TIMEOUT).await;
         let rendered = rendered.map_err(|error| {
             let why = match error {
@@ -152,6 +183,7 @@ impl Renderer {
             return Err(Message::from_line(&reason)
                 .context(format!("cannot evaluate the runtime configuration of {version}")));
         }
+        *self.last_rendered.lock().await = Some(self.job(version, &[], &environment));
         Ok(PathBuf::from(rendered.lines().last().unwrap_or_default()))
     }
 

@@ -113,7 +113,13 @@ impl Shipped {
         let mut arguments = Vec::from(["-eval", COMPLETE, "-extra", "complete"].map(OsString::from));
         arguments.extend([self.path.clone().into(), mode.into()]);
         let entries = std::fs::read_dir(&libraries).map_err(|source| io_error("read", &libraries, source))?;
-        arguments.extend(entries.flatten().map(|entry| entry.path().join("ebin").into()));
+        let mut entries = Vec::from_iter(entries.flatten());
+        // The VM searches the last directory first, and loads nearly all modules from these.
+        entries.sort_by_cached_key(|entry| {
+            let name = entry.file_name();
+            ["compiler-", "stdlib-", "elixir-"].iter().position(|app| name.to_string_lossy().starts_with(app))
+        });
+        arguments.extend(entries.iter().map(|entry| entry.path().join("ebin").into()));
         Ok(Some(arguments))
     }
 

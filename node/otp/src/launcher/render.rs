@@ -21,9 +21,9 @@ use std::process::Command;
 
 /// Completes this version's configuration and prints its path. With `--try`, also reports whether a VM starts with it,
 /// and leaves the file that the app uses as it is.
-pub fn render(
-    RenderArgs { app, root, run_directory, release: version, dry_run, keep, reuse, host }: &RenderArgs,
-) -> Result<(), LaunchError> {
+pub fn render(args: &RenderArgs) -> Result<(), LaunchError> {
+    let RenderArgs { app, root, run_directory, release: version, dry_run, keep, reuse, if_missing, host } =
+        args;
     if host.host_since.is_some() {
         // Everything below reads the host variables from the environment.
         let arguments = std::env::args_os().skip(1).take_while(|word| word != "--host-since");
@@ -36,6 +36,9 @@ pub fn render(
     let [into, tried] = [COMPLETED, TRIED].map(|suffix| home.private().join(format!("{version}{suffix}")));
     if !dry_run {
         super::rehearsal::update_shared_files(layout, version, &home)?;
+    }
+    if *if_missing && into.is_file() {
+        return print_line(&into.to_string_lossy());
     }
     if *reuse
         && let Some(completed) = read_optional(&tried).map_err(|source| io_error("read", &tried, source))?
@@ -172,6 +175,9 @@ pub struct RenderArgs {
     /// Use the configuration that was kept, if it is still there
     #[arg(long, conflicts_with = "dry_run")]
     pub reuse: bool,
+    /// Leave a configuration that is already completed as it is
+    #[arg(long, conflicts_with_all = ["dry_run", "reuse"])]
+    pub if_missing: bool,
     // These must come last.
     #[command(flatten)]
     pub host: HostArgs,

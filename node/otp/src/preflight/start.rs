@@ -81,6 +81,10 @@ impl StartChecks {
             }
             let attempt = match known {
                 Some(attempt) => attempt,
+                None if is_derived && self.renderer.is_up_to_date(version).await => {
+                    checks.push(check(CheckName::completed(version), CheckResult::Passed));
+                    continue;
+                }
                 None => self.renderer.try_start(version, Method::Hot).await,
             };
             let result = match attempt.incomplete {
