@@ -47,14 +47,15 @@ pub(super) fn interface_unit(interface: &str, address: Ipv4Addr) -> String {
 /// Creates the bridges. They end with the namespace.
 pub(super) fn make_networks() -> anyhow::Result<()> {
     ip(&["link", "set", "lo", "up"])?;
-    for (bridge, address) in
-        [(CLUSTER_BRIDGE, cluster_address(HARNESS)), (PUBLIC_BRIDGE, public_address(HARNESS))]
-    {
-        ip(&["link", "add", bridge, "type", "bridge"])?;
-        ip(&["link", "set", bridge, "up"])?;
-        ip(&["addr", "add", &format!("{address}/24"), "dev", bridge])?;
-    }
-    Ok(())
+    add_bridge(CLUSTER_BRIDGE, "02:00:00:00:00:fc", cluster_address(HARNESS))?;
+    add_bridge(PUBLIC_BRIDGE, "02:00:00:00:00:fd", public_address(HARNESS))
+}
+
+/// A bridge without a fixed MAC address takes that of a port. When that host lost power, the others would send their
+/// responses to an address that no longer exists.
+fn add_bridge(name: &str, mac_address: &str, address: Ipv4Addr) -> anyhow::Result<()> {
+    ip(&["link", "add", name, "address", mac_address, "up", "type", "bridge"])?;
+    ip(&["addr", "add", &format!("{address}/24"), "dev", name])
 }
 
 /// Moves the harness's public address behind a link with this round trip.
@@ -63,9 +64,7 @@ pub(super) fn delay_clients(round_trip: Duration) -> anyhow::Result<()> {
     ip(&["addr", "delete", &address, "dev", PUBLIC_BRIDGE])?;
     // Linux answers ARP for its addresses on every interface, which would let hosts bypass the delay.
     ip(&["link", "set", PUBLIC_BRIDGE, "arp", "off"])?;
-    // Without a fixed MAC address, a bridge may change it when a laptop joins.
-    ip(&["link", "add", DISTANT_BRIDGE, "address", "02:00:00:00:00:fe", "up", "type", "bridge"])?;
-    ip(&["addr", "add", &address, "dev", DISTANT_BRIDGE])?;
+    add_bridge(DISTANT_BRIDGE, "02:00:00:00:00:fe", public_address(HARNESS))?;
     latency::join_bridges(PUBLIC_BRIDGE, DISTANT_BRIDGE, round_trip)
 }
 

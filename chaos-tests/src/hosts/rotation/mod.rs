@@ -10,6 +10,7 @@ use crate::choir::Choir;
 use crate::http;
 use crate::report::{Figure, Show};
 use anyhow::ensure;
+use relupd_sys::clock::monotonic;
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -76,11 +77,16 @@ async fn install_apps(hosts: &ContainerHosts, archives: &Path) -> anyhow::Result
 
 /// Returns the number of requests, and of those that failed.
 async fn load(nodes: Vec<SocketAddr>, stop: CancellationToken) -> (u64, u64) {
-    let (mut requests, mut failed) = (0, 0);
+    let mut requests = 0;
+    let mut failed = 0;
     for node in nodes.iter().cycle().take_while(|_| !stop.is_cancelled()) {
-        let answer = http::get_within(*node, "/", Duration::from_secs(20)).await;
-        (requests, failed) =
-            (requests + 1, failed + u64::from(!answer.is_ok_and(|answer| answer.status == 200)));
+        let began = monotonic();
+        let status = http::get_within(*node, "/", Duration::from_secs(20)).await.map(|answer| answer.status);
+        requests += 1;
+        if !matches!(status, Ok(200)) {
+            failed += 1;
+            eprintln!("a request to {node} failed after {:.1?}: {status:?}", monotonic().since(began));
+        }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     (requests, failed)
