@@ -8,8 +8,9 @@ export CARGO_PROFILE_DEV_INCREMENTAL=${CARGO_PROFILE_DEV_INCREMENTAL:-false}
 
 # A step stops at its first failure and is repeated whole, so each suite has its own.
 steps=(
-    lint test integration docs macos package first_site sim slow upgrade faults walk incidents operations rehearsals distribution
-    proxy sites failover alerts https overlap realistic crash changes zoo idle servicing bench compare large_app fuzz
+    package harness bench compare large_app builds lint macos sim faults incidents operations distribution proxy sites
+    crash changes failover alerts https upgrade first_site rehearsals walk overlap realistic zoo idle servicing
+    test integration docs slow fuzz
 )
 out=target/release-check
 # shellcheck source=deploy/steps.sh
@@ -18,6 +19,37 @@ out=target/release-check
 # All figures are those of the package's programs.
 chaos=(./target/debug/chaos --programs target/dist --measure)
 previous=$(./deploy/released.sh | awk '{ print $NF }')
+
+# Compiling keeps the CPUs busy, while most scenes wait, so they overlap where that does not distort a figure.
+schedule() {
+    local other_scenes
+    meanwhile harness
+    in_turn package
+    wait
+    build
+    built=$sources
+
+    # These compare speeds, so they run alone.
+    in_turn bench compare large_app
+
+    # These have bounds on short times, so only work at a low priority runs beside them.
+    meanwhile builds lint macos sim
+    in_turn faults incidents operations distribution proxy sites crash changes
+
+    meanwhile failover alerts https idle realistic
+    other_scenes=$!
+    in_turn upgrade first_site rehearsals walk overlap zoo servicing
+    wait "$other_scenes"
+
+    # Like `crash`, some tests mount disks, which a booting host would keep busy.
+    in_turn test integration docs slow fuzz
+}
+
+# In a whole run, cargo would wait for the builds in the background, only to find nothing to do.
+built=
+build() {
+    [ "$built" = "$sources" ] || make hosts
+}
 
 # sample COUNT: sets `picked` to that many lines of the input, by the seed
 sample() {
@@ -44,14 +76,14 @@ one_of() {
 # hosts COUNT SCENE [OPTION ...]
 hosts() {
     local report=$out/$step/report.json
-    make hosts
+    build
     mkdir -p "$out/$step"
     with_figures "$report" "${chaos[@]}" hosts --report "$report" --hosts "$@"
 }
 
-# The first three steps are `.ci/run`.
+# These three steps are `.ci/run`.
 step_lint() {
-    CI=true make lint
+    CI=true at_low_priority make lint
 }
 
 step_test() {
@@ -70,8 +102,18 @@ step_package() {
     make deb
 }
 
+step_harness() {
+    make debug
+}
+
+# Later steps would build these themselves, but here that uses spare CPU time.
+step_builds() {
+    at_low_priority ./deploy/released.sh "$previous" programs
+    at_low_priority cargo build --workspace --all-features --all-targets
+}
+
 step_macos() {
-    CI=true make lint LINTS=macos
+    CI=true at_low_priority make lint LINTS=macos
 }
 
 step_first_site() {
@@ -80,10 +122,11 @@ step_first_site() {
 }
 
 step_sim() {
-    make simulator
     sample 12 < <(basename --suffix .patch node/sim/bugs/*.patch)
-    with_figures target/sim/report.json make sim FIRST_SEED="${seed}00000" SEEDS=5000 NODES=0 RELEASED="$previous"
-    make sim-bugs BUGS="${picked[*]}"
+    with_figures target/sim/report.json \
+        at_low_priority make sim FIRST_SEED="${seed}00000" SEEDS=5000 NODES=0 RELEASED="$previous"
+    # Other steps may leave no CPU time for a while.
+    PATIENCE=3600 at_low_priority make sim-bugs BUGS="${picked[*]}"
 }
 
 # This leaves out the tests that repeat another step, and one that would take too long.
@@ -94,7 +137,8 @@ step_slow() {
 }
 
 step_upgrade() {
-    with_figures "target/chaos/upgrade-$previous.json" make upgrade RELEASED="$previous"
+    build
+    with_figures "target/chaos/upgrade-$previous.json" make --assume-old=hosts upgrade RELEASED="$previous"
 }
 
 step_faults() {
@@ -163,7 +207,7 @@ crash_cells() {
 }
 
 step_crash() {
-    make debug
+    build
     crash_cells whole 40 1
     one_of shared mixed
     crash_cells "${picked[0]}" 10 0
@@ -171,16 +215,17 @@ step_crash() {
 
 step_changes() {
     local changes=(with_figures target/changes/report.json "${chaos[@]}" changes)
-    make hosts
+    build
     ./deploy/setup.sh newest-otp
     sample 20 < <(sed -n 's/^name = "\(.*\)"$/\1/p' chaos-tests/changes/*.toml)
-    "${changes[@]}" --toolchain target/tools/conda/elixir --generated 30 "${picked[@]}"
+    "${changes[@]}" --toolchain target/tools/conda/elixir --generated 30 --seed "$seed" "${picked[@]}"
     "${changes[@]}" --only inspection_pause_ms --only inspection_extra_mb
 }
 
 step_zoo() {
     sample 6 < <(basename --suffix .toml chaos-tests/zoo/animals/*.toml)
-    with_figures target/zoo/report.json make zoo RELEASES="${picked[*]}"
+    build
+    with_figures target/zoo/report.json make --assume-old=hosts zoo RELEASES="${picked[*]}"
 }
 
 step_idle() {
@@ -192,28 +237,28 @@ step_servicing() {
 }
 
 step_bench() {
-    make hosts
+    build
     # The other benchmarks take too long, or need an optimized harness.
     one_of large_release_push_to_health_s websockets_cut console_first_prompt_ms many_processes_memory_to_otp \
-        deploy_overhead_s web_event_to_page_ms
+        deploy_uploaded_kb web_event_to_page_ms
     with_figures target/bench/report.json "${chaos[@]}" bench --only hot_upgrade_outage_ms --only "${picked[0]}"
 }
 
 step_compare() {
-    make hosts
+    build
     one_of hot restart overlap
     with_figures target/compare/report.json "${chaos[@]}" compare --only "${picked[0]}"
 }
 
 step_large_app() {
-    make hosts
+    build
     one_of edits growth local-growth
     with_figures "$out/$step/report.json" "${chaos[@]}" compare --directory "$out/$step" --only "${picked[0]}"
 }
 
 step_fuzz() {
     local directory
-    make debug
+    build
     rm -rf target/fuzzing/seeds
     escript chaos-tests/fuzz/seeds.escript target/fuzzing/seeds
     # There is a corpus only if `make fuzz` has run here.

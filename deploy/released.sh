@@ -13,6 +13,9 @@ case ${1:-} in
 *) echo "relupd $1 was never released" >&2; exit 2 ;;
 esac
 folder=target/released/$1
+mkdir -p target/released
+exec 8>"$folder.lock"
+flock 8
 if [ ! -e "$folder/Cargo.toml" ]; then
     git cat-file -e "$commit^{commit}" 2>/dev/null || {
         echo "commit $commit is not here: fetch the whole history with \`git fetch --unshallow\`" >&2

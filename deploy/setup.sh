@@ -11,6 +11,13 @@ cd "$(dirname "$0")/.."
 tools=target/tools/usr/bin
 PATH=$PWD/$tools:$PATH
 
+# Steps of the release check overlap, and apt fails if another one is running.
+if command -v flock >/dev/null 2>&1; then
+    mkdir -p target
+    exec 8>target/setup.lock
+    flock 8
+fi
+
 run=
 [ "$(id -u)" = 0 ] || run=sudo
 missing=

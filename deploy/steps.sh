@@ -1,8 +1,9 @@
 # shellcheck shell=bash
-# Runs long steps one after the other, remembers which have passed, and writes one report.
+# Runs long steps, remembers which have passed, and writes one report.
 #
 # The caller sets `out`, the directory for logs and results, and `steps`, the names in order. It defines `run_step NAME`,
 # which runs in a subshell and may use `seed` and `with_figures`. Then it calls `run_steps` with its arguments.
+# To overlap the steps of a whole run, it redefines `schedule`.
 
 : "${out:?}" "${steps:?}"
 
@@ -54,12 +55,15 @@ with_figures() {
     return "$code"
 }
 
-# Prints a step's result as JSON, if it has one for the current inputs.
+# result_of STEP...: prints the result of each as JSON. One for other inputs counts as not run.
 result_of() {
-    local file=$out/$1.json
-    [ -f "$file" ] || file=/dev/null
-    jq --slurp --arg name "$1" --arg inputs "$(inputs_of "$1")" \
-        'map(select(.inputs == $inputs))[0] // {$name, result: "not run", seconds: 0, attempts: 0}' "$file"
+    local name
+    for name in "$@"; do
+        echo "[\"$name\", \"$(inputs_of "$name")\","
+        cat "$out/$name.json" 2>/dev/null || echo null
+        echo "]"
+    done | jq '. as [$name, $inputs, $saved] |
+        if $saved.inputs == $inputs then $saved else {$name, result: "not run", seconds: 0, attempts: 0} end'
 }
 
 # A pass with other samples does not count if SEED asks for particular ones.
@@ -83,15 +87,15 @@ record() {
 }
 
 write_report() {
-    local name
-    for name in "${steps[@]}"; do result_of "$name"; done |
+    local draft=$out/report.$BASHPID
+    result_of "${steps[@]}" |
         jq --slurp --arg commit "$(git describe --always --dirty)" --argjson seed "$run_seed" \
-            '{passed: all(.result == "passed"), $commit, $seed, seconds: (map(.seconds) | add), steps: .}' >"$out/report.$$"
-    mv "$out/report.$$" "$out/report.json"
+            '{passed: all(.result == "passed"), $commit, $seed, seconds: (map(.seconds) | add), steps: .}' >"$draft"
+    mv "$draft" "$out/report.json"
     jq --raw-output 'def time: "\(.seconds / 60 | floor)m \(.seconds % 60)s";
         "| step | result | time |", "|---|---|---|",
         (.steps[] | "| \(.name) | \(.result)\(if .attempts > 1 then ", attempt \(.attempts)" else "" end) | \(time) |"),
-        "| all, with seed \(.seed) | \(if .passed then "passed" else "not passed" end) | \(time) |"' \
+        "| sum, with seed \(.seed) | \(if .passed then "passed" else "not passed" end) | \(time) |"' \
         "$out/report.json" >"$out/results.md"
 }
 
@@ -122,17 +126,63 @@ attempt() {
     echo "$step: $result"
     if [ "$result" != passed ]; then
         tail -n 30 "$out/$step.log"
-        failed+=("SEED=$seed $0 $step")
+        echo "to repeat a failed step with the same samples: SEED=$seed $0 $step" >>"$failures"
     fi
 }
 
-interrupt() {
+stop_jobs() {
     local group
     # Not SIGINT, which a script that was started in the background ignores, along with its children.
-    for group in $(jobs -p); do kill -TERM -- "-$group" || true; done
+    for group in $(jobs -p); do kill -TERM -- "-$group" 2>/dev/null || true; done
     wait
+}
+
+interrupt() {
     printf '\ninterrupted; run it again to resume\n'
     exit 130
+}
+
+# in_turn STEP...: runs one after the other. A failure does not stop the others.
+in_turn() {
+    for step in "$@"; do
+        read_digests
+        exec 9>"$out/$step.lock"
+        flock --nonblock 9 || {
+            echo "$step is already running; wait for that run, or stop it" >&2
+            exit 1
+        }
+        if $resumes && has_passed; then
+            echo "$step: already passed"
+        else
+            attempt
+        fi
+        exec 9>&-
+    done
+}
+
+# meanwhile STEP...: like in_turn, as a background job
+meanwhile() {
+    set -m
+    (
+        set +m
+        trap stop_jobs EXIT
+        trap 'exit 130' TERM
+        in_turn "$@"
+    ) </dev/null &
+    set +m
+}
+
+# at_low_priority COMMAND...: gives it only the CPU time that other steps leave. Linux may share the CPUs equally
+# between sessions, whatever their processes' priorities, so the command gets a session with a low priority too.
+at_low_priority() {
+    trap stop_jobs EXIT
+    trap 'exit 130' TERM
+    setsid sh -c '[ ! -w /proc/self/autogroup ] || echo 19 >/proc/self/autogroup; exec nice -n 19 "$@"' sh "$@" &
+    wait $!
+}
+
+schedule() {
+    in_turn "${steps[@]}"
 }
 
 check_arguments() {
@@ -149,38 +199,35 @@ check_arguments() {
     done
 }
 
-# run_steps [STEP ...]: runs the named steps, or else each one that has not passed. A failure does not stop the others.
+# run_steps [STEP ...]: runs the named steps, or else each one that has not passed
 run_steps() {
     check_arguments "$@"
     mkdir -p "$out"
     read_digests
     choose_seed
     echo "seed: $run_seed"
+    failures=$(mktemp)
+    trap 'stop_jobs; rm -f "$failures"' EXIT
     trap interrupt INT TERM HUP
-    failed=()
-    for step in "${@:-${steps[@]}}"; do
-        read_digests
-        exec 9>"$out/$step.lock"
-        flock --nonblock 9 || {
-            echo "$step is already running; wait for that run, or stop it" >&2
-            exit 1
-        }
-        if [ $# = 0 ] && has_passed; then
-            echo "$step: already passed"
-        else
-            attempt
-        fi
-    done
+    if [ $# = 0 ]; then
+        resumes=true
+        schedule
+        wait
+    else
+        resumes=false
+        in_turn "$@"
+    fi
     read_digests
     write_report
     cat "$out/results.md"
+    echo "this run took $((SECONDS / 60))m $((SECONDS % 60))s"
     jq --raw-output '.steps[] | "SKIPPED in \(.name): \(.skipped[]?)"' "$out/report.json"
-    [ ${#failed[@]} = 0 ] || {
-        printf 'to repeat a failed step with the same samples: %s\n' "${failed[@]}" >&2
+    [ ! -s "$failures" ] || {
+        cat "$failures" >&2
         exit 1
     }
     [ $# -gt 0 ] || jq --exit-status .passed "$out/report.json" >/dev/null || {
-        echo "files changed during the run; run it again" >&2
+        echo "some steps have not run with the current files; run it again" >&2
         exit 1
     }
 }

@@ -17,10 +17,11 @@ steps=(first second docs)
 out=target/check
 . deploy/steps.sh
 if [ -f target/seed ]; then SEED=$(<target/seed); fi
-write_figure() { echo "{\"figures\": [{\"name\": \"$1_seed\", \"value\": $seed}]}" >target/figure; }
+if [ -f target/overlap ]; then schedule() { meanwhile second; in_turn first docs; }; fi
+write_figure() { echo "{\"figures\": [{\"name\": \"$1_seed\", \"value\": $seed}]}" >"target/$1.figure"; }
 run_step() {
     echo "$1" >>target/ran
-    with_figures target/figure write_figure "$1"
+    with_figures "target/$1.figure" write_figure "$1"
     if [ -f "target/$1.sh" ]; then . "target/$1.sh"; fi
     true
 }
@@ -52,7 +53,12 @@ impl Repository {
         check.args(["-c", CHECK, "check"]).args(arguments).current_dir(&self.0).env_remove("SEED");
         let output = check.output().unwrap();
         assert_eq!(output.status.code(), Some(code), "{output:?}");
-        assert_eq!(Vec::from_iter(fs::read_to_string(ran).unwrap().lines()), steps);
+        let log = fs::read_to_string(ran).unwrap();
+        let mut started = Vec::from_iter(log.lines());
+        if self.0.path().join("target/overlap").exists() {
+            started.sort_unstable();
+        }
+        assert_eq!(started, steps);
     }
 
     fn report(&self) -> Value {
@@ -106,6 +112,31 @@ fn an_interrupted_run_stops_its_step_and_resumes_there() {
     assert_eq!(repository.report()["steps"][1]["result"], "interrupted");
     repository.shell("rm target/second.sh");
     repository.expect(&[], 0, &["second", "docs"]);
+}
+
+#[test]
+fn a_run_waits_for_a_step_in_the_background_and_fails_with_it() {
+    let repository = Repository::new();
+    repository.shell(
+        "touch target/overlap
+         echo 'until grep -qs passed $out/docs.json; do sleep 0.1; done; at_low_priority false' >target/second.sh",
+    );
+    repository.expect(&[], 1, &["docs", "first", "second"]);
+    assert_eq!(repository.report()["steps"][1]["result"], "failed");
+    repository.shell("rm target/second.sh");
+    repository.expect(&[], 0, &["second"]);
+}
+
+#[test]
+fn an_interrupted_run_stops_its_work_at_a_low_priority() {
+    let repository = Repository::new();
+    repository.shell(
+        r#"touch target/overlap
+           echo 'at_low_priority sh -c "echo \$\$ >target/pid; exec sleep 600"' >target/second.sh
+           echo 'until [ -s target/pid ]; do sleep 0.1; done; kill $$; sleep 600' >target/first.sh"#,
+    );
+    repository.expect(&[], 130, &["first", "second"]);
+    repository.shell("test ! -e /proc/$(<target/pid)");
 }
 
 #[test]
