@@ -29,9 +29,10 @@ fi
 [ "${2:-}" = programs ] || { echo "$folder"; exit; }
 if [ ! -d "$folder/programs" ]; then
     # No figure is taken from these programs. They are built like the tests' own, and share their libraries.
+    # With all its features, 0.1.0 would read a format that was never released.
     target=$PWD/target/released/target
     CARGO_BUILD_BUILD_DIR=$PWD/target CARGO_TARGET_DIR=$target CARGO_PROFILE_DEV_DEBUG=false cargo build --locked \
-        --manifest-path "$folder/Cargo.toml" --workspace --all-features --bin relupd --bin relupctl >&2
+        --manifest-path "$folder/Cargo.toml" --workspace --features relupd/testing --bin relupd --bin relupctl >&2
     mkdir -p "$folder/programs.new"
     cp "$target/debug/relupd" "$target/debug/relupctl" "$folder/programs.new"
     mv "$folder/programs.new" "$folder/programs"
