@@ -22,7 +22,6 @@ previous=$(./deploy/released.sh | awk '{ print $NF }')
 
 # Compiling keeps the CPUs busy, while most scenes wait, so they overlap where that does not distort a figure.
 schedule() {
-    local other_scenes
     meanwhile harness
     in_turn package
     wait
@@ -32,14 +31,13 @@ schedule() {
     # These compare speeds, so they run alone.
     in_turn bench compare large_app
 
-    # These have bounds on short times, so only work at a low priority runs beside them.
+    # These have bounds on times that depend on the CPU, so only work at a low priority runs beside them.
     meanwhile builds lint macos sim
     in_turn faults incidents operations distribution proxy sites crash changes
 
-    meanwhile failover alerts https idle realistic
-    other_scenes=$!
-    in_turn upgrade first_site rehearsals walk overlap zoo servicing
-    wait "$other_scenes"
+    meanwhile failover alerts https idle realistic overlap zoo
+    in_turn first_site upgrade rehearsals walk servicing
+    wait
 
     # Like `crash`, some tests mount disks, which a booting host would keep busy.
     in_turn test integration docs slow fuzz

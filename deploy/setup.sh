@@ -70,6 +70,7 @@ if is_for test integration test-all compare; then
     need xz xz-utils
     need curl curl
     need jq jq
+    need pgrep procps
 fi
 if is_for integration test-all compare; then
     need tmux tmux

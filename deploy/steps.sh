@@ -133,7 +133,8 @@ attempt() {
 stop_jobs() {
     local group
     # Not SIGINT, which a script that was started in the background ignores, along with its children.
-    for group in $(jobs -p); do kill -TERM -- "-$group" 2>/dev/null || true; done
+    # The builtin `kill` does not know that a job has moved to a session of its own.
+    for group in $(jobs -p); do env kill -TERM -- "-$group" 2>/dev/null || true; done
     wait
 }
 

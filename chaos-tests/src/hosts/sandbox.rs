@@ -85,6 +85,9 @@ impl Sandbox {
     pub fn new(hosts: &Path) -> anyhow::Result<Self> {
         fs::create_dir_all(hosts).with_context(|| format!("cannot create {}", hosts.display()))?;
         let hosts = &hosts.canonicalize()?;
+        // A run that starts at the same time would take the new directory for a leftover until it is locked.
+        let starting = File::open(hosts)?;
+        flock(&starting, FlockOperation::LockExclusive)?;
         for entry in fs::read_dir(hosts)?.flatten() {
             if entry.file_name().to_string_lossy().starts_with(RUN) && lock(&entry.path()).is_ok() {
                 remove_run(&entry.path())?;
