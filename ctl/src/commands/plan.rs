@@ -69,7 +69,10 @@ pub(super) async fn create(
     };
     match &created.plan {
         None if request.run_tasks => {
-            bail!("nothing has changed, so no task was run"; hint: "run `relupctl restart {} --run-tasks`", request.app)
+            bail!(
+                "this deploy needs no rollout, so no task was run and nothing was applied";
+                hint: "deploy without --run-tasks, then run `relupctl restart {} --run-tasks`", request.app
+            )
         }
         Some(plan) if request.run_tasks && plan.tasks.is_empty() => {
             bail!("the daemon does not support --run-tasks"; hint: "upgrade relupd")

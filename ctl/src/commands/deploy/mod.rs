@@ -71,7 +71,7 @@ pub(crate) struct DeployArgs {
     /// Deploy the release even if it is quarantined, and lift the quarantine
     #[arg(long)]
     retry: bool,
-    /// Run the spec's tasks even if the release is not new, as after a move to a restored database
+    /// Run the spec's tasks even if the rollout changes only settings, as after a move to a restored database
     #[arg(long)]
     run_tasks: bool,
     /// Continue even if somebody else deploys or rolls back while this command runs
