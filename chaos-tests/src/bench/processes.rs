@@ -1,6 +1,6 @@
 //! What a hot upgrade of many processes costs their VM, compared with `release_handler` alone in the same run.
 
-use super::Benchmarks;
+use super::{Benchmarks, Timings};
 use crate::cluster::LocalCluster;
 use crate::crowd::{self, APP, Crowd, NEW, OLD};
 use crate::report::{Figure, RunReport};
@@ -12,6 +12,9 @@ pub(super) const CPU: &str = "many_processes_cpu_to_otp";
 pub(super) const MEMORY: &str = "many_processes_memory_to_otp";
 
 const PROCESSES: &str = "200000";
+
+/// The peak of a VM's memory varies by a tenth, so the figures are medians.
+const ROUNDS: usize = 5;
 
 /// Of one upgrade.
 #[derive(Debug)]
@@ -33,8 +36,25 @@ impl Cost {
 }
 
 pub(super) async fn measure(bench: &Benchmarks, report: &mut RunReport) -> anyhow::Result<()> {
-    let mut cluster = LocalCluster::prepare(&bench.directory.join("crowd"), bench.binaries.clone(), 1)?;
-    let alone = by_otp(&cluster.directory().join("otp")).await?;
+    let mut cpu = Timings::default();
+    let mut memory = Timings::default();
+    for round in 1..=ROUNDS {
+        let directory = bench.directory.join(format!("crowd-{round}"));
+        let cluster = LocalCluster::prepare(&directory, bench.binaries.clone(), 1)?;
+        let alone = by_otp(&cluster.directory().join("otp")).await?;
+        let ours = by_relupd(cluster).await?;
+        cpu.push(ours.ticks / alone.ticks);
+        memory.push(ours.peak_kb / alone.peak_kb);
+        report.note(format!(
+            "{CPU}, round {round}: a rollout with its checks over {PROCESSES} processes: {ours:?}; OTP alone: {alone:?}"
+        ));
+    }
+    report.push(Figure::measured(CPU, cpu.percentile(50), "times"));
+    report.push(Figure::at_most(MEMORY, memory.percentile(50), "times", 1.1));
+    Ok(())
+}
+
+async fn by_relupd(mut cluster: LocalCluster) -> anyhow::Result<Cost> {
     cluster.form().await?;
     let spec = format!("environment.CROWD_SIZE = \"{PROCESSES}\"\nupgrade.method = \"hot\"");
     let crowd = Crowd::install(&cluster, &spec).await?;
@@ -44,14 +64,7 @@ pub(super) async fn measure(bench: &Benchmarks, report: &mut RunReport) -> anyho
     ensure!(!checks.is_empty() && checks.iter().all(|check| check.result != "unknown"), "{checks:?}");
     let before = crowd.rpc("crowd:usage().").await?;
     crowd::completed(&crowd.ctl.carry_out(&plan).await?)?;
-    let ours = Cost::of(&format!("{before}\n{}", crowd.rpc("crowd:usage().").await?))?;
-
-    report.push(Figure::measured(CPU, ours.ticks / alone.ticks, "times"));
-    report.push(Figure::at_most(MEMORY, ours.peak_kb / alone.peak_kb, "times", 1.1));
-    report.note(format!(
-        "{CPU}: a rollout with its checks over {PROCESSES} processes: {ours:?}; OTP alone: {alone:?}"
-    ));
-    Ok(())
+    Cost::of(&format!("{before}\n{}", crowd.rpc("crowd:usage().").await?))
 }
 
 async fn by_otp(root: &Path) -> anyhow::Result<Cost> {
