@@ -17,6 +17,11 @@ use tokio_tungstenite::{WebSocketStream, connect_async};
 /// An app that takes longer has failed.
 pub const PATIENCE: Duration = Duration::from_secs(5);
 
+/// For a load in which no request may fail. Beside other tests, a VM can starve for seconds and lose nothing.
+pub(crate) fn patience_under_load() -> Duration {
+    if crate::wait::is_under_nextest() { 6 * PATIENCE } else { PATIENCE }
+}
+
 #[derive(Debug)]
 pub struct HttpResponse {
     pub status: u16,

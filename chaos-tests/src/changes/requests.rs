@@ -73,7 +73,7 @@ impl Requests {
     async fn send(&mut self, app: SocketAddr, path: &str) {
         self.sent += 1;
         let began = monotonic();
-        match http::get(app, path).await {
+        match http::get_within(app, path, http::patience_under_load()).await {
             Err(error) => self.failed.push(format!("{error:#}")),
             Ok(response) if response.status != 200 => self.failed.push(response.body),
             Ok(_) if path == FAST => self.longest = self.longest.max(monotonic().since(began)),

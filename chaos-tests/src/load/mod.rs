@@ -60,10 +60,9 @@ impl LoadClient {
         Self::start_within(apps, log, http::PATIENCE)
     }
 
-    /// For scenes in which no request may fail. Beside other tests, a VM can starve for seconds and lose nothing.
+    /// For scenes in which no request may fail.
     pub(crate) fn start_patiently(apps: &[(String, SocketAddr)], log: &Path) -> anyhow::Result<Self> {
-        let factor = if crate::wait::is_under_nextest() { 6 } else { 1 };
-        Self::start_within(apps, log, factor * http::PATIENCE)
+        Self::start_within(apps, log, http::patience_under_load())
     }
 
     /// Requests that take longer than `patience` count as failed.

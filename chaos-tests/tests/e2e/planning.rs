@@ -106,7 +106,7 @@ async fn a_plan_names_processes_that_a_hot_upgrade_would_kill() {
     };
     named().await;
     let output = ctl.run(&["plan", APP, "0.2.0"]).await.unwrap().stdout;
-    assert_says(&output, &["checks:", "old-code (P12, no process runs old code): not hot"]);
+    assert_says(&output, &["checks:", "old-code (no process runs old code): not hot"]);
 
     // The rollout finds the same.
     let ended = ctl.roll(APP, "0.2.0").await.unwrap();

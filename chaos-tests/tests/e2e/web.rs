@@ -59,7 +59,7 @@ async fn an_operator_follows_and_controls_rollouts() {
     desk.go(&page).await.unwrap();
     desk.shows(&["baking"]).await.unwrap();
     stage.traffic.send_modify(|traffic| traffic.checkout = Some(("view", 0.5)));
-    look(&page, "rolled-back", &["reverted", "Shop.View.render/1", "First in"]).await;
+    look(&page, "rolled-back", &["2.0.0 rolled back", "Shop.View.render/1", "First in"]).await;
 
     ctl.run_with_input(&["app", "secret", "set", APP, "DATABASE_PASSWORD"], "never shown").await.unwrap();
     ctl.run(&["app", "freeze", APP, "--reason", MARKUP]).await.unwrap();
@@ -89,7 +89,7 @@ async fn an_operator_follows_and_controls_rollouts() {
     desk.press("[data-action^=rollback]").await.unwrap();
     desk.shows(&["Rollback r", "back to", "Nodes"]).await.unwrap();
     desk.press("[data-action^=abort]").await.unwrap();
-    desk.shows(&["aborted", "reverted"]).await.unwrap();
+    desk.shows(&["aborted", "1.0.0 rolled back"]).await.unwrap();
     ctl.run(&["app", "unfreeze", APP]).await.unwrap();
 
     desk.go("overview").await.unwrap();

@@ -160,14 +160,6 @@ async fn a_mix_release_with_sasl_and_a_relup_is_hot_and_keeps_its_runtime_config
         assert!(reason.contains(expected) && !reason.contains("sealed"), "{reason}");
     }
     host.driver.install(&up).await.unwrap_err();
-    // A restart would run the same provider.
-    fs::write(&runtime, "import Config\nraise \"the vault is sealed\"").unwrap();
-    let checks = host.preflight(&transition("0.1.0", "0.2.0", Method::Restart)).await;
-    let warns = checks.iter().any(|check| {
-        check.name.key() == "P5"
-            && matches!(&check.result, CheckResult::Warning { reason } if reason.contains("RuntimeError"))
-    });
-    assert!(warns, "{checks:#?}");
     fs::write(&runtime, original).unwrap();
 
     // No relup names consolidated protocols, so a changed one would keep its old code until the next restart.

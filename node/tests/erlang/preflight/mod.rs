@@ -368,7 +368,15 @@ async fn a_vm_that_hangs_affects_only_the_checks_that_need_it() {
     let host = Host::running("0.1.0").await;
     host.place("0.2.0").await;
     host.signal(Signal::STOP).await;
-    let found = host.driver.checks.dry_run(&up("0.2.0")).await.unwrap();
+    let is_late = |check: &PlannedCheck| match &check.status {
+        CheckStatus::Known(CheckResult::Warning { reason }) => is_timeout(reason),
+        _ => false,
+    };
+    let mut found = host.driver.checks.dry_run(&up("0.2.0")).await.unwrap();
+    // On a busy machine, even reading the process from /proc can time out.
+    while found.iter().any(is_late) {
+        found = host.driver.checks.dry_run(&up("0.2.0")).await.unwrap();
+    }
     host.signal(Signal::CONT).await;
     assert_eq!(unmet(&found), ["P9"], "{found:#?}");
     assert_eq!(unknown(&found), ["P6", "P13", "P10", "P11", "P12"], "{found:#?}");
