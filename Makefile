@@ -184,7 +184,7 @@ overlap: setup hosts
 		$(HOSTS) $(MEASURE) --hosts 3 --report target/bench/report.json $$scene || ended=1; \
 	done; exit $$ended
 
-# Compares relupd with Ansible, a script, etcd and serf, and prints the tables for benchmarks.md. Needs root.
+# Compares relupd with Ansible, a script, etcd and serf, and prints tables. Needs root.
 # To select parts: make compare ONLY="hot commits"
 compare: setup programs harness
 	./deploy/setup.sh compare

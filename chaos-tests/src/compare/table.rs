@@ -1,4 +1,4 @@
-//! The figures of a run as the tables in benchmarks.md.
+//! Formats the results of the comparison as Markdown tables.
 
 use crate::report::RunReport;
 

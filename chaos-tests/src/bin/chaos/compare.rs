@@ -1,4 +1,4 @@
-//! Measures relupd against other tools, and prints the tables for benchmarks.md.
+//! Measures relupd against other tools, and prints the results as tables.
 
 use crate::common::{self, Options};
 use anyhow::{Context as _, ensure};
