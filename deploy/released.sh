@@ -24,12 +24,13 @@ if [ ! -e "$folder/Cargo.toml" ]; then
     rm -rf "$folder.new"
     mkdir -p "$folder.new"
     git archive "$commit" | tar -xm -C "$folder.new"
+    # With this feature of its tests, 0.1.0 would read a format that was never released.
+    sed -i 's/, "next-format"//' "$folder.new/node/sim/Cargo.toml"
     mv "$folder.new" "$folder"
 fi
 [ "${2:-}" = programs ] || { echo "$folder"; exit; }
 if [ ! -d "$folder/programs" ]; then
     # No figure is taken from these programs. They are built like the tests' own, and share their libraries.
-    # With all its features, 0.1.0 would read a format that was never released.
     target=$PWD/target/released/target
     CARGO_BUILD_BUILD_DIR=$PWD/target CARGO_TARGET_DIR=$target CARGO_PROFILE_DEV_DEBUG=false cargo build --locked \
         --manifest-path "$folder/Cargo.toml" --workspace --features relupd/testing --bin relupd --bin relupctl >&2

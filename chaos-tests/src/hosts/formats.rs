@@ -143,7 +143,7 @@ async fn deploy_and_roll_back(
 
 /// Retrying a quarantined build, skipping a node, and deploying to one whose app is down must wait.
 async fn try_deploys_of_format_13(hosts: &ContainerHosts, developer: &mut Developer) -> anyhow::Result<()> {
-    developer.checkout.edit(SERVER, "200 OK", "500 Broken")?;
+    developer.checkout.edit(SERVER, "head = \"HTTP/1.1 200 OK", "head = \"HTTP/1.1 500 Broken")?;
     developer.commit().await?;
     developer.expect(hosts, 3, DEPLOY).await?;
     let refusal = developer.expect(hosts, 1, &format!("{DEPLOY} --retry")).await?;
