@@ -6,7 +6,7 @@ use relupd_core::agent::action::{Authority, Effect};
 use relupd_core::ids::{AppName, Generation, NodeId, RolloutId};
 use relupd_core::spec::AlreadyUnhealthy;
 use relupd_core::state::ClusterState;
-use relupd_core::state::rollout::{Phase, Rollout, Step, Turn};
+use relupd_core::state::rollout::{NodeProgress, Phase, Rollout, Step, Turn};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -195,7 +195,7 @@ fn in_progress(rollout: &Rollout, hosts: &dyn GroundTruth, excused: &Exceptions<
         })
         .filter(|(node, progress)| {
             let lost_turns = excused.lost_turns.0.contains(&(rollout.id, **node));
-            let given_up = lost_turns || matches!(progress.step, Step::RevertFailed { .. });
+            let given_up = lost_turns || has_no_strategy_left(progress);
             let down = || {
                 let ordered = !excused.unordered.0.contains_key(&(app.clone(), **node));
                 let already_down = excused.already_down.0.contains(&(rollout.id, **node));
@@ -205,6 +205,15 @@ fn in_progress(rollout: &Rollout, hosts: &dyn GroundTruth, excused: &Exceptions<
         })
         .map(|(node, _)| *node)
         .collect()
+}
+
+/// If the old version was failing on a node before, its rollback ends with the first restart that fails.
+const fn has_no_strategy_left(progress: &NodeProgress) -> bool {
+    match progress.step {
+        Step::RevertFailed { .. } => true,
+        Step::Reverted { by: None } => progress.failing.is_some(),
+        _ => false,
+    }
 }
 
 /// S2. Checked for every entry: nodes that are down before a rollout starts are unhealthy, and its policy limits how

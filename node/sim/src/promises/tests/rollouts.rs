@@ -2,6 +2,7 @@
 
 use super::*;
 use relupd_core::format::FactOrText;
+use relupd_core::state::failing::Failing;
 use relupd_core::state::purpose::Purpose;
 use relupd_core::state::rollout::{Because, Plan};
 
@@ -206,6 +207,22 @@ fn s2_during_a_rollback_a_node_counts_until_its_turn_is_revoked() {
     assert_eq!(found(&back(Turn::Given), &down(1), had_it), BTreeSet::from(["S2"]));
     assert_eq!(found(&back(Turn::Asked), &down(1), |_| {}), BTreeSet::from(["S2"]));
     assert_eq!(found(&back(Turn::NotAsked), &down(1), had_it), BTreeSet::new());
+}
+
+#[test]
+fn s2_a_rolled_back_node_may_stay_down_only_if_it_was_failing_and_its_restart_failed() {
+    let is_found = |failing, by| {
+        let in_turn = Step::Reverting { generation: Generation(5), turn: Turn::Given, tried: vec![] };
+        let reverting = state(Phase::Reverting { reason: aborted() }, &Step::Reverted { by });
+        let mut reverting = with_step(reverting, 2, in_turn);
+        let rollout = Arc::make_mut(reverting.rollouts.get_mut(&ROLLOUT).expect("a rollout"));
+        samples::progress(rollout, 1).failing = failing;
+        found(&reverting, &down(1), |_| {}).contains("S2")
+    };
+    assert!(!is_found(Some(Failing::Unhealthy), None));
+    assert!(!is_found(Some(Failing::Unresponsive), None));
+    assert!(is_found(Some(Failing::Unhealthy), Some(RollbackStrategy::Restart)));
+    assert!(is_found(None, None));
 }
 
 /// Seeds 6301 and 100078: a repair had left an app down unnoticed.
