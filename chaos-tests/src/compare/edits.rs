@@ -14,8 +14,7 @@ use std::time::Duration;
 const EDITS: usize = 5;
 /// This guards the measured ratio, which misses the target of 0.18.
 const RATIO_BOUND: f64 = 0.23;
-/// Runs end a few seconds above or below the target of 55 s.
-const DEFAULT_DEPLOY_BOUND_S: f64 = 58.0;
+const DEFAULT_DEPLOY_BOUND_S: f64 = 55.0;
 
 const PATIENCE: Duration = Duration::from_secs(300);
 
