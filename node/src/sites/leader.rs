@@ -21,7 +21,6 @@ pub(crate) async fn watch_sites(
     let mut leadership = cluster.leadership();
     while leadership.wait_for(|leadership| leadership.is_self).await.is_ok() {
         let state = cluster.state();
-        let gossip = Arc::clone(&gossip.borrow());
         if state.format.has(Change::SiteFailures) {
             record(&cluster, &Surveyor { state: &state, gossip: &gossip, hosts: &hosts }).await;
         }

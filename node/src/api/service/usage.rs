@@ -1,11 +1,12 @@
 //! The traffic, errors and memory of apps, and the disks of hosts.
 
 use crate::api::context::{ApiContext, Rpc};
+use crate::api::control::MemberHandles;
 use crate::api::error::refused;
 use crate::api::{resolve, view};
-use crate::query::{AT_ONCE, AppQuery, QueryRouter};
+use crate::query::{AT_ONCE, AppQuery};
 use crate::sites::meter::KEPT_FAILURES;
-use crate::sites::survey::{Surveyor, ask_promptly, decoded};
+use crate::sites::survey::{Surveyor, decoded};
 use futures::{StreamExt as _, stream};
 use relupd_core::driver::Running;
 use relupd_core::ids::{AppName, NodeId};
@@ -27,28 +28,25 @@ pub(super) struct UsageApi(pub(super) ApiContext);
 impl v1::usage_service_server::UsageService for UsageApi {
     async fn get_usage(&self, request: Request<v1::GetUsageRequest>) -> Rpc<v1::GetUsageResponse> {
         self.0.admit(&request, Role::Viewer)?;
-        let (state, member, observed) = (self.0.local_state()?, self.0.member()?, self.0.observed());
+        let state = self.0.local_state()?;
+        let member = self.0.member()?;
+        let surveyor = &surveyor(&state, &member);
         let only = match request.get_ref().app.as_str() {
             "" => None,
             name => Some(resolve::app(&state, name)?.name()),
         };
         let mut queries = Vec::new();
         for (app, node) in running(&state, only) {
-            let (node_name, is_silent) = (view::node_name(&state, node), observed.is_silent(node));
-            let hosts = member.queries.clone();
+            let node_name = view::node_name(&state, node);
             queries.push(async move {
-                let found = match is_silent {
-                    true => Err("the node is unreachable".to_owned()),
-                    false => ask(&hosts, node, &app).await,
-                };
-                let (usage, reason) = match found {
+                let (usage, reason) = match ask(surveyor, node, &app).await {
                     Ok(usage) => (usage, String::new()),
                     Err(reason) => (None, reason),
                 };
                 v1::InstanceUsage { app: app.to_string(), node_name, usage, reason }
             });
         }
-        let disks = disks(&observed);
+        let disks = disks(&self.0.observed());
         let instances = stream::iter(queries).buffered(AT_ONCE).collect().await;
         Ok(Response::new(v1::GetUsageResponse { instances, disks }))
     }
@@ -99,8 +97,7 @@ impl UsageApi {
         read: fn(AppAnswer) -> Result<T, String>,
     ) -> Result<(BTreeMap<NodeId, T>, Vec<v1::Unanswered>), Status> {
         let member = self.0.member()?;
-        let gossip = self.0.observed().gossip;
-        let answers = Surveyor { state, gossip: &gossip, hosts: &member.queries }.ask_all(app, query).await;
+        let answers = surveyor(state, &member).ask_all(app, query).await;
         let mut found = BTreeMap::new();
         let mut unanswered = Vec::new();
         for (node, answer) in answers {
@@ -118,8 +115,11 @@ impl UsageApi {
 pub(super) async fn survey_sites(context: &ApiContext) -> Result<BTreeMap<AppName, SiteSurvey>, Status> {
     let state = context.local_state()?;
     let member = context.member()?;
-    let gossip = context.observed().gossip;
-    Ok(Surveyor { state: &state, gossip: &gossip, hosts: &member.queries }.all_sites().await)
+    Ok(surveyor(&state, &member).all_sites().await)
+}
+
+const fn surveyor<'s>(state: &'s ClusterState, member: &'s MemberHandles) -> Surveyor<'s> {
+    Surveyor { state, gossip: &member.gossip, hosts: &member.queries }
 }
 
 /// The usage of an app on each node that reports one.
@@ -129,13 +129,10 @@ pub(super) async fn of_app(
     app: &AppName,
 ) -> BTreeMap<NodeId, v1::Usage> {
     let Ok(member) = context.member() else { return BTreeMap::new() };
-    let observed = context.observed();
+    let surveyor = &surveyor(state, &member);
     let mut queries = Vec::new();
     for (app, node) in running(state, Some(app)) {
-        let hosts = member.queries.clone();
-        if !observed.is_silent(node) {
-            queries.push(async move { Some((node, ask(&hosts, node, &app).await.ok()??)) });
-        }
+        queries.push(async move { Some((node, ask(surveyor, node, &app).await.ok()??)) });
     }
     let answers: Vec<_> = stream::iter(queries).buffer_unordered(AT_ONCE).collect().await;
     answers.into_iter().flatten().collect()
@@ -179,8 +176,8 @@ fn running(state: &ClusterState, only: Option<&AppName>) -> Vec<(AppName, NodeId
     found
 }
 
-async fn ask(hosts: &QueryRouter, node: NodeId, app: &AppName) -> Result<Option<v1::Usage>, String> {
-    Ok(ask_promptly(hosts, node, app, AppQuery::Usage(Nothing {})).await?.usage)
+async fn ask(surveyor: &Surveyor<'_>, node: NodeId, app: &AppName) -> Result<Option<v1::Usage>, String> {
+    Ok(surveyor.ask(node, app, AppQuery::Usage(Nothing {})).await?.usage)
 }
 
 fn disks(observed: &view::Observed) -> Vec<v1::HostDisk> {
