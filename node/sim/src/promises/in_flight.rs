@@ -3,6 +3,7 @@
 use super::{GroundTruth, Violation, broken, changed_rollouts};
 use crate::host::{ProcessTruth, Truth};
 use relupd_core::agent::action::{Authority, Effect};
+use relupd_core::driver::RollbackStrategy;
 use relupd_core::ids::{AppName, Generation, NodeId, RolloutId};
 use relupd_core::spec::AlreadyUnhealthy;
 use relupd_core::state::ClusterState;
@@ -57,6 +58,25 @@ impl Unordered {
             };
             *known != EffectState::UpAgain || hosts.is_changing(*node, app)
         });
+    }
+}
+
+/// Nodes that have begun a rollback by restart since their last installation.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Restarted(BTreeSet<(AppName, NodeId)>);
+
+impl Restarted {
+    pub(super) fn note(&mut self, app: &AppName, node: NodeId, effect: &Effect) {
+        let key = (app.clone(), node);
+        match effect {
+            Effect::RollBack { strategy: RollbackStrategy::Restart, .. } => {
+                self.0.insert(key);
+            }
+            Effect::Install { .. } => {
+                self.0.remove(&key);
+            }
+            _ => {}
+        }
     }
 }
 
@@ -139,6 +159,7 @@ const fn turn_under(step: &Step) -> Option<(Generation, Turn)> {
 /// Nodes that do not count although their app is down.
 pub(super) struct Exceptions<'a> {
     pub(super) unordered: &'a Unordered,
+    pub(super) restarted: &'a Restarted,
     pub(super) lost_turns: &'a LostTurns,
     pub(super) already_down: &'a AlreadyDown,
 }
@@ -195,7 +216,8 @@ fn in_progress(rollout: &Rollout, hosts: &dyn GroundTruth, excused: &Exceptions<
         })
         .filter(|(node, progress)| {
             let lost_turns = excused.lost_turns.0.contains(&(rollout.id, **node));
-            let given_up = lost_turns || has_no_strategy_left(progress);
+            let has_restarted = excused.restarted.0.contains(&(app.clone(), **node));
+            let given_up = lost_turns || has_no_strategy_left(progress, has_restarted);
             let down = || {
                 let ordered = !excused.unordered.0.contains_key(&(app.clone(), **node));
                 let already_down = excused.already_down.0.contains(&(rollout.id, **node));
@@ -208,10 +230,10 @@ fn in_progress(rollout: &Rollout, hosts: &dyn GroundTruth, excused: &Exceptions<
 }
 
 /// If the old version was failing on a node before, its rollback ends with the first restart that fails.
-const fn has_no_strategy_left(progress: &NodeProgress) -> bool {
+const fn has_no_strategy_left(progress: &NodeProgress, has_restarted: bool) -> bool {
     match progress.step {
         Step::RevertFailed { .. } => true,
-        Step::Reverted { by: None } => progress.failing.is_some(),
+        Step::Reverted { by: None } => progress.failing.is_some() && has_restarted,
         _ => false,
     }
 }

@@ -40,7 +40,7 @@ use agents::{
     an_orphan_rolls_back_only_after_its_deadline_and_before_the_decision,
 };
 use in_flight::{
-    AlreadyDown, Exceptions, LostTurns, Unordered,
+    AlreadyDown, Exceptions, LostTurns, Restarted, Unordered,
     a_rollout_includes_no_more_down_nodes_than_its_policy_allows, at_most_max_in_flight_nodes_are_disrupted,
     failing_nodes_go_first,
 };
@@ -104,6 +104,7 @@ pub struct Auditor {
     begun: BegunInstallations,
     begun_tasks: BegunTasks,
     unordered: Unordered,
+    restarted: Restarted,
     lost_turns: LostTurns,
     already_down: AlreadyDown,
     mixes: MixedHosts,
@@ -129,6 +130,7 @@ impl Auditor {
             begun: BegunInstallations::default(),
             begun_tasks: BegunTasks::default(),
             unordered: Unordered::default(),
+            restarted: Restarted::default(),
             lost_turns: LostTurns::default(),
             already_down: AlreadyDown::default(),
             mixes: MixedHosts::default(),
@@ -291,6 +293,7 @@ impl Auditor {
         self.found.extend(slots::only_a_healthy_instance_gets_traffic(effect));
         self.found.extend(slots::the_serving_instance_is_not_stopped(effect));
         self.unordered.note(&effect.app, effect.node, &effect.action, &effect.truth);
+        self.restarted.note(&effect.app, effect.node, &effect.action);
         let key = (effect.node, effect.app.clone(), operation);
         self.purposes.insert(key, OperationPurpose::of(&effect.action));
     }
@@ -343,6 +346,7 @@ impl Auditor {
             self.already_down.look(state, hosts);
             let excused = Exceptions {
                 unordered: &self.unordered,
+                restarted: &self.restarted,
                 lost_turns: &self.lost_turns,
                 already_down: &self.already_down,
             };

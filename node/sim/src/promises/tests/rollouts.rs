@@ -211,18 +211,31 @@ fn s2_during_a_rollback_a_node_counts_until_its_turn_is_revoked() {
 
 #[test]
 fn s2_a_rolled_back_node_may_stay_down_only_if_it_was_failing_and_its_restart_failed() {
-    let is_found = |failing, by| {
+    let is_found = |failing, by, strategy| {
         let in_turn = Step::Reverting { generation: Generation(5), turn: Turn::Given, tried: vec![] };
         let reverting = state(Phase::Reverting { reason: aborted() }, &Step::Reverted { by });
         let mut reverting = with_step(reverting, 2, in_turn);
         let rollout = Arc::make_mut(reverting.rollouts.get_mut(&ROLLOUT).expect("a rollout"));
         samples::progress(rollout, 1).failing = failing;
-        found(&reverting, &down(1), |_| {}).contains("S2")
+        let action = action::Effect::RollBack {
+            transition: nodes::transition(),
+            strategy,
+            fallback: RollbackProgress::default(),
+            by: Authority::Order(Generation(4)),
+            unhealthy: false,
+        };
+        let rolls_back = |auditor: &mut Auditor| {
+            nodes::begin(auditor, &action, Some(250), true, Phase::Rolling);
+            auditor.take_violations();
+        };
+        found(&reverting, &down(1), rolls_back).contains("S2")
     };
-    assert!(!is_found(Some(Failing::Unhealthy), None));
-    assert!(!is_found(Some(Failing::Unresponsive), None));
-    assert!(is_found(Some(Failing::Unhealthy), Some(RollbackStrategy::Restart)));
-    assert!(is_found(None, None));
+    let restart = RollbackStrategy::Restart;
+    assert!(!is_found(Some(Failing::Unhealthy), None, restart));
+    assert!(!is_found(Some(Failing::Unresponsive), None, restart));
+    assert!(is_found(Some(Failing::Unhealthy), None, RollbackStrategy::RelupDown));
+    assert!(is_found(Some(Failing::Unhealthy), Some(restart), restart));
+    assert!(is_found(None, None, restart));
 }
 
 /// Seeds 6301 and 100078: a repair had left an app down unnoticed.
