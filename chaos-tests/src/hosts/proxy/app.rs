@@ -21,6 +21,9 @@ pub(super) const RESTARTED: &str = "2.0.0";
 /// Has no relup, and fails its health checks on the second host.
 pub(super) const UNHEALTHY: &str = "3.0.0";
 
+/// The index of the host on which [`UNHEALTHY`] fails its health check.
+pub(super) const UNHEALTHY_HOST: usize = 1;
+
 /// A line `start VM` or `stop VM` for each of these events.
 pub(super) const VMS_LOG: &str = "vms.log";
 /// The id of each request that has reached the app.
@@ -51,7 +54,7 @@ pub(super) async fn install(hosts: &ContainerHosts, samples: &Samples) -> anyhow
     let rolled = hosts.ctl(0)?.roll(APP, BASE).await?.summary;
     ensure!(rolled.phase == "completed", "the first rollout is {}: {}", rolled.phase, rolled.reason);
     wait_until_healthy(hosts).await?;
-    Ok(fs::write(data(&hosts.all()[1])?.join(format!("unhealthy-{UNHEALTHY}")), "")?)
+    Ok(fs::write(data(&hosts.all()[UNHEALTHY_HOST])?.join(format!("unhealthy-{UNHEALTHY}")), "")?)
 }
 
 async fn set_up(host: &ContainerHost) -> anyhow::Result<()> {

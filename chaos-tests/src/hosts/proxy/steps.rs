@@ -1,6 +1,6 @@
 //! What operators do during the load. The app's own log of its VMs shows whether each step used the intended method.
 
-use super::app::{self, BASE, HOT, PATIENCE, RESTARTED, UNHEALTHY, VMS_LOG};
+use super::app::{self, BASE, HOT, PATIENCE, RESTARTED, UNHEALTHY, UNHEALTHY_HOST, VMS_LOG};
 use super::client::get;
 use crate::cluster::APP;
 use crate::ctl::RolloutJson;
@@ -27,7 +27,7 @@ pub(super) enum Step {
     Restart(Method),
     /// `relupctl app restart` of the third host, several times without a pause.
     QuickHolds,
-    /// A release that passes on the first host, fails on the second, and is rolled back automatically.
+    /// A release that fails only on the second host, and is rolled back automatically.
     Unhealthy(Method),
     ChangeDomains,
     KillDaemons,
@@ -71,13 +71,19 @@ impl Step {
         }
     }
 
-    /// The number of VMs that it starts on each host.
-    const fn starts(self) -> [usize; 3] {
+    /// The number of VMs that it starts on each host. `order` has the hosts' indexes in the order of the plan.
+    fn starts(self, order: &[usize]) -> [usize; 3] {
         match (self, self.method()) {
             (_, None | Some(Method::Hot)) => [0, 0, 0],
             (Self::QuickHolds, _) => [0, 0, QUICK_HOLDS],
-            (Self::Unhealthy(Method::Overlap), _) => [2, 1, 0],
-            (Self::Unhealthy(_), _) => [2, 2, 0],
+            (Self::Unhealthy(method), _) => {
+                let mut starts = [0; 3];
+                for host in order.iter().take_while(|host| **host != UNHEALTHY_HOST) {
+                    starts[*host] = 2;
+                }
+                starts[UNHEALTHY_HOST] = if method == Method::Overlap { 1 } else { 2 };
+                starts
+            }
             _ => [1, 1, 1],
         }
     }
@@ -86,11 +92,13 @@ impl Step {
 pub(super) struct Steps<'h> {
     hosts: &'h ContainerHosts,
     domain_changes: usize,
+    /// The hosts' indexes in the last plan for the unhealthy release. Their recent requests decide the order.
+    order: Vec<usize>,
 }
 
 impl<'h> Steps<'h> {
     pub(super) const fn new(hosts: &'h ContainerHosts) -> Self {
-        Self { hosts, domain_changes: 0 }
+        Self { hosts, domain_changes: 0, order: Vec::new() }
     }
 
     pub(super) async fn play(&mut self, step: Step) -> anyhow::Result<()> {
@@ -109,7 +117,7 @@ impl<'h> Steps<'h> {
         for (index, log) in self.vm_logs()?.iter().enumerate() {
             let events = &log[before[index].len()..];
             ensure!(
-                running_at_each_start(events) == vec![others; step.starts()[index]],
+                running_at_each_start(events) == vec![others; step.starts(&self.order)[index]],
                 "the VMs on {} did not start and stop as expected: {events:?}",
                 self.hosts.all()[index].name()
             );
@@ -117,7 +125,7 @@ impl<'h> Steps<'h> {
         Ok(())
     }
 
-    async fn act(&self, step: Step) -> anyhow::Result<()> {
+    async fn act(&mut self, step: Step) -> anyhow::Result<()> {
         let ctl = self.hosts.ctl(0)?;
         match step {
             Step::Upgrade(method) => expect(&ctl.roll(APP, step.version()).await?, method, "completed"),
@@ -132,7 +140,13 @@ impl<'h> Steps<'h> {
                 }
                 Ok(())
             }
-            Step::Unhealthy(method) => expect(&ctl.roll(APP, UNHEALTHY).await?, method, "reverted"),
+            Step::Unhealthy(method) => {
+                let rollout = ctl.roll(APP, UNHEALTHY).await?;
+                let hosts = self.hosts.all();
+                let index_of = |name: &str| hosts.iter().position(|host| host.name() == name);
+                self.order = rollout.nodes.iter().filter_map(|node| index_of(&node.node_name)).collect();
+                expect(&rollout, method, "reverted")
+            }
             Step::ChangeDomains => self.wait_for_new_domain().await,
             Step::KillDaemons => self.kill_daemons().await,
         }
@@ -201,7 +215,14 @@ fn running_at_each_start(events: &str) -> Vec<usize> {
 
 #[cfg(test)]
 mod tests {
-    use super::running_at_each_start;
+    use super::{Method, Step, running_at_each_start};
+
+    #[test]
+    fn an_unhealthy_release_reaches_no_host_after_the_one_where_it_fails() {
+        assert_eq!(Step::Unhealthy(Method::Overlap).starts(&[0, 1, 2]), [2, 1, 0]);
+        assert_eq!(Step::Unhealthy(Method::Hold).starts(&[0, 1, 2]), [2, 2, 0]);
+        assert_eq!(Step::Unhealthy(Method::Hold).starts(&[0, 2, 1]), [2, 2, 2]);
+    }
 
     #[test]
     fn the_log_tells_an_overlap_from_a_hold() {
