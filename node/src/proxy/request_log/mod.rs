@@ -4,6 +4,7 @@
 mod counter;
 mod entry;
 mod mask;
+mod socket;
 
 use super::site::Sites;
 pub(super) use counter::RequestCounter;
@@ -11,14 +12,11 @@ use entry::RequestEntry;
 use relupd_core::ids::AppName;
 use relupd_host::service::logs::requests::RequestLogs;
 use relupd_sys::clock::wall;
-use relupd_sys::durable;
+use socket::ReportSocket;
 use std::collections::BTreeMap;
-use std::fs::{self, Permissions};
 use std::io;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
-use tokio::net::UnixDatagram;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
@@ -59,12 +57,10 @@ async fn receive(
     lines: &mpsc::Sender<(AppName, String)>,
     counter: &mut RequestCounter,
 ) -> io::Result<()> {
-    durable::remove_if_exists(path)?;
-    let socket = UnixDatagram::bind(path)?;
-    fs::set_permissions(path, Permissions::from_mode(0o660))?;
+    let socket = ReportSocket::bind(path)?;
     let mut buffer = vec![0; MAX_DATAGRAM];
     loop {
-        let length = socket.recv(&mut buffer).await?;
+        let length = socket.receive(&mut buffer).await?;
         let text = String::from_utf8_lossy(&buffer[..length]);
         let Some(entry) = RequestEntry::parse(&text) else { continue };
         counter.count(&entry).await;
