@@ -140,8 +140,6 @@ end
 -- and the client repeats the request. No rule runs at that point, but a filter does.
 local bad_gateway = { id = "bad_gateway", flags = filter.FLT_CFG_FL_HTX }
 
-function bad_gateway:new() return self end
-
 function bad_gateway:end_analyze(txn)
     if txn:get_var("txn.has_response") or has_client_left(txn) then return end
     pcall(log_bad_gateway, txn)
@@ -151,5 +149,22 @@ function bad_gateway:end_analyze(txn)
         body = "<h1>502 Bad Gateway</h1>\nThe app closed the connection without a response.\n",
     })
 end
+
+-- HAProxy builds a costly object for each callback that it finds in a request's filter. So that filter has none, and
+-- counts how often HAProxy looks for `http_headers`: once for the request, and once if the app has responded.
+local request_filter = {}
+
+function request_filter:__index(callback)
+    if callback == "http_headers" then
+        self.messages = self.messages + 1
+    elseif callback == "end_analyze" and self.messages < 2 then
+        return bad_gateway.end_analyze
+    end
+end
+
+function bad_gateway:new() return setmetatable({ messages = 0 }, request_filter) end
+
+-- HAProxy looks only for the callbacks that the class has.
+function bad_gateway:http_headers() end
 
 core.register_filter("bad_gateway", bad_gateway, function(config) return config end)
