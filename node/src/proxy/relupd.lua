@@ -141,6 +141,7 @@ end
 local bad_gateway = { id = "bad_gateway", flags = filter.FLT_CFG_FL_HTX }
 
 function bad_gateway:end_analyze(txn)
+    -- The response may be HAProxy's own, or the one that this function has sent for the other direction.
     if txn:get_var("txn.has_response") or has_client_left(txn) then return end
     pcall(log_bad_gateway, txn)
     txn:done({
@@ -150,8 +151,8 @@ function bad_gateway:end_analyze(txn)
     })
 end
 
--- HAProxy builds a costly object for each callback that it finds in a request's filter. So that filter has none, and
--- counts how often HAProxy looks for `http_headers`: once for the request, and once if the app has responded.
+-- HAProxy builds a costly object for each callback that it finds, so a request's filter offers `end_analyze` only until
+-- the app has responded. It counts the lookups of `http_headers`: one for the request, and one for the app's response.
 local request_filter = {}
 
 function request_filter:__index(callback)
