@@ -7,9 +7,10 @@ use chaos_tests::{cluster, wait};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::fs::{self, File};
-use std::io;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::{env, io};
 
 /// The configurations on the disks contain this path.
 pub(super) const FOLDER: &str = "/tmp/relupd-released";
@@ -33,8 +34,9 @@ impl Disks {
         for earlier in ["three", "midway"] {
             cluster::clean_up(&Path::new(FOLDER).join(earlier));
         }
-        let _absent = fs::remove_dir_all(FOLDER);
-        fs::create_dir(FOLDER).unwrap();
+        remove_folder();
+        fs::create_dir(link_target()).unwrap();
+        symlink(link_target(), FOLDER).unwrap();
         extract(archive, Path::new(FOLDER), cluster);
         let offset = now.parse::<Timestamp>().unwrap().duration_since(relupd_sys::clock::wall()).as_secs();
         let clock = [
@@ -141,9 +143,20 @@ impl Drop for Disks {
                 eprintln!("log of node {number}:\n{log}");
             }
         }
-        // The next run removes whatever is left.
-        let _removed = fs::remove_dir_all(FOLDER);
+        remove_folder();
     }
+}
+
+/// `FOLDER` is a link to this directory, which is usually in memory, like those of the other tests. On a disk, the
+/// daemons' syncs can wait so long for other writes that the cluster loses its leader.
+fn link_target() -> PathBuf {
+    env::temp_dir().join("relupd-released.files")
+}
+
+/// The next run removes whatever is left.
+fn remove_folder() {
+    let _removed = fs::remove_dir_all(FOLDER);
+    let _removed = fs::remove_dir_all(link_target());
 }
 
 fn extract(archive: &str, folder: &Path, member: &str) {
