@@ -8,7 +8,7 @@ export CARGO_PROFILE_DEV_INCREMENTAL=${CARGO_PROFILE_DEV_INCREMENTAL:-false}
 
 # A step stops at its first failure and is repeated whole, so each suite has its own.
 steps=(
-    package harness bench compare large_app builds lint macos sim faults incidents operations distribution proxy sites
+    package harness bench compare large_app distribution builds lint macos sim faults incidents operations proxy sites
     crash changes failover alerts https upgrade first_site rehearsals walk overlap realistic zoo idle servicing
     test integration docs slow fuzz
 )
@@ -31,9 +31,12 @@ schedule() {
     # These compare speeds, so they run alone.
     in_turn bench compare large_app
 
+    # This times the boot of a VM, which even work at a low priority can make several times as long.
+    in_turn distribution
+
     # These have bounds on times that depend on the CPU, so only work at a low priority runs beside them.
     meanwhile builds lint macos sim
-    in_turn faults incidents operations distribution proxy sites crash changes
+    in_turn faults incidents operations proxy sites crash changes
 
     meanwhile failover alerts https idle realistic overlap zoo
     in_turn first_site upgrade rehearsals walk servicing
