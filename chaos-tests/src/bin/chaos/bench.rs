@@ -10,25 +10,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use tokio::runtime::Builder;
 
-/// Removed before a run. The sample app stays, since building it takes long.
-const CLUSTERS: &[&str] = &[
-    "aging",
-    "fake",
-    "real",
-    "driver",
-    "cuts",
-    "looks",
-    "websockets",
-    "mix",
-    "large",
-    "crowd",
-    "canary",
-    "deploy",
-    "checks",
-    "default-deploy",
-    "web",
-];
-
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
     /// Directory for all files; clusters of an earlier run there are removed
@@ -46,31 +27,34 @@ pub(crate) fn main(options: &Options, arguments: &Arguments) -> anyhow::Result<b
 async fn run(options: &Options, arguments: &Arguments) -> anyhow::Result<bool> {
     let directory = std::path::absolute(&arguments.directory)?;
     let binaries = options.binaries()?;
-    remove_earlier_run(&directory)?;
-    let bench = Benchmarks { directory: directory.clone(), binaries, only: arguments.only.clone() };
+    let clusters = directory.join("clusters");
+    remove_earlier_run(&clusters)?;
+    let bench = Benchmarks { directory: clusters.clone(), binaries, only: arguments.only.clone() };
     let mut report = RunReport::default();
     report.note(machine());
     let failed = bench.run(&mut report).await;
     report.write(&directory.join("report.json"))?;
     common::print_with_notes(&report);
     for error in &failed {
-        eprintln!("not measured: {error:#}; logs are below {}", directory.display());
+        eprintln!("not measured: {error:#}; logs are below {}", clusters.display());
     }
     Ok(failed.is_empty() && report.passes(options.measure))
 }
 
 /// Stops the daemons of an earlier run and removes its files.
-fn remove_earlier_run(directory: &Path) -> anyhow::Result<()> {
-    for name in CLUSTERS {
-        let cluster = directory.join(name);
+fn remove_earlier_run(clusters: &Path) -> anyhow::Result<()> {
+    for cluster in children(clusters) {
         cluster::clean_up(&cluster);
         // The canary benchmark runs several clusters side by side.
-        fs::read_dir(&cluster)
-            .into_iter()
-            .flatten()
-            .flatten()
-            .for_each(|inner| cluster::clean_up(&inner.path()));
-        common::remove_if_exists(&cluster)?;
+        for inner in children(&cluster) {
+            cluster::clean_up(&inner);
+        }
     }
-    Ok(fs::create_dir_all(directory)?)
+    common::remove_if_exists(clusters)?;
+    Ok(fs::create_dir_all(clusters)?)
+}
+
+fn children(directory: &Path) -> Vec<PathBuf> {
+    let Ok(entries) = fs::read_dir(directory) else { return Vec::new() };
+    entries.flatten().map(|entry| entry.path()).collect()
 }
