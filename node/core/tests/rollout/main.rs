@@ -5,6 +5,7 @@
 #![expect(unreachable_pub, reason = "modules of one test program share their helpers")]
 
 mod applying;
+mod availability;
 mod bad_input;
 mod bakes;
 mod bookkeeping;

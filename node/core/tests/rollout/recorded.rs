@@ -73,3 +73,11 @@ fn in_format_13_the_state_is_that_of_0_4_0() {
     assert_eq!(replayed.logs, 552);
     assert_eq!(replayed.commands.len(), 53, "0.4.0 has 53 commands: {:?}", replayed.commands);
 }
+
+/// Recorded from this crate's tests and from ten seeds of the simulator. Some of the logs begin in an earlier format.
+#[test]
+fn in_format_14_the_state_is_that_of_0_5_0() {
+    let replayed = replay(include_bytes!("format-14.log.gz"), Format::OF_0_5);
+    assert_eq!(replayed.logs, 631);
+    assert_eq!(replayed.commands.len(), 57, "0.5.0 has 57 commands: {:?}", replayed.commands);
+}

@@ -175,3 +175,13 @@ fn scenarios_keep_their_digests_in_format_13() {
 fn scenarios_keep_their_digests_after_a_raise_to_format_13() {
     assert_digests("format_1_raised_to_13", Origin::RaisedTo(Format::OF_0_4));
 }
+
+#[test]
+fn scenarios_keep_their_digests_in_format_14() {
+    assert_digests("format_14", Origin::CreatedIn(Format::OF_0_5));
+}
+
+#[test]
+fn scenarios_keep_their_digests_after_a_raise_to_format_14() {
+    assert_digests("format_1_raised_to_14", Origin::RaisedTo(Format::OF_0_5));
+}
