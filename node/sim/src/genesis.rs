@@ -57,7 +57,7 @@ impl Shape {
         }
         let later = pick(
             &mut Random::new(seed, "format"),
-            &[Format::OF_0_2, Format::OF_0_3, Format::OF_0_4, Format::NEWEST, Format::NEWEST],
+            &[Format::OF_0_2, Format::OF_0_3, Format::OF_0_4, Format::OF_0_5, Format::NEWEST],
         );
         let format = if random.chance(500) { Format::FIRST } else { later };
         if format.has(Change::Secrets) {
