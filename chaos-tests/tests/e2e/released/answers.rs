@@ -7,8 +7,8 @@ use chaos_tests::wait;
 use serde_json::Value;
 use std::fs;
 
-/// Fields that may differ: the responding daemon, the leader, and liveness.
-const CHANGES: [&str; 4] = ["daemon_version", "leader", "liveness", "liveness_since"];
+/// Fields that may differ: the responding daemon, the leader, liveness, and when an instance reached its state after the boot.
+const CHANGES: [&str; 5] = ["daemon_version", "leader", "liveness", "liveness_since", "state_since"];
 
 /// The events whose wording has changed, in that order. Since 0.2.0 they are stored as values, and printed in today's words.
 const REWORDED: &[(&str, &str)] = &[

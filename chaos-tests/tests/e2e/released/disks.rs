@@ -6,8 +6,8 @@ use chaos_tests::ctl::Ctl;
 use chaos_tests::{cluster, wait};
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use std::fs::{self, File};
-use std::os::unix::fs::symlink;
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::{env, io};
@@ -77,6 +77,26 @@ impl Disks {
         (1..=3).for_each(|number| self.add_variables(number, app, &self.clock));
     }
 
+    /// Gives the proxies the daemons' clock, because they check each other's certificates. A daemon starts HAProxy without
+    /// any variables, so a script takes its place on the daemons' `PATH`.
+    pub(super) fn set_clock_of_proxies(&self) {
+        let haproxy = relupd_sys::program::haproxy().expect("haproxy is missing: run `make setup`");
+        let mut script = "#!/bin/sh\n".to_owned();
+        for (name, value) in &self.clock {
+            script += &format!("export {name}='{value}'\n");
+        }
+        script += &format!("exec '{}' \"$@\"\n", haproxy.display());
+        fs::create_dir(self.programs()).unwrap();
+        let path = self.programs().join("haproxy");
+        fs::write(&path, script).unwrap();
+        fs::set_permissions(path, Permissions::from_mode(0o755)).unwrap();
+    }
+
+    /// The daemons search this directory for programs first.
+    fn programs(&self) -> PathBuf {
+        self.cluster.join("bin")
+    }
+
     /// The hosts share this machine's epmd, so of two VMs that boot with one name, the second would crash.
     pub(super) fn separate_node_names_of(&self, app: &str) {
         for number in 1..=3 {
@@ -103,6 +123,7 @@ impl Disks {
         fs::create_dir_all(node.join("run")).unwrap();
         let mut daemon = Command::new(Binaries::of_this_build().unwrap().relupd);
         daemon.arg("--config").arg(node.join("relupd.toml")).envs(self.clock.clone());
+        daemon.env("PATH", format!("{}:{}", self.programs().display(), env::var("PATH").unwrap()));
         daemon.stdin(Stdio::null()).stderr(File::create(node.join("log")).unwrap());
         self.daemons.push(daemon.spawn().unwrap());
     }
