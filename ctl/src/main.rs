@@ -20,6 +20,7 @@ mod private_keys;
 mod progress;
 mod project;
 mod ssh;
+mod stored_spec;
 mod suggestions;
 mod unknown_command;
 

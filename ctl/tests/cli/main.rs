@@ -6,6 +6,7 @@ mod daemon;
 mod exit_codes;
 mod installer;
 mod logs;
+mod newer_specs;
 mod settings;
 mod target;
 mod tour;

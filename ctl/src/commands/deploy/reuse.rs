@@ -7,7 +7,8 @@ use crate::commands::release::push::available_manifest;
 use crate::connection::{Session, answer};
 use crate::project::git::Git;
 use crate::project::{Project, Selected};
-use relupd_core::spec::{self, to_toml};
+use crate::stored_spec;
+use relupd_core::spec::to_toml;
 use relupd_proto::api::v1;
 
 /// The deployed release, if the checkout has its sources and only settings are new. In doubt, the project is built.
@@ -45,7 +46,15 @@ fn has_same_sources(project: &Project, commit: &str) -> Option<bool> {
 }
 
 async fn has_new_settings(session: &Session, selected: &Selected, app: &v1::App) -> Option<bool> {
-    if to_toml(&spec::parse(&app.spec).ok()?) != to_toml(&selected.spec) {
+    let stored = match stored_spec::parse(&app.name, &app.spec) {
+        Ok(stored) => stored,
+        Err(error) => {
+            // The deploy brings its own spec, and its plan lists the keys that change, so it can go on.
+            session.format.note(error.context("warning: building the release again"));
+            return None;
+        }
+    };
+    if to_toml(&stored) != to_toml(&selected.spec) {
         return Some(true);
     }
     let pending =

@@ -85,7 +85,7 @@ impl Work {
     pub(super) fn grants_console(&self) -> bool {
         let is_empty = |node: &Node| {
             node.facts.operators.as_ref().is_some_and(Vec::is_empty)
-                && node.facts.apps.as_ref().is_some_and(Vec::is_empty)
+                && matches!(&node.facts.apps, Some(Ok(apps)) if apps.is_empty())
         };
         let is_new = self.plan.cluster.is_none() || self.plan.nodes.first().is_some_and(is_empty);
         is_new && self.operator.is_some() && self.new_role() == RoleArg::Admin

@@ -8,7 +8,9 @@ use crate::files::NewFile;
 use crate::human;
 use crate::output::OutputFormat;
 use crate::project::git::Git;
+use data_encoding::BASE64;
 use flate2::read::GzDecoder;
+use relupd_core::format::Format;
 use relupd_core::{ensure, message};
 use relupd_release::{Digest, Manifest};
 use std::collections::BTreeSet;
@@ -24,6 +26,8 @@ pub(super) struct Contents {
     pub(super) cluster: String,
     pub(super) hostname: String,
     pub(super) configuration: String,
+    /// The backup that the daemon has written.
+    state: Vec<u8>,
     /// The names and versions of the releases whose files are all there.
     releases: BTreeSet<String>,
 }
@@ -92,7 +96,6 @@ impl Contents {
     /// Reads all of the archive, so that damage anywhere in it is found.
     pub(super) fn read(archive: impl Read) -> anyhow::Result<Self> {
         let mut contents = Self::default();
-        let mut has_state = false;
         let mut manifests = Vec::new();
         let mut blobs = BTreeSet::new();
         let mut archive = tar::Archive::new(GzDecoder::new(BufReader::new(archive)));
@@ -105,7 +108,7 @@ impl Contents {
             entry.read_to_end(&mut bytes)?;
             let text = || String::from_utf8_lossy(&bytes).trim().to_owned();
             match &*entry.path()?.to_string_lossy() {
-                "state" => has_state = true,
+                "state" => contents.state = bytes,
                 "cluster" => contents.cluster = text(),
                 "hostname" => contents.hostname = text(),
                 "etc/relupd/relupd.toml" => contents.configuration = text(),
@@ -116,7 +119,7 @@ impl Contents {
         // gzip's checksum is at the very end.
         io::copy(&mut archive.into_inner(), &mut io::sink())?;
         ensure!(
-            has_state && !contents.cluster.is_empty() && !contents.configuration.is_empty(),
+            !contents.state.is_empty() && !contents.cluster.is_empty() && !contents.configuration.is_empty(),
             "it lacks the state or relupd.toml"
         );
         // A release's relups have manifests of their own, under the same name.
@@ -129,5 +132,17 @@ impl Contents {
             contents.releases.remove(&name(manifest));
         }
         Ok(contents)
+    }
+
+    /// The format of the cluster's state, which is in its first two bytes.
+    pub(super) fn format(&self) -> anyhow::Result<Format> {
+        #[derive(serde::Deserialize)]
+        struct Backup {
+            state: String,
+        }
+        let backup: Backup = serde_json::from_slice(&self.state)?;
+        let state = BASE64.decode(backup.state.as_bytes())?;
+        let number = state.first_chunk().context("its state is empty")?;
+        Ok(Format(u16::from_be_bytes(*number)))
     }
 }

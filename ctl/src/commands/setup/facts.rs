@@ -5,10 +5,11 @@ use super::proxy::{self, Holder};
 use crate::error::Context as _;
 use crate::human;
 use crate::project::versions::Versions;
+use crate::stored_spec;
 use ipnet::IpNet;
 use jiff::Timestamp;
-use relupd_core::spec::{self, AppSpec, HostSetup};
-use relupd_core::{bail, ensure, message};
+use relupd_core::spec::{AppSpec, HostSetup};
+use relupd_core::{Message, bail, ensure, message};
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -49,8 +50,9 @@ pub(super) struct Facts {
     pub(super) status: Option<Status>,
     /// The cluster's operators; `None` if the host cannot list them.
     pub(super) operators: Option<Vec<Operator>>,
-    /// The cluster's apps; `None` if the host cannot list them.
-    pub(super) apps: Option<Vec<AppSpec>>,
+    /// The cluster's apps; `None` if the host cannot list them. A spec that this relupctl cannot read does not fail the
+    /// inspection, because backups and invitations need no specs.
+    pub(super) apps: Option<Result<Vec<AppSpec>, Message>>,
     /// The names of the apps that `relupctl app setup` has run for.
     pub(super) prepared_apps: Vec<String>,
     pub(super) app: AppFacts,
@@ -165,7 +167,10 @@ impl Facts {
             "it has the state of a cluster, but relupd does not report its status";
             hint: "run `systemctl start relupd` and `relupctl status` there"
         );
-        let listed = serde_json::from_str::<Vec<App>>(fact("apps")).ok();
+        let operators = optional("operators").map(serde_json::from_str).transpose();
+        let operators = operators.context("unexpected list of operators")?;
+        let listed = optional("apps").map(serde_json::from_str::<Vec<App>>).transpose();
+        let listed = listed.context("unexpected list of apps")?;
         let ports = listed.iter().flatten().filter(|app| app.distribution_port != 0);
         Ok(Self {
             hostname: hostname.to_owned(),
@@ -178,7 +183,7 @@ impl Facts {
             status,
             configuration: fact("configuration").to_owned(),
             leaves_loopback: false,
-            operators: serde_json::from_str(fact("operators")).ok(),
+            operators,
             apps: listed.as_deref().map(specs),
             distribution_ports: ports.map(|app| (app.name.clone(), app.distribution_port)).collect(),
             firewall: match fact("firewall") {
@@ -262,9 +267,20 @@ struct App {
     distribution_port: u16,
 }
 
-/// Leaves out the apps that are being removed, and specs that only a newer relupctl can read.
-fn specs(apps: &[App]) -> Vec<AppSpec> {
-    apps.iter().filter(|app| !app.being_removed).filter_map(|app| spec::parse(&app.spec).ok()).collect()
+/// Leaves out the apps that are being removed. The error names every app whose spec cannot be read.
+fn specs(apps: &[App]) -> Result<Vec<AppSpec>, Message> {
+    let mut specs = Vec::new();
+    let mut errors = Vec::new();
+    for app in apps.iter().filter(|app| !app.being_removed) {
+        match stored_spec::parse(&app.name, &app.spec) {
+            Ok(spec) => specs.push(spec),
+            Err(error) => errors.push(error),
+        }
+    }
+    if !errors.is_empty() {
+        return Err(Message::join(errors, "; "));
+    }
+    Ok(specs)
 }
 
 fn packages(list: &str) -> BTreeSet<String> {
@@ -412,9 +428,21 @@ mod tests {
         ])
         .unwrap();
         assert_eq!(facts.fixed().unwrap().labels["role"], "web");
-        assert_eq!(facts.apps.unwrap(), [spec::parse("name = 'blog'").unwrap()]);
+        assert_eq!(facts.apps.unwrap().unwrap(), [relupd_core::spec::parse("name = 'blog'").unwrap()]);
         assert_eq!(facts.prepared_apps, ["blog"]);
         assert_eq!(facts.app.namesake, Some(1001));
+    }
+
+    #[test]
+    fn a_host_with_newer_specs_can_be_inspected_and_each_of_those_apps_is_named() {
+        let apps = r#"[
+            {"name":"blog","spec":"name = 'blog'\nnewer = 1"},
+            {"name":"old","spec":"name = 'old'\nnewer = 1","being_removed":true},
+            {"name":"shop","spec":"name = 'shop'\nnewer = 1"}
+        ]"#;
+        let error = inspect(&[("apps", apps)]).unwrap().apps.unwrap().unwrap_err().text;
+        assert!(error.contains("app blog") && error.contains("app shop"), "{error}");
+        assert!(!error.contains("app old"), "{error}");
     }
 
     #[test]
@@ -428,6 +456,8 @@ mod tests {
             ("interfaces", "", "install iproute2"),
             ("configuration", "listen = 'eth9:7400'", "names no address"),
             ("identity", "/var/lib/relupd/identity.json", "state of a cluster"),
+            ("apps", "[{", "unexpected list of apps"),
+            ("operators", "[{", "unexpected list of operators"),
         ] {
             let error = crate::error::describe(&inspect(&[(name, value)]).unwrap_err()).line();
             assert!(error.contains(expected), "{error}");

@@ -88,7 +88,7 @@ pub(super) fn make(
     });
     hosts.sort_by_key(|(_, facts)| (facts.cluster().is_none(), !facts.is_working_voter()));
     let architecture = architecture(&hosts)?;
-    let apps = hosts.iter().find_map(|(_, facts)| facts.cluster().and(facts.apps.clone()));
+    let apps = hosts.iter().find_map(|(_, facts)| facts.cluster().and(facts.apps.clone())).transpose()?;
     let own = request.spec.map(|spec| {
         let is_unknown = apps.as_ref().is_some_and(|apps| apps.iter().all(|app| app.name != spec.name));
         OwnApp { spec, is_new: cluster.is_none() || is_unknown, flag: request.ports }
@@ -404,7 +404,7 @@ mod tests {
             "name = 'old'\nroot = '/srv/old'",
         ];
         let mut member = host(1, "A");
-        member.1.apps = Some(specs.iter().map(|text| relupd_core::spec::parse(text).unwrap()).collect());
+        member.1.apps = Some(Ok(specs.iter().map(|text| relupd_core::spec::parse(text).unwrap()).collect()));
         member.1.prepared_apps = vec!["blog".to_owned(), "old".to_owned()];
         let (plan, _) = plan_for("", vec![member, host(2, "")]);
         assert!(plan.nodes[0].other_app_setups.is_empty());
@@ -420,7 +420,7 @@ mod tests {
         let steps = |spec: &str, other: &str| {
             let mut hosts = vec![host(1, "A"), host(2, ""), host(3, ""), host(4, "")];
             hosts[0].1.apps =
-                Some(vec![relupd_core::spec::parse(&format!("name = 'blog'\n{other}")).unwrap()]);
+                Some(Ok(vec![relupd_core::spec::parse(&format!("name = 'blog'\n{other}")).unwrap()]));
             hosts[2].1.proxy_runs = true;
             hosts[3].1.port_holders = proxy::holders("*:80\tnginx\tnginx.service", "");
             let nodes = plan_for(spec, hosts).0.nodes;

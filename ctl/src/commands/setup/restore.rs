@@ -13,6 +13,7 @@ use crate::error::Context as _;
 use crate::files;
 use crate::output::OutputFormat;
 use crate::ssh::Host;
+use relupd_core::format::Format;
 use relupd_core::{bail, ensure, message};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -41,9 +42,16 @@ impl Restore<'_> {
             "{} was taken on a host, and has no releases", self.file.display();
             hint: "restore it on a host, with `relupctl cluster restore FILE`"
         );
-        let backup = Contents::read(&*archive).with_context(
-            || message!("{} is damaged, or is not a backup", self.file.display(); hint: "use another copy"),
-        )?;
+        let damaged =
+            || message!("{} is damaged, or is not a backup", self.file.display(); hint: "use another copy");
+        let backup = Contents::read(&*archive).with_context(damaged)?;
+        // Only a daemon can list the specs in it, and by then the host would have been changed.
+        let state_format = backup.format().with_context(damaged)?;
+        ensure!(
+            state_format <= Format::NEWEST,
+            "{} has format {state_format}, so this relupctl may not be able to read its specs", self.file.display();
+            hint: "install a newer relupctl"
+        );
         ensure!(
             access.cluster().is_none_or(|own| own.eq_ignore_ascii_case(&backup.cluster)),
             "the backup is of another cluster than context {}", access.context;

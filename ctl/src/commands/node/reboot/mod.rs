@@ -7,12 +7,15 @@ use crate::commands::confirm::confirm_if_interactive;
 use crate::commands::{serving, time_limit};
 use crate::connection::{Session, present};
 use crate::error::Context as _;
+use crate::stored_spec;
 use clap::{ArgGroup, Args};
 use host::RebootHost;
-use relupd_core::{Message, bail, message, spec};
+use relupd_core::spec::AppSpec;
+use relupd_core::{Message, bail, message};
 use relupd_proto::api::v1;
 use relupd_proto::downtime::Downtime;
 use serde_json::json;
+use std::slice;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -38,8 +41,17 @@ pub(crate) struct RebootArgs {
     yes: bool,
 }
 
+/// An app that a reboot affects. Its spec decides how its hosts are drained.
+#[derive(Clone)]
+struct AffectedApp {
+    status: v1::App,
+    spec: AppSpec,
+}
+
 pub(super) async fn run(args: RebootArgs, mut session: Session) -> anyhow::Result<()> {
-    let mut hosts = host::log_in(chosen(&args, &session).await?, &session).await?;
+    let nodes = chosen(&args, &session).await?;
+    let apps = affected_apps(&nodes, &session).await?;
+    let mut hosts = host::log_in(nodes, &session).await?;
     if hosts.iter().any(|host| host.is_queued) && args.all {
         hosts.retain(|host| host.is_queued);
         session.format.note("continuing the reboots that an earlier run has left");
@@ -47,7 +59,6 @@ pub(super) async fn run(args: RebootArgs, mut session: Session) -> anyhow::Resul
     // A drained node already counts against the quorum. With the leader last, there is only one election.
     hosts.sort_by_key(|host| (host.node.drain.is_none(), host.node.leader, host.node.name.clone()));
     let names = Vec::from_iter(hosts.iter().map(|host| host.node.name.clone()));
-    let apps = apps(&session).await?;
     for warning in hosts.iter().flat_map(|host| warnings(&apps, &host.node)) {
         session.format.note(format!("warning: {warning}"));
     }
@@ -89,8 +100,17 @@ async fn chosen(args: &RebootArgs, session: &Session) -> anyhow::Result<Vec<v1::
     Ok(nodes)
 }
 
-async fn apps(session: &Session) -> anyhow::Result<Vec<v1::App>> {
-    Ok(time_limit::call(session, session.apps().list_apps(v1::ListAppsRequest {})).await?.apps)
+/// The apps that run on any of these nodes. Fails if this relupctl cannot read the spec of one.
+async fn affected_apps(nodes: &[v1::Node], session: &Session) -> anyhow::Result<Vec<AffectedApp>> {
+    let listed = time_limit::call(session, session.apps().list_apps(v1::ListAppsRequest {})).await?;
+    let mut apps = Vec::new();
+    for status in listed.apps {
+        if nodes.iter().any(|node| runs_on(&status, node)) {
+            let spec = stored_spec::parse(&status.name, &status.spec)?;
+            apps.push(AffectedApp { status, spec });
+        }
+    }
+    Ok(apps)
 }
 
 async fn reboot(host: &mut RebootHost, session: &mut Session) -> anyhow::Result<()> {
@@ -121,12 +141,11 @@ async fn reboot(host: &mut RebootHost, session: &mut Session) -> anyhow::Result<
 /// The cluster refuses a drain that would cost its quorum.
 async fn drain(host: &mut RebootHost, session: &Session) -> anyhow::Result<()> {
     let mut node = host.node.clone();
-    let mut apps = apps(session).await?;
-    apps.retain(|app| runs_on(app, &node));
+    let apps = affected_apps(slice::from_ref(&node), session).await?;
     if let Some(app) =
-        apps.iter().find(|app| app.downtime_without(&node.id) == Some(Downtime::NoOtherHealthyHost))
+        apps.iter().find(|app| app.status.downtime_without(&node.id) == Some(Downtime::NoOtherHealthyHost))
     {
-        bail!("a reboot would take {} down: no other host has a healthy instance", app.name; hint: "see `relupctl status`");
+        bail!("a reboot would take {} down: no other host has a healthy instance", app.status.name; hint: "see `relupctl status`");
     }
     if !host.stays_drained {
         let request =
@@ -146,17 +165,16 @@ async fn drain(host: &mut RebootHost, session: &Session) -> anyhow::Result<()> {
 
 /// A site that no peer takes over must keep serving while the shutdown warns its load balancer. But only a stop by
 /// relupd runs the hook `before_stop`.
-fn keeps_apps(apps: &[v1::App]) -> bool {
+fn keeps_apps(apps: &[AffectedApp]) -> bool {
     apps.iter().any(lacks_failover) && !apps.iter().any(has_stop_hook)
 }
 
-fn lacks_failover(app: &v1::App) -> bool {
-    spec::parse(&app.spec)
-        .is_ok_and(|spec| spec.is_behind_proxy() && (!spec.has_failover() || app.instances.len() == 1))
+fn lacks_failover(app: &AffectedApp) -> bool {
+    app.spec.is_behind_proxy() && (!app.spec.has_failover() || app.status.instances.len() == 1)
 }
 
-fn has_stop_hook(app: &v1::App) -> bool {
-    spec::parse(&app.spec).is_ok_and(|spec| !spec.programs.hooks.before_stop.is_empty())
+fn has_stop_hook(app: &AffectedApp) -> bool {
+    !app.spec.programs.hooks.before_stop.is_empty()
 }
 
 fn runs_on(app: &v1::App, node: &v1::Node) -> bool {
@@ -164,17 +182,16 @@ fn runs_on(app: &v1::App, node: &v1::Node) -> bool {
 }
 
 /// What the visitors of each app lose when this node reboots.
-fn warnings(apps: &[v1::App], node: &v1::Node) -> Vec<String> {
-    let apps = Vec::from_iter(apps.iter().filter(|app| runs_on(app, node)).cloned());
+fn warnings(apps: &[AffectedApp], node: &v1::Node) -> Vec<String> {
+    let apps = Vec::from_iter(apps.iter().filter(|app| runs_on(&app.status, node)).cloned());
     let mut warnings = Vec::new();
     for app in &apps {
-        if app.downtime_without(&node.id) == Some(Downtime::OnlyHost) {
-            warnings.push(format!("{} has only one host, so it is down while that reboots", app.name));
+        let name = &app.status.name;
+        if app.status.downtime_without(&node.id) == Some(Downtime::OnlyHost) {
+            warnings.push(format!("{name} has only one host, so it is down while that reboots"));
         } else if lacks_failover(app) && !has_stop_hook(app) && !keeps_apps(&apps) {
-            warnings.push(format!(
-                "{} has no failover, so it may lose requests while {} drains",
-                app.name, node.name
-            ));
+            let host = &node.name;
+            warnings.push(format!("{name} has no failover, so it may lose requests while {host} drains"));
         }
     }
     warnings
