@@ -7,6 +7,7 @@ use relupd_core::format::Format;
 use relupd_core::ids::{Digest, NodeId};
 use relupd_core::state::command::Entry;
 use relupd_core::state::{ClusterState, Outcome};
+use relupd_raft::stepped::SteppedMember;
 use relupd_raft::{MachineError, StateMachine};
 use relupd_sys::clock::monotonic;
 use std::collections::BTreeMap;
@@ -14,6 +15,9 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 use tokio::sync::Mutex;
+
+/// The daemon's own raft member, with a state machine that records what it does.
+pub type SimMember = SteppedMember<RecordedMachine>;
 
 /// Replicas are compared by their whole state at every 64th index.
 pub const DIGEST_EVERY: u64 = 64;

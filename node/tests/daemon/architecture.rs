@@ -114,6 +114,9 @@ const PRODUCT: [&str; 9] = [
     "node/sys",
 ];
 
+/// The other folders, relative to the workspace, whose files must not import each other. Each is the root of a crate's modules.
+const TEST_TOOLS: &[&str] = &["node/sim/src"];
+
 fn workspace() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
 }
@@ -121,9 +124,10 @@ fn workspace() -> &'static Path {
 /// A module's path within its crate.
 type Module = Vec<String>;
 
-/// The code of each module of a crate, without its tests.
-fn modules(package: &str) -> BTreeMap<Module, String> {
-    let (root, mut files) = (workspace().join(package).join("src"), Vec::new());
+/// The code of each module in a crate's folder of sources, without its tests.
+fn modules(folder: &str) -> BTreeMap<Module, String> {
+    let root = workspace().join(folder);
+    let mut files = Vec::new();
     rust_files(&root, &mut files);
     let module = |file: &PathBuf| {
         let path = file.strip_prefix(&root).unwrap().with_extension("");
@@ -184,17 +188,24 @@ fn cycles<'m>(mut imports: BTreeMap<&'m Module, BTreeSet<&'m Module>>) -> Vec<St
     }
 }
 
+fn assert_no_cycles(folder: &str) {
+    let modules = modules(folder);
+    let imports = imports(&modules);
+    assert!(imports.values().any(|used| !used.is_empty()), "no imports were found in {folder}");
+    assert_eq!(cycles(imports), [""; 0], "{folder} has an import cycle; move what is shared to its own file");
+}
+
 #[test]
 fn no_files_of_the_product_import_each_other() {
     for package in PRODUCT {
-        let modules = modules(package);
-        let imports = imports(&modules);
-        assert!(imports.values().any(|used| !used.is_empty()), "no imports were found in {package}");
-        assert_eq!(
-            cycles(imports),
-            [""; 0],
-            "{package} has an import cycle; move what is shared to its own file"
-        );
+        assert_no_cycles(&format!("{package}/src"));
+    }
+}
+
+#[test]
+fn no_files_of_the_test_tools_import_each_other() {
+    for folder in TEST_TOOLS {
+        assert_no_cycles(folder);
     }
 }
 

@@ -5,10 +5,11 @@
 mod names;
 mod situations;
 
+pub use names::Named;
 pub use situations::Situation;
 
 use crate::host::HostFault;
-use names::{PHASE_CHANGES, STEP_CHANGES};
+use names::{GROUPS, PHASE_CHANGES, STEP_CHANGES};
 use relupd_core::driver::{CheckResult, Observation};
 use relupd_core::rollout::Waiting;
 use relupd_core::state::app::Order;
@@ -17,13 +18,6 @@ use relupd_core::state::rollout::{HaltReason, Rollout, Step};
 use relupd_core::state::{ClusterState, Outcome};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
-
-/// A type whose values have names from a fixed set.
-pub trait Named {
-    const GROUP: &'static str;
-    const NAMES: &'static [&'static str];
-    fn name(&self) -> &'static str;
-}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Coverage {
@@ -36,7 +30,9 @@ impl Default for Coverage {
     /// All names, with a count of 0.
     fn default() -> Self {
         let mut coverage = Self { counts: BTreeMap::new(), unknown: BTreeSet::new() };
-        names::register(&mut coverage);
+        for (group, names) in GROUPS {
+            coverage.expect(group, names);
+        }
         coverage.expect(PHASE_CHANGE, PHASE_CHANGES);
         coverage.expect(STEP_CHANGE, STEP_CHANGES);
         coverage

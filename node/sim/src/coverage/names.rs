@@ -1,7 +1,7 @@
 //! The coverage names. One list generates both the match and the table, so they always agree. The names are keys in the
 //! JSON report, and those of attempts and effects are part of the trace digest.
 
-use super::{Coverage, Named, Situation};
+use super::situations::Situation;
 use crate::host::{HostFault, ProxyEvent};
 use relupd_core::agent::action::{Attempt, Authority, Effect};
 use relupd_core::driver::{CheckResult, Condition, RollbackStrategy, Running};
@@ -11,6 +11,13 @@ use relupd_core::state::app::Order;
 use relupd_core::state::command::{Command, Decision, Report};
 use relupd_core::state::rollout::{AbortMode, Failure, HaltReason, Phase, Stage, Step};
 use relupd_core::state::rotation::KeyCommand;
+
+/// A type whose values have names from a fixed set.
+pub trait Named {
+    const GROUP: &'static str;
+    const NAMES: &'static [&'static str];
+    fn name(&self) -> &'static str;
+}
 
 macro_rules! names {
     ($($type:ty as $group:literal { $($pattern:pat => $name:literal,)+ })+) => {
@@ -23,10 +30,8 @@ macro_rules! names {
             }
         })+
 
-        /// Adds all names with a count of 0.
-        pub(super) fn register(coverage: &mut Coverage) {
-            $(coverage.expect(<$type>::GROUP, <$type>::NAMES);)+
-        }
+        /// Every group, with its names.
+        pub(super) const GROUPS: &[(&str, &[&str])] = &[$((<$type>::GROUP, <$type>::NAMES)),+];
     };
 }
 

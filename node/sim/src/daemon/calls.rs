@@ -1,7 +1,8 @@
 //! A daemon's pending proposals and linearizable reads. A proposal is retried against the current leader until its
 //! outcome is known or it times out. `relupd_raft::Handle` does the same asynchronously.
 
-use super::{DaemonOutput, SimMember};
+use super::output::{CallId, DaemonOutput};
+use crate::machine::SimMember;
 use bytes::Bytes;
 use relupd_core::ids::{AppName, CommandId, RaftId};
 use relupd_core::state::Outcome;
@@ -66,9 +67,6 @@ struct ReadCall {
     /// The newest index applied on any node when the read was requested.
     newest: u64,
 }
-
-/// Unique within one run of a daemon.
-pub type CallId = u64;
 
 #[derive(Debug, Default)]
 pub struct Calls {

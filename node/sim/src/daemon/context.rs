@@ -1,11 +1,12 @@
 //! The context that a daemon's components share during one step.
 
-use super::calls::{CallId, Caller, Calls};
-use super::tasks::HostTasks;
-use super::{DaemonOutput, SimMember};
+use super::calls::{Caller, Calls};
+use super::host_tasks::HostTasks;
+use super::output::{CallId, DaemonOutput};
 use crate::clock::Clock;
 use crate::coverage::{Coverage, Named};
 use crate::host::SimulatedApp;
+use crate::machine::SimMember;
 use crate::random::Random;
 use crate::trace::{Trace, WallTimes};
 use jiff::Timestamp;

@@ -4,75 +4,53 @@
 pub mod agent;
 pub mod calls;
 pub mod context;
+pub mod host_tasks;
+mod leader;
+mod output;
 mod peers;
 mod rounds;
-pub mod tasks;
+mod tasks;
 mod upkeep;
+
+pub use output::{CallId, DaemonOutput};
 
 use crate::clock::{Clock, ProcessClock};
 use crate::coverage::Coverage;
 use crate::disk::SimulatedDisk;
 use crate::genesis::{SimSettings, node_id};
-use crate::host::{OperationId, SimulatedApp};
-use crate::machine::{MachineRecord, RecordedMachine};
-use crate::promises::{self, Violation, acks_and_votes_are_on_disk};
+use crate::host::SimulatedApp;
+use crate::machine::{MachineRecord, RecordedMachine, SimMember};
+use crate::promises::{Violation, acks_and_votes_are_on_disk};
 use crate::random::Random;
 use crate::trace::{Trace, WallTimes};
 use agent::Agent;
 use bytes::Bytes;
-use calls::{CallId, Caller, Calls};
+use calls::{Caller, Calls};
 use context::{Context, LastContact, NodeFiles};
+use leader::{ReconcilerLoop, VoterLoop};
 use peers::PeerAccess;
 use raft::eraftpb::Message;
 use relupd::agent::ledger_file;
 use relupd::cluster::contact_interval;
 use relupd_core::format::Format;
-use relupd_core::ids::{AppName, CommandId, NodeId, RaftId};
+use relupd_core::ids::{AppName, NodeId, RaftId};
+use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
 use relupd_core::state::command::Command;
-use relupd_core::state::{ClusterState, Outcome};
+use relupd_net::identity::PeerIdentity;
 use relupd_net::transport::join::KnownPeer;
+use relupd_raft::Leadership;
 use relupd_raft::Storage;
 use relupd_raft::stepped::SteppedMember;
 use relupd_raft::voters::VoterSettings;
 use relupd_sys::clock::Monotonic;
-use rounds::{ReconcilerLoop, Rest, VoterLoop};
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 use tasks::TaskLoop;
 use upkeep::UpkeepLoop;
-
-/// The daemon's own raft member, with a state machine that records what it does.
-pub type SimMember = SteppedMember<RecordedMachine>;
-
-/// A message from a daemon, or an event that the promises check.
-#[derive(Debug)]
-pub enum DaemonOutput {
-    /// Sent once `after` has passed.
-    Message { message: Box<Message>, after: Duration },
-    /// A check inside the daemon failed.
-    Broken(Violation),
-    /// A request to the leader. Pass the reply to `Daemon::replied`.
-    Forward { to: RaftId, request: Bytes, call: CallId, number: u32 },
-    /// The answer to an operator's command.
-    Operator { client: u64, answer: Result<Outcome, ()> },
-    /// The answer to an operator's linearizable read.
-    OperatorRead { client: u64, holds: bool },
-    /// An agent starts an effect.
-    Begins { operation: OperationId, effect: Box<promises::BegunEffect> },
-    /// An installation has changed nothing, because the VM needs a restart.
-    Declined { app: AppName },
-    /// A task starts on this host.
-    RunsTask { app: AppName, task: CommandId },
-    /// An agent is about to report to the cluster.
-    Reports(Box<promises::AgentReport>),
-    /// A proposer learned the outcome of its command.
-    Answered { command: CommandId, outcome: Outcome },
-    /// A linearizable read returned at index `applied`. When it was requested, some node had applied `newest`.
-    Read { applied: u64, newest: u64 },
-}
 
 /// A daemon's access to its host and to the simulation.
 pub struct HostAccess<'a> {
@@ -99,6 +77,13 @@ struct SentMessage {
     after: Duration,
     message: Box<Message>,
     violation: Option<Violation>,
+}
+
+/// What the last round saw. Until that changes, another round would do nothing.
+struct Rest {
+    state: Arc<ClusterState>,
+    leadership: Leadership,
+    until: Option<Monotonic>,
 }
 
 pub struct Daemon {
@@ -335,6 +320,48 @@ impl Daemon {
             voter_settings: self.settings.voters,
         };
         (context, parts)
+    }
+}
+
+impl Daemon {
+    /// The raft id of this peer, if it is accepted.
+    pub fn accepts(&mut self, peer: &PeerIdentity) -> Option<RaftId> {
+        let state = self.member.state();
+        match (&mut self.peer_access, peer) {
+            (Some(peer_access), _) => peer_access.accepts(peer, state),
+            (None, PeerIdentity::Node { node, .. }) => state.nodes.get(node).map(|node| node.raft_id),
+            (None, PeerIdentity::Operator { .. }) => None,
+        }
+    }
+
+    /// Returns the raft id that the peer claims, if its certificate backs the claim.
+    pub fn accepts_claim(
+        &mut self,
+        peer: &PeerIdentity,
+        raft: RaftId,
+        address: SocketAddr,
+    ) -> Option<RaftId> {
+        let state = self.member.state();
+        match &mut self.peer_access {
+            Some(peer_access) => peer_access.accepts_claim(peer, raft, address, state),
+            None => self.accepts(peer),
+        }
+    }
+
+    /// Whether this daemon would find the member at this address.
+    pub fn knows_address(&mut self, member: RaftId, address: SocketAddr) -> bool {
+        let state = self.member.state();
+        self.peer_access
+            .as_mut()
+            .is_none_or(|peer_access| peer_access.address_of(member, state) == Some(address))
+    }
+
+    /// A node has proved that it has this address.
+    pub fn learn_address(&mut self, node: NodeId, address: SocketAddr) {
+        let state = self.member.state();
+        if let Some(peer_access) = &mut self.peer_access {
+            peer_access.learn_address(node, address, state);
+        }
     }
 }
 

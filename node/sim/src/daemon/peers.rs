@@ -1,7 +1,6 @@
 //! Decides which peers a daemon accepts, and at which addresses it reaches them. Uses the daemon's own address book and
 //! revocations, derived from its applied state.
 
-use super::Daemon;
 use relupd::daemon::addresses::PeerAddresses;
 use relupd_core::ids::{NodeId, RaftId};
 use relupd_core::state::ClusterState;
@@ -78,48 +77,6 @@ impl PeerAccess {
         if known.is_some_and(|known| known.address != address) {
             self.addresses.found(state, node, address);
             self.addresses.learn(state);
-        }
-    }
-}
-
-impl Daemon {
-    /// The raft id of this peer, if it is accepted.
-    pub fn accepts(&mut self, peer: &PeerIdentity) -> Option<RaftId> {
-        let state = self.member.state();
-        match (&mut self.peer_access, peer) {
-            (Some(peer_access), _) => peer_access.accepts(peer, state),
-            (None, PeerIdentity::Node { node, .. }) => state.nodes.get(node).map(|node| node.raft_id),
-            (None, PeerIdentity::Operator { .. }) => None,
-        }
-    }
-
-    /// Returns the raft id that the peer claims, if its certificate backs the claim.
-    pub fn accepts_claim(
-        &mut self,
-        peer: &PeerIdentity,
-        raft: RaftId,
-        address: SocketAddr,
-    ) -> Option<RaftId> {
-        let state = self.member.state();
-        match &mut self.peer_access {
-            Some(peer_access) => peer_access.accepts_claim(peer, raft, address, state),
-            None => self.accepts(peer),
-        }
-    }
-
-    /// Whether this daemon would find the member at this address.
-    pub fn knows_address(&mut self, member: RaftId, address: SocketAddr) -> bool {
-        let state = self.member.state();
-        self.peer_access
-            .as_mut()
-            .is_none_or(|peer_access| peer_access.address_of(member, state) == Some(address))
-    }
-
-    /// A node has proved that it has this address.
-    pub fn learn_address(&mut self, node: NodeId, address: SocketAddr) {
-        let state = self.member.state();
-        if let Some(peer_access) = &mut self.peer_access {
-            peer_access.learn_address(node, address, state);
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Runs the tasks of rollouts, like `relupd::apps::tasks`. A simulated task only takes time on its host.
 
-use super::DaemonOutput;
-use super::calls::{CallId, CallResult, Caller};
+use super::calls::{CallResult, Caller};
 use super::context::Context;
-use relupd_core::agent::task::{TaskStep, Trace, is_wanted, next, order};
+use super::output::{CallId, DaemonOutput};
+use relupd_core::agent::task::{TaskStep, is_wanted, next, order};
 use relupd_core::ids::{AppName, CommandId};
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::Command;
@@ -14,36 +14,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The tasks on a host. They keep running without the daemon.
-#[derive(Debug, Default)]
-pub struct HostTasks {
-    /// On disk: the last task of each app that has started, or was about to.
-    notes: BTreeMap<AppName, CommandId>,
-    /// When each task ends, and its result.
-    runs: BTreeMap<CommandId, (Duration, TaskEnd)>,
-}
-
-impl HostTasks {
-    /// Tasks that were still running leave no result.
-    pub fn power_lost(&mut self, now: Duration) {
-        self.runs.retain(|_, (ends_at, _)| *ends_at <= now);
-    }
-
-    #[must_use]
-    pub fn running(&self, app: &AppName, now: Duration) -> Option<CommandId> {
-        let id = self.notes.get(app)?;
-        self.runs.get(id).filter(|(ends_at, _)| *ends_at > now).map(|_| *id)
-    }
-
-    fn trace(&self, id: CommandId, now: Duration) -> Trace {
-        match self.runs.get(&id) {
-            None => Trace::None,
-            Some((ends_at, _)) if *ends_at > now => Trace::Running,
-            Some((_, end)) => Trace::Ended { end: end.clone() },
-        }
-    }
-}
 
 #[derive(Default)]
 pub(super) struct TaskLoop {

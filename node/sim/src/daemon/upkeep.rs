@@ -1,9 +1,10 @@
 //! A daemon's routine work, like `relupd::daemon::upkeep` and `relupd::notify`. The decisions are the daemon's own. Keys,
 //! certificates and sealed values are placeholders.
 
-use super::SimMember;
-use super::calls::{CallId, Caller};
+use super::calls::Caller;
 use super::context::Context;
+use super::output::CallId;
+use crate::machine::SimMember;
 use jiff::Timestamp;
 use relupd_core::format::Change;
 use relupd_core::ids::{CommandId, NodeId, RaftId};

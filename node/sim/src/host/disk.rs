@@ -2,12 +2,10 @@
 //! removes. Files are replaced atomically. They can contradict each other after an interrupted step, or be torn by
 //! other programs.
 
-use super::state::HostState;
-use super::{ChangeCause, ChangedVersion, OperationId, VersionChange};
 use relupd_core::driver::Revision;
 use relupd_core::ids::{Digest, ReleaseName, ReleaseVersion, SettingsId};
 use relupd_host::settings::pointers::Pointers;
-use relupd_otp::simulated::{self, Files, ParsedFiles};
+use relupd_otp::simulated::Files;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io;
@@ -165,43 +163,6 @@ impl Disk {
             script: bytes(&self.script, |version| format!("#!/bin/sh\nREL_VSN=\"{version}\"\n")),
             trial: pointer(&self.trial),
             unregistered: self.debris.clone(),
-        }
-    }
-}
-
-impl HostState {
-    pub(super) fn parsed_files(&mut self) -> ParsedFiles {
-        let files = self.disk.files(&self.setup.release);
-        let known = self.parsed.take().filter(|(known, _)| *known == files);
-        let parsed =
-            known.map_or_else(|| simulated::parse(&self.setup.release, &files), |(_, parsed)| parsed);
-        self.parsed = Some((files, parsed.clone()));
-        parsed
-    }
-
-    /// The host loses power: the last rename may be undone if it was not synced.
-    pub(super) fn lose_unsynced(&mut self) {
-        let Some((_, before)) = self.unsynced.take() else { return };
-        if self.random.chance(500) {
-            return;
-        }
-        self.change_files(ChangeCause::Accident, |disk| disk.restore(before));
-    }
-
-    /// Changes `start_erl.data`.
-    pub(super) fn set_pointer(&mut self, to: Option<ReleaseVersion>, by: OperationId) {
-        let pointer = to.map_or(FileContent::Absent, FileContent::Whole);
-        self.change_files(ChangeCause::Operation(by), |disk| disk.pointer = pointer);
-    }
-
-    /// Changes files, and records whether that changes the permanent revision.
-    pub(super) fn change_files(&mut self, cause: ChangeCause, change: impl FnOnce(&mut Disk)) {
-        let from = self.disk.permanent();
-        change(&mut self.disk);
-        let to = self.disk.permanent();
-        if from != to {
-            let what = ChangedVersion::Permanent { from, to };
-            self.changes.push(VersionChange { at: self.now, what, cause });
         }
     }
 }

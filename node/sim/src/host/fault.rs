@@ -1,8 +1,10 @@
 //! Host faults, daemon restarts and reboots.
 
+use super::app::SimulatedApp;
+use super::change::ChangeCause;
 use super::disk::FileContent;
+use super::setup::ServiceManager;
 use super::state::ProcessState;
-use super::{ChangeCause, ServiceManager, SimulatedApp};
 use relupd_core::driver::Liveness;
 use relupd_core::ids::ReleaseVersion;
 use relupd_core::slots::Slots;

@@ -1,7 +1,7 @@
 //! Health checks of a simulated app. The host determines the results. [`HealthMonitor`] is part of the daemon: it runs
 //! on the daemon's clock and uses the real `Judge`.
 
-use super::SimulatedApp;
+use super::app::SimulatedApp;
 use super::release::HealthBehaviour;
 use super::settings::SettingsBehaviour;
 use super::state::HostState;

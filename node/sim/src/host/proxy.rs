@@ -1,7 +1,7 @@
 //! An app's route in the host's proxy, and the part of the daemon that decides it with the real `Router`. Both run on
 //! true time, like the driver's steps.
 
-use super::OperationId;
+use super::operation::OperationId;
 use relupd_core::health::Health;
 use relupd_core::route::{Action, Facts, HOLD_LEASE, Instances, Router, Stopping};
 use relupd_core::slots::Slot;

@@ -1,6 +1,6 @@
 //! Brings an app's route in line with the instances that run, like `Traffic::follow` and the daemon's `keep_route`.
 
-use super::SimulatedApp;
+use super::app::SimulatedApp;
 use super::proxy::{ProxyEvent, RouteInputs};
 use super::state::{HostState, ProcessState};
 use relupd_core::driver::Liveness;

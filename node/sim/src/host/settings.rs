@@ -1,10 +1,7 @@
-//! The settings of a simulated app: which ones its next VM starts with, and how they affect it.
+//! The settings of a simulated app: how they affect its VM.
 
-use super::ServiceManager;
 use super::release::ReleaseOdds;
-use super::state::HostState;
 use crate::random::Random;
-use relupd_core::ids::{ReleaseVersion, SettingsId};
 
 /// The environment variable that an app's behaviour depends on.
 pub const VARIABLE: &str = "MODE";
@@ -49,32 +46,10 @@ impl Setting {
         (0..VALUES).map(one).collect()
     }
 
-    fn on(self, host: usize) -> SettingsBehaviour {
+    pub(super) fn on(self, host: usize) -> SettingsBehaviour {
         match self.only_on {
             Some((only, flawed)) if only == host => flawed,
             Some(_) | None => self.everywhere,
         }
-    }
-}
-
-impl HostState {
-    /// The settings for the next VM of this version. A service manager that starts apps automatically reads the
-    /// pointers each time. With any other, the daemon passes the settings that it has prepared.
-    pub(super) fn next_settings(&self, version: &ReleaseVersion) -> SettingsId {
-        match self.setup.manager {
-            ServiceManager::Restarts => {
-                let pointers = self.disk.pointers();
-                pointers.start_of(pointers.next_start(version))
-            }
-            ServiceManager::OnRequest => self.prepared.unwrap_or_default(),
-        }
-    }
-
-    /// How a VM that was started with these settings behaves on this host.
-    pub(super) fn behaviour_with(&self, settings: SettingsId) -> SettingsBehaviour {
-        let value = self.settings.get(&settings).and_then(|spec| spec.environment.get(VARIABLE));
-        let value = value.and_then(|value| value.parse::<usize>().ok());
-        let setting = value.and_then(|value| self.catalog.settings.get(value));
-        setting.map_or(SettingsBehaviour::Works, |setting| setting.on(self.setup.host))
     }
 }

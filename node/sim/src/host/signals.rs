@@ -1,6 +1,6 @@
 //! What the collector in a simulated VM counts. Every release has one common crash, and some have one of their own.
 
-use super::SimulatedApp;
+use super::app::SimulatedApp;
 use relupd_core::gates::{Cause, Crashes, Rates, Sample, Signature};
 use relupd_core::ids::ReleaseVersion;
 use std::time::Duration;

@@ -1,8 +1,9 @@
 //! The two slots of an app on a simulated host. The daemon's own record determines which instance serves. The old
 //! instance can only crash or be stopped.
 
+use super::change::ChangeCause;
+use super::operation::OperationId;
 use super::state::{HostState, ProcessState};
-use super::{ChangeCause, OperationId};
 use relupd_core::driver::{Liveness, Revision};
 use relupd_core::slots::{OldInstance, Role};
 use std::time::Duration;

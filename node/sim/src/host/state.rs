@@ -1,12 +1,15 @@
 //! The true state of one app on one host, and everything that happens there without the daemon: VMs boot, crash and are
 //! restarted, and relups continue.
 
+use super::catalog::Catalog;
+use super::change::{ChangeCause, ChangedVersion, VersionChange};
 use super::disk::{Disk, FileContent, VersionFiles};
+use super::operation::{HostEvent, OperationId};
 use super::proxy::AppProxy;
-use super::release::{BootBehaviour, Catalog, HealthBehaviour, RelupBehaviour};
-use super::settings::SettingsBehaviour;
+use super::release::{BootBehaviour, HealthBehaviour, RelupBehaviour};
+use super::settings::{SettingsBehaviour, VARIABLE};
+use super::setup::{AppSetup, ServiceManager};
 use super::vm::{BootedVm, JobStep, ReleaseHandler, RelupJob};
-use super::{AppSetup, ChangeCause, ChangedVersion, HostEvent, OperationId, ServiceManager, VersionChange};
 use crate::clock::earliest;
 use crate::random::Random;
 use relupd_core::driver::{Liveness, Revision};
@@ -136,6 +139,26 @@ impl HostState {
             changes: Vec::new(),
             last_running: None,
         }
+    }
+
+    /// The settings for the next VM of this version. A service manager that starts apps automatically reads the
+    /// pointers each time. With any other, the daemon passes the settings that it has prepared.
+    pub(super) fn next_settings(&self, version: &ReleaseVersion) -> SettingsId {
+        match self.setup.manager {
+            ServiceManager::Restarts => {
+                let pointers = self.disk.pointers();
+                pointers.start_of(pointers.next_start(version))
+            }
+            ServiceManager::OnRequest => self.prepared.unwrap_or_default(),
+        }
+    }
+
+    /// How a VM that was started with these settings behaves on this host.
+    pub(super) fn behaviour_with(&self, settings: SettingsId) -> SettingsBehaviour {
+        let value = self.settings.get(&settings).and_then(|spec| spec.environment.get(VARIABLE));
+        let value = value.and_then(|value| value.parse::<usize>().ok());
+        let setting = value.and_then(|value| self.catalog.settings.get(value));
+        setting.map_or(SettingsBehaviour::Works, |setting| setting.on(self.setup.host))
     }
 
     pub(super) fn vm(&self) -> Option<&BootedVm> {

@@ -1,7 +1,7 @@
 //! One VM boot: its loaded code, environment and release handler, and any relup in progress. A relup continues if the
 //! daemon that started it dies.
 
-use super::OperationId;
+use super::operation::OperationId;
 use super::release::RelupBehaviour;
 use relupd_core::driver::Revision;
 use relupd_core::ids::{BootNonce, ReleaseVersion, SettingsId};

@@ -2,7 +2,7 @@
 //! starts them, and reports accurately.
 
 use super::settings::KnownSettings;
-use super::{Violation, broken};
+use super::violation::{Violation, broken};
 use crate::host::{ProcessTruth, Truth, VmTruth};
 use relupd_core::agent::action::{self, Authority};
 use relupd_core::agent::ledger::LedgerEntry;
@@ -379,4 +379,14 @@ fn has_other_revision(
         ProcessTruth::Up(vm) if !is_it(vm) => Some(format!("it runs {:?} with {}", vm.code, vm.settings)),
         ProcessTruth::Up(_) | ProcessTruth::Booting(_) | ProcessTruth::None => None,
     }
+}
+
+/// S4. Checked when an effect starts: an app is retired only on nodes that the cluster removes it from, because that
+/// cannot be undone.
+pub(super) fn only_a_removed_app_is_retired(effect: &BegunEffect) -> Option<Violation> {
+    let action::Effect::Retire { .. } = effect.action else { return None };
+    let ends = effect.applied.apps.get(&effect.app).is_some_and(|app| app.ends_on(effect.node));
+    let is_confirmed = ends && effect.read_asked_at.is_some();
+    (!is_confirmed)
+        .then(|| broken("S4", format!("node {} retires {}, which must stay", effect.node, effect.app)))
 }

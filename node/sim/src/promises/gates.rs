@@ -1,6 +1,6 @@
 //! Checks that the gates fail a release whose new crash is beyond doubt, and no release without one.
 
-use super::{Violation, broken};
+use super::violation::{Violation, broken};
 use relupd_core::gates::{Activity, Sample};
 use relupd_core::ids::ReleaseVersion;
 use relupd_core::spec::{GateAction, Signal};

@@ -1,6 +1,8 @@
 //! S2: no more than `max_in_flight` nodes are down or without a verdict because of relupd.
 
-use super::{GroundTruth, Violation, broken, changed_rollouts};
+use super::changes::changed_rollouts;
+use super::ground_truth::GroundTruth;
+use super::violation::{Violation, broken};
 use crate::host::{ProcessTruth, Truth};
 use relupd_core::agent::action::{Authority, Effect};
 use relupd_core::driver::RollbackStrategy;

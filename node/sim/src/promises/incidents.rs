@@ -1,7 +1,8 @@
 //! Checks how rollouts treat failing nodes and dead hosts, by the table in `docs/rollouts.md`. The order of the nodes is
 //! part of S2.
 
-use super::{Violation, broken, changed_rollouts};
+use super::changes::changed_rollouts;
+use super::violation::{Violation, broken};
 use relupd_core::format::{Change, FactOrText};
 use relupd_core::spec::{AlreadyUnhealthy, Unreachable};
 use relupd_core::state::command::{Command, Decision};

@@ -1,6 +1,7 @@
 //! Checks what happens when a node cannot take the hot upgrade that its plan names.
 
-use super::{BegunEffect, Violation, broken};
+use super::agents::BegunEffect;
+use super::violation::{Violation, broken};
 use relupd_core::agent::action::Effect;
 use relupd_core::driver::{CheckResult, Method};
 use relupd_core::spec::MethodPolicy;

@@ -3,7 +3,9 @@
 //! have been broken.
 
 mod agents;
+mod changes;
 mod gates;
+mod ground_truth;
 mod in_flight;
 mod incidents;
 mod methods;
@@ -18,27 +20,30 @@ mod starts;
 mod tasks;
 #[cfg(test)]
 mod tests;
+mod violation;
 
 pub use agents::{AgentReport, BegunEffect, orphan_deadline};
 pub use gates::{GateEvidence, a_gate_fails_a_new_release_that_crashes_and_no_other};
+pub use ground_truth::GroundTruth;
 pub use in_flight::{an_effect_does_not_outlast_a_newer_order, an_effect_has_half_a_minute_to_end};
 pub use proxy::should_run;
-pub use relupd_core::state::invariants::Violation;
 pub use replicas::{
     ContactAttempt, a_revoked_peer_changes_nothing_and_learns_nothing, acks_and_votes_are_on_disk,
     must_be_refused,
 };
 pub use settled::{Survivor, every_rotation_has_ended, has_pending_work, pending_order};
 pub use slow_steps::{StepInputs, a_step_is_not_canceled_for_being_slow};
+pub use violation::Violation;
 
-use crate::host::{ChangeCause, ChangedVersion, OperationId, ProxyEvent, Truth, VersionChange};
+use crate::host::{ChangeCause, ChangedVersion, OperationId, ProxyEvent, VersionChange};
 use agents::{
     BegunInstallations, OperationPurpose, OrderHistory, a_repair_writes_what_was_decided,
     a_report_applies_only_to_the_newest_order, a_report_matches_the_host,
     a_version_changes_only_by_the_newest_order_after_a_linearizable_read,
     an_effect_is_in_the_ledger_before_it_begins,
-    an_orphan_rolls_back_only_after_its_deadline_and_before_the_decision,
+    an_orphan_rolls_back_only_after_its_deadline_and_before_the_decision, only_a_removed_app_is_retired,
 };
+use changes::{changed_instances, changed_nodes, changed_rollouts};
 use in_flight::{
     AlreadyDown, Exceptions, LostTurns, Restarted, Unordered,
     a_rollout_includes_no_more_down_nodes_than_its_policy_allows, at_most_max_in_flight_nodes_are_disrupted,
@@ -46,9 +51,7 @@ use in_flight::{
 };
 use relupd_core::driver::Revision;
 use relupd_core::ids::{AppName, CommandId, Digest, NodeId};
-use relupd_core::state::app::{App, Instance};
 use relupd_core::state::command::{Command, Entry};
-use relupd_core::state::rollout::{NodeProgress, Rollout};
 use relupd_core::state::{ClusterState, Outcome};
 use replicas::{
     AnsweredCommands, Log, a_command_takes_effect_once, a_read_sees_everything_committed_before_it,
@@ -59,7 +62,7 @@ use rollouts::{
     no_rollout_deploys_a_quarantined_release, nothing_forward_is_ordered_after_a_halt,
     nothing_is_permanent_before_its_verdict_and_the_decision,
 };
-use settings::{KnownSettings, every_vm_has_the_settings_of_its_revision, only_a_removed_app_is_retired};
+use settings::{KnownSettings, every_vm_has_the_settings_of_its_revision};
 use settled::{
     MixedHosts, a_mix_of_two_versions_is_known_and_repaired, every_rollout_has_ended,
     every_survivor_runs_and_has_caught_up, no_survivor_has_a_pending_order,
@@ -69,31 +72,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tasks::BegunTasks;
-
-/// The true state of all hosts.
-pub trait GroundTruth {
-    /// `None` if the host is permanently lost.
-    fn truth(&self, node: NodeId, app: &AppName) -> Option<Truth>;
-
-    /// Whether the app is still down after relupd stopped it. Separate from `truth`, because it is called after every
-    /// event.
-    fn is_down_by_us(&self, node: NodeId, app: &AppName) -> bool {
-        self.truth(node, app).is_some_and(|truth| truth.down_by_us)
-    }
-
-    /// Whether the node's agent is in the middle of an effect.
-    fn is_changing(&self, node: NodeId, app: &AppName) -> bool;
-
-    /// Whether the node's agent is free to observe the app, and can reach the cluster.
-    fn could_report(&self, node: NodeId, app: &AppName) -> bool;
-
-    /// Whether a leader could legitimately consider the node unreachable.
-    fn may_be_unreachable(&self, node: NodeId) -> bool;
-}
-
-fn broken(promise: &'static str, detail: String) -> Violation {
-    Violation { promise, detail }
-}
+use violation::broken;
 
 #[derive(Debug)]
 pub struct Auditor {
@@ -392,41 +371,4 @@ fn a_change_matches_its_operation(
         return None;
     }
     Some(broken("S4", format!("node {node}: {:?}, by an operation for {purpose:?}", change.what)))
-}
-
-/// Entries that are new or different. States share their unchanged parts, so this compares pointers and not
-/// contents.
-fn changed<'a, K: Ord, V>(
-    before: Option<&'a BTreeMap<K, Arc<V>>>,
-    after: &'a BTreeMap<K, Arc<V>>,
-) -> impl Iterator<Item = (&'a K, &'a V)> {
-    let mut before = before.into_iter().flatten().peekable();
-    after.iter().filter_map(move |(key, now)| {
-        while before.next_if(|(earlier, _)| *earlier < key).is_some() {}
-        let same = before.next_if(|(was, _)| *was == key).is_some_and(|(_, was)| Arc::ptr_eq(was, now));
-        (!same).then(|| (key, now.as_ref()))
-    })
-}
-
-fn changed_instances<'a>(
-    before: Option<&'a ClusterState>,
-    app: &'a App,
-) -> impl Iterator<Item = (&'a NodeId, &'a Instance)> {
-    let before = before.and_then(|before| before.apps.get(app.name()));
-    changed(before.map(|before| &before.instances), &app.instances)
-}
-
-fn changed_rollouts<'a>(
-    before: Option<&'a ClusterState>,
-    after: &'a ClusterState,
-) -> impl Iterator<Item = &'a Rollout> {
-    changed(before.map(|before| &before.rollouts), &after.rollouts).map(|(_, rollout)| rollout)
-}
-
-fn changed_nodes<'a>(
-    before: Option<&'a ClusterState>,
-    rollout: &'a Rollout,
-) -> impl Iterator<Item = (&'a NodeId, &'a NodeProgress)> {
-    let before = before.and_then(|before| before.rollouts.get(&rollout.id));
-    changed(before.map(|before| &before.nodes), &rollout.nodes)
 }

@@ -1,7 +1,9 @@
 //! S16: the proxy forwards only to an instance that has been healthy and that relupd is not stopping, and every hold
 //! ends.
 
-use super::{GroundTruth, Survivor, Violation, broken};
+use super::ground_truth::GroundTruth;
+use super::settled::Survivor;
+use super::violation::{Violation, broken};
 use crate::host::{HOLD_RENEWAL, ProcessTruth, ProxyEvent, Truth};
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::route::{Action, HOLD_LEASE};

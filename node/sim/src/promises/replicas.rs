@@ -2,7 +2,7 @@
 //! index. The digest of the whole state is compared less often, because it costs a hundred times as much, and states
 //! that have diverged stay different.
 
-use super::{Violation, broken};
+use super::violation::{Violation, broken};
 use crate::disk::Persisted;
 use raft::eraftpb::{Message, MessageType};
 use relupd_core::ids::{CommandId, Digest, NodeId};

@@ -2,8 +2,9 @@
 //! halt (S3, S7), and makes nothing permanent too early (S6). Each check compares the states before and after one
 //! entry.
 
+use super::changes::changed_instances;
 use super::settings::KnownSettings;
-use super::{Violation, broken, changed_instances};
+use super::violation::{Violation, broken};
 use relupd_core::driver::Revision;
 use relupd_core::format::FactOrText;
 use relupd_core::ids::{AppName, NodeId, RolloutId};

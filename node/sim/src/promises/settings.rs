@@ -1,8 +1,8 @@
 //! Extends the promises from versions to revisions: a release plus the settings that its VM was started with.
 
-use super::{BegunEffect, GroundTruth, Violation, broken};
+use super::ground_truth::GroundTruth;
+use super::violation::{Violation, broken};
 use crate::host::{ProcessTruth, Truth};
-use relupd_core::agent::action;
 use relupd_core::driver::{Revision, Running};
 use relupd_core::ids::{AppName, ReleaseVersion, SettingsId};
 use relupd_core::spec::AppSpec;
@@ -75,14 +75,4 @@ pub(super) fn every_vm_has_the_settings_of_its_revision(
             Some(broken("S5", detail))
         })
     })
-}
-
-/// S4. Checked when an effect starts: an app is retired only on nodes that the cluster removes it from, because that
-/// cannot be undone.
-pub(super) fn only_a_removed_app_is_retired(effect: &BegunEffect) -> Option<Violation> {
-    let action::Effect::Retire { .. } = effect.action else { return None };
-    let ends = effect.applied.apps.get(&effect.app).is_some_and(|app| app.ends_on(effect.node));
-    let is_confirmed = ends && effect.read_asked_at.is_some();
-    (!is_confirmed)
-        .then(|| broken("S4", format!("node {} retires {}, which must stay", effect.node, effect.app)))
 }

@@ -1,8 +1,9 @@
 //! S5, S9 and S11: eventually every rollout ends, every host runs what the state records, and mixed versions are
 //! detected and repaired.
 
+use super::ground_truth::GroundTruth;
 use super::settings::KnownSettings;
-use super::{GroundTruth, Violation, broken};
+use super::violation::{Violation, broken};
 use crate::host::{ProcessTruth, Truth};
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::state::ClusterState;

@@ -1,6 +1,9 @@
 //! S14: during an overlap, only a healthy instance gets traffic, and exactly one instance remains afterwards.
 
-use super::{AgentReport, BegunEffect, GroundTruth, Survivor, Violation, broken};
+use super::agents::{AgentReport, BegunEffect};
+use super::ground_truth::GroundTruth;
+use super::settled::Survivor;
+use super::violation::{Violation, broken};
 use crate::host::ProcessTruth;
 use relupd_core::agent::action::Effect;
 use relupd_core::state::ClusterState;

@@ -1,6 +1,6 @@
 //! S15: a step that is slow finishes.
 
-use super::{Violation, broken};
+use super::violation::{Violation, broken};
 use relupd_core::agent::action::Attempt;
 use relupd_core::agent::work::{NextTask, Task};
 use relupd_core::ids::{Generation, NodeId};

@@ -1,7 +1,7 @@
 //! Checks what may start a rollout, and what its start changes: freezes, and the spec that a deploy brings. Each check
 //! compares the states before and after one entry.
 
-use super::{Violation, broken};
+use super::violation::{Violation, broken};
 use relupd_core::format::Format;
 use relupd_core::spec::{AppSpec, GateAction, Signal, UpgradePolicy};
 use relupd_core::state::command::{Applied, Command};

@@ -1,6 +1,6 @@
 //! S13: tasks of rollouts.
 
-use super::{Violation, broken};
+use super::violation::{Violation, broken};
 use relupd_core::ids::{AppName, CommandId, NodeId};
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
 //! Draws the circumstances of planned rollouts from format 12 on: a changed spec, a verdict that changes, an unhealthy
 //! or dead host, and a freeze. Each needs a plan and a fault at the right moment, which random faults rarely produce.
 
-use super::{ScheduleEntry, draw_host, seconds};
+use super::entry::{ScheduleEntry, draw_host, seconds};
 use crate::chores::Chore;
 use crate::deploys::{Deploy, SpecEdit};
 use crate::genesis::{self, Shape, VERSIONS};

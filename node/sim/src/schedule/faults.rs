@@ -1,6 +1,6 @@
 //! Draws the faults of a schedule.
 
-use super::{SPARE_HOSTS, ScheduleEntry, draw_host, seconds};
+use super::entry::{SPARE_HOSTS, ScheduleEntry, draw_host, seconds};
 use crate::genesis::{self, Shape, VERSIONS};
 use crate::host::HostFault;
 use crate::intervention::{CertificateFlaw, Intervention, MessageFaults, OperatorOrder, Trigger};

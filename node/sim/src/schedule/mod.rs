@@ -2,7 +2,10 @@
 //! failing one can be shrunk.
 
 mod deploys;
+mod entry;
 mod faults;
+
+pub use entry::{SPARE_HOSTS, ScheduleEntry};
 
 use crate::chores::Chore;
 use crate::genesis::{self, Shape, VERSIONS};
@@ -11,6 +14,7 @@ use crate::intervention::{Intervention, OperatorOrder};
 use crate::random::Random;
 use crate::rare_cases::RareCase;
 use deploys::vary_rollouts;
+use entry::{draw_host, draw_time, seconds};
 use faults::{address_changes, blackouts, draw_fault, incidents, triggers, unauthorized_peers};
 use relupd_core::format::{Change, Format};
 use relupd_core::rollout::plan::Goal;
@@ -18,21 +22,12 @@ use relupd_core::state::app::Removal;
 use relupd_core::state::rollout::AbortMode;
 use std::time::Duration;
 
-#[derive(Clone, Debug, PartialEq)]
-pub struct ScheduleEntry {
-    pub at: Duration,
-    pub intervention: Intervention,
-}
-
 #[derive(Clone, Debug, Default)]
 pub struct Schedule {
     pub entries: Vec<ScheduleEntry>,
     /// All faults end at this time. Then everything has to settle.
     pub faults_end_at: Duration,
 }
-
-/// Hosts that are not initially part of the cluster, and may join.
-pub const SPARE_HOSTS: usize = 1;
 
 impl Schedule {
     pub fn draw(seed: u64, shape: &Shape) -> Self {
@@ -74,19 +69,6 @@ impl Schedule {
         let entries = keep.iter().filter_map(|index| self.entries.get(*index).cloned()).collect();
         Self { entries, faults_end_at: self.faults_end_at }
     }
-}
-
-fn draw_time(random: &mut Random, faults_end_at: Duration) -> Duration {
-    let latest = u64::try_from(faults_end_at.as_millis()).unwrap_or(u64::MAX).saturating_sub(1000);
-    Duration::from_millis(random.between(5_000, latest))
-}
-
-fn draw_host(random: &mut Random, shape: &Shape) -> usize {
-    usize::try_from(random.below(shape.hosts as u64)).unwrap_or_default()
-}
-
-fn seconds(random: &mut Random, low: u64, high: u64) -> Duration {
-    Duration::from_millis(random.between(low * 1000, high * 1000))
 }
 
 fn operator_orders(random: &mut Random, shape: &Shape, faults_end_at: Duration) -> Vec<ScheduleEntry> {

@@ -1,6 +1,6 @@
 //! The events of the simulation.
 
-use crate::daemon::calls::CallId;
+use crate::daemon::CallId;
 use crate::intervention::Intervention;
 use bytes::Bytes;
 use raft::eraftpb::Message;

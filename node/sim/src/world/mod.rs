@@ -1,5 +1,7 @@
 //! The simulated world: virtual time, one queue of events, and one thread.
 
+mod clients;
+mod delivery;
 mod event;
 mod faults;
 mod network;
@@ -18,10 +20,10 @@ use crate::random::Random;
 use crate::schedule::{SPARE_HOSTS, Schedule};
 use crate::trace::{Trace, WallTimes};
 use bytes::Bytes;
+use clients::Operators;
 use event::{Due, FaultEnd, SimEvent};
 use network::Network;
 use node::{Node, RunContext};
-use operators::Operators;
 use relupd_core::format::Format;
 use relupd_core::ids::RaftId;
 use relupd_core::state::rejection::Rejection;
@@ -33,9 +35,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use witness::Witness;
-
-/// After this time a lost request counts as failed, like a QUIC stream that idles out.
-const NO_ANSWER: Duration = Duration::from_secs(3);
 
 /// The service manager restarts a daemon after this time.
 const RESTART_AFTER: Duration = Duration::from_secs(2);

@@ -2,17 +2,16 @@
 //! gets no reply. Every outcome returned to a client must hold (S12).
 
 use super::World;
+use super::clients::{Client, ClientStage};
 use super::event::SimEvent;
 use super::node::RunContext;
 use super::orders::{awaited_orders, command_for, draft_for};
 use crate::coverage::Situation;
 use crate::intervention::OperatorOrder;
-use crate::random::Random;
 use relupd_core::format::Change;
-use relupd_core::ids::PlanId;
 use relupd_core::state::Outcome;
 use relupd_core::state::command::{Applied, Command};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,44 +20,6 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A client gives up after this many daemons did not answer.
 const TRIES: u32 = 4;
-
-#[derive(Debug)]
-struct Client {
-    order: OperatorOrder,
-    tries: u32,
-    stage: ClientStage,
-    /// The host that it called last, and the run of that host's daemon.
-    asked: Option<(usize, u64)>,
-}
-
-#[derive(Clone, Debug, PartialEq)]
-enum ClientStage {
-    /// Waits for a linearizable read, to see everything acknowledged before.
-    Reading,
-    /// Waits for the plan's id.
-    Planning,
-    /// Waits before it starts the plan.
-    Waiting { until: Duration, plan: PlanId },
-    /// Waits for the answer to its last command.
-    Asking,
-    /// Needs a token before the node can join.
-    AskingForToken,
-}
-
-#[derive(Debug)]
-pub struct Operators {
-    clients: BTreeMap<u64, Client>,
-    next: u64,
-    /// The hosts whose removal was requested. It may be applied long after its client has given up.
-    pub(super) leaving: BTreeSet<usize>,
-    random: Random,
-}
-
-impl Operators {
-    pub fn new(random: Random) -> Self {
-        Self { clients: BTreeMap::new(), next: 0, leaving: BTreeSet::new(), random }
-    }
-}
 
 impl World {
     pub(super) fn give_order(&mut self, order: OperatorOrder) {

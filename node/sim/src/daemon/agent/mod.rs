@@ -2,11 +2,12 @@
 
 mod gates;
 mod route;
+mod running;
 mod tasks;
 
-use super::DaemonOutput;
-use super::calls::{CallId, CallResult};
+use super::calls::CallResult;
 use super::context::Context;
+use super::output::{CallId, DaemonOutput};
 use crate::clock::earliest;
 use crate::host::{HealthMonitor, HostEvent, OperationResult, SimulatedApp};
 use crate::promises::{
@@ -28,10 +29,10 @@ use relupd_core::state::ClusterState;
 use relupd_core::state::app::{App, Instance, Order};
 use relupd_sys::clock::Monotonic;
 use route::RouteKeeper;
+use running::{EffectEvidence, RunningTask};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use tasks::{EffectEvidence, RunningTask};
 
 /// The pause after an agent has taken too many steps without waiting; the shortest time that the simulator uses.
 const SPIN_PAUSE: Duration = Duration::from_millis(1);
@@ -161,7 +162,7 @@ impl Agent {
                         self.count_decline(&state, context);
                         context.outputs.push(DaemonOutput::Declined { app: self.app.clone() });
                     }
-                    let ended = tasks::ended(&action, result);
+                    let ended = running::ended(&action, result);
                     if matches!(ended, Ended::Observed(_)) {
                         self.observation_took = context.now.since(began);
                     }

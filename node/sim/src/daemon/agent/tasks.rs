@@ -1,11 +1,12 @@
 //! Runs an agent's tasks on a simulated host, and passes the evidence for each effect and report to the promises.
 
 use super::Agent;
+use super::running::{EffectEvidence, RunningTask};
 use crate::coverage::Situation;
-use crate::daemon::DaemonOutput;
-use crate::daemon::calls::{CallId, Caller};
+use crate::daemon::calls::Caller;
 use crate::daemon::context::Context;
-use crate::host::{Operation, OperationId, OperationResult};
+use crate::daemon::output::DaemonOutput;
+use crate::host::Operation;
 use crate::promises;
 use relupd::agent::ledger_file;
 use relupd_core::agent::ContextError;
@@ -20,76 +21,7 @@ use relupd_core::state::app::Order;
 use relupd_core::state::command::{Command, Report};
 use relupd_core::state::release::ReleaseId;
 use relupd_core::state::rollout::Stage;
-use relupd_sys::clock::Monotonic;
 use std::sync::Arc;
-use std::time::Duration;
-
-#[derive(Debug)]
-pub(super) enum RunningTask {
-    Confirm {
-        call: CallId,
-    },
-    Write {
-        entry: LedgerEntry,
-        until: Monotonic,
-    },
-    /// The release is fetched before it is placed.
-    Fetch {
-        release: ReleaseId,
-        until: Monotonic,
-    },
-    Operation {
-        id: OperationId,
-        began: Monotonic,
-        action: Action,
-    },
-    Call {
-        call: CallId,
-        action: Action,
-    },
-}
-
-impl RunningTask {
-    pub(super) const fn call(&self) -> Option<CallId> {
-        match self {
-            Self::Confirm { call } | Self::Call { call, .. } => Some(*call),
-            Self::Write { .. } | Self::Fetch { .. } | Self::Operation { .. } => None,
-        }
-    }
-
-    pub(super) fn attempt(&self) -> Option<Attempt> {
-        match self {
-            Self::Fetch { release, .. } => Some(Attempt::Place { release: release.clone() }),
-            Self::Operation { action: Action::Attempt(attempt), .. } => Some(attempt.clone()),
-            _ => None,
-        }
-    }
-
-    /// When the task started, if it is an effect.
-    pub(super) const fn effect_began(&self) -> Option<Monotonic> {
-        match self {
-            Self::Operation { action: Action::Effect(_), began, .. } => Some(*began),
-            _ => None,
-        }
-    }
-
-    /// When the task completes, if it only takes time.
-    pub(super) const fn until(&self) -> Option<Monotonic> {
-        match self {
-            Self::Write { until, .. } | Self::Fetch { until, .. } => Some(*until),
-            Self::Confirm { .. } | Self::Operation { .. } | Self::Call { .. } => None,
-        }
-    }
-}
-
-/// The evidence that an effect is based on, recorded for the promises before it starts.
-#[derive(Debug, Default)]
-pub(super) struct EffectEvidence {
-    /// True time at which the confirming linearizable read was requested.
-    read: Option<Duration>,
-    /// The ledger before the effect was recorded in it, and how long contact had been lost at that time.
-    noted: Option<(LedgerEntry, Duration)>,
-}
 
 impl Agent {
     pub(super) fn begin(
@@ -334,22 +266,6 @@ fn has_orphan_rollback(ledger: &LedgerEntry, effect: &Effect) -> bool {
     match effect {
         Effect::RollBack { by: Authority::Orphan(rollout), .. } => ledger.orphaned(*rollout).is_some(),
         _ => false,
-    }
-}
-
-pub(super) fn ended(action: &Action, result: OperationResult) -> Ended {
-    match (action, result) {
-        (_, OperationResult::Observed(seen)) => Ended::Observed(seen),
-        (_, OperationResult::Checked(checks)) => Ended::Checked(checks),
-        (_, OperationResult::Drained(drained)) => Ended::Drained(drained),
-        // The simulator does not measure how long processes are suspended.
-        (Action::Attempt(Attempt::Verify { .. }), OperationResult::Done(proved)) => {
-            Ended::Proved(proved.map(|()| None))
-        }
-        (Action::Attempt(Attempt::Place { .. }), OperationResult::Done(placed)) => {
-            Ended::Placed(placed.map_err(PlaceError::Driver))
-        }
-        (_, OperationResult::Done(done)) => Ended::Done(done),
     }
 }
 

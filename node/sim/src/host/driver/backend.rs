@@ -1,7 +1,7 @@
 //! Implements the driver's traits on a simulated host, so that the simulator runs the daemon's own [`Steps`].
 
 use super::Driver;
-use crate::host::ChangeCause;
+use crate::host::change::ChangeCause;
 use async_trait::async_trait;
 use relupd_core::agent::action::RootPolicy;
 use relupd_core::driver::{

@@ -3,7 +3,7 @@
 //! visible as torn pointers.
 
 use super::{DRAIN, Driver, down_operation, failed, found, refused, until};
-use crate::host::ChangeCause;
+use crate::host::change::ChangeCause;
 use crate::host::disk::{Disk, FileContent, RegisteredVersions};
 use crate::host::state::ProcessState;
 use relupd_core::agent::action::RootPolicy;

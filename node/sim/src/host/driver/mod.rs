@@ -9,8 +9,8 @@ mod slots;
 mod traffic;
 
 use super::disk::{FileContent, RegisteredVersions};
+use super::operation::{HostEvent, Operation, OperationId, OperationResult};
 use super::state::{HostState, ProcessState};
-use super::{HostEvent, Operation, OperationId, OperationResult};
 use relupd_core::Message;
 use relupd_core::agent::action::RootPolicy;
 use relupd_core::driver::{DriverError, Liveness, Observation, Transition};

@@ -1,7 +1,14 @@
 mod revisions;
 
 use super::*;
-use relupd_core::driver::{Condition, Method, Running};
+use crate::random::Random;
+use relupd_core::agent::action::RootPolicy;
+use relupd_core::driver::{
+    Condition, DriverError, Method, Observation, Purge, Revision, RollbackStrategy, Running, Transition,
+};
+use relupd_core::ids::{Digest, ReleaseVersion, SettingsId};
+use std::rc::Rc;
+use std::time::Duration;
 
 const ANSWER: Duration = Duration::from_secs(600);
 

@@ -11,7 +11,7 @@ mod settings;
 mod starts;
 
 use super::*;
-use crate::host::{ChangeCause, ChangedVersion, OperationId, ProcessTruth, VersionChange, VmTruth};
+use crate::host::{ChangeCause, ChangedVersion, OperationId, ProcessTruth, Truth, VersionChange, VmTruth};
 use relupd_core::agent::action::{self, Authority};
 use relupd_core::agent::ledger::{LedgerEntry, OrphanRevert, RollbackProgress, Trial, TrialProgress};
 use relupd_core::driver::{Condition, Method, Observation, RollbackStrategy, Running, Transition};

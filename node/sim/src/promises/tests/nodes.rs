@@ -6,7 +6,7 @@ use relupd_core::agent::work::{NextTask, Task};
 use relupd_core::driver::Purge;
 use relupd_core::format::FactOrText;
 use relupd_core::state::failing::Failing;
-use relupd_core::state::rollout::{Cause, Failure};
+use relupd_core::state::rollout::{Cause, Failure, NodeProgress};
 
 #[test]
 fn s8_diverging_states_are_found() {
