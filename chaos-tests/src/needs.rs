@@ -2,7 +2,7 @@
 //! fails without it. `deploy/test.sh` asks what this machine lacks, and leaves those modules out by name.
 
 use crate::crash::cannot_mount;
-use crate::hosts::sandbox;
+use crate::hosts::rig::sandbox;
 use relupd_net::transport::MulticastGroup;
 use std::net::Ipv4Addr;
 use std::process::Command;

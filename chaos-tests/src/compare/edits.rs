@@ -4,7 +4,7 @@ use super::large_app::{LargeApp, RELEASE};
 use super::over_ssh::{Deployer, OverSsh};
 use super::percentile;
 use crate::checkout::SPEC;
-use crate::hosts::{APP_PORT, ContainerHosts, PUBLIC_PORT};
+use crate::hosts::rig::{APP_PORT, ContainerHosts, PUBLIC_PORT};
 use crate::report::{Figure, RunReport, Show};
 use crate::{http, wait};
 use anyhow::{Context as _, ensure};

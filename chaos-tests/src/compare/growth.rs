@@ -3,8 +3,8 @@
 use super::large_app::{LargeApp, RELEASE};
 use crate::artifacts::Binaries;
 use crate::checkout::{GREETING, SPEC, Stopper};
-use crate::hosts::ContainerHosts;
-use crate::hosts::host::ContainerHost;
+use crate::hosts::rig::ContainerHosts;
+use crate::hosts::rig::host::ContainerHost;
 use crate::http;
 use crate::report::{Figure, RunReport, Show};
 use crate::witness::Usage;

@@ -3,7 +3,7 @@
 use super::FILES;
 use crate::artifacts::Samples;
 use crate::checkout::{Checkout, GREETING, SPEC};
-use crate::hosts::{ContainerHosts, ssh_access};
+use crate::hosts::rig::{ContainerHosts, ssh_access};
 use crate::report::Figure;
 use anyhow::ensure;
 use std::fs;

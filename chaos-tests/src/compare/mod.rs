@@ -15,7 +15,7 @@ mod upgrades;
 pub use table::markdown;
 
 use crate::artifacts::{Binaries, Samples};
-use crate::hosts::ContainerHosts;
+use crate::hosts::rig::ContainerHosts;
 use crate::report::RunReport;
 use anyhow::bail;
 use clap::ValueEnum as _;

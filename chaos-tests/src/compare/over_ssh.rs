@@ -3,8 +3,9 @@
 use super::FILES;
 use super::upgrades::{Contestant, FIRST, UNHEALTHY_HOST, apps_on};
 use crate::artifacts::Samples;
-use crate::hosts::host::ContainerHost;
-use crate::hosts::{APP_PORT, ContainerHosts, ansible};
+use crate::hosts::rig::host::ContainerHost;
+use crate::hosts::rig::{APP_PORT, ContainerHosts};
+use crate::hosts::scenes::ansible;
 use anyhow::{Context as _, ensure};
 use std::fs;
 use std::net::SocketAddr;

@@ -3,7 +3,7 @@
 use super::upgrades::{Contestant, FIRST, START_GRACE, UNHEALTHY_HOST, apps_on};
 use crate::artifacts::Samples;
 use crate::cluster::APP;
-use crate::hosts::{ContainerHosts, install};
+use crate::hosts::rig::{ContainerHosts, install};
 use anyhow::ensure;
 use std::fs;
 use std::net::SocketAddr;

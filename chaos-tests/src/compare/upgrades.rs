@@ -2,7 +2,7 @@
 //! again. Then comes a release whose health check answers 500 on the second host.
 
 use super::Part;
-use crate::hosts::{APP_PORT, ContainerHosts};
+use crate::hosts::rig::{APP_PORT, ContainerHosts};
 use crate::load::LoadClient;
 use crate::report::{Figure, RunReport};
 use crate::witness::AppInfo;

@@ -1,7 +1,7 @@
 //! Builds releases, with this machine's Erlang or with that of another Debian.
 
 use super::release::{ExpectedMethod, Language, RelupSource, ZooRelease};
-use crate::hosts::image::{self, Suite};
+use crate::hosts::rig::image::{self, Suite};
 use anyhow::{Context as _, bail, ensure};
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

@@ -7,8 +7,8 @@ mod own_start;
 pub mod release;
 mod release_test;
 
-use crate::hosts::host::ContainerHost;
-use crate::hosts::{ContainerHosts, network};
+use crate::hosts::rig::host::ContainerHost;
+use crate::hosts::rig::{ContainerHosts, network};
 use crate::report::{Figure, RunReport, Show};
 use crate::verdicts::{LOG_LEVEL, is_recording};
 use builder::ReleaseBuilder;

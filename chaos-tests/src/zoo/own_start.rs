@@ -1,7 +1,7 @@
 //! Starts a release with its own script, in a unit as one would write it without relupd, and compares the VM
 //! with the one that relupd starts.
 
-use crate::hosts::host::ContainerHost;
+use crate::hosts::rig::host::ContainerHost;
 use crate::{http, wait};
 use anyhow::{Context as _, ensure};
 use relupd_otp::launcher::proc::StartedVm;

@@ -5,7 +5,7 @@ use super::clients::{AppClients, ClientResults, HealthServer};
 use super::own_start;
 use super::release::{ExpectedMethod, Language, RelupSource, ZooRelease};
 use crate::ctl::{Ctl, RolloutJson};
-use crate::hosts::host::ContainerHost;
+use crate::hosts::rig::host::ContainerHost;
 use crate::verdicts::{Source, is_recording};
 use crate::{http, wait};
 use anyhow::{Context as _, bail, ensure};

@@ -2,10 +2,10 @@
 
 use anyhow::{Context as _, bail};
 use chaos_tests::artifacts::Binaries;
-use chaos_tests::hosts::host::Disks;
-use chaos_tests::hosts::image::{Image, Suite};
-use chaos_tests::hosts::sandbox::{self, Sandbox};
-use chaos_tests::hosts::{ContainerHosts, install};
+use chaos_tests::hosts::rig::host::Disks;
+use chaos_tests::hosts::rig::image::{Image, Suite};
+use chaos_tests::hosts::rig::sandbox::{self, Sandbox};
+use chaos_tests::hosts::rig::{ContainerHosts, install};
 use chaos_tests::report::{RunReport, Show};
 use clap::Args;
 use std::fs;

@@ -3,23 +3,22 @@
 use crate::common::{self, Options};
 use anyhow::{bail, ensure};
 use chaos_tests::artifacts::{Binaries, ElixirSamples, Samples, choirs};
-use chaos_tests::hosts::cells::Cell;
-use chaos_tests::hosts::chaos::{self, ChaosOptions};
-use chaos_tests::hosts::clients::ClientProgram;
-use chaos_tests::hosts::conditions::HostConditions;
-use chaos_tests::hosts::faults::HostFault;
-use chaos_tests::hosts::host::Disks;
-use chaos_tests::hosts::image::{Image, Suite, build_root};
-use chaos_tests::hosts::incidents::{self, Incident};
-use chaos_tests::hosts::proxy::failover::{self, FailoverCase};
-use chaos_tests::hosts::sandbox;
-use chaos_tests::hosts::setup::first_site::{self, OwnProject};
-use chaos_tests::hosts::setup::server::Downloads;
-use chaos_tests::hosts::ufw::UfwScope;
-use chaos_tests::hosts::walk::{self, WalkOptions};
-use chaos_tests::hosts::{
-    ContainerHosts, ansible, audit, distribution, moves, overlap, proxy, recovery, rotation, servicing,
-    setup, smoke, upgrade,
+use chaos_tests::hosts::rig::clients::ClientProgram;
+use chaos_tests::hosts::rig::conditions::HostConditions;
+use chaos_tests::hosts::rig::faults::HostFault;
+use chaos_tests::hosts::rig::host::Disks;
+use chaos_tests::hosts::rig::image::{Image, Suite, build_root};
+use chaos_tests::hosts::rig::ufw::UfwScope;
+use chaos_tests::hosts::rig::{ContainerHosts, sandbox};
+use chaos_tests::hosts::scenes::chaos::cells::Cell;
+use chaos_tests::hosts::scenes::chaos::{self, ChaosOptions};
+use chaos_tests::hosts::scenes::incidents::{self, Incident};
+use chaos_tests::hosts::scenes::proxy::failover::{self, FailoverCase};
+use chaos_tests::hosts::scenes::setup::first_site::{self, OwnProject};
+use chaos_tests::hosts::scenes::setup::server::Downloads;
+use chaos_tests::hosts::scenes::walk::{self, WalkOptions};
+use chaos_tests::hosts::scenes::{
+    ansible, audit, distribution, moves, overlap, proxy, recovery, rotation, servicing, setup, smoke, upgrade,
 };
 use chaos_tests::needs;
 use chaos_tests::report::{RunReport, Show};
@@ -382,7 +381,7 @@ async fn play(
         Scene::Rotation => {
             report.extend(rotation::play(hosts, &arguments.choirs().await?, Show::Stdout).await?)
         }
-        Scene::Takeover => chaos_tests::hosts::takeover::play(hosts, samples, Show::Stdout).await?,
+        Scene::Takeover => chaos_tests::hosts::scenes::takeover::play(hosts, samples, Show::Stdout).await?,
         Scene::Moves => report.extend(moves::play(hosts, samples, Show::Stdout).await?),
         Scene::Overlap { requests } => {
             report.extend(overlap::play(hosts, samples, *requests, Show::Stdout).await?)

@@ -1,9 +1,9 @@
 //! Builds ordinary releases and rolls them on a real systemd host, in namespaces of its own.
 
 use crate::common::{self, Options, ZOO};
-use chaos_tests::hosts::host::Disks;
-use chaos_tests::hosts::image::Suite;
-use chaos_tests::hosts::sandbox;
+use chaos_tests::hosts::rig::host::Disks;
+use chaos_tests::hosts::rig::image::Suite;
+use chaos_tests::hosts::rig::sandbox;
 use chaos_tests::report::{Figure, Show};
 use chaos_tests::zoo;
 use chaos_tests::zoo::builder::ReleaseBuilder;

@@ -1,0 +1,20 @@
+//! Real systemd hosts on one machine: containers that boot Debian, on a cluster network and a public one.
+//! Everything lives in namespaces that end with the program, however it ends. Needs root.
+
+pub mod checks;
+pub mod clients;
+pub mod conditions;
+mod container_hosts;
+pub(crate) mod developer;
+pub mod faults;
+pub mod host;
+pub mod image;
+pub mod install;
+mod latency;
+pub mod network;
+pub mod sandbox;
+pub(crate) mod ssh_access;
+pub mod ufw;
+
+pub use container_hosts::ContainerHosts;
+pub use network::{APP_PORT, PUBLIC_PORT};

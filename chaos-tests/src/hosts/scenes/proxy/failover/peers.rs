@@ -1,0 +1,103 @@
+//! Which proxies reach and trust each other.
+
+use super::site::{DeployedSite, PATIENCE};
+use super::visits::{Entrance, Visits, none_lost};
+use crate::hosts::rig::network;
+use crate::report::Figure;
+use crate::wait;
+use anyhow::ensure;
+use serde_json::Value;
+use std::fs;
+
+const AUTHORITY: &str = "/var/lib/relupd/proxy-authority.json";
+
+/// Sends a request to the peer port at an address, with the certificate in a file, if one is named.
+const ASK: &str = r#"
+import http.client, ssl, sys
+context = ssl._create_unverified_context(certfile=sys.argv[2] or None)
+try:
+    connection = http.client.HTTPSConnection(sys.argv[1], 7401, context=context, timeout=5)
+    connection.request("GET", "/host", headers={"x-forwarded-app": "shop"})
+    print("served by", connection.getresponse().read().decode())
+except OSError as error:
+    print(error)"#;
+
+fn authority(site: &DeployedSite<'_>, index: usize) -> anyhow::Result<Value> {
+    Ok(serde_json::from_slice(&fs::read(site.host(index).path(AUTHORITY)?)?)?)
+}
+
+/// Returns who has served the request, or why it failed.
+pub(super) async fn ask_as_peer(
+    site: &DeployedSite<'_>,
+    from: usize,
+    to: usize,
+    has_certificate: bool,
+) -> anyhow::Result<String> {
+    let own = authority(site, from)?;
+    ask_with(site, from, to, own["issued"].as_str().filter(|_| has_certificate)).await
+}
+
+async fn ask_with(
+    site: &DeployedSite<'_>,
+    from: usize,
+    to: usize,
+    pem: Option<&str>,
+) -> anyhow::Result<String> {
+    site.host(from).write("/root/client.pem", pem.unwrap_or_default())?;
+    let address = site.host(to).cluster_address().to_string();
+    site.host(from).run(&["python3", "-c", ASK, &address, pem.map_or("", |_| "/root/client.pem")]).await
+}
+
+pub(super) async fn firewall(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figure>> {
+    let mut visits = Vec::new();
+    for port in [7401, 7402] {
+        network::drop_packets(site.host(1), &format!("tcp dport {port} drop"), "accept").await?;
+        site.wait_for_note("n1, n3 cannot fail over to n2").await?;
+        let running = Visits::start(site, Entrance::AllHosts);
+        site.set_database(2, false)?;
+        site.wait_for_note("n3 forwards the requests for shop to n1").await?;
+        visits.extend(running.stop(site).await?);
+        network::stop_dropping(site.host(1)).await?;
+        site.wait_until_recovered().await?;
+    }
+    Ok(none_lost("firewall", &visits))
+}
+
+pub(super) async fn trust(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figure>> {
+    ensure!(ask_as_peer(site, 2, 0, true).await?.contains("served by n1"), "a peer is refused");
+    ensure!(!ask_as_peer(site, 2, 0, false).await?.contains("served"), "a client needs no certificate");
+
+    site.run(0, "node drain n3").await?;
+    let visits = Visits::start(site, Entrance::AllHosts);
+    for index in [0, 2] {
+        renew(site, index).await?;
+    }
+    site.run(0, "cluster rotate-ca --yes").await?;
+    let figures = none_lost("renewal", &visits.stop(site).await?);
+
+    // The requests come from a peer's address, so only the certificate can be the reason for a refusal.
+    let removed = authority(site, 2)?;
+    let is_served =
+        async || anyhow::Ok(ask_with(site, 1, 0, removed["issued"].as_str()).await?.contains("served"));
+    ensure!(is_served().await?, "the renewed certificate is refused");
+    site.run(0, "node remove n3 --yes").await?;
+    wait::until("the removed node's certificate is refused", PATIENCE, async || {
+        Ok((!is_served().await?).then_some(()))
+    })
+    .await?;
+    ensure!(ask_as_peer(site, 1, 0, true).await?.contains("served by n1"), "the remaining peer is refused");
+    Ok(figures)
+}
+
+/// Backdates the host's certificate, and waits until its proxy has loaded another.
+async fn renew(site: &DeployedSite<'_>, index: usize) -> anyhow::Result<()> {
+    let host = site.host(index);
+    let loaded = || anyhow::Ok(fs::read(host.path("/var/lib/relupd-proxy/last-good.cfg")?)?);
+    let before = loaded()?;
+    let mut stored = authority(site, index)?;
+    stored["issued_at"] = "2020-01-01T00:00:00Z".into();
+    host.write(AUTHORITY, &stored.to_string())?;
+    host.run(&["systemctl", "restart", "relupd"]).await?;
+    wait::until("the proxy has a new certificate", PATIENCE, async || Ok((loaded()? != before).then_some(())))
+        .await
+}
