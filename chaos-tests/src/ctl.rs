@@ -1,7 +1,9 @@
 //! Runs the real `relupctl`, as an operator or a script would, and reads the parts of its JSON output that
 //! are used here.
 
-use crate::history::{Call, Recorder};
+pub use crate::calls::CommandOutput;
+
+use crate::calls::{Call, Recorder};
 use crate::wait::{self, Patience};
 use anyhow::{Context as _, bail};
 use relupd_sys::clock::monotonic;
@@ -28,13 +30,6 @@ pub struct Ctl {
     relupctl: PathBuf,
     socket: PathBuf,
     recorder: Recorder,
-}
-
-#[derive(Clone, Debug)]
-pub struct CommandOutput {
-    pub code: i32,
-    pub stdout: String,
-    pub stderr: String,
 }
 
 impl Ctl {

@@ -6,6 +6,7 @@ pub mod artifacts;
 pub mod bench;
 pub mod browser;
 mod busy;
+pub mod calls;
 pub mod canary;
 pub mod changes;
 pub mod checkout;

@@ -1,6 +1,6 @@
 //! Whether a cluster keeps its leader under load, and whether it gets slower as its history grows.
 
-use super::Benchmarks;
+use super::benchmarks::Benchmarks;
 use super::fake::{FakeCluster, VERSIONS};
 use crate::busy::busy_loops;
 use crate::report::{Figure, RunReport};

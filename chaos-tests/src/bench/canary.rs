@@ -1,6 +1,7 @@
 //! How well the gates tell regressions from harmless changes, how fast they halt a rollout, and what the collector costs.
 
-use super::{Benchmarks, Timings};
+use super::benchmarks::Benchmarks;
+use super::timings::Timings;
 use crate::canary::alone::Alone;
 use crate::canary::cases::{self, Method, Moment, Outcome, SORTS, Sort};
 use crate::canary::live;

@@ -1,6 +1,7 @@
 //! The CPU time that a node spends on a hot deploy of an app with `runtime.exs`, relative to one boot of that app.
 
-use super::{Benchmarks, Timings};
+use super::benchmarks::Benchmarks;
+use super::timings::Timings;
 use crate::checkout::{Checkout, GREETING, SPEC, quick_spec};
 use crate::cluster::LocalCluster;
 use crate::report::{Figure, RunReport};

@@ -1,6 +1,7 @@
 //! The latency of `app console` and `app rpc`, from the start of relupctl to its exit.
 
-use super::{Benchmarks, Timings};
+use super::benchmarks::Benchmarks;
+use super::timings::Timings;
 use crate::artifacts::choirs;
 use crate::choir::Choir;
 use crate::cluster::LocalCluster;

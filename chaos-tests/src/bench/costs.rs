@@ -1,9 +1,10 @@
 //! The time and disk space that releases of ordinary size take.
 
+use super::benchmarks::Benchmarks;
 use super::fake::path_str;
 use super::hot::{OLD, apply};
 use super::logs::{self, DaemonLogs};
-use super::{Benchmarks, ms_between};
+use super::timings::ms_between;
 use crate::artifacts::Samples;
 use crate::cluster::{APP, LocalCluster};
 use crate::report::{Figure, RunReport};

@@ -1,9 +1,10 @@
 //! Hot upgrades up and down, each made permanent, under as many requests as one node can answer. No request
 //! may be cut off, and no count lost.
 
+use super::benchmarks::Benchmarks;
 use super::fake::path_str;
 use super::hot::{NEW, OLD, apply, wait_until_healthy_on};
-use super::{Benchmarks, Timings};
+use super::timings::Timings;
 use crate::artifacts::Samples;
 use crate::cluster::{APP, LocalCluster};
 use crate::http;

@@ -1,10 +1,11 @@
 //! How long the cluster needs to decide: to commit a command, to carry out a rollout, to continue without its leader,
 //! and to roll back a failed rollout. The apps are fakes.
 
+use super::benchmarks::Benchmarks;
 use super::fake::{ApiClient, FakeCluster, VERSIONS};
 use super::hot::lift_quarantines;
 use super::logs::LogLine;
-use super::{Benchmarks, Timings, ms_between};
+use super::timings::{Timings, ms_between};
 use crate::report::{Figure, RunReport};
 use crate::wait;
 use anyhow::{Context as _, ensure};

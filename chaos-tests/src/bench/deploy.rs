@@ -1,6 +1,7 @@
 //! What `relupctl deploy` adds to a build, and how much it sends.
 
-use super::{Benchmarks, Timings};
+use super::benchmarks::Benchmarks;
+use super::timings::Timings;
 use crate::checkout::{Checkout, GREETING, SPEC, quick_spec};
 use crate::cluster::LocalCluster;
 use crate::report::{Figure, RunReport};

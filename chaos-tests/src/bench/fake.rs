@@ -1,7 +1,7 @@
 //! A cluster in which everything but the driver is real, and connections to the APIs of its daemons, without
 //! a process for each call.
 
-use super::Benchmarks;
+use super::benchmarks::Benchmarks;
 use super::logs::{self, DaemonLogs};
 use crate::artifacts::{Binaries, stub_release};
 use crate::cluster::LocalCluster;

@@ -1,9 +1,10 @@
 //! Hot upgrades of the sample app in real VMs: how long it is silent, how soon the agent reports a killed VM, and how
 //! long the driver needs without a cluster.
 
+use super::benchmarks::Benchmarks;
 use super::fake::path_str;
 use super::logs::{self, DaemonLogs};
-use super::{Benchmarks, Timings, ms_between};
+use super::timings::{Timings, ms_between};
 use crate::artifacts::Samples;
 use crate::cluster::{APP, LocalCluster, SpecConfig, free_port};
 use crate::load::LoadClient;

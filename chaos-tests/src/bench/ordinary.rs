@@ -1,7 +1,7 @@
 //! Hot upgrades of ordinary releases under load: Cowboy with busy websockets, whose Ranch has an appup of its
 //! own, and a release built by mix. Also repeated plans for apps without a top supervisor.
 
-use super::Benchmarks;
+use super::benchmarks::Benchmarks;
 use super::fake::path_str;
 use super::hot::wait_until_healthy_on;
 use crate::artifacts::{ElixirSamples, Samples};

@@ -1,6 +1,7 @@
 //! What a hot upgrade of many processes costs their VM, compared with `release_handler` alone in the same run.
 
-use super::{Benchmarks, Timings};
+use super::benchmarks::Benchmarks;
+use super::timings::Timings;
 use crate::cluster::LocalCluster;
 use crate::crowd::{self, APP, Crowd, NEW, OLD};
 use crate::report::{Figure, RunReport};

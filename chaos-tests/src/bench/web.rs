@@ -1,6 +1,7 @@
 //! How long an event takes to reach the dashboard.
 
-use super::{Benchmarks, Timings};
+use super::benchmarks::Benchmarks;
+use super::timings::Timings;
 use crate::browser::{Browser, Dashboard, Screen};
 use crate::cluster::LocalCluster;
 use crate::report::{Figure, RunReport};

@@ -1,6 +1,7 @@
 //! Tests the promise of a stateless verdict on generated changes: the app must then answer like a fresh boot.
 
 use super::change::Change;
+use super::play::is_stateless;
 use super::probes::{Probes, Reference};
 use super::stage::{BASE, Stage, completed};
 use super::{Suite, edits};
@@ -21,12 +22,6 @@ pub struct Generated {
     /// Only known for a stateless verdict, because no other is deployed.
     changes_behaviour: bool,
     differences: Vec<String>,
-}
-
-/// Whether a verdict promises that nothing is left of what the old code made.
-pub(super) fn is_stateless(verdict: &str) -> bool {
-    let exceptions = ["; keeps state: ", "; converted: ", "; accepted: ", "; not inspected: "];
-    verdict.starts_with("hot: ") && !exceptions.iter().any(|words| verdict.contains(words))
 }
 
 impl Suite {

@@ -1,7 +1,6 @@
 //! Upgrades a loaded VM by one change, rolls it back, and compares it with a fresh boot each time.
 
 use super::change::{Change, Outcome, Step};
-use super::generated::is_stateless;
 use super::probes::{Probes, Reference};
 use super::requests::Requests;
 use super::stage::{BASE, Stage, completed};
@@ -156,4 +155,10 @@ impl Played {
             self.surprises.push(format!("{what}: expected {expected:?}, found {found:?}"));
         }
     }
+}
+
+/// Whether a verdict promises that nothing is left of what the old code made.
+pub(super) fn is_stateless(verdict: &str) -> bool {
+    let exceptions = ["; keeps state: ", "; converted: ", "; accepted: ", "; not inspected: "];
+    verdict.starts_with("hot: ") && !exceptions.iter().any(|words| verdict.contains(words))
 }

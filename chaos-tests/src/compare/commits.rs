@@ -3,7 +3,7 @@
 //! takes the time until the answer. relupd's members talk by TLS, etcd's in plain text.
 
 use super::agents::Agent;
-use super::percentile;
+use super::percentile::percentile;
 use crate::artifacts::Binaries;
 use crate::cluster::{APP, LocalCluster, SpecConfig, free_port};
 use crate::report::{Figure, RunReport};

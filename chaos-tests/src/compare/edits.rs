@@ -2,7 +2,7 @@
 
 use super::large_app::{LargeApp, RELEASE};
 use super::over_ssh::{Deployer, OverSsh};
-use super::percentile;
+use super::percentile::percentile;
 use crate::checkout::SPEC;
 use crate::hosts::rig::{APP_PORT, ContainerHosts, PUBLIC_PORT};
 use crate::report::{Figure, RunReport, Show};

@@ -1,6 +1,6 @@
 //! A generated web app of the size of a Phoenix app, in a developer's checkout with `init`'s spec.
 
-use super::FILES;
+use super::over_ssh::FILES;
 use crate::artifacts::Samples;
 use crate::checkout::{Checkout, GREETING, SPEC};
 use crate::hosts::rig::{ContainerHosts, ssh_access};

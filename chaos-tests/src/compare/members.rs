@@ -3,7 +3,7 @@
 //! cluster.
 
 use super::agents::Agent;
-use super::percentile;
+use super::percentile::percentile;
 use crate::artifacts::Binaries;
 use crate::cluster::{LocalCluster, free_port};
 use crate::report::{Figure, RunReport};

@@ -8,6 +8,7 @@ mod growth;
 mod large_app;
 mod members;
 mod over_ssh;
+mod percentile;
 mod relupd;
 mod table;
 mod upgrades;
@@ -68,10 +69,17 @@ impl Part {
     pub async fn play_on(self, hosts: &ContainerHosts, samples: &Samples) -> anyhow::Result<RunReport> {
         let log = hosts.directory().join("load.log");
         let by_relupd = async |way| {
-            upgrades::play(self, &relupd::Relupd::install(hosts, samples, way).await?, &log).await
+            upgrades::play(&self.name(), true, &relupd::Relupd::install(hosts, samples, way).await?, &log)
+                .await
         };
         let over_ssh = async |deployer| {
-            upgrades::play(self, &SampleOverSsh::install(hosts, samples, deployer).await?, &log).await
+            upgrades::play(
+                &self.name(),
+                false,
+                &SampleOverSsh::install(hosts, samples, deployer).await?,
+                &log,
+            )
+            .await
         };
         match self {
             Self::Hot => by_relupd(relupd::HOT).await,
@@ -94,15 +102,4 @@ impl Part {
             _ => bail!("{} needs hosts", self.name()),
         }
     }
-}
-
-/// The playbook, the script and the other files of the contestants.
-const FILES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/compare");
-
-/// Percentile by nearest rank. Not a number without samples, so that no bound holds.
-fn percentile(samples: &[f64], percent: usize) -> f64 {
-    let mut sorted = samples.to_vec();
-    sorted.sort_by(f64::total_cmp);
-    let rank = (sorted.len() * percent).div_ceil(100).max(1);
-    sorted.get(rank - 1).copied().unwrap_or(f64::NAN)
 }

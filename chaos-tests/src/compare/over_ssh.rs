@@ -1,6 +1,5 @@
 //! The contestants without a daemon: a playbook and a shell script. Both switch a link and restart a unit.
 
-use super::FILES;
 use super::upgrades::{Contestant, FIRST, UNHEALTHY_HOST, apps_on};
 use crate::artifacts::Samples;
 use crate::hosts::rig::host::ContainerHost;
@@ -12,6 +11,9 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 use tokio::process::Command;
+
+/// The playbook, the script and the other files of the contestants.
+pub(super) const FILES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/compare");
 
 const UNHEALTHY_FILE: &str = "/var/lib/shop/sick";
 

@@ -1,7 +1,6 @@
 //! The work that every tool for upgrades gets: the sample app on three hosts under load goes up, back and up
 //! again. Then comes a release whose health check answers 500 on the second host.
 
-use super::Part;
 use crate::hosts::rig::{APP_PORT, ContainerHosts};
 use crate::load::LoadClient;
 use crate::report::{Figure, RunReport};
@@ -78,7 +77,12 @@ struct Attempt {
     left: Vec<Instance>,
 }
 
-pub(super) async fn play(part: Part, tool: &impl Contestant, log: &Path) -> anyhow::Result<RunReport> {
+pub(super) async fn play(
+    name: &str,
+    is_relupd: bool,
+    tool: &impl Contestant,
+    log: &Path,
+) -> anyhow::Result<RunReport> {
     wait::until("the first release answers", START_PATIENCE, async || tool.instances().await.map(Some))
         .await?;
     let mut good = Vec::new();
@@ -102,10 +106,10 @@ pub(super) async fn play(part: Part, tool: &impl Contestant, log: &Path) -> anyh
         ("bad_release_hosts_left_on_it", left(|host| host.version == BAD), ""),
         ("bad_release_hosts_left_sick", left(|host| !host.is_healthy), ""),
     ];
-    let (name, mut report) = (part.name(), RunReport::default());
+    let mut report = RunReport::default();
     report
         .extend(figures.map(|(what, value, unit)| Figure::measured(&format!("{name}_{what}"), value, unit)));
-    let bound = matches!(part, Part::Hot | Part::Restart | Part::Overlap).then_some(ROLLBACK_BOUND);
+    let bound = is_relupd.then_some(ROLLBACK_BOUND);
     report.push(Figure::seconds(
         &format!("{name}_bad_release_s"),
         Duration::from_secs_f64(bad.seconds),

@@ -1,6 +1,5 @@
 //! A cell of the matrix: a transition to another version or other settings, a point on the way, and a fault.
 
-use super::points::{FailingOperations, PointAction};
 use serde::Serialize;
 use std::fmt;
 use std::time::Duration;
@@ -335,10 +334,6 @@ pub enum CrashFault {
     Hang,
 }
 
-const ENOSPC: i32 = 28;
-const EACCES: i32 = 13;
-const EROFS: i32 = 30;
-
 impl CrashFault {
     pub const ALL: [Self; 13] = [
         Self::KillDaemon,
@@ -372,25 +367,6 @@ impl CrashFault {
             Self::ReadOnlyRoot => "read-only-root",
             Self::LostReply => "lost-reply",
             Self::Hang => "hang",
-        }
-    }
-
-    /// What the daemon's fail point does.
-    pub(super) const fn action(self) -> PointAction {
-        match self {
-            Self::KillDaemon
-            | Self::KillVm
-            | Self::KillElder
-            | Self::KillYounger
-            | Self::KillBoth
-            | Self::PowerCut
-            | Self::FullFileSystem
-            | Self::ReadOnlyRoot
-            | Self::Hang => PointAction::Hold,
-            Self::DiskFull => PointAction::Fail { errno: ENOSPC, whom: FailingOperations::Growing },
-            Self::NoPermission => PointAction::Fail { errno: EACCES, whom: FailingOperations::Same },
-            Self::ReadOnly => PointAction::Fail { errno: EROFS, whom: FailingOperations::All },
-            Self::LostReply => PointAction::Lose,
         }
     }
 

@@ -6,6 +6,10 @@ use serde::Serialize;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+const ENOSPC: i32 = 28;
+const EACCES: i32 = 13;
+const EROFS: i32 = 30;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum PointAction {
@@ -106,5 +110,26 @@ fn remove(path: &Path) -> anyhow::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error.into()),
         Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+impl CrashFault {
+    /// What the daemon's fail point does.
+    pub(super) const fn action(self) -> PointAction {
+        match self {
+            Self::KillDaemon
+            | Self::KillVm
+            | Self::KillElder
+            | Self::KillYounger
+            | Self::KillBoth
+            | Self::PowerCut
+            | Self::FullFileSystem
+            | Self::ReadOnlyRoot
+            | Self::Hang => PointAction::Hold,
+            Self::DiskFull => PointAction::Fail { errno: ENOSPC, whom: FailingOperations::Growing },
+            Self::NoPermission => PointAction::Fail { errno: EACCES, whom: FailingOperations::Same },
+            Self::ReadOnly => PointAction::Fail { errno: EROFS, whom: FailingOperations::All },
+            Self::LostReply => PointAction::Lose,
+        }
     }
 }

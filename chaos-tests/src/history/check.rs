@@ -4,8 +4,9 @@
 //! the worst case is exponential in the number of unanswered commands. The cluster's own actions are not in the
 //! history, so a legal transition that nobody requested goes unnoticed here.
 
+use super::interpret::interpret;
 use super::model::{CommandResult, Register, RegisterOperation, Registers};
-use super::{Call, interpret};
+use crate::calls::Call;
 use relupd_sys::clock::Monotonic;
 use std::collections::{BTreeMap, BTreeSet};
 use todc_utils::linearizability::WGLChecker;

@@ -1,6 +1,6 @@
 //! An Elixir app with a database. Its schema changes with a version, and the migration of the next one fails.
 
-use super::{SceneContext, expect_phase};
+use super::rollouts::{SceneContext, expect_phase};
 use crate::checkout::NO_BUSY_WAIT;
 use crate::cluster::free_port;
 use crate::ctl::RolloutJson;

@@ -1,6 +1,6 @@
 //! A new version comes with a new port, and one node cannot run with both.
 
-use super::{REQUEST_PATIENCE, SceneContext, expect_phase, in_order};
+use super::rollouts::{REQUEST_PATIENCE, SceneContext, expect_phase, in_order};
 use crate::cluster::SpecConfig;
 use crate::http::TakenAddress;
 use crate::load::LoadClient;

@@ -1,6 +1,6 @@
 //! Records an upgrade from a daemon's store and log.
 
-use super::{RecordedAppups, RecordedSuite, RecordedUpgrade, digest, path};
+use super::recorded::{RecordedAppups, RecordedSuite, RecordedUpgrade, digest, path};
 use crate::ctl::Ctl;
 use anyhow::Context as _;
 use data_encoding::BASE64;

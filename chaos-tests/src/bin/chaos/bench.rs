@@ -1,7 +1,7 @@
 //! Measures relupd against its bounds.
 
 use crate::common::{self, Options};
-use chaos_tests::bench::{Benchmarks, figures};
+use chaos_tests::bench::{self, Benchmarks, figures};
 use chaos_tests::cluster;
 use chaos_tests::report::{RunReport, machine};
 use clap::Args;
@@ -32,7 +32,7 @@ async fn run(options: &Options, arguments: &Arguments) -> anyhow::Result<bool> {
     let bench = Benchmarks { directory: clusters.clone(), binaries, only: arguments.only.clone() };
     let mut report = RunReport::default();
     report.note(machine());
-    let failed = bench.run(&mut report).await;
+    let failed = bench::run(&bench, &mut report).await;
     report.write(&directory.join("report.json"))?;
     common::print_with_notes(&report);
     for error in &failed {

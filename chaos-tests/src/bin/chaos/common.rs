@@ -5,7 +5,7 @@ use chaos_tests::artifacts::Binaries;
 use chaos_tests::hosts::rig::host::Disks;
 use chaos_tests::hosts::rig::image::{Image, Suite};
 use chaos_tests::hosts::rig::sandbox::{self, Sandbox};
-use chaos_tests::hosts::rig::{ContainerHosts, install};
+use chaos_tests::hosts::rig::{ContainerHosts, packages};
 use chaos_tests::report::{RunReport, Show};
 use clap::Args;
 use std::fs;
@@ -102,6 +102,6 @@ pub(crate) async fn boot(
 ) -> anyhow::Result<ContainerHosts> {
     let binaries = options.binaries()?;
     let sandbox = Sandbox::new(Path::new(HOSTS))?;
-    let package = install::build_package(&binaries, sandbox.directory())?;
+    let package = packages::build_package(&binaries, sandbox.directory())?;
     ContainerHosts::boot(sandbox, image, &package, binaries, size, disks).await
 }

@@ -18,7 +18,6 @@ use crate::proxy;
 use crate::wait;
 use crate::witness::{self, ProcessId};
 use anyhow::{Context as _, bail, ensure};
-use play::FaultResult;
 use relupd_sys::clock::monotonic;
 use rustix::process::Signal;
 use std::collections::BTreeMap;
@@ -47,6 +46,11 @@ const SETTLE: Duration = Duration::from_secs(60);
 /// The `progress_deadline` of a rollout with a fault, which may have to expire. A busy machine can exceed it, so rollouts
 /// that must succeed get [`PEACE`] instead.
 const DEADLINE: Duration = Duration::from_secs(15);
+
+enum FaultResult {
+    Ended,
+    NothingToBreak(&'static str),
+}
 
 #[derive(Debug)]
 pub(super) struct TestNode {

@@ -1,6 +1,6 @@
 //! Plays a cell: waits for its point, injects the fault, and judges how the node ends.
 
-use super::{PEACE, SETTLE, TestNode, end};
+use super::{FaultResult, PEACE, SETTLE, TestNode, end};
 use crate::cluster::APP;
 use crate::crash::cell::{CellRevision, CellTransition, CellVerdict, CrashCell, CrashFault, DERIVED};
 use crate::crash::evidence::{Expected, mismatches, mistakes_of_programs};
@@ -11,11 +11,6 @@ use anyhow::{bail, ensure};
 use relupd_sys::clock::monotonic;
 use rustix::process::Signal;
 use std::time::Duration;
-
-pub(super) enum FaultResult {
-    Ended,
-    NothingToBreak(&'static str),
-}
 
 /// Until the point is reached, or the rollout has ended without it.
 pub(super) const REACH: Duration = Duration::from_secs(60);

@@ -1,7 +1,7 @@
 //! Puts the node's app behind the proxy, and plays the cells that break a change of its domains.
 
-use super::play::{FaultResult, REACH};
-use super::{PEACE, SETTLE, TestNode};
+use super::play::REACH;
+use super::{FaultResult, PEACE, SETTLE, TestNode};
 use crate::cluster::{APP, ProxyConfig, SpecConfig};
 use crate::crash::cell::{CellSettings, CellTransition, CellVerdict, CrashCell, OVERLAP};
 use crate::wait;

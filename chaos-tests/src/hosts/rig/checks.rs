@@ -2,7 +2,8 @@
 
 use super::container_hosts::ContainerHosts;
 use super::faults;
-use super::install::{MAX_IN_FLIGHT, PORT};
+use super::install::MAX_IN_FLIGHT;
+use super::network::PORT;
 use crate::cluster::APP;
 use crate::ctl::{ClusterJson, CommandOutput, Ctl, RolloutJson, SummaryJson};
 use crate::wait;

@@ -1,14 +1,15 @@
 //! The hosts of a run, from their boot to their removal.
 
 use super::conditions::HostConditions;
+use super::delay_relay::DelayRelay;
 use super::host::{ContainerHost, Disks};
 use super::image::Image;
 use super::network::{self, PUBLIC_PORT};
 use super::sandbox::Sandbox;
 use super::ufw;
 use crate::artifacts::Binaries;
+use crate::calls::{Call, History, Recorder};
 use crate::ctl::{Ctl, StatusJson};
-use crate::history::{Call, History, Recorder};
 use crate::{variables, wait};
 use anyhow::{Context as _, ensure};
 use futures::future::try_join_all;
@@ -31,7 +32,7 @@ pub struct ContainerHosts {
     recorder: Recorder,
     history: History,
     /// Relays that delay what a host sends, by host.
-    pub(super) delayed: BTreeMap<usize, network::DelayRelay>,
+    pub(super) delayed: BTreeMap<usize, DelayRelay>,
     conditions: HostConditions,
     pub(crate) has_debian_lists: bool,
 }

@@ -3,12 +3,14 @@
 use super::container_hosts::ContainerHosts;
 use super::host::ContainerHost;
 use super::install::HOST_VARIABLES;
-use super::network;
+use super::network_faults;
+use crate::artifacts::Samples;
 use crate::cluster::APP;
-use crate::hosts::scenes::parts::settings::DEADLY;
-use crate::hosts::scenes::servicing;
 use anyhow::{Context as _, ensure};
 use clap::ValueEnum;
+
+/// No version of the app can start with this variable.
+pub(crate) const DEADLY: &str = "SHOP_TRAITS=dies-as-0.1.0,0.2.0,0.3.0";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum HostFault {
@@ -153,7 +155,7 @@ impl HostFault {
     #[must_use]
     pub fn missing(self) -> Option<String> {
         match self {
-            Self::Bandwidth => network::shaping_error(),
+            Self::Bandwidth => network_faults::shaping_error(),
             _ => None,
         }
     }
@@ -165,23 +167,25 @@ impl HostFault {
                 hosts.host_mut(index).cut_power();
                 return Ok(());
             }
-            Self::Delay => return network::start_delay(hosts, index).await,
-            Self::Bridge => return network::split_around(hosts, index).await,
+            Self::Delay => return network_faults::start_delay(hosts, index).await,
+            Self::Bridge => return network_faults::split_around(hosts, index).await,
             _ => {}
         }
         let host = &hosts.all()[index];
         let app = format!("relupd-app@{APP}");
         match self {
             Self::PowerCut | Self::Delay | Self::Bridge => Ok(()),
-            Self::Drain => servicing::try_to_drain(host).await,
-            Self::RemoveRelease => servicing::try_to_remove(host).await,
+            Self::Drain => try_to_drain(host).await,
+            Self::RemoveRelease => try_to_remove(host).await,
             Self::KillDaemon => systemctl(host, &["kill", "--signal=KILL", "relupd"]).await,
             Self::KillVm => systemctl(host, &["kill", "--signal=KILL", &app]).await,
             Self::PauseDaemon => systemctl(host, &["kill", "--signal=STOP", "relupd"]).await,
-            Self::Partition => network::drop_packets(host, "iifname host0 drop", "oifname host0 drop").await,
-            Self::Deaf => network::drop_packets(host, "iifname host0 drop", "accept").await,
-            Self::Loss => network::lose_packets(host, 30).await,
-            Self::Bandwidth => network::limit_bandwidth(host).await,
+            Self::Partition => {
+                network_faults::drop_packets(host, "iifname host0 drop", "oifname host0 drop").await
+            }
+            Self::Deaf => network_faults::drop_packets(host, "iifname host0 drop", "accept").await,
+            Self::Loss => network_faults::lose_packets(host, 30).await,
+            Self::Bandwidth => network_faults::limit_bandwidth(host).await,
             Self::FullState => fill_disk(host, STATE_DISK).await,
             Self::FullReleases => fill_disk(host, RELEASE_DISK).await,
             Self::BrokenState => host.break_state(),
@@ -215,15 +219,15 @@ impl HostFault {
                 host.power_on()?;
                 return host.wait_until_booted().await;
             }
-            Self::Delay => return network::end_delay(hosts, index).await,
-            Self::Bridge => return network::rejoin(hosts).await,
+            Self::Delay => return network_faults::end_delay(hosts, index).await,
+            Self::Bridge => return network_faults::rejoin(hosts).await,
             _ => {}
         }
         let host = &hosts.all()[index];
         match self {
             Self::PauseDaemon => systemctl(host, &["kill", "--signal=CONT", "relupd"]).await,
-            Self::Partition | Self::Deaf | Self::Loss => network::stop_dropping(host).await,
-            Self::Bandwidth => network::restore_bandwidth(host).await,
+            Self::Partition | Self::Deaf | Self::Loss => network_faults::stop_dropping(host).await,
+            Self::Bandwidth => network_faults::restore_bandwidth(host).await,
             Self::FullState => free_disk(host, STATE_DISK).await,
             Self::FullReleases => free_disk(host, RELEASE_DISK).await,
             Self::HungState => host.thaw_state(),
@@ -247,11 +251,11 @@ impl HostFault {
 
 /// Undoes whatever may be left of any fault on a host that is on.
 pub(crate) async fn heal_all(hosts: &mut ContainerHosts, index: usize) -> anyhow::Result<()> {
-    network::forget_delay(hosts, index).await;
+    network_faults::forget_delay(hosts, index).await;
     let host = &hosts.all()[index];
     // Usually there is nothing to undo.
     let _thawed = host.thaw_state();
-    network::undo_faults(host).await?;
+    network_faults::undo_faults(host).await?;
     heal_disks(host).await?;
     restore_variables(host).await?;
     host.try_run(&["systemctl", "kill", "--signal=CONT", "relupd"]).await?;
@@ -399,4 +403,23 @@ async fn heal_disks(host: &ContainerHost) -> anyhow::Result<()> {
     }
     restore_store(host).await?;
     if host.path(GOOD_STATE_FILE)?.exists() { restore_state(host).await } else { Ok(()) }
+}
+
+/// It is refused while the host takes part in a rollout. It expires, because there may be no quorum to end it.
+async fn try_to_drain(host: &ContainerHost) -> anyhow::Result<()> {
+    host.try_run(&["relupctl", "--timeout", "5s", "node", "drain", host.name(), "--for", "10s"])
+        .await
+        .map(drop)
+}
+
+async fn try_to_remove(host: &ContainerHost) -> anyhow::Result<()> {
+    let release =
+        async |command, what| host.try_run(&["relupctl", "--timeout", "5s", "release", command, what]).await;
+    host.copy(&Samples::shared().await?.archive("0.4.0"), "/root/spare.tar.gz")?;
+    release("push", "/root/spare.tar.gz").await?;
+    release("rm", "0.4.0").await?;
+    let current = host.run(&["readlink", "/opt/shop/current"]).await?;
+    let version = current.trim().trim_start_matches("versions/");
+    ensure!(release("rm", version).await?.code != 0, "{version} was removed while {} runs it", host.name());
+    Ok(())
 }

@@ -3,7 +3,8 @@
 
 use crate::artifacts::Samples;
 use crate::cluster::APP;
-use crate::hosts::rig::install::{PORT, SHORT_INTERVAL, spec, unhealthy_file};
+use crate::hosts::rig::install::{SHORT_INTERVAL, spec, unhealthy_file};
+use crate::hosts::rig::network::PORT;
 use crate::hosts::rig::{APP_PORT, ContainerHosts, PUBLIC_PORT, checks, sandbox};
 use crate::report::{Figure, Show};
 use anyhow::{Context as _, ensure};

@@ -4,7 +4,7 @@
 use crate::choir::{Choir, PATIENCE, let_in};
 use crate::hosts::rig::faults::HostFault;
 use crate::hosts::rig::host::ContainerHost;
-use crate::hosts::rig::{ContainerHosts, install, network};
+use crate::hosts::rig::{ContainerHosts, install, ipv6, network};
 use crate::report::{Figure, Show};
 use crate::wait;
 use anyhow::ensure;
@@ -29,7 +29,7 @@ pub async fn play(
     is_ipv6: bool,
     show: Show,
 ) -> anyhow::Result<Vec<Figure>> {
-    network::add_ipv6(hosts).await?;
+    ipv6::add_to(hosts).await?;
     let configuration = |host: &ContainerHost| {
         let (text, address) = (install::configuration(host), host.cluster_address());
         if is_ipv6 {

@@ -3,7 +3,8 @@
 
 use crate::artifacts::Samples;
 use crate::hosts::rig::host::{CLUSTER_INTERFACE, ContainerHost};
-use crate::hosts::rig::install::{PORT, configuration};
+use crate::hosts::rig::install::configuration;
+use crate::hosts::rig::network::PORT;
 use crate::hosts::rig::{ContainerHosts, network};
 use crate::report::{Figure, Show};
 use crate::wait;

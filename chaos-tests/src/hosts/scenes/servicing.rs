@@ -142,22 +142,3 @@ async fn fill(hosts: &ContainerHosts, samples: &Samples, show: Show) -> anyhow::
         Figure::at_most("disk_after_a_restart", after_restart / one, "releases", AFTER_RESTART_BOUND),
     ])
 }
-
-/// It is refused while the host takes part in a rollout. It expires, because there may be no quorum to end it.
-pub(super) async fn try_to_drain(host: &ContainerHost) -> anyhow::Result<()> {
-    host.try_run(&["relupctl", "--timeout", "5s", "node", "drain", host.name(), "--for", "10s"])
-        .await
-        .map(drop)
-}
-
-pub(super) async fn try_to_remove(host: &ContainerHost) -> anyhow::Result<()> {
-    let release =
-        async |command, what| host.try_run(&["relupctl", "--timeout", "5s", "release", command, what]).await;
-    host.copy(&Samples::shared().await?.archive("0.4.0"), "/root/spare.tar.gz")?;
-    release("push", "/root/spare.tar.gz").await?;
-    release("rm", "0.4.0").await?;
-    let current = host.run(&["readlink", "/opt/shop/current"]).await?;
-    let version = current.trim().trim_start_matches("versions/");
-    ensure!(release("rm", version).await?.code != 0, "{version} was removed while {} runs it", host.name());
-    Ok(())
-}

@@ -4,7 +4,7 @@
 use crate::busy::busy_loops;
 use crate::cluster::APP;
 use crate::hosts::rig::checks::AcknowledgedCommands;
-use crate::hosts::rig::{ContainerHosts, network};
+use crate::hosts::rig::{ContainerHosts, network_faults};
 use crate::load::{LoadClient, LoadRecord};
 use crate::report::{Figure, Show};
 use crate::wait;
@@ -145,7 +145,7 @@ pub(crate) async fn false_deaths(hosts: &ContainerHosts) -> anyhow::Result<Vec<F
     let terms = hosts.wait_until_settled().await?.cluster.term;
     let before = logged_deaths(hosts).await?;
     for host in hosts.all() {
-        network::lose_packets(host, LOSS_PERCENT).await?;
+        network_faults::lose_packets(host, LOSS_PERCENT).await?;
     }
     let begin = monotonic();
     let busy = busy_loops()?;
@@ -153,7 +153,7 @@ pub(crate) async fn false_deaths(hosts: &ContainerHosts) -> anyhow::Result<Vec<F
     drop(busy);
     let minutes = monotonic().since(begin).as_secs() / 60;
     for host in hosts.all() {
-        network::stop_dropping(host).await?;
+        network_faults::stop_dropping(host).await?;
     }
     let terms = hosts.wait_until_settled().await?.cluster.term - terms;
     let died = logged_deaths(hosts).await?.saturating_sub(before);

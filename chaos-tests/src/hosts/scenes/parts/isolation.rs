@@ -2,7 +2,7 @@
 
 use crate::cluster::APP;
 use crate::hosts::rig::host::ContainerHost;
-use crate::hosts::rig::install::PORT;
+use crate::hosts::rig::network::PORT;
 use crate::hosts::rig::{APP_PORT, ContainerHosts, PUBLIC_PORT, sandbox};
 use crate::report::Figure;
 use crate::wait;

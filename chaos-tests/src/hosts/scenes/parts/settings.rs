@@ -2,6 +2,7 @@
 //! over them, wait for a plan, and are rolled back with it.
 
 use crate::cluster::APP;
+use crate::hosts::rig::faults::DEADLY;
 use crate::hosts::rig::install::{COLOUR, HOST_VARIABLES, host_variables};
 use crate::hosts::rig::{ContainerHosts, checks};
 use crate::load::LoadClient;
@@ -11,10 +12,7 @@ use anyhow::{Context as _, ensure};
 use std::fs;
 use std::time::Duration;
 
-/// No version of the app can start with this variable.
-pub(crate) const DEADLY: &str = "SHOP_TRAITS=dies-as-0.1.0,0.2.0,0.3.0";
-
-/// Name of that variable.
+/// The name of [`DEADLY`].
 const DEADLY_NAME: &str = "SHOP_TRAITS";
 
 const NEW_COLOUR: &str = "new";

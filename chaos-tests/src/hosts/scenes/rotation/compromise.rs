@@ -1,6 +1,6 @@
 //! The fifth host is compromised, an old backup of the first has leaked, and the fourth is off.
 
-use super::Apps;
+use super::apps::Apps;
 use crate::artifacts::CHOIR_SOURCES;
 use crate::choir::{PATIENCE, let_in};
 use crate::hosts::rig::ContainerHosts;

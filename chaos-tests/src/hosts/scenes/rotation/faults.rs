@@ -1,6 +1,6 @@
 //! Ordinary rotations, started by a remote admin.
 
-use super::Apps;
+use super::apps::Apps;
 use crate::choir::PATIENCE;
 use crate::ctl::Ctl;
 use crate::hosts::rig::ContainerHosts;

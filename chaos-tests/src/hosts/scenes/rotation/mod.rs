@@ -1,28 +1,21 @@
 //! The life of the cluster's CA on real hosts: rotations under load, a compromise, and expired certificates.
 
+mod apps;
 mod compromise;
 mod expiry;
 mod faults;
 
-use super::distribution;
-use crate::choir::Choir;
-use crate::hosts::rig::host::ContainerHost;
-use crate::hosts::rig::{ContainerHosts, install};
+use crate::hosts::rig::ContainerHosts;
 use crate::http;
 use crate::report::{Figure, Show};
 use anyhow::ensure;
+use apps::install_apps;
 use relupd_sys::clock::monotonic;
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
-
-/// `choir` runs on the first three hosts, whose VMs are never harmed. `radio` also runs on the fourth.
-struct Apps {
-    choir: Choir,
-    radio: Choir,
-}
 
 /// On five fresh hosts, which all vote.
 pub async fn play(hosts: &mut ContainerHosts, archives: &Path, show: Show) -> anyhow::Result<Vec<Figure>> {
@@ -57,23 +50,6 @@ pub async fn play(hosts: &mut ContainerHosts, archives: &Path, show: Show) -> an
         Figure::exactly("ca_rotation_nodedowns", nodedowns, 0),
         Figure::exactly("old_ca_let_in", let_in, 0),
     ])
-}
-
-async fn install_apps(hosts: &ContainerHosts, archives: &Path) -> anyhow::Result<Apps> {
-    let labelled = |host: &ContainerHost| {
-        let labels = format!("choir = \"{}\", radio = \"{}\"", host.number() <= 3, host.number() <= 4);
-        install::configuration(host).replace("role = \"web\"", &labels)
-    };
-    hosts.form_with(&labelled).await?;
-    let install = async |name: &'static str, port, size| {
-        let mut app = distribution::set_up(hosts, name, port).await?;
-        app.nodes.truncate(size);
-        app.head = format!("nodes.labels.{name} = \"true\"\n{}", app.head);
-        app.prepare(archives, "mode = \"tls\"").await?;
-        app.ctl.run_with_input(&["app", "secret", "set", name, "PASSWORD"], "correct horse").await?;
-        app.roll(Some("1.0.0")).await.map(|()| app)
-    };
-    Ok(Apps { choir: install("choir", 4001, 3).await?, radio: install("radio", 4002, 4).await? })
 }
 
 /// Returns the number of requests, and of those that failed.

@@ -52,7 +52,7 @@ impl Laptop {
         wait::until("the laptop is up", PATIENCE, async || Ok(home.join("booted").exists().then_some(())))
             .await?;
         let pid = machine.id().context("the laptop has exited")?;
-        let bridge = network::client_bridge(hosts);
+        let bridge = network::client_bridge(hosts.conditions().round_trip);
         let link = format!("laptop{number} master {bridge} up type veth peer eth0 netns {pid}");
         sandbox::run_tool("ip", &["link", "add"].into_iter().chain(link.split(' ')).collect::<Vec<_>>())?;
         checkout.machine = Some(pid);

@@ -9,7 +9,7 @@ pub mod server;
 
 use crate::artifacts::Samples;
 use crate::checkout::{SPEC, quick_spec};
-use crate::hosts::rig::{ContainerHosts, network};
+use crate::hosts::rig::{ContainerHosts, network_faults};
 use crate::manual::check_sample;
 use crate::report::{Figure, Show};
 use crate::wait;
@@ -124,12 +124,12 @@ async fn prepare(hosts: &ContainerHosts) -> anyhow::Result<Laptop> {
 async fn refusals(hosts: &ContainerHosts, laptop: &Laptop) -> anyhow::Result<()> {
     laptop.says(2, "setup --yes -- -oProxyCommand=false", &["is not HOST"]).await?;
     let third = &hosts.all()[2];
-    network::drop_packets(third, "udp dport 7400 drop", "accept").await?;
+    network_faults::drop_packets(third, "udp dport 7400 drop", "accept").await?;
     let blocked = format!("error: {}: cannot join", roots(&[3]));
     laptop
         .says(1, &format!("setup --dry-run {}", roots(&[1, 2, 3])), &[&blocked, "over UDP", "create cluster"])
         .await?;
-    network::stop_dropping(third).await?;
+    network_faults::stop_dropping(third).await?;
 
     hosts.all()[4]
         .run(&[

@@ -7,7 +7,7 @@ use super::parts::figures;
 use crate::artifacts::{Binaries, Samples};
 use crate::cluster::APP;
 use crate::ctl::CommandOutput;
-use crate::hosts::rig::{ContainerHosts, checks, install, sandbox};
+use crate::hosts::rig::{ContainerHosts, checks, install, packages, sandbox};
 use crate::load::LoadClient;
 use crate::report::{Figure, Show};
 use crate::wait;
@@ -109,9 +109,9 @@ impl Packages {
     fn make(hosts: &ContainerHosts, next: &Binaries) -> anyhow::Result<Self> {
         let directory = hosts.directory().join("packages");
         fs::create_dir_all(&directory)?;
-        let old = install::build_package_as(hosts.binaries(), OLD, &directory)?;
-        let next = install::build_package_as(next, NEXT, &directory)?;
-        let broken = install::build_broken_package(&old, BROKEN, &directory)?;
+        let old = packages::build_package_as(hosts.binaries(), OLD, &directory)?;
+        let next = packages::build_package_as(next, NEXT, &directory)?;
+        let broken = packages::build_broken_package(&old, BROKEN, &directory)?;
         let key = directory.join("key.pem").to_string_lossy().into_owned();
         Ok(Self { directory, old, next, broken, key })
     }

@@ -2,7 +2,7 @@
 
 use super::site::{DeployedSite, PATIENCE};
 use super::visits::{Entrance, Visits, none_lost};
-use crate::hosts::rig::network;
+use crate::hosts::rig::network_faults;
 use crate::report::Figure;
 use crate::wait;
 use anyhow::ensure;
@@ -51,13 +51,13 @@ async fn ask_with(
 pub(super) async fn firewall(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figure>> {
     let mut visits = Vec::new();
     for port in [7401, 7402] {
-        network::drop_packets(site.host(1), &format!("tcp dport {port} drop"), "accept").await?;
+        network_faults::drop_packets(site.host(1), &format!("tcp dport {port} drop"), "accept").await?;
         site.wait_for_note("n1, n3 cannot fail over to n2").await?;
         let running = Visits::start(site, Entrance::AllHosts);
         site.set_database(2, false)?;
         site.wait_for_note("n3 forwards the requests for shop to n1").await?;
         visits.extend(running.stop(site).await?);
-        network::stop_dropping(site.host(1)).await?;
+        network_faults::stop_dropping(site.host(1)).await?;
         site.wait_until_recovered().await?;
     }
     Ok(none_lost("firewall", &visits))

@@ -47,7 +47,13 @@ impl<'h> World<'h> {
         )?;
         sandbox::run_tool(
             "ip",
-            &["route", "add", &format!("{}/24", public(0)), "dev", network::client_bridge(hosts)],
+            &[
+                "route",
+                "add",
+                &format!("{}/24", public(0)),
+                "dev",
+                network::client_bridge(hosts.conditions().round_trip),
+            ],
         )?;
         for host in hosts.all() {
             // Servers reach the registry and the CA without the laptop's delay.
