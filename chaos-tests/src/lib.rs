@@ -23,6 +23,7 @@ pub mod history;
 pub mod hosts;
 pub mod http;
 pub mod intruder;
+mod limit;
 pub mod load;
 pub mod manual;
 pub mod needs;

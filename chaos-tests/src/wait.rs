@@ -21,8 +21,8 @@ const MAX_SLOWDOWN: f64 = 8.0;
 
 /// The time that is left of a wait.
 ///
-/// In a test, the limit only ends a wait whose condition never comes. Work takes longer on a busy machine, so time counts
-/// only at the rate at which a process gets a core. Suites outside nextest may judge speed, and count all of it.
+/// The limit only ends a wait whose condition never comes; a figure judges how long it took. Work takes longer on a busy
+/// machine, so time counts only at the rate at which a process gets a core.
 #[derive(Debug)]
 pub(crate) struct Patience {
     left: Duration,
@@ -48,9 +48,6 @@ pub(crate) fn is_under_nextest() -> bool {
 }
 
 fn current_slowdown() -> Option<f64> {
-    if !is_under_nextest() {
-        return None;
-    }
     slowdown(&fs::read_to_string("/proc/loadavg").ok()?, available_parallelism().ok()?.get())
 }
 

@@ -37,7 +37,7 @@ pub(super) async fn measure(bench: &Benchmarks, report: &mut RunReport) -> anyho
         ratios.push(cpu_ratio(&mut aged, &mut new).await?);
     }
     ratios.sort_by(f64::total_cmp);
-    report.push(Figure::measured(CPU, ratios[ROUNDS / 2], "times"));
+    report.push(Figure::cost(CPU, ratios[ROUNDS / 2], "times"));
     report.note(format!(
         "{CPU}: CPU time of three daemons for {COMPARED} releases with two rollouts each, after at least \
          {RELEASES} releases, relative to a new cluster; the median of {ratios:.2?}"

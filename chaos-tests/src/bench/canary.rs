@@ -140,7 +140,7 @@ async fn halts(stage: &Stage, report: &mut RunReport) -> anyhow::Result<()> {
         let ended = stage.ctl.watch_to_end(&id).await?.summary;
         ensure!(ended.reason.contains("new crash"), "{id} is {}: {}", ended.phase, ended.reason);
     }
-    report.push(Figure::at_most_ms(HALT, timings.percentile(99), 1000.0));
+    report.push(Figure::cost(HALT, timings.percentile(99), "ms").with_target(1000.0));
     report.note(format!("{HALT}: {}", timings.describe()));
     Ok(())
 }

@@ -44,7 +44,7 @@ pub(super) async fn measure(bench: &Benchmarks, report: &mut RunReport) -> anyho
         deploys.push((in_helpers + in_vm + after.cpu_seconds - before.cpu_seconds) * 1000.0);
     }
     let [boot, deploy, helpers] = [boots, deploys, helpers].map(|timings| timings.percentile(50));
-    report.push(Figure::measured(CPU, deploy / boot, "times"));
+    report.push(Figure::cost(CPU, deploy / boot, "times"));
     report.note(format!(
         "{CPU}: a boot takes {boot:.0} ms, and a deploy {deploy:.0} ms, of which {helpers:.0} ms in helper processes"
     ));

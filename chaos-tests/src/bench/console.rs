@@ -20,7 +20,7 @@ pub(super) async fn measure(bench: &Benchmarks, report: &mut RunReport) -> anyho
     radio.roll(Some("1.0.0")).await?;
     // Without input a console exits at its first prompt.
     let console = ["app", "console", "radio", "--node", "n3"];
-    for (figure, words, percentile, bound) in
+    for (figure, words, percentile, target) in
         [(PROMPT, console, 100, 300.0), (RPC, ["app", "rpc", "radio", "1 + 1", "--all"], 50, 20.0)]
     {
         let mut samples = Timings::default();
@@ -29,7 +29,7 @@ pub(super) async fn measure(bench: &Benchmarks, report: &mut RunReport) -> anyho
             radio.ctl.run(&words).await?;
             samples.push(monotonic().since(began).as_secs_f64() * 1e3);
         }
-        report.push(Figure::at_most_ms(figure, samples.percentile(percentile), bound));
+        report.push(Figure::cost(figure, samples.percentile(percentile), "ms").with_target(target));
         report.note(format!("{figure}: `relupctl {}`, Elixir; {}", words.join(" "), samples.describe()));
     }
     Ok(())

@@ -20,8 +20,8 @@ use tokio::process::Command;
 pub(super) const FIRST: &str = "large_release_push_to_health_s";
 pub(super) const PLACE: &str = "large_release_next_placed_ms";
 pub(super) const DISK: &str = "ten_versions_disk_ratio";
-const FIRST_BOUND: Duration = Duration::from_secs(10);
-const PLACE_BOUND: f64 = 1000.0;
+const FIRST_TARGET: f64 = 10.0;
+const PLACE_TARGET: f64 = 1000.0;
 const DISK_BOUND: f64 = 1.5;
 
 /// In addition to the sample's own 240 or so.
@@ -59,7 +59,7 @@ pub(super) async fn measure(bench: &Benchmarks, report: &mut RunReport) -> anyho
     let ended = ctl.watch_to_end(&id).await?.summary;
     ensure!(ended.phase == "completed", "{}: {}", ended.phase, ended.reason);
     let one = used_bytes(&at)?.saturating_sub(empty);
-    report.push(Figure::seconds(FIRST, first, Some(FIRST_BOUND)));
+    report.push(Figure::cost(FIRST, first.as_secs_f64(), "s").with_target(FIRST_TARGET));
     report.note(format!(
         "{FIRST}: from `relupctl release push` of an archive of 2,000 files in 56 MB to the first \
          answer of the app on one node, with plan and preflight"
@@ -74,7 +74,7 @@ pub(super) async fn measure(bench: &Benchmarks, report: &mut RunReport) -> anyho
             let mut logged = |message| logs.find(|line| line.has_message(message))?.context(message);
             let (began, ended) =
                 (logged("placing a release for a plan")?, logged("placed a release for a plan")?);
-            report.push(Figure::at_most_ms(PLACE, ms_between(began.at, ended.at), PLACE_BOUND));
+            report.push(Figure::cost(PLACE, ms_between(began.at, ended.at), "ms").with_target(PLACE_TARGET));
             report.note(format!(
                 "{PLACE}: from the store into the release root, during the plan; 95 % of its files are \
                  those of the previous version"

@@ -27,7 +27,7 @@ pub(super) const LOST: &str = "hot_upgrades_counts_lost";
 pub(super) const SUSPEND: &str = "suspend_ms_p99";
 pub(super) const SUSPEND_DOWN: &str = "suspend_down_ms_p99";
 const ENOUGH: u64 = 500_000;
-const SUSPEND_BOUND: f64 = 50.0;
+const SUSPEND_TARGET: f64 = 50.0;
 
 /// Each sends its next request as soon as the last one is answered.
 const CLIENTS: usize = 8;
@@ -61,7 +61,7 @@ pub(super) async fn measure(bench: &Benchmarks, report: &mut RunReport) -> anyho
     report.push(Figure::exactly(CUT, answers.failed.len() as u64, 0));
     report.push(Figure::exactly(LOST, answers.lost(), 0));
     for (figure, suspends) in [(SUSPEND, &up), (SUSPEND_DOWN, &down)] {
-        report.push(Figure::at_most_ms(figure, suspends.percentile(99), SUSPEND_BOUND));
+        report.push(Figure::cost(figure, suspends.percentile(99), "ms").with_target(SUSPEND_TARGET));
         report.note(format!(
             "{figure}: the longest time that a process was suspended in each installation, as \
              measured in the VM; {}",

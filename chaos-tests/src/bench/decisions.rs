@@ -89,11 +89,11 @@ async fn measure_rollouts(fakes: &mut FakeCluster, report: &mut RunReport) -> an
     let (p99, commit_p99) = (samples.percentile(99), commits.percentile(99));
     let (p50, commit_p50) = (samples.percentile(50), commits.percentile(50));
     report.extend([
-        Figure::measured(COMMIT_P50, commit_p50, "ms"),
+        Figure::cost(COMMIT_P50, commit_p50, "ms"),
         Figure::measured(COMMIT_P99, commit_p99, "ms"),
         Figure::measured(OVERHEAD, p99, "ms"),
         Figure::measured("rollout_overhead_to_commit_p99", p99 / commit_p99, "times"),
-        Figure::measured(OVERHEAD_IN_COMMITS, p50 / commit_p50, "times"),
+        Figure::cost(OVERHEAD_IN_COMMITS, p50 / commit_p50, "times"),
     ]);
     report.note(format!(
         "commit: from the proposal at the leader until applied there, one command at a time; {}",
@@ -122,8 +122,8 @@ async fn time_rollout(fakes: &mut FakeCluster, plan: &str) -> anyhow::Result<f64
 
 const PROGRESS: &str = "leader_kill_to_progress_p99_ms";
 const DEATH: &str = "node_death_detected_p99_ms";
-const PROGRESS_BOUND: f64 = 1000.0;
-const DEATH_BOUND: f64 = 2000.0;
+const PROGRESS_TARGET: f64 = 1000.0;
+const DEATH_TARGET: f64 = 2000.0;
 
 const KILLS: usize = 50;
 
@@ -148,8 +148,8 @@ async fn measure_kills(fakes: &mut FakeCluster, report: &mut RunReport) -> anyho
         progress.push(decided);
         deaths.push(seen);
     }
-    report.push(Figure::at_most_ms(PROGRESS, progress.percentile(99), PROGRESS_BOUND));
-    report.push(Figure::at_most_ms(DEATH, deaths.percentile(99), DEATH_BOUND));
+    report.push(Figure::cost(PROGRESS, progress.percentile(99), "ms").with_target(PROGRESS_TARGET));
+    report.push(Figure::cost(DEATH, deaths.percentile(99), "ms").with_target(DEATH_TARGET));
     report.note(format!(
         "{PROGRESS}: from kill -9 until a later command is applied at both survivors; {}",
         progress.describe()
@@ -222,8 +222,8 @@ async fn node_id(fakes: &FakeCluster, index: usize) -> anyhow::Result<String> {
 
 const HALT: &str = "verdict_to_halt_p99_ms";
 const REVERT: &str = "verdict_to_revert_started_p99_ms";
-const HALT_BOUND: f64 = 20.0;
-const REVERT_BOUND: f64 = 50.0;
+const HALT_TARGET: f64 = 20.0;
+const REVERT_TARGET: f64 = 50.0;
 
 const VERDICTS: usize = 100;
 
@@ -251,8 +251,8 @@ async fn measure_verdicts(fakes: &mut FakeCluster, report: &mut RunReport) -> an
         health_ports[failing] = Some(HealthPort::open(addresses[failing]).await?);
         lift_quarantines(&fakes.cluster).await?;
     }
-    report.push(Figure::at_most_ms(HALT, halts.percentile(99), HALT_BOUND));
-    report.push(Figure::at_most_ms(REVERT, reverts.percentile(99), REVERT_BOUND));
+    report.push(Figure::cost(HALT, halts.percentile(99), "ms").with_target(HALT_TARGET));
+    report.push(Figure::cost(REVERT, reverts.percentile(99), "ms").with_target(REVERT_TARGET));
     report.note(format!(
         "{HALT}: from the agent's decision until `Halt` is applied at the leader; {}",
         halts.describe()

@@ -52,8 +52,7 @@ pub(super) async fn measure(bench: &Benchmarks, report: &mut RunReport) -> anyho
             most = most.max(sent);
         }
     }
-    // The bounds on the time of a deploy are in `compare::edits`, which has a large app on real hosts.
-    report.push(Figure::measured(OVERHEAD, overheads.percentile(50) / 1000.0, "s"));
+    report.push(Figure::cost(OVERHEAD, overheads.percentile(50) / 1000.0, "s"));
     report.push(Figure::at_most(UPLOADED, most as f64 / 1000.0, "kB", 100.0));
     report.note(format!("{OVERHEAD}: {}", overheads.describe()));
     Ok(())

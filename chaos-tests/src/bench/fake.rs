@@ -3,7 +3,7 @@
 
 use super::benchmarks::Benchmarks;
 use super::logs::{self, DaemonLogs};
-use crate::artifacts::{Binaries, stub_release};
+use crate::artifacts::stub_release;
 use crate::cluster::LocalCluster;
 use anyhow::{Context as _, bail, ensure};
 use relupd_proto::api::v1;
@@ -30,9 +30,7 @@ pub(super) struct FakeCluster {
 
 impl FakeCluster {
     pub(super) async fn start(bench: &Benchmarks, name: &str) -> anyhow::Result<Self> {
-        // The package has no fake driver.
-        let binaries = Binaries::of_this_build()?;
-        let mut cluster = LocalCluster::prepare(&bench.directory.join(name), binaries, 3)?;
+        let mut cluster = LocalCluster::prepare(&bench.directory.join(name), bench.binaries.clone(), 3)?;
         cluster.configure(logs::SETTINGS)?;
         cluster.form().await?;
         let apis =

@@ -29,8 +29,8 @@ use tokio::process::Command;
 
 pub(super) const OUTAGE: &str = "hot_upgrade_outage_ms";
 pub(super) const VM_DEATH: &str = "vm_death_to_verdict_p99_ms";
-const OUTAGE_BOUND: f64 = 100.0;
-const VM_DEATH_BOUND: f64 = 100.0;
+const OUTAGE_TARGET: f64 = 100.0;
+const VM_DEATH_TARGET: f64 = 100.0;
 
 /// Up and down in turn, on three nodes each.
 const UPGRADES: usize = 4;
@@ -81,7 +81,7 @@ async fn measure_outage(cluster: &LocalCluster, report: &mut RunReport) -> anyho
         failures += record.failures().len();
         wait_until_healthy_on(cluster, version).await?;
     }
-    report.push(Figure::at_most_ms(OUTAGE, gaps.percentile(100), OUTAGE_BOUND));
+    report.push(Figure::cost(OUTAGE, gaps.percentile(100), "ms").with_target(OUTAGE_TARGET));
     report.note(format!(
         "{OUTAGE}: the longest time without an answer from one node, in {UPGRADES} hot rollouts \
          over three nodes (up and down), with {requests} requests, of which {failures} failed; \
@@ -101,7 +101,7 @@ async fn measure_vm_deaths(cluster: &LocalCluster, report: &mut RunReport) -> an
         wait_until_healthy_on(cluster, OLD).await?;
         lift_quarantines(cluster).await?;
     }
-    report.push(Figure::at_most_ms(VM_DEATH, samples.percentile(99), VM_DEATH_BOUND));
+    report.push(Figure::cost(VM_DEATH, samples.percentile(99), "ms").with_target(VM_DEATH_TARGET));
     report.note(format!(
         "{VM_DEATH}: from right before kill -9 of the VM until the agent decides that it has failed; {}",
         samples.describe()
@@ -168,7 +168,7 @@ pub(super) async fn lift_quarantines(cluster: &LocalCluster) -> anyhow::Result<(
 
 pub(super) const UPGRADE: &str = "hot_upgrade_driver_ms_p50";
 pub(super) const DOWNGRADE: &str = "hot_downgrade_driver_ms_p50";
-const DRIVER_BOUND: f64 = 500.0;
+const DRIVER_TARGET: f64 = 500.0;
 const HOSTS: usize = 15;
 
 pub(super) async fn measure_driver(bench: &Benchmarks, report: &mut RunReport) -> anyhow::Result<()> {
@@ -182,8 +182,8 @@ pub(super) async fn measure_driver(bench: &Benchmarks, report: &mut RunReport) -
         downgrades.push(host.downgrade);
         preflights.push(host.preflight);
     }
-    report.push(Figure::at_most_ms(UPGRADE, upgrades.percentile(50), DRIVER_BOUND));
-    report.push(Figure::at_most_ms(DOWNGRADE, downgrades.percentile(50), DRIVER_BOUND));
+    report.push(Figure::cost(UPGRADE, upgrades.percentile(50), "ms").with_target(DRIVER_TARGET));
+    report.push(Figure::cost(DOWNGRADE, downgrades.percentile(50), "ms").with_target(DRIVER_TARGET));
     report.note(format!(
         "{UPGRADE}: unpack the release into the staging directory, place and register it, install \
          it by relup, and verify it, on a host that has never had it; {}. Without preflight, which \

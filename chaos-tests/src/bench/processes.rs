@@ -50,8 +50,8 @@ pub(super) async fn measure(bench: &Benchmarks, report: &mut RunReport) -> anyho
             "{CPU}, round {round}: a rollout with its checks over {PROCESSES} processes: {ours:?}; OTP alone: {alone:?}"
         ));
     }
-    report.push(Figure::measured(CPU, cpu.percentile(50), "times"));
-    report.push(Figure::at_most(MEMORY, memory.percentile(50), "times", 1.1));
+    report.push(Figure::cost(CPU, cpu.percentile(50), "times"));
+    report.push(Figure::memory(MEMORY, memory.percentile(50), "times", 1.1));
     Ok(())
 }
 

@@ -26,7 +26,7 @@ pub(super) async fn measure(bench: &Benchmarks, report: &mut RunReport) -> anyho
         timings.push(monotonic().since(began).as_secs_f64() * 1000.0);
         name = next;
     }
-    report.push(Figure::at_most_ms(LATENCY, timings.percentile(99), 500.0));
+    report.push(Figure::cost(LATENCY, timings.percentile(99), "ms").with_target(500.0));
     report.note(format!("{LATENCY}: {}", timings.describe()));
     Ok(())
 }

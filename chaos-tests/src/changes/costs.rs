@@ -45,7 +45,7 @@ pub async fn analysis(toolchain: &Toolchain, directory: &Path) -> anyhow::Result
         changes.loads.len() == CHANGED_MODULES && changes.restart.is_empty(),
         "unexpected result: {changes:?}"
     );
-    Ok(Figure::at_most_ms(ANALYSIS, took.as_secs_f64() * 1000.0, 1500.0))
+    Ok(Figure::cost(ANALYSIS, took.as_secs_f64() * 1000.0, "ms").with_target(1500.0))
 }
 
 fn name(number: usize) -> String {

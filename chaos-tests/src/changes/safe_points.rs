@@ -102,6 +102,6 @@ pub async fn measure(stage: &mut Stage) -> anyhow::Result<Vec<Figure>> {
             0,
         ),
         Figure::at_least(HOT, (100 * hot.len() / loads.len()) as u64, 95),
-        Figure::at_most(HOLD, held.context("no load was hot")?.as_secs_f64() * 1000.0, "ms", 400.0),
+        Figure::cost(HOLD, held.context("no load was hot")?.as_secs_f64() * 1000.0, "ms").with_target(400.0),
     ])
 }

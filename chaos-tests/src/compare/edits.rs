@@ -12,9 +12,8 @@ use relupd_sys::clock::monotonic;
 use std::time::Duration;
 
 const EDITS: usize = 5;
-/// This guards the measured ratio, which misses the target of 0.18.
-const RATIO_BOUND: f64 = 0.23;
-const DEFAULT_DEPLOY_BOUND_S: f64 = 55.0;
+const RATIO_TARGET: f64 = 0.18;
+const DEFAULT_DEPLOY_TARGET_S: f64 = 55.0;
 
 const PATIENCE: Duration = Duration::from_secs(300);
 
@@ -47,15 +46,10 @@ pub(super) async fn play(hosts: &ContainerHosts) -> anyhow::Result<RunReport> {
     let theirs = percentile(&theirs, 50);
     report.extend(app.size().await?);
     report.extend([
-        Figure::measured("edit_relupd_s", ours, "s"),
+        Figure::cost("edit_relupd_s", ours, "s"),
         Figure::measured("edit_ansible_s", theirs, "s"),
-        Figure::at_most("edit_ratio_to_ansible", ours / theirs, "times", RATIO_BOUND),
-        Figure::at_most(
-            "default_deploy_three_hosts_s",
-            with_default_spec(&app).await?,
-            "s",
-            DEFAULT_DEPLOY_BOUND_S,
-        ),
+        Figure::cost("edit_ratio_to_ansible", ours / theirs, "times").with_target(RATIO_TARGET),
+        Figure::cost("default_deploy_three_hosts_s", with_default_spec(&app).await?, "s").with_target(DEFAULT_DEPLOY_TARGET_S),
     ]);
     Ok(report)
 }

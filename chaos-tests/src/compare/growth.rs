@@ -78,7 +78,7 @@ async fn idle_memory(name: &str, daemons: &[u32]) -> anyhow::Result<Figure> {
         highest = highest.max(Usage::of(*daemon).context("a daemon has exited")?.private_mb);
     }
     Show::Stdout.confirmed(&format!("an idle daemon uses up to {highest:.1} MB"));
-    Ok(Figure::at_most(name, highest, "MB", MEMORY_BOUND_MB))
+    Ok(Figure::memory(name, highest, "MB", MEMORY_BOUND_MB))
 }
 
 async fn vms(hosts: &ContainerHosts) -> anyhow::Result<Vec<String>> {

@@ -1,6 +1,7 @@
 //! The work that every tool for upgrades gets: the sample app on three hosts under load goes up, back and up
 //! again. Then comes a release whose health check answers 500 on the second host.
 
+use crate::limit::{WaitLimit};
 use crate::hosts::rig::{APP_PORT, ContainerHosts};
 use crate::load::LoadClient;
 use crate::report::{Figure, RunReport};
@@ -66,7 +67,7 @@ pub(super) struct Instance {
 pub(super) const START_GRACE: Duration = Duration::from_secs(10);
 
 /// For relupd: from the start of the bad release's deploy until all hosts are back.
-const ROLLBACK_BOUND: Duration = START_GRACE.saturating_add(Duration::from_secs(8));
+const ROLLBACK: WaitLimit = WaitLimit::new(START_GRACE, 24);
 
 /// One run of a tool.
 struct Attempt {
@@ -109,12 +110,13 @@ pub(super) async fn play(
     let mut report = RunReport::default();
     report
         .extend(figures.map(|(what, value, unit)| Figure::measured(&format!("{name}_{what}"), value, unit)));
-    let bound = is_relupd.then_some(ROLLBACK_BOUND);
-    report.push(Figure::seconds(
-        &format!("{name}_bad_release_s"),
-        Duration::from_secs_f64(bad.seconds),
-        bound,
-    ));
+    let figure = format!("{name}_bad_release_s");
+    let took = Duration::from_secs_f64(bad.seconds);
+    if is_relupd {
+        report.push(ROLLBACK.judge(&figure, took).await?);
+    } else {
+        report.push(Figure::seconds(&figure, took));
+    }
     let each: Vec<_> = good.iter().map(|run| format!("{:.1} s and {} lost", run.seconds, run.lost)).collect();
     report.note(format!("{name}: up, back and up took {}", each.join(", ")));
     Ok(report)

@@ -1,6 +1,7 @@
 //! Judges a run of the matrix by the outcomes of its cells.
 
 use super::cell::{CellOutcome, CellVerdict};
+use crate::limit::{BootTime, WaitLimit};
 use crate::report::{Figure, RunReport};
 use std::time::Duration;
 
@@ -15,9 +16,9 @@ const NOT_REACHED_ONE_IN: usize = 10;
 const NOT_REACHED_ONE_IN_SAMPLE: usize = 4;
 
 /// From the end of a fault.
-const RECOVERY_BOUND: Duration = Duration::from_secs(10);
+const RECOVERY: WaitLimit = WaitLimit::new(Duration::from_secs(6), 8);
 
-pub(super) fn report(outcomes: &[CellOutcome], is_partial: bool) -> RunReport {
+pub(super) fn report(outcomes: &[CellOutcome], is_partial: bool, boot: BootTime) -> RunReport {
     let (mut ok, mut not_reached) = (0_u64, 0_u32);
     let (mut needs_operator, mut wrong) = (Vec::new(), Vec::new());
     for CellOutcome { cell, verdict, .. } in outcomes {
@@ -42,13 +43,13 @@ pub(super) fn report(outcomes: &[CellOutcome], is_partial: bool) -> RunReport {
         Figure::exactly("cells_wrong", wrong.len() as u64, 0),
         Figure::at_most("cells_not_reached", f64::from(not_reached), "cells", may_miss as f64),
     ]);
-    for (name, hang, quantile, bound) in [
-        ("node_recovery_p50_s", false, 0.5, None),
-        ("node_recovery_p99_s", false, 0.99, Some(RECOVERY_BOUND)),
-        ("node_recovery_max_s", false, 1.0, None),
-        ("hang_recovery_max_s", true, 1.0, None),
-    ] {
-        report.extend(recovery(outcomes, hang, quantile).map(|value| Figure::seconds(name, value, bound)));
+    for (name, hang, quantile) in
+        [("node_recovery_p50_s", false, 0.5), ("node_recovery_max_s", false, 1.0), ("hang_recovery_max_s", true, 1.0)]
+    {
+        report.extend(recovery(outcomes, hang, quantile).map(|time| Figure::seconds(name, time)));
+    }
+    if let Some(time) = recovery(outcomes, false, 0.99) {
+        report.push(RECOVERY.judge_with(boot, "node_recovery_p99_s", time));
     }
     report.failures("needs an operator", &needs_operator);
     report.failures("wrong", &wrong);
@@ -76,7 +77,7 @@ mod tests {
             hang: false,
         };
         let good = outcome(CellVerdict::Ok { on: None, phase: "reverted".to_owned() });
-        report(&[vec![good; 180], vec![outcome(verdict); count]].concat(), false)
+        report(&[vec![good; 180], vec![outcome(verdict); count]].concat(), false, BootTime::default())
     }
 
     #[test]

@@ -18,6 +18,7 @@ pub use disk::unmount;
 pub use points::FailPoints;
 
 use crate::artifacts::Binaries;
+use crate::limit::BootTime;
 use crate::report::{RunReport, Show};
 use crate::sampling::spread;
 use anyhow::Context as _;
@@ -50,6 +51,8 @@ pub struct Matrix {
     directory: PathBuf,
     show: Show,
     outcomes: Vec<CellOutcome>,
+    /// The slowest so far.
+    boot: BootTime,
 }
 
 impl Matrix {
@@ -69,6 +72,7 @@ impl Matrix {
             directory: directory.to_owned(),
             show,
             outcomes: Vec::new(),
+            boot: BootTime::default(),
         })
     }
 
@@ -93,6 +97,10 @@ impl Matrix {
                 outcome.verdict,
                 outcome.recovery.as_secs_f64()
             ));
+            // Only the slowest recoveries are judged, so only they need a boot under the same load.
+            if !outcome.hang && self.outcomes.iter().all(|other| other.hang || other.recovery < outcome.recovery) {
+                self.boot = self.boot.max(BootTime::measure().await?);
+            }
             self.outcomes.push(outcome);
             self.write()?;
             // Lets an interruption through, whatever the cell did.
@@ -172,7 +180,7 @@ impl Matrix {
 
     #[must_use]
     pub fn report(&self) -> RunReport {
-        let mut report = figures::report(&self.outcomes, self.is_partial);
+        let mut report = figures::report(&self.outcomes, self.is_partial, self.boot);
         if !self.node.is_mounted() {
             let left_out =
                 CrashFault::ALL.iter().filter(|fault| fault.needs_mount()).map(|fault| fault.name());

@@ -10,9 +10,23 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
-/// Figures in these units depend on the build or the machine, so their bounds apply only with `--measure`. Any other
-/// unit counts things, so a misspelled one cannot switch a bound off.
-const MEASURED_UNITS: [&str; 5] = ["ms", "s", "MB", "times", "ratio"];
+/// Decides which runs judge a figure.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum FigureKind {
+    /// Holds in any build on any machine, so every run judges it. A figure without a bound has this kind, too.
+    #[default]
+    Count,
+    /// Depends on the build, so only a run with `--measure` judges it.
+    Memory,
+    /// A time that timers determine. Only a run with `--measure` judges it.
+    Wait,
+    /// Depends on the processor, and lower is better. `make bench` compares it with the previous release, and its bound
+    /// is only a target.
+    Cost,
+    /// Like a cost, but higher is better.
+    Speed,
+}
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Figure {
@@ -21,6 +35,11 @@ pub struct Figure {
     unit: String,
     bound: Option<f64>,
     ok: bool,
+    #[serde(default)]
+    kind: FigureKind,
+    /// How the bound was calculated, if it differs from run to run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    formula: Option<String>,
 }
 
 impl Figure {
@@ -53,27 +72,49 @@ impl Figure {
         Self::new(name, value, unit, None, true)
     }
 
+    /// Has no bound.
     #[must_use]
-    pub fn seconds(name: &str, value: Duration, bound: Option<Duration>) -> Self {
-        let ok = bound.is_none_or(|bound| value <= bound);
-        Self::new(name, value.as_secs_f64(), "s", bound.map(|bound| bound.as_secs_f64()), ok)
+    pub fn seconds(name: &str, value: Duration) -> Self {
+        Self::measured(name, value.as_secs_f64(), "s")
     }
 
-    #[must_use]
-    pub fn at_most_ms(name: &str, value: f64, bound: f64) -> Self {
-        Self::at_most(name, value, "ms", bound)
-    }
-
-    /// The unit decides where the bound applies: see `MEASURED_UNITS`.
+    /// A count or a share, which every run judges.
     #[must_use]
     pub fn at_most(name: &str, value: f64, unit: &str, bound: f64) -> Self {
         Self::new(name, value, unit, Some(bound), value <= bound)
     }
 
-    /// A speed, relative to a control from the same run.
     #[must_use]
-    pub fn at_least_ratio(name: &str, value: f64, bound: f64) -> Self {
-        Self::new(name, value, "ratio", Some(bound), value >= bound)
+    pub fn memory(name: &str, value: f64, unit: &str, bound: f64) -> Self {
+        Self { kind: FigureKind::Memory, ..Self::at_most(name, value, unit, bound) }
+    }
+
+    /// The figure is in milliseconds if its name ends in `_ms`, and otherwise in seconds.
+    #[must_use]
+    pub fn wait(name: &str, value: Duration, bound: Duration, formula: String) -> Self {
+        let (unit, scale) = if name.ends_with("_ms") { ("ms", 1000.0) } else { ("s", 1.0) };
+        let bound = (bound.as_secs_f64() * scale * 100.0).round() / 100.0;
+        let figure = Self::at_most(name, value.as_secs_f64() * scale, unit, bound);
+        Self { kind: FigureKind::Wait, formula: Some(formula), ..figure }
+    }
+
+    /// A time, or another cost that depends on the processor.
+    #[must_use]
+    pub fn cost(name: &str, value: f64, unit: &str) -> Self {
+        Self { kind: FigureKind::Cost, ..Self::measured(name, value, unit) }
+    }
+
+    /// A throughput, or its ratio to a control.
+    #[must_use]
+    pub fn speed(name: &str, value: f64, unit: &str) -> Self {
+        Self { kind: FigureKind::Speed, ..Self::measured(name, value, unit) }
+    }
+
+    /// For a cost or a speed. The report shows a miss, but the run does not fail.
+    #[must_use]
+    pub fn with_target(self, target: f64) -> Self {
+        let ok = if self.kind == FigureKind::Speed { self.value >= target } else { self.value <= target };
+        Self { bound: Some(target), ok, ..self }
     }
 
     #[must_use]
@@ -81,8 +122,12 @@ impl Figure {
         Self { name: self.name + suffix, ..self }
     }
 
-    fn is_a_wrong_count(&self) -> bool {
-        !self.ok && !MEASURED_UNITS.contains(&self.unit.as_str())
+    fn passes(&self, measure: bool) -> bool {
+        match self.kind {
+            FigureKind::Count => self.ok,
+            FigureKind::Memory | FigureKind::Wait => self.ok || !measure,
+            FigureKind::Cost | FigureKind::Speed => true,
+        }
     }
 
     /// Name, value, bound and result.
@@ -93,17 +138,21 @@ impl Figure {
             unit if self.value.fract() != 0.0 && self.value < 2.0 => format!("{:.2} {unit}", self.value),
             unit => format!("{:.1} {unit}", self.value),
         };
-        let bound = match (self.bound, self.unit.as_str()) {
+        let mut bound = match (self.bound, self.unit.as_str()) {
             (Some(bound), "count") => bound.to_string(),
-            (Some(bound), "ratio") => format!(">= {bound}"),
+            (Some(bound), _) if self.kind == FigureKind::Speed => format!(">= {bound}"),
             (Some(bound), unit) => format!("<= {bound} {unit}"),
             (None, "count") => "> 0".to_owned(),
             (None, _) => String::new(),
         };
-        let result = match (self.ok, self.is_a_wrong_count()) {
-            (true, _) => "ok",
-            (false, false) => "MISSED",
-            (false, true) => "NO",
+        if let Some(formula) = &self.formula {
+            bound += &format!(" ({formula})");
+        }
+        let result = match self.kind {
+            _ if self.ok => "ok",
+            FigureKind::Count => "NO",
+            FigureKind::Memory | FigureKind::Wait => "MISSED",
+            FigureKind::Cost | FigureKind::Speed => "misses its target",
         };
         [self.name.clone(), value, bound, result.to_owned()]
     }
@@ -120,7 +169,15 @@ impl Figure {
     }
 
     fn new(name: &str, value: f64, unit: &str, bound: Option<f64>, ok: bool) -> Self {
-        Self { name: name.to_owned(), value, unit: unit.to_owned(), bound, ok }
+        Self {
+            name: name.to_owned(),
+            value,
+            unit: unit.to_owned(),
+            bound,
+            ok,
+            kind: FigureKind::Count,
+            formula: None,
+        }
     }
 }
 
@@ -191,13 +248,13 @@ impl RunReport {
     /// Judges only the counts, which hold in any build on any machine.
     #[must_use]
     pub fn observed(&self) -> bool {
-        !self.figures.iter().any(Figure::is_a_wrong_count)
+        self.passes(false)
     }
 
-    /// A run that measures also judges times, memory and ratios.
+    /// A run that measures also judges memory and waits.
     #[must_use]
     pub fn passes(&self, measure: bool) -> bool {
-        if measure { self.within_bounds() } else { self.observed() }
+        self.figures.iter().all(|figure| figure.passes(measure))
     }
 
     pub fn write(&self, path: &Path) -> anyhow::Result<()> {
@@ -275,10 +332,19 @@ mod tests {
         assert_eq!(figures, [("cells_run", 13.0), ("random_walk_minutes", 10.0)]);
     }
 
+    fn late_rollback() -> Figure {
+        Figure::wait(
+            "rollback_s",
+            Duration::from_secs(19),
+            Duration::from_secs(18),
+            "10 s + 8 boots".to_owned(),
+        )
+    }
+
     #[test]
     fn a_wrong_count_fails_a_report_and_a_slow_machine_does_not() {
         let mut report = RunReport::default();
-        report.push(Figure::at_most_ms("outage", 120.0, 100.0));
+        report.push(late_rollback());
         assert!(report.passes(false) && !report.passes(true));
         report.push(Figure::exactly("failed", 1, 0));
         assert!(!report.passes(false));
@@ -307,28 +373,38 @@ mod tests {
     }
 
     #[test]
-    fn times_memory_and_ratios_fail_only_a_run_that_measures() {
+    fn memory_and_waits_fail_only_a_run_that_measures() {
         for figure in [
-            Figure::at_most("rss", 31.0, "MB", 30.0),
-            Figure::at_most("latency", 1.4, "times", 1.3),
-            Figure::at_most("without_samples", f64::NAN, "times", 1.3),
-            Figure::at_least_ratio("throughput", 0.8, 0.9),
-            Figure::seconds("rollback", Duration::from_secs(19), Some(Duration::from_secs(18))),
-            Figure::at_most_ms("commit", 3.0, 2.0),
+            Figure::memory("rss", 31.0, "MB", 30.0),
+            Figure::memory("without_samples", f64::NAN, "times", 1.3),
+            late_rollback(),
         ] {
             assert_eq!(passes_with(&figure), [true, false], "{figure:?}");
         }
     }
 
     #[test]
+    fn the_speed_of_the_processor_fails_no_run() {
+        for figure in [
+            Figure::cost("commit", 3.0, "ms").with_target(2.0),
+            Figure::speed("throughput", 0.8, "ratio").with_target(0.9),
+        ] {
+            assert!(!figure.ok, "{figure:?}");
+            assert_eq!(passes_with(&figure), [true; 2], "{figure:?}");
+        }
+    }
+
+    #[test]
     fn the_table_tells_a_missed_target_from_a_failure() {
         let mut report = RunReport::default();
-        report.push(Figure::at_most("deploy", 300.0, "s", 25.0));
+        report.push(Figure::cost("deploy", 300.0, "s").with_target(25.0));
+        report.push(late_rollback());
         report.push(Figure::exactly("violations", 1, 0));
         let expected = [
             "figure      value    must be",
-            "deploy      300.0 s  <= 25 s  MISSED",
-            "violations  1        0        NO",
+            "deploy      300.0 s  <= 25 s                   misses its target",
+            "rollback_s  19.0 s   <= 18 s (10 s + 8 boots)  MISSED",
+            "violations  1        0                         NO",
         ];
         assert_eq!(report.table(), expected.join("\n"));
     }

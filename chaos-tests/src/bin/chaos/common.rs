@@ -24,7 +24,7 @@ pub(crate) struct Options {
     /// Directory of relupd and relupctl [default: this program's directory]
     #[arg(long, global = true, value_name = "DIR")]
     programs: Option<PathBuf>,
-    /// Also fail if a time, a ratio or memory misses its bound; needs optimized programs and an idle machine
+    /// Also fail if memory or a wait exceeds its bound; needs optimized programs
     #[arg(long, global = true)]
     pub(crate) measure: bool,
 }

@@ -1,6 +1,7 @@
 //! Erlang clusters on real hosts: from plain distribution to TLS, through faults, and against unauthorized clients. No
 //! firewall helps.
 
+use crate::limit::{BootTime, WaitLimit};
 use crate::choir::{Choir, PATIENCE, let_in};
 use crate::hosts::rig::faults::HostFault;
 use crate::hosts::rig::host::ContainerHost;
@@ -16,6 +17,11 @@ use std::time::Duration;
 
 /// Samples of each figure.
 const ROUNDS: usize = 5;
+
+const CONNECTED: WaitLimit = WaitLimit::new(Duration::from_millis(500), 1);
+
+/// This includes the start of the unit, and the boot of the app.
+const BACK: WaitLimit = WaitLimit::new(Duration::from_secs(1), 8);
 
 /// Those of epmd and of both apps, with the reserved ones.
 const PORTS: [u16; 5] = [4369, 7410, 7411, 7412, 7413];
@@ -131,9 +137,11 @@ async fn flood(choir: &Choir) -> anyhow::Result<u64> {
 async fn measure_returns(hosts: &mut ContainerHosts, choir: &Choir) -> anyhow::Result<[Figure; 2]> {
     let until_in_tune = async || {
         let began = monotonic();
-        choir.in_tune().await.map(|_| monotonic().since(began).as_secs_f64() * 1e3)
+        choir.in_tune().await.map(|_| monotonic().since(began))
     };
-    let (mut connected, mut back) = (0.0_f64, 0.0_f64);
+    let mut connected = Duration::ZERO;
+    let mut back = Duration::ZERO;
+    let mut boot = BootTime::default();
     for _ in 0..ROUNDS {
         hosts.all()[1].run(&["systemctl", "restart", "relupd-app@choir"]).await?;
         wait::closely("it has started", PATIENCE, async || choir.ask(1, "/").await.map(Some)).await?;
@@ -141,10 +149,11 @@ async fn measure_returns(hosts: &mut ContainerHosts, choir: &Choir) -> anyhow::R
         HostFault::PowerCut.inject(hosts, 2, "").await?;
         HostFault::PowerCut.heal(hosts, 2).await?;
         back = back.max(until_in_tune().await?);
+        boot = boot.max(BootTime::measure().await?);
     }
     Ok([
-        Figure::at_most_ms("app_nodes_connected_ms", connected, 1000.0),
-        Figure::at_most_ms("app_nodes_back_ms", back, 5000.0),
+        CONNECTED.judge_with(boot, "app_nodes_connected_ms", connected),
+        BACK.judge_with(boot, "app_nodes_back_ms", back),
     ])
 }
 

@@ -1,6 +1,7 @@
 //! Hosts get other addresses while everything runs, without any command: the leader, a voter, a learner, then
 //! all at once.
 
+use crate::limit::{WaitLimit};
 use crate::artifacts::Samples;
 use crate::hosts::rig::host::{CLUSTER_INTERFACE, ContainerHost};
 use crate::hosts::rig::install::configuration;
@@ -16,7 +17,7 @@ use std::time::Duration;
 /// A leader, a voter and a learner in turn. The report shows the slowest, against the bound of the 99th
 /// percentile.
 const MOVES: usize = 20;
-const BOUND_S: f64 = 10.0;
+const BACK: WaitLimit = WaitLimit::new(Duration::from_secs(9), 2);
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -51,8 +52,8 @@ pub async fn play(hosts: &mut ContainerHosts, samples: &Samples, show: Show) -> 
     ));
     Ok(vec![
         Figure::some("moved_nodes", MOVES as u64),
-        Figure::at_most("moved_node_back_s_p99", slowest.as_secs_f64(), "s", BOUND_S),
-        Figure::at_most("all_nodes_moved_back_s", together.as_secs_f64(), "s", BOUND_S),
+        BACK.judge("moved_node_back_s_p99", slowest).await?,
+        BACK.judge("all_nodes_moved_back_s", together).await?,
     ])
 }
 

@@ -105,7 +105,7 @@ async fn lost_quorum(
     checks::wait_until_caught_up(&ctl, VERSIONS[1]).await?;
     show.confirmed("hosts with empty disks replace the lost ones, the first by a token created earlier");
     Ok(vec![
-        Figure::seconds("lost_quorum_to_decisions_s", took, None),
+        Figure::seconds("lost_quorum_to_decisions_s", took),
         Figure::exactly("acknowledged_commands_lost_in_recovery", gone.len() as u64, 0),
     ])
 }
@@ -162,7 +162,7 @@ async fn lost_cluster(
     );
     checks::wait_until_serving(hosts, VERSIONS[0]).await?;
     show.confirmed("the others join, the archives are pushed again, and a rollout completes on every host");
-    Ok(vec![Figure::seconds("restore_to_answers_s", took, None)])
+    Ok(vec![Figure::seconds("restore_to_answers_s", took)])
 }
 
 async fn expect_no_quorum(ctl: &Ctl) -> anyhow::Result<()> {

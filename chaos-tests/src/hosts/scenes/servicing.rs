@@ -1,5 +1,6 @@
 //! Host maintenance: drains, crash dumps and disk space.
 
+use crate::limit::{WaitLimit};
 use crate::artifacts::{ReleaseSeries, Samples};
 use crate::cluster::APP;
 use crate::hosts::rig::host::ContainerHost;
@@ -13,7 +14,7 @@ use std::time::Duration;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The time that a drain may take in addition to the app's own stop.
-const OVERHEAD_S: f64 = 5.0;
+const OVERHEAD: WaitLimit = WaitLimit::new(Duration::from_secs(4), 2);
 
 /// The number of hot rollouts after which the disks are measured, with `keep = 5`.
 const ROLLOUTS: u32 = 100;
@@ -48,7 +49,7 @@ pub(super) async fn drain(hosts: &mut ContainerHosts, show: Show) -> anyhow::Res
     let stopped = microseconds("InactiveEnterTimestampMonotonic").await?;
     let stopping = microseconds("ActiveExitTimestampMonotonic").await?;
     let overhead = (drained - (stopped - stopping) / 1e6).max(0.0);
-    let figure = Figure::at_most("drain_beside_stop_s", overhead, "s", OVERHEAD_S);
+    let figure = OVERHEAD.judge("drain_beside_stop_s", Duration::from_secs_f64(overhead)).await?;
     show.confirmed(&format!("{leader} led the cluster and was drained in {drained:.1} s"));
 
     // Without the daemon, only the host's own files can keep the app down.

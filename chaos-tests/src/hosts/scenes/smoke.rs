@@ -14,7 +14,7 @@ use std::time::Duration;
 /// Bound for the score of `systemd-analyze security`.
 const EXPOSURE: f64 = 2.0;
 
-pub(super) const JOIN_BOUND_S: f64 = 5.0;
+const JOIN_TARGET_S: f64 = 5.0;
 
 /// The watchdog's two seconds, and a busy machine.
 const WATCHDOG_PATIENCE: Duration = Duration::from_secs(30);
@@ -30,12 +30,7 @@ pub async fn play(
     unconfigured(hosts).await?;
     show.confirmed("the package is installed; nothing runs without a configuration");
 
-    figures.push(Figure::at_most(
-        "package_install_to_joined_s",
-        hosts.form().await?.as_secs_f64(),
-        "s",
-        JOIN_BOUND_S,
-    ));
+    figures.push(join_time(hosts.form().await?));
     show.confirmed("hosts joined with the token in their unit's credential, and form one cluster");
     figures.push(exposure(hosts).await?);
 
@@ -81,6 +76,10 @@ pub async fn play(
     purged(hosts).await?;
     show.confirmed("removed from the cluster and purged, a host keeps no files of relupd");
     Ok(figures)
+}
+
+pub(super) fn join_time(slowest: Duration) -> Figure {
+    Figure::cost("package_install_to_joined_s", slowest.as_secs_f64(), "s").with_target(JOIN_TARGET_S)
 }
 
 async fn unconfigured(hosts: &ContainerHosts) -> anyhow::Result<()> {

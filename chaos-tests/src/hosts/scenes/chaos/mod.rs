@@ -53,8 +53,7 @@ pub async fn play(
     let mut report = RunReport::default();
     let results = CellResults::new(options.report.clone(), options.is_consistent, &hosts.binaries().relupd)?;
     let mut acknowledged = AcknowledgedCommands::new(hosts);
-    let joined = hosts.form().await?.as_secs_f64();
-    report.push(Figure::at_most("package_install_to_joined_s", joined, "s", smoke::JOIN_BOUND_S));
+    report.push(smoke::join_time(hosts.form().await?));
     hosts.set_up_app().await?;
     hosts.install_app(samples, &VERSIONS).await?;
     let requests = if options.is_consistent { REQUESTS } else { 0 };

@@ -29,7 +29,7 @@ pub(super) async fn fix_down_app(
     developer.show.confirmed("the app exited at each start on every host, and now serves its fix");
     Ok(vec![
         Figure::exactly("commands_to_fix_a_down_app", commands, 1),
-        Figure::seconds("fix_a_down_app_s", took, None),
+        Figure::seconds("fix_a_down_app_s", took),
     ])
 }
 

@@ -1,5 +1,6 @@
 //! The leader's host is off during a rollback, and then during a deploy. Each time it returns and catches up.
 
+use crate::limit::{WaitLimit};
 use crate::hosts::rig::ContainerHosts;
 use crate::hosts::rig::developer::{DEPLOY, Developer, PATIENCE, break_next_start, start_load};
 use crate::load::LoadRecord;
@@ -9,10 +10,11 @@ use anyhow::ensure;
 use relupd_sys::clock::monotonic;
 use std::time::Duration;
 
+/// How much longer a rollback may take with a dead host than without.
 const RATIO_BOUND: f64 = 1.2;
 
 /// It includes the build.
-const STOP_BOUND: Duration = Duration::from_secs(20);
+const STOP: WaitLimit = WaitLimit::new(Duration::from_secs(12), 16);
 
 /// A table names every host, so a result must also use one of these words about a dead one.
 const LEFT_OUT: [&str; 5] = ["skip", "left out", "without", "unreachable", "catch"];
@@ -45,10 +47,10 @@ async fn during_rollback(
     check_named(&output, &name)?;
     bring_back(hosts, developer, dead).await?;
     developer.show.confirmed(&format!("a rollback went on without {name}, which returned and caught up"));
-    let ratio = one_dead.as_secs_f64() / all_alive.as_secs_f64();
+    let limit = WaitLimit::new(all_alive.mul_f64(RATIO_BOUND), 1);
     Ok(vec![
-        Figure::seconds("rollback_with_all_hosts_s", all_alive, None),
-        Figure::at_most("rollback_with_dead_host_ratio", ratio, "times", RATIO_BOUND),
+        Figure::seconds("rollback_with_all_hosts_s", all_alive),
+        limit.judge("rollback_with_dead_host_s", one_dead).await?,
         Figure::exactly("requests_lost_in_rollbacks", lost(&control) + lost(&record), 0),
     ])
 }
@@ -72,7 +74,7 @@ async fn during_deploy(hosts: &mut ContainerHosts, developer: &mut Developer) ->
         "a deploy stopped for {name}, and its hint worked; {name} returned with a release that cannot start, and caught up"
     ));
     Ok(vec![
-        Figure::seconds("deploy_stops_for_dead_host_s", took, Some(STOP_BOUND)),
+        STOP.judge("deploy_stops_for_dead_host_s", took).await?,
         Figure::exactly("commands_to_deploy_with_dead_host", commands, 2),
         Figure::exactly("requests_lost_in_deploy_with_dead_host", lost(&record), 0),
     ])

@@ -52,7 +52,7 @@ pub(super) async fn play(hosts: &ContainerHosts, developer: &mut Developer) -> a
 
         let begin = monotonic();
         let output = developer.expect(hosts, 0, ROLL_BACK).await?;
-        figures.push(Figure::seconds(figure, monotonic().since(begin), None));
+        figures.push(Figure::seconds(figure, monotonic().since(begin)));
         ensure!(
             output.contains(&format!("not upgraded: {}", full.name())),
             "the host is not named:\n{output}"

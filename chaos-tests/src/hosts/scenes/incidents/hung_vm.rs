@@ -1,6 +1,7 @@
 //! A VM stops responding altogether. After a minute, no command waits for it.
 
 use super::proxied::{self, running_vm, wait_for_state};
+use crate::limit::{WaitLimit};
 use crate::hosts::rig::ContainerHosts;
 use crate::hosts::rig::developer::{COMMAND_PATIENCE, DEPLOY, Developer, PATIENCE};
 use crate::report::Figure;
@@ -10,8 +11,10 @@ use relupd_sys::clock::monotonic;
 use std::time::Duration;
 
 const HANG: Duration = Duration::from_secs(60);
-const NOTICED_BOUND: Duration = Duration::from_secs(7);
-const REPLACED_BOUND: Duration = Duration::from_secs(15);
+const NOTICED: WaitLimit = WaitLimit::new(Duration::from_secs(6), 2);
+
+/// For a deploy, this includes the build.
+const REPLACED: WaitLimit = WaitLimit::new(Duration::from_secs(7), 16);
 
 pub(super) async fn play(hosts: &ContainerHosts, developer: &mut Developer) -> anyhow::Result<Vec<Figure>> {
     proxied::enter(hosts, developer).await?;
@@ -42,7 +45,7 @@ pub(super) async fn play(hosts: &ContainerHosts, developer: &mut Developer) -> a
     }
     proxied::leave(hosts, developer).await?;
     Ok(vec![
-        Figure::seconds("hung_vm_noticed_s", noticed, Some(NOTICED_BOUND)),
-        Figure::seconds("hung_vm_replaced_s", replaced, Some(REPLACED_BOUND)),
+        NOTICED.judge("hung_vm_noticed_s", noticed).await?,
+        REPLACED.judge("hung_vm_replaced_s", replaced).await?,
     ])
 }

@@ -46,7 +46,7 @@ pub(super) async fn play(hosts: &ContainerHosts, developer: &mut Developer) -> a
     let elsewhere = failures.iter().filter(|(node, _)| *node != slow.name()).count();
     Ok(vec![
         Figure::exactly("commands_to_deploy_with_slow_host", commands, 1),
-        Figure::seconds("deploy_with_slow_host_s", took, None),
+        Figure::seconds("deploy_with_slow_host_s", took),
         Figure::counted("failed_requests_on_slow_host", (failures.len() - elsewhere) as u64),
         Figure::exactly("failed_requests_beside_slow_host", elsewhere as u64, 0),
     ])

@@ -1,6 +1,7 @@
 //! Figures measured from outside the hosts: hot rollouts under load, lost leaders, and false alarms on a bad
 //! network.
 
+use crate::limit::{WaitLimit};
 use crate::busy::busy_loops;
 use crate::cluster::APP;
 use crate::hosts::rig::checks::AcknowledgedCommands;
@@ -87,8 +88,8 @@ async fn roll_once(hosts: &ContainerHosts, version: &str, show: Show) -> anyhow:
 pub(crate) const ALL_CUTS: usize = 30;
 pub(crate) const SOME_CUTS: usize = 5;
 
-const DETECTED_BOUND_MS: f64 = 2000.0;
-const PROGRESS_BOUND_MS: f64 = 3000.0;
+const DETECTED: WaitLimit = WaitLimit::new(Duration::from_millis(1500), 1);
+const PROGRESS: WaitLimit = WaitLimit::new(Duration::from_secs(2), 2);
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -126,11 +127,10 @@ pub(crate) async fn cut_leaders(
         hosts.host_mut(leader).wait_until_booted().await?;
     }
     hosts.wait_until_settled().await?;
-    let ms = |time: Duration| time.as_secs_f64() * 1000.0;
     Ok(vec![
         Figure::some("leader_hosts_cut", cuts as u64),
-        Figure::at_most_ms("host_power_cut_to_detected_p99_ms", ms(detected), DETECTED_BOUND_MS),
-        Figure::at_most_ms("leader_host_lost_to_progress_p99_ms", ms(progressed), PROGRESS_BOUND_MS),
+        DETECTED.judge("host_power_cut_to_detected_p99_ms", detected).await?,
+        PROGRESS.judge("leader_host_lost_to_progress_p99_ms", progressed).await?,
     ])
 }
 

@@ -31,13 +31,15 @@ pub(super) const REQUESTS_LOG: &str = "requests.log";
 
 const SHORT_INTERVAL: &str = r#"interval = "300ms""#;
 
-/// Forms the cluster, starts the proxies, and pushes these versions.
+/// Forms the cluster unless an earlier scene has done so, starts the proxies, and pushes these versions.
 pub(super) async fn prepare(
     hosts: &ContainerHosts,
     samples: &Samples,
     versions: &[&str],
 ) -> anyhow::Result<()> {
-    hosts.form().await?;
+    if !hosts.has_cluster()? {
+        hosts.form().await?;
+    }
     let setups = hosts.all().iter().map(set_up);
     futures::future::try_join_all(setups).await?;
     let ctl = hosts.ctl(0)?;
@@ -45,6 +47,19 @@ pub(super) async fn prepare(
         ctl.run(&["release", "push", &samples.archive(version).to_string_lossy()]).await?;
     }
     Ok(())
+}
+
+/// Pushes these versions, and serves [`BASE`] over plain HTTP.
+pub(super) async fn install_behind_proxy(
+    hosts: &ContainerHosts,
+    samples: &Samples,
+    versions: &[&str],
+) -> anyhow::Result<()> {
+    prepare(hosts, samples, versions).await?;
+    hosts.apply(&spec("overlap", &alias(0))).await?;
+    let rolled = hosts.ctl(0)?.roll(APP, BASE).await?.summary;
+    ensure!(rolled.phase == "completed", "the first rollout is {}: {}", rolled.phase, rolled.reason);
+    wait_until_healthy(hosts).await.map(drop)
 }
 
 /// The app serves port 80 itself afterwards.

@@ -17,7 +17,7 @@ const PRIVATE_BOUND_MB: f64 = 15.0;
 /// Daemons look for unused connections every ten seconds, and close them.
 const CALM: Duration = Duration::from_secs(30);
 
-/// On fresh hosts. Each figure is the highest of all hosts, after a first installation and a hot upgrade.
+/// On fresh hosts, because memory depends on what a daemon has done. Each figure is the highest of all hosts, after a first installation and a hot upgrade.
 pub async fn play(
     hosts: &ContainerHosts,
     samples: &Samples,
@@ -61,9 +61,9 @@ pub async fn play(
         proxy = proxy.highest(Cost::between(&before.proxy, &after.proxy, took));
     }
     Ok(vec![
-        Figure::at_most("relupd_private_mb", daemon.private_mb, "MB", PRIVATE_BOUND_MB),
+        Figure::memory("relupd_private_mb", daemon.private_mb, "MB", PRIVATE_BOUND_MB),
         Figure::measured("relupd_rss_mb", daemon.rss_mb, "MB"),
-        Figure::measured("relupd_cpu_percent", daemon.cpu_percent, "% of a core"),
+        Figure::cost("relupd_cpu_percent", daemon.cpu_percent, "% of a core"),
         Figure::measured("proxy_rss_mb", proxy.rss_mb, "MB"),
         Figure::measured("proxy_cpu_percent", proxy.cpu_percent, "% of a core"),
     ])

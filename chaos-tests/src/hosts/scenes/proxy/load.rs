@@ -6,8 +6,9 @@ use super::tally::{Figures, Tally, WEBSOCKETS};
 use super::tls::Trust;
 use super::visitors::Visitors;
 use super::websockets;
+use crate::limit::{BootTime, WaitLimit};
 use crate::hosts::rig::ContainerHosts;
-use crate::report::Show;
+use crate::report::{Figure, Show};
 use anyhow::{Context as _, ensure};
 use hyper::Request;
 use hyper::body::Bytes;
@@ -30,7 +31,18 @@ pub(super) struct LoadProfile {
     pub(super) upload_sizes: [usize; 3],
 }
 
-const FULL_LOAD: LoadProfile = LoadProfile { rate: 300, upload_sizes: [200, 100_000, 3_000_000] };
+/// The hosts and their clients share this machine. With more load than it can serve while VMs boot, requests would queue,
+/// and a request that waits for a minute is as good as lost.
+const REQUESTS_PER_BOOT: f64 = 60.0;
+const LOWEST_RATE: f64 = 50.0;
+const HIGHEST_RATE: f64 = 300.0;
+
+impl LoadProfile {
+    fn full(BootTime(boot): BootTime) -> Self {
+        let rate = (REQUESTS_PER_BOOT / boot.as_secs_f64()).clamp(LOWEST_RATE, HIGHEST_RATE);
+        Self { rate: rate as u32, upload_sizes: [200, 100_000, 3_000_000] }
+    }
+}
 
 const PROTOCOLS: [Protocol; 3] = [Protocol::KeepAlive, Protocol::NewConnection, Protocol::Http2];
 
@@ -40,6 +52,7 @@ pub(super) struct Load {
     requests: JoinSet<()>,
     websockets: JoinSet<()>,
     visitors: Visitors,
+    rate: u32,
 }
 
 struct Shared {
@@ -73,7 +86,7 @@ impl Load {
         trust: Option<&Trust>,
         show: Show,
     ) -> anyhow::Result<Self> {
-        Self::start_with(FULL_LOAD, hosts, trust, show).await
+        Self::start_with(LoadProfile::full(BootTime::measure().await?), hosts, trust, show).await
     }
 
     pub(super) async fn start_with(
@@ -106,7 +119,7 @@ impl Load {
         }
         let (shared, stopping) = (Arc::new(Shared { targets, uploads, tally }), CancellationToken::new());
         requests.spawn(start_requests(Arc::clone(&shared), profile.rate, stopping.clone()));
-        Ok(Self { shared, stopping, requests, websockets, visitors })
+        Ok(Self { shared, stopping, requests, websockets, visitors, rate: profile.rate })
     }
 
     /// The clients wait while this is held.
@@ -115,8 +128,8 @@ impl Load {
     }
 
     /// Waits for the open requests. There must have been `at_least` requests in all.
-    pub(super) async fn stop(self, prefix: &str, at_least: u64) -> anyhow::Result<Figures> {
-        let Self { shared, stopping, requests, mut websockets, visitors } = self;
+    pub(super) async fn stop(self, prefix: &str, at_least: u64, slowest: WaitLimit) -> anyhow::Result<Figures> {
+        let Self { shared, stopping, requests, mut websockets, visitors, rate } = self;
         stopping.cancel();
         let visits = visitors.stop(prefix).await;
         requests.join_all().await;
@@ -125,6 +138,8 @@ impl Load {
         let logged = logs.collect::<anyhow::Result<String>>()?;
         let tally = shared.tally.lock().await;
         let mut figures = tally.figures(prefix, &logged, at_least)?;
+        figures.requests.push(Figure::counted(&format!("{prefix}_requests_per_s"), rate.into()));
+        figures.requests.push(slowest.judge(&format!("{prefix}_slowest_request_s"), tally.slowest).await?);
         figures.requests.extend(visits);
         Ok(figures)
     }

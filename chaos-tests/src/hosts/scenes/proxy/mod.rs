@@ -13,11 +13,13 @@ pub mod realistic;
 pub mod sites;
 mod steps;
 mod tally;
-mod throughput;
+pub mod throughput;
 mod tls;
 mod visitors;
 mod websockets;
 
+use std::time::Duration;
+use crate::limit::{WaitLimit};
 use crate::artifacts::Samples;
 use crate::hosts::rig::ContainerHosts;
 use crate::report::{Figure, Show};
@@ -26,10 +28,10 @@ use load::Load;
 use relupd_sys::clock::monotonic;
 use steps::{ROUND, Steps};
 
-/// The control reuses its connections to the app, which relupd's proxy must not do; see docs/internals/proxy.md.
-const THROUGHPUT_RATIO: f64 = 0.28;
+/// The longest hold lasts for the 10 s of the unhealthy release's `start_grace`, its verdict, and two stops and boots.
+const SLOWEST_REQUEST: WaitLimit = WaitLimit::new(Duration::from_secs(14), 20);
 
-/// On three fresh hosts. Plays every step once, and repeats them until clients have sent this many requests.
+/// On three hosts. Plays every step once, and repeats them until clients have sent this many requests.
 pub async fn play(
     hosts: &mut ContainerHosts,
     samples: &Samples,
@@ -47,12 +49,6 @@ pub async fn play(
         .await;
 
     let mut figures = Box::pin(roll_under_load(hosts, requests, &mut checks)).await?;
-
-    let ratios = throughput::ratios(hosts, show).await;
-    let [minimal, bare] =
-        checks.record(hosts, "the throughput is measured", ratios).await.unwrap_or_default();
-    figures.push(Figure::at_least_ratio("proxy_throughput_ratio", minimal, THROUGHPUT_RATIO));
-    figures.push(Figure::measured("proxy_throughput_ratio_to_bare", bare, "ratio"));
 
     let killed = faults::kill_proxy(hosts).await;
     checks.record(hosts, "the proxy returns after SIGKILL", killed).await;
@@ -79,7 +75,7 @@ async fn roll_under_load(
         let (took, sent) = (monotonic().since(began), load.tally().await.requests);
         checks.record(hosts, &format!("{phase}: {took:.1?}, {sent} requests so far"), played).await;
     }
-    load.stop("proxy", requests).await.map(|figures| [figures.requests, figures.assets].concat())
+    load.stop("proxy", requests, SLOWEST_REQUEST).await.map(|figures| [figures.requests, figures.assets].concat())
 }
 
 struct Checks {

@@ -15,7 +15,7 @@ pub(super) struct Tally {
     /// Requests that were started. Each has the number before it as its id.
     pub(super) requests: u64,
     answered: Vec<u64>,
-    slowest: Duration,
+    pub(super) slowest: Duration,
     lost: u64,
     assets_not_found: u64,
     /// Stylesheets requested from a host that ran another version than the page's.
@@ -45,7 +45,7 @@ impl Tally {
             phase: String::new(),
             requests: 0,
             answered: Vec::new(),
-            slowest: Duration::ZERO,
+            pub(super) slowest: Duration::ZERO,
             lost: 0,
             assets_not_found: 0,
             assets_from_another_version: 0,
@@ -106,7 +106,6 @@ impl Tally {
             Figure::at_least(&format!("{prefix}_requests"), self.requests, at_least),
             Figure::exactly(&format!("{prefix}_requests_lost"), self.lost + unlogged.len() as u64, 0),
             Figure::exactly(&format!("{prefix}_requests_repeated"), repeated.len() as u64, 0),
-            Figure::seconds(&format!("{prefix}_slowest_request_s"), self.slowest, None),
             Figure::at_least(&format!("{prefix}_websockets_opened"), self.websockets_opened, WEBSOCKETS),
             Figure::exactly(
                 &format!("{prefix}_websockets_closed_needlessly"),

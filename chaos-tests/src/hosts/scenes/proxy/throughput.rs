@@ -1,10 +1,11 @@
 //! Compares relupd's proxy with a minimal HAProxy configuration, on one host and in front of the same app.
 
-use super::app::PATIENCE;
+use super::app::{self, BASE, PATIENCE};
 use super::client::{DOMAIN, get};
 use super::tls::connect;
 use crate::hosts::rig::ContainerHosts;
-use crate::report::Show;
+use crate::artifacts::Samples;
+use crate::report::{Figure, Show};
 use crate::wait;
 use anyhow::{Context as _, ensure};
 use futures::future::try_join_all;
@@ -26,9 +27,21 @@ const CONTROL_CONFIG: &str = "/etc/minimal-haproxy.cfg";
 const MINIMAL_PORT: u16 = 8080;
 const BARE_PORT: u16 = 8081;
 
+/// The control reuses its connections to the app, which relupd's proxy must not do; see docs/internals/proxy.md.
+const TARGET_RATIO: f64 = 0.28;
+
+pub async fn play(hosts: &ContainerHosts, samples: &Samples, show: Show) -> anyhow::Result<Vec<Figure>> {
+    app::install_behind_proxy(hosts, samples, &[BASE]).await?;
+    let [minimal, bare] = ratios(hosts, show).await?;
+    Ok(vec![
+        Figure::speed("proxy_throughput_ratio", minimal, "ratio").with_target(TARGET_RATIO),
+        Figure::measured("proxy_throughput_ratio_to_bare", bare, "ratio"),
+    ])
+}
+
 /// Returns the requests per second through relupd's proxy, relative to a minimal one that also tells the app the
 /// client's address and scheme, and relative to a bare one that does not.
-pub(super) async fn ratios(hosts: &ContainerHosts, show: Show) -> anyhow::Result<[f64; 2]> {
+async fn ratios(hosts: &ContainerHosts, show: Show) -> anyhow::Result<[f64; 2]> {
     let (host, ours) = (&hosts.all()[0], hosts.apps()[0].1);
     let [minimal, bare] = [MINIMAL_PORT, BARE_PORT].map(|port| SocketAddr::new(ours.ip(), port));
     host.write(CONTROL_CONFIG, &control_config(&get(ours, DOMAIN, "/port").await?.body))?;

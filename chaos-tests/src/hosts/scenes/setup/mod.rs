@@ -16,9 +16,8 @@ use crate::wait;
 use anyhow::ensure;
 use laptop::{Laptop, public};
 use relupd_sys::clock::monotonic;
-use std::time::Duration;
 
-const BOUND: Duration = Duration::from_secs(30);
+const TARGET_S: f64 = 30.0;
 
 const CTRL_C: &str = "\x03";
 
@@ -69,7 +68,8 @@ async fn first_three(laptop: &Laptop, show: Show) -> anyhow::Result<Figure> {
     let done = laptop
         .says(0, &format!("setup --yes {}", roots(&[1, 2, 3])), &["10.77.0.0/24", "3 hosts ready"])
         .await?;
-    let figure = Figure::seconds("setup_three_hosts_s", monotonic().since(begun), Some(BOUND));
+    let took = monotonic().since(begun).as_secs_f64();
+    let figure = Figure::cost("setup_three_hosts_s", took, "s").with_target(TARGET_S);
     show.say(&done);
     check_sample("README.md", "a setup", &done)?;
     laptop.says(0, "deploy --yes", &["completed"]).await?;

@@ -55,7 +55,7 @@ pub async fn play(
     // From the package installed by hand to one with the same programs: from here on every host reports its
     // version.
     let rolled = roll(hosts, &packages, OLD, show).await?;
-    let mut figures = vec![Figure::seconds("upgrade_roll_s", rolled, None)];
+    let mut figures = vec![Figure::seconds("upgrade_roll_s", rolled)];
     let mut failed = 0;
     for (version, figure) in [(NEXT, "upgrade_to_next_s"), (OLD, "upgrade_back_s")] {
         if version == NEXT {
@@ -63,7 +63,7 @@ pub async fn play(
         }
         let load = LoadClient::start_patiently(&hosts.apps(), &hosts.directory().join("upgrade.log"))?;
         let before = checks::app_vms(hosts).await?;
-        figures.push(Figure::seconds(figure, roll(hosts, &packages, version, show).await?, None));
+        figures.push(Figure::seconds(figure, roll(hosts, &packages, version, show).await?));
         let record = load.stop().await?;
         ensure!(checks::app_vms(hosts).await? == before, "a VM restarted with its daemon");
         checks::check_same_state(hosts).await?;
@@ -232,7 +232,7 @@ async fn roll_broken(hosts: &ContainerHosts, packages: &Packages, show: Show) ->
     ensure!(touched == 1, "{touched} hosts had the broken package");
     ensure!(checks::app_vms(hosts).await? == before, "a VM restarted with its daemon");
     show.confirmed(&format!("a broken relupd was rolled back after {:.0} s", took.as_secs_f64()));
-    Ok(Figure::seconds("broken_upgrade_back_s", took, None))
+    Ok(Figure::seconds("broken_upgrade_back_s", took))
 }
 
 /// The power fails while the new daemon is being checked. The next boot must roll back.

@@ -1,6 +1,7 @@
 //! What a webhook, `status` and the dashboard say about the visitors' requests.
 
 use super::site::{DeployedSite, PATIENCE};
+use crate::limit::{WaitLimit};
 use crate::browser::{Browser, Dashboard, Screen};
 use crate::cluster::APP;
 use crate::hosts::rig::network::harness_address;
@@ -27,6 +28,8 @@ const OVER_A_MINUTE: Duration = Duration::from_secs(70);
 /// The path of the health check is among them, because a visitor's request for it counts too.
 const GOOD: &[&str] = &["/hello", "/health", "/slow", "/"];
 const HALF_BROKEN: &[&str] = &["/hello", "/broken/products"];
+
+const NOTIFIED: WaitLimit = WaitLimit::new(Duration::from_secs(58), 4);
 
 const SHOWN_RATE: &str = "parseFloat(document.querySelector('.figures dd').innerText)";
 
@@ -59,7 +62,7 @@ pub(super) async fn failing_site(site: &mut DeployedSite<'_>) -> anyhow::Result<
     site.hosts.host_mut(2).wait_until_booted().await?;
     looked?;
     Ok(vec![
-        Figure::seconds("failing_site_notified_s", notified, Some(Duration::from_secs(60))),
+        NOTIFIED.judge("failing_site_notified_s", notified).await?,
         Figure::exactly("failing_site_notifications", webhook.remove(site).await?, 2),
         Figure::at_most("dashboard_rate_error_percent", rate_error, "%", 5.0),
     ])

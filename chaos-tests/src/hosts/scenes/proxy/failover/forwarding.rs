@@ -31,7 +31,7 @@ pub(super) async fn drain(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figure>
     site.run(0, "node undrain n2 --wait").await?;
     site.run(0, "node undrain n3 --wait").await?;
     is_faithful?;
-    Ok(none_lost("drain", &visits.stop(site).await?))
+    none_lost("drain", &visits.stop(site).await?).await
 }
 
 /// A request to the last host must reach a peer as if it had been sent there.
@@ -76,7 +76,7 @@ pub(super) async fn crash_loop(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Fi
     site.wait_until_local(1, true).await?;
     let mut visits = visits.stop(site).await?;
     visits.retain(|visit| !crashes.iter().any(|crash| visit.began < crash.end && crash.start < visit.ended));
-    Ok([none_lost("crash_loop", &visits), vec![Figure::some("crash_loop_crashes", crashes.len() as u64)]]
+    Ok([none_lost("crash_loop", &visits).await?, vec![Figure::some("crash_loop_crashes", crashes.len() as u64)]]
         .concat())
 }
 
@@ -95,7 +95,7 @@ pub(super) async fn without_daemons(site: &DeployedSite<'_>) -> anyhow::Result<V
         host.run(&["systemctl", "start", "relupd"]).await?;
     }
     one_hop?;
-    Ok(none_lost("no_daemon", &visits?))
+    none_lost("no_daemon", &visits?).await
 }
 
 /// The last host has no instance. A request that a peer still sends there must wait, and not go on to a third host.
@@ -123,7 +123,5 @@ pub(super) async fn hold(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figure>>
     let visits = visits.stop(site).await?;
     site.checkout.edit(SPEC, "\"stop\"", "\"overlap\"")?;
     site.deploy_version(0, BASE).await?;
-    let slowest = visits.iter().map(|visit| visit.ended.since(visit.began)).max().unwrap_or_default();
-    Ok([none_lost("restart", &visits), vec![Figure::seconds("restart_slowest_request_s", slowest, None)]]
-        .concat())
+    none_lost("restart", &visits).await
 }

@@ -41,7 +41,7 @@ pub(super) async fn database(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figu
     restarts += site.starts()? - before - 1;
     visits.extend(running.stop(site).await?);
     Ok([
-        none_lost("database_outage", &visits),
+        none_lost("database_outage", &visits).await?,
         vec![Figure::exactly("restarts_in_database_outage", restarts, 0)],
     ]
     .concat())
@@ -75,7 +75,7 @@ pub(super) async fn overload(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figu
     sleep(LONG_OUTAGE).await;
     site.wait_until_recovered().await?;
     let restarts = Figure::exactly("restarts_in_overload", site.starts()? - before, 0);
-    Ok([none_lost("overload", &visits.stop(site).await?), vec![restarts]].concat())
+    Ok([none_lost("overload", &visits.stop(site).await?).await?, vec![restarts]].concat())
 }
 
 pub(super) async fn canary(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figure>> {

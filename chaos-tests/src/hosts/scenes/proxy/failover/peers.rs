@@ -60,7 +60,7 @@ pub(super) async fn firewall(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figu
         network_faults::stop_dropping(site.host(1)).await?;
         site.wait_until_recovered().await?;
     }
-    Ok(none_lost("firewall", &visits))
+    none_lost("firewall", &visits).await
 }
 
 pub(super) async fn trust(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figure>> {
@@ -73,7 +73,7 @@ pub(super) async fn trust(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figure>
         renew(site, index).await?;
     }
     site.run(0, "cluster rotate-ca --yes").await?;
-    let figures = none_lost("renewal", &visits.stop(site).await?);
+    let figures = none_lost("renewal", &visits.stop(site).await?).await?;
 
     // The requests come from a peer's address, so only the certificate can be the reason for a refusal.
     let removed = authority(site, 2)?;

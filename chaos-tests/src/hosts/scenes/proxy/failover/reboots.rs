@@ -29,7 +29,7 @@ pub(super) async fn play(site: &mut DeployedSite<'_>) -> anyhow::Result<Vec<Figu
     };
     let (output, ()) = tokio::try_join!(site.checkout.expect(0, "node reboot --all"), booting)?;
     site.show.block(&output);
-    let rolling = none_lost("rolling_reboot", &visits.stop(site).await?);
+    let rolling = none_lost("rolling_reboot", &visits.stop(site).await?).await?;
     ensure!(!site.run(0, "status").await?.contains("need a reboot"));
 
     site.wait_until_recovered().await?;
@@ -41,7 +41,7 @@ pub(super) async fn play(site: &mut DeployedSite<'_>) -> anyhow::Result<Vec<Figu
     boot_next(site.hosts).await?;
     open.await??;
     site.wait_until_recovered().await?;
-    Ok([rolling, none_lost("plain_reboot", &visits.stop(site).await?)].concat())
+    Ok([rolling, none_lost("plain_reboot", &visits.stop(site).await?).await?].concat())
 }
 
 /// Waits until a host has shut down, and boots it.

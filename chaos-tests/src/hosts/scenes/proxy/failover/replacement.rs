@@ -2,6 +2,7 @@
 
 use super::site::{DeployedSite, PATIENCE};
 use super::visits::{Entrance, Visits, none_lost};
+use crate::limit::{WaitLimit};
 use crate::cluster::APP;
 use crate::report::Figure;
 use crate::wait;
@@ -9,6 +10,11 @@ use anyhow::ensure;
 use relupd_sys::clock::monotonic;
 use std::time::Duration;
 use tokio::time::sleep;
+
+const OUTAGE: WaitLimit = WaitLimit::new(Duration::from_secs(7), 2);
+
+/// `restart_after` is 60 s, and the hang has to be noticed first.
+const HEALED: WaitLimit = WaitLimit::new(Duration::from_secs(80), 20);
 
 pub(super) async fn hang(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figure>> {
     let visits = Visits::start(site, Entrance::AllHosts);
@@ -22,8 +28,8 @@ pub(super) async fn hang(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figure>>
     let events = site.run(0, "events").await?;
     ensure!(events.contains("in state T (stopped)"), "no event explains the replacement");
     Ok(vec![
-        Figure::seconds("hang_outage_s", outage, Some(Duration::from_secs(8))),
-        Figure::seconds("hang_healed_s", healed, Some(Duration::from_secs(90))),
+        OUTAGE.judge("hang_outage_s", outage).await?,
+        HEALED.judge("hang_healed_s", healed).await?,
     ])
 }
 
@@ -66,5 +72,5 @@ pub(super) async fn partial_outage(site: &DeployedSite<'_>) -> anyhow::Result<Ve
         events.matches("stuck_worker (5000 messages)").count() == 2,
         "the events do not name the mailbox"
     );
-    Ok(none_lost("partial_outage", &visits.stop(site).await?))
+    none_lost("partial_outage", &visits.stop(site).await?).await
 }

@@ -1,6 +1,7 @@
 //! Visitors who go to the hosts in turn, and never retry.
 
 use super::site::DeployedSite;
+use crate::limit::{WaitLimit};
 use crate::cluster::APP;
 use crate::hosts::scenes::proxy::app::{REQUESTS_LOG, checksum};
 use crate::hosts::scenes::proxy::client::{Body, Client, DOMAIN, Protocol, Reply, get};
@@ -22,6 +23,9 @@ use tokio_util::task::AbortOnDropHandle;
 const INTERVAL: Duration = Duration::from_millis(40);
 const PATIENCE: Duration = Duration::from_secs(30);
 const BALANCER_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A request may wait for a hold, in which one VM stops and the next one boots.
+const SLOWEST_REQUEST: WaitLimit = WaitLimit::new(Duration::from_secs(8), 16);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Entrance {
@@ -72,13 +76,15 @@ impl Visits {
     }
 }
 
-/// `PREFIX_requests`, and `PREFIX_requests_lost`, which must be 0.
-pub(super) fn none_lost(prefix: &str, visits: &[Visit]) -> Vec<Figure> {
+/// No request may be lost, and none may wait so long that its visitor would have given up.
+pub(super) async fn none_lost(prefix: &str, visits: &[Visit]) -> anyhow::Result<Vec<Figure>> {
     let lost = visits.iter().filter(|visit| visit.failure.is_some()).count();
-    vec![
+    let slowest = visits.iter().map(|visit| visit.ended.since(visit.began)).max().unwrap_or_default();
+    Ok(vec![
         Figure::some(&format!("{prefix}_requests"), visits.len() as u64),
         Figure::exactly(&format!("{prefix}_requests_lost"), lost as u64, 0),
-    ]
+        SLOWEST_REQUEST.judge(&format!("{prefix}_slowest_request_s"), slowest).await?,
+    ])
 }
 
 async fn check_hosts(addresses: Vec<SocketAddr>, ready: watch::Sender<Vec<usize>>) {

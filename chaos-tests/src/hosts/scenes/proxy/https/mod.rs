@@ -8,6 +8,7 @@ use super::app::{self, BASE, PATIENCE};
 use super::client::DOMAIN;
 use super::load::Load;
 use super::tls::Trust;
+use crate::limit::{WaitLimit};
 use crate::artifacts::Samples;
 use crate::cluster::APP;
 use crate::hosts::rig::ContainerHosts;
@@ -21,7 +22,10 @@ use site::{ELSEWHERE, REACHABLE, WITHOUT_ADDRESS, wait_for_certificate, wait_unt
 use std::fs;
 use std::time::Duration;
 
-const FIRST_CERTIFICATE: Duration = Duration::from_secs(30);
+const FIRST_CERTIFICATE: WaitLimit = WaitLimit::new(Duration::from_secs(25), 10);
+
+/// Nothing restarts during a renewal, so no request is held.
+const SLOWEST_REQUEST: WaitLimit = WaitLimit::new(Duration::from_secs(2), 6);
 
 /// Before the renewal, and after it.
 const REQUESTS: u64 = 1500;
@@ -81,7 +85,7 @@ async fn deploy(
     ensure!(rolled.phase == "completed", "the first rollout is {}: {}", rolled.phase, rolled.reason);
     let ended = monotonic();
     wait_until_served(hosts, trust, &REACHABLE, &[]).await?;
-    Ok(Figure::seconds("certificate_on_all_hosts_s", monotonic().since(ended), Some(FIRST_CERTIFICATE)))
+    FIRST_CERTIFICATE.judge("certificate_on_all_hosts_s", monotonic().since(ended)).await
 }
 
 async fn point_a_redirect_late(hosts: &ContainerHosts, trust: &Trust) -> anyhow::Result<Figure> {
@@ -99,7 +103,7 @@ async fn point_a_redirect_late(hosts: &ContainerHosts, trust: &Trust) -> anyhow:
     wait_until_served(hosts, trust, &[LATE], &[]).await?;
     let waited = monotonic().since(pointed);
     hosts.apply(&site::spec()).await?;
-    Ok(Figure::seconds("certificate_after_dns_s", waited, Some(FIRST_CERTIFICATE)))
+    FIRST_CERTIFICATE.judge("certificate_after_dns_s", waited).await
 }
 
 async fn deploy_without_a_proxy(
@@ -177,7 +181,7 @@ async fn renew_under_load(
     wait_until_served(hosts, trust, &REACHABLE, &before).await?;
     send_more().await?;
     ensure!(site::processes(hosts).await? == processes, "a proxy was reloaded, or a VM restarted");
-    Ok(load.stop("renewal", REQUESTS * 2).await?.requests)
+    Ok(load.stop("renewal", REQUESTS * 2, SLOWEST_REQUEST).await?.requests)
 }
 
 async fn serve_own_certificate(hosts: &ContainerHosts, ca: &TestCa, trust: &Trust) -> anyhow::Result<()> {

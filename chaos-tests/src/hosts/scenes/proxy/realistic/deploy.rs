@@ -1,5 +1,7 @@
 //! Deploys by each method while all clients visit the app over HTTPS.
 
+use std::time::Duration;
+use crate::limit::{WaitLimit};
 use crate::artifacts::Samples;
 use crate::cluster::APP;
 use crate::hosts::rig::ContainerHosts;
@@ -10,7 +12,6 @@ use crate::hosts::scenes::proxy::steps::{self, Method};
 use crate::hosts::scenes::proxy::tls::Trust;
 use crate::report::{Figure, Show};
 use crate::wait;
-use anyhow::ensure;
 use std::fs;
 
 const DEPLOYS: [(&str, Method); 3] = [(HOT, Method::Hot), (RESTARTED, Method::Overlap), (BASE, Method::Hold)];
@@ -18,16 +19,15 @@ const DEPLOYS: [(&str, Method); 3] = [(HOT, Method::Hot), (RESTARTED, Method::Ov
 /// The low rate leaves processor time for the browser.
 const LIGHT_LOAD: LoadProfile = LoadProfile { rate: 30, upload_sizes: [200, 100_000, 3_000_000] };
 
+/// A request may wait for a hold, in which one VM stops and the next one boots.
+const SLOWEST_REQUEST: WaitLimit = WaitLimit::new(Duration::from_secs(8), 16);
+
 /// The load client sends more than this during the bakes alone.
 const MIN_REQUESTS: u64 = 50;
 
 /// The proxy serves the app over plain HTTP afterwards.
 pub(super) async fn install(hosts: &ContainerHosts, samples: &Samples) -> anyhow::Result<()> {
-    app::prepare(hosts, samples, &[BASE, HOT, RESTARTED]).await?;
-    hosts.apply(&app::spec("overlap", &app::alias(0))).await?;
-    let rolled = hosts.ctl(0)?.roll(APP, BASE).await?.summary;
-    ensure!(rolled.phase == "completed", "the first rollout is {}: {}", rolled.phase, rolled.reason);
-    app::wait_until_healthy(hosts).await.map(drop)
+    app::install_behind_proxy(hosts, samples, &[BASE, HOT, RESTARTED]).await
 }
 
 pub(super) async fn under_load(hosts: &ContainerHosts, show: Show) -> anyhow::Result<Vec<Figure>> {
@@ -42,7 +42,7 @@ pub(super) async fn under_load(hosts: &ContainerHosts, show: Show) -> anyhow::Re
         steps::expect(&rollout, method, "completed")?;
         show.confirmed(&format!("{phase} has completed under load"));
     }
-    Ok(load.stop("realistic", MIN_REQUESTS).await?.requests)
+    Ok(load.stop("realistic", MIN_REQUESTS, SLOWEST_REQUEST).await?.requests)
 }
 
 /// Browsers use HTTP/2 only over TLS.

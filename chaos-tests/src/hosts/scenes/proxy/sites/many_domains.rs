@@ -1,6 +1,7 @@
 //! Measures how long a change of a route takes while the proxy gets 500 more domains.
 
 use super::fixture::{APPS, TestSite, spec};
+use crate::limit::{WaitLimit};
 use crate::cluster::APP;
 use crate::report::Figure;
 use relupd_sys::clock::monotonic;
@@ -8,12 +9,12 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 const DOMAINS: [usize; 3] = [102, 199, 199];
-const ROUTE_CHANGE: Duration = Duration::from_secs(2);
+const ROUTE_CHANGE: WaitLimit = WaitLimit::new(Duration::from_secs(1), 2);
 
 pub(super) async fn measure(site: &TestSite<'_>) -> anyhow::Result<Figure> {
     let added = CancellationToken::new();
     let ((), slowest) = tokio::try_join!(add_domains(site, &added), change_routes(site, &added))?;
-    Ok(Figure::seconds("route_change_with_500_domains_s", slowest, Some(ROUTE_CHANGE)))
+    ROUTE_CHANGE.judge("route_change_with_500_domains_s", slowest).await
 }
 
 async fn add_domains(site: &TestSite<'_>, added: &CancellationToken) -> anyhow::Result<()> {

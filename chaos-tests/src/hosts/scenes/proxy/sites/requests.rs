@@ -1,6 +1,7 @@
 //! Requests that test the proxy's limits: a large upload, large headers, and attempts to open a tunnel.
 
 use super::fixture::{APPS, TestSite, spec};
+use crate::limit::{WaitLimit};
 use crate::hosts::scenes::proxy::app;
 use crate::report::Figure;
 use anyhow::ensure;
@@ -8,7 +9,9 @@ use relupd_sys::clock::monotonic;
 use std::time::Duration;
 
 const UPLOAD_BYTES: usize = 20_000_000;
-const UPLOAD_TIME: Duration = Duration::from_secs(4);
+
+/// Round trips determine this: the windows of TCP and HTTP/2 have to grow.
+const UPLOAD_TIME: WaitLimit = WaitLimit::new(Duration::from_secs(3), 2);
 
 pub(super) async fn measure_upload(site: &TestSite<'_>) -> anyhow::Result<Figure> {
     let body = vec![0; UPLOAD_BYTES];
@@ -19,7 +22,7 @@ pub(super) async fn measure_upload(site: &TestSite<'_>) -> anyhow::Result<Figure
     let printed = ["--write-out", " %{http_code} HTTP/%{http_version}"];
     let request = ["--http2", "--header", &checksum, "--data-binary", &upload, url];
     site.expect(&[&printed[..], &request].concat(), " 200 HTTP/2").await?;
-    Ok(Figure::seconds("h2_upload_s", monotonic().since(began), Some(UPLOAD_TIME)))
+    UPLOAD_TIME.judge("h2_upload_s", monotonic().since(began)).await
 }
 
 /// Cowboy accepts `Upgrade: h2c`, which `curl --http2` offers without TLS.
