@@ -25,12 +25,14 @@ pub(super) async fn try_newer_formats(
     ensure!(format < Format::NEWEST, "the cluster already has the newest format");
     ctl.add_admin(&format!("early{}", rand::random::<u32>()), hosts.directory()).await?;
     reapply_shown_spec(hosts, &ctl).await?;
-    try_format_14(hosts, &ctl).await?;
+    if format < Format::OF_0_5 {
+        try_format_14(hosts, &ctl).await?;
+    }
     if format < Format::OF_0_4 {
         try_format_13(hosts, &ctl).await?;
     }
     let developer = if format.has(Change::Deploys) {
-        let mut developer = deploy_and_roll_back(hosts, next, show).await?;
+        let mut developer = deploy_and_roll_back(hosts, next, format, show).await?;
         if format < Format::OF_0_4 {
             try_deploys_of_format_13(hosts, &mut developer).await?;
         }
@@ -39,7 +41,7 @@ pub(super) async fn try_newer_formats(
         try_format_12(hosts, &ctl).await?;
         None
     };
-    if format < Format::OF_0_4 {
+    if format < Format::OF_0_5 {
         show.confirmed(&format!("what needs a format after {format} is refused, with a hint to raise it"));
     }
     Ok(developer)
@@ -124,17 +126,19 @@ async fn try_format_13(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result<()> 
 async fn deploy_and_roll_back(
     hosts: &ContainerHosts,
     next: &Binaries,
+    format: Format,
     show: Show,
 ) -> anyhow::Result<Developer> {
     let mut developer = Developer::install(hosts, &next.relupctl, show).await?;
     let first = developer.deployed;
     developer.commit().await?;
     developer.deploy(hosts).await?;
-    // Before format 14, a rollback cannot skip a node that fails its checks.
+    if !format.has(Change::PartialRollbacks) {
     hosts.all()[1].run(&["chmod", "o+w", "/opt/hello/releases"]).await?;
     let refusal = developer.expect(hosts, 1, "rollback hello --watch").await?;
     ensure!(refusal.contains("raise-format"), "a rollback that n2 cannot prepare for: {refusal}");
     hosts.all()[1].run(&["chmod", "o-w", "/opt/hello/releases"]).await?;
+    }
     developer.expect(hosts, 0, "rollback hello --watch").await?;
     developer.deployed = first;
     developer.wait_until_recovered(hosts).await?;
