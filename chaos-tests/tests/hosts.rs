@@ -37,18 +37,13 @@ mod needs_hosts {
     }
 
     #[test]
-    fn every_host_serves_the_certificates_that_one_has_ordered() {
-        run(&["hosts", "--hosts", "3", "https"]);
-    }
-
-    #[test]
     fn real_clients_get_one_response_from_the_right_site() {
         run(&["hosts", "--hosts", "1", "sites"]);
     }
 
     #[test]
-    fn a_host_without_an_instance_forwards_to_its_peers() {
-        run(&["hosts", "--hosts", "3", "failover", "--case", "drain,no-daemons"]);
+    fn hosts_forward_to_their_peers_and_serve_the_certificates_that_one_has_ordered() {
+        run(&["hosts", "--hosts", "3", "failover", "--case", "drain,no-daemons", "then", "https"]);
     }
 
     #[test]
@@ -56,7 +51,7 @@ mod needs_hosts {
         run(&["hosts", "--hosts", "2", "takeover"]);
     }
 
-    /// `make zoo` runs the others.
+    /// The suite `zoo` runs the others.
     #[test]
     #[ignore = "slow: make test-all runs it"]
     fn an_ordinary_release_is_deployed_unmodified() {

@@ -1,20 +1,20 @@
 //! Boots real systemd hosts in namespaces of their own, plays a scene on them, and removes them.
 
 use crate::common::{self, Options};
+use crate::scene::Scene;
 use anyhow::{bail, ensure};
 use chaos_tests::artifacts::{Binaries, ElixirSamples, Samples, choirs};
 use chaos_tests::hosts::rig::clients::ClientProgram;
 use chaos_tests::hosts::rig::conditions::HostConditions;
-use chaos_tests::hosts::rig::faults::HostFault;
 use chaos_tests::hosts::rig::host::Disks;
 use chaos_tests::hosts::rig::image::{Image, Suite, build_root};
 use chaos_tests::hosts::rig::ufw::UfwScope;
 use chaos_tests::hosts::rig::{ContainerHosts, sandbox};
 use chaos_tests::hosts::scenes::chaos::cells::Cell;
 use chaos_tests::hosts::scenes::chaos::{self, ChaosOptions};
-use chaos_tests::hosts::scenes::incidents::{self, Incident};
-use chaos_tests::hosts::scenes::proxy::failover::{self, FailoverCase};
-use chaos_tests::hosts::scenes::setup::first_site::{self, OwnProject};
+use chaos_tests::hosts::scenes::incidents;
+use chaos_tests::hosts::scenes::proxy::failover;
+use chaos_tests::hosts::scenes::setup::first_site;
 use chaos_tests::hosts::scenes::setup::server::Downloads;
 use chaos_tests::hosts::scenes::walk::{self, WalkOptions};
 use chaos_tests::hosts::scenes::{
@@ -22,7 +22,7 @@ use chaos_tests::hosts::scenes::{
 };
 use chaos_tests::needs;
 use chaos_tests::report::{RunReport, Show};
-use clap::{Args, Subcommand};
+use clap::Args;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::runtime::Builder;
@@ -31,6 +31,8 @@ use tokio::runtime::Builder;
 pub(crate) struct Arguments {
     #[command(subcommand)]
     scene: Scene,
+    #[arg(skip)]
+    pub(crate) following: Vec<Scene>,
     /// Number of hosts
     #[arg(long, global = true, default_value_t = 5)]
     hosts: u8,
@@ -58,139 +60,11 @@ pub(crate) struct Arguments {
     clients: Vec<ClientProgram>,
 }
 
-#[derive(Clone, Debug, Subcommand)]
-enum Scene {
-    /// List what this machine lacks for the tests: a module of tests and the reason on each line
-    Check,
-    /// Install relupd, form a cluster, roll an app hot, restart daemons and hosts
-    Smoke {
-        /// Also roll a host's own variables and an Elixir app, run hooks, crash an app, and drain a host
-        #[arg(long)]
-        full: bool,
-    },
-    /// Set up bare hosts over ssh from a laptop on their public network, and deploy from there and from CI; on five hosts
-    Setup {
-        /// Only set up, deploy and use the tunnel; on three hosts
-        #[arg(long)]
-        quick: bool,
-    },
-    /// Deploy from a laptop without Erlang, which builds on a host, with and without an image; on three hosts
-    Builder {
-        /// OTP of the hosts' and the image's Debian: 25, 27 or 29 [default: 25]
-        #[arg(long)]
-        otp: Option<u16>,
-    },
-    /// Install relupctl, take a server with ufw to HTTPS, add a teammate and two hosts, and restore a backup; on four hosts
-    FirstSite(OwnProject),
-    /// Rotate the CA under load and through faults, replace it after a compromise, and outlive all certificates; on five hosts
-    Rotation,
-    /// Run both phases of the Ansible role, each of them twice
-    Ansible,
-    /// Recover from a lost quorum and a lost cluster, as documented; works with two hosts, too
-    Recovery,
-    /// Deploy and roll back under load during incidents, using only what relupctl prints; on three hosts
-    Incidents {
-        /// Play only this incident; may be repeated
-        #[arg(long)]
-        incident: Vec<Incident>,
-    },
-    /// Upgrade relupd itself from a released version (--programs) to this one and back; also with a broken package, and
-    /// with a power cut
-    Upgrade {
-        /// Directory of the relupd and relupctl to upgrade to
-        #[arg(long, value_name = "DIRECTORY")]
-        to: PathBuf,
-    },
-    /// Inject faults at each phase of rollouts, on each kind of host
-    Chaos {
-        /// Play the whole matrix
-        #[arg(long)]
-        full: bool,
-        /// Play only this fault, and skip what is measured without faults; may be repeated
-        #[arg(long)]
-        fault: Vec<HostFault>,
-        /// Continue the whole matrix where an earlier run of this build stopped, from the file next to --report
-        #[arg(long, requires = "full", conflicts_with = "fault")]
-        go_on: bool,
-        /// Start no more cells after this many minutes
-        #[arg(long)]
-        minutes: Option<u64>,
-        /// Play at most this many faults
-        #[arg(long, value_name = "COUNT", conflicts_with_all = ["full", "fault"])]
-        cells: Option<usize>,
-        /// Seed that picks the faults, with their phases and hosts [default: another one each time]
-        #[arg(long, conflicts_with = "full")]
-        seed: Option<u32>,
-    },
-    /// Give hosts other addresses: the leader, voters, learners, then all of them at once
-    Moves,
-    /// Take Erlang clusters from plain distribution to TLS, through faults, and try to get in; on three hosts
-    Distribution {
-        /// OTP of the Debian that builds and runs the apps: 25, 27 or 29 [default: built with this machine's]
-        #[arg(long)]
-        otp: Option<u16>,
-        /// Give the cluster IPv6 addresses
-        #[arg(long)]
-        ipv6: bool,
-    },
-    /// Restart without a gap, under load: by a passed socket and by a redirect
-    Overlap {
-        /// Requests to send during the rollouts; 0 plays everything once, and measures no latency
-        #[arg(long, default_value_t = 100_000)]
-        requests: u64,
-    },
-    /// Restart, roll back and reload behind the proxy, under load, and measure its throughput; on three hosts
-    Proxy {
-        /// Requests to send during the rollouts; 0 plays every step once
-        #[arg(long, default_value_t = 100_000)]
-        requests: u64,
-    },
-    /// Get certificates from pebble, and serve an operator's own; on three hosts
-    Https {
-        /// Also break the CA, the leader and the whole cluster, and renew under load
-        #[arg(long)]
-        full: bool,
-    },
-    /// Check Debian 13, latency, a slow uplink, ufw, curl and Chromium, and deploy with all of them; on three hosts
-    Realistic,
-    /// Visit a site with curl and Chromium over a slow link: crashes, uploads, names, logs and ports; on one host
-    Sites,
-    /// Drain, crash, hang and reboot hosts, and fail their database, while visitors keep coming; on three hosts
-    Failover {
-        /// Play only these cases, separated by commas
-        #[arg(long, value_delimiter = ',')]
-        case: Vec<FailoverCase>,
-    },
-    /// Adopt another user's VM and a unit, allow a low port, and crash at boot; on two hosts
-    Takeover,
-    /// Misconfigure one host, and check that the audit finds each exposure
-    Audit,
-    /// Fetch a crash dump, drain the leader, and measure the disks after a hundred rollouts
-    Servicing,
-    /// Measure what idle daemons use with one app behind the proxy; on three hosts
-    Idle {
-        /// Length of the measurement in minutes
-        #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
-        minutes: u64,
-    },
-    /// Play faults and operator commands drawn from a seed
-    Walk {
-        /// Length of the walk in minutes
-        #[arg(long, default_value_t = 10)]
-        minutes: u64,
-        /// Seed of the walk [default: another one each time]
-        #[arg(long)]
-        seed: Option<u64>,
-        /// Play only this leg
-        #[arg(long)]
-        leg: Option<u64>,
-        /// Version that every host runs at the start
-        #[arg(long, default_value = "0.1.0")]
-        from: String,
-    },
-}
-
 impl Arguments {
+    fn scenes(&self) -> impl Iterator<Item = &Scene> {
+        std::iter::once(&self.scene).chain(&self.following)
+    }
+
     fn suite(&self) -> anyhow::Result<Option<Suite>> {
         let (Scene::Distribution { otp, .. } | Scene::Builder { otp }) = self.scene else { return Ok(None) };
         otp.map(Suite::of_otp).transpose()
@@ -230,6 +104,14 @@ impl Arguments {
 
     /// Refuses options that the scene would ignore, because its result would seem to cover them.
     fn check_options(&self) -> anyhow::Result<()> {
+        ensure!(
+            self.following.is_empty() || self.scene.uses_proxied_app(),
+            "no scene can follow this one, because it does not use the proxy; play them separately"
+        );
+        ensure!(
+            self.following.iter().all(Scene::can_follow),
+            "only `proxy`, `throughput` and `https` can follow another scene"
+        );
         let has_laptop = matches!(
             self.scene,
             Scene::Setup { .. } | Scene::Builder { .. } | Scene::FirstSite(_) | Scene::Realistic
@@ -238,8 +120,9 @@ impl Arguments {
             has_laptop || self.uplink_kbit.is_none(),
             "this scene has no laptop; use --uplink-kbit with `setup`, `builder`, `first-site` or `realistic`"
         );
-        let has_visitors =
-            matches!(self.scene, Scene::Proxy { .. } | Scene::Https { full: true } | Scene::Realistic);
+        let has_visitors = self.scenes().any(|scene| {
+            matches!(scene, Scene::Proxy { .. } | Scene::Https { full: true } | Scene::Realistic)
+        });
         ensure!(
             has_visitors || self.clients.is_empty(),
             "this scene sends no load through the proxy; use --clients with `proxy`, `https --full` or `realistic`"
@@ -294,15 +177,7 @@ fn prepare(arguments: &Arguments) -> anyhow::Result<()> {
     runtime.block_on(async {
         Samples::shared().await?;
         arguments.choirs().await?;
-        if matches!(
-            arguments.scene,
-            Scene::Proxy { .. }
-                | Scene::Https { .. }
-                | Scene::Idle { .. }
-                | Scene::Realistic
-                | Scene::Sites
-                | Scene::Failover { .. }
-        ) {
+        if arguments.scene.uses_proxied_app() {
             Samples::proxied().await?;
         }
         ElixirSamples::shared().await.map(drop)
@@ -315,7 +190,7 @@ async fn run(options: &Options, arguments: &Arguments) -> anyhow::Result<bool> {
     // A host keeps every release that its VM has run, and a hundred of them do not fit on a small disk.
     let disks = if matches!(arguments.scene, Scene::Servicing) { Disks::Large } else { Disks::Small };
     let mut hosts = common::boot(options, &image, arguments.hosts, disks).await?;
-    let played = play(arguments, &mut hosts, &image, &samples).await;
+    let played = play_all(arguments, &mut hosts, &image, &samples).await;
     if let Err(error) = &played {
         // Also before the logs: the output may be truncated.
         eprintln!("failed: {error:#}\n{}", hosts.consoles());
@@ -328,15 +203,31 @@ async fn run(options: &Options, arguments: &Arguments) -> anyhow::Result<bool> {
     options.conclude(played?, arguments.report.as_deref())
 }
 
-async fn play(
+async fn play_all(
     arguments: &Arguments,
     hosts: &mut ContainerHosts,
     image: &Image,
     samples: &Samples,
 ) -> anyhow::Result<RunReport> {
     hosts.set_conditions(arguments.conditions()).await?;
+    let mut report = play(arguments, &arguments.scene, hosts, image, samples).await?;
+    for scene in &arguments.following {
+        Show::Stdout.heading(&format!("{scene:?}, on the same cluster"));
+        hosts.remove_apps().await?;
+        report.append(play(arguments, scene, hosts, image, samples).await?);
+    }
+    Ok(report)
+}
+
+async fn play(
+    arguments: &Arguments,
+    scene: &Scene,
+    hosts: &mut ContainerHosts,
+    image: &Image,
+    samples: &Samples,
+) -> anyhow::Result<RunReport> {
     let mut report = RunReport::default();
-    match &arguments.scene {
+    match scene {
         Scene::Check => {}
         Scene::Chaos { full, fault, go_on, minutes, cells, seed } => {
             let sample = || {
@@ -389,6 +280,9 @@ async fn play(
         Scene::Proxy { requests } => {
             report.extend(proxy::play(hosts, &Samples::proxied().await?, *requests, Show::Stdout).await?)
         }
+        Scene::Throughput => report.extend(
+            Box::pin(proxy::throughput::play(hosts, &Samples::proxied().await?, Show::Stdout)).await?,
+        ),
         Scene::Https { full } => report.extend(
             Box::pin(proxy::https::play(hosts, &Samples::proxied().await?, *full, Show::Stdout)).await?,
         ),

@@ -7,10 +7,14 @@ mod compare;
 mod crash;
 mod demo;
 mod hosts;
+mod scene;
 mod zoo;
 
-use clap::{Parser, Subcommand};
+use clap::error::ErrorKind;
+use clap::{CommandFactory as _, Parser, Subcommand};
 use common::Options;
+use scene::{NextScene, THEN};
+use std::ffi::OsString;
 use std::process::ExitCode;
 
 #[derive(Debug, Parser)]
@@ -34,14 +38,27 @@ enum Command {
     Crash(crash::Arguments),
     /// Demonstrate relupd on this machine, and check what it promises
     Demo(demo::Arguments),
-    /// Boot real systemd hosts and play a scene on them; needs root
+    /// Boot real systemd hosts and play a scene on them, or several: SCENE then SCENE; needs root
     Hosts(hosts::Arguments),
     /// Roll out ordinary releases on a real systemd host; needs root
     Zoo(zoo::Arguments),
 }
 
+fn parse(words: &[OsString]) -> Result<Cli, clap::Error> {
+    let mut parts = words.split(|word| word == THEN);
+    let mut cli = Cli::try_parse_from(parts.next().unwrap_or_default())?;
+    for part in parts {
+        let Command::Hosts(arguments) = &mut cli.command else {
+            return Err(Cli::command().error(ErrorKind::UnknownArgument, "only `chaos hosts` accepts `then`"));
+        };
+        arguments.following.push(NextScene::try_parse_from(part)?.scene);
+    }
+    Ok(cli)
+}
+
 fn main() -> ExitCode {
-    let Cli { command, options } = Cli::parse();
+    let words: Vec<OsString> = std::env::args_os().collect();
+    let Cli { command, options } = parse(&words).unwrap_or_else(|error| error.exit());
     let passed = match &command {
         Command::Bench(arguments) => bench::main(&options, arguments),
         Command::Changes(arguments) => changes::main(&options, arguments),
@@ -64,6 +81,19 @@ fn main() -> ExitCode {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_scene_of_a_run_has_its_own_options() {
+        let parse = |line: &str| parse(&Vec::from_iter(line.split(' ').map(OsString::from)));
+        let cli = parse("chaos hosts --hosts 3 idle then https --full then throughput").unwrap();
+        let Command::Hosts(arguments) = cli.command else { panic!("{cli:?}") };
+        assert_eq!(format!("{:?}", arguments.following), "[Https { full: true }, Throughput]");
+        for wrong in
+            ["chaos hosts idle then", "chaos hosts idle then https --hosts 3", "chaos crash then https"]
+        {
+            assert!(parse(wrong).is_err(), "{wrong}");
+        }
+    }
 
     #[test]
     fn the_common_options_are_accepted_before_and_after_a_subcommand() {

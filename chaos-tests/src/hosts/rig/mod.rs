@@ -17,6 +17,7 @@ pub mod network;
 pub(crate) mod network_faults;
 pub mod packages;
 pub mod sandbox;
+mod sharing;
 pub(crate) mod ssh_access;
 pub mod ufw;
 

@@ -35,7 +35,7 @@ pub(super) async fn kill_proxy(hosts: &ContainerHosts) -> anyhow::Result<()> {
     .await
 }
 
-/// A host boots into slot a, so the route from before the reboot would be wrong. Leaves the last host without a daemon.
+/// A host boots into slot a, so the route from before the reboot would be wrong.
 pub(super) async fn reboot_without_daemon(hosts: &mut ContainerHosts) -> anyhow::Result<()> {
     let (last, slot_b) = (hosts.all().len() - 1, format!("relupd-app-b@{APP}"));
     let (host, address) = (&hosts.all()[last], hosts.apps()[last].1);
@@ -55,7 +55,8 @@ pub(super) async fn reboot_without_daemon(hosts: &mut ContainerHosts) -> anyhow:
     let after = wait::until("the app is served without a daemon", PATIENCE, is_served).await?.version;
     ensure!(after == before, "the host serves {after} instead of {before}");
     ensure!(!is_active(host, "relupd").await?, "the daemon has started although it is disabled");
-    expect_own_unit(hosts).await
+    expect_own_unit(hosts).await?;
+    hosts.all()[last].run(&["systemctl", "enable", "--quiet", "--now", "relupd"]).await.map(drop)
 }
 
 async fn is_active(host: &ContainerHost, unit: &str) -> anyhow::Result<bool> {

@@ -30,7 +30,7 @@ const SLOWEST_REQUEST: WaitLimit = WaitLimit::new(Duration::from_secs(2), 6);
 /// Before the renewal, and after it.
 const REQUESTS: u64 = 1500;
 
-/// On three fresh hosts. `is_full` adds faults, and a renewal under load.
+/// On three hosts. `is_full` adds faults, and a renewal under load.
 pub async fn play(
     hosts: &mut ContainerHosts,
     samples: &Samples,
