@@ -51,7 +51,8 @@ impl WaitLimit {
     }
 
     pub(crate) fn judge_with(self, BootTime(boot): BootTime, name: &str, waited: Duration) -> Figure {
-        let formula = format!("{:.1} s + {} x {:.2} s", self.timers.as_secs_f64(), self.boots, boot.as_secs_f64());
+        let formula =
+            format!("{:.1} s + {} x {:.2} s", self.timers.as_secs_f64(), self.boots, boot.as_secs_f64());
         Figure::wait(name, waited, self.timers + boot * self.boots, formula)
     }
 }

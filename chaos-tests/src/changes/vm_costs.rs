@@ -133,7 +133,10 @@ async fn inspection(stage: &mut Stage) -> anyhow::Result<[Figure; 2]> {
         let step = &plan.steps[0];
         ensure!(step.verdict.starts_with(method), "{name} should be {method}, but: {}", step.verdict);
     }
-    Ok([Figure::cost(PAUSE, pause_ms, "ms").with_target(50.0), Figure::memory(EXTRA_MEMORY, extra_mb, "MB", 50.0)])
+    Ok([
+        Figure::cost(PAUSE, pause_ms, "ms").with_target(50.0),
+        Figure::memory(EXTRA_MEMORY, extra_mb, "MB", 50.0),
+    ])
 }
 
 /// `boot_record_ratio`: the median time until the app is healthy with the record, relative to that without it.

@@ -49,7 +49,8 @@ pub(super) async fn play(hosts: &ContainerHosts) -> anyhow::Result<RunReport> {
         Figure::cost("edit_relupd_s", ours, "s"),
         Figure::measured("edit_ansible_s", theirs, "s"),
         Figure::cost("edit_ratio_to_ansible", ours / theirs, "times").with_target(RATIO_TARGET),
-        Figure::cost("default_deploy_three_hosts_s", with_default_spec(&app).await?, "s").with_target(DEFAULT_DEPLOY_TARGET_S),
+        Figure::cost("default_deploy_three_hosts_s", with_default_spec(&app).await?, "s")
+            .with_target(DEFAULT_DEPLOY_TARGET_S),
     ]);
     Ok(report)
 }

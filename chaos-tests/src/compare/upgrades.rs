@@ -1,8 +1,8 @@
 //! The work that every tool for upgrades gets: the sample app on three hosts under load goes up, back and up
 //! again. Then comes a release whose health check answers 500 on the second host.
 
-use crate::limit::{WaitLimit};
 use crate::hosts::rig::{APP_PORT, ContainerHosts};
+use crate::limit::WaitLimit;
 use crate::load::LoadClient;
 use crate::report::{Figure, RunReport};
 use crate::witness::AppInfo;

@@ -43,9 +43,11 @@ pub(super) fn report(outcomes: &[CellOutcome], is_partial: bool, boot: BootTime)
         Figure::exactly("cells_wrong", wrong.len() as u64, 0),
         Figure::at_most("cells_not_reached", f64::from(not_reached), "cells", may_miss as f64),
     ]);
-    for (name, hang, quantile) in
-        [("node_recovery_p50_s", false, 0.5), ("node_recovery_max_s", false, 1.0), ("hang_recovery_max_s", true, 1.0)]
-    {
+    for (name, hang, quantile) in [
+        ("node_recovery_p50_s", false, 0.5),
+        ("node_recovery_max_s", false, 1.0),
+        ("hang_recovery_max_s", true, 1.0),
+    ] {
         report.extend(recovery(outcomes, hang, quantile).map(|time| Figure::seconds(name, time)));
     }
     if let Some(time) = recovery(outcomes, false, 0.99) {

@@ -98,7 +98,9 @@ impl Matrix {
                 outcome.recovery.as_secs_f64()
             ));
             // Only the slowest recoveries are judged, so only they need a boot under the same load.
-            if !outcome.hang && self.outcomes.iter().all(|other| other.hang || other.recovery < outcome.recovery) {
+            if !outcome.hang
+                && self.outcomes.iter().all(|other| other.hang || other.recovery < outcome.recovery)
+            {
                 self.boot = self.boot.max(BootTime::measure().await?);
             }
             self.outcomes.push(outcome);

@@ -1,11 +1,11 @@
 //! Erlang clusters on real hosts: from plain distribution to TLS, through faults, and against unauthorized clients. No
 //! firewall helps.
 
-use crate::limit::{BootTime, WaitLimit};
 use crate::choir::{Choir, PATIENCE, let_in};
 use crate::hosts::rig::faults::HostFault;
 use crate::hosts::rig::host::ContainerHost;
 use crate::hosts::rig::{ContainerHosts, install, ipv6, network};
+use crate::limit::{BootTime, WaitLimit};
 use crate::report::{Figure, Show};
 use crate::wait;
 use anyhow::ensure;

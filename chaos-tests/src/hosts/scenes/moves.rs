@@ -1,12 +1,12 @@
 //! Hosts get other addresses while everything runs, without any command: the leader, a voter, a learner, then
 //! all at once.
 
-use crate::limit::{WaitLimit};
 use crate::artifacts::Samples;
 use crate::hosts::rig::host::{CLUSTER_INTERFACE, ContainerHost};
 use crate::hosts::rig::install::configuration;
 use crate::hosts::rig::network::PORT;
 use crate::hosts::rig::{ContainerHosts, network};
+use crate::limit::WaitLimit;
 use crate::report::{Figure, Show};
 use crate::wait;
 use anyhow::{Context as _, ensure};

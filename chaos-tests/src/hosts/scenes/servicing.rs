@@ -1,10 +1,10 @@
 //! Host maintenance: drains, crash dumps and disk space.
 
-use crate::limit::{WaitLimit};
 use crate::artifacts::{ReleaseSeries, Samples};
 use crate::cluster::APP;
 use crate::hosts::rig::host::ContainerHost;
 use crate::hosts::rig::{ContainerHosts, checks, install};
+use crate::limit::WaitLimit;
 use crate::report::{Figure, Show};
 use crate::{http, wait};
 use anyhow::ensure;

@@ -1,8 +1,8 @@
 //! The leader's host is off during a rollback, and then during a deploy. Each time it returns and catches up.
 
-use crate::limit::{WaitLimit};
 use crate::hosts::rig::ContainerHosts;
 use crate::hosts::rig::developer::{DEPLOY, Developer, PATIENCE, break_next_start, start_load};
+use crate::limit::WaitLimit;
 use crate::load::LoadRecord;
 use crate::report::Figure;
 use crate::wait;

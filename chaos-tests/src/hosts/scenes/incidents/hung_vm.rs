@@ -1,9 +1,9 @@
 //! A VM stops responding altogether. After a minute, no command waits for it.
 
 use super::proxied::{self, running_vm, wait_for_state};
-use crate::limit::{WaitLimit};
 use crate::hosts::rig::ContainerHosts;
 use crate::hosts::rig::developer::{COMMAND_PATIENCE, DEPLOY, Developer, PATIENCE};
+use crate::limit::WaitLimit;
 use crate::report::Figure;
 use crate::{http, wait};
 use anyhow::{Context as _, ensure};

@@ -1,11 +1,11 @@
 //! Figures measured from outside the hosts: hot rollouts under load, lost leaders, and false alarms on a bad
 //! network.
 
-use crate::limit::{WaitLimit};
 use crate::busy::busy_loops;
 use crate::cluster::APP;
 use crate::hosts::rig::checks::AcknowledgedCommands;
 use crate::hosts::rig::{ContainerHosts, network_faults};
+use crate::limit::WaitLimit;
 use crate::load::{LoadClient, LoadRecord};
 use crate::report::{Figure, Show};
 use crate::wait;

@@ -6,8 +6,8 @@ use super::tally::{Figures, Tally, WEBSOCKETS};
 use super::tls::Trust;
 use super::visitors::Visitors;
 use super::websockets;
-use crate::limit::{BootTime, WaitLimit};
 use crate::hosts::rig::ContainerHosts;
+use crate::limit::{BootTime, WaitLimit};
 use crate::report::{Figure, Show};
 use anyhow::{Context as _, ensure};
 use hyper::Request;
@@ -128,7 +128,12 @@ impl Load {
     }
 
     /// Waits for the open requests. There must have been `at_least` requests in all.
-    pub(super) async fn stop(self, prefix: &str, at_least: u64, slowest: WaitLimit) -> anyhow::Result<Figures> {
+    pub(super) async fn stop(
+        self,
+        prefix: &str,
+        at_least: u64,
+        slowest: WaitLimit,
+    ) -> anyhow::Result<Figures> {
         let Self { shared, stopping, requests, mut websockets, visitors, rate } = self;
         stopping.cancel();
         let visits = visitors.stop(prefix).await;

@@ -18,14 +18,14 @@ mod tls;
 mod visitors;
 mod websockets;
 
-use std::time::Duration;
-use crate::limit::{WaitLimit};
 use crate::artifacts::Samples;
 use crate::hosts::rig::ContainerHosts;
+use crate::limit::WaitLimit;
 use crate::report::{Figure, Show};
 use anyhow::ensure;
 use load::Load;
 use relupd_sys::clock::monotonic;
+use std::time::Duration;
 use steps::{ROUND, Steps};
 
 /// The longest hold lasts for the 10 s of the unhealthy release's `start_grace`, its verdict, and two stops and boots.
@@ -75,7 +75,9 @@ async fn roll_under_load(
         let (took, sent) = (monotonic().since(began), load.tally().await.requests);
         checks.record(hosts, &format!("{phase}: {took:.1?}, {sent} requests so far"), played).await;
     }
-    load.stop("proxy", requests, SLOWEST_REQUEST).await.map(|figures| [figures.requests, figures.assets].concat())
+    load.stop("proxy", requests, SLOWEST_REQUEST)
+        .await
+        .map(|figures| [figures.requests, figures.assets].concat())
 }
 
 struct Checks {

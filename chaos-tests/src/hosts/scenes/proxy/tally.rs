@@ -45,7 +45,7 @@ impl Tally {
             phase: String::new(),
             requests: 0,
             answered: Vec::new(),
-            pub(super) slowest: Duration::ZERO,
+            slowest: Duration::ZERO,
             lost: 0,
             assets_not_found: 0,
             assets_from_another_version: 0,

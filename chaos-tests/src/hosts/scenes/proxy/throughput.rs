@@ -3,8 +3,8 @@
 use super::app::{self, BASE, PATIENCE};
 use super::client::{DOMAIN, get};
 use super::tls::connect;
-use crate::hosts::rig::ContainerHosts;
 use crate::artifacts::Samples;
+use crate::hosts::rig::ContainerHosts;
 use crate::report::{Figure, Show};
 use crate::wait;
 use anyhow::{Context as _, ensure};

@@ -134,10 +134,10 @@ async fn deploy_and_roll_back(
     developer.commit().await?;
     developer.deploy(hosts).await?;
     if !format.has(Change::PartialRollbacks) {
-    hosts.all()[1].run(&["chmod", "o+w", "/opt/hello/releases"]).await?;
-    let refusal = developer.expect(hosts, 1, "rollback hello --watch").await?;
-    ensure!(refusal.contains("raise-format"), "a rollback that n2 cannot prepare for: {refusal}");
-    hosts.all()[1].run(&["chmod", "o-w", "/opt/hello/releases"]).await?;
+        hosts.all()[1].run(&["chmod", "o+w", "/opt/hello/releases"]).await?;
+        let refusal = developer.expect(hosts, 1, "rollback hello --watch").await?;
+        ensure!(refusal.contains("raise-format"), "a rollback that n2 cannot prepare for: {refusal}");
+        hosts.all()[1].run(&["chmod", "o-w", "/opt/hello/releases"]).await?;
     }
     developer.expect(hosts, 0, "rollback hello --watch").await?;
     developer.deployed = first;

@@ -1,12 +1,12 @@
 //! What a webhook, `status` and the dashboard say about the visitors' requests.
 
 use super::site::{DeployedSite, PATIENCE};
-use crate::limit::{WaitLimit};
 use crate::browser::{Browser, Dashboard, Screen};
 use crate::cluster::APP;
 use crate::hosts::rig::network::harness_address;
 use crate::hosts::scenes::proxy::app::RESTARTED;
 use crate::hosts::scenes::proxy::client::{DOMAIN, get};
+use crate::limit::WaitLimit;
 use crate::report::Figure;
 use anyhow::{Context as _, ensure};
 use relupd_sys::clock::{Monotonic, monotonic};

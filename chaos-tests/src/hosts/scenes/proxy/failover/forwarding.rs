@@ -1,7 +1,7 @@
 //! A host that has no instance passes its requests on.
 
 use super::site::DeployedSite;
-use super::visits::{Entrance, Visits, none_lost};
+use super::visits::{self, Entrance, Visits, none_lost};
 use crate::checkout::SPEC;
 use crate::hosts::scenes::proxy::app::{BASE, REQUESTS_LOG};
 use crate::hosts::scenes::proxy::client::{Body, Client, DOMAIN, Protocol};
@@ -16,9 +16,6 @@ use tokio::time::sleep;
 use tokio_tungstenite::tungstenite::Message;
 
 const CRASH_LOOP: Duration = Duration::from_secs(45);
-
-/// The kernel still accepts connections for a killed process until it has freed its memory.
-const DYING: Duration = Duration::from_millis(100);
 
 pub(super) async fn drain(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figure>> {
     let visits = Visits::start(site, Entrance::AllHosts);
@@ -68,16 +65,17 @@ pub(super) async fn crash_loop(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Fi
         if crashes.len().is_multiple_of(2) {
             site.wait_until_local(1, true).await?;
         }
-        let before = monotonic();
-        if site.signal(1, "KILL").await.is_ok() {
-            crashes.push(before..monotonic() + DYING);
-        }
+        // Between two starts, there is no VM to kill.
+        crashes.extend(visits::crash(site, 1).await.ok());
     }
     site.wait_until_local(1, true).await?;
     let mut visits = visits.stop(site).await?;
-    visits.retain(|visit| !crashes.iter().any(|crash| visit.began < crash.end && crash.start < visit.ended));
-    Ok([none_lost("crash_loop", &visits).await?, vec![Figure::some("crash_loop_crashes", crashes.len() as u64)]]
-        .concat())
+    visits.retain(|visit| !crashes.iter().any(|crash| visit.was_open_during(crash)));
+    Ok([
+        none_lost("crash_loop", &visits).await?,
+        vec![Figure::some("crash_loop_crashes", crashes.len() as u64)],
+    ]
+    .concat())
 }
 
 pub(super) async fn without_daemons(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figure>> {

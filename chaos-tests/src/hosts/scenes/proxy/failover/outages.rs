@@ -1,7 +1,7 @@
 //! Failures that a new VM would share.
 
 use super::site::{DeployedSite, PATIENCE};
-use super::visits::{Entrance, Visits, none_lost};
+use super::visits::{self, Entrance, Visits, none_lost};
 use crate::ctl::SummaryJson;
 use crate::hosts::scenes::proxy::app::{HOT, UNHEALTHY};
 use crate::report::Figure;
@@ -26,20 +26,15 @@ pub(super) async fn database(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figu
     site.wait_until_recovered().await?;
     let mut restarts = site.starts()? - before;
     let (_, before) = tokio::try_join!(site.run(ROLLED_BACK, "restart --watch"), fail_during_bake(site))?;
-    let mut visits = running.stop(site).await?;
 
-    // A peer that still takes this host for healthy would forward a request into its hold.
-    site.wait_until_local(1, true).await?;
-    site.wait_until_local(2, true).await?;
-    // This VM's successor has never been healthy, and must get requests anyway.
-    site.signal(0, "KILL").await?;
-    site.wait_until_local(0, false).await?;
-    let running = Visits::start(site, Entrance::AllHosts);
+    // The peers may still take this host for healthy. Its next VM has never been healthy, and must get requests anyway.
+    let crash = visits::crash(site, 0).await?;
     sleep(LONG_OUTAGE).await;
     site.wait_until_local(0, true).await?;
     site.wait_until_recovered().await?;
     restarts += site.starts()? - before - 1;
-    visits.extend(running.stop(site).await?);
+    let mut visits = running.stop(site).await?;
+    visits.retain(|visit| !visit.was_open_during(&crash));
     Ok([
         none_lost("database_outage", &visits).await?,
         vec![Figure::exactly("restarts_in_database_outage", restarts, 0)],

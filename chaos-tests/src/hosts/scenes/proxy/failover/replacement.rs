@@ -2,8 +2,8 @@
 
 use super::site::{DeployedSite, PATIENCE};
 use super::visits::{Entrance, Visits, none_lost};
-use crate::limit::{WaitLimit};
 use crate::cluster::APP;
+use crate::limit::WaitLimit;
 use crate::report::Figure;
 use crate::wait;
 use anyhow::ensure;
@@ -27,10 +27,7 @@ pub(super) async fn hang(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figure>>
     let outage = failed.map(|visit| visit.began.since(stopped_at)).max().unwrap_or_default();
     let events = site.run(0, "events").await?;
     ensure!(events.contains("in state T (stopped)"), "no event explains the replacement");
-    Ok(vec![
-        OUTAGE.judge("hang_outage_s", outage).await?,
-        HEALED.judge("hang_healed_s", healed).await?,
-    ])
+    Ok(vec![OUTAGE.judge("hang_outage_s", outage).await?, HEALED.judge("hang_healed_s", healed).await?])
 }
 
 /// The VM is paused in the middle of its dump, whose file keeps changing as on a slow disk.

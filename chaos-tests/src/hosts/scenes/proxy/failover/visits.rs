@@ -1,10 +1,10 @@
 //! Visitors who go to the hosts in turn, and never retry.
 
 use super::site::DeployedSite;
-use crate::limit::{WaitLimit};
 use crate::cluster::APP;
 use crate::hosts::scenes::proxy::app::{REQUESTS_LOG, checksum};
 use crate::hosts::scenes::proxy::client::{Body, Client, DOMAIN, Protocol, Reply, get};
+use crate::limit::WaitLimit;
 use crate::report::Figure;
 use anyhow::{Context as _, ensure};
 use futures::future::join_all;
@@ -12,6 +12,7 @@ use hyper::Request;
 use relupd_sys::clock::{Monotonic, monotonic, wall};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -23,6 +24,9 @@ use tokio_util::task::AbortOnDropHandle;
 const INTERVAL: Duration = Duration::from_millis(40);
 const PATIENCE: Duration = Duration::from_secs(30);
 const BALANCER_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The kernel still accepts connections for a killed process until it has freed its memory.
+const DYING: Duration = Duration::from_millis(100);
 
 /// A request may wait for a hold, in which one VM stops and the next one boots.
 const SLOWEST_REQUEST: WaitLimit = WaitLimit::new(Duration::from_secs(8), 16);
@@ -39,6 +43,20 @@ pub(super) struct Visit {
     pub(super) began: Monotonic,
     pub(super) ended: Monotonic,
     pub(super) failure: Option<String>,
+}
+
+impl Visit {
+    /// No proxy can save a request that a VM had accepted when it crashed.
+    pub(super) fn was_open_during(&self, crash: &Range<Monotonic>) -> bool {
+        self.began < crash.end && crash.start < self.ended
+    }
+}
+
+/// Kills the host's VM, and returns the time in which it died.
+pub(super) async fn crash(site: &DeployedSite<'_>, index: usize) -> anyhow::Result<Range<Monotonic>> {
+    let before = monotonic();
+    site.signal(index, "KILL").await?;
+    Ok(before..monotonic() + DYING)
 }
 
 pub(super) struct Visits {

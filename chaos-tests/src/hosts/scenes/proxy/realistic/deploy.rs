@@ -1,7 +1,5 @@
 //! Deploys by each method while all clients visit the app over HTTPS.
 
-use std::time::Duration;
-use crate::limit::{WaitLimit};
 use crate::artifacts::Samples;
 use crate::cluster::APP;
 use crate::hosts::rig::ContainerHosts;
@@ -10,9 +8,11 @@ use crate::hosts::scenes::proxy::client::DOMAIN;
 use crate::hosts::scenes::proxy::load::{Load, LoadProfile};
 use crate::hosts::scenes::proxy::steps::{self, Method};
 use crate::hosts::scenes::proxy::tls::Trust;
+use crate::limit::WaitLimit;
 use crate::report::{Figure, Show};
 use crate::wait;
 use std::fs;
+use std::time::Duration;
 
 const DEPLOYS: [(&str, Method); 3] = [(HOT, Method::Hot), (RESTARTED, Method::Overlap), (BASE, Method::Hold)];
 

@@ -1,8 +1,8 @@
 //! Measures how long a change of a route takes while the proxy gets 500 more domains.
 
 use super::fixture::{APPS, TestSite, spec};
-use crate::limit::{WaitLimit};
 use crate::cluster::APP;
+use crate::limit::WaitLimit;
 use crate::report::Figure;
 use relupd_sys::clock::monotonic;
 use std::time::Duration;

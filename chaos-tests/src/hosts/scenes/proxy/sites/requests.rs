@@ -1,8 +1,8 @@
 //! Requests that test the proxy's limits: a large upload, large headers, and attempts to open a tunnel.
 
 use super::fixture::{APPS, TestSite, spec};
-use crate::limit::{WaitLimit};
 use crate::hosts::scenes::proxy::app;
+use crate::limit::WaitLimit;
 use crate::report::Figure;
 use anyhow::ensure;
 use relupd_sys::clock::monotonic;
