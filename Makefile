@@ -31,13 +31,13 @@ demo:
 	@./deploy/setup.sh compiler
 	@echo "compiling relupd, relupctl and the demo: five to twelve minutes the first time"
 	@./deploy/setup.sh demo & \
-		$(CARGO) build --workspace --all-features --bin relupd --bin relupctl --bin chaos; \
+		$(CARGO) build --workspace --no-default-features --bin relupd --bin relupctl --bin demo; \
 		built=$$?; wait $$! && exit $$built
-	@./target/debug/chaos demo --directory target/demo $(if $(KEEP),--keep)
+	@./target/debug/demo --directory target/demo $(if $(KEEP),--keep)
 
 # Stops the cluster that `make demo KEEP=1` left running.
 clean-demo:
-	./target/debug/chaos demo --directory target/demo --stop
+	./target/debug/demo --directory target/demo --stop
 
 # Unit tests, recorded verdicts, and one journey with real VMs for each main promise.
 test:

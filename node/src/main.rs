@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 /// Analyzing a release needs many times the daemon's usual memory, and glibc keeps most of that afterwards. The options
 /// are in `.cargo/config.toml`.
+#[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

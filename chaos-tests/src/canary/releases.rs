@@ -1,7 +1,8 @@
 //! Builds the releases of the app.
 
+use crate::changes::Toolchain;
 use crate::changes::change::{Edit, SOURCES};
-use crate::changes::{Toolchain, copy};
+use crate::files::copy;
 use relupd_release::beam::Beam;
 use serde::Deserialize;
 use std::collections::BTreeSet;

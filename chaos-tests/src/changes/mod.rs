@@ -15,7 +15,6 @@ pub mod vm_costs;
 
 pub use play::Played;
 pub use project::Toolchain;
-pub(crate) use project::copy;
 pub use requests::Requests;
 
 use crate::artifacts::Binaries;

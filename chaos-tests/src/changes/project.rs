@@ -3,8 +3,9 @@
 use super::change::{SOURCES, Step};
 use super::probes::{Probes, Reference};
 use crate::cluster::free_port;
+use crate::files::copy_with;
 use crate::{http, wait};
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use std::ffi::OsString;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -104,17 +105,4 @@ impl Project {
         vm.kill().await?;
         Ok(Reference { empty, loaded })
     }
-}
-
-/// Replaces `to` with a copy that keeps the times, so that a build in it is incremental.
-pub(crate) async fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
-    copy_with("-a", from, to).await
-}
-
-async fn copy_with(flags: &str, from: &Path, to: &Path) -> anyhow::Result<()> {
-    if to.exists() {
-        tokio::fs::remove_dir_all(to).await?;
-    }
-    let copied = Command::new("cp").arg(flags).arg(from).arg(to).status().await?;
-    copied.success().then_some(()).with_context(|| format!("cannot copy {}", from.display()))
 }

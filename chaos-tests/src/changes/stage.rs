@@ -2,10 +2,11 @@
 
 use super::change::{Change, Step};
 use super::probes::Reference;
-use super::project::{Project, Toolchain, copy};
+use super::project::{Project, Toolchain};
 use crate::artifacts::Binaries;
 use crate::cluster::{APP, LocalCluster};
 use crate::ctl::{Ctl, RolloutJson};
+use crate::files::copy;
 use crate::{http, verdicts, wait};
 use anyhow::{Context as _, ensure};
 use std::fs;

@@ -12,7 +12,6 @@ mod console;
 mod crash_cells;
 mod damage;
 mod data;
-mod demo;
 mod deploys;
 mod distribution;
 mod drains;

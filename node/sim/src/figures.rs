@@ -1,6 +1,6 @@
 //! The report that every suite writes: figures with their bounds, and notes.
 //!
-//! `chaos-tests` compiles this file too, because depending on the simulator would slow down the build of the demo. So
+//! `chaos-local` compiles this file too, because depending on the simulator would slow down the build of the demo. So
 //! it must import nothing from this crate.
 
 use anyhow::Context as _;

@@ -10,8 +10,8 @@ use chaos_tests::report::{RunReport, Show};
 use clap::Args;
 use std::fs;
 use std::path::{Path, PathBuf};
-use tokio::runtime::Builder;
-use tokio::signal::unix::{SignalKind, signal};
+
+pub(crate) use chaos_local::interrupt::until_interrupted;
 
 /// Images and runs are kept here.
 pub(crate) const HOSTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/hosts");
@@ -54,23 +54,6 @@ pub(crate) fn seed(given: Option<u32>) -> u32 {
 
 pub(crate) fn print_with_notes(report: &RunReport) {
     Show::Stdout.say(&format!("\n{}\n\n{}", report.table(), report.notes().join("\n")));
-}
-
-/// Runs `work` to its end, or until SIGINT or SIGTERM. Dropping it stops the processes that it started.
-pub(crate) fn until_interrupted(
-    runtime: &mut Builder,
-    work: impl Future<Output = anyhow::Result<bool>>,
-) -> anyhow::Result<bool> {
-    let work = Box::pin(work);
-    runtime.enable_all().build()?.block_on(async {
-        let (mut interrupt, mut terminate) =
-            (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-        tokio::select! {
-            passed = work => passed,
-            _ = interrupt.recv() => bail!("interrupted"),
-            _ = terminate.recv() => bail!("interrupted"),
-        }
-    })
 }
 
 pub(crate) fn remove_if_exists(directory: &Path) -> anyhow::Result<()> {

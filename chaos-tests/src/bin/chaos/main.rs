@@ -1,11 +1,10 @@
-//! Runs the demo, the long suites and the benchmarks. Exits with 0 only if the run passes.
+//! Runs the long suites and the benchmarks. Exits with 0 only if the run passes.
 
 mod bench;
 mod changes;
 mod common;
 mod compare;
 mod crash;
-mod demo;
 mod hosts;
 mod scene;
 mod zoo;
@@ -36,8 +35,6 @@ enum Command {
     Compare(compare::Arguments),
     /// Break a node at every point of an upgrade; needs programs that were built with the feature relupd/testing
     Crash(crash::Arguments),
-    /// Demonstrate relupd on this machine, and check what it promises
-    Demo(demo::Arguments),
     /// Boot real systemd hosts and play a scene on them, or several: SCENE then SCENE; needs root
     Hosts(hosts::Arguments),
     /// Roll out ordinary releases on a real systemd host; needs root
@@ -64,7 +61,6 @@ fn main() -> ExitCode {
         Command::Changes(arguments) => changes::main(&options, arguments),
         Command::Compare(arguments) => compare::main(&options, arguments),
         Command::Crash(arguments) => crash::main(&options, arguments),
-        Command::Demo(arguments) => demo::main(&options, arguments),
         Command::Hosts(arguments) => hosts::main(&options, arguments),
         Command::Zoo(arguments) => zoo::main(&options, arguments),
     };

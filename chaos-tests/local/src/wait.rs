@@ -24,17 +24,17 @@ const MAX_SLOWDOWN: f64 = 8.0;
 /// The limit only ends a wait whose condition never comes; a figure judges how long it took. Work takes longer on a busy
 /// machine, so time counts only at the rate at which a process gets a core.
 #[derive(Debug)]
-pub(crate) struct Patience {
+pub struct Patience {
     left: Duration,
     checked: Monotonic,
 }
 
 impl Patience {
-    pub(crate) fn new(limit: Duration) -> Self {
+    pub fn new(limit: Duration) -> Self {
         Self { left: limit, checked: monotonic() }
     }
 
-    pub(crate) fn is_over(&mut self) -> bool {
+    pub fn is_over(&mut self) -> bool {
         let now = monotonic();
         let passed = now.since(self.checked).div_f64(current_slowdown().unwrap_or(1.0));
         (self.left, self.checked) = (self.left.saturating_sub(passed), now);
@@ -43,7 +43,7 @@ impl Patience {
 }
 
 /// Whether this is a test, which shares the machine with others, and not a suite that may measure.
-pub(crate) fn is_under_nextest() -> bool {
+pub fn is_under_nextest() -> bool {
     env::var_os("NEXTEST").is_some()
 }
 
@@ -58,7 +58,7 @@ fn slowdown(loadavg: &str, cores: usize) -> Option<f64> {
 }
 
 /// Waits for `work` to end. Returns `None` after `patience`.
-pub(crate) async fn within<T>(patience: Duration, mut work: impl Future<Output = T> + Unpin) -> Option<T> {
+pub async fn within<T>(patience: Duration, mut work: impl Future<Output = T> + Unpin) -> Option<T> {
     let mut patience = Patience::new(patience);
     while !patience.is_over() {
         if let Ok(done) = tokio::time::timeout(*INTERVAL.end(), &mut work).await {
@@ -87,7 +87,7 @@ pub async fn closely<T>(
 }
 
 /// For polls that are expensive, but end a measured time: like [`until`] in a test, and like [`closely`] otherwise.
-pub(crate) async fn closely_if_measured<T>(
+pub async fn closely_if_measured<T>(
     what: &str,
     patience: Duration,
     poll: impl AsyncFnMut() -> anyhow::Result<Option<T>>,
@@ -97,7 +97,7 @@ pub(crate) async fn closely_if_measured<T>(
 }
 
 /// Polls at a steady pace, for a measured time of several seconds.
-pub(crate) async fn steadily<T>(
+pub async fn steadily<T>(
     what: &str,
     patience: Duration,
     poll: impl AsyncFnMut() -> anyhow::Result<Option<T>>,

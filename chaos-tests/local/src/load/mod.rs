@@ -61,7 +61,7 @@ impl LoadClient {
     }
 
     /// For scenes in which no request may fail.
-    pub(crate) fn start_patiently(apps: &[(String, SocketAddr)], log: &Path) -> anyhow::Result<Self> {
+    pub fn start_patiently(apps: &[(String, SocketAddr)], log: &Path) -> anyhow::Result<Self> {
         Self::start_within(apps, log, http::patience_under_load())
     }
 

@@ -3,7 +3,7 @@
 
 mod config;
 
-pub(crate) use config::listen_by_socket;
+pub use config::listen_by_socket;
 pub use config::{ProxyConfig, SpecConfig, free_port};
 
 use crate::artifacts::Binaries;

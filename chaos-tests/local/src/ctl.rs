@@ -39,7 +39,7 @@ impl Ctl {
     }
 
     /// The same, with every call recorded.
-    pub(crate) fn recorded(self, recorder: Recorder) -> Self {
+    pub fn recorded(self, recorder: Recorder) -> Self {
         Self { recorder, ..self }
     }
 
@@ -215,7 +215,7 @@ impl Ctl {
     }
 
     /// Runs `rollout watch`, and gives it more time on a busy machine.
-    pub(crate) async fn watch(&self, id: &str) -> anyhow::Result<CommandOutput> {
+    pub async fn watch(&self, id: &str) -> anyhow::Result<CommandOutput> {
         let mut patience = Patience::new(ROLLOUT_PATIENCE);
         let timeout = format!("{}s", ROLLOUT_PATIENCE.as_secs());
         loop {

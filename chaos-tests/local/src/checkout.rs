@@ -1,6 +1,6 @@
 //! A developer's git checkout, by default of the project in `chaos-tests/hello`, and a client of that app.
 
-use crate::changes::copy;
+use crate::files::copy;
 use crate::wait::is_under_nextest;
 use anyhow::{Context as _, ensure};
 use std::fs;
@@ -11,8 +11,8 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::process::Command;
 
-const PROJECT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/hello");
-const TOOLS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/tools/usr/bin");
+const PROJECT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../hello");
+const TOOLS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/tools/usr/bin");
 
 /// A VM that waits busily takes a core from the other tests. Suites that measure keep the defaults, as users do.
 pub const NO_BUSY_WAIT: &str = "+sbwt none +sbwtdcpu none +sbwtdio none";
@@ -28,7 +28,7 @@ pub struct Checkout {
     /// The daemon that commands use by default.
     pub socket: PathBuf,
     /// Commands run in the network and mounts of this process, and use no socket.
-    pub(crate) machine: Option<u32>,
+    pub machine: Option<u32>,
     relupctl: PathBuf,
 }
 
@@ -51,7 +51,7 @@ impl Checkout {
         Ok(checkout)
     }
 
-    pub(crate) fn program(&self, program: &Path) -> Command {
+    pub fn program(&self, program: &Path) -> Command {
         let path =
             format!("{}/bin:{}:{TOOLS}", self.home.display(), std::env::var("PATH").unwrap_or_default());
         let mut command = Command::new(if self.machine.is_some() { Path::new("nsenter") } else { program });

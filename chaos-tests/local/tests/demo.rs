@@ -1,7 +1,8 @@
-//! `chaos demo`, as `make demo KEEP=1` and `make clean-demo` run it.
+//! The demo, as `make demo KEEP=1` and `make clean-demo` run it.
 
-use crate::support::assert_says;
-use chaos_tests::http;
+#![allow(clippy::unwrap_used, reason = "helpers may fail the test")]
+
+use chaos_local::http;
 use std::net::SocketAddr;
 use tokio::process::Command;
 
@@ -13,8 +14,8 @@ const MAX_LINES: usize = 150;
 async fn the_demo_passes_in_few_lines_and_keeps_its_cluster_until_it_is_stopped() {
     let directory = tempfile::tempdir().unwrap();
     let demo = async |option: &str| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_chaos"));
-        command.args(["demo", option, "--directory"]).arg(directory.path()).output().await.unwrap()
+        let mut command = Command::new(env!("CARGO_BIN_EXE_demo"));
+        command.args([option, "--directory"]).arg(directory.path()).output().await.unwrap()
     };
     let played = demo("--keep").await;
     let text = String::from_utf8([played.stdout, played.stderr].concat()).unwrap();
@@ -30,8 +31,10 @@ async fn the_demo_passes_in_few_lines_and_keeps_its_cluster_until_it_is_stopped(
     assert!(played.status.success() && stopped.status.success(), "{text}");
     assert!(text.lines().count() <= MAX_LINES, "{text}");
     // On a busy machine a plan may not know the method yet, so this checks what the demo has verified afterwards.
-    assert_says(&text, &["no VM restarted", "a new VM took over from the old one", "is reverted"]);
-    assert_says(&kept.unwrap().body, &["Welcome!"]);
+    for part in ["no VM restarted", "a new VM took over from the old one", "is reverted"] {
+        assert!(text.contains(part), "{part:?} is missing in: {text}");
+    }
+    assert!(kept.unwrap().body.contains("Welcome!"));
     // Another test may have taken the port by now.
     assert!(!http::get(proxy.unwrap(), "/").await.is_ok_and(|page| page.body.contains("Welcome!")));
 }

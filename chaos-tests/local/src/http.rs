@@ -18,7 +18,7 @@ use tokio_tungstenite::{WebSocketStream, connect_async};
 pub const PATIENCE: Duration = Duration::from_secs(5);
 
 /// For a load in which no request may fail. Beside other tests, a VM can starve for seconds and lose nothing.
-pub(crate) fn patience_under_load() -> Duration {
+pub fn patience_under_load() -> Duration {
     if crate::wait::is_under_nextest() { 6 * PATIENCE } else { PATIENCE }
 }
 
@@ -37,7 +37,7 @@ pub async fn get_within(address: SocketAddr, path: &str, patience: Duration) -> 
 }
 
 /// `headers` are lines that end in CRLF.
-pub(crate) async fn get_with(
+pub async fn get_with(
     address: SocketAddr,
     path: &str,
     headers: &str,
@@ -50,7 +50,7 @@ pub(crate) async fn get_with(
 }
 
 /// Whether the connection was refused, so that no server has seen the request.
-pub(crate) fn is_refused(error: &anyhow::Error) -> bool {
+pub fn is_refused(error: &anyhow::Error) -> bool {
     let is_refusal = |error: &io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
     error.chain().any(|cause| cause.downcast_ref::<io::Error>().is_some_and(is_refusal))
 }
@@ -91,10 +91,10 @@ fn parse(text: &str) -> Option<HttpResponse> {
 /// A client that keeps its connection until the server's answer says that it closes. It never retries, so a connection
 /// that is closed without warning costs a request.
 #[derive(Debug, Default)]
-pub(crate) struct KeptAlive(Option<BufReader<TcpStream>>);
+pub struct KeptAlive(Option<BufReader<TcpStream>>);
 
 impl KeptAlive {
-    pub(crate) async fn get(
+    pub async fn get(
         &mut self,
         address: SocketAddr,
         path: &str,

@@ -1,20 +1,27 @@
 //! Runs the demo in a directory of its own, and stops or keeps its cluster.
 
-use crate::common::{self, Options};
+mod excerpt;
+mod story;
+
 use anyhow::{Context as _, bail};
-use chaos_tests::cluster::{self, LocalCluster};
-use chaos_tests::demo::Demo;
-use chaos_tests::report::{RunReport, Show};
-use clap::Args;
+use chaos_local::artifacts::Binaries;
+use chaos_local::cluster::{self, LocalCluster};
+use chaos_local::interrupt::until_interrupted;
+use chaos_local::report::{RunReport, Show};
+use clap::Parser;
 use std::fs::{self, DirEntry};
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use story::Demo;
 use tokio::runtime::Builder;
 
 /// Marks the directory as the demo's own.
 const MARKER: &str = "made-by-chaos-demo";
 
-#[derive(Debug, Args)]
-pub(crate) struct Arguments {
+/// Demonstrate relupd on this machine, and check what it promises
+#[derive(Debug, Parser)]
+#[command(name = "demo")]
+struct Arguments {
     /// Directory for all files; files of an earlier run there are removed
     #[arg(long, value_name = "DIR", default_value = "target/demo")]
     directory: PathBuf,
@@ -26,19 +33,25 @@ pub(crate) struct Arguments {
     stop: bool,
 }
 
-pub(crate) fn main(options: &Options, arguments: &Arguments) -> anyhow::Result<bool> {
-    common::until_interrupted(&mut Builder::new_multi_thread(), run(options, arguments))
-        .with_context(|| format!("the demo failed (logs are below {})", arguments.directory.display()))
+fn main() -> ExitCode {
+    let arguments = Arguments::parse();
+    match until_interrupted(&mut Builder::new_multi_thread(), run(&arguments)) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("the demo failed (logs are below {}): {error:#}", arguments.directory.display());
+            ExitCode::FAILURE
+        }
+    }
 }
 
-async fn run(options: &Options, arguments: &Arguments) -> anyhow::Result<bool> {
+async fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let show = Show::Stdout;
     let directory = std::path::absolute(&arguments.directory)?;
     if arguments.stop {
         cluster::clean_up(&directory);
-        return Ok(true);
+        return Ok(());
     }
-    let binaries = options.binaries()?;
+    let binaries = Binaries::of_this_build()?;
     remove_earlier_run(&directory)?;
     let mut cluster = LocalCluster::prepare(&directory, binaries, 3)?;
     cluster.enable_proxies()?;
@@ -58,7 +71,7 @@ async fn run(options: &Options, arguments: &Arguments) -> anyhow::Result<bool> {
     } else {
         show.say("To try your own changes on this cluster, run `make demo KEEP=1`.");
     }
-    Ok(true)
+    Ok(())
 }
 
 /// Stops an earlier run and removes its files. Refuses a directory that the demo did not create.
@@ -72,7 +85,7 @@ fn remove_earlier_run(directory: &Path) -> anyhow::Result<()> {
             directory.display()
         );
     }
-    fs::write(&marker, "made by `chaos demo`, which removes everything here when it runs again\n")?;
+    fs::write(&marker, "made by `make demo`, which removes everything here when it runs again\n")?;
     cluster::clean_up(directory);
     for entry in entries.iter().filter(|entry| entry.file_name() != MARKER) {
         let path = entry.path();

@@ -174,7 +174,7 @@ progress_deadline = "{progress}ms"
 }
 
 /// The section `[listen]`, for clients at this port of each node.
-pub(crate) fn listen_by_socket(port: u16, slots: [u16; 2]) -> String {
+pub fn listen_by_socket(port: u16, slots: [u16; 2]) -> String {
     format!("[listen]\naddress = \"{{{{node.address}}}}:{port}\"\nby = \"socket\"\nports = {slots:?}\n")
 }
 

@@ -23,7 +23,7 @@ const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
 pub struct LocalProxy {
     /// Where clients connect.
     pub address: SocketAddr,
-    pub(crate) run_dir: PathBuf,
+    pub run_dir: PathBuf,
 }
 
 /// What the proxy does with an app's requests.
@@ -109,7 +109,7 @@ fn parse_route(line: &str, app: &str) -> Option<ProxyRoute> {
 ///
 /// Its processes are found by their working directory. The pid file would miss a proxy that has only just started, and
 /// the run directory of an earlier run may be unknown.
-pub(crate) fn stop(state_dir: &Path) {
+pub fn stop(state_dir: &Path) {
     let Ok(directory) = state_dir.join("proxy").canonicalize() else { return };
     let is_haproxy = |process: &ProcessId| {
         witness::read_lossy(format!("/proc/{}/comm", process.pid))

@@ -38,18 +38,18 @@ impl Binaries {
     }
 }
 
-const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/sample");
+const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../sample");
 
-const ELIXIR_SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/sample/elixir");
+const ELIXIR_SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../sample/elixir");
 
 /// The sample app behind Cowboy.
-const COWBOY_SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/sample/cowboy");
+const COWBOY_SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../sample/cowboy");
 
 /// An Elixir app whose database schema changes.
-const GUESTBOOK_SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/sample/guestbook");
+const GUESTBOOK_SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../sample/guestbook");
 
 /// Shared by all tests.
-const SHARED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/samples");
+const SHARED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/samples");
 
 /// Archives of the sample app.
 #[derive(Clone, Debug)]
@@ -212,7 +212,7 @@ impl ReleaseSeries {
 }
 
 /// Apps whose nodes depend on each other's messages.
-pub(crate) const CHOIR_SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/sample/choir");
+pub const CHOIR_SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../sample/choir");
 
 /// The directory with their archives, built by the Erlang in `PATH`, or by that of the system below `root`.
 pub async fn choirs(root: Option<&Path>) -> anyhow::Result<PathBuf> {
@@ -224,6 +224,6 @@ pub async fn choirs(root: Option<&Path>) -> anyhow::Result<PathBuf> {
 }
 
 /// The directory with the archives of the sample app `crowd`.
-pub(crate) async fn crowds() -> anyhow::Result<PathBuf> {
-    build(concat!(env!("CARGO_MANIFEST_DIR"), "/sample/crowd"), &Path::new(SHARED).join("crowd")).await
+pub async fn crowds() -> anyhow::Result<PathBuf> {
+    build(concat!(env!("CARGO_MANIFEST_DIR"), "/../sample/crowd"), &Path::new(SHARED).join("crowd")).await
 }

@@ -1,15 +1,14 @@
 //! What `make demo` shows: a hot deploy, a restart behind the proxy, and an automatic rollback, each under load.
 //! Only the app's responses count as evidence, never relupd's reports.
 
-mod excerpt;
-
-use crate::changes::copy;
-use crate::checkout::{Checkout, GREETING, SPEC};
-use crate::cluster::LocalCluster;
-use crate::http;
-use crate::load::{LoadClient, LoadRecord};
-use crate::report::{Figure, RunReport, Show};
+use crate::excerpt;
 use anyhow::{Context as _, bail, ensure};
+use chaos_local::checkout::{Checkout, GREETING, SPEC};
+use chaos_local::cluster::LocalCluster;
+use chaos_local::files::copy;
+use chaos_local::http;
+use chaos_local::load::{LoadClient, LoadRecord};
+use chaos_local::report::{Figure, RunReport, Show};
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Write as _;
@@ -21,7 +20,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-const PROJECT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/sample/demo");
+const PROJECT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../sample/demo");
 
 /// A busy machine may be slow to respond, but must not lose a request.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -62,7 +61,7 @@ const BROKEN: Change = Change {
 };
 
 #[derive(Debug)]
-pub struct Demo<'c> {
+pub(crate) struct Demo<'c> {
     cluster: &'c LocalCluster,
     checkout: Checkout,
     /// Each node's name, and the address of its proxy.
@@ -72,7 +71,7 @@ pub struct Demo<'c> {
 
 impl<'c> Demo<'c> {
     /// Checks the project out. The cluster must be formed, with proxies.
-    pub async fn prepare(cluster: &'c LocalCluster, show: Show) -> anyhow::Result<Self> {
+    pub(crate) async fn prepare(cluster: &'c LocalCluster, show: Show) -> anyhow::Result<Self> {
         let (ctl, directory) = (cluster.ctl(0), cluster.directory());
         let mut checkout = Checkout::empty(&directory.join("developer"), ctl.program())?;
         checkout.socket = ctl.socket().to_owned();
@@ -86,12 +85,12 @@ impl<'c> Demo<'c> {
     }
 
     #[must_use]
-    pub fn project(&self) -> &Path {
+    pub(crate) fn project(&self) -> &Path {
         &self.checkout.directory
     }
 
     /// Fails at the first result that is not as promised.
-    pub async fn play(&self, report: &mut RunReport) -> anyhow::Result<()> {
+    pub(crate) async fn play(&self, report: &mut RunReport) -> anyhow::Result<()> {
         self.install().await.context("in the first deploy")?;
         report.extend(self.deploy_hot().await.context("in the hot deploy")?);
         report.extend(self.restart().await.context("in the restart")?);

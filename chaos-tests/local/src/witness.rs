@@ -193,12 +193,12 @@ fn stat(pid: u32) -> Option<Vec<String>> {
 }
 
 /// Program names and paths may not be UTF-8. The fields read here are.
-pub(crate) fn read_lossy(path: impl AsRef<Path>) -> Option<String> {
+pub fn read_lossy(path: impl AsRef<Path>) -> Option<String> {
     Some(String::from_utf8_lossy(&fs::read(path).ok()?).into_owned())
 }
 
 /// The content of `/proc/PID/environ`.
-pub(crate) fn parse_environment(bytes: &[u8]) -> BTreeMap<String, String> {
+pub fn parse_environment(bytes: &[u8]) -> BTreeMap<String, String> {
     let text = String::from_utf8_lossy(bytes);
     let variables = text.split('\0').filter_map(|variable| variable.split_once('='));
     variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
@@ -206,7 +206,7 @@ pub(crate) fn parse_environment(bytes: &[u8]) -> BTreeMap<String, String> {
 
 /// App processes that a daemon has started, by the records of its child service. For cleaning up, not as
 /// evidence.
-pub(crate) fn app_processes(state_dir: &Path) -> Vec<ProcessId> {
+pub fn app_processes(state_dir: &Path) -> Vec<ProcessId> {
     #[derive(Deserialize)]
     struct Record {
         stage: Stage,
@@ -232,7 +232,7 @@ pub(crate) fn app_processes(state_dir: &Path) -> Vec<ProcessId> {
 
 /// Processes started by those apps, found by a variable in their environment. For cleaning up, not as
 /// evidence.
-pub(crate) fn leftover_processes(state_dir: &Path) -> Vec<ProcessId> {
+pub fn leftover_processes(state_dir: &Path) -> Vec<ProcessId> {
     let Ok(apps) = state_dir.join("apps").metadata() else { return Vec::new() };
     let mark = format!("RELUPD_START={:x}-{:x}/", apps.dev(), apps.ino());
     let is_marked = |pid: &u32| {
@@ -248,7 +248,7 @@ fn all_pids() -> impl Iterator<Item = u32> {
 }
 
 /// Processes whose program or working directory is below this directory.
-pub(crate) fn processes_below(directory: &Path) -> Vec<ProcessId> {
+pub fn processes_below(directory: &Path) -> Vec<ProcessId> {
     let is_below = |pid: &u32| {
         ["exe", "cwd"].iter().any(|link| {
             fs::read_link(format!("/proc/{pid}/{link}")).is_ok_and(|path| path.starts_with(directory))
