@@ -1,16 +1,25 @@
 #!/usr/bin/env bash
 # dist.sh [PACKAGE]: fills target/artifacts with the package, a tarball of relupctl for this platform, and checksums.
+# On macOS, MACOS_ARCHITECTURE=x86_64 or aarch64 builds for that processor.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 out=target/artifacts
 glibc=2.28
 version=$(./deploy/install/version.sh)
 link=()
+target=()
+programs=target/dist
+machine=$(uname -m)
+if [ "$(uname -s)" = Darwin ] && [ -n "${MACOS_ARCHITECTURE:-}" ]; then
+    machine=$MACOS_ARCHITECTURE
+    target=(--target "$machine-apple-darwin")
+    programs=target/$machine-apple-darwin/dist
+fi
 
-case $(uname -m) in
+case $machine in
 x86_64) architecture=amd64 conda=64 ;;
 aarch64 | arm64) architecture=arm64 conda=aarch64 ;;
-*) echo "$0: $(uname -m) is not supported" >&2 && exit 1 ;;
+*) echo "$0: $machine is not supported" >&2 && exit 1 ;;
 esac
 if [ "$(uname -s)" = Darwin ]; then
     system=macos
@@ -33,7 +42,8 @@ else
         link+=("-Clink-arg=$argument")
     done
 fi
-"${CARGO:-cargo}" rustc --locked --profile dist -p relupctl --bin relupctl -- -Cstrip=symbols ${link[@]+"${link[@]}"}
+"${CARGO:-cargo}" rustc --locked --profile dist -p relupctl --bin relupctl ${target[@]+"${target[@]}"} -- \
+    -Cstrip=symbols ${link[@]+"${link[@]}"}
 
 if [ $system = linux ]; then
     # The old loader refuses a program that needs a newer symbol.
@@ -43,7 +53,7 @@ fi
 rm -rf "$out"
 mkdir -p "$out"
 [ $# = 0 ] || cp "$1" "$out"
-tar -czf "$out/relupctl-$version-$system-$architecture.tar.gz" LICENSE -C target/dist relupctl
+tar -czf "$out/relupctl-$version-$system-$architecture.tar.gz" LICENSE -C "$programs" relupctl
 cd "$out"
 files=(*)
 shasum -a 256 "${files[@]}" >SHA256SUMS

@@ -78,7 +78,7 @@ if is_for integration test-all compare; then
     need chromedriver chromium-driver
     need ssh openssh-client
     command -v sshd >/dev/null 2>&1 || missing="$missing libwrap0"
-    # Only root can boot hosts and mount disks. For others, `make test-integration` lists those tests as skipped.
+    # Only root can boot hosts and mount disks. For others, `make test LEVEL=ci` lists those tests as skipped.
     if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null 2>&1; then
         need debootstrap debootstrap
         need systemd-nspawn systemd-container

@@ -22,21 +22,24 @@ jobs:
       # The tests boot systemd hosts and mount loop devices.
       options: --privileged --init --volume /dev:/dev
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - uses: ./.github/actions/prepare
       - run: .ci/run
         env:
           REQUIRE_ADVISORIES: "true"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         if: ${{ !cancelled() }}
         with:
-          name: test-times
-          path: target/nextest/*.xml
+          name: ci
+          path: |
+            target/ci/report.json
+            target/ci/*.log
+            target/ci/tests/junit.xml
 
   # Finds Linux-only code in relupctl before a release does.
   macos:
     runs-on: macos-15
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - run: cargo clippy --locked -p relupctl -- -D warnings

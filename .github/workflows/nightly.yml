@@ -14,16 +14,17 @@ permissions:
 jobs:
   suites:
     runs-on: ubuntu-latest
-    timeout-minutes: 5
+    timeout-minutes: 15
     outputs:
       names: ${{ steps.list.outputs.names }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - id: list
         env:
           SUITES: ${{ inputs.suites }}
         run: |
-          names=$(jq -cn --arg names "${SUITES:-$(deploy/test-all.sh --list)}" '[$names | scan("[a-z0-9-]+")] | unique')
+          suites=${SUITES:-$(make --silent test-all LIST=1)}
+          names=$(jq -cn --arg names "$suites" '[$names | scan("[a-z0-9-]+")] | unique')
           echo "names=$names" >>"$GITHUB_OUTPUT"
 
   # Together the suites take longer than the six hours that a job may run, so each has its own. The longest takes
@@ -41,7 +42,7 @@ jobs:
       image: rust:1.95-bookworm
       options: --privileged --init --volume /dev:/dev
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           # The released versions are built from their commits.
           fetch-depth: 0
@@ -51,10 +52,8 @@ jobs:
           SUITES: ${{ matrix.suite }}
       - if: ${{ !cancelled() }}
         run: grep -vF '| not run |' target/test-all/results.md >>"$GITHUB_STEP_SUMMARY"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         if: always()
         with:
           name: test-all-${{ matrix.suite }}
-          path: |
-            target/test-all
-            target/*/report.json
+          path: target/test-all

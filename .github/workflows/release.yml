@@ -13,7 +13,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 5
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - if: github.ref_type == 'tag'
         run: ./deploy/install/version.sh "$GITHUB_REF_NAME"
 
@@ -26,7 +26,7 @@ jobs:
       image: rust:1.95-bookworm
       options: --privileged --init --volume /dev:/dev
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           # The previous version is built from its commit.
           fetch-depth: 0
@@ -34,13 +34,14 @@ jobs:
       - run: make release-check
         env:
           REQUIRE_ADVISORIES: "true"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         if: always()
         with:
           name: release-check
           path: |
             target/release-check/report.json
             target/release-check/*.log
+            target/ci/*.log
 
   linux:
     needs: version
@@ -52,10 +53,10 @@ jobs:
     # The package must run on Debian 12.
     container: rust:1.95-bookworm
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - uses: ./.github/actions/prepare
       - run: make dist
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: ${{ matrix.runner }}
           path: target/artifacts
@@ -64,20 +65,26 @@ jobs:
     needs: version
     strategy:
       matrix:
-        runner: [macos-15, macos-15-intel]
-    runs-on: ${{ matrix.runner }}
+        architecture: [aarch64, x86_64]
+    # The program for Intel processors is cross-compiled, and started under Rosetta.
+    runs-on: macos-15
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
+      - run: rustup target add ${{ matrix.architecture }}-apple-darwin
       - run: ./deploy/dist.sh
+        env:
+          MACOS_ARCHITECTURE: ${{ matrix.architecture }}
+      - if: matrix.architecture == 'x86_64'
+        run: sudo softwareupdate --install-rosetta --agree-to-license
       - name: Start the program in the tarball
         run: |
           tar -xzf target/artifacts/relupctl-*.tar.gz -C "$RUNNER_TEMP"
           "$RUNNER_TEMP/relupctl" --version | grep -F "$(./deploy/install/version.sh)"
           "$RUNNER_TEMP/relupctl" setup --help
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
-          name: ${{ matrix.runner }}
+          name: macos-${{ matrix.architecture }}
           path: target/artifacts
 
   # A maintainer reviews the draft and publishes it.
@@ -88,8 +95,8 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/download-artifact@v4
+      - uses: actions/checkout@v6
+      - uses: actions/download-artifact@v8
         with:
           path: built
       - name: Create a draft release

@@ -15,12 +15,9 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          # The other steps of `make chaos FULL=1` run every night, and would not fit into this job.
-          - name: chaos-full
-            arguments: chaos FULL=1 ONLY="measurements cells"
+          - name: fault-matrix
             minutes: 360
-          - name: walk
-            arguments: walk MINUTES=30
+          - name: long-walk
             minutes: 150
     runs-on: ubuntu-latest
     timeout-minutes: ${{ matrix.minutes }}
@@ -29,11 +26,11 @@ jobs:
       image: rust:1.95-bookworm
       options: --privileged --init --volume /dev:/dev
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - uses: ./.github/actions/prepare
-      - run: make ${{ matrix.arguments }} MEASURE=
-      - uses: actions/upload-artifact@v4
+      - run: make test-all SUITES=${{ matrix.name }}
+      - uses: actions/upload-artifact@v7
         if: always()
         with:
           name: ${{ matrix.name }}
-          path: target/chaos
+          path: target/test-all

@@ -69,7 +69,7 @@ impl Browser {
             .process_group(0)
             .kill_on_drop(true)
             .spawn()
-            .context("cannot run chromedriver; `make setup` installs it")?;
+            .context("cannot run chromedriver; `deploy/setup.sh integration` installs it")?;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         wait::until("chromedriver is ready", PATIENCE, async || Ok(TcpStream::connect(address).await.ok()))
             .await?;
@@ -137,7 +137,10 @@ impl Browser {
         if self.evaluate("typeof axe").await? == "undefined" {
             let axe = std::fs::read_to_string(format!("{TARGET}/tools/web/node_modules/axe-core/axe.min.js"));
             self.client
-                .execute(&axe.context("axe-core is missing; `make setup` installs it")?, Vec::new())
+                .execute(
+                    &axe.context("axe-core is missing; `deploy/setup.sh integration` installs it")?,
+                    Vec::new(),
+                )
                 .await?;
         }
         let found = self.evaluate("axe.run().then(all => all.violations.map(one => [one.id, one.nodes[0].html, one.nodes[0].failureSummary]))").await?;

@@ -1,5 +1,5 @@
 //! Requirements of some tests that no package can provide. Such a test is in a module named after the requirement, and
-//! fails without it. `deploy/test.sh` asks what this machine lacks, and leaves those modules out by name.
+//! fails without it. The check runner asks what this machine lacks, and leaves those modules out by name.
 
 use crate::crash::cannot_mount;
 use crate::hosts::rig::sandbox;

@@ -8,6 +8,6 @@ runs:
     - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       shell: bash
     # deploy/setup.sh uses it for cargo-deny, cargo-nextest and actionlint.
-    - uses: mamba-org/setup-micromamba@v2
+    - uses: mamba-org/setup-micromamba@v3
       with:
         init-shell: none

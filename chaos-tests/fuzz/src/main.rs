@@ -29,7 +29,7 @@ static TARGET: LazyLock<fn(&[u8])> = LazyLock::new(|| match std::env::var("FUZZ_
     Ok("spec") => spec::check,
     Ok("terms") => terms::check,
     Ok("token") => token::check,
-    _ => panic!("set FUZZ_TARGET to the name of a target, or run `make fuzz`"),
+    _ => panic!("set FUZZ_TARGET to the name of a target, or run `make test-all SUITES=fuzz`"),
 });
 
 #[cfg(libfuzzer)]

@@ -19,8 +19,9 @@ impl Agent {
         command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
         command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
         let program = command.get_program().to_string_lossy().into_owned();
-        let process =
-            command.spawn().with_context(|| format!("cannot start {program}; `make compare` installs it"))?;
+        let process = command
+            .spawn()
+            .with_context(|| format!("cannot start {program}; `deploy/setup.sh compare` installs it"))?;
         Ok(Self { process, log: log.to_owned() })
     }
 

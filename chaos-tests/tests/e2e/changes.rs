@@ -1,4 +1,4 @@
-//! Derived relups, and the checks of relups from appups. `make changes` plays all the changes.
+//! Derived relups, and the checks of relups from appups. The suite `changes` plays all the changes.
 
 use crate::support::assert_says;
 use chaos_tests::artifacts::Binaries;

@@ -1,4 +1,4 @@
-//! Selected cells of the crash matrix. `make crash-matrix` derives and runs the others.
+//! Selected cells of the crash matrix. The suite `crash-matrix` derives and runs the others.
 
 use chaos_tests::artifacts::Binaries;
 use chaos_tests::crash::{CellTransition, CellVerdict, CrashCell, CrashFault, Matrix, ReleaseLayout};

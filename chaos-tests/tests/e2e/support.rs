@@ -215,5 +215,7 @@ pub(crate) fn is_as_expected(check: &CheckJson) -> bool {
 pub(crate) fn libfaketime() -> std::path::PathBuf {
     let folders = std::fs::read_dir("/usr/lib").unwrap().flatten();
     let mut libraries = folders.map(|folder| folder.path().join("faketime/libfaketimeMT.so.1"));
-    libraries.find(|library| library.is_file()).expect("libfaketime is missing: run `make setup`")
+    libraries
+        .find(|library| library.is_file())
+        .expect("libfaketime is missing: run `deploy/setup.sh integration`")
 }

@@ -1,8 +1,8 @@
 //! Checks that nothing of a released interface is gone, so that programs written against it keep working.
-//! `released.txt` has one line for each item. `make lint` runs this, and a release adds its new items:
+//! `released.txt` has one line for each item. `make test` runs this, and a release adds its new items:
 //!
 //! ```text
-//! RECORD_INTERFACE=1 make lint LINTS=compatibility
+//! RECORD_INTERFACE=1 make check TESTS=interface::
 //! ```
 
 mod api;

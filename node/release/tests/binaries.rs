@@ -12,7 +12,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-/// Where `make setup` unpacks programs.
+/// Where `deploy/setup.sh integration` unpacks programs.
 const TOOLS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/tools/usr/bin");
 
 fn compile(source: &str, options: &[&str]) -> Beam {
@@ -25,7 +25,7 @@ fn compile(source: &str, options: &[&str]) -> Beam {
         .arg(directory.path())
         .arg(&file)
         .output()
-        .expect("erlc is missing: run `make setup`");
+        .expect("erlc is missing: run `deploy/setup.sh integration`");
     assert!(erlc.status.success(), "{}", String::from_utf8_lossy(&erlc.stdout));
     Beam::parse(&fs::read(directory.path().join("sample_sup.beam")).unwrap()).unwrap()
 }
@@ -238,7 +238,7 @@ fn parse(path: &PathBuf) -> ElfFile {
 fn hardening_check(path: &PathBuf) -> BTreeMap<String, String> {
     let search = format!("{}:{TOOLS}", std::env::var("PATH").unwrap());
     let output = Command::new("hardening-check").arg(path).env("PATH", search).output();
-    let output = output.expect("hardening-check is missing: run `make setup`");
+    let output = output.expect("hardening-check is missing: run `deploy/setup.sh integration`");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     let answers = text.lines().skip(1).filter_map(|line| line.trim().split_once(": "));
     answers.map(|(question, answer)| (question.to_owned(), answer.to_owned())).collect()
@@ -280,7 +280,7 @@ fn dependencies_match_readelf() {
             .arg("-dVW")
             .arg(&path)
             .output()
-            .expect("readelf is missing: run `make setup`");
+            .expect("readelf is missing: run `deploy/setup.sh integration`");
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         let file = parse(&path);
         let needed: Vec<&str> = text

@@ -9,7 +9,7 @@ work=$PWD/target/sim/bugs
 rm -rf "$work/merged"
 mkdir -p "$work/merged"
 cp -r Cargo.toml Cargo.lock proto node ctl chaos-tests "$work/merged"
-"$CARGO" build --workspace --all-features --bin relupd-sim-bugs
+"$CARGO" build --workspace --no-default-features --bin relupd-sim-bugs
 ./target/debug/relupd-sim-bugs "$work/merged" node/sim/bugs/*.patch
 # The copy shares the package's libraries. With the same version, cargo would mistake its crates for the real ones.
 sed -i 's/^version = ".*"$/version = "0.0.0"/' "$work/merged/Cargo.toml"

@@ -1,4 +1,4 @@
-//! A few seeds in every test run; `make sim` runs thousands.
+//! A few seeds in every test run; the suite `sim` runs thousands.
 //!
 //! `digests.txt` holds the digests of some traces, so a seed must have the same trace in every build and on every
 //! machine. If behaviour has changed on purpose, update the file with

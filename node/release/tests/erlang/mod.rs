@@ -1,4 +1,4 @@
-//! Runs the installed Erlang, which `make setup` provides.
+//! Runs the installed Erlang, which `deploy/setup.sh integration` provides.
 
 #![allow(dead_code, reason = "each test binary uses different helpers")]
 
@@ -12,7 +12,7 @@ pub(crate) fn eval(code: &str, arguments: &[&OsStr]) -> String {
         .args(arguments)
         .env("HOME", "/")
         .output()
-        .expect("erl is missing: run `make setup`");
+        .expect("erl is missing: run `deploy/setup.sh integration`");
     assert!(output.status.success(), "erl: {}", String::from_utf8_lossy(&output.stdout));
     String::from_utf8(output.stdout).expect("the script prints UTF-8")
 }

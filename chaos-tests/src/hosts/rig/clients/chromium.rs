@@ -41,7 +41,7 @@ impl Chromium {
             .process_group(0)
             .kill_on_drop(true)
             .spawn()
-            .context("cannot run chromedriver; `make setup` installs it")?;
+            .context("cannot run chromedriver; `deploy/setup.sh integration` installs it")?;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let is_ready = async || Ok(TcpStream::connect(address).await.ok());
         wait::until("chromedriver is ready", START_PATIENCE, is_ready).await?;

@@ -24,7 +24,7 @@ pub(super) async fn send(site: &SiteAddress, request: &SiteRequest) -> anyhow::R
         curl.arg("--data-binary").arg(format!("@{}", body.path().display()));
     }
     curl.arg(site.url(&request.path)).kill_on_drop(true);
-    let output = curl.output().await.context("cannot run curl; `make setup` installs it")?;
+    let output = curl.output().await.context("cannot run curl; `deploy/setup.sh integration` installs it")?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

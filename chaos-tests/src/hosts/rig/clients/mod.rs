@@ -32,7 +32,7 @@ impl ClientProgram {
             Self::Curl => "curl",
             Self::Chromium => "chromedriver",
         };
-        ensure!(sandbox::has_tool(tool), "{tool} is not installed; run `make setup`");
+        ensure!(sandbox::has_tool(tool), "{tool} is not installed; run `deploy/setup.sh integration`");
         Ok(())
     }
 }

@@ -173,7 +173,7 @@ pub(super) struct CellResults {
 struct SavedResults {
     /// Digest of the daemon: results of different builds are not mixed.
     relupd: Digest,
-    /// Cells that the last part had no time for. `deploy/chaos.sh` reads this.
+    /// Cells that the last part had no time for. The step `fault-matrix` reads this.
     left: usize,
     /// Cells that ended as designed.
     went: BTreeMap<String, PlayedCell>,

@@ -122,7 +122,7 @@ fn contains(values: &Value, wanted: &Value) -> bool {
     }
 }
 
-/// These need nftables, so `make test-integration` skips them whenever it skips the host tests.
+/// These need nftables, so the checks skip them whenever it skips the host tests.
 #[cfg(test)]
 mod needs_hosts {
     use super::*;

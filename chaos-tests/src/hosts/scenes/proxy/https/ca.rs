@@ -138,7 +138,7 @@ impl TestCa {
              server pebble 127.0.0.1:14000 ssl verify none\n"
         );
         fs::write(self.directory.join("front.cfg"), config)?;
-        let program = haproxy().context("haproxy is not installed; run `make setup`")?;
+        let program = haproxy().context("haproxy is not installed; run `deploy/setup.sh integration`")?;
         self.front = Some(spawn(
             &self.directory,
             "front",
@@ -164,7 +164,7 @@ fn sign(root: &CertifiedIssuer<'static, KeyPair>, name: &str, until_year: i32) -
 }
 
 fn spawn(directory: &Path, name: &str, program: &str, arguments: &str) -> anyhow::Result<Child> {
-    ensure!(sandbox::has_tool("pebble"), "pebble is not installed; run `make setup`");
+    ensure!(sandbox::has_tool("pebble"), "pebble is not installed; run `deploy/setup.sh integration`");
     let log = File::create(directory.join(format!("{name}.log")))?;
     let mut command = Command::new(program);
     command.args(arguments.split(' ')).current_dir(directory).stdout(log.try_clone()?).stderr(log);

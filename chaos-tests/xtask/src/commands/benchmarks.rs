@@ -1,0 +1,144 @@
+//! Runs each benchmark with this version and with the previous release, in turns.
+
+use super::builds::previous_release;
+use super::chaos::{self, OPTIMIZED};
+use crate::job::{Job, remove_report};
+use crate::regression::Rounds;
+use crate::results::{Measurements, read_json};
+use anyhow::{Context as _, ensure};
+
+/// Which harness measures the previous release.
+#[derive(Clone, Copy)]
+enum Harness {
+    /// Both versions are measured by the same code.
+    Current,
+    /// The measured code is linked into the harness.
+    Own,
+}
+
+pub(crate) fn consensus(job: &mut Job<'_>) -> anyhow::Result<()> {
+    compare(
+        job,
+        Harness::Current,
+        "bench --only commit_p50_ms --only verdict_to_halt_p99_ms --only node_death_detected_p99_ms",
+    )
+}
+
+pub(crate) fn hot_upgrade(job: &mut Job<'_>) -> anyhow::Result<()> {
+    compare(
+        job,
+        Harness::Current,
+        "bench --only hot_upgrade_outage_ms --only vm_death_to_verdict_p99_ms --only suspend_ms_p99",
+    )
+}
+
+pub(crate) fn driver(job: &mut Job<'_>) -> anyhow::Result<()> {
+    compare(job, Harness::Own, "bench --only hot_upgrade_driver_ms_p50")
+}
+
+pub(crate) fn large_release(job: &mut Job<'_>) -> anyhow::Result<()> {
+    compare(job, Harness::Current, "bench --only large_release_push_to_health_s")
+}
+
+pub(crate) fn latencies(job: &mut Job<'_>) -> anyhow::Result<()> {
+    compare(job, Harness::Current, "bench --only rpc_all_p50_ms --only web_event_to_page_ms")
+}
+
+pub(crate) fn processes(job: &mut Job<'_>) -> anyhow::Result<()> {
+    compare(job, Harness::Current, "bench --only many_processes_memory_to_otp")
+}
+
+pub(crate) fn gates(job: &mut Job<'_>) -> anyhow::Result<()> {
+    compare(job, Harness::Current, "bench --only canary_crash_to_halt_ms")
+}
+
+pub(crate) fn deploy(job: &mut Job<'_>) -> anyhow::Result<()> {
+    compare(job, Harness::Current, "bench --only deploy_overhead_s --only deploy_check_cpu_ratio")
+}
+
+pub(crate) fn aging(job: &mut Job<'_>) -> anyhow::Result<()> {
+    compare(job, Harness::Current, "bench --only aged_rollout_cpu_ratio")
+}
+
+pub(crate) fn analysis(job: &mut Job<'_>) -> anyhow::Result<()> {
+    compare(job, Harness::Own, "changes --only analysis_ms")
+}
+
+pub(crate) fn pauses(job: &mut Job<'_>) -> anyhow::Result<()> {
+    compare(job, Harness::Current, "changes --only inspection_pause_ms --only mixed_version_requests")
+}
+
+pub(crate) fn edits(job: &mut Job<'_>) -> anyhow::Result<()> {
+    compare(job, Harness::Current, "compare --only edits")
+}
+
+pub(crate) fn throughput(job: &mut Job<'_>) -> anyhow::Result<()> {
+    compare(job, Harness::Current, "hosts --hosts 3 idle then throughput")
+}
+
+pub(crate) fn installation(job: &mut Job<'_>) -> anyhow::Result<()> {
+    let scenes = ["hosts --hosts 3 smoke", "hosts --hosts 3 setup --quick"];
+    chaos::each(job, scenes, |job, scene| compare(job, Harness::Current, scene))
+}
+
+fn compare(job: &mut Job<'_>, harness: Harness, line: &str) -> anyhow::Result<()> {
+    let version = previous_release(job)?;
+    let programs = format!("target/released/{version}/optimized");
+    let harness = match harness {
+        Harness::Current => OPTIMIZED.to_owned(),
+        Harness::Own => format!("{programs}/chaos"),
+    };
+    let current = || measure(job, OPTIMIZED, "target/release", line);
+    let previous =
+        || measure(job, &harness, &programs, line).with_context(|| format!("cannot measure {version}"));
+    let mut rounds = Rounds::default();
+    while rounds.need_another() {
+        // A machine that gets slower or faster must not favor one version.
+        if rounds.current.len().is_multiple_of(2) {
+            rounds.current.push(current()?);
+            rounds.previous.push(previous()?);
+        } else {
+            rounds.previous.push(previous()?);
+            rounds.current.push(current()?);
+        }
+    }
+    conclude(job, &version, rounds)
+}
+
+fn measure(job: &Job<'_>, harness: &str, programs: &str, line: &str) -> anyhow::Result<Measurements> {
+    let (mut command, report) = chaos::command(job, harness, programs, line);
+    let report = job.run.root.join(report);
+    remove_report(&report)?;
+    job.execute(&mut command)?;
+    read_json(&report)
+}
+
+fn conclude(job: &mut Job<'_>, version: &str, mut rounds: Rounds) -> anyhow::Result<()> {
+    let mut compared = 0;
+    let mut regressed = Vec::new();
+    for comparison in rounds.compare() {
+        let name = &comparison.name;
+        let mut figure = comparison.figure.clone();
+        figure["previous"] = comparison.previous_median().into();
+        job.measurements.figures.push(figure);
+        if !comparison.is_judged() {
+            continue;
+        }
+        if comparison.previous.is_empty() {
+            job.skip(name, &format!("{version} does not report it"))?;
+            continue;
+        }
+        compared += 1;
+        let note =
+            format!("{name}: {:.3?} now, and {:.3?} in {version}", comparison.current, comparison.previous);
+        job.say(&note)?;
+        job.measurements.notes.push(note);
+        if comparison.is_worse() {
+            regressed.push(name.clone());
+        }
+    }
+    job.measurements.notes.extend(rounds.current.pop().into_iter().flat_map(|last| last.notes));
+    ensure!(compared > 0, "the benchmark has no figure that both versions report");
+    ensure!(regressed.is_empty(), "these are clearly worse than in {version}: {}", regressed.join(", "));
+    Ok(())
+}
