@@ -167,7 +167,7 @@ if is_for integration test-all; then
     [ "$(id -u)" != 0 ] || id sshd >/dev/null 2>&1 || useradd --system --home-dir /run/sshd --shell /usr/sbin/nologin sshd
 fi
 if is_for lint; then
-    # Outside CI, `make lint` lists it as skipped.
+    # Outside CI, the checks list it as skipped.
     from_conda actionlint || [ "${CI:-}" != true ] || {
         echo "actionlint is missing, and with CI=true no lint may be skipped: install it, or micromamba" >&2
         exit 1

@@ -2,7 +2,7 @@
 
 use crate::job::{Job, SKIPPED};
 use crate::level::Level;
-use crate::output::read_log;
+use crate::output::{read_log, start_stopwatch};
 use crate::process::Placement;
 use crate::results::{Measurements, Outcome, StepResult, write_json};
 use crate::run::Run;
@@ -12,7 +12,6 @@ use anyhow::Context as _;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::path::PathBuf;
-use std::time::Instant;
 
 /// The step's directory. Its log and its result are beside that, with the same name.
 fn directory(run: &Run, step: &Step) -> String {
@@ -99,7 +98,7 @@ impl<'r> Attempt<'r> {
     pub(crate) fn finish(self) -> anyhow::Result<StepResult> {
         let Self { step, mut job, mut result } = self;
         let run = job.run;
-        let began = Instant::now();
+        let began = start_stopwatch();
         let ended = (step.command)(&mut job);
         result.seconds += began.elapsed().as_secs();
         result.skipped = skips_in(&read_log(&run.root.join(log_of(run, &step)))?);

@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::Path;
+use std::time::Instant;
 
 pub(crate) fn say(line: &str) {
     let _closed = writeln!(io::stdout().lock(), "{line}");
@@ -17,6 +18,11 @@ pub(crate) fn follow(log: &mut File) {
 /// A step may write bytes that are not text.
 pub(crate) fn read_log(path: &Path) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&fs::read(path)?).into_owned())
+}
+
+#[expect(clippy::disallowed_methods, reason = "the daemon's clock is product code")]
+pub(crate) fn start_stopwatch() -> Instant {
+    Instant::now()
 }
 
 pub(crate) fn minutes_and_seconds(seconds: u64) -> String {

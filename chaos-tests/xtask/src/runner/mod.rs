@@ -4,7 +4,7 @@
 mod tests;
 
 use crate::attempt::{Attempt, has_passed, last_result, log_of};
-use crate::output::{follow, minutes_and_seconds, read_log, say};
+use crate::output::{follow, minutes_and_seconds, read_log, say, start_stopwatch};
 use crate::process::{POLL, is_root};
 use crate::report::Report;
 use crate::results::{Outcome, StepResult};
@@ -15,14 +15,13 @@ use anyhow::anyhow;
 use std::fs::File;
 use std::sync::atomic::Ordering;
 use std::thread::{self, Scope, ScopedJoinHandle};
-use std::time::Instant;
 
 /// Of the log of a failed step.
 const LINES_SHOWN: usize = 40;
 
 /// Runs the named steps, or else those of the level. Returns whether all of them passed.
 pub(crate) fn run(run: &Run, table: &[Step], named: &[&Step]) -> anyhow::Result<bool> {
-    let began = Instant::now();
+    let began = start_stopwatch();
     if run.level.is_long() {
         say(&format!("seed: {}", run.seed));
     }
