@@ -1,6 +1,6 @@
 #!/bin/sh
-# released.sh VERSION [programs]: unpacks the sources of a released relupd below target/released, and prints that folder; or
-# builds its programs there, and prints theirs.
+# released.sh VERSION [programs|optimized]: unpacks the sources of a released relupd below target/released, and prints that
+# folder; or builds its programs there, and prints theirs.
 # released.sh alone prints the released versions.
 set -eu
 cd "$(dirname "$0")/.."
@@ -29,14 +29,20 @@ if [ ! -e "$folder/Cargo.toml" ]; then
     sed -i 's/, "next-format"//' "$folder.new/node/sim/Cargo.toml"
     mv "$folder.new" "$folder"
 fi
-[ "${2:-}" = programs ] || { echo "$folder"; exit; }
-if [ ! -d "$folder/programs" ]; then
-    # No figure is taken from these programs. They are built like the tests' own, and share their libraries.
+case ${2:-} in
+'') echo "$folder"; exit ;;
+# No figure is taken from these programs. They are built like the tests' own, and share their libraries.
+programs) profile=debug names="relupd relupctl" selection="--workspace --no-default-features --bin relupd --bin relupctl" ;;
+# `make bench` builds the current version the same way.
+optimized) profile=release names="relupd relupctl chaos" selection="--release -p relupd -p relupctl -p chaos-tests" ;;
+*) echo "usage: $0 [VERSION [programs|optimized]]" >&2; exit 2 ;;
+esac
+if [ ! -d "$folder/$2" ]; then
     target=$PWD/target/released/target
     CARGO_BUILD_BUILD_DIR=$PWD/target CARGO_TARGET_DIR=$target CARGO_PROFILE_DEV_DEBUG=false cargo build --locked \
-        --manifest-path "$folder/Cargo.toml" --workspace --features relupd/testing --bin relupd --bin relupctl >&2
-    mkdir -p "$folder/programs.new"
-    cp "$target/debug/relupd" "$target/debug/relupctl" "$folder/programs.new"
-    mv "$folder/programs.new" "$folder/programs"
+        --manifest-path "$folder/Cargo.toml" --features relupd/testing $selection >&2
+    mkdir -p "$folder/$2.new"
+    for name in $names; do cp "$target/$profile/$name" "$folder/$2.new"; done
+    mv "$folder/$2.new" "$folder/$2"
 fi
-echo "$folder/programs"
+echo "$folder/$2"

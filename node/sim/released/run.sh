@@ -9,7 +9,8 @@ for version in ${RELEASED:-$(./deploy/released.sh)}; do
     released=$(./deploy/released.sh "$version")
     install -D node/sim/released/replay.rs "$released/node/core/examples/replay.rs"
     CARGO_BUILD_BUILD_DIR=$PWD/target CARGO_TARGET_DIR=$PWD/target/released/target CARGO_PROFILE_DEV_DEBUG=false \
-        cargo build --quiet --locked --manifest-path "$released/Cargo.toml" --workspace --features relupd/testing --example replay
+        cargo build --quiet --locked --manifest-path "$released/Cargo.toml" --workspace --no-default-features \
+        --features relupd/testing --example replay
     replay=./target/released/target/debug/examples/replay
     rm -rf "$logs"
     "$simulator" --logs "$logs" --reads "$("$replay" --format)" --seeds "${2:-250}" --from "${3:-1}"

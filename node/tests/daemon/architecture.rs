@@ -115,7 +115,8 @@ const PRODUCT: [&str; 9] = [
 ];
 
 /// The other folders, relative to the workspace, whose files must not import each other. Each is the root of a crate's modules.
-const TEST_TOOLS: &[&str] = &["node/sim/src"];
+const TEST_TOOLS: &[&str] =
+    &["node/sim/src", "chaos-tests/src", "chaos-tests/local/src", "chaos-tests/xtask/src"];
 
 fn workspace() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
@@ -210,6 +211,24 @@ fn no_files_of_the_test_tools_import_each_other() {
 }
 
 #[test]
+fn the_rig_of_the_test_hosts_knows_no_scene() {
+    let mut files = Vec::new();
+    rust_files(&workspace().join("chaos-tests/src/hosts/rig"), &mut files);
+    assert!(!files.is_empty(), "the rig has moved");
+    files.retain(|file| fs::read_to_string(file).unwrap().contains("scenes::"));
+    assert!(files.is_empty(), "{files:?}");
+}
+
+/// So it starts quickly, and runs even if the product does not compile.
+#[test]
+fn the_check_runner_depends_on_no_product_code() {
+    let manifest = fs::read_to_string(workspace().join("chaos-tests/xtask/Cargo.toml")).unwrap();
+    for (name, _) in dependencies(&manifest) {
+        assert!(!name.starts_with("relup") && !name.starts_with("chaos"), "xtask depends on {name}");
+    }
+}
+
+#[test]
 fn a_cycle_between_a_module_and_its_child_is_found() {
     let files = [("a", "use b::Inner;"), ("a::b", "use super::{Outer, other};"), ("c", "crate::a::run()")];
     let modules =
@@ -258,7 +277,13 @@ fn dependencies(manifest: &str) -> Vec<(&str, &'static [&'static str])> {
 fn every_dependency_is_used() {
     let mut unused = Vec::new();
     // `proto` is not among them: its code is generated.
-    for package in PRODUCT.into_iter().chain(["node/sim", "chaos-tests", "chaos-tests/fuzz"]) {
+    for package in PRODUCT.into_iter().chain([
+        "node/sim",
+        "chaos-tests",
+        "chaos-tests/fuzz",
+        "chaos-tests/local",
+        "chaos-tests/xtask",
+    ]) {
         let root = workspace().join(package);
         let manifest = fs::read_to_string(root.join("Cargo.toml")).unwrap();
         let dependencies = dependencies(&manifest);
