@@ -66,8 +66,9 @@ pub(super) struct Instance {
 /// `health.start_grace` in relupd's spec: a release that has just started cannot fail sooner.
 pub(super) const START_GRACE: Duration = Duration::from_secs(10);
 
-/// For relupd: from the start of the bad release's deploy until all hosts are back.
-const ROLLBACK: WaitLimit = WaitLimit::new(START_GRACE, 24);
+/// For relupd: from the start of the bad release's deploy until all hosts are back. Besides the start grace, that is a
+/// push, the checks, a start on each of two hosts, and their rollbacks.
+const ROLLBACK: WaitLimit = WaitLimit::new(START_GRACE, 40);
 
 /// One run of a tool.
 struct Attempt {

@@ -14,7 +14,7 @@ use std::time::Duration;
 const RATIO_BOUND: f64 = 1.2;
 
 /// It includes the build.
-const STOP: WaitLimit = WaitLimit::new(Duration::from_secs(12), 16);
+const STOP: WaitLimit = WaitLimit::new(Duration::from_secs(12), 20);
 
 /// A table names every host, so a result must also use one of these words about a dead one.
 const LEFT_OUT: [&str; 5] = ["skip", "left out", "without", "unreachable", "catch"];

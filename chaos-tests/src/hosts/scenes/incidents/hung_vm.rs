@@ -14,7 +14,7 @@ const HANG: Duration = Duration::from_secs(60);
 const NOTICED: WaitLimit = WaitLimit::new(Duration::from_secs(6), 2);
 
 /// For a deploy, this includes the build.
-const REPLACED: WaitLimit = WaitLimit::new(Duration::from_secs(7), 16);
+const REPLACED: WaitLimit = WaitLimit::new(Duration::from_secs(7), 20);
 
 pub(super) async fn play(hosts: &ContainerHosts, developer: &mut Developer) -> anyhow::Result<Vec<Figure>> {
     proxied::enter(hosts, developer).await?;

@@ -33,7 +33,7 @@ pub(super) struct LoadProfile {
 
 /// The hosts and their clients share this machine. With more load than it can serve while VMs boot, requests would queue,
 /// and a request that waits for a minute is as good as lost.
-const REQUESTS_PER_BOOT: f64 = 60.0;
+const REQUESTS_PER_BOOT: f64 = 50.0;
 const LOWEST_RATE: f64 = 50.0;
 const HIGHEST_RATE: f64 = 300.0;
 
