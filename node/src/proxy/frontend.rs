@@ -1,6 +1,6 @@
 //! The rules that each request passes, in their order: find its app, redirect it, find its route, and forward it.
 
-use super::site::Sites;
+use super::site::{Site, Sites};
 use super::syntax::{is_for, is_word, listed, names_acl};
 use super::tls::{self, CHALLENGE_PATH};
 use relupd_core::ids::AppName;
@@ -38,6 +38,11 @@ http-request add-header x-forwarded-proto %[var(txn.scheme)]";
 const LOOK_UP_ROUTE: &str = "\
 http-request set-var(txn.route) var(txn.app),map_str(routes.map)
 http-request set-var(txn.route) var(txn.app),map_str(boot.map) unless { var(txn.route) -m found }";
+
+const IS_HELD: &str = "{ var(txn.route) -m beg hold/ drain/ }";
+
+/// Marks a request from a peer that has met a hold. [`HEADERS`] removes a client's own.
+const WAS_HELD: &str = "x-forwarded-held";
 
 const FORWARDING: &str = "\
 http-request use-service lua.unavailable unless { var(txn.route) -m beg up/ }
@@ -77,7 +82,7 @@ pub(super) fn rules(sites: &Sites) -> Vec<String> {
     lines
 }
 
-/// The peer has applied the other rules. `txn.peers` stays unset, so the request takes no second hop.
+/// The peer has applied the other rules.
 pub(super) fn rules_for_peers(sites: &Sites) -> Vec<String> {
     let apps = sites.iter().filter(|(_, site)| !site.peers.is_empty()).map(|(app, _)| app.as_str());
     let mut lines = listed("acl shared var(txn.app) -m str --", apps);
@@ -86,15 +91,27 @@ pub(super) fn rules_for_peers(sites: &Sites) -> Vec<String> {
     lines.push("http-request return status 204 unless { var(txn.app) -m found }".to_owned());
     lines.push("http-request return status 503 unless shared".to_owned());
     lines.extend(LOOK_UP_ROUTE.lines().map(str::to_owned));
+    // Peers need a second to notice that an instance has exited, and its successor may take minutes. So a request that
+    // would be held here may take a second hop. The header keeps it from taking a third, and from going round in circles.
+    let may_move_on = format!("{IS_HELD} !{{ req.hdr({WAS_HELD}) -m found }}");
+    for (app, site) in sites.iter().filter(|(_, site)| !site.peers.is_empty()) {
+        lines.push(format!("{} {may_move_on}", set_peers(app, site)));
+    }
+    lines.push(format!("http-request set-header {WAS_HELD} 1 if {IS_HELD}"));
     lines.extend(forward());
     lines
+}
+
+/// Without `txn.peers`, relupd.lua sends a request to no peer.
+fn set_peers(app: &AppName, site: &Site) -> String {
+    let peers = Vec::from_iter(site.peers.keys().map(ToString::to_string)).join("/");
+    format!("http-request set-var(txn.peers) str({peers}) if {}", is_for(app))
 }
 
 fn name_peers(sites: &Sites) -> Vec<String> {
     let mut lines = Vec::new();
     for (app, site) in sites.iter().filter(|(_, site)| !site.peers.is_empty()) {
-        let peers = Vec::from_iter(site.peers.keys().map(ToString::to_string)).join("/");
-        lines.push(format!("http-request set-var(txn.peers) str({peers}) if {}", is_for(app)));
+        lines.push(set_peers(app, site));
         lines.push(format!("http-request add-header x-forwarded-app {app} if {}", is_for(app)));
     }
     lines
@@ -102,7 +119,7 @@ fn name_peers(sites: &Sites) -> Vec<String> {
 
 /// A request for a healthy instance runs no Lua action.
 fn forward() -> impl Iterator<Item = String> {
-    let is_diverted = "{ var(txn.route) -m beg hold/ drain/ } || { var(txn.route) -m end /healthy /running }";
+    let is_diverted = format!("{IS_HELD} || {{ var(txn.route) -m end /healthy /running }}");
     let divert = format!("http-request lua.divert {} if {is_diverted}", MAX_HOLD.as_secs());
     [divert].into_iter().chain(FORWARDING.lines().map(str::to_owned))
 }

@@ -1,5 +1,6 @@
 //! Failures that a new VM would share.
 
+use super::peers;
 use super::site::{DeployedSite, PATIENCE};
 use super::visits::{self, Entrance, Visits, none_lost};
 use crate::ctl::SummaryJson;
@@ -29,6 +30,9 @@ pub(super) async fn database(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figu
 
     // The peers may still take this host for healthy. Its next VM has never been healthy, and must get requests anyway.
     let crash = visits::crash(site, 0).await?;
+    site.wait_until_local(0, false).await?;
+    site.wait_for_note("n1 forwards").await?;
+    peers::expect_second_hop(site, 1, 0).await?;
     sleep(LONG_OUTAGE).await;
     site.wait_until_local(0, true).await?;
     site.wait_until_recovered().await?;

@@ -11,13 +11,14 @@ use std::fs;
 
 const AUTHORITY: &str = "/var/lib/relupd/proxy-authority.json";
 
-/// Sends a request to the peer port at an address, with the certificate in a file, if one is named.
+/// Sends a request to the peer port at an address, with the certificate in a file, if one is named. Further arguments
+/// name headers.
 const ASK: &str = r#"
 import http.client, ssl, sys
 context = ssl._create_unverified_context(certfile=sys.argv[2] or None)
 try:
     connection = http.client.HTTPSConnection(sys.argv[1], 7401, context=context, timeout=5)
-    connection.request("GET", "/host", headers={"x-forwarded-app": "shop"})
+    connection.request("GET", "/host", headers={"x-forwarded-app": "shop", **dict.fromkeys(sys.argv[3:], "1")})
     print("served by", connection.getresponse().read().decode())
 except OSError as error:
     print(error)"#;
@@ -34,7 +35,18 @@ pub(super) async fn ask_as_peer(
     has_certificate: bool,
 ) -> anyhow::Result<String> {
     let own = authority(site, from)?;
-    ask_with(site, from, to, own["issued"].as_str().filter(|_| has_certificate)).await
+    ask_with(site, from, to, own["issued"].as_str().filter(|_| has_certificate), &[]).await
+}
+
+/// The host holds its requests. One from a peer must go on to another host, unless it has done so before.
+pub(super) async fn expect_second_hop(site: &DeployedSite<'_>, from: usize, to: usize) -> anyhow::Result<()> {
+    let own = authority(site, from)?;
+    let first = ask_with(site, from, to, own["issued"].as_str(), &[]).await?;
+    let is_elsewhere = first.contains("served by n") && !first.contains(site.host(to).name());
+    ensure!(is_elsewhere, "a forwarded request that met a hold got {first}");
+    let second = ask_with(site, from, to, own["issued"].as_str(), &["x-forwarded-held"]).await?;
+    ensure!(second.contains("timed out"), "a request that met its second hold got {second}");
+    Ok(())
 }
 
 async fn ask_with(
@@ -42,10 +54,12 @@ async fn ask_with(
     from: usize,
     to: usize,
     pem: Option<&str>,
+    headers: &[&str],
 ) -> anyhow::Result<String> {
     site.host(from).write("/root/client.pem", pem.unwrap_or_default())?;
     let address = site.host(to).cluster_address().to_string();
-    site.host(from).run(&["python3", "-c", ASK, &address, pem.map_or("", |_| "/root/client.pem")]).await
+    let command = ["python3", "-c", ASK, &address, pem.map_or("", |_| "/root/client.pem")];
+    site.host(from).run(&[&command, headers].concat()).await
 }
 
 pub(super) async fn firewall(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figure>> {
@@ -78,7 +92,7 @@ pub(super) async fn trust(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figure>
     // The requests come from a peer's address, so only the certificate can be the reason for a refusal.
     let removed = authority(site, 2)?;
     let is_served =
-        async || anyhow::Ok(ask_with(site, 1, 0, removed["issued"].as_str()).await?.contains("served"));
+        async || anyhow::Ok(ask_with(site, 1, 0, removed["issued"].as_str(), &[]).await?.contains("served"));
     ensure!(is_served().await?, "the renewed certificate is refused");
     site.run(0, "node remove n3 --yes").await?;
     wait::until("the removed node's certificate is refused", PATIENCE, async || {
