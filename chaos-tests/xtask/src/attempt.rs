@@ -63,7 +63,7 @@ pub(crate) struct Attempt<'r> {
 
 impl<'r> Attempt<'r> {
     /// Records the step as interrupted, which stays if the run is killed.
-    pub(crate) fn begin(run: &'r Run, step: Step) -> anyhow::Result<Self> {
+    pub(crate) fn begin(run: &'r Run, step: Step, is_only_needed: bool) -> anyhow::Result<Self> {
         let last = last_result(run, &step);
         // A retry must not avoid a failing sample, so a step keeps its seed unless another one is given.
         let own_seed = if last.attempts > 0 { last.seed } else { run.seed };
@@ -78,7 +78,7 @@ impl<'r> Attempt<'r> {
             name: step.name.to_owned(),
             result: Outcome::Interrupted,
             // A build that has passed runs again when a run resumes, and its first time is the one that matters.
-            seconds: if step.levels.is_empty() && run.level.is_long() { last.seconds } else { 0 },
+            seconds: if is_only_needed && last.result == Outcome::Passed { last.seconds } else { 0 },
             attempts: last.attempts + 1,
             failures: last.failures,
             seed,

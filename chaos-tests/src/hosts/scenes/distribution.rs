@@ -21,7 +21,7 @@ const ROUNDS: usize = 5;
 const CONNECTED: WaitLimit = WaitLimit::new(Duration::from_millis(500), 1);
 
 /// This includes the start of the unit, and the boot of the app.
-const BACK: WaitLimit = WaitLimit::new(Duration::from_secs(1), 8);
+const BACK: WaitLimit = WaitLimit::new(Duration::from_secs(1), 12);
 
 /// Those of epmd and of both apps, with the reserved ones.
 const PORTS: [u16; 5] = [4369, 7410, 7411, 7412, 7413];

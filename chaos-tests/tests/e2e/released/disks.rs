@@ -80,7 +80,8 @@ impl Disks {
     /// Gives the proxies the daemons' clock, because they check each other's certificates. A daemon starts HAProxy without
     /// any variables, so a script takes its place on the daemons' `PATH`.
     pub(super) fn set_clock_of_proxies(&self) {
-        let haproxy = relupd_sys::program::haproxy().expect("haproxy is missing: run `make setup`");
+        let haproxy =
+            relupd_sys::program::haproxy().expect("haproxy is missing: run `deploy/setup.sh integration`");
         let mut script = "#!/bin/sh\n".to_owned();
         for (name, value) in &self.clock {
             script += &format!("export {name}='{value}'\n");

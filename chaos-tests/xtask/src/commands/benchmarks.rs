@@ -88,9 +88,17 @@ fn compare(job: &mut Job<'_>, harness: Harness, line: &str) -> anyhow::Result<()
         Harness::Current => OPTIMIZED.to_owned(),
         Harness::Own => format!("{programs}/chaos"),
     };
-    let current = || measure(job, OPTIMIZED, "target/release", line);
-    let previous =
-        || measure(job, &harness, &programs, line).with_context(|| format!("cannot measure {version}"));
+    let current = || {
+        let (code, report) = measure(job, OPTIMIZED, "target/release", line)?;
+        ensure!(code == 0, "the benchmark failed with this version");
+        Ok(report)
+    };
+    // The release may have a fault that the benchmark counts, and that has been fixed since. Its times still compare.
+    let previous = || {
+        let (_, report) =
+            measure(job, &harness, &programs, line).with_context(|| format!("cannot measure {version}"))?;
+        anyhow::Ok(report)
+    };
     let mut rounds = Rounds::default();
     while rounds.need_another() {
         // A machine that gets slower or faster must not favor one version.
@@ -105,12 +113,13 @@ fn compare(job: &mut Job<'_>, harness: Harness, line: &str) -> anyhow::Result<()
     conclude(job, &version, rounds)
 }
 
-fn measure(job: &Job<'_>, harness: &str, programs: &str, line: &str) -> anyhow::Result<Measurements> {
+/// Returns the exit code and the report.
+fn measure(job: &Job<'_>, harness: &str, programs: &str, line: &str) -> anyhow::Result<(i32, Measurements)> {
     let (mut command, report) = chaos::command(job, harness, programs, line);
     let report = job.run.root.join(report);
     remove_report(&report)?;
-    job.execute(&mut command)?;
-    read_json(&report)
+    let code = job.exit_code(&mut command)?;
+    Ok((code, read_json(&report)?))
 }
 
 fn conclude(job: &mut Job<'_>, version: &str, mut rounds: Rounds) -> anyhow::Result<()> {

@@ -21,7 +21,11 @@ pub(super) fn command(job: &Job<'_>, harness: &str, programs: &str, line: &str) 
         command.args(["--report", &report]);
     } else {
         // The daemons' sockets are below this directory, and the path of a socket has at most 107 bytes.
-        let directory = format!("target/{subcommand}");
+        let mut directory = format!("target/{subcommand}");
+        // A run of the crash matrix empties its directory, which must not remove the logs of another layout.
+        if let Some(rest) = options.strip_prefix("--layout ") {
+            directory += &format!("/{}", rest.split(' ').next().unwrap_or(rest));
+        }
         report = format!("{directory}/report.json");
         command.args(["--directory", &directory]);
     }

@@ -7,6 +7,7 @@ use crate::results::read_json;
 use crate::sources;
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
+use std::fs;
 
 /// `line` starts with the number of hosts.
 fn play(job: &mut Job<'_>, line: &str) -> anyhow::Result<()> {
@@ -131,12 +132,16 @@ pub(crate) fn fault_matrix(job: &mut Job<'_>) -> anyhow::Result<()> {
     let matrix = format!(
         "{DEBUG} --measure --programs {PACKAGED} hosts --hosts 5 --report {directory}/report.json chaos --full"
     );
-    let mut passed = true;
-    if !cells_left().is_ok_and(|left| left > 0) {
+    // The figures that are measured without faults come first. A run resumes only after they have passed.
+    let measured = path.join("measured");
+    if !measured.exists() || cells_left()? == 0 {
         job.run(&format!("rm -rf {directory}"))?;
         job.run(&format!("mkdir -p {directory}"))?;
-        passed &= job.exit_code(&mut job.command(&format!("{matrix} --minutes 0")))? == 0;
+        job.run(&format!("{matrix} --minutes 0"))?;
+        fs::write(measured, "")?;
     }
+    // Each part also judges the parts before it.
+    let mut passed = true;
     let mut left = cells_left()?;
     while left > 0 {
         passed &= job.exit_code(&mut job.command(&format!("{matrix} --go-on --minutes 20")))? == 0;

@@ -25,10 +25,13 @@ pub(crate) fn run(run: &Run, table: &[Step], named: &[&Step]) -> anyhow::Result<
     if run.level.is_long() {
         say(&format!("seed: {}", run.seed));
     }
-    let pending = select(run, table, named);
+    let wanted = if named.is_empty() { left_to_do(run, table) } else { named.to_vec() };
+    let pending = with_needs(table, &wanted);
+    let wanted = wanted.iter().map(|step| step.name).collect();
     let count = pending.len();
     let only_step = if let [step] = named { Some(step.name) } else { None };
-    let mut runner = Runner { run, table, only_step, pending, passed: Vec::new(), failed: Vec::new() };
+    let mut runner =
+        Runner { run, table, only_step, wanted, pending, passed: Vec::new(), failed: Vec::new() };
     thread::scope(|scope| {
         let ended = runner.run_all(scope);
         // The scope waits for the running steps, which may take hours.
@@ -58,18 +61,20 @@ pub(crate) fn run(run: &Run, table: &[Step], named: &[&Step]) -> anyhow::Result<
     Ok(runner.passed.len() == count)
 }
 
-fn select(run: &Run, table: &[Step], named: &[&Step]) -> Vec<Step> {
-    let mut wanted = named.to_vec();
-    if named.is_empty() {
-        for step in schedule::of_level(table, run.level) {
-            if run.level.is_long() && has_passed(run, step) {
-                say(&format!("{}: already passed", step.name));
-            } else {
-                wanted.push(step);
-            }
+fn left_to_do<'t>(run: &Run, table: &'t [Step]) -> Vec<&'t Step> {
+    let mut left = Vec::new();
+    for step in schedule::of_level(table, run.level) {
+        if run.level.is_long() && has_passed(run, step) {
+            say(&format!("{}: already passed", step.name));
+        } else {
+            left.push(step);
         }
     }
-    let mut steps = schedule::with_needs(table, &wanted);
+    left
+}
+
+fn with_needs(table: &[Step], wanted: &[&Step]) -> Vec<Step> {
+    let mut steps = schedule::with_needs(table, wanted);
     for step in &mut steps {
         if step.root == Root::Sudo && !is_root() {
             step.load = Load::Alone;
@@ -83,6 +88,8 @@ struct Runner<'r> {
     table: &'r [Step],
     /// The step that was named, if there is just one.
     only_step: Option<&'static str>,
+    /// The other steps run only because these need them.
+    wanted: Vec<&'static str>,
     pending: Vec<Step>,
     passed: Vec<&'static str>,
     failed: Vec<(Step, StepResult)>,
@@ -125,7 +132,8 @@ impl<'r> Runner<'r> {
     where
         'r: 's,
     {
-        let attempt = Attempt::begin(self.run, step)?;
+        let attempt =
+            Attempt::begin(self.run, step, self.run.level.is_long() && !self.wanted.contains(&step.name))?;
         let log = log_of(self.run, &step);
         // No two steps that fill the machine overlap, so their lines do not mix.
         let fills_machine = matches!(step.load, Load::Alone | Load::Busy);

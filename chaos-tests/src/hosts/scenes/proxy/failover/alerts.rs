@@ -48,7 +48,7 @@ pub(super) async fn failing_site(site: &mut DeployedSite<'_>) -> anyhow::Result<
     clients.paths.send_replace(HALF_BROKEN);
     let began = monotonic();
     webhook.wait_for("site-failing").await?;
-    let notified = monotonic().since(began);
+    let notified = NOTIFIED.judge("failing_site_notified_s", monotonic().since(began)).await?;
     let status = views.look(site, "outage", "is failing", "has been failing").await?;
     ensure!(status.contains("3 of 3 healthy") && !status.contains("relupctl rollback"), "{status}");
     rate_error = rate_error.max(views.rate_error(&clients).await?);
@@ -62,7 +62,7 @@ pub(super) async fn failing_site(site: &mut DeployedSite<'_>) -> anyhow::Result<
     site.hosts.host_mut(2).wait_until_booted().await?;
     looked?;
     Ok(vec![
-        NOTIFIED.judge("failing_site_notified_s", notified).await?,
+        notified,
         Figure::exactly("failing_site_notifications", webhook.remove(site).await?, 2),
         Figure::at_most("dashboard_rate_error_percent", rate_error, "%", 5.0),
     ])

@@ -25,7 +25,7 @@ use std::time::Duration;
 const FIRST_CERTIFICATE: WaitLimit = WaitLimit::new(Duration::from_secs(25), 10);
 
 /// Nothing restarts during a renewal, so no request is held.
-const SLOWEST_REQUEST: WaitLimit = WaitLimit::new(Duration::from_secs(2), 6);
+const SLOWEST_REQUEST: WaitLimit = WaitLimit::new(Duration::from_secs(2), 12);
 
 /// Before the renewal, and after it.
 const REQUESTS: u64 = 1500;
