@@ -39,7 +39,9 @@ optimized) profile=release names="relupd relupctl chaos" selection="--release -p
 esac
 if [ ! -d "$folder/$2" ]; then
     target=$PWD/target/released/target
-    CARGO_BUILD_BUILD_DIR=$PWD/target CARGO_TARGET_DIR=$target CARGO_PROFILE_DEV_DEBUG=false cargo build --locked \
+    # With the current version's settings, both share their libraries.
+    export CARGO_PROFILE_DEV_DEBUG=false CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1
+    CARGO_BUILD_BUILD_DIR=$PWD/target CARGO_TARGET_DIR=$target cargo build --locked \
         --manifest-path "$folder/Cargo.toml" --features relupd/testing $selection >&2
     mkdir -p "$folder/$2.new"
     for name in $names; do cp "$target/$profile/$name" "$folder/$2.new"; done
