@@ -45,7 +45,7 @@ pub(crate) const STEPS: &[Step] = &[
     step("sim", SUITE, &["simulator"], No, Background, suites::sim),
     step("sim-bugs", SUITE, &["simulator"], No, Background, suites::sim_bugs),
     step("macos", &[Release], &[], No, Background, lints::macos),
-    // Scenes on hosts, the longest first.
+    // Scenes that run two at a time, the longest first.
     step("failover", SUITE, PACKAGED, Required, Waiting, hosts::failover),
     step("first-site", SUITE, PACKAGED, Required, Waiting, hosts::first_site),
     step("distribution", SUITE, PACKAGED, Required, Waiting, hosts::distribution),
@@ -62,12 +62,12 @@ pub(crate) const STEPS: &[Step] = &[
     step("rehearsals", SUITE, PACKAGED, Required, Waiting, hosts::rehearsals),
     step("realistic", &[Release], PACKAGED, Required, Waiting, hosts::realistic),
     step("sites", &[Release], PACKAGED, Required, Waiting, hosts::sites),
+    step("changes", SUITE, PACKAGED, No, Waiting, suites::changes),
+    step("compare", SUITE, PACKAGED, Required, Waiting, suites::compare),
+    step("bench", SUITE, PACKAGED, No, Waiting, suites::bench),
     // A host that boots would keep the disks of the crash matrix busy, which is another reason to run that apart.
     step("proxy", SUITE, PACKAGED, Required, Busy, hosts::proxy),
     step("crash-matrix", SUITE, &["samples", "harness"], Required, Busy, suites::crash_matrix),
-    step("changes", SUITE, PACKAGED, No, Busy, suites::changes),
-    step("compare", SUITE, PACKAGED, Required, Busy, suites::compare),
-    step("bench", SUITE, PACKAGED, No, Busy, suites::bench),
     step("fuzz", SUITE, &["tools", "harness"], No, Busy, suites::fuzz),
     step("test-slow", SUITE, &["samples", "build"], No, Alone, nextest::slow),
     step("kernel", &[All], &["package"], Required, Busy, suites::kernel),
