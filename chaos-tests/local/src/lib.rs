@@ -6,7 +6,7 @@ pub mod calls;
 pub mod checkout;
 pub mod cluster;
 pub mod ctl;
-#[path = "../../../node/sim/src/figures.rs"]
+#[path = "../../../node/sim/src/figures/mod.rs"]
 mod figures;
 pub mod files;
 pub mod http;

@@ -37,7 +37,7 @@ impl Outcome {
     }
 }
 
-/// What a suite has measured, in the format of `node/sim/src/figures.rs`.
+/// What a suite has measured, in the format of `node/sim/src/figures`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Measurements {
     pub(crate) figures: Vec<Value>,
