@@ -1,12 +1,13 @@
 //! Faults that hit one host and are healed again, made with the tools of a real host.
 
 use super::container_hosts::ContainerHosts;
+use super::disk_faults::{self, RELEASE_DISK, STATE_DISK};
 use super::host::ContainerHost;
 use super::install::HOST_VARIABLES;
-use super::network_faults;
+use super::{clock_faults, network_faults};
 use crate::artifacts::Samples;
 use crate::cluster::APP;
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use clap::ValueEnum;
 
 /// No version of the app can start with this variable.
@@ -177,24 +178,24 @@ impl HostFault {
             Self::PowerCut | Self::Delay | Self::Bridge => Ok(()),
             Self::Drain => try_to_drain(host).await,
             Self::RemoveRelease => try_to_remove(host).await,
-            Self::KillDaemon => systemctl(host, &["kill", "--signal=KILL", "relupd"]).await,
-            Self::KillVm => systemctl(host, &["kill", "--signal=KILL", &app]).await,
-            Self::PauseDaemon => systemctl(host, &["kill", "--signal=STOP", "relupd"]).await,
+            Self::KillDaemon => host.systemctl(&["kill", "--signal=KILL", "relupd"]).await,
+            Self::KillVm => host.systemctl(&["kill", "--signal=KILL", &app]).await,
+            Self::PauseDaemon => host.systemctl(&["kill", "--signal=STOP", "relupd"]).await,
             Self::Partition => {
                 network_faults::drop_packets(host, "iifname host0 drop", "oifname host0 drop").await
             }
             Self::Deaf => network_faults::drop_packets(host, "iifname host0 drop", "accept").await,
             Self::Loss => network_faults::lose_packets(host, 30).await,
             Self::Bandwidth => network_faults::limit_bandwidth(host).await,
-            Self::FullState => fill_disk(host, STATE_DISK).await,
-            Self::FullReleases => fill_disk(host, RELEASE_DISK).await,
+            Self::FullState => disk_faults::fill_disk(host, STATE_DISK).await,
+            Self::FullReleases => disk_faults::fill_disk(host, RELEASE_DISK).await,
             Self::BrokenState => host.break_state(),
             Self::HungState => host.freeze_state(),
-            Self::ClockJump => jump_clock(host).await,
-            Self::StaleCertificate => outlive_certificates(host).await,
-            Self::CorruptStore => corrupt_store(host, to).await,
-            Self::CorruptState => corrupt_state(host).await,
-            Self::RestartUnit => systemctl(host, &["restart", "--no-block", &app]).await,
+            Self::ClockJump => clock_faults::jump_clock(host).await,
+            Self::StaleCertificate => clock_faults::outlive_certificates(host).await,
+            Self::CorruptStore => disk_faults::corrupt_store(host, to).await,
+            Self::CorruptState => disk_faults::corrupt_state(host).await,
+            Self::RestartUnit => host.systemctl(&["restart", "--no-block", &app]).await,
             Self::DeleteRelease => {
                 host.run(&["rm", "-rf", &format!("/opt/{APP}/releases/{to}")]).await.map(drop)
             }
@@ -202,7 +203,7 @@ impl HostFault {
                 let script =
                     format!("cp -a {HOST_VARIABLES} {GOOD_VARIABLES} && echo {DEADLY} >> {HOST_VARIABLES}");
                 host.run(&["sh", "-c", &script]).await?;
-                systemctl(host, &["kill", "--signal=KILL", &app]).await
+                host.systemctl(&["kill", "--signal=KILL", &app]).await
             }
         }
     }
@@ -225,15 +226,15 @@ impl HostFault {
         }
         let host = &hosts.all()[index];
         match self {
-            Self::PauseDaemon => systemctl(host, &["kill", "--signal=CONT", "relupd"]).await,
+            Self::PauseDaemon => host.systemctl(&["kill", "--signal=CONT", "relupd"]).await,
             Self::Partition | Self::Deaf | Self::Loss => network_faults::stop_dropping(host).await,
             Self::Bandwidth => network_faults::restore_bandwidth(host).await,
-            Self::FullState => free_disk(host, STATE_DISK).await,
-            Self::FullReleases => free_disk(host, RELEASE_DISK).await,
+            Self::FullState => disk_faults::free_disk(host, STATE_DISK).await,
+            Self::FullReleases => disk_faults::free_disk(host, RELEASE_DISK).await,
             Self::HungState => host.thaw_state(),
-            Self::ClockJump | Self::StaleCertificate => reset_clock(host).await,
-            Self::CorruptStore => restore_store(host).await,
-            Self::CorruptState => restore_state(host).await,
+            Self::ClockJump | Self::StaleCertificate => clock_faults::reset_clock(host).await,
+            Self::CorruptStore => disk_faults::restore_store(host).await,
+            Self::CorruptState => disk_faults::restore_state(host).await,
             Self::DeadlySetting => restore_variables(host).await,
             Self::Drain => host.try_run(&["relupctl", "node", "undrain", host.name()]).await.map(drop),
             Self::PowerCut
@@ -256,10 +257,10 @@ pub(crate) async fn heal_all(hosts: &mut ContainerHosts, index: usize) -> anyhow
     // Usually there is nothing to undo.
     let _thawed = host.thaw_state();
     network_faults::undo_faults(host).await?;
-    heal_disks(host).await?;
+    disk_faults::heal_disks(host).await?;
     restore_variables(host).await?;
     host.try_run(&["systemctl", "kill", "--signal=CONT", "relupd"]).await?;
-    reset_clock(host).await?;
+    clock_faults::reset_clock(host).await?;
     // A cell may have failed before it repaired the disk that it broke.
     let written = host.try_run(&["touch", "/var/lib/relupd/written"]).await?;
     if written.code != 0 {
@@ -271,138 +272,12 @@ pub(crate) async fn heal_all(hosts: &mut ContainerHosts, index: usize) -> anyhow
     host.run(&["systemctl", "start", "relupd"]).await.map(drop)
 }
 
-async fn systemctl(host: &ContainerHost, arguments: &[&str]) -> anyhow::Result<()> {
-    host.run(&[&["systemctl"], arguments].concat()).await.map(drop)
-}
-
-/// The wall clock as one host's daemon sees it. The kernel's clock belongs to this machine, and time
-/// namespaces have no wall clock, so libfaketime answers in its place. The monotonic clock is left alone.
-const CLOCK_DROP_IN: &str = "/run/systemd/system/relupd.service.d/clock.conf";
-
-/// Read whenever the daemon reads the clock.
-const CLOCK_OFFSET: &str = "/run/relupd-clock";
-
-/// Clocks must be kept within an hour of each other.
-const CLOCK_JUMP: &str = "+50m";
-
-/// Longer than a certificate is valid.
-const CLOCK_AFTER_EXPIRY: &str = "+40d";
-
-/// The clock jumps under the running daemon.
-async fn jump_clock(host: &ContainerHost) -> anyhow::Result<()> {
-    set_clock(host, "+0").await?;
-    systemctl(host, &["restart", "relupd"]).await?;
-    let pid = host.unit("relupd", "MainPID").await?;
-    host.run(&["grep", "--quiet", "libfaketime", &format!("/proc/{pid}/maps")])
-        .await
-        .context("libfaketime is not loaded into the daemon")?;
-    host.write(CLOCK_OFFSET, CLOCK_JUMP)
-}
-
-/// The daemon starts in another time.
-async fn outlive_certificates(host: &ContainerHost) -> anyhow::Result<()> {
-    set_clock(host, CLOCK_AFTER_EXPIRY).await?;
-    systemctl(host, &["restart", "--no-block", "relupd"]).await
-}
-
-/// The clock jumps back, and the next daemon asks the kernel again.
-async fn reset_clock(host: &ContainerHost) -> anyhow::Result<()> {
-    if !host.path(CLOCK_DROP_IN)?.exists() {
-        return Ok(());
-    }
-    host.write(CLOCK_OFFSET, "+0")?;
-    host.run(&["rm", CLOCK_DROP_IN]).await?;
-    systemctl(host, &["daemon-reload"]).await
-}
-
-pub(crate) async fn set_clock(host: &ContainerHost, offset: &str) -> anyhow::Result<()> {
-    host.run(&["mkdir", "-p", "/run/systemd/system/relupd.service.d"]).await?;
-    let library = host.run(&["sh", "-c", "echo /usr/lib/*/faketime/libfaketime.so.1"]).await?;
-    let unit = format!(
-        "[Service]\nEnvironment=LD_PRELOAD={} FAKETIME_TIMESTAMP_FILE={CLOCK_OFFSET} FAKETIME_NO_CACHE=1 \
-         FAKETIME_DONT_FAKE_MONOTONIC=1 FAKETIME_DISABLE_SHM=1\n",
-        library.trim()
-    );
-    host.write(CLOCK_OFFSET, offset)?;
-    host.write(CLOCK_DROP_IN, &unit)?;
-    systemctl(host, &["daemon-reload"]).await
-}
-
-pub(crate) const STATE_DISK: &str = "/var/lib/relupd";
-pub(crate) const RELEASE_DISK: &str = "/opt";
-
-/// Undamaged copies are kept next to the damaged files.
-const GOOD_STORE: &str = "/var/lib/relupd/store.good";
-const STORE: &str = "/var/lib/relupd/store";
-const GOOD_STATE_FILE: &str = "/var/lib/relupd/raft.redb.good";
-const STATE_FILE: &str = "/var/lib/relupd/raft.redb";
-
 /// An undamaged copy of the host's variables.
 const GOOD_VARIABLES: &str = "/root/shop.env";
 
 async fn restore_variables(host: &ContainerHost) -> anyhow::Result<()> {
     let script = format!("[ ! -e {GOOD_VARIABLES} ] || mv {GOOD_VARIABLES} {HOST_VARIABLES}");
     host.run(&["sh", "-c", &script]).await.map(drop)
-}
-
-/// Uses up all space, down to the last block. `dd` is expected to fail.
-pub(crate) async fn fill_disk(host: &ContainerHost, directory: &str) -> anyhow::Result<()> {
-    let filler = format!("{directory}/filler");
-    host.try_run(&["dd", "if=/dev/zero", &format!("of={filler}"), "bs=64k"]).await?;
-    host.try_run(&["dd", "if=/dev/zero", &format!("of={filler}"), "bs=512", "oflag=append", "conv=notrunc"])
-        .await?;
-    host.path(&filler)?.exists().then_some(()).context("the disk was not filled")
-}
-
-pub(crate) async fn free_disk(host: &ContainerHost, directory: &str) -> anyhow::Result<()> {
-    host.run(&["rm", &format!("{directory}/filler")]).await.map(drop)
-}
-
-/// Changes a byte in every stored file of more than 1 KiB, and removes the placed version.
-async fn corrupt_store(host: &ContainerHost, to: &str) -> anyhow::Result<()> {
-    let script = format!(
-        "cp -a {STORE} {GOOD_STORE} && \
-         find {STORE} -type f -size +1k | while read -r file; do \
-             printf X | dd of=\"$file\" bs=1 seek=700 conv=notrunc status=none; \
-         done && \
-         rm -rf /opt/{APP}/releases/{to} /opt/{APP}/versions/{to}"
-    );
-    host.run(&["sh", "-c", &script]).await.map(drop)
-}
-
-/// Files that were fetched again meanwhile are the same.
-async fn restore_store(host: &ContainerHost) -> anyhow::Result<()> {
-    let script =
-        format!("[ ! -d {GOOD_STORE} ] || {{ cp -a {GOOD_STORE}/. {STORE}/ && rm -rf {GOOD_STORE}; }}");
-    host.run(&["sh", "-c", &script]).await.map(drop)
-}
-
-/// Overwrites the head of the state file. The copy is made while the daemon is stopped: a restored file must
-/// be as new as the one that the daemon last used.
-async fn corrupt_state(host: &ContainerHost) -> anyhow::Result<()> {
-    systemctl(host, &["stop", "relupd"]).await?;
-    host.run(&["cp", "-a", STATE_FILE, GOOD_STATE_FILE]).await?;
-    host.run(&["dd", "if=/dev/urandom", &format!("of={STATE_FILE}"), "bs=4k", "count=4", "conv=notrunc"])
-        .await?;
-    systemctl(host, &["start", "--no-block", "relupd"]).await
-}
-
-async fn restore_state(host: &ContainerHost) -> anyhow::Result<()> {
-    let state = host.unit("relupd", "ActiveState").await?;
-    ensure!(state != "active", "the daemon on {} runs with a damaged state file", host.name());
-    systemctl(host, &["stop", "relupd"]).await?;
-    host.run(&["mv", GOOD_STATE_FILE, STATE_FILE]).await?;
-    host.try_run(&["systemctl", "reset-failed", "relupd"]).await?;
-    systemctl(host, &["start", "relupd"]).await
-}
-
-/// Undoes whatever may be left.
-async fn heal_disks(host: &ContainerHost) -> anyhow::Result<()> {
-    for directory in [STATE_DISK, RELEASE_DISK] {
-        host.run(&["rm", "-f", &format!("{directory}/filler")]).await?;
-    }
-    restore_store(host).await?;
-    if host.path(GOOD_STATE_FILE)?.exists() { restore_state(host).await } else { Ok(()) }
 }
 
 /// It is refused while the host takes part in a rollout. It expires, because there may be no quorum to end it.

@@ -330,6 +330,10 @@ impl ContainerHost {
         Ok(ended.stdout)
     }
 
+    pub(super) async fn systemctl(&self, arguments: &[&str]) -> anyhow::Result<()> {
+        self.run(&[&["systemctl"], arguments].concat()).await.map(drop)
+    }
+
     /// A property of a systemd unit.
     pub async fn unit(&self, unit: &str, property: &str) -> anyhow::Result<String> {
         let output = self.run(&["systemctl", "show", "--value", "--property", property, unit]).await?;

@@ -3,10 +3,12 @@
 
 pub mod checks;
 pub mod clients;
+pub(crate) mod clock_faults;
 pub mod conditions;
 mod container_hosts;
 mod delay_relay;
 pub(crate) mod developer;
+pub(crate) mod disk_faults;
 pub mod faults;
 pub mod host;
 pub mod image;

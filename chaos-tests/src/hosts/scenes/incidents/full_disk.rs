@@ -2,7 +2,7 @@
 
 use crate::hosts::rig::ContainerHosts;
 use crate::hosts::rig::developer::{Developer, HELLO, PATIENCE, served_release};
-use crate::hosts::rig::faults::{RELEASE_DISK, STATE_DISK, fill_disk, free_disk};
+use crate::hosts::rig::disk_faults::{RELEASE_DISK, STATE_DISK, fill_disk, free_disk};
 use crate::report::Figure;
 use crate::wait;
 use anyhow::ensure;

@@ -2,7 +2,7 @@
 
 use crate::choir::PATIENCE;
 use crate::hosts::rig::ContainerHosts;
-use crate::hosts::rig::faults::set_clock;
+use crate::hosts::rig::clock_faults::set_clock;
 use crate::report::Show;
 use crate::wait;
 use anyhow::{Context as _, ensure};
