@@ -49,7 +49,7 @@ async fn has_new_settings(session: &Session, selected: &Selected, app: &v1::App)
     let stored = match stored_spec::parse(&app.name, &app.spec) {
         Ok(stored) => stored,
         Err(error) => {
-            // The deploy brings its own spec, and its plan lists the keys that change, so it can go on.
+            // The deploy brings its own spec, and its plan lists the keys that change, so it can continue.
             session.format.note(error.context("warning: building the release again"));
             return None;
         }

@@ -38,7 +38,7 @@ pub(super) async fn ask_as_peer(
     ask_with(site, from, to, own["issued"].as_str().filter(|_| has_certificate), &[]).await
 }
 
-/// The host holds its requests. One from a peer must go on to another host, unless it has done so before.
+/// The host holds its requests. One from a peer must be forwarded to another host, unless it already was.
 pub(super) async fn expect_second_hop(site: &DeployedSite<'_>, from: usize, to: usize) -> anyhow::Result<()> {
     let own = authority(site, from)?;
     let first = ask_with(site, from, to, own["issued"].as_str(), &[]).await?;
