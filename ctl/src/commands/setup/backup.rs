@@ -134,7 +134,7 @@ impl Contents {
         Ok(contents)
     }
 
-    /// The format of the cluster's state, which is in its first two bytes.
+    /// The format of the cluster's state.
     pub(super) fn format(&self) -> anyhow::Result<Format> {
         #[derive(serde::Deserialize)]
         struct Backup {
@@ -142,7 +142,7 @@ impl Contents {
         }
         let backup: Backup = serde_json::from_slice(&self.state)?;
         let state = BASE64.decode(backup.state.as_bytes())?;
-        let number = state.first_chunk().context("its state is empty")?;
-        Ok(Format(u16::from_be_bytes(*number)))
+        let (format, _) = Format::split_from(&state).context("its state is empty")?;
+        Ok(format)
     }
 }

@@ -173,6 +173,15 @@ impl ClusterState {
     }
 }
 
+impl Format {
+    /// Splits an encoded entry or state into its format and the rest. This works for a newer format, too.
+    #[must_use]
+    pub fn split_from(encoded: &[u8]) -> Option<(Self, &[u8])> {
+        let (number, body) = encoded.split_first_chunk()?;
+        Some((Self(u16::from_be_bytes(*number)), body))
+    }
+}
+
 fn encode<T: Serialize>(format: Format, value: &T) -> Vec<u8> {
     let mut bytes = format.0.to_be_bytes().to_vec();
     ciborium::into_writer(value, &mut bytes).expect("writing to a Vec cannot fail, nor can these types");
@@ -180,8 +189,7 @@ fn encode<T: Serialize>(format: Format, value: &T) -> Vec<u8> {
 }
 
 fn decode<T: DeserializeOwned>(what: &'static str, bytes: &[u8], reads: Format) -> Result<T, DecodeError> {
-    let (format, body) = bytes.split_first_chunk::<2>().ok_or(DecodeError::Empty { what })?;
-    let found = Format(u16::from_be_bytes(*format));
+    let (found, body) = Format::split_from(bytes).ok_or(DecodeError::Empty { what })?;
     if found > reads {
         return Err(DecodeError::NewerFormat { what, found, reads });
     }
