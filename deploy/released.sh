@@ -33,13 +33,13 @@ case ${2:-} in
 '') echo "$folder"; exit ;;
 # No figure is taken from these programs. They are built like the tests' own, and share their libraries.
 programs) profile=debug names="relupd relupctl" selection="--workspace --no-default-features --bin relupd --bin relupctl" ;;
-# `make bench` builds the current version the same way.
+# `make bench` builds the current version with the same command.
 optimized) profile=release names="relupd relupctl chaos" selection="--release -p relupd -p relupctl -p chaos-tests" ;;
 *) echo "usage: $0 [VERSION [programs|optimized]]" >&2; exit 2 ;;
 esac
 if [ ! -d "$folder/$2" ]; then
     target=$PWD/target/released/target
-    # With the current version's settings, both share their libraries.
+    # A release keeps its own profile. With these two settings, it shares most libraries with the current version.
     export CARGO_PROFILE_DEV_DEBUG=false CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1
     CARGO_BUILD_BUILD_DIR=$PWD/target CARGO_TARGET_DIR=$target cargo build --locked \
         --manifest-path "$folder/Cargo.toml" --features relupd/testing $selection >&2

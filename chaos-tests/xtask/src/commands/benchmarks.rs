@@ -8,7 +8,7 @@ use crate::results::{Measurements, read_json};
 use anyhow::{Context as _, ensure};
 
 /// Which harness measures the previous release.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Harness {
     /// Both versions are measured by the same code.
     Current,
@@ -84,7 +84,7 @@ pub(crate) fn installation(job: &mut Job<'_>) -> anyhow::Result<()> {
 fn compare(job: &mut Job<'_>, harness: Harness, line: &str) -> anyhow::Result<()> {
     let version = previous_release(job)?;
     let programs = format!("target/released/{version}/optimized");
-    let harness = match harness {
+    let program = match harness {
         Harness::Current => OPTIMIZED.to_owned(),
         Harness::Own => format!("{programs}/chaos"),
     };
@@ -96,7 +96,7 @@ fn compare(job: &mut Job<'_>, harness: Harness, line: &str) -> anyhow::Result<()
     // The release may have a fault that the benchmark counts, and that has been fixed since. Its times still compare.
     let previous = || {
         let (_, report) =
-            measure(job, &harness, &programs, line).with_context(|| format!("cannot measure {version}"))?;
+            measure(job, &program, &programs, line).with_context(|| format!("cannot measure {version}"))?;
         anyhow::Ok(report)
     };
     let mut rounds = Rounds::default();
@@ -110,7 +110,7 @@ fn compare(job: &mut Job<'_>, harness: Harness, line: &str) -> anyhow::Result<()
             rounds.current.push(current()?);
         }
     }
-    conclude(job, &version, rounds)
+    conclude(job, harness, &version, rounds)
 }
 
 /// Returns the exit code and the report.
@@ -122,7 +122,7 @@ fn measure(job: &Job<'_>, harness: &str, programs: &str, line: &str) -> anyhow::
     Ok((code, read_json(&report)?))
 }
 
-fn conclude(job: &mut Job<'_>, version: &str, mut rounds: Rounds) -> anyhow::Result<()> {
+fn conclude(job: &mut Job<'_>, harness: Harness, version: &str, mut rounds: Rounds) -> anyhow::Result<()> {
     let mut compared = 0;
     let mut regressed = Vec::new();
     for comparison in rounds.compare() {
@@ -133,6 +133,12 @@ fn conclude(job: &mut Job<'_>, version: &str, mut rounds: Rounds) -> anyhow::Res
         if !comparison.is_judged() {
             continue;
         }
+        // A harness of its own may not know the figure. With ours, a missing figure means that the measurement failed.
+        let is_complete = comparison.previous.len() == rounds.previous.len();
+        ensure!(
+            is_complete || harness == Harness::Own,
+            "cannot measure {name} with {version}; see the errors above"
+        );
         if comparison.previous.is_empty() {
             job.skip(name, &format!("{version} does not report it"))?;
             continue;
