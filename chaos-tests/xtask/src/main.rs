@@ -7,6 +7,7 @@ mod level;
 mod output;
 mod process;
 mod regression;
+mod releases;
 mod report;
 mod results;
 mod run;
@@ -41,7 +42,7 @@ struct Cli {
     level: Level,
     /// Run only these steps and the builds that they need, even if they have passed
     steps: Vec<String>,
-    /// Print the names of the level's steps, and run nothing
+    /// Print the names of the steps, and run nothing
     #[arg(long)]
     list: bool,
     #[command(flatten)]
@@ -50,10 +51,6 @@ struct Cli {
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
-    if cli.list {
-        schedule::of_level(STEPS, cli.level).for_each(|step| say(step.name));
-        return ExitCode::SUCCESS;
-    }
     let named = match schedule::find(STEPS, &cli.steps) {
         Ok(named) => named,
         Err(error) => {
@@ -61,6 +58,10 @@ fn main() -> ExitCode {
             return ExitCode::from(USAGE);
         }
     };
+    if cli.list {
+        selected(cli.level, &named).iter().for_each(|step| say(step.name));
+        return ExitCode::SUCCESS;
+    }
     let interrupted = Arc::new(AtomicBool::new(false));
     let passed = start(cli, &named, &interrupted);
     if interrupted.load(Ordering::Relaxed) {
@@ -76,23 +77,27 @@ fn main() -> ExitCode {
     }
 }
 
-fn start(cli: Cli, named: &[&Step], interrupted: &Arc<AtomicBool>) -> anyhow::Result<bool> {
+fn start(cli: Cli, named: &[&'static Step], interrupted: &Arc<AtomicBool>) -> anyhow::Result<bool> {
     for signal in [SIGINT, SIGTERM, SIGHUP] {
         signal_hook::flag::register(signal, Arc::clone(interrupted))?;
     }
     let root = env::current_dir().context("cannot find the current directory")?;
     ensure!(root.join(".config/nextest.toml").exists(), "run this at the top of the repository");
     check_machine(cli.level, named)?;
+    if let Some(version) = &cli.options.released {
+        releases::check(&root, version)?;
+    }
     let run = Run::begin(root, cli.level, cli.options, Arc::clone(interrupted))?;
     runner::run(&run, STEPS, named)
 }
 
+fn selected(level: Level, named: &[&'static Step]) -> Vec<&'static Step> {
+    if named.is_empty() { schedule::of_level(STEPS, level).collect() } else { named.to_vec() }
+}
+
 /// A long run would notice these only after an hour.
-fn check_machine(level: Level, named: &[&Step]) -> anyhow::Result<()> {
-    let mut steps = named.to_vec();
-    if named.is_empty() {
-        steps.extend(schedule::of_level(STEPS, level));
-    }
+fn check_machine(level: Level, named: &[&'static Step]) -> anyhow::Result<()> {
+    let steps = schedule::with_needs(STEPS, &selected(level, named));
     if let Some(step) = steps.iter().find(|step| step.root == Root::Required) {
         ensure!(
             process::is_root(),
@@ -105,6 +110,8 @@ fn check_machine(level: Level, named: &[&Step]) -> anyhow::Result<()> {
             process::has_program("micromamba"),
             "the release check needs micromamba, to install the newest OTP"
         );
+    }
+    if steps.iter().any(|step| ["released", "baseline", "sim"].contains(&step.name)) {
         sources::require_history(Path::new("."))?;
     }
     Ok(())

@@ -4,7 +4,7 @@ use super::cargo::cargo;
 use crate::job::Job;
 use crate::level::Level;
 use crate::process::is_root;
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 
 fn needs_only_quick_tests(job: &Job<'_>) -> bool {
     matches!(job.run.level, Level::Check | Level::Test) && job.run.options.tests.is_empty()
@@ -75,16 +75,10 @@ pub(crate) fn simulator(job: &mut Job<'_>) -> anyhow::Result<()> {
 
 /// The releases that a suite tests against, oldest first.
 pub(super) fn releases(job: &Job<'_>) -> anyhow::Result<Vec<String>> {
-    let listed = job.output(&mut job.command("deploy/released.sh"))?;
-    let mut all: Vec<String> = listed.split_whitespace().map(str::to_owned).collect();
     if let Some(version) = &job.run.options.released {
-        ensure!(
-            all.contains(version),
-            "relupd {version:?} was never released; choose from: {}",
-            listed.trim()
-        );
         return Ok(vec![version.clone()]);
     }
+    let mut all = crate::releases::all(&job.run.root)?;
     if !job.is_whole() {
         all = Vec::from_iter(all.pop());
     }

@@ -4,11 +4,12 @@
 mod tests;
 
 use crate::attempt::{Attempt, has_passed, last_result, log_of};
+use crate::level::Level;
 use crate::output::{follow, minutes_and_seconds, read_log, say, start_stopwatch};
 use crate::process::{POLL, is_root};
 use crate::report::Report;
 use crate::results::{Outcome, StepResult};
-use crate::run::Run;
+use crate::run::{Options, Run};
 use crate::schedule;
 use crate::step::{Load, Root, Step};
 use anyhow::anyhow;
@@ -26,7 +27,7 @@ pub(crate) fn run(run: &Run, table: &[Step], named: &[&Step]) -> anyhow::Result<
         say(&format!("seed: {}", run.seed));
     }
     let wanted = if named.is_empty() { left_to_do(run, table) } else { named.to_vec() };
-    let pending = with_needs(table, &wanted);
+    let pending = with_needs(run.level, table, &wanted);
     let wanted = wanted.iter().map(|step| step.name).collect();
     let count = pending.len();
     let only_step = if let [step] = named { Some(step.name) } else { None };
@@ -46,12 +47,8 @@ pub(crate) fn run(run: &Run, table: &[Step], named: &[&Step]) -> anyhow::Result<
         say(report.table().trim_end());
     }
     for (step, result) in &runner.failed {
-        let seed = if run.level.is_long() { format!(" SEED={}", result.seed) } else { String::new() };
-        say(&format!(
-            "to repeat a step that did not pass: {}{}{seed}",
-            run.level.command_for_step(),
-            step.name
-        ));
+        let command = command_to_repeat(run.level, &run.options, step.name, result.seed);
+        say(&format!("to repeat a step that did not pass: {command}"));
     }
     if run.is_interrupted() && run.level.is_long() {
         say("interrupted; run it again to resume");
@@ -59,6 +56,20 @@ pub(crate) fn run(run: &Run, table: &[Step], named: &[&Step]) -> anyhow::Result<
     let took = minutes_and_seconds(began.elapsed().as_secs());
     say(&format!("{} of {count} steps passed in {took}", runner.passed.len()));
     Ok(runner.passed.len() == count)
+}
+
+fn command_to_repeat(level: Level, options: &Options, step: &str, seed: u64) -> String {
+    let mut command = format!("{}{step}", level.command_for_step());
+    if level.is_long() {
+        command += &format!(" SEED={seed}");
+    }
+    if let Some(version) = &options.released {
+        command += &format!(" RELEASED={version}");
+    }
+    if !options.tests.is_empty() {
+        command += &format!(" TESTS='{}'", options.tests.join(" "));
+    }
+    command
 }
 
 fn left_to_do<'t>(run: &Run, table: &'t [Step]) -> Vec<&'t Step> {
@@ -73,11 +84,15 @@ fn left_to_do<'t>(run: &Run, table: &'t [Step]) -> Vec<&'t Step> {
     left
 }
 
-fn with_needs(table: &[Step], wanted: &[&Step]) -> Vec<Step> {
+fn with_needs(level: Level, table: &[Step], wanted: &[&Step]) -> Vec<Step> {
     let mut steps = schedule::with_needs(table, wanted);
     for step in &mut steps {
         if step.root == Root::Sudo && !is_root() {
             step.load = Load::Alone;
+        }
+        // Unlike their samples, whole suites compile, run many clusters at once, and compare relupd's speed with other tools.
+        if level == Level::All && step.load == Load::Waiting {
+            step.load = Load::Busy;
         }
     }
     steps
@@ -159,6 +174,9 @@ impl<'r> Runner<'r> {
         for skip in &result.skipped {
             say(&format!("SKIPPED in {}: {skip}", step.name));
         }
+        if result.result == Outcome::Outdated {
+            say("`git status` shows the changed files; new ones count too, unless git ignores them");
+        }
         if result.result == Outcome::Failed && shown.is_none() {
             let log = read_log(&self.run.root.join(log_of(self.run, &step)))?;
             let lines: Vec<&str> = log.lines().collect();
@@ -185,11 +203,13 @@ impl<'r> Runner<'r> {
         });
     }
 
-    /// The report covers the whole level, whichever steps this run has.
+    /// The report covers the whole level, whichever steps this run has, and any other step that was named.
     fn write_report(&self) -> anyhow::Result<Report> {
         let of_level: Vec<&Step> = schedule::of_level(self.table, self.run.level).collect();
         let passed = self.failed.is_empty() && of_level.iter().all(|step| has_passed(self.run, step));
-        let steps = schedule::with_needs(self.table, &of_level);
+        let mut listed = of_level;
+        listed.extend(self.table.iter().filter(|step| self.wanted.contains(&step.name)));
+        let steps = schedule::with_needs(self.table, &listed);
         let report =
             Report::new(self.run, passed, steps.iter().map(|step| last_result(self.run, step)).collect());
         report.write(self.run)?;

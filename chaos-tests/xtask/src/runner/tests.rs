@@ -231,3 +231,34 @@ fn a_second_run_in_the_same_checkout_is_refused() {
     let _first = repository.begin().unwrap();
     assert!(repository.begin().unwrap_err().to_string().starts_with("another check is running"));
 }
+
+#[test]
+fn the_report_lists_a_named_step_that_is_not_part_of_the_level() {
+    let mut repository = Repository::new();
+    repository.level = Ci;
+    repository.expect(&["scene"], true, &["scene"]);
+    let report: Value = read_json(&repository.root().join("target/ci/report.json")).unwrap();
+    let names = Vec::from_iter(report["steps"].as_array().unwrap().iter().map(|step| &step["name"]));
+    assert_eq!(names, ["build", "tests", "scene"]);
+}
+
+#[test]
+fn the_command_that_repeats_a_step_keeps_the_options_that_narrowed_it() {
+    let released = Options { released: Some("0.4.0".to_owned()), ..Options::default() };
+    assert_eq!(
+        super::command_to_repeat(Level::Bench, &released, "deploy", 7),
+        "make bench STEPS=deploy SEED=7 RELEASED=0.4.0"
+    );
+    let tests = Options { tests: vec!["one".to_owned(), "other".to_owned()], ..Options::default() };
+    assert_eq!(
+        super::command_to_repeat(Level::Check, &tests, "tests", 7),
+        "make check STEPS=tests TESTS='one other'"
+    );
+}
+
+#[test]
+fn whole_suites_do_not_overlap() {
+    let table = [step("scene", &[], &[], Load::Waiting)];
+    let load = |level| super::with_needs(level, &table, &[&table[0]])[0].load;
+    assert_eq!([load(Release), load(Level::All)], [Load::Waiting, Busy]);
+}
