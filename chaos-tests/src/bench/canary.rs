@@ -42,17 +42,27 @@ pub(super) async fn measure(bench: &Benchmarks, report: &mut RunReport) -> anyho
     if bench.wants(&[THROUGHPUT]) {
         throughput(releases, report).await?;
     }
-    if !bench.wants(&[OUTAGES, CAUGHT, FALSE, HALT]) {
-        return Ok(());
+    if bench.wants(&[OUTAGES, CAUGHT, FALSE]) {
+        Box::pin(verdicts(bench, releases, report)).await?;
     }
+    if bench.wants(&[HALT]) {
+        let stage =
+            Stage::set_up(&directory.join("halts"), bench.binaries.clone(), 3, (releases, &[BROKEN])).await?;
+        // A crash counts as new only once the old release has been watched without it.
+        sleep(BASELINE).await;
+        halts(&stage, report).await?;
+    }
+    Ok(())
+}
+
+async fn verdicts(bench: &Benchmarks, releases: &Releases, report: &mut RunReport) -> anyhow::Result<()> {
+    let directory = bench.directory.join("canary");
     let (recordings, replay) = (Recordings::record(releases).await?, Replay::full(rand::random()));
     report.note(format!("canary replay: {replay:?}"));
     let replayed = replay.all(&recordings)?;
     let stage = async |name: &str, nodes, versions: &[&str]| {
         Stage::set_up(&directory.join(name), bench.binaries.clone(), nodes, (releases, versions)).await
     };
-    // Its baseline grows while the other rollouts run.
-    let idle = stage("halts", 3, &[BROKEN]).await?;
     let regressions = try_join_all(
         SORTS.iter().map(async |sort| regressions(&stage(sort.gate, 3, &[BROKEN]).await?, sort).await),
     );
@@ -74,7 +84,7 @@ pub(super) async fn measure(bench: &Benchmarks, report: &mut RunReport) -> anyho
     for figure in cases::figures(&[real, replayed].concat()) {
         report.push(figure);
     }
-    halts(&idle, report).await
+    Ok(())
 }
 
 /// Each trial gets a new cluster, so that no node remembers the crashes of another trial.
