@@ -96,7 +96,8 @@ pub(super) async fn without_daemons(site: &DeployedSite<'_>) -> anyhow::Result<V
     none_lost("no_daemon", &visits?).await
 }
 
-/// The last host has no instance. A request that a peer still sends there must wait, and not go on to a third host.
+/// The last host has no instance, and no daemon to begin a hold. A request that a peer still sends there must wait,
+/// instead of being forwarded to a third host.
 async fn expect_one_hop(site: &DeployedSite<'_>) -> anyhow::Result<()> {
     let response = super::peers::ask_as_peer(site, 0, 2, true).await?;
     ensure!(response.contains("timed out"), "a forwarded request got {response}");

@@ -35,6 +35,8 @@ pub enum FailoverCase {
     Throughput,
     /// The app restarts without an overlap.
     Hold,
+    /// A peer forwards a request to a host whose instance has just crashed.
+    SecondHop,
     /// A VM stops responding.
     Hang,
     /// A VM takes minutes to write its crash dump.
@@ -81,6 +83,7 @@ async fn play_case(site: &mut DeployedSite<'_>, case: FailoverCase) -> anyhow::R
         FailoverCase::Firewall => peers::firewall(site).await,
         FailoverCase::Throughput => forwarding::throughput(site).await,
         FailoverCase::Hold => forwarding::hold(site).await,
+        FailoverCase::SecondHop => peers::second_hop(site).await,
         FailoverCase::Hang => replacement::hang(site).await,
         FailoverCase::Dump => replacement::dump(site).await,
         FailoverCase::PartialOutage => replacement::partial_outage(site).await,

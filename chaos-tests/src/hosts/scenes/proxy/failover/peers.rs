@@ -1,7 +1,7 @@
 //! Which proxies reach and trust each other.
 
 use super::site::{DeployedSite, PATIENCE};
-use super::visits::{Entrance, Visits, none_lost};
+use super::visits::{self, Entrance, Visits, none_lost};
 use crate::hosts::rig::network_faults;
 use crate::report::Figure;
 use crate::wait;
@@ -36,6 +36,16 @@ pub(super) async fn ask_as_peer(
 ) -> anyhow::Result<String> {
     let own = authority(site, from)?;
     ask_with(site, from, to, own["issued"].as_str().filter(|_| has_certificate), &[]).await
+}
+
+pub(super) async fn second_hop(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figure>> {
+    // The next VM does not become healthy, so the hold lasts.
+    site.set_database(0, false)?;
+    visits::crash(site, 0).await?;
+    site.wait_until_local(0, false).await?;
+    site.wait_for_note("n1 forwards").await?;
+    expect_second_hop(site, 1, 0).await?;
+    Ok(Vec::new())
 }
 
 /// The host holds its requests. One from a peer must be forwarded to another host, unless it already was.
