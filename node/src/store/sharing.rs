@@ -32,12 +32,13 @@ impl SharedFiles {
     }
 
     /// A write would change the file in every release, including the one to roll back to. So configuration is never
-    /// shared, and an app that could write to its release shares only code. Returns the digest and the mode.
+    /// shared, and an app that could write to its release shares only code and static assets, which its build produces.
+    /// Returns the digest and the mode.
     fn sharable(&self, entry: &ManifestEntry) -> Option<(Digest, u32)> {
         let EntryKind::File { digest, mode, .. } = entry.kind else { return None };
         let path = entry.path.as_str();
         let is_code = path.starts_with("erts-") || path.ends_with(".beam");
-        let is_safe = is_code || (self.is_read_only && path.starts_with("lib/"));
+        let is_safe = is_code || is_static_asset(path) || (self.is_read_only && path.starts_with("lib/"));
         // Others must be able to read it, because its group may be that of the app's former user.
         let is_public = mode.bits() & 0o026 == 0o004;
         (is_safe && is_public).then_some((digest, mode.bits()))
@@ -62,4 +63,9 @@ impl SharedFiles {
         }
         Ok(is_intact)
     }
+}
+
+fn is_static_asset(path: &str) -> bool {
+    let in_application = path.strip_prefix("lib/").and_then(|rest| rest.split_once('/'));
+    in_application.is_some_and(|(_, name)| name.starts_with("priv/static/"))
 }

@@ -225,6 +225,30 @@ async fn a_tree_shares_only_intact_code_with_one_that_the_app_can_write_to() {
 }
 
 #[tokio::test]
+async fn a_tree_that_the_app_can_write_to_shares_its_static_assets_but_not_its_data() {
+    use std::os::unix::fs::MetadataExt as _;
+    let files = [
+        ("lib/shop-0.2.0/priv/static/images/logo.png", 0o644, "logo"),
+        ("lib/shop-0.2.0/priv/shop.sqlite", 0o644, "rows"),
+        ("lib/shop-0.2.0/priv/sites/priv/static/index.html", 0o644, "page"),
+        ("releases/0.2.0/priv/static/sys.config", 0o644, "[]."),
+    ];
+    let (store, folder) = store().await;
+    for (_, _, content) in files {
+        let (digest, content) = blob(content);
+        store.put(digest, content).await.unwrap();
+    }
+    let manifest = Arc::new(release(&files));
+    let first = folder.path().join("first");
+    let second = folder.path().join("second");
+    store.materialize(Arc::clone(&manifest), first.clone()).await.unwrap();
+    let shared = super::SharedFiles::of(&first, &manifest, false);
+    store.materialize_sharing(manifest, second.clone(), shared).await.unwrap();
+    let links = files.map(|(path, ..)| fs::metadata(second.join(path)).unwrap().nlink());
+    assert_eq!(links, [2, 1, 1, 1]);
+}
+
+#[tokio::test]
 async fn a_tree_with_a_corrupt_file_is_not_laid_out() {
     let (store, folder) = store().await;
     let manifest = Arc::new(push(&store).await);
