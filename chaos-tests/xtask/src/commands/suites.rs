@@ -116,10 +116,13 @@ pub(crate) fn fuzz(job: &mut Job<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// `inputs` has a directory for each fuzz target.
+/// `inputs` has a directory for each fuzz target, beside files that were needed to write them.
 fn mutate(job: &Job<'_>, inputs: &str) -> anyhow::Result<()> {
     for target in fs::read_dir(job.run.root.join(inputs))? {
         let target = target?;
+        if !target.path().is_dir() {
+            continue;
+        }
         let mut command = job.command("timeout 600 target/debug/relupd-fuzz");
         for input in fs::read_dir(target.path())? {
             command.arg(input?.path());
