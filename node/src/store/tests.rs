@@ -231,7 +231,7 @@ async fn a_tree_that_the_app_can_write_to_shares_its_static_assets_but_not_its_d
         ("lib/shop-0.2.0/priv/static/images/logo.png", 0o644, "logo"),
         ("lib/shop-0.2.0/priv/shop.sqlite", 0o644, "rows"),
         ("lib/shop-0.2.0/priv/sites/priv/static/index.html", 0o644, "page"),
-        ("releases/0.2.0/priv/static/sys.config", 0o644, "[]."),
+        ("releases/0.2.0/shop.rel", 0o644, "{release, ...}."),
     ];
     let (store, folder) = store().await;
     for (_, _, content) in files {
