@@ -88,8 +88,11 @@ impl<'r> Attempt<'r> {
             ..StepResult::default()
         };
         write_json(&result_file(run, &step), &result)?;
-        let placement =
-            if step.load == Load::Background { Placement::LowPriority } else { Placement::OwnGroup };
+        let placement = match step.load {
+            Load::Background => Placement::LowPriority,
+            Load::Alone => Placement::OwnSession,
+            Load::Busy | Load::Waiting | Load::Short => Placement::OwnGroup,
+        };
         let job = Job { run, seed, directory, placement, log, measurements: Measurements::default() };
         Ok(Self { step, job, result })
     }

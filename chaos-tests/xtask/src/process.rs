@@ -18,13 +18,16 @@ const POLLS_UNTIL_KILL: u32 = 1500;
 /// gets a session with a low priority, too.
 const LOWER_PRIORITY: &str =
     r#"[ ! -w /proc/self/autogroup ] || echo 19 >/proc/self/autogroup; exec nice -n 19 "$@""#;
-const WRAPPER: [&str; 5] = ["setsid", "sh", "-c", LOWER_PRIORITY, "sh"];
+const IN_SESSION: &[&str] = &["setsid"];
+const AT_LOW_PRIORITY: &[&str] = &["setsid", "sh", "-c", LOWER_PRIORITY, "sh"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Placement {
     /// In this program's process group, where sudo can ask for a password.
     Terminal,
     OwnGroup,
+    /// An interruption also stops the processes that have left the command's group, as the daemons of tests do.
+    OwnSession,
     LowPriority,
 }
 
@@ -37,13 +40,16 @@ impl Placement {
                 command.process_group(0);
                 command
             }
-            Self::LowPriority => {
-                let mut command = Command::new(WRAPPER[0]);
-                command.args(&WRAPPER[1..]).arg(program);
-                command
-            }
+            Self::OwnSession => wrapped(IN_SESSION, program),
+            Self::LowPriority => wrapped(AT_LOW_PRIORITY, program),
         }
     }
+}
+
+fn wrapped(wrapper: &[&str], program: &str) -> Command {
+    let mut command = Command::new(wrapper[0]);
+    command.args(&wrapper[1..]).arg(program);
+    command
 }
 
 /// Runs the command to its end, or stops it once `interrupted` is set.
@@ -57,6 +63,7 @@ pub(crate) fn run(command: &mut Command, interrupted: &AtomicBool) -> anyhow::Re
         sleep(POLL);
     }
     stop(&mut child)?;
+    kill_session(child.id());
     bail!("interrupted")
 }
 
@@ -71,6 +78,12 @@ fn stop(child: &mut Child) -> anyhow::Result<()> {
     signal(child, Signal::KILL);
     child.wait()?;
     Ok(())
+}
+
+/// Does nothing unless the process led a session. Its id is not reused while that session has members.
+fn kill_session(leader: u32) {
+    // pkill is missing only until the step `tools` has passed, and no test runs before that.
+    let _or_none = Command::new("pkill").args(["-KILL", "--session", &leader.to_string()]).status();
 }
 
 fn signal(child: &Child, signal: Signal) {
@@ -90,12 +103,48 @@ pub(crate) fn has_program(name: &str) -> bool {
     env::split_paths(&path).any(|directory| directory.join(name).is_file())
 }
 
-/// The program and its arguments, without what lowers its priority.
+/// The program and its arguments, without the wrapper of its placement.
 pub(crate) fn words(command: &Command) -> Vec<String> {
     let all = std::iter::once(command.get_program()).chain(command.get_args());
     let mut words: Vec<String> = all.map(|word| word.to_string_lossy().into_owned()).collect();
-    if words[0] == WRAPPER[0] {
-        words.drain(..WRAPPER.len());
+    for wrapper in [AT_LOW_PRIORITY, IN_SESSION] {
+        if words.get(..wrapper.len()).is_some_and(|first| first == wrapper) {
+            words.drain(..wrapper.len());
+        }
     }
     words
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::{BufRead as _, BufReader, Read as _};
+    use std::thread;
+
+    #[test]
+    fn an_interruption_stops_a_process_that_has_left_the_group_of_its_command() {
+        let (reader, writer) = std::io::pipe().unwrap();
+        let mut output = BufReader::new(reader);
+        let interrupted = AtomicBool::new(false);
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                let mut command = Placement::OwnSession.command("bash");
+                // With job control, the background process gets a group of its own.
+                command.args(["-c", "set -m; (echo started; sleep 60; echo survived) & wait"]).stdout(writer);
+                run(&mut command, &interrupted).unwrap_err();
+            });
+            output.read_line(&mut String::new()).unwrap();
+            interrupted.store(true, Ordering::Relaxed);
+        });
+        let mut rest = String::new();
+        output.read_to_string(&mut rest).unwrap();
+        assert_eq!(rest, "");
+    }
+
+    #[test]
+    fn a_log_shows_a_command_without_its_wrapper() {
+        for placement in [Placement::OwnGroup, Placement::OwnSession, Placement::LowPriority] {
+            assert_eq!(words(placement.command("make").arg("deb")), ["make", "deb"]);
+        }
+    }
 }
