@@ -107,8 +107,12 @@ pub fn directories(path: &Path) -> Result<Vec<String>, PathError> {
     Ok(names)
 }
 
-/// Renames a directory before removing it, so that a partly removed one is never mistaken for a complete one.
+/// Removes a file or a directory. A directory is renamed first, so that a partly removed one is never mistaken for a
+/// complete one.
 pub fn remove_tree(path: &Path) -> Result<(), PathError> {
+    if path.symlink_metadata().is_ok_and(|found| found.is_file()) {
+        return remove_if_present(path);
+    }
     let Some((parent, name)) = path.parent().zip(path.file_name()) else { return Ok(()) };
     let doomed = parent.join(format!(".{}.gone", name.to_string_lossy()));
     if exists(&doomed)? {
@@ -234,6 +238,16 @@ mod tests {
         copy_tree(&from, &to).unwrap();
         assert_eq!(fs::read_link(to.join("sbin")).unwrap(), Path::new("bin"));
         assert_eq!(fs::metadata(to.join("sbin/run")).unwrap().permissions().mode() & 0o777, 0o755);
+    }
+
+    /// `paths.writable` can name a single file.
+    #[test]
+    fn a_tree_to_remove_may_be_a_single_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("index.html");
+        fs::write(&file, "page").unwrap();
+        remove_tree(&file).unwrap();
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
     }
 
     #[test]
