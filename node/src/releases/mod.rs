@@ -233,7 +233,7 @@ impl NodeReleases {
         Ok(StagedRelease { version: release.version.clone(), manifest: release.manifest, tree, whole })
     }
 
-    /// The files of the release that is installed in the root in which this tree is staged.
+    /// The files that this tree can share with the releases in the root in which it is staged.
     async fn installed_beside(&self, tree: &Path) -> Option<SharedFiles> {
         let state = self.cluster.state();
         let me = state.nodes.get(&self.cluster.me())?;
@@ -247,7 +247,15 @@ impl NodeReleases {
         // Only under systemd does the daemon have a user that no app has.
         let is_read_only =
             self.is_unit && spec.user.as_deref().is_some_and(|user| !["root", "relupd"].contains(&user));
-        Some(SharedFiles::of(&versions.join(installed.version.as_str()), &manifest, is_read_only))
+        let mut shared = SharedFiles::of(&versions.join(installed.version.as_str()), &manifest, is_read_only);
+        let earlier = app.history.iter().rfind(|entry| entry.revision.manifest != installed.manifest);
+        if !is_read_only
+            && let Some(earlier) = earlier.map(|entry| &entry.revision)
+            && let Ok(manifest) = self.store.manifest(earlier.manifest).await
+        {
+            shared.add_static_assets(&versions.join(earlier.version.as_str()), &manifest);
+        }
+        Some(shared)
     }
 
     /// Reads one of a release's files; `None` if there is no such file.

@@ -23,17 +23,27 @@ impl SharedFiles {
     #[must_use]
     pub fn of(tree: &Path, manifest: &Manifest, is_read_only: bool) -> Self {
         let mut shared = Self { paths: HashMap::new(), is_read_only };
-        for entry in manifest.entries().iter().rev() {
-            if let Some((digest, _)) = shared.sharable(entry) {
-                shared.paths.entry(digest).or_default().push(entry.path.below(tree));
-            }
-        }
+        shared.add(tree, manifest, |path| is_read_only || !is_static_asset(path));
         shared
     }
 
-    /// A write would change the file in every release, including the one to roll back to. So configuration is never
-    /// shared, and an app that could write to its release shares only code and static assets, which its build produces.
-    /// Returns the digest and the mode.
+    /// A new release that can write to its files may overwrite a static asset and then fail. That must not damage the
+    /// installed release, which it rolls back to, so it shares static assets only with the release before that one.
+    pub fn add_static_assets(&mut self, earlier_tree: &Path, manifest: &Manifest) {
+        self.add(earlier_tree, manifest, is_static_asset);
+    }
+
+    fn add(&mut self, tree: &Path, manifest: &Manifest, is_wanted: impl Fn(&str) -> bool) {
+        for entry in manifest.entries().iter().rev().filter(|entry| is_wanted(entry.path.as_str())) {
+            if let Some((digest, _)) = self.sharable(entry) {
+                self.paths.entry(digest).or_default().push(entry.path.below(tree));
+            }
+        }
+    }
+
+    /// A write would change the file in every release that shares it. So configuration is never shared, and an app that
+    /// could write to its release shares only code and static assets, which its build produces. Returns the digest and
+    /// the mode.
     fn sharable(&self, entry: &ManifestEntry) -> Option<(Digest, u32)> {
         let EntryKind::File { digest, mode, .. } = entry.kind else { return None };
         let path = entry.path.as_str();

@@ -225,7 +225,8 @@ async fn a_tree_shares_only_intact_code_with_one_that_the_app_can_write_to() {
 }
 
 #[tokio::test]
-async fn a_tree_that_the_app_can_write_to_shares_its_static_assets_but_not_its_data() {
+async fn a_tree_that_the_app_can_write_to_shares_static_assets_only_with_a_release_before_the_installed_one()
+{
     use std::os::unix::fs::MetadataExt as _;
     let files = [
         ("lib/shop-0.2.0/priv/static/images/logo.png", 0o644, "logo"),
@@ -241,11 +242,20 @@ async fn a_tree_that_the_app_can_write_to_shares_its_static_assets_but_not_its_d
     let manifest = Arc::new(release(&files));
     let first = folder.path().join("first");
     let second = folder.path().join("second");
+    let third = folder.path().join("third");
     store.materialize(Arc::clone(&manifest), first.clone()).await.unwrap();
     let shared = super::SharedFiles::of(&first, &manifest, false);
-    store.materialize_sharing(manifest, second.clone(), shared).await.unwrap();
-    let links = files.map(|(path, ..)| fs::metadata(second.join(path)).unwrap().nlink());
+    store.materialize_sharing(Arc::clone(&manifest), second.clone(), shared).await.unwrap();
+    let mut shared = super::SharedFiles::of(&second, &manifest, false);
+    shared.add_static_assets(&first, &manifest);
+    store.materialize_sharing(manifest, third.clone(), shared).await.unwrap();
+
+    let links = files.map(|(path, ..)| fs::metadata(third.join(path)).unwrap().nlink());
     assert_eq!(links, [2, 1, 1, 1]);
+    for (path, _, content) in files {
+        fs::write(third.join(path), "overwritten").unwrap();
+        assert_eq!(fs::read_to_string(second.join(path)).unwrap(), content);
+    }
 }
 
 #[tokio::test]
