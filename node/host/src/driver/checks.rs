@@ -124,7 +124,7 @@ pub fn release_intact(
         Ok(found) if found.is_empty() => CheckResult::Passed,
         Ok(found) if found.iter().all(is_app_data) => CheckResult::Warning {
             reason: format!(
-                "files in `priv` have changed: {}; the next release starts with its own copy unless the spec sets \
+                "files under priv have changed: {}; the next release starts with its own copy unless the spec sets \
                  `writable = [\"lib/NAME-*/priv\"]` in [paths]",
                 join_differences(found)
             ),
