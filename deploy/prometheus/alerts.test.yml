@@ -92,6 +92,15 @@ tests:
       - expr: count(ALERTS{alertname="RelupdUnconnectedVms",alertstate="firing"})
         eval_time: 3m
         exp_samples: [{ labels: "{}", value: 1 }]
+  - name: both sides of a split Mnesia fire one alert
+    interval: 1m
+    input_series:
+      - { series: 'relupd_app_split_mnesia_vms{job="relupd",instance="a",app="shop"}', values: 1x30 }
+      - { series: 'relupd_app_split_mnesia_vms{job="relupd",instance="b",app="shop"}', values: 2x30 }
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="RelupdSplitMnesia",alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{ labels: "{}", value: 1 }]
   - name: a failing site fires one alert until it recovers, and a burst or a quiet site none
     interval: 30s
     input_series:

@@ -53,6 +53,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Some VMs of {{ $labels.app }} are not connected to each other. Run relupctl app peers."
+      - alert: RelupdSplitMnesia
+        expr: max by (job, app) (relupd_app_split_mnesia_vms) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The Mnesia database of {{ $labels.app }} is split, so its copies diverge. Run relupctl status."
       - alert: RelupdRolloutNeedsOperator
         expr: max by (job, app) (relupd_app_last_rollout{phase=~"needs-operator|held"}) == 1
         labels: { severity: critical }

@@ -7,6 +7,28 @@ use crate::api::v1::{App, Health, Instance, RunState};
 pub enum Downtime {
     OnlyHost,
     NoOtherHealthyHost,
+    /// Fewer instances would stay healthy than `health.min_healthy` requires.
+    BelowMinimum {
+        left: usize,
+        required: usize,
+    },
+}
+
+impl Downtime {
+    /// Why a drain or a reboot of a host is refused, as the end of a sentence. An app with one host has to go down for
+    /// maintenance, so that is no reason.
+    #[must_use]
+    pub fn refusal(self, app: &str) -> Option<String> {
+        match self {
+            Self::OnlyHost => None,
+            Self::NoOtherHealthyHost => {
+                Some(format!("would take {app} down: no other host has a healthy instance"))
+            }
+            Self::BelowMinimum { left, required } => Some(format!(
+                "would leave {app} with {left} of the {required} healthy instances that `min_healthy` requires"
+            )),
+        }
+    }
 }
 
 impl Instance {
@@ -37,13 +59,16 @@ impl App {
         if !self.should_run() || !own.may_be_serving() {
             return None;
         }
+        let left =
+            self.instances.iter().filter(|other| other.node_id != node_id && other.is_healthy()).count();
+        let required = self.min_healthy as usize;
+        if own.is_healthy() && left < required {
+            return Some(Downtime::BelowMinimum { left, required });
+        }
         if self.instances.len() == 1 {
             return Some(Downtime::OnlyHost);
         }
-        if self.instances.iter().any(|other| other.node_id != node_id && other.is_healthy()) {
-            return None;
-        }
-        Some(Downtime::NoOtherHealthyHost)
+        (left == 0).then_some(Downtime::NoOtherHealthyHost)
     }
 }
 
@@ -76,5 +101,20 @@ mod tests {
             assert_eq!(app.downtime_without("0"), expected, "{states:?}");
             assert_eq!(App { running: false, ..app }.downtime_without("0"), None);
         }
+    }
+
+    #[test]
+    fn min_healthy_protects_only_a_healthy_instance() {
+        let instances = [Health::Healthy, Health::Healthy, Health::Failed].into_iter().zip(0..);
+        let instances = instances.map(|(health, index): (Health, u8)| Instance {
+            node_id: index.to_string(),
+            settled: "1.0.0".to_owned(),
+            run_state: RunState::Up.into(),
+            health: health.into(),
+            ..Instance::default()
+        });
+        let app = App { running: true, min_healthy: 2, instances: instances.collect(), ..App::default() };
+        assert_eq!(app.downtime_without("0"), Some(Downtime::BelowMinimum { left: 1, required: 2 }));
+        assert_eq!(app.downtime_without("2"), None);
     }
 }

@@ -129,6 +129,10 @@ pub(super) fn success_text(rollout: &v1::Rollout, now: Timestamp) -> Option<Stri
     lines.push(
         observed_text(&rollout.nodes, false).unwrap_or_else(|| "it was judged by health alone".to_owned()),
     );
+    // Trouble on unchanged nodes is the one warning that the counts above do not show.
+    if rollout.nodes.iter().flat_map(|node| &node.warnings).any(|warning| warning.gate == "peers") {
+        lines.extend(warnings_text(&rollout.nodes));
+    }
     let checks = rollout.nodes.iter().map(|node| (node.node_name.as_str(), node.checks.as_slice()));
     lines.extend(checks_text(checks, false).map(|text| format!("checks:\n{text}")));
     Some(lines.join("\n"))

@@ -13,14 +13,19 @@ pub(crate) struct SkipArgs {
     /// Leave this node out, even if its host is dead; it catches up when it returns or is healthy (can be repeated)
     #[arg(long = "skip-node", value_name = "NODE")]
     pub(super) nodes: Vec<String>,
-    /// With a node left out, continue even if that restarts the app's last healthy instance
+    /// Continue even if a restart leaves fewer healthy instances than `min_healthy` or, with a node left out, none
     #[arg(long)]
     allow_downtime: bool,
 }
 
 impl SkipArgs {
     pub(super) fn added_to(&self, request: v1::CreatePlanRequest) -> v1::CreatePlanRequest {
-        v1::CreatePlanRequest { skip_nodes: self.nodes.clone(), skip_dead: true, ..request }
+        v1::CreatePlanRequest {
+            skip_nodes: self.nodes.clone(),
+            skip_dead: true,
+            allow_downtime: self.allow_downtime,
+            ..request
+        }
     }
 
     /// The risks of a plan that no flag has accepted. `dead` holds the nodes that it skips without being told to.

@@ -171,6 +171,13 @@ pub enum Change {
     SiteFailures,
     /// An operator can run the tasks of a release that is not new.
     RepeatedTasks,
+    /// A rollout watches the nodes that it has not changed, upgrades those that begin to fail next, and waits for health
+    /// while it rolls back. Crashes that begin during a rollout belong to it.
+    Peers,
+    /// A spec can set how many instances must stay healthy.
+    MinHealthy,
+    /// A split Mnesia database is an alert.
+    SplitMnesia,
 }
 
 impl Change {
@@ -230,6 +237,7 @@ impl Change {
             | Self::UnconnectedVms
             | Self::SiteFailures
             | Self::RepeatedTasks => Format::OF_0_5,
+            Self::Peers | Self::MinHealthy | Self::SplitMnesia => Format::OF_0_6,
         }
     }
 }

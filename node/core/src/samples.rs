@@ -19,8 +19,8 @@ use crate::state::purpose::Purpose;
 use crate::state::release::Attachments;
 use crate::state::release::{ReleaseId, ReleaseRecord, RevisionId};
 use crate::state::rollout::{
-    AbortMode, Elapsed, Failure, HaltReason, NodeProgress, Notes, Phase, Plan, PlanStep, Rollout, Stage,
-    Step, Turn,
+    AbortMode, Elapsed, Exemptions, Failure, HaltReason, NodeProgress, Notes, Phase, Plan, PlanStep, Rollout,
+    Stage, Step, Turn,
 };
 use crate::state::{ClusterState, Genesis};
 use jiff::Timestamp;
@@ -160,6 +160,7 @@ pub fn spec() -> AppSpec {
         keep: None,
         packages: Vec::new(),
         restart_after: None,
+        min_healthy: None,
         memory_max: None,
         distribution: Box::default(),
         listen: None,
@@ -241,6 +242,7 @@ pub fn rollout<const N: usize>(phase: Phase, steps: [Step; N]) -> Rollout {
         made_at: Timestamp::UNIX_EPOCH,
         leaving: vec![],
         runs_tasks: false,
+        exemptions: Exemptions::default(),
         proposal: None,
     };
     let progress = |(position, (node, step)): (u32, (NodeId, Step))| {
@@ -249,6 +251,8 @@ pub fn rollout<const N: usize>(phase: Phase, steps: [Step; N]) -> Rollout {
             method: Method::Hot,
             touched: Some(Generation(u64::from(position) + 1)),
             had_its_turn: false,
+            harms: Vec::new(),
+            has_failed: false,
             failing: None,
             orphaned: false,
             step,
@@ -272,6 +276,7 @@ pub fn rollout<const N: usize>(phase: Phase, steps: [Step; N]) -> Rollout {
         started_at: Timestamp::UNIX_EPOCH,
         ended_at: None,
         failing_first: false,
+        watches_peers: false,
         tasks: vec![],
     }
 }

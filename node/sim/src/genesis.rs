@@ -49,7 +49,7 @@ pub struct Shape {
 
 impl Shape {
     /// Five hosts, and one or two apps with random policies.
-    pub fn draw(seed: u64) -> Self {
+    pub fn draw(seed: u64, is_clustered: bool) -> Self {
         let mut random = Random::new(seed, "shape");
         let mut apps = vec![spec("shop", &mut random)];
         if random.chance(500) {
@@ -59,7 +59,10 @@ impl Shape {
             &mut Random::new(seed, "format"),
             &[Format::OF_0_2, Format::OF_0_3, Format::OF_0_4, Format::OF_0_5, Format::NEWEST],
         );
-        let format = if random.chance(500) { Format::FIRST } else { later };
+        let mut format = if random.chance(500) { Format::FIRST } else { later };
+        if is_clustered {
+            format = Format::NEWEST;
+        }
         if format.has(Change::Secrets) {
             apps.iter_mut().for_each(|app| *app = with_tasks(app.clone(), &mut Random::new(seed, "tasks")));
         }
@@ -74,6 +77,10 @@ impl Shape {
             for app in &mut apps {
                 app.upgrade.canary_bake = Some(app.upgrade.bake + Duration::from_secs(10));
             }
+        }
+        if is_clustered {
+            let mut random = Random::new(seed, "clustered apps");
+            apps = apps.into_iter().map(|app| clustered(app, &mut random)).collect();
         }
         Self {
             hosts: 5,
@@ -207,6 +214,7 @@ pub fn spec(name: &str, random: &mut Random) -> AppSpec {
         packages: Vec::new(),
         restart_after: None,
         memory_max: None,
+        min_healthy: None,
         distribution: Box::default(),
         listen: None,
         proxy: None,
@@ -253,6 +261,25 @@ pub fn behind_proxy(mut app: AppSpec) -> AppSpec {
     let domains = BTreeSet::from([format!("{}.example.com", app.name)]);
     app.proxy = Some(Box::new(Proxy { domains, ..Proxy::default() }));
     app
+}
+
+/// Makes it an app whose nodes can harm each other, and which heals itself.
+#[must_use]
+pub fn clustered(mut app: AppSpec, random: &mut Random) -> AppSpec {
+    let peers = pick(random, &[GateAction::Fail, GateAction::Fail, GateAction::Warn]);
+    app.upgrade.gates.get_or_insert_default().peers = Some(peers);
+    app.upgrade.method = pick(random, &[MethodPolicy::Auto, MethodPolicy::Restart, MethodPolicy::Restart]);
+    app.upgrade.already_unhealthy = pick(random, &[app.upgrade.already_unhealthy, AlreadyUnhealthy::Refuse]);
+    app.health.start_grace = Duration::from_secs(20);
+    app.restart_after = Some(Duration::from_secs(15));
+    app.min_healthy = pick(random, &[None, Some(MinHealthy::Majority), Some(MinHealthy::Count(4))]);
+    app
+}
+
+/// Only [`clustered`] sets `restart_after`, and no deploy removes it.
+#[must_use]
+pub const fn is_clustered(app: &AppSpec) -> bool {
+    app.restart_after.is_some()
 }
 
 pub fn node_id(place: usize) -> NodeId {

@@ -63,7 +63,7 @@ fn settle(members: &mut [Member], now: Monotonic) -> Vec<Message> {
 
 #[test]
 fn a_read_contacts_only_voters() {
-    let mut shape = Shape::draw(1);
+    let mut shape = Shape::draw(1, false);
     (shape.hosts, shape.voters) = (HOSTS, VOTERS);
     let settings = genesis::settings(1, &shape);
     let mut members: Vec<_> = (0..HOSTS).map(|place| member(place, &settings, &shape)).collect();
@@ -93,7 +93,7 @@ fn a_read_contacts_only_voters() {
 /// to an older read, which was repeated after its reply had been lost.
 #[test]
 fn an_old_acknowledgement_does_not_answer_a_newer_read() {
-    let mut shape = Shape::draw(1);
+    let mut shape = Shape::draw(1, false);
     (shape.hosts, shape.voters) = (VOTERS, VOTERS);
     let settings = genesis::settings(1, &shape);
     let mut members: Vec<_> = (0..VOTERS).map(|place| member(place, &settings, &shape)).collect();
@@ -128,7 +128,7 @@ fn an_old_acknowledgement_does_not_answer_a_newer_read() {
 /// With this many learners, each gets only some of the heartbeats.
 #[test]
 fn idle_learners_keep_their_leader() {
-    let mut shape = Shape::draw(1);
+    let mut shape = Shape::draw(1, false);
     (shape.hosts, shape.voters) = (16, VOTERS);
     let settings = genesis::settings(1, &shape);
     let mut members: Vec<_> = (0..shape.hosts).map(|place| member(place, &settings, &shape)).collect();

@@ -5,7 +5,7 @@ use crate::telemetry::Metrics;
 use async_trait::async_trait;
 use relupd_core::agent::{ContextError, Trouble};
 use relupd_core::driver::Check;
-use relupd_core::gates::{Activity, Judgement};
+use relupd_core::gates::{Activity, Judgement, Rejoin};
 use relupd_core::ids::{AppName, NodeId, SettingsId};
 use relupd_core::spec::AppSpec;
 use relupd_core::state::command::Command;
@@ -31,6 +31,7 @@ pub struct OpenedApp {
     /// Tells the app's monitor what its samples mean.
     pub activity: watch::Sender<Activity>,
     pub judgement: watch::Receiver<Option<Arc<Judgement>>>,
+    pub rejoin: watch::Receiver<Option<Rejoin>>,
 }
 
 #[async_trait]

@@ -14,7 +14,7 @@ use relupd_core::agent::core::{Core, Snapshot};
 use relupd_core::agent::outcome::Ended;
 use relupd_core::agent::work::{NextTask, Task, TaskResult, Work};
 use relupd_core::driver::{Liveness, Revision};
-use relupd_core::gates::{Activity, Judgement};
+use relupd_core::gates::{Activity, Judgement, Rejoin};
 use relupd_core::ids::{AppName, Generation, NodeId};
 use relupd_core::instance::Contact;
 use relupd_core::state::ClusterState;
@@ -48,6 +48,7 @@ pub(super) struct Worker {
     differs: watch::Receiver<BTreeSet<String>>,
     activity: watch::Sender<Activity>,
     judgement: watch::Receiver<Option<Arc<Judgement>>>,
+    rejoin: watch::Receiver<Option<Rejoin>>,
     metrics: Metrics,
     span: Span,
     /// The generation of the order in `span`.
@@ -91,7 +92,7 @@ impl Worker {
             Some((app.spec.clone(), newest.map(|assignment| assignment.generation)))
         });
         let Some((spec, newest)) = found else { return Ok(None) };
-        let OpenedApp { driver, health, differs, activity, judgement } = context.open(&spec)?;
+        let OpenedApp { driver, health, differs, activity, judgement, rejoin } = context.open(&spec)?;
         let file = LedgerFile::new(&context.state_directory(), app);
         let (entry, problem) = file.load(newest)?;
         if let Some(problem) = problem {
@@ -120,6 +121,7 @@ impl Worker {
             differs,
             activity,
             judgement,
+            rejoin,
             metrics: context.metrics(),
             span: node_step(app, context.node(), None),
             generation: None,
@@ -186,6 +188,7 @@ impl Worker {
             state: self.state.borrow_and_update().as_seen_by(self.context.node()),
             health: self.health.borrow_and_update().clone(),
             judgement: self.judgement.borrow_and_update().clone(),
+            rejoin: self.rejoin.borrow_and_update().clone(),
             liveness: self.liveness.borrow_and_update().clone(),
             vm_contact: *self.vm_contact.borrow_and_update(),
             contact_age: self.context.contact_age(now),
@@ -222,6 +225,7 @@ impl Worker {
             () = pushed(&mut self.health) => {}
             () = pushed(&mut self.differs) => {}
             () = pushed(&mut self.judgement) => {}
+            () = pushed(&mut self.rejoin) => {}
             () = reach(until) => {}
         }
     }

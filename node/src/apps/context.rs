@@ -1,6 +1,8 @@
 //! Gives the agent access to the cluster, the releases, and the drivers of this host's apps.
 
+use super::connections::ConnectionWatcher;
 use super::drivers::{Drivers, OpenedDriver};
+use super::harms::HarmReporter;
 use super::incidents::IncidentReporter;
 use super::libraries::{HostLibraries, watch_libraries};
 use super::limits::LimitKeeper;
@@ -151,7 +153,18 @@ impl HostContext {
         let jobs = (app.driver != DriverKind::Fake).then(|| self.drivers.tasks(&app)).transpose()?;
         let open = CancellationToken::new();
         tokio::spawn(open.clone().run_until_cancelled_owned(reporter.run()));
+        let (activity, activities) = watch::channel(Activity::Unknown);
+        let (new_crashes, crashes) = watch::channel(Vec::new());
         if let Some(jobs) = jobs {
+            let harms = HarmReporter {
+                app: app.name.clone(),
+                cluster: self.cluster.clone(),
+                activity: activities.clone(),
+                problems: self.troubles.subscribe(),
+                exits: self.drivers.service(&app)?.exits().crashes(),
+                crashes,
+            };
+            tokio::spawn(open.clone().run_until_cancelled_owned(harms.run()));
             let crashes =
                 super::crashes::follow(app.name.clone(), self.drivers.service(&app)?, self.troubles.clone());
             tokio::spawn(open.clone().run_until_cancelled_owned(crashes));
@@ -163,10 +176,10 @@ impl HostContext {
                 open.clone().run_until_cancelled_owned(self.limit_keeper(&app)?.run(backend.liveness())),
             );
         }
-        let ((activity, activities), (judged, judgement)) =
-            (watch::channel(Activity::Unknown), watch::channel(None));
+        let (judged, judgement) = watch::channel(None);
+        let (rejoined, rejoin) = watch::channel(None);
         let monitor = self.open_monitor(&app.name, local.vm.clone());
-        tokio::spawn(open.clone().run_until_cancelled_owned(monitor.run(activities, judged)));
+        tokio::spawn(open.clone().run_until_cancelled_owned(monitor.run(activities, judged, new_crashes)));
         if let Some(erlang) = &erlang {
             let redirect =
                 keep_redirect(app.name.clone(), Arc::downgrade(&erlang.traffic), backend.liveness());
@@ -183,14 +196,16 @@ impl HostContext {
             tokio::spawn(open.clone().run_until_cancelled_owned(routing));
             let peer_list = keep_peer_list(self.node.clone(), app.name.clone(), Arc::downgrade(erlang));
             tokio::spawn(open.clone().run_until_cancelled_owned(peer_list));
-            let vm = erlang.app_vm.clone();
-            let peers = super::missing_peers::follow(
-                self.cluster.clone(),
-                app.name.clone(),
-                vm,
-                self.troubles.clone(),
+            let connections = ConnectionWatcher {
+                app: app.name.clone(),
+                cluster: self.cluster.clone(),
+                gossip: self.monitoring.gossip.clone(),
+                vm: erlang.app_vm.clone(),
+                liveness: backend.liveness(),
+            };
+            tokio::spawn(
+                open.clone().run_until_cancelled_owned(connections.run(self.troubles.clone(), rejoined)),
             );
-            tokio::spawn(open.clone().run_until_cancelled_owned(peers));
         }
         let erlang = erlang.as_ref().map(Arc::downgrade);
         let driver = Arc::new(backend.into_driver(local.clone()).with_workers(open.clone().drop_guard()));
@@ -206,7 +221,7 @@ impl HostContext {
             tokio::spawn(follow_checks(Arc::clone(&local)));
             tokio::spawn(watch_variables(local, Arc::downgrade(&driver), changed, self.troubles.clone()));
         }
-        Ok(OpenedApp { driver, health, differs, activity, judgement })
+        Ok(OpenedApp { driver, health, differs, activity, judgement, rejoin })
     }
 
     fn limit_keeper(&self, app: &ResolvedSpec) -> Result<LimitKeeper, AnyError> {

@@ -3,14 +3,15 @@
 pub(crate) mod address_change;
 pub(crate) mod cleanup;
 mod commands;
+mod connections;
 pub(crate) mod context;
 pub(crate) mod crashes;
 mod drivers;
+mod harms;
 pub(crate) mod incidents;
 pub(crate) mod libraries;
 mod limits;
 pub(crate) mod metering;
-mod missing_peers;
 mod one_off;
 pub(crate) mod open;
 pub(crate) mod peer_lists;

@@ -5,7 +5,7 @@ use relupd_core::agent::Trouble;
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::instance::{Exit, InstanceState};
 use relupd_core::{Message, message};
-use relupd_net::membership::{Forwarding, StateGossip};
+use relupd_net::membership::{Forwarding, MnesiaGossip, StateGossip};
 use relupd_sys::clock::wall;
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::watch;
@@ -33,6 +33,7 @@ pub(crate) struct AppProblems {
     pub(crate) forwarding: Forwarding,
     pub(crate) limit: Option<Message>,
     pub(crate) missing_peers: BTreeSet<NodeId>,
+    pub(crate) mnesia: Option<MnesiaGossip>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -112,6 +113,18 @@ impl AppProblems {
             Some((InstanceState::Hung { .. }, since)) => Some(since),
             Some(_) | None => None,
         }
+    }
+
+    pub(super) fn is_healthy(&self) -> bool {
+        matches!(self.state, Some((InstanceState::Healthy, _)))
+    }
+
+    /// Why the running instance does not work, unless relupd is stopping it.
+    pub(super) fn failure(&self) -> Option<String> {
+        if self.hung_since().is_some() {
+            return Some("the VM stopped responding".to_owned());
+        }
+        self.health.as_deref().map(|text| Message::from_line(text).text)
     }
 
     /// Any stop by relupd ends a series of crashes, so an instance that is down after a crash has exited.

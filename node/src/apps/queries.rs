@@ -147,7 +147,7 @@ fn app_error((signature, Known { count, first, last, .. }): (&Signature, &Known)
 }
 
 fn peer(
-    Connections { name, peers, reconnects, until }: Connections,
+    Connections { name, peers, reconnects, until, .. }: Connections,
     address: Option<SocketAddr>,
 ) -> v1::AppPeer {
     let seen =

@@ -97,6 +97,7 @@ fn app_gossip(
         forwarding: problems.map(|problems| problems.forwarding.clone()).unwrap_or_default(),
         limit_problem: problems.and_then(|problems| problems.limit.as_ref()).map(relupd_core::Message::line),
         missing_peers: problems.map(|problems| problems.missing_peers.clone()).unwrap_or_default(),
+        mnesia: problems.and_then(|problems| problems.mnesia.clone()),
         state: problems.and_then(AppProblems::state),
     }
 }

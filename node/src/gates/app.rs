@@ -17,6 +17,7 @@ use relupd_core::ids::AppName;
 use relupd_core::spec::{GateAction, PrometheusCheck};
 use relupd_core::state::actor::Actor;
 use relupd_core::state::command::Command;
+use relupd_core::state::harm::Harm;
 use relupd_core::state::late_crash::RepeatedCrash;
 use relupd_net::membership::GossipView;
 use relupd_net::peers::Peers;
@@ -105,9 +106,10 @@ impl AppMonitor {
         self: Arc<Self>,
         activities: watch::Receiver<Activity>,
         judged: watch::Sender<Option<Arc<Judgement>>>,
+        new_crashes: watch::Sender<Vec<Harm>>,
     ) {
         tokio::select! {
-            () = self.follow_activities(activities, judged) => {}
+            () = self.follow_activities(activities, judged, new_crashes) => {}
             () = self.export_proxy_counts() => {}
         }
     }
@@ -129,14 +131,19 @@ impl AppMonitor {
         &self,
         mut activities: watch::Receiver<Activity>,
         judged: watch::Sender<Option<Arc<Judgement>>>,
+        new_crashes: watch::Sender<Vec<Harm>>,
     ) {
         loop {
             let next = activities.borrow_and_update().clone();
+            new_crashes.send_replace(Vec::new());
             let interval = self.switch(next.clone()).await;
             let follow = async {
                 match (&next, interval) {
                     (Activity::Trial(subject), Some(interval)) => {
                         self.follow_trial(subject, interval, &judged).await
+                    }
+                    (Activity::Exposed(subject, _), Some(interval)) if self.vm.is_some() => {
+                        self.follow_exposure(subject, interval, &new_crashes).await
                     }
                     (_, Some(interval)) if self.vm.is_some() => self.follow_release(interval).await,
                     _ => pending().await,
@@ -200,6 +207,29 @@ impl AppMonitor {
         }
     }
 
+    async fn follow_exposure(&self, subject: &Subject, interval: Duration, found: &watch::Sender<Vec<Harm>>) {
+        loop {
+            sleep(interval).await;
+            let mut monitor = self.sampled().await.0;
+            if monitor.harms().is_none() {
+                drop(monitor);
+                monitor = self.after_asking_peers(subject).await;
+            }
+            if let Some(harms) = monitor.harms() {
+                found.send_replace(harms);
+            }
+        }
+    }
+
+    /// Call this without the lock, because those nodes may be asking this one at the same time.
+    async fn after_asking_peers(&self, subject: &Subject) -> MutexGuard<'_, Monitor> {
+        let MonitorContext { cluster, peers, .. } = &self.context;
+        let responses = peers::baselines(cluster, peers, subject.rollout).await;
+        let mut monitor = self.monitor.lock().await;
+        monitor.hear(responses, monotonic());
+        monitor
+    }
+
     /// Unlocks the monitor first, because a proposal may wait for a quorum. Without one, the next sample tries again.
     async fn report_late_crashes(&self, monitor: MutexGuard<'_, Monitor>) {
         let found = monitor.late_crashes();
@@ -243,12 +273,8 @@ impl AppMonitor {
     async fn judge(&self, subject: &Subject) -> Option<Judgement> {
         let mut monitor = self.sampled().await.0;
         if monitor.wants_peers(monotonic()) {
-            // Those nodes may be asking this one at the same time.
             drop(monitor);
-            let MonitorContext { cluster, peers, .. } = &self.context;
-            let responses = peers::baselines(cluster, peers, subject.rollout).await;
-            monitor = self.monitor.lock().await;
-            monitor.hear(responses, monotonic());
+            monitor = self.after_asking_peers(subject).await;
         }
         monitor.judge(monotonic())
     }

@@ -137,6 +137,12 @@ fn report(gossip: &GossipView, node: NodeId, peer: &GossipPeer) -> HostReport {
     let looping = peer.apps.iter().filter(|(_, app)| app.is_crash_looping);
     let hung = peer.apps.iter().filter(|(_, app)| app.state.as_ref().is_some_and(|state| state.is_hung()));
     HostReport {
+        split_mnesia: peer
+            .apps
+            .keys()
+            .filter(|app| !gossip.split_mnesia(app, node).is_empty())
+            .cloned()
+            .collect(),
         unconnected: peer
             .apps
             .keys()

@@ -23,6 +23,7 @@ pub(crate) struct ClusterMetrics {
     site_expiry: Labelled,
     site_failures: Labelled,
     unconnected_vms: Labelled,
+    split_mnesia: Labelled,
 }
 
 impl ClusterMetrics {
@@ -41,6 +42,8 @@ impl ClusterMetrics {
         registry.register("https_certificate_failures", help, self.site_failures.clone());
         let help = "Running VMs of an app that its VM on this host should be connected to, and is not";
         registry.register("app_unconnected_vms", help, self.unconnected_vms.clone());
+        let help = "Connected VMs of an app whose Mnesia runs apart from the one on this host";
+        registry.register("app_split_mnesia_vms", help, self.split_mnesia.clone());
     }
 
     pub(crate) fn record(&self, state: &ClusterState, me: NodeId, is_alive: impl Fn(NodeId) -> bool) {
@@ -72,11 +75,13 @@ impl ClusterMetrics {
 
     pub(crate) fn record_connections(&self, state: &ClusterState, me: NodeId, gossip: &GossipView) {
         self.unconnected_vms.clear();
+        self.split_mnesia.clear();
         for name in state.apps.keys() {
-            let count = gossip.unconnected(name, me).len();
-            self.unconnected_vms
-                .get_or_create(&vec![("app", name.to_string())])
-                .set(count.try_into().unwrap_or(i64::MAX));
+            let labels = vec![("app", name.to_string())];
+            let unconnected = gossip.unconnected(name, me).len();
+            self.unconnected_vms.get_or_create(&labels).set(unconnected.try_into().unwrap_or(i64::MAX));
+            let split = gossip.split_mnesia(name, me).len();
+            self.split_mnesia.get_or_create(&labels).set(split.try_into().unwrap_or(i64::MAX));
         }
     }
 

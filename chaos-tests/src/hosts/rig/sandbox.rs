@@ -185,7 +185,7 @@ fn find_cgroup_root(mounts: &str) -> Option<PathBuf> {
 }
 
 /// Returns the output of a program that must succeed.
-pub(crate) fn run_tool<S: AsRef<OsStr>>(program: &str, arguments: &[S]) -> anyhow::Result<String> {
+pub fn run_tool<S: AsRef<OsStr>>(program: &str, arguments: &[S]) -> anyhow::Result<String> {
     let words = || arguments.iter().map(|word| word.as_ref().to_string_lossy()).collect::<Vec<_>>().join(" ");
     let ended = Command::new(program)
         .args(arguments)

@@ -2,6 +2,7 @@
 
 use super::draft::Draft;
 use super::facts::{Facts, Place};
+use super::storage::Storage;
 
 /// These depend on ssl, so the release has it.
 const WITH_SSL: [&str; 13] = [
@@ -21,8 +22,7 @@ const WITH_SSL: [&str; 13] = [
 ];
 
 /// These work across the VMs of a cluster.
-const CLUSTERED: [&str; 8] =
-    ["dns_cluster", "horde", "khepri", "libcluster", "phoenix", "phoenix_pubsub", "ra", "syn"];
+const CLUSTERED: [&str; 6] = ["dns_cluster", "horde", "libcluster", "phoenix", "phoenix_pubsub", "syn"];
 
 const CODE: [&str; 3] = [".ex", ".erl", ".gleam"];
 
@@ -41,10 +41,11 @@ pub(super) fn add(draft: &mut Draft, facts: &Facts) {
     }
     let commands = r"\bwait_for_(?:vm_start|process)\b|\bextended_start_script_extensions\b";
     let has_ssl = facts.uses_any(&WITH_SSL);
+    let is_clustered = facts.uses_any(&CLUSTERED) || Storage::of(facts).is_some_and(Storage::is_replicated);
     let calls = r"\b(?:(?:e?rpc|global|pg|net_adm)[:.]\w+|Node\.(?:list|connect)|nodes)\(";
     let line = if let Some(place) = facts.locate(&["rebar.config", "relx.config"], commands) {
         draft.guess(own, &format!("the start script's commands in {place} connect to the VM with its cookie"))
-    } else if has_ssl || facts.uses_any(&CLUSTERED) || facts.locate(&CODE, calls).is_some() {
+    } else if has_ssl || is_clustered || facts.locate(&CODE, calls).is_some() {
         if !has_ssl {
             draft.lacks.push(
                 "ssl, which distribution over TLS needs, unless a dependency has it; add it to the applications that \

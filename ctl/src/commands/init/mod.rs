@@ -11,6 +11,7 @@ mod rebar3;
 mod relx;
 mod serving;
 mod spec;
+mod storage;
 mod web;
 
 use crate::error::Context as _;

@@ -3,22 +3,9 @@
 use super::distribution;
 use super::draft::Draft;
 use super::facts::{Facts, Place};
+use super::storage::Storage;
 use super::web::{self, Port};
 use crate::project::tool::Tool;
-
-/// Two instances cannot share the files of these.
-const LOCAL_DATABASES: [&str; 10] = [
-    "cubdb",
-    "ecto_sqlite3",
-    "eleveldb",
-    "esqlite",
-    "exqlite",
-    "khepri",
-    "memento",
-    "mnesia",
-    "rocksdb",
-    "sqlite3",
-];
 
 const HTTPS: &str = "# https = { accept_terms = true } # certificates from Let's Encrypt: https://letsencrypt.org/repository/";
 
@@ -31,6 +18,8 @@ const HEALTH: [&str; 3] = [
 ];
 
 const RESTART_AFTER: &str = "restart_after = \"60s\" # replaces an instance that hangs, or that is unhealthy while another is healthy";
+
+const MIN_HEALTHY: &str = "min_healthy = \"majority\" # no deploy, restart or drain costs the app its quorum";
 
 const FAILOVER: &str =
     "failover = true # a host without a healthy instance forwards its requests to another host";
@@ -65,7 +54,7 @@ impl<'f> Serving<'f> {
         if let Some(port) = web::port(facts).filter(|_| web::has_server(facts)) {
             return Self::Proxy(port);
         }
-        if !facts.find("", "RELUPD_SOCKET").is_empty() && local_database(facts).is_none() {
+        if !facts.find("", "RELUPD_SOCKET").is_empty() && Storage::of(facts).is_none() {
             return Self::Socket;
         }
         // Any other port in a configuration may be that of a database.
@@ -111,13 +100,17 @@ impl<'f> Serving<'f> {
     }
 
     fn health_check(self, draft: &mut Draft, facts: &Facts) {
+        let mut policy = RESTART_AFTER.to_owned();
+        if matches!(Storage::of(facts), Some(Storage::Quorum(_))) {
+            policy = format!("{policy}\n{MIN_HEALTHY}");
+        }
         let (port, source) = match self {
             Self::Proxy(Port::Variable(_)) | Self::Socket => ("{{app.port}}", String::new()),
             Self::Proxy(Port::Fixed(port)) | Self::Direct(Some(port)) => {
                 (port.text, format!("the port in {port}; "))
             }
             Self::Direct(None) => {
-                draft.spec += &format!("\n{}\n{RESTART_AFTER}\n", HEALTH.join("\n# "));
+                draft.spec += &format!("\n{}\n{policy}\n", HEALTH.join("\n# "));
                 draft.spec += "\n# [[health.check]]\n# http = \"http://127.0.0.1:8080/health\"\n";
                 return draft
                     .note("init found no port, so only the VM is watched; add a health check to the spec");
@@ -138,7 +131,7 @@ impl<'f> Serving<'f> {
         if path.is_some() && web::forces_tls(facts) {
             lines.push("headers = { x-forwarded-proto = \"https\" }".to_owned());
         }
-        draft.spec += &format!("\n{}\n{RESTART_AFTER}\n", HEALTH.join("\n"));
+        draft.spec += &format!("\n{}\n{policy}\n", HEALTH.join("\n"));
         draft.section("[[health.check]]", &lines);
         if path.is_some() && web::logs_every_request(facts) {
             draft.note(format!(
@@ -157,14 +150,14 @@ fn proxy(draft: &mut Draft, facts: &Facts, port: Port<'_>) -> Option<&'static st
         }
         None => "# domains = [\"example.com\"] # without this, the app gets all requests".to_owned(),
     };
-    let failover = match local_database(facts) {
-        Some(database) => {
+    let failover = match Storage::of(facts) {
+        Some(Storage::Local(database)) => {
             format!("failover = false # another host would answer from its own files of {database}")
         }
-        None => FAILOVER.to_owned(),
+        Some(Storage::ReplicatedMnesia | Storage::Quorum(_)) | None => FAILOVER.to_owned(),
     };
     draft.section("[proxy]", &[domains, HTTPS.to_owned(), failover, REQUEST_LOG.to_owned()]);
-    let exclusive = match (local_database(facts), port) {
+    let exclusive = match (Storage::of(facts).map(Storage::name), port) {
         (Some(database), _) => Some(format!("the files of {database}")),
         (None, Port::Fixed(port)) => Some(format!("port {}", port.text)),
         (None, Port::Variable(_)) => distribution::started_by_app(facts).map(|_| "a node name".to_owned()),
@@ -197,7 +190,7 @@ fn about_restarts(facts: &Facts) -> String {
         "the web server's port is unknown. To restart without downtime, add [proxy] to the spec, and a health check on \
          that port, which cannot be 80 or 443"
             .to_owned()
-    } else if let Some(database) = local_database(facts) {
+    } else if let Some(database) = Storage::of(facts).map(Storage::name) {
         format!("{down}: two instances cannot share the files of {database}")
     } else if let Some(listener) = second_listener(facts.tool).filter(|_| listens) {
         format!(
@@ -209,11 +202,6 @@ fn about_restarts(facts: &Facts) -> String {
     } else {
         down.to_owned()
     }
-}
-
-pub(super) fn local_database(facts: &Facts) -> Option<&str> {
-    let used = LOCAL_DATABASES.into_iter().find(|name| facts.uses.contains(*name));
-    used.or_else(|| facts.find("", r"\b(mnesia|dets)[:.](?:open_file|create_table)").first().copied())
 }
 
 fn public_port(facts: &Facts) -> u16 {

@@ -3,7 +3,8 @@
 use super::distribution;
 use super::draft::{Draft, string};
 use super::facts::Facts;
-use super::serving::{Serving, local_database};
+use super::serving::Serving;
+use super::storage::Storage;
 use crate::project::tool::Tool;
 use relupd_core::ids::AppName;
 use std::collections::BTreeSet;
@@ -16,6 +17,9 @@ const BAKES: [&str; 2] = [
 /// Behind the proxy, a restart loses no request.
 const STATEFUL: &str =
     "stateful = \"restart\" # if a process or table may keep what the old code made; or \"hot\"";
+
+const PEERS: &str =
+    "peers = \"fail\" # roll back if the new version harms the hosts that still run the old one; or \"warn\"";
 
 const MEMORY_MAX: &str = "memory_max = \"60%\" # a leak restarts the app instead of freezing the host; lower it if apps share a host";
 
@@ -39,10 +43,9 @@ pub(super) fn draft(facts: &Facts) -> Draft {
         "[upgrade]",
         &Vec::from_iter(BAKES.into_iter().chain(restart).chain(stateful).map(str::to_owned)),
     );
-    if let Some(database) = local_database(facts) {
-        draft.note(format!(
-            "each host has its own files of {database}, and a task such as a migration runs on only one host"
-        ));
+    draft.section("[upgrade.gates]", &[PEERS.to_owned()]);
+    if let Some(storage) = Storage::of(facts) {
+        draft.note(storage.note());
     }
     distribution::add(&mut draft, facts);
     if facts.tool == Tool::Gleam {
@@ -188,7 +191,27 @@ mod tests {
             phoenix("bandit ecto_sql", &[("lib/release.ex", "defmodule Shop.Release do\n def migrate do")]);
         insta::assert_snapshot!([draft.spec, draft.lacks.join("\n"), draft.notes.join("\n")].join("\n"));
         let stock = phoenix("ecto_sql", &[]).spec;
-        assert!(stock.lines().count() <= 40 && stock.contains("fetch_env!(:shop, :ecto_repos)"), "{stock}");
+        assert!(stock.lines().count() <= 43 && stock.contains("fetch_env!(:shop, :ecto_repos)"), "{stock}");
+    }
+
+    #[test]
+    fn hosts_that_share_their_data_take_over_from_each_other_but_never_overlap() {
+        for (uses, code, is_replicated, has_quorum) in [
+            ("mnesia", ":mnesia.create_table(:note, disc_copies: [node()])", false, false),
+            ("mnesia", ":mnesia.create_table(:note, ram_copies: [node() | Node.list()])", true, false),
+            ("mnesia", ":mnesia.change_config(:extra_db_nodes, Node.list())", true, false),
+            ("mnesia exqlite", ":mnesia.add_table_copy(:note, node(), :ram_copies)", false, false),
+            ("mnesiac", "", true, false),
+            ("ra", "", true, true),
+            ("khepri", "", true, true),
+        ] {
+            let draft = phoenix(uses, &[("lib/store.ex", code)]);
+            let spec = parse(&draft.spec).unwrap();
+            assert_eq!(spec.has_failover(), is_replicated, "{uses} {code}");
+            assert_eq!(draft.notes.concat().contains("its own files"), !is_replicated, "{uses} {code}");
+            assert_eq!(spec.min_healthy.is_some(), has_quorum, "{uses} {code}");
+            assert_eq!(spec.upgrade.overlap, None);
+        }
     }
 
     #[test]

@@ -28,7 +28,7 @@ pub(crate) struct DrainArgs {
     /// Drain the node even if the cluster could lose its quorum
     #[arg(long)]
     force: bool,
-    /// Drain the node even if an app has no other healthy instance, and do not ask about it
+    /// Drain the node even if an app has no other healthy instance, or fewer than `min_healthy`, and do not ask about it
     #[arg(long)]
     allow_downtime: bool,
 }
@@ -37,10 +37,17 @@ pub(super) async fn drain(args: DrainArgs, session: &Session) -> anyhow::Result<
     let DrainArgs { node, lasts, keep_apps, force, allow_downtime } = args;
     let lasts: Option<prost_types::Duration> = lasts.map(TryInto::try_into).transpose()?;
     let affected = apps_that_need(&node, session).await?;
-    let apps = Vec::from_iter(affected.iter().map(|(app, _)| app.as_str())).join(" and ");
-    let will_be_refused =
-        !allow_downtime && affected.iter().any(|(_, why)| *why == Downtime::NoOtherHealthyHost);
-    if !affected.is_empty() && !keep_apps && !will_be_refused {
+    let will_be_refused = !allow_downtime && affected.iter().any(|(app, why)| why.refusal(app).is_some());
+    let mut unserved = Vec::new();
+    for (app, why) in &affected {
+        if !matches!(why, Downtime::BelowMinimum { left: 1.., .. }) {
+            unserved.push(app.as_str());
+        } else if let Some(risk) = why.refusal(app).filter(|_| keep_apps) {
+            session.format.note(format!("warning: shutting {node} down {risk}"));
+        }
+    }
+    let apps = unserved.join(" and ");
+    if !unserved.is_empty() && !keep_apps && !will_be_refused {
         session.format.note(format!(
             "warning: no other host serves {apps}, so the site goes down until {node} is back"
         ));

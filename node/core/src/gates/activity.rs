@@ -1,10 +1,11 @@
 //! What a node is doing with an app, which decides what its samples mean.
 
 use crate::format::Format;
-use crate::ids::{NodeId, ReleaseVersion, RolloutId};
+use crate::ids::{AppName, NodeId, ReleaseVersion, RolloutId};
 use crate::spec::{AppSpec, DriverKind, Gates};
+use crate::state::ClusterState;
 use crate::state::release::ReleaseId;
-use crate::state::rollout::Rollout;
+use crate::state::rollout::{Rollout, Step};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +19,46 @@ pub enum Activity {
     /// It is installing this release, or rolling it back. No sample is taken until that is over.
     Changing(ReleaseVersion),
     Trial(Arc<Subject>),
+    /// It runs the release that it had before this rollout, while other nodes may run the new one. Since format 15.
+    Exposed(Arc<Subject>, Part),
+}
+
+/// What a rollout has done to a node that runs its previous release.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Part {
+    /// The rollout is waiting for this node to prepare, so it has neither run a task nor changed any node.
+    Preparing,
+    /// The rollout may begin at any moment, and this node may be the last to learn of it.
+    Unchanged,
+    /// The node has been ordered to upgrade, and may have rolled back since.
+    Touched,
+}
+
+impl Activity {
+    /// Refines what the agent knows from its own orders with the app's rollout.
+    #[must_use]
+    pub fn in_rollout(self, state: &ClusterState, app: &AppName, node: NodeId) -> Self {
+        let Self::Running(version) = &self else { return self };
+        let rollout = state.apps.get(app).and_then(|app| state.rollout(app.rollout?).ok());
+        let Some(rollout) = rollout.filter(|rollout| rollout.watches_peers) else { return self };
+        let Some(from) = rollout.from_of(node).filter(|from| from.version == *version) else { return self };
+        let part = match rollout.nodes.get(&node).map(|progress| &progress.step) {
+            _ if rollout.has_touched(node) => Part::Touched,
+            Some(Step::Planned | Step::Preparing { .. } | Step::PrepareFailed { .. }) => Part::Preparing,
+            _ => Part::Unchanged,
+        };
+        let releases = [from.release(), rollout.plan.to.release()];
+        Self::Exposed(Arc::new(Subject::new(rollout.id, releases, &rollout.spec, state.format)), part)
+    }
+
+    /// The release that runs, unless it is unknown, changing or on trial.
+    pub(super) fn settled_version(&self) -> Option<&ReleaseVersion> {
+        match self {
+            Self::Running(version) => Some(version),
+            Self::Exposed(subject, _) => Some(&subject.from.version),
+            Self::Unknown | Self::Changing(_) | Self::Trial(_) => None,
+        }
+    }
 }
 
 /// A trial that the gates judge.

@@ -15,10 +15,10 @@ pub const LEAST_IN_CHANGED_CODE: u64 = 6;
 
 /// The least weight, and the greatest probability of chance.
 type Bar = (u64, f64);
-const IN_CHANGED_CODE: Bar = (LEAST_IN_CHANGED_CODE, 1e-4);
+pub(super) const IN_CHANGED_CODE: Bar = (LEAST_IN_CHANGED_CODE, 1e-4);
 const ELSEWHERE: Bar = (10, 1e-6);
 /// From here on, the bake is extended.
-const SUSPICIOUS: Bar = (3, 0.1);
+pub(super) const SUSPICIOUS: Bar = (3, 0.1);
 
 /// A crash this many times as frequent as one that it replaces is not the same one.
 const MORE_THAN_RENAMED: f64 = 2.0;
@@ -60,7 +60,16 @@ impl<'r> Reference<'r> {
         self.totals.span >= SHORTEST_BASELINE
     }
 
-    fn count(&self, signature: &Signature) -> u64 {
+    /// Without the time since this crash began during the rollout, which cannot show that it is new.
+    pub(super) fn totals_before(&self, signature: &Signature) -> Rates {
+        self.baselines.iter().fold(Rates::default(), |sum, one| sum.plus(one.totals_before(signature)))
+    }
+
+    pub(super) fn can_rule_out(&self, signature: &Signature) -> bool {
+        self.totals_before(signature).span >= SHORTEST_BASELINE
+    }
+
+    pub(super) fn count(&self, signature: &Signature) -> u64 {
         self.baselines
             .iter()
             .filter_map(|one| one.crashes.get(signature))
@@ -72,12 +81,12 @@ impl<'r> Reference<'r> {
     }
 
     /// Whether an earlier release had this crash, on this node or on a peer.
-    fn had(&self, trial: &Trial, signature: &Signature) -> bool {
+    pub(super) fn had(&self, trial: &Trial, signature: &Signature) -> bool {
         self.history.had(signature) || trial.peers.values().any(|peer| peer.earlier.contains(signature))
     }
 
     /// A baseline with many rare crashes has probably missed about as many, and each is another chance to be wrong.
-    fn unseen_crashes(&self) -> f64 {
+    pub(super) fn unseen_crashes(&self) -> f64 {
         1.0 + self.signatures().filter(|signature| self.count(signature) == 1).count() as f64
     }
 
@@ -106,6 +115,12 @@ pub(super) struct Judged {
     pub(super) is_undecided: bool,
     /// It fails the node unless it stops within a few seconds.
     pub(super) is_pending: bool,
+}
+
+/// The number of crashes in the trial that the previous release did not have, and that do not look like an outage.
+pub(super) fn count_new_in_code(trial: &Trial, reference: &Reference<'_>) -> u64 {
+    let is_new = |signature: &Signature| signature.cause == Cause::Code && reference.count(signature) == 0;
+    trial.crashes.iter().filter(|(signature, _)| is_new(signature)).map(|(_, seen)| seen.count).sum()
 }
 
 /// Those without a caveat come first, then the most frequent.
@@ -162,7 +177,7 @@ fn judge(
         long_lived: Some(seen.long_lived)
             .filter(|count| *count > 0 && trial.subject.format.has(Change::Outages)),
         within: trial.rates.span.saturating_sub(seen.first_at).max(Duration::from_secs(1)),
-        peers: trial.peers.keys().cloned().collect(),
+        peers: trial.peers_without(signature),
         caveat,
     };
     let is_undecided = caveat == Some(Caveat::TooRare) && seen.weight() >= SUSPICIOUS.0;
@@ -226,13 +241,14 @@ fn repetition(
         return Repetition::Plausible;
     }
     let bar = if is_changed { IN_CHANGED_CODE } else { ELSEWHERE };
-    let (ratio, unseen) = (trial.rates.relative_to(&reference.totals), reference.unseen_crashes());
+    let ratio = trial.rates.relative_to(&reference.totals_before(signature));
+    let unseen = reference.unseen_crashes();
     let by_chance = chance(seen.weight(), 0, ratio);
     let is_significant = clears(bar, seen.weight(), by_chance * unseen);
     let vanished = reference.vanished(trial, signature);
     let may_be_renamed =
         vanished > 0 && chance(seen.count, vanished, MORE_THAN_RENAMED * ratio) * unseen > bar.1;
-    Repetition::Excused(if !reference.is_usable() || reference.saw_less {
+    Repetition::Excused(if !reference.can_rule_out(signature) || reference.saw_less {
         Caveat::NoBaseline
     } else if by_chance > SUSPICIOUS.1 || (may_be_renamed && !is_significant) {
         return Repetition::Plausible;
@@ -242,7 +258,7 @@ fn repetition(
         Caveat::SeenBefore
     } else if seen.client.is_some() {
         Caveat::OneClient
-    } else if signature.cause == Cause::Outage && !is_only_here(trial, seen) {
+    } else if signature.cause == Cause::Outage && !is_only_here(trial, signature, seen) {
         Caveat::Outage
     } else if is_significant {
         return Repetition::Significant;
@@ -253,7 +269,10 @@ fn repetition(
 
 /// An outage can start at any time, so the past cannot rule it out. Only untouched nodes can, by serving enough requests
 /// without this crash during the same period.
-fn is_only_here(trial: &Trial, seen: &Occurrences) -> bool {
+fn is_only_here(trial: &Trial, signature: &Signature, seen: &Occurrences) -> bool {
+    if trial.peers.values().any(|peer| peer.baseline.during_rollout.contains_key(signature)) {
+        return false;
+    }
     let Some(mark) = seen.mark else { return false };
     let (here, elsewhere) =
         (trial.rates.since(&mark.here), meanwhile(trial.untouched()).since(&mark.elsewhere));
@@ -264,6 +283,6 @@ fn is_only_here(trial: &Trial, seen: &Occurrences) -> bool {
     here.span >= OUTAGE_SPREADS && is_busy && clears(ELSEWHERE, weight, by_chance)
 }
 
-fn clears((least, level): Bar, weight: u64, by_chance: f64) -> bool {
+pub(super) fn clears((least, level): Bar, weight: u64, by_chance: f64) -> bool {
     weight >= least && by_chance <= level
 }

@@ -38,6 +38,9 @@ pub(super) struct Baseline {
     /// The collector could not see crashes in requests.
     #[serde(default)]
     pub(super) misses_crashes: bool,
+    /// The crashes that have begun during the current rollout, which `crashes` lacks, each with the totals before it.
+    #[serde(default)]
+    pub(super) during_rollout: BTreeMap<Signature, Rates>,
     /// The totals when the last two periods started.
     marks: [Rates; 2],
 }
@@ -70,6 +73,7 @@ impl Baseline {
             totals: Rates::default(),
             crashes: BTreeMap::new(),
             misses_crashes: false,
+            during_rollout: BTreeMap::new(),
             marks: Default::default(),
         }
     }
@@ -83,6 +87,17 @@ impl Baseline {
             let total = entry(&mut self.crashes, signature, || 0, |count| *count);
             *total = total.saturating_add(count);
         }
+    }
+
+    /// Keeps a crash out of the baseline. Call it before adding the rates of its sample.
+    pub(super) fn set_aside(&mut self, signature: &Signature) {
+        let before = self.totals;
+        entry(&mut self.during_rollout, signature, || before, |before| before.span);
+    }
+
+    /// The time and the requests that show how rare this crash was before the rollout.
+    pub(super) fn totals_before(&self, signature: &Signature) -> &Rates {
+        self.during_rollout.get(signature).unwrap_or(&self.totals)
     }
 
     pub(super) fn recent(&self) -> Rates {

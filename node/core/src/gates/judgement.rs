@@ -1,6 +1,6 @@
 //! Applies an app's gates to the evidence about a trial.
 
-use super::crashes::{Judged, Reference, new_crashes};
+use super::crashes::{Judged, Reference, count_new_in_code, new_crashes};
 use super::history::{Baseline, History};
 use super::outages::suspected;
 use super::rates::{FEWEST_REQUESTS, worse};
@@ -95,7 +95,7 @@ impl Judgement {
         }
         let recent = history.baseline_of(&trial.subject.from.version).map(Baseline::recent);
         let before = recent.filter(|recent| recent.received() >= FEWEST_REQUESTS).unwrap_or(reference.totals);
-        let outage = self.add_outage(trial, before);
+        let outage = self.add_outage(trial, before, count_new_in_code(trial, &reference));
         if !reference.is_usable() {
             return self.warnings.extend(trial.lost.is_none().then_some(Finding::NoBaseline));
         }
@@ -107,8 +107,9 @@ impl Judgement {
     }
 
     /// Returns the signal whose rate needs no finding of its own, because the outage covers it.
-    fn add_outage(&mut self, trial: &Trial, before: Rates) -> Option<Signal> {
-        let rate = suspected(trial, before).filter(|_| trial.subject.format.has(Change::Outages))?;
+    fn add_outage(&mut self, trial: &Trial, before: Rates, new_crashes: u64) -> Option<Signal> {
+        let rate =
+            suspected(trial, before, new_crashes).filter(|_| trial.subject.format.has(Change::Outages))?;
         let (signal, gates) = (rate.signal, &trial.subject.gates);
         let is_by_crashes =
             signal == Signal::ServerErrors && 2 * trial.crash_count > trial.rates.server_errors;

@@ -1,7 +1,8 @@
 //! Files each sample under the baseline or the trial, and says when the judgement has changed. It does no I/O: the
 //! daemon and the simulator take the samples, and ask the peers.
 
-use super::activity::{Activity, Subject};
+use super::activity::{Activity, Part, Subject};
+use super::exposure::Exposure;
 use super::history::{Baseline, History, PeerBaseline};
 use super::judgement::Judgement;
 use super::sample::{ProxyTotals, Sample};
@@ -10,11 +11,13 @@ use super::watch::{LateCrash, Watch};
 use crate::clock::Monotonic;
 use crate::ids::ReleaseVersion;
 use crate::state::finding::{Finding, QueryResult};
+use crate::state::harm::Harm;
 use jiff::Timestamp;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 const SAMPLE_IN_TRIAL: Duration = Duration::from_millis(250);
+const SAMPLE_IN_ROLLOUT: Duration = Duration::from_secs(1);
 const SAMPLE_OTHERWISE: Duration = Duration::from_secs(10);
 
 /// Late in a rollout, many upgraded nodes ask the same few untouched ones, so they ask less often after their bake.
@@ -34,6 +37,8 @@ pub struct Monitor {
     proxy: Option<ProxyTotals>,
     /// The current trial, or the last one until its outcome is known.
     trial: Option<Trial>,
+    /// What has begun here since the current rollout did.
+    exposure: Option<Exposure>,
     began: Monotonic,
     asked_at: Option<Monotonic>,
     /// The peers have responded since the last sample.
@@ -63,6 +68,7 @@ impl Monitor {
         match self.activity {
             Activity::Unknown | Activity::Changing(_) => None,
             Activity::Running(_) => Some(SAMPLE_OTHERWISE),
+            Activity::Exposed(..) => Some(SAMPLE_IN_ROLLOUT),
             Activity::Trial(_) => Some(SAMPLE_IN_TRIAL),
         }
     }
@@ -74,7 +80,13 @@ impl Monitor {
         match (&self.activity, next) {
             (Activity::Unknown, _) | (_, Activity::Unknown) => false,
             (current, Activity::Trial(_)) => matches!(current, Activity::Trial(_)),
-            (Activity::Changing(new), Activity::Running(version)) => new != version || self.trial.is_some(),
+            // The canary may have changed before this node learns that it may.
+            (Activity::Running(_) | Activity::Exposed(_, Part::Preparing), Activity::Exposed(_, part)) => {
+                *part == Part::Preparing
+            }
+            (Activity::Changing(new), Activity::Running(_) | Activity::Exposed(..)) => {
+                next.settled_version() != Some(new) || self.trial.is_some()
+            }
             _ => true,
         }
     }
@@ -92,15 +104,31 @@ impl Monitor {
         }
         let is_change = match next {
             Activity::Changing(_) => true,
-            Activity::Trial(_) => matches!(self.activity, Activity::Running(_)),
-            Activity::Unknown | Activity::Running(_) => false,
+            Activity::Trial(_) => self.activity.settled_version().is_some(),
+            Activity::Unknown | Activity::Running(_) | Activity::Exposed(..) => false,
         };
         // Every crash of a first release is new.
         if is_change && self.history.baseline.is_some() {
             self.history.watch = Some(Watch::default());
         }
         match &next {
-            Activity::Running(version) => self.run(version),
+            Activity::Running(version) => {
+                self.run(version);
+                self.end_exposure();
+            }
+            Activity::Exposed(subject, part) => {
+                self.run(&subject.from.version);
+                if self
+                    .exposure
+                    .as_ref()
+                    .is_some_and(|known| known.evidence.subject.rollout != subject.rollout)
+                {
+                    self.end_exposure();
+                }
+                if *part != Part::Preparing {
+                    self.exposure.get_or_insert_with(|| Exposure::new(subject.clone()));
+                }
+            }
             Activity::Trial(subject) => {
                 self.trial = Some(Trial::new(subject.clone()));
                 (self.began, self.asked_at, self.published) = (now, None, None);
@@ -109,6 +137,16 @@ impl Monitor {
             Activity::Unknown | Activity::Changing(_) => self.proxy = None,
         }
         self.activity = next;
+    }
+
+    /// A crash that outlasts its rollout has to be reported, even if the last deploy was long ago.
+    fn end_exposure(&mut self) {
+        if let Some(baseline) = &mut self.history.baseline {
+            baseline.during_rollout.clear();
+        }
+        if self.exposure.take().is_some_and(|exposure| !exposure.evidence.crashes.is_empty()) {
+            self.history.watch.get_or_insert_default().prolong();
+        }
     }
 
     /// Starts the baseline of `version`, with its trial if that was not rolled back.
@@ -153,38 +191,76 @@ impl Monitor {
     /// Takes a sample, or the reason why there is none.
     pub fn record(&mut self, sample: Result<&Sample, &str>, at: Timestamp) {
         (self.is_sampling, self.has_asked) = (sample.is_ok(), false);
-        if let Ok(sample) = sample {
-            self.watch(sample, at);
-        }
-        match (&self.activity, sample, &mut self.trial) {
-            (Activity::Running(version), Ok(sample), _) => {
-                self.history.note(sample, version, at);
-                sample.signatures.iter().for_each(|crashes| self.history.settle(&crashes.signature, version));
-                let crashes = sample.signatures.iter().map(|crashes| (&crashes.signature, crashes.count));
-                if let Some(baseline) = &mut self.history.baseline {
-                    // A restart has brought a collector that sees more.
-                    if baseline.misses_crashes && !sample.misses_crashes {
-                        *baseline = Baseline::new(version.clone());
-                    }
-                    baseline.misses_crashes = sample.misses_crashes;
-                    baseline.add(&sample.rates, crashes);
+        let sample = match sample {
+            Ok(sample) => sample,
+            Err(reason) => {
+                if let (Activity::Trial(_), Some(trial)) = (&self.activity, &mut self.trial) {
+                    trial.lost = Some(reason.to_owned());
                 }
+                return;
             }
+        };
+        match self.activity.clone() {
+            Activity::Unknown => self.watch(sample, at),
+            Activity::Running(version) => self.record_settled(sample, &version, at),
+            Activity::Exposed(subject, _) => self.record_exposed(sample, &subject, at),
             // The new release ran for part of this sample, so none of it may excuse a later attempt.
-            (Activity::Changing(version), Ok(sample), _) => self.history.note(sample, version, at),
-            (Activity::Trial(subject), Ok(sample), Some(trial)) => {
-                self.history.note(sample, &subject.to.version, at);
-                trial.add(sample);
-                trial.is_counted_by_proxy = self.proxy.is_some();
+            Activity::Changing(version) => {
+                self.watch(sample, at);
+                self.history.note(sample, &version, at);
             }
-            (Activity::Trial(_), Err(reason), Some(trial)) => trial.lost = Some(reason.to_owned()),
-            _ => {}
+            Activity::Trial(subject) => self.record_trial(sample, &subject, at),
+        }
+    }
+
+    fn record_settled(&mut self, sample: &Sample, version: &ReleaseVersion, at: Timestamp) {
+        self.watch(sample, at);
+        self.history.note(sample, version, at);
+        sample.signatures.iter().for_each(|crashes| self.history.settle(&crashes.signature, version));
+        let crashes = sample.signatures.iter().map(|crashes| (&crashes.signature, crashes.count));
+        if let Some(baseline) = &mut self.history.baseline {
+            // A restart has brought a collector that sees more.
+            if baseline.misses_crashes && !sample.misses_crashes {
+                *baseline = Baseline::new(version.clone());
+            }
+            baseline.misses_crashes = sample.misses_crashes;
+            baseline.add(&sample.rates, crashes);
+        }
+    }
+
+    /// The rates still go into the baseline, where the nodes on trial read them.
+    fn record_exposed(&mut self, sample: &Sample, subject: &Subject, at: Timestamp) {
+        let Some(exposure) = &mut self.exposure else {
+            return self.record_settled(sample, &subject.from.version, at);
+        };
+        let known = exposure.take_new(sample, &self.history);
+        let mut new = sample.clone();
+        new.signatures.retain(|crashes| !known.signatures.contains(crashes));
+        self.history.note(&new, &subject.to.version, at);
+        if let Some(baseline) = &mut self.history.baseline {
+            new.signatures.iter().for_each(|crashes| baseline.set_aside(&crashes.signature));
+        }
+        self.record_settled(&known, &subject.from.version, at);
+    }
+
+    fn record_trial(&mut self, sample: &Sample, subject: &Subject, at: Timestamp) {
+        let mut sample = sample.clone();
+        self.history.note(&sample, &subject.to.version, at);
+        let is_first = self.trial.as_ref().is_some_and(|trial| trial.sees_requests.is_none());
+        // The old code ran for most of the first sample, and a migration or another node may have broken it.
+        if let Some(exposure) = self.exposure.as_ref().filter(|_| is_first) {
+            sample.signatures.retain(|crashes| !exposure.evidence.crashes.contains_key(&crashes.signature));
+        }
+        self.watch(&sample, at);
+        if let Some(trial) = &mut self.trial {
+            trial.add(&sample);
+            trial.is_counted_by_proxy = self.proxy.is_some();
         }
     }
 
     fn watch(&mut self, sample: &Sample, at: Timestamp) {
         let Some(mut watch) = self.history.watch.take() else { return };
-        if matches!(self.activity, Activity::Running(_)) && watch.has_ended(at) {
+        if self.activity.settled_version().is_some() && watch.has_ended(at) {
             return;
         }
         for crashes in &sample.signatures {
@@ -225,8 +301,15 @@ impl Monitor {
     /// This node's response to a peer.
     #[must_use]
     pub fn baseline(&self) -> Option<PeerBaseline> {
-        let is_current = self.is_sampling && matches!(self.activity, Activity::Running(_));
+        let is_current = self.is_sampling && self.activity.settled_version().is_some();
         self.history.for_peer(is_current)
+    }
+
+    /// The crashes that have begun here while the rollout changes other nodes. `None` while the peers have to be asked.
+    #[must_use]
+    pub fn harms(&self) -> Option<Vec<Harm>> {
+        let harms = self.exposure.as_ref().map(|exposure| exposure.harms(&self.history)).unwrap_or_default();
+        (harms.is_empty() || self.has_asked).then_some(harms)
     }
 
     /// Whether to ask the peers now. They are always asked before a node fails, since they may have the same problem.
@@ -244,8 +327,10 @@ impl Monitor {
     /// Takes the responses of the peers, by name.
     pub fn hear(&mut self, responses: Vec<(String, PeerBaseline)>, now: Monotonic) {
         (self.asked_at, self.has_asked) = (Some(now), true);
-        if let Some(trial) = &mut self.trial {
-            trial.hear(responses);
+        match (&self.activity, &mut self.exposure, &mut self.trial) {
+            (Activity::Exposed(..), Some(exposure), _) => exposure.evidence.hear(responses),
+            (_, _, Some(trial)) => trial.hear(responses),
+            _ => {}
         }
     }
 

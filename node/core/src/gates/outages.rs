@@ -3,6 +3,7 @@
 use super::sample::{HANG, Rates};
 use super::statistics::chance;
 use super::trial::{FailingPeriod, Trial};
+use crate::format::Change;
 use crate::spec::Signal;
 use crate::state::finding::{Measure, Outage, WorseRate};
 use std::time::Duration;
@@ -23,8 +24,8 @@ const HANGS_FOR: Duration = HANG.saturating_mul(2);
 const DECIDED_WITHIN: Duration = Duration::from_secs(90);
 
 /// Whether most requests fail on this node, and almost none did with the previous release.
-/// `before` is the previous release's recent traffic.
-pub(super) fn suspected(trial: &Trial, before: Rates) -> Option<WorseRate> {
+/// `before` is the previous release's recent traffic, and `new_crashes` counts those that no dependency explains.
+pub(super) fn suspected(trial: &Trial, before: Rates, new_crashes: u64) -> Option<WorseRate> {
     let outage = trial.outage.as_ref()?;
     let here = trial.rates.since(&outage.start);
     let has_errors = 4 * here.with_5xx() >= here.unanswered();
@@ -34,7 +35,10 @@ pub(super) fn suspected(trial: &Trial, before: Rates) -> Option<WorseRate> {
         |rates: &Rates| if has_errors { rates.with_5xx() } else { rates.unanswered().max(rates.with_5xx()) };
     // A node that has been upgraded since still shows that it shared the outage until then.
     let (_, shared) = on_peers(trial, outage, false);
-    if failed(&shared) >= LEAST && 4 * failed(&shared) > shared.received() {
+    let is_shared = failed(&shared) >= LEAST && 4 * failed(&shared) > shared.received();
+    // In an Erlang cluster, the release's crashes can take the other nodes down too.
+    let is_by_release = trial.subject.format.has(Change::Peers) && 2 * new_crashes > failed(&here);
+    if is_shared && !is_by_release {
         return None;
     }
     let is_better = |then: &Rates, (least, level): (u64, f64)| {
@@ -45,8 +49,8 @@ pub(super) fn suspected(trial: &Trial, before: Rates) -> Option<WorseRate> {
     let elsewhere = Some(elsewhere).filter(|rates| is_better(rates, (LEAST, LEVEL)));
     let reference = Some(before).filter(|rates| is_better(rates, (LEAST, LEVEL))).or(elsewhere);
     // Peers that are idle or already upgraded cannot rule out a dependency, so a cluster waits longer for it to return.
-    let mark =
-        if elsewhere.is_none() && !trial.peers.is_empty() { outage.after_long } else { outage.after_brief };
+    let is_unclear = elsewhere.is_none() && !trial.peers.is_empty() && !is_shared;
+    let mark = if is_unclear { outage.after_long } else { outage.after_brief };
     let late = mark.map(|mark| trial.rates.since(&mark)).unwrap_or_default();
     let is_confirmed =
         reference.is_some_and(|reference| still_fails(&late) || still_hangs(&here, &late, &reference));

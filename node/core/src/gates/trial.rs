@@ -230,6 +230,13 @@ impl Trial {
         }
     }
 
+    /// The names of the nodes that have not had this crash during the rollout.
+    pub(super) fn peers_without(&self, signature: &Signature) -> Vec<String> {
+        let without =
+            self.peers.iter().filter(|(_, peer)| !peer.baseline.during_rollout.contains_key(signature));
+        without.map(|(name, _)| name.clone()).collect()
+    }
+
     /// The nodes that still run the previous release.
     pub(super) fn untouched(&self) -> impl Iterator<Item = &Peer> {
         self.peers.values().filter(|peer| peer.is_current)

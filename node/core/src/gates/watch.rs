@@ -41,6 +41,11 @@ impl Watch {
         now.duration_since(*self.since.get_or_insert(now)) > WATCHED_FOR
     }
 
+    /// Starts the time to watch over.
+    pub(super) const fn prolong(&mut self) {
+        self.since = None;
+    }
+
     /// `is_known` is whether this node has had the crash before, which may have been during this watch.
     pub(super) fn add(&mut self, Crashes { signature, count, .. }: &Crashes, is_known: bool, now: Timestamp) {
         // A release that has reached its database for minutes is not why it can no longer.

@@ -27,6 +27,8 @@ pub struct HostReport {
     pub hung: BTreeSet<AppName>,
     /// The apps whose VM on this host lacks a connection to another running one.
     pub unconnected: BTreeSet<AppName>,
+    /// The apps whose Mnesia on this host runs apart from that of a connected VM.
+    pub split_mnesia: BTreeSet<AppName>,
 }
 
 /// The problems at this moment.
@@ -67,6 +69,9 @@ pub fn current(
             }
             if report.unconnected.contains(app.name()) && state.format.has(Change::UnconnectedVms) {
                 alerts.insert(Alert::UnconnectedVms { app: app.name().clone() });
+            }
+            if report.split_mnesia.contains(app.name()) && state.format.has(Change::SplitMnesia) {
+                alerts.insert(Alert::SplitMnesia { app: app.name().clone() });
             }
             if report.crash_loops.contains(app.name()) {
                 alerts.insert(Alert::CrashLoop { app: app.name().clone(), node });

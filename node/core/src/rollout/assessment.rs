@@ -4,11 +4,12 @@ use crate::format::FactOrText;
 use crate::ids::{NodeId, RolloutId};
 use crate::state::ClusterState;
 use crate::state::actor::Actor;
-use crate::state::app::{App, Instance};
+use crate::state::app::{App, Instance, Order};
 use crate::state::command::Decision;
 use crate::state::rejection::Rejection;
 use crate::state::rollout::{Elapsed, HaltReason, NodeProgress, NotReady, Refusal, Rollout};
-use std::collections::BTreeMap;
+use crate::state::shortfall::Shortfall;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,6 +38,15 @@ impl Assessment {
 
     pub(crate) fn wait(&mut self, waiting: Waiting) {
         self.waiting.push(waiting);
+    }
+
+    /// The nodes that these decisions order to upgrade, or give a turn.
+    pub(crate) fn starting(&self) -> Vec<NodeId> {
+        let node_of = |decision: &Decision| match decision {
+            Decision::GiveTurn { node } | Decision::Assign { node, order: Order::Upgrade } => Some(*node),
+            _ => None,
+        };
+        self.decisions.iter().filter_map(node_of).collect()
     }
 }
 
@@ -89,6 +99,16 @@ impl<'a> View<'a> {
 
     pub(crate) fn stalled_for(&self, node: NodeId) -> Duration {
         self.stalled.get(&node).copied().unwrap_or_default()
+    }
+
+    /// The time since any node last made progress.
+    pub(crate) fn idle_for(&self) -> Duration {
+        self.rollout.nodes.keys().map(|node| self.stalled_for(*node)).min().unwrap_or_default()
+    }
+
+    /// The nodes that count toward `min_healthy`.
+    pub(crate) fn healthy_nodes(&self) -> BTreeSet<NodeId> {
+        self.state.healthy_nodes(self.app, |node| !self.is_unreachable(node))
     }
 
     pub(crate) fn instance(&self, node: NodeId) -> Option<&'a Instance> {
@@ -211,6 +231,25 @@ pub enum Waiting {
         limit: u32,
         after: Vec<NodeId>,
     },
+    /// The rollout has not changed the node, but its instance has begun to fail.
+    Recovery {
+        node: NodeId,
+        waited: Duration,
+        deadline: Duration,
+    },
+    /// For more healthy instances, before the next one is stopped.
+    MinHealthy {
+        shortfall: Shortfall,
+        waited: Duration,
+        deadline: Duration,
+    },
+    /// The node rolls back once the instance that was restarted on `after` is healthy.
+    Restarted {
+        node: NodeId,
+        after: NodeId,
+        waited: Duration,
+        deadline: Duration,
+    },
 }
 
 impl Waiting {
@@ -222,7 +261,10 @@ impl Waiting {
             | Self::Promotion { .. }
             | Self::InFlight { .. }
             | Self::NoNodeForTask { .. } => None,
+            Self::MinHealthy { shortfall, .. } => Some(shortfall.node),
             Self::Preparing { node, .. }
+            | Self::Recovery { node, .. }
+            | Self::Restarted { node, .. }
             | Self::Fetching { node, .. }
             | Self::FirstHealth { node, .. }
             | Self::Installing { node, .. }

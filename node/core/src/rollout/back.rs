@@ -4,12 +4,13 @@
 //! `max_in_flight` nodes do so at once, regardless of when they reconnect, and even after the rollout has ended.
 
 use super::assessment::{Assessment, View, Waiting};
+use super::recovery;
 use crate::format::FactOrText;
 use crate::ids::NodeId;
 use crate::spec::OnFailure;
 use crate::state::app::Order;
 use crate::state::command::{Decision, TurnLoss};
-use crate::state::rollout::{AbortMode, HaltReason, Phase, Step, Stuck, Turn, UnresolvedNode};
+use crate::state::rollout::{AbortMode, HaltReason, NodeProgress, Stage, Step, Stuck, Turn, UnresolvedNode};
 use std::time::Duration;
 
 pub(super) fn after_halt(view: &View<'_>, reason: &HaltReason) -> Assessment {
@@ -20,7 +21,10 @@ pub(super) fn after_halt(view: &View<'_>, reason: &HaltReason) -> Assessment {
         | HaltReason::NoProgress { .. }
         | HaltReason::Unreachable { .. }
         | HaltReason::RolloutDeadline { .. }
-        | HaltReason::Orphaned { .. } => view.rollout.spec.upgrade.on_failure == OnFailure::Hold,
+        | HaltReason::Orphaned { .. }
+        | HaltReason::PeersFailed { .. }
+        | HaltReason::StillFailing { .. }
+        | HaltReason::TooFewHealthy(_) => view.rollout.spec.upgrade.on_failure == OnFailure::Hold,
     };
     if hold {
         return Assessment::decide(Decision::Hold { elsewhere: not_rolled_back(view) });
@@ -36,6 +40,10 @@ pub(super) fn after_halt(view: &View<'_>, reason: &HaltReason) -> Assessment {
 pub(super) fn revert(view: &View<'_>) -> Assessment {
     let away = not_rolled_back(view);
     if away.is_empty() {
+        let waiting = recovery::waits_for_peers(view);
+        if !waiting.is_empty() {
+            return Assessment { decisions: Vec::new(), waiting };
+        }
         return Assessment::decide(Decision::FinishReverting);
     }
     let overdue = view.elapsed.revert >= view.rollout.spec.upgrade.revert_deadline;
@@ -140,6 +148,8 @@ pub(super) fn assign_turns(
         }
         if u32::try_from(in_flight.len()).is_ok_and(|count| count >= limit) {
             assessment.wait(Waiting::Turn { node, limit, after: in_flight.clone() });
+        } else if let Some(waiting) = recovery::wait_before(view, node, &in_flight) {
+            assessment.wait(waiting);
         } else {
             assessment.push(Decision::GiveTurn { node });
             in_flight.push(node);
@@ -152,19 +162,22 @@ pub(super) fn assign_turns(
 /// their apps may be down, and should be restored before another one goes down. Nodes that had a turn and made no
 /// progress come last, so that they do not block the others.
 fn by_precedence(view: &View<'_>, nodes: &[NodeId]) -> Vec<NodeId> {
-    let culprit = match &view.rollout.phase {
-        Phase::Halted { reason: HaltReason::NodeFailed { node, .. } }
-        | Phase::Reverting { reason: HaltReason::NodeFailed { node, .. } } => Some(node),
-        _ => None,
-    };
+    let culprit = recovery::culprit(view.rollout).filter(|_| !view.rollout.phase.is_terminal());
     let mut nodes = nodes.to_vec();
     nodes.sort_by_key(|node| {
         let progress = &view.rollout.nodes[node];
-        let is_culprit = culprit == Some(node) && !progress.had_its_turn;
-        let failed = matches!(progress.step, Step::Failed { .. }) || is_culprit;
-        (!progress.step.is_in_flight(), !failed, progress.had_its_turn)
+        let is_blamed = (culprit == Some(*node) || progress.has_failed) && !progress.had_its_turn;
+        let failed = matches!(progress.step, Step::Failed { .. }) || is_blamed;
+        (!is_at_work(view, *node, progress), !failed, progress.had_its_turn)
     });
     nodes
+}
+
+/// A healthy node that only bakes has nothing to finish, so it must not be stopped ahead of the one that has failed.
+fn is_at_work(view: &View<'_>, node: NodeId, progress: &NodeProgress) -> bool {
+    let is_baking = matches!(progress.step, Step::Upgrading { stage: Stage::Baking, .. });
+    let is_idle = view.rollout.watches_peers && is_baking && view.healthy_nodes().contains(&node);
+    progress.step.is_in_flight() && !is_idle
 }
 
 /// A node that has been silent for `progress_deadline` has finished whatever it started, and checks with the cluster

@@ -1,7 +1,7 @@
 //! Moves a rollout forward: canary, batches, then the two-step commit.
 
 use super::assessment::{Assessment, View, Waiting, paused};
-use super::{back, failing, unreachable};
+use super::{back, failing, peers, quorum, unreachable};
 use crate::format::FactOrText;
 use crate::ids::NodeId;
 use crate::spec::{Permanent, Promote, Unreachable};
@@ -13,6 +13,9 @@ use std::time::Duration;
 pub(super) fn roll(view: &View<'_>) -> Assessment {
     if let Some(reason) = reason_to_halt(view) {
         return Assessment::halt(reason);
+    }
+    if let Some(assessment) = peers::judge(view) {
+        return assessment;
     }
     let mut assessment = Assessment { decisions: Vec::new(), waiting: waits_of_nodes(view) };
     if let Some(pause) = paused(view) {
@@ -33,6 +36,7 @@ pub(super) fn roll(view: &View<'_>) -> Assessment {
         return assessment;
     }
     failing::upgrade_down_nodes(view, &mut assessment);
+    quorum::start_together(view, &mut assessment);
     match Canary::of(view.rollout) {
         Canary::Open => order_canary(view, &mut assessment),
         Canary::Healthy(nodes) => match view.rollout.spec.upgrade.promote {
@@ -50,6 +54,9 @@ pub(super) fn roll(view: &View<'_>) -> Assessment {
 pub(super) fn drain(view: &View<'_>) -> Assessment {
     if let Some(reason) = reason_to_halt(view) {
         return Assessment::halt(reason);
+    }
+    if let Some(assessment) = peers::judge(view) {
+        return assessment;
     }
     let mut assessment = Assessment { decisions: Vec::new(), waiting: waits_of_nodes(view) };
     if let Some(pause) = paused(view) {
@@ -178,12 +185,14 @@ pub(super) fn order_canary(view: &View<'_>, assessment: &mut Assessment) {
 /// Orders the next nodes in the plan to upgrade, as far as `max_in_flight` allows (S2). An unreachable node is skipped
 /// or waited for; it is never given an order that it would not receive.
 fn assign_next(view: &View<'_>, assessment: &mut Assessment, may: impl Fn(NodeId) -> bool) {
+    if let Some(Assessment { decisions, waiting }) = failing::newly_failing(view, &may) {
+        assessment.decisions.extend(decisions);
+        assessment.waiting.extend(waiting);
+        return;
+    }
     let policy = &view.rollout.spec.upgrade;
     let mut in_flight = view.in_flight();
-    in_flight.extend(assessment.decisions.iter().filter_map(|decision| match decision {
-        Decision::GiveTurn { node } | Decision::Assign { node, order: Order::Upgrade } => Some(*node),
-        _ => None,
-    }));
+    in_flight.extend(assessment.starting());
     let (deadline, then) =
         unreachable::shortcut(view).unwrap_or((policy.progress_deadline, policy.unreachable));
     for (node, progress) in view.in_order() {
@@ -198,7 +207,9 @@ fn assign_next(view: &View<'_>, assessment: &mut Assessment, may: impl Fn(NodeId
             return;
         }
         let silent_for = view.silent_for(node);
-        if !view.is_unreachable(node) {
+        if let Some(shortfall) = quorum::shortfall(view, node, &assessment.starting()) {
+            return quorum::wait(view, shortfall, assessment);
+        } else if !view.is_unreachable(node) {
             assessment.push(Decision::Assign { node, order: Order::Upgrade });
             in_flight.push(node);
         } else if silent_for < deadline {

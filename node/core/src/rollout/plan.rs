@@ -14,7 +14,7 @@ use crate::state::node::NodeRecord;
 use crate::state::purpose::Purpose;
 use crate::state::rejection::Rejection;
 use crate::state::release::{ReleaseId, ReleaseRecord, RevisionId};
-use crate::state::rollout::{Because, PlanStep, Proposal};
+use crate::state::rollout::{Because, Exemptions, PlanStep, Proposal};
 use crate::state::rollout_kind::RolloutKind;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -51,13 +51,36 @@ pub struct Draft {
     pub leaving: Vec<NodeId>,
     pub runs_tasks: bool,
     pub proposal: Option<Arc<Proposal>>,
+    pub exemptions: Exemptions,
 }
 
 impl Draft {
     #[must_use]
     pub fn into_command(self) -> Command {
-        let Self { app, basis, to, steps, purpose, renews_settings, leaving, runs_tasks, proposal } = self;
-        Command::SavePlan { app, basis, to, steps, purpose, renews_settings, leaving, runs_tasks, proposal }
+        let Self {
+            app,
+            basis,
+            to,
+            steps,
+            purpose,
+            renews_settings,
+            leaving,
+            runs_tasks,
+            proposal,
+            exemptions,
+        } = self;
+        Command::SavePlan {
+            app,
+            basis,
+            to,
+            steps,
+            purpose,
+            renews_settings,
+            leaving,
+            runs_tasks,
+            proposal,
+            exemptions,
+        }
     }
 }
 
@@ -123,6 +146,7 @@ pub fn draft(state: &ClusterState, name: &AppName, goal: &Goal) -> Result<Draft,
         leaving,
         runs_tasks,
         proposal: None,
+        exemptions: Exemptions::default(),
     })
 }
 
@@ -447,6 +471,10 @@ fn draft_for(state: &ClusterState, app: &App, silence: &BTreeMap<NodeId, Duratio
         }
         missed(state, app, *node)?;
         let step = step_to(state, app, *node, &target)?;
+        // Nobody could pass `--allow-downtime`, so it waits until enough instances are healthy.
+        if state.foreseen_shortfall(app, [(*node, step.method)], |node| heard(&node)).is_some() {
+            return None;
+        }
         Some(Draft {
             app: app.name().clone(),
             basis: app.basis,
@@ -457,6 +485,7 @@ fn draft_for(state: &ClusterState, app: &App, silence: &BTreeMap<NodeId, Duratio
             leaving: Vec::new(),
             runs_tasks: false,
             proposal: None,
+            exemptions: Exemptions::default(),
         })
     })
 }

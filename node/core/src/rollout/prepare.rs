@@ -2,7 +2,7 @@
 //! with nothing changed. Only a rollback continues with the nodes that are ready.
 
 use super::assessment::{Assessment, View, Waiting, no_nodes_left, paused, refusal};
-use super::{failing, tasks, unreachable};
+use super::{failing, quorum, tasks, unreachable};
 use crate::driver::{Check, CheckResult, Running};
 use crate::format::{Change, FactOrText};
 use crate::ids::NodeId;
@@ -57,6 +57,9 @@ pub(super) fn step(view: &View<'_>) -> Assessment {
         return assessment;
     }
     if assessment.decisions.is_empty() && assessment.waiting.is_empty() {
+        if let Some(refusal) = quorum::refuse(view) {
+            return Assessment::decide(Decision::Refuse { reasons: vec![refusal] });
+        }
         if view.rollout.has_participants() {
             return tasks::step(view);
         }

@@ -4,10 +4,11 @@
 use super::assessment::{Assessment, View, Waiting};
 use super::forward::awaits_promotion;
 use super::plan::{Draft, catch_ups};
-use super::step;
+use super::{recovery, step};
 use crate::clock::Monotonic;
 use crate::driver::Method;
 use crate::ids::{AppName, NodeId, RolloutId};
+use crate::state::app::App;
 use crate::state::command::{Applied, Command, Decision};
 use crate::state::rollout::{Elapsed, Phase, Rollout, Step};
 use crate::state::{ClusterState, Outcome};
@@ -209,7 +210,7 @@ impl Timers {
         self.rollouts.retain(|id, _| state.rollouts.get(id).is_some_and(|rollout| rollout.needs_leader()));
         for rollout in state.rollouts.values().filter(|rollout| rollout.needs_leader()) {
             let watch = self.rollouts.entry(rollout.id).or_insert_with(|| Stopwatch::start(rollout, now));
-            watch.advance(rollout, now);
+            watch.advance(rollout, state.apps.get(&rollout.plan.app), now);
         }
     }
 
@@ -225,14 +226,15 @@ impl Stopwatch {
         Self { seen: now, elapsed: rollout.elapsed, stalled: BTreeMap::new(), steps: BTreeMap::new() }
     }
 
-    fn advance(&mut self, rollout: &Rollout, now: Monotonic) {
+    fn advance(&mut self, rollout: &Rollout, app: Option<&App>, now: Monotonic) {
         let passed = if rollout.paused.is_some() { Duration::ZERO } else { now.since(self.seen) };
         self.seen = now;
         // Only an operator can end these waits, so they do not count towards the rollout's deadline.
         if !awaits_promotion(rollout) && !rollout.has_open_task() {
             self.elapsed.rollout += passed;
         }
-        if matches!(rollout.phase, Phase::Reverting { .. }) {
+        let waits_for_health = app.is_some_and(|app| recovery::is_waiting(app, rollout, &self.stalled));
+        if matches!(rollout.phase, Phase::Reverting { .. }) && !waits_for_health {
             self.elapsed.revert += passed;
         }
         for (node, progress) in &rollout.nodes {
@@ -245,6 +247,14 @@ impl Stopwatch {
             } else {
                 self.steps.insert(*node, (progress.step.clone(), progress.method));
                 self.stalled.insert(*node, Duration::ZERO);
+            }
+        }
+        // The waits that follow a promotion start with it, however long the operator has taken.
+        if awaits_promotion(rollout) && rollout.watches_peers {
+            for (node, progress) in rollout.canary_nodes() {
+                if matches!(progress.step, Step::Healthy { .. } | Step::Committed) {
+                    self.stalled.insert(node, Duration::ZERO);
+                }
             }
         }
     }

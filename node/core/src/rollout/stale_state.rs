@@ -76,6 +76,7 @@ fn suggests_stale_state(method: Method, failure: &Failure) -> bool {
             | Finding::NoBaseline
             | Finding::NoCollector { .. }
             | Finding::NoTelemetry
+            | Finding::Unconnected { .. }
             | Finding::TooFewRequests { .. } => false,
         },
         Failure::Health { check, .. } => check != AFTER_START,

@@ -1,7 +1,7 @@
 //! Runs each task on one node, after every node is prepared and before any node is changed.
 
 use super::assessment::{Assessment, UNREACHABLE_AFTER, View, Waiting, no_nodes_left, paused, refusal};
-use super::forward;
+use super::{forward, quorum};
 use crate::ids::NodeId;
 use crate::spec::{IfUnknown, Task};
 use crate::state::command::Decision;
@@ -45,6 +45,7 @@ pub(super) fn step(view: &View<'_>) -> Assessment {
     match next {
         None => {
             assessment.push(Decision::BeginRolling);
+            quorum::start_together(view, &mut assessment);
             forward::order_canary(view, &mut assessment);
         }
         Some((task, None)) => order(view, task, &mut assessment),

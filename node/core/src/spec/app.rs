@@ -3,6 +3,7 @@
 use super::distribution::Distribution;
 use super::listen::{Listen, ListenBy, Proxy};
 use super::memory::MemoryMax;
+use super::min_healthy::MinHealthy;
 use super::programs::Programs;
 use super::upgrade::UpgradePolicy;
 use crate::ids::{AppName, ReleaseName};
@@ -62,6 +63,9 @@ pub struct AppSpec {
     /// Since format 14.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_max: Option<MemoryMax>,
+    /// `health.min_healthy`, which takes effect without a rollout too. Since format 15.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub min_healthy: Option<MinHealthy>,
 }
 
 /// Paths inside a release. `*` matches any part of a name.

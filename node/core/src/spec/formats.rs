@@ -61,6 +61,10 @@ const KEYS: &[Key] = &[
     ("`proxy.failover`", Change::Failover.since(), AppSpec::has_failover),
     ("`health.restart_after`", Change::Replacements.since(), |spec| spec.restart_after.is_some()),
     ("`service.memory_max`", Change::Limits.since(), |spec| spec.memory_max.is_some()),
+    ("`health.min_healthy`", Change::MinHealthy.since(), |spec| spec.min_healthy.is_some()),
+    ("`upgrade.gates.peers`", Change::Peers.since(), |spec| {
+        spec.upgrade.gates.as_ref().is_some_and(|gates| gates.peers.is_some())
+    }),
     ("`upgrade.already_unhealthy`", Format::OF_0_4, |spec| spec.upgrade.explicit.already_unhealthy),
     ("`upgrade.unreachable`", Format::OF_0_4, |spec| spec.upgrade.explicit.unreachable),
     ("`upgrade.old_code`", Format::OF_0_4, |spec| spec.upgrade.explicit.old_code),
@@ -160,6 +164,8 @@ mod tests {
         (14, "proxy = { ports = [4000], domains = ['a.org'], services = { 'b.org' = '127.0.0.1:3000' } }"),
         (14, "proxy = { ports = [4000], default_certificate = true }"),
         (14, "proxy = { ports = [4000], request_log = true }"),
+        (15, "health.min_healthy = 'majority'"),
+        (15, "upgrade.gates.peers = 'warn'"),
     ];
 
     fn spec(lines: &str) -> Option<AppSpec> {

@@ -1,4 +1,4 @@
-//! `[upgrade.gates]`: which signals from an upgraded node fail it, apart from its health checks.
+//! `[upgrade.gates]`: which signals halt a rollout, apart from the health checks of an upgraded node.
 
 use super::check;
 use super::template::{Addresses, NodeVariables, TemplateError, check_text, expand};
@@ -60,6 +60,9 @@ pub struct Gates {
     /// A bake does not end before the node has served this many requests.
     pub min_requests: u32,
     pub prometheus: Vec<PrometheusCheck>,
+    /// `None` if the spec does not set it. Since format 15.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peers: Option<GateAction>,
 }
 
 impl Gates {
@@ -122,6 +125,9 @@ pub(super) fn gates(upgrade: &mut Section<'_, '_>) -> Option<Gates> {
         let action = section.choice(signal.key(), &ACTIONS, signal.default_action());
         gates.actions.extend((is_set || action != signal.default_action()).then_some((signal, action)));
     }
+    let has_peers = section.has("peers");
+    let peers = section.choice("peers", &ACTIONS, GateAction::Warn);
+    gates.peers = has_peers.then_some(peers);
     gates.min_requests = section.integer("min_requests", 0..=u32::MAX, 0);
     for mut table in section.sections("prometheus") {
         let check = prometheus(&mut table);

@@ -9,6 +9,7 @@ mod formats;
 pub(crate) mod gates;
 mod listen;
 mod memory;
+mod min_healthy;
 mod overlap;
 mod parse;
 mod programs;
@@ -29,6 +30,7 @@ pub use listen::{
     is_wildcard,
 };
 pub use memory::{MemoryMax, SMALLEST_MEMORY_LIMIT};
+pub use min_healthy::MinHealthy;
 pub use parse::{SpecErrors, parse, trimmed};
 pub use programs::{AFTER_START, Hooks, IfUnknown, Programs, Task};
 pub use resolve::{Network, ResolveError, ResolvedSpec, resolve, resolve_for, root_on, secret_variables};

@@ -8,6 +8,7 @@ use super::distribution::distribution;
 use super::gates::gates;
 use super::listen::{listen, names_port, overlap, with_port};
 use super::memory::MemoryMax;
+use super::min_healthy::min_healthy;
 use super::overlap::check_together;
 use super::programs::programs;
 use super::proxy::proxy;
@@ -76,7 +77,12 @@ fn app(root: &mut Section<'_, '_>) -> Option<AppSpec> {
     let (service, stop_grace, memory_max) = service(root, name.as_ref(), follows_setup);
     let environment = environment(root);
     let direct = listen(root);
-    let (health, restart_after) = health(root, direct.is_some() || root.has("proxy"));
+    let has_ports = direct.is_some() || root.has("proxy");
+    let mut section = root.section("health");
+    let health = health(&mut section, has_ports);
+    let restart_after = restart_after(&mut section, &health);
+    let min_healthy = min_healthy(&mut section);
+    section.finish();
     let (proxy, proxied) = proxy(root, name.as_ref(), &environment, &health).unzip();
     if direct.is_some() && proxy.is_some() {
         root.reject("listen", "serves clients directly, and `[proxy]` through the proxy; remove one of them");
@@ -108,6 +114,7 @@ fn app(root: &mut Section<'_, '_>) -> Option<AppSpec> {
         packages,
         restart_after,
         memory_max,
+        min_healthy,
     };
     check_together(root, &spec);
     Some(spec)
@@ -239,16 +246,17 @@ fn environment(root: &mut Section<'_, '_>) -> BTreeMap<String, String> {
     environment
 }
 
-/// Also returns `restart_after`.
-fn health(root: &mut Section<'_, '_>, has_ports: bool) -> (HealthPolicy, Option<Duration>) {
-    let mut section = root.section("health");
-    let policy = HealthPolicy {
+fn health(section: &mut Section<'_, '_>, has_ports: bool) -> HealthPolicy {
+    HealthPolicy {
         interval: section.duration("interval", POSITIVE, 5 * SECOND),
         healthy_after: section.integer("healthy_after", 1..=1000, 2),
         unhealthy_after: section.integer("unhealthy_after", 1..=1000, 3),
         start_grace: section.duration("start_grace", NOT_NEGATIVE, 30 * SECOND),
-        checks: checks(&mut section, has_ports),
-    };
+        checks: checks(section, has_ports),
+    }
+}
+
+fn restart_after(section: &mut Section<'_, '_>, policy: &HealthPolicy) -> Option<Duration> {
     let is_set = section.has("restart_after");
     let restart_after = section.duration("restart_after", NOT_NEGATIVE, Duration::MAX);
     let shortest = policy.interval.saturating_mul(policy.unhealthy_after).max(10 * SECOND);
@@ -261,8 +269,7 @@ fn health(root: &mut Section<'_, '_>, has_ports: bool) -> (HealthPolicy, Option<
             ),
         );
     }
-    section.finish();
-    (policy, is_set.then_some(restart_after))
+    is_set.then_some(restart_after)
 }
 
 fn checks(health: &mut Section<'_, '_>, has_ports: bool) -> Vec<HealthCheck> {

@@ -88,6 +88,12 @@ impl UpgradePolicy {
         self.bake.max(self.canary_bake.unwrap_or_default())
     }
 
+    /// What `upgrade.gates.peers` is set to.
+    #[must_use]
+    pub fn peers_gate(&self) -> GateAction {
+        self.gates.as_ref().and_then(|gates| gates.peers).unwrap_or(GateAction::Warn)
+    }
+
     /// `None` if the spec leaves it to the command.
     #[must_use]
     pub fn chosen_for_unhealthy(&self) -> Option<AlreadyUnhealthy> {

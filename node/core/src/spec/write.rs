@@ -1,9 +1,10 @@
 //! Writes a spec as TOML, with all defaults.
 
-use super::app::{AppSpec, DriverKind, HealthCheck, HealthPolicy, Probe, ServiceKind};
+use super::app::{AppSpec, DriverKind, HealthCheck, Probe, ServiceKind};
 use super::distribution::Distribution;
 use super::gates::{Gates, Signal};
 use super::listen::{Listen, Proxy};
+use super::min_healthy::MinHealthy;
 use super::programs::{Hooks, Task};
 use super::upgrade::{Orphan, UpgradePolicy};
 use crate::format::{Change, Format};
@@ -68,7 +69,7 @@ fn write(spec: &AppSpec, upgrade: Table) -> String {
     set_some(&mut service, "memory_max", spec.memory_max.map(|limit| limit.to_string()));
     set(&mut root, "service", service);
     set(&mut root, "environment", texts(&spec.environment));
-    set(&mut root, "health", health(&spec.health, spec.restart_after));
+    set(&mut root, "health", health(spec));
     set(&mut root, "upgrade", upgrade);
     if !spec.paths.writable.is_empty() {
         let writable = Value::from(spec.paths.writable.iter().cloned().collect::<Vec<_>>());
@@ -142,13 +143,19 @@ fn driver(root: &mut Table, spec: &AppSpec) {
     set(root, "driver", word);
 }
 
-fn health(policy: &HealthPolicy, restart_after: Option<Duration>) -> Table {
+fn health(spec: &AppSpec) -> Table {
+    let policy = &spec.health;
     let mut table = Table::new();
     set(&mut table, "interval", duration(policy.interval));
     set(&mut table, "healthy_after", policy.healthy_after);
     set(&mut table, "unhealthy_after", policy.unhealthy_after);
     set(&mut table, "start_grace", duration(policy.start_grace));
-    set_some(&mut table, "restart_after", restart_after.map(duration));
+    set_some(&mut table, "restart_after", spec.restart_after.map(duration));
+    match spec.min_healthy {
+        Some(MinHealthy::Count(count)) => set(&mut table, "min_healthy", u32::from(count)),
+        Some(MinHealthy::Majority) => set(&mut table, "min_healthy", "majority"),
+        None => {}
+    }
     set_list(&mut table, "check", policy.checks.iter().map(check));
     table
 }
@@ -245,6 +252,7 @@ fn gates(gates: &Gates) -> Table {
     for signal in Signal::ALL {
         set(&mut table, signal.key(), word(gates.action(signal)));
     }
+    set_some(&mut table, "peers", gates.peers.map(word));
     set(&mut table, "min_requests", gates.min_requests);
     if !gates.prometheus.is_empty() {
         let checks = Value::try_from(&gates.prometheus).expect("a check has the fields of its table");

@@ -36,6 +36,10 @@ pub enum Alert {
     UnconnectedVms {
         app: AppName,
     },
+    /// Since format 15.
+    SplitMnesia {
+        app: AppName,
+    },
 }
 
 impl Alert {
@@ -47,7 +51,9 @@ impl Alert {
                 (None, Some(*node))
             }
             Self::OperatorCertificate { .. } => (None, None),
-            Self::SiteCertificate { app, .. } | Self::UnconnectedVms { app } => (Some(app), None),
+            Self::SiteCertificate { app, .. } | Self::UnconnectedVms { app } | Self::SplitMnesia { app } => {
+                (Some(app), None)
+            }
         }
     }
 }

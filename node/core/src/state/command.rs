@@ -7,6 +7,7 @@ use super::app::{Order, Removal};
 use super::app_cluster::AppCredentials;
 use super::delivery::{Delivery, WebhookSettings};
 use super::failing::Failing;
+use super::harm::Harm;
 use super::https::HttpsChange;
 use super::incident::{Incident, VmSession};
 use super::late_crash::RepeatedCrash;
@@ -16,7 +17,7 @@ use super::node::{
 use super::purpose::Purpose;
 use super::release::{Attachment, ReleaseId, ReleaseRecord, RevisionId};
 use super::rollout::{
-    AbortMode, Elapsed, Failure, HaltReason, LeftOut, Notes, PlanStep, Proposal, Refusal, Stage,
+    AbortMode, Elapsed, Exemptions, Failure, HaltReason, LeftOut, Notes, PlanStep, Proposal, Refusal, Stage,
     TriedStrategy, UnresolvedNode,
 };
 use super::rotation::KeyCommand;
@@ -203,6 +204,8 @@ pub enum Command {
         runs_tasks: bool,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         proposal: Option<Arc<Proposal>>,
+        #[serde(default, skip_serializing_if = "Exemptions::is_empty")]
+        exemptions: Exemptions,
     },
     StartRollout {
         plan: PlanId,
@@ -328,6 +331,12 @@ pub enum Command {
         app: AppName,
         crash: RepeatedCrash,
     },
+    /// Changes nothing unless [`lacks_harms`](crate::state::ClusterState::lacks_harms). Since format 15.
+    ReportHarms {
+        node: NodeId,
+        rollout: RolloutId,
+        harms: Vec<Harm>,
+    },
     /// This and the next are since format 14.
     SetProxyAuthority {
         node: NodeId,
@@ -425,6 +434,10 @@ pub enum Decision {
         node: NodeId,
         how: Failing,
     },
+    /// What unchanged nodes have reported so far is put down to the loss of this host. Since format 15.
+    ExcuseHarms {
+        lost: NodeId,
+    },
     /// Orders a node to run a task.
     RunTask {
         task: String,
@@ -503,7 +516,7 @@ pub enum Report {
         checks: Vec<Check>,
     },
     /// Just before a hot upgrade, the VM turned out to need a restart. Nothing was changed, and the checks for `method`
-    /// have passed. Since format 12.
+    /// have passed. Since format 12, and since format 15 also before an overlap.
     NeedsRestart {
         method: Method,
         check: Check,

@@ -56,13 +56,15 @@ pub enum Topic {
     UnconnectedVms,
     SiteFailing,
     SiteRecovered,
+    /// Since format 15.
+    SplitMnesia,
     /// Goes to one webhook, whatever its filters.
     Test,
 }
 
 impl Topic {
     /// Those that a webhook can select.
-    pub const NAMES: [(&str, Self); 14] = [
+    pub const NAMES: [(&str, Self); 15] = [
         ("rollout-started", Self::RolloutStarted),
         ("rollout-completed", Self::RolloutCompleted),
         ("rollout-rolled-back", Self::RolloutRolledBack),
@@ -74,6 +76,7 @@ impl Topic {
         ("instance-down", Self::InstanceDown),
         ("crash-loop", Self::CrashLoop),
         ("unconnected-vms", Self::UnconnectedVms),
+        ("split-mnesia", Self::SplitMnesia),
         ("host-lost", Self::HostLost),
         ("disk-low", Self::DiskLow),
         ("certificate-expiring", Self::CertificateExpiring),

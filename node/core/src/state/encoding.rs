@@ -11,7 +11,7 @@ use super::failure::Failure;
 use super::finding::Finding;
 use super::incident::Incident;
 use super::rejection::Rejection;
-use super::rollout::LeftOut;
+use super::rollout::{HaltReason, LeftOut};
 use crate::driver::RollbackStrategy;
 use crate::format::{Change, DecodeError, FactOrText, Format};
 use crate::ids::{CommandId, Digest};
@@ -24,13 +24,16 @@ impl Command {
     pub fn since(&self) -> Format {
         match self {
             Self::ApplyApp { spec } => spec.format(),
-            Self::SavePlan { proposal, steps, runs_tasks, renews_settings, leaving, .. } => highest([
-                proposal.as_ref().map(|proposal| proposal.spec.format()),
-                proposal.as_ref().and_then(|proposal| proposal.lifts).map(|_| Change::Retries.since()),
-                proposal.is_some().then_some(Change::Deploys.since()),
-                steps.iter().any(|step| step.skip.is_some()).then_some(Change::SkippedNodes.since()),
-                (*runs_tasks || *renews_settings || !leaving.is_empty()).then_some(Format::OF_0_2),
-            ]),
+            Self::SavePlan { proposal, steps, runs_tasks, renews_settings, leaving, exemptions, .. } => {
+                highest([
+                    (!exemptions.is_empty()).then_some(Change::Peers.since()),
+                    proposal.as_ref().map(|proposal| proposal.spec.format()),
+                    proposal.as_ref().and_then(|proposal| proposal.lifts).map(|_| Change::Retries.since()),
+                    proposal.is_some().then_some(Change::Deploys.since()),
+                    steps.iter().any(|step| step.skip.is_some()).then_some(Change::SkippedNodes.since()),
+                    (*runs_tasks || *renews_settings || !leaving.is_empty()).then_some(Format::OF_0_2),
+                ])
+            }
             Self::Observe { observation, differs, noted, .. } => highest([
                 noted
                     .as_ref()
@@ -48,8 +51,26 @@ impl Command {
                 Decision::Skip { reason: FactOrText::Fact(LeftOut::NotPrepared), .. } => {
                     Some(Change::PartialRollbacks.since())
                 }
+                Decision::ExcuseHarms { .. }
+                | Decision::Halt {
+                    reason:
+                        HaltReason::PeersFailed { .. }
+                        | HaltReason::StillFailing { .. }
+                        | HaltReason::TooFewHealthy(_),
+                } => Some(Change::Peers.since()),
                 _ => None,
             })),
+            Self::ReportHarms { .. } => Change::Peers.since(),
+            Self::SetAlerts { alerts }
+                if alerts.iter().any(|alert| matches!(alert, Alert::SplitMnesia { .. })) =>
+            {
+                Change::SplitMnesia.since()
+            }
+            Self::SetWebhook { settings: Some(settings), .. }
+                if settings.topics.contains(&Topic::SplitMnesia) =>
+            {
+                Change::SplitMnesia.since()
+            }
             Self::DrainNode { unavailable: Some(_), .. } | Self::RemoveNode { unavailable: Some(_), .. } => {
                 Change::QuorumGuard.since()
             }

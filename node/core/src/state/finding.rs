@@ -25,6 +25,10 @@ pub enum Finding {
         served: u64,
         wanted: u32,
     },
+    /// The VM has not connected to the running VMs on these nodes, although its predecessor had. Since format 15.
+    Unconnected {
+        peers: Vec<String>,
+    },
 }
 
 impl Finding {
@@ -38,6 +42,7 @@ impl Finding {
             Self::NoBaseline => "baseline",
             Self::NoCollector { .. } | Self::NoTelemetry => "collector",
             Self::TooFewRequests { .. } => "min_requests",
+            Self::Unconnected { .. } => "peers",
         }
     }
 
@@ -47,6 +52,7 @@ impl Finding {
         match self {
             Self::NewCrash(NewCrash { long_lived: Some(_), .. })
             | Self::Rate(WorseRate { outage: Some(_), .. }) => Change::Outages.since(),
+            Self::Unconnected { .. } => Change::Peers.since(),
             _ => Change::Gates.since(),
         }
     }

@@ -1,6 +1,6 @@
 //! New crashes that nodes report after a deploy. They are only shown, and never roll anything back. Since format 13.
 
-use crate::ids::{NodeId, ReleaseVersion};
+use crate::ids::{NodeId, ReleaseVersion, RolloutId};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -13,6 +13,10 @@ pub struct RepeatedCrash {
     /// For example, `KeyError in ShopWeb.CartLive.render/1`.
     pub signature: String,
     pub count: u64,
+    /// The last rollout, if that did not deploy this release. The crash is then no reason to roll the release back. The
+    /// cluster sets it. Since format 15.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub since: Option<RolloutId>,
 }
 
 /// The first report of a signature. Later ones change nothing, so that a crashing app does not fill the log.
@@ -31,6 +35,6 @@ impl RepeatedCrash {
     #[must_use]
     pub fn new(version: ReleaseVersion, signature: &str, count: u64) -> Self {
         let signature = signature[..signature.floor_char_boundary(MAX_SIGNATURE_BYTES)].to_owned();
-        Self { version, signature, count }
+        Self { version, signature, count, since: None }
     }
 }

@@ -34,6 +34,24 @@ pub struct Plan {
     pub runs_tasks: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proposal: Option<Arc<Proposal>>,
+    #[serde(default, skip_serializing_if = "Exemptions::is_empty")]
+    pub exemptions: Exemptions,
+}
+
+/// The rules that a rollout does not enforce. Since format 15.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Exemptions {
+    /// Its tasks bring new migrations, so trouble on the nodes that it has not changed does not halt it.
+    pub migrates: bool,
+    /// An operator accepts fewer healthy instances than `min_healthy`.
+    pub allows_downtime: bool,
+}
+
+impl Exemptions {
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        !self.migrates && !self.allows_downtime
+    }
 }
 
 /// A spec that is applied only if the plan that was made for it starts. Since format 12.

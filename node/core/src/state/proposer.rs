@@ -73,6 +73,7 @@ impl Command {
             | Self::ReportOrphan { node, .. }
             | Self::ReportIncident { node, .. }
             | Self::ReportLateCrash { node, .. }
+            | Self::ReportHarms { node, .. }
             | Self::SetProxyAuthority { node, .. }
             | Self::ClaimReplacement { node, .. }
             | Self::ReportGone { node, .. } => Source::Node(*node),

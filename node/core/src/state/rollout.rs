@@ -1,13 +1,15 @@
 //! The data types of rollouts. `crate::rollout` decides a rollout's next step.
 
 pub use super::failure::{Accident, Cause, Failure, Interruption};
-pub use super::plan::{Because, LeftOut, Plan, PlanStep, Proposal, RelupBack};
+pub use super::plan::{Because, Exemptions, LeftOut, Plan, PlanStep, Proposal, RelupBack};
 
 use super::actor::Actor;
 use super::app::Order;
 use super::failing::Failing;
 use super::finding::{Finding, Observed};
+use super::harm::{Harm, Symptom};
 use super::release::RevisionId;
+use super::shortfall::Shortfall;
 use super::task::TaskRun;
 use crate::driver::{Check, Measured, Method, RollbackStrategy};
 use crate::format::FactOrText;
@@ -47,6 +49,9 @@ pub struct Rollout {
     /// Failing nodes go first, and `already_unhealthy` does not apply. Since format 13.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub failing_first: bool,
+    /// It started with the rules of [`Change::Peers`](crate::format::Change::Peers). Since format 15.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub watches_peers: bool,
 }
 
 /// The time elapsed towards each deadline as last saved, excluding pauses.
@@ -195,6 +200,8 @@ pub enum NotReady {
     TaskFailed {
         reason: String,
     },
+    /// Since format 15.
+    TooFewHealthy(Shortfall),
 }
 
 /// Why a rollout halted.
@@ -228,6 +235,17 @@ pub enum HaltReason {
     /// Every node was skipped or removed. Format 1 stores this as an abort.
     #[serde(rename = "NobodyLeft")]
     NoNodesLeft,
+    /// The gate `peers` found these symptoms on nodes that were unchanged. This and the next two are since format 15.
+    PeersFailed {
+        symptoms: Vec<(NodeId, Symptom)>,
+    },
+    /// An unchanged node began to fail, and did not recover. The spec does not allow upgrading it.
+    StillFailing {
+        node: NodeId,
+        how: Failing,
+    },
+    /// The next restart stayed ruled out by `min_healthy`.
+    TooFewHealthy(Shortfall),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -263,6 +281,12 @@ pub struct NodeProgress {
     /// Set if the app was failing on this node before the rollout changed it. Since format 13.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failing: Option<Failing>,
+    /// What began on this node during the rollout, while it was unchanged. This and the next are since format 15.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub harms: Vec<Harm>,
+    /// The node had failed when it was ordered to roll back.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_failed: bool,
 }
 
 /// Details from a node's agent, for display only. No decision depends on them.
@@ -355,6 +379,18 @@ impl Rollout {
             self.nodes.iter().filter_map(|(node, progress)| Some((progress.touched?, *node))).collect();
         touched.sort_unstable_by(|a, b| b.cmp(a));
         touched.into_iter().map(|(_, node)| node).collect()
+    }
+
+    /// Whether the node was ever ordered to upgrade.
+    #[must_use]
+    pub fn has_touched(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|progress| progress.touched.is_some())
+    }
+
+    /// Whether it has run a task or changed a node, and so may be the cause of what happens to the app.
+    #[must_use]
+    pub fn has_begun(&self) -> bool {
+        !self.tasks.is_empty() || self.nodes.values().any(|progress| progress.touched.is_some())
     }
 
     /// In plan order.

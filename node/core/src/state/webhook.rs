@@ -53,6 +53,7 @@ impl Topic {
             | EventDetail::Incident(Incident::NotReplaced { .. }) => Self::InstanceDown,
             EventDetail::Alert(Alert::CrashLoop { .. }) => Self::CrashLoop,
             EventDetail::Alert(Alert::UnconnectedVms { .. }) => Self::UnconnectedVms,
+            EventDetail::Alert(Alert::SplitMnesia { .. }) => Self::SplitMnesia,
             EventDetail::Alert(Alert::HostLost { .. }) => Self::HostLost,
             EventDetail::Alert(Alert::DiskLow { .. }) => Self::DiskLow,
             EventDetail::Alert(

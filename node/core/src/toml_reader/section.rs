@@ -55,6 +55,16 @@ impl<'t, 'p> Section<'t, 'p> {
         self.rest.contains_key(key)
     }
 
+    #[must_use]
+    pub fn has_integer(&self, key: &str) -> bool {
+        self.rest.get(key).is_some_and(|entry| matches!(entry.value, DeValue::Integer(_)))
+    }
+
+    #[must_use]
+    pub fn has_string(&self, key: &str) -> bool {
+        self.rest.get(key).is_some_and(|entry| matches!(entry.value, DeValue::String(_)))
+    }
+
     pub fn string(&mut self, key: &'static str) -> Option<String> {
         match self.take(key)? {
             DeValue::String(text) => Some(text.into_owned()),

@@ -171,11 +171,13 @@ pub fn task_end(end: &TaskEnd) -> String {
 
 #[must_use]
 pub fn late_crash(app: &str, crash: &RepeatedCrash, of: Option<&Commit>, node: &str) -> String {
-    let RepeatedCrash { version, signature, count } = crash;
+    let RepeatedCrash { version, signature, count, since } = crash;
     let of = of.map(|of| format!(" ({})", commit(of))).unwrap_or_default();
-    escaped(&format!(
-        "app {app} has a new crash since the deploy of {version}{of}: {signature}, {count} times on {node}"
-    ))
+    let since = match since {
+        Some(rollout) => format!("rollout {rollout}"),
+        None => format!("the deploy of {version}{of}"),
+    };
+    escaped(&format!("app {app} has a new crash since {since}: {signature}, {count} times on {node}"))
 }
 
 fn alert(alert: &Alert, names: &dyn Names) -> String {
@@ -184,6 +186,9 @@ fn alert(alert: &Alert, names: &dyn Names) -> String {
         Alert::CrashLoop { app, node } => format!("app {app} keeps exiting on {}", names.of(*node)),
         Alert::UnconnectedVms { app } => {
             format!("some VMs of app {app} are not connected to each other; see `relupctl app peers {app}`")
+        }
+        Alert::SplitMnesia { app } => {
+            format!("the Mnesia database of app {app} is split, so its copies diverge; see `relupctl status`")
         }
         Alert::HostLost { node } => format!("node {} is unreachable", names.of(*node)),
         Alert::DiskLow { node } => format!("node {} is low on disk space", names.of(*node)),

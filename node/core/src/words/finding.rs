@@ -31,6 +31,9 @@ pub fn finding(finding: &Finding) -> String {
         Finding::TooFewRequests { served, wanted } => {
             format!("the bake waits for {wanted} requests (`min_requests`), {served} so far")
         }
+        Finding::Unconnected { peers } => {
+            format!("the VM has not connected to {}, although it was connected before the rollout", listed(peers))
+        }
     }
 }
 
@@ -99,7 +102,7 @@ fn worse_rate(
 }
 
 /// `web-2, web-3 and web-4`
-fn listed(names: &[String]) -> String {
+pub(super) fn listed(names: &[String]) -> String {
     match names {
         [others @ .., last] if !others.is_empty() => format!("{} and {last}", others.join(", ")),
         _ => names.concat(),

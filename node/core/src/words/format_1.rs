@@ -69,6 +69,7 @@ fn decision_to_text(decision: &mut Decision, names: &dyn Names) {
         | Decision::FinishReverting
         | Decision::GiveTurn { .. }
         | Decision::TakeTurn { .. }
+        | Decision::ExcuseHarms { .. }
         | Decision::RecordElapsed { .. } => {}
     }
 }
@@ -84,7 +85,10 @@ fn halt_to_text(reason: &mut HaltReason) {
         HaltReason::NoProgress { .. }
         | HaltReason::Unreachable { .. }
         | HaltReason::RolloutDeadline { .. }
-        | HaltReason::Orphaned { .. } => {}
+        | HaltReason::Orphaned { .. }
+        | HaltReason::PeersFailed { .. }
+        | HaltReason::StillFailing { .. }
+        | HaltReason::TooFewHealthy(_) => {}
     }
 }
 
@@ -134,7 +138,9 @@ fn refusal(why: &NotReady) -> (String, String) {
             "repair them first",
         ),
         NotReady::NoNodesLeft => ("every node was left out", "see `relupctl rollout show` for the reasons"),
-        NotReady::TaskFailed { .. } | NotReady::TaskTooLong { .. } => (&rollout::unready(why), ""),
+        NotReady::TaskFailed { .. } | NotReady::TaskTooLong { .. } | NotReady::TooFewHealthy(_) => {
+            (&rollout::unready(why), "")
+        }
     };
     (reason.to_owned(), remedy.to_owned())
 }

@@ -67,7 +67,7 @@ pub fn still_failing(rollout: &Rollout, state: &ClusterState) -> Option<(NodeId,
     };
     let (progress, name) = (rollout.nodes.get(node)?, state.of(*node));
     let was = failing(progress.failing?);
-    let problem = format!("it was {was} before the rollout too, so the release is not quarantined");
+    let problem = format!("it was {was} before its upgrade too, so the release is not quarantined");
     let mut remedy = format!("find the cause with `relupctl app logs {} --node {name}`", rollout.plan.app);
     if progress.method == Method::Hot && rollout.plan.kind() == RolloutKind::Deploy {
         remedy += "; if the fix needs a new VM, deploy with `--restart`";

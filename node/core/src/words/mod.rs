@@ -9,6 +9,7 @@ mod format_1;
 mod incident;
 pub(crate) mod names;
 mod observed;
+mod peers;
 mod rejection;
 mod rollout;
 mod safe_point;
@@ -20,6 +21,7 @@ pub use event::{commit, event, late_crash, rotation_step, task_end};
 pub use failure::{actor, failure, old_instance, seen, torn};
 pub use finding::{crash_site, finding};
 pub use observed::observed;
+pub use peers::{Advice, RESTORE_INSTANCES, advice, harm, shortfall};
 pub use rejection::rejection;
 pub use rollout::{
     because, halt_reason, left_out, refusal, refusal_remedy, unresolved, unresolved_remedy, waiting,

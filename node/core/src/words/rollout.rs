@@ -1,8 +1,8 @@
 //! Text about rollouts: what they wait for, why they halt, are refused or need an operator, and the remedies.
 
 use super::failure::{actor, failure};
-use super::incident;
 use super::names::{Names, list, whole_seconds};
+use super::{incident, peers};
 use crate::format::FactOrText;
 use crate::message;
 use crate::rollout::Waiting;
@@ -12,6 +12,7 @@ use crate::state::rollout::{
     Because, HaltReason, LeftOut, NotReady, Phase, Refusal, RelupBack, Rollout, Stuck, TriedStrategy,
     UnresolvedNode,
 };
+use crate::state::shortfall::Shortfall;
 use std::time::Duration;
 
 /// Describes what the rollout is waiting for, with the elapsed time and the time limit.
@@ -96,6 +97,24 @@ pub fn waiting(waiting: &Waiting, names: &dyn Names) -> String {
             names.of(*node),
             list(names, after)
         ),
+        Waiting::Recovery { node, waited, deadline } => {
+            format!("{} {}", progress(*node, "waiting for its instance to recover", waited), limit(deadline))
+        }
+        Waiting::MinHealthy { shortfall, waited, deadline } => {
+            format!(
+                "{}; {} so far {}",
+                peers::shortfall(shortfall, names),
+                whole_seconds(*waited),
+                limit(deadline)
+            )
+        }
+        Waiting::Restarted { node, after, waited, deadline } => format!(
+            "node {}: waiting until {} is healthy, {} so far (continues after {})",
+            names.of(*node),
+            names.of(*after),
+            whole_seconds(*waited),
+            whole_seconds(*deadline)
+        ),
     }
 }
 
@@ -119,6 +138,15 @@ pub fn halt_reason(reason: &HaltReason, names: &dyn Names) -> String {
         }
         HaltReason::Aborted { by, how: _ } => format!("aborted by {}", by.words(actor)),
         HaltReason::NoNodesLeft => "all nodes were skipped or removed".to_owned(),
+        HaltReason::PeersFailed { symptoms } => peers::peers_failed(symptoms, names),
+        HaltReason::StillFailing { node, how } => {
+            format!(
+                "{} was {} before its upgrade, and did not recover",
+                names.of(*node),
+                incident::failing(*how)
+            )
+        }
+        HaltReason::TooFewHealthy(shortfall) => peers::shortfall(shortfall, names),
     }
 }
 
@@ -162,6 +190,9 @@ pub(super) fn unready(why: &NotReady) -> String {
         NotReady::TaskTooLong { task } => {
             format!("task {task} timed out and is being stopped")
         }
+        NotReady::TooFewHealthy(Shortfall { left, required, .. }) => {
+            format!("a restart would leave {left} of the {required} healthy instances that the spec requires")
+        }
     }
 }
 
@@ -183,6 +214,7 @@ pub fn refusal_remedy(refusal: &Refusal, rollout: &Rollout, state: &ClusterState
         NotReady::Unhealthy | NotReady::HealthUnknown | NotReady::TooManyUnhealthy { .. } => {
             return incident::unhealthy_remedy(rollout, state);
         }
+        NotReady::TooFewHealthy(_) => peers::RESTORE_INSTANCES,
         NotReady::NoNodesLeft => "see `relupctl rollout show` for the reasons",
         NotReady::TaskFailed { .. } => {
             "see the task's output in `relupctl rollout show`, fix the cause, then plan again"

@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 fn crash(of: &str, signature: &str) -> RepeatedCrash {
-    RepeatedCrash { version: version(of), signature: signature.to_owned(), count: 3 }
+    RepeatedCrash { version: version(of), signature: signature.to_owned(), count: 3, since: None }
 }
 
 fn report(number: u64, of: &str, signature: &str) -> Command {

@@ -68,6 +68,7 @@ fn run(world: &mut World, name: &AppName, running: bool) -> Result<(), Rejection
 pub fn next(world: &World, name: &AppName, number: u64) -> Action {
     let (now, slots) = (Monotonic::default(), Liveness::Unknown);
     let snapshot = Snapshot {
+        rejoin: None,
         vm_contact: relupd_core::instance::Contact::Normal,
         judgement: None,
         state: Arc::new(world.state.clone()).as_seen_by(node(number)),

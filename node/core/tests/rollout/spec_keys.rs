@@ -108,7 +108,8 @@ const KEYS: &[(&str, &str, &str, Effect)] = &[
 ];
 
 /// Keys that no driver reads. They select the app or its nodes, or are read from the spec that the rollout stores.
-const OF_THE_CLUSTER: [&str; 23] = [
+const OF_THE_CLUSTER: [&str; 24] = [
+    "health.min_healthy",
     "name",
     "nodes.labels",
     "upgrade.already_unhealthy",

@@ -68,6 +68,17 @@ pub struct AppGossip {
     /// The members of the app's Erlang cluster that its VM has no connection to, whether or not they run.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub missing_peers: BTreeSet<NodeId>,
+    /// Set while its VM runs Mnesia. Daemons before 0.6.0 neither send nor read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mnesia: Option<MnesiaGossip>,
+}
+
+/// The names are Erlang node names.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MnesiaGossip {
+    pub name: String,
+    /// The connected members of its database that do not run it together with this one.
+    pub apart: BTreeSet<String>,
 }
 
 /// How a host's proxy uses its peers for one app.
@@ -233,6 +244,31 @@ impl GossipView {
         };
         let agrees = |peer: &NodeId| missing_on(*peer).is_some_and(|missing| missing.contains(&node));
         missing_on(node).into_iter().flatten().copied().filter(agrees).collect()
+    }
+
+    /// The nodes whose Mnesia runs apart from the one on `node`, although their VMs are connected. A VM that started
+    /// alone does not know of the others, so one side's word is enough.
+    #[must_use]
+    pub fn split_mnesia(&self, app: &AppName, node: NodeId) -> BTreeSet<NodeId> {
+        let running =
+            self.alive().filter_map(|(node, peer)| Some((*node, peer.apps.get(app)?.mnesia.as_ref()?)));
+        let running = BTreeMap::from_iter(running);
+        let Some(own) = running.get(&node) else { return BTreeSet::new() };
+        let is_apart =
+            |other: &MnesiaGossip| own.apart.contains(&other.name) || other.apart.contains(&own.name);
+        running.iter().filter(|(_, other)| is_apart(other)).map(|(node, _)| *node).collect()
+    }
+
+    /// The other nodes whose VM responds, healthy or not.
+    #[must_use]
+    pub fn running_peers(&self, app: &AppName, me: NodeId) -> BTreeSet<NodeId> {
+        let names = [InstanceState::Checking, InstanceState::Healthy, InstanceState::Unhealthy]
+            .map(InstanceState::name);
+        let running = self.alive().filter(|(_, peer)| {
+            let state = peer.apps.get(app).and_then(|app| app.state.as_ref());
+            state.is_some_and(|state| names.contains(&state.name.as_str()))
+        });
+        running.map(|(node, _)| *node).filter(|node| *node != me).collect()
     }
 
     /// The other nodes on which the app is healthy. The replicated state would still have the last report of a dead one.

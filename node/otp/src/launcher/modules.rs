@@ -9,11 +9,12 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 
 /// Compiled from the `.erl` files in the same directory.
-const MODULES: [(&str, &[u8]); 33] = [
+const MODULES: [(&str, &[u8]); 34] = [
     ("relupd_clients", include_bytes!("../vm/relupd_clients.beam")),
     ("relupd_console", include_bytes!("../vm/relupd_console.beam")),
     ("relupd_shells", include_bytes!("../vm/relupd_shells.beam")),
     ("relupd_cluster", include_bytes!("../vm/relupd_cluster.beam")),
+    ("relupd_mnesia", include_bytes!("../vm/relupd_mnesia.beam")),
     ("relupd_plain_dist", include_bytes!("../vm/relupd_plain_dist.beam")),
     ("relupd_exposure", include_bytes!("../vm/relupd_exposure.beam")),
     ("relupd_processes", include_bytes!("../vm/relupd_processes.beam")),
@@ -59,7 +60,8 @@ impl LinkCode {
         let modules = MODULES.iter().map(|(name, code)| Ok((*name, sealed(name, code)?)));
         let modules: Vec<_> = modules.collect::<io::Result<_>>().map_err(unprepared)?;
         let hook = format!(
-            "{},relupd_collector:booting(),relupd_boot:start([{}]),relupd_releases:show_own().\n",
+            "{},relupd_collector:booting(),catch relupd_cluster:await_peers(),relupd_boot:start([{}]),\
+             relupd_releases:show_own().\n",
             loading(&modules),
             PLATFORM.join(",")
         );

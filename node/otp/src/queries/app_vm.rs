@@ -55,6 +55,9 @@ pub struct Connections {
     pub reconnects: Vec<(String, u32)>,
     /// When the certificate that it presents expires.
     pub until: Option<Timestamp>,
+    /// The connected nodes that belong to its Mnesia database, but do not run it with this one. `None` unless Mnesia runs,
+    /// or if an older relupd started the VM.
+    pub mnesia_apart: Option<Vec<String>>,
 }
 
 impl AppVm {
@@ -111,6 +114,7 @@ impl AppVm {
             // Older links do not count reconnects.
             let reconnects = answer.get("reconnects").and_then(Term::as_list).unwrap_or_default();
             Some(Connections {
+                mnesia_apart: answer.get("mnesia_apart").and_then(|nodes| parse_list(nodes, as_name)),
                 reconnects: reconnects.iter().filter_map(reconnect).collect(),
                 name: as_name(answer.get("node")?).filter(|name| name != "nonode@nohost"),
                 peers: parse_list(answer.get("peers")?, peer)?,

@@ -6,7 +6,7 @@
 %% The process is a child of the kernel's net_sup, and its end would be the VM's: nothing in its loop may fail.
 -module(relupd_cluster).
 
--export([boot/2, roster/0, verify/3, any_host/2, connections/0]).
+-export([boot/2, roster/0, verify/3, any_host/2, await_peers/0, connections/0]).
 -export([start_link/0, init/0, register_node/2, register_node/3, listen_port_please/2, address_please/3,
          port_please/2, port_please/3, names/0, names/1]).
 
@@ -15,6 +15,8 @@
 -define(LONGEST_PAUSE_TICKS, 8).
 %% The incarnation of each node that was connected, and when it connected again without having restarted.
 -define(MEETINGS, relupd_cluster_meetings).
+%% For a host that does not answer. One whose VM is down refuses the connection at once.
+-define(BOOT_WAITS_MS, 3000).
 -define(RECENT_S, 3600).
 -define(HOSTS_FILE, ".hosts.erlang").
 -define(HOSTS_ARE_OURS, "%% Written by relupd.\n").
@@ -144,6 +146,23 @@ init() ->
     _ = (catch meet_other_life()),
     loop(none, #{}).
 
+%% Called by the boot script. An application that looks for its peers when it starts must not race the first connections:
+%% Mnesia would create a database of its own.
+await_peers() ->
+    case persistent_term:get(?MODULE, none) =/= none andalso put(relupd_has_waited, true) of
+        undefined ->
+            Attempts = [spawn_monitor(net_kernel, connect_node, [Node]) || {Node, _} <- expected(), Node =/= node()],
+            Until = erlang:monotonic_time(millisecond) + ?BOOT_WAITS_MS,
+            lists:foreach(fun({_Pid, Monitor}) -> await_attempt(Monitor, Until) end, Attempts);
+        _UnmanagedOrAgain ->
+            ok
+    end.
+
+await_attempt(Monitor, Until) ->
+    receive {'DOWN', Monitor, _, _, _} -> ok
+    after max(0, Until - erlang:monotonic_time(millisecond)) -> erlang:demonitor(Monitor, [flush])
+    end.
+
 meet_other_life() ->
     #{seat := Own} = maps:get(node(), maps:get(peers, roster())),
     [spawn(net_kernel, connect_node, [Node]) || {Node, #{seat := Seat}} <- possible(), Seat =:= Own, Node =/= node()].
@@ -258,4 +277,5 @@ connections() ->
       reconnects => try [{Node, length(Recent)} || {Node, _, Times} <- ets:tab2list(?MEETINGS), [_ | _] = Recent <- [recent(Times)]]
                     catch error:badarg -> []
                     end,
+      mnesia_apart => relupd_mnesia:apart(),
       until => try maps:get(until, roster()) catch error:badarg -> none end}.

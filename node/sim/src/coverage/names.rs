@@ -71,6 +71,7 @@ names! {
     Decision as "decision" {
         Decision::Assign { .. } => "assign",
         Decision::Skip { .. } => "skip",
+        Decision::ExcuseHarms { .. } => "excuse harms",
         Decision::MarkFailing { .. } => "mark failing",
         Decision::RunTask { .. } => "run task",
         Decision::BeginRolling => "begin rolling",
@@ -109,6 +110,9 @@ names! {
         HaltReason::Aborted { how: AbortMode::Hold, .. } => "aborted to hold",
         HaltReason::Aborted { how: AbortMode::Revert, .. } => "aborted to revert",
         HaltReason::NoNodesLeft => "nobody left",
+        HaltReason::PeersFailed { .. } => "peers failed",
+        HaltReason::StillFailing { .. } => "still failing",
+        HaltReason::TooFewHealthy(_) => "too few healthy",
     }
     Failure as "failure" {
         Failure::Install { .. } => "install",
@@ -149,6 +153,9 @@ names! {
         Waiting::Committing { .. } => "committing",
         Waiting::Reverting { .. } => "reverting",
         Waiting::Reinstalling { .. } => "reinstalling",
+        Waiting::Recovery { .. } => "recovery",
+        Waiting::MinHealthy { .. } => "min healthy",
+        Waiting::Restarted { .. } => "restarted",
         Waiting::Turn { .. } => "turn",
         Waiting::Secrets { .. } => "secrets",
         Waiting::Task { .. } => "task",
@@ -240,6 +247,7 @@ names! {
         Command::RemoveRelease { .. } => "remove release",
         Command::ReportIncident { .. } => "report mishap",
         Command::ReportLateCrash { .. } => "report late crash",
+        Command::ReportHarms { .. } => "report harms",
         Command::SetProxyAuthority { .. } => "set proxy authority",
         Command::ClaimReplacement { .. } => "claim replacement",
         Command::SealAuthorityKey { .. } => "seal authority key",

@@ -15,7 +15,7 @@ use std::time::Duration;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Caller {
     Agent(AppName),
-    /// A report about an installation in progress. Its outcome is ignored.
+    /// A report whose outcome is ignored, such as one about an installation in progress.
     StageReport,
     Reconciler,
     Voters,

@@ -47,6 +47,12 @@ fn why_unhealthy(state: &mut HostState) -> Option<&'static str> {
     if vm.is_unhealthy {
         return Some("503: the connection pool is exhausted");
     }
+    if state.surroundings.is_unhealthy {
+        return Some("503: its peers do not answer");
+    }
+    if state.now.saturating_sub(vm.booted_at) < state.surroundings.warm_up {
+        return Some("503: it has not caught up");
+    }
     if state.behaviour_with(vm.settings) == SettingsBehaviour::Unhealthy {
         return Some("503: wrong settings");
     }

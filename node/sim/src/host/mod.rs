@@ -20,6 +20,7 @@ mod setup;
 mod signals;
 mod slots;
 mod state;
+mod surroundings;
 #[cfg(test)]
 mod tests;
 mod truth;
@@ -35,4 +36,5 @@ pub use proxy::{HOLD_RENEWAL, ProxyEvent, RouteInputs};
 pub use release::{BootBehaviour, HealthBehaviour, Release, ReleaseBehaviour, ReleaseOdds, RelupBehaviour};
 pub use settings::{Setting, SettingsBehaviour, VALUES, VARIABLE};
 pub use setup::{AppSetup, ServiceManager};
+pub use surroundings::Surroundings;
 pub use truth::{ProcessTruth, Truth, VmTruth};

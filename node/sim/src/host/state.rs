@@ -9,6 +9,7 @@ use super::proxy::AppProxy;
 use super::release::{BootBehaviour, HealthBehaviour, RelupBehaviour};
 use super::settings::{SettingsBehaviour, VARIABLE};
 use super::setup::{AppSetup, ServiceManager};
+use super::surroundings::Surroundings;
 use super::vm::{BootedVm, JobStep, ReleaseHandler, RelupJob};
 use crate::clock::earliest;
 use crate::random::Random;
@@ -79,6 +80,8 @@ pub(super) struct HostState {
     pub crashed: bool,
     /// Every VM exits during boot.
     pub cannot_boot: bool,
+    pub surroundings: Surroundings,
+    pub has_had_foreign_crashes: bool,
     pub overloaded_until: Duration,
     /// When `start_erl.data` was last truncated.
     pub pointer_torn_at: Duration,
@@ -125,6 +128,8 @@ impl HostState {
             down_by_us: false,
             crashed: false,
             cannot_boot: false,
+            surroundings: Surroundings::default(),
+            has_had_foreign_crashes: false,
             overloaded_until: Duration::ZERO,
             pointer_torn_at: Duration::ZERO,
             patched_at: None,

@@ -30,6 +30,7 @@ pub(super) struct BootedVm {
     pub is_unhealthy: bool,
     /// Until then processes run old code.
     pub old_code_until: Duration,
+    pub booted_at: Duration,
     /// When the current code was loaded.
     pub since: Duration,
     pub sampled_at: Duration,
@@ -106,6 +107,7 @@ impl BootedVm {
             needs_restart: false,
             is_unhealthy: false,
             old_code_until: now,
+            booted_at: now,
             since: now,
             sampled_at: now,
             rounds_passed: 0,

@@ -1,7 +1,7 @@
 //! Checks that the gates fail a release whose new crash is beyond doubt, and no release without one.
 
 use super::violation::{Violation, broken};
-use relupd_core::gates::{Activity, Sample};
+use relupd_core::gates::{Activity, Part, Sample};
 use relupd_core::ids::ReleaseVersion;
 use relupd_core::spec::{GateAction, Signal};
 use relupd_core::state::command::Report;
@@ -27,7 +27,7 @@ pub struct GateEvidence {
     activity: Activity,
     /// The release that last ran outside a trial, and for how long it was sampled.
     baseline: Option<(ReleaseVersion, Duration)>,
-    /// All kinds of crashes so far.
+    /// All kinds of crashes so far, without those that began while a rollout changed other nodes.
     kinds: BTreeSet<String>,
     /// `None` outside a trial, and if the release's crash was seen before it.
     trial: Option<TrialEvidence>,
@@ -48,7 +48,12 @@ impl GateEvidence {
             }
             _ => None,
         };
-        if let Activity::Running(version) = next
+        let settled = match next {
+            Activity::Running(version) => Some(version),
+            Activity::Exposed(subject, _) => Some(&subject.from.version),
+            Activity::Unknown | Activity::Changing(_) | Activity::Trial(_) => None,
+        };
+        if let Some(version) = settled
             && self.baseline.as_ref().is_none_or(|(known, _)| known != version)
         {
             self.baseline = Some((version.clone(), Duration::ZERO));
@@ -57,10 +62,12 @@ impl GateEvidence {
     }
 
     pub fn add(&mut self, sample: &Sample) {
-        self.kinds.extend(sample.signatures.iter().map(|crashes| crashes.signature.kind.clone()));
+        if !matches!(self.activity, Activity::Exposed(_, Part::Unchanged | Part::Touched)) {
+            self.kinds.extend(sample.signatures.iter().map(|crashes| crashes.signature.kind.clone()));
+        }
         let (span, Some((version, baseline))) = (sample.rates.span, &mut self.baseline) else { return };
         match (&self.activity, &mut self.trial) {
-            (Activity::Running(_), _) => *baseline += span,
+            (Activity::Running(_) | Activity::Exposed(..), _) => *baseline += span,
             (Activity::Trial(subject), Some(trial)) if subject.from.version == *version => {
                 let own = sample
                     .signatures
@@ -72,6 +79,18 @@ impl GateEvidence {
                     trial.samples >= SAMPLES && *baseline >= trial.span.max(SHORTEST_BASELINE);
             }
             _ => {}
+        }
+    }
+
+    #[must_use]
+    pub const fn known_kinds(&self) -> &BTreeSet<String> {
+        &self.kinds
+    }
+
+    /// Takes the kinds that the peers know.
+    pub fn hear(&mut self, known: &BTreeSet<String>) {
+        if matches!(&self.activity, Activity::Trial(subject) if known.contains(subject.to.version.as_str())) {
+            self.trial = None;
         }
     }
 

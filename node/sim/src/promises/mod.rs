@@ -1,9 +1,10 @@
-//! Checks for the promises S1 to S16. Each is a function whose name states the promise. They compare replicated states,
+//! Checks for the promises S1 to S21. Each is a function whose name states the promise. They compare replicated states,
 //! the true state of hosts, and history. [`Auditor`] keeps the history and calls each check whenever its promise could
 //! have been broken.
 
 mod agents;
 mod changes;
+mod clusters;
 mod gates;
 mod ground_truth;
 mod in_flight;
@@ -23,6 +24,7 @@ mod tests;
 mod violation;
 
 pub use agents::{AgentReport, BegunEffect, orphan_deadline};
+pub use clusters::an_instance_is_not_replaced_during_its_upgrade;
 pub use gates::{GateEvidence, a_gate_fails_a_new_release_that_crashes_and_no_other};
 pub use ground_truth::GroundTruth;
 pub use in_flight::{an_effect_does_not_outlast_a_newer_order, an_effect_has_half_a_minute_to_end};
@@ -44,6 +46,7 @@ use agents::{
     an_orphan_rolls_back_only_after_its_deadline_and_before_the_decision, only_a_removed_app_is_retired,
 };
 use changes::{changed_instances, changed_nodes, changed_rollouts};
+use clusters::ClusterRules;
 use in_flight::{
     AlreadyDown, Exceptions, LostTurns, Restarted, Unordered,
     a_rollout_includes_no_more_down_nodes_than_its_policy_allows, at_most_max_in_flight_nodes_are_disrupted,
@@ -87,6 +90,7 @@ pub struct Auditor {
     lost_turns: LostTurns,
     already_down: AlreadyDown,
     mixes: MixedHosts,
+    cluster_rules: ClusterRules,
     settings: KnownSettings,
     purposes: BTreeMap<(NodeId, AppName, OperationId), OperationPurpose>,
     /// The newest state that any node has applied.
@@ -113,6 +117,7 @@ impl Auditor {
             lost_turns: LostTurns::default(),
             already_down: AlreadyDown::default(),
             mixes: MixedHosts::default(),
+            cluster_rules: ClusterRules::default(),
             settings: KnownSettings::default(),
             purposes: BTreeMap::new(),
             newest: None,
@@ -168,6 +173,7 @@ impl Auditor {
             self.found.extend(a_report_applies_only_to_the_newest_order(entry, outcome, before));
             self.found.extend(decisions_apply_only_to_their_sequence(entry, outcome, before));
             self.check_command(&entry.command, outcome, before, state);
+            self.found.extend(self.cluster_rules.check(at, (&entry.command, outcome), before, hosts));
         }
         if let Some(before) = before {
             self.lost_turns.note(&before, state, hosts);

@@ -37,6 +37,8 @@ pub enum SimEvent {
     FaultEnds(FaultEnd),
     /// Nodes without a leader announce their address.
     AddressHints,
+    /// The nodes of clustered apps affect each other.
+    Clusters,
     /// Operators resume their pending work.
     Operators,
 }

@@ -1,6 +1,8 @@
 //! The simulated world: virtual time, one queue of events, and one thread.
 
 mod clients;
+mod clustered_app;
+mod clusters;
 mod delivery;
 mod event;
 mod faults;
@@ -21,6 +23,7 @@ use crate::schedule::{SPARE_HOSTS, Schedule};
 use crate::trace::{Trace, WallTimes};
 use bytes::Bytes;
 use clients::Operators;
+use clustered_app::ClusteredApp;
 use event::{Due, FaultEnd, SimEvent};
 use network::Network;
 use node::{Node, RunContext};
@@ -62,6 +65,7 @@ pub struct World {
     pub raft_bytes: Option<u64>,
     pub leader_time: Duration,
     pub has_address_changes: bool,
+    clustered_apps: Vec<ClusteredApp>,
     queue: BinaryHeap<Reverse<Due>>,
     sequence: u64,
     places: BTreeMap<RaftId, usize>,
@@ -140,6 +144,7 @@ impl World {
             raft_bytes: None,
             leader_time: Duration::ZERO,
             has_address_changes: false,
+            clustered_apps: ClusteredApp::draw_all(seed, &shape),
             queue: BinaryHeap::new(),
             sequence: 0,
             places,
@@ -162,6 +167,9 @@ impl World {
         let faults_end_at = self.schedule.faults_end_at;
         self.at(faults_end_at, SimEvent::FaultEnds(FaultEnd::AllFaults));
         self.at(Duration::from_secs(1), SimEvent::Operators);
+        if !self.clustered_apps.is_empty() {
+            self.at(Duration::from_secs(1), SimEvent::Clusters);
+        }
     }
 
     pub fn at(&mut self, at: Duration, event: SimEvent) {
@@ -231,6 +239,7 @@ impl World {
                 self.end_fault(end);
             }
             SimEvent::AddressHints => self.exchange_addresses(),
+            SimEvent::Clusters => self.spread_harm(),
             SimEvent::Operators => self.advance_operators(),
         }
     }

@@ -76,7 +76,11 @@ pub(super) fn draft_for(
     };
     let supposed = proposal.as_ref().map(|proposal| state.supposing(proposal)).transpose()?;
     let state = supposed.as_ref().unwrap_or(state);
-    let draft = plan::draft(state, app, goal)?;
+    let mut draft = plan::draft(state, app, goal)?;
+    if genesis::is_clustered(&state.app(app)?.spec) {
+        draft.exemptions.migrates = draft.runs_tasks && random.chance(300);
+        draft.exemptions.allows_downtime = random.chance(100);
+    }
     let requested =
         random.pick(&draft.steps).map(|step| step.node).filter(|_| can_skip && random.chance(200));
     let dead = dead.into_iter().map(|host| (genesis::node_id(host), Duration::ZERO)).collect();

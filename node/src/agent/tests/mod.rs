@@ -383,7 +383,14 @@ impl AgentContext for FakeContext {
         let settings = Arc::clone(&self.shared) as Arc<dyn SettingsSource>;
         let driver = Arc::new(self.host.driver().into_driver(settings));
         let (differs, judgement) = (watch::channel(BTreeSet::new()).1, watch::channel(None).1);
-        Ok(OpenedApp { driver, health, differs, activity: watch::Sender::default(), judgement })
+        Ok(OpenedApp {
+            driver,
+            health,
+            differs,
+            activity: watch::Sender::default(),
+            judgement,
+            rejoin: watch::channel(None).1,
+        })
     }
 
     fn host_boot(&self) -> String {

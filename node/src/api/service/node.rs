@@ -17,7 +17,6 @@ use relupd_core::state::command::Command;
 use relupd_core::state::node::{Drain, HostAddresses, NodeRecord, Role};
 use relupd_core::{Message, message};
 use relupd_proto::api::v1;
-use relupd_proto::downtime::Downtime;
 use relupd_sys::clock::wall;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
@@ -35,23 +34,20 @@ impl NodeApi {
         view::node::node(state, &self.0.observed(), record)
     }
 
-    /// An app with one host has to go down for maintenance, so only apps with several hosts refuse a drain.
     fn refuse_downtime(&self, state: &ClusterState, node: NodeId) -> Result<(), Status> {
         let observed = self.0.observed();
         let mut affected = Vec::new();
         for app in state.apps.values() {
             let app = view::node::app(state, &observed, app);
-            if app.downtime_without(&node.to_string()) == Some(Downtime::NoOtherHealthyHost) {
-                affected.push(app.name);
-            }
+            affected.extend(app.downtime_without(&node.to_string()).and_then(|why| why.refusal(&app.name)));
         }
         if affected.is_empty() {
             return Ok(());
         }
         let name = view::node_name(state, node);
         Err(refused(message!(
-            "draining {name} would take {} down: no other host has a healthy instance", affected.join(" and ");
-            hint: "wait until `relupctl status` shows one, or run `relupctl node drain {name} --allow-downtime`"
+            "draining {name} {}", affected.join(", and ");
+            hint: "wait until `relupctl status` shows more healthy instances, or run `relupctl node drain {name} --allow-downtime`"
         )))
     }
 

@@ -12,12 +12,13 @@ use relupd_core::rollout::plan::{self, Draft, Goal};
 use relupd_core::spec::{AppSpec, MethodPolicy};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
+use relupd_core::state::availability::planned_methods;
 use relupd_core::state::command::Applied;
 use relupd_core::state::node::Role;
 use relupd_core::state::rejection::Rejection;
 use relupd_core::state::release::RevisionId;
-use relupd_core::state::rollout::{Plan, Proposal};
-use relupd_core::{Message, message};
+use relupd_core::state::rollout::{Exemptions, Plan, Proposal};
+use relupd_core::{Message, message, words};
 use relupd_proto::api::v1;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -117,6 +118,30 @@ impl PlanApi {
         }
     }
 
+    /// Also rejects a plan whose restarts `min_healthy` rules out. The rollout checks that again.
+    async fn exemptions(
+        &self,
+        state: &ClusterState,
+        draft: &Draft,
+        allow_downtime: bool,
+    ) -> Result<Exemptions, Status> {
+        let app = state.app(&draft.app).map_err(|rejection| self.0.status(rejection))?;
+        let observed = self.0.observed();
+        let shortfall =
+            state.foreseen_shortfall(app, planned_methods(&draft.steps), |node| !observed.is_silent(node));
+        if let Some(shortfall) = shortfall.filter(|_| !allow_downtime) {
+            return Err(refused(
+                Message::from(words::shortfall(&shortfall, state)).with_hint(words::RESTORE_INSTANCES),
+            ));
+        }
+        let mut migrates = false;
+        if draft.runs_tasks && state.format.has(Change::Peers) {
+            let migrations = super::migrations::compare(&self.0, state, app, &draft.to.release()).await;
+            migrates = migrations.is_some_and(|found| found.incomplete || !found.added.is_empty());
+        }
+        Ok(Exemptions { migrates, allows_downtime: allow_downtime && app.spec.min_healthy.is_some() })
+    }
+
     /// Rejects a release that lacks a program that one of the app's tasks runs.
     async fn refuse_missing_programs(&self, spec: &AppSpec, to: &RevisionId) -> Result<(), Status> {
         let member = self.0.member()?;
@@ -188,7 +213,8 @@ impl v1::plan_service_server::PlanService for PlanApi {
             let app = state.app(&app).map_err(|rejection| self.0.status(rejection))?;
             self.refuse_missing_programs(&app.spec, &draft.to).await?;
         }
-        let command = draft.into_command();
+        let exemptions = Box::pin(self.exemptions(&state, &draft, request.allow_downtime)).await?;
+        let command = Draft { exemptions, ..draft }.into_command();
         let Applied::Plan(id) = self.0.propose(actor, command).await? else {
             return Err(internal("the plan was saved, but the cluster did not return its id"));
         };

@@ -7,7 +7,7 @@ use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
 use relupd_core::state::finding::{Finding, Measure, Observed};
 use relupd_core::state::late_crash::CrashReport;
-use relupd_core::state::rollout::{Failure, HaltReason, Phase};
+use relupd_core::state::rollout::{Failure, HaltReason, NodeProgress, Phase};
 use relupd_core::words;
 use relupd_proto::api::v1;
 use std::cmp::Reverse;
@@ -34,6 +34,16 @@ pub(super) fn finding(finding: &Finding) -> v1::Finding {
         },
         _ => shown,
     }
+}
+
+/// What happened to a node before its upgrade, and what the gates found afterwards.
+pub(super) fn warnings(state: &ClusterState, progress: &NodeProgress) -> Vec<v1::Finding> {
+    let harms = progress.harms.iter().map(|harm| of_peers(words::harm(harm, state)));
+    harms.chain(progress.notes.warnings.iter().map(finding)).collect()
+}
+
+fn of_peers(text: String) -> v1::Finding {
+    v1::Finding { gate: "peers".to_owned(), text, ..Default::default() }
 }
 
 fn evidence(Measure { count, requests, span }: Measure) -> v1::Evidence {
@@ -67,7 +77,12 @@ pub(super) fn late_crash_note(state: &ClusterState, app: &App, report: &CrashRep
     let text = words::late_crash(name.as_str(), &report.crash, commit, &node_name(state, report.node));
     let note = Message::from(text).with_hint(format!("see `relupctl app errors {name}`"));
     let can_roll_back = app.history.len() > 1 && app.rollout.is_none();
-    if report.in_outage {
+    if report.crash.since.is_some() {
+        note.with_hint(format!(
+            "that rollout may have left a value that the running code cannot handle; if the crash continues, run \
+             `relupctl restart {name}`"
+        ))
+    } else if report.in_outage {
         note.with_hint(
             "it began when the whole site failed, well after the deploy, so the release is an unlikely cause",
         )
@@ -79,25 +94,12 @@ pub(super) fn late_crash_note(state: &ClusterState, app: &App, report: &CrashRep
 }
 
 /// The finding that halted the rollout, if one did.
-pub(super) fn halted_by(phase: &Phase) -> Option<v1::Finding> {
-    let reason = match phase {
-        Phase::Halted { reason }
-        | Phase::Reverting { reason }
-        | Phase::Reverted { reason }
-        | Phase::Held { reason, .. } => reason,
-        Phase::NeedsOperator { reason, .. } => reason.as_ref()?,
-        Phase::Preparing
-        | Phase::Rolling
-        | Phase::Committing { .. }
-        | Phase::Completed
-        | Phase::Refused { .. } => {
-            return None;
-        }
-    };
-    let HaltReason::NodeFailed { failure: Failure::Gate { finding: found }, .. } = reason else {
-        return None;
-    };
-    Some(finding(found))
+pub(super) fn halted_by(state: &ClusterState, phase: &Phase) -> Option<v1::Finding> {
+    match phase.reason()? {
+        HaltReason::NodeFailed { failure: Failure::Gate { finding: found }, .. } => Some(finding(found)),
+        reason @ HaltReason::PeersFailed { .. } => Some(of_peers(words::halt_reason(reason, state))),
+        _ => None,
+    }
 }
 
 /// Combines the nodes' entries for each signature. The most frequent comes first.

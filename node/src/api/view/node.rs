@@ -119,6 +119,7 @@ pub(crate) fn app(state: &ClusterState, observed: &Observed, app: &App) -> v1::A
         editable_spec: spec.clone(),
         spec,
         distribution_port: app.cluster.as_ref().map_or(0, |cluster| cluster.port.into()),
+        min_healthy: u32::try_from(app.required_healthy()).unwrap_or(u32::MAX),
         url: String::new(),
         failing: super::site::failure_note(state, app, None, observed.wall)
             .map(|note| note.line())

@@ -107,7 +107,7 @@ pub(crate) fn summary(state: &ClusterState, rollout: &Rollout) -> v1::RolloutSum
         started_at: Some(time(rollout.started_at)),
         ended_at: rollout.ended_at.map(time),
         goal: settings::goal(&rollout.plan).into(),
-        finding: gates::halted_by(&rollout.phase),
+        finding: gates::halted_by(state, &rollout.phase),
     }
 }
 
@@ -177,6 +177,12 @@ fn remedies(state: &ClusterState, rollout: &Rollout) -> Vec<v1::Remedy> {
         _ => Vec::from_iter(words::still_failing(rollout, state).map(of_node)),
     };
     remedies.extend(words::stale_state(rollout, state).map(of_node));
+    remedies.extend(words::advice(rollout, state).into_iter().map(|advice| v1::Remedy {
+        node_id: optional(advice.node.as_ref()),
+        node_name: optional_node_name(state, advice.node),
+        reason: advice.problem,
+        remedy: advice.remedy,
+    }));
     remedies
 }
 
@@ -215,7 +221,7 @@ fn node(state: &ClusterState, rollout: &Rollout, planned: &PlanStep) -> v1::Node
         checks: progress.map(|found| found.preflight()).unwrap_or_default().iter().map(check).collect(),
         measured: progress.and_then(|progress| progress.notes.measured.as_ref()).map(measured),
         old_code: progress.map(|found| old_code_processes(found).to_vec()).unwrap_or_default(),
-        warnings: progress.iter().flat_map(|found| &found.notes.warnings).map(gates::finding).collect(),
+        warnings: progress.map(|found| gates::warnings(state, found)).unwrap_or_default(),
         observed: progress.and_then(|found| found.notes.observed.as_ref()).map(gates::observed),
     }
 }
@@ -323,6 +329,8 @@ mod tests {
             touched: Some(Generation(1)),
             had_its_turn: false,
             failing: None,
+            harms: Vec::new(),
+            has_failed: false,
             orphaned: false,
             step,
             checks: Vec::new(),

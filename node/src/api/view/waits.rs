@@ -35,6 +35,8 @@ fn cause(waiting: &Waiting, is_unhealthy: bool) -> WaitCause {
         | Waiting::TaskNodeUnreachable { .. }
         | Waiting::NoNodeForTask { .. }
         | Waiting::Fetching { .. }
+        | Waiting::Recovery { .. }
+        | Waiting::MinHealthy { .. }
         | Waiting::FirstHealth { .. } => WaitCause::Node,
         Waiting::Baking { waited, bake, .. }
             if is_unhealthy || waited.saturating_sub(*bake) >= OVERDUE_AFTER =>
@@ -52,6 +54,7 @@ fn cause(waiting: &Waiting, is_unhealthy: bool) -> WaitCause {
         | Waiting::Committing { .. }
         | Waiting::Reverting { .. }
         | Waiting::Reinstalling { .. }
+        | Waiting::Restarted { .. }
         | Waiting::Turn { .. } => WaitCause::Progress,
     }
 }

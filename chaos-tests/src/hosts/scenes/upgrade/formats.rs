@@ -25,6 +25,7 @@ pub(super) async fn try_newer_formats(
     ensure!(format < Format::NEWEST, "the cluster already has the newest format");
     ctl.add_admin(&format!("early{}", rand::random::<u32>()), hosts.directory()).await?;
     reapply_shown_spec(hosts, &ctl).await?;
+    try_format_15(hosts, &ctl).await?;
     if format < Format::OF_0_5 {
         try_format_14(hosts, &ctl).await?;
     }
@@ -41,9 +42,7 @@ pub(super) async fn try_newer_formats(
         try_format_12(hosts, &ctl).await?;
         None
     };
-    if format < Format::OF_0_5 {
-        show.confirmed(&format!("what needs a format after {format} is refused, with a hint to raise it"));
-    }
+    show.confirmed(&format!("what needs a format after {format} is refused, with a hint to raise it"));
     Ok(developer)
 }
 
@@ -56,9 +55,36 @@ async fn reapply_shown_spec(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result
     Ok(())
 }
 
-async fn try_format_14(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result<()> {
+async fn try_format_15(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result<()> {
+    expect_refused_keys(hosts, ctl, &["upgrade.gates.peers = 'fail'", "health.min_healthy = 'majority'"])
+        .await?;
+    expect_refused_events(ctl, &["split-mnesia"]).await
+}
+
+async fn expect_refused_keys(hosts: &ContainerHosts, ctl: &Ctl, lines: &[&str]) -> anyhow::Result<()> {
     let path = hosts.directory().join("early.toml").to_string_lossy().into_owned();
-    for line in [
+    for line in lines {
+        fs::write(&path, format!("name = 'early'\nroot = '/opt/early'\n{line}\n"))?;
+        let refusal = ctl.expect_refusal(&["app", "apply", &path]).await?;
+        ensure!(refusal.contains("raise-format"), "{line}: {refusal}");
+    }
+    Ok(())
+}
+
+async fn expect_refused_events(ctl: &Ctl, events: &[&str]) -> anyhow::Result<()> {
+    for event in events {
+        let webhook =
+            ctl.run_with_input(&["notify", "set", "early", "--event", event], "http://127.0.0.1:9/").await;
+        ensure!(
+            webhook.is_err_and(|error| error.to_string().contains("raise-format")),
+            "a webhook selects {event}"
+        );
+    }
+    Ok(())
+}
+
+async fn try_format_14(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result<()> {
+    let lines = [
         "upgrade.hold_drain = '20s'",
         "upgrade.stateful = 'restart'",
         "proxy = { ports = [4000], domains = ['*.a.org'] }",
@@ -69,22 +95,11 @@ async fn try_format_14(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result<()> 
         "proxy = { ports = [4000], failover = true }",
         "health.restart_after = '60s'",
         "service.memory_max = '60%'",
-    ] {
-        fs::write(&path, format!("name = 'early'\nroot = '/opt/early'\n{line}\n"))?;
-        let refusal = ctl.expect_refusal(&["app", "apply", &path]).await?;
-        ensure!(refusal.contains("raise-format"), "{line}: {refusal}");
-    }
-    let refusal = ctl.expect_refusal(&["restart", crate::cluster::APP, "--run-tasks"]).await?;
+    ];
+    expect_refused_keys(hosts, ctl, &lines).await?;
+    let refusal = ctl.expect_refusal(&["restart", APP, "--run-tasks"]).await?;
     ensure!(refusal.contains("raise-format"), "--run-tasks: {refusal}");
-    for event in ["unconnected-vms", "site-failing", "site-recovered"] {
-        let webhook =
-            ctl.run_with_input(&["notify", "set", "early", "--event", event], "http://127.0.0.1:9/").await;
-        ensure!(
-            webhook.is_err_and(|error| error.to_string().contains("raise-format")),
-            "a webhook selects {event}"
-        );
-    }
-    Ok(())
+    expect_refused_events(ctl, &["unconnected-vms", "site-failing", "site-recovered"]).await
 }
 
 async fn try_format_13(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result<()> {

@@ -39,6 +39,9 @@ pub(crate) struct RebootArgs {
     /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
+    /// Reboot a node even if an app has no other healthy instance, or fewer than `min_healthy`
+    #[arg(long)]
+    allow_downtime: bool,
 }
 
 /// An app that a reboot affects. Its spec decides how its hosts are drained.
@@ -74,7 +77,7 @@ pub(super) async fn run(args: RebootArgs, mut session: Session) -> anyhow::Resul
         if index > 0 {
             sleep(BALANCER_PAUSE).await;
         }
-        Box::pin(reboot(host, &mut session)).await.with_context(|| {
+        Box::pin(reboot(host, args.allow_downtime, &mut session)).await.with_context(|| {
             let left = names[index..].join(" ");
             message!("stopped at {}", names[index]; hint: "to continue, run `relupctl node reboot {left}`")
         })?;
@@ -113,12 +116,12 @@ async fn affected_apps(nodes: &[v1::Node], session: &Session) -> anyhow::Result<
     Ok(apps)
 }
 
-async fn reboot(host: &mut RebootHost, session: &mut Session) -> anyhow::Result<()> {
+async fn reboot(host: &mut RebootHost, allow_downtime: bool, session: &mut Session) -> anyhow::Result<()> {
     let node = host.node.clone();
     let limit = session.timeout.unwrap_or(DEFAULT_TIMEOUT);
     if !host.has_rebooted().await? {
         session.format.note(format!("draining {}", node.name));
-        drain(host, session).await?;
+        drain(host, allow_downtime, session).await?;
         session.format.note(format!("rebooting {}", node.name));
         host.reboot(limit).await?;
     }
@@ -139,17 +142,21 @@ async fn reboot(host: &mut RebootHost, session: &mut Session) -> anyhow::Result<
 }
 
 /// The cluster refuses a drain that would cost its quorum.
-async fn drain(host: &mut RebootHost, session: &Session) -> anyhow::Result<()> {
+async fn drain(host: &mut RebootHost, allow_downtime: bool, session: &Session) -> anyhow::Result<()> {
     let mut node = host.node.clone();
     let apps = affected_apps(slice::from_ref(&node), session).await?;
-    if let Some(app) =
-        apps.iter().find(|app| app.status.downtime_without(&node.id) == Some(Downtime::NoOtherHealthyHost))
-    {
-        bail!("a reboot would take {} down: no other host has a healthy instance", app.status.name; hint: "see `relupctl status`");
+    let refusal =
+        apps.iter().find_map(|app| app.status.downtime_without(&node.id)?.refusal(&app.status.name));
+    if let Some(refusal) = refusal.filter(|_| !allow_downtime) {
+        bail!("a reboot {refusal}"; hint: "see `relupctl status`, or pass --allow-downtime");
     }
     if !host.stays_drained {
-        let request =
-            v1::DrainNodeRequest { node: node.id, keep_apps: keeps_apps(&apps), ..Default::default() };
+        let request = v1::DrainNodeRequest {
+            node: node.id,
+            keep_apps: keeps_apps(&apps),
+            allow_downtime,
+            ..Default::default()
+        };
         node = present(time_limit::call(session, session.nodes().drain_node(request)).await?.node)?;
         host.mark_drained().await?;
     }

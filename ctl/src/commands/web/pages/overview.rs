@@ -11,6 +11,7 @@ use crate::human;
 use askama::Template;
 use futures::future::join_all;
 use relupd_proto::api::v1;
+use relupd_proto::downtime::Downtime;
 use std::collections::BTreeMap;
 use tokio::sync::watch;
 
@@ -197,7 +198,9 @@ impl Host {
             (_, None) => Badge::new(Tone::Warn, "unknown"),
         };
         let name = &node.name;
-        let affected = apps.iter().filter(|app| app.downtime_without(&node.id).is_some());
+        // The cluster refuses a drain that only `min_healthy` rules out, and says why.
+        let is_last = |why| !matches!(why, Downtime::BelowMinimum { left: 1.., .. });
+        let affected = apps.iter().filter(|app| app.downtime_without(&node.id).is_some_and(is_last));
         let affected = Vec::from_iter(affected.map(|app| app.name.as_str())).join(" and ");
         let (label, action, question) = match node.drain {
             None if !affected.is_empty() => (

@@ -11,7 +11,7 @@ use super::memory::{Announcement, Backoff, Kind, Memory};
 use crate::clock::Monotonic;
 use crate::driver::{Liveness, Observation, Running};
 use crate::format::Change;
-use crate::gates::{Activity, Judgement};
+use crate::gates::{Activity, Judgement, Rejoin};
 use crate::health::Health;
 use crate::ids::{AppName, Generation, NodeId};
 use crate::instance::{Contact, InstanceState};
@@ -83,6 +83,7 @@ pub struct Snapshot {
     pub state: Arc<ClusterState>,
     pub health: Health,
     pub judgement: Option<Arc<Judgement>>,
+    pub rejoin: Option<Rejoin>,
     pub liveness: Liveness,
     pub vm_contact: Contact,
     /// Time since the last message from a leader that had proved its quorum.
@@ -278,6 +279,7 @@ impl Core {
             health: &snapshot.health,
             format: snapshot.state.format,
             judgement: snapshot.judgement.as_deref(),
+            rejoin: snapshot.rejoin.as_ref(),
             contact_age: snapshot.contact_age,
             differs: &snapshot.differs,
             shares_root: snapshot.state.leaves_root_alone(app, self.node),
@@ -290,7 +292,8 @@ impl Core {
     /// What the app's samples mean now.
     #[must_use]
     pub fn activity(&self, snapshot: &Snapshot) -> Activity {
-        self.input(snapshot).map(|input| activity(&input)).unwrap_or_default()
+        let own = self.input(snapshot).map(|input| activity(&input)).unwrap_or_default();
+        own.in_rollout(&snapshot.state, &self.app, self.node)
     }
 
     /// The next action, or `None` if the app is not placed on this node.

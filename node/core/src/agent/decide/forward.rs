@@ -49,9 +49,8 @@ pub(super) fn decide(input: &Input<'_>, order: &Ordered<'_>) -> Action {
 
 /// Starts the installation, which is not in the ledger yet, if the node is still running `from`.
 fn begin(input: &Input<'_>, order: &Ordered<'_>) -> Action {
-    let Some(seen) = known(input).or_else(|| order.failing.and_then(|_| unresponsive(input))) else {
-        return Attempt::Observe.into();
-    };
+    let hung = unresponsive(input).filter(|_| order.may_replace_hung_vm());
+    let Some(seen) = known(input).or(hung) else { return Attempt::Observe.into() };
     let trial = order.trial(input, up(&seen.running).map(|(_, boot)| boot));
     if let Some((version, boot)) = up(&seen.running)
         && version == order.to()
@@ -68,10 +67,12 @@ fn begin(input: &Input<'_>, order: &Ordered<'_>) -> Action {
     if seen.process_to_stop().is_some() {
         return Attempt::Observe.into();
     }
-    if order.failing.is_some()
-        && trial.method == Method::Hot
-        && choose(&situation(input, order)) != Choice::Hot
-    {
+    let needs_vm = match trial.method {
+        Method::Hot => order.failing.is_some() || hung.is_some(),
+        Method::Overlap => hung.is_some() && order.rollout.is_some_and(|rollout| rollout.watches_peers),
+        Method::Restart | Method::First => false,
+    };
+    if needs_vm && choose(&situation(input, order)).method() != trial.method {
         return switch_to_restart(input, order, "the app is not running or not responding");
     }
     if is_merely_down(input, order, seen) {
@@ -117,6 +118,13 @@ fn switch_to(situation: Situation, input: &Input<'_>, order: &Ordered<'_>, reaso
         !has_begun || ![CheckName::CLEAN_STATE, CheckName::START_VERSION].contains(&check.name)
     });
     let method = choose_with_checks(situation, &mut checks).method();
+    if method == Method::Restart && order.shortfall(input).is_some() {
+        let words = format!(
+            "a restart is needed ({reason}), but that would leave fewer healthy instances than `min_healthy`; to \
+             accept that, pass `--allow-downtime`"
+        );
+        return install_failed(order, Cause::Quoted { words, accident: Some(Accident::NotBegun) });
+    }
     let failure = checks.into_iter().find_map(|check| match check.result {
         CheckResult::Failed { reason, .. } => Some(reason),
         CheckResult::Passed | CheckResult::NotHot { .. } | CheckResult::Warning { .. } => None,

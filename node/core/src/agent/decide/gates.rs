@@ -3,10 +3,10 @@
 use super::input::{Input, Ordered, announcement_with};
 use crate::agent::action::Action;
 use crate::agent::ledger::TrialProgress;
-use crate::driver::Method;
+use crate::driver::{Liveness, Method};
 use crate::format::Change;
-use crate::gates::{Activity, FIRST_JUDGEMENT_WITHIN, Judgement, Subject};
-use crate::spec::DriverKind;
+use crate::gates::{Activity, FIRST_JUDGEMENT_WITHIN, Judgement, Rejoin, Subject};
+use crate::spec::{DriverKind, GateAction};
 use crate::state::app::Order;
 use crate::state::purpose::Purpose;
 use crate::state::rollout::Failure;
@@ -67,14 +67,30 @@ fn judgement<'a>(input: &Input<'a>, order: &Ordered<'_>) -> Option<&'a Judgement
 }
 
 pub(super) fn failure(input: &Input<'_>, order: &Ordered<'_>) -> Option<Failure> {
-    Some(Failure::Gate { finding: Box::new(judgement(input, order)?.failure.clone()?) })
+    let judged = judgement(input, order).and_then(|judgement| judgement.failure.clone());
+    let fails_unconnected = order.rollout.is_some_and(|rollout| rollout.rejoin_gate() == GateAction::Fail);
+    let unconnected =
+        rejoin(input, order).filter(|_| fails_unconnected).and_then(|rejoin| rejoin.finding.clone());
+    Some(Failure::Gate { finding: Box::new(judged.or(unconnected)?) })
+}
+
+/// The result for the VM that runs now.
+fn rejoin<'a>(input: &Input<'a>, order: &Ordered<'_>) -> Option<&'a Rejoin> {
+    let Liveness::Up { boot_nonce } = input.liveness else { return None };
+    input.rejoin.filter(|rejoin| rejoin.rollout == order.assignment.rollout && rejoin.boot == *boot_nonce)
+}
+
+fn awaits_connections(input: &Input<'_>, order: &Ordered<'_>) -> bool {
+    let is_checked = order.rollout.is_some_and(|rollout| rollout.rejoin_gate() != GateAction::Ignore);
+    is_checked && order.from().is_some() && rejoin(input, order).is_none()
 }
 
 /// Tells the cluster what the gates judged this node by, before `verdict` ends its bake.
 pub(super) fn with_evidence(input: &Input<'_>, order: &Ordered<'_>, verdict: Action) -> Action {
     let observed = judgement(input, order).and_then(|judgement| judgement.observed);
-    let announce = |(seen, observed)| announcement_with(input, seen, Some(observed));
-    input.observation.zip(observed).and_then(announce).unwrap_or(verdict)
+    let is_unconnected = rejoin(input, order).is_some_and(|rejoin| rejoin.finding.is_some());
+    let seen = input.observation.filter(|_| observed.is_some() || is_unconnected);
+    seen.and_then(|seen| announcement_with(input, seen, observed)).unwrap_or(verdict)
 }
 
 fn planned_bake(input: &Input<'_>, order: &Ordered<'_>) -> Duration {
@@ -84,6 +100,9 @@ fn planned_bake(input: &Input<'_>, order: &Ordered<'_>) -> Duration {
 /// The length of the bake, or `None` while a gate lacks its result.
 pub(super) fn bake(input: &Input<'_>, order: &Ordered<'_>) -> Option<Duration> {
     let (policy, has_vm) = (&order.spec.upgrade, order.spec.driver == DriverKind::Erlang);
+    if awaits_connections(input, order) {
+        return None;
+    }
     let planned = planned_bake(input, order);
     match judgement(input, order) {
         Some(Judgement { is_pending: true, .. }) => None,

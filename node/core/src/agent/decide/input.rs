@@ -5,18 +5,19 @@ use crate::agent::ledger::{LedgerEntry, Trial, TrialProgress};
 use crate::agent::memory::{Announcement, Memory};
 use crate::clock::Monotonic;
 use crate::driver::{Condition, Liveness, Method, Observation, Revision, Running, Transition};
-use crate::format::{Change, Format};
-use crate::gates::Judgement;
+use crate::format::{Change, FactOrText, Format};
+use crate::gates::{Judgement, Rejoin};
 use crate::health::{Health, Verdict};
 use crate::ids::{BootNonce, Generation, NodeId};
 use crate::instance::{GRACE, InstanceState};
-use crate::spec::AppSpec;
+use crate::spec::{AppSpec, GateAction};
 use crate::state::app::{App, Assignment, Instance};
 use crate::state::command::{Report, RolloutNotes};
 use crate::state::failing::Failing;
-use crate::state::finding::Observed;
+use crate::state::finding::{Finding, Observed};
 use crate::state::release::RevisionId;
-use crate::state::rollout::{Failure, Notes, Phase, Rollout, Step, Turn};
+use crate::state::rollout::{Failure, LeftOut, Notes, Phase, Rollout, Step, Turn};
+use crate::state::shortfall::Shortfall;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -41,6 +42,8 @@ pub struct Input<'a> {
     pub format: Format,
     /// The gates' latest judgement, which may be about an earlier rollout.
     pub judgement: Option<&'a Judgement>,
+    /// Whether a VM has connected to its peers. It too may be about an earlier rollout.
+    pub rejoin: Option<&'a Rejoin>,
     /// Time since the last message from a leader that had proved its quorum.
     pub contact_age: Duration,
     /// Settings that have changed on this host since the VM started.
@@ -151,6 +154,23 @@ impl<'a> Ordered<'a> {
     /// Whether the rollout also upgrades a node whose app is failing.
     pub(crate) fn accepts_failing(&self) -> bool {
         self.rollout.is_some_and(|rollout| rollout.failing_first)
+    }
+
+    /// Whether the node may replace a VM that does not respond. It may have hung just before the order arrived.
+    pub(super) fn may_replace_hung_vm(&self) -> bool {
+        self.failing.is_some() || self.rollout.is_some_and(|rollout| rollout.watches_peers)
+    }
+
+    /// Why `min_healthy` does not allow stopping this node's instance. The leader has checked only the planned method.
+    pub(super) fn shortfall(&self, input: &Input<'_>) -> Option<Shortfall> {
+        let rollout = self.rollout.filter(|rollout| !rollout.plan.exemptions.allows_downtime)?;
+        // The last report of a dead host may have been that it is healthy.
+        let is_lost = |node: &NodeId| {
+            let step = rollout.nodes.get(node).map(|progress| &progress.step);
+            matches!(step, Some(Step::Skipped { reason: FactOrText::Fact(LeftOut::OutOfReach { .. }) }))
+        };
+        let healthy = input.app.healthy_nodes(Some(rollout)).filter(|node| !is_lost(node)).collect();
+        Shortfall::of(input.node, &healthy, input.app.required_healthy())
     }
 
     /// Whether `CommitDecided` is applied here and the rollout has not halted since.
@@ -326,7 +346,10 @@ pub(crate) fn announcement_with(
     observed: Option<Observed>,
 ) -> Option<Action> {
     let is_ours = known(input).is_some_and(|seen| seen.without_relupd().is_none());
-    let healthy = if is_ours { input.health.flag() } else { None };
+    // A hung VM passes a TCP check, but must not count toward `min_healthy`.
+    let is_hung = matches!(input.state, InstanceState::Hung { .. }) && input.format.has(Change::MinHealthy);
+    let flag = if is_hung { Some(false) } else { input.health.flag() };
+    let healthy = flag.filter(|_| is_ours);
     let noted = noted(input, observed);
     let differs = input.differs.clone();
     let instance = input.instance;
@@ -355,10 +378,15 @@ fn noted(input: &Input<'_>, observed: Option<Observed>) -> Option<Box<RolloutNot
     // A node may fail after its bake. That judgement is final, so it too is reported only once.
     let at_failure =
         judgement.filter(|judgement| judgement.failure.is_some()).and_then(|judgement| judgement.observed);
+    let mut warnings = judgement.map_or(&known.warnings, |judgement| &judgement.warnings).clone();
+    if let Some(rejoin) = input.rejoin.filter(|rejoin| rejoin.rollout == rollout.id) {
+        warnings.retain(|warning| !matches!(warning, Finding::Unconnected { .. }));
+        warnings.extend(rejoin.finding.clone().filter(|_| rollout.rejoin_gate() == GateAction::Warn));
+    }
     let notes = Notes {
         measured: measured.or(known.measured.as_ref()).cloned(),
         old_code: lingering.map(|lingering| lingering.processes.clone()).unwrap_or_default(),
-        warnings: judgement.map_or(&known.warnings, |judgement| &judgement.warnings).clone(),
+        warnings,
         observed: at_failure.or(known.observed).or(announced).or(observed),
     };
     (notes != *known).then(|| Box::new(RolloutNotes { rollout: rollout.id, notes }))

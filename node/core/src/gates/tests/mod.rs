@@ -5,6 +5,7 @@ mod crashes;
 mod history;
 mod judgement;
 mod outages;
+mod peers;
 mod proxy;
 
 use super::{Activity, Cause, Crashes, History, Judgement, Monitor, Rates, Sample, Signature, Subject};

@@ -157,10 +157,17 @@ impl ClusterState {
         let moved = known != Some(now) && now != (settled.as_ref(), settled.as_ref());
         let moved = moved || instance.differs != *differs;
         instance.differs.clone_from(differs);
+        let health_before = (instance.is_healthy(), instance.failing());
         instance.observed = Some(observation.clone());
         instance.healthy = healthy;
+        let has_health_changed = health_before != (instance.is_healthy(), instance.failing());
         if moved && idle {
             app.basis += 1;
+        }
+        // The leader decides by the health of all instances, so a decision that was made before this report is stale.
+        let running = app.rollout.and_then(|id| self.rollouts.get_mut(&id));
+        if let Some(rollout) = running.filter(|rollout| rollout.watches_peers && has_health_changed) {
+            Arc::make_mut(rollout).sequence += 1;
         }
         self.skip_used_settings(observation);
         if let Some(RolloutNotes { rollout, notes }) = noted

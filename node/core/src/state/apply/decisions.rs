@@ -76,6 +76,7 @@ impl ClusterState {
                 );
             }
             Decision::MarkFailing { node, how } => rollout.mark_failing(*node, *how),
+            Decision::ExcuseHarms { lost } => rollout.excuse_harms(*lost),
             Decision::RunTask { task, node } => return self.run_task(context, id, task, *node),
             Decision::BeginRolling => {
                 rollout.phase = Phase::Rolling;

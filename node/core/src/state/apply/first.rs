@@ -151,8 +151,11 @@ fn halt(reason: &HaltReason) -> String {
         }
         HaltReason::Orphaned { node } => format!("node {node} had lost contact and took itself back"),
         HaltReason::Aborted { by, how } => format!("aborted by {} ({})", by.words(actor), abort(*how)),
-        // Format 1 stores it as an abort.
-        HaltReason::NoNodesLeft => String::new(),
+        // Format 1 stores the first as an abort, and lacks the others.
+        HaltReason::NoNodesLeft
+        | HaltReason::PeersFailed { .. }
+        | HaltReason::StillFailing { .. }
+        | HaltReason::TooFewHealthy(_) => String::new(),
     }
 }
 

@@ -3,12 +3,16 @@
 use super::about::About;
 use super::{Context, DONE};
 use crate::format::Change;
-use crate::ids::{AppName, NodeId};
+use crate::ids::{AppName, NodeId, RolloutId};
 use crate::state::app::App;
 use crate::state::event::EventDetail;
 use crate::state::late_crash::{CrashReport, RepeatedCrash};
+use crate::state::purpose::Purpose;
+use crate::state::rollout::Rollout;
+use crate::state::rollout_kind::RolloutKind;
 use crate::state::{ClusterState, Outcome};
 use jiff::{SignedDuration, Timestamp};
+use std::sync::Arc;
 
 /// Bounds the state, and the notifications that one release causes.
 const MAX_PER_RELEASE: usize = 5;
@@ -39,7 +43,8 @@ impl ClusterState {
         name: &AppName,
         crash: &RepeatedCrash,
     ) -> Outcome {
-        let crash = RepeatedCrash::new(crash.version.clone(), &crash.signature, crash.count);
+        let mut crash = RepeatedCrash::new(crash.version.clone(), &crash.signature, crash.count);
+        crash.since = self.rollout_since_deploy(name);
         if self.lacks_late_crash(node, name, &crash)
             && let Some(app) = self.apps.get_mut(name)
         {
@@ -57,6 +62,17 @@ impl ClusterState {
             self.add_event(context, about, EventDetail::LateCrash { crash, commit });
         }
         DONE
+    }
+
+    /// The app's last rollout that changed anything, unless that was the deploy of its current revision.
+    fn rollout_since_deploy(&self, name: &AppName) -> Option<RolloutId> {
+        let is_candidate = |rollout: &&Arc<Rollout>| {
+            rollout.plan.app == *name && rollout.has_begun() && rollout.plan.purpose != Purpose::CatchUp
+        };
+        let last = self.rollouts.values().rfind(is_candidate)?;
+        let brings_revision = matches!(last.plan.kind(), RolloutKind::Deploy | RolloutKind::Planned);
+        let is_committed = self.apps.get(name)?.current.as_ref() == Some(&last.plan.to);
+        (last.watches_peers && !(brings_revision && is_committed)).then_some(last.id)
     }
 }
 

@@ -10,6 +10,7 @@ mod decisions;
 mod drains;
 mod first;
 mod freezes;
+mod harms;
 mod https;
 mod identities;
 mod keys;
@@ -131,6 +132,7 @@ impl ClusterState {
             Command::ReportLateCrash { node, app, crash } => {
                 self.report_late_crash(context, *node, app, crash)
             }
+            Command::ReportHarms { node, rollout, harms } => self.report_harms(*node, *rollout, harms),
             Command::Certify { app, number, authority, credentials } => {
                 self.certify(app, *number, authority, credentials)
             }
@@ -148,6 +150,7 @@ impl ClusterState {
                 leaving,
                 runs_tasks,
                 proposal,
+                exemptions,
             } => self.save_plan(Plan {
                 id: PlanId(self.next.plan),
                 app: app.clone(),
@@ -160,6 +163,7 @@ impl ClusterState {
                 leaving: leaving.clone(),
                 runs_tasks: *runs_tasks,
                 proposal: proposal.clone(),
+                exemptions: *exemptions,
             }),
             Command::StartRollout { plan } => {
                 self.refuse_frozen(*plan)?;

@@ -2,6 +2,7 @@
 
 use super::about::About;
 use super::{Context, DONE, first};
+use crate::format::Change;
 use crate::ids::{NodeId, PlanId, RolloutId};
 use crate::state::command::Applied;
 use crate::state::event::EventDetail;
@@ -71,6 +72,7 @@ impl ClusterState {
             ended_at: None,
             tasks: Vec::new(),
             failing_first: plan.kind().puts_failing_first(app, self.format),
+            watches_peers: self.format.has(Change::Peers),
             plan: Arc::clone(&plan),
         };
         self.next.rollout += 1;
@@ -204,6 +206,8 @@ fn new_progress(step: &PlanStep, position: u32) -> NodeProgress {
         checks: vec![],
         notes: Notes::default(),
         failing: None,
+        harms: Vec::new(),
+        has_failed: false,
     }
 }
 

@@ -49,6 +49,10 @@ impl ClusterState {
         let another_vm = self.fact_or_text(Cause::AnotherVm, first::another_vm);
         let rollout = self.rollout_mut(id)?;
         let ended = rollout.phase.is_terminal();
+        let may_switch = assignment.method == Method::Hot || rollout.watches_peers;
+        if matches!(report, Report::NeedsRestart { .. }) && !may_switch {
+            return Err(Rejection::Superseded(Superseded::Report { order: assignment.order }));
+        }
         let progress = rollout.nodes.get_mut(&node).map(Arc::make_mut).ok_or(Rejection::NoSuchNode(node))?;
         let effect = take_report(progress, &assignment, report, ended, another_vm)?;
         rollout.sequence += 1;
@@ -177,7 +181,7 @@ fn take_report(
             (Step::Upgrading { generation: *generation, stage: *stage.max(known) }, Effect::Stays)
         }
         (Order::Upgrade, Report::NeedsRestart { method, check }, step @ Step::Upgrading { .. })
-            if assignment.method == Method::Hot =>
+            if matches!(assignment.method, Method::Hot | Method::Overlap) =>
         {
             progress.method = *method;
             progress.checks.retain(|known| known.name.key() != check.name.key());

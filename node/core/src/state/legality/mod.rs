@@ -44,7 +44,11 @@ impl Rollout {
             Decision::Skip { node, .. } => {
                 forward && self.nodes.get(node).is_some_and(|progress| progress.touched.is_none())
             }
-            // Once nodes are upgrading, their order must not change.
+            Decision::MarkFailing { node, .. } if rolling && self.watches_peers => {
+                self.nodes.get(node).is_some_and(|progress| progress.touched.is_none())
+            }
+            Decision::ExcuseHarms { .. } => forward && self.watches_peers,
+            // Before format 15, the order of the nodes does not change once they are upgrading.
             Decision::MarkFailing { node, .. } => {
                 let may_mark = |progress: &Arc<NodeProgress>| {
                     progress.touched.is_none() && (preparing || (rolling && progress.failing.is_some()))
@@ -141,24 +145,42 @@ impl Rollout {
         }
     }
 
-    /// Records that the node is failing, and moves it ahead of all nodes that are not.
+    /// Records that the node is failing, and moves it ahead of the waiting nodes that are not.
     pub(crate) fn mark_failing(&mut self, node: NodeId, how: Failing) {
         if let Some(progress) = self.nodes.get_mut(&node) {
             Arc::make_mut(progress).failing = Some(how);
         }
-        let mut nodes: Vec<_> = self.nodes.values_mut().collect();
-        nodes.sort_by_key(|progress| (progress.failing.is_none(), progress.position));
-        for (progress, position) in nodes.into_iter().zip(0..) {
+        // The positions decide which nodes are the canary, and in which order orphans roll back.
+        let mut fixed = Vec::new();
+        if self.phase == Phase::Rolling && self.watches_peers {
+            fixed.extend(self.canary_nodes().into_iter().map(|(node, _)| node));
+            fixed.extend(self.touched_newest_first());
+        }
+        let mut moving = Vec::new();
+        for (node, progress) in &mut self.nodes {
+            if !fixed.contains(node) {
+                moving.push(progress);
+            }
+        }
+        let mut positions = Vec::from_iter(moving.iter().map(|progress| progress.position));
+        positions.sort_unstable();
+        moving.sort_by_key(|progress| (progress.failing.is_none(), progress.position));
+        for (progress, position) in moving.into_iter().zip(positions) {
             if progress.position != position {
                 Arc::make_mut(progress).position = position;
             }
         }
     }
 
-    /// Whether the node's app was down, so that `max_in_flight` does not limit its upgrade (S2).
+    /// Whether the node's app was out of service, so that `max_in_flight` does not limit its upgrade (S2). With
+    /// `min_healthy`, that includes every instance that may have to start together with others to form a quorum.
     #[must_use]
     pub fn was_down(&self, node: NodeId) -> bool {
-        self.nodes.get(&node).is_some_and(|progress| progress.failing == Some(Failing::Down))
+        let Some(progress) = self.nodes.get(&node) else { return false };
+        if self.spec.min_healthy.is_some() {
+            return progress.failing.is_some() || self.from_of(node).is_none();
+        }
+        progress.failing == Some(Failing::Down)
     }
 
     /// Moves the node to the next step and returns its assignment.
@@ -199,6 +221,7 @@ impl Rollout {
                 if progress.touched.is_some()
                     && !matches!(step, Step::Reverting { .. } | Step::Reverted { .. }) =>
             {
+                progress.has_failed = self.watches_peers && matches!(step, Step::Failed { .. });
                 Step::Reverting { generation, turn: Turn::Asked, tried: Vec::new() }
             }
             (order, _, _) => return Err(Rejection::Superseded(Superseded::Order { node, order })),

@@ -20,6 +20,8 @@ pub struct Host {
     pub reachable: bool,
     /// The app is unhealthy while it runs this version.
     pub sick_on: Option<ReleaseVersion>,
+    /// The same, but only in a VM that has started since the script began.
+    pub warms_up_on: Option<ReleaseVersion>,
     /// The app is down instead of running this version.
     down_on: Option<ReleaseVersion>,
     /// Reactions to orders, by the order's verb. Other orders are simply obeyed.
@@ -52,6 +54,7 @@ impl Host {
             healthy: Some(true),
             reachable: true,
             sick_on: None,
+            warms_up_on: None,
             down_on: None,
             faults: BTreeMap::new(),
             environments: BTreeMap::new(),
@@ -282,6 +285,7 @@ fn observe(world: &mut World, number: u64, host: &Host) -> bool {
     let Some(instance) = world.state.apps[&app()].instances.get(&node) else { return false };
     let healthy = match &host.running {
         Some(running) if host.sick_on.as_ref() == Some(&running.version) => Some(false),
+        Some(running) if host.warms_up_on.as_ref() == Some(&running.version) && host.boot > 1 => None,
         Some(_) => host.healthy,
         None => None,
     };

@@ -27,14 +27,11 @@ fn play_all(name: &str, script: &str, origin: Origin) -> Vec<(Option<&'static st
     MOMENTS.into_iter().map(of).collect()
 }
 
-fn play(name: &str, script: &str) {
-    let played =
-        play_all(name, script, Origin::RaisedTo(Format::NEWEST)).into_iter().map(|(moment, played)| {
-            match moment {
-                Some(moment) => format!("######## {moment}\n\n{}", played.transcript),
-                None => played.transcript,
-            }
-        });
+fn play(name: &str, script: &str, origin: Origin) {
+    let played = play_all(name, script, origin).into_iter().map(|(moment, played)| match moment {
+        Some(moment) => format!("######## {moment}\n\n{}", played.transcript),
+        None => played.transcript,
+    });
     let golden = played.collect::<Vec<_>>().join("\n\n");
     let mut settings = insta::Settings::clone_current();
     settings.set_snapshot_path("../scenarios");
@@ -44,11 +41,19 @@ fn play(name: &str, script: &str) {
 }
 
 macro_rules! scenarios {
-    ($($name:ident)+) => {
+    ($($name:ident)+ ; newest format: $($new:ident)+) => {
+        $(
+            #[test]
+            fn $new() {
+                let script = include_str!(concat!("../scenarios/", stringify!($new), ".txt"));
+                play(stringify!($new), script, Origin::CreatedIn(Format::NEWEST));
+            }
+        )+
         $(
             #[test]
             fn $name() {
-                play(stringify!($name), include_str!(concat!("../scenarios/", stringify!($name), ".txt")));
+                let script = include_str!(concat!("../scenarios/", stringify!($name), ".txt"));
+                play(stringify!($name), script, Origin::RaisedTo(Format::NEWEST));
             }
         )+
 
@@ -57,7 +62,7 @@ macro_rules! scenarios {
 
         #[test]
         fn every_scenario_is_played() {
-            let names = [$(stringify!($name)),+];
+            let names = [$(stringify!($name),)+ $(stringify!($new)),+];
             let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/rollout/scenarios");
             for entry in std::fs::read_dir(folder).unwrap() {
                 let path = entry.unwrap().path();
@@ -127,7 +132,18 @@ scenarios! {
     dead_host_during_a_rollback
     catch_up_of_a_failing_node
     full_disk_during_a_rollback
-    no_node_can_roll_back
+    no_node_can_roll_back;
+
+    newest format:
+    old_nodes_are_harmed
+    old_nodes_only_warn
+    node_begins_to_fail
+    node_begins_to_fail_but_the_spec_refuses
+    rollback_waits_for_health
+    rollback_does_not_wait_in_an_outage
+    min_healthy_refuses
+    min_healthy_waits
+    quorum_starts_together
 }
 
 /// The state that each scenario ends in. The digests of a released format never change.

@@ -12,9 +12,13 @@ use relupd_core::rollout::reconciler::{Review, Timers};
 use relupd_core::spec::{self, AppSpec, ExplicitRefusals};
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::{Applied, Command};
+use relupd_core::state::harm::{Harm, Symptom};
+use relupd_core::state::node::Drain;
 use relupd_core::state::rejection::Rejection;
 use relupd_core::state::release::RevisionId;
-use relupd_core::state::rollout::{AbortMode, NodeProgress, Phase, Proposal, Rollout, Stage, Step};
+use relupd_core::state::rollout::{
+    AbortMode, Exemptions, NodeProgress, Phase, Proposal, Rollout, Stage, Step,
+};
 use relupd_core::words;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,6 +28,9 @@ pub struct Player {
     world: World,
     hosts: BTreeMap<u64, Host>,
     policy: Vec<String>,
+    health: Vec<String>,
+    /// Those of the next plan.
+    exemptions: Exemptions,
     /// What a deploy would read from the file that has this policy.
     explicit: ExplicitRefusals,
     /// The variables that `nodes` starts with.
@@ -55,6 +62,8 @@ impl Player {
             world: World::empty(1, spec()),
             hosts: BTreeMap::new(),
             policy: Vec::new(),
+            health: Vec::new(),
+            exemptions: Exemptions::default(),
             explicit: ExplicitRefusals::default(),
             environment: BTreeMap::new(),
             timers: Timers::default(),
@@ -87,6 +96,16 @@ impl Player {
         let words: Vec<&str> = line.split_whitespace().collect();
         match words.as_slice() {
             ["policy", ..] => self.policy.push(line.strip_prefix("policy")?.trim().to_owned()),
+            ["health", ..] => self.health.push(line.strip_prefix("health")?.trim().to_owned()),
+            ["next", "plan", "migrates"] => self.exemptions.migrates = true,
+            ["next", "plan", "allows", "downtime"] => self.exemptions.allows_downtime = true,
+            ["drain", name] => {
+                let drain = Drain { until: None, keeps_apps: false };
+                self.try_to(Command::DrainNode { node: node(numbered(name)?), drain, unavailable: None });
+            }
+            ["advice"] => self.advice(),
+            [name, "reports", "an", "exit"] => self.report_exit(numbered(name)?, true),
+            [name, "reports", "its", "recovery"] => self.report_exit(numbered(name)?, false),
             ["spec", key, "=", value @ ..] => self.change_spec(key, &value.join(" ")),
             ["nodes", versions @ ..] => self.begin(versions)?,
             ["release", text, "by", "restart"] => self.world.push(text, &[]),
@@ -149,7 +168,9 @@ impl Player {
                 host.healthy = Some(true);
                 host.faults.clear();
                 host.sick_on = None;
+                host.warms_up_on = None;
             }
+            ["warms", "up", "on", text] => host.warms_up_on = Some(version(text)),
             ["is", "sick", "on", text] => host.sick_on = Some(version(text)),
             ["is", "unknown"] => host.healthy = None,
             ["cannot", "fetch"] => {
@@ -171,10 +192,13 @@ impl Player {
     /// Settles the nodes on these versions, and commits the app to the first one.
     fn begin(&mut self, versions: &[&str]) -> Option<()> {
         let policy = self.policy.join("\n");
-        let text = format!("name = \"shop\"\nroot = \"/opt/shop\"\n[upgrade]\n{policy}\n");
+        let health = self.health.join("\n");
+        let text =
+            format!("name = \"shop\"\nroot = \"/opt/shop\"\n[health]\n{health}\n[upgrade]\n{policy}\n");
         let parsed: AppSpec = spec::parse(&text).unwrap_or_else(|errors| panic!("{errors}"));
         self.explicit = ExplicitRefusals::in_text(&text);
-        let spec = AppSpec { upgrade: parsed.upgrade, environment: self.environment.clone(), ..spec() };
+        let mut spec = AppSpec { upgrade: parsed.upgrade, environment: self.environment.clone(), ..spec() };
+        spec.min_healthy = parsed.min_healthy;
         let versions: Vec<_> = versions.iter().map(|text| parse(text)).collect();
         match self.origin {
             Origin::CreatedIn(format) => self.world = World::with_releases(format, spec, &versions),
@@ -240,7 +264,7 @@ impl Player {
 
     fn start_draft(&mut self, draft: Result<Draft, Rejection>) {
         let draft = match draft {
-            Ok(draft) => draft,
+            Ok(draft) => Draft { exemptions: std::mem::take(&mut self.exemptions), ..draft },
             Err(rejection) => {
                 return self.transcript.print(&format!("refused: {}", relupd_core::chain(&rejection)));
             }
@@ -261,6 +285,18 @@ impl Player {
             self.transcript.print(&format!("the target is {to}"));
         }
         self.try_to(Command::StartRollout { plan });
+    }
+
+    fn report_exit(&mut self, number: u64, is_ongoing: bool) {
+        let symptom = Symptom::Exited { times: 1, cause: "exited with status 1".to_owned() };
+        let harms = vec![Harm { symptom, is_ongoing, excuse: None }];
+        self.order(|rollout| Command::ReportHarms { node: node(number), rollout, harms });
+    }
+
+    fn advice(&mut self) {
+        for advice in words::advice(self.rollout(), &self.world.state) {
+            self.transcript.print(&format!("{}; hint: {}", advice.problem, advice.remedy));
+        }
     }
 
     fn abort(&mut self, mode: AbortMode) {

@@ -1,7 +1,8 @@
-//! Feeds the daemon's own [`Monitor`] with the samples of a simulated VM. It asks no peers, so each node is judged by its
-//! own past.
+//! Feeds the daemon's own [`Monitor`] with the samples of a simulated VM. Only a node of a clustered app asks its
+//! peers. The others are judged by their own past.
 
 use crate::daemon::context::Context;
+use crate::host::SimulatedApp;
 use crate::promises::GateEvidence;
 use jiff::Timestamp;
 use relupd_core::clock::Monotonic;
@@ -15,10 +16,10 @@ const SAMPLE_EVERY: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(super) struct Gates {
-    monitor: Monitor,
+    pub(super) monitor: Monitor,
     pub(super) evidence: GateEvidence,
     pub(super) judgement: Option<Arc<Judgement>>,
-    /// The time of the next sample, during a trial.
+    /// The time of the next sample, during a rollout.
     pub(super) due: Option<Monotonic>,
 }
 
@@ -30,7 +31,8 @@ impl Gates {
         if self.monitor.samples_before(&next) {
             self.sample(app, context);
         }
-        self.due = matches!(next, Activity::Trial(_)).then(|| context.now + SAMPLE_EVERY);
+        self.due =
+            matches!(next, Activity::Trial(_) | Activity::Exposed(..)).then(|| context.now + SAMPLE_EVERY);
         self.evidence.switch(&next);
         self.monitor.switch(next, context.now);
     }
@@ -43,7 +45,9 @@ impl Gates {
         }
         self.due = Some(now + SAMPLE_EVERY);
         self.sample(app, context);
-        self.monitor.hear(Vec::new(), now);
+        let surroundings = context.app(app).map(SimulatedApp::surroundings).unwrap_or_default();
+        self.evidence.hear(&surroundings.known_kinds);
+        self.monitor.hear(surroundings.baselines, now);
         let Some(judgement) = self.monitor.judge(now) else { return false };
         self.judgement = Some(Arc::new(judgement));
         true

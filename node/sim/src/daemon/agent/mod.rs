@@ -1,6 +1,7 @@
 //! The agent of one app on one host. Runs the daemon's own [`Work`], whose tasks complete as events instead of futures.
 
 mod gates;
+mod healing;
 mod route;
 mod running;
 mod tasks;
@@ -9,12 +10,14 @@ use super::calls::CallResult;
 use super::context::Context;
 use super::output::{CallId, DaemonOutput};
 use crate::clock::earliest;
+use crate::genesis::is_clustered;
 use crate::host::{HealthMonitor, HostEvent, OperationResult, SimulatedApp};
 use crate::promises::{
     StepInputs, a_step_is_not_canceled_for_being_slow, an_effect_does_not_outlast_a_newer_order,
     an_effect_has_half_a_minute_to_end, orphan_deadline,
 };
 use gates::Gates;
+use healing::{Healing, Vitals};
 use relupd::agent::ledger_file;
 use relupd::health::Health;
 use relupd_core::agent::ContextError;
@@ -23,7 +26,9 @@ use relupd_core::agent::ledger::LedgerEntry;
 use relupd_core::agent::outcome::Ended;
 use relupd_core::agent::work::{NextTask, TaskResult, Work};
 use relupd_core::driver::{DriverError, Liveness, Revision};
+use relupd_core::gates::PeerBaseline;
 use relupd_core::ids::{AppName, Generation, NodeId};
+use relupd_core::instance::{Contact, InstanceState};
 use relupd_core::spec::{AppSpec, HealthPolicy};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::{App, Instance, Order};
@@ -43,6 +48,8 @@ pub struct Agent {
     running: Option<RunningTask>,
     monitor: HealthMonitor,
     gates: Gates,
+    /// `None` unless the app is clustered.
+    healing: Option<Healing>,
     /// `None` if the app is not behind the proxy.
     route: Option<RouteKeeper>,
     /// When the current round of health checks completes.
@@ -84,6 +91,7 @@ impl Agent {
             running: None,
             monitor,
             gates: Gates::default(),
+            healing: is_clustered(spec).then(Healing::default),
             route: spec.is_behind_proxy().then(RouteKeeper::default),
             probe_ends: None,
             seen: None,
@@ -115,6 +123,33 @@ impl Agent {
         self.work.is_changing()
     }
 
+    /// Its answer to a peer, and the kinds of crashes that may rightly be in it.
+    pub fn baseline(&self) -> (Option<PeerBaseline>, &BTreeSet<String>) {
+        (self.gates.monitor.baseline(), self.gates.evidence.known_kinds())
+    }
+
+    fn heal(&mut self, state: &ClusterState, context: &mut Context<'_>) {
+        let Some(healing) = self.healing.as_mut().filter(|healing| context.now >= healing.due) else {
+            return;
+        };
+        let liveness = context.app(&self.app).map_or(Liveness::Unknown, SimulatedApp::liveness);
+        let vitals = Vitals {
+            app: &self.app,
+            state: InstanceState::of(&liveness, Contact::Normal, self.monitor.health()),
+            is_changing: self.work.is_changing(),
+            crashes: self.gates.monitor.harms().unwrap_or_default(),
+        };
+        healing.step(&vitals, state, context);
+    }
+
+    fn follow_activity(&mut self, snapshot: &Snapshot, context: &mut Context<'_>) {
+        let activity = self.work.core().activity(snapshot);
+        if let Some(healing) = &mut self.healing {
+            healing.switch(activity.clone(), context.now);
+        }
+        self.gates.switch(activity, &self.app, context);
+    }
+
     /// Runs until the agent has to wait.
     pub fn step(&mut self, state: &Arc<ClusterState>, context: &mut Context<'_>) {
         self.run_health_checks(context);
@@ -124,6 +159,7 @@ impl Agent {
         if self.gates.step(&self.app, context) {
             self.seen = None;
         }
+        self.heal(state, context);
         let now = context.now;
         if self.paused_until.take_if(|until| now >= *until).is_none() && self.paused_until.is_some() {
             return;
@@ -136,7 +172,7 @@ impl Agent {
             } else if is_due || self.has_changes(state) {
                 let snapshot = self.snapshot(state, context);
                 let next = self.work.look(&snapshot);
-                self.gates.switch(self.work.core().activity(&snapshot), &self.app, context);
+                self.follow_activity(&snapshot, context);
                 self.follow(next, state, context);
             } else {
                 self.check_waiting(context);
@@ -152,6 +188,10 @@ impl Agent {
             HostEvent::Liveness(liveness) => {
                 self.probe_ends = None;
                 self.liveness_changes += 1;
+                let has_ended = liveness == Liveness::Down && self.monitor.health().boot_nonce.is_some();
+                if let Some(healing) = self.healing.as_mut().filter(|_| has_ended) {
+                    healing.vm_ended(self.work.is_changing(), context.now);
+                }
                 self.monitor.liveness_changed(context.now, &liveness);
             }
             HostEvent::Ended { id, result } => {
@@ -220,7 +260,7 @@ impl Agent {
     fn answer(&mut self, answer: TaskResult, state: &Arc<ClusterState>, context: &mut Context<'_>) {
         let snapshot = self.snapshot(state, context);
         let next = self.work.answer(answer, &snapshot);
-        self.gates.switch(self.work.core().activity(&snapshot), &self.app, context);
+        self.follow_activity(&snapshot, context);
         if self.work.prompts_health() {
             self.monitor.prompt(context.now);
         }
@@ -293,8 +333,10 @@ impl Agent {
             state: state.as_seen_by(context.me),
             health: self.monitor.health().clone(),
             judgement: self.gates.judgement.clone(),
+            // Simulated apps have no Erlang distribution to lose.
+            rejoin: None,
             liveness: context.app(&self.app).map_or(Liveness::Unknown, SimulatedApp::liveness),
-            vm_contact: relupd_core::instance::Contact::Normal,
+            vm_contact: Contact::Normal,
             contact_age: context.contact.age(context.now),
             // Simulated hosts have no host variables.
             differs: BTreeSet::new(),
@@ -339,7 +381,8 @@ impl Agent {
                 self.work.due().into_iter().chain(self.running.as_ref().and_then(RunningTask::until)).min()
             }
         };
-        earliest([work, self.gates.due, self.probe_ends, self.monitor.next_round()])
+        let healing = self.healing.as_ref().map(|healing| healing.due);
+        earliest([work, healing, self.gates.due, self.probe_ends, self.monitor.next_round()])
     }
 }
 

@@ -57,6 +57,7 @@ impl Script {
 
     fn snapshot(&self) -> Snapshot {
         Snapshot {
+            rejoin: None,
             vm_contact: crate::instance::Contact::Normal,
             judgement: None,
             state: self.state().into(),

@@ -5,6 +5,7 @@ mod forward;
 mod gates;
 mod orphan;
 mod overlap;
+mod peers;
 mod prepare;
 mod revert;
 
@@ -15,7 +16,7 @@ use crate::agent::ledger::{LedgerEntry, Trial, TrialProgress};
 use crate::agent::memory::Memory;
 use crate::clock::Monotonic;
 use crate::driver::{Condition, Liveness, Method, Observation, Running};
-use crate::gates::Judgement;
+use crate::gates::{Judgement, Rejoin};
 use crate::health::{Health, Verdict};
 use crate::ids::{Generation, PlanId, RolloutId};
 use crate::samples::{app, boot, node, revision, spec, told, version};
@@ -23,7 +24,7 @@ use crate::state::app::{App, Assignment, Instance, Order};
 use crate::state::command::Report;
 use crate::state::purpose::Purpose;
 use crate::state::rollout::{
-    Elapsed, NodeProgress, Notes, Phase, Plan, PlanStep, Rollout, Stage, Step, Turn,
+    Elapsed, Exemptions, NodeProgress, Notes, Phase, Plan, PlanStep, Rollout, Stage, Step, Turn,
 };
 use jiff::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,6 +47,7 @@ pub(crate) struct Case {
     pub(crate) liveness: Liveness,
     pub(crate) health: Health,
     pub(crate) judgement: Option<Judgement>,
+    pub(crate) rejoin: Option<Rejoin>,
     pub(crate) contact_age: Duration,
     pub(crate) now: Monotonic,
 }
@@ -101,6 +103,7 @@ impl Case {
             made_at: Timestamp::UNIX_EPOCH,
             leaving: vec![],
             runs_tasks: false,
+            exemptions: Exemptions::default(),
             proposal: None,
         };
         let progress = NodeProgress {
@@ -108,6 +111,8 @@ impl Case {
             method: Method::Hot,
             touched: None,
             had_its_turn: false,
+            harms: Vec::new(),
+            has_failed: false,
             failing: None,
             orphaned: false,
             step: Step::Planned,
@@ -129,6 +134,7 @@ impl Case {
             started_at: Timestamp::UNIX_EPOCH,
             ended_at: None,
             failing_first: false,
+            watches_peers: false,
             tasks: vec![],
         };
         let observation = seen(Some(("0.1.0", "a")), Some("0.1.0"));
@@ -174,6 +180,7 @@ impl Case {
                 verdict: healthy(60),
             },
             judgement: None,
+            rejoin: None,
             contact_age: Duration::ZERO,
             now: at(100),
         }
@@ -307,6 +314,7 @@ impl Case {
 
     pub(crate) fn input(&self) -> Input<'_> {
         Input {
+            rejoin: self.rejoin.as_ref(),
             state: crate::instance::InstanceState::of(
                 &self.liveness,
                 crate::instance::Contact::Normal,

@@ -1,0 +1,58 @@
+//! Tells the leader what happens to an app on this host while a rollout changes other nodes.
+
+use super::problems::HostProblems;
+use crate::cluster::Cluster;
+use relupd_core::gates::{Activity, Stability};
+use relupd_core::ids::AppName;
+use relupd_core::state::actor::Actor;
+use relupd_core::state::command::Command;
+use relupd_core::state::harm::Harm;
+use relupd_host::service::exits::Crash;
+use relupd_sys::clock::monotonic;
+use std::time::Duration;
+use tokio::sync::{broadcast, watch};
+use tokio::time::sleep;
+
+/// Time alone ends a symptom, and a report may have to wait for a leader.
+const RECHECK_EVERY: Duration = Duration::from_secs(1);
+
+pub(super) struct HarmReporter {
+    pub(super) app: AppName,
+    pub(super) cluster: Cluster,
+    pub(super) activity: watch::Receiver<Activity>,
+    pub(super) problems: watch::Receiver<HostProblems>,
+    pub(super) exits: broadcast::Receiver<Crash>,
+    /// From the app's monitor.
+    pub(super) crashes: watch::Receiver<Vec<Harm>>,
+}
+
+impl HarmReporter {
+    /// Runs for as long as the app is open.
+    pub(super) async fn run(mut self) {
+        let mut stability = Stability::default();
+        loop {
+            let own = self.problems.borrow_and_update().get(&self.app).cloned().unwrap_or_default();
+            stability.observe(own.is_healthy(), own.failure().as_deref(), monotonic());
+            stability.switch(self.activity.borrow_and_update().clone(), monotonic());
+            let report = stability.report(&self.crashes.borrow_and_update(), monotonic());
+            let is_in_rollout = report.is_some();
+            let node = self.cluster.me();
+            if let Some((rollout, harms)) = report
+                && self.cluster.state().lacks_harms(node, rollout, &harms)
+            {
+                let command = Command::ReportHarms { node, rollout, harms };
+                if let Err(error) = self.cluster.propose(Actor::Agent(node), command).await {
+                    tracing::debug!(app = %self.app, %error, "cannot report what the rollout does to this node");
+                }
+            }
+            tokio::select! {
+                Ok(Crash { exit, .. }) = self.exits.recv() => stability.exited(exit, monotonic()),
+                Ok(()) = self.activity.changed() => {}
+                Ok(()) = self.problems.changed() => {}
+                Ok(()) = self.crashes.changed() => {}
+                () = sleep(RECHECK_EVERY), if is_in_rollout => {}
+                else => return,
+            }
+        }
+    }
+}
