@@ -9,7 +9,8 @@ use relupd_core::format::Format;
 use relupd_core::ids::AppName;
 use relupd_core::rollout::plan::Goal;
 use relupd_core::spec::{
-    AlreadyUnhealthy, AppSpec, MethodPolicy, OnFailure, Orphan, Permanent, Promote, UpgradePolicy,
+    AlreadyUnhealthy, AppSpec, GateAction, MethodPolicy, MinHealthy, OnFailure, Orphan, Permanent, Promote,
+    UpgradePolicy,
 };
 use relupd_core::state::rollout::AbortMode;
 use std::time::Duration;
@@ -60,6 +61,12 @@ enum Kind {
     LedgerWriteFails,
     /// One node's app is down when a deploy could upgrade a working node along with it.
     FailingBesideWorking,
+    /// The nodes of each app harm each other, with no further intervention.
+    Clustered,
+    /// A clustered app loses a host that it needs for `min_healthy` during a rollout.
+    QuorumIsAtRisk,
+    /// An unchanged node of a clustered app becomes unhealthy, and the spec does not allow upgrading it.
+    OldNodeStaysUnhealthy,
 }
 
 /// Steps in which a node may be running a trial, which it rolls back if it loses contact.
@@ -85,6 +92,15 @@ pub struct RareCase {
 impl RareCase {
     pub fn of(seed: u64) -> Option<Self> {
         let mut random = Random::new(seed, "traps");
+        let clustered = match Random::new(seed, "cluster").below(1000) {
+            0..=99 => Some(Kind::Clustered),
+            100..=114 => Some(Kind::QuorumIsAtRisk),
+            115..=129 => Some(Kind::OldNodeStaysUnhealthy),
+            _ => None,
+        };
+        if let Some(kind) = clustered {
+            return Some(Self { kind, random });
+        }
         let kind = match random.below(1000) {
             0..=299 => match random.below(11) {
                 0..=4 => Kind::Isolated(random.pick(&HOLDS_A_TRIAL).copied().expect("there are moments")),
@@ -118,9 +134,13 @@ impl RareCase {
         Some(Self { kind, random })
     }
 
+    pub const fn is_clustered(&self) -> bool {
+        matches!(self.kind, Kind::Clustered | Kind::QuorumIsAtRisk | Kind::OldNodeStaysUnhealthy)
+    }
+
     /// Changes the cluster and its apps' policies so that the case can happen.
     pub fn adapt(&self, shape: &mut Shape) {
-        if matches!(self.kind, Kind::LostWhileCommitting | Kind::TwoAreCutOff) {
+        if matches!(self.kind, Kind::LostWhileCommitting | Kind::TwoAreCutOff | Kind::QuorumIsAtRisk) {
             // The remaining voters must be a majority, and no release may fail earlier.
             (shape.voters, shape.odds) = (5, ReleaseOdds::NONE);
         }
@@ -169,7 +189,17 @@ impl RareCase {
                 (app.health.interval, app.health.healthy_after, app.upgrade.bake) = (second, 10, 2 * second);
                 app.upgrade.canary_bake = None;
             }
+            Kind::QuorumIsAtRisk | Kind::OldNodeStaysUnhealthy => {
+                app.min_healthy = Some(MinHealthy::Count(4));
+                app.upgrade.gates.get_or_insert_default().peers = Some(GateAction::Warn);
+                app.upgrade.method = MethodPolicy::Restart;
+                app.upgrade.overlap = None;
+                app.upgrade.promote = Promote::Auto;
+                app.upgrade.already_unhealthy = AlreadyUnhealthy::Refuse;
+                app.upgrade.progress_deadline = Duration::from_secs(40);
+            }
             Kind::FailedIsRemoved
+            | Kind::Clustered
             | Kind::AbortedDuringLedgerWrite
             | Kind::LedgerWriteFails
             | Kind::ReadsOverlap
@@ -254,6 +284,15 @@ impl RareCase {
                 let join = Intervention::Order(OperatorOrder::Join { host: shape.hosts });
                 let interventions = vec![Intervention::LoseSnapshots, join];
                 self.trigger(RolloutMoment::Preparing, 100_000_000, interventions)
+            }
+            Kind::Clustered => Intervention::Together(Vec::new()),
+            Kind::QuorumIsAtRisk => {
+                let lost = Intervention::Destroy { host: shape.hosts - 1 };
+                self.trigger(RolloutMoment::Preparing, 20_000_000, vec![lost])
+            }
+            Kind::OldNodeStaysUnhealthy => {
+                let faults = host_faults(&apps, &HostFault::Unhealthy).map(|fault| fault.at(shape.hosts - 1));
+                self.trigger(RolloutMoment::Preparing, 20_000_000, faults.collect())
             }
             Kind::ReadsOverlap => self.read_and_write(&apps),
             Kind::BakeIsShort => self.trigger(

@@ -4,7 +4,6 @@ use crate::coverage::Coverage;
 use crate::genesis::Shape;
 use crate::outages;
 use crate::promises::Violation;
-use crate::random::Random;
 use crate::rare_cases::RareCase;
 use crate::schedule::Schedule;
 use crate::trace::{EntryLog, Trace};
@@ -50,12 +49,11 @@ impl Case {
 
     /// The seed's cluster, with policies under which its rare case can happen.
     fn shape(&self) -> Shape {
-        let Some(case) = RareCase::of(self.seed) else {
-            return Shape::draw(self.seed, Random::new(self.seed, "cluster").chance(300));
-        };
-        // A rare case needs its rollout to take a certain course, so its nodes do not harm each other.
-        let mut shape = Shape::draw(self.seed, false);
-        case.adapt(&mut shape);
+        let case = RareCase::of(self.seed);
+        let mut shape = Shape::draw(self.seed, case.as_ref().is_some_and(RareCase::is_clustered));
+        if let Some(case) = case {
+            case.adapt(&mut shape);
+        }
         shape
     }
 

@@ -32,6 +32,8 @@ pub struct Stability {
 struct InRollout {
     id: RolloutId,
     was_stable: bool,
+    /// The plan has already said that it fails its checks.
+    was_failing: bool,
     /// Their number, and the last one.
     exits: Option<(u32, Exit, Monotonic)>,
     failure: Option<String>,
@@ -48,8 +50,10 @@ impl Stability {
             // A daemon that starts during a rollout may be on a host that has just booted.
             let is_known = self.activity != Activity::Unknown;
             let is_calm = self.unstable_at.is_none_or(|at| now.since(at) >= STABLE_AFTER);
-            let was_stable = is_known && is_calm && self.failure.is_none();
-            self.rollout = unchanged_in.map(|id| InRollout { id, was_stable, exits: None, failure: None });
+            let was_failing = self.failure.is_some();
+            let was_stable = is_known && is_calm && !was_failing;
+            self.rollout =
+                unchanged_in.map(|id| InRollout { id, was_stable, was_failing, exits: None, failure: None });
         }
         self.activity = next;
     }
@@ -104,7 +108,7 @@ impl Stability {
                 excuse,
             });
         }
-        if let Some(reason) = rollout.failure.clone() {
+        if let Some(reason) = rollout.failure.clone().filter(|_| !rollout.was_failing) {
             harms.push(Harm { symptom: Symptom::Unhealthy { reason }, is_ongoing: !self.is_healthy, excuse });
         }
         harms.extend(crashes.iter().map(|crash| Harm { excuse, ..crash.clone() }));
