@@ -8,6 +8,7 @@ mod busy;
 pub mod canary;
 pub mod changes;
 pub mod choir;
+pub mod clusters;
 pub mod compare;
 pub mod crash;
 pub mod crowd;

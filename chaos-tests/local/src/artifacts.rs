@@ -227,3 +227,11 @@ pub async fn choirs(root: Option<&Path>) -> anyhow::Result<PathBuf> {
 pub async fn crowds() -> anyhow::Result<PathBuf> {
     build(concat!(env!("CARGO_MANIFEST_DIR"), "/../sample/crowd"), &Path::new(SHARED).join("crowd")).await
 }
+
+/// Apps that use `pg`, Mnesia and Ra.
+pub const CLUSTERED_SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../clusters");
+
+/// The directory with the compiled libraries that they need.
+pub async fn clustering_libraries() -> anyhow::Result<PathBuf> {
+    Ok(build(CLUSTERED_SOURCES, &Path::new(SHARED).join("clusters")).await?.join("vendor"))
+}

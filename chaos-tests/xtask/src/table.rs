@@ -63,6 +63,7 @@ pub(crate) const STEPS: &[Step] = &[
     step("realistic", &[Release], PACKAGED, Required, Waiting, hosts::realistic),
     step("sites", &[Release], PACKAGED, Required, Waiting, hosts::sites),
     step("changes", SUITE, PACKAGED, No, Waiting, suites::changes),
+    step("clusters", SUITE, PACKAGED, Required, Waiting, suites::clusters),
     step("compare", SUITE, PACKAGED, Required, Waiting, suites::compare),
     step("bench", SUITE, PACKAGED, No, Waiting, suites::bench),
     // A host that boots would keep the disks of the crash matrix busy, which is another reason to run that apart.

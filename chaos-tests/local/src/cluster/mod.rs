@@ -114,7 +114,7 @@ impl LocalCluster {
             let name = format!("n{number}");
             let at = directory.join(&name);
             let config = NodeConfig {
-                listen: SocketAddr::from((*address, free_port(&[*address])?)),
+                listen: SocketAddr::from((*address, free_daemon_port(*address)?)),
                 state_dir: at.join("state"),
                 run_dir: run.join(&name),
                 roots: at.join("opt"),
@@ -164,7 +164,7 @@ impl LocalCluster {
     /// Gives a host another address, which its daemon uses after a restart.
     pub fn move_host(&mut self, index: usize, to: Ipv4Addr) -> anyhow::Result<()> {
         let member = &mut self.members[index];
-        member.config.listen = SocketAddr::from((to, free_port(&[to])?));
+        member.config.listen = SocketAddr::from((to, free_daemon_port(to)?));
         fs::write(member.config(), member.config.text())?;
         Ok(())
     }
@@ -407,6 +407,15 @@ pub fn clean_up(directory: &Path) {
     for state in &states {
         proxy::stop(state);
     }
+}
+
+/// The proxy takes the next two ports for failover, so no app may get them.
+fn free_daemon_port(address: Ipv4Addr) -> anyhow::Result<u16> {
+    let port = free_port(&[address])?;
+    for _ in 0..2 {
+        free_port(&[address])?;
+    }
+    Ok(port)
 }
 
 /// Below the cluster's directory if socket paths fit there, otherwise a short temporary one.

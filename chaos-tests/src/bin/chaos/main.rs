@@ -2,6 +2,7 @@
 
 mod bench;
 mod changes;
+mod clusters;
 mod common;
 mod compare;
 mod crash;
@@ -31,6 +32,8 @@ enum Command {
     Bench(bench::Arguments),
     /// Deploy ordinary changes with derived relups, and compare each result with a fresh boot
     Changes(changes::Arguments),
+    /// Roll out apps whose nodes depend on each other: with pg, Mnesia and Ra; needs root
+    Clusters(clusters::Arguments),
     /// Measure relupd against Ansible, a script, etcd and serf; hosts need root
     Compare(compare::Arguments),
     /// Break a node at every point of an upgrade; needs programs that were built with the feature relupd/testing
@@ -59,6 +62,7 @@ fn main() -> ExitCode {
     let passed = match &command {
         Command::Bench(arguments) => bench::main(&options, arguments),
         Command::Changes(arguments) => changes::main(&options, arguments),
+        Command::Clusters(arguments) => clusters::main(&options, arguments),
         Command::Compare(arguments) => compare::main(&options, arguments),
         Command::Crash(arguments) => crash::main(&options, arguments),
         Command::Hosts(arguments) => hosts::main(&options, arguments),

@@ -73,6 +73,13 @@ fn written_changes(job: &Job<'_>) -> anyhow::Result<Vec<String>> {
     Ok(names)
 }
 
+pub(crate) fn clusters(job: &mut Job<'_>) -> anyhow::Result<()> {
+    if job.is_whole() {
+        return chaos::play(job, "clusters");
+    }
+    chaos::play(job, &format!("clusters --sample 2 --seed {}", job.seed))
+}
+
 /// Judges the rollbacks, the memory and the disk space. `make bench` compares the speeds.
 pub(crate) fn compare(job: &mut Job<'_>) -> anyhow::Result<()> {
     if job.is_whole() {
