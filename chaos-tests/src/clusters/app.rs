@@ -116,7 +116,7 @@ impl ClusteredApp {
             .map(drop)
     }
 
-    /// The three nodes share a machine, so each needs its own address and root. No policy changes.
+    /// The three nodes share a machine, so each needs its own address and root. The gates, the bakes and the health checks stay as they are.
     fn fit_spec_to_loopback(&self, ports: [u16; 2]) -> anyhow::Result<()> {
         let directory = self.cluster.directory().display();
         let root = format!("root = '{directory}/{{{{node.name}}}}/opt/{}'", self.name);
@@ -127,6 +127,10 @@ impl ClusteredApp {
         self.checkout.edit(SPEC, "keep =", &format!("{root}\nkeep ="))?;
         self.checkout.edit(SPEC, "[environment]", &environment)?;
         self.checkout.edit(SPEC, "127.0.0.1", "{{node.address}}")?;
+        // Messages arrive while a VM boots, which would make their handlers start-up code and rule out a hot deploy.
+        let handlers =
+            "safe_modules = ['Chat.Message', 'Chat.Presence', 'Chat.Stock', 'Chat.Topic', 'Chat.User']";
+        self.checkout.edit(SPEC, "[upgrade]", &format!("[upgrade]\n{handlers}"))?;
         self.checkout.edit(SPEC, "[proxy]", &format!("[proxy]\nports = {ports:?}"))?;
         self.checkout.edit(
             SPEC,

@@ -1,8 +1,9 @@
 //! Rolls out `tally` while one of its three instances is hung or drained. Ra must keep its quorum.
 
-use super::app::{ClusteredApp, Node, Setting};
+use super::app::{ClusteredApp, Node, PATIENCE, Setting};
 use super::method::Method;
 use super::traffic;
+use crate::wait;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use rustix::process::Signal;
@@ -13,14 +14,17 @@ const POLL: Duration = Duration::from_millis(100);
 
 const MAJORITY: usize = 2;
 
+const REFUSAL: [&str; 2] = ["min_healthy", "--allow-downtime"];
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     /// The last instance hangs while the canary of a restart bakes.
     HangsDuringRestart,
     /// The same, during a hot deploy, which then rolls back.
     HangsDuringDeploy,
+    /// A drain of another node is refused, and a restart begins with the hung instance.
     HungBeforeRestart,
-    /// Everything that stops a second instance is refused, and a hot deploy completes.
+    /// A restart and a deploy by restart are refused, and a hot deploy completes.
     Drained,
 }
 
@@ -82,6 +86,12 @@ async fn take(app: &mut ClusteredApp, step: Step) -> anyhow::Result<()> {
         }
         Step::HungBeforeRestart => {
             last.signal(Signal::STOP, false);
+            wait::until("n3 is not healthy", PATIENCE, async || {
+                let status = app.ctl.status().await?;
+                Ok((status.instance("n3", app.name)?.health != "healthy").then_some(()))
+            })
+            .await?;
+            app.run("node drain n2").await?.expect(1, &REFUSAL)?;
             app.run("restart --watch").await?.expect(0, &[])
         }
         Step::Drained => roll_while_drained(app).await,
@@ -89,11 +99,9 @@ async fn take(app: &mut ClusteredApp, step: Step) -> anyhow::Result<()> {
 }
 
 async fn roll_while_drained(app: &ClusteredApp) -> anyhow::Result<()> {
-    let refusal = ["min_healthy", "--allow-downtime"];
     app.run("node drain n3").await?.expect(0, &[])?;
-    app.run("restart --watch").await?.expect(1, &refusal)?;
-    app.run("node drain n2").await?.expect(1, &refusal)?;
-    app.deploy(Method::Restart).await?.expect(1, &refusal)?;
+    app.run("restart --watch").await?.expect(1, &REFUSAL)?;
+    app.deploy(Method::Restart).await?.expect(1, &REFUSAL)?;
     app.deploy(Method::Hot).await?.expect(0, &[])?;
     app.run("node undrain n3").await?.expect(0, &[])
 }

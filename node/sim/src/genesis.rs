@@ -40,6 +40,8 @@ pub struct Shape {
     pub voters: usize,
     pub apps: Vec<AppSpec>,
     pub odds: ReleaseOdds,
+    /// How many in a thousand releases of a clustered app harm other nodes.
+    pub harmful: u64,
     pub options: Options,
     /// The format that all nodes initially read and write.
     pub format: Format,
@@ -87,6 +89,7 @@ impl Shape {
             voters: if random.chance(700) { 5 } else { 3 },
             apps,
             odds: ReleaseOdds { flawed: 450, on_one_host: 500 },
+            harmful: 500,
             options: options(),
             format,
             shares_states: false,

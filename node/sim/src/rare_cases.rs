@@ -63,6 +63,8 @@ enum Kind {
     FailingBesideWorking,
     /// The nodes of each app harm each other, with no further intervention.
     Clustered,
+    /// The same, but every release is harmful, has no other flaw, and bakes long enough for the gates.
+    HarmSpreads,
     /// A clustered app loses a host that it needs for `min_healthy` during a rollout.
     QuorumIsAtRisk,
     /// An unchanged node of a clustered app becomes unhealthy, and the spec does not allow upgrading it.
@@ -93,9 +95,10 @@ impl RareCase {
     pub fn of(seed: u64) -> Option<Self> {
         let mut random = Random::new(seed, "traps");
         let clustered = match Random::new(seed, "cluster").below(1000) {
-            0..=99 => Some(Kind::Clustered),
-            100..=114 => Some(Kind::QuorumIsAtRisk),
-            115..=129 => Some(Kind::OldNodeStaysUnhealthy),
+            0..=49 => Some(Kind::Clustered),
+            50..=84 => Some(Kind::HarmSpreads),
+            85..=104 => Some(Kind::QuorumIsAtRisk),
+            105..=129 => Some(Kind::OldNodeStaysUnhealthy),
             _ => None,
         };
         if let Some(kind) = clustered {
@@ -135,7 +138,10 @@ impl RareCase {
     }
 
     pub const fn is_clustered(&self) -> bool {
-        matches!(self.kind, Kind::Clustered | Kind::QuorumIsAtRisk | Kind::OldNodeStaysUnhealthy)
+        matches!(
+            self.kind,
+            Kind::Clustered | Kind::HarmSpreads | Kind::QuorumIsAtRisk | Kind::OldNodeStaysUnhealthy
+        )
     }
 
     /// Changes the cluster and its apps' policies so that the case can happen.
@@ -143,6 +149,10 @@ impl RareCase {
         if matches!(self.kind, Kind::LostWhileCommitting | Kind::TwoAreCutOff | Kind::QuorumIsAtRisk) {
             // The remaining voters must be a majority, and no release may fail earlier.
             (shape.voters, shape.odds) = (5, ReleaseOdds::NONE);
+        }
+        if self.is_clustered() && self.kind != Kind::Clustered {
+            shape.odds = ReleaseOdds::NONE;
+            shape.harmful = if self.kind == Kind::HarmSpreads { 1000 } else { 0 };
         }
         if matches!(self.kind, Kind::NeedsRestartLate | Kind::FailingBesideWorking) {
             shape.format = Format::NEWEST;
@@ -190,13 +200,19 @@ impl RareCase {
                 app.upgrade.canary_bake = None;
             }
             Kind::QuorumIsAtRisk | Kind::OldNodeStaysUnhealthy => {
-                app.min_healthy = Some(MinHealthy::Count(4));
+                app.min_healthy = (self.kind == Kind::QuorumIsAtRisk).then_some(MinHealthy::Count(4));
                 app.upgrade.gates.get_or_insert_default().peers = Some(GateAction::Warn);
                 app.upgrade.method = MethodPolicy::Restart;
                 app.upgrade.overlap = None;
                 app.upgrade.promote = Promote::Auto;
                 app.upgrade.already_unhealthy = AlreadyUnhealthy::Refuse;
                 app.upgrade.progress_deadline = Duration::from_secs(40);
+                app.upgrade.max_in_flight = 1;
+            }
+            Kind::HarmSpreads => {
+                app.upgrade.bake = Duration::from_secs(20);
+                app.upgrade.canary_bake = None;
+                app.upgrade.promote = Promote::Auto;
             }
             Kind::FailedIsRemoved
             | Kind::Clustered
@@ -285,14 +301,14 @@ impl RareCase {
                 let interventions = vec![Intervention::LoseSnapshots, join];
                 self.trigger(RolloutMoment::Preparing, 100_000_000, interventions)
             }
-            Kind::Clustered => Intervention::Together(Vec::new()),
+            Kind::Clustered | Kind::HarmSpreads => Intervention::Together(Vec::new()),
             Kind::QuorumIsAtRisk => {
                 let lost = Intervention::Destroy { host: shape.hosts - 1 };
                 self.trigger(RolloutMoment::Preparing, 20_000_000, vec![lost])
             }
             Kind::OldNodeStaysUnhealthy => {
                 let faults = host_faults(&apps, &HostFault::Unhealthy).map(|fault| fault.at(shape.hosts - 1));
-                self.trigger(RolloutMoment::Preparing, 20_000_000, faults.collect())
+                self.trigger(RolloutMoment::Preparing, 10_000_000, faults.collect())
             }
             Kind::ReadsOverlap => self.read_and_write(&apps),
             Kind::BakeIsShort => self.trigger(

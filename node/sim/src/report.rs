@@ -110,6 +110,7 @@ fn thousand_node_shape(hosts: usize) -> Shape {
         voters: 7,
         apps: vec![app],
         odds: ReleaseOdds::NONE,
+        harmful: 0,
         options: Options {
             tick: Duration::from_millis(500),
             election_ticks: 10,

@@ -40,6 +40,7 @@ fn three_voters_and_two_learners() -> Shape {
         voters: 3,
         apps: vec![app("shop"), app("cart")],
         odds: ReleaseOdds { flawed: 450, on_one_host: 500 },
+        harmful: 0,
         options: genesis::options(),
         format: Format::FIRST,
         shares_states: false,

@@ -155,6 +155,7 @@ impl HostContext {
         tokio::spawn(open.clone().run_until_cancelled_owned(reporter.run()));
         let (activity, activities) = watch::channel(Activity::Unknown);
         let (new_crashes, crashes) = watch::channel(Vec::new());
+        let monitor = self.open_monitor(&app.name, local.vm.clone());
         if let Some(jobs) = jobs {
             let harms = HarmReporter {
                 app: app.name.clone(),
@@ -163,6 +164,7 @@ impl HostContext {
                 problems: self.troubles.subscribe(),
                 exits: self.drivers.service(&app)?.exits().crashes(),
                 crashes,
+                stability: Arc::clone(&monitor.stability),
             };
             tokio::spawn(open.clone().run_until_cancelled_owned(harms.run()));
             let crashes =
@@ -178,7 +180,6 @@ impl HostContext {
         }
         let (judged, judgement) = watch::channel(None);
         let (rejoined, rejoin) = watch::channel(None);
-        let monitor = self.open_monitor(&app.name, local.vm.clone());
         tokio::spawn(open.clone().run_until_cancelled_owned(monitor.run(activities, judged, new_crashes)));
         if let Some(erlang) = &erlang {
             let redirect =

@@ -9,8 +9,9 @@ use relupd_core::state::command::Command;
 use relupd_core::state::harm::Harm;
 use relupd_host::service::exits::Crash;
 use relupd_sys::clock::monotonic;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{broadcast, watch};
+use tokio::sync::{Mutex, broadcast, watch};
 use tokio::time::sleep;
 
 /// Time alone ends a symptom, and a report may have to wait for a leader.
@@ -22,18 +23,24 @@ pub(super) struct HarmReporter {
     pub(super) activity: watch::Receiver<Activity>,
     pub(super) problems: watch::Receiver<HostProblems>,
     pub(super) exits: broadcast::Receiver<Crash>,
-    /// From the app's monitor.
+    /// This and the next are from the app's monitor.
     pub(super) crashes: watch::Receiver<Vec<Harm>>,
+    /// Locked until the app closes.
+    pub(super) stability: Arc<Mutex<Stability>>,
 }
 
 impl HarmReporter {
     /// Runs for as long as the app is open.
     pub(super) async fn run(mut self) {
-        let mut stability = Stability::default();
+        let mut stability = Arc::clone(&self.stability).lock_owned().await;
         loop {
             let own = self.problems.borrow_and_update().get(&self.app).cloned().unwrap_or_default();
             stability.observe(own.is_healthy(), own.failure().as_deref(), monotonic());
-            stability.switch(self.activity.borrow_and_update().clone(), monotonic());
+            let activity = self.activity.borrow_and_update().clone();
+            // The agent of a reopened app needs a moment to say what is going on.
+            if activity != Activity::Unknown {
+                stability.switch(activity, monotonic());
+            }
             let report = stability.report(&self.crashes.borrow_and_update(), monotonic());
             let is_in_rollout = report.is_some();
             let node = self.cluster.me();

@@ -12,7 +12,9 @@ use crate::telemetry::Metrics;
 use futures::FutureExt as _;
 use futures::future::join_all;
 use relupd_core::chain;
-use relupd_core::gates::{Activity, History, Judgement, Monitor, PeerBaseline, ProxyTotals, Sample, Subject};
+use relupd_core::gates::{
+    Activity, History, Judgement, Monitor, PeerBaseline, ProxyTotals, Sample, Stability, Subject,
+};
 use relupd_core::ids::AppName;
 use relupd_core::spec::{GateAction, PrometheusCheck};
 use relupd_core::state::actor::Actor;
@@ -66,6 +68,8 @@ pub(crate) struct AppMonitor {
     monitor: Arc<Mutex<Monitor>>,
     recent: Arc<Mutex<Recent>>,
     usage: Arc<Mutex<UsageLog>>,
+    /// A deploy that changes the spec reopens the app, which must not make an unstable instance look stable.
+    pub(crate) stability: Arc<Mutex<Stability>>,
     /// A request for a sample that the VM has not answered yet.
     asked: Mutex<Option<JoinHandle<Result<Sample, String>>>>,
 }
@@ -97,6 +101,7 @@ impl AppMonitor {
             monitor,
             recent: earlier.map(|earlier| Arc::clone(&earlier.recent)).unwrap_or_default(),
             usage: earlier.map(|earlier| Arc::clone(&earlier.usage)).unwrap_or_default(),
+            stability: earlier.map(|earlier| Arc::clone(&earlier.stability)).unwrap_or_default(),
             asked: Mutex::default(),
         }
     }

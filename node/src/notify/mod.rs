@@ -1,4 +1,4 @@
-//! The leader's loop for webhooks. It is separate from the reconciler, so a slow receiver delays no rollout.
+//! The leader's loop for webhooks and alerts. It is separate from the reconciler, so a slow receiver delays no rollout.
 
 pub(crate) mod receiver;
 
@@ -6,6 +6,7 @@ use crate::cluster::Cluster;
 use crate::cluster::signer::CertificateSigner;
 use receiver::Receiver;
 use relupd_core::chain;
+use relupd_core::format::Change;
 use relupd_core::ids::NodeId;
 use relupd_core::notify::alerts::{self, Debounce, HostReport};
 use relupd_core::notify::message::WebhookMessage;
@@ -33,14 +34,32 @@ pub(crate) struct Notifier {
 }
 
 impl Notifier {
-    /// Runs until the member stops. It sleeps unless this node leads a cluster that has webhooks.
-    pub(crate) async fn run(self) {
+    /// Runs until the member stops. It sleeps unless this node leads a cluster that has webhooks or a split Mnesia.
+    pub(crate) async fn run(mut self) {
         let (mut states, mut leadership) = (self.cluster.states(), self.cluster.leadership());
-        while leadership.wait_for(|leadership| leadership.is_self).await.is_ok()
-            && states.wait_for(|state| !state.webhooks.is_empty()).await.is_ok()
-        {
-            self.lead().await;
+        while leadership.wait_for(|leadership| leadership.is_self).await.is_ok() {
+            if self.has_work(&self.cluster.state()) {
+                self.lead().await;
+            }
+            let changed = tokio::select! {
+                changed = states.changed() => changed,
+                changed = self.gossip.changed() => changed,
+            };
+            if changed.is_err() {
+                return;
+            }
         }
+    }
+
+    fn has_work(&self, state: &ClusterState) -> bool {
+        if !state.webhooks.is_empty() || !state.alerts.is_empty() {
+            return true;
+        }
+        let gossip = self.gossip.borrow();
+        let is_split = |(node, peer): (&NodeId, &GossipPeer)| {
+            peer.apps.keys().any(|app| !gossip.split_mnesia(app, *node).is_empty())
+        };
+        state.format.has(Change::SplitMnesia) && gossip.alive().any(is_split)
     }
 
     async fn lead(&self) {
@@ -54,7 +73,7 @@ impl Notifier {
                 paused.insert(name, progress);
             }
             let (state, now) = (self.cluster.state(), wall());
-            if state.webhooks.is_empty() {
+            if !self.has_work(&state) {
                 return;
             }
             paused.retain(|name, _| state.webhooks.contains_key(name));
@@ -67,8 +86,8 @@ impl Notifier {
             let gossip = self.gossip.borrow().clone();
             let reachable =
                 gossip.alive().map(|(node, peer)| (*node, report(&gossip, *node, peer))).collect();
-            if let Some(alerts) = debounce.next(&state.alerts, &alerts::current(&state, &reachable, now), now)
-            {
+            let current = state.alerts_to_keep(alerts::current(&state, &reachable, now));
+            if let Some(alerts) = debounce.next(&state.alerts, &current, now) {
                 self.propose(Command::SetAlerts { alerts }).await;
             }
             tokio::time::sleep(INTERVAL).await;

@@ -64,8 +64,7 @@ fn flapping(peers: &[v1::AppPeer]) -> Vec<String> {
     let mut lines: Vec<String> = peers.iter().flat_map(of).collect();
     if !lines.is_empty() {
         lines.push(
-            "hint: if the app uses Mnesia, check for a partition with `mnesia:system_info(running_db_nodes)`"
-                .to_owned(),
+            "hint: if the app uses Mnesia, `relupctl status` says whether that has split it".to_owned(),
         );
     }
     lines

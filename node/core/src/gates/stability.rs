@@ -22,6 +22,8 @@ pub struct Stability {
     is_healthy: bool,
     /// Why the instance is failing now.
     failure: Option<String>,
+    /// That failure began during a rollout, and may have outlasted it.
+    fails_since_rollout: bool,
     /// The last exit or failure outside of a rollout.
     unstable_at: Option<Monotonic>,
     rollout: Option<InRollout>,
@@ -79,10 +81,14 @@ impl Stability {
     }
 
     fn note_failure(&mut self, now: Monotonic) {
-        let Some(reason) = &self.failure else { return };
+        let Some(reason) = &self.failure else {
+            self.fails_since_rollout = false;
+            return;
+        };
         if let Some(rollout) = &mut self.rollout {
             rollout.failure.get_or_insert_with(|| reason.clone());
-        } else if self.is_outside_rollouts() {
+            self.fails_since_rollout |= !rollout.was_failing;
+        } else if self.is_outside_rollouts() && !self.fails_since_rollout {
             self.unstable_at = Some(now);
         }
     }

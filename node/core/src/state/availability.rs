@@ -2,9 +2,10 @@
 
 use super::ClusterState;
 use super::app::{App, Instance};
-use super::rollout::{PlanStep, Rollout, Stage, Step};
+use super::rollout::{LeftOut, PlanStep, Rollout, Stage, Step};
 use super::shortfall::Shortfall;
 use crate::driver::{Method, RollbackStrategy, Running};
+use crate::format::FactOrText;
 use crate::ids::NodeId;
 use std::collections::BTreeSet;
 
@@ -40,6 +41,22 @@ impl App {
 }
 
 impl Rollout {
+    /// Why `min_healthy` does not allow this node to restart instead of its planned method. Its agent and the state machine
+    /// must agree on that, so it depends on neither gossip nor the node records.
+    #[must_use]
+    pub fn shortfall_of_fallback(&self, app: &App, node: NodeId) -> Option<Shortfall> {
+        if self.plan.exemptions.allows_downtime {
+            return None;
+        }
+        // The last report of a dead host may have been that it is healthy.
+        let is_lost = |node: &NodeId| {
+            let step = self.nodes.get(node).map(|progress| &progress.step);
+            matches!(step, Some(Step::Skipped { reason: FactOrText::Fact(LeftOut::OutOfReach { .. }) }))
+        };
+        let healthy = app.healthy_nodes(Some(self)).filter(|node| !is_lost(node)).collect();
+        Shortfall::of(node, &healthy, app.required_healthy())
+    }
+
     /// Whether the instance has the order to restart, or has just done so. Its last report may be about a VM that is gone.
     fn is_stopping(&self, node: NodeId, instance: &Instance) -> bool {
         let Some(progress) = self.nodes.get(&node) else { return false };

@@ -74,6 +74,14 @@ impl Symptom {
 }
 
 impl Harm {
+    /// Whether it has begun again since the `known` report of the same symptom.
+    pub(super) fn repeats(&self, known: &Self) -> bool {
+        match self.symptom {
+            Symptom::Exited { .. } => self.symptom.adds_to(&known.symptom),
+            Symptom::Unhealthy { .. } | Symptom::Crash(_) => self.is_ongoing && !known.is_ongoing,
+        }
+    }
+
     /// Whether the rollout is its likely cause.
     #[must_use]
     pub const fn is_blamed(&self) -> bool {

@@ -1,6 +1,6 @@
 //! How a rollout records the [`Harm`] to its unchanged nodes, and which of it halts the rollout.
 
-use super::harm::{Harm, Symptom};
+use super::harm::{Excuse, Harm, Symptom};
 use super::rollout::{NodeProgress, Rollout};
 use super::rollout_kind::RolloutKind;
 use crate::ids::NodeId;
@@ -20,9 +20,12 @@ impl NodeProgress {
         }
     }
 
-    /// A symptom keeps the excuse that it began with, and never becomes less certain.
-    pub(super) fn add_harm(&mut self, harm: Harm) {
+    /// A symptom never becomes less certain. It keeps its excuse, except that a lost host explains only one episode.
+    pub(crate) fn add_harm(&mut self, harm: Harm) {
         if let Some(known) = self.harms.iter_mut().find(|known| known.symptom.is_same_kind(&harm.symptom)) {
+            if matches!(known.excuse, Some(Excuse::HostLost(_))) && harm.repeats(known) {
+                known.excuse = harm.excuse;
+            }
             known.is_ongoing = harm.is_ongoing;
             if harm.symptom.is_certain() || !known.symptom.is_certain() {
                 known.symptom = harm.symptom;

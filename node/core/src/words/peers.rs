@@ -63,8 +63,8 @@ pub fn shortfall(Shortfall { node, left, required }: &Shortfall, names: &dyn Nam
 }
 
 /// The remedy for a [`Shortfall`].
-pub const RESTORE_INSTANCES: &str = "bring back the instances that `relupctl status` shows as unhealthy, drained or \
-     unreachable, or run the same command with `--allow-downtime`";
+pub const RESTORE_INSTANCES: &str = "bring back any instance that `relupctl status` shows as unhealthy, drained or \
+     unreachable, lower `min_healthy`, or run the same command with `--allow-downtime`";
 
 /// What to do after a rollout that has ended without completing.
 #[must_use]

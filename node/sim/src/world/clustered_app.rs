@@ -28,11 +28,12 @@ pub(super) struct ClusteredApp {
 
 impl ClusteredApp {
     pub(super) fn draw_all(seed: u64, shape: &Shape) -> Vec<Self> {
-        let choices = [None, None, None, Some(Harm::Crashes), Some(Harm::FailsChecks), Some(Harm::EndsVms)];
+        let choices = [Harm::Crashes, Harm::Crashes, Harm::FailsChecks, Harm::EndsVms];
         let mut apps = Vec::new();
         for spec in shape.apps.iter().filter(|spec| genesis::is_clustered(spec)) {
             let mut random = Random::new(seed, &format!("harms of {}", spec.name));
-            let mut harms = VERSIONS.map(|_| random.pick(&choices).copied().flatten());
+            let mut harms =
+                VERSIONS.map(|_| random.pick(&choices).copied().filter(|_| random.chance(shape.harmful)));
             harms[0] = None;
             apps.push(Self {
                 name: spec.name.clone(),

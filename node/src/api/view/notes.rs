@@ -2,14 +2,15 @@
 
 use super::settings::running_spec;
 use super::{node_name, node_names};
+use relupd_core::driver::Method;
 use relupd_core::format::Change;
 use relupd_core::ids::{AppName, NodeId};
-use relupd_core::rollout::plan::is_held_back;
+use relupd_core::rollout::plan::{is_held_back, missed};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
 use relupd_core::state::failing::Failing;
 use relupd_core::state::node::Drain;
-use relupd_core::{Message, message};
+use relupd_core::{Message, message, words};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn app_notes(state: &ClusterState) -> Vec<Message> {
@@ -21,7 +22,11 @@ pub(super) fn app_notes(state: &ClusterState) -> Vec<Message> {
     let idle = state.apps.values().filter(|app| app.removal.is_none() && app.rollout.is_none());
     let to_plan = idle.flat_map(|app| {
         let settings = outdated_values(state, app).into_iter().chain(pending_settings(app));
-        misplaced(state, app).into_iter().chain(settings).chain(held_back(state, app))
+        misplaced(state, app)
+            .into_iter()
+            .chain(settings)
+            .chain(held_back(state, app))
+            .chain(blocked_catch_ups(state, app))
     });
     foreign.chain(shared_roots(state)).chain(to_plan).collect()
 }
@@ -82,6 +87,20 @@ fn without_relupd(state: &ClusterState, app: &App) -> Vec<Message> {
         Some(Message::from_line(reason).context(format!("app {} on {}", app.name(), node_name(state, *node))))
     });
     notes.collect()
+}
+
+/// Nodes that would catch up, if `min_healthy` allowed their restart.
+fn blocked_catch_ups(state: &ClusterState, app: &App) -> Vec<Message> {
+    let note = |node: &NodeId| {
+        let version = &missed(state, app, *node).filter(|_| app.rollout.is_none())?.version;
+        let shortfall = state.foreseen_shortfall(app, [(*node, Method::Restart)], |_| true)?;
+        let (app, node) = (app.name(), node_name(state, *node));
+        Some(message!(
+            "app {app} on {node} has not caught up to {version}, because {}", words::shortfall(&shortfall, state);
+            hint: "to upgrade it anyway, run `relupctl plan {app} --allow-downtime`, and then `relupctl rollout start {app}`"
+        ))
+    };
+    app.instances.keys().filter_map(note).collect()
 }
 
 /// Nodes that lack the app's revision, and will not get it automatically in their present state.

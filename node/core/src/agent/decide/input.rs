@@ -5,7 +5,7 @@ use crate::agent::ledger::{LedgerEntry, Trial, TrialProgress};
 use crate::agent::memory::{Announcement, Memory};
 use crate::clock::Monotonic;
 use crate::driver::{Condition, Liveness, Method, Observation, Revision, Running, Transition};
-use crate::format::{Change, FactOrText, Format};
+use crate::format::{Change, Format};
 use crate::gates::{Judgement, Rejoin};
 use crate::health::{Health, Verdict};
 use crate::ids::{BootNonce, Generation, NodeId};
@@ -16,7 +16,7 @@ use crate::state::command::{Report, RolloutNotes};
 use crate::state::failing::Failing;
 use crate::state::finding::{Finding, Observed};
 use crate::state::release::RevisionId;
-use crate::state::rollout::{Failure, LeftOut, Notes, Phase, Rollout, Step, Turn};
+use crate::state::rollout::{Failure, Notes, Phase, Rollout, Step, Turn};
 use crate::state::shortfall::Shortfall;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -163,14 +163,7 @@ impl<'a> Ordered<'a> {
 
     /// Why `min_healthy` does not allow stopping this node's instance. The leader has checked only the planned method.
     pub(super) fn shortfall(&self, input: &Input<'_>) -> Option<Shortfall> {
-        let rollout = self.rollout.filter(|rollout| !rollout.plan.exemptions.allows_downtime)?;
-        // The last report of a dead host may have been that it is healthy.
-        let is_lost = |node: &NodeId| {
-            let step = rollout.nodes.get(node).map(|progress| &progress.step);
-            matches!(step, Some(Step::Skipped { reason: FactOrText::Fact(LeftOut::OutOfReach { .. }) }))
-        };
-        let healthy = input.app.healthy_nodes(Some(rollout)).filter(|node| !is_lost(node)).collect();
-        Shortfall::of(input.node, &healthy, input.app.required_healthy())
+        self.rollout?.shortfall_of_fallback(input.app, input.node)
     }
 
     /// Whether `CommitDecided` is applied here and the rollout has not halted since.

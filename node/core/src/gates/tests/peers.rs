@@ -181,3 +181,28 @@ fn the_time_of_a_rollout_does_not_make_a_constant_crash_new() {
     assert_eq!(caveats(&mut node), [Some(Caveat::NoBaseline)]);
     assert_eq!(node.upgraded().play_both(20, Ok(&bug()), &bug()).failure(), None);
 }
+
+#[test]
+fn a_failure_that_outlasts_its_rollout_does_not_excuse_the_next_one() {
+    let mut stability = Stability::default();
+    stability.switch(exposed(Part::Preparing), at(0));
+    stability.switch(exposed(Part::Unchanged), at(1));
+    stability.observe(false, Some("500"), at(2));
+    stability.switch(Activity::Running(version("1")), at(30));
+    stability.observe(false, Some("500"), at(60));
+    stability.observe(true, None, at(90));
+    assert_eq!(excuse_of_exit(&mut stability, 100), None);
+}
+
+#[test]
+fn a_lost_host_does_not_excuse_the_exits_after_it() {
+    let exits = |times| Symptom::Exited { times, cause: "killed".to_owned() };
+    let mut rolling = rollout(Phase::Rolling, [Step::Planned, Step::Planned, Step::Planned]);
+    let progress = Arc::make_mut(rolling.nodes.get_mut(&node(2)).unwrap());
+    let lost = Some(Excuse::HostLost(node(3)));
+    progress.add_harm(Harm { symptom: exits(1), is_ongoing: true, excuse: lost });
+    for (times, expected) in [(1, lost), (2, None)] {
+        progress.add_harm(Harm { symptom: exits(times), is_ongoing: false, excuse: None });
+        assert_eq!(progress.harms[0].excuse, expected);
+    }
+}

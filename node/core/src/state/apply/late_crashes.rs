@@ -7,7 +7,6 @@ use crate::ids::{AppName, NodeId, RolloutId};
 use crate::state::app::App;
 use crate::state::event::EventDetail;
 use crate::state::late_crash::{CrashReport, RepeatedCrash};
-use crate::state::purpose::Purpose;
 use crate::state::rollout::Rollout;
 use crate::state::rollout_kind::RolloutKind;
 use crate::state::{ClusterState, Outcome};
@@ -64,10 +63,14 @@ impl ClusterState {
         DONE
     }
 
-    /// The app's last rollout that changed anything, unless that was the deploy of its current revision.
+    /// The app's last rollout that brought other code or settings, unless that was the deploy of its current revision.
     fn rollout_since_deploy(&self, name: &AppName) -> Option<RolloutId> {
         let is_candidate = |rollout: &&Arc<Rollout>| {
-            rollout.plan.app == *name && rollout.has_begun() && rollout.plan.purpose != Purpose::CatchUp
+            let keeps_code = matches!(
+                rollout.plan.kind(),
+                RolloutKind::CatchUp | RolloutKind::Restart | RolloutKind::RestartOne
+            );
+            rollout.plan.app == *name && rollout.has_begun() && !keeps_code
         };
         let last = self.rollouts.values().rfind(is_candidate)?;
         let brings_revision = matches!(last.plan.kind(), RolloutKind::Deploy | RolloutKind::Planned);

@@ -47,12 +47,18 @@ impl ClusterState {
         };
         let id = assignment.rollout;
         let another_vm = self.fact_or_text(Cause::AnotherVm, first::another_vm);
+        if let Report::NeedsRestart { method, .. } = report {
+            let rollout = self.rollout(id)?;
+            let may_switch = assignment.method == Method::Hot || rollout.watches_peers;
+            // Two nodes may ask at the same time, each before it knows of the other.
+            let stops_too_many =
+                *method == Method::Restart && rollout.shortfall_of_fallback(self.app(name)?, node).is_some();
+            if !may_switch || stops_too_many {
+                return Err(Rejection::Superseded(Superseded::Report { order: assignment.order }));
+            }
+        }
         let rollout = self.rollout_mut(id)?;
         let ended = rollout.phase.is_terminal();
-        let may_switch = assignment.method == Method::Hot || rollout.watches_peers;
-        if matches!(report, Report::NeedsRestart { .. }) && !may_switch {
-            return Err(Rejection::Superseded(Superseded::Report { order: assignment.order }));
-        }
         let progress = rollout.nodes.get_mut(&node).map(Arc::make_mut).ok_or(Rejection::NoSuchNode(node))?;
         let effect = take_report(progress, &assignment, report, ended, another_vm)?;
         rollout.sequence += 1;

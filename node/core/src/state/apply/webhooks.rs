@@ -73,17 +73,22 @@ impl ClusterState {
         DONE
     }
 
+    /// The alerts among these that the state keeps. Without a webhook, that is only a split Mnesia: it loses data, so it
+    /// always gets an event.
+    #[must_use]
+    pub fn alerts_to_keep(&self, mut alerts: BTreeSet<Alert>) -> BTreeSet<Alert> {
+        if self.webhooks.is_empty() {
+            alerts.retain(|alert| matches!(alert, Alert::SplitMnesia { .. }));
+        }
+        alerts
+    }
+
     pub(super) fn set_alerts(&mut self, context: Context<'_>, alerts: &BTreeSet<Alert>) -> Outcome {
-        if !self.webhooks.is_empty() {
-            let earlier = std::mem::replace(&mut self.alerts, Arc::new(alerts.clone()));
-            for alert in alerts.difference(&earlier) {
-                let (app, node) = alert.subject();
-                self.add_event(
-                    context,
-                    About { app, node, rollout: None },
-                    EventDetail::Alert(alert.clone()),
-                );
-            }
+        let alerts = Arc::new(self.alerts_to_keep(alerts.clone()));
+        let earlier = std::mem::replace(&mut self.alerts, Arc::clone(&alerts));
+        for alert in alerts.difference(&earlier) {
+            let (app, node) = alert.subject();
+            self.add_event(context, About { app, node, rollout: None }, EventDetail::Alert(alert.clone()));
         }
         DONE
     }
