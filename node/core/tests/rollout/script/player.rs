@@ -199,6 +199,10 @@ impl Player {
         self.explicit = ExplicitRefusals::in_text(&text);
         let mut spec = AppSpec { upgrade: parsed.upgrade, environment: self.environment.clone(), ..spec() };
         spec.min_healthy = parsed.min_healthy;
+        // The digests of the older scenarios depend on the sample's health policy.
+        if health.contains("start_grace") {
+            spec.health.start_grace = parsed.health.start_grace;
+        }
         let versions: Vec<_> = versions.iter().map(|text| parse(text)).collect();
         match self.origin {
             Origin::CreatedIn(format) => self.world = World::with_releases(format, spec, &versions),
