@@ -64,7 +64,7 @@ impl Case {
 /// Plays the cases one after the other, on one cluster.
 pub async fn play(setting: &Setting, place: &str, cases: &[Case]) -> anyhow::Result<Vec<Played>> {
     let mut app = ClusteredApp::install(setting, place, "chat").await?;
-    let _quotes = traffic::quotes(app.quotes, None).await?;
+    let _quotes = traffic::quotes(app.quotes, 0.0).await?;
     let _requests = traffic::requests(&app.nodes, &traffic::CHAT);
     let mut all = Vec::new();
     for case in cases {

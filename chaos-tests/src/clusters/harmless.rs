@@ -14,7 +14,7 @@ const OUTAGE: Duration = Duration::from_secs(15);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Trouble {
     None,
-    /// Once the canary bakes, a dependency closes every third connection.
+    /// Once the canary bakes, a dependency closes a third of its connections.
     FlakyDependency,
     /// Once the canary bakes, a dependency refuses connections for a while.
     DependencyOutage,
@@ -68,7 +68,7 @@ impl Case {
 /// Plays the cases one after the other, on one cluster.
 pub async fn play(setting: &Setting, place: &str, cases: &[Case]) -> anyhow::Result<Vec<Played>> {
     let mut app = ClusteredApp::install(setting, place, "chat").await?;
-    let mut quotes = traffic::quotes(app.quotes, None).await?;
+    let mut quotes = traffic::quotes(app.quotes, 0.0).await?;
     let _requests = traffic::requests(&app.nodes, &traffic::CHAT);
     let mut migrations = 0;
     let mut all = Vec::new();
@@ -110,14 +110,14 @@ async fn deploy(app: &ClusteredApp, case: Case, quotes: Background) -> anyhow::R
         app.wait_until_canary_bakes(&previous).await?;
         quotes.stop().await;
         if case.trouble == Trouble::FlakyDependency {
-            return traffic::quotes(app.quotes, Some(3)).await;
+            return traffic::quotes(app.quotes, 1.0 / 3.0).await;
         }
         sleep(OUTAGE).await;
-        traffic::quotes(app.quotes, None).await
+        traffic::quotes(app.quotes, 0.0).await
     };
     let (ended, disturbed) = tokio::try_join!(app.deploy(case.method), disturb)?;
     disturbed.stop().await;
-    Ok((ended, traffic::quotes(app.quotes, None).await?))
+    Ok((ended, traffic::quotes(app.quotes, 0.0).await?))
 }
 
 async fn wait_until_crash_is_listed(app: &ClusteredApp) -> anyhow::Result<()> {

@@ -42,14 +42,15 @@ async fn request_steadily(address: SocketAddr, path: &str) {
     }
 }
 
-/// Answers each connection, except that it closes every `drops_every`th one without an answer.
-pub(super) async fn quotes(port: u16, drops_every: Option<u64>) -> anyhow::Result<Background> {
+/// Closes this share of the connections without an answer. It picks them at random, because the nodes ask in turn, and a
+/// fixed pattern would always hit the same node.
+pub(super) async fn quotes(port: u16, dropped: f64) -> anyhow::Result<Background> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
     let mut tasks = JoinSet::new();
     tasks.spawn(async move {
-        for number in 1_u64.. {
+        loop {
             let Ok((mut connection, _)) = listener.accept().await else { continue };
-            if drops_every.is_none_or(|every| !number.is_multiple_of(every)) {
+            if !rand::random_bool(dropped) {
                 let _or_closed = connection.write_all(b"a quote").await;
             }
         }
