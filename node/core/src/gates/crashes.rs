@@ -1,6 +1,6 @@
 //! Finds the crashes that the previous release did not produce, and that repeat too often to be chance.
 
-use super::history::{Baseline, History};
+use super::history::{Baseline, History, SHORTEST_BASELINE};
 use super::sample::Rates;
 use super::signature::{Cause, Signature};
 use super::statistics::chance;
@@ -32,8 +32,6 @@ const LARGE_BURST: u64 = 32;
 
 /// The bake waits this long to see whether a crash outlasts a brief outage.
 const WAITS_FOR: Duration = BRIEF_OUTAGE.saturating_add(Duration::from_secs(2));
-
-const SHORTEST_BASELINE: Duration = Duration::from_secs(10);
 
 /// The previous release, on this node and on its peers.
 pub(super) struct Reference<'r> {

@@ -12,6 +12,8 @@ use std::time::Duration;
 /// The limit for each table of signatures.
 const SIGNATURES: usize = 256;
 
+pub(super) const SHORTEST_BASELINE: Duration = Duration::from_secs(10);
+
 /// Rates are compared with the last one or two periods of this length.
 const RECENT: Duration = Duration::from_secs(300);
 
@@ -93,6 +95,11 @@ impl Baseline {
     pub(super) fn set_aside(&mut self, signature: &Signature) {
         let before = self.totals;
         entry(&mut self.during_rollout, signature, || before, |before| before.span);
+    }
+
+    /// A crash that began before the baseline was long enough may always have been there, so it never counts as new.
+    pub(super) fn end_rollout(&mut self) {
+        self.during_rollout.retain(|_, before| before.span < SHORTEST_BASELINE);
     }
 
     /// The time and the requests that show how rare this crash was before the rollout.

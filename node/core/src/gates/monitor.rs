@@ -142,7 +142,7 @@ impl Monitor {
     /// A crash that outlasts its rollout has to be reported, even if the last deploy was long ago.
     fn end_exposure(&mut self) {
         if let Some(baseline) = &mut self.history.baseline {
-            baseline.during_rollout.clear();
+            baseline.end_rollout();
         }
         if self.exposure.take().is_some_and(|exposure| !exposure.evidence.crashes.is_empty()) {
             self.history.watch.get_or_insert_default().prolong();

@@ -67,7 +67,11 @@ impl GateEvidence {
         }
         let (span, Some((version, baseline))) = (sample.rates.span, &mut self.baseline) else { return };
         match (&self.activity, &mut self.trial) {
-            (Activity::Running(_) | Activity::Exposed(..), _) => *baseline += span,
+            (Activity::Running(_), _) => *baseline += span,
+            // Time in which the new release's crash has already spread to this node cannot show that it is new.
+            (Activity::Exposed(subject, _), _) if !has_crash_of(sample, &subject.to.version) => {
+                *baseline += span
+            }
             (Activity::Trial(subject), Some(trial)) if subject.from.version == *version => {
                 let own = sample
                     .signatures
@@ -99,6 +103,10 @@ impl GateEvidence {
     pub fn is_conclusive(&self) -> bool {
         self.trial.as_ref().is_some_and(|trial| trial.is_conclusive)
     }
+}
+
+fn has_crash_of(sample: &Sample, version: &ReleaseVersion) -> bool {
+    sample.signatures.iter().any(|crashes| crashes.signature.kind == version.as_str())
 }
 
 /// Checked when a node reports. `crashes`: the release has a crash of its own. `is_conclusive`: the node's samples show

@@ -13,7 +13,13 @@ pub(super) fn only_a_healthy_instance_gets_traffic(effect: &BegunEffect) -> Opti
     let (Effect::HandOver { .. }, ProcessTruth::Up(vm)) = (&effect.action, &effect.truth.process) else {
         return None;
     };
-    (vm.rounds_passed == 0).then(|| {
+    // A rollback also switches to an unhealthy instance if another node fails too, since the cause is then elsewhere.
+    let instances = &effect.applied.apps.get(&effect.app)?.instances;
+    let is_shared =
+        instances.iter().any(|(node, other)| *node != effect.node && other.healthy == Some(false));
+    let rolls_back = matches!(effect.action, Effect::HandOver { by_order: false });
+    let is_excused = rolls_back && is_shared && vm.rounds_failed_in_a_row > 0;
+    (vm.rounds_passed == 0 && !is_excused).then(|| {
         broken("S14", format!("node {} switches to {} before any passing check", effect.node, vm.nonce))
     })
 }

@@ -206,3 +206,10 @@ fn a_lost_host_does_not_excuse_the_exits_after_it() {
         assert_eq!(progress.harms[0].excuse, expected);
     }
 }
+
+#[test]
+fn the_time_of_an_earlier_rollout_does_not_make_a_constant_crash_new() {
+    let mut node = unchanged(Node::after(1, &quiet()));
+    node.play(60, &bug()).switch(Activity::Running(version("1")), &quiet());
+    assert_eq!(node.upgraded().play(20, &bug()).failure(), None);
+}
