@@ -10,7 +10,7 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 use relupd_core::format::Format;
-use relupd_core::gates::{Activity, History, Judgement, Monitor, Rates, Sample, Subject};
+use relupd_core::gates::{Activity, History, Judgement, Monitor, Part, Rates, Sample, Subject};
 use relupd_core::ids::RolloutId;
 use relupd_core::samples::{release, version};
 use relupd_core::state::finding::Finding;
@@ -166,6 +166,10 @@ impl Player<'_> {
         let down = if method == Method::Restart { BOOT } else { Duration::ZERO };
         let started = now + down;
         let traffic = |now: Duration| case.traffic(Moment::Trial(now.saturating_sub(started).as_secs_f64()));
+        for node in &mut nodes {
+            node.monitor
+                .switch(Activity::Exposed(Arc::clone(&subject), Part::Unchanged), Monotonic::from_start(now));
+        }
         for index in 0..nodes.len() {
             nodes[index].change(to, method, now);
             let loaded = traffic(now + down);

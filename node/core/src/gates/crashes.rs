@@ -115,10 +115,14 @@ pub(super) struct Judged {
     pub(super) is_pending: bool,
 }
 
-/// The number of crashes in the trial that the previous release did not have, and that do not look like an outage.
-pub(super) fn count_new_in_code(trial: &Trial, reference: &Reference<'_>) -> u64 {
-    let is_new = |signature: &Signature| signature.cause == Cause::Code && reference.count(signature) == 0;
-    trial.crashes.iter().filter(|(signature, _)| is_new(signature)).map(|(_, seen)| seen.count).sum()
+/// The number of crashes in the trial that are new, do not look like an outage, and have also begun on an unchanged node.
+/// A crash that a refactoring has only renamed does not spread.
+pub(super) fn count_spreading(trial: &Trial, reference: &Reference<'_>) -> u64 {
+    let spreads = |signature: &Signature| {
+        let is_new = signature.cause == Cause::Code && reference.count(signature) == 0;
+        is_new && reference.can_rule_out(signature) && trial.has_begun_on_a_peer(signature)
+    };
+    trial.crashes.iter().filter(|(signature, _)| spreads(signature)).map(|(_, seen)| seen.count).sum()
 }
 
 /// Those without a caveat come first, then the most frequent.
@@ -268,7 +272,7 @@ fn repetition(
 /// An outage can start at any time, so the past cannot rule it out. Only untouched nodes can, by serving enough requests
 /// without this crash during the same period.
 fn is_only_here(trial: &Trial, signature: &Signature, seen: &Occurrences) -> bool {
-    if trial.peers.values().any(|peer| peer.baseline.during_rollout.contains_key(signature)) {
+    if trial.has_begun_on_a_peer(signature) {
         return false;
     }
     let Some(mark) = seen.mark else { return false };

@@ -1,6 +1,6 @@
 //! Applies an app's gates to the evidence about a trial.
 
-use super::crashes::{Judged, Reference, count_new_in_code, new_crashes};
+use super::crashes::{Judged, Reference, count_spreading, new_crashes};
 use super::history::{Baseline, History};
 use super::outages::suspected;
 use super::rates::{FEWEST_REQUESTS, worse};
@@ -95,7 +95,7 @@ impl Judgement {
         }
         let recent = history.baseline_of(&trial.subject.from.version).map(Baseline::recent);
         let before = recent.filter(|recent| recent.received() >= FEWEST_REQUESTS).unwrap_or(reference.totals);
-        let outage = self.add_outage(trial, before, count_new_in_code(trial, &reference));
+        let outage = self.add_outage(trial, before, count_spreading(trial, &reference));
         if !reference.is_usable() {
             return self.warnings.extend(trial.lost.is_none().then_some(Finding::NoBaseline));
         }

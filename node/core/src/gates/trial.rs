@@ -230,6 +230,11 @@ impl Trial {
         }
     }
 
+    /// Whether this crash has begun during the rollout on a node that runs the previous release.
+    pub(super) fn has_begun_on_a_peer(&self, signature: &Signature) -> bool {
+        self.peers.values().any(|peer| peer.baseline.during_rollout.contains_key(signature))
+    }
+
     /// The names of the nodes that have not had this crash during the rollout.
     pub(super) fn peers_without(&self, signature: &Signature) -> Vec<String> {
         let without =
