@@ -44,8 +44,13 @@ async fn erlang_nodes_stay_one_cluster_through_rollouts_and_renewals_and_reject_
     assert_eq!([choir.ask(0, "/world").await.unwrap(), choir.ask(0, "/mnesia").await.unwrap()], ["3", "3"]);
     choir.outlive_certificates().await.unwrap();
     choir.apply(&tls).await.unwrap();
-    let peers = choir.ctl.run(&["app", "peers", "choir"]).await.unwrap().stdout;
-    assert_says(&peers, &["3 of 3", "choir@n2, choir@n3 over TLS"]);
+    // A node does not answer while it reopens the app for the new spec.
+    let all_listed = async || {
+        let peers = choir.ctl.run(&["app", "peers", "choir"]).await?.stdout;
+        Ok(peers.contains("3 of 3").then_some(peers))
+    };
+    let peers = wait::until("all nodes are listed as connected", PATIENCE, all_listed).await.unwrap();
+    assert_says(&peers, &["choir@n2, choir@n3 over TLS"]);
 
     let pid = choir.in_tune().await.unwrap()[2].pid;
     let (peer_list, addresses) = (root_of(pid).join("versions/.roster"), ports(&test, port));
