@@ -190,6 +190,7 @@ impl ClusteredApp {
 
     pub(super) async fn wait_until_healthy(&self) -> anyhow::Result<()> {
         wait::until(&format!("{} is healthy on all nodes", self.name), PATIENCE, async || {
+            ensure!(self.last_rollout().await?.summary.is_over(), "a catch-up is in progress");
             let status = self.ctl.status().await?;
             for node in &self.nodes {
                 ensure!(node.succeeds("/health").await, "{} fails its health check", node.name);

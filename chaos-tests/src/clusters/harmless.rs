@@ -123,7 +123,7 @@ async fn deploy(app: &ClusteredApp, case: Case, quotes: Background) -> anyhow::R
 async fn wait_until_crash_is_listed(app: &ClusteredApp) -> anyhow::Result<()> {
     wait::until("the page has crashed", PATIENCE, async || {
         let errors = app.ctl.run(&["app", "errors", app.name]).await?;
-        Ok(errors.stdout.contains("badkey").then_some(()))
+        Ok(errors.stdout.contains("ArgumentError").then_some(()))
     })
     .await
 }

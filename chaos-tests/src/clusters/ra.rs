@@ -103,5 +103,5 @@ async fn roll_while_drained(app: &ClusteredApp) -> anyhow::Result<()> {
     app.run("restart --watch").await?.expect(1, &REFUSAL)?;
     app.deploy(Method::Restart).await?.expect(1, &REFUSAL)?;
     app.deploy(Method::Hot).await?.expect(0, &[])?;
-    app.run("node undrain n3").await?.expect(0, &[])
+    app.run("node undrain n3 --wait").await?.expect(0, &[])
 }

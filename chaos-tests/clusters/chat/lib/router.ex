@@ -9,7 +9,7 @@ defmodule Chat.Router do
   def get("/announce"), do: done(Chat.Topic.announce())
   def get("/quote"), do: {200, Chat.Backend.quote()}
   def get("/orders"), do: {200, Chat.Backend.orders()}
-  def get("/broken"), do: {200, Map.fetch!(System.get_env(), "NEVER_SET")}
+  def get("/broken"), do: done(String.to_integer(System.get_env("NEVER_SET", "none")))
 
   defp done(_result), do: {200, "done"}
 end
