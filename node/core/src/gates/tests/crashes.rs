@@ -30,7 +30,7 @@ fn a_crash_of_the_previous_release_on_any_node_is_not_new() {
     let mut node = Node::after(1, &bug());
     assert_eq!(node.play(600, &quiet()).monitor.history().current(Timestamp::UNIX_EPOCH).count(), 1);
     assert_eq!(node.upgraded().play(30, &bug()).warnings(), "");
-    // Before format 15, a peer's baseline goes on growing. This one crashes only after it was last asked.
+    // Before format 15, a peer's baseline keeps growing in a rollout. This peer crashes only after its last response.
     let mut node = settled().beside(running(600, &quiet())).upgraded();
     assert_eq!(node.play(5, &bug()).play_both(9, Ok(&bug()), &bug()).warnings(), "");
 }
