@@ -1,30 +1,29 @@
 //! relupctl, the command-line client for relupd.
 
+mod build;
 mod cli;
 mod commands;
 mod connection;
 mod error;
-mod exit;
 mod files;
-mod help;
 #[cfg(test)]
 mod hints;
-mod human;
+mod hosts;
 mod identity;
 #[cfg(test)]
 mod interface;
 mod local;
-mod log_line;
 mod output;
-mod private_keys;
-mod progress;
 mod project;
+mod prompt;
+mod rollout;
+mod scope;
 mod ssh;
-mod stored_spec;
-mod suggestions;
-mod unknown_command;
+mod transfer;
+mod view;
 
 use cli::Cli;
+use error::{exit, suggestions};
 use output::OutputFormat;
 use std::io::ErrorKind;
 use std::process::ExitCode;

@@ -1,9 +1,8 @@
 //! `relupctl audit`.
 
 use crate::connection::{Session, answer};
-use crate::exit::Exit;
-use crate::human;
-use crate::output::{one_line, table};
+use crate::error::exit::Exit;
+use crate::output::{human, one_line, table};
 use relupd_core::{Message, message};
 use relupd_proto::api::v1::{self, FindingKind};
 use std::collections::BTreeMap;

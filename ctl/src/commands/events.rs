@@ -1,9 +1,8 @@
 //! `relupctl events`.
 
 use crate::connection::{Session, answer, present};
-use crate::exit::{Exit, ServerError};
-use crate::human;
-use crate::output::one_line;
+use crate::error::exit::{Exit, ServerError};
+use crate::output::{human, one_line};
 use clap::Args;
 use relupd_proto::api::v1;
 use std::time::{Duration, SystemTime};

@@ -2,7 +2,7 @@
 
 use crate::connection::{Session, Target, answer};
 use crate::error::Context as _;
-use crate::exit::Exit;
+use crate::error::exit::Exit;
 use crate::local::{Local, POLL, terminate};
 use crate::output::OutputFormat;
 use crate::project::Project;

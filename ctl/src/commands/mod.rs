@@ -2,48 +2,32 @@
 
 pub(crate) mod app;
 mod audit;
-mod checks;
 pub(crate) mod cluster;
-mod confirm;
 pub(crate) mod deploy;
 pub(crate) mod events;
-mod hidden;
 pub(crate) mod init;
 pub(crate) mod local;
-mod migrations;
 pub(crate) mod node;
 pub(crate) mod notify;
 pub(crate) mod operator;
 pub(crate) mod plan;
-mod plan_nodes;
 pub(crate) mod release;
-mod risk;
-mod role;
 pub(crate) mod rollback;
 pub(crate) mod rollout;
-mod rollout_selector;
-mod rollout_text;
-pub(crate) mod scope;
-mod selectors;
-mod serving;
 pub(crate) mod setup;
-mod site;
-mod skip;
 pub(crate) mod status;
-pub(crate) mod time_limit;
 pub(crate) mod upgrade;
-mod watch;
 pub(crate) mod web;
 
 use crate::cli::{Cli, Command};
 use crate::connection::Target;
 use crate::error::Context as _;
-use crate::exit::Exit;
+use crate::error::exit::Exit;
 use crate::output;
 use crate::project::{Project, SPEC_FILE};
+use crate::scope::{Global, Scope, time_limit};
 use clap::CommandFactory as _;
 use relupd_core::{bail, ensure};
-use scope::{Global, Scope};
 use std::path::{Path, PathBuf};
 
 pub(crate) async fn run(cli: Cli) -> anyhow::Result<Exit> {

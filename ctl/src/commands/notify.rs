@@ -1,10 +1,10 @@
 //! `relupctl notify`.
 
-use super::hidden::hidden_line;
 use crate::connection::{Session, answer};
-use crate::exit::Exit;
-use crate::output::table;
-use crate::{files, human};
+use crate::error::exit::Exit;
+use crate::files;
+use crate::output::{human, table};
+use crate::prompt::hidden::hidden_line;
 use clap::Subcommand;
 use relupd_core::state::webhook::Topic;
 use relupd_proto::api::v1;

@@ -1,12 +1,11 @@
 //! `relupctl plan`.
 
-use super::checks::{Grouped, checks_text, reason_text};
-use super::plan_nodes;
 use crate::connection::{Session, answer, present};
+use crate::error::exit::Exit;
 use crate::error::{Context as _, describe};
-use crate::exit::Exit;
-use crate::human;
-use crate::output::table;
+use crate::output::{human, table};
+use crate::view::checks::{Grouped, checks_text, reason_text};
+use crate::view::plan_nodes;
 use clap::Args;
 use relupd_core::checks::CheckName;
 use relupd_core::{Message, bail, message};
@@ -164,7 +163,7 @@ pub(super) fn details(plan: &v1::Plan, verbose: bool) -> Vec<String> {
         parts.extend(plan_nodes::holds_and_gaps(plan));
         parts.extend(reasons_text(&plan.steps, verbose));
         parts.extend(tasks(plan));
-        parts.extend(super::migrations::plan_text(plan));
+        parts.extend(crate::rollout::migrations::plan_text(plan));
         if !plan.leaving.is_empty() {
             parts.push(format!("after the rollout, {}", ending(&plan.app, &plan.leaving)));
         }
@@ -214,12 +213,12 @@ pub(super) fn verdicts(steps: &[v1::PlanStep]) -> Vec<String> {
 }
 
 /// `shop is removed from web-3, which its spec no longer matches`
-pub(super) fn ending(app: &str, leaving: &[String]) -> String {
+pub(crate) fn ending(app: &str, leaving: &[String]) -> String {
     format!("{app} is removed from {}, which its spec no longer matches", leaving.join(", "))
 }
 
 /// `0.2.0 with settings s12`, followed by the reason if it cannot be a rollback target.
-pub(super) fn revision_text(past: &v1::PastPair) -> String {
+pub(crate) fn revision_text(past: &v1::PastPair) -> String {
     format!("{} with settings {}{}", past.version, past.settings, human::prefixed(": ", &past.unusable))
 }
 
@@ -229,7 +228,7 @@ pub(super) fn passed_over(plan: &v1::Plan) -> Option<String> {
 }
 
 /// What a plan or a rollout is for, e.g. `shop to 0.2.0`.
-pub(super) fn purpose(goal: v1::PlanGoal, app: &str, version: &str) -> String {
+pub(crate) fn purpose(goal: v1::PlanGoal, app: &str, version: &str) -> String {
     match goal {
         v1::PlanGoal::Unspecified | v1::PlanGoal::Version => format!("{app} to {version}"),
         v1::PlanGoal::Settings => format!("new settings for {app} {version}"),
@@ -390,7 +389,7 @@ const fn strategy_name(strategy: v1::Rung) -> &'static str {
     }
 }
 
-pub(super) fn node_name(name: &str, is_canary: bool) -> String {
+pub(crate) fn node_name(name: &str, is_canary: bool) -> String {
     if is_canary { format!("{name} (canary)") } else { name.to_owned() }
 }
 

@@ -1,14 +1,15 @@
 //! `relupctl rollback`, and the helper for other rollouts that start without a review of their plan.
 
-use super::confirm::{agrees, confirm_if_interactive, is_interactive};
-use super::migrations;
-use super::risk;
+use super::plan;
 use super::rollout::{self, Override};
-use super::skip::SkipArgs;
-use super::{plan, plan_nodes};
 use crate::connection::{Session, answer, present};
 use crate::error::Context as _;
-use crate::exit::Exit;
+use crate::error::exit::Exit;
+use crate::prompt::confirm::{agrees, confirm_if_interactive, is_interactive};
+use crate::prompt::risk;
+use crate::rollout::migrations;
+use crate::rollout::skip::SkipArgs;
+use crate::view::plan_nodes;
 use clap::Args;
 use relupd_core::{Message, ensure, message};
 use relupd_proto::api::v1;

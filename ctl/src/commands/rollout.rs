@@ -1,12 +1,12 @@
 //! `relupctl rollout`.
 
-use super::rollout_text::{rollout_text, rollouts_text, summary, why_text};
-use super::scope::Scope;
-use super::selectors::Selectors;
-use super::{rollout_selector, watch};
 use crate::connection::{Session, answer, present};
-use crate::exit::Exit;
-use crate::human;
+use crate::error::exit::Exit;
+use crate::output::human;
+use crate::rollout::watch;
+use crate::scope::selectors::Selectors;
+use crate::scope::{Scope, rollout_selector};
+use crate::view::rollout::{rollout_text, rollouts_text, summary, why_text};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand, ValueEnum};
 use relupd_proto::api::v1;

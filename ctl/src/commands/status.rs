@@ -5,12 +5,11 @@ use super::app::versions;
 use super::cluster::raft_text;
 use super::node::{liveness, nodes_table, sorted};
 use super::release::quarantines_text;
-use super::rollout_text::rollouts_text;
-use super::site::{SiteState, failed_percent, healthy_instances, take_tolerance};
 use crate::connection::{Session, answer};
-use crate::exit::Exit;
-use crate::human;
-use crate::output::{fields, table, with_hints};
+use crate::error::exit::Exit;
+use crate::output::{fields, human, table, with_hints};
+use crate::view::rollout::rollouts_text;
+use crate::view::site::{SiteState, failed_percent, healthy_instances, take_tolerance};
 use jiff::Timestamp;
 use relupd_proto::api::v1;
 

@@ -3,7 +3,7 @@
 
 use crate::connection::Target;
 use crate::error::Context as _;
-use crate::exit::Exit;
+use crate::error::exit::Exit;
 use crate::files;
 use crate::output::{self, OutputFormat};
 use crate::project::git::Git;

@@ -5,6 +5,7 @@ mod fingerprint;
 pub(crate) mod membership;
 mod remote;
 mod renewal;
+pub(crate) mod stored_spec;
 mod target;
 mod tunnel;
 
@@ -12,7 +13,7 @@ pub(crate) use remote::Remote;
 pub(crate) use target::{DEFAULT_SOCKET, Target, TargetArgs, shell_word};
 
 use crate::error::Context as _;
-use crate::exit::ServerError;
+use crate::error::exit::ServerError;
 use crate::identity::Identity;
 use crate::output::OutputFormat;
 use hyper_util::rt::TokioIo;

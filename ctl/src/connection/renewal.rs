@@ -2,8 +2,8 @@
 
 use super::{Remote, Session, Target, answer};
 use crate::error::describe;
-use crate::exit::{self, ServerError};
-use crate::human;
+use crate::error::exit::{self, ServerError};
+use crate::output::human;
 use anyhow::Context as _;
 use jiff::Timestamp;
 use relupd_core::ids::Digest;

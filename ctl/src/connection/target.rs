@@ -2,11 +2,11 @@
 
 use super::contexts::Contexts;
 use super::remote::Remote;
-use crate::error::Context as _;
+use crate::error::{Context as _, private_keys};
+use crate::files;
 use crate::identity::{self, Identity};
 use crate::project::tool::quoted;
 use crate::ssh::Host;
-use crate::{files, private_keys};
 use anyhow::anyhow;
 use relupd_core::{bail, ensure, message};
 use std::ffi::OsString;

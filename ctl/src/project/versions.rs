@@ -4,7 +4,7 @@ use super::build::Build;
 use super::dockerfile;
 use super::tool::{Tool, code_of, own_ancestors};
 use crate::files;
-use crate::human::version_numbers as numbers;
+use crate::output::human::version_numbers as numbers;
 use regex::Regex;
 use relupd_core::{Message, message};
 use relupd_release::saved;

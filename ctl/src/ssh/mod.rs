@@ -1,6 +1,7 @@
 //! Runs the system's `ssh`, so that the user's configuration, agent, jump hosts and host key checks apply.
 
 mod destination;
+pub(crate) mod posix;
 mod settings;
 mod sockets;
 

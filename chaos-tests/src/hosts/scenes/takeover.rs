@@ -203,7 +203,7 @@ async fn crash_at_boot(hosts: &ContainerHosts) -> anyhow::Result<()> {
 }
 
 async fn hand_over_unit(host: &ContainerHost) -> anyhow::Result<()> {
-    const INSPECT: &str = include_str!("../../../../ctl/src/commands/setup/scripts/inspect.sh");
+    const INSPECT: &str = include_str!("../../../../ctl/src/hosts/scripts/inspect.sh");
     const UNIT: &str =
         "[Service]\nUser=blog\nExecStart=/bin/sleep 600\n[Install]\nWantedBy=multi-user.target\n";
     let units = ["relupd-app@blog.service", "web.service"];

@@ -2,8 +2,8 @@
 
 use super::maintenance::note_troubles;
 use crate::connection::{Session, answer, present};
-use crate::output::{OutputFormat, table};
-use crate::{files, human};
+use crate::files;
+use crate::output::{OutputFormat, human, table};
 use clap::Subcommand;
 use jiff::Timestamp;
 use relupd_core::{Message, message};

@@ -2,9 +2,8 @@
 
 use crate::connection::{Session, answer};
 use crate::error::Context as _;
-use crate::human;
-use crate::output::table;
-use crate::progress::Lines;
+use crate::output::progress::Lines;
+use crate::output::{human, table};
 use crate::project::git::Git;
 use clap::Args;
 use relupd_core::{bail, ensure};

@@ -1,8 +1,7 @@
 //! `relupctl app errors`.
 
 use crate::connection::{Session, answer};
-use crate::human;
-use crate::output::table;
+use crate::output::{human, table};
 use clap::Args;
 use jiff::Timestamp;
 use relupd_core::Message;

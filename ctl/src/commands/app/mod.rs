@@ -14,26 +14,24 @@ mod raw_run;
 mod reference;
 mod rpc;
 pub(super) mod secret;
-mod settings;
 pub(crate) mod setup;
 
-use super::confirm::{confirm_if_interactive, confirmed};
 use super::node::{instances_text, running};
 use super::rollback::plan_and_start;
 use super::rollout::Override;
-use super::scope::Scope;
-use super::time_limit;
 use crate::connection::{Session, answer, present};
 use crate::error::Context as _;
-use crate::exit::Exit;
-use crate::output::{fields, table};
+use crate::error::exit::Exit;
+use crate::files;
+use crate::output::{fields, human, table};
 use crate::project::Project;
-use crate::{files, human};
+use crate::prompt::confirm::{confirm_if_interactive, confirmed};
+use crate::scope::{Scope, time_limit};
+use crate::view::settings::{change_text, diff_hints, diff_text, history_text};
 use clap::Subcommand;
 use relupd_core::{Message, bail};
 use relupd_proto::api::v1;
 use serde::Serialize;
-use settings::{change_text, diff_hints, diff_text, history_text};
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, Subcommand)]
@@ -469,7 +467,7 @@ fn apps_table(apps: &[v1::App]) -> String {
     }
     let mut table = table(&["app", "version", "desired", "running", "healthy", "rollout"]);
     for app in apps {
-        let (healthy, expected) = super::site::healthy_instances(app);
+        let (healthy, expected) = crate::view::site::healthy_instances(app);
         table.add_row([
             app.name.clone(),
             human::or_dash(&app.current),

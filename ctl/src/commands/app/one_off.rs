@@ -1,11 +1,10 @@
 //! `relupctl app run`.
 
-use crate::commands::scope::Scope;
 use crate::connection::{Session, answer};
 use crate::error::Context as _;
-use crate::exit::{Exit, ServerError};
-use crate::human;
-use crate::output::{OutputFormat, with_colours};
+use crate::error::exit::{Exit, ServerError};
+use crate::output::{OutputFormat, human, with_colours};
+use crate::scope::Scope;
 use relupd_core::{Message, bail, ensure, message};
 use relupd_proto::api::v1;
 use std::error::Error as _;

@@ -1,8 +1,7 @@
 //! `relupctl app peers`.
 
 use crate::connection::{Session, answer};
-use crate::human;
-use crate::output::table;
+use crate::output::{human, table};
 use relupd_proto::api::v1;
 
 /// Longer lists of names are shown as a count.

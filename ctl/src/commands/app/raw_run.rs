@@ -2,8 +2,8 @@
 
 use crate::connection::{Session, answer};
 use crate::error::Context as _;
-use crate::exit::{Exit, ServerError};
-use crate::human;
+use crate::error::exit::{Exit, ServerError};
+use crate::output::human;
 use relupd_core::{bail, message};
 use relupd_proto::api::v1;
 use std::io::{self, ErrorKind, Read as _, Write as _};

@@ -2,7 +2,7 @@
 
 use super::console::Place;
 use crate::connection::{Session, answer};
-use crate::exit::Exit;
+use crate::error::exit::Exit;
 use crate::output::{self, OutputFormat, with_colours};
 use relupd_proto::api::v1;
 use std::io::{self, IsTerminal as _, Write as _};

@@ -2,12 +2,12 @@
 
 use super::dotenv::{self, Variable};
 use super::reference;
-use crate::commands::hidden::hidden_line;
 use crate::connection::{Session, answer, present};
 use crate::error::Context as _;
-use crate::output::table;
+use crate::files;
+use crate::output::{human, table};
 use crate::project::git::Git;
-use crate::{files, human};
+use crate::prompt::hidden::hidden_line;
 use clap::Subcommand;
 use jiff::Timestamp;
 use relupd_core::spec::check_secret;

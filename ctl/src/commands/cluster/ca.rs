@@ -1,10 +1,10 @@
 //! `relupctl cluster ca`, `rotate-ca` and `rejoin`.
 
 use super::compromise::{self, KeepArgs};
-use crate::commands::confirm::confirmed;
 use crate::connection::{Remote, Session, answer, present};
-use crate::exit::{Exit, ServerError};
+use crate::error::exit::{Exit, ServerError};
 use crate::output::{OutputFormat, fields};
+use crate::prompt::confirm::confirmed;
 use relupd_core::ids::Digest;
 use relupd_core::{Message, ensure, message};
 use relupd_proto::api::v1;

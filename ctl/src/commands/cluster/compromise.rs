@@ -1,8 +1,8 @@
 //! The start of `relupctl cluster rotate-ca --now`: who stays, and which secrets have to be changed.
 
-use crate::commands::confirm::confirmed;
 use crate::connection::{Session, Target, answer, present};
-use crate::human;
+use crate::output::human;
+use crate::prompt::confirm::confirmed;
 use relupd_core::format::Change;
 use relupd_core::state::https::KEYS;
 use relupd_core::{Message, bail, ensure, message};

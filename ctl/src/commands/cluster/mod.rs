@@ -5,16 +5,16 @@ mod compromise;
 mod planner;
 mod upgrade;
 
-use super::confirm::confirmed;
 use super::node::nodes_table;
-use super::node::remove::{RemoveArgs, remove};
-use super::scope::Scope;
 use crate::connection::{Session, Target, answer, present};
 use crate::error::Context as _;
-use crate::exit::Exit;
-use crate::output::{fields, with_hints};
+use crate::error::exit::Exit;
+use crate::files;
+use crate::hosts::remove::{RemoveArgs, remove};
+use crate::output::{fields, human, with_hints};
 use crate::project::git::Git;
-use crate::{files, human};
+use crate::prompt::confirm::confirmed;
+use crate::scope::Scope;
 use clap::Subcommand;
 use jiff::Timestamp;
 use relupd_core::ensure;
@@ -169,7 +169,7 @@ pub(super) async fn run(command: Command, scope: &Scope) -> anyhow::Result<Exit>
         && let Target::Remote(remote) = scope.target().await?
         && !remote.ssh.is_empty()
     {
-        return super::setup::backup::take(&remote, file, scope.global.output).await;
+        return crate::hosts::backup::take(&remote, file, scope.global.output).await;
     }
     let session = scope.connect().await?;
     match command {
@@ -266,7 +266,8 @@ async fn backup(session: &Session, path: &Path) -> anyhow::Result<()> {
     let written = async {
         let mut client = session.cluster().max_decoding_message_size((MAX_BACKUP_MIB << 20) as usize);
         let answered =
-            super::time_limit::call(session, client.backup_cluster(v1::BackupClusterRequest {})).await?;
+            crate::scope::time_limit::call(session, client.backup_cluster(v1::BackupClusterRequest {}))
+                .await?;
         file.write_all(&answered.backup)?;
         file.sync_all()?;
         Git::warn_unless_ignored(path, session.format);

@@ -4,7 +4,7 @@
 //! Learners go first, then voters, then the leader, after it has transferred leadership. A node is never stopped if the
 //! remaining voters would not form a quorum.
 
-use crate::human::or_dash;
+use crate::output::human::or_dash;
 use relupd_core::{Message, bail, ensure, message};
 use relupd_proto::quorum::spare_voters;
 

@@ -2,51 +2,38 @@
 //! changes.
 
 mod address;
-mod assets;
-mod build;
-mod cookie;
-mod deployed;
 mod https;
-mod ignored;
-mod output;
 mod peers;
-mod quarantine;
-mod recipe;
-pub(super) mod remote;
-mod reuse;
 mod reverts;
 mod secrets;
-mod step;
 mod text;
-mod uncommitted;
-mod upload;
-mod version;
 
 use super::app::certificate::note_problems;
-use super::confirm::agrees;
-use super::release::push::Offer;
-use super::risk::{self, Risk};
-use super::scope::Scope;
-use super::skip::SkipArgs;
 use super::{plan, rollout};
+use crate::build::{self, reuse};
 use crate::connection::{Session, answer, present, shell_word};
-use crate::error::Context as _;
-use crate::exit::Exit;
+use crate::error::exit::Exit;
+use crate::error::{Context as _, suggestions};
 use crate::project::Selected;
 use crate::project::git::Git;
-use crate::suggestions;
+use crate::prompt::confirm::agrees;
+use crate::prompt::risk::{self, Risk};
+use crate::rollout::deployed::Deployed;
+use crate::rollout::skip::SkipArgs;
+use crate::scope::Scope;
+use crate::transfer::push::Offer;
+use crate::transfer::quarantine::{self, Lifts};
+use crate::transfer::{cookie, upload};
 use relupd_core::{Message, bail, ensure, message};
+use text::Preview;
 
 use clap::Args;
-use deployed::Deployed;
-use quarantine::Lifts;
 use relupd_core::format::Change;
 use relupd_core::spec::{AppSpec, DriverKind, ExplicitRefusals, MethodPolicy};
 use relupd_core::state::rejection::Rejection;
 use relupd_proto::api::v1;
 use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
-use text::Preview;
 
 #[derive(Debug, Args)]
 pub(crate) struct DeployArgs {

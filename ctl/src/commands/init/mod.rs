@@ -15,7 +15,7 @@ mod storage;
 mod web;
 
 use crate::error::Context as _;
-use crate::exit::Exit;
+use crate::error::exit::Exit;
 use crate::output::OutputFormat;
 use crate::project::SPEC_FILE;
 use crate::project::tool::Tool;

@@ -1,10 +1,11 @@
 //! `relupctl node drain` and `relupctl node undrain`.
 
-use crate::commands::confirm::{confirm_if_interactive, confirm_quorum_loss, is_interactive};
-use crate::commands::{serving, time_limit};
 use crate::connection::{Session, answer, present};
-use crate::exit::Exit;
-use crate::human;
+use crate::error::exit::Exit;
+use crate::hosts::serving;
+use crate::output::human;
+use crate::prompt::confirm::{confirm_if_interactive, confirm_quorum_loss, is_interactive};
+use crate::scope::time_limit;
 use clap::Args;
 use jiff::Timestamp;
 use relupd_core::bail;

@@ -3,12 +3,11 @@
 mod drain;
 mod label;
 mod reboot;
-pub(super) mod remove;
 
 use crate::connection::{Session, answer, present};
-use crate::exit::Exit;
-use crate::human;
-use crate::output::{fields, one_line, table, with_hints};
+use crate::error::exit::Exit;
+use crate::hosts::remove;
+use crate::output::{fields, human, one_line, table, with_hints};
 use clap::Subcommand;
 use jiff::Timestamp;
 use relupd_proto::api::v1;

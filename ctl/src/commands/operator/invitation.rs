@@ -1,17 +1,18 @@
 //! `relupctl operator invite` and `accept`. An invitation is an identity, and the logins that lead to its cluster.
 
 use super::signing::create;
-use crate::commands::role::RoleArg;
-use crate::commands::scope::Scope;
-use crate::commands::setup::{team, tunnel};
 use crate::connection::contexts::{self, Contexts, Update};
 use crate::connection::{Remote, Session, Target, answer, shell_word};
 use crate::error::Context as _;
-use crate::exit::Exit;
+use crate::error::exit::Exit;
+use crate::files;
+use crate::hosts::{team, tunnel};
 use crate::identity::Identity;
+use crate::identity::role::RoleArg;
+use crate::output::human;
 use crate::project::git::Git;
+use crate::scope::Scope;
 use crate::ssh::Host;
-use crate::{files, human};
 use relupd_core::{bail, ensure, message};
 use relupd_proto::api::v1;
 use serde::{Deserialize, Serialize};

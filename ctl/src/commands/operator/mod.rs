@@ -3,14 +3,13 @@
 mod invitation;
 mod signing;
 
-use super::role::RoleArg;
-use super::scope::Scope;
 use crate::connection::{Session, answer};
-use crate::exit::Exit;
+use crate::error::exit::Exit;
 use crate::files::MAX_TEXT_MIB;
-use crate::human;
+use crate::identity::role::RoleArg;
 use crate::identity::{self, Issued, VARIABLE};
-use crate::output::{self, table};
+use crate::output::{self, human, table};
+use crate::scope::Scope;
 use clap::Subcommand;
 use jiff::Timestamp;
 use relupd_core::message;

@@ -1,7 +1,7 @@
 //! Adds an operator to the cluster, which signs their certificate.
 
-use crate::commands::role::RoleArg;
 use crate::connection::{Session, answer, present};
+use crate::identity::role::RoleArg;
 use crate::identity::{self, Identity, Issued};
 use relupd_proto::api::v1;
 

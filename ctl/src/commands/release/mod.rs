@@ -1,16 +1,13 @@
 //! `relupctl release` and `relupctl quarantine`.
 
-mod build_info;
-pub(super) mod push;
-pub(super) mod relup;
+pub(crate) mod relup;
 mod show;
-mod source;
 
 use crate::connection::{Session, answer, present};
 use crate::error::Context as _;
-use crate::exit::Exit;
-use crate::human;
-use crate::output::table;
+use crate::error::exit::Exit;
+use crate::output::{human, table};
+use crate::transfer::push;
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
 use relupd_core::message;

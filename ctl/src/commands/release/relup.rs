@@ -2,12 +2,11 @@
 //! changed applications. rebar3 and mix omit appups they do not know about, so relupctl also searches the current
 //! project.
 
-use crate::commands::checks::reasons_text;
 use crate::connection::{Session, answer};
-use crate::exit::Exit;
+use crate::error::exit::Exit;
 use crate::files::{self, MAX_TEXT_MIB};
-use crate::human;
-use crate::output::OutputFormat;
+use crate::output::{OutputFormat, human};
+use crate::view::checks::reasons_text;
 use clap::Args;
 use relupd_core::{bail, message};
 use relupd_proto::api::v1::{self, Appup, MissingAppup};

@@ -1,9 +1,8 @@
 //! `relupctl release show` and `relupctl release diff`.
 
-use crate::commands::checks::reasons_text;
 use crate::connection::{Session, answer, present};
-use crate::human;
-use crate::output::{fields, table, with_hints};
+use crate::output::{fields, human, table, with_hints};
+use crate::view::checks::reasons_text;
 use jiff::Timestamp;
 use relupd_core::Message;
 use relupd_proto::api::v1;

@@ -1,7 +1,7 @@
 //! The options of `relupctl setup`.
 
-use super::network;
-use crate::commands::role::RoleArg;
+use crate::hosts::setup::network;
+use crate::identity::role::RoleArg;
 use crate::ssh::Host;
 use clap::Args;
 use ipnet::IpNet;

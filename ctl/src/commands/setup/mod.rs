@@ -1,45 +1,20 @@
 //! `relupctl setup`: takes bare hosts to a cluster that is ready for a deploy. Nothing changes until the user agrees.
 
-mod access;
-mod addresses;
-mod app;
-mod apply;
 mod args;
-pub(super) mod backup;
-mod builder;
-mod daemon;
-mod facts;
-mod firewall;
-mod images;
-mod network;
-mod node;
-mod package;
-mod plan;
-pub(super) mod ports;
-pub(super) mod posix;
 mod prepare;
-mod probe;
-pub(super) mod proxy;
-mod restore;
-pub(super) mod shell;
-mod survey;
-pub(super) mod team;
 mod text;
-mod toolchain;
-pub(super) mod tunnel;
-mod tunnel_keys;
 
 pub(crate) use args::SetupArgs;
 
-use super::confirm::agrees;
-use super::scope::Scope;
-use crate::exit::Exit;
-use crate::human;
-use crate::output::OutputFormat;
-use access::Access;
-use node::Failure;
+use crate::error::exit::Exit;
+use crate::hosts::setup::access::Access;
+use crate::hosts::setup::node::Failure;
+use crate::hosts::setup::restore::Restore;
+use crate::hosts::tunnel;
+use crate::output::{OutputFormat, human};
+use crate::prompt::confirm::agrees;
+use crate::scope::Scope;
 use relupd_core::{ensure, message};
-use restore::Restore;
 use serde_json::json;
 use std::io::{self, IsTerminal as _};
 use tokio::signal::unix::{SignalKind, signal};

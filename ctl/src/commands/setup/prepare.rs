@@ -1,22 +1,23 @@
 //! Gathers everything that the plan needs, and changes nothing.
 
-use super::access::{self, Access};
-use super::apply::Work;
 use super::args::SetupArgs;
-use super::builder::{self, Choice, Laptop};
-use super::node::{Failure, Node};
-use super::package::Package;
-use super::plan::{self, Plan, Request};
-use super::ports::PortsFlag;
-use super::survey::Survey;
-use super::toolchain::Toolchain;
-use super::tunnel_keys::TunnelKeys;
-use super::{addresses, probe, tunnel};
-use crate::commands::confirm::agrees;
-use crate::commands::scope::Scope;
 use crate::error::describe;
-use crate::human;
+use crate::hosts::package::Package;
+use crate::hosts::ports::PortsFlag;
+use crate::hosts::setup::access::{self, Access};
+use crate::hosts::setup::apply::Work;
+use crate::hosts::setup::builder::{self, Choice, Laptop};
+use crate::hosts::setup::node::{Failure, Node};
+use crate::hosts::setup::plan::{self, Plan, Request};
+use crate::hosts::setup::toolchain::Toolchain;
+use crate::hosts::setup::{addresses, probe};
+use crate::hosts::survey::Survey;
+use crate::hosts::tunnel;
+use crate::hosts::tunnel_keys::TunnelKeys;
+use crate::output::human;
 use crate::project::Selected;
+use crate::prompt::confirm::agrees;
+use crate::scope::Scope;
 use crate::ssh::Host;
 use relupd_core::ensure;
 use relupd_core::spec::AppSpec;

@@ -1,12 +1,12 @@
 //! What setup shows before it asks, and when it has finished.
 
-use super::addresses::DnsRecord;
-use super::apply::Work;
-use super::node::{Failure, Node};
-use super::{app, network, ports, tunnel};
 use crate::connection::contexts;
-use crate::human;
-use crate::output::table;
+use crate::hosts::setup::addresses::DnsRecord;
+use crate::hosts::setup::apply::Work;
+use crate::hosts::setup::node::{Failure, Node};
+use crate::hosts::setup::{app, network};
+use crate::hosts::{ports, tunnel};
+use crate::output::{human, table};
 use relupd_core::spec::AppSpec;
 use relupd_core::{Message, message};
 use std::collections::BTreeSet;

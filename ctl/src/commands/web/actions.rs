@@ -1,8 +1,8 @@
 //! Does what the buttons ask for. The daemon checks the operator's role.
 
 use crate::commands::plan;
-use crate::commands::skip::SkipArgs;
 use crate::connection::{Session, answer, present};
+use crate::rollout::skip::SkipArgs;
 use relupd_core::{bail, ensure};
 use relupd_proto::api::v1;
 

@@ -3,7 +3,7 @@
 use super::widgets::Problem;
 use crate::connection::{Session, answer};
 use crate::error::describe;
-use crate::exit::ServerError;
+use crate::error::exit::ServerError;
 use askama::Template as _;
 use axum::response::sse::Event;
 use relupd_core::bail;

@@ -3,8 +3,8 @@
 use super::timeline::{Axis, seconds};
 use super::widgets;
 use crate::commands::plan::purpose;
-use crate::commands::site::failed_percent;
-use crate::human;
+use crate::output::human;
+use crate::view::site::failed_percent;
 use askama::Template;
 use jiff::Timestamp;
 use relupd_core::site::KEPT_MINUTES;

@@ -14,7 +14,7 @@ mod widgets;
 
 use crate::connection::{Session, answer};
 use crate::error::Context as _;
-use crate::exit::Exit;
+use crate::error::exit::Exit;
 use futures::StreamExt as _;
 use guard::Guard;
 use relupd_core::message;

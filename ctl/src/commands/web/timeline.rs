@@ -1,6 +1,6 @@
 //! Lays out what each node did in a rollout on a shared time axis.
 
-use crate::human;
+use crate::output::human;
 use prost_types::Timestamp;
 use relupd_proto::api::v1::{self, Activity};
 use std::collections::BTreeMap;

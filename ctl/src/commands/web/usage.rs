@@ -1,10 +1,10 @@
 //! The traffic, errors and memory of apps, and the disks of hosts. What was not measured is "unknown", never zero.
 
 use super::widgets::{self, MessageView};
-use crate::commands::site::failed_percent;
 use crate::connection::{Session, answer};
 use crate::error::describe;
-use crate::human::{self, number};
+use crate::output::human::{self, number};
+use crate::view::site::failed_percent;
 use askama::Template;
 use relupd_core::message;
 use relupd_proto::api::v1;

@@ -2,8 +2,8 @@
 
 use crate::commands::app::certificate::state_text;
 use crate::commands::node::running;
-use crate::commands::site::SiteState;
-use crate::human;
+use crate::output::human;
+use crate::view::site::SiteState;
 use askama::Template;
 use relupd_core::Message;
 
@@ -150,7 +150,7 @@ pub(super) struct MessageView {
 
 impl MessageView {
     pub(super) fn new(line: &str) -> Self {
-        let message = Message::from_line(&crate::suggestions::on_this_cluster(line));
+        let message = Message::from_line(&crate::error::suggestions::on_this_cluster(line));
         let parts = |text: &str| text.split_terminator('`').map(str::to_owned).collect();
         Self { text: parts(&message.text), hint: parts(&Vec::from_iter(message.hints()).join("; ")) }
     }

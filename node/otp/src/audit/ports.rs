@@ -4,7 +4,7 @@
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, UdpSocket};
 
-/// As in `ctl/src/commands/setup/scripts/ports.sh`.
+/// As in `ctl/src/hosts/scripts/ports.sh`.
 const AUDIT_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 116, 74, 1);
 
 /// The port of the discard service. If it is blocked too, the cause is another firewall.

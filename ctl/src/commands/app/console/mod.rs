@@ -4,7 +4,7 @@ mod terminal;
 
 use crate::connection::{Session, answer};
 use crate::error::Context as _;
-use crate::exit::ServerError;
+use crate::error::exit::ServerError;
 use crate::output::{OutputFormat, with_colours};
 use relupd_core::ensure;
 use relupd_proto::api::v1;

@@ -19,6 +19,6 @@ mod proxy;
 pub(crate) use apply::run;
 
 #[cfg(not(target_os = "linux"))]
-pub(crate) fn run(_: SetupArgs, _: crate::output::OutputFormat) -> anyhow::Result<crate::exit::Exit> {
+pub(crate) fn run(_: SetupArgs, _: crate::output::OutputFormat) -> anyhow::Result<crate::error::exit::Exit> {
     relupd_core::bail!("this command runs on an app's Linux host"; hint: "from here, use `relupctl setup`")
 }

@@ -1,16 +1,16 @@
 //! `--proxy`: the root-only setup for an app with `[proxy]`.
 
 use super::plan::{Setup, Step};
-use crate::commands::setup::ports;
-use crate::commands::setup::proxy::{START_SCRIPT, conflict, holders, units_of};
 use crate::error::Context as _;
 use crate::files::read_optional_text;
+use crate::hosts::ports;
+use crate::hosts::proxy::{START_SCRIPT, conflict, holders, units_of};
 use relupd_core::{Message, message};
 use std::path::Path;
 use std::process::Command;
 
 pub(super) fn make(setup: &Setup, closed_ports: &[u16]) -> anyhow::Result<Vec<Step>> {
-    let listeners = run(include_str!("../../setup/scripts/listeners.sh"), &[])
+    let listeners = run(include_str!("../../../hosts/scripts/listeners.sh"), &[])
         .context(message!("cannot list the ports in use"; hint: "install iproute2"))?;
     let configuration = read_optional_text(Path::new("/etc/relupd/relupd.toml"))?.unwrap_or_default();
     let own_units = units_of(&setup.app, Some(&setup.unit));

@@ -1,9 +1,9 @@
 //! A host that is to be rebooted, reached over ssh. It keeps the record of its own progress, so that the command can
 //! continue from any machine.
 
-use crate::commands::setup::shell::Shell;
 use crate::connection::{Session, Target};
 use crate::error::{Context as _, describe};
+use crate::hosts::shell::Shell;
 use crate::ssh::Prompts;
 use relupd_core::{Message, bail, message};
 use relupd_proto::api::v1;
@@ -124,7 +124,7 @@ impl RebootHost {
             }
         };
         tokio::time::timeout(limit, booted).await.ok().context(message!(
-            "it has not come back within {}", crate::human::span(limit); hint: "look at its console, or raise --timeout"
+            "it has not come back within {}", crate::output::human::span(limit); hint: "look at its console, or raise --timeout"
         ))
     }
 }

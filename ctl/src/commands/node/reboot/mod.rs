@@ -3,11 +3,11 @@
 mod host;
 
 use super::drain::wait_until_drained;
-use crate::commands::confirm::confirm_if_interactive;
-use crate::commands::{serving, time_limit};
-use crate::connection::{Session, present};
+use crate::connection::{Session, present, stored_spec};
 use crate::error::Context as _;
-use crate::stored_spec;
+use crate::hosts::serving;
+use crate::prompt::confirm::confirm_if_interactive;
+use crate::scope::time_limit;
 use clap::{ArgGroup, Args};
 use host::RebootHost;
 use relupd_core::spec::AppSpec;

@@ -9,9 +9,8 @@ use crate::commands::web::usage::{self, Figures, Usage};
 use crate::commands::web::widgets::{self, Action, Badge, Errors, MessageView, ROWS};
 use crate::connection::{answer, present};
 use crate::error::Context as _;
-use crate::exit::ServerError;
-use crate::human;
-use crate::output::printable;
+use crate::error::exit::ServerError;
+use crate::output::{human, printable};
 use askama::Template;
 use regex::Regex;
 use relupd_proto::api::v1;
@@ -163,7 +162,7 @@ async fn rollback_action(feed: &Feed, name: &str) -> anyhow::Result<Option<Actio
     let Some(to) = history.iter().skip(1).find(|revision| revision.unusable.is_empty()) else {
         return Ok(None);
     };
-    let kept = crate::commands::migrations::kept_under(&feed.session, name, &to.version).await;
+    let kept = crate::rollout::migrations::kept_under(&feed.session, name, &to.version).await;
     let warning = human::prefixed(" Warning: ", &kept.unwrap_or_default());
     let question = format!("Roll {name} back to {} with settings {}?{warning}", to.version, to.settings);
     let mut action = Action::new("Roll back", "rollback", name, question);
@@ -240,7 +239,7 @@ async fn logs(feed: &Feed, name: &str) -> anyhow::Result<String> {
                     lines.push_back((
                         number,
                         node_name.clone(),
-                        printable(&crate::log_line::with_one_time(&plain).replace('\t', "    ")),
+                        printable(&crate::output::log_line::with_one_time(&plain).replace('\t', "    ")),
                     ));
                 }
                 lines.drain(..lines.len().saturating_sub(LOG_LINES));

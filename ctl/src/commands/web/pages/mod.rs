@@ -7,8 +7,8 @@ mod visitors;
 
 use super::feed::{Browser, Feed, send};
 use crate::connection::{Session, answer};
-use crate::error::describe;
-use crate::{exit, human};
+use crate::error::{describe, exit};
+use crate::output::human;
 use relupd_proto::api::v1;
 use serde_json::json;
 use std::time::Duration;

@@ -6,7 +6,7 @@ use crate::commands::web::feed::{Feed, Refresh};
 use crate::commands::web::timeline::{self, Axis, Segment};
 use crate::commands::web::widgets::{self, Action, Badge, Errors, Events, MessageView, ROWS, Tone};
 use crate::connection::{answer, present};
-use crate::human;
+use crate::output::human;
 use askama::Template;
 use relupd_proto::api::v1::{self, NodeStep};
 use std::collections::BTreeMap;

@@ -4,7 +4,7 @@ use crate::commands::web::feed::Feed;
 use crate::commands::web::hours::LastHours;
 use crate::commands::web::widgets;
 use crate::connection::answer;
-use crate::human;
+use crate::output::human;
 use askama::Template;
 use relupd_core::bail;
 use relupd_proto::api::v1;

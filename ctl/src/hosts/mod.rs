@@ -1,0 +1,19 @@
+//! Works on the machines of a cluster, mostly as root over ssh.
+//!
+//! This layer inspects hosts, installs the daemon, manages ssh access and takes backups. It also removes a node, and waits
+//! for a host to serve its apps. The programs in `scripts` run on the hosts.
+
+pub(crate) mod backup;
+pub(crate) mod daemon;
+pub(crate) mod facts;
+pub(crate) mod package;
+pub(crate) mod ports;
+pub(crate) mod proxy;
+pub(crate) mod remove;
+pub(crate) mod serving;
+pub(crate) mod setup;
+pub(crate) mod shell;
+pub(crate) mod survey;
+pub(crate) mod team;
+pub(crate) mod tunnel;
+pub(crate) mod tunnel_keys;

@@ -1,0 +1,150 @@
+//! Decides which ports of apps to close, so that clients cannot bypass the proxy. Something may depend on the open port
+//! of an existing app, such as Prometheus, so that is closed only on request.
+
+use super::proxy::units_of;
+use relupd_core::spec::AppSpec;
+use relupd_core::{Message, message};
+use std::collections::{BTreeMap, BTreeSet};
+
+pub(crate) const SCRIPT: &str = include_str!("scripts/ports.sh");
+
+/// By the name of the app. An empty set records that the user wants its ports open.
+pub(crate) type ClosedPorts = BTreeMap<String, BTreeSet<u16>>;
+
+/// `--close-ports` or `--open-ports`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PortsFlag {
+    Close,
+    Open,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PortFacts {
+    /// What the host's files say.
+    pub(crate) closed: ClosedPorts,
+    /// What the kernel says.
+    loaded: BTreeSet<u16>,
+    /// Each listening port, with the unit of its program.
+    listening: Vec<(u16, String)>,
+}
+
+/// What is known about the project's app in the whole cluster.
+pub(crate) struct OwnApp<'a> {
+    pub(crate) spec: &'a AppSpec,
+    pub(crate) is_new: bool,
+    pub(crate) flag: Option<PortsFlag>,
+}
+
+impl PortFacts {
+    /// Reads the facts `closed-ports`, `ports-table` and `listeners`.
+    pub(crate) fn parse(files: &str, table: &str, listeners: &str) -> Self {
+        let mut closed = ClosedPorts::new();
+        for line in files.lines().filter_map(|line| line.strip_prefix("/etc/relupd/ports/")) {
+            if let Some((app, text)) = line.split_once(".nft:") {
+                closed.entry(app.to_owned()).or_default().extend(numbers(text));
+            }
+        }
+        let listener = |line: &str| {
+            let mut fields = line.split('\t');
+            let (_, port) = fields.next()?.rsplit_once(':')?;
+            Some((port.parse().ok()?, fields.nth(1).unwrap_or_default().to_owned()))
+        };
+        Self { closed, loaded: numbers(table), listening: listeners.lines().filter_map(listener).collect() }
+    }
+
+    /// Whether exactly these ports of the app are closed already.
+    pub(crate) fn has(&self, app: &str, ports: &BTreeSet<u16>) -> bool {
+        self.closed.get(app) == Some(ports) && ports.is_subset(&self.loaded)
+    }
+}
+
+fn numbers(text: &str) -> BTreeSet<u16> {
+    text.split(|c: char| !c.is_ascii_digit()).filter_map(|number| number.parse().ok()).collect()
+}
+
+pub(crate) fn list(ports: &BTreeSet<u16>) -> String {
+    Vec::from_iter(ports.iter().map(u16::to_string)).join(", ")
+}
+
+/// The ports of the project's app that should be closed on a host, or a note that says why setup changes nothing.
+/// `earlier` is what was chosen for this host, or else for another.
+pub(crate) fn choose(
+    app: &OwnApp<'_>,
+    earlier: Option<&BTreeSet<u16>>,
+    host: &PortFacts,
+) -> Result<Option<BTreeSet<u16>>, Message> {
+    let name = app.spec.name.as_str();
+    let stays_open = app.flag.is_none() && earlier.is_some_and(BTreeSet::is_empty);
+    if app.flag == Some(PortsFlag::Open) || stays_open {
+        return Ok(Some(BTreeSet::new()));
+    }
+    let Some(listen) = app.spec.listen.as_ref().filter(|_| app.spec.is_behind_proxy()) else {
+        let Some(closed) = earlier else { return Ok(None) };
+        return Err(message!(
+            "the spec of {name} has no [proxy], but its ports are closed to other hosts: {}", list(closed);
+            hint: "if clients connect to them directly, pass --open-ports"
+        ));
+    };
+    let own = BTreeSet::from(listen.ports);
+    // A rollback may bring back the earlier ports.
+    let wanted = &own | earlier.unwrap_or(&BTreeSet::new());
+    let units = units_of(name, None);
+    let is_used_by_another = host.listening.iter().any(|(port, unit)| {
+        own.contains(port) && !units.contains(unit) && earlier.is_none_or(|closed| !closed.contains(port))
+    });
+    let is_harmless = (app.is_new || earlier.is_some()) && !is_used_by_another;
+    if is_harmless || app.flag == Some(PortsFlag::Close) {
+        return Ok(Some(wanted));
+    }
+    Err(message!(
+        "setup has not closed the ports of {name} ({}), so clients may be able to bypass the proxy", list(&own);
+        hint: "once no other host needs them, pass --close-ports; to keep them open, pass --open-ports"
+    ))
+}
+
+/// A note about closed ports that belong to none of these apps. Their app may still await its first deploy.
+pub(crate) fn left_behind(host: &PortFacts, apps: &[&AppSpec]) -> Option<Message> {
+    let is_known = |name: &str| apps.iter().any(|spec| spec.name.as_str() == name);
+    let (name, ports) = host.closed.iter().find(|(name, ports)| !ports.is_empty() && !is_known(name))?;
+    Some(message!(
+        "the cluster has no app {name}, but its ports are closed to other hosts: {}", list(ports);
+        hint: "if it was removed, run `rm /etc/relupd/ports/{name}.nft && systemctl start relupd-ports` on each host"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use PortsFlag::{Close, Open};
+
+    #[test]
+    fn only_the_unused_ports_of_a_new_app_are_closed_unasked() {
+        let spec = relupd_core::spec::parse("name = 'shop'\nproxy.ports = [4000]").unwrap();
+        let foreign = "*:4000\tbeam.smp\tshop.service";
+        for (is_new, flag, earlier, listeners, expected) in [
+            (true, None, None, "", "4000"),
+            (true, None, None, foreign, "a note"),
+            (false, None, None, "", "a note"),
+            (false, Some(Close), None, foreign, "4000"),
+            (false, Some(Close), Some(""), "", "4000"),
+            (false, None, Some("4000"), foreign, "4000"),
+            (false, None, Some("3000"), "*:4000\tbeam.smp\trelupd-app@shop.service", "3000, 4000"),
+            (false, None, Some("3000"), foreign, "a note"),
+            (false, Some(Open), Some("4000"), "", ""),
+            (true, None, Some(""), "", ""),
+        ] {
+            let app = OwnApp { spec: &spec, is_new, flag };
+            let chosen = choose(&app, earlier.map(numbers).as_ref(), &PortFacts::parse("", "", listeners));
+            let chosen = chosen.map_or_else(|_| "a note".to_owned(), |ports| list(&ports.unwrap()));
+            assert_eq!(chosen, expected, "{is_new} {flag:?} {earlier:?} {listeners}");
+        }
+    }
+
+    #[test]
+    fn ports_are_closed_only_while_the_table_is_loaded() {
+        let files = "/etc/relupd/ports/shop2.nft:add element inet relupd_ports closed { 4001,4002 }";
+        let ports = BTreeSet::from([4001, 4002]);
+        assert!(PortFacts::parse(files, "elements = { 4001, 4002,\n 5000 }", "").has("shop2", &ports));
+        assert!(!PortFacts::parse(files, "", "").has("shop2", &ports));
+    }
+}

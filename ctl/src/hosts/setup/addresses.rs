@@ -1,0 +1,77 @@
+//! Finds out how people reach each host, records that in the cluster, and lists the DNS records for new hosts.
+
+use super::network::is_private;
+use super::node::Node;
+use crate::connection::{Session, answer, present};
+use crate::ssh::Host;
+use relupd_core::format::Change;
+use relupd_core::spec::AppSpec;
+use relupd_proto::api::v1;
+use serde::Serialize;
+use std::net::IpAddr;
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub(crate) struct DnsRecord {
+    pub(crate) name: String,
+    pub(crate) kind: &'static str,
+    pub(crate) address: IpAddr,
+}
+
+/// At most one of each family, starting with IPv4.
+pub(crate) async fn public(node: &Node) -> Vec<IpAddr> {
+    let mut own = node.facts.addresses.clone();
+    own.sort_by_key(|address| !address.is_outward);
+    let mut candidates = Vec::from_iter(own.iter().map(|address| address.net.addr()));
+    candidates.retain(|address| !is_private(*address));
+    // Behind a cloud's NAT, only the name that ssh uses shows the address.
+    if !candidates.iter().any(IpAddr::is_ipv4)
+        && let Some(login) = node.host.destination()
+    {
+        let resolved = tokio::net::lookup_host((login.name, login.port)).await.into_iter().flatten();
+        candidates.extend(resolved.map(|found| found.ip()).filter(|address| !is_private(*address)));
+    }
+    candidates.sort_by_key(IpAddr::is_ipv6);
+    candidates.dedup_by_key(|address| address.is_ipv6());
+    candidates
+}
+
+/// A recorded login is replaced only by one that the user has `named`, because each admin may have their own.
+pub(crate) async fn record(session: &Session, nodes: &[Node], named: &[Host]) -> anyhow::Result<()> {
+    let cluster =
+        present(answer(session.cluster().get_status(v1::GetStatusRequest::default()).await)?.cluster)?;
+    if cluster.format < Change::HostAddresses.since().0.into()
+        || answer(session.operators().get_caller(v1::GetCallerRequest {}).await)?.role() != v1::Role::Admin
+    {
+        return Ok(());
+    }
+    for node in nodes {
+        let Some(known) = cluster.nodes.iter().find(|known| known.name == node.name) else { continue };
+        let login = node.host.destination().filter(|_| known.ssh.is_empty() || named.contains(&node.host));
+        let ssh = login.map_or_else(|| known.ssh.clone(), |login| login.to_string());
+        let public_addresses = Vec::from_iter(node.public_addresses.iter().map(IpAddr::to_string));
+        if !ssh.is_empty() && (ssh != known.ssh || public_addresses != known.public_addresses) {
+            let request = v1::SetHostAddressesRequest { node: known.id.clone(), ssh, public_addresses };
+            answer(session.nodes().set_host_addresses(request).await)?;
+        }
+    }
+    Ok(())
+}
+
+/// For each app, the hosts that have just been prepared for it. Those that the user has `named` count too, because an
+/// earlier run may have ended before it printed them.
+pub(crate) fn dns_records(nodes: &[Node], apps: &[AppSpec], named: &[Host]) -> Vec<DnsRecord> {
+    let mut records = Vec::new();
+    for spec in apps {
+        let is_new = |node: &&Node| {
+            named.contains(&node.host) || !node.facts.prepared_apps.contains(&spec.name.to_string())
+        };
+        let hosts = nodes.iter().filter(is_new).filter(|node| node.runs(spec));
+        for address in hosts.flat_map(|node| node.public_addresses.iter().copied()) {
+            let kind = if address.is_ipv4() { "A" } else { "AAAA" };
+            let names = spec.proxy.iter().flat_map(|proxy| proxy.names());
+            records.extend(names.map(|name| DnsRecord { name: name.clone(), kind, address }));
+        }
+    }
+    records.sort();
+    records
+}

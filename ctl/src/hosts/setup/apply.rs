@@ -1,0 +1,339 @@
+//! Carries out the plan. Every step can be repeated, and a host that fails one skips the rest.
+
+use super::access::Access;
+use super::addresses::{self, DnsRecord};
+use super::builder;
+use super::node::{Failure, Node};
+use super::plan::Plan;
+use super::toolchain::Toolchain;
+use crate::connection::Session;
+use crate::error::{Context as _, describe};
+use crate::hosts::package::Package;
+use crate::hosts::serving::{self, NotServing};
+use crate::hosts::shell::Shell;
+use crate::hosts::{daemon, ports, proxy, tunnel};
+use crate::identity::role::RoleArg;
+use crate::output::OutputFormat;
+use crate::ssh::Host;
+use futures::{StreamExt as _, stream};
+use rcgen::KeyPair;
+use relupd_core::{Message, ensure, message};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Uploads share the user's link.
+const HOSTS_AT_ONCE: usize = 8;
+
+const PACKAGES: &str = concat!(include_str!("../scripts/apt.sh"), include_str!("../scripts/packages.sh"));
+
+/// The plan, and all that was gathered to carry it out.
+pub(crate) struct Work {
+    pub(crate) plan: Plan,
+    pub(crate) shells: BTreeMap<Host, Shell>,
+    pub(crate) package: Option<Package>,
+    /// The name of the identity to create.
+    pub(crate) operator: Option<String>,
+    /// The role that the user asked for.
+    pub(crate) role: Option<RoleArg>,
+    pub(crate) replaces_ci_key: bool,
+    /// The hosts on the command line.
+    pub(crate) named: Vec<Host>,
+    /// Whether the apps have to come back from a backup.
+    pub(crate) is_restored: bool,
+    /// What keeps the hosts from being ready, and is up to the user.
+    pub(crate) problems: Vec<Message>,
+    /// The commands that open blocked ports.
+    pub(crate) firewall: Vec<String>,
+    pub(crate) toolchain: Option<Toolchain>,
+    pub(crate) trusts_upgrade_key: bool,
+    /// The host that is to build for this machine.
+    pub(crate) builder: Option<Host>,
+    pub(crate) changes_builder: bool,
+    pub(crate) format: OutputFormat,
+    pub(crate) timeout: Option<Duration>,
+}
+
+pub(crate) struct Outcome {
+    pub(crate) cluster_id: String,
+    /// The nodes that were to get a new CI key, and did not.
+    pub(crate) without_ci_key: Vec<String>,
+    /// Instances that were not worth waiting for, such as those of an app that is down everywhere.
+    pub(crate) not_serving: Vec<NotServing>,
+    pub(crate) toolchain_problem: Option<Message>,
+    pub(crate) dns_records: Vec<DnsRecord>,
+}
+
+impl Work {
+    /// Why the plan cannot replace the CI key on every node.
+    pub(crate) fn ci_key_problem(&self) -> Option<Message> {
+        let cluster = self.plan.cluster.as_ref().filter(|_| self.replaces_ci_key)?;
+        tunnel::not_replaced(&tunnel::unreached(cluster, &self.plan.nodes))
+    }
+
+    pub(crate) fn changes_anything(&self) -> bool {
+        self.plan.nodes.iter().any(Node::has_steps)
+            || self.operator.is_some()
+            || self.new_image().is_some()
+            || self.trusts_upgrade_key
+            || self.changes_builder
+    }
+
+    pub(crate) fn new_image(&self) -> Option<&str> {
+        self.toolchain.as_ref().filter(|toolchain| toolchain.is_new)?.build.image.as_deref()
+    }
+
+    /// Only the admin of a new cluster gets the console. An interrupted run may have left that cluster empty.
+    pub(crate) fn grants_console(&self) -> bool {
+        let is_empty = |node: &Node| {
+            node.facts.operators.as_ref().is_some_and(Vec::is_empty)
+                && matches!(&node.facts.apps, Some(Ok(apps)) if apps.is_empty())
+        };
+        let is_new = self.plan.cluster.is_none() || self.plan.nodes.first().is_some_and(is_empty);
+        is_new && self.operator.is_some() && self.new_role() == RoleArg::Admin
+    }
+
+    pub(crate) fn new_role(&self) -> RoleArg {
+        self.role.unwrap_or(RoleArg::Admin)
+    }
+
+    /// The plan, for `--output json`.
+    pub(crate) fn preview(&self, context: &str, failures: &[Failure]) -> serde_json::Value {
+        serde_json::json!({
+            "context": context,
+            "network": self.plan.network.to_string(),
+            "nodes": self.plan.nodes,
+            "package": self.package.as_ref().map(|package| package.path.display().to_string()),
+            "new_operator": self.operator,
+            "new_operator_role": self.operator.as_ref().map(|_| self.new_role().name()),
+            "unplaced": self.plan.unplaced,
+            "ci_key": self.replaces_ci_key,
+            "console": self.grants_console(),
+            "new_image": self.new_image(),
+            "firewall_commands": self.firewall,
+            "problems": self.problems,
+            "trust_upgrade_key": self.trusts_upgrade_key,
+            "builder": self.builder,
+            "failures": failures,
+        })
+    }
+
+    pub(crate) async fn run(
+        &self,
+        access: &mut Access,
+        failures: &mut Vec<Failure>,
+    ) -> anyhow::Result<Outcome> {
+        let started =
+            on_each(self.plan.nodes.clone(), HOSTS_AT_ONCE, failures, async |node| self.start(node).await)
+                .await;
+        let first = started.first().context("no host was set up")?.clone();
+        if first.joins {
+            ensure!(self.plan.cluster.is_none(), "no node of the cluster is left to admit new hosts");
+            let created = self.shell(&first).relupctl(&["cluster", "init"], &[]).await;
+            created.with_context(|| format!("cannot create the cluster on {}", first.host))?;
+            self.report(&first, "created the cluster");
+        }
+        // With the context saved, a run after an interruption cannot create a second cluster.
+        if let Some(name) = &self.operator {
+            access.create_identity(name, self.new_role(), &first, self.shell(&first)).await?;
+            if self.grants_console() {
+                let allowed = self.shell(&first).relupctl(&["operator", "allow", name, "console"], &[]).await;
+                allowed.context("cannot give you the console")?;
+            }
+        }
+        let mut members = on_each(started, 1, failures, async |node| self.join(node, &first).await).await;
+        let status = daemon::status(self.shell(&first)).await?;
+        let addresses: Vec<String> = status.nodes.iter().map(|node| node.address.to_string()).collect();
+        access.record(&members, &addresses)?;
+        // An old key may have leaked, so a failure of another step must not keep it in place.
+        members = on_each(members, HOSTS_AT_ONCE, failures, async |node| {
+            self.update_tunnel(node, &addresses).await
+        })
+        .await;
+        let without_ci_key =
+            if self.replaces_ci_key { tunnel::unreached(&status, &members) } else { Vec::new() };
+        let mut ready =
+            on_each(members.clone(), HOSTS_AT_ONCE, failures, async |node| self.finish(node, access).await)
+                .await;
+        if self.changes_builder && self.builder.iter().all(|host| ready.iter().any(|node| node.host == *host))
+        {
+            access.set_builder(self.builder.clone())?;
+        }
+        let broken = || format!("the hosts are set up, but context {} does not work", access.context);
+        let session = access.connect(self.format, self.timeout).await.with_context(broken)?;
+        addresses::record(&session, &members, &self.named)
+            .await
+            .context("cannot record the addresses of the hosts")?;
+        let toolchain_problem =
+            self.prove_toolchain(&ready, &session).await.err().map(|error| describe(&error));
+        let not_serving = self.verify(&session, ready.clone(), failures).await.with_context(broken)?;
+        ready.retain(|node| failures.iter().all(|failure| failure.host != node.host));
+        ready.retain(|node| not_serving.iter().all(|app| app.node != node.name));
+        let dns_records = addresses::dns_records(&ready, &self.plan.apps, &self.named);
+        Ok(Outcome {
+            cluster_id: status.cluster_id,
+            without_ci_key,
+            not_serving,
+            toolchain_problem,
+            dns_records,
+        })
+    }
+
+    async fn prove_toolchain(&self, ready: &[Node], session: &Session) -> anyhow::Result<()> {
+        let builder = ready.iter().find(|node| self.builder.as_ref() == Some(&node.host));
+        let Some((toolchain, builder)) = self.toolchain.as_ref().zip(builder) else { return Ok(()) };
+        toolchain.prove(&builder.host, session).await
+    }
+
+    /// Waits for the hosts that have just joined or moved to serve their apps.
+    async fn verify(
+        &self,
+        session: &Session,
+        mut nodes: Vec<Node>,
+        failures: &mut Vec<Failure>,
+    ) -> anyhow::Result<Vec<NotServing>> {
+        for node in Access::verify(session, &nodes).await? {
+            let error = message!("the cluster does not report it alive"; hint: "run `relupctl status` on it");
+            failures.push(Failure { host: node.host.clone(), error });
+        }
+        nodes.retain(|node| failures.iter().all(|failure| failure.host != node.host));
+        let is_awaited = |app: &NotServing| {
+            let has_changed =
+                |node: &Node| node.name == app.node && (node.is_new() || node.moves_from.is_some());
+            // While the only server restarts its apps, they are healthy nowhere.
+            let is_starting = self.is_restored || nodes.iter().any(|node| node.moves_from.is_some());
+            (app.is_healthy_elsewhere || is_starting) && nodes.iter().any(has_changed)
+        };
+        let names = Vec::from_iter(nodes.iter().map(|node| node.name.as_str()));
+        let not_serving = serving::wait(session, &names, is_awaited).await?;
+        let (late, others): (Vec<_>, Vec<_>) = not_serving.into_iter().partition(is_awaited);
+        for node in &nodes {
+            if let Some(app) = late.iter().find(|app| app.node == node.name) {
+                failures.push(Failure { host: node.host.clone(), error: app.message() });
+            }
+        }
+        Ok(others)
+    }
+
+    async fn start(&self, node: &Node) -> anyhow::Result<()> {
+        let shell = self.shell(node);
+        if let Some(package) = self.package.as_ref().filter(|_| node.installs) {
+            daemon::install(shell, package).await?;
+        }
+        if let Some(from) = node.moves_from {
+            daemon::move_to(shell, &node.facts.configuration, from, node.address).await?;
+        } else if let Some(from) = node.forwards {
+            daemon::forward(shell, from, node.address).await?;
+        }
+        if node.joins {
+            daemon::start(shell, &node.configuration).await?;
+        } else if node.moves_from.is_some() {
+            daemon::wait_until_leading(shell, node.address).await?;
+        }
+        Ok(())
+    }
+
+    async fn join(&self, node: &Node, member: &Node) -> anyhow::Result<()> {
+        if node.joins && node.host != member.host {
+            let token = self.shell(member).relupctl(&["cluster", "token", "--ttl=5m"], &[]).await;
+            let token = token.with_context(|| format!("cannot create its join token on {}", member.host))?;
+            let joined = self.shell(node).relupctl(&["cluster", "join", "-"], token.as_bytes()).await;
+            joined.context("cannot join the cluster")?;
+            self.report(node, &format!("joined as {}", node.name));
+        }
+        Ok(())
+    }
+
+    async fn update_tunnel(&self, node: &Node, addresses: &[String]) -> anyhow::Result<()> {
+        let Some(keys) = &node.tunnel_keys else { return Ok(()) };
+        let mut destinations = tunnel::destinations(&node.facts.tunnel, addresses);
+        destinations.extend(node.forwards.map(|address| address.to_string()));
+        tunnel::allow(self.shell(node), keys, destinations).await?;
+        self.report(node, &format!("updated who can log in as {}", tunnel::USER));
+        Ok(())
+    }
+
+    async fn finish(&self, node: &Node, access: &Access) -> anyhow::Result<()> {
+        let shell = self.shell(node);
+        if let Some(remote) = access.remote.as_ref().filter(|_| self.trusts_upgrade_key) {
+            let key = KeyPair::from_pem(&remote.identity.key)?.public_key_pem();
+            let name = format!("--name={}", remote.identity.issued.profile.name.replace('.', "-"));
+            let trusted = shell.relupctl(&["upgrade", "trust", "/dev/stdin", &name], key.as_bytes()).await;
+            trusted.context("cannot trust your key for upgrades")?;
+            self.report(node, "trusts your key for upgrades of relupd");
+        }
+        if node.starts_proxy {
+            shell.run(proxy::START_SCRIPT, &[], &[]).await.context("cannot set up the proxy")?;
+            self.report(node, "started the proxy");
+        }
+        // This comes before the packages, because it keeps Erlang's from starting a service.
+        if node.prepares_builds {
+            shell.run(builder::SCRIPT, &[], &[]).await.context("cannot make it the builder")?;
+            self.report(node, "prepared the user for builds");
+        }
+        if !node.packages.is_empty() {
+            let packages = Vec::from_iter(node.packages.iter().map(String::as_str));
+            shell.run(PACKAGES, &packages, &[]).await.context(message!(
+                "cannot install {}", packages.join(", ");
+                hint: "check the names in the spec with `apt-cache policy` there"
+            ))?;
+            self.report(node, &format!("installed {}", packages.join(", ")));
+        }
+        self.close_ports(node).await?;
+        // A node catches up as soon as an app is prepared, and would be refused if it still lacked anything above.
+        self.prepare_apps(node).await?;
+        node.proxy_conflict.clone().map_or(Ok(()), |problem| Err(problem.into()))
+    }
+
+    async fn prepare_apps(&self, node: &Node) -> anyhow::Result<()> {
+        let shell = self.shell(node);
+        if let Some(arguments) = &node.app_setup {
+            let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+            shell.relupctl(&arguments, &[]).await.context("cannot prepare the app")?;
+            self.report(node, "prepared the app's user and unit");
+        }
+        for (app, arguments) in &node.other_app_setups {
+            let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+            shell.relupctl(&arguments, &[]).await.with_context(|| format!("cannot prepare app {app}"))?;
+            self.report(node, &format!("prepared the user and unit of {app}"));
+        }
+        Ok(())
+    }
+
+    async fn close_ports(&self, node: &Node) -> anyhow::Result<()> {
+        for (app, closed) in &node.closed_ports {
+            let numbers = Vec::from_iter(closed.iter().map(u16::to_string));
+            let arguments = Vec::from_iter([app].into_iter().chain(&numbers).map(String::as_str));
+            let changed = self.shell(node).run(ports::SCRIPT, &arguments, &[]).await;
+            changed.with_context(|| format!("cannot change the firewall for the ports of {app}"))?;
+            let verb = if closed.is_empty() { "opened" } else { "closed" };
+            self.report(node, &format!("{verb} the ports of {app}"));
+        }
+        Ok(())
+    }
+
+    fn shell(&self, node: &Node) -> &Shell {
+        &self.shells[&node.host]
+    }
+
+    fn report(&self, node: &Node, what: &str) {
+        self.shell(node).report(what);
+    }
+}
+
+/// Returns the nodes on which the step succeeded, in their order.
+async fn on_each(
+    nodes: Vec<Node>,
+    at_once: usize,
+    failures: &mut Vec<Failure>,
+    step: impl AsyncFn(&Node) -> anyhow::Result<()>,
+) -> Vec<Node> {
+    let results: Vec<_> = stream::iter(&nodes).map(|node| step(node)).buffered(at_once).collect().await;
+    let mut succeeded = Vec::new();
+    for (node, result) in nodes.into_iter().zip(results) {
+        match result {
+            Ok(()) => succeeded.push(node),
+            Err(error) => failures.push(Failure { host: node.host, error: describe(&error) }),
+        }
+    }
+    succeeded
+}

@@ -1,0 +1,148 @@
+//! Reads what is deployed, and tells whether a deploy would undo somebody else's.
+
+use crate::connection::{Session, answer};
+use crate::output::human;
+use crate::project::git::{Ancestry, Git};
+use crate::prompt::risk::Risk;
+use relupd_core::ids::AppName;
+use relupd_core::{Message, bail, message};
+use relupd_proto::api::v1;
+
+/// The name under which the cluster starts catch-ups.
+const CLUSTER: &str = "relupd";
+
+/// An app at one moment. A build or a prompt can take minutes, so a deploy reads it again after each.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Deployed {
+    /// `None` before the first deploy.
+    pub(crate) app: Option<v1::App>,
+    /// The revision that the app is committed to.
+    revision: Option<v1::PastPair>,
+    /// The newest deploy or rollback that completed. The history of revisions does not show a rollback.
+    last: Option<v1::RolloutSummary>,
+}
+
+impl Deployed {
+    /// Fails while a rollout is in progress.
+    pub(crate) async fn read(session: &Session, name: &AppName) -> anyhow::Result<Self> {
+        let (found, rollouts) = tokio::join!(
+            async { session.apps().get_app(v1::GetAppRequest { name: name.to_string() }).await },
+            async {
+                session.rollouts().list_rollouts(v1::ListRolloutsRequest { app: name.to_string() }).await
+            },
+        );
+        let v1::GetAppResponse { app, history } = match answer(found) {
+            Err(error) if error.has_code("not-found") => return Ok(Self::default()),
+            found => found?,
+        };
+        if let Some(v1::App { rollout, .. }) = app.as_ref().filter(|app| !app.rollout.is_empty()) {
+            bail!(
+                "rollout {rollout} of {name} is in progress";
+                hint: "wait for it with `relupctl rollout watch {rollout}`, or stop it with `relupctl \
+                 rollout abort {rollout}`"
+            );
+        }
+        let last = answer(rollouts)?.rollouts.into_iter().find(|one| {
+            one.phase() == v1::Phase::Completed
+                && one.goal() != v1::PlanGoal::Restart
+                && one.started_by != CLUSTER
+        });
+        Ok(Self { app, revision: history.into_iter().next(), last })
+    }
+
+    /// What another command has deployed, rolled back or applied since `earlier`. A restart or a catch-up is no change.
+    pub(crate) fn change_since(&self, earlier: &Self) -> Option<Risk> {
+        let revision =
+            |one: &Self| one.revision.as_ref().map(|one| (one.version.clone(), one.settings.clone()));
+        let rollout =
+            self.last.as_ref().filter(|last| earlier.last.as_ref().is_none_or(|seen| seen.id != last.id));
+        let change = match (&self.app, &earlier.app, rollout) {
+            (None, None, _) => return None,
+            (None, Some(app), _) => format!("{} was removed", app.name),
+            (Some(app), _, Some(rollout @ v1::RolloutSummary { id, started_by, version, .. })) => {
+                let how = if rollout.goal() == v1::PlanGoal::Earlier { "rolled back to" } else { "deployed" };
+                let commit = app.commit.as_ref().map(|commit| format!(", {}", human::commit(commit)));
+                format!("{started_by} {how} {version} (rollout {id}{})", commit.unwrap_or_default())
+            }
+            (Some(app), _, None) if revision(self) != revision(earlier) => {
+                format!("{} was deployed", app.name)
+            }
+            (Some(app), Some(before), None) if app.spec == before.spec => return None,
+            (Some(app), _, None) => format!("the spec of {} was changed", app.name),
+        };
+        Some(Risk {
+            what: message!("{change} after this command began, and this deploy may undo that"),
+            flags: "--force".to_owned(),
+        })
+    }
+
+    /// Warns if `next` may lack something that is deployed. `caller` is the operator who deploys it.
+    pub(crate) fn missing_work(&self, git: Git<'_>, next: &v1::Commit, caller: &str) -> Option<Message> {
+        let deployed = self.app.as_ref()?.commit.as_ref()?;
+        // The history does not name the node of a caller on a local socket.
+        let is_caller =
+            |by: &str| by.strip_suffix("(local)").map_or(by == caller, |uid| caller.starts_with(uid));
+        let colleague = self.revision.as_ref().map(|revision| &revision.by).filter(|by| !is_caller(by));
+        let shown = human::commit(deployed);
+        match git.ancestry(&deployed.id, &next.id) {
+            Ancestry::Ancestor => colleague.filter(|by| deployed.dirty && !by.is_empty()).map(|by| {
+                message!("{by} deployed changes that were not committed, so this may undo them: {shown}")
+            }),
+            Ancestry::Unrelated => Some(message!(
+                "the deployed commit is not an ancestor of this one, so this may undo it: {shown}"
+            )),
+            Ancestry::Unknown => Some(message!(
+                "this checkout lacks the history to tell whether it includes the deployed commit: {shown}";
+                hint: "fetch all of it"
+            )),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn deployed(version: &str, rollout: &str, spec: &str) -> Deployed {
+        let revision =
+            v1::PastPair { version: version.to_owned(), by: "ci".to_owned(), ..Default::default() };
+        let app = v1::App { name: "shop".to_owned(), spec: spec.to_owned(), ..Default::default() };
+        let last = v1::RolloutSummary {
+            id: rollout.to_owned(),
+            version: version.to_owned(),
+            started_by: "ci".to_owned(),
+            ..Default::default()
+        };
+        Deployed { app: Some(app), revision: Some(revision), last: Some(last) }
+    }
+
+    #[test]
+    fn a_deploy_a_rollback_a_new_spec_and_a_removal_are_changes() {
+        let (none, before) = (Deployed::default(), deployed("1", "r1", "a"));
+        for (earlier, now, expected) in [
+            (&before, deployed("2", "r2", "a"), "ci deployed 2 (rollout r2)"),
+            (&before, deployed("1", "r3", "a"), "ci deployed 1 (rollout r3)"),
+            (&before, deployed("2", "r1", "a"), "shop was deployed"),
+            (&before, deployed("1", "r1", "b"), "the spec of shop was changed"),
+            (&before, none.clone(), "shop was removed"),
+            (&none, before.clone(), "ci deployed 1"),
+        ] {
+            let what = now.change_since(earlier).unwrap().what.text;
+            assert!(what.starts_with(expected), "{what}");
+        }
+        assert_eq!(none.change_since(&none), None);
+        let mut restarted = before.clone();
+        restarted.app.as_mut().unwrap().basis += 1;
+        assert_eq!(restarted.change_since(&before), None);
+    }
+
+    #[test]
+    fn uncommitted_changes_of_a_colleague_are_pointed_out() {
+        let commit = v1::Commit { id: "9f2c1ab".to_owned(), dirty: true, ..Default::default() };
+        let mut now = deployed("1", "r1", "a");
+        now.app.as_mut().unwrap().commit = Some(commit.clone());
+        let warning = |caller| now.missing_work(Git("/".as_ref()), &commit, caller);
+        assert!(warning("laptop").unwrap().text.starts_with("ci deployed changes that were not committed"));
+        assert_eq!(warning("ci"), None);
+    }
+}

@@ -1,0 +1,108 @@
+//! Names the migrations that a plan adds or leaves applied, and checks an app that was rolled back over some.
+
+use crate::connection::Session;
+use crate::output::human;
+use crate::scope::time_limit;
+use relupd_core::{Message, message};
+use relupd_proto::api::v1;
+use std::time::Duration;
+
+/// A first deploy can have hundreds. JSON lists them all.
+const MAX_LISTED: usize = 10;
+
+/// How long requests are counted after a rollback.
+const OBSERVATION: Duration = Duration::from_secs(10);
+
+pub(crate) fn plan_text(plan: &v1::Plan) -> Vec<String> {
+    let Some(migrations) = &plan.migrations else { return Vec::new() };
+    let mut parts = Vec::new();
+    if !migrations.added.is_empty() {
+        let count = human::count(migrations.added.len(), "new migration");
+        let unless_run = if plan.tasks.is_empty() { ", but no task will run" } else { "" };
+        parts.push(format!("{count}{unless_run}: {}", file_names(&migrations.added)));
+    }
+    parts.extend(kept_text(migrations).map(|text| format!("warning: {text}")));
+    parts
+}
+
+pub(crate) fn kept_text(migrations: &v1::Migrations) -> Option<String> {
+    if migrations.incomplete {
+        return Some(
+            "cannot compare the migrations of these releases; any that have run stay applied".to_owned(),
+        );
+    }
+    if migrations.kept.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "the database may not fit this release, because these migrations stay applied: {}",
+        file_names(&migrations.kept)
+    ))
+}
+
+/// Names start with a date or a number, so the last ones are the newest.
+fn file_names(paths: &[String]) -> String {
+    let earlier = paths.len().saturating_sub(MAX_LISTED);
+    let names = paths[earlier..]
+        .iter()
+        .map(|path| path.split_once("migrations/").map_or(path.as_str(), |(_, name)| name));
+    let names = Vec::from_iter(names).join(", ");
+    if earlier == 0 { names } else { format!("{names} and {earlier} more") }
+}
+
+/// What stays applied under this version, or the current one if it is empty. Older daemons cannot tell.
+pub(crate) async fn kept_under(session: &Session, app: &str, version: &str) -> Option<String> {
+    let request = v1::CompareMigrationsRequest { app: app.to_owned(), version: version.to_owned() };
+    let compared = time_limit::call(session, session.apps().compare_migrations(request)).await.ok()?;
+    kept_text(&compared.migrations?)
+}
+
+/// Health checks rarely use the tables that a migration has changed, so only real requests can show a failure.
+pub(crate) async fn report_after_rollback(session: &Session, rollout: &v1::Rollout) {
+    let Some(summary) = &rollout.summary else { return };
+    let is_manual = summary.goal() == v1::PlanGoal::Earlier && summary.phase() == v1::Phase::Completed;
+    if !is_manual && summary.phase() != v1::Phase::Reverted {
+        return;
+    }
+    let Some(kept) = kept_under(session, &summary.app, "").await else { return };
+    session.format.note(format!("warning: {kept}"));
+    session.format.note(format!("checking requests for {}", human::span(OBSERVATION)));
+    let nodes = rollout.nodes.iter().filter(|node| node.step() != v1::NodeStep::Skipped);
+    let request = v1::ListSamplesRequest {
+        app: summary.app.clone(),
+        nodes: nodes.map(|node| node.node_name.clone()).collect(),
+    };
+    let samples = observe(session, request).await.unwrap_or_default();
+    session.format.note(verdict(&summary.app, &samples));
+}
+
+/// Each call makes the hosts take a sample, so the new ones cover the time between the calls.
+async fn observe(session: &Session, request: v1::ListSamplesRequest) -> anyhow::Result<Vec<v1::Sample>> {
+    let before = time_limit::call(session, session.apps().list_samples(request.clone())).await?;
+    tokio::time::sleep(OBSERVATION).await;
+    let mut after = time_limit::call(session, session.apps().list_samples(request)).await?;
+    session.format.note_unanswered(&after.unanswered);
+    after.samples.retain(|sample| {
+        !before.samples.contains(sample)
+            && before.unanswered.iter().all(|node| node.node_name != sample.node_name)
+    });
+    Ok(after.samples)
+}
+
+fn verdict(app: &str, samples: &[v1::Sample]) -> Message {
+    let requests: u64 = samples.iter().map(|sample| sample.requests).sum();
+    let failed: u64 = samples.iter().map(|sample| sample.server_errors).sum();
+    if failed > 0 {
+        message!(
+            "warning: {failed} of {requests} requests failed after the rollback";
+            hint: "see `relupctl logs {app}`; if a migration is the cause, undo it, or deploy a fix of the newer release"
+        )
+    } else if requests == 0 {
+        message!(
+            "no requests were counted, so it is unknown whether this release works with the database";
+            hint: "open a page that uses the migrated tables"
+        )
+    } else {
+        message!("0 of {requests} requests failed after the rollback")
+    }
+}

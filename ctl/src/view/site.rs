@@ -1,0 +1,124 @@
+//! Whether an app is all right, for `status` and the dashboard.
+
+use relupd_proto::api::v1;
+
+/// Fewer failures within a minute are stray errors.
+const NOTABLE_FAILURES: u64 = 3;
+const NOTABLE_PERCENT: f64 = 5.0;
+
+/// Worse ones sort first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum SiteState {
+    Failing,
+    Unhealthy,
+    /// Requests have failed in the last minute, but not for long enough to notify anybody.
+    HasErrors,
+    NeedsAttention,
+    InRollout,
+    InMaintenance,
+    Healthy,
+    NotDeployed,
+    Stopped,
+    BeingRemoved,
+}
+
+impl SiteState {
+    pub(crate) fn of(app: &v1::App) -> Self {
+        let (healthy, expected) = healthy_instances(app);
+        let is_known = |instance: &v1::Instance| {
+            instance.drained
+                || instance.health() == v1::Health::Failed
+                || (instance.run_state() == v1::RunState::Down && instance.state != "booting")
+        };
+        let has_errors = |traffic: v1::SiteTraffic| {
+            let is_mostly_abandoned =
+                traffic.abandoned >= NOTABLE_FAILURES && traffic.abandoned > traffic.requests;
+            is_mostly_abandoned
+                || (traffic.failed >= NOTABLE_FAILURES && failed_percent(&traffic) >= Some(NOTABLE_PERCENT))
+        };
+        if app.being_removed {
+            Self::BeingRemoved
+        } else if !app.running {
+            Self::Stopped
+        } else if app.maintenance.is_some() {
+            Self::InMaintenance
+        } else if !app.failing.is_empty() {
+            Self::Failing
+        } else if app.traffic.is_some_and(has_errors) {
+            Self::HasErrors
+        } else if !app.rollout.is_empty() {
+            Self::InRollout
+        } else if app.current.is_empty() {
+            Self::NotDeployed
+        } else if healthy == 0 && app.instances.iter().all(is_known) {
+            Self::Unhealthy
+        } else if healthy < expected || has_problem(app) {
+            Self::NeedsAttention
+        } else {
+            Self::Healthy
+        }
+    }
+
+    /// Follows the app's name.
+    pub(crate) const fn text(self) -> &'static str {
+        match self {
+            Self::Failing => "is failing",
+            Self::Unhealthy => "is unhealthy",
+            Self::HasErrors => "has errors",
+            Self::NeedsAttention => "needs attention",
+            Self::InRollout => "is in a rollout",
+            Self::InMaintenance => "is in maintenance",
+            Self::Healthy => "is healthy",
+            Self::NotDeployed => "is not deployed yet",
+            Self::Stopped => "is stopped",
+            Self::BeingRemoved => "is being removed",
+        }
+    }
+}
+
+/// A stopped proxy or a bad certificate turns visitors away before any request is counted.
+fn has_problem(app: &v1::App) -> bool {
+    app.instances.iter().any(|instance| !instance.trouble.is_empty())
+        || app.certificates.iter().any(|certificate| !certificate.text.is_empty())
+}
+
+/// How many instances are healthy, and how many should be. Those on drained nodes are stopped on purpose.
+pub(crate) fn healthy_instances(app: &v1::App) -> (usize, usize) {
+    let expected = app.instances.iter().filter(|instance| !instance.drained);
+    (expected.clone().filter(|instance| instance.health() == v1::Health::Healthy).count(), expected.count())
+}
+
+/// `None` without requests.
+pub(crate) fn failed_percent(traffic: &v1::SiteTraffic) -> Option<f64> {
+    (traffic.requests > 0).then(|| traffic.failed as f64 * 100.0 / traffic.requests as f64)
+}
+
+/// Removes the note on fault tolerance. It is always there: first, or after the one about a lost quorum.
+pub(crate) fn take_tolerance(notes: &mut Vec<String>, is_confirmed: bool) -> String {
+    let position = usize::from(!is_confirmed);
+    if position < notes.len() { notes.remove(position) } else { String::new() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn passing_health_checks_do_not_make_a_site_healthy() {
+        let state = |change: fn(&mut v1::App)| {
+            let instances = vec![v1::Instance { health: v1::Health::Healthy.into(), ..Default::default() }];
+            let traffic = Some(v1::SiteTraffic { requests: 8, failed: 2, ..Default::default() });
+            let mut app =
+                v1::App { running: true, current: "1".to_owned(), instances, traffic, ..Default::default() };
+            change(&mut app);
+            SiteState::of(&app)
+        };
+        assert_eq!(state(|_| {}), SiteState::Healthy);
+        assert_eq!(state(|app| app.traffic.as_mut().unwrap().failed = 4), SiteState::HasErrors);
+        assert_eq!(state(|app| app.traffic.as_mut().unwrap().abandoned = 50), SiteState::HasErrors);
+        assert_eq!(state(|app| app.failing = "since noon".to_owned()), SiteState::Failing);
+        assert_eq!(state(|app| app.instances[0].trouble = "no proxy".to_owned()), SiteState::NeedsAttention);
+        assert_eq!(state(|app| app.instances[0].set_health(v1::Health::Unknown)), SiteState::NeedsAttention);
+        assert_eq!(state(|app| app.instances[0].set_health(v1::Health::Failed)), SiteState::Unhealthy);
+    }
+}
