@@ -49,7 +49,7 @@ fn run(mut cli: Cli) -> anyhow::Result<exit::Exit> {
     cli.global.target = cli.global.target.with_variables(|name| std::env::var_os(name))?;
     suggestions::stay_on(cli.global.selectors());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let result = runtime.block_on(commands::run(cli));
+    let result = runtime.block_on(cli::dispatch::run(cli));
     // A blocked read of a terminal or a pipe must not keep the process alive.
     runtime.shutdown_background();
     result

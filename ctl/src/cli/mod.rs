@@ -1,6 +1,7 @@
 //! The command line as a whole: its global options, the top-level commands, the layout of the help, and which function
 //! each command runs. The arguments of one command are in `commands`.
 
+pub(crate) mod dispatch;
 mod help;
 mod unknown_command;
 

@@ -7,7 +7,7 @@ use relupd_core::{Message, message};
 use relupd_proto::api::v1::{self, FindingKind};
 use std::collections::BTreeMap;
 
-pub(super) async fn run(app: String, session: &Session) -> anyhow::Result<Exit> {
+pub(crate) async fn run(app: String, session: &Session) -> anyhow::Result<Exit> {
     let mut client = session.audits().max_decoding_message_size(usize::MAX);
     let audit = answer(client.audit(v1::AuditRequest { app }).await)?;
     let count = |kind| {

@@ -28,7 +28,7 @@ pub(crate) enum Command {
     },
 }
 
-pub(super) async fn run(
+pub(crate) async fn run(
     Command::Stop { purge, all }: Command,
     project: Option<&Project>,
     format: OutputFormat,

@@ -56,7 +56,7 @@ pub(crate) enum Command {
     },
 }
 
-pub(super) async fn run(command: Command, session: &Session) -> anyhow::Result<Exit> {
+pub(crate) async fn run(command: Command, session: &Session) -> anyhow::Result<Exit> {
     let (mut client, format) = (session.webhooks(), session.format);
     match command {
         Command::Set { name, chat, apps, events } => {

@@ -1,23 +1,12 @@
-//! `relupctl rollback`, and the helper for other rollouts that start without a review of their plan.
+//! `relupctl rollback`.
 
-use super::plan;
-use super::rollout::{self, Override};
-use crate::connection::{Session, answer, present};
-use crate::error::Context as _;
+use crate::connection::Session;
 use crate::error::exit::Exit;
-use crate::prompt::confirm::{agrees, confirm_if_interactive, is_interactive};
-use crate::prompt::risk;
-use crate::rollout::migrations;
-use crate::rollout::skip::SkipArgs;
-use crate::view::plan_nodes;
+use crate::rollout::plan;
+use crate::rollout::start::Override;
+use crate::rollout::unreviewed::{Consent, start_with_consent};
 use clap::Args;
-use relupd_core::{Message, ensure, message};
 use relupd_proto::api::v1;
-use std::io::{self, IsTerminal as _};
-use std::time::Duration;
-use tokio::time::timeout;
-
-const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Args)]
 pub(crate) struct RollbackArgs {
@@ -33,16 +22,6 @@ pub(crate) struct RollbackArgs {
     consent: Consent,
 }
 
-/// The flags of a command that asks only if nodes are left out, or migrations stay applied.
-#[derive(Debug, Args)]
-pub(crate) struct Consent {
-    /// Never ask; stop instead if another flag is needed to continue
-    #[arg(long, short)]
-    yes: bool,
-    #[command(flatten)]
-    skip: SkipArgs,
-}
-
 pub(crate) async fn run(args: RollbackArgs, session: Session) -> anyhow::Result<Exit> {
     let RollbackArgs { app, watch, dry_run, consent } = args;
     let command = format!("relupctl rollback {app} --dry-run");
@@ -51,75 +30,4 @@ pub(crate) async fn run(args: RollbackArgs, session: Session) -> anyhow::Result<
         return plan::show(consent.skip.added_to(request), &command, &session).await;
     }
     start_with_consent(request, session, watch, Override::default(), consent).await
-}
-
-/// Creates a plan and starts it. The plan skips the preflight checks, because the rollout runs them.
-pub(super) async fn plan_and_start(
-    request: v1::CreatePlanRequest,
-    session: Session,
-    watch: bool,
-    exception: Override,
-) -> anyhow::Result<Exit> {
-    let request = v1::CreatePlanRequest { unchecked: true, ..request };
-    let plan = present(answer(session.plans().create_plan(request).await)?.plan)?;
-    rollout::start(session, plan.id, watch, exception).await
-}
-
-/// The same for a restart or a rollback, which leave out dead hosts. Handles `--timeout` itself, because an operator
-/// may take any time to answer.
-pub(super) async fn start_with_consent(
-    request: v1::CreatePlanRequest,
-    session: Session,
-    watch: bool,
-    exception: Override,
-    Consent { yes, skip }: Consent,
-) -> anyhow::Result<Exit> {
-    let request = v1::CreatePlanRequest { unchecked: true, ..skip.added_to(request) };
-    let (mut created, _) = plan::create(request.clone(), &session).await?;
-    let may_be_hot = |step: &v1::PlanStep| step.method() == v1::Method::Hot;
-    if created
-        .plan
-        .as_ref()
-        .is_some_and(|plan| !plan.last_healthy.is_empty() && plan.steps.iter().any(may_be_hot))
-    {
-        // Only the checks can tell whether the last healthy instance keeps running.
-        (created, _) = plan::create(v1::CreatePlanRequest { unchecked: false, ..request }, &session).await?;
-    }
-    let plan = present(created.plan)?;
-    // A dead host that misses a rollback runs what it ran before, so there is nothing to agree to.
-    let is_rollback = plan.goal() == v1::PlanGoal::Earlier;
-    let risks = skip.risks(&plan, if is_rollback { &[] } else { &created.unconfirmed_skips });
-    notes(&plan).iter().for_each(|note| session.format.note(Message::from_line(note)));
-    if !risks.is_empty() {
-        if yes || !io::stdin().is_terminal() {
-            return Err(risk::refusal(&risks, "nothing was changed"));
-        }
-        ensure!(agrees(risk::question(&risks)).await?, "cancelled; nothing was changed");
-    }
-    let keeps_migrations = is_rollback && plan.migrations.as_ref().and_then(migrations::kept_text).is_some();
-    if keeps_migrations && !yes && risks.is_empty() {
-        confirm_if_interactive(session.format, "Roll back anyway?").await?;
-    }
-    // The watch ends by reporting whether requests fail.
-    let watch = watch || (keeps_migrations && is_interactive(session.format));
-    let limit = if watch { Duration::MAX } else { session.timeout.unwrap_or(START_TIMEOUT) };
-    let started = timeout(limit, rollout::start(session, plan.id, watch, exception)).await;
-    started.ok().context(message!(
-        "starting the rollout timed out"; hint: "see whether it runs with `relupctl rollout list`"
-    ))?
-}
-
-fn notes(plan: &v1::Plan) -> Vec<String> {
-    let mut notes = Vec::new();
-    if plan.goal() == v1::PlanGoal::Earlier {
-        notes.push(format!("plan {}: {}", plan.id, plan::destination(plan)));
-        if !plan.leaving.is_empty() {
-            notes.push(format!("after the rollout, {}", plan::ending(&plan.app, &plan.leaving)));
-        }
-        notes.extend(plan::passed_over(plan));
-        notes.extend(migrations::plan_text(plan));
-    }
-    notes.extend(plan_nodes::failing_and_skipped(plan));
-    notes.extend(plan_nodes::holds_and_gaps(plan));
-    notes
 }

@@ -3,11 +3,11 @@
 use crate::connection::{Session, answer, present};
 use crate::error::exit::Exit;
 use crate::output::human;
+use crate::rollout::start::{Override, start};
 use crate::rollout::watch;
 use crate::scope::selectors::Selectors;
 use crate::scope::{Scope, rollout_selector};
 use crate::view::rollout::{rollout_text, rollouts_text, summary, why_text};
-use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand, ValueEnum};
 use relupd_proto::api::v1;
 
@@ -110,13 +110,6 @@ pub(crate) struct Selector {
     rollout: Option<String>,
 }
 
-#[derive(Clone, Debug, Default, clap::Args)]
-pub(crate) struct Override {
-    /// Start despite a freeze or a closed deploy window, and record this reason
-    #[arg(id = "override", long = "override", value_name = "REASON", value_parser = NonEmptyStringValueParser::new())]
-    pub(super) reason: Option<String>,
-}
-
 impl Command {
     /// Fails if the command is for another app than the options select.
     async fn restrict_to(&mut self, selectors: &Selectors<'_>, session: &Session) -> anyhow::Result<()> {
@@ -152,7 +145,7 @@ impl Command {
     }
 }
 
-pub(super) async fn run(mut command: Command, scope: &Scope) -> anyhow::Result<Exit> {
+pub(crate) async fn run(mut command: Command, scope: &Scope) -> anyhow::Result<Exit> {
     let session = scope.connect().await?;
     if let Some(selectors) = scope.selectors() {
         command.restrict_to(&selectors, &session).await?;
@@ -216,30 +209,6 @@ pub(super) async fn run(mut command: Command, scope: &Scope) -> anyhow::Result<E
             session.format.print(&found, |rollout| rollout_text(rollout, human::now(), session.verbose))?;
         }
     }
-    Ok(Exit::Done)
-}
-
-/// Starts a rollout and, with `watch`, waits until it finishes.
-pub(super) async fn start(
-    session: Session,
-    plan_id: String,
-    watch: bool,
-    exception: Override,
-) -> anyhow::Result<Exit> {
-    let request = v1::StartRolloutRequest {
-        plan_id: plan_id.clone(),
-        override_reason: exception.reason.unwrap_or_default(),
-    };
-    let started = present(answer(session.rollouts().start_rollout(request).await)?.rollout)?;
-    let v1::RolloutSummary { id, app, version, .. } = summary(&started)?.clone();
-    if app == plan_id {
-        session.format.note(format!("starting the newest plan for {app}, which deploys {version}"));
-    }
-    if watch {
-        return watch::run(session, id).await;
-    }
-    session.format.print(&started, |_| format!("rollout {id} started"))?;
-    session.format.note(format!("watch it with `relupctl rollout watch {id}`"));
     Ok(Exit::Done)
 }
 

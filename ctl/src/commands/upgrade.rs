@@ -7,10 +7,11 @@ use crate::error::exit::Exit;
 use crate::files;
 use crate::output::{self, OutputFormat};
 use crate::project::git::Git;
-use clap::{Args, Subcommand};
-use rcgen::{KeyPair, PKCS_ED25519, PublicKeyData as _, SigningKey as _};
+use crate::transfer::signer::{Signer, SignerArgs};
+use clap::Subcommand;
+use rcgen::{KeyPair, PKCS_ED25519};
 use relupd_core::{bail, ensure, message};
-use relupd_release::{Digest, saved};
+use relupd_release::saved;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, Permissions};
@@ -68,41 +69,6 @@ pub(crate) enum Command {
     },
 }
 
-#[derive(Debug, Default, Args)]
-pub(crate) struct SignerArgs {
-    /// Ed25519 signing key in PEM format [default: the key of your operator identity]
-    #[arg(long, value_name = "FILE", env = "RELUPCTL_UPGRADE_KEY", hide_env_values = true)]
-    key: Option<PathBuf>,
-}
-
-pub(crate) struct Signer(KeyPair);
-
-impl Signer {
-    /// Loads the key given with --key, or else the operator's own key.
-    pub(crate) fn open(args: &SignerArgs, target: &Target) -> anyhow::Result<Self> {
-        let pem = match (&args.key, target) {
-            (Some(path), _) => files::read_text(path)?,
-            (None, Target::Remote(remote)) => remote.identity.key.clone(),
-            (None, Target::Socket(_)) => bail!(
-                "no signing key";
-                hint: "pass --identity DIR, or --key FILE (create one with `relupctl upgrade new-key FILE`)"
-            ),
-        };
-        let key = KeyPair::from_pem(&pem).context("cannot load the signing key")?;
-        ensure!(key.is_compatible(&PKCS_ED25519), "the signing key is not an Ed25519 key");
-        Ok(Self(key))
-    }
-
-    pub(crate) fn sign(&self, text: &str) -> anyhow::Result<Vec<u8>> {
-        self.0.sign(text.as_bytes()).context("cannot sign the package")
-    }
-
-    /// The digest by which hosts identify the key.
-    pub(crate) fn fingerprint(&self) -> String {
-        Digest::of(self.0.der_bytes()).to_string()
-    }
-}
-
 /// Runs a command; none of them needs a daemon.
 pub(crate) fn run(
     command: Command,
@@ -113,7 +79,7 @@ pub(crate) fn run(
         Command::Key { signer } => {
             // With --key the identity is not needed, so errors in loading it are ignored.
             let target = if signer.key.is_some() { Target::Socket(PathBuf::new()) } else { target? };
-            output::line(Signer::open(&signer, &target)?.0.public_key_pem().trim_end())?;
+            output::line(Signer::open(&signer, &target)?.public_key_pem().trim_end())?;
         }
         Command::NewKey { file } => {
             let key = KeyPair::generate_for(&PKCS_ED25519).context("cannot generate a key")?;

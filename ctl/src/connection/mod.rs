@@ -5,6 +5,7 @@ mod fingerprint;
 pub(crate) mod membership;
 mod remote;
 mod renewal;
+pub(crate) mod status;
 pub(crate) mod stored_spec;
 mod target;
 mod tunnel;

@@ -6,6 +6,7 @@
 pub(crate) mod backup;
 pub(crate) mod daemon;
 pub(crate) mod facts;
+pub(crate) mod failure;
 pub(crate) mod package;
 pub(crate) mod ports;
 pub(crate) mod proxy;

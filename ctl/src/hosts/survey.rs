@@ -1,7 +1,7 @@
 //! Logs in to the hosts and inspects them.
 
 use super::facts::{self, Facts, Status};
-use super::setup::node::Failure;
+use super::failure::Failure;
 use super::shell::Shell;
 use crate::connection::Remote;
 use crate::connection::membership::login_like;

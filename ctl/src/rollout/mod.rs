@@ -5,5 +5,8 @@
 
 pub(crate) mod deployed;
 pub(crate) mod migrations;
+pub(crate) mod plan;
 pub(crate) mod skip;
+pub(crate) mod start;
+pub(crate) mod unreviewed;
 pub(crate) mod watch;

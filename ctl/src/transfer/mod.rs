@@ -7,6 +7,8 @@ pub(crate) mod build_info;
 pub(crate) mod cookie;
 pub(crate) mod push;
 pub(crate) mod quarantine;
+pub(crate) mod relup;
+pub(crate) mod signer;
 pub(crate) mod source;
 pub(crate) mod upload;
 pub(crate) mod version;

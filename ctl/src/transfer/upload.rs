@@ -3,8 +3,8 @@
 use super::cookie::{self, Origin};
 use super::push::{Offer, available_manifest, fetch_files};
 use super::quarantine::{self, Lifts};
+use super::relup::derive_one;
 use super::version::{Build, Choice, choose, retire};
-use crate::commands::release::relup::derive_one;
 use crate::connection::{Session, answer};
 use crate::error::Context as _;
 use crate::output::human;

@@ -1,7 +1,7 @@
 //! Formats rollouts for people and for JSON.
 
 use super::checks::{Grouped, checks_text};
-use crate::commands::plan::{ending, node_name, purpose};
+use super::plan::{ending, node_name, purpose};
 use crate::connection::present;
 use crate::error::exit::Exit;
 use crate::output::{fields, human, one_line, table, with_hints};

@@ -1,6 +1,6 @@
 //! Formats an app's settings: the changes in a spec, the diff against what is running, and the history.
 
-use crate::commands::plan::revision_text;
+use super::plan::revision_text;
 use crate::output::{human, one_line, table};
 use jiff::Timestamp;
 use relupd_proto::api::v1;

@@ -1,9 +1,9 @@
 //! `relupctl app maintenance`.
 
 use crate::connection::{Session, answer, present};
-use crate::output::OutputFormat;
+use crate::view::trouble::note_troubles;
 use clap::ValueEnum;
-use relupd_core::{Message, message};
+use relupd_core::Message;
 use relupd_proto::api::v1;
 use serde::Serialize;
 
@@ -36,12 +36,4 @@ pub(super) async fn set(session: &Session, app: String, switch: Switch) -> anyho
     })?;
     note_troubles(session.format, &switched.app);
     Ok(())
-}
-
-/// A proxy that does not run, or does not accept a change, is one of these problems.
-pub(super) fn note_troubles(format: OutputFormat, app: &v1::App) {
-    for instance in app.instances.iter().filter(|instance| !instance.trouble.is_empty()) {
-        let context = message!("warning: on {}", instance.node_name);
-        format.note(Message::from_line(&instance.trouble).context(context));
-    }
 }

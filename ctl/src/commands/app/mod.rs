@@ -1,6 +1,6 @@
 //! `relupctl app`.
 
-pub(super) mod certificate;
+mod certificate;
 mod console;
 mod dotenv;
 mod dumps;
@@ -13,20 +13,21 @@ mod peers;
 mod raw_run;
 mod reference;
 mod rpc;
-pub(super) mod secret;
+pub(crate) mod secret;
 pub(crate) mod setup;
 
-use super::node::{instances_text, running};
-use super::rollback::plan_and_start;
-use super::rollout::Override;
 use crate::connection::{Session, answer, present};
 use crate::error::Context as _;
 use crate::error::exit::Exit;
 use crate::files;
-use crate::output::{fields, human, table};
+use crate::output::human;
 use crate::project::Project;
 use crate::prompt::confirm::{confirm_if_interactive, confirmed};
+use crate::rollout::plan;
+use crate::rollout::start::Override;
+use crate::rollout::unreviewed::{Consent, plan_and_start, start_with_consent};
 use crate::scope::{Scope, time_limit};
+use crate::view::app::{app_text, apps_table};
 use crate::view::settings::{change_text, diff_hints, diff_text, history_text};
 use clap::Subcommand;
 use relupd_core::{Message, bail};
@@ -250,7 +251,7 @@ pub(crate) struct RestartArgs {
     #[command(flatten)]
     exception: Override,
     #[command(flatten)]
-    consent: super::rollback::Consent,
+    consent: Consent,
 }
 
 // The commands that also work without `app`.
@@ -318,7 +319,7 @@ impl DaemonCommand {
     }
 }
 
-pub(super) async fn run(command: DaemonCommand, scope: &Scope) -> anyhow::Result<Exit> {
+pub(crate) async fn run(command: DaemonCommand, scope: &Scope) -> anyhow::Result<Exit> {
     let session = scope.connect().await?;
     let (format, mut apps) = (session.format, session.apps());
     match command {
@@ -362,14 +363,14 @@ pub(super) async fn run(command: DaemonCommand, scope: &Scope) -> anyhow::Result
         DaemonCommand::Restart(RestartArgs { app, run_tasks, node, watch, exception, consent }) => {
             let (goal, node) = (v1::PlanGoal::Restart.into(), node.unwrap_or_default());
             let request = v1::CreatePlanRequest { app, goal, node, run_tasks, ..Default::default() };
-            return super::rollback::start_with_consent(request, session, watch, exception, consent).await;
+            return start_with_consent(request, session, watch, exception, consent).await;
         }
         DaemonCommand::Adopt { app, watch, dry_run, exception } => {
             let again = format!("relupctl app adopt {app} --dry-run");
             let request =
                 v1::CreatePlanRequest { app, goal: v1::PlanGoal::Adopt.into(), ..Default::default() };
             return match dry_run {
-                true => super::plan::show(request, &again, &session).await,
+                true => plan::show(request, &again, &session).await,
                 false => plan_and_start(request, session, watch, exception).await,
             };
         }
@@ -459,72 +460,4 @@ fn print_request(session: &Session, app: &v1::App, action: &str) -> anyhow::Resu
     })?;
     session.format.note(format!("check the result with `relupctl app show {}`", app.name));
     Ok(())
-}
-
-fn apps_table(apps: &[v1::App]) -> String {
-    if apps.is_empty() {
-        return "no apps yet; create one with `relupctl app apply FILE`".to_owned();
-    }
-    let mut table = table(&["app", "version", "desired", "running", "healthy", "rollout"]);
-    for app in apps {
-        let (healthy, expected) = crate::view::site::healthy_instances(app);
-        table.add_row([
-            app.name.clone(),
-            human::or_dash(&app.current),
-            desired(app).to_owned(),
-            versions(&app.instances),
-            format!("{healthy} of {expected}"),
-            human::or_dash(&app.rollout),
-        ]);
-    }
-    let commits = apps
-        .iter()
-        .filter_map(|app| Some(format!("{} is at {}", app.name, human::commit(app.commit.as_ref()?))));
-    [table.text(), commits.collect::<Vec<_>>().join("\n")].join("\n\n").trim_end().to_owned()
-}
-
-const fn desired(app: &v1::App) -> &'static str {
-    match app {
-        v1::App { being_removed: true, .. } => "removed",
-        v1::App { running: true, maintenance: Some(_), .. } => "running, in maintenance",
-        v1::App { running: true, .. } => "running",
-        v1::App { maintenance: Some(_), .. } => "stopped, in maintenance",
-        v1::App { .. } => "stopped",
-    }
-}
-
-/// The number of nodes per version, e.g. `0.1.0 on 2, unknown on 1`.
-pub(super) fn versions(instances: &[v1::Instance]) -> String {
-    let mut counts: Vec<(String, usize)> = Vec::new();
-    for instance in instances {
-        let runs = running(instance);
-        match counts.iter_mut().find(|(known, _)| *known == runs) {
-            Some((_, count)) => *count += 1,
-            None => counts.push((runs, 1)),
-        }
-    }
-    let texts: Vec<String> = counts.iter().map(|(runs, count)| format!("{runs} on {count}")).collect();
-    human::or_dash(&texts.join(", "))
-}
-
-fn app_text(app: &v1::App, verbose: bool) -> String {
-    let mut head = vec![
-        ("app", app.name.clone()),
-        ("release", app.release.clone()),
-        ("version", human::or_dash(&app.current)),
-    ];
-    head.extend(app.commit.as_ref().map(|commit| ("commit", human::commit(commit))));
-    head.extend([("desired", desired(app).to_owned()), ("rollout", human::or_dash(&app.rollout))]);
-    if let Some(v1::Maintenance { by, since, .. }) = &app.maintenance {
-        head.push(("maintenance", format!("turned on by {by} {}", human::ago(since.as_ref(), human::now()))));
-    }
-    let head = fields(&head);
-    let nodes = if app.instances.is_empty() {
-        "no nodes match this app's labels".to_owned()
-    } else {
-        instances_text("node", |instance| instance.node_name.as_str(), &app.instances, verbose)
-    };
-    // Daemons before 0.4.0 send only `spec`.
-    let spec = if app.editable_spec.is_empty() { &app.spec } else { &app.editable_spec };
-    format!("{head}\n\n{nodes}\n\nspec:\n{}", spec.trim())
 }

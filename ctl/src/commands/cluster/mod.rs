@@ -5,18 +5,17 @@ mod compromise;
 mod planner;
 mod upgrade;
 
-use super::node::nodes_table;
 use crate::connection::{Session, Target, answer, present};
 use crate::error::Context as _;
 use crate::error::exit::Exit;
 use crate::files;
 use crate::hosts::remove::{RemoveArgs, remove};
-use crate::output::{fields, human, with_hints};
+use crate::output::{human, with_hints};
 use crate::project::git::Git;
 use crate::prompt::confirm::confirmed;
 use crate::scope::Scope;
+use crate::view::cluster::cluster_text;
 use clap::Subcommand;
-use jiff::Timestamp;
 use relupd_core::ensure;
 use relupd_core::ids::Digest;
 use relupd_proto::api::v1;
@@ -158,7 +157,7 @@ pub(crate) enum Command {
     Remove(RemoveArgs),
 }
 
-pub(super) async fn run(command: Command, scope: &Scope) -> anyhow::Result<Exit> {
+pub(crate) async fn run(command: Command, scope: &Scope) -> anyhow::Result<Exit> {
     // An identity cannot connect before it has the new CA.
     if let Command::Rejoin { ca } = command
         && let Target::Remote(remote) = scope.target().await?
@@ -313,37 +312,6 @@ async fn raise_format(session: &Session, yes: bool) -> anyhow::Result<()> {
         lines.extend(raised.notes.iter().map(|note| format!("note: {}", with_hints(note))));
         lines.join("\n")
     })
-}
-
-fn cluster_text(cluster: &v1::ClusterStatus, now: Timestamp, verbose: bool) -> String {
-    let notes: Vec<String> = cluster.notes.iter().map(|note| format!("note: {}", with_hints(note))).collect();
-    if cluster.cluster_id.is_empty() {
-        return notes.join("\n");
-    }
-    let mut parts = vec![raft_text(cluster, verbose)];
-    if !notes.is_empty() {
-        parts.push(notes.join("\n"));
-    }
-    parts.push(nodes_table(&cluster.nodes, now, verbose));
-    parts.join("\n\n")
-}
-
-pub(super) fn raft_text(cluster: &v1::ClusterStatus, verbose: bool) -> String {
-    let name = |id: &str| {
-        let node = cluster.nodes.iter().find(|node| node.id == id);
-        node.map_or_else(|| human::or_dash(id), |node| node.name.clone())
-    };
-    let mut rows = vec![
-        ("cluster", cluster.cluster_id.clone()),
-        ("leader", format!("{} (term {})", name(&cluster.leader), cluster.term)),
-        ("reported by", name(&cluster.this_node)),
-        ("index", cluster.as_of_index.to_string()),
-    ];
-    if !cluster.state_digest.is_empty() {
-        rows.push(("last command", cluster.last_command.clone()));
-        rows.push(("state digest", human::digest(&cluster.state_digest, verbose)));
-    }
-    fields(&rows)
 }
 
 /// Reads a token from stdin. On a terminal, reads until the paste ends: email and chat clients wrap long tokens, and

@@ -2,13 +2,13 @@
 //! succeed. It stores nothing, so running the command again resumes an interrupted upgrade.
 
 use super::planner::{self, AskedNode, ClusterView, InstalledRelupd, NewRelupd, UpgradeStep};
-use crate::commands::upgrade::{Signer, SignerArgs};
 use crate::connection::{Session, answer};
 use crate::error::exit::Exit;
 use crate::error::{Context as _, describe};
 use crate::output::human;
 use crate::output::progress::Upload;
 use crate::transfer::push::CHUNK;
+use crate::transfer::signer::{Signer, SignerArgs};
 use clap::Args;
 use relupd_core::{Message, bail, ensure, message};
 use relupd_proto::api::v1::{self, HostUpgradePhase as Phase};

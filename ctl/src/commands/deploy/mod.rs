@@ -8,8 +8,6 @@ mod reverts;
 mod secrets;
 mod text;
 
-use super::app::certificate::note_problems;
-use super::{plan, rollout};
 use crate::build::{self, reuse};
 use crate::connection::{Session, answer, present, shell_word};
 use crate::error::exit::Exit;
@@ -19,11 +17,15 @@ use crate::project::git::Git;
 use crate::prompt::confirm::agrees;
 use crate::prompt::risk::{self, Risk};
 use crate::rollout::deployed::Deployed;
+use crate::rollout::plan;
 use crate::rollout::skip::SkipArgs;
+use crate::rollout::start::{Override, start};
 use crate::scope::Scope;
 use crate::transfer::push::Offer;
 use crate::transfer::quarantine::{self, Lifts};
 use crate::transfer::{cookie, upload};
+use crate::view::certificate::note_problems;
+use crate::view::plan::would_be_refused;
 use relupd_core::{Message, bail, ensure, message};
 use text::Preview;
 
@@ -67,7 +69,7 @@ pub(crate) struct DeployArgs {
     #[command(flatten)]
     skip: SkipArgs,
     #[command(flatten)]
-    exception: rollout::Override,
+    exception: Override,
 }
 
 impl DeployArgs {
@@ -107,7 +109,7 @@ enum Next {
     End,
 }
 
-pub(super) async fn run(args: DeployArgs, scope: &Scope) -> anyhow::Result<Exit> {
+pub(crate) async fn run(args: DeployArgs, scope: &Scope) -> anyhow::Result<Exit> {
     suggestions::deploy_with(args.repeated());
     let selected = scope.select()?;
     ensure!(
@@ -132,7 +134,7 @@ pub(super) async fn run(args: DeployArgs, scope: &Scope) -> anyhow::Result<Exit>
     let is_idle = matches!(next, Next::End);
     let exit = match next {
         Next::Start { plan, changes_spec } => {
-            let exit = rollout::start(session.clone(), plan, true, args.exception.clone()).await?;
+            let exit = start(session.clone(), plan, true, args.exception.clone()).await?;
             if changes_spec && matches!(exit, Exit::Refused | Exit::Halted) {
                 format.note("note: the cluster keeps the new spec for the next rollout; fix it or undo it, and deploy again");
             }
@@ -370,7 +372,7 @@ fn restarts(step: &v1::PlanStep) -> bool {
 
 async fn decide(args: &DeployArgs, preview: Preview, risks: &[Risk]) -> anyhow::Result<Next> {
     let next = match preview.plan {
-        Some(plan) if plan::would_be_refused(&plan) => {
+        Some(plan) if would_be_refused(&plan) => {
             let refusal = Message::from("the checks refuse this deploy; nothing was deployed");
             return Err(if args.hot {
                 refusal.with_hint("remove --hot to allow a restart")

@@ -37,7 +37,7 @@ pub(crate) struct InitArgs {
     tool: Option<Tool>,
 }
 
-pub(super) fn run(args: &InitArgs, format: OutputFormat) -> anyhow::Result<Exit> {
+pub(crate) fn run(args: &InitArgs, format: OutputFormat) -> anyhow::Result<Exit> {
     let (_, directory) = Tool::around(&std::env::current_dir()?).context(
         message!("no project found"; hint: "run this in a mix, rebar3, erlang.mk or Gleam project; for \
             any other, write {SPEC_FILE} yourself, with `name`, and `command` and `archive` in [build]"),

@@ -7,7 +7,6 @@ use crate::output::human;
 use crate::prompt::confirm::{confirm_if_interactive, confirm_quorum_loss, is_interactive};
 use crate::scope::time_limit;
 use clap::Args;
-use jiff::Timestamp;
 use relupd_core::bail;
 use relupd_proto::api::v1;
 use relupd_proto::downtime::Downtime;
@@ -135,21 +134,6 @@ fn drained_text(node: &v1::Node, apps: &str) -> String {
         }
         Some(_) => format!("{} is drained; safe to shut down", node.name),
     }
-}
-
-/// `ends in 2 h; do not shut down until shop stops`
-pub(super) fn drain_text(drain: &v1::Drain, now: Timestamp) -> String {
-    let until = match &drain.until {
-        Some(until) => format!("ends {}", human::ago(Some(until), now)),
-        None => "until undrained".to_owned(),
-    };
-    let apps = if drain.keeps_apps { ", apps keep running" } else { "" };
-    let state = match drain.waits_for.as_slice() {
-        [] => "safe to shut down".to_owned(),
-        waits => format!("do not shut down until {}", waits.join(", ")),
-    };
-    let failures: String = drain.failed_hooks.iter().flat_map(|failure| ["; ", failure]).collect();
-    format!("{until}{apps}; {state}{failures}")
 }
 
 pub(super) async fn undrain(node: String, wait: bool, session: &Session) -> anyhow::Result<Exit> {

@@ -109,7 +109,7 @@ pub(crate) struct RightArgs {
     right: String,
 }
 
-pub(super) async fn run(command: Command, scope: &Scope) -> anyhow::Result<Exit> {
+pub(crate) async fn run(command: Command, scope: &Scope) -> anyhow::Result<Exit> {
     match command {
         Command::Invite(args) => invitation::invite(args, &scope.connect().await?).await,
         Command::Accept { file } => invitation::accept(&file, scope).await,

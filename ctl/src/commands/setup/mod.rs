@@ -7,8 +7,8 @@ mod text;
 pub(crate) use args::SetupArgs;
 
 use crate::error::exit::Exit;
+use crate::hosts::failure::Failure;
 use crate::hosts::setup::access::Access;
-use crate::hosts::setup::node::Failure;
 use crate::hosts::setup::restore::Restore;
 use crate::hosts::tunnel;
 use crate::output::{OutputFormat, human};
@@ -19,7 +19,7 @@ use serde_json::json;
 use std::io::{self, IsTerminal as _};
 use tokio::signal::unix::{SignalKind, signal};
 
-pub(super) async fn run(args: SetupArgs, scope: &Scope) -> anyhow::Result<Exit> {
+pub(crate) async fn run(args: SetupArgs, scope: &Scope) -> anyhow::Result<Exit> {
     let (mut failures, mut interrupts) = (Vec::new(), signal(SignalKind::interrupt())?);
     let result = tokio::select! {
         // ssh may get the signal too, and its host must not be reported as failed.

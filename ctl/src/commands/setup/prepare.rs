@@ -2,12 +2,13 @@
 
 use super::args::SetupArgs;
 use crate::error::describe;
+use crate::hosts::failure::Failure;
 use crate::hosts::package::Package;
 use crate::hosts::ports::PortsFlag;
 use crate::hosts::setup::access::{self, Access};
 use crate::hosts::setup::apply::Work;
 use crate::hosts::setup::builder::{self, Choice, Laptop};
-use crate::hosts::setup::node::{Failure, Node};
+use crate::hosts::setup::node::Node;
 use crate::hosts::setup::plan::{self, Plan, Request};
 use crate::hosts::setup::toolchain::Toolchain;
 use crate::hosts::setup::{addresses, probe};

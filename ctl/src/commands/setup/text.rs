@@ -1,9 +1,10 @@
 //! What setup shows before it asks, and when it has finished.
 
 use crate::connection::contexts;
+use crate::hosts::failure::Failure;
 use crate::hosts::setup::addresses::DnsRecord;
 use crate::hosts::setup::apply::Work;
-use crate::hosts::setup::node::{Failure, Node};
+use crate::hosts::setup::node::Node;
 use crate::hosts::setup::{app, network};
 use crate::hosts::{ports, tunnel};
 use crate::output::{human, table};

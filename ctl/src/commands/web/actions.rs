@@ -1,8 +1,8 @@
 //! Does what the buttons ask for. The daemon checks the operator's role.
 
-use crate::commands::plan;
 use crate::connection::{Session, answer, present};
 use crate::rollout::skip::SkipArgs;
+use crate::view::plan::destination;
 use relupd_core::{bail, ensure};
 use relupd_proto::api::v1;
 
@@ -48,7 +48,7 @@ async fn roll_back(session: &Session, app: String, seen: &str) -> anyhow::Result
     ensure!(
         format!("{} {}", plan.version, plan.settings) == seen,
         "nothing was changed: the app's history has changed, and a rollback would now take {}",
-        plan::destination(&plan)
+        destination(&plan)
     );
     start(session, plan).await
 }

@@ -2,8 +2,8 @@
 
 use super::timeline::{Axis, seconds};
 use super::widgets;
-use crate::commands::plan::purpose;
 use crate::output::human;
+use crate::view::plan::purpose;
 use crate::view::site::failed_percent;
 use askama::Template;
 use jiff::Timestamp;

@@ -34,7 +34,7 @@ pub(crate) struct WebArgs {
     port: Option<u16>,
 }
 
-pub(super) async fn run(args: WebArgs, session: Session) -> anyhow::Result<Exit> {
+pub(crate) async fn run(args: WebArgs, session: Session) -> anyhow::Result<Exit> {
     answer(session.operators().get_caller(v1::GetCallerRequest {}).await)?;
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, args.port.unwrap_or_default())).await;
     let listener = listener.context(message!("cannot listen on 127.0.0.1"; hint: "choose another --port"))?;

@@ -1,8 +1,8 @@
 //! The small parts that all pages share.
 
-use crate::commands::app::certificate::state_text;
-use crate::commands::node::running;
 use crate::output::human;
+use crate::view::certificate::state_text;
+use crate::view::node::running;
 use crate::view::site::SiteState;
 use askama::Template;
 use relupd_core::Message;

@@ -3,11 +3,12 @@
 use super::access::Access;
 use super::addresses::{self, DnsRecord};
 use super::builder;
-use super::node::{Failure, Node};
+use super::node::Node;
 use super::plan::Plan;
 use super::toolchain::Toolchain;
 use crate::connection::Session;
 use crate::error::{Context as _, describe};
+use crate::hosts::failure::Failure;
 use crate::hosts::package::Package;
 use crate::hosts::serving::{self, NotServing};
 use crate::hosts::shell::Shell;

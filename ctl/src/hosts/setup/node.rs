@@ -111,13 +111,6 @@ pub(crate) fn selects(spec: &AppSpec, labels: &BTreeMap<String, String>) -> bool
     spec.placement.iter().all(|(key, value)| labels.get(key) == Some(value))
 }
 
-/// A host that is left out, or on which a step failed.
-#[derive(Clone, Debug, Serialize)]
-pub(crate) struct Failure {
-    pub(crate) host: Host,
-    pub(crate) error: Message,
-}
-
 pub(crate) fn node_name(hostname: &str) -> String {
     let short = hostname.split('.').next().unwrap_or_default().trim_start_matches(['-', '_']);
     let name: String =

@@ -2,8 +2,9 @@
 
 use super::app;
 use super::network::{self, Network};
-use super::node::{Failure, Node, free_name, node_name, selects};
+use super::node::{Node, free_name, node_name, selects};
 use crate::hosts::facts::{AppFacts, Configured, Facts, Status};
+use crate::hosts::failure::Failure;
 use crate::hosts::ports::{self, ClosedPorts, OwnApp, PortsFlag};
 use crate::hosts::proxy;
 use crate::ssh::Host;

@@ -1,9 +1,10 @@
 //! Checks that the hosts reach each other on every port that they need, before anything is installed.
 
 use super::firewall::{self, Blocked, Port, WEB_PORTS};
-use super::node::{Failure, Node};
+use super::node::Node;
 use super::plan::Plan;
 use crate::error::{Context as _, describe};
+use crate::hosts::failure::Failure;
 use crate::hosts::shell::Shell;
 use crate::ssh::Host;
 use futures::future::join_all;

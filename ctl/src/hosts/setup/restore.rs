@@ -1,11 +1,11 @@
 //! `setup --restore`: makes a new host the server of a backup. The rest of setup then prepares its apps.
 
 use super::access::{Access, distinct};
-use super::node::Failure;
 use crate::error::Context as _;
 use crate::files;
 use crate::hosts::backup::{Contents, MAX_MIB, state_directory};
 use crate::hosts::facts::{self, Facts};
+use crate::hosts::failure::Failure;
 use crate::hosts::package::Package;
 use crate::hosts::survey::Survey;
 use crate::hosts::{daemon, proxy};

@@ -1,16 +1,15 @@
 //! One app: its usage, instances, history, crashes, logs, peers and audit findings.
 
 use super::visitors;
-use crate::commands::node::running;
-use crate::commands::plan::purpose;
-use crate::commands::status;
 use crate::commands::web::feed::{Feed, Refresh};
 use crate::commands::web::usage::{self, Figures, Usage};
 use crate::commands::web::widgets::{self, Action, Badge, Errors, MessageView, ROWS};
-use crate::connection::{answer, present};
+use crate::connection::{answer, present, status};
 use crate::error::Context as _;
 use crate::error::exit::ServerError;
 use crate::output::{human, printable};
+use crate::view::node::running;
+use crate::view::plan::purpose;
 use askama::Template;
 use regex::Regex;
 use relupd_proto::api::v1;

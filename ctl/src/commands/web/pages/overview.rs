@@ -1,12 +1,11 @@
 //! The cluster at a glance, with whatever needs attention first.
 
-use crate::commands::plan::purpose;
-use crate::commands::status;
 use crate::commands::web::feed::{Feed, Refresh};
 use crate::commands::web::usage::{self, Disk, Figures, Usage};
 use crate::commands::web::widgets::{self, Action, Badge, Events, MessageView, ROWS, Tone};
-use crate::connection::{answer, present};
+use crate::connection::{answer, present, status};
 use crate::output::human;
+use crate::view::plan::purpose;
 use crate::view::site::take_tolerance;
 use askama::Template;
 use futures::future::join_all;

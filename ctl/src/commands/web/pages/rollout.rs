@@ -1,12 +1,12 @@
 //! One rollout, live.
 
-use crate::commands::plan::purpose;
 use crate::commands::web::chart::{self, Chart};
 use crate::commands::web::feed::{Feed, Refresh};
 use crate::commands::web::timeline::{self, Axis, Segment};
 use crate::commands::web::widgets::{self, Action, Badge, Errors, Events, MessageView, ROWS, Tone};
 use crate::connection::{answer, present};
 use crate::output::human;
+use crate::view::plan::purpose;
 use askama::Template;
 use relupd_proto::api::v1::{self, NodeStep};
 use std::collections::BTreeMap;
