@@ -10,6 +10,7 @@ use crate::hosts::setup::apply::Work;
 use crate::hosts::setup::builder::{self, Choice, Laptop};
 use crate::hosts::setup::node::Node;
 use crate::hosts::setup::plan::{self, Plan, Request};
+use crate::hosts::setup::step::Step;
 use crate::hosts::setup::toolchain::Toolchain;
 use crate::hosts::setup::{addresses, probe};
 use crate::hosts::survey::Survey;
@@ -65,7 +66,7 @@ pub(super) async fn prepare(
     ensure!(!plan.nodes.is_empty(), "no host can be set up");
     add_forwarding(&mut plan.nodes);
     add_tunnel_keys(&mut plan, ci_keys.as_deref());
-    let installs = plan.nodes.iter().any(|node| node.installs);
+    let installs = plan.nodes.iter().any(|node| node.steps.contains(&Step::Install));
     let package = installs.then(|| Package::choose(given, &plan.architecture)).transpose()?;
     let operator = access.new_operator(plan.nodes.iter().find_map(|node| node.facts.operators.as_deref()));
     let built = selected.filter(|selected| selected.build.host.is_none());
@@ -114,17 +115,20 @@ fn ports_flag(args: &SetupArgs, spec: Option<&AppSpec>) -> anyhow::Result<Option
 /// address keeps leading to a daemon, on every host.
 fn add_forwarding(nodes: &mut [Node]) {
     let former = nodes.iter().find_map(|node| {
-        node.moves_from.or(node.facts.tunnel.former_address).filter(|address| address.ip().is_loopback())
+        node.moves_from().or(node.facts.tunnel.former_address).filter(|address| address.ip().is_loopback())
     });
+    let Some(from) = former else { return };
     for node in nodes.iter_mut().filter(|node| !node.address.ip().is_loopback()) {
-        node.forwards = former.filter(|_| node.facts.tunnel.forwarded_to != Some(node.address));
+        if node.facts.tunnel.forwarded_to != Some(node.address) {
+            node.steps.insert(Step::Forward { from });
+        }
     }
 }
 
 fn add_tunnel_keys(plan: &mut Plan, new_ci_keys: Option<&str>) {
     let addresses = plan.addresses();
     let nodes = plan.nodes.clone();
-    let members = Vec::from_iter(nodes.iter().filter(|node| !node.joins).map(|node| &node.facts));
+    let members = Vec::from_iter(nodes.iter().filter(|node| !node.joins()).map(|node| &node.facts));
     for node in &mut plan.nodes {
         let mut wanted = TunnelKeys::wanted(&node.facts, &members);
         if let Some(keys) = new_ci_keys {
@@ -132,9 +136,9 @@ fn add_tunnel_keys(plan: &mut Plan, new_ci_keys: Option<&str>) {
         }
         let account = &node.facts.tunnel;
         let is_outdated = !wanted.is_empty()
-            && (node.forwards.is_some() || account.addresses != tunnel::destinations(account, &addresses));
+            && (node.forwards().is_some() || account.addresses != tunnel::destinations(account, &addresses));
         if is_outdated || wanted != TunnelKeys::of(&node.facts) {
-            node.tunnel_keys = Some(wanted.to_string());
+            node.steps.insert(Step::UpdateTunnel { keys: wanted.to_string() });
         }
     }
 }
@@ -182,7 +186,9 @@ async fn equip_builder(work: &mut Work, scope: &Scope, built: Option<&Selected>)
         return Ok(());
     };
     let facts = &nodes[index].facts.build;
-    nodes[index].prepares_builds = !(facts.is_builder && facts.is_allowed);
+    if !(facts.is_builder && facts.is_allowed) {
+        nodes[index].steps.insert(Step::PrepareBuilds);
+    }
     let Some(Selected { spec, build, .. }) = built else { return Ok(()) };
     let project = scope.project()?;
     let hosts = Vec::from_iter(nodes.iter().filter(|node| node.runs(spec)));

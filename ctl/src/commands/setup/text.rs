@@ -5,6 +5,7 @@ use crate::hosts::failure::Failure;
 use crate::hosts::setup::addresses::DnsRecord;
 use crate::hosts::setup::apply::Work;
 use crate::hosts::setup::node::Node;
+use crate::hosts::setup::step::{self, Step};
 use crate::hosts::setup::{app, network};
 use crate::hosts::{ports, tunnel};
 use crate::output::{human, table};
@@ -21,27 +22,26 @@ pub(super) fn plan(work: &Work, context: &str, spec: Option<&AppSpec>) -> String
     let mut hosts = table(&["host", "node", "address", "system", "steps"]);
     for (index, node) in plan.nodes.iter().enumerate() {
         let Node { host, name, address, facts, .. } = node;
-        let steps = steps(node, index == 0, spec);
+        let steps = step::summary(&node.steps, index == 0);
         hosts.add_row([host.to_string(), name.clone(), address.to_string(), facts.system.clone(), steps]);
     }
     let title = match &plan.cluster {
         Some(cluster) => format!("Cluster {} (context {context})", cluster.cluster_id),
         None => format!("New cluster (context {context})"),
     };
-    let packages = BTreeSet::from_iter(plan.nodes.iter().flat_map(|node| &node.packages).map(String::as_str));
-    let closed =
-        BTreeSet::from_iter(plan.nodes.iter().flat_map(|node| node.closed_ports.values().flatten().copied()));
+    let packages = BTreeSet::from_iter(plan.nodes.iter().flat_map(Node::packages));
+    let closed = BTreeSet::from_iter(plan.nodes.iter().flat_map(Node::closed_ports));
     let also = [
         work.package.as_ref().map(|package| format!("The package is {}.", package.path.display())),
         work.operator.as_ref().map(|name| format!("You will be the operator {name:?}, with the {} role, through {}.", work.new_role().name(), contexts::path().display())),
         work.grants_console().then(|| "You will also have the console, in which you can do anything that an app can.".to_owned()),
-        plan.nodes.iter().find(|node| node.moves_from.is_some()).map(|node| {
+        plan.nodes.iter().find(|node| node.moves_from().is_some()).map(|node| {
             format!("relupd on {} moves from loopback to {}. Apps that use its address restart once.", node.host, node.address)
         }),
         work.replaces_ci_key.then(|| {
             format!("sshd will let the CI key log in as {}, only to forward to the API. It replaces earlier keys.", tunnel::USER)
         }),
-        plan.nodes.iter().any(|node| node.starts_proxy).then(|| {
+        plan.nodes.iter().any(|node| node.steps.contains(&Step::StartProxy)).then(|| {
             "The proxy is HAProxy. Where it is missing, apt installs it, with haproxy.service masked.".to_owned()
         }),
         (!closed.is_empty()).then(|| {
@@ -62,30 +62,9 @@ pub(super) fn plan(work: &Work, context: &str, spec: Option<&AppSpec>) -> String
     format!("{title} on {}, {}\n\n{}\n\n{}", plan.network, plan.architecture, hosts.text(), lines.join("\n"))
 }
 
-fn steps(node: &Node, is_first: bool, spec: Option<&AppSpec>) -> String {
-    let steps = [
-        node.installs.then(|| "install".to_owned()),
-        node.moves_from.map(|_| "move".to_owned()),
-        node.joins.then(|| if is_first { "create cluster" } else { "join" }.to_owned()),
-        node.app_setup.as_ref().and(spec).map(|spec| format!("prepare {}", spec.name)),
-    ];
-    let others = node.other_app_setups.keys().map(|app| format!("prepare {app}"));
-    let proxy = node.starts_proxy.then(|| "start proxy".to_owned());
-    let builds = node.prepares_builds.then(|| "prepare builds".to_owned());
-    let packages =
-        (!node.packages.is_empty()).then(|| format!("add {}", human::count(node.packages.len(), "package")));
-    let closes = node.closed_ports.values().any(|ports| !ports.is_empty()).then(|| "close ports".to_owned());
-    let opens = node.closed_ports.values().any(BTreeSet::is_empty).then(|| "leave ports open".to_owned());
-    let keys =
-        (node.tunnel_keys.is_some() || node.forwards.is_some()).then(|| "update ssh access".to_owned());
-    let last = [keys, proxy, builds, packages, closes, opens];
-    let steps = Vec::from_iter(steps.into_iter().flatten().chain(others).chain(last.into_iter().flatten()));
-    if steps.is_empty() { "none".to_owned() } else { steps.join(", ") }
-}
-
 fn notes(work: &Work, spec: Option<&AppSpec>) -> Vec<Message> {
     let nodes = &work.plan.nodes;
-    let new = || nodes.iter().filter(|node| node.joins).map(|node| node.address.ip());
+    let new = || nodes.iter().filter(|node| node.joins()).map(|node| node.address.ip());
     let mut notes: Vec<Message> =
         work.plan.unplaced.iter().chain(&work.problems).chain(&work.plan.notes).cloned().collect();
     notes.extend(

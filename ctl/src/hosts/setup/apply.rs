@@ -5,6 +5,7 @@ use super::addresses::{self, DnsRecord};
 use super::builder;
 use super::node::Node;
 use super::plan::Plan;
+use super::step::{Stage, Step};
 use super::toolchain::Toolchain;
 use crate::connection::Session;
 use crate::error::{Context as _, describe};
@@ -64,6 +65,15 @@ pub(crate) struct Outcome {
     pub(crate) dns_records: Vec<DnsRecord>,
 }
 
+/// What the earlier stages have found out about the cluster.
+#[derive(Default)]
+struct Cluster<'a> {
+    /// The node that admits new hosts. It is known after `Stage::Start`.
+    member: Option<&'a Node>,
+    /// The addresses of all nodes. They are known after `Stage::Join`.
+    addresses: &'a [String],
+}
+
 impl Work {
     /// Why the plan cannot replace the CI key on every node.
     pub(crate) fn ci_key_problem(&self) -> Option<Message> {
@@ -72,7 +82,7 @@ impl Work {
     }
 
     pub(crate) fn changes_anything(&self) -> bool {
-        self.plan.nodes.iter().any(Node::has_steps)
+        self.plan.nodes.iter().any(|node| !node.steps.is_empty())
             || self.operator.is_some()
             || self.new_image().is_some()
             || self.trusts_upgrade_key
@@ -123,11 +133,10 @@ impl Work {
         access: &mut Access,
         failures: &mut Vec<Failure>,
     ) -> anyhow::Result<Outcome> {
-        let started =
-            on_each(self.plan.nodes.clone(), HOSTS_AT_ONCE, failures, async |node| self.start(node).await)
-                .await;
+        let start = async |node: &Node| self.run_stage(Stage::Start, node, &Cluster::default()).await;
+        let started = on_each(self.plan.nodes.clone(), HOSTS_AT_ONCE, failures, start).await;
         let first = started.first().context("no host was set up")?.clone();
-        if first.joins {
+        if first.joins() {
             ensure!(self.plan.cluster.is_none(), "no node of the cluster is left to admit new hosts");
             let created = self.shell(&first).relupctl(&["cluster", "init"], &[]).await;
             created.with_context(|| format!("cannot create the cluster on {}", first.host))?;
@@ -141,20 +150,21 @@ impl Work {
                 allowed.context("cannot give you the console")?;
             }
         }
-        let mut members = on_each(started, 1, failures, async |node| self.join(node, &first).await).await;
+        let cluster = Cluster { member: Some(&first), addresses: &[] };
+        let join = async |node: &Node| self.run_stage(Stage::Join, node, &cluster).await;
+        let mut members = on_each(started, 1, failures, join).await;
         let status = daemon::status(self.shell(&first)).await?;
         let addresses: Vec<String> = status.nodes.iter().map(|node| node.address.to_string()).collect();
         access.record(&members, &addresses)?;
-        // An old key may have leaked, so a failure of another step must not keep it in place.
-        members = on_each(members, HOSTS_AT_ONCE, failures, async |node| {
-            self.update_tunnel(node, &addresses).await
-        })
-        .await;
+        let cluster = Cluster { addresses: &addresses, ..cluster };
+        let update_access = async |node: &Node| self.run_stage(Stage::Access, node, &cluster).await;
+        members = on_each(members, HOSTS_AT_ONCE, failures, update_access).await;
         let without_ci_key =
             if self.replaces_ci_key { tunnel::unreached(&status, &members) } else { Vec::new() };
-        let mut ready =
-            on_each(members.clone(), HOSTS_AT_ONCE, failures, async |node| self.finish(node, access).await)
-                .await;
+        let mut ready = on_each(members.clone(), HOSTS_AT_ONCE, failures, async |node| {
+            self.finish(node, access, &cluster).await
+        })
+        .await;
         if self.changes_builder && self.builder.iter().all(|host| ready.iter().any(|node| node.host == *host))
         {
             access.set_builder(self.builder.clone())?;
@@ -199,9 +209,9 @@ impl Work {
         nodes.retain(|node| failures.iter().all(|failure| failure.host != node.host));
         let is_awaited = |app: &NotServing| {
             let has_changed =
-                |node: &Node| node.name == app.node && (node.is_new() || node.moves_from.is_some());
+                |node: &Node| node.name == app.node && (node.is_new() || node.moves_from().is_some());
             // While the only server restarts its apps, they are healthy nowhere.
-            let is_starting = self.is_restored || nodes.iter().any(|node| node.moves_from.is_some());
+            let is_starting = self.is_restored || nodes.iter().any(|node| node.moves_from().is_some());
             (app.is_healthy_elsewhere || is_starting) && nodes.iter().any(has_changed)
         };
         let names = Vec::from_iter(nodes.iter().map(|node| node.name.as_str()));
@@ -215,26 +225,76 @@ impl Work {
         Ok(others)
     }
 
-    async fn start(&self, node: &Node) -> anyhow::Result<()> {
+    async fn run_stage(&self, stage: Stage, node: &Node, cluster: &Cluster<'_>) -> anyhow::Result<()> {
+        for step in node.steps.iter().filter(|step| step.stage() == stage) {
+            self.run_step(step, node, cluster).await?;
+        }
+        Ok(())
+    }
+
+    async fn run_step(&self, step: &Step, node: &Node, cluster: &Cluster<'_>) -> anyhow::Result<()> {
         let shell = self.shell(node);
-        if let Some(package) = self.package.as_ref().filter(|_| node.installs) {
-            daemon::install(shell, package).await?;
-        }
-        if let Some(from) = node.moves_from {
-            daemon::move_to(shell, &node.facts.configuration, from, node.address).await?;
-        } else if let Some(from) = node.forwards {
-            daemon::forward(shell, from, node.address).await?;
-        }
-        if node.joins {
-            daemon::start(shell, &node.configuration).await?;
-        } else if node.moves_from.is_some() {
-            daemon::wait_until_leading(shell, node.address).await?;
+        match step {
+            Step::Install => {
+                if let Some(package) = &self.package {
+                    daemon::install(shell, package).await?;
+                }
+            }
+            Step::Move { from } => {
+                daemon::move_to(shell, &node.facts.configuration, *from, node.address).await?;
+                if !node.joins() {
+                    daemon::wait_until_leading(shell, node.address).await?;
+                }
+            }
+            Step::Forward { from } => {
+                // A move already forwards the address that it leaves.
+                if node.moves_from().is_none() {
+                    daemon::forward(shell, *from, node.address).await?;
+                }
+            }
+            Step::StartDaemon => {
+                daemon::start(shell, &node.configuration).await?;
+            }
+            Step::Join => self.join(node, cluster.member.context("no node can admit this host")?).await?,
+            Step::UpdateTunnel { keys } => {
+                let mut destinations = tunnel::destinations(&node.facts.tunnel, cluster.addresses);
+                destinations.extend(node.forwards().map(|address| address.to_string()));
+                tunnel::allow(shell, keys, destinations).await?;
+                self.report(node, &format!("updated who can log in as {}", tunnel::USER));
+            }
+            Step::StartProxy => {
+                shell.run(proxy::START_SCRIPT, &[], &[]).await.context("cannot set up the proxy")?;
+                self.report(node, "started the proxy");
+            }
+            Step::PrepareBuilds => {
+                shell.run(builder::SCRIPT, &[], &[]).await.context("cannot make it the builder")?;
+                self.report(node, "prepared the user for builds");
+            }
+            Step::AddPackages(packages) => {
+                let packages = Vec::from_iter(packages.iter().map(String::as_str));
+                shell.run(PACKAGES, &packages, &[]).await.context(message!(
+                    "cannot install {}", packages.join(", ");
+                    hint: "check the names in the spec with `apt-cache policy` there"
+                ))?;
+                self.report(node, &format!("installed {}", packages.join(", ")));
+            }
+            Step::ChangePorts(apps) => self.change_ports(node, apps).await?,
+            Step::PrepareApp { arguments, .. } => {
+                let arguments = Vec::from_iter(arguments.iter().map(String::as_str));
+                shell.relupctl(&arguments, &[]).await.context("cannot prepare the app")?;
+                self.report(node, "prepared the app's user and unit");
+            }
+            Step::PrepareOtherApp { app, arguments } => {
+                let arguments = Vec::from_iter(arguments.iter().map(String::as_str));
+                shell.relupctl(&arguments, &[]).await.with_context(|| format!("cannot prepare app {app}"))?;
+                self.report(node, &format!("prepared the user and unit of {app}"));
+            }
         }
         Ok(())
     }
 
     async fn join(&self, node: &Node, member: &Node) -> anyhow::Result<()> {
-        if node.joins && node.host != member.host {
+        if node.host != member.host {
             let token = self.shell(member).relupctl(&["cluster", "token", "--ttl=5m"], &[]).await;
             let token = token.with_context(|| format!("cannot create its join token on {}", member.host))?;
             let joined = self.shell(node).relupctl(&["cluster", "join", "-"], token.as_bytes()).await;
@@ -244,16 +304,7 @@ impl Work {
         Ok(())
     }
 
-    async fn update_tunnel(&self, node: &Node, addresses: &[String]) -> anyhow::Result<()> {
-        let Some(keys) = &node.tunnel_keys else { return Ok(()) };
-        let mut destinations = tunnel::destinations(&node.facts.tunnel, addresses);
-        destinations.extend(node.forwards.map(|address| address.to_string()));
-        tunnel::allow(self.shell(node), keys, destinations).await?;
-        self.report(node, &format!("updated who can log in as {}", tunnel::USER));
-        Ok(())
-    }
-
-    async fn finish(&self, node: &Node, access: &Access) -> anyhow::Result<()> {
+    async fn finish(&self, node: &Node, access: &Access, cluster: &Cluster<'_>) -> anyhow::Result<()> {
         let shell = self.shell(node);
         if let Some(remote) = access.remote.as_ref().filter(|_| self.trusts_upgrade_key) {
             let key = KeyPair::from_pem(&remote.identity.key)?.public_key_pem();
@@ -262,46 +313,12 @@ impl Work {
             trusted.context("cannot trust your key for upgrades")?;
             self.report(node, "trusts your key for upgrades of relupd");
         }
-        if node.starts_proxy {
-            shell.run(proxy::START_SCRIPT, &[], &[]).await.context("cannot set up the proxy")?;
-            self.report(node, "started the proxy");
-        }
-        // This comes before the packages, because it keeps Erlang's from starting a service.
-        if node.prepares_builds {
-            shell.run(builder::SCRIPT, &[], &[]).await.context("cannot make it the builder")?;
-            self.report(node, "prepared the user for builds");
-        }
-        if !node.packages.is_empty() {
-            let packages = Vec::from_iter(node.packages.iter().map(String::as_str));
-            shell.run(PACKAGES, &packages, &[]).await.context(message!(
-                "cannot install {}", packages.join(", ");
-                hint: "check the names in the spec with `apt-cache policy` there"
-            ))?;
-            self.report(node, &format!("installed {}", packages.join(", ")));
-        }
-        self.close_ports(node).await?;
-        // A node catches up as soon as an app is prepared, and would be refused if it still lacked anything above.
-        self.prepare_apps(node).await?;
+        self.run_stage(Stage::Finish, node, cluster).await?;
         node.proxy_conflict.clone().map_or(Ok(()), |problem| Err(problem.into()))
     }
 
-    async fn prepare_apps(&self, node: &Node) -> anyhow::Result<()> {
-        let shell = self.shell(node);
-        if let Some(arguments) = &node.app_setup {
-            let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-            shell.relupctl(&arguments, &[]).await.context("cannot prepare the app")?;
-            self.report(node, "prepared the app's user and unit");
-        }
-        for (app, arguments) in &node.other_app_setups {
-            let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-            shell.relupctl(&arguments, &[]).await.with_context(|| format!("cannot prepare app {app}"))?;
-            self.report(node, &format!("prepared the user and unit of {app}"));
-        }
-        Ok(())
-    }
-
-    async fn close_ports(&self, node: &Node) -> anyhow::Result<()> {
-        for (app, closed) in &node.closed_ports {
+    async fn change_ports(&self, node: &Node, apps: &ports::ClosedPorts) -> anyhow::Result<()> {
+        for (app, closed) in apps {
             let numbers = Vec::from_iter(closed.iter().map(u16::to_string));
             let arguments = Vec::from_iter([app].into_iter().chain(&numbers).map(String::as_str));
             let changed = self.shell(node).run(ports::SCRIPT, &arguments, &[]).await;

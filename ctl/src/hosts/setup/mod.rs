@@ -12,4 +12,5 @@ pub(crate) mod node;
 pub(crate) mod plan;
 pub(crate) mod probe;
 pub(crate) mod restore;
+pub(crate) mod step;
 pub(crate) mod toolchain;

@@ -1,7 +1,7 @@
 //! One host in the plan, and the steps that it needs.
 
+use super::step::{self, Step};
 use crate::hosts::facts::Facts;
-use crate::hosts::ports::ClosedPorts;
 use crate::ssh::Host;
 use relupd_core::Message;
 use relupd_core::spec::AppSpec;
@@ -17,28 +17,12 @@ pub(crate) struct Node {
     pub(crate) host: Host,
     pub(crate) name: String,
     pub(crate) address: SocketAddr,
-    pub(crate) installs: bool,
-    pub(crate) joins: bool,
-    /// The address on loopback that its daemon leaves.
-    pub(crate) moves_from: Option<SocketAddr>,
-    /// The address on loopback that is to lead to its daemon.
-    pub(crate) forwards: Option<SocketAddr>,
     pub(crate) public_addresses: Vec<IpAddr>,
-    /// The new file of keys for the tunnel account, if the account has to change.
-    #[serde(skip)]
-    pub(crate) tunnel_keys: Option<String>,
-    /// The arguments of `relupctl app setup`.
-    pub(crate) app_setup: Option<Vec<String>>,
-    /// The same for the cluster's other apps, by name.
-    pub(crate) other_app_setups: BTreeMap<String, Vec<String>>,
-    pub(crate) starts_proxy: bool,
+    /// What the host needs. The set keeps the steps in the order in which they run.
+    #[serde(flatten, serialize_with = "step::serialize")]
+    pub(crate) steps: BTreeSet<Step>,
     /// Why it does not get the proxy that an app needs. Its other steps still run.
     pub(crate) proxy_conflict: Option<Message>,
-    /// The apps whose closed ports change, with all the ports that are closed afterwards.
-    pub(crate) closed_ports: ClosedPorts,
-    /// The system packages that it lacks.
-    pub(crate) packages: BTreeSet<String>,
-    pub(crate) prepares_builds: bool,
     pub(crate) labels: BTreeMap<String, String>,
     #[serde(skip)]
     pub(crate) configuration: String,
@@ -55,21 +39,23 @@ impl Node {
         labels: BTreeMap<String, String>,
         facts: Facts,
     ) -> Self {
+        let mut steps = BTreeSet::new();
+        if facts.package.is_none() {
+            steps.insert(Step::Install);
+        }
+        if let Some(fixed) = facts.fixed()
+            && fixed.listen != address
+        {
+            steps.insert(Step::Move { from: fixed.listen });
+        }
+        if facts.cluster().is_none() {
+            steps.extend([Step::StartDaemon, Step::Join]);
+        }
         Self {
             configuration: configuration(&name, address, &labels),
-            installs: facts.package.is_none(),
-            joins: facts.cluster().is_none(),
-            moves_from: facts.fixed().map(|fixed| fixed.listen).filter(|earlier| *earlier != address),
             public_addresses: Vec::new(),
-            tunnel_keys: None,
-            forwards: None,
-            app_setup: None,
-            other_app_setups: BTreeMap::new(),
-            starts_proxy: false,
+            steps,
             proxy_conflict: None,
-            closed_ports: ClosedPorts::new(),
-            packages: BTreeSet::new(),
-            prepares_builds: false,
             labels,
             host,
             name,
@@ -78,18 +64,40 @@ impl Node {
         }
     }
 
-    pub(crate) fn has_steps(&self) -> bool {
-        self.installs
-            || self.joins
-            || self.moves_from.is_some()
-            || self.tunnel_keys.is_some()
-            || self.forwards.is_some()
-            || self.starts_proxy
-            || !self.closed_ports.is_empty()
-            || self.prepares_builds
-            || !self.packages.is_empty()
-            || self.app_setup.is_some()
-            || !self.other_app_setups.is_empty()
+    pub(crate) fn joins(&self) -> bool {
+        self.steps.contains(&Step::Join)
+    }
+
+    /// The address on loopback that its daemon leaves.
+    pub(crate) fn moves_from(&self) -> Option<SocketAddr> {
+        self.steps.iter().find_map(|step| if let Step::Move { from } = step { Some(*from) } else { None })
+    }
+
+    /// The address on loopback that is to lead to its daemon.
+    pub(crate) fn forwards(&self) -> Option<SocketAddr> {
+        self.steps.iter().find_map(|step| if let Step::Forward { from } = step { Some(*from) } else { None })
+    }
+
+    /// The system packages that it gets.
+    pub(crate) fn packages(&self) -> BTreeSet<String> {
+        let mut all = BTreeSet::new();
+        for step in &self.steps {
+            if let Step::AddPackages(packages) = step {
+                all.extend(packages.iter().cloned());
+            }
+        }
+        all
+    }
+
+    /// The closed ports of the apps whose ports change.
+    pub(crate) fn closed_ports(&self) -> BTreeSet<u16> {
+        let mut all = BTreeSet::new();
+        for step in &self.steps {
+            if let Step::ChangePorts(apps) = step {
+                all.extend(apps.values().flatten());
+            }
+        }
+        all
     }
 
     pub(crate) fn runs(&self, spec: &AppSpec) -> bool {
@@ -98,12 +106,21 @@ impl Node {
 
     /// A run that was interrupted may have joined the node without preparing any app on it.
     pub(crate) fn is_new(&self) -> bool {
-        let gets_an_app = self.app_setup.is_some() || !self.other_app_setups.is_empty();
-        self.joins || (gets_an_app && self.facts.prepared_apps.is_empty())
+        let gets_an_app = self
+            .steps
+            .iter()
+            .any(|step| matches!(step, Step::PrepareApp { .. } | Step::PrepareOtherApp { .. }));
+        self.joins() || (gets_an_app && self.facts.prepared_apps.is_empty())
     }
 
+    /// Adds the packages that the host lacks to its one step that installs packages.
     pub(crate) fn require_packages(&mut self, packages: impl IntoIterator<Item = String>) {
-        self.packages.extend(packages.into_iter().filter(|package| !self.facts.packages.contains(package)));
+        let mut missing = self.packages();
+        missing.extend(packages.into_iter().filter(|package| !self.facts.packages.contains(package)));
+        self.steps.retain(|step| !matches!(step, Step::AddPackages(_)));
+        if !missing.is_empty() {
+            self.steps.insert(Step::AddPackages(missing));
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 use super::app;
 use super::network::{self, Network};
 use super::node::{Node, free_name, node_name, selects};
+use super::step::Step;
 use crate::hosts::facts::{AppFacts, Configured, Facts, Status};
 use crate::hosts::failure::Failure;
 use crate::hosts::ports::{self, ClosedPorts, OwnApp, PortsFlag};
@@ -61,8 +62,10 @@ impl Plan {
         let before = self.nodes.len();
         self.nodes.retain(|node| failures.iter().all(|failure| failure.host != node.host));
         if let [only] = &mut self.nodes[..]
-            && let Some(loopback) = only.moves_from.take_if(|_| before > 1)
+            && before > 1
+            && let Some(loopback) = only.moves_from()
         {
+            only.steps.remove(&Step::Move { from: loopback });
             only.address = loopback;
             self.network = loopback.ip().into();
         }
@@ -111,8 +114,13 @@ pub(crate) fn make(
             listen: SocketAddr::new(ip, PORT),
             labels: request.spec.map(|spec| spec.placement.clone()).unwrap_or_default(),
         });
-        let app_setup = request.spec.and_then(|spec| app::arguments(spec, &facts.app));
-        Node { app_setup, ..Node::new(host, name, SocketAddr::new(ip, listen.port()), labels, facts) }
+        let mut node = Node::new(host, name, SocketAddr::new(ip, listen.port()), labels, facts);
+        if let Some(spec) = request.spec
+            && let Some(arguments) = app::arguments(spec, &node.facts.app)
+        {
+            node.steps.insert(Step::PrepareApp { app: spec.name.to_string(), arguments });
+        }
+        node
     });
     let mut nodes: Vec<Node> = nodes.collect();
     nodes.retain(|node| {
@@ -164,7 +172,8 @@ fn lacks_labels(spec: &AppSpec, place: &str) -> Message {
 
 /// Any operator can apply a spec, so only the project's own decides what root installs.
 fn lacks_packages(spec: &AppSpec, nodes: &[Node]) -> Option<Message> {
-    let has = |node: &Node, package| node.facts.packages.contains(package) || node.packages.contains(package);
+    let has =
+        |node: &Node, package| node.facts.packages.contains(package) || node.packages().contains(package);
     let lacks = |node: &&Node| selects(spec, &node.labels) && !spec.packages.iter().all(|one| has(node, one));
     let hosts = Vec::from_iter(nodes.iter().filter(lacks).map(|node| node.host.to_string()));
     (!hosts.is_empty()).then(|| {
@@ -188,7 +197,7 @@ fn add_other_apps(nodes: &mut [Node], apps: &[&AppSpec]) -> Vec<Message> {
         }
         if let Some(arguments) = app::arguments(spec, &AppFacts::default()).filter(|_| app::is_usual(spec)) {
             for node in unprepared {
-                node.other_app_setups.insert(name.clone(), arguments.clone());
+                node.steps.insert(Step::PrepareOtherApp { app: name.clone(), arguments: arguments.clone() });
             }
             notes.extend(app::redirect_note(spec));
         } else {
@@ -218,7 +227,9 @@ fn add_proxy(node: &mut Node, own: Option<&AppSpec>, others: &[&AppSpec]) {
         .collect();
     if !units.is_empty() {
         node.proxy_conflict = proxy::conflict(&node.facts.port_holders, &units);
-        node.starts_proxy = node.proxy_conflict.is_none() && !node.facts.proxy_runs;
+        if node.proxy_conflict.is_none() && !node.facts.proxy_runs {
+            node.steps.insert(Step::StartProxy);
+        }
     }
 }
 
@@ -249,7 +260,9 @@ fn add_closed_ports(nodes: &mut [Node], own: Option<&OwnApp<'_>>, others: &[&App
         if wanted.values().any(|ports| !ports.is_empty()) {
             node.require_packages(["nftables".to_owned()]);
         }
-        node.closed_ports = wanted;
+        if !wanted.is_empty() {
+            node.steps.insert(Step::ChangePorts(wanted));
+        }
     }
     note
 }
@@ -297,7 +310,7 @@ fn exclusion(request: &Request<'_>, cluster: Option<&Status>, host: &Host, facts
 
 /// A reinstalled host is a new node, and the one that it was must not stay behind as a dead voter.
 fn predecessor(cluster: &Status, node: &Node) -> Option<Message> {
-    let name = &cluster.nodes.iter().find(|member| node.joins && member.address == node.address)?.name;
+    let name = &cluster.nodes.iter().find(|member| node.joins() && member.address == node.address)?.name;
     Some(message!(
         "cannot join: node {name} has its address";
         hint: "if this host was reinstalled, run `relupctl node remove {name}` first"
@@ -347,7 +360,7 @@ mod tests {
         };
         let nodes = nodes
             .iter()
-            .map(|node| format!("{}={}{}", node.host, node.name, if node.joins { "+" } else { "" }));
+            .map(|node| format!("{}={}{}", node.host, node.name, if node.joins() { "+" } else { "" }));
         nodes.chain(failures.iter().map(|failure| format!("!{}", failure.host))).collect::<Vec<_>>().join(" ")
     }
 
@@ -409,9 +422,10 @@ mod tests {
         member.1.apps = Some(Ok(specs.iter().map(|text| relupd_core::spec::parse(text).unwrap()).collect()));
         member.1.prepared_apps = vec!["blog".to_owned(), "old".to_owned()];
         let (plan, _) = plan_for("", vec![member, host(2, "")]);
-        assert!(plan.nodes[0].other_app_setups.is_empty());
-        let setups = plan.nodes[1].other_app_setups.values().map(|words| words.join(" "));
-        assert_eq!(Vec::from_iter(setups), ["app setup blog"]);
+        let others =
+            |index: usize| serde_json::to_value(&plan.nodes[index]).unwrap()["other_app_setups"].clone();
+        assert_eq!(others(0), json!({}));
+        assert_eq!(others(1), json!({ "blog": ["app", "setup", "blog"] }));
         assert!(
             matches!(&plan.notes[..], [note] if note.text.starts_with("app old ") && note.text.ends_with("on h2"))
         );
@@ -426,7 +440,11 @@ mod tests {
             hosts[2].1.proxy_runs = true;
             hosts[3].1.port_holders = proxy::holders("*:80\tnginx\tnginx.service", "");
             let nodes = plan_for(spec, hosts).0.nodes;
-            Vec::from_iter(nodes.iter().map(|node| (node.starts_proxy, node.proxy_conflict.is_some())))
+            Vec::from_iter(
+                nodes
+                    .iter()
+                    .map(|node| (node.steps.contains(&Step::StartProxy), node.proxy_conflict.is_some())),
+            )
         };
         let (starts, nothing, held) = ((true, false), (false, false), (false, true));
         assert_eq!(steps("", ""), [nothing; 4]);
@@ -462,9 +480,9 @@ mod tests {
         let mut single = host(1, "A");
         let loopback = "127.0.0.1:7400".parse().unwrap();
         single.1.status.as_mut().unwrap().nodes[0].address = loopback;
-        assert_eq!(plan_for("", vec![single.clone()]).0.nodes[0].moves_from, None);
+        assert_eq!(plan_for("", vec![single.clone()]).0.nodes[0].moves_from(), None);
         let (mut plan, _) = plan_for("", vec![single, host(2, "")]);
-        assert_eq!(plan.nodes[0].moves_from, Some(loopback));
+        assert_eq!(plan.nodes[0].moves_from(), Some(loopback));
         assert_eq!(plan.addresses(), ["10.0.0.1:7400", "10.0.0.2:7400"]);
         plan.leave_out(&[Failure { host: host(2, "").0, error: "blocked".into() }]);
         assert_eq!(plan.addresses(), ["127.0.0.1:7400"]);

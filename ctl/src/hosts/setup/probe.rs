@@ -5,6 +5,7 @@ use super::node::Node;
 use super::plan::Plan;
 use crate::error::{Context as _, describe};
 use crate::hosts::failure::Failure;
+use crate::hosts::proxy;
 use crate::hosts::shell::Shell;
 use crate::ssh::Host;
 use futures::future::join_all;
@@ -51,7 +52,7 @@ pub(crate) async fn run(plan: &Plan, shells: &BTreeMap<Host, Shell>) -> Findings
             remedies.push(blocked.remedy(node, shells[&node.host].is_root()));
         }
     }
-    let is_new: Vec<bool> = nodes.iter().map(|node| node.joins).collect();
+    let is_new: Vec<bool> = nodes.iter().map(Node::joins).collect();
     let between_members =
         gaps.iter().find(|gap| !is_new[gap.from] && !is_new[gap.to]).map(|gap| explain(nodes, *gap));
     for (index, gap) in blame(&is_new, gaps) {
@@ -96,8 +97,8 @@ fn needed(plan: &Plan, from: &Node, to: &Node) -> BTreeSet<Port> {
 }
 
 /// Elsewhere the daemon answers on its port, and an app may want one of the others at any moment.
-const fn gets_a_server(node: &Node) -> bool {
-    node.joins || node.moves_from.is_some()
+fn gets_a_server(node: &Node) -> bool {
+    node.joins() || node.moves_from().is_some()
 }
 
 async fn serve(plan: &Plan, node: &Node, shell: &Shell) -> anyhow::Result<Option<Child>> {
@@ -150,7 +151,7 @@ fn arguments<'a>(mode: &'a str, words: &'a [String]) -> Vec<&'a str> {
 async fn blocked_web_ports(plan: &Plan, node: &Node) -> BTreeSet<Port> {
     let mut proxies = plan.apps.iter().filter(|spec| node.runs(spec)).filter_map(|spec| spec.proxy.as_ref());
     let is_public = proxies.any(|proxy| proxy.trusted.is_empty())
-        && crate::hosts::proxy::own_address(&node.facts.configuration).is_none();
+        && proxy::own_address(&node.facts.configuration).is_none();
     // Many home networks have no IPv6.
     let Some(address) = node.public_addresses.iter().find(|address| is_public && address.is_ipv4()) else {
         return BTreeSet::new();
