@@ -1,7 +1,7 @@
 //! What a deploy says before it asks.
 
 use crate::output::{human, with_hints};
-use crate::view::{plan, plan_nodes};
+use crate::view::{migrations, plan, plan_nodes};
 use relupd_proto::api::v1;
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -33,7 +33,7 @@ pub(super) fn preview(
                 vec![headline],
                 plan_nodes::failing_and_skipped(&plan),
                 Vec::from_iter(plan::tasks(&plan)),
-                crate::view::migrations::plan_text(&plan),
+                migrations::plan_text(&plan),
             ]
             .concat()
         }

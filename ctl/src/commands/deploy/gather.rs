@@ -1,0 +1,205 @@
+//! Gathers the facts of a deploy from the cluster, the project's files and git. The cluster can only plan for a release
+//! that it has, so this also builds and uploads. It stops before a slow step if the deploy is already refused.
+
+use super::args::DeployArgs;
+use super::decision::{self, Facts, NOTHING};
+use super::{address, reverts, secrets};
+use crate::build::{self, reuse};
+use crate::connection::{Session, answer, present};
+use crate::error::Context as _;
+use crate::project::Selected;
+use crate::project::git::Git;
+use crate::prompt::risk;
+use crate::rollout::deployed::Deployed;
+use crate::rollout::plan;
+use crate::scope::Scope;
+use crate::transfer::push::Offer;
+use crate::transfer::{cookie, quarantine, upload};
+use relupd_core::format::Change;
+use relupd_core::spec::ExplicitRefusals;
+use relupd_core::state::rejection::Rejection;
+use relupd_core::{Message, ensure};
+use relupd_proto::api::v1;
+
+enum ReleaseSource {
+    Deployed(Box<v1::Release>),
+    Offered(Box<upload::Candidate>),
+}
+
+pub(super) async fn facts(
+    args: &DeployArgs,
+    scope: &Scope,
+    selected: &Selected,
+    session: &Session,
+) -> anyhow::Result<Facts> {
+    let spec = &selected.spec;
+    let project = scope.project()?;
+    let target = &scope.global.target;
+    let (caller, at_start) = tokio::join!(deployer(session), Deployed::read(session, &spec.name));
+    let caller = caller?;
+    let at_start = at_start?;
+    // Each request takes a round trip, so they run together. Their errors keep their order.
+    let (allowed, has_secrets) = tokio::join!(
+        refuse_early(args, selected, at_start.app.as_ref(), session),
+        secrets::require(session, spec, target),
+    );
+    allowed.and(has_secrets)?;
+    let source = source(args, scope, selected, at_start.app.as_ref(), session).await?;
+
+    let deployed = Deployed::read(session, &spec.name).await?;
+    let overtaken = decision::overtaken(args, deployed.change_since(&at_start))?;
+    let app = deployed.app.as_ref();
+    let commit = app.and_then(|app| app.commit.as_ref());
+    let mut missing_work = None;
+    let release = match source {
+        ReleaseSource::Deployed(release) => *release,
+        ReleaseSource::Offered(candidate) => {
+            let offer = &candidate.offer;
+            if let Some(next) = &offer.commit {
+                missing_work = deployed.missing_work(Git(project.directory()), next, &caller);
+            }
+            let has_own_recipe =
+                args.release.is_none() && args.from.is_none() && selected.build.command.is_none();
+            let origin = cookie::Origin::of(offer, project.directory(), commit, has_own_recipe);
+            upload::push(session, spec, app, *candidate, origin, args.lifts()).await?
+        }
+    };
+    let quarantine = decision::quarantined(args, quarantine::risk(session, &release, args.lifts()).await?)?;
+
+    let has_new_cookie = cookie::changes(session, spec, app, &release).await?;
+    let method = decision::method(args, spec, has_new_cookie)?;
+    if let Some(app) = app
+        && decision::may_be_hot(spec, method)
+    {
+        upload::derive_relups(session, app, &release, project.directory()).await?;
+    }
+    let request = args.skip.added_to(v1::CreatePlanRequest {
+        app: spec.name.to_string(),
+        version: release.version.clone(),
+        spec: selected.text.clone(),
+        method: method.into(),
+        run_tasks: args.run_tasks,
+        // Nothing is lifted unless the plan starts, and that takes the operator's consent.
+        retry: !release.quarantined.is_empty(),
+        ..Default::default()
+    });
+    let (planned, incomplete_checks) = plan::create(request, session).await?;
+
+    let mut missing_proxy = None;
+    let mut reverted_keys = None;
+    if target.local {
+        missing_proxy = address::missing_proxy(project, spec);
+    } else if let Some(commit) = commit {
+        reverted_keys =
+            reverts::warning(project, target.env.as_deref(), selected, commit, &planned.changed_keys)
+                .map(Message::from);
+    }
+    let unchecked_origins = address::unchecked_origins(project.directory(), spec);
+    Ok(Facts {
+        deployed,
+        release,
+        planned,
+        overtaken,
+        quarantine,
+        has_new_cookie,
+        missing_work,
+        reverted_keys,
+        incomplete_checks,
+        missing_proxy,
+        unchecked_origins,
+    })
+}
+
+async fn source(
+    args: &DeployArgs,
+    scope: &Scope,
+    selected: &Selected,
+    app: Option<&v1::App>,
+    session: &Session,
+) -> anyhow::Result<ReleaseSource> {
+    let project = scope.project()?;
+    let mut base = None;
+    let offer = if let Some(file) = &args.release {
+        Offer::of_file(file.clone()).await?
+    } else if let Some(environment) = &args.from {
+        running_in(environment, scope).await?
+    } else if let Some(app) = app
+        && let Some(release) =
+            reuse::deployed_release(session, project, scope.global.environment(), selected, app).await
+    {
+        session.format.progress(&format!(
+            "{} {}: only settings have changed, so it is not built again",
+            app.name, release.version
+        ));
+        return Ok(ReleaseSource::Deployed(Box::new(release)));
+    } else {
+        let download = async {
+            base = upload::deployed_manifest(session, app).await;
+            Ok(())
+        };
+        tokio::try_join!(download, build::run(project, selected, session))?.1
+    };
+    offer.skipped_directories().into_iter().for_each(|note| session.format.note(note));
+    Ok(ReleaseSource::Offered(Box::new(upload::Candidate { offer, base })))
+}
+
+/// The caller's name. Fails if this cluster takes no deploy from them.
+async fn deployer(session: &Session) -> anyhow::Result<String> {
+    let (status, caller) =
+        tokio::join!(async { session.cluster().get_status(v1::GetStatusRequest::default()).await }, async {
+            session.operators().get_caller(v1::GetCallerRequest {}).await
+        },);
+    let status = answer(status)?;
+    let needs = Change::Deploys.since();
+    ensure!(
+        present(status.cluster)?.format >= needs.0.into(),
+        "deploy needs format {needs}";
+        hint: "upgrade relupd on every host, then run `relupctl cluster raise-format`"
+    );
+    let caller = answer(caller)?;
+    if caller.role() == v1::Role::Viewer {
+        // The cluster's own refusal has the code that scripts expect, and a request without a release reads nothing.
+        answer(session.releases().get_manifest(v1::GetManifestRequest::default()).await)?;
+    }
+    Ok(caller.name)
+}
+
+/// Stops for what the cluster would refuse too, but only after the build.
+async fn refuse_early(
+    args: &DeployArgs,
+    Selected { spec, text, .. }: &Selected,
+    app: Option<&v1::App>,
+    session: &Session,
+) -> anyhow::Result<()> {
+    if let Some(app) = app.filter(|_| args.exception.reason.is_none()) {
+        if let Some(freeze) = app.freeze.clone().filter(|_| !args.dry_run) {
+            return Err(
+                Message::of(&Rejection::Frozen { app: spec.name.clone(), reason: freeze.reason }).into()
+            );
+        }
+        // A window may open during the build.
+        if !app.restriction.is_empty() {
+            session.format.note(Message::from_line(&app.restriction).context("warning"));
+        }
+    }
+    let mut as_written = spec.clone();
+    as_written.upgrade.explicit = ExplicitRefusals::in_text(text);
+    match args.skip.foreseen_risk(session, &as_written).await? {
+        Some(risk) if args.yes && !args.dry_run => Err(risk::refusal(&[risk], NOTHING)),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// The release that another environment is committed to.
+async fn running_in(environment: &str, scope: &Scope) -> anyhow::Result<Offer> {
+    let (project, global) = (scope.project()?, &scope.global);
+    ensure!(global.target.env.as_deref() != Some(environment), "--from and --env name the same environment");
+    let found = async {
+        let session = scope.connect_to_source(environment).await?;
+        deployer(&session).await?;
+        let app = Deployed::read(&session, &project.select(Some(environment))?.spec.name).await?.app;
+        let app = app.filter(|app| !app.current.is_empty()).context("nothing has been deployed there")?;
+        Offer::of_cluster(session, app).await
+    };
+    found.await.with_context(|| format!("cannot take the release from {environment}"))
+}
