@@ -321,7 +321,7 @@ fn with_subcommand_help(command: clap::Command) -> clap::Command {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::OutputFormat;
+    use crate::output::OutputFormat;
 
     fn parse(line: &str) -> Result<Cli, clap::Error> {
         Cli::from_arg_matches(&definition().try_get_matches_from(line.split_whitespace())?)

@@ -5,6 +5,7 @@ mod answers;
 mod daemon;
 mod exit_codes;
 mod installer;
+mod layers;
 mod logs;
 mod newer_specs;
 mod settings;
