@@ -3,7 +3,7 @@
 use crate::connection::{Session, answer};
 use crate::error::Context as _;
 use crate::error::exit::ServerError;
-use crate::output::{human, line, printable};
+use crate::output::{human, line, log_line, printable};
 use clap::Args;
 use jiff::{Timestamp, Zoned, civil};
 use regex::Regex;
@@ -113,7 +113,7 @@ pub(super) async fn run(arguments: Arguments, session: &Session) -> anyhow::Resu
         // Daemons before 0.4.0 leave colours in.
         for text in without_colours(&part.text).lines() {
             let node = if names_nodes { format!("{}  ", part.node_name) } else { String::new() };
-            line(&format!("{node}{}", printable(&crate::output::log_line::with_one_time(text))))?;
+            line(&format!("{node}{}", printable(&log_line::with_one_time(text))))?;
         }
     }
     if !has_lines && !errors.is_empty() {

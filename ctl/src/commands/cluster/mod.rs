@@ -13,7 +13,7 @@ use crate::hosts::remove::{RemoveArgs, remove};
 use crate::output::{human, with_hints};
 use crate::project::git::Git;
 use crate::prompt::confirm::confirmed;
-use crate::scope::Scope;
+use crate::scope::{Scope, time_limit};
 use crate::view::cluster::cluster_text;
 use clap::Subcommand;
 use relupd_core::ensure;
@@ -264,9 +264,7 @@ async fn backup(session: &Session, path: &Path) -> anyhow::Result<()> {
         files::create_private(path).with_context(|| format!("cannot create {}", path.display()))?;
     let written = async {
         let mut client = session.cluster().max_decoding_message_size((MAX_BACKUP_MIB << 20) as usize);
-        let answered =
-            crate::scope::time_limit::call(session, client.backup_cluster(v1::BackupClusterRequest {}))
-                .await?;
+        let answered = time_limit::call(session, client.backup_cluster(v1::BackupClusterRequest {})).await?;
         file.write_all(&answered.backup)?;
         file.sync_all()?;
         Git::warn_unless_ignored(path, session.format);

@@ -1,5 +1,6 @@
 //! The small parts that all pages share.
 
+use crate::error::suggestions;
 use crate::output::human;
 use crate::view::certificate::state_text;
 use crate::view::node::running;
@@ -150,7 +151,7 @@ pub(super) struct MessageView {
 
 impl MessageView {
     pub(super) fn new(line: &str) -> Self {
-        let message = Message::from_line(&crate::error::suggestions::on_this_cluster(line));
+        let message = Message::from_line(&suggestions::on_this_cluster(line));
         let parts = |text: &str| text.split_terminator('`').map(str::to_owned).collect();
         Self { text: parts(&message.text), hint: parts(&Vec::from_iter(message.hints()).join("; ")) }
     }

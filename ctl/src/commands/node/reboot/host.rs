@@ -4,6 +4,7 @@
 use crate::connection::{Session, Target};
 use crate::error::{Context as _, describe};
 use crate::hosts::shell::Shell;
+use crate::output::human;
 use crate::ssh::Prompts;
 use relupd_core::{Message, bail, message};
 use relupd_proto::api::v1;
@@ -124,7 +125,7 @@ impl RebootHost {
             }
         };
         tokio::time::timeout(limit, booted).await.ok().context(message!(
-            "it has not come back within {}", crate::output::human::span(limit); hint: "look at its console, or raise --timeout"
+            "it has not come back within {}", human::span(limit); hint: "look at its console, or raise --timeout"
         ))
     }
 }

@@ -7,7 +7,8 @@ use crate::commands::web::widgets::{self, Action, Badge, Errors, MessageView, RO
 use crate::connection::{answer, present, status};
 use crate::error::Context as _;
 use crate::error::exit::ServerError;
-use crate::output::{human, printable};
+use crate::output::{human, log_line, printable};
+use crate::rollout::migrations;
 use crate::view::node::running;
 use crate::view::plan::purpose;
 use askama::Template;
@@ -161,7 +162,7 @@ async fn rollback_action(feed: &Feed, name: &str) -> anyhow::Result<Option<Actio
     let Some(to) = history.iter().skip(1).find(|revision| revision.unusable.is_empty()) else {
         return Ok(None);
     };
-    let kept = crate::rollout::migrations::kept_under(&feed.session, name, &to.version).await;
+    let kept = migrations::kept_under(&feed.session, name, &to.version).await;
     let warning = human::prefixed(" Warning: ", &kept.unwrap_or_default());
     let question = format!("Roll {name} back to {} with settings {}?{warning}", to.version, to.settings);
     let mut action = Action::new("Roll back", "rollback", name, question);
@@ -238,7 +239,7 @@ async fn logs(feed: &Feed, name: &str) -> anyhow::Result<String> {
                     lines.push_back((
                         number,
                         node_name.clone(),
-                        printable(&crate::output::log_line::with_one_time(&plain).replace('\t', "    ")),
+                        printable(&log_line::with_one_time(&plain).replace('\t', "    ")),
                     ));
                 }
                 lines.drain(..lines.len().saturating_sub(LOG_LINES));
