@@ -49,6 +49,7 @@ use proposer::HandleInner;
 use protobuf::Message as _;
 use relupd_core::ids::RaftId;
 use relupd_sys::clock::{Monotonic, monotonic};
+use relupd_sys::fail_point;
 use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, mpsc};
@@ -144,6 +145,7 @@ fn run<S: StateMachine>(
     member.begin(monotonic())?;
     let mut next_tick = monotonic() + tick;
     loop {
+        fail_point::panic_in("consensus");
         member.publish_status();
         let is_resting = member.is_resting();
         let deferred = member.deferrable_ticks();

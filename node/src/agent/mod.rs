@@ -15,12 +15,14 @@ pub use relupd_core::agent::{ContextError, Trouble};
 
 pub use context::{AgentContext, OpenedApp};
 use relupd_core::ids::AppName;
+use relupd_sys::supervisor::fatal_on_panic;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::task::{AbortHandle, JoinError, JoinSet};
 use worker::Worker;
 
-/// Keeps one worker running for each app on this node, until it is dropped or the state channel closes.
+/// Keeps one worker running for each app on this node, until it is dropped or the state channel closes. A worker's
+/// panic ends the daemon, and the next daemon continues from the ledger.
 pub async fn run(context: Arc<dyn AgentContext>) {
     let mut state = context.state();
     let mut tasks = JoinSet::new();
@@ -31,6 +33,12 @@ pub async fn run(context: Arc<dyn AgentContext>) {
             let placed = state.apps.values().filter(|app| app.instances.contains_key(&context.node()));
             placed.map(|app| app.name().clone()).collect()
         };
+        // A worker that has panicked is finished too, but must not be started again.
+        while let Some(ended) = tasks.try_join_next() {
+            if has_panicked(&ended) {
+                return;
+            }
+        }
         workers.retain(|app, worker| {
             let keep = here.contains(app) && !worker.is_finished();
             if !keep {
@@ -39,15 +47,18 @@ pub async fn run(context: Arc<dyn AgentContext>) {
             keep
         });
         for app in here {
-            workers
-                .entry(app)
-                .or_insert_with_key(|app| tasks.spawn(Worker::run(Arc::clone(&context), app.clone())));
+            workers.entry(app).or_insert_with_key(|app| {
+                let worker = Worker::run(Arc::clone(&context), app.clone());
+                tasks.spawn(fatal_on_panic(&format!("agent of {app}"), worker))
+            });
         }
         tokio::select! {
             changed = state.changed() => if changed.is_err() { return },
-            Some(ended) = tasks.join_next() => if let Err(error) = ended && error.is_panic() {
-                tracing::error!(%error, "an app's worker panicked; restarting it");
-            },
+            Some(ended) = tasks.join_next() => if has_panicked(&ended) { return },
         }
     }
+}
+
+fn has_panicked(ended: &Result<(), JoinError>) -> bool {
+    ended.as_ref().is_err_and(JoinError::is_panic)
 }

@@ -23,6 +23,7 @@ use relupd_core::state::command::{Command, Report};
 use relupd_core::{AnyError, chain};
 use relupd_host::driver::checks::cannot_manage;
 use relupd_sys::clock::{Monotonic, monotonic};
+use relupd_sys::fail_point;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -154,6 +155,7 @@ impl Worker {
 
     /// Passes the current inputs to `Work`, with the result of a task if one has finished.
     fn advance(&mut self, answer: Option<TaskResult>) -> NextTask {
+        fail_point::panic_in("agent");
         let snapshot = self.snapshot();
         let next = self.span.in_scope(|| match answer {
             Some(answer) => self.work.answer(answer, &snapshot),

@@ -35,6 +35,7 @@ const MAX_LISTED: usize = 3;
 /// Every hot deploy leaves a release that only a restart frees, so less than this is not worth a note.
 const MIN_NOTED_BYTES: u64 = 512 << 20;
 
+#[derive(Clone)]
 pub(crate) struct ReleaseCleaner {
     pub(crate) settings: Arc<Settings>,
     pub(crate) cluster: Cluster,

@@ -27,6 +27,7 @@ const POLL_IN_ROLLOUT: Duration = Duration::from_secs(1);
 /// Limits the size of a gossip message.
 const MAX_LISTED: usize = 32;
 
+#[derive(Clone)]
 pub(super) struct ConnectionWatcher {
     pub(super) app: AppName,
     pub(super) cluster: Cluster,

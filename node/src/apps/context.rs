@@ -47,12 +47,12 @@ use relupd_otp::queries::app_vm::AppVm;
 use relupd_release::compare::{Changes, UpgradeVerdict};
 use relupd_release::manifest::Manifest;
 use relupd_sys::clock::{Monotonic, monotonic};
+use relupd_sys::supervisor::{Supervisor, may_return};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 const REPORTED_WITHIN: Duration = Duration::from_secs(3);
 
@@ -143,16 +143,19 @@ impl HostContext {
             Some(hooks) => after_start(hooks, local.health.health()),
             None => local.health.health(),
         };
+        let jobs =
+            (app.driver != DriverKind::Fake).then(|| self.drivers.tasks(&app)).transpose()?.map(Arc::new);
+        // An error below drops the supervisor, which stops the tasks that were already started.
+        let mut tasks = Supervisor::default();
+        let named = |task: &str| format!("{task} of {}", spec.name);
         let reporter = IncidentReporter {
             cluster: self.cluster.clone(),
             spec: spec.clone(),
-            host: (app.driver != DriverKind::Fake).then(|| self.drivers.tasks(&app)).transpose()?,
+            host: jobs.clone(),
             told: self.settings.state_dir.join("apps").join(format!("{}.last-dump", app.name)),
             troubles: self.troubles.clone(),
         };
-        let jobs = (app.driver != DriverKind::Fake).then(|| self.drivers.tasks(&app)).transpose()?;
-        let open = CancellationToken::new();
-        tokio::spawn(open.clone().run_until_cancelled_owned(reporter.run()));
+        tasks.spawn_restarting(&named("incidents"), reporter, |reporter| may_return(reporter.run()));
         let (activity, activities) = watch::channel(Activity::Unknown);
         let (new_crashes, crashes) = watch::channel(Vec::new());
         let monitor = self.open_monitor(&app.name, local.vm.clone());
@@ -162,29 +165,48 @@ impl HostContext {
                 cluster: self.cluster.clone(),
                 activity: activities.clone(),
                 problems: self.troubles.subscribe(),
-                exits: self.drivers.service(&app)?.exits().crashes(),
+                service: self.drivers.service(&app)?,
                 crashes,
                 stability: Arc::clone(&monitor.stability),
             };
-            tokio::spawn(open.clone().run_until_cancelled_owned(harms.run()));
-            let crashes =
-                super::crashes::follow(app.name.clone(), self.drivers.service(&app)?, self.troubles.clone());
-            tokio::spawn(open.clone().run_until_cancelled_owned(crashes));
-            let libraries = watch_libraries(jobs, backend.liveness(), self.libraries.clone());
-            tokio::spawn(open.clone().run_until_cancelled_owned(libraries));
+            tasks.spawn_restarting(&named("stability"), harms, HarmReporter::run);
+            tasks.spawn_restarting(
+                &named("crashes"),
+                (app.name.clone(), self.drivers.service(&app)?, self.troubles.clone()),
+                |(app, service, problems)| super::crashes::follow(app, service, problems),
+            );
+            tasks.spawn_restarting(
+                &named("libraries"),
+                (jobs, backend.liveness(), self.libraries.clone()),
+                |(jobs, liveness, libraries)| watch_libraries(jobs, liveness, libraries),
+            );
         }
         if matches!(app.service, ServiceKind::Systemd { .. }) {
-            tokio::spawn(
-                open.clone().run_until_cancelled_owned(self.limit_keeper(&app)?.run(backend.liveness())),
+            tasks.spawn_restarting(
+                &named("limits"),
+                (self.limit_keeper(&app)?, backend.liveness()),
+                |(keeper, liveness)| keeper.run(liveness),
             );
         }
         let (judged, judgement) = watch::channel(None);
         let (rejoined, rejoin) = watch::channel(None);
-        tokio::spawn(open.clone().run_until_cancelled_owned(monitor.run(activities, judged, new_crashes)));
+        // The loops that may return do so when the agent closes the app, and a step may hold the driver for longer.
+        tasks.spawn_restarting(
+            &named("gates"),
+            (monitor, activities, judged, new_crashes),
+            |(monitor, activities, judged, new_crashes)| {
+                may_return(async move {
+                    let _withdrawal = WithdrawOnDrop(judged.clone());
+                    monitor.run(activities, judged, new_crashes).await;
+                })
+            },
+        );
         if let Some(erlang) = &erlang {
-            let redirect =
-                keep_redirect(app.name.clone(), Arc::downgrade(&erlang.traffic), backend.liveness());
-            tokio::spawn(open.clone().run_until_cancelled_owned(redirect));
+            tasks.spawn_restarting(
+                &named("redirect"),
+                (app.name.clone(), Arc::downgrade(&erlang.traffic), backend.liveness()),
+                |(app, traffic, liveness)| keep_redirect(app, traffic, liveness),
+            );
             let (troubles, name) = (self.troubles.clone(), app.name.clone());
             let report = move |problem, forwarding| {
                 problems::change(&troubles, &name, |own| {
@@ -192,11 +214,24 @@ impl HostContext {
                     own.forwarding = forwarding;
                 })
             };
-            let (traffic, store) = (Arc::downgrade(&erlang.traffic), self.releases.store().clone());
-            let routing = keep_route(route, traffic, backend.liveness(), store, report);
-            tokio::spawn(open.clone().run_until_cancelled_owned(routing));
-            let peer_list = keep_peer_list(self.node.clone(), app.name.clone(), Arc::downgrade(erlang));
-            tokio::spawn(open.clone().run_until_cancelled_owned(peer_list));
+            tasks.spawn_restarting(
+                &named("route"),
+                (
+                    route,
+                    Arc::downgrade(&erlang.traffic),
+                    backend.liveness(),
+                    self.releases.store().clone(),
+                    report,
+                ),
+                |(route, traffic, liveness, store, report)| {
+                    keep_route(route, traffic, liveness, store, report)
+                },
+            );
+            tasks.spawn_restarting(
+                &named("peer list"),
+                (self.node.clone(), app.name.clone(), Arc::downgrade(erlang)),
+                |(node, app, driver)| keep_peer_list(node, app, driver),
+            );
             let connections = ConnectionWatcher {
                 app: app.name.clone(),
                 cluster: self.cluster.clone(),
@@ -204,14 +239,19 @@ impl HostContext {
                 vm: erlang.app_vm.clone(),
                 liveness: backend.liveness(),
             };
-            tokio::spawn(
-                open.clone().run_until_cancelled_owned(connections.run(self.troubles.clone(), rejoined)),
+            tasks.spawn_restarting(
+                &named("connections"),
+                (connections, self.troubles.clone(), rejoined),
+                |(connections, problems, rejoined)| async move {
+                    let _withdrawal = WithdrawOnDrop(rejoined.clone());
+                    connections.run(problems, rejoined).await;
+                },
             );
         }
         let erlang = erlang.as_ref().map(Arc::downgrade);
-        let driver = Arc::new(backend.into_driver(local.clone()).with_workers(open.clone().drop_guard()));
-        let replacer = self.replacer(&local, &driver);
-        tokio::spawn(open.run_until_cancelled_owned(replacer.run()));
+        // From here on the driver owns the tasks.
+        let driver = Arc::new(backend.into_driver(local.clone()).with_workers(tasks.take_guard()));
+        tasks.spawn_restarting(&named("replacements"), self.replacer(&local, &driver), InstanceReplacer::run);
         self.open.insert(app.name, OpenApp { driver: Arc::downgrade(&driver), erlang });
         // Start from the reported value: any change to it makes the app's plans stale.
         let state = self.cluster.state();
@@ -219,8 +259,16 @@ impl HostContext {
         let (changed, differs) =
             watch::channel(instance.map(|instance| instance.differs.clone()).unwrap_or_default());
         if local.has_numbers {
-            tokio::spawn(follow_checks(Arc::clone(&local)));
-            tokio::spawn(watch_variables(local, Arc::downgrade(&driver), changed, self.troubles.clone()));
+            tasks.spawn_restarting(&named("changed checks"), Arc::clone(&local), |local| {
+                may_return(follow_checks(local))
+            });
+            tasks.spawn_restarting(
+                &named("variables"),
+                (local, Arc::downgrade(&driver), changed, self.troubles.clone()),
+                |(local, driver, changed, problems)| {
+                    may_return(watch_variables(local, driver, changed, problems))
+                },
+            );
         }
         Ok(OpenedApp { driver, health, differs, activity, judgement, rejoin })
     }
@@ -332,6 +380,15 @@ impl HostContext {
         let forward = order.filter(|order| !matches!(order.order, Order::Prepare | Order::Revert));
         let revision = forward.map(|order| &order.to).or_else(|| instance?.settled.as_ref());
         revision.map_or(SettingsId::UNNUMBERED, |revision| revision.settings)
+    }
+}
+
+/// Withdraws a loop's result when the loop ends, so that the agent does not act on it until the loop has restarted.
+struct WithdrawOnDrop<T>(watch::Sender<Option<T>>);
+
+impl<T> Drop for WithdrawOnDrop<T> {
+    fn drop(&mut self) {
+        self.0.send_replace(None);
     }
 }
 

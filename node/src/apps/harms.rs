@@ -7,22 +7,24 @@ use relupd_core::ids::AppName;
 use relupd_core::state::actor::Actor;
 use relupd_core::state::command::Command;
 use relupd_core::state::harm::Harm;
+use relupd_host::service::Service;
 use relupd_host::service::exits::Crash;
 use relupd_sys::clock::monotonic;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Mutex, broadcast, watch};
+use tokio::sync::{Mutex, watch};
 use tokio::time::sleep;
 
 /// Time alone ends a symptom, and a report may have to wait for a leader.
 const RECHECK_EVERY: Duration = Duration::from_secs(1);
 
+#[derive(Clone)]
 pub(super) struct HarmReporter {
     pub(super) app: AppName,
     pub(super) cluster: Cluster,
     pub(super) activity: watch::Receiver<Activity>,
     pub(super) problems: watch::Receiver<HostProblems>,
-    pub(super) exits: broadcast::Receiver<Crash>,
+    pub(super) service: Arc<dyn Service>,
     /// This and the next are from the app's monitor.
     pub(super) crashes: watch::Receiver<Vec<Harm>>,
     /// Locked until the app closes.
@@ -32,6 +34,7 @@ pub(super) struct HarmReporter {
 impl HarmReporter {
     /// Runs for as long as the app is open.
     pub(super) async fn run(mut self) {
+        let mut exits = self.service.exits().crashes();
         let mut stability = Arc::clone(&self.stability).lock_owned().await;
         loop {
             let own = self.problems.borrow_and_update().get(&self.app).cloned().unwrap_or_default();
@@ -53,7 +56,7 @@ impl HarmReporter {
                 }
             }
             tokio::select! {
-                Ok(Crash { exit, .. }) = self.exits.recv() => stability.exited(exit, monotonic()),
+                Ok(Crash { exit, .. }) = exits.recv() => stability.exited(exit, monotonic()),
                 Ok(()) = self.activity.changed() => {}
                 Ok(()) = self.problems.changed() => {}
                 Ok(()) = self.crashes.changed() => {}

@@ -11,6 +11,7 @@ use relupd_core::state::incident::Incident;
 use relupd_host::tasks::TaskHost;
 use relupd_otp::queries::dumps;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -21,11 +22,12 @@ const SETTLE_TIME: Duration = Duration::from_secs(1);
 /// The maximum delay between events.
 const QUIET_PERIOD: Duration = Duration::from_secs(600);
 
+#[derive(Clone)]
 pub(super) struct IncidentReporter {
     pub(super) cluster: Cluster,
     pub(super) spec: AppSpec,
     /// `None` for an app without processes.
-    pub(super) host: Option<TaskHost>,
+    pub(super) host: Option<Arc<TaskHost>>,
     /// The file that stores the name of the last crash dump reported as an event.
     pub(super) told: PathBuf,
     pub(super) troubles: watch::Sender<HostProblems>,

@@ -13,6 +13,7 @@ use relupd_host::tasks::TaskHost;
 use relupd_net::membership::Libraries;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -35,7 +36,7 @@ pub(crate) type HostLibraries = BTreeMap<AppName, Libraries>;
 
 /// Runs while the app is open.
 pub(super) async fn watch_libraries(
-    host: TaskHost,
+    host: Arc<TaskHost>,
     mut liveness: watch::Receiver<Liveness>,
     all: watch::Sender<HostLibraries>,
 ) {

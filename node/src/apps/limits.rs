@@ -23,6 +23,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// The kernel rounds a limit down to whole pages.
 const ROUNDING: u64 = 1 << 20;
 
+#[derive(Clone)]
 pub(super) struct LimitKeeper {
     pub(super) app: AppName,
     pub(super) cluster: Cluster,

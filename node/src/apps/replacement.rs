@@ -28,6 +28,7 @@ use tokio::time::sleep;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
+#[derive(Clone)]
 pub(super) struct InstanceReplacer {
     pub(super) app: AppName,
     pub(super) cluster: Cluster,

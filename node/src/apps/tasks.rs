@@ -17,6 +17,7 @@ use relupd_otp::configuration::start_files::task_command;
 use relupd_sys::clock::{Monotonic, monotonic};
 use relupd_sys::durable::{self, blocking};
 use relupd_sys::fail_point;
+use relupd_sys::supervisor::propagate_panic;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -55,9 +56,13 @@ pub(crate) async fn run_tasks(host: Arc<HostContext>) {
                 (id, workers.spawn(worker.run()))
             });
         }
-        while workers.try_join_next().is_some() {}
-        if states.changed().await.is_err() {
-            return;
+        loop {
+            tokio::select! {
+                changed = states.changed() => if changed.is_ok() { break } else { return },
+                Some(ended) = workers.join_next() => {
+                    propagate_panic(ended);
+                }
+            }
         }
     }
 }

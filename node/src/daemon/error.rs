@@ -6,6 +6,7 @@ use crate::telemetry::metrics;
 use relupd_core::AnyError;
 use relupd_net::identity::{DirectoryError, KeyError};
 use relupd_net::transport::BindError;
+use relupd_sys::supervisor::TaskFailure;
 
 use std::io;
 use std::path::PathBuf;
@@ -48,4 +49,7 @@ pub enum DaemonError {
     #[error("consensus failed")]
     #[diagnostic(help("see the log for the cause"))]
     Failed,
+    #[error("task {task:?} {failure}")]
+    #[diagnostic(help("this is a bug in relupd; see the log for the cause"))]
+    Task { task: String, failure: TaskFailure },
 }

@@ -23,6 +23,7 @@ const DISK_INTERVAL: Duration = Duration::from_secs(30);
 /// The minimum time between updates. Gossip does not send them more often, and commits arrive much faster.
 const PAUSE: Duration = Duration::from_millis(100);
 
+#[derive(Clone)]
 pub(super) struct HostFacts {
     pub(super) cluster: Cluster,
     pub(super) settings: Arc<Settings>,

@@ -5,7 +5,7 @@ use super::addresses::{PeerAddresses, follow};
 use super::context::DaemonContext;
 use super::host_facts::HostFacts;
 use super::removal::watch_removal;
-use super::search::{call_voters, exchange_hints, search};
+use super::search::NodeFinder;
 use super::upkeep::{OwnIdentity, Rejoiner, Upkeep};
 use crate::api::control::MemberHandles;
 use crate::apps::address_change::{OutdatedApps, restart_outdated_apps};
@@ -38,7 +38,6 @@ use crate::telemetry::Metrics;
 use crate::upgrade::Upgrades;
 use crate::upgrade::peers::{UpgradeClient, UpgradeHandler};
 use crate::{agent, reconciler};
-use futures::future;
 use relupd_core::chain;
 use relupd_core::ids::NodeId;
 use relupd_core::rollout::reconciler::Waits;
@@ -58,15 +57,12 @@ use relupd_raft::voters::VoterSettings;
 use relupd_raft::{self, Exit, Options, RaftNetwork, RaftRole, Storage, StorageError};
 use relupd_sys::clock::wall;
 use relupd_sys::program::{is_unit, program};
+use relupd_sys::supervisor::{Supervisor, may_return};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Mutex, mpsc, watch};
-use tokio::task::JoinSet;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-
-/// The queue size for hints about moved nodes. Further hints would only be repeats.
-const HINTS: usize = 16;
 
 /// Raft's values change with every heartbeat, which is more often than metrics need.
 const METRICS_INTERVAL: Duration = Duration::from_secs(1);
@@ -83,7 +79,8 @@ pub(crate) struct RunningMember {
     pub(super) removed: CancellationToken,
     /// Apps that still use this host's previous address.
     pub(super) outdated_apps: watch::Receiver<OutdatedApps>,
-    tasks: Mutex<JoinSet<()>>,
+    network: Arc<QuicNetwork>,
+    tasks: Supervisor,
     ended: CancellationToken,
 }
 
@@ -191,21 +188,25 @@ impl RunningMember {
         let ended = CancellationToken::new();
         let (waits, waits_seen) = watch::channel(Waits::new());
         let contact = QuorumContact::new();
-        let mut tasks = JoinSet::new();
-        tasks.spawn(watch_exit(exit, ended.clone(), daemon.failed.clone()));
-        tasks.spawn(follow(cluster.states(), addresses.clone()));
-        let (hints, received_hints) = mpsc::channel(HINTS);
-        tasks.spawn(search(cluster.clone(), transport.clone(), addresses.clone(), received_hints));
+        let tasks = Supervisor::default();
+        tasks.spawn_finite("consensus", watch_exit(exit, ended.clone(), daemon.failed.clone()));
+        tasks.spawn_essential("peer addresses", follow(cluster.states(), addresses.clone()));
         let removed = CancellationToken::new();
-        let hinting = future::join(
-            call_voters(cluster.clone(), transport.clone(), addresses.book()),
-            exchange_hints(cluster.clone(), identity.cluster, daemon.binding(), Arc::clone(&gossip), hints),
+        let finder = NodeFinder {
+            cluster: cluster.clone(),
+            id: identity.cluster,
+            transport: transport.clone(),
+            addresses: addresses.clone(),
+            binding: daemon.binding(),
+            gossip: Arc::clone(&gossip),
+            removed: removed.clone(),
+        };
+        tasks.spawn_restarting("search for moved nodes", finder, NodeFinder::run);
+        tasks.spawn_restarting(
+            "removal watcher",
+            (cluster.clone(), transport.clone(), removed.clone()),
+            |(cluster, transport, removed)| may_return(watch_removal(cluster, transport, removed)),
         );
-        let until_removed = removed.clone();
-        tasks.spawn(async move {
-            let _ended = until_removed.run_until_cancelled(hinting).await;
-        });
-        tasks.spawn(watch_removal(cluster.clone(), transport.clone(), removed.clone()));
         let (troubles, app_problems) = watch::channel(HostProblems::new());
         let (inspected, libraries) = watch::channel(HostLibraries::new());
         let (told, remains) = watch::channel(None);
@@ -216,7 +217,7 @@ impl RunningMember {
             open: open.clone(),
             told,
         };
-        tasks.spawn(cleaner.run());
+        tasks.spawn_restarting("release cleanup", cleaner, ReleaseCleaner::run);
         let facts = HostFacts {
             cluster: cluster.clone(),
             settings: Arc::clone(settings),
@@ -224,17 +225,31 @@ impl RunningMember {
             libraries,
             remains,
         };
-        tasks.spawn(facts.publish(Arc::clone(&gossip)));
-        tasks.spawn(rotate_logs(settings.state_dir.join("apps")));
+        tasks.spawn_restarting("host facts", (facts, Arc::clone(&gossip)), |(facts, gossip)| {
+            facts.publish(gossip)
+        });
+        tasks.spawn_restarting("log rotation", settings.state_dir.join("apps"), rotate_logs);
         let history = EventHistory::new(&settings.state_dir);
-        tasks.spawn(history.clone().keep(cluster.states()));
-        tasks.spawn(keep_voters(consensus.clone(), raft_members, voter_settings(settings)));
-        tasks.spawn(reconciler::run(cluster.clone(), Arc::clone(&releases), waits));
-        tasks.spawn(
-            Notifier { cluster: cluster.clone(), signer: signer.clone(), gossip: gossip.views() }.run(),
+        tasks.spawn_restarting("event history", (history.clone(), cluster.clone()), |(history, cluster)| {
+            history.keep(cluster.states())
+        });
+        tasks.spawn_essential(
+            "voters",
+            keep_voters(consensus.clone(), raft_members, voter_settings(settings)),
         );
-        tasks.spawn(https::run(Issuer::new(cluster.clone(), secrets.clone())));
-        tasks.spawn(keep_contact(cluster.clone(), contact.clone()));
+        tasks.spawn_restarting(
+            "reconciler",
+            (cluster.clone(), Arc::clone(&releases), waits),
+            |(cluster, releases, waits)| reconciler::run(cluster, releases, waits),
+        );
+        let notifier = Notifier { cluster: cluster.clone(), signer: signer.clone(), gossip: gossip.views() };
+        tasks.spawn_restarting("notifier", notifier, Notifier::run);
+        tasks.spawn_restarting(
+            "HTTPS certificates",
+            (cluster.clone(), secrets.clone()),
+            |(cluster, secrets)| https::run(Issuer::new(cluster, secrets)),
+        );
+        tasks.spawn_essential("quorum contact", keep_contact(cluster.clone(), contact.clone()));
         let rejoiner = Rejoiner {
             cluster: cluster.clone(),
             signer: signer.clone(),
@@ -242,7 +257,7 @@ impl RunningMember {
             addresses: addresses.clone(),
             binding: daemon.binding(),
         };
-        tasks.spawn(rejoiner.clone().run());
+        tasks.spawn_restarting("rejoining", rejoiner.clone(), Rejoiner::run);
         let upkeep = Upkeep {
             cluster: cluster.clone(),
             signer: signer.clone(),
@@ -250,12 +265,16 @@ impl RunningMember {
             node: node.clone(),
             open: open.clone(),
         };
-        tasks.spawn(upkeep.run());
-        tasks.spawn(placement.clean_up());
+        tasks.spawn_restarting("upkeep", upkeep, Upkeep::run);
+        tasks.spawn_restarting("plan cleanup", placement, PlanPlacement::clean_up);
         let meter = SharedMeter::default();
-        tasks.spawn(proxy.clone().run(cluster.clone(), meter.clone()));
+        proxy.start(&tasks, &cluster, &meter);
         let (outdated, outdated_apps) = watch::channel(OutdatedApps::new());
-        tasks.spawn(restart_outdated_apps(cluster.clone(), settings.listen.ip(), open.clone(), outdated));
+        tasks.spawn_restarting(
+            "address change",
+            (cluster.clone(), settings.listen.ip(), open.clone(), outdated),
+            |(cluster, address, open, outdated)| restart_outdated_apps(cluster, address, open, outdated),
+        );
 
         let monitoring = MonitorContext {
             proxy,
@@ -270,10 +289,16 @@ impl RunningMember {
         let host = Arc::new(HostContext::new(node, monitoring, bus, contact, open, troubles, inspected));
         let queries = QueryRouter::new(cluster.me(), host.clone(), peers);
         transport.register(Protocol::Apps, Arc::new(queries.clone()));
-        tasks.spawn(run_tasks(Arc::clone(&host)));
-        tasks.spawn(meter_apps(Arc::clone(&host), daemon.metrics.clone()));
-        tasks.spawn(watch_sites(cluster.clone(), queries.clone(), gossip.views()));
-        tasks.spawn(agent::run(host));
+        tasks.spawn_restarting("rollout tasks", Arc::clone(&host), run_tasks);
+        tasks.spawn_restarting("metering", (Arc::clone(&host), daemon.metrics.clone()), |(host, metrics)| {
+            meter_apps(host, metrics)
+        });
+        tasks.spawn_restarting(
+            "site watcher",
+            (cluster.clone(), queries.clone(), gossip.views()),
+            |(cluster, queries, gossip)| watch_sites(cluster, queries, gossip),
+        );
+        tasks.spawn_essential("agents", agent::run(host));
         let handles = MemberHandles {
             cluster,
             signer,
@@ -297,7 +322,8 @@ impl RunningMember {
             rejoiner,
             removed,
             outdated_apps,
-            tasks: Mutex::new(tasks),
+            network,
+            tasks,
             ended,
         })
     }
@@ -332,8 +358,9 @@ impl RunningMember {
     pub(crate) async fn shutdown(&self) {
         self.consensus.shutdown();
         self.ended.cancelled().await;
-        self.tasks.lock().await.shutdown().await;
+        self.tasks.stop().await;
         self.transport.shutdown().await;
+        self.network.shutdown().await;
     }
 }
 
@@ -379,13 +406,10 @@ fn voter_settings(settings: &Settings) -> VoterSettings {
 }
 
 /// Keeps the metrics that describe the current state up to date. Events are counted where they happen.
-pub(super) async fn keep_metrics(member: Arc<RunningMember>, metrics: Metrics, ending: CancellationToken) {
+pub(super) async fn keep_metrics(member: Arc<RunningMember>, metrics: Metrics) {
     loop {
         record(&member, &metrics);
-        tokio::select! {
-            () = ending.cancelled() => return,
-            () = tokio::time::sleep(METRICS_INTERVAL) => {}
-        }
+        tokio::time::sleep(METRICS_INTERVAL).await;
     }
 }
 

@@ -28,6 +28,7 @@ use member::{RunningMember, StartError, keep_metrics};
 use relupd_net::identity::{IdentityDirectory, Stored};
 use relupd_net::transport::{Binding, api_server_config};
 use relupd_otp::root::layout::CONSOLE_SOCKET;
+use relupd_sys::supervisor::{Supervisor, fatal_failure, fatal_on_panic};
 use sd_notify::NotifyState;
 use std::net::IpAddr;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -128,7 +129,9 @@ async fn serve(
     let (settings, metrics) = (Arc::clone(&daemon.settings), daemon.metrics.clone());
     let (restart, failed) = (daemon.restart.clone(), daemon.failed.clone());
     let ending = CancellationToken::new();
+    // The servers finish their calls when the daemon stops, so they are not dropped like the loops.
     let tasks = TaskTracker::new();
+    let loops = Supervisor::default();
     let remote = daemon.binding();
     let bound = member.is_some().then(|| listen(&remote)).transpose()?;
     let (member, members) = watch::channel(member);
@@ -137,19 +140,24 @@ async fn serve(
     let control = Arc::new(Control::new(Arc::clone(&enrollment), members.clone()));
     if let Some(address) = settings.metrics {
         let listener = metrics::bind(address).await?;
-        tasks.spawn(metrics::serve(listener, metrics.clone(), ending.clone()));
+        tasks.spawn(fatal_on_panic(
+            "metrics server",
+            metrics::serve(listener, metrics.clone(), ending.clone()),
+        ));
     }
     let (ends, mut ended) = mpsc::channel(1);
     let consoles =
         api::serve_consoles(&settings.run_dir.join(CONSOLE_SOCKET), control.clone(), ending.clone())?;
-    tasks.spawn(report(consoles, ends.clone()));
-    tasks.spawn(report(api::serve_unix(socket, control.clone(), ending.clone()), ends.clone()));
-    tasks.spawn(ending.clone().run_until_cancelled_owned(systemd::feed_watchdog(members.clone())));
+    tasks.spawn(fatal_on_panic("console server", report(consoles, ends.clone())));
+    let local = api::serve_unix(socket, control.clone(), ending.clone());
+    tasks.spawn(fatal_on_panic("local API server", report(local, ends.clone())));
+    loops.spawn_finite("systemd watchdog", systemd::feed_watchdog(members.clone()));
     systemd::notify(NotifyState::Ready);
     tracing::info!(node = %settings.node_name, socket = %settings.api_socket.display(), "relupd is ready");
 
     if let Some(token) = systemd::join_token().filter(|_| bound.is_none()) {
-        tasks.spawn(join_with_unit_token(Arc::clone(&control), token, ending.clone()));
+        let joining = join_with_unit_token(Arc::clone(&control), token, ending.clone());
+        tasks.spawn(fatal_on_panic("joining", joining));
     }
     let (mut members, entered) = (members.clone(), members);
     let joined = async {
@@ -167,8 +175,10 @@ async fn serve(
         let (_tls_sender, tls) = watch::channel(api_server_config(member.transport.credentials()));
         let closing = ending.child_token();
         let serving = api::serve_tls(listener, tls, control.clone(), closing.clone());
-        tasks.spawn(report(serving, ends.clone()));
-        tasks.spawn(keep_metrics(Arc::clone(&member), metrics, ending.clone()));
+        tasks.spawn(fatal_on_panic("remote API server", report(serving, ends.clone())));
+        loops.spawn_restarting("metrics", (Arc::clone(&member), metrics), |(member, metrics)| {
+            keep_metrics(member, metrics)
+        });
         // A removed node closes the port, so that remote clients try another node.
         let _ending = ending.run_until_cancelled(member.removed.cancelled()).await;
         closing.cancel();
@@ -180,6 +190,7 @@ async fn serve(
         () = restart.cancelled() => Ok(RunEnd::Restart),
         address = host_address::address_changed(&settings, entered) => Ok(RunEnd::AddressChanged(address)),
         () = failed.cancelled() => Err(DaemonError::Failed),
+        (task, failure) = fatal_failure() => Err(DaemonError::Task { task, failure }),
         Err(error) = joined => Err(error),
         Some(error) = ended.recv() => Err(DaemonError::Api(error)),
     };
@@ -190,6 +201,7 @@ async fn serve(
     tracing::info!("relupd is stopping; apps keep running");
     ending.cancel();
     tasks.close();
+    loops.stop().await;
     if restarts {
         let _entered = stop.run_until_cancelled(enrollment.turn()).await;
     }

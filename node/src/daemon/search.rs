@@ -21,6 +21,7 @@ use tokio::net::UdpSocket;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
 /// The initial delay before an address is probed again. It doubles with each attempt.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
@@ -34,11 +35,40 @@ const TRANSLATED_PAUSE: Duration = Duration::from_secs(300);
 /// The limit on hinted addresses, since anyone on the link can flood it with hints. Fewer nodes than this move at once.
 const MAX_HINTED: usize = 256;
 
+/// The queue size for hints about moved nodes. Further hints would only be repeats.
+const HINTS: usize = 16;
+
 /// An address where a node may be.
 type Place = (NodeId, SocketAddr);
 
+#[derive(Clone)]
+pub(super) struct NodeFinder {
+    pub(super) cluster: Cluster,
+    pub(super) id: ClusterId,
+    pub(super) transport: Transport,
+    pub(super) addresses: PeerAddresses,
+    pub(super) binding: Binding,
+    pub(super) gossip: Arc<Gossip>,
+    /// A removed node no longer announces itself.
+    pub(super) removed: CancellationToken,
+}
+
+impl NodeFinder {
+    /// Runs until dropped.
+    pub(super) async fn run(self) {
+        let Self { cluster, id, transport, addresses, binding, gossip, removed } = self;
+        let (hints, received_hints) = mpsc::channel(HINTS);
+        let hinting = futures::future::join(
+            call_voters(cluster.clone(), transport.clone(), addresses.book()),
+            exchange_hints(cluster.clone(), id, binding, gossip, hints),
+        );
+        let hinting = removed.run_until_cancelled(Box::pin(hinting));
+        tokio::join!(search(cluster, transport, addresses, received_hints), hinting);
+    }
+}
+
 /// Searches for nodes that are unreachable at their known address. Runs until dropped.
-pub(super) async fn search(
+async fn search(
     cluster: Cluster,
     transport: Transport,
     addresses: PeerAddresses,
@@ -176,7 +206,7 @@ fn intervals_before(round: u32, learners: usize) -> usize {
 }
 
 /// Connects to the voters while there is no leader. Runs until dropped.
-pub(super) async fn call_voters(cluster: Cluster, transport: Transport, book: Arc<AddressBook>) {
+async fn call_voters(cluster: Cluster, transport: Transport, book: Arc<AddressBook>) {
     let mut round = 0;
     loop {
         until_announcement(&cluster, &mut round).await;
@@ -191,7 +221,7 @@ pub(super) async fn call_voters(cluster: Cluster, transport: Transport, book: Ar
 
 /// Sends and receives multicast hints while a node is missing; otherwise no socket is open. Without multicast, nodes
 /// are found only when they connect. Runs until dropped.
-pub(super) async fn exchange_hints(
+async fn exchange_hints(
     cluster: Cluster,
     id: ClusterId,
     binding: Binding,

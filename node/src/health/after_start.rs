@@ -5,6 +5,7 @@ use relupd_core::ids::BootNonce;
 use relupd_core::spec::AFTER_START;
 use relupd_host::driver::hooks::AppHooks;
 use relupd_sys::clock::{Monotonic, monotonic};
+use relupd_sys::supervisor::fatal_on_panic;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -19,7 +20,7 @@ const RETRY: Duration = Duration::from_secs(3);
 #[must_use]
 pub fn after_start(hooks: Arc<AppHooks>, health: watch::Receiver<Health>) -> watch::Receiver<Health> {
     let (publish, admitted) = watch::channel(Health::UNKNOWN);
-    tokio::spawn(follow(hooks, health, publish));
+    tokio::spawn(fatal_on_panic("after_start hook", follow(hooks, health, publish)));
     admitted
 }
 

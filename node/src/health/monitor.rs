@@ -11,6 +11,7 @@ use relupd_core::spec::HealthPolicy;
 use relupd_core::{Message, chain};
 use relupd_host::service::programs::ProgramRunner;
 use relupd_sys::clock::monotonic;
+use relupd_sys::supervisor::fatal_on_panic;
 use std::sync::Arc;
 use tokio::sync::{Notify, watch};
 
@@ -49,7 +50,8 @@ impl Monitor {
         let prompt = Arc::new(Notify::new());
         let watcher =
             Watcher { app, slot, policy, checks, liveness, publish, prompt: Arc::clone(&prompt), metrics };
-        tokio::spawn(watcher.run());
+        // After a panic, the agent would act on the last result forever.
+        tokio::spawn(fatal_on_panic("health checks", watcher.run()));
         Ok(Self { health, prompt })
     }
 

@@ -5,6 +5,7 @@ use super::monitor::Monitor;
 use relupd_core::health::{Health, Verdict};
 use relupd_core::ids::SettingsId;
 use relupd_core::slots::Slot;
+use relupd_sys::supervisor::fatal_on_panic;
 use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -69,7 +70,8 @@ impl RunningHealth {
             *judging = monitor().map(|own| {
                 let offered = watch::Sender::new(None);
                 let forwarding = forward(own.health(), offered.subscribe(), Arc::clone(&self.verdicts), turn);
-                let _forwarding = AbortOnDropHandle::new(tokio::spawn(forwarding));
+                let task = tokio::spawn(fatal_on_panic("health results", forwarding));
+                let _forwarding = AbortOnDropHandle::new(task);
                 Judging { judged, own, offered, _forwarding }
             });
             true

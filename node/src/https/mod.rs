@@ -89,8 +89,13 @@ async fn perform(issuer: Arc<Issuer>, app: AppName, duty: Duty) -> bool {
     let pace = if matches!(duty, Duty::Order(_) | Duty::Ask(_)) { PACE } else { Duration::ZERO };
     let performing = AssertUnwindSafe(Box::pin(issuer.perform(&app, &duty))).catch_unwind();
     let (performed, ()) = tokio::join!(performing, sleep(pace));
-    if let Ok(Err(error)) = &performed {
-        tracing::warn!(%app, error = error.line(), "cannot work on a certificate; retrying");
+    match &performed {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => {
+            tracing::warn!(%app, error = error.line(), "cannot work on a certificate; retrying")
+        }
+        // The panic stays here, so that one domain cannot keep the others from their certificates.
+        Err(_) => tracing::error!(%app, "the work on a certificate panicked; retrying"),
     }
     matches!(performed, Ok(Ok(())))
 }

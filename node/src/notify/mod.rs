@@ -18,6 +18,8 @@ use relupd_core::state::command::Command;
 use relupd_core::state::webhook::{Delivery, Webhook};
 use relupd_net::membership::{GossipPeer, GossipView};
 use relupd_sys::clock::wall;
+use relupd_sys::fail_point;
+use relupd_sys::supervisor::propagate_panic;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,9 +68,10 @@ impl Notifier {
         let (mut debounce, mut deliveries, mut busy) = (Debounce::default(), JoinSet::new(), BTreeSet::new());
         let mut paused: BTreeMap<String, DeliveryProgress> = BTreeMap::new();
         while self.cluster.leadership().borrow().is_self {
+            fail_point::panic_in("notifier");
             // Before the state is read, so that it includes what these tasks have reported.
             while let Some(ended) = deliveries.try_join_next() {
-                let Ok((name, progress)) = ended else { return };
+                let Some((name, progress)) = propagate_panic(ended) else { return };
                 busy.remove(&name);
                 paused.insert(name, progress);
             }

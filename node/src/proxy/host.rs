@@ -18,6 +18,7 @@ use relupd_core::slots::Slot;
 use relupd_core::{Message, message};
 use relupd_host::service::logs::requests::RequestLogs;
 use relupd_net::membership::Forwarding;
+use relupd_sys::supervisor::Supervisor;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -101,11 +102,31 @@ impl HostProxy {
         }
     }
 
-    pub(crate) async fn run(self, cluster: Cluster, meter: SharedMeter) {
-        let counter = request_log::RequestCounter::new(cluster.states(), meter);
-        let logging = request_log::run(&self.files.log_socket, self.sites.subscribe(), &self.logs, counter);
-        let renewing = identity::keep(&self.authority_file, &cluster, &self.identity);
-        tokio::join!(self.reconcile(&cluster), logging, renewing);
+    /// Starts the loops that keep the proxy up to date and receive its reports. Stopping them leaves the proxy running.
+    pub(crate) fn start(&self, tasks: &Supervisor, cluster: &Cluster, meter: &SharedMeter) {
+        tasks.spawn_restarting(
+            "proxy configuration",
+            (self.clone(), cluster.clone()),
+            |(proxy, cluster)| async move {
+                proxy.reconcile(&cluster).await;
+            },
+        );
+        tasks.spawn_restarting(
+            "proxy identity",
+            (self.clone(), cluster.clone()),
+            |(proxy, cluster)| async move {
+                identity::keep(&proxy.authority_file, &cluster, &proxy.identity).await;
+            },
+        );
+        tasks.spawn_restarting(
+            "proxy reports",
+            (self.clone(), cluster.clone(), meter.clone()),
+            |(proxy, cluster, meter)| async move {
+                let counter = request_log::RequestCounter::new(cluster.states(), meter);
+                request_log::run(&proxy.files.log_socket, proxy.sites.subscribe(), &proxy.logs, counter)
+                    .await;
+            },
+        );
     }
 
     /// Loads changed sites, and repairs what changed without the daemon, such as a proxy that has restarted. All the

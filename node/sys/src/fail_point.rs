@@ -24,6 +24,14 @@ pub async fn step(what: &str, of: &str) {
     let _ = (what, of);
 }
 
+/// A point in a loop at which a test can cause a panic. A recording run does not list it.
+#[inline]
+pub fn panic_in(task: &str) {
+    #[cfg(feature = "testing")]
+    armed::panic_in(task);
+    let _ = task;
+}
+
 /// Whether to drop the reply to this request, together with its connection.
 #[inline]
 pub fn loses(request: &str) -> bool {
@@ -62,6 +70,7 @@ mod armed {
     //!   - `trace`, with a line for each time a point is passed. Passes are counted in this file, not in memory, so
     //!     that the count survives a daemon restart;
     //!   - `hit`, created when the point is reached;
+    //!   - `panic-TASK`, written by the test. The first daemon to pass that task's point removes it, and panics;
     //!   - `boot`, which replaces the kernel's boot id, because a test cannot change that.
 
     use serde::Deserialize;
@@ -150,6 +159,13 @@ mod armed {
     pub(super) fn loses(request: &str) -> bool {
         let Some(directory) = &*DIRECTORY else { return false };
         matches!(reach(directory, "lose", request), Reaction::Lose)
+    }
+
+    pub(super) fn panic_in(task: &str) {
+        let Some(directory) = &*DIRECTORY else { return };
+        if fs::remove_file(directory.join(format!("panic-{task}"))).is_ok() {
+            panic!("a test has ordered a panic in {task}");
+        }
     }
 
     pub(super) fn boot() -> Option<String> {

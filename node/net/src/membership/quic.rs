@@ -9,6 +9,7 @@ use crate::transport::{ConnectError, Connection, Handler, Protocol, Transport};
 use async_trait::async_trait;
 use bytes::Bytes;
 use relupd_core::ids::NodeId;
+use relupd_sys::supervisor::{Supervisor, fatal_on_panic};
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -41,15 +42,19 @@ pub fn quic_link(transport: Transport, peer_list: watch::Receiver<Arc<NodeAddres
         connections: GossipConnections::default(),
     });
     transport.register(Protocol::Gossip, Arc::clone(&receiver) as Arc<dyn Handler>);
-    tokio::spawn(dispatch(transport, receiver, peer_list, queue));
-    GossipLink { sender: Arc::new(Sender(outgoing)), incoming }
+    let tasks = Supervisor::default();
+    tasks.spawn_essential("gossip dispatcher", dispatch(transport, receiver, peer_list, queue));
+    GossipLink { sender: Arc::new(Sender { queue: outgoing, _tasks: tasks }), incoming }
 }
 
-struct Sender(mpsc::Sender<Message>);
+struct Sender {
+    queue: mpsc::Sender<Message>,
+    _tasks: Supervisor,
+}
 
 impl GossipSender for Sender {
     fn send(&self, to: SocketAddr, message: Bytes) {
-        if self.0.try_send((to, message)).is_err() {
+        if self.queue.try_send((to, message)).is_err() {
             tracing::debug!(%to, "dropped a gossip message: the queue is full");
         }
     }
@@ -65,7 +70,7 @@ struct Receiver {
 #[async_trait]
 impl Handler for Receiver {
     async fn handle(&self, _peer: NodeId, connection: Connection) {
-        self.listen(connection).await;
+        fatal_on_panic("gossip receiver", self.listen(connection)).await;
     }
 }
 
@@ -106,6 +111,7 @@ async fn dispatch(
     peer_list: watch::Receiver<Arc<NodeAddresses>>,
     mut queue: mpsc::Receiver<Message>,
 ) {
+    let senders = Supervisor::default();
     let mut peers: HashMap<(NodeId, SocketAddr), mpsc::Sender<Bytes>> = HashMap::new();
     while let Some((to, message)) = queue.recv().await {
         let peer_list = peer_list.borrow();
@@ -117,7 +123,8 @@ async fn dispatch(
             let peer = peers.entry((node, to)).or_insert_with(|| {
                 let (sender, messages) = mpsc::channel(OUTGOING_TO_ONE);
                 let peer = Peer { node, address: to };
-                tokio::spawn(send_to_peer(transport.clone(), Arc::clone(&receiver), peer, messages));
+                let sending = send_to_peer(transport.clone(), Arc::clone(&receiver), peer, messages);
+                senders.spawn_finite("gossip sender", sending);
                 sender
             });
             if peer.try_send(message.clone()).is_err() {
@@ -168,7 +175,7 @@ async fn connection_to(
     }
     let connection = transport.connect(peer.node, peer.address, Protocol::Gossip).await?;
     let (receiver, dialed) = (Arc::clone(receiver), connection.clone());
-    tokio::spawn(async move { receiver.listen(dialed).await });
+    tokio::spawn(fatal_on_panic("gossip receiver", async move { receiver.listen(dialed).await }));
     Ok(connection)
 }
 

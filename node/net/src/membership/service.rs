@@ -9,6 +9,7 @@ use chitchat::{Chitchat, ChitchatHandle, ChitchatId, NodeState, spawn_chitchat};
 use rand::Rng as _;
 use relupd_core::ids::NodeId;
 use relupd_sys::clock;
+use relupd_sys::supervisor::{TaskFailure, end_daemon, fatal_on_panic};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -68,7 +69,7 @@ impl Gossip {
             views: views_sender,
         };
         service.observe(Duration::ZERO).await;
-        let task = tokio::spawn(service.run(stop.clone()));
+        let task = tokio::spawn(fatal_on_panic("gossip", service.run(stop.clone())));
         Ok(Self { views, facts: facts_sender, task, stop: stop.drop_guard() })
     }
 
@@ -196,10 +197,12 @@ impl Service {
         self.chitchat.with_chitchat(|chitchat| replace_key_values(chitchat, &values)).await;
     }
 
-    /// Marks all peers as unknown, because the last view would soon be wrong.
+    /// Ends the daemon, because chitchat has consumed the link. Until then all peers are unknown, since the last view
+    /// would soon be wrong.
     fn ended_unexpectedly(self, end: anyhow::Result<()>) {
         let reason = end.err().map_or_else(|| "its loop returned".to_owned(), |error| error.to_string());
-        tracing::error!(reason, "gossip stopped, so peer liveness is unknown; hint: restart this daemon");
+        tracing::error!(reason, "gossip stopped, so peer liveness is unknown");
+        end_daemon("gossip", TaskFailure::Returned);
         self.views.send_modify(|view| *view = Arc::new(view.with_all_unknown()));
     }
 }

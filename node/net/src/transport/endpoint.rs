@@ -14,6 +14,7 @@ use super::shared::{Callers, TransportInner};
 use crate::identity::SealingSecret;
 use arc_swap::ArcSwapOption;
 use relupd_core::ids::{Digest, NodeId};
+use relupd_sys::supervisor::Supervisor;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -48,13 +49,14 @@ impl Transport {
             credentials,
             handlers: Handlers::new(),
             tasks: TaskTracker::new(),
+            loops: Supervisor::default(),
             stop: CancellationToken::new(),
             callers: watch::Sender::default(),
             removed_by: watch::Sender::default(),
             address,
         });
-        shared.tasks.spawn(accept::accept(endpoint, Arc::clone(&shared)));
-        shared.tasks.spawn(sweep(Arc::clone(&shared)));
+        shared.loops.spawn_essential("peer listener", accept::accept(endpoint, Arc::clone(&shared)));
+        shared.loops.spawn_restarting("connection cleanup", Arc::clone(&shared), sweep);
         Ok(Self(shared))
     }
 
@@ -120,6 +122,7 @@ impl Transport {
         self.0.stop.cancel();
         let Some(endpoint) = self.0.endpoint.swap(None) else { return };
         endpoint.close(CloseCode::ShuttingDown.code(), CloseCode::ShuttingDown.reason().as_bytes());
+        self.0.loops.stop().await;
         self.0.outgoing.clear().await;
         self.0.tasks.close();
         let drained = async {

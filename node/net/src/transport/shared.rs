@@ -13,6 +13,7 @@ use prost::Message;
 use quinn::{ConnectionError, Endpoint};
 use relupd_core::ids::{Digest, NodeId};
 use relupd_proto::peer::v1::Hello;
+use relupd_sys::supervisor::Supervisor;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -122,6 +123,8 @@ pub(super) struct TransportInner {
     pub(super) handlers: Handlers,
     pub(super) outgoing: Outgoing,
     pub(super) tasks: TaskTracker,
+    /// The loops that accept connections and close unused ones.
+    pub(super) loops: Supervisor,
     pub(super) stop: CancellationToken,
     pub(super) callers: watch::Sender<Callers>,
     pub(super) removed_by: watch::Sender<BTreeSet<NodeId>>,

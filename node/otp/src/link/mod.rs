@@ -16,6 +16,7 @@ use relupd_core::slots::Slot;
 use relupd_host::redact::Redactor;
 use relupd_release::terms::Term;
 use relupd_sys::fail_point;
+use relupd_sys::supervisor::Supervisor;
 use socket::{Acceptor, bind};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -49,8 +50,7 @@ impl Link {
             liveness: watch::Sender::new(Liveness::Unknown),
             contact: watch::Sender::default(),
         };
-        let closed = CancellationToken::new();
-        let _open = Arc::new(closed.clone().drop_guard());
+        let mut tasks = Supervisor::default();
         let uid = Arc::new(AtomicU32::new(uid));
         for (slot, path) in sockets {
             let listener = bind(path).map_err(|source| LinkError::Listen { path: path.clone(), source })?;
@@ -59,14 +59,20 @@ impl Link {
                 uid: Arc::clone(&uid),
                 board: board.clone(),
                 refused: watch::Sender::new(None),
-                closed: closed.clone(),
+                closed: tasks.stopped(),
             };
-            tokio::spawn(closed.clone().run_until_cancelled_owned(acceptor.accept(listener)));
+            tasks.spawn_essential(&format!("link at {}", path.display()), acceptor.accept(listener));
             let watchdog =
                 Watchdog { slot: *slot, board: board.clone(), record: path.with_extension("silent") };
-            tokio::spawn(closed.clone().run_until_cancelled_owned(watchdog.run()));
+            tasks.spawn_restarting(&format!("watchdog of {}", path.display()), watchdog, Watchdog::run);
         }
-        Ok(Self { board, pinned: None, uid, redactor: Redactor::default(), _open })
+        Ok(Self {
+            board,
+            pinned: None,
+            uid,
+            redactor: Redactor::default(),
+            _open: Arc::new(tasks.take_guard()),
+        })
     }
 
     /// Makes `slot` the current slot.

@@ -11,6 +11,7 @@ use relupd_core::slots::Slot;
 use relupd_release::terms::{Term, external};
 use relupd_sys::durable;
 use relupd_sys::fail_point;
+use relupd_sys::supervisor::fatal_on_panic;
 use std::collections::HashMap;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
@@ -63,7 +64,9 @@ impl Acceptor {
                 Ok((stream, _)) => {
                     is_failing = false;
                     let connection = self.clone().serve(stream);
-                    tokio::spawn(self.closed.clone().run_until_cancelled_owned(connection));
+                    let connection = self.closed.clone().run_until_cancelled_owned(connection);
+                    // After a panic, the agent would still take this connection for open.
+                    tokio::spawn(fatal_on_panic("link to a VM", connection));
                 }
                 Err(error) => {
                     if !is_failing {

@@ -17,6 +17,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// Silence is counted in these steps, so time during which the daemon itself was stalled does not count.
 const STEP: Duration = Duration::from_secs(1);
 
+#[derive(Clone)]
 pub(super) struct Watchdog {
     pub(super) slot: Slot,
     pub(super) board: VmRegistry,

@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use relupd_core::ids::{NodeId, RaftId};
 use relupd_net::transport::{Connection, Exchange, FailureLog, Handler, RecvStream, StreamError};
 use relupd_sys::clock::monotonic;
+use relupd_sys::supervisor::fatal_on_panic;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
@@ -43,7 +44,8 @@ impl<S: StateMachine> Handler for Inbound<S> {
                 stream = connection.accept_uni() => match stream {
                     Ok(stream) => {
                         let (shared, connection) = (Arc::clone(&self.0), connection.clone());
-                        tasks.spawn(async move { shared.read_messages(from, connection, stream).await });
+                        let reading = async move { shared.read_messages(from, connection, stream).await };
+                        tasks.spawn(fatal_on_panic("raft receiver", reading));
                     }
                     Err(error) => return tracing::debug!(%peer, %error, "a raft connection ended"),
                 },
@@ -53,7 +55,8 @@ impl<S: StateMachine> Handler for Inbound<S> {
                     }
                     Ok(exchange) => {
                         let shared = Arc::clone(&self.0);
-                        tasks.spawn(async move { shared.answer(peer, exchange).await });
+                        let answering = async move { shared.answer(peer, exchange).await };
+                        tasks.spawn(fatal_on_panic("raft receiver", answering));
                     }
                     Err(error) => return tracing::debug!(%peer, %error, "a raft connection ended"),
                 },

@@ -21,6 +21,7 @@ use relupd_net::transport::{
     ConnectError, Connection, FailureLog, Protocol, SendStream, StreamError, Transport, write_frame,
 };
 use relupd_sys::clock::monotonic;
+use relupd_sys::supervisor::{Supervisor, fatal_on_panic};
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -39,6 +40,7 @@ pub struct QuicNetwork {
     link: Arc<Link>,
     /// One queue for all peers, so that a tick's messages wake the runtime thread only once.
     queue: mpsc::Sender<(RaftId, Bytes)>,
+    tasks: Supervisor,
 }
 
 /// State shared by the per-peer tasks.
@@ -66,8 +68,14 @@ impl QuicNetwork {
         let oversized = Mutex::new(FailureLog::new(Duration::ZERO));
         let link = Arc::new(Link { transport, book, report: OnceLock::new(), oversized });
         let (queue, messages) = mpsc::channel(QUEUE);
-        tokio::spawn(dispatch(Arc::clone(&link), messages));
-        Arc::new(Self { link, queue })
+        let tasks = Supervisor::default();
+        tasks.spawn_essential("raft dispatcher", dispatch(Arc::clone(&link), messages));
+        Arc::new(Self { link, queue, tasks })
+    }
+
+    /// Stops sending. Call this once the member has stopped.
+    pub async fn shutdown(&self) {
+        self.tasks.stop().await;
     }
 
     /// Attaches the member that was started with this network, so that peers can reach it. Later calls are ignored.
@@ -141,11 +149,12 @@ enum DeliveryError {
 
 /// Passes each message to its peer's task, until the network is dropped.
 async fn dispatch(link: Arc<Link>, mut queue: Receiver<(RaftId, Bytes)>) {
+    let senders = Supervisor::default();
     let mut outboxes: BTreeMap<RaftId, mpsc::Sender<Bytes>> = BTreeMap::new();
     while let Some((to, message)) = queue.recv().await {
         let outbox = outboxes.entry(to).or_insert_with(|| {
             let (outbox, messages) = mpsc::channel(OUTBOX);
-            tokio::spawn(send_to_peer(Arc::clone(&link), to, messages));
+            senders.spawn_essential("raft sender", send_to_peer(Arc::clone(&link), to, messages));
             outbox
         });
         if outbox.try_send(message).is_err() {
@@ -209,7 +218,8 @@ async fn write_batch(
     let mut next = Some(first);
     while let Some(message) = next {
         if message.len() > OWN_STREAM {
-            tokio::spawn(write_alone(Arc::clone(link), to, connection.clone(), message));
+            let writing = write_alone(Arc::clone(link), to, connection.clone(), message);
+            tokio::spawn(fatal_on_panic("raft snapshot sender", writing));
         } else {
             batch.put_u32(u32::try_from(message.len()).expect("it is shorter than OWN_STREAM"));
             batch.put(message);

@@ -19,6 +19,7 @@ pub(super) const INTERVAL: Duration = Duration::from_secs(10);
 /// The delay after a proposal fails for lack of a quorum.
 pub(super) const RETRY: Duration = Duration::from_secs(1);
 
+#[derive(Clone)]
 pub(crate) struct Upkeep {
     pub(crate) cluster: Cluster,
     pub(crate) signer: CertificateSigner,
