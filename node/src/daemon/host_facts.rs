@@ -11,7 +11,9 @@ use relupd_core::state::ClusterState;
 use relupd_core::state::app::Instance;
 use relupd_host::limits::memory;
 use relupd_net::membership::{AppGossip, Gossip, Libraries, NodeFacts};
+use relupd_sys::durable::blocking;
 use relupd_sys::program::{glibc, program};
+use relupd_sys::supervisor::restarted_tasks;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +24,9 @@ const DISK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The minimum time between updates. Gossip does not send them more often, and commits arrive much faster.
 const PAUSE: Duration = Duration::from_millis(100);
+
+/// Limits the size of a gossip message.
+const MAX_LISTED_TASKS: usize = 16;
 
 #[derive(Clone)]
 pub(super) struct HostFacts {
@@ -37,8 +42,11 @@ impl HostFacts {
     /// Publishes the versions and the health of this node's apps. Runs until the member has stopped.
     pub(super) async fn publish(mut self, gossip: Arc<Gossip>) {
         let mut states = self.cluster.states();
+        let mut restarted = restarted_tasks();
         loop {
-            let disks = disk::measure(&disk::places(&self.cluster, &self.settings));
+            let places = disk::places(&self.cluster, &self.settings);
+            let (disks, memory, needs_reboot) =
+                blocking(move || (disk::measure(&places), memory::total(), reboot::is_needed())).await;
             let (filling, fullest_disk) = (disk::filling(&disks), disk::fullest(&disks));
             let is_low_on_space = filling.is_some();
             let filling = filling.map(|disk| {
@@ -49,6 +57,7 @@ impl HostFacts {
             let notes = [filling, self.remains.borrow_and_update().clone()];
             let disk = notes.into_iter().flatten().reduce(|one, other| format!("{one}; {other}"));
             let apps = self.apps(&states.borrow_and_update().clone());
+            let listed = restarted.borrow_and_update().clone();
             gossip.publish(NodeFacts {
                 daemon_version: Some(program().version.clone()),
                 apps,
@@ -56,8 +65,9 @@ impl HostFacts {
                 is_low_on_space,
                 fullest_disk,
                 glibc: glibc().map(str::to_owned),
-                memory: memory::total(),
-                needs_reboot: reboot::is_needed(),
+                memory,
+                needs_reboot,
+                restarted_tasks: listed.into_iter().take(MAX_LISTED_TASKS).collect(),
             });
             tokio::time::sleep(PAUSE).await;
             tokio::select! {
@@ -65,6 +75,7 @@ impl HostFacts {
                 Ok(()) = self.app_problems.changed() => {}
                 Ok(()) = self.libraries.changed() => {}
                 Ok(()) = self.remains.changed() => {}
+                Ok(()) = restarted.changed() => {}
                 () = tokio::time::sleep(DISK_INTERVAL) => {}
             }
         }

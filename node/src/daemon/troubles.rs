@@ -1,5 +1,6 @@
 //! Diagnoses problems between this host and the others, including its removal from the cluster, and suggests a remedy
-//! for each. The checks run on a status request, and change nothing.
+//! for each. It also lists the tasks that any daemon has had to restart. The checks run on a status request, and change
+//! nothing.
 
 use super::member::RunningMember;
 use crate::config::Settings;
@@ -10,8 +11,10 @@ use relupd_core::state::command::Command;
 use relupd_core::state::node::NodeRecord;
 use relupd_core::{Message, message};
 use relupd_net::identity::Validity;
+use relupd_net::membership::GossipView;
 use relupd_net::transport::{ConnectError, Protocol, Transport};
 use relupd_sys::clock::wall;
+use relupd_sys::supervisor::{RestartedTasks, restarted_tasks};
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -59,7 +62,32 @@ pub(super) async fn find(member: &RunningMember, settings: &Settings) -> Vec<Mes
     });
     let silent = futures::future::join_all(checks).await;
     let own = renamed.into_iter().chain(certificate).chain(outdated);
-    own.chain(dismissals).chain(silent.into_iter().flatten()).collect()
+    let tasks = task_notes(&state, me, &view);
+    own.chain(dismissals).chain(silent.into_iter().flatten()).chain(tasks).collect()
+}
+
+/// This node's tasks do not come from gossip, because the task that publishes them may be the one that fails.
+fn task_notes(state: &ClusterState, me: NodeId, view: &GossipView) -> Vec<Message> {
+    let own = restarted_tasks().borrow().clone();
+    let mut notes = Vec::new();
+    for node in state.present_nodes() {
+        if node.id == me {
+            notes.extend(restart_notes(&node.name, &own));
+        } else if view.is_alive(node.id) {
+            notes.extend(restart_notes(&node.name, &view.members[&node.id].restarted_tasks));
+        }
+    }
+    notes
+}
+
+fn restart_notes(node: &str, tasks: &RestartedTasks) -> Vec<Message> {
+    let notes = tasks.iter().map(|(task, failure)| {
+        message!(
+            "on {node}, relupd restarted its task {task:?}, which {failure}";
+            hint: "this is a bug in relupd; report it with the daemon's log from {node}"
+        )
+    });
+    notes.collect()
 }
 
 fn renamed(state: &ClusterState, node: &NodeRecord, host: &str) -> Message {

@@ -3,6 +3,7 @@
 use relupd_core::ids::{AppName, NodeId, ReleaseVersion};
 use relupd_core::instance::InstanceState;
 use relupd_sys::clock::Monotonic;
+use relupd_sys::supervisor::RestartedTasks;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -16,6 +17,7 @@ const LOW_SPACE: &str = "disk.low";
 const MEMORY: &str = "memory";
 const NEEDS_REBOOT: &str = "reboot";
 const FULLEST_DISK: &str = "disk.fullest";
+const RESTARTED_TASKS: &str = "tasks.restarted";
 
 /// The facts that a node publishes about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,6 +34,8 @@ pub struct NodeFacts {
     /// In bytes.
     pub memory: Option<u64>,
     pub needs_reboot: bool,
+    /// Daemons before 0.6.0 neither send nor read it.
+    pub restarted_tasks: RestartedTasks,
 }
 
 /// Sizes are in bytes.
@@ -137,6 +141,11 @@ impl NodeFacts {
         let glibc = self.glibc.iter().map(|version| (GLIBC.to_owned(), version.clone()));
         let memory = self.memory.map(|bytes| (MEMORY.to_owned(), bytes.to_string()));
         let reboot = self.needs_reboot.then(|| (NEEDS_REBOOT.to_owned(), String::new()));
+        let mut restarted = None;
+        if !self.restarted_tasks.is_empty() {
+            let text = serde_json::to_string(&self.restarted_tasks).expect("plain values are always JSON");
+            restarted = Some((RESTARTED_TASKS.to_owned(), text));
+        }
         version
             .chain(apps)
             .chain(disk)
@@ -145,6 +154,7 @@ impl NodeFacts {
             .chain(glibc)
             .chain(memory)
             .chain(reboot)
+            .chain(restarted)
             .collect()
     }
 
@@ -161,6 +171,9 @@ impl NodeFacts {
                 facts.memory = value.parse().ok();
             } else if key == NEEDS_REBOOT {
                 facts.needs_reboot = true;
+            } else if key == RESTARTED_TASKS {
+                // A newer daemon may report a kind of failure that this one does not know.
+                facts.restarted_tasks = serde_json::from_str(value).unwrap_or_default();
             } else if key == GLIBC {
                 facts.glibc = Some(value.to_owned());
             } else if key == FULLEST_DISK {
@@ -200,6 +213,7 @@ pub struct GossipPeer {
     /// In bytes.
     pub memory: Option<u64>,
     pub needs_reboot: bool,
+    pub restarted_tasks: RestartedTasks,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -325,6 +339,7 @@ impl GossipPeer {
             glibc,
             memory,
             needs_reboot,
+            restarted_tasks,
         } = announced.facts.clone();
         Self {
             address: announced.address,
@@ -337,6 +352,7 @@ impl GossipPeer {
             glibc,
             memory,
             needs_reboot,
+            restarted_tasks,
         }
     }
 
@@ -352,6 +368,7 @@ impl GossipPeer {
             fullest_disk: None,
             memory: None,
             needs_reboot: false,
+            restarted_tasks: RestartedTasks::new(),
             glibc: None,
         }
     }
@@ -369,6 +386,7 @@ impl GossipPeer {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use relupd_sys::supervisor::TaskFailure;
     use std::time::Duration;
 
     fn facts() -> NodeFacts {
@@ -381,6 +399,7 @@ mod tests {
         NodeFacts {
             memory: Some(1),
             needs_reboot: true,
+            restarted_tasks: [("notifier".to_owned(), TaskFailure::Panicked)].into(),
             daemon_version: Some("0.1.0".to_owned()),
             apps: BTreeMap::from([("shop".parse().unwrap(), app)]),
             disk: Some("/opt has 9 MiB of 9000 MiB left".to_owned()),
