@@ -233,6 +233,7 @@ impl Parts {
             fullest_disk: None,
             memory: None,
             needs_reboot: false,
+            restarted_tasks: BTreeMap::new(),
             glibc: None,
         };
         let members = world.state.present_nodes().map(|record| (record.id, member.clone())).collect();
