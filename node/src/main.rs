@@ -89,7 +89,8 @@ fn run_daemon(arguments: Arguments) -> Result<(), AnyError> {
     let settings = config::load(&arguments.config, &overrides)?;
     telemetry::init_logging(&settings.log)?;
     // One thread is enough for a few messages a second. More would only add wakeups, as would even a single worker
-    // thread. Consensus has its own thread, and slow work runs on blocking threads.
+    // thread. It sends the heartbeats, so consensus and the proxy's reports have their own threads, and file checks
+    // and slow work run on blocking threads.
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|error| causes(&error))?;
     let ended = runtime.block_on(async {

@@ -11,6 +11,7 @@ use relupd_host::service::ServiceState;
 use relupd_host::service::job::Job;
 use relupd_host::tasks::TaskHost;
 use relupd_net::membership::Libraries;
+use relupd_sys::durable::blocking;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -59,7 +60,8 @@ async fn follow_process(host: &TaskHost, all: &watch::Sender<HostLibraries>) {
     let (mut watched, mut inspected_at, mut has_failed) = (BTreeSet::new(), None, false);
     loop {
         // Read first, so that a change during the job causes another one.
-        let now = Some(modified(&watched));
+        let directories = watched.clone();
+        let now = Some(blocking(move || modified(&directories)).await);
         if now != inspected_at {
             match inspect(host).await {
                 Ok(LoadedLibraries { replaced, directories }) => {

@@ -14,9 +14,9 @@ use tokio::sync::watch;
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Unlike the mtime, the ctime also changes when an older copy is put back.
-fn stamp(settings: &LocalSettings) -> Stamp {
-    let found =
-        settings.node.node.app_variables.join(format!("{}.env", settings.spec.name)).metadata().ok()?;
+async fn stamp(settings: &LocalSettings) -> Stamp {
+    let path = settings.node.node.app_variables.join(format!("{}.env", settings.spec.name));
+    let found = tokio::fs::metadata(path).await.ok()?;
     Some((found.ctime(), found.ctime_nsec(), found.len()))
 }
 
@@ -31,7 +31,8 @@ pub(super) async fn watch_variables(
     let mut liveness = settings.liveness.clone();
     let mut checked_at = None;
     loop {
-        let now = (liveness.borrow_and_update().clone(), stamp(&settings));
+        let vm = liveness.borrow_and_update().clone();
+        let now = (vm, stamp(&settings).await);
         if matches!(now.0, Liveness::Up { .. }) && checked_at.as_ref() != Some(&now) {
             // Hold the driver only briefly: the worker cannot open the next one until this one is dropped.
             let Some(driver) = driver.upgrade() else { return };
@@ -63,7 +64,8 @@ pub(super) async fn watch_variables(
 
 /// Waits until the cluster knows how the current file differs from the running app's variables. May never return.
 pub(super) async fn until_reported(settings: &LocalSettings) {
-    let (now, mut compared) = (stamp(settings), settings.variables.compared.subscribe());
+    let now = stamp(settings).await;
+    let mut compared = settings.variables.compared.subscribe();
     let has_no_file = now.is_none() && compared.borrow().is_none();
     if has_no_file || !settings.has_numbers || *settings.liveness.borrow() == Liveness::Down {
         return;

@@ -31,7 +31,9 @@ impl Certificates {
         sites: &BTreeMap<AppName, Site>,
     ) -> BTreeMap<AppName, Site> {
         let wanted = BTreeMap::from_iter(sites.values().flat_map(|site| &site.certificates));
-        self.written.retain(|file, _| wanted.contains_key(file) && files.has(file));
+        let names = BTreeSet::from_iter(wanted.keys().copied().cloned());
+        let existing = files.existing(names).await;
+        self.written.retain(|file, _| existing.contains(file));
         self.failed
             .retain(|file, (at, _)| wanted.contains_key(file) && monotonic().since(*at) < RETRY_INTERVAL);
         let mut new = Vec::new();
@@ -40,7 +42,7 @@ impl Certificates {
             if self.written.get(file) == Some(pem) || self.failed.contains_key(file) {
                 continue;
             }
-            if files.has_certificate(file, pem) {
+            if files.has_content(file, pem).await {
                 self.written.insert(file.clone(), Arc::clone(pem));
             } else {
                 new.push((file, pem));
@@ -49,7 +51,7 @@ impl Certificates {
         self.write_new(files, &new).await;
         let mut sites = sites.clone();
         for site in sites.values_mut() {
-            site.certificates.retain(|file, _| files.has(file));
+            site.certificates.retain(|file, _| existing.contains(file) || self.written.contains_key(file));
             // Nothing is known about the certificate that stays in such a file.
             let stale = site.certificates.iter_mut().filter(|(file, _)| self.failed.contains_key(*file));
             stale.for_each(|(_, served)| served.is_valid = false);

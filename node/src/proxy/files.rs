@@ -7,7 +7,7 @@ use super::site::Site;
 use relupd_core::ids::AppName;
 use relupd_core::{Message, message};
 use relupd_sys::durable::{self, blocking, if_found};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
@@ -75,12 +75,23 @@ impl Files {
         .await
     }
 
-    pub(super) fn has(&self, file: &str) -> bool {
-        self.directory.join(file).exists()
+    /// Those of these files that exist.
+    pub(super) async fn existing(&self, mut files: BTreeSet<String>) -> BTreeSet<String> {
+        if files.is_empty() {
+            return files;
+        }
+        let directory = self.directory.clone();
+        blocking(move || {
+            files.retain(|file| directory.join(file).exists());
+            files
+        })
+        .await
     }
 
-    pub(super) fn has_certificate(&self, file: &str, pem: &str) -> bool {
-        fs::read(self.directory.join(file)).is_ok_and(|found| found == pem.as_bytes())
+    /// A file that cannot be read counts as different, so that it is written again.
+    pub(super) async fn has_content(&self, file: &str, content: &str) -> bool {
+        let found = tokio::fs::read(self.directory.join(file)).await;
+        found.is_ok_and(|found| found == content.as_bytes())
     }
 
     /// Checks that HAProxy accepts all of them.
@@ -117,7 +128,7 @@ impl Files {
         for (name, text) in config.files.clone() {
             self.change(move |directory| update(&directory.join(name), text.as_bytes(), MODE)).await?;
         }
-        if fs::read(self.directory.join(CONFIG)).is_ok_and(|found| found == config.text.as_bytes()) {
+        if self.has_content(CONFIG, &config.text).await {
             return Ok(());
         }
         let text = config.text.clone();

@@ -11,6 +11,7 @@ use super::process::{self, ChildProxy, ProxyService};
 use super::site::{Site, Sites};
 use relupd_core::{Message, message};
 use relupd_sys::clock::{Monotonic, monotonic};
+use relupd_sys::durable::blocking;
 use relupd_sys::fail_point;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -87,11 +88,20 @@ impl Loader {
             self.loaded = None;
             return Ok(());
         }
-        let binding = self.service.binding()?;
+        let service = self.service.clone();
+        let (binding, program) = blocking(move || (service.binding(), process::installed())).await;
+        let binding = binding?;
         let sites = self.certificates.write(&self.files, sites).await;
-        let peering = Peering::of(&sites, self.service.cluster_address, identity);
-        let config =
-            render(binding, &sites, peering.as_ref(), self.installation.id(&process::installed()?).await);
+        let installation = self.installation.id(&program?, monotonic()).await.to_owned();
+        let address = self.service.cluster_address;
+        let identity = identity.to_owned();
+        // Rendering takes a while if there are many domains.
+        let (config, sites) = blocking(move || {
+            let peering = Peering::of(&sites, address, &identity);
+            let config = render(binding, &sites, peering.as_ref(), &installation);
+            (config, sites)
+        })
+        .await;
 
         let processes = self.master.processes().await?;
         let worker = processes.as_ref().and_then(Processes::current);

@@ -1,5 +1,5 @@
 //! Receives a datagram for each request from the proxy, counts it, and appends a line to the log of an app that
-//! has one.
+//! has one. The datagrams are read on their own thread, so that a busy site delays no heartbeat.
 
 mod counter;
 mod entry;
@@ -12,10 +12,11 @@ use entry::RequestEntry;
 use relupd_core::ids::AppName;
 use relupd_host::service::logs::requests::RequestLogs;
 use relupd_sys::clock::wall;
+use relupd_sys::supervisor::on_thread;
 use socket::ReportSocket;
 use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval, sleep};
@@ -32,23 +33,42 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(100);
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Runs until it is dropped.
+/// Runs until it is dropped. It returns if it cannot start its thread, and its supervisor then tries again.
 pub(super) async fn run(
     socket: &Path,
     mut sites: watch::Receiver<Sites>,
     logs: &RequestLogs,
-    mut counter: RequestCounter,
+    counter: RequestCounter,
 ) {
     let (lines, queued) = mpsc::channel(QUEUE);
-    let receiving = async {
-        while sites.wait_for(|sites| !sites.is_empty()).await.is_ok() {
-            if let Err(error) = receive(socket, &sites, &lines, &mut counter).await {
-                tracing::warn!(socket = %socket.display(), %error, "cannot receive the request log; retrying");
-            }
-            sleep(RETRY_INTERVAL).await;
+    let receiving = async move {
+        // A host without sites needs no thread.
+        if sites.wait_for(|sites| !sites.is_empty()).await.is_err() {
+            return;
+        }
+        let work = keep_receiving(socket.to_owned(), sites, lines, counter);
+        if let Err(error) = on_thread("proxy-reports", work).await {
+            tracing::error!(%error, "cannot start the thread that receives the request log");
         }
     };
-    tokio::join!(receiving, store(queued, logs));
+    tokio::select! {
+        () = receiving => {}
+        () = store(queued, logs) => {}
+    }
+}
+
+async fn keep_receiving(
+    socket: PathBuf,
+    mut sites: watch::Receiver<Sites>,
+    lines: mpsc::Sender<(AppName, String)>,
+    mut counter: RequestCounter,
+) {
+    while sites.wait_for(|sites| !sites.is_empty()).await.is_ok() {
+        if let Err(error) = receive(&socket, &sites, &lines, &mut counter).await {
+            tracing::warn!(socket = %socket.display(), %error, "cannot receive the request log; retrying");
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
 }
 
 async fn receive(
