@@ -34,6 +34,7 @@ mod notifications;
 mod one_off;
 mod overlaps;
 mod own_script;
+mod panics;
 mod planning;
 mod projects;
 mod prometheus;

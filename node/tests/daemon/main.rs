@@ -5,6 +5,7 @@
 
 mod api;
 mod architecture;
+mod detached_tasks;
 mod needrestart;
 mod peers;
 mod restart_driver;
