@@ -56,6 +56,18 @@ impl Peers {
     }
 }
 
+/// A handler that panics drops its stream, which the peer would read as an empty reply. Closing the connection before
+/// that is sent makes the request fail.
+struct CloseOnPanic(Connection);
+
+impl Drop for CloseOnPanic {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.0.close();
+        }
+    }
+}
+
 /// Serves a connection's requests concurrently until it closes. Returns the unfinished handlers; dropping them cancels
 /// them.
 pub async fn answer_each<F>(connection: &Connection, answer: impl Fn(Exchange) -> F) -> JoinSet<()>
@@ -68,7 +80,12 @@ where
             Some(_done) = answers.join_next() => {}
             exchange = connection.next_request() => match exchange {
                 Ok(exchange) => {
-                    answers.spawn(answer(exchange));
+                    let guard = CloseOnPanic(connection.clone());
+                    let answering = answer(exchange);
+                    answers.spawn(async move {
+                        let _guard = guard;
+                        answering.await;
+                    });
                 }
                 Err(error) => {
                     tracing::debug!(peer = %connection.node(), %error, "a connection ended");

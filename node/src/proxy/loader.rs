@@ -97,8 +97,8 @@ impl Loader {
         let identity = identity.to_owned();
         // Rendering takes a while if there are many domains.
         let (config, sites) = blocking(move || {
-            let peering = Peering::of(&sites, address, &identity);
-            let config = render(binding, &sites, peering.as_ref(), &installation);
+            let config =
+                render(binding, &sites, Peering::of(&sites, address, &identity).as_ref(), &installation);
             (config, sites)
         })
         .await;
