@@ -10,6 +10,7 @@ pub mod clock;
 pub mod driver;
 pub mod failover;
 pub mod format;
+pub mod frozen_text;
 pub mod gates;
 pub mod health;
 pub mod https;

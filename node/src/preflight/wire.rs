@@ -4,8 +4,8 @@ use super::ask::{NoAnswer, PreflightAnswer, PreflightQuestion};
 use prost::Message;
 use relupd_core::driver::{CheckResult, CheckStatus, Method, PlannedCheck};
 use relupd_core::ids::{Digest, PlanId, SettingsId};
-use relupd_core::message;
 use relupd_core::state::release::ReleaseId;
+use relupd_core::{frozen_text, message};
 use relupd_proto::peer::v1::{
     PreflightCheck, PreflightChecks, PreflightMethod, PreflightReply, PreflightRequest, PreflightResult,
     preflight_reply::Outcome,
@@ -108,12 +108,23 @@ fn check(planned: PlannedCheck) -> PreflightCheck {
         CheckStatus::Fetching => (PreflightResult::Unknown, COMING.to_owned(), String::new()),
     };
     let reasons = planned.reasons.iter().filter_map(|reason| serde_json::to_string(reason).ok()).collect();
-    PreflightCheck { name: planned.name.into(), result: result.into(), reason, remedy, coming, reasons }
+    PreflightCheck {
+        name: planned.name.into(),
+        result: result.into(),
+        reason,
+        remedy,
+        coming,
+        reasons,
+        needs_safe_point: Some(planned.needs_safe_point),
+    }
 }
 
 fn decoded(check: PreflightCheck) -> Result<PlannedCheck, NoAnswer> {
     let result = check.result();
-    let PreflightCheck { name, reason, remedy, coming, reasons, .. } = check;
+    let PreflightCheck { name, reason, remedy, coming, reasons, needs_safe_point, .. } = check;
+    let needs_safe_point = needs_safe_point.unwrap_or_else(|| {
+        result == PreflightResult::Passed && frozen_text::verdict_needs_safe_point(&reason)
+    });
     let status = match result {
         PreflightResult::Passed if !reason.is_empty() => CheckStatus::Passes { note: reason },
         PreflightResult::Passed => CheckStatus::Known(CheckResult::Passed),
@@ -125,7 +136,8 @@ fn decoded(check: PreflightCheck) -> Result<PlannedCheck, NoAnswer> {
         PreflightResult::Unspecified => return Err(unreadable(&"unknown check result")),
     };
     let reasons = reasons.iter().map(|reason| serde_json::from_str(reason)).collect::<Result<_, _>>();
-    Ok(PlannedCheck { name: name.into(), status, reasons: reasons.map_err(|error| unreadable(&error))? })
+    let reasons = reasons.map_err(|error| unreadable(&error))?;
+    Ok(PlannedCheck { name: name.into(), status, reasons, needs_safe_point })
 }
 
 fn parse<T: FromStr<Err: Display>>(text: &str) -> Result<T, NoAnswer> {
@@ -134,4 +146,28 @@ fn parse<T: FromStr<Err: Display>>(text: &str) -> Result<T, NoAnswer> {
 
 fn unreadable(why: &impl Display) -> NoAnswer {
     NoAnswer(message!("cannot decode the message: {why}; check that the daemons run the same version"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use relupd_core::checks::CheckName;
+
+    fn sent(note: &str, needs_safe_point: bool) -> PreflightCheck {
+        let status = CheckStatus::Passes { note: note.to_owned() };
+        check(PlannedCheck { needs_safe_point, ..PlannedCheck::new(CheckName::DERIVED, status) })
+    }
+
+    #[test]
+    fn the_need_for_a_safe_point_does_not_depend_on_the_wording() {
+        assert!(decoded(sent("1 module, once it is idle", true)).unwrap().needs_safe_point);
+        assert!(!decoded(sent("1 module, at a safe point or not", false)).unwrap().needs_safe_point);
+    }
+
+    #[test]
+    fn the_need_for_a_safe_point_is_read_from_the_text_of_an_older_daemon() {
+        let older = |note| decoded(PreflightCheck { needs_safe_point: None, ..sent(note, false) }).unwrap();
+        assert!(older("1 module, at a safe point").needs_safe_point);
+        assert!(!older("1 module").needs_safe_point);
+    }
 }

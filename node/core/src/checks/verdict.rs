@@ -57,7 +57,12 @@ pub fn checks(verdict: &UpgradeVerdict) -> Vec<PlannedCheck> {
                 remedy: String::new(),
             }),
         };
-        return vec![PlannedCheck { name: CheckName::DERIVED, status, reasons: verdict.reasons.clone() }];
+        return vec![PlannedCheck {
+            name: CheckName::DERIVED,
+            status,
+            reasons: verdict.reasons.clone(),
+            needs_safe_point: verdict.is_hot() && verdict.needs_safe_point,
+        }];
     }
     let mut names = Vec::from(ALWAYS_LISTED);
     for name in verdict.reasons.iter().chain(&verdict.warnings).map(|reason| check_of(&reason.cause)) {
@@ -69,7 +74,12 @@ pub fn checks(verdict: &UpgradeVerdict) -> Vec<PlannedCheck> {
         let of =
             |all: &[Reason]| Vec::from_iter(all.iter().filter(|one| check_of(&one.cause) == name).cloned());
         let (reasons, warnings) = (of(&verdict.reasons), of(&verdict.warnings));
-        PlannedCheck { status: CheckStatus::Known(result(&reasons, &warnings)), name, reasons }
+        PlannedCheck {
+            status: CheckStatus::Known(result(&reasons, &warnings)),
+            name,
+            reasons,
+            needs_safe_point: false,
+        }
     };
     names.into_iter().map(check).collect()
 }
@@ -132,8 +142,14 @@ mod tests {
         let found = checks(&shipped(["a", "b", "c", "d", "e"].map(omitted)));
         let unmet =
             Vec::from_iter(found.iter().filter(|one| one.status != CheckStatus::Known(CheckResult::Passed)));
-        let [PlannedCheck { name, status: CheckStatus::Known(CheckResult::NotHot { reason, .. }), reasons }] =
-            unmet[..]
+        let [
+            PlannedCheck {
+                name,
+                status: CheckStatus::Known(CheckResult::NotHot { reason, .. }),
+                reasons,
+                ..
+            },
+        ] = unmet[..]
         else {
             panic!("{found:?}")
         };
@@ -154,5 +170,14 @@ mod tests {
         assert!(is_hot(not_loaded(), &[], Format::OF_0_2));
         assert!(is_hot(RestartCause::RestartsApplication { name: "shop".to_owned() }, &[], Format::OF_0_3));
         assert!(!is_hot(RestartCause::NotCompared { error: String::new() }, &["P4"], Format::FIRST));
+    }
+
+    #[test]
+    fn the_check_of_a_derived_relup_carries_the_need_for_a_safe_point() {
+        let mut verdict = shipped([]);
+        verdict.is_shipped = false;
+        assert!(!checks(&verdict)[0].needs_safe_point);
+        verdict.needs_safe_point = true;
+        assert!(checks(&verdict)[0].needs_safe_point);
     }
 }

@@ -94,12 +94,14 @@ pub struct PlannedCheck {
     pub status: CheckStatus,
     /// Every reason for a restart that the check found. Its result names only the first few.
     pub reasons: Vec<Reason>,
+    /// The check allows a hot upgrade whose code has to load at a safe point.
+    pub needs_safe_point: bool,
 }
 
 impl PlannedCheck {
     #[must_use]
     pub const fn new(name: CheckName, status: CheckStatus) -> Self {
-        Self { name, status, reasons: Vec::new() }
+        Self { name, status, reasons: Vec::new(), needs_safe_point: false }
     }
 
     #[must_use]
@@ -111,7 +113,13 @@ impl PlannedCheck {
     #[must_use]
     pub fn map(self, change: impl FnOnce(Check) -> Check) -> Self {
         let CheckStatus::Known(result) = self.status else { return self };
-        Self { reasons: self.reasons, ..change(Check { name: self.name, result }).into() }
+        let Check { name, result } = change(Check { name: self.name, result });
+        Self {
+            name,
+            status: CheckStatus::Known(result),
+            reasons: self.reasons,
+            needs_safe_point: self.needs_safe_point,
+        }
     }
 }
 

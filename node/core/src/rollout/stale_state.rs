@@ -3,6 +3,7 @@
 
 use crate::driver::Method;
 use crate::format::FactOrText;
+use crate::frozen_text;
 use crate::ids::{AppName, Digest, NodeId, RolloutId};
 use crate::spec::AFTER_START;
 use crate::spec::gates::Signal;
@@ -53,11 +54,9 @@ pub(super) fn failed_pair(
     None
 }
 
-/// Whether the spec's own expression failed. The VM's message begins with its key.
+/// Whether the spec's own expression failed.
 pub(crate) fn failed_in_after_load(rollout: &Rollout) -> bool {
-    failure_of(rollout).is_some_and(|(_, _, failure)| {
-        matches!(failure, Failure::Install { reason: FactOrText::Fact(Cause::Quoted { words, .. }) } if words.contains("`after_load` "))
-    })
+    failure_of(rollout).is_some_and(|(_, _, failure)| frozen_text::is_failure_of_after_load(failure))
 }
 
 /// A node that was failing before the rollout says nothing about the release.

@@ -15,3 +15,14 @@ pub enum Actor {
     Agent(NodeId),
     Reconciler(NodeId),
 }
+
+impl Actor {
+    /// The uid of a person on a local socket.
+    #[must_use]
+    pub const fn local_uid(&self) -> Option<u32> {
+        match self {
+            Self::Local { uid, .. } => Some(*uid),
+            Self::Operator(_) | Self::Agent(_) | Self::Reconciler(_) => None,
+        }
+    }
+}

@@ -54,6 +54,7 @@ impl v1::operator_service_server::OperatorService for OperatorApi {
         let (actor, state) = (self.0.admit(&request, Role::Viewer)?, self.0.local_state()?);
         let mut caller = v1::GetCallerResponse {
             name: view::cluster::actor(&state, &actor),
+            local_uid: actor.local_uid(),
             role: v1::Role::Admin.into(),
             routes: state.nodes.values().filter_map(|node| view::node::route(node)).collect(),
             ..Default::default()

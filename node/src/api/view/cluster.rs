@@ -82,6 +82,7 @@ fn cluster(input: &StatusInput<'_>, state: &ClusterState) -> v1::ClusterStatus {
     let leader = raft.and_then(|raft| raft.leader);
     let leader = state.nodes.values().find(|node| Some(node.raft_id) == leader).map(|node| node.id);
     let nodes = state.present_nodes().map(|record| node(state, input.observed, record));
+    let tolerance = Message::from(tolerance(input.observed, state));
     v1::ClusterStatus {
         cluster_id: state.cluster.to_string(),
         format: state.format.0.into(),
@@ -91,7 +92,8 @@ fn cluster(input: &StatusInput<'_>, state: &ClusterState) -> v1::ClusterStatus {
         as_of_index: input.applied(),
         confirmed: input.unconfirmed.is_none(),
         nodes: nodes.collect(),
-        notes: notes(input, state).iter().map(Message::line).collect(),
+        tolerance: tolerance.line(),
+        notes: notes(input, state, tolerance).iter().map(Message::line).collect(),
         state_digest: optional(input.with_digest.then(|| state.digest()).as_ref()),
         last_command: optional(state.last_command().filter(|_| input.with_digest).as_ref()),
     }
@@ -111,7 +113,7 @@ fn rollouts(state: &ClusterState) -> Vec<&Rollout> {
         .collect()
 }
 
-fn notes(input: &StatusInput<'_>, state: &ClusterState) -> Vec<Message> {
+fn notes(input: &StatusInput<'_>, state: &ClusterState, tolerance: Message) -> Vec<Message> {
     let mut notes = Vec::new();
     if let Some(reason) = &input.unconfirmed {
         let index = input.applied();
@@ -121,7 +123,8 @@ fn notes(input: &StatusInput<'_>, state: &ClusterState) -> Vec<Message> {
             )),
         );
     }
-    notes.push(tolerance(input.observed, state).into());
+    // relupctl up to 0.5.0 finds this note by its position.
+    notes.push(tolerance);
     notes.extend(state.apps.values().filter_map(|app| input.failure_note(state, app)));
     let members = &input.observed.gossip.members;
     let mut silent: Vec<String> = members
@@ -243,5 +246,36 @@ pub(crate) fn actor(state: &ClusterState, actor: &Actor) -> String {
         Actor::Local { node, uid } => format!("uid {uid} on {}", node_name(state, *node)),
         Actor::Agent(node) => format!("agent on {}", node_name(state, *node)),
         Actor::Reconciler(node) => format!("leader {}", node_name(state, *node)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use relupd_core::samples;
+
+    #[test]
+    fn the_note_on_tolerance_has_a_field_and_keeps_its_position() {
+        let state = samples::genesis();
+        let observed = Observed {
+            raft: None,
+            gossip: Arc::default(),
+            monotonic: relupd_sys::clock::monotonic(),
+            wall: jiff::Timestamp::UNIX_EPOCH,
+        };
+        for (unconfirmed, position) in [(None, 0), (Some(Message::from("no leader")), 1)] {
+            let input = StatusInput {
+                me: samples::node(1),
+                state: Some(&state),
+                observed: &observed,
+                unconfirmed,
+                troubles: Vec::new(),
+                with_digest: false,
+                surveys: BTreeMap::new(),
+                proxy_listen: None,
+            };
+            let shown = cluster(&input, &state);
+            assert_eq!(shown.notes[position], shown.tolerance);
+        }
     }
 }

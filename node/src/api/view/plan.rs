@@ -19,7 +19,7 @@ use relupd_core::state::rollout::{Plan, PlanStep, Rollout};
 use relupd_core::{Message, chain, words};
 use relupd_net::membership::StateGossip;
 use relupd_proto::api::v1;
-use relupd_release::compare::{Reason, RestartCause, UpgradeVerdict};
+use relupd_release::compare::{Reason, RestartCause};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,7 +47,7 @@ pub(crate) fn plan(
             let is_hung = seen.instance_state(one.node, &plan.app).is_some_and(StateGossip::is_hung);
             let situation = expected_situation(app, plan, one, checks).with_usable_vm(!is_hung);
             let choice = choose(&situation);
-            if choice == Choice::Hot && checks.iter().any(needs_safe_point) {
+            if choice == Choice::Hot && checks.iter().any(|check| check.needs_safe_point) {
                 shown.safe_point = words::safe_point(&app.spec, situation);
             }
             if choice == Choice::Hold {
@@ -57,11 +57,7 @@ pub(crate) fn plan(
             show_expected_method(&mut shown, app, choice.method(), checks);
         }
         let Some(answer) = answer else { return shown };
-        let mut verdict = answer.iter().flatten().find_map(verdict).unwrap_or_default();
-        // Another check can rule out what the comparison of the releases allows.
-        if verdict.starts_with("hot") && shown.method() != v1::Method::Hot {
-            verdict = format!("restart: {}", shown.because);
-        }
+        let verdict = answer.iter().flatten().find_map(|check| verdict(check, &shown)).unwrap_or_default();
         let keeps_code = one.from.as_ref().is_some_and(|from| from.is_of(&plan.to.release()));
         let method_unknown = shown.method() == v1::Method::Hot && !keeps_code && !is_hot_confirmed(answer);
         let reasons = answer.iter().flatten().flat_map(restart_reasons).collect();
@@ -119,17 +115,18 @@ pub(crate) fn plan(
     }
 }
 
-fn verdict(check: &PlannedCheck) -> Option<String> {
+/// The verdict on a derived relup, if this is its check.
+fn verdict(check: &PlannedCheck, step: &v1::PlanStep) -> Option<String> {
+    if check.name != CheckName::DERIVED {
+        return None;
+    }
     match &check.status {
-        _ if check.name != CheckName::DERIVED => None,
-        CheckStatus::Passes { note } => Some(format!("hot: {note}")),
+        CheckStatus::Passes { note } if step.method() == v1::Method::Hot => Some(format!("hot: {note}")),
+        // Another check can rule out what the comparison of the releases allows.
+        CheckStatus::Passes { .. } => Some(format!("restart: {}", step.because)),
         CheckStatus::Known(CheckResult::NotHot { reason, .. }) => Some(format!("restart: {reason}")),
         CheckStatus::Known(_) | CheckStatus::Unknown { .. } | CheckStatus::Fetching => None,
     }
-}
-
-fn needs_safe_point(check: &PlannedCheck) -> bool {
-    verdict(check).is_some_and(|verdict| verdict.contains(UpgradeVerdict::AT_A_SAFE_POINT))
 }
 
 /// Why this check rules out a hot upgrade, if it does.
@@ -309,5 +306,23 @@ const fn strategy(strategy: RollbackStrategy) -> v1::Rung {
         RollbackStrategy::Restart => v1::Rung::Restart,
         RollbackStrategy::Overlap => v1::Rung::Overlap,
         RollbackStrategy::Unplace => v1::Rung::Unplace,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_step_that_restarts_overrules_a_hot_verdict() {
+        let check =
+            PlannedCheck::new(CheckName::DERIVED, CheckStatus::Passes { note: "1 module".to_owned() });
+        let step = |method: v1::Method| v1::PlanStep {
+            method: method.into(),
+            because: "a new NIF".to_owned(),
+            ..Default::default()
+        };
+        assert_eq!(verdict(&check, &step(v1::Method::Hot)).unwrap(), "hot: 1 module");
+        assert_eq!(verdict(&check, &step(v1::Method::Restart)).unwrap(), "restart: a new NIF");
     }
 }

@@ -190,6 +190,10 @@ fn past_revision(
         settings: past.revision.settings.to_string(),
         since: Some(time(past.at)),
         by: past.by.as_ref().map(|by| by.words(words::actor)).unwrap_or_default(),
+        by_local_uid: match &past.by {
+            Some(FactOrText::Fact(actor)) => actor.local_uid(),
+            Some(FactOrText::Text(_)) | None => None,
+        },
         rollout: optional(past.rollout.as_ref()),
         changed: before.map(|before| changed(app, &before.revision, &past.revision)).unwrap_or_default(),
         unusable: unusable(state, &past.revision),
