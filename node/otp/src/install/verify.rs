@@ -9,6 +9,7 @@ use crate::settings::ErlangSettings;
 use crate::vm::VmClient;
 use crate::vm::answers::as_name;
 use relupd_core::driver::{DriverError, Measured, Method, Transition};
+use relupd_core::frozen_text::AFTER_LOAD;
 use relupd_core::ids::{ReleaseName, ReleaseVersion};
 use relupd_core::words::seen;
 use relupd_core::{Message, message};
@@ -41,7 +42,7 @@ impl Verifier {
         };
         // The installation reports this too, but a daemon that died meanwhile has lost that answer.
         if self.vm.facts().await.map_err(|error| from_link(WHAT, error))?.is_incomplete {
-            return Err(failed(message!("`after_load` or the restart of a child did not succeed")));
+            return Err(failed(message!("{AFTER_LOAD}or the restart of a child did not succeed")));
         }
         let reading =
             self.vm.measured(&transition.operation).await.map_err(|error| from_link(WHAT, error))?;
@@ -178,5 +179,10 @@ mod tests {
         let started =
             permanent_applications(&layout, &"shop".parse().unwrap(), &"1".parse().unwrap()).unwrap();
         assert_eq!(started.unwrap().into_iter().collect::<Vec<_>>(), ["shop"]);
+    }
+
+    #[test]
+    fn the_vm_marks_a_failure_of_after_load_as_the_cluster_expects() {
+        assert!(include_str!("../vm/relupd_reload.erl").contains(&format!("[\"{AFTER_LOAD}\", Problem]")));
     }
 }
