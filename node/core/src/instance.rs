@@ -1,8 +1,8 @@
 //! The state of an app's instance on one host. The agent, the proxy's route and `status` all get it from
-//! [`InstanceState::of`]. It is never stored.
+//! [`InstanceState::of`]. It is never stored. Other hosts learn it from that host's [`Reports`].
 
 use crate::clock::Monotonic;
-use crate::driver::Liveness;
+use crate::driver::{Liveness, Observation, Running};
 use crate::health::{Health, Verdict};
 use std::fmt;
 use std::time::Duration;
@@ -30,6 +30,42 @@ pub enum InstanceState {
     Hung {
         silent_for: Duration,
     },
+}
+
+/// An [`InstanceState`] without its details, as gossip and the API name it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StateName<'a> {
+    Unknown,
+    Stopped,
+    Exited,
+    Booting,
+    Checking,
+    Healthy,
+    Unhealthy,
+    Hung,
+    /// A process runs the app, and relupd did not start it.
+    Unmanaged,
+    /// A state that only a newer daemon knows.
+    Other(&'a str),
+}
+
+/// What a host has reported about its instance, through the log and through gossip.
+#[derive(Clone, Copy, Debug)]
+pub struct Reports<'a> {
+    /// The last reports of an unreachable host may be stale.
+    pub is_reachable: bool,
+    pub observed: Option<&'a Observation>,
+    /// The verdict of the health checks in the log.
+    pub healthy: Option<bool>,
+    pub gossiped: Option<Gossiped<'a>>,
+}
+
+/// The state that a host gossips.
+#[derive(Clone, Copy, Debug)]
+pub struct Gossiped<'a> {
+    pub name: StateName<'a>,
+    /// The instance has exited by itself, and the next one has no verdict on its health yet.
+    pub has_crashed: bool,
 }
 
 /// Whether an instance's VM answers the daemon's pings.
@@ -84,16 +120,95 @@ impl InstanceState {
     /// The name in gossip and in the API.
     #[must_use]
     pub const fn name(self) -> &'static str {
+        let name = match self {
+            Self::Unknown => StateName::Unknown,
+            Self::Stopped => StateName::Stopped,
+            Self::Exited(_) => StateName::Exited,
+            Self::Booting => StateName::Booting,
+            Self::Checking => StateName::Checking,
+            Self::Healthy => StateName::Healthy,
+            Self::Unhealthy => StateName::Unhealthy,
+            Self::Hung { .. } => StateName::Hung,
+        };
+        name.as_str()
+    }
+}
+
+impl<'a> StateName<'a> {
+    #[must_use]
+    pub fn parse(text: &'a str) -> Self {
+        let known = [
+            Self::Unknown,
+            Self::Stopped,
+            Self::Exited,
+            Self::Booting,
+            Self::Checking,
+            Self::Healthy,
+            Self::Unhealthy,
+            Self::Hung,
+            Self::Unmanaged,
+        ];
+        known.into_iter().find(|name| name.as_str() == text).unwrap_or(Self::Other(text))
+    }
+
+    /// Released versions compare these names, so they never change.
+    #[must_use]
+    pub const fn as_str(self) -> &'a str {
         match self {
             Self::Unknown => "unknown",
             Self::Stopped => "stopped",
-            Self::Exited(_) => "exited",
+            Self::Exited => "exited",
             Self::Booting => "booting",
             Self::Checking => "checking",
             Self::Healthy => "healthy",
             Self::Unhealthy => "unhealthy",
-            Self::Hung { .. } => "hung",
+            Self::Hung => "hung",
+            Self::Unmanaged => "unmanaged",
+            Self::Other(name) => name,
         }
+    }
+}
+
+impl<'a> Reports<'a> {
+    /// Gossip can lag behind the log, and older daemons gossip no state. So a verdict in the log comes first, except for a
+    /// hang, which the log cannot record, and a crash, which it may record only after the next boot.
+    #[must_use]
+    pub fn state(&self) -> StateName<'a> {
+        if !self.is_reachable {
+            return StateName::Unknown;
+        }
+        if self.observed.and_then(Observation::without_relupd).is_some() {
+            return StateName::Unmanaged;
+        }
+        let running = self.observed.map(|observed| &observed.running);
+        match (self.gossiped, running, self.healthy) {
+            (Some(gossiped), ..) if gossiped.name == StateName::Hung || gossiped.has_crashed => gossiped.name,
+            (_, Some(Running::Up { .. }), Some(true)) => StateName::Healthy,
+            (_, Some(Running::Up { .. }), Some(false)) => StateName::Unhealthy,
+            (Some(gossiped), ..) if gossiped.name != StateName::Healthy => gossiped.name,
+            (_, Some(Running::Down), _) => StateName::Stopped,
+            _ => StateName::Unknown,
+        }
+    }
+
+    /// Whether the gossip describes [`Self::state`], so that its time and its cause apply.
+    #[must_use]
+    pub fn is_gossip_current(&self) -> bool {
+        self.gossiped.is_some_and(|gossiped| gossiped.name == self.state())
+    }
+
+    /// The log's verdict on the instance's health, unless a hang or a crash has overtaken it. `None` if it is unknown.
+    #[must_use]
+    pub fn health(&self) -> Option<bool> {
+        if !self.is_reachable {
+            return None;
+        }
+        if self.state() == StateName::Hung {
+            return Some(false);
+        }
+        let has_crashed =
+            self.is_gossip_current() && self.gossiped.is_some_and(|gossiped| gossiped.has_crashed);
+        if has_crashed && self.healthy == Some(true) { None } else { self.healthy }
     }
 }
 
@@ -137,7 +252,9 @@ impl fmt::Display for Exit {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::driver::Condition;
     use crate::ids::BootNonce;
+    use crate::samples::{boot, version};
 
     fn silent(seconds: u64) -> Contact {
         Contact::Silent(Duration::from_secs(seconds))
@@ -180,6 +297,36 @@ mod tests {
             [(Contact::Normal, 20, 20), (silent(15), 20, 5), (silent(25), 20, 0), (silent(60), 300, 0)]
         {
             assert_eq!(contact.time_left(Duration::from_secs(limit)).as_secs(), left);
+        }
+    }
+
+    #[test]
+    fn the_log_comes_before_gossip_except_for_a_hang_or_a_crash() {
+        let seen =
+            |running, condition| Observation { permanent: None, running, condition, old_instance: None };
+        let up =
+            seen(Running::Up { version: version("1.0.0").into(), boot_nonce: boot("a") }, Condition::Clean);
+        let down = seen(Running::Down, Condition::Stopped);
+        let foreign = seen(Running::Unknown { reason: String::new() }, Condition::Stopped);
+        let gossip =
+            |name: &'static str, has_crashed| Some(Gossiped { name: StateName::parse(name), has_crashed });
+        for (observed, healthy, gossiped, expected) in [
+            (&up, Some(true), None, ("healthy", Some(true))),
+            (&up, Some(true), gossip("checking", false), ("healthy", Some(true))),
+            (&up, Some(false), gossip("healthy", false), ("unhealthy", Some(false))),
+            (&up, Some(true), gossip("hung", false), ("hung", Some(false))),
+            (&up, Some(true), gossip("booting", true), ("booting", None)),
+            (&up, Some(false), gossip("exited", true), ("exited", Some(false))),
+            (&up, None, gossip("healthy", false), ("unknown", None)),
+            (&up, None, gossip("hibernating", false), ("hibernating", None)),
+            (&down, None, gossip("booting", false), ("booting", None)),
+            (&down, None, gossip("healthy", false), ("stopped", None)),
+            (&foreign, None, gossip("hung", false), ("unmanaged", None)),
+        ] {
+            let reports = Reports { is_reachable: true, observed: Some(observed), healthy, gossiped };
+            assert_eq!((reports.state().as_str(), reports.health()), expected, "{reports:?}");
+            let stale = Reports { is_reachable: false, ..reports };
+            assert_eq!((stale.state(), stale.health()), (StateName::Unknown, None));
         }
     }
 }

@@ -7,7 +7,7 @@ use crate::upgrade::{DaemonReport, InstallPhase, Progress};
 use relupd_core::driver::{Condition, Observation, Revision, Running};
 use relupd_core::format::FactOrText;
 use relupd_core::ids::{AppName, NodeId};
-use relupd_core::instance::InstanceState;
+use relupd_core::instance::{Gossiped, Reports, StateName};
 use relupd_core::spec::to_toml_in;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::{App, Assignment, Instance, Order};
@@ -157,24 +157,19 @@ fn instance(
         None if is_silent => ("unknown", "the node is unreachable"),
         None => condition(observed.map(|observed| &observed.condition)),
     };
-    let mut health = health(instance.healthy.filter(|_| !is_silent && !drained));
     let gossiped = seen.instance_state(node, app);
-    let state_name = match observed {
-        _ if is_silent => "unknown",
-        Some(observed) if observed.without_relupd().is_some() => "unmanaged",
-        _ => state_name(gossiped, run_state, health),
+    let reports = Reports {
+        is_reachable: !is_silent,
+        observed,
+        healthy: if drained { None } else { instance.healthy },
+        gossiped: gossiped.map(gossiped_state),
     };
-    let gossiped = gossiped.filter(|gossiped| gossiped.name == state_name);
-    if gossiped.is_some_and(StateGossip::is_hung) {
-        health = v1::Health::Failed;
-    } else if health == v1::Health::Healthy && gossiped.is_some_and(|gossiped| gossiped.cause.is_some()) {
-        health = v1::Health::Unknown;
-    }
+    let gossiped = if reports.is_gossip_current() { gossiped } else { None };
     let forwarding = seen.app(node, app).map(|reported| reported.forwarding.clone()).unwrap_or_default();
     v1::Instance {
         forwards_to: super::failover::sorted_names(state, &forwarding.to),
         unreachable_peers: super::failover::sorted_names(state, &forwarding.unreachable),
-        state: state_name.to_owned(),
+        state: reports.state().as_str().to_owned(),
         state_since: gossiped.map(|gossiped| time(gossiped.since)),
         exit_cause: gossiped.and_then(|gossiped| gossiped.cause.clone()).unwrap_or_default(),
         app: app.to_string(),
@@ -184,7 +179,7 @@ fn instance(
         permanent: optional(permanent.map(|permanent| &permanent.version)),
         run_state: run_state.into(),
         running: optional(running.map(|running| &running.version)),
-        health: health.into(),
+        health: health(reports.health()).into(),
         condition: condition.to_owned(),
         condition_detail: condition_detail.to_owned(),
         assignment: instance.assignment.as_ref().map(assignment).unwrap_or_default(),
@@ -200,17 +195,8 @@ fn instance(
     }
 }
 
-/// Gossip can lag behind the log, and older daemons gossip no state. So a verdict in the log comes first, except for a
-/// hang, which the log cannot record, and a crash, which it may record only after the next boot.
-fn state_name(gossiped: Option<&StateGossip>, run_state: v1::RunState, health: v1::Health) -> &str {
-    match (gossiped, run_state, health) {
-        (Some(gossiped), ..) if gossiped.is_hung() || gossiped.cause.is_some() => &gossiped.name,
-        (_, v1::RunState::Up, v1::Health::Healthy) => InstanceState::Healthy.name(),
-        (_, v1::RunState::Up, v1::Health::Failed) => InstanceState::Unhealthy.name(),
-        (Some(gossiped), ..) if gossiped.name != InstanceState::Healthy.name() => &gossiped.name,
-        (_, v1::RunState::Down, _) => InstanceState::Stopped.name(),
-        _ => InstanceState::Unknown.name(),
-    }
+fn gossiped_state(gossip: &StateGossip) -> Gossiped<'_> {
+    Gossiped { name: StateName::parse(&gossip.name), has_crashed: gossip.cause.is_some() }
 }
 
 const fn health(healthy: Option<bool>) -> v1::Health {
