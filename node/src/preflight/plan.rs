@@ -7,12 +7,13 @@ use relupd_core::checks::{CheckId, CheckName, verdict};
 use relupd_core::driver::{Check, CheckStatus, PlannedCheck, Running};
 use relupd_core::format::FactOrText;
 use relupd_core::ids::{NodeId, ReleaseVersion, SettingsId};
-use relupd_core::method::Situation;
+use relupd_core::method::{Choice, Situation, choose};
 use relupd_core::spec::AppSpec;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
-use relupd_core::state::release::ReleaseId;
+use relupd_core::state::release::{ReleaseId, RevisionId};
 use relupd_core::state::rollout::{Because, Plan, PlanStep};
+use relupd_core::{Message, cookie};
 use relupd_host::driver::checks::for_app;
 use relupd_release::compare::{Accepted, UpgradeVerdict};
 use std::collections::{BTreeMap, BTreeSet};
@@ -63,7 +64,49 @@ pub(crate) async fn ask_plan(
         let overlaps = expected_situation(app, plan, step, answer).depends_on_overlap_checks();
         answer.retain(|found| overlaps || !found.name.is_about_overlap());
     }
+    Box::pin(add_cookie_warnings(&mut answers, releases, app, plan)).await;
     answers
+}
+
+/// Warns on each node that would be upgraded hot to a release with another cookie.
+async fn add_cookie_warnings(
+    answers: &mut BTreeMap<NodeId, PreflightAnswer>,
+    releases: &NodeReleases,
+    app: &App,
+    plan: &Plan,
+) {
+    if !cookie::comes_from_release(&app.spec_with(plan.to.settings)) {
+        return;
+    }
+    let to = plan.to.release();
+    // Most nodes start from the same release, which is then compared only once.
+    let mut warnings: BTreeMap<ReleaseId, Option<Check>> = BTreeMap::new();
+    for step in &plan.steps {
+        let Some(Ok(answer)) = answers.get_mut(&step.node) else { continue };
+        let Some(from) = step.from.as_ref().map(RevisionId::release) else { continue };
+        if from == to || choose(&expected_situation(app, plan, step, answer)) != Choice::Hot {
+            continue;
+        }
+        let warning = match warnings.get(&from) {
+            Some(known) => known.clone(),
+            None => cookie_warning(releases, app, &from, &to).await,
+        };
+        answer.extend(warning.clone().map(PlannedCheck::from));
+        warnings.insert(from, warning);
+    }
+}
+
+async fn cookie_warning(
+    releases: &NodeReleases,
+    app: &App,
+    from: &ReleaseId,
+    to: &ReleaseId,
+) -> Option<Check> {
+    let differs = match timeout(COMPARE_TIMEOUT, releases.cookies_differ(from, to)).await {
+        Ok(compared) => compared.map_err(|error| Message::of(&error)),
+        Err(_) => Err(Message::from("fetching their files timed out")),
+    };
+    cookie::warning(app.name(), [&from.version, &to.version], differs)
 }
 
 /// Daemons up to 0.3.0 leave some checks of a shipped relup to the node that plans.

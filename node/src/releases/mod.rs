@@ -4,6 +4,7 @@
 mod attachments;
 pub(crate) mod availability;
 pub(crate) mod compare;
+mod cookie;
 mod push;
 pub(crate) mod relup;
 

@@ -78,6 +78,9 @@ impl CheckName {
     pub const RUN_CHECKS: Self = Self::step("preflight");
     pub const RESOLVE_SETTINGS: Self = Self::step("settings work on this node");
 
+    /// Only plans have this warning. It has no number, because no policy applies to it.
+    pub const COOKIE: Self = Self::step("cookie");
+
     const fn step(title: &'static str) -> Self {
         Self { id: None, title: Cow::Borrowed(title) }
     }
