@@ -8,6 +8,7 @@ use relupd_core::state::https::{KEYS, KeyId, SealedKey};
 use relupd_core::state::secret::{SealedFor, SecretVersion};
 use relupd_core::{Message, causes, ensure, message};
 use relupd_net::identity::{CredentialSecrets, Keyring, SealError, SealingPublic, SealingSecret, random};
+use relupd_sys::failure::LogFailure as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -64,8 +65,13 @@ impl SecretKeeper {
 
     pub(crate) fn open_https_key(&self, app: &App, key: KeyId) -> Result<String, Message> {
         let sealed = app.secrets.get(KEYS).and_then(|keys| keys.get(&key));
-        let pem = sealed.and_then(|sealed| String::from_utf8(self.open(sealed).ok()?).ok());
-        pem.ok_or_else(|| message!("a key of app {} is not sealed for this node yet", app.name()))
+        let Some(sealed) = sealed.filter(|sealed| sealed.keys.contains_key(&self.me)) else {
+            return Err(message!("a key of app {} is not sealed for this node yet", app.name()));
+        };
+        let pem = self
+            .open(sealed)
+            .map_err(|error| causes(&error).context(format!("cannot decrypt a key of app {}", app.name())))?;
+        String::from_utf8(pem).map_err(|_| message!("a key of app {} is not valid UTF-8", app.name()))
     }
 
     /// Seals the keys that this node has for the nodes that lack them.
@@ -78,12 +84,17 @@ impl SecretKeeper {
         let mut sealed: BTreeMap<AppName, Vec<SealedFor>> = BTreeMap::new();
         for (app, name, version, nodes) in state.unsealed(self.me, leader, voters) {
             let secret = state.secrets(&app).and_then(|secrets| secrets.get(&name)?.get(&version));
-            let Some(key) = secret.and_then(|secret| self.key(secret).ok()) else { continue };
+            let Some(secret) = secret else { continue };
+            let Some(key) =
+                self.key(secret).ok_or_debug("cannot open a secret's key to seal it for other nodes")
+            else {
+                continue;
+            };
             for node in nodes {
-                let public =
-                    state.present(node).ok().map(|record| SealingPublic::from_slice(&record.sealing_key));
-                let Some(Ok(public)) = public else { continue };
-                if let Ok(key) = public.seal_bytes(&key.to_bytes()) {
+                let Ok(record) = state.present(node) else { continue };
+                let for_node = SealingPublic::from_slice(&record.sealing_key)
+                    .and_then(|public| public.seal_bytes(&key.to_bytes()));
+                if let Some(key) = for_node.ok_or_debug("cannot seal a secret's key for another node") {
                     sealed.entry(app.clone()).or_default().push(SealedFor {
                         node,
                         name: name.clone(),
@@ -188,5 +199,24 @@ mod tests {
         let mut secret = secret;
         secret.keys.insert(two, key.clone());
         assert_eq!(other.open(&secret).expect("for us now"), b"hunter2");
+    }
+
+    #[test]
+    fn a_damaged_key_is_not_reported_as_one_that_is_still_to_be_sealed() {
+        let rollout = samples::rollout(relupd_core::state::rollout::Phase::Completed, []);
+        let mut app = samples::cluster_with(rollout).apps.remove(&samples::app()).expect("an app");
+        let damaged = SecretVersion {
+            value: Vec::new(),
+            keys: [(samples::node(1), vec![0; 80])].into(),
+            set_at: jiff::Timestamp::UNIX_EPOCH,
+            former_readers: BTreeSet::new(),
+        };
+        app.secrets.entry(KEYS.to_owned()).or_default().insert(1, Arc::new(damaged));
+        let error = |number| {
+            let keeper = SecretKeeper::new(samples::node(number), SealingSecret::from_bytes([1; 32]).into());
+            keeper.open_https_key(&app, 1).expect_err("it cannot be opened").text
+        };
+        assert!(error(1).starts_with("cannot decrypt a key"), "{}", error(1));
+        assert!(error(2).ends_with("is not sealed for this node yet"), "{}", error(2));
     }
 }

@@ -164,6 +164,7 @@ pub(crate) async fn emulator_restarts(releases: &NodeReleases, plan: &Plan) -> B
         without.filter_map(|step| Some(step.from.as_ref()?.release())).collect();
     let mut found = BTreeSet::new();
     for from in sources {
+        // This only refines the reason that the plan gives for a restart, so a relup that cannot be read is no error.
         if let Ok(Ok(Some(_))) = timeout(COMPARE_TIMEOUT, releases.scripts(&from, &plan.to.release())).await {
             found.insert(from.version);
         }

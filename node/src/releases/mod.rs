@@ -25,6 +25,7 @@ use relupd_release::info::{ReleaseError, ReleaseInfo};
 use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry};
 use relupd_sys::clock::{Monotonic, wall};
 use relupd_sys::durable;
+use relupd_sys::failure::LogFailure as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -244,7 +245,9 @@ impl NodeReleases {
             tree.starts_with(&versions).then_some((app, spec, versions))
         })?;
         let installed = app.instances.get(&me.id)?.settled.as_ref()?;
-        let manifest = self.store.manifest(installed.manifest).await.ok()?;
+        let manifest = self.store.manifest(installed.manifest).await;
+        let manifest =
+            manifest.ok_or_debug("cannot read the installed release's manifest, so no files are shared")?;
         // Only under systemd does the daemon have a user that no app has.
         let is_read_only =
             self.is_unit && spec.user.as_deref().is_some_and(|user| !["root", "relupd"].contains(&user));

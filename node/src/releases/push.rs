@@ -14,6 +14,7 @@ use relupd_core::state::release::{Origin, ReleaseId, ReleaseRecord};
 use relupd_release::fit;
 use relupd_release::manifest::Manifest;
 use relupd_sys::clock::monotonic;
+use relupd_sys::failure::LogFailure as _;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -111,7 +112,8 @@ impl NodeReleases {
     pub(crate) async fn pushed_before(&self, record: &ReleaseRecord) -> Option<ReleaseId> {
         let state = self.cluster.state();
         let known = state.release(&record.id.name, &record.id.version).ok()?;
-        let now = self.store.manifest(record.id.manifest).await.ok()?;
+        let now =
+            self.store.manifest(record.id.manifest).await.ok_or_warn("cannot read a pushed manifest")?;
         self.is_rebuilt(known, &now).await.then(|| known.id.clone())
     }
 
@@ -119,7 +121,10 @@ impl NodeReleases {
         self.store
             .manifest(known.pushed_manifest())
             .await
-            .is_ok_and(|before| before.content() == now.content())
+            .ok_or_debug(
+                "cannot read the registered release's manifest, so a push does not count as its rebuild",
+            )
+            .is_some_and(|before| before.content() == now.content())
     }
 
     /// Waits for any running sweep, and protects the release's files from later ones.

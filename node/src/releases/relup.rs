@@ -17,6 +17,7 @@ use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry, Mode};
 use relupd_release::relup::{Instruction, Relup};
 use relupd_release::terms::{Term, consult_one, to_file};
 use relupd_release::{ApplicationName, ApplicationVersion, Digest, appup};
+use relupd_sys::failure::{LogFailure as _, if_found};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fs::Permissions;
@@ -108,9 +109,9 @@ impl NodeReleases {
         let _permit = self.relups.acquire().await;
         let workplace = self.workplace(target.name())?;
         // A cancelled call may have left its tree behind.
-        let _ = tokio::fs::remove_dir_all(&workplace.scratch).await;
+        remove_scratch(&workplace.scratch).await;
         let printed = self.run_systools(program, &workplace, sources, target, appups).await;
-        let _ = tokio::fs::remove_dir_all(&workplace.scratch).await;
+        remove_scratch(&workplace.scratch).await;
         printed
     }
 
@@ -344,6 +345,11 @@ pub(super) fn check_appups(
             .map_err(|error| RequestError::Invalid(Message::of(&error).context(format!("{name}.appup"))))?;
     }
     Ok(())
+}
+
+async fn remove_scratch(scratch: &Path) {
+    let removed = if_found(tokio::fs::remove_dir_all(scratch).await);
+    removed.ok_or_warn(&format!("cannot remove {}", scratch.display()));
 }
 
 /// Merges two relups. If both have a script for a version, the new one wins.

@@ -1,6 +1,7 @@
 //! Compares the migrations of a release with those that an app has deployed.
 
 use crate::api::context::ApiContext;
+use relupd_core::chain;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
 use relupd_core::state::purpose::Purpose;
@@ -35,7 +36,11 @@ pub(super) async fn compare(
             let time_left = FETCH_TIMEOUT.saturating_sub(monotonic().since(began));
             match timeout(time_left, member.releases.migrations(&release)).await {
                 Ok(Ok(found)) => list = found,
-                Ok(Err(_)) | Err(_) => incomplete = true,
+                Ok(Err(error)) => {
+                    tracing::debug!(%release, error = chain(&error), "cannot list the release's migrations");
+                    incomplete = true;
+                }
+                Err(_timed_out) => incomplete = true,
             }
         }
         lists.push(list);

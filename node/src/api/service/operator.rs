@@ -2,13 +2,13 @@
 
 use crate::api::caller::Peer;
 use crate::api::context::{ApiContext, Rpc, peer};
-use crate::api::error::invalid;
+use crate::api::error::{internal, invalid};
 use crate::api::view;
 use relupd_core::format::Change;
-use relupd_core::message;
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::Command;
 use relupd_core::state::node::{OperatorRecord, Role};
+use relupd_core::{causes, message};
 use relupd_net::identity::{CertificateDigests, OperatorName, api_server_name, pem};
 use relupd_proto::api::v1;
 use relupd_sys::clock::wall;
@@ -26,8 +26,9 @@ impl v1::operator_service_server::OperatorService for OperatorApi {
         let signed = |state: &ClusterState| {
             let issued = member.signer.sign_operator(state, &name, role, &request.certificate_request);
             let issued = issued.map_err(|error| self.0.status(error))?;
-            let digests =
-                CertificateDigests::of(&issued.der).ok().filter(|_| state.format.has(Change::Rotation));
+            let digests = CertificateDigests::of(&issued.der)
+                .map_err(|error| internal(causes(&error).context("cannot read the new certificate")))?;
+            let digests = if state.format.has(Change::Rotation) { Some(digests) } else { None };
             let record = OperatorRecord {
                 name: name.to_string(),
                 role,

@@ -125,6 +125,7 @@ pub(super) async fn list_samples(
 ) -> Result<v1::ListSamplesResponse, Status> {
     let state = context.local_state()?;
     let app = resolve::app(&state, &request.app)?;
+    // The caller names the nodes of a rollout, of which some may have been removed since.
     let nodes = request.nodes.iter().filter_map(|node| resolve::node(&state, node).ok()).map(|node| node.id);
     let Replies { answers, unanswered } =
         ask_nodes(context, Some(app.name()), nodes.collect(), AppQuery::Samples(Nothing {})).await?;

@@ -19,6 +19,7 @@ use relupd_proto::api::v1;
 use relupd_release::manifest::{MAX_PUSHED_FILE, Manifest};
 use relupd_release::platform::Platform;
 use relupd_release::{ApplicationName, order};
+use relupd_sys::failure::LogFailure as _;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -303,7 +304,9 @@ async fn refuse_other_platform(platform: &[u8]) -> Result<(), Status> {
     }
     let platform: Platform =
         serde_json::from_slice(platform).map_err(|error| invalid(format!("platform: {error}")))?;
-    match tokio::task::spawn_blocking(move || platform.mismatch()).await.ok().flatten() {
+    let mismatch = tokio::task::spawn_blocking(move || platform.mismatch()).await;
+    // Each node checks the release again before it runs it.
+    match mismatch.ok_or_warn("cannot compare the release's platform with this host's").flatten() {
         None => Ok(()),
         Some(why) => Err(invalid(message!(
             "the release would not start on the cluster: {why}";

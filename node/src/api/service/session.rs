@@ -137,14 +137,19 @@ impl ConsoleUser {
         if self.record(session).await.is_ok() {
             return;
         }
-        let Ok(_place) = LATE.try_acquire() else { return };
+        let warn = || tracing::warn!(app = %self.app, "cannot record the end of a session, so the events do not show it");
+        let Ok(_place) = LATE.try_acquire() else {
+            warn();
+            return;
+        };
         let trying = async {
             for _ in 0..TRIES {
                 if self.record(session).await.is_ok() {
-                    break;
+                    return;
                 }
                 sleep(PAUSE).await;
             }
+            warn();
         };
         tokio::select! {
             () = trying => {}

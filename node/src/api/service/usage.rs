@@ -132,7 +132,15 @@ pub(super) async fn of_app(
     let surveyor = &surveyor(state, &member);
     let mut queries = Vec::new();
     for (app, node) in running(state, Some(app)) {
-        queries.push(async move { Some((node, ask(surveyor, node, &app).await.ok()??)) });
+        queries.push(async move {
+            match ask(surveyor, node, &app).await {
+                Ok(usage) => usage.map(|usage| (node, usage)),
+                Err(error) => {
+                    tracing::debug!(%node, %app, %error, "cannot query the app's usage");
+                    None
+                }
+            }
+        });
     }
     let answers: Vec<_> = stream::iter(queries).buffer_unordered(AT_ONCE).collect().await;
     answers.into_iter().flatten().collect()

@@ -17,6 +17,7 @@ use relupd_core::state::command::Command;
 use relupd_core::state::release::{Attachment, ReleaseId};
 use relupd_proto::api::v1;
 use relupd_release::compare::{Appups, Changes, UpgradeVerdict};
+use relupd_sys::failure::LogFailure as _;
 use tonic::Status;
 
 pub(super) async fn derive_relup(
@@ -97,7 +98,12 @@ async fn verdict(
         UpgradeVerdict::of(changes, None, &policy.map(|policy| policy.hot.accepted()).unwrap_or_default());
     if let Some((app, node)) = running
         && let Ok(question) = serde_json::to_vec(changes)
-        && let Ok(answer) = context.member()?.queries.ask(node, app.name(), AppQuery::Verdict(question)).await
+        && let Some(answer) = context
+            .member()?
+            .queries
+            .ask(node, app.name(), AppQuery::Verdict(question))
+            .await
+            .ok_or_debug("cannot inspect a VM for a verdict")
     {
         match serde_json::from_slice(&answer.data) {
             Ok(inspected) => verdict = inspected,
