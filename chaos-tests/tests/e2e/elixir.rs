@@ -71,6 +71,12 @@ async fn a_mix_release_is_hot_upgraded_with_a_generated_relup() {
     let (before, greeting) = answer(app).await;
     assert_eq!(greeting, "hello from 0.1.0 to n1");
 
+    // mix has generated a cookie for each build.
+    let plan = ctl.run(&["plan", "greeter", "0.2.0", "--verbose"]).await.unwrap().stdout;
+    assert_says(&plan, &["0.2.0 has another cookie than 0.1.0", "app restart greeter"]);
+    let cookie = test.cluster.directory().join("n1/opt/greeter/versions/0.1.0/releases/COOKIE");
+    assert!(!plan.contains(fs::read_to_string(cookie).unwrap().trim()), "the plan shows the cookie");
+
     for (version, expected) in [("0.2.0", "hello from 0.2.0 to n1"), ("0.1.0", "hello from 0.1.0 to n1")] {
         let plan = ctl.plan("greeter", version).await.unwrap();
         assert_eq!(plan.steps[0].method, "hot", "{plan:?}");
