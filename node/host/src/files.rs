@@ -50,6 +50,16 @@ pub fn read_optional(path: &Path) -> io::Result<Option<Vec<u8>>> {
     durable::if_found(fs::read(path))
 }
 
+/// Like [`durable::if_found`], but also `None` for a path that this user cannot reach. Use it for files that relupd
+/// would have created, because it has created none in such a place.
+pub(crate) fn if_reachable<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    const UNREACHABLE: [io::ErrorKind; 2] = [io::ErrorKind::PermissionDenied, io::ErrorKind::NotADirectory];
+    match result {
+        Err(error) if UNREACHABLE.contains(&error.kind()) => Ok(None),
+        result => durable::if_found(result),
+    }
+}
+
 /// Durably removes a file or a link. Unlike [`durable::remove`], it needs no access to a directory that lacks the file.
 pub fn remove_if_present(path: &Path) -> Result<(), PathError> {
     match path.symlink_metadata() {
@@ -263,5 +273,13 @@ mod tests {
         planned.remove(&two).unwrap();
         planned.remove(&two).unwrap();
         assert_eq!(std::fs::read_dir(versions.path()).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn a_failing_disk_does_not_count_as_an_unreachable_path() {
+        for kind in [io::ErrorKind::NotFound, io::ErrorKind::PermissionDenied, io::ErrorKind::NotADirectory] {
+            assert_eq!(if_reachable::<()>(Err(kind.into())).unwrap(), None);
+        }
+        assert!(if_reachable::<()>(Err(rustix::io::Errno::IO.into())).is_err());
     }
 }

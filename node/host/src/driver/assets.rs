@@ -4,7 +4,7 @@
 //! from. A list in the application's directory names each one before it is created and until it is deleted, so the next
 //! call finishes an interrupted one.
 
-use crate::files::{AtPath as _, PathError, ensure_directory, sync_tree};
+use crate::files::{AtPath as _, PathError, ensure_directory, if_reachable, sync_tree};
 use relupd_release::{Manifest, MemberPath, ReleaseVersion};
 use relupd_sys::{durable, fail_point};
 use std::collections::{BTreeMap, BTreeSet};
@@ -76,7 +76,7 @@ fn link(source: &Path, directory: &Path, name: &str) -> Result<(), PathError> {
 
 fn read_list(directory: &Path) -> Result<BTreeSet<MemberPath>, PathError> {
     let list = directory.join(LIST);
-    if !list.symlink_metadata().is_ok_and(|found| found.is_file()) {
+    if !if_reachable(list.symlink_metadata()).at(&list)?.is_some_and(|found| found.is_file()) {
         return Ok(BTreeSet::new());
     }
     Ok(fs::read_to_string(&list).at(&list)?.lines().filter_map(|line| line.parse().ok()).collect())
@@ -138,5 +138,13 @@ mod tests {
         std::os::unix::fs::symlink(&data, directory.join("priv")).unwrap();
         share(&directory, &BTreeMap::from([("priv/b", source)])).unwrap();
         assert!(data.join("a").exists() && !data.join("b").exists());
+    }
+
+    #[test]
+    fn a_list_that_cannot_be_inspected_is_not_empty() {
+        let parent = tempfile::tempdir().unwrap();
+        let looping = parent.path().join("shop-1.0.0");
+        std::os::unix::fs::symlink(&looping, &looping).unwrap();
+        assert!(read_list(&looping).is_err());
     }
 }

@@ -174,10 +174,10 @@ impl AppHooks {
         .await
     }
 
-    /// Whether `after_start` is pending.
+    /// Whether `after_start` may be pending. If its marker cannot be read, [`Self::after_start`] reports why.
     #[must_use]
     pub fn is_pending(&self) -> bool {
-        !self.hooks.after_start.is_empty() && self.pending.exists()
+        !self.hooks.after_start.is_empty() && self.pending.try_exists().unwrap_or(true)
     }
 
     /// Runs `after_start`; call this when the app is healthy. If the hook fails, it stays pending.
@@ -252,5 +252,14 @@ mod tests {
         }
         let output = std::fs::read_to_string(directory.path().join("output")).expect("it ran");
         assert_eq!(output, "in revert\n");
+    }
+
+    #[tokio::test]
+    async fn a_marker_that_cannot_be_read_is_reported() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let hooks = hooks(directory.path(), "true");
+        std::os::unix::fs::symlink("pending", directory.path().join("pending")).expect("a looping link");
+        assert!(hooks.is_pending());
+        assert!(hooks.after_start().await.is_err());
     }
 }

@@ -138,7 +138,7 @@ pub fn is_marked_stopped(root: &Path, app: &AppName) -> bool {
 
 /// Whether the app was removed from this root, and has not run since. A stopped app has both markers.
 pub fn is_retired(root: &Path, app: &AppName) -> bool {
-    retired_marker(root, app).exists() && !root.join(STOPPED).exists()
+    retired_marker(root, app).exists() && matches!(root.join(STOPPED).try_exists(), Ok(false))
 }
 
 /// Call this after all of the app's processes have exited.
@@ -161,7 +161,11 @@ const NOT_OURS: [ErrorKind; 2] = [ErrorKind::PermissionDenied, ErrorKind::ReadOn
 
 /// Marks an app as permanently stopped in its release root, and purges the root if `outcome` requires it.
 pub async fn retire(root: &Path, app: &AppName, outcome: RootPolicy) -> Result<(), DriverError> {
-    if !root.exists() {
+    // After any other failure the root may exist, and a reboot would start the app from it.
+    if root
+        .metadata()
+        .is_err_and(|error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory))
+    {
         return Ok(());
     }
     let (root, mark) = (root.to_owned(), retired_marker(root, app));
@@ -223,5 +227,25 @@ mod tests {
         );
         assert_eq!(started("newer", &old, Direction::Back), with("old"));
         assert_eq!(choose_settings(with("new"), None, Some(&old), Direction::Back), with("new"));
+    }
+
+    #[tokio::test]
+    async fn a_root_that_cannot_be_inspected_is_not_reported_as_purged() {
+        let parent = tempfile::tempdir().unwrap();
+        let root = parent.path().join("shop");
+        let app: AppName = "shop".parse().unwrap();
+        retire(&root, &app, RootPolicy::Purged).await.expect("there is no root");
+        std::os::unix::fs::symlink(&root, &root).unwrap();
+        assert!(retire(&root, &app, RootPolicy::Purged).await.is_err());
+    }
+
+    #[test]
+    fn an_app_that_may_only_be_stopped_is_not_retired() {
+        let root = tempfile::tempdir().unwrap();
+        let app: AppName = "shop".parse().unwrap();
+        std::fs::write(retired_marker(root.path(), &app), "").unwrap();
+        assert!(is_retired(root.path(), &app));
+        std::os::unix::fs::symlink(STOPPED, root.path().join(STOPPED)).unwrap();
+        assert!(!is_retired(root.path(), &app));
     }
 }

@@ -6,7 +6,7 @@ use super::pointers::Pointers;
 use super::start::{Environment, HostSnapshot, SETTINGS, StartSettings};
 use crate::driver::backend::{Process, SettingsStore};
 use crate::driver::start::{Direction, launch_settings};
-use crate::files::{blocking, remove_if_present};
+use crate::files::{AtPath as _, blocking, if_reachable, remove_if_present};
 use crate::launcher::task::PRIVATE;
 use crate::service::job::Job;
 use crate::service::{Launch, STATE_DIRECTORIES, Service, ServiceState, process};
@@ -147,9 +147,13 @@ impl AppSettings {
                 let kept = host.kept.clone();
                 blocking(WHAT, move || remove_if_present(&kept)).await?;
                 // A child process works in its release root, where the files may be another app's by now.
+                if root == RootPolicy::Inherited {
+                    return Ok(());
+                }
                 let home = self.planned.directory.clone();
-                let private = home.join(PRIVATE).symlink_metadata().ok();
-                let Some(private) = private.filter(|_| root != RootPolicy::Inherited) else { return Ok(()) };
+                let path = home.join(PRIVATE);
+                let private = blocking(WHAT, move || if_reachable(path.symlink_metadata()).at(&path)).await?;
+                let Some(private) = private else { return Ok(()) };
                 // Root must not follow a path that the app controls.
                 (home, rustix::process::geteuid().is_root().then(|| (private.uid(), private.gid())))
             }
