@@ -82,7 +82,7 @@ pub fn find_linked(root: &Path, socket: &Path) -> io::Result<Option<ForeignProce
             && !process::is_in_container(stat.pid)
             && root.is_that_of(stat.pid)
     };
-    let found = with_lines(process::all()?.iter()).into_iter().find(|(stat, line)| is_it(stat, line));
+    let found = with_lines(process::all()?.iter())?.into_iter().find(|(stat, line)| is_it(stat, line));
     Ok(found.and_then(|(stat, line)| ForeignProcess::inspect(&stat, &line)))
 }
 
@@ -104,20 +104,21 @@ fn others(own: Option<Identity>) -> io::Result<Vec<(Stat, Vec<u8>)>> {
     // Its pid may have been reused.
     let own = own.filter(|own| all.iter().any(|stat| stat.identity() == *own));
     let is_own = |stat: &Stat| own.is_some_and(|own| descends(stat.pid, own.pid, &parents));
-    let mut others = with_lines(all.iter().filter(|stat| !is_own(stat)));
+    let mut others = with_lines(all.iter().filter(|stat| !is_own(stat)))?;
     others.retain(|(_, line)| !has_link(line));
     Ok(others)
 }
 
 /// The live processes with their command lines, oldest first.
-fn with_lines<'a>(processes: impl Iterator<Item = &'a Stat>) -> Vec<(Stat, Vec<u8>)> {
-    let mut found: Vec<(Stat, Vec<u8>)> = processes
-        .filter(|stat| stat.is_alive())
-        // Processes may exit while others are examined.
-        .filter_map(|stat| Some((*stat, fs::read(format!("/proc/{}/cmdline", stat.pid)).ok()?)))
-        .collect();
+fn with_lines<'a>(processes: impl Iterator<Item = &'a Stat>) -> io::Result<Vec<(Stat, Vec<u8>)>> {
+    let mut found = Vec::new();
+    for stat in processes.filter(|stat| stat.is_alive()) {
+        if let Some(line) = process::if_readable(fs::read(format!("/proc/{}/cmdline", stat.pid)))? {
+            found.push((*stat, line));
+        }
+    }
     found.sort_by_key(|(stat, _)| (stat.start_time, stat.pid));
-    found
+    Ok(found)
 }
 
 /// Whether relupd started the VM with this command line, for any app.

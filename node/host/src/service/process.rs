@@ -137,11 +137,22 @@ pub fn all() -> io::Result<Vec<Stat>> {
     for entry in fs::read_dir("/proc")? {
         let name = entry?.file_name();
         if let Some(pid) = name.to_str().and_then(|name| name.parse().ok()) {
-            // Unreadable processes belong to other programs, and can be skipped.
-            processes.extend(stat(pid).ok().flatten());
+            processes.extend(if_readable(stat(pid))?.flatten());
         }
     }
     Ok(processes)
+}
+
+/// For searches among all processes: `None` if this one has exited or is unreadable, as those of other users may be.
+/// A lack of file descriptors or memory stays an error, because it would hide the app's own processes too.
+pub(super) fn if_readable<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Ok(value) => Ok(Some(value)),
+        Err(error) => match Errno::from_io_error(&error) {
+            Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM) => Err(error),
+            _ => Ok(None),
+        },
+    }
 }
 
 /// The environment that the process was started with, as `NAME=value`. `None` if the process is gone. Only
@@ -178,22 +189,24 @@ pub fn variables_of(pid: u32) -> io::Result<BTreeMap<String, String>> {
 }
 
 /// Reads one variable from many processes. Skips those that do not have it or cannot be read.
-pub(super) fn with_variable(mut pids: Vec<u32>, name: &str) -> BTreeMap<u32, String> {
+pub(super) fn with_variable(mut pids: Vec<u32>, name: &str) -> io::Result<BTreeMap<u32, String>> {
     let mut found = BTreeMap::new();
     for _ in 0..EXEC_ATTEMPTS {
-        pids.retain(|pid| {
-            let Ok(Some(environment)) = read(*pid, "environ") else { return false };
+        for pid in std::mem::take(&mut pids) {
+            let Some(environment) = if_readable(read(pid, "environ"))?.flatten() else { continue };
             found.extend(
-                variables(&environment).find_map(|variable| value(variable, name)).map(|value| (*pid, value)),
+                variables(&environment).find_map(|variable| value(variable, name)).map(|value| (pid, value)),
             );
-            environment.is_empty()
-        });
+            if environment.is_empty() {
+                pids.push(pid);
+            }
+        }
         if pids.is_empty() {
             break;
         }
         std::thread::sleep(EXEC_INTERVAL);
     }
-    found
+    Ok(found)
 }
 
 fn variables(environment: &[u8]) -> impl Iterator<Item = &[u8]> {
@@ -363,5 +376,13 @@ mod tests {
         assert!(Process::open(identity).expect("/proc").is_some());
         let earlier = Identity { start_time: own.start_time - 1, ..identity };
         assert!(Process::open(earlier).expect("/proc").is_none());
+    }
+
+    #[test]
+    fn a_search_skips_unreadable_processes_but_fails_without_file_descriptors() {
+        for skipped in [Errno::ACCESS, Errno::PERM, Errno::NOENT, Errno::SRCH] {
+            assert_eq!(if_readable::<()>(Err(skipped.into())).unwrap(), None);
+        }
+        assert!(if_readable::<()>(Err(Errno::MFILE.into())).is_err());
     }
 }

@@ -35,6 +35,7 @@ impl AppProcesses {
     /// Looks for descendants, if the leader is still alive.
     pub(super) fn of(leader: Identity, marks: String) -> io::Result<Self> {
         let alive = process::is_alive(leader)?;
+        // Without this mark, the processes are still found by their group, their parents and the prefix.
         let mark = if alive { process::variable(leader.pid, MARK).ok().flatten() } else { None };
         let seen = if alive { descendants(leader.pid, &process::all()?) } else { BTreeSet::new() };
         Ok(Self { leader, marks, mark, seen, others: BTreeSet::new() })
@@ -78,7 +79,7 @@ impl AppProcesses {
                 && !self.others.contains(&stat.identity())
         };
         let young: Vec<&Stat> = all.iter().filter(may_be).collect();
-        let marks = process::with_variable(young.iter().map(|stat| stat.pid).collect(), MARK);
+        let marks = process::with_variable(young.iter().map(|stat| stat.pid).collect(), MARK)?;
         let is_marked = |stat: &Stat| {
             let mark = marks.get(&stat.pid);
             mark.is_some_and(|mark| mark.starts_with(&self.marks) || Some(mark) == self.mark.as_ref())
@@ -127,7 +128,7 @@ pub(super) fn leader_in(root: &Path, instance: &str, known: Option<&str>) -> io:
 fn oldest_leader(is_it: impl Fn(u32, &str) -> bool) -> io::Result<Option<Identity>> {
     let leads = |stat: &Stat| stat.is_alive() && stat.group == stat.pid && stat.session != stat.pid;
     let leaders: Vec<Stat> = process::all()?.into_iter().filter(leads).collect();
-    let marks = process::with_variable(leaders.iter().map(|stat| stat.pid).collect(), MARK);
+    let marks = process::with_variable(leaders.iter().map(|stat| stat.pid).collect(), MARK)?;
     let marked = leaders.iter().filter(|stat| marks.get(&stat.pid).is_some_and(|mark| is_it(stat.pid, mark)));
     Ok(marked.min_by_key(|stat| (stat.start_time, stat.pid)).map(Stat::identity))
 }
