@@ -7,21 +7,32 @@ use crate::service::slots::second_unit;
 use relupd_core::ids::AppName;
 use relupd_core::spec::{HostSetup, SMALLEST_MEMORY_LIMIT};
 use relupd_core::{Message, ensure, message};
+use relupd_sys::durable::if_found;
 use std::fs;
+use std::path::Path;
 use std::process::Command;
+
+/// Where `systemctl set-property --runtime` writes its drop-ins.
+const DROP_INS: &str = "/run/systemd/system.control";
 
 pub fn run(app: &AppName) -> Result<(), Message> {
     let limits =
         Limits::read(app).ok_or_else(|| message!("the daemon has not requested valid limits for {app}"))?;
-    let record = fs::read_to_string(format!("/etc/relupd/apps/{app}.setup")).unwrap_or_default();
-    let setup: HostSetup = toml::from_str(&record).map_err(
+    let path = format!("/etc/relupd/apps/{app}.setup");
+    let record =
+        if_found(fs::read_to_string(&path)).map_err(|error| message!("cannot read {path}: {error}"))?;
+    let setup: HostSetup = toml::from_str(&record.unwrap_or_default()).map_err(
         |_| message!("app {app} is not set up on this host"; hint: "run `relupctl app setup {app}`"),
     )?;
     let slots = [setup.unit, second_unit(app)];
     let jobs = ["run", "command"].map(|kind| format!("relupd-{kind}@{app}.service"));
+    let drop_ins = Path::new(DROP_INS);
     let mut needs_reload = false;
 
-    if let Some(limit) = limits.memory_here() {
+    if limits.memory.is_some() {
+        let limit = limits
+            .memory_here()
+            .ok_or_else(|| message!("cannot read the host's memory from /proc/meminfo"))?;
         let used = [memory_of(&slots[0])?, memory_of(&slots[1])?];
         for (index, unit) in slots.iter().enumerate() {
             if let Some(share) = share(limit, used[index], used[1 - index]) {
@@ -31,7 +42,7 @@ pub fn run(app: &AppName) -> Result<(), Message> {
         }
     } else {
         for unit in &slots {
-            needs_reload |= unset(unit, "MemoryMax") | unset(unit, "MemorySwapMax");
+            needs_reload |= unset(drop_ins, unit, "MemoryMax")? | unset(drop_ins, unit, "MemorySwapMax")?;
         }
     }
 
@@ -39,7 +50,7 @@ pub fn run(app: &AppName) -> Result<(), Message> {
     denied.extend(limits.denied_ports.iter().map(|port| format!("SocketBindDeny=tcp:{port}")));
     for unit in slots.iter().chain(&jobs) {
         if limits.denied_ports.is_empty() {
-            needs_reload |= unset(unit, "SocketBindDeny");
+            needs_reload |= unset(drop_ins, unit, "SocketBindDeny")?;
         } else {
             set(unit, &denied)?;
         }
@@ -76,8 +87,11 @@ fn set(unit: &str, properties: &[String]) -> Result<(), Message> {
 }
 
 /// Returns whether the property was set. Setting it to its default would override the operator's own drop-ins.
-fn unset(unit: &str, property: &str) -> bool {
-    fs::remove_file(format!("/run/systemd/system.control/{unit}.d/50-{property}.conf")).is_ok()
+fn unset(drop_ins: &Path, unit: &str, property: &str) -> Result<bool, Message> {
+    let path = drop_ins.join(format!("{unit}.d/50-{property}.conf"));
+    // The directory is read-only here if systemd has created it during this run. Even removing a missing file fails then.
+    let removed = if_found(path.symlink_metadata().and_then(|_| fs::remove_file(&path)));
+    Ok(removed.map_err(|error| message!("cannot remove {}: {error}", path.display()))?.is_some())
 }
 
 fn systemctl(arguments: &[&str]) -> Result<String, Message> {
@@ -103,5 +117,18 @@ mod tests {
         assert_eq!(share(3 * GB, Some(GB), None), Some(3 * GB));
         assert_eq!(share(3 * GB, Some(GB), Some(GB)), None);
         assert_eq!(share(GB, Some(2 * GB), None), None);
+    }
+
+    #[test]
+    fn a_limit_that_cannot_be_removed_is_an_error() {
+        let drop_ins = tempfile::tempdir().unwrap();
+        let remove = || unset(drop_ins.path(), "shop.service", "MemoryMax");
+        assert!(matches!(remove(), Ok(false)));
+        let path = drop_ins.path().join("shop.service.d/50-MemoryMax.conf");
+        fs::create_dir_all(&path).unwrap();
+        assert!(remove().is_err());
+        fs::remove_dir(&path).unwrap();
+        fs::write(&path, "").unwrap();
+        assert!(matches!(remove(), Ok(true)));
     }
 }
