@@ -42,26 +42,35 @@ impl RequestLogs {
     pub async fn expire(&self, now: Timestamp) -> io::Result<()> {
         let Some(entries) = if_found(fs::read_dir(&self.directory))? else { return Ok(()) };
         blocking(move || {
-            let paths = Vec::from_iter(entries.flatten().map(|entry| entry.path()));
-            for log in paths.iter().filter(|path| path.extension() == Some("log".as_ref())) {
-                // Each of the two files covers half of the time.
-                while starts_before(log, now - MAX_AGE / 2) || starts_before(&file::older(log), now - MAX_AGE)
-                {
-                    file::start_anew(log)?;
-                }
-                // Without this time, a search only starts earlier.
-                let _lost = file::record_time(log);
-            }
-            Ok(())
+            let paths =
+                entries.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<Vec<_>>>()?;
+            let logs = paths.iter().filter(|path| path.extension() == Some("log".as_ref()));
+            // One log that fails must not keep the others from expiring.
+            logs.map(|log| expire_log(log, now)).fold(Ok(()), io::Result::and)
         })
         .await
     }
 }
 
-fn starts_before(path: &Path, time: Timestamp) -> bool {
-    let Ok(file) = File::open(path) else { return false };
-    let mut lines = BufReader::new(file).lines().map_while(Result::ok);
-    lines.find_map(|line| time_of(&line)).is_some_and(|first| first < time)
+fn expire_log(log: &Path, now: Timestamp) -> io::Result<()> {
+    // Each of the two files covers half of the time.
+    while starts_before(log, now - MAX_AGE / 2)? || starts_before(&file::older(log), now - MAX_AGE)? {
+        file::start_anew(log)?;
+    }
+    // Without this time, a search only starts earlier.
+    let _lost = file::record_time(log);
+    Ok(())
+}
+
+fn starts_before(path: &Path, time: Timestamp) -> io::Result<bool> {
+    let Some(file) = if_found(File::open(path))? else { return Ok(false) };
+    // A rotation or a full disk may cut a line in the middle of a character.
+    for line in BufReader::new(file).split(b'\n') {
+        if let Some(first) = time_of(&String::from_utf8_lossy(&line?)) {
+            return Ok(first < time);
+        }
+    }
+    Ok(false)
 }
 
 fn time_of(line: &str) -> Option<Timestamp> {
@@ -101,5 +110,19 @@ mod tests {
         assert_eq!(oldest(day(38)).await, Some(day(38)));
         logs.expire(day(54)).await.unwrap();
         assert_eq!(oldest(day(0)).await, None);
+    }
+
+    #[tokio::test]
+    async fn neither_a_cut_character_nor_an_unreadable_log_keeps_old_lines() {
+        let state = tempfile::tempdir().unwrap();
+        let logs = RequestLogs::new(state.path());
+        fs::create_dir_all(logs.directory.join("blog.log")).unwrap();
+        let log = logs.directory.join("shop.log");
+        let mut bytes = b"\xa4\n".to_vec();
+        bytes.extend_from_slice(format!("{} 200\n", day(0)).as_bytes());
+        fs::write(&log, bytes).unwrap();
+        assert!(logs.expire(day(20)).await.is_err());
+        assert!(fs::read(&log).unwrap().is_empty());
+        assert!(fs::read(file::older(&log)).unwrap().is_empty());
     }
 }

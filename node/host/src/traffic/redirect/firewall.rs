@@ -3,10 +3,12 @@
 
 use super::permit::{KEPT, NFT, Permit, redirect_state_file};
 use relupd_core::ids::AppName;
+use relupd_sys::durable::if_found;
+use relupd_sys::failure::LogFailure as _;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use std::fs;
 use std::process::Command;
+use std::{fs, io};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Firewall {
@@ -25,20 +27,28 @@ impl Firewall {
         let listed: Value =
             listed.and_then(|listed| serde_json::from_slice(&listed.stdout).ok()).unwrap_or_default();
         let ruleset = listed["nftables"].as_array();
-        let includes = |text: String| {
-            text.lines().any(|line| line.trim_start().starts_with("include") && line.contains(KEPT))
-        };
         Self {
             port: permit.address.port(),
             is_listed: ruleset.is_some(),
             bypassed_in: ruleset.and_then(|ruleset| bypass(ruleset, permit)),
-            survives_reload: fs::read_to_string("/etc/nftables.conf").ok().is_none_or(includes),
+            survives_reload: survives_reload(fs::read("/etc/nftables.conf")),
         }
     }
 
     /// The result of the last `relupd redirect`. `None` if the app has no redirect.
     pub fn last_seen(app: &AppName) -> Option<Self> {
-        serde_json::from_slice(&fs::read(redirect_state_file(app, "firewall")).ok()?).ok()?
+        const FAILED: &str = "cannot read how the firewall affects an app's redirect";
+        let json = if_found(fs::read(redirect_state_file(app, "firewall"))).ok_or_warn(FAILED)??;
+        serde_json::from_slice::<Option<Self>>(&json).ok_or_warn(FAILED)?
+    }
+}
+
+/// `configuration` is the content of `/etc/nftables.conf`. Without that file, nothing reloads the rules.
+fn survives_reload(configuration: io::Result<Vec<u8>>) -> bool {
+    let includes = |line: &str| line.trim_start().starts_with("include") && line.contains(KEPT);
+    match configuration {
+        Ok(bytes) => String::from_utf8_lossy(&bytes).lines().any(includes),
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
     }
 }
 
@@ -119,6 +129,19 @@ fn contains(values: &Value, wanted: &Value) -> bool {
             matches!(&ends[..], [low, high] if (low.as_u64()..=high.as_u64()).contains(&wanted.as_u64()))
         }
         (None, None) => values == wanted,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_configuration_that_is_unreadable_or_not_utf8_does_not_count_as_missing() {
+        assert!(survives_reload(Err(io::ErrorKind::NotFound.into())));
+        assert!(!survives_reload(Err(io::ErrorKind::PermissionDenied.into())));
+        assert!(!survives_reload(Ok(b"# J\xfcrgen\nflush ruleset\n".to_vec())));
+        assert!(survives_reload(Ok(b"# J\xfcrgen\ninclude \"/run/relupd-redirect/*.nft\"\n".to_vec())));
     }
 }
 
