@@ -14,6 +14,7 @@ use crate::settings::host_variables::{
     Variables, all_kept, changed_since, differences, keep, known, problems, read_file, with,
 };
 use crate::settings::start::{Environment, HostSnapshot, SETTINGS};
+use relupd_core::chain;
 use relupd_core::ids::{AppName, ReleaseVersion, SettingsId};
 use relupd_sys::durable;
 use std::collections::{BTreeMap, BTreeSet};
@@ -74,7 +75,11 @@ pub fn start_with_settings(
     let mut given: Environment = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect();
-    let file = variables_file();
+    let file = variables_file().unwrap_or_else(|error| {
+        // The app can still start, because systemd has read the file too. This line goes to the journal.
+        eprintln!("relupd: {}; using the variables that systemd has read", chain(&error));
+        None
+    });
     let of_file = file.as_ref().map(|file| with_values_of_systemd(file, &given));
     given.extend(of_file.into_iter().flatten());
     let written = file.as_ref().map(EnvFile::variables);
@@ -105,7 +110,7 @@ pub fn start_with_settings(
 /// The host variables that have changed since the running app started. Runs as a job, with the spec's environment.
 pub fn changed_variables(args: &ChangedArgs) -> Result<BTreeSet<String>, LaunchError> {
     // A unit without the credential predates this command, so the changes are unknown.
-    let Some(written) = variables_file().as_ref().map(EnvFile::variables) else {
+    let Some(written) = variables_file()?.as_ref().map(EnvFile::variables) else {
         return Ok(BTreeSet::new());
     };
     let unread = |source| io_error("read", &Path::new("/proc").join(args.pid.to_string()), source);
@@ -132,13 +137,14 @@ pub fn changed_variables(args: &ChangedArgs) -> Result<BTreeSet<String>, LaunchE
 /// The problems in the file of host variables. Runs as a job.
 pub fn variable_problems(app: &AppName) -> Result<Vec<String>, LaunchError> {
     let path = PathBuf::from(format!("/etc/relupd/apps/{app}.env"));
-    problems(&kept(&state_directory(app)), &variables_file().unwrap_or_default(), &path).map_err(unreadable)
+    problems(&kept(&state_directory(app)), &variables_file()?.unwrap_or_default(), &path).map_err(unreadable)
 }
 
 /// The host variables of the given settings, for a job. Only a start of the app saves them.
 pub(super) fn variables_of_host(app: &AppName, taken: HostSnapshot) -> Result<Environment, LaunchError> {
-    let file = variables_file().unwrap_or_default();
-    // The parent process, which runs the jobs, has the values that systemd read.
+    let file = variables_file()?.unwrap_or_default();
+    // The parent process, which runs the jobs, has the values that systemd read. If they are unreadable, those of
+    // the file apply.
     let read = process::variables_of(std::os::unix::process::parent_id()).unwrap_or_default();
     let now = Variables::of(&file).with_given(with_values_of_systemd(&file, &read));
     known(&kept(&state_directory(app)), taken, now).map(|own| own.given).map_err(unreadable)
@@ -163,7 +169,7 @@ fn read_secrets(path: &Path) -> Result<Secrets, PathError> {
 pub fn redactor_of_host(app: &AppName) -> Redactor {
     let redactor = Redactor::default();
     redactor.add_variables(all_kept(&kept(&state_directory(app))).iter().flatten());
-    redactor.add_variables(&variables_file().unwrap_or_default().variables());
+    redactor.add_variables(&variables_file().unwrap_or_default().unwrap_or_default().variables());
     redactor
 }
 
@@ -187,8 +193,7 @@ fn secrets_of(
 /// Runs as a job, with the secrets as its environment.
 pub fn keep_secrets(args: &KeepSecretsArgs) -> Result<(), LaunchError> {
     let path = kept_secrets(&args.app);
-    // A corrupt file is overwritten: the daemon sends all required secrets before each start.
-    let mut kept = read_secrets(&path).unwrap_or_default();
+    let mut kept = secrets_to_update(&path).map_err(unreadable)?;
     kept.retain(|settings, _| args.needed.contains(settings));
     let given = std::env::vars().filter(|(name, _)| !CREDENTIAL_VARIABLES.contains(&name.as_str()));
     let given: Environment = given.collect();
@@ -202,6 +207,17 @@ pub fn keep_secrets(args: &KeepSecretsArgs) -> Result<(), LaunchError> {
         return durable::sync_directory(&directory).at(&directory).map_err(unreadable);
     }
     durable::replace(&path, &text, 0o600).at(&path).map_err(unreadable)
+}
+
+/// A file that is corrupt, or that the app's user may not read, is of no use and gets overwritten: the daemon sends the
+/// secrets before each start. After any other failure, the file may still hold those that a reboot needs.
+fn secrets_to_update(path: &Path) -> Result<Secrets, PathError> {
+    const USELESS: [io::ErrorKind; 3] =
+        [io::ErrorKind::InvalidData, io::ErrorKind::UnexpectedEof, io::ErrorKind::PermissionDenied];
+    match read_secrets(path) {
+        Err(error) if USELESS.contains(&error.source.kind()) => Ok(Secrets::new()),
+        read => read,
+    }
 }
 
 fn unreadable(PathError { path, source }: PathError) -> LaunchError {
@@ -228,11 +244,15 @@ fn own_variables(given: &Environment, written: &Environment) -> Environment {
 }
 
 /// The file of host variables, if the unit passes it as a credential.
-fn variables_file() -> Option<EnvFile> {
-    let directory = std::env::var_os("CREDENTIALS_DIRECTORY")?;
-    let bytes = read_file(&Path::new(&directory).join(CREDENTIAL)).ok()??;
+fn variables_file() -> Result<Option<EnvFile>, LaunchError> {
+    let Some(directory) = std::env::var_os("CREDENTIALS_DIRECTORY") else { return Ok(None) };
+    read_credential(Path::new(&directory))
+}
+
+fn read_credential(directory: &Path) -> Result<Option<EnvFile>, LaunchError> {
+    let bytes = read_file(&directory.join(CREDENTIAL)).map_err(unreadable)?;
     // The unit substitutes this word for a missing file.
-    Some(if bytes == b"none" { EnvFile::default() } else { EnvFile::parse(&bytes) })
+    Ok(bytes.map(|bytes| if bytes == b"none" { EnvFile::default() } else { EnvFile::parse(&bytes) }))
 }
 
 /// The file's variables. If systemd also read a line, its value wins, because a drop-in may have overridden it.
@@ -282,5 +302,24 @@ mod tests {
         let given = parse("LANG=C.UTF-8\nPORT=80\nINVOCATION_ID=1");
         assert_eq!(own_variables(&given, &Environment::new()), parse("PORT=80"));
         assert_eq!(own_variables(&given, &parse("LANG=C.UTF-8")), parse("LANG=C.UTF-8\nPORT=80"));
+    }
+
+    #[test]
+    fn an_unreadable_credential_is_not_a_missing_one() {
+        let directory = tempfile::tempdir().unwrap();
+        assert!(matches!(read_credential(directory.path()), Ok(None)));
+        std::fs::create_dir(directory.path().join(CREDENTIAL)).unwrap();
+        assert!(read_credential(directory.path()).is_err());
+    }
+
+    #[test]
+    fn corrupt_secrets_are_replaced_but_a_failed_read_is_an_error() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join(SECRETS_FILE);
+        for corrupt in ["", "{", "[]", "nonsense"] {
+            std::fs::write(&path, corrupt).unwrap();
+            assert!(secrets_to_update(&path).unwrap().is_empty(), "{corrupt}");
+        }
+        assert!(secrets_to_update(directory.path()).is_err());
     }
 }
