@@ -157,7 +157,7 @@ impl Command {
             Self::CheckVariables { app } => print(&environment::variable_problems(&app)?.join("\n"))?,
             Self::Mask { app } => {
                 print(
-                    &environment::redactor_of_host(&app)
+                    &environment::redactor_of_host(&app)?
                         .mask(&std::env::var(TEXT_VARIABLE).unwrap_or_default()),
                 )?;
             }

@@ -166,11 +166,17 @@ fn read_secrets(path: &Path) -> Result<Secrets, PathError> {
 }
 
 /// Lets a job mask the current and earlier host variables, which the daemon cannot read.
-pub fn redactor_of_host(app: &AppName) -> Redactor {
+/// Fails if they cannot be read, because the text would reveal them.
+pub fn redactor_of_host(app: &AppName) -> Result<Redactor, LaunchError> {
     let redactor = Redactor::default();
-    redactor.add_variables(all_kept(&kept(&state_directory(app))).iter().flatten());
-    redactor.add_variables(&variables_file().unwrap_or_default().unwrap_or_default().variables());
-    redactor
+    let saved = match all_kept(&kept(&state_directory(app))) {
+        // No unit runs this job, so the directory belongs to another user, and the daemon has the variables itself.
+        Err(_) if std::env::var_os("STATE_DIRECTORY").is_none() => Vec::new(),
+        saved => saved.map_err(unreadable)?,
+    };
+    redactor.add_variables(saved.iter().flatten());
+    redactor.add_variables(&variables_file()?.unwrap_or_default().variables());
+    Ok(redactor)
 }
 
 /// The variables of these settings that hold secrets.

@@ -294,7 +294,7 @@ fn judge(status: ExitStatus) -> TaskEnd {
 pub fn look(args: &PollArgs) -> Result<(), LaunchError> {
     let files = Files::of(&args.task);
     let mut report = inspect(&files, args.from).map_err(unreadable)?;
-    report.printed.text = environment::redactor_of_host(&args.task.app).mask(&report.printed.text);
+    report.printed.text = environment::redactor_of_host(&args.task.app)?.mask(&report.printed.text);
     let text = serde_json::to_string(&report).expect("it contains only strings and numbers");
     print(&format!("{text}\n"))
 }

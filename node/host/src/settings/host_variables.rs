@@ -136,8 +136,8 @@ fn read(path: &Path) -> Result<Kept, PathError> {
 }
 
 /// Every set that the app has received.
-pub(crate) fn all_kept(path: &Path) -> Vec<Environment> {
-    read(path).unwrap_or_default().into_values().map(|variables| variables.given).collect()
+pub(crate) fn all_kept(path: &Path) -> Result<Vec<Environment>, PathError> {
+    Ok(read(path)?.into_values().map(|variables| variables.given).collect())
 }
 
 /// Returns the variables of the given settings without saving them.
@@ -306,5 +306,12 @@ mod tests {
         let changed = host.changed(&settings(0, "LANG=C\nPORT=1"), started).await.expect("readable");
         assert_eq!(changed, ["OLD".to_owned()].into());
         assert!(!host.kept.exists(), "comparing writes nothing");
+    }
+
+    #[test]
+    fn saved_variables_that_cannot_be_read_are_not_an_empty_list() {
+        let directory = tempfile::tempdir().expect("a directory");
+        assert!(all_kept(&directory.path().join("kept")).expect("there is no file").is_empty());
+        assert!(all_kept(directory.path()).is_err());
     }
 }

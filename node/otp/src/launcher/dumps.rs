@@ -159,7 +159,7 @@ fn answer(args: &PostmortemArgs, directory: &Path) -> Result<String, LaunchError
             found.ok_or_else(|| LaunchError::Ask { reason: message!("crash dump {name:?} not found") })?;
         BASE64.encode(&read(path, args.from, PART).map_err(unread)?)
     } else {
-        let redactor = redactor_of_host(&args.app);
+        let redactor = redactor_of_host(&args.app)?;
         let masked = |(_, dump): (_, CrashDump)| CrashDump { slogan: redactor.mask(&dump.slogan), ..dump };
         serde_json::to_string(&Vec::from_iter(dumps.into_iter().map(masked)))
             .expect("it contains only strings and numbers")
