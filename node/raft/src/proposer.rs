@@ -8,6 +8,7 @@ use crate::options::Options;
 use crate::request::{Payload, Reply, Request, RequestId};
 use crate::status::{Leadership, MemberStatus};
 use relupd_core::ids::RaftId;
+use relupd_sys::failure::LogFailure as _;
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::time::Duration;
@@ -154,7 +155,11 @@ impl<'a, S: StateMachine> Proposer<'a, S> {
         } else {
             let request = Request::TransferLeadership { to }.encode();
             let forwarded = self.shared.network.forward(leader, request).await;
-            forwarded.ok().and_then(|reply| Reply::decode(reply).ok()).unwrap_or(Reply::NotLeader)
+            // The caller asks again until the leader changes or the time is up.
+            let reply = forwarded.ok_or_debug("cannot ask the leader for a transfer");
+            let reply =
+                reply.and_then(|reply| Reply::decode(reply).ok_or_debug("cannot decode the leader's reply"));
+            reply.unwrap_or(Reply::NotLeader)
         };
         match answer {
             Reply::Refused(reason) => Err(TransferError::Refused { to, reason }),

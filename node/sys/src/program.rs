@@ -1,5 +1,7 @@
 //! The version and the package of this relupd, and the proxy and the C library that it runs with.
 
+use crate::durable::if_found;
+use crate::failure::LogFailure as _;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
@@ -34,7 +36,10 @@ pub fn program() -> &'static Program {
     static PROGRAM: OnceLock<Program> = OnceLock::new();
     PROGRAM.get_or_init(|| {
         let facts = path().parent().map(|directory| directory.join(FACTS));
-        let facts = facts.and_then(|path| std::fs::read_to_string(path).ok());
+        let facts = facts.and_then(|path| {
+            if_found(std::fs::read_to_string(path))
+                .ok_or_warn("cannot read the version of relupd's package")?
+        });
         Program::from_facts(facts.as_deref().unwrap_or_default())
     })
 }
@@ -43,7 +48,8 @@ pub fn program() -> &'static Program {
 pub fn glibc() -> Option<&'static str> {
     static VERSION: OnceLock<Option<String>> = OnceLock::new();
     let ask = || {
-        let answer = std::process::Command::new("getconf").arg("GNU_LIBC_VERSION").output().ok()?;
+        let answer = std::process::Command::new("getconf").arg("GNU_LIBC_VERSION").output();
+        let answer = answer.ok_or_debug("cannot run getconf to find the version of glibc")?;
         Some(String::from_utf8_lossy(&answer.stdout).trim().strip_prefix("glibc ")?.to_owned())
     };
     VERSION.get_or_init(ask).as_deref()

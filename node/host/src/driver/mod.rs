@@ -22,6 +22,7 @@ use relupd_core::driver::{
     Check, Condition, DriverError, Liveness, Measured, Method, Observation, Running, Transition,
 };
 use relupd_core::instance::Contact;
+use relupd_sys::failure::LogFailure as _;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::ops::Deref;
@@ -176,7 +177,8 @@ impl Driver {
     }
 
     fn settings_before(&self, transition: &Transition) -> Option<StartSettings> {
-        self.steps.source.start_settings(transition.from.as_ref()?.settings).ok()?
+        let settings = self.steps.source.start_settings(transition.from.as_ref()?.settings);
+        settings.ok_or_debug("cannot determine the settings before the upgrade")?
     }
 
     pub async fn verify(&self, transition: &Transition) -> Result<Option<Measured>, DriverError> {

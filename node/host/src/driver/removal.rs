@@ -3,12 +3,15 @@
 //! the manifest and the shared assets are then deleted. Any others may be user data, and are moved to `versions/.left`.
 
 use super::assets;
-use crate::files::{AtPath as _, PathError, blocking, directories, ensure_directory, exists, read_optional};
+use crate::files::{
+    AtPath as _, PathError, blocking, directories, ensure_directory, entries, exists, read_optional,
+};
 use relupd_core::driver::DriverError;
 use relupd_core::ids::{Digest, ReleaseVersion};
 use relupd_release::manifest::Manifest;
-use relupd_sys::durable::sync_directory;
+use relupd_sys::durable::{if_found, sync_directory};
 use relupd_sys::fail_point;
+use relupd_sys::failure::LogFailure as _;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
@@ -108,11 +111,19 @@ impl Remains {
         let mut next = vec![self.left.clone()];
         blocking("list files left by removed releases", move || {
             let mut found = Vec::new();
-            while let Some(path) = next.pop().filter(|_| found.len() < at_most) {
-                let Ok(kind) = path.symlink_metadata() else { continue };
-                match kind.is_dir().then(|| fs::read_dir(&path).ok()).flatten() {
-                    Some(entries) => next.extend(entries.flatten().map(|entry| entry.path())),
-                    None => found.push(path),
+            while found.len() < at_most
+                && let Some(path) = next.pop()
+            {
+                let kind = if_found(path.symlink_metadata())
+                    .ok_or_debug("cannot inspect a file of a removed release");
+                let Some(kind) = kind.flatten() else { continue };
+                // A directory that cannot be listed is reported in place of its files.
+                if kind.is_dir()
+                    && let Ok(listed) = entries(&path)
+                {
+                    next.extend(listed.iter().map(fs::DirEntry::path));
+                } else {
+                    found.push(path);
                 }
             }
             found.sort();

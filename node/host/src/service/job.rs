@@ -87,6 +87,7 @@ impl Job {
         }
         environment.retain(|name, _| !START_VARIABLES.contains(&name.as_str()));
         let environment = environment.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
+        // This needs the same permission as the environment, so it fails only if the app has just exited.
         let directory = std::fs::read_link(format!("/proc/{pid}/cwd")).ok();
         Ok(Self { environment, directory, ..self })
     }

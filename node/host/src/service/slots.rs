@@ -9,6 +9,7 @@ use relupd_core::driver::ServiceError;
 use relupd_core::ids::{AppName, ReleaseVersion};
 use relupd_core::slots::{Slot, Slots};
 use relupd_sys::durable;
+use relupd_sys::failure::LogFailure as _;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -55,12 +56,16 @@ impl SlotsFile {
     pub fn read(&self) -> Result<Slots, ServiceError> {
         let text =
             read_optional(&self.0).map_err(|source| ServiceError::Io { path: self.0.clone(), source })?;
-        Ok(text.and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default())
+        Ok(text
+            .and_then(|text| {
+                serde_json::from_slice(&text).ok_or_debug("the record of an app's slots is corrupt")
+            })
+            .unwrap_or_default())
     }
 
-    /// For read-only callers: ignores errors.
+    /// For read-only callers: falls back to slot a.
     pub fn current(&self) -> Slot {
-        self.read().unwrap_or_default().current
+        self.read().ok_or_debug("cannot read an app's slots").unwrap_or_default().current
     }
 
     pub fn write(&self, slots: &Slots) -> Result<(), ServiceError> {
@@ -158,7 +163,7 @@ impl Service for CurrentSlot {
     }
 
     async fn mask(&self, app: &str, text: &str) -> Option<String> {
-        let launch = self.last_launch(app).await.ok()?;
+        let launch = self.last_launch(app).await.ok_or_debug("cannot read the variables to mask")?;
         self.redactor.add_variables(launch.iter().flat_map(|launch| &launch.environment));
         self.both.mask(app, text).await
     }

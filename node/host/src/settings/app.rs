@@ -17,6 +17,7 @@ use relupd_core::agent::action::RootPolicy;
 use relupd_core::driver::{DriverError, Observation, Revision, Running};
 use relupd_core::ids::ReleaseVersion;
 use relupd_core::spec::Network;
+use relupd_sys::failure::LogFailure as _;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::os::unix::fs::MetadataExt as _;
@@ -56,8 +57,16 @@ impl AppSettings {
     }
 
     pub async fn are_numbered(&self) -> bool {
-        let is_prepared = self.next.lock().await.is_some();
-        is_prepared || self.files.pointers().await.is_ok_and(|pointers| !pointers.permanent.is_empty())
+        if self.next.lock().await.is_some() {
+            return true;
+        }
+        // Steps prepare numbered settings first. Format 1 has none, and must work even if the file is corrupt.
+        let pointers = self
+            .files
+            .pointers()
+            .await
+            .ok_or_warn("cannot read an app's settings; assuming that they have no numbers");
+        pointers.is_some_and(|pointers| !pointers.permanent.is_empty())
     }
 
     /// After a commit, format 1 no longer needs its record of how the previous version was started.
@@ -229,10 +238,12 @@ impl SettingsStore for AppSettings {
             let started = match self.service.last_launch(instance).await? {
                 Some(last) => Some(last.environment),
                 // relupd 0.1.0 started it, and kept no record.
-                None => process::variables_of(pid).ok().map(|mut started| {
-                    started.retain(|name, _| environment.contains_key(name));
-                    started
-                }),
+                None => process::variables_of(pid).ok_or_debug("cannot read the app's environment").map(
+                    |mut started| {
+                        started.retain(|name, _| environment.contains_key(name));
+                        started
+                    },
+                ),
             };
             return host.changed(settings, started).await;
         }

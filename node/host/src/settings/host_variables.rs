@@ -131,8 +131,12 @@ pub(crate) type Kept = BTreeMap<Timestamp, Variables>;
 
 /// A corrupt file is treated as empty, since the current host variables are the best fallback.
 fn read(path: &Path) -> Result<Kept, PathError> {
-    let text = read_optional(path).at(path)?;
-    Ok(text.and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default())
+    let Some(text) = read_optional(path).at(path)? else { return Ok(Kept::new()) };
+    Ok(serde_json::from_slice(&text).unwrap_or_else(|_| {
+        // The parser's error may quote a value.
+        tracing::warn!(path = %path.display(), "the saved host variables are corrupt; using the current ones");
+        Kept::new()
+    }))
 }
 
 /// Every set that the app has received.

@@ -33,6 +33,7 @@ use relupd_core::slots::{OldInstance, Role, Slot};
 use relupd_core::spec::ListenBy;
 use relupd_core::{chain, failover, message};
 use relupd_sys::fail_point;
+use relupd_sys::failure::LogFailure as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -246,7 +247,7 @@ impl Traffic {
     /// `None` if they cannot be counted.
     async fn open_requests(&self, slot: Slot) -> Option<u64> {
         let Some(proxy) = &self.proxy else { return Some(0) };
-        proxy.open_requests(slot).await.ok()
+        proxy.open_requests(slot).await.ok_or_debug("cannot count the open requests")
     }
 
     /// Some servers still finish their requests while they stop, which the proxy cannot tell.

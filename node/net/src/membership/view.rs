@@ -158,6 +158,7 @@ impl NodeFacts {
             .collect()
     }
 
+    /// Skips facts that it cannot parse, because a newer relupd may have published them.
     pub(super) fn from_key_values<'a>(key_values: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
         let mut facts = Self::default();
         for (key, value) in key_values {

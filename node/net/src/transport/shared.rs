@@ -14,6 +14,7 @@ use quinn::{ConnectionError, Endpoint};
 use relupd_core::ids::{Digest, NodeId};
 use relupd_proto::peer::v1::Hello;
 use relupd_sys::supervisor::Supervisor;
+use relupd_sys::failure::LogFailure as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -57,19 +58,23 @@ impl TransportInner {
     /// Returns the node of this cluster that listens at an address, and the digest of its key. Uses a new connection and closes it immediately,
     /// because the same node may be dialed elsewhere at the same time.
     pub(super) async fn node_at(&self, address: SocketAddr) -> Option<(NodeId, Digest)> {
+        const FAILED: &str = "cannot identify the node at an address";
         let endpoint = self.endpoint.load_full()?;
         let config = self.outgoing.configs.get(&Protocol::Gossip)?.clone();
         let any = api_server_name(self.credentials.cluster());
-        let connecting = endpoint.connect_with(config, address, &any).ok()?;
-        let quic = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await.ok()?.ok()?;
+        let connecting = endpoint.connect_with(config, address, &any).ok_or_debug(FAILED)?;
+        let quic = tokio::time::timeout(CONNECT_TIMEOUT, connecting)
+            .await
+            .ok_or_debug(FAILED)?
+            .ok_or_debug(FAILED)?;
         let certificate = peer_certificate(&quic)?;
         let verified = self.credentials.verify_peer(&certificate);
         // The hello means that the peer has accepted us and recorded our address, even if it serves nothing yet.
         let _hello = tokio::time::timeout(CONNECT_TIMEOUT, await_hello(&quic)).await;
         CloseCode::Done.close(&quic);
-        match verified.ok()? {
+        match verified.ok_or_debug(FAILED)? {
             (PeerIdentity::Node { node, .. }, _) => {
-                Some((node, CertificateDigests::of(&certificate).ok()?.key))
+                Some((node, CertificateDigests::of(&certificate).ok_or_debug(FAILED)?.key))
             }
             (PeerIdentity::Operator { .. }, _) => None,
         }

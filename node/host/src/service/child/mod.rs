@@ -25,6 +25,7 @@ use relupd_core::slots::Slot;
 use relupd_core::{Message, message};
 use relupd_sys::durable::blocking;
 use relupd_sys::fail_point;
+use relupd_sys::failure::LogFailure as _;
 use rustix::process::Signal;
 use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File};
@@ -247,6 +248,7 @@ impl Service for ChildService {
         }
         let mark = format!("{}{:032x}", self.marks(instance), rand::random::<u128>());
         let output = self.log(instance)?;
+        // Without the length, a failed start is only explained with earlier output too.
         let log_begins = output.metadata().map(|log| log.len()).unwrap_or_default();
         self.write(
             instance,
@@ -308,11 +310,12 @@ impl Service for ChildService {
     }
 
     async fn watch_exits(&self, instance: &str) {
-        if let Ok(Some(identity)) = self.recorded(instance).await
-            && let Ok(Some(stat)) = process::stat(identity.pid)
+        const FAILED: &str = "cannot watch for the exit of an app that an earlier daemon started";
+        if let Some(identity) = self.recorded(instance).await.ok_or_warn(FAILED).flatten()
+            && let Some(stat) = process::stat(identity.pid).ok_or_warn(FAILED).flatten()
             && stat.parent != std::process::id()
-            && let Ok(Some(inherited)) = Process::open(identity)
-            && inherited.exited().await.is_ok()
+            && let Some(inherited) = Process::open(identity).ok_or_warn(FAILED).flatten()
+            && inherited.exited().await.ok_or_warn(FAILED).is_some()
         {
             self.exits.record(instance, identity.pid, Exit::Unknown);
         }
@@ -378,7 +381,8 @@ impl Service for ChildService {
     }
 
     fn user(&self, instance: &str) -> Option<Option<String>> {
-        let launched: LaunchRecord = self.records.read(instance).ok()??;
+        let launched: LaunchRecord =
+            self.records.read(instance).ok_or_warn("cannot read which user an app was started as")??;
         Some(launched.launch.user)
     }
 
@@ -391,7 +395,8 @@ impl Service for ChildService {
         let tail = blocking(move || log::tail(&path, log_begins, LAST_LINES)).await;
         let redactor = Redactor::of(app_of(instance));
         redactor.add_variables(&launch.environment);
-        let summary = tail.ok().and_then(|tail| last_lines(&redactor.mask(&String::from_utf8_lossy(&tail))));
+        let tail = tail.ok_or_debug("cannot read the end of an app's log");
+        let summary = tail.and_then(|tail| last_lines(&redactor.mask(&String::from_utf8_lossy(&tail))));
         summary.unwrap_or(elsewhere)
     }
 

@@ -94,6 +94,7 @@ pub(super) fn older(path: &Path) -> PathBuf {
     path.with_extension("log.1")
 }
 
+/// 0 if the record is missing or unreadable. A reader then loses its position, but the log stays readable.
 fn dropped(path: &Path) -> u64 {
     fs::read_to_string(path.with_extension("log.dropped"))
         .ok()

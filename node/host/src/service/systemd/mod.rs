@@ -23,6 +23,7 @@ use relupd_core::driver::ServiceError;
 use relupd_core::ids::AppName;
 use relupd_core::message;
 use relupd_core::slots::Slot;
+use relupd_sys::failure::LogFailure as _;
 use relupd_sys::program;
 use rustix::process::Signal;
 use std::collections::BTreeMap;
@@ -327,7 +328,9 @@ impl Service for SystemdService {
 
     async fn stop(&self, instance: &str, grace: Duration) -> Result<(), ServiceError> {
         let unit = self.of(instance);
-        if let Ok(ServiceState::Running { pid, start_time }) = unit.state_of_app().await {
+        // A unit whose state is unknown must still be stopped.
+        let state = unit.state_of_app().await.ok_or_debug("cannot query a unit before stopping it");
+        if let Some(ServiceState::Running { pid, start_time }) = state {
             self.exits.expect(instance, pid);
             if unit.is_own() && grace >= unit.stop_timeout().await? {
                 unit.terminate(Identity { pid, start_time }, grace).await?;
@@ -344,13 +347,15 @@ impl Service for SystemdService {
             environment: vec![(TEXT_VARIABLE.into(), Redactor::of(app).mask(text).replace('\0', "").into())],
             ..Job::default()
         };
-        self.run_job(job, MASK_TIMEOUT).await.ok()
+        self.run_job(job, MASK_TIMEOUT).await.ok_or_debug("cannot mask an app's output")
     }
 
     async fn last_output(&self, instance: &str) -> String {
         let unit = self.of(instance).unit;
-        let explained =
-            async { last_lines(&self.mask(self.app.as_str(), &journal::last_run(&unit).await.ok()?).await?) };
+        let explained = async {
+            let printed = journal::last_run(&unit).await.ok_or_debug("cannot read an app's last output")?;
+            last_lines(&self.mask(self.app.as_str(), &printed).await?)
+        };
         explained.await.unwrap_or_else(|| format!("see `journalctl --unit {unit}` on this host"))
     }
 

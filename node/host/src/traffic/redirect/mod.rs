@@ -27,6 +27,7 @@ fn request_files(app: &AppName) -> [PathBuf; 2] {
 /// Whether the daemon last requested a redirect. Its rule may still exist, regardless of what root currently allows.
 pub(crate) fn is_redirect_requested(app: &AppName) -> bool {
     let [permit, _slot] = request_files(app);
+    // If the file cannot be inspected, the caller still finds the redirects that root allows.
     permit.metadata().is_ok_and(|file| file.len() > 0)
 }
 
