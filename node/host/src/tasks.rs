@@ -155,12 +155,15 @@ impl TaskHost {
     }
 
     fn host_arguments(&self, settings: &StartSettings) -> Vec<OsString> {
-        HostArgs::of(settings.host).filter(|_| self.variables.is_none()).collect()
+        if self.variables.is_some() { Vec::new() } else { HostArgs::of(settings.host).collect() }
     }
 
     /// A user other than the daemon's cannot create its results directory in the release root.
     async fn create_private_directory(&self) -> Result<(), DriverError> {
-        let Some(user) = self.user.clone().filter(|_| self.variables.is_some()) else { return Ok(()) };
+        if self.variables.is_none() {
+            return Ok(());
+        }
+        let Some(user) = self.user.clone() else { return Ok(()) };
         let path = self.home.join(PRIVATE);
         blocking("create the task directory", move || {
             ensure_directory(&path, 0o700).at(&path)?;

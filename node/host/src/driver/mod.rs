@@ -139,7 +139,9 @@ impl Driver {
         if transition.changes_settings() {
             relax_for_new_settings(&mut checks);
         }
-        if let Some(error) = settings.as_ref().err().filter(|_| !transition.to.settings.is_unnumbered()) {
+        if let Err(error) = &settings
+            && !transition.to.settings.is_unnumbered()
+        {
             checks.push(unusable_settings(Message::of(error)));
         }
         let settings = settings.ok().flatten();

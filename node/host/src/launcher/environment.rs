@@ -266,7 +266,9 @@ fn with_values_of_systemd(file: &EnvFile, read: &Environment) -> Environment {
     let entries = file.entries.iter();
     entries
         .map(|(name, entry)| {
-            (name.clone(), read.get(name).filter(|_| !entry.is_extension).unwrap_or(&entry.value).clone())
+            let value =
+                if entry.is_extension { &entry.value } else { read.get(name).unwrap_or(&entry.value) };
+            (name.clone(), value.clone())
         })
         .collect()
 }

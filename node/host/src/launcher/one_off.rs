@@ -326,7 +326,7 @@ fn inspect(files: &Files, from: u64) -> Result<CommandOutput, PathError> {
     let path = files.path("log");
     let mut bytes = read_from(&path, from).at(&path)?;
     let is_full = bytes.len() == PART;
-    let end = end.filter(|_| !is_full);
+    let end = if is_full { None } else { end };
     if end.is_none() {
         let lines = bytes.iter().rposition(|byte| *byte == b'\n').map(|at| at + 1);
         // A line that fills a part is split before its last character, which may be incomplete.

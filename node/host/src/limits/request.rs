@@ -23,9 +23,10 @@ pub struct Limits {
 impl Limits {
     #[must_use]
     pub fn of(state: &ClusterState, name: &AppName, node: NodeId) -> Self {
-        let Some(app) = state.apps.get(name).filter(|_| state.format.has(Change::Limits)) else {
+        if !state.format.has(Change::Limits) {
             return Self::default();
-        };
+        }
+        let Some(app) = state.apps.get(name) else { return Self::default() };
         // A stopped app may have been succeeded by one with the same ports.
         let neighbors =
             state.apps.values().filter(|other| other.running && other.instances.contains_key(&node));

@@ -69,7 +69,10 @@ fn credentials(value: &str) -> Option<Vec<&str>> {
     let (_, rest) = value
         .split_once("://")
         .filter(|(scheme, _)| scheme.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c)))?;
-    let (user, place) = rest.rsplit_once('@').filter(|_| !rest.contains(char::is_whitespace))?;
+    if rest.contains(char::is_whitespace) {
+        return None;
+    }
+    let (user, place) = rest.rsplit_once('@')?;
     let (_, password) =
         user.split_once(':').filter(|(name, password)| !name.contains('/') && !password.is_empty())?;
     let parameters = place.split(['?', '&']).skip(1).filter_map(|parameter| parameter.split_once('='));

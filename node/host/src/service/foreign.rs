@@ -209,8 +209,10 @@ fn value<'a>(line: &'a [u8], flag: &str) -> Option<&'a Path> {
 /// The version in `releases/VSN/start`.
 fn version(line: &[u8]) -> Option<ReleaseVersion> {
     let release = value(line, "-boot")?.parent()?;
-    let is_release = release.parent()?.file_name()? == "releases";
-    release.file_name()?.to_str()?.parse().ok().filter(|_| is_release)
+    if release.parent()?.file_name()? != "releases" {
+        return None;
+    }
+    release.file_name()?.to_str()?.parse().ok()
 }
 
 impl ForeignProcess {

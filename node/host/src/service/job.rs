@@ -95,10 +95,12 @@ impl Job {
     /// The values to mask in the job's error.
     fn hidden(&self) -> Redactor {
         let text = |text: &OsString| text.to_string_lossy().into_owned();
-        let variables = self.environment.iter().filter(|_| self.hides_values);
-        let variables: BTreeMap<_, _> = variables.map(|(name, value)| (text(name), text(value))).collect();
         let redactor = Redactor::with_declared(self.declared.clone());
-        redactor.add_variables(&variables);
+        if self.hides_values {
+            let variables: BTreeMap<_, _> =
+                self.environment.iter().map(|(name, value)| (text(name), text(value))).collect();
+            redactor.add_variables(&variables);
+        }
         redactor
     }
 }

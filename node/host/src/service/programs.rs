@@ -42,8 +42,11 @@ impl AppProgramRunner {
         let launched =
             self.service.last_launch(&self.app).await.map_err(|error| not_run(Message::of(&error)))?;
         if let Some(Launch { instance, mut environment, directory, user, .. }) = launched {
-            let listening = Listening::of(&environment).filter(|_| slot_of(&instance) == Slot::B);
-            environment.extend(listening.into_iter().flat_map(|listening| listening.of_b));
+            if slot_of(&instance) == Slot::B
+                && let Some(listening) = Listening::of(&environment)
+            {
+                environment.extend(listening.of_b);
+            }
             return ProgramContext { environment, directory, user }.job(command);
         }
         // systemd started the app, so only the app's user can read its environment.

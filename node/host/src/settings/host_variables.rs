@@ -205,7 +205,7 @@ impl HostSnapshot {
         }
         let is_rollback = kept.range(self.since..).next().is_some();
         let before = kept.range(..self.since).next_back().map(|(_, before)| before.clone());
-        before.filter(|_| is_rollback || !self.is_first).unwrap_or(now)
+        if is_rollback || !self.is_first { before.unwrap_or(now) } else { now }
     }
 }
 

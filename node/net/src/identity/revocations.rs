@@ -31,8 +31,13 @@ impl Revocations {
     pub fn of(state: &ClusterState) -> Self {
         let authority = &state.authority;
         let pins = authority.rotation.as_ref().and_then(|rotation| rotation.pins.clone()).map(|keys| {
-            let new = CertificateDigests::of_pem(&authority.certificate).ok().map(|new| new.subject);
-            Pins { keys, new_authority: new.filter(|_| authority.has_reached(RotationStep::Trusting)) }
+            if !authority.has_reached(RotationStep::Trusting) {
+                return Pins { keys, new_authority: None };
+            }
+            // If the certificate is unreadable, only the pinned keys are admitted.
+            let new_authority =
+                CertificateDigests::of_pem(&authority.certificate).ok().map(|new| new.subject);
+            Pins { keys, new_authority }
         });
         Self {
             // A serial that does not parse cannot belong to one of the cluster's certificates.

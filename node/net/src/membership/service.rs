@@ -156,9 +156,11 @@ impl Service {
         self.leader = (self.find_leader)().or(self.leader);
         let (mut live, mut dead) = (Vec::new(), Vec::new());
         for (node, address) in peer_list.iter() {
-            match view.members.get(node).filter(|_| *node != self.me).map(|peer| peer.liveness) {
-                Some(PeerLiveness::Dead { .. }) => dead.push(*address),
-                Some(PeerLiveness::Alive | PeerLiveness::Unknown) | None => live.push(*node),
+            match view.members.get(node).map(|peer| peer.liveness) {
+                Some(PeerLiveness::Dead { .. }) if *node != self.me => dead.push(*address),
+                Some(PeerLiveness::Dead { .. } | PeerLiveness::Alive | PeerLiveness::Unknown) | None => {
+                    live.push(*node)
+                }
             }
         }
         let place = peer_list.range(..self.me).count();

@@ -108,20 +108,17 @@ pub(super) fn with_address(mut launch: Launch, from: IpAddr, to: IpAddr) -> Laun
 /// Replaces only whole addresses: `10.0.0.1` does not match in `10.0.0.15`, nor `fd00::1` in `fd00::15` or `fd00::1:5`.
 fn replaced(text: &str, from: &str, to: &str) -> String {
     let is_v6 = from.contains(':');
-    let part_before = |before: &str| match before.strip_suffix(':').filter(|_| is_v6) {
+    let part_before = |before: &str| match before.strip_suffix(':') {
         // `fd00:` is part of an address, but `node:` is not.
-        Some(group) => {
+        Some(group) if is_v6 => {
             let word = group.rsplit(|c: char| !c.is_ascii_alphanumeric()).next().unwrap_or_default();
             group.ends_with(':') || (!word.is_empty() && word.bytes().all(|byte| byte.is_ascii_hexdigit()))
         }
-        None => before.ends_with(|c: char| c.is_ascii_hexdigit() || c == '.'),
+        Some(_) | None => before.ends_with(|c: char| c.is_ascii_hexdigit() || c == '.'),
     };
     let part_after = |after: &str| {
-        after
-            .strip_prefix(':')
-            .filter(|_| is_v6)
-            .unwrap_or(after)
-            .starts_with(|c: char| c.is_ascii_hexdigit())
+        let next = if is_v6 { after.strip_prefix(':').unwrap_or(after) } else { after };
+        next.starts_with(|c: char| c.is_ascii_hexdigit())
     };
     let (mut result, mut rest) = (String::new(), text);
     while let Some((before, after)) = rest.split_once(from) {

@@ -92,9 +92,9 @@ impl SystemdService {
         let path = socket(&self.run, unit);
         let failed = |error| JobError::Start { program: path.clone(), error };
         // The directory may have been recreated.
-        let listener = match listening.take().filter(|_| path.exists()) {
-            Some(listener) => listener,
-            None => {
+        let listener = match listening.take() {
+            Some(listener) if path.exists() => listener,
+            Some(_) | None => {
                 let _old = std::fs::remove_file(&path);
                 let listener = UnixListener::bind(&path).map_err(failed)?;
                 std::fs::set_permissions(&path, Permissions::from_mode(0o666)).map_err(failed)?;
