@@ -8,7 +8,7 @@ use crate::launcher::managed::ADDRESS_FLAG;
 use crate::link::{FailureKind, Link, LinkError};
 use crate::settings::ErlangSettings;
 use crate::vm::VmClient;
-use crate::vm::answers::{as_name, named, parse_list};
+use crate::vm::answers::{as_name, named, or_default, parse_list};
 use jiff::Timestamp;
 use relupd_core::driver::DriverError;
 use relupd_core::gates::Sample;
@@ -112,10 +112,10 @@ impl AppVm {
             let until = answer.get("until")?.as_u64().and_then(|second| second.try_into().ok());
             let reconnect = |pair: &Term| named(pair, |times| u32::try_from(times.as_u64()?).ok());
             // Older links do not count reconnects.
-            let reconnects = answer.get("reconnects").and_then(Term::as_list).unwrap_or_default();
+            let reconnects = or_default(answer, "reconnects", |pairs| parse_list(pairs, reconnect))?;
             Some(Connections {
                 mnesia_apart: answer.get("mnesia_apart").and_then(|nodes| parse_list(nodes, as_name)),
-                reconnects: reconnects.iter().filter_map(reconnect).collect(),
+                reconnects,
                 name: as_name(answer.get("node")?).filter(|name| name != "nonode@nohost"),
                 peers: parse_list(answer.get("peers")?, peer)?,
                 until: until.and_then(|second| Timestamp::from_second(second).ok()),

@@ -1,7 +1,7 @@
 //! Takes samples from the collector in an app's VM (`relupd_collector`).
 
 use crate::link::{FailureKind, Link, LinkError};
-use crate::vm::answers::atoms;
+use crate::vm::answers::{atoms, or_default};
 use relupd_core::gates::{Cause, Crashes, Rates, Sample, Signature};
 use relupd_release::beam::FunctionId;
 use relupd_release::compare::PLATFORM;
@@ -51,8 +51,8 @@ pub fn parse(answer: &Term, mask: impl Fn(&str) -> String) -> Option<Sample> {
             errors: number("errors")?,
             requests: number("requests")?,
             started: number("started").or_else(|| number("requests"))?,
-            health_checks: number("health_checks").unwrap_or(0),
-            failed_checks: number("failed_checks").unwrap_or(0),
+            health_checks: or_default(answer, "health_checks", Term::as_u64)?,
+            failed_checks: or_default(answer, "failed_checks", Term::as_u64)?,
             server_errors: number("server_errors")?,
             latencies: latencies.collect::<Option<Vec<_>>>()?.try_into().ok()?,
             memory_growth: signed("memory")? - signed("memory_before")?,

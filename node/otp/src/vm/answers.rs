@@ -73,7 +73,7 @@ impl VmDescription {
             stopping: term.get("phase")?.as_atom()? == "stopping",
             // Older links do not report this.
             unfinished: term.get("unfinished").and_then(as_text),
-            is_incomplete: term.get("is_incomplete").and_then(as_bool).unwrap_or(false),
+            is_incomplete: or_default(term, "is_incomplete", as_bool)?,
             installed: term.get("installed").and_then(|versions| parse_list(versions, as_text)),
             has_run_appups: term.get("has_run_appups").and_then(as_bool).unwrap_or(true),
             link: LinkVersion(term.get("revision").and_then(Term::as_u64).unwrap_or(1)),
@@ -175,12 +175,10 @@ impl InstallRecord {
             longest_code_change: time("longest_code_change")?,
             longest_queue: count("longest_queue")?,
         };
-        let lost = term.get("lost").and_then(|lost| parse_list(lost, as_name));
         let passed_over = parse_list(term.get("passed_over")?, as_text)?;
-        // Older links do not report this.
-        let not_started =
-            term.get("not_started").and_then(|list| parse_list(list, as_text)).unwrap_or_default();
-        Some(Self { measured, passed_over, lost: lost.unwrap_or_default(), not_started })
+        let lost = or_default(term, "lost", |list| parse_list(list, as_name))?;
+        let not_started = or_default(term, "not_started", |list| parse_list(list, as_text))?;
+        Some(Self { measured, passed_over, lost, not_started })
     }
 }
 
@@ -222,6 +220,47 @@ pub(crate) struct ProcessesInOldCode {
     pub(crate) processes: Vec<String>,
     /// The modules whose old code they run.
     pub modules: BTreeSet<String>,
+}
+
+/// One response about processes that run old code.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Lingering {
+    pub(super) count: usize,
+    /// The first few processes, each with its module.
+    pub(super) named: Vec<(String, String)>,
+    pub(super) modules: Vec<String>,
+}
+
+impl Lingering {
+    pub(super) fn parse(term: &Term) -> Option<Self> {
+        let pair = |pair: &Term| match pair.as_tuple()? {
+            [process, module] => Some((as_text(process)?, as_text(module)?)),
+            _ => None,
+        };
+        if let Some([count, named, modules]) = term.as_tuple() {
+            return Some(Self {
+                count: usize::try_from(count.as_u64()?).ok()?,
+                named: parse_list(named, pair)?,
+                modules: parse_list(modules, as_name)?,
+            });
+        }
+        // Older links send only the list.
+        let named = parse_list(term, pair)?;
+        let modules = named.iter().map(|(_, module)| module.clone()).collect();
+        Some(Self { count: named.len(), named, modules })
+    }
+}
+
+/// Parses a field that older links leave out. Returns the default if it is absent, and `None` if it is malformed.
+pub(crate) fn or_default<T: Default>(
+    term: &Term,
+    key: &str,
+    parse: impl Fn(&Term) -> Option<T>,
+) -> Option<T> {
+    match term.get(key) {
+        Some(value) => parse(value),
+        None => Some(T::default()),
+    }
 }
 
 pub(crate) fn parse_list<T>(term: &Term, parse: impl Fn(&Term) -> Option<T>) -> Option<Vec<T>> {
@@ -315,5 +354,33 @@ mod tests {
         assert_eq!(run(", installed => []"), [true, false, false]);
         assert_eq!(run(r#", installed => ["2"]"#), [true, true, false]);
         assert_eq!(run(""), [true, true, true]);
+    }
+
+    #[test]
+    fn a_field_may_be_absent_but_not_malformed() {
+        let parsed = |more: &str| {
+            let text = format!(
+            "#{{took => 1, processes => 1, longest_suspend => 1, code_changes => 1, code_change_time => 1,
+                longest_code_change => 1, longest_queue => 1, passed_over => []{more}}}."
+        );
+            InstallRecord::parse(&term(&text))
+        };
+        assert!(parsed("").unwrap().lost.is_empty());
+        assert_eq!(parsed(", lost => [shop]").unwrap().lost, ["shop"]);
+        assert_eq!(parsed(", lost => [shop, {cart}]"), None);
+        assert_eq!(parsed(", not_started => unknown"), None);
+    }
+
+    #[test]
+    fn a_malformed_response_does_not_mean_that_no_process_runs_old_code() {
+        let count = |text: &str| Lingering::parse(&term(text)).map(|found| found.count);
+        assert_eq!(count(r#"{12, [{"cart", "shop"}], [shop]}."#), Some(12));
+        assert_eq!(count(r#"[{"cart", "shop"}]."#), Some(1));
+        assert_eq!(count("{many, [], [shop]}."), None);
+        assert_eq!(count("{12, [], unknown}."), None);
+    }
+
+    fn term(text: &str) -> Term {
+        relupd_release::terms::consult_one(text.as_bytes()).unwrap()
     }
 }

@@ -12,8 +12,8 @@ pub(super) use answers::{
 use crate::link::{Link, LinkError};
 use crate::settings::Timeouts;
 use answers::{
-    HandlerRelease, InstallRecord, Unsuspendable, as_name, atoms, environment_fault, handler_release,
-    loaded_module, named, parse_list,
+    HandlerRelease, InstallRecord, Lingering, Unsuspendable, as_name, atoms, environment_fault,
+    handler_release, loaded_module, named, parse_list,
 };
 use relupd_core::slots::Slot;
 use relupd_core::spec::{AfterLoad, HotPolicy, LISTEN_VARIABLE, Listening, SOCKET_DESCRIPTOR};
@@ -155,30 +155,12 @@ impl VmClient {
         for part in modules.chunks(MODULES_AT_ONCE) {
             let answer =
                 self.query(Term::Tuple(vec![Term::atom(query), atoms(part.iter().copied())])).await?;
-            let pairs = |pairs: &Term| {
-                parse_list(pairs, |pair| match pair.as_tuple()? {
-                    [process, module] => Some((as_text(process)?, as_text(module)?)),
-                    _ => None,
-                })
-            };
-            let parsed = match answer.as_tuple() {
-                Some([count, named, modules]) => Some((
-                    usize::try_from(count.as_u64().unwrap_or_default()).unwrap_or(usize::MAX),
-                    pairs(named).ok_or_else(|| malformed(query, &answer))?,
-                    parse_list(modules, as_name).unwrap_or_default(),
-                )),
-                // Older links list all of them.
-                _ => pairs(&answer).map(|pairs| {
-                    let modules = pairs.iter().map(|(_, module)| module.clone()).collect();
-                    (pairs.len(), pairs, modules)
-                }),
-            };
-            let (more, named, modules) = parsed.ok_or_else(|| malformed(query, &answer))?;
-            count += more;
-            found.modules.extend(modules);
+            let lingering = Lingering::parse(&answer).ok_or_else(|| malformed(query, &answer))?;
+            count += lingering.count;
+            found.modules.extend(lingering.modules);
             found
                 .processes
-                .extend(named.into_iter().map(|(process, module)| format!("{process} in {module}")));
+                .extend(lingering.named.iter().map(|(process, module)| format!("{process} in {module}")));
         }
         found.processes.truncate(MAX_LISTED);
         if count > found.processes.len() {
@@ -224,14 +206,19 @@ impl VmClient {
     ) -> Result<Vec<String>, LinkError> {
         let link = self.facts().await?.link;
         // Older links cannot monitor suspensions, so fall back to OTP's own limit.
-        let code_change =
-            timeouts.abandon.filter(|_| link < LinkVersion::LIMITS).unwrap_or(timeouts.code_change);
+        let code_change = if link < LinkVersion::LIMITS {
+            timeouts.abandon.unwrap_or(timeouts.code_change)
+        } else {
+            timeouts.code_change
+        };
         let mut work =
             vec![Term::atom("install"), Term::string(to), install_options(timeouts.code_change, code_change)];
         if link >= LinkVersion::HARMLESS {
             work.push(atoms(replaced.iter().map(String::as_str)));
         }
-        work.extend(timeouts.abandon.filter(|_| link >= LinkVersion::LIMITS).map(millis));
+        if link >= LinkVersion::LIMITS {
+            work.extend(timeouts.abandon.map(millis));
+        }
         let (install, children) = (Term::Tuple(work), inspection::binaries(&hot.restart_children));
         // In one operation, the later steps also run if the daemon dies during the installation.
         let expression = hot.after_load.as_ref();
