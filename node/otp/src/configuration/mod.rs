@@ -7,7 +7,7 @@
 
 pub mod start_files;
 
-use crate::error::Result;
+use crate::error::{Result, from_link};
 use crate::helper::controls_the_vm;
 use crate::launcher::erlexec::SCRIPT_VARIABLES;
 use crate::launcher::render_line::RenderLine;
@@ -32,6 +32,7 @@ use relupd_release::fit::has_variables;
 use relupd_release::info::provider_init;
 use relupd_release::terms::consult_one;
 use relupd_sys::durable;
+use relupd_sys::failure::LogFailure as _;
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
@@ -120,13 +121,45 @@ impl Renderer {
         std::fs::read_link(config).is_ok_and(|target| target.is_absolute())
     }
 
+    /// Fails if the VM does not report its variables, because they may name a configuration file.
     pub(crate) async fn is_completed_at_boot(
         &self,
         what: &'static str,
         version: &ReleaseVersion,
     ) -> Result<bool> {
         // A link must not outlive the settings that it was rendered with.
-        if self.is_rendered(version) || self.has_site_configuration(version).await {
+        if self.is_rendered(version) {
+            return Ok(true);
+        }
+        let is_named =
+            names_site_file(self.next_start(None).await).map_err(|error| from_link(what, error))?;
+        self.needs_completion(what, version, is_named).await
+    }
+
+    /// Like [`Self::is_completed_at_boot`], for a check that must also finish if the VM is down or hangs.
+    pub(crate) async fn seems_completed_at_boot(
+        &self,
+        what: &'static str,
+        version: &ReleaseVersion,
+    ) -> Result<bool> {
+        if self.is_rendered(version) {
+            return Ok(true);
+        }
+        let is_named =
+            names_site_file(self.next_start(None).await).ok_or_debug("cannot query the VM's variables");
+        self.needs_completion(what, version, is_named == Some(true)).await
+    }
+
+    /// `is_named` tells whether one of the app's variables names a configuration file.
+    async fn needs_completion(
+        &self,
+        what: &'static str,
+        version: &ReleaseVersion,
+        is_named: bool,
+    ) -> Result<bool> {
+        // The start script then uses a different file than the release handler would.
+        let tree = self.root.layout.tree(version);
+        if tree.is_standalone(&self.root.layout) && (is_named || tree.root().join("sys.config").exists()) {
             return Ok(true);
         }
         let (layout, version) = (self.root.layout.clone(), version.clone());
@@ -134,22 +167,15 @@ impl Renderer {
             let shipped = layout.shipped_config(&version);
             let shipped = read_optional(&shipped).at(&shipped)?.unwrap_or_default();
             let template = layout.release(&version).join("sys.config.src");
-            if start_files::completes_configuration(&layout, &version)
+            if start_files::completes_configuration(&layout, &version)?
                 && (has_variables(&shipped) || exists(&template)?)
             {
                 return Ok(true);
             }
+            // The `configuration` check reports a file that cannot be parsed.
             Ok(consult_one(&shipped).is_ok_and(|configuration| provider_init(&configuration).is_some()))
         })
         .await
-    }
-
-    /// Whether the start script uses a different file than the release handler would.
-    async fn has_site_configuration(&self, version: &ReleaseVersion) -> bool {
-        let tree = self.root.layout.tree(version);
-        let environment = self.next_start(None).await.unwrap_or_default().environment;
-        let is_named = SITE_FILES.iter().any(|name| environment.contains_key(OsStr::new(name)));
-        tree.is_standalone(&self.root.layout) && (is_named || tree.root().join("sys.config").exists())
     }
 
     /// Returns the path of the rendered file, or why there is none.
@@ -282,11 +308,20 @@ pub(crate) struct NewVariables {
 }
 
 /// The environment of the app's next start: the running VM's, without the variables that its start script set.
-#[derive(Default)]
 struct NextStart {
     environment: BTreeMap<OsString, OsString>,
     /// The app's variables that only a real start gets.
     removed: Vec<String>,
+}
+
+/// Whether one of the app's variables names a configuration file for the start script.
+fn names_site_file(next: Result<NextStart, LinkError>) -> Result<bool, LinkError> {
+    match next {
+        Ok(next) => Ok(SITE_FILES.iter().any(|name| next.environment.contains_key(OsStr::new(name)))),
+        // The link of a VM that an older relupd started may not support the request.
+        Err(LinkError::Failed(..)) => Ok(false),
+        Err(error) => Err(error),
+    }
 }
 
 /// A file that works at boot can fail in a helper VM, for lack of these variables.
@@ -369,8 +404,10 @@ impl StartAttempt {
 
     /// Why the configuration providers failed. The VM has started by then, so the test boot still succeeds.
     pub(crate) fn provider_failure(&self) -> Option<&str> {
-        let reason = self.incomplete.as_deref().filter(|_| self.starts == StartOutcome::Starts);
-        reason.filter(|_| !self.is_unstorable)
+        if self.starts != StartOutcome::Starts || self.is_unstorable {
+            return None;
+        }
+        self.incomplete.as_deref()
     }
 
     /// Parses the output of `relupd render --try`.
@@ -454,5 +491,14 @@ mod tests {
             None
         );
         assert_eq!(StartAttempt::unknown("no VM".to_owned()).provider_failure(), None);
+    }
+
+    #[test]
+    fn a_vm_that_does_not_answer_may_have_a_site_file() {
+        let environment = BTreeMap::from([(OsString::from(SITE_FILES[0]), OsString::from("/etc/shop"))]);
+        assert!(names_site_file(Ok(NextStart { environment, removed: Vec::new() })).unwrap());
+        assert!(!names_site_file(Err(LinkError::other("function_clause".to_owned()))).unwrap());
+        assert!(names_site_file(Err(LinkError::TimedOut(Duration::ZERO))).is_err());
+        assert!(names_site_file(Err(LinkError::Gone)).is_err());
     }
 }

@@ -12,11 +12,12 @@ use relupd_core::Message;
 use relupd_core::driver::DriverError;
 use relupd_core::ids::{ReleaseName, ReleaseVersion};
 use relupd_host::files::{AtPath as _, PathError, blocking, read_optional};
+use relupd_host::launcher::error::LaunchError;
 use relupd_host::tasks::TaskHost;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::fs;
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const COPY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -49,9 +50,7 @@ pub async fn task_command(
     }
     let program = host.root.join("versions").join(version.as_str()).join(program);
     let path = program.clone();
-    let is_relx = move || {
-        Ok(fs::read_to_string(&path).is_ok_and(|text| ScriptKind::of(&text) == Some(ScriptKind::Relx)))
-    };
+    let is_relx = move || Ok(script_kind(&path).at(&path)? == Some(ScriptKind::Relx));
     match arguments.split_first() {
         // relx's `eval` calls into the running node, which has the old release.
         Some((first, words)) if first == "eval" && blocking("read a start script", is_relx).await? => {
@@ -66,11 +65,25 @@ pub async fn task_command(
     }
 }
 
+/// `None` if the file is missing or is no known start script. A script may have comments in any encoding.
+pub(crate) fn script_kind(path: &Path) -> io::Result<Option<ScriptKind>> {
+    Ok(read_optional(path)?.and_then(|text| ScriptKind::of(&String::from_utf8_lossy(&text))))
+}
+
 /// Whether the release's start script completes files that end in `.src`.
-pub(crate) fn completes_configuration(layout: &Layout, version: &ReleaseVersion) -> bool {
-    layout.tree(version).is_standalone(layout)
-        && StartScript::find(layout, version)
-            .is_ok_and(|script| script.is_some_and(|script| script.completes_configuration()))
+pub(crate) fn completes_configuration(layout: &Layout, version: &ReleaseVersion) -> Result<bool, PathError> {
+    if !layout.tree(version).is_standalone(layout) {
+        return Ok(false);
+    }
+    match StartScript::find(layout, version) {
+        Ok(script) => Ok(script.is_some_and(|script| script.completes_configuration())),
+        // The `release-present` check reports a release whose directory is missing.
+        Err(LaunchError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(LaunchError::Io { path, source, .. }) => Err(PathError { path, source }),
+        Err(error) => {
+            Err(PathError { path: layout.release(version), source: io::Error::other(error.to_string()) })
+        }
+    }
 }
 
 /// Whether a format 1 release, which relupd starts without a name, has a script that would name its VM.
@@ -94,13 +107,18 @@ pub(crate) fn opens_distribution(
     layout: &Layout,
     version: &ReleaseVersion,
     environment: &BTreeMap<String, String>,
-) -> bool {
+) -> Result<bool, PathError> {
     let own = layout.tree(version).release(version);
-    let read = |name: &str| {
-        ["", ".src"].map(|end| fs::read(own.join(format!("{name}{end}"))).unwrap_or_default()).join(&b'\n')
+    let read = |name: &str| -> Result<Vec<u8>, PathError> {
+        let mut text = Vec::new();
+        for path in [own.join(name), own.join(format!("{name}.src"))] {
+            text.extend(read_optional(&path).at(&path)?.unwrap_or_default());
+            text.push(b'\n');
+        }
+        Ok(text)
     };
     let variable = |name: &str| environment.get(name).map(String::as_str);
-    let mut words = arguments::words(&read("vm.args"), Comments::Skipped);
+    let mut words = arguments::words(&read("vm.args")?, Comments::Skipped);
     words.extend(
         managed::FLAG_VARIABLES
             .iter()
@@ -114,6 +132,44 @@ pub(crate) fn opens_distribution(
         Some("name") if variable("RELEASE_NODE").is_some_and(is_remote) => true,
         Some(_) | None => words.iter().any(|word| word == "-name" || word == "-sname"),
     };
-    let is_bound = has(INTERFACE) || String::from_utf8_lossy(&read("sys.config")).contains(INTERFACE);
-    is_named && !is_bound && !has("_tls") && !has("-dist_listen")
+    // Only the app can read the rendered configuration of a format 1 release. Such a VM counts as open.
+    let is_configured =
+        read("sys.config").is_ok_and(|text| String::from_utf8_lossy(&text).contains(INTERFACE));
+    let is_bound = has(INTERFACE) || is_configured;
+    Ok(is_named && !is_bound && !has("_tls") && !has("-dist_listen"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+
+    const RELX: &str = "@@RELX@@";
+
+    #[test]
+    fn a_script_is_recognized_in_any_encoding() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("shop");
+        assert_eq!(script_kind(&path).unwrap(), None);
+        fs::write(&path, [RELX.as_bytes(), b"# J\xfcrgen\n".as_slice()].concat()).unwrap();
+        assert_eq!(script_kind(&path).unwrap(), Some(ScriptKind::Relx));
+    }
+
+    #[test]
+    fn an_unreadable_file_differs_from_a_missing_one() {
+        let root = tempfile::tempdir().unwrap();
+        let layout = Layout::new(root.path(), root.path(), &"shop".parse().unwrap());
+        let version: ReleaseVersion = "1".parse().unwrap();
+        fs::create_dir_all(root.path().join("versions/1")).unwrap();
+        assert!(!completes_configuration(&layout, &version).unwrap());
+        assert!(!opens_distribution(&layout, &version, &BTreeMap::new()).unwrap());
+
+        // Not even root can read a directory as a file.
+        for file in ["releases/1/stand/bin/shop", "versions/1/releases/1/vm.args"] {
+            fs::create_dir_all(root.path().join(file)).unwrap();
+        }
+        fs::write(root.path().join("releases/1/shop.rel"), "").unwrap();
+        assert!(completes_configuration(&layout, &version).is_err());
+        assert!(opens_distribution(&layout, &version, &BTreeMap::new()).is_err());
+    }
 }

@@ -9,12 +9,14 @@ use super::by_link;
 use super::erlexec::{PRIVATE, RESOLVER, SCRIPT_VARIABLES};
 use super::managed::{ADDRESS_FLAG, FLAG_VARIABLES};
 use super::script::{SITE_FILES, ScriptKind, given_as};
+use crate::configuration::start_files::script_kind;
 use crate::root::layout::{Layout, read_pointer};
 use relupd_core::ids::{AppName, ReleaseName, ReleaseVersion};
 use relupd_core::message;
 use relupd_host::launcher::error::{LaunchError, io_error};
 use relupd_host::launcher::exec::{execute, print};
 use relupd_host::variables::START_VARIABLES;
+use relupd_sys::failure::if_found;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::{Errno, retry_on_intr};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
@@ -85,7 +87,8 @@ pub fn ask(
         true => tree.root().join("bin").join(name.as_str()),
         false => layout.script_of(name, &version),
     };
-    let is_mix = fs::read_to_string(&script).is_ok_and(|text| ScriptKind::of(&text) == Some(ScriptKind::Mix));
+    let is_mix =
+        script_kind(&script).map_err(|source| io_error("read", &script, source))? == Some(ScriptKind::Mix);
     let asked_text: Vec<_> = asked.iter().map(|word| word.to_string_lossy().into_owned()).collect();
     if !vm.is_reachable()
         && let Some(words) = by_link::words(app, &asked_text, is_mix)?
@@ -109,7 +112,9 @@ impl RunningVm {
     /// arguments, so its user or group must also be the app's.
     fn find(layout: &Layout) -> Result<Option<Self>, LaunchError> {
         let mark = format!("relupd_link:start(\"{}\")", layout.socket(layout.slots().current()).display());
-        let Ok(run) = fs::metadata(layout.run()) else { return Ok(None) };
+        let run =
+            if_found(fs::metadata(layout.run())).map_err(|source| io_error("read", layout.run(), source))?;
+        let Some(run) = run else { return Ok(None) };
         let proc = Path::new("/proc");
         let entries = fs::read_dir(proc).map_err(|source| io_error("read", proc, source))?;
         let pids = entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());

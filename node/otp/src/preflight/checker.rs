@@ -80,11 +80,12 @@ impl Checker {
             checks.push(check_boot(&self.root, version).await?);
         }
         let (layout, target) = (self.root.layout.clone(), transition.to.version.clone());
-        let arguments =
-            blocking(WHAT, move || match start_files::completes_configuration(&layout, &target) {
-                true => Ok(CheckResult::Passed),
-                false => check_vm_args(&layout.release(&target)),
-            });
+        let arguments = blocking(WHAT, move || {
+            if start_files::completes_configuration(&layout, &target)? {
+                return Ok(CheckResult::Passed);
+            }
+            check_vm_args(&layout.release(&target))
+        });
         let arguments = arguments.await?;
         checks.push(check(CheckName::ARGUMENTS, arguments));
         checks.extend(check_position(raw, transition));
@@ -138,8 +139,10 @@ impl Checker {
     }
 
     async fn starts_alike(&self, transition: &Transition) -> bool {
-        let from = transition.old_version().filter(|_| !transition.changes_settings());
-        match from.zip(self.settings.comparisons.as_ref()) {
+        if transition.changes_settings() {
+            return false;
+        }
+        match transition.old_version().zip(self.settings.comparisons.as_ref()) {
             Some((from, comparisons)) => comparisons.start_alike([from, &transition.to.version]).await,
             None => false,
         }

@@ -13,10 +13,13 @@ use relupd_core::ids::ReleaseVersion;
 use relupd_core::message;
 use relupd_host::driver::backend::NextStart;
 use relupd_host::driver::checks::{check, failed};
-use relupd_host::files::blocking;
+use relupd_host::files::{blocking, read_optional};
 use relupd_host::service::Service;
 use relupd_host::settings::app::AppSettings;
 use relupd_host::settings::start::StartSettings;
+use relupd_sys::failure::LogFailure as _;
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
 const REMEDY: &str = "fix config/runtime.exs or the app's variables; if it works only in a real boot, set \
@@ -42,7 +45,7 @@ impl EvaluationCheck {
         let Some(from) = transition.old_version() else { return Ok(None) };
         if transition.keeps_vm_as_is()
             || self.vm.process_environment().await.is_err()
-            || !self.renderer.is_completed_at_boot(WHAT, to).await?
+            || !self.renderer.seems_completed_at_boot(WHAT, to).await?
         {
             return Ok(None);
         }
@@ -106,11 +109,11 @@ impl EvaluationCheck {
         let withheld = attempt.withheld.clone();
         let lacks_file = failure.contains("File.Error");
         blocking(WHAT, move || {
-            let scripts = ["runtime.exs", "releases.exs", "env.sh"];
-            let source = String::from_iter(
-                scripts.iter().filter_map(|name| std::fs::read_to_string(release.join(name)).ok()),
-            );
-            let code = String::from_iter(source.lines().filter(|line| !line.trim_start().starts_with('#')));
+            let Some(code) =
+                configuration_code(&release).ok_or_warn("cannot read a release's runtime configuration")
+            else {
+                return Ok(true);
+            };
             if withheld.iter().any(|name| code.contains(name)) {
                 return Ok(true);
             }
@@ -121,5 +124,31 @@ impl EvaluationCheck {
             Ok(paths.iter().filter_map(|path| path.file_name()?.to_str()).any(|name| code.contains(name)))
         })
         .await
+    }
+}
+
+/// The scripts that configure a release at boot, without their comments.
+fn configuration_code(release: &Path) -> io::Result<String> {
+    let mut code = String::new();
+    for name in ["runtime.exs", "releases.exs", "env.sh"] {
+        let Some(source) = read_optional(&release.join(name))? else { continue };
+        code.extend(
+            String::from_utf8_lossy(&source).lines().filter(|line| !line.trim_start().starts_with('#')),
+        );
+    }
+    Ok(code)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_script_is_searched_in_any_encoding_and_an_unreadable_one_is_not_empty() {
+        let release = tempfile::tempdir().unwrap();
+        std::fs::write(release.path().join("env.sh"), b"# J\xfcrgen\necho $LD_PRELOAD\n").unwrap();
+        assert_eq!(configuration_code(release.path()).unwrap(), "echo $LD_PRELOAD");
+        std::fs::create_dir(release.path().join("runtime.exs")).unwrap();
+        assert!(configuration_code(release.path()).is_err());
     }
 }

@@ -11,7 +11,7 @@ use relupd_core::chain;
 use relupd_core::checks::CheckName;
 use relupd_core::driver::{Check, CheckResult, Transition};
 use relupd_host::driver::checks::{check, failed};
-use relupd_host::files::blocking;
+use relupd_host::files::{PathError, blocking};
 use relupd_host::settings::start::Environment;
 
 /// Checks the running VM, and predicts the next one from the target's files and its environment, `next`.
@@ -26,7 +26,9 @@ pub(crate) async fn exposure_checks(
     let (from, next) = (transition.old_version().cloned(), next.clone());
     let (opened, opens, identity) = blocking(WHAT, move || {
         Ok((
-            from.as_ref().is_some_and(|from| start_files::opens_distribution(&layout, from, &environment)),
+            from.as_ref().is_some_and(|from| {
+                start_files::opens_distribution(&layout, from, &environment).is_ok_and(|opens| opens)
+            }),
             start_files::opens_distribution(&layout, &to, &next),
             OwnAppIdentity::read(&layout.peer_list(), layout.slots().current()).ok(),
         ))
@@ -38,24 +40,28 @@ pub(crate) async fn exposure_checks(
             let mut open = facts.open_distribution();
             let uses_epmd =
                 facts.distribution.as_ref().map_or(facts.process.is_named, |dist| !dist.plain.is_empty());
-            open.extend(open_epmd(&facts.process.epmd).filter(|_| uses_epmd));
-            let problem =
-                facts.distribution.as_ref().err().filter(|_| open.is_empty() && facts.process.is_named);
-            (
-                problem.map_or_else(|| result_of(&open), |why| unknown(why)),
-                Some(result_of(&facts.open_files())),
-            )
+            if uses_epmd {
+                open.extend(open_epmd(&facts.process.epmd));
+            }
+            let closed = match &facts.distribution {
+                Err(why) if open.is_empty() && facts.process.is_named => unknown(why),
+                Ok(_) | Err(_) => result_of(&open),
+            };
+            (closed, Some(result_of(&facts.open_files())))
         }
         Ok(None) => (CheckResult::Passed, None),
         Err(error) => (unknown(&chain(&error)), None),
     };
-    let closed = match closed {
+    let closed = match (closed, opens) {
         // If the running VM is closed although its files also open it, the host's variables override them.
-        CheckResult::Passed if opens && (private.is_none() || !opened || identity.is_some()) => failed(
+        (CheckResult::Passed, Ok(true)) if private.is_none() || !opened || identity.is_some() => failed(
             format!("{} starts distribution on all addresses without TLS", transition.to.version),
             CLOSE_DISTRIBUTION,
         ),
-        result => result,
+        (CheckResult::Passed, Err(PathError { path, source })) => {
+            unknown(&format!("cannot read {}: {source}", path.display()))
+        }
+        (result, _) => result,
     };
     let private = private.map(|result| check(CheckName::PRIVATE, result));
     Ok([check(CheckName::CLOSED, closed)].into_iter().chain(private).collect())

@@ -98,7 +98,7 @@ pub(crate) fn check_boot_files(layout: &Layout, version: &ReleaseVersion) -> Res
     let config = layout.shipped_config(version);
     let Some(bytes) = read_optional(&config).at(&config)? else {
         return Ok(if exists(&release.join("sys.config.src"))? {
-            if start_files::completes_configuration(layout, version) {
+            if start_files::completes_configuration(layout, version)? {
                 return Ok(CheckResult::Passed);
             }
             failed(
@@ -109,7 +109,7 @@ pub(crate) fn check_boot_files(layout: &Layout, version: &ReleaseVersion) -> Res
             failed(format!("{} is missing", config.display()), "build the release with a sys.config")
         });
     };
-    let is_replaced = has_variables(&bytes) && start_files::completes_configuration(layout, version);
+    let is_replaced = has_variables(&bytes) && start_files::completes_configuration(layout, version)?;
     Ok(match check_configuration(&config.display().to_string(), &bytes) {
         Err(error) if !is_replaced => failed(error.to_string(), "fix the file and rebuild the release"),
         Ok(()) | Err(_) => CheckResult::Passed,

@@ -2,9 +2,10 @@
 
 use super::{CheckedFor, WHAT};
 use crate::configuration::{Renderer, StartAttempt, StartOutcome};
-use crate::error::Result;
+use crate::error::{Result, from_link};
 use crate::launcher::erlexec::SCRIPT_VARIABLES;
 use crate::launcher::script::given_as;
+use crate::link::LinkError;
 use crate::observe::classify::{RawState, VmState};
 use crate::queries::app_vm::AppVm;
 use crate::vm::VmClient;
@@ -39,7 +40,7 @@ impl StartChecks {
         let is_telling = transition.method == Method::Hot
             || (!transition.changes_settings() && matches!(raw.process, VmState::Answers(_)));
         let is_needed = (purpose.plan().is_none() && !starts_alike)
-            || (is_telling && self.renderer.is_completed_at_boot(WHAT, &transition.to.version).await?);
+            || (is_telling && self.renderer.seems_completed_at_boot(WHAT, &transition.to.version).await?);
         Ok(match raw.process {
             VmState::Answers(_) | VmState::Silent { .. } if is_needed => {
                 self.renderer.try_start(&transition.to.version, transition.method).await
@@ -76,7 +77,7 @@ impl StartChecks {
     ) -> Result<Vec<Check>> {
         let mut checks = Vec::new();
         for (version, known) in [(from, None), (to, Some(of_target))] {
-            if !self.renderer.is_completed_at_boot(WHAT, version).await? {
+            if !self.renderer.seems_completed_at_boot(WHAT, version).await? {
                 continue;
             }
             let attempt = match known {
@@ -104,7 +105,12 @@ impl StartChecks {
 
     /// `configuration`: a hot upgrade reads one file, and resets every parameter that came from any other.
     pub(crate) async fn check_one_configuration(&self) -> Result<CheckResult> {
-        if self.vm.process_environment().await.is_ok_and(|environment| has_lost_site_file(&environment)) {
+        let environment = match self.vm.process_environment().await {
+            // Older links may not support this request.
+            Err(LinkError::Failed(..)) => BTreeMap::new(),
+            answer => answer.map_err(|error| from_link(WHAT, error))?,
+        };
+        if has_lost_site_file(&environment) {
             return Ok(not_hot(
                 "the VM was started by relupd 0.2.0, which did not record the value of RELEASE_SYS_CONFIG",
                 "run `relupctl app restart APP` once",
