@@ -9,6 +9,7 @@ use super::test_boot::all_arguments;
 use super::{managed, slot};
 use crate::root::peer_list::OwnAppIdentity;
 use relupd_core::ids::Digest;
+use relupd_host::files::{PathError, entries, exists};
 use relupd_host::launcher::error::{LaunchError, io_error};
 use relupd_host::launcher::exec::{execute, this_program};
 use relupd_host::launcher::task::HostArgs;
@@ -32,6 +33,9 @@ pub(crate) struct Identity {
     pub variables: BTreeMap<String, Digest>,
     /// The nodes that have a Mnesia schema in the working directory.
     pub(crate) schemas: Vec<String>,
+    /// Why the working directory could not be searched for schemas.
+    #[serde(default)]
+    pub(crate) search_failure: Option<String>,
 }
 
 impl Identity {
@@ -69,13 +73,32 @@ pub(super) fn report(given: VmArguments, peer_list: &Path, home: &Path) -> Resul
         let name = name.into_string().ok()?;
         Some((name.clone(), fingerprint(&name, value.to_str()?)))
     });
-    let directories = std::fs::read_dir(home).into_iter().flatten().flatten();
-    let schemas = directories.filter(|entry| entry.path().join("schema.DAT").is_file());
-    let schemas =
-        schemas.filter_map(|entry| Some(entry.file_name().to_str()?.strip_prefix("Mnesia.")?.to_owned()));
-    let identity = Identity { name, variables: variables.collect(), schemas: schemas.collect() };
+    let mut identity =
+        Identity { name, variables: variables.collect(), schemas: Vec::new(), search_failure: None };
+    // The name is still of use, because the daemon compares it with that of a running VM.
+    match schemas_in(home) {
+        Ok(schemas) => identity.schemas = schemas,
+        Err(PathError { path, source }) => {
+            identity.search_failure = Some(format!("cannot read {}: {source}", path.display()))
+        }
+    }
     let json = serde_json::to_string(&identity).expect("an identity contains only strings");
     print_line(&format!("{MARK}{json}"))
+}
+
+/// The nodes that have a Mnesia schema in this directory.
+fn schemas_in(home: &Path) -> Result<Vec<String>, PathError> {
+    let mut nodes = Vec::new();
+    for path in entries(home)?.iter().map(std::fs::DirEntry::path) {
+        let node = path.file_name().and_then(|name| name.to_str()?.strip_prefix("Mnesia."));
+        if let Some(node) = node
+            && path.is_dir()
+            && exists(&path.join("schema.DAT"))?
+        {
+            nodes.push(node.to_owned());
+        }
+    }
+    Ok(nodes)
 }
 
 /// `node()` of a VM with these arguments on this host.

@@ -24,7 +24,7 @@ use relupd_host::driver::backend::NextStart;
 use relupd_host::driver::checks::warning;
 use relupd_host::driver::checks::{check, failed};
 use relupd_host::driver::start::foreign_vm;
-use relupd_host::files::blocking;
+use relupd_host::files::{blocking, read_optional};
 use relupd_host::launcher::task::HostArgs;
 use relupd_host::service::foreign::ForeignProcess;
 use relupd_host::service::job::Job;
@@ -73,9 +73,9 @@ impl DataChecks {
         let may_differ = next.transition.changes_settings()
             || foreign.is_some()
             || blocking(WHAT, move || Ok(name_may_differ(&layout, &versions))).await?;
-        let held = match pid.filter(|_| may_differ || next.may_overlap) {
-            Some(pid) => self.holdings(pid).await,
-            None => Ok(Holdings::default()),
+        let held = match pid {
+            Some(pid) if may_differ || next.may_overlap => self.holdings(pid).await,
+            Some(_) | None => Ok(Holdings::default()),
         };
         let files = held.as_ref().map(|held| &held.data_files[..]).map_err(String::as_str);
         let mut checks = Vec::new();
@@ -93,8 +93,10 @@ impl DataChecks {
         let arguments = pid.map(process::arguments).filter(|words| words.len() > 1);
         let name = kept_name(arguments.map(|words| node_name(&words)), files, &identity);
         // An adopted unit keeps its own working directory.
-        let moves = held.as_ref().ok().filter(|_| state == ServiceState::Stopped);
-        let left = moves.and_then(|held| left_behind(held, &self.settings.home));
+        let left = match &held {
+            Ok(held) if state == ServiceState::Stopped => left_behind(held, &self.settings.home),
+            Ok(_) | Err(_) => None,
+        };
         checks.push(check(CheckName::KEEPS_NAME, left.unwrap_or(name)));
         if let Some(found) = foreign {
             let results = match &held {
@@ -149,7 +151,9 @@ impl DataChecks {
                 None => of_host.extend(HostArgs::of(settings.host)),
             }
         }
-        if let Some(listening) = network.listening.filter(|_| self.vm.link.slot() == Slot::B) {
+        if let Some(listening) = network.listening
+            && self.vm.link.slot() == Slot::B
+        {
             environment
                 .extend(listening.of_b.into_iter().chain([(SLOT_VARIABLE.to_owned(), Slot::B.to_string())]));
         }
@@ -175,15 +179,14 @@ impl DataChecks {
     }
 }
 
-fn name_may_differ(layout: &Layout, versions: &[ReleaseVersion; 2]) -> bool {
-    let [from, to] = versions.each_ref().map(|version| {
-        let tree = layout.tree(version);
-        (
-            tree.is_standalone(layout),
-            NAMING_FILES.map(|name| std::fs::read(tree.release(version).join(name)).ok()),
-        )
-    });
-    from != to
+fn name_may_differ(layout: &Layout, [from, to]: &[ReleaseVersion; 2]) -> bool {
+    let is_standalone = |version: &ReleaseVersion| layout.tree(version).is_standalone(layout);
+    let read = |version: &ReleaseVersion, name: &str| {
+        read_optional(&layout.tree(version).release(version).join(name))
+    };
+    // Files that cannot be read may differ.
+    let is_same = |name: &str| matches!((read(from, name), read(to, name)), (Ok(old), Ok(new)) if old == new);
+    is_standalone(from) != is_standalone(to) || !NAMING_FILES.into_iter().all(is_same)
 }
 
 fn unknown(why: &str) -> CheckResult {
@@ -230,7 +233,12 @@ fn shared_files(files: OpenFiles<'_>) -> CheckResult {
 
 /// `node-name`. `running` is `None` if the app is down; the name then comes from the schemas in its working directory.
 fn kept_name(running: Option<String>, files: OpenFiles<'_>, next: &Identity) -> CheckResult {
-    let on_disk = next.schemas.first().filter(|_| !next.schemas.contains(&next.name));
+    if running.is_none()
+        && let Some(why) = &next.search_failure
+    {
+        return unknown(why);
+    }
+    let on_disk = if next.schemas.contains(&next.name) { None } else { next.schemas.first() };
     let Some(name) = running.or_else(|| on_disk.cloned()).filter(|name| *name != next.name) else {
         return CheckResult::Passed;
     };
@@ -259,7 +267,10 @@ fn left_behind(Holdings { data_files, directory: here, .. }: &Holdings, home: &P
     let is_default = |file: &&DataFile| file.kind == DataKind::Mnesia && file.path.parent() == Some(here);
     // systemd creates the state directory when it first starts one of the app's units.
     let home = home.canonicalize().unwrap_or_else(|_| home.to_owned());
-    let directory = &data_files.iter().find(is_default).filter(|_| home != *here)?.path;
+    if home == *here {
+        return None;
+    }
+    let directory = &data_files.iter().find(is_default)?.path;
     Some(failed(
         format!("the app will run in {}, so Mnesia would not find {}", home.display(), directory.display()),
         "stop the app and move the Mnesia directory there, or set Mnesia's `dir` and set `node-name = \"warn\"` in [upgrade.checks]",
@@ -322,6 +333,7 @@ mod tests {
                 name: "new@h".to_owned(),
                 variables: [].into(),
                 schemas: schemas.iter().map(ToString::to_string).collect(),
+                search_failure: None,
             };
             assert_eq!(
                 outcome(&kept_name(running.map(str::to_owned), Ok(files), &next)),
@@ -335,8 +347,34 @@ mod tests {
     fn a_vm_whose_files_are_unknown_is_neither_overlapped_nor_renamed() {
         assert_eq!(outcome(&shared_files(Ok(&[]))), "passed");
         assert_eq!(outcome(&shared_files(Err("permission denied"))), "refused");
-        let next = Identity { name: "new@h".to_owned(), variables: [].into(), schemas: Vec::new() };
+        let next = Identity {
+            name: "new@h".to_owned(),
+            variables: [].into(),
+            schemas: Vec::new(),
+            search_failure: None,
+        };
         let named = |name: &str| outcome(&kept_name(Some(name.to_owned()), Err("permission denied"), &next));
         assert_eq!([named("new@h"), named("old@h")], ["passed", "refused"]);
+    }
+
+    #[test]
+    fn a_stopped_app_does_not_pass_if_its_schemas_are_unknown() {
+        let search_failure = Some("permission denied".to_owned());
+        let next =
+            Identity { name: "new@h".to_owned(), variables: [].into(), schemas: Vec::new(), search_failure };
+        assert_eq!(outcome(&kept_name(None, Ok(&[]), &next)), "warning");
+        assert_eq!(outcome(&kept_name(Some("new@h".to_owned()), Ok(&[]), &next)), "passed");
+    }
+
+    #[test]
+    fn files_that_cannot_be_read_may_set_different_names() {
+        let root = tempfile::tempdir().unwrap();
+        let layout = Layout::new(root.path(), root.path(), &"shop".parse().unwrap());
+        let versions: [ReleaseVersion; 2] = ["1", "2"].map(|version| version.parse().unwrap());
+        assert!(!name_may_differ(&layout, &versions));
+        for version in &versions {
+            std::fs::create_dir_all(layout.release(version).join("vm.args")).unwrap();
+        }
+        assert!(name_may_differ(&layout, &versions));
     }
 }

@@ -11,6 +11,7 @@ use relupd_host::driver::checks::{check, failed};
 use relupd_host::service::Service;
 use relupd_host::settings::start::StartSettings;
 use relupd_host::traffic::redirect::permit::Permit;
+use relupd_sys::failure::LogFailure as _;
 use std::path::Path;
 
 const FIRST_OPEN_PORT: &str = "/proc/sys/net/ipv4/ip_unprivileged_port_start";
@@ -25,8 +26,9 @@ pub(crate) async fn check_address(
         return Ok(check_redirect(&settings.app, listening));
     };
     // The setting also applies to IPv6.
-    let first = std::fs::read_to_string(FIRST_OPEN_PORT).ok().and_then(|port| port.trim().parse().ok());
-    let first: u16 = first.unwrap_or(1024);
+    let first =
+        std::fs::read_to_string(FIRST_OPEN_PORT).ok_or_debug("cannot read the first unprivileged port");
+    let first: u16 = first.and_then(|port| port.trim().parse().ok()).unwrap_or(1024);
     if address.port() >= first {
         return Ok(None);
     }

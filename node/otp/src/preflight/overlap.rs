@@ -13,7 +13,7 @@ use crate::settings::ErlangSettings;
 use crate::vm::VmClient;
 use relupd_core::chain;
 use relupd_core::checks::CheckName;
-use relupd_core::driver::{CheckResult, CheckStatus, PlannedCheck};
+use relupd_core::driver::{CheckResult, CheckStatus, DriverError, PlannedCheck};
 use relupd_core::ids::AppName;
 use relupd_core::slots::Slot;
 use relupd_core::spec::ListenBy;
@@ -22,10 +22,12 @@ use relupd_host::limits::memory;
 use relupd_host::limits::request::Limits;
 use relupd_host::service::{Service, ServiceState};
 use relupd_host::traffic::SlotRecord;
+use relupd_sys::failure::{LogFailure as _, if_found};
 use socket2::{Domain, Socket, Type};
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 const EPHEMERAL_PORTS: &str = "/proc/sys/net/ipv4/ip_local_port_range";
@@ -57,8 +59,14 @@ impl OverlapChecks {
             return Ok(Vec::new());
         };
         let slot = self.slots.read().await?.current;
-        let line = String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default())
-            .into_owned();
+        let path = PathBuf::from(format!("/proc/{pid}/cmdline"));
+        let line = if_found(fs::read(&path)).map_err(|source| DriverError::Io {
+            what: "preflight",
+            path,
+            source,
+        })?;
+        // A VM that has just exited has no name that could be in the way.
+        let line = String::from_utf8_lossy(&line.unwrap_or_default()).into_owned();
         let mut lacking = taken_port(listening.address.ip(), *slot.other().of(&listening.ports))
             .or_else(|| lacks_name(&line.split('\0').collect::<Vec<_>>(), *slot.of(&listening.ports)))
             .or_else(|| self.taken_identity(&line, slot));
@@ -80,10 +88,12 @@ impl OverlapChecks {
 
     /// With TLS, the second instance uses the second port of the app's Erlang cluster.
     fn taken_identity(&self, line: &str, slot: Slot) -> Option<CheckResult> {
-        let identity = line
-            .contains(ADDRESS_FLAG)
-            .then(|| OwnAppIdentity::read(&self.root.layout.peer_list(), slot.other()))?
-            .ok()?;
+        if !line.contains(ADDRESS_FLAG) {
+            return None;
+        }
+        // Another check reports a peer list that cannot be read.
+        let identity = OwnAppIdentity::read(&self.root.layout.peer_list(), slot.other())
+            .ok_or_debug("cannot find the second instance in the app's peer list")?;
         taken_port(identity.address, identity.port)
     }
 }
@@ -100,7 +110,9 @@ fn check_memory(app: &AppName, pid: u32) -> PlannedCheck {
 async fn fixed_port_of(app_vm: &AppVm, pid: u32, own: u16, line: &str) -> Result<Option<u16>> {
     let sockets = app_vm.inspect(pid, INSPECT_TIMEOUT).await?.sockets;
     let distribution = app_vm.distribution().await?;
-    let range = fs::read_to_string(EPHEMERAL_PORTS).unwrap_or_default();
+    let range = fs::read_to_string(EPHEMERAL_PORTS)
+        .ok_or_debug("cannot read the range of ephemeral ports")
+        .unwrap_or_default();
     let ephemeral = range.split_whitespace().next().and_then(|port| port.parse().ok()).unwrap_or(32_768);
     // relupd gives each slot its own port for distribution over TLS.
     let mut differing = [distribution.plain, distribution.tls].concat();
