@@ -184,14 +184,20 @@ fn top_level(tree: &Path) -> Result<Vec<PathBuf>, PathError> {
     Ok(names.filter(|name| is_copied(&name.to_string_lossy())).map(PathBuf::from).collect())
 }
 
-/// Leaves out what the app's user cannot read in the release either.
+/// Leaves out what the app's user cannot read in the release either. Any other failure is an error, because an
+/// update deletes the copies of files that are not listed.
 fn shipped(tree: &Path) -> Result<BTreeMap<PathBuf, Content>, PathError> {
     let (mut open, mut found) = (top_level(tree)?, BTreeMap::new());
     while let Some(path) = open.pop() {
-        let Some(content) = content(&tree.join(&path)).filter(|one| *one != Content::Other) else { continue };
-        if content == Content::Directory {
-            let below = fs::read_dir(tree.join(&path)).into_iter().flatten().flatten();
-            open.extend(below.map(|entry| path.join(entry.file_name())));
+        let source = tree.join(&path);
+        let content = unless_denied(read_content(&source)).at(&source)?.flatten();
+        let Some(content) = content.filter(|one| *one != Content::Other) else { continue };
+        if content == Content::Directory
+            && let Some(below) = unless_denied(fs::read_dir(&source)).at(&source)?
+        {
+            for entry in below {
+                open.push(path.join(entry.at(&source)?.file_name()));
+            }
         }
         let content = match content {
             // What it leads to may not be among the copies.
@@ -201,6 +207,13 @@ fn shipped(tree: &Path) -> Result<BTreeMap<PathBuf, Content>, PathError> {
         found.insert(path, content);
     }
     Ok(found)
+}
+
+fn unless_denied<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(None),
+        result => result.map(Some),
+    }
 }
 
 /// Whether a relative link leads into a directory such as `lib`.
@@ -223,16 +236,26 @@ fn is_copied(name: &str) -> bool {
 
 /// `None` if nothing is at this path.
 fn content(path: &Path) -> Option<Content> {
-    let read = match fs::symlink_metadata(path) {
+    read_content(path).unwrap_or(Some(Content::Other))
+}
+
+fn read_content(path: &Path) -> io::Result<Option<Content>> {
+    let found = match fs::symlink_metadata(path) {
         Err(error) if [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory].contains(&error.kind()) => {
-            return None;
+            return Ok(None);
         }
-        Ok(found) if found.is_dir() => Ok(Content::Directory),
-        Ok(found) if found.is_symlink() => fs::read_link(path).map(Content::Link),
-        Ok(found) if found.is_file() => fs::File::open(path).and_then(Digest::of_reader).map(Content::File),
-        Ok(_) | Err(_) => Ok(Content::Other),
+        found => found?,
     };
-    Some(read.unwrap_or(Content::Other))
+    let content = if found.is_dir() {
+        Content::Directory
+    } else if found.is_symlink() {
+        Content::Link(fs::read_link(path)?)
+    } else if found.is_file() {
+        Content::File(fs::File::open(path).and_then(Digest::of_reader)?)
+    } else {
+        Content::Other
+    };
+    Ok(Some(content))
 }
 
 /// An operator may have replaced a directory with a link to files of their own.
@@ -451,5 +474,23 @@ mod tests {
         assert_eq!(entries(host.0.path()).unwrap().len(), 1);
         host.write("versions/2/conf/", "");
         assert!(are_needed(&host.layout()).unwrap());
+    }
+
+    #[test]
+    fn a_release_that_cannot_be_read_is_not_taken_for_one_with_fewer_files() {
+        let host = Host::with(&[("versions/1/a", "one"), ("versions/2/", "")]);
+        host.run("1");
+        // Renames build a path that is too long to open, which fails for root too.
+        let name = "d".repeat(250);
+        host.write("deep/", "");
+        for _ in 0..20 {
+            host.write("outer/", "");
+            fs::rename(host.path("deep"), host.path("outer").join(&name)).unwrap();
+            fs::rename(host.path("outer"), host.path("deep")).unwrap();
+        }
+        fs::rename(host.path("deep"), host.path("versions/2/deep")).unwrap();
+        assert!(paths(&host.layout(), &"2".parse().unwrap()).is_err());
+        update(&host.layout(), &"2".parse().unwrap(), host.0.path()).unwrap_err();
+        assert_eq!(host.read("a").unwrap(), "one");
     }
 }

@@ -9,6 +9,7 @@ use relupd_release::rel::{Application, Rel};
 use relupd_release::{ApplicationName, ApplicationVersion, ErtsVersion};
 use relupd_sys::durable;
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -279,7 +280,7 @@ pub(crate) fn unplace(
     if registered.is_empty() {
         // Remove the pointers first: they must never name a version that cannot boot.
         for path in [layout.current(), layout.start_erl(), layout.releases_file(), layout.script(name)] {
-            if path.symlink_metadata().is_ok() {
+            if has_entry(&path)? {
                 durable::remove(&path).at(&path)?;
             }
         }
@@ -287,6 +288,14 @@ pub(crate) fn unplace(
         write_releases_file(layout, registered)?;
     }
     remove_all(&unregistered(layout, registered)?)
+}
+
+/// Whether anything is at this path, even a dangling link.
+pub(crate) fn has_entry(path: &Path) -> Result<bool, PathError> {
+    match path.symlink_metadata() {
+        Err(error) if [ErrorKind::NotFound, ErrorKind::NotADirectory].contains(&error.kind()) => Ok(false),
+        found => found.map(|_| true).at(path),
+    }
 }
 
 pub(crate) fn remove_all(directories: &[String]) -> Result<(), PathError> {
@@ -355,4 +364,19 @@ pub(crate) enum ScriptFile {
     Torn {
         reason: String,
     },
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_that_cannot_be_checked_is_not_absent() {
+        let directory = tempfile::tempdir().unwrap();
+        let link = directory.path().join("loop");
+        assert!(!has_entry(&link).unwrap());
+        std::os::unix::fs::symlink("loop", &link).unwrap();
+        assert!(has_entry(&link).unwrap());
+        assert!(has_entry(&link.join("below")).is_err());
+    }
 }

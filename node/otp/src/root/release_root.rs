@@ -266,7 +266,13 @@ fn rebuild(
         let release = layout.release(&version);
         let path = release.join(format!("{name}.rel"));
         let Some(bytes) = read_optional(&path).at(&path)? else { continue };
-        let Ok(rel) = Rel::parse(&bytes) else { continue };
+        let rel = match Rel::parse(&bytes) {
+            Ok(rel) => rel,
+            Err(error) => {
+                tracing::warn!(path = %path.display(), %error, "leaving a release out of RELEASES");
+                continue;
+            }
+        };
         let placed = &version == decided || marker(&release)?.is_some();
         let entry = RegisteredRelease::unpacked(&rel);
         if placed

@@ -2,6 +2,7 @@
 //! release handler's view: mostly links, plus relupd's files, which override shipped ones without modifying them. The
 //! other, nested in that view, is the tree that the release's start script sees.
 
+use super::disk::has_entry;
 use super::shared::fill;
 use crate::root::layout::{INCOMING, Layout, START_ERL, boot_stem, built_as, script_tree};
 use crate::root::writable;
@@ -42,9 +43,10 @@ impl StandalonePlacement {
         for directory in [root.to_owned(), layout.versions(), layout.releases(), root.join("bin")] {
             ensure_directory(&directory, 0o755).at(&directory)?;
         }
-        let Some(user) = self.user.as_ref().filter(|_| rustix::process::geteuid().is_root()) else {
+        let Some(user) = &self.user else { return Ok(()) };
+        if !rustix::process::geteuid().is_root() {
             return Ok(());
-        };
+        }
         set_group(&layout.versions(), user, 0o2755)?;
         // The app may create files there and remove only its own, as in `/tmp`.
         if self.home == root { set_group(root, user, 0o1775) } else { Ok(()) }
@@ -166,6 +168,7 @@ impl StandalonePlacement {
             remove_tree(&incoming)?;
             move_tree(&release.tree, &incoming)?;
             let linked_paths = self.prepare_tree(&incoming, layout).inspect_err(|_| {
+                // The next attempt removes what is left.
                 let _left = remove_tree(&incoming);
             })?;
             remove_tree(tree.root())?;
@@ -252,7 +255,7 @@ fn make_handler_view(
 fn fill_handler_view(new: &Path, view: &Path) -> Result<(), PathError> {
     for (path, name) in entries(new)? {
         let target: PathBuf = view.join(&name);
-        let there = fs::symlink_metadata(&target).is_ok();
+        let there = has_entry(&target)?;
         if path.is_dir() && !path.is_symlink() {
             if !there {
                 move_tree(&path, &target)?;
@@ -329,7 +332,7 @@ fn make_script_tree(tree: &Path, version: &ReleaseVersion, release: &Path) -> Re
                     if name == "bin" { mirror(&path, &target)? } else { link(&path, &target)? }
                 }
                 let erlexec = target.join("bin/erlexec");
-                if fs::symlink_metadata(&erlexec).is_ok() {
+                if has_entry(&erlexec)? {
                     fs::remove_file(&erlexec).at(&erlexec)?;
                     write_script(&erlexec, ERLEXEC.as_bytes())?;
                 }

@@ -25,6 +25,7 @@ use relupd_host::traffic::SlotRecord;
 use relupd_release::rel::Rel;
 use relupd_release::{Digest, Manifest};
 use relupd_sys::durable;
+use relupd_sys::failure::LogFailure as _;
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
@@ -139,7 +140,12 @@ impl ReleaseStore for Placer {
     async fn is_placed(&self, version: &ReleaseVersion, manifest: &Digest) -> Result<bool> {
         // The preflight reports an unresponsive VM.
         Ok(self.root.placed(version, manifest).await?
-            && self.observer.handler_knows(version).await.unwrap_or(true))
+            && self
+                .observer
+                .handler_knows(version)
+                .await
+                .ok_or_debug("cannot query the release handler")
+                .unwrap_or(true))
     }
 
     async fn place(&self, release: &StagedRelease) -> Result<()> {
@@ -206,8 +212,13 @@ impl ReleaseStore for Placer {
         let entry = RegisteredRelease::unpacked(&rel);
         // A release that relupd did not unpack has no marker, and still needs its own start script.
         let view = self.root.layout.release(&release.version);
-        let is_ours = exists_at(&view.join(MARKER)) || script_tree(&view).is_dir();
-        let is_there = exists_at(&view);
+        let directory = view.clone();
+        let is_ours = blocking(PLACE, move || {
+            Ok(disk::has_entry(&directory.join(MARKER))? || script_tree(&directory).is_dir())
+        })
+        .await?;
+        let directory = view.clone();
+        let is_there = blocking(PLACE, move || disk::has_entry(&directory)).await?;
         // The content of a version that has run never changes, so its tree is trusted without the marker.
         let is_known =
             |entry: &RegisteredRelease| is_ours || (!is_there && (is_trial || !entry.is_unpacked()));
@@ -251,8 +262,4 @@ impl ReleaseStore for Placer {
         }
         if hangs { Ok(()) } else { self.notify_handler(&release.version).await }
     }
-}
-
-fn exists_at(path: &Path) -> bool {
-    path.symlink_metadata().is_ok()
 }

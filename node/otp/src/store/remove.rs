@@ -12,6 +12,7 @@ use relupd_host::driver::backend::Wanted;
 use relupd_host::driver::removal::{Remains, Removal, move_aside};
 use relupd_host::files::{AtPath as _, PathError, blocking, remove_tree};
 use relupd_sys::durable;
+use relupd_sys::failure::LogFailure as _;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
@@ -58,7 +59,10 @@ impl Placer {
     pub(crate) async fn remove_release(&self, version: &ReleaseVersion, manifest: Digest) -> Result<Removal> {
         // A VM may have run hundreds of releases, so this comes before the observation, which costs far more.
         if self.vm.link.boot_nonce().is_some() {
-            let Ok(facts) = self.vm.facts().await else { return Ok(Removal::Later) };
+            let Some(facts) = self.vm.facts().await.ok_or_debug("cannot tell which releases the VM has run")
+            else {
+                return Ok(Removal::Later);
+            };
             if facts.may_have_run(version.as_str()) {
                 return Ok(Removal::InUse);
             }
@@ -72,8 +76,13 @@ impl Placer {
             observed.condition,
             Condition::Clean | Condition::Stopped | Condition::Absent | Condition::Debris { .. }
         );
-        let registered = self.root.read_disk().await?.registered.releases();
-        let Some(registered) = registered.ok().filter(|_| is_at_rest) else { return Ok(Removal::Later) };
+        if !is_at_rest {
+            return Ok(Removal::Later);
+        }
+        // Observations report a corrupt RELEASES.
+        let Ok(registered) = self.root.read_disk().await?.registered.releases() else {
+            return Ok(Removal::Later);
+        };
         let parts = ReleaseDirectories::of(&self.root.layout, &registered, version, manifest);
         let is_used = match &observed.running {
             Running::Down => false,

@@ -207,6 +207,7 @@ impl HostLibraries {
         self.read(&found)
     }
 
+    /// `None` if the file cannot be read or parsed. The loader could not use it either.
     fn read(&mut self, path: &Path) -> Option<&ElfFile> {
         let read = self.read.entry(path.to_owned()).or_insert_with(|| {
             read_binary(path).ok().flatten().and_then(|content| ElfFile::parse(&content).ok())
@@ -223,8 +224,9 @@ pub fn read_binary(path: &Path) -> io::Result<Option<Vec<u8>>> {
         return Ok(None);
     }
     let mut file = fs::File::open(path)?;
-    let mut content = vec![0; IDENT_LEN];
-    if file.read_exact(&mut content).is_err() || !is_elf(&content) {
+    let mut content = Vec::new();
+    file.by_ref().take(IDENT_LEN as u64).read_to_end(&mut content)?;
+    if content.len() < IDENT_LEN || !is_elf(&content) {
         return Ok(None);
     }
     file.read_to_end(&mut content)?;
@@ -238,7 +240,8 @@ fn search_path(path: &Path, file: &ElfFile) -> Vec<PathBuf> {
     file.search.iter().map(expand).map(PathBuf::from).collect()
 }
 
-/// The directories that `ld.so.conf` lists. Comments and paths may be in any encoding.
+/// The directories that `ld.so.conf` lists. Comments and paths may be in any encoding. A file that cannot be read
+/// lists none, so its libraries are reported as missing.
 fn configured(path: &Path, depth: u32) -> Vec<PathBuf> {
     let Ok(text) = fs::read(path) else { return Vec::new() };
     let as_path = |bytes: &[u8]| PathBuf::from(OsStr::from_bytes(bytes.trim_ascii()));

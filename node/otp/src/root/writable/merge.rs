@@ -4,12 +4,12 @@ use super::{SHARED, find_matches, linked_paths, unversioned};
 use crate::root::layout::{Layout, ReleaseTree};
 use relupd_core::ids::ReleaseVersion;
 use relupd_host::driver::removal::{MARKER, SHIPPED};
-use relupd_host::files::{AtPath as _, PathError, exists, read_optional};
+use relupd_host::files::{AtPath as _, PathError, entries, exists, read_optional};
 use relupd_sys::durable;
+use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
-use std::{fs, io};
 
 /// Merges a version's shipped content into the shared files, keeping those the app has changed. Runs as the app's user.
 pub(crate) fn update_shared(layout: &Layout, version: &ReleaseVersion, home: &Path) -> Result<(), PathError> {
@@ -93,12 +93,8 @@ fn modified(path: &Path) -> Option<SystemTime> {
 
 /// The content that other versions shipped at this path.
 fn other_shipped(layout: &Layout, tree: &Path, unversioned: &Path) -> Result<Vec<Shipped>, PathError> {
-    let versions = layout.versions();
-    let entries = match fs::read_dir(&versions) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries.at(&versions)?,
-    };
-    let trees = entries.flatten().map(|entry| entry.path()).filter(|path| path != tree);
+    let trees =
+        entries(&layout.versions())?.into_iter().map(|entry| entry.path()).filter(|path| path != tree);
     let shipped = |tree: PathBuf| {
         let version = tree.file_name()?.to_str()?.parse().ok()?;
         let placed_at = modified(&layout.release(&version).join(MARKER))?;
