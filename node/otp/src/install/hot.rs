@@ -18,6 +18,7 @@ use relupd_core::spec::HotOptions;
 use relupd_core::words::seen;
 use relupd_core::{Message, message};
 use relupd_host::files::blocking;
+use relupd_sys::failure::LogFailure as _;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -119,13 +120,15 @@ impl HotInstaller {
         for _ in 0..RESTART_POLLS {
             if tokio::time::timeout(RESTART_POLL_INTERVAL, &mut gone).await.is_ok() {
                 // The next observation shows whether it came back.
-                let _ = self.instance.wait_until_connected(what).await;
+                self.instance.wait_until_connected(what).await.ok_or_debug("the VM has not restarted");
                 break;
             }
             // A VM takes as long to stop as its applications do.
             if self.vm.facts().await.is_ok_and(|facts| facts.stopping) {
-                let _ = tokio::time::timeout(self.settings.timeouts.start, &mut gone).await;
-                let _ = self.instance.wait_until_connected(what).await;
+                tokio::time::timeout(self.settings.timeouts.start, &mut gone)
+                    .await
+                    .ok_or_debug("the VM has not stopped");
+                self.instance.wait_until_connected(what).await.ok_or_debug("the VM has not restarted");
                 break;
             }
         }

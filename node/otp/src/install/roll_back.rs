@@ -22,6 +22,7 @@ use relupd_host::driver::checks::or_nothing;
 use relupd_host::driver::start::Direction;
 use relupd_host::files::blocking;
 use relupd_sys::clock;
+use relupd_sys::failure::LogFailure as _;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -70,7 +71,11 @@ impl Restorer {
             // The upgrade has already used the operation's own id.
             let operation = format!("{}/down", transition.operation);
             // The driver tries again afterwards, and a failure must not stop a rollback.
-            let _retried = self.hot.files.switch_to(from).await;
+            self.hot
+                .files
+                .switch_to(from)
+                .await
+                .ok_or_warn("cannot restore the app's working files before the rollback");
             // The failed release is serving meanwhile, so there is only one attempt at a safe point.
             let options = HotOptions { patience: Duration::ZERO, ..transition.hot };
             self.hot.install_relup(WHAT, &operation, [&transition.to.version, from], options).await?;

@@ -23,6 +23,7 @@ use relupd_host::settings::app::AppSettings;
 use relupd_host::settings::start::SETTINGS;
 use relupd_host::traffic::{SlotRecord, Traffic};
 use relupd_host::variables::START_VARIABLES;
+use relupd_sys::failure::LogFailure as _;
 use std::ffi::OsStr;
 use std::path::Path;
 use std::sync::Arc;
@@ -167,7 +168,10 @@ impl AppInstance {
         }
         let raw = self.observer.raw_state().await?;
         let VmState::Foreign { found, .. } = raw.process else { return Ok(()) };
-        if let (Some(pointer), Ok(mut environment)) = (raw.disk.permanent.target(), found.environment()) {
+        if let Some(pointer) = raw.disk.permanent.target()
+            && let Some(mut environment) =
+                found.environment().ok_or_warn("cannot save the running VM's variables for a rollback")
+        {
             environment.retain(|name, _| !START_VARIABLES.contains(&name.as_str()));
             let (version, instead_of) = (pointer.release.clone(), self.start_settings.planned.clone());
             let launch = Launch { environment, ..instead_of.clone() };

@@ -90,11 +90,17 @@ fn direct_command(
     there(shipped.with_added_extension("boot"))?;
     let boot = Layout::boot_instead_of(&layout.release(&pointer.release), &shipped)
         .unwrap_or_else(|| shipped.clone());
-    let private =
-        make_private(&scratch::choose(&home.data), &instance_directory(pointer.release.as_str())).ok();
-    let boot = private
-        .and_then(|private| copy_with_hook(&boot, &shipped, &link.boot_hook(), &private))
-        .unwrap_or(boot);
+    let boot = match make_private(&scratch::choose(&home.data), &instance_directory(pointer.release.as_str()))
+    {
+        Ok(private) => copy_with_hook(&boot, &shipped, &link.boot_hook(), &private).unwrap_or(boot),
+        Err(error) => {
+            copy_files::log(&format!(
+                "errors during the boot are not counted: {}",
+                relupd_core::chain(&error)
+            ));
+            boot
+        }
+    };
     let config = release.join("sys");
     there(config.with_added_extension("config"))?;
     let vm_args = release.join("vm.args");

@@ -1,8 +1,9 @@
 //! Runs relupd's modules from the boot script. An `-eval` only runs after the boot.
 
+use super::copy_files::log;
 use relupd_release::terms::{Term, external};
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 /// The collector starts after the first of these applications, and renews its hooks after the others: Elixir's logger
 /// puts its own filter first, and telemetry accepts no handler until it runs. sasl starts the release handler.
@@ -13,20 +14,35 @@ const AFTER: [&str; 4] = ["stdlib", "logger", "telemetry", "sasl"];
 ///
 /// `shipped` is the script that the release would boot by itself. It differs if the release was given another version.
 pub(super) fn copy_with_hook(boot: &Path, shipped: &Path, hook: &str, directory: &Path) -> Option<PathBuf> {
-    let mut script = read(boot)?;
-    if boot != shipped {
-        script = with_id_of(&script, &read(shipped)?)?;
-    }
-    // The version of a running VM is read from the end of this path.
-    let release = directory.join("releases").join(boot.parent()?.file_name()?);
-    fs::create_dir_all(&release).ok()?;
-    let copy = release.join(boot.file_name()?);
-    fs::write(copy.with_added_extension("boot"), external::encode(&with_hook(&script, hook)?)).ok()?;
-    Some(copy)
+    write_copy(boot, shipped, hook, directory)
+        .inspect_err(|error| {
+            log(&format!(
+                "cannot copy the boot script {}.boot ({error}), so errors during the boot are not counted",
+                boot.display()
+            ))
+        })
+        .ok()
 }
 
-fn read(boot: &Path) -> Option<Term> {
-    external::decode(&fs::read(boot.with_added_extension("boot")).ok()?).ok()
+fn write_copy(boot: &Path, shipped: &Path, hook: &str, directory: &Path) -> io::Result<PathBuf> {
+    let malformed = || io::Error::other("it is not a release's boot script");
+    let mut script = read(boot)?;
+    if boot != shipped {
+        script = with_id_of(&script, &read(shipped)?).ok_or_else(malformed)?;
+    }
+    let script = with_hook(&script, hook).ok_or_else(malformed)?;
+    // The version of a running VM is read from the end of this path.
+    let version = boot.parent().and_then(Path::file_name).ok_or_else(malformed)?;
+    let release = directory.join("releases").join(version);
+    fs::create_dir_all(&release)?;
+    let copy = release.join(boot.file_name().ok_or_else(malformed)?);
+    fs::write(copy.with_added_extension("boot"), external::encode(&script))?;
+    Ok(copy)
+}
+
+fn read(boot: &Path) -> io::Result<Term> {
+    external::decode(&fs::read(boot.with_added_extension("boot"))?)
+        .map_err(|error| io::Error::other(error.to_string()))
 }
 
 /// The app sees the version that it was built as. `relupd_releases:script_id/0` reports the other one to the daemon.
@@ -61,7 +77,10 @@ fn with_hook(script: &Term, hook: &str) -> Option<Term> {
 /// The application in `{apply, {application, start_boot, [Application, Type]}}`.
 fn started_by(instruction: &Term) -> Option<&str> {
     let [_module, function, arguments] = instruction.as_tuple()?.get(1)?.as_tuple()? else { return None };
-    arguments.as_list()?.first()?.as_atom().filter(|_| function.as_atom() == Some("start_boot"))
+    if function.as_atom() != Some("start_boot") {
+        return None;
+    }
+    arguments.as_list()?.first()?.as_atom()
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Crash dumps. They contain a VM's entire memory, so they are stored in a directory that only the app's user can
 //! enter. The daemon reads them through jobs.
 
+use super::copy_files::log;
 use data_encoding::BASE64;
 use jiff::Timestamp;
 use relupd_core::ids::AppName;
@@ -62,7 +63,9 @@ pub struct PostmortemArgs {
 pub fn direct(command: &mut Command, private: &Path) {
     let directory = private.join(DUMPS);
     // A full disk must not prevent the app from starting.
-    let _left = prune(&directory);
+    if let Err(error) = prune(&directory) {
+        log(&format!("cannot prepare {} for crash dumps: {error}", directory.display()));
+    }
     if directory.is_dir() && std::env::var_os("ERL_CRASH_DUMP").is_none() {
         command.env("ERL_CRASH_DUMP", directory.join(NEXT));
         set_default(command, "ERL_CRASH_DUMP_BYTES", LARGEST.to_string());
@@ -91,7 +94,8 @@ fn least_useful(dumps: &[CrashDump]) -> usize {
 /// Oldest first.
 fn list(directory: &Path) -> io::Result<Vec<(PathBuf, CrashDump)>> {
     let Some(entries) = durable::if_found(fs::read_dir(directory))? else { return Ok(Vec::new()) };
-    let paths = entries.flatten().map(|entry| entry.path());
+    let entries: Vec<fs::DirEntry> = entries.collect::<io::Result<_>>()?;
+    let paths = entries.iter().map(fs::DirEntry::path);
     let mut dumps: Vec<_> = paths.filter_map(|path| describe(&path).map(|dump| (path, dump))).collect();
     dumps.sort_by(|(_, one), (_, other)| one.name.cmp(&other.name));
     Ok(dumps)

@@ -52,8 +52,10 @@ pub(super) fn exec_vm(
         command.args(["-kernel", parameter, "[]"]);
     }
     let libraries = handover.tree.join("lib");
-    let entries = std::fs::read_dir(&libraries).map_err(|source| io_error("read", &libraries, source))?;
-    let path = entries.flatten().map(|entry| entry.path().join("ebin")).filter(|ebin| ebin.is_dir());
+    let entries =
+        std::fs::read_dir(&libraries).and_then(|entries| entries.collect::<std::io::Result<Vec<_>>>());
+    let entries = entries.map_err(|source| io_error("read", &libraries, source))?;
+    let path = entries.iter().map(|entry| entry.path().join("ebin")).filter(|ebin| ebin.is_dir());
     command.env("PWD", &handover.home).env("ERL_CRASH_DUMP_SECONDS", "0").current_dir(&handover.home);
     command.args(["-noshell", "-eval", EVALUATE, "-boot"]).arg(boot).args(all.into_vec());
     Err(execute(command.args(["-extra", "evaluate", expressions]).args(path)))

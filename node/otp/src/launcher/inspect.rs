@@ -121,6 +121,7 @@ fn read_facts(InspectArgs { app, root, pid }: &InspectArgs) -> io::Result<Proces
     })
 }
 
+/// Empty if the app's user cannot list the directory, which then is not open to every user either.
 fn entries(directory: &Path) -> Vec<PathBuf> {
     fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
 }

@@ -112,8 +112,9 @@ impl Shipped {
             (if self.mode == Mode::Booted { "booted" } else { "as-shipped" }, self.tree.join("lib"));
         let mut arguments = Vec::from(["-eval", COMPLETE, "-extra", "complete"].map(OsString::from));
         arguments.extend([self.path.clone().into(), mode.into()]);
-        let entries = std::fs::read_dir(&libraries).map_err(|source| io_error("read", &libraries, source))?;
-        let mut entries = Vec::from_iter(entries.flatten());
+        let entries =
+            std::fs::read_dir(&libraries).and_then(|entries| entries.collect::<std::io::Result<Vec<_>>>());
+        let mut entries = entries.map_err(|source| io_error("read", &libraries, source))?;
         // The VM searches the last directory first, and loads nearly all modules from these.
         entries.sort_by_cached_key(|entry| {
             let name = entry.file_name();

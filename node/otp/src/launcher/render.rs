@@ -9,7 +9,7 @@ use super::test_boot::{TestBoot, test_boot};
 use crate::helper::controls_the_vm;
 use crate::root::layout::Layout;
 use relupd_core::ids::{AppName, ReleaseVersion};
-use relupd_host::files::read_optional;
+use relupd_host::files::{PathError, entries, read_optional};
 use relupd_host::launcher::error::{LaunchError, io_error};
 use relupd_host::launcher::exec::{execute, this_program};
 use relupd_host::launcher::task::HostArgs;
@@ -63,8 +63,8 @@ pub fn render(args: &RenderArgs) -> Result<(), LaunchError> {
 fn complete_without_script(layout: &Layout, version: &ReleaseVersion) -> Result<Vec<u8>, LaunchError> {
     let tree = layout.tree(version);
     let release = tree.release(version);
-    let erts = std::fs::read_dir(tree.root()).into_iter().flatten().flatten().map(|entry| entry.path());
-    let erts = erts.filter(|path| path.join("bin/erlexec").is_file());
+    let erts = entries(tree.root()).map_err(|PathError { path, source }| io_error("read", &path, source))?;
+    let erts = erts.iter().map(|entry| entry.path()).filter(|path| path.join("bin/erlexec").is_file());
     // Any runtime system can run a helper VM.
     let binaries = erts.max().map(|erts| erts.join("bin")).unwrap_or_default();
     let mut command = Command::new(binaries.join("erlexec"));

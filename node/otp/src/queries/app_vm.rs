@@ -20,6 +20,7 @@ use relupd_host::service::job::Job;
 use relupd_host::service::{Service, ServiceState, process};
 use relupd_host::traffic::Traffic;
 use relupd_release::terms::Term;
+use relupd_sys::failure::LogFailure as _;
 use std::ffi::OsString;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -156,14 +157,21 @@ impl AppVm {
 
     /// False if that cannot be found out.
     pub async fn is_writing_crash_dump(&self) -> bool {
-        let Ok(Some(pid)) = self.pid().await else { return false };
-        self.inspect(pid, DIAGNOSIS_TIMEOUT).await.is_ok_and(|facts| facts.is_dumping)
+        let Some(Some(pid)) = self.pid().await.ok_or_debug("cannot find the VM's process") else {
+            return false;
+        };
+        let facts = self.inspect(pid, DIAGNOSIS_TIMEOUT).await;
+        facts
+            .ok_or_debug("cannot tell whether the VM is writing a crash dump")
+            .is_some_and(|facts| facts.is_dumping)
     }
 
     /// What the kernel says about the VM, which need not respond.
     pub async fn process_summary(&self) -> Option<String> {
-        let pid = self.pid().await.ok()??;
-        let status = tokio::fs::read_to_string(format!("/proc/{pid}/status")).await.ok()?;
+        let pid = self.pid().await.ok_or_debug("cannot find the VM's process")??;
+        let status = tokio::fs::read_to_string(format!("/proc/{pid}/status"))
+            .await
+            .ok_or_debug("cannot read the VM's status")?;
         let state = status.lines().find_map(|line| line.strip_prefix("State:"))?.trim();
         Some(format!("process {pid} is in state {state} and uses {}", memory::text(memory::used_by(pid)?)))
     }

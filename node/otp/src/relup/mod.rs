@@ -50,7 +50,8 @@ impl Relups {
         comparisons.derived([from, to]).await.map_err(|error| unreadable(Message::of(&*error)))
     }
 
-    /// The relup that the releases contain, unless a derived one takes its place.
+    /// The relup that the releases contain, unless a derived one takes its place. `None` also if it is unusable,
+    /// which [`Self::expect_relup`] reports before an installation.
     pub(crate) async fn relup_between(
         &self,
         what: &'static str,
