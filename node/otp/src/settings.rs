@@ -51,7 +51,10 @@ pub struct ErlangSettings {
 impl ErlangSettings {
     /// The user that jobs run as, if different from the daemon's.
     pub(crate) fn jobs_user(&self) -> Option<(u32, u32)> {
-        self.user.as_ref().filter(|_| rustix::process::geteuid().is_root()).map(|user| (user.uid, user.gid))
+        if !rustix::process::geteuid().is_root() {
+            return None;
+        }
+        self.user.as_ref().map(|user| (user.uid, user.gid))
     }
 
     pub fn launch(&self) -> Launch {

@@ -36,9 +36,10 @@ pub fn check_runtime_system(manifest: &Manifest) -> Result<(), UnbootableRelease
     for entry in manifest.entries() {
         let path: Vec<&str> = entry.path.components().collect();
         let [directory, "bin", program] = path[..] else { continue };
-        let Some(erts) = directory.strip_prefix("erts-").filter(|_| PROGRAMS.contains(&program)) else {
+        let Some(erts) = directory.strip_prefix("erts-") else { continue };
+        if !PROGRAMS.contains(&program) {
             continue;
-        };
+        }
         if matches!(entry.kind, EntryKind::File { mode, .. } if !mode.is_executable()) {
             return Err(UnbootableRelease::NotExecutable { path: entry.path.to_string() });
         }

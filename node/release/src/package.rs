@@ -89,8 +89,10 @@ fn member(file: &mut impl Read) -> Result<Option<(String, u64)>, PackageError> {
     }
     let text =
         std::str::from_utf8(&header).map_err(|_| PackageError::NotAPackage("an ar header is corrupt"))?;
-    let (Some(name), Some(size)) = (text.get(..16), text.get(48..58).filter(|_| header.len() == HEADER))
-    else {
+    if header.len() < HEADER {
+        return Err(PackageError::Truncated);
+    }
+    let (Some(name), Some(size)) = (text.get(..16), text.get(48..58)) else {
         return Err(PackageError::Truncated);
     };
     let size = size.trim_end().parse().map_err(|_| PackageError::NotAPackage("an ar header is corrupt"))?;

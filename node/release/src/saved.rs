@@ -44,11 +44,10 @@ pub fn unix_lines(text: String) -> String {
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, NotUtf8> {
     let (pairs, rest) = bytes.as_chunks();
     let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
-    let is_consistent = rest.is_empty();
-    String::from_utf16(&units)
-        .ok()
-        .filter(|_| is_consistent)
-        .ok_or_else(|| NotUtf8 { line: 1, byte: bytes.first().copied().unwrap_or_default() })
+    match String::from_utf16(&units) {
+        Ok(text) if rest.is_empty() => Ok(text),
+        Ok(_) | Err(_) => Err(NotUtf8 { line: 1, byte: bytes.first().copied().unwrap_or_default() }),
+    }
 }
 
 /// Describes the first invisible or lookalike character and how to fix it. Callers embed the text in their own

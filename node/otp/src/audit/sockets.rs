@@ -34,7 +34,10 @@ impl ListeningSocket {
     /// The kernel prints an address as 32-bit words in native byte order.
     fn parse(line: &str, table: &str, state: &str) -> Option<Self> {
         let fields: Vec<&str> = line.split_whitespace().collect();
-        let (address, port) = fields.get(1).filter(|_| fields.get(3) == Some(&state))?.split_once(':')?;
+        if fields.get(3) != Some(&state) {
+            return None;
+        }
+        let (address, port) = fields.get(1)?.split_once(':')?;
         let word = |at| Some(u32::from_str_radix(address.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
         let bytes = (0..address.len()).step_by(8).map(word).collect::<Option<Vec<_>>>()?.concat();
         let four = <[u8; 4]>::try_from(&bytes[..]).map(IpAddr::from);

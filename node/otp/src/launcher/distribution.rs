@@ -63,7 +63,10 @@ pub(super) fn set_distribution(
     }
     let name =
         NAMES.iter().find_map(|flag| arguments.value(flag)).map(|name| name.to_string_lossy().into_owned());
-    let Some(name) = name.filter(|_| by_script && !names_address(arguments, settings)) else { return false };
+    let Some(name) = name else { return false };
+    if !by_script || names_address(arguments, settings) {
+        return false;
+    }
     // No other host knows the name, so each slot can have its own.
     let name = settings.slot.node_name(&name);
     let is_local = !is_taken(&name);

@@ -104,9 +104,11 @@ fn exec_app(
     let mut given = given.to_vec();
     let mut link = LinkCode::prepare()?;
     if let Some(boot) = given.iter_mut().skip_while(|argument| *argument != "-boot").nth(1) {
-        let own = Layout::boot_instead_of(&handover.releases.join(&handover.release), Path::new(boot))
-            .filter(|_| handover.tree.join("releases").join(&handover.release).is_symlink())
-            .unwrap_or_else(|| Path::new(boot).to_owned());
+        let is_labelled = handover.tree.join("releases").join(&handover.release).is_symlink();
+        let own = match Layout::boot_instead_of(&handover.releases.join(&handover.release), Path::new(boot)) {
+            Some(copy) if is_labelled => copy,
+            Some(_) | None => Path::new(boot).to_owned(),
+        };
         let private = handover.scratch().join(handover.instance());
         *boot = boot_script::copy_with_hook(&own, Path::new(boot), &link.boot_hook(), &private)
             .unwrap_or(own)

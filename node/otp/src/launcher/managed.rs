@@ -110,7 +110,10 @@ pub(super) fn with_variables(given: VmArguments, command: &mut Command) -> Resul
 }
 
 fn replace(all: &mut VmArguments, mode: DistributionMode, identity: Option<&OwnAppIdentity>) {
-    REPLACED.iter().chain(OF_PLAIN.iter().filter(|_| mode.is_closed())).for_each(|flag| all.remove_all(flag));
+    REPLACED.iter().for_each(|flag| all.remove_all(flag));
+    if mode.is_closed() {
+        OF_PLAIN.iter().for_each(|flag| all.remove_all(flag));
+    }
     let mut add = |words: &[&str]| all.flags.extend(words.iter().map(OsString::from));
     if mode.is_closed() {
         add(&["-start_epmd", "false", "-nocookie"]);

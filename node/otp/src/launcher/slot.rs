@@ -33,7 +33,10 @@ pub(super) fn expect_current(record: &SlotsFile, app: &AppName) -> Result<(), La
 
 /// Re-execs this program with slot b's variables. Returns if they are already set, or in slot a.
 pub(super) fn start_with_own_port() -> Result<(), LaunchError> {
-    let Some(Listening { of_b, .. }) = listening().filter(|_| own() == Slot::B) else { return Ok(()) };
+    if own() != Slot::B {
+        return Ok(());
+    }
+    let Some(Listening { of_b, .. }) = listening() else { return Ok(()) };
     if of_b.iter().all(|(name, value)| env::var(name).as_ref() == Ok(value)) {
         return Ok(());
     }

@@ -57,7 +57,7 @@ fn console_answer(term: &Term) -> Option<ConsoleAnswer> {
             Some(v1::Completion { added: as_text(added)?, choices });
     } else if let Some(result) = term.get("result") {
         let (text, prompt) = (as_text(term.get("text")?)?, term.get("prompt")?);
-        let prompt = as_text(prompt).filter(|_| prompt.as_atom().is_none());
+        let prompt = as_text(prompt);
         answer.response = (prompt.is_some() || !text.is_empty()).then(|| v1::ConsoleResponse {
             text,
             prompt,
