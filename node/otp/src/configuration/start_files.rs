@@ -17,7 +17,7 @@ use relupd_host::tasks::TaskHost;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 const COPY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -50,7 +50,7 @@ pub async fn task_command(
     }
     let program = host.root.join("versions").join(version.as_str()).join(program);
     let path = program.clone();
-    let is_relx = move || Ok(script_kind(&path).at(&path)? == Some(ScriptKind::Relx));
+    let is_relx = move || Ok(ScriptKind::of_file(&path).at(&path)? == Some(ScriptKind::Relx));
     match arguments.split_first() {
         // relx's `eval` calls into the running node, which has the old release.
         Some((first, words)) if first == "eval" && blocking("read a start script", is_relx).await? => {
@@ -63,11 +63,6 @@ pub async fn task_command(
         }
         _ => Ok([program.into()].into_iter().chain(arguments.iter().map(OsString::from)).collect()),
     }
-}
-
-/// `None` if the file is missing or is no known start script. A script may have comments in any encoding.
-pub(crate) fn script_kind(path: &Path) -> io::Result<Option<ScriptKind>> {
-    Ok(read_optional(path)?.and_then(|text| ScriptKind::of(&String::from_utf8_lossy(&text))))
 }
 
 /// Whether the release's start script completes files that end in `.src`.
@@ -143,17 +138,6 @@ pub(crate) fn opens_distribution(
 mod tests {
     use super::*;
     use std::fs;
-
-    const RELX: &str = "@@RELX@@";
-
-    #[test]
-    fn a_script_is_recognized_in_any_encoding() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join("shop");
-        assert_eq!(script_kind(&path).unwrap(), None);
-        fs::write(&path, [RELX.as_bytes(), b"# J\xfcrgen\n".as_slice()].concat()).unwrap();
-        assert_eq!(script_kind(&path).unwrap(), Some(ScriptKind::Relx));
-    }
 
     #[test]
     fn an_unreadable_file_differs_from_a_missing_one() {

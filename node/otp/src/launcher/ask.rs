@@ -9,7 +9,6 @@ use super::by_link;
 use super::erlexec::{PRIVATE, RESOLVER, SCRIPT_VARIABLES};
 use super::managed::{ADDRESS_FLAG, FLAG_VARIABLES};
 use super::script::{SITE_FILES, ScriptKind, given_as};
-use crate::configuration::start_files::script_kind;
 use crate::root::layout::{Layout, read_pointer};
 use relupd_core::ids::{AppName, ReleaseName, ReleaseVersion};
 use relupd_core::message;
@@ -87,8 +86,8 @@ pub fn ask(
         true => tree.root().join("bin").join(name.as_str()),
         false => layout.script_of(name, &version),
     };
-    let is_mix =
-        script_kind(&script).map_err(|source| io_error("read", &script, source))? == Some(ScriptKind::Mix);
+    let is_mix = ScriptKind::of_file(&script).map_err(|source| io_error("read", &script, source))?
+        == Some(ScriptKind::Mix);
     let asked_text: Vec<_> = asked.iter().map(|word| word.to_string_lossy().into_owned()).collect();
     if !vm.is_reachable()
         && let Some(words) = by_link::words(app, &asked_text, is_mix)?

@@ -58,6 +58,11 @@ impl ScriptKind {
         }
     }
 
+    /// `None` if the file is missing or unsupported. A script may have comments in any encoding.
+    pub(crate) fn of_file(path: &Path) -> std::io::Result<Option<Self>> {
+        Ok(read_optional(path)?.and_then(|text| Self::of(&String::from_utf8_lossy(&text))))
+    }
+
     const fn arguments(self) -> &'static [&'static str] {
         match self {
             Self::Mix => &["start"],
@@ -266,5 +271,14 @@ mod tests {
         );
         assert_eq!(ScriptKind::of("exec \"$BINDIR/erlexec\" \"$@\""), Some(ScriptKind::Plain));
         assert_eq!(ScriptKind::of("exec \"$ROOT/releases/1/shop.sh\" \"$@\""), None);
+    }
+
+    #[test]
+    fn a_script_is_recognized_in_any_encoding() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("shop");
+        assert_eq!(ScriptKind::of_file(&path).unwrap(), None);
+        std::fs::write(&path, b"# J\xfcrgen\nRELX_CONFIG_PATH=x\nforeground)\n").unwrap();
+        assert_eq!(ScriptKind::of_file(&path).unwrap(), Some(ScriptKind::Relx));
     }
 }
