@@ -9,7 +9,7 @@ use super::test_boot::all_arguments;
 use super::{managed, slot};
 use crate::root::peer_list::OwnAppIdentity;
 use relupd_core::ids::Digest;
-use relupd_host::files::{PathError, entries, exists};
+use relupd_host::files::{PathError, entries};
 use relupd_host::launcher::error::{LaunchError, io_error};
 use relupd_host::launcher::exec::{execute, this_program};
 use relupd_host::launcher::task::HostArgs;
@@ -86,14 +86,13 @@ pub(super) fn report(given: VmArguments, peer_list: &Path, home: &Path) -> Resul
     print_line(&format!("{MARK}{json}"))
 }
 
-/// The nodes that have a Mnesia schema in this directory.
+/// The nodes that have a Mnesia schema in this directory. Skips a schema that the app could not open either.
 fn schemas_in(home: &Path) -> Result<Vec<String>, PathError> {
     let mut nodes = Vec::new();
     for path in entries(home)?.iter().map(std::fs::DirEntry::path) {
         let node = path.file_name().and_then(|name| name.to_str()?.strip_prefix("Mnesia."));
         if let Some(node) = node
-            && path.is_dir()
-            && exists(&path.join("schema.DAT"))?
+            && path.join("schema.DAT").is_file()
         {
             nodes.push(node.to_owned());
         }
