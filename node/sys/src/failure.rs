@@ -1,17 +1,8 @@
-//! Ways to go on after a failure without hiding it. `.ok()` is only for a result whose error means that something is absent.
+//! Goes on after a failure without hiding it. `.ok()` is only for a result whose error means that something is absent, and
+//! [`if_found`](crate::durable::if_found) is for a file that need not exist.
 
 use relupd_core::message::causes;
 use std::error::Error;
-use std::io;
-
-/// `None` if the file or directory does not exist. Any other failure stays an error.
-pub fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Ok(value) => Ok(Some(value)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error),
-    }
-}
 
 /// Like `.ok()`, but logs the error. `what` says what failed, as in "cannot read the host's load".
 pub trait LogFailure<T> {
@@ -28,17 +19,5 @@ impl<T, E: Error> LogFailure<T> for Result<T, E> {
 
     fn ok_or_debug(self, what: &str) -> Option<T> {
         self.inspect_err(|error| tracing::debug!(error = %causes(error), "{what}")).ok()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_missing_file_counts_as_absent() {
-        let failed = |kind: io::ErrorKind| if_found::<()>(Err(kind.into())).map_err(|error| error.kind());
-        assert_eq!(failed(io::ErrorKind::NotFound), Ok(None));
-        assert_eq!(failed(io::ErrorKind::PermissionDenied), Err(io::ErrorKind::PermissionDenied));
     }
 }
