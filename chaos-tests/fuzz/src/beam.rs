@@ -1,7 +1,7 @@
 //! BEAM files. An input is a whole file, or else the name and content of one chunk in each part.
 
-use relupd_release::beam::Beam;
-use relupd_release::compare::{Appups, BuildInfo, DerivedRelup, Release};
+use relupd_analysis::Beam;
+use relupd_analysis::{Appups, BuildInfo, DerivedRelup, Release};
 use relupd_release::manifest::{EntryKind, ManifestEntry, Mode};
 use relupd_release::{Digest, Manifest, MemberPath};
 use std::collections::BTreeMap;

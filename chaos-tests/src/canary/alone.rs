@@ -3,9 +3,9 @@
 use crate::cluster::free_port;
 use crate::{http, wait};
 use anyhow::{Context as _, ensure};
+use relupd_analysis::PLATFORM;
 use relupd_core::gates::Sample;
 use relupd_otp::queries::collector;
-use relupd_release::compare::PLATFORM;
 use relupd_release::terms::external;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;

@@ -3,7 +3,7 @@
 use crate::changes::Toolchain;
 use crate::changes::change::{Edit, SOURCES};
 use crate::files::copy;
-use relupd_release::beam::Beam;
+use relupd_analysis::Beam;
 use serde::Deserialize;
 use std::collections::BTreeSet;
 use std::fs;

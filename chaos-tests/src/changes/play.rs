@@ -7,7 +7,7 @@ use super::stage::{BASE, Stage, completed};
 use crate::cluster::APP;
 use crate::ctl::RolloutJson;
 use crate::verdicts::{Source, inspections_in, is_recording};
-use relupd_release::compare::Inspection;
+use relupd_analysis::Inspection;
 
 /// What happened to one change. Whether a VM was restarted is known from the app, not from relupd.
 #[derive(Debug, Default)]

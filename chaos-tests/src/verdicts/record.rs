@@ -4,7 +4,7 @@ use super::recorded::{RecordedAppups, RecordedSuite, RecordedUpgrade, digest, pa
 use crate::ctl::Ctl;
 use anyhow::Context as _;
 use data_encoding::BASE64;
-use relupd_release::compare::{BuildInfo, DerivedRelup, Inspection, is_platform};
+use relupd_analysis::{BuildInfo, DerivedRelup, Inspection, is_platform};
 use relupd_release::manifest::{Manifest, ManifestEntry};
 use relupd_release::terms::Term;
 use relupd_release::{Digest, ReleaseInfo, appup};

@@ -5,7 +5,7 @@ use data_encoding::BASE64;
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
-use relupd_release::compare::{Appups, BuildInfo, Changes, DerivedRelup, Inspection, ReadEntry, Release};
+use relupd_analysis::{Appups, BuildInfo, Changes, DerivedRelup, Inspection, ReadEntry, Release};
 use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry};
 use relupd_release::relup::Scripts;
 use relupd_release::terms::{Term, consult_one};

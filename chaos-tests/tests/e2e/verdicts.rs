@@ -3,11 +3,12 @@
 use chaos_tests::changes::change::{Change, Outcome};
 use chaos_tests::verdicts::{RecordedSuite, RecordedUpgrade};
 use chaos_tests::zoo::release::{ExpectedMethod, ZooRelease};
+use relupd_analysis::{Changes, Inspection, verdict_on};
 use relupd_core::checks::verdict::{failed_check, under_policy};
 use relupd_core::format::Format;
 use relupd_core::spec;
 use relupd_release::Digest;
-use relupd_release::compare::{Changes, Inspection, UpgradeVerdict};
+use relupd_release::verdict::UpgradeVerdict;
 use std::fmt::Write as _;
 
 fn recording<'s>(
@@ -24,7 +25,7 @@ fn recording<'s>(
 fn verdict(changes: &Changes, seen: Option<&Inspection>, upgrade: &str) -> UpgradeVerdict {
     let policy = spec::parse(&format!("name = 'shop'\n[upgrade]\n{upgrade}")).unwrap().upgrade;
     let accepted = policy.hot.for_rollout(policy.hot_options().is_required).accepted();
-    under_policy(UpgradeVerdict::of(changes, seen, &accepted), &policy.preflight, Format::NEWEST)
+    under_policy(verdict_on(changes, seen, &accepted), &policy.preflight, Format::NEWEST)
 }
 
 /// The verdict's line, and everything that `--verbose` adds.

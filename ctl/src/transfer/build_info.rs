@@ -1,8 +1,8 @@
 //! Collects what a release's manifest does not show: its platform, cookie and assets, where it was built, and the field names of its records.
 
+use relupd_analysis::{BuildInfo, is_platform};
 use relupd_proto::api::v1;
 use relupd_release::archive::Sink;
-use relupd_release::compare::{BuildInfo, is_platform};
 use relupd_release::manifest::{COOKIE, MemberPath, Mode};
 use relupd_release::platform::Platform;
 use std::collections::BTreeMap;

@@ -109,7 +109,7 @@ fn format(path: &str, source: FormatError) -> ReleaseError {
 }
 
 /// The content of the file at `path`; `None` if there is none.
-pub(crate) fn content(
+pub fn content(
     manifest: &Manifest,
     path: &str,
     read: &mut impl FnMut(&ManifestEntry) -> io::Result<Vec<u8>>,

@@ -5,16 +5,14 @@
 pub mod appup;
 pub mod archive;
 pub mod assets;
-pub mod beam;
-pub mod compare;
 pub mod elf;
 pub mod fit;
+pub mod function;
 pub mod ids;
 pub mod info;
 pub mod manifest;
 pub mod migrations;
 pub mod native;
-mod noise;
 pub mod order;
 pub mod package;
 pub mod platform;
@@ -23,6 +21,7 @@ pub mod rel;
 pub mod relup;
 pub mod saved;
 pub mod terms;
+pub mod verdict;
 pub mod verify;
 
 pub use ids::{ApplicationName, ApplicationVersion, Digest, ErtsVersion, ReleaseName, ReleaseVersion};

@@ -38,6 +38,13 @@ pub struct Scripts {
     pub is_upgrade: bool,
 }
 
+/// Whether a relup is applied to upgrade, or to return to the older release.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Direction {
+    Up,
+    Down,
+}
+
 impl Scripts {
     /// OTP first looks for an upgrade in the target's relup, then for a downgrade in the running version's relup
     /// (release_handler(3), `install_release`), so both directions come from the same file.
@@ -153,7 +160,7 @@ impl RelupScript {
     }
 
     /// The modules whose processes it has convert their state.
-    pub(crate) fn converted_modules(&self) -> impl Iterator<Item = (&str, CodeChange)> {
+    pub fn converted_modules(&self) -> impl Iterator<Item = (&str, CodeChange)> {
         let converted = self.instructions.iter().filter_map(|instruction| match instruction {
             Instruction::CodeChange { direction, modules } => Some((modules, *direction)),
             _ => None,
@@ -169,7 +176,7 @@ impl RelupScript {
     }
 
     /// The calls to functions of these modules, with their arguments.
-    pub(crate) fn calls(&self, modules: &[&str]) -> impl Iterator<Item = (&str, &Term)> {
+    pub fn calls(&self, modules: &[&str]) -> impl Iterator<Item = (&str, &Term)> {
         self.instructions.iter().filter_map(|instruction| match instruction {
             Instruction::Apply { module, function, arguments } if modules.contains(&module.as_str()) => {
                 Some((function.as_str(), arguments))

@@ -2,6 +2,7 @@
 
 use super::ask::{Budget, PreflightAnswer, PreflightPeers, PreflightQuestion, ask_all};
 use crate::releases::NodeReleases;
+use relupd_analysis::verdict_on;
 use relupd_core::agent::decide::apply_check_policy;
 use relupd_core::checks::{CheckId, CheckName, verdict};
 use relupd_core::driver::{Check, CheckStatus, PlannedCheck, Running};
@@ -15,7 +16,7 @@ use relupd_core::state::release::{ReleaseId, RevisionId};
 use relupd_core::state::rollout::{Because, Plan, PlanStep};
 use relupd_core::{Message, cookie};
 use relupd_host::driver::checks::for_app;
-use relupd_release::compare::{Accepted, UpgradeVerdict};
+use relupd_release::verdict::Accepted;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -121,7 +122,7 @@ async fn complete_older_answer(
     }
     let compared = async { releases.shipped(from, to, releases.scripts(from, to).await.ok()??).await.ok() };
     let mut checks = match timeout(COMPARE_TIMEOUT, compared).await.ok().flatten() {
-        Some(changes) => verdict::checks(&UpgradeVerdict::of(&changes, None, &Accepted::default())),
+        Some(changes) => verdict::checks(&verdict_on(&changes, None, &Accepted::default())),
         None => vec![verdict::not_compared()],
     };
     checks.retain(|check| answer.iter().all(|known| known.name != check.name));

@@ -5,10 +5,10 @@
 
 use super::{NodeReleases, RequestError};
 use bytes::Bytes;
+use relupd_analysis::BuildInfo;
 use relupd_core::chain;
 use relupd_core::ids::Digest;
 use relupd_core::state::release::ReleaseId;
-use relupd_release::compare::BuildInfo;
 use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry, Mode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -3,6 +3,9 @@
 use super::relup::{AppupFiles, check_appups};
 use super::{NodeReleases, ReadEntry, RequestError};
 use async_trait::async_trait;
+use relupd_analysis::{
+    Appups, Changes, DerivedRelup, Release, ReleaseDiff, Upgrade, changed_modules, is_platform, start_alike,
+};
 use relupd_core::format::Change;
 use relupd_core::ids::{ReleaseName, ReleaseVersion};
 use relupd_core::message;
@@ -10,15 +13,12 @@ use relupd_core::state::rejection::Rejection;
 use relupd_core::state::release::ReleaseId;
 use relupd_otp::relup::comparisons::{ComparisonError, Comparisons};
 use relupd_release::ApplicationName;
-use relupd_release::compare::{
-    Appups, Changes, DerivedRelup, Release, ReleaseDiff, RestartCause, Upgrade, changed_modules, is_platform,
-    start_alike,
-};
 use relupd_release::info::{self, ReleaseError, ReleaseInfo};
 use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry};
 use relupd_release::rel::Application;
 use relupd_release::relup::Scripts;
 use relupd_release::terms::{Term, consult_one};
+use relupd_release::verdict::RestartCause;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;

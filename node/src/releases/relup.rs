@@ -4,6 +4,7 @@
 use super::{NodeReleases, RequestError};
 use crate::cluster::node_variables;
 use bytes::Bytes;
+use relupd_analysis::{ChangeKind, ReleaseDiff};
 use relupd_core::ids::ReleaseName;
 use relupd_core::spec::{ServiceKind, resolve};
 use relupd_core::state::app::App;
@@ -12,7 +13,6 @@ use relupd_core::{Message, message};
 use relupd_host::service::systemd::SystemdService;
 use relupd_host::service::{Service as _, job};
 use relupd_otp::helper::Helper;
-use relupd_release::compare::{ChangeKind, ReleaseDiff};
 use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry, Mode};
 use relupd_release::relup::{Instruction, Relup};
 use relupd_release::terms::{Term, consult_one, to_file};
@@ -324,7 +324,7 @@ fn missing_appups(diff: &ReleaseDiff, target: &Manifest, appups: &AppupFiles) ->
             application: change.name.clone(),
             from: from.clone(),
             to: to.clone(),
-            template: appup::template(from, to, &modules),
+            template: relupd_analysis::appup_template(from, to, &modules),
         })
     });
     missing.collect()

@@ -6,7 +6,18 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Paths below `node` that hold pure code.
-const PURE: &[&str] = &["core/src", "release/src/compare", "raft/src/voters/mod.rs"];
+const PURE: &[&str] = &[
+    "core/src",
+    "analysis/src/diff",
+    "analysis/src/graph",
+    "analysis/src/holders",
+    "analysis/src/releases",
+    "analysis/src/relup",
+    "analysis/src/rules",
+    "analysis/src/verdict",
+    "release/src/verdict",
+    "raft/src/voters/mod.rs",
+];
 
 /// Forbidden in them, outside of tests.
 const FORBIDDEN: &[&str] = &[
@@ -102,9 +113,10 @@ fn modules_that_decide_are_pure() {
 }
 
 /// The product's crates, relative to the workspace.
-const PRODUCT: [&str; 9] = [
+const PRODUCT: [&str; 10] = [
     "ctl",
     "node",
+    "node/analysis",
     "node/core",
     "node/host",
     "node/net",

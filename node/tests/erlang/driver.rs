@@ -1,12 +1,13 @@
 //! The Erlang driver and its link, with real VMs of the sample app.
 
 use crate::support::{Host, Load, transition, vsn};
+use relupd_analysis::Changes;
 use relupd_core::driver::{CheckResult, Condition, DriverError, Liveness, Method, RollbackStrategy, Running};
 use relupd_core::slots::Slot;
 use relupd_core::spec::AfterLoad;
 use relupd_host::driver::backend::{Installer as _, Process as _};
 use relupd_otp::link::{Link, LinkError};
-use relupd_release::compare::{Changes, RestartCause};
+use relupd_release::verdict::RestartCause;
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::process::Command;

@@ -1,9 +1,9 @@
 //! Compares releases by their placed files, in place of the daemon's store.
 
 use async_trait::async_trait;
+use relupd_analysis::{BuildInfo, Changes, Release, Upgrade};
 use relupd_core::ids::{Digest, ReleaseVersion};
 use relupd_otp::relup::comparisons::{ComparisonError, Comparisons};
-use relupd_release::compare::{BuildInfo, Changes, Release, Upgrade};
 use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry, Mode};
 use relupd_release::relup::Scripts;
 use std::collections::HashMap;

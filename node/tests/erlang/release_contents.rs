@@ -1,14 +1,13 @@
 //! What the archives of the sample app's releases contain.
 
 use crate::support::archive;
+use relupd_analysis::{BuildInfo, ChangeKind, Changes, Children, ReadEntry, Release, ReleaseDiff};
 use relupd_release::archive::{Archive, Limits, Sink, read};
-use relupd_release::compare::{
-    BuildInfo, ChangeKind, Changes, Children, ReadEntry, Release, ReleaseDiff, RestartCause,
-};
 use relupd_release::elf::Finding;
 use relupd_release::info::{BinaryKind, relup};
 use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry, MemberPath, Mode};
 use relupd_release::relup::Scripts;
+use relupd_release::verdict::RestartCause;
 use relupd_release::{Contents, Digest};
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -7,7 +7,7 @@ use crate::format::Format;
 use crate::message;
 use crate::message::escaped;
 use crate::spec::PreflightPolicy;
-use relupd_release::compare::{Reason, RestartCause, UpgradeVerdict, first_few};
+use relupd_release::verdict::{Reason, RestartCause, UpgradeVerdict, first_few};
 
 /// The checks of a shipped relup that are listed even if they pass. The files cannot prove that the others do.
 pub const ALWAYS_LISTED: [CheckName; 5] = [
@@ -125,15 +125,10 @@ pub fn under_policy(mut verdict: UpgradeVerdict, policy: &PreflightPolicy, forma
 #[cfg(test)]
 mod tests {
     use super::*;
-    use relupd_release::compare::Changes;
 
     fn shipped(causes: impl IntoIterator<Item = RestartCause>) -> UpgradeVerdict {
-        let restart = causes.into_iter().map(Reason::from).collect();
-        UpgradeVerdict::of(
-            &Changes { is_shipped: true, restart, ..Changes::default() },
-            None,
-            &relupd_release::compare::Accepted::default(),
-        )
+        let reasons = causes.into_iter().map(Reason::from).collect();
+        UpgradeVerdict { is_shipped: true, reasons, ..UpgradeVerdict::default() }
     }
 
     #[test]

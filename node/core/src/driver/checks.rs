@@ -3,7 +3,7 @@
 use crate::checks::{CheckId, CheckName};
 use crate::format::Format;
 use crate::state::purpose::Purpose;
-use relupd_release::compare::Reason;
+use relupd_release::verdict::Reason;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

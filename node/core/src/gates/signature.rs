@@ -1,6 +1,6 @@
 //! Identifies a crash across processes, nodes and releases.
 
-use relupd_release::beam::{FunctionId, source_name};
+use relupd_release::function::{FunctionId, source_name};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;

@@ -10,7 +10,7 @@ use relupd_core::state::command::{Command, Report};
 use relupd_core::state::rejection::Rejection;
 use relupd_core::state::release::Attachment;
 use relupd_core::state::rollout::{Failure, Step};
-use relupd_release::compare::Direction;
+use relupd_release::relup::Direction;
 
 fn derive(world: &mut World, from: &str, to: &str, content: &str) -> Outcome {
     let attachment = Attachment::Relup { from: release(from), content: Digest::of(content.as_bytes()) };

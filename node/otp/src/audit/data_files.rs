@@ -1,6 +1,6 @@
 //! Finds the data files that a process has open for writing. Uses only `/proc`, and never queries the VM.
 
-use relupd_sys::failure::if_found;
+use relupd_sys::durable::if_found;
 use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;

@@ -9,12 +9,12 @@ use crate::vm::inspection::{
     binaries, boolean, connections, map, names, replaced_at_boot, shapes, system_loops,
 };
 use crate::vm::{Installed, after_load, install_options, millis, path};
+use relupd_analysis::{Load, Upgrade};
 use relupd_core::driver::DriverError;
 use relupd_core::ids::ReleaseVersion;
 use relupd_core::spec::{HotOptions, HotPolicy};
 use relupd_host::files::{AtPath as _, PathError, blocking, ensure_directory, remove_tree};
 use relupd_release::ApplicationName;
-use relupd_release::compare::{Load, Upgrade};
 use relupd_release::terms::{Term, external, to_file};
 use relupd_sys::durable;
 use std::collections::BTreeSet;

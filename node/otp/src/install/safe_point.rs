@@ -2,9 +2,9 @@
 
 use crate::vm::inspection::{boolean, by_module, functions, map, names};
 use crate::vm::{VmClient, millis};
+use relupd_analysis::{Changes, Work};
 use relupd_core::spec::HotPolicy;
 use relupd_host::traffic::Traffic;
-use relupd_release::compare::{Changes, Work};
 use relupd_release::terms::Term;
 use std::convert::Infallible;
 use std::time::Duration;

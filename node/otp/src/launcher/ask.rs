@@ -15,7 +15,7 @@ use relupd_core::message;
 use relupd_host::launcher::error::{LaunchError, io_error};
 use relupd_host::launcher::exec::{execute, print};
 use relupd_host::variables::START_VARIABLES;
-use relupd_sys::failure::if_found;
+use relupd_sys::durable::if_found;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::{Errno, retry_on_intr};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};

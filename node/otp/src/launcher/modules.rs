@@ -1,7 +1,7 @@
 //! The modules that relupd injects into each VM, and the expressions that load them.
 
+use relupd_analysis::PLATFORM;
 use relupd_host::launcher::error::{LaunchError, io_error};
-use relupd_release::compare::PLATFORM;
 use rustix::fs::{MemfdFlags, SealFlags};
 use std::fs::File;
 use std::io::{self, Write};

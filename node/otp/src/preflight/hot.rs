@@ -1,4 +1,4 @@
-//! The checks of a hot upgrade. `relupd_release::compare` decides; this module inspects the VM for it, and asks OTP
+//! The checks of a hot upgrade. `relupd_analysis` decides; this module inspects the VM for it, and asks OTP
 //! whether it could run a shipped relup now.
 
 use super::{CheckedFor, WHAT};
@@ -9,14 +9,15 @@ use crate::relup::Relups;
 use crate::root::release_root::ReleaseRoot;
 use crate::settings::ErlangSettings;
 use crate::vm::{LinkVersion, VmClient};
+use relupd_analysis::{Changes, is_platform, verdict_on, verdict_without_vm};
 use relupd_core::checks::{CheckName, verdict};
 use relupd_core::driver::{Check, CheckResult, CheckStatus, DriverError, PlannedCheck};
 use relupd_core::ids::ReleaseVersion;
 use relupd_core::spec::{HotOptions, HotPolicy};
 use relupd_core::{chain, message};
 use relupd_host::driver::checks::{check, failed, not_hot, reason_and_remedy, warning};
-use relupd_release::compare::{Accepted, Changes, RestartCause, UpgradeVerdict, is_platform};
 use relupd_release::relup::Scripts;
+use relupd_release::verdict::{Accepted, RestartCause, UpgradeVerdict};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,24 +67,22 @@ impl HotChecks {
         let is_unprotected =
             link < LinkVersion::SAFE_POINTS && (renews || needs_holders || changes.work(accepted).is_some());
         if cannot_reload || is_unprotected || (is_older && !(changes.is_shipped && children.is_empty())) {
-            return Ok(UpgradeVerdict::without_vm(changes, RestartCause::OlderVm, accepted));
+            return Ok(verdict_without_vm(changes, RestartCause::OlderVm, accepted));
         }
         // For a shipped relup, nothing but a changed shape depends on the VM.
         if is_older || (changes.is_shipped && changes.shapes.is_empty()) {
-            return Ok(UpgradeVerdict::of(changes, None, accepted));
+            return Ok(verdict_on(changes, None, accepted));
         }
         Ok(match self.vm.inspect(changes, hot).await {
             Ok(seen) => {
                 // This lets a verdict be reproduced without the VM. It holds names and counts, and no values.
                 let inspection = serde_json::json!(seen);
                 tracing::debug!(target: "relupd::inspection", app = %self.settings.app, %inspection, "inspected the VM");
-                UpgradeVerdict::of(changes, Some(&seen), accepted)
+                verdict_on(changes, Some(&seen), accepted)
             }
-            Err(error) => UpgradeVerdict::without_vm(
-                changes,
-                RestartCause::NotInspected { error: error.to_string() },
-                accepted,
-            ),
+            Err(error) => {
+                verdict_without_vm(changes, RestartCause::NotInspected { error: error.to_string() }, accepted)
+            }
         })
     }
 
@@ -115,7 +114,7 @@ impl HotChecks {
         let derived = match self.relups.derived(from, to).await {
             Ok(None) => None,
             Ok(Some(upgrade)) => Some(self.verdict_from(raw, from, &upgrade.changes, hot).await?),
-            Err(DriverError::NeedsRestart { reason }) => Some(UpgradeVerdict::without_vm(
+            Err(DriverError::NeedsRestart { reason }) => Some(verdict_without_vm(
                 &Changes::default(),
                 RestartCause::NotCompared { error: reason.text },
                 &Accepted::default(),
@@ -198,8 +197,8 @@ impl HotChecks {
             let accepted = &hot.accepted();
             return Ok(match changes.is_shipped {
                 // `release-handler` reports it.
-                true => UpgradeVerdict::of(changes, None, accepted),
-                false => UpgradeVerdict::without_vm(changes, RestartCause::NotRunning, accepted),
+                true => verdict_on(changes, None, accepted),
+                false => verdict_without_vm(changes, RestartCause::NotRunning, accepted),
             });
         }
         self.verdict(running, changes, hot).await

@@ -2,9 +2,9 @@
 
 use crate::link::{FailureKind, Link, LinkError};
 use crate::vm::answers::{atoms, or_default};
+use relupd_analysis::PLATFORM;
 use relupd_core::gates::{Cause, Crashes, Rates, Sample, Signature};
-use relupd_release::beam::FunctionId;
-use relupd_release::compare::PLATFORM;
+use relupd_release::function::FunctionId;
 use relupd_release::terms::Term;
 use std::time::Duration;
 

@@ -1,9 +1,9 @@
 //! What the driver needs to know about a pair of releases, and cannot read from the release root.
 
 use async_trait::async_trait;
+use relupd_analysis::{Changes, Upgrade};
 use relupd_core::AnyError;
 use relupd_core::ids::ReleaseVersion;
-use relupd_release::compare::{Changes, Upgrade};
 use relupd_release::relup::Scripts;
 
 use std::fmt::Debug;

@@ -1,13 +1,15 @@
 //! The request for an inspection of the VM (`relupd_inspect`), and its response.
 
 use super::answers::{as_name, as_text, atoms};
-use relupd_core::spec::HotPolicy;
-use relupd_release::beam::{FunctionId, Kind, key_term, source_name};
-use relupd_release::compare::{
-    Accepted, BootFact, BootRecord, Candidate, Changes, Funs, HeldFun, HeldShape, Holder, Inspection, Load,
-    PLATFORM, Place, Shape, ShapeChange, Store,
+use relupd_analysis::{
+    BootFact, BootRecord, Candidate, Changes, Funs, HeldFun, HeldShape, Inspection, Load, PLATFORM, Place,
+    Shape, ShapeChange, Store,
 };
+use relupd_analysis::{Kind, key_term};
+use relupd_core::spec::HotPolicy;
+use relupd_release::function::{FunctionId, source_name};
 use relupd_release::terms::Term;
+use relupd_release::verdict::{Accepted, Holder};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) fn map<'k>(pairs: impl IntoIterator<Item = (&'k str, Term)>) -> Term {

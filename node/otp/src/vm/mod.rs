@@ -15,9 +15,9 @@ use answers::{
     HandlerRelease, InstallRecord, Lingering, Unsuspendable, as_name, atoms, environment_fault,
     handler_release, loaded_module, named, parse_list,
 };
+use relupd_analysis::{Changes, Inspection};
 use relupd_core::slots::Slot;
 use relupd_core::spec::{AfterLoad, HotPolicy, LISTEN_VARIABLE, Listening, SOCKET_DESCRIPTOR};
-use relupd_release::compare::{Changes, Inspection};
 use relupd_release::terms::Term;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};

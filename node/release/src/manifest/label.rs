@@ -55,7 +55,7 @@ impl Manifest {
     }
 
     /// The entries of the build, without the label.
-    pub(crate) fn shipped(&self) -> impl Iterator<Item = &ManifestEntry> {
+    pub fn shipped(&self) -> impl Iterator<Item = &ManifestEntry> {
         let label = self.label().map(|entry| &entry.path);
         self.entries.iter().filter(move |entry| Some(&entry.path) != label)
     }

@@ -9,7 +9,7 @@ use std::io::Read as _;
 const VERSION: u8 = 131;
 const COMPRESSED: u8 = 80;
 /// The tag of `fun M:F/A`.
-pub(crate) const FUN: u8 = 113;
+pub const FUN: u8 = 113;
 
 /// The size limit for a decompressed term, in bytes. The abstract code of OTP's largest modules is about this size.
 const MAX_UNPACKED: u64 = 4 << 20;
@@ -60,12 +60,12 @@ pub fn decode(content: &[u8]) -> Result<Term, ExternalError> {
 }
 
 /// Decodes the fun that follows a [`FUN`] tag, if there is one.
-pub(crate) fn decode_fun(rest: &[u8]) -> Option<Term> {
+pub fn decode_fun(rest: &[u8]) -> Option<Term> {
     Reader { rest, budget: 0 }.fun().ok()
 }
 
 /// The atoms in encoded terms that could name a module or a function. Other bytes may look like one too.
-pub(crate) fn names(encoded: &[u8]) -> impl Iterator<Item = &str> {
+pub fn names(encoded: &[u8]) -> impl Iterator<Item = &str> {
     (0..encoded.len()).filter_map(|at| {
         let ([115 | 119, length, rest @ ..] | [100 | 118, 0, length, rest @ ..]) = &encoded[at..] else {
             return None;

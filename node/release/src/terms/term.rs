@@ -136,7 +136,7 @@ impl Term {
     }
 
     /// This term and all terms within it, except the keys of maps.
-    pub(crate) fn parts(&self) -> impl Iterator<Item = &Self> {
+    pub fn parts(&self) -> impl Iterator<Item = &Self> {
         let mut next = vec![self];
         std::iter::from_fn(move || {
             let term = next.pop()?;

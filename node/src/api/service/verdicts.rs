@@ -6,6 +6,7 @@ use crate::api::{resolve, view};
 use crate::query::AppQuery;
 use crate::releases::RequestError;
 use crate::releases::relup::AppupFiles;
+use relupd_analysis::{Appups, Changes, verdict_on};
 use relupd_core::checks::verdict::under_policy;
 use relupd_core::format::Change;
 use relupd_core::ids::NodeId;
@@ -16,7 +17,6 @@ use relupd_core::state::app::App;
 use relupd_core::state::command::Command;
 use relupd_core::state::release::{Attachment, ReleaseId};
 use relupd_proto::api::v1;
-use relupd_release::compare::{Appups, Changes, UpgradeVerdict};
 use relupd_sys::failure::LogFailure as _;
 use tonic::Status;
 
@@ -95,7 +95,7 @@ async fn verdict(
     let any = state.apps.values().find(|app| app.spec.release == from.name);
     let policy = running.map(|(app, _)| app).or(any).map(|app| &app.spec.upgrade);
     let mut verdict =
-        UpgradeVerdict::of(changes, None, &policy.map(|policy| policy.hot.accepted()).unwrap_or_default());
+        verdict_on(changes, None, &policy.map(|policy| policy.hot.accepted()).unwrap_or_default());
     if let Some((app, node)) = running
         && let Ok(question) = serde_json::to_vec(changes)
         && let Some(answer) = context

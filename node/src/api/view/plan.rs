@@ -19,7 +19,7 @@ use relupd_core::state::rollout::{Plan, PlanStep, Rollout};
 use relupd_core::{Message, chain, words};
 use relupd_net::membership::StateGossip;
 use relupd_proto::api::v1;
-use relupd_release::compare::{Reason, RestartCause};
+use relupd_release::verdict::{Reason, RestartCause};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,6 +2,10 @@
 
 use super::{optional, time};
 use crate::releases::relup::MissingAppup;
+use relupd_analysis::{
+    ApplicationChange, BuildInfo, ChangeKind, Changes, Children, KeyChange, ModuleChange, ReleaseDiff,
+    SupervisorChange,
+};
 use relupd_core::checks::verdict::failed_check;
 use relupd_core::checks::{CheckId, CheckName};
 use relupd_core::ids::{Digest, ReleaseName};
@@ -9,12 +13,9 @@ use relupd_core::state::release::{Commit, ReleaseRecord};
 use relupd_core::state::{ClusterState, Quarantine};
 use relupd_core::words;
 use relupd_proto::api::v1;
-use relupd_release::compare::{
-    ApplicationChange, BuildInfo, ChangeKind, Changes, Children, KeyChange, ModuleChange, Reason,
-    ReleaseDiff, RestartCause, SupervisorChange, UpgradeVerdict,
-};
 use relupd_release::info::{Binary, BinaryKind, Configuration};
 use relupd_release::relup::{Relup, RelupScript};
+use relupd_release::verdict::{Reason, RestartCause, UpgradeVerdict};
 use relupd_release::{ApplicationName, Contents};
 use std::collections::BTreeSet;
 

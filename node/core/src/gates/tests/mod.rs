@@ -17,7 +17,7 @@ use crate::spec::{GateAction, Gates, PrometheusCheck, Signal, Threshold};
 use crate::state::finding::QueryResult;
 use crate::words;
 use jiff::Timestamp;
-use relupd_release::beam::FunctionId;
+use relupd_release::function::FunctionId;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -8,7 +8,7 @@ use crate::state::rejection::Rejection;
 use crate::state::release::{Attachment, Attachments, ReleaseId, ReleaseRecord};
 use crate::state::rollout::Rollout;
 use crate::state::{ClusterState, Outcome};
-use relupd_release::compare::Direction;
+use relupd_release::relup::Direction;
 use std::sync::Arc;
 
 impl ClusterState {

@@ -1,0 +1,69 @@
+//! Something that may hold what the old code made.
+
+use crate::beam::source_name;
+use crate::verdict::inspection::Place;
+use relupd_release::verdict::count;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Candidate {
+    pub place: Place,
+    /// The module that runs in it, or that writes to it.
+    pub module: String,
+    /// The functions from a changed one to the holder.
+    pub path: Vec<String>,
+    /// For [`Place::Running`], the functions of the module that may have a value from the old code.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub functions: BTreeSet<String>,
+    /// Those of them that wait in a loop.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub loops: BTreeSet<String>,
+    /// Those of them that call changed code and then end. One that outlasts the record of the boot is start-up work.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub finite: BTreeSet<String>,
+}
+
+impl Candidate {
+    pub(crate) fn new(place: Place, module: &str, path: Vec<String>) -> Self {
+        Self {
+            place,
+            module: module.to_owned(),
+            path,
+            functions: BTreeSet::new(),
+            loops: BTreeSet::new(),
+            finite: BTreeSet::new(),
+        }
+    }
+
+    /// `number` is how many the VM has, if that is known.
+    pub(crate) fn describe(&self, number: Option<u64>) -> String {
+        let some =
+            |one, several| number.map_or_else(|| format!("any {one}"), |number| count(number, one, several));
+        match &self.place {
+            Place::Server(name) => format!("{} of {}", some("process", "processes"), source_name(name)),
+            Place::Connections(name) => {
+                format!("{} of {}", some("connection", "connections"), source_name(name))
+            }
+            Place::Running(name) => format!("{} in {}", some("process", "processes"), source_name(name)),
+            Place::Table(name) => format!("ETS table {}", source_name(name)),
+            Place::Term(key) => format!("persistent term {}", source_name(key)),
+            Place::Other(description) => description.clone(),
+        }
+    }
+}
+
+/// Each place once for each module, with its first path. Those closest to a change come first.
+pub(crate) fn merged(all: impl IntoIterator<Item = Candidate>) -> Vec<Candidate> {
+    let mut by_place = BTreeMap::<_, Candidate>::new();
+    for candidate in all {
+        let key = (candidate.place.clone(), candidate.module.clone());
+        let known = by_place.entry(key).or_insert_with(|| candidate.clone());
+        known.functions.extend(candidate.functions);
+        known.loops.extend(candidate.loops);
+        known.finite.extend(candidate.finite);
+    }
+    let mut merged = Vec::from_iter(by_place.into_values());
+    merged.sort_by_key(|candidate| candidate.path.len());
+    merged
+}

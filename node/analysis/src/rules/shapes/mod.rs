@@ -1,0 +1,2 @@
+pub(crate) mod declared;
+pub(crate) mod outdated;

@@ -1,0 +1,17 @@
+//! The result of comparing two releases: whether an upgrade is hot, and why not.
+//!
+//! The crate `relupd-analysis` makes these. They are here so that the crates which only pass them on are not rebuilt when
+//! the analysis changes.
+
+mod accepted;
+mod holder;
+mod outcome;
+mod reason;
+mod remedy;
+mod words;
+
+pub use accepted::Accepted;
+pub use holder::Holder;
+pub use outcome::{Holders, UpgradeVerdict};
+pub use reason::{Reason, RestartCause, StartupSubject};
+pub use words::{count, first_few};
