@@ -65,7 +65,8 @@ impl Replacer {
     pub fn decide(&mut self, facts: &ReplacementFacts<'_>) -> Replacement {
         let ReplacementFacts { app, node, state, now, .. } = *facts;
         self.observe(facts);
-        let Some(restart_after) = app.spec.restart_after.filter(|_| is_replaceable(app, node)) else {
+        let restart_after = if is_replaceable(app, node) { app.spec.restart_after } else { None };
+        let Some(restart_after) = restart_after else {
             self.failing_since = None;
             return Replacement::NotDue;
         };

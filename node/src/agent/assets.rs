@@ -33,7 +33,10 @@ impl ActionExecutor {
         let mut problems = Vec::new();
         let mut staged = Vec::new();
         for release in BTreeSet::from_iter(from.into_iter().chain([to.clone()])) {
-            let Some(manifest) = self.context.manifest(&release).await.filter(|_| is_placed(&release)) else {
+            if !is_placed(&release) {
+                continue;
+            }
+            let Some(manifest) = self.context.manifest(&release).await else {
                 continue;
             };
             // A new node, or one that missed a rollout, may never have had a neighbor.
@@ -110,9 +113,11 @@ impl<R: Ord> Releases<R> {
     /// the rollout may yet be refused or rolled back.
     fn neighbors_of(&self, release: &R) -> BTreeSet<&R> {
         let is_new = *release == self.to && self.current.as_ref() != Some(release);
-        let earlier = self.earlier.iter().filter(|_| !is_new);
-        let all = self.running.iter().chain(&self.current).chain([&self.to]).chain(earlier);
-        all.filter(|other| *other != release).collect()
+        let mut all = Vec::from_iter(self.running.iter().chain(&self.current).chain([&self.to]));
+        if !is_new {
+            all.extend(self.earlier.iter());
+        }
+        all.into_iter().filter(|other| *other != release).collect()
     }
 }
 

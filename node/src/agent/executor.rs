@@ -204,7 +204,7 @@ impl ActionExecutor {
                 )
             })?;
         }
-        if let Some(decided) = decided.filter(|_| overlaps) {
+        if overlaps && let Some(decided) = decided {
             match self.expect_safe_overlap(decided).await {
                 Ok(()) => {
                     return self.driver.steps_for(HookTrigger::Repair).await.repair_by_overlap(decided).await;

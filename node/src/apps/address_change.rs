@@ -54,9 +54,10 @@ pub(crate) async fn restart_outdated_apps(
         let names: Vec<AppName> = outdated.borrow().keys().cloned().collect();
         for name in names {
             let Some(app) = state.apps.get(&name) else { continue };
-            let Some(driver) =
-                open.get(&name).filter(|_| may_restart(app, cluster.me(), now, monotonic().since(began)))
-            else {
+            if !may_restart(app, cluster.me(), now, monotonic().since(began)) {
+                continue;
+            }
+            let Some(driver) = open.get(&name) else {
                 continue;
             };
             let stopped = driver.steps_for(HookTrigger::Stop).await.stop().await;

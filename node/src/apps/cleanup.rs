@@ -223,9 +223,9 @@ async fn remove(
     is_wanted: &Wanted,
 ) -> Result<Removal, DriverError> {
     // Checked under the lock, so that no rollout can start to use the release in between.
-    match driver.try_store().filter(|_| !is_wanted(version)) {
-        Some(store) => store.remove(version, manifest).await,
-        None => Ok(Removal::Later),
+    match driver.try_store() {
+        Some(store) if !is_wanted(version) => store.remove(version, manifest).await,
+        Some(_) | None => Ok(Removal::Later),
     }
 }
 

@@ -85,7 +85,10 @@ impl ConnectionWatcher {
 
     /// The other members of a cluster that relupd connects, each with whether the VM is connected to it.
     fn peers(&self, state: &ClusterState, connections: &Connections) -> Vec<(NodeId, bool)> {
-        let Some(app) = state.apps.get(&self.app).filter(|_| connections.until.is_some()) else {
+        if connections.until.is_none() {
+            return Vec::new();
+        }
+        let Some(app) = state.apps.get(&self.app) else {
             return Vec::new();
         };
         let is_connected = |name: &str| {

@@ -93,11 +93,11 @@ async fn inspect(host: &TaskHost) -> Result<LoadedLibraries, String> {
         program: host.relupd.clone(),
         arguments: vec!["libraries".into(), pid.to_string().into(), host.root.clone().into()],
         // Otherwise the app's job unit chooses the user.
-        user: host
-            .user
-            .as_ref()
-            .filter(|_| rustix::process::geteuid().is_root())
-            .map(|user| (user.uid, user.gid)),
+        user: if rustix::process::geteuid().is_root() {
+            host.user.as_ref().map(|user| (user.uid, user.gid))
+        } else {
+            None
+        },
         ..Job::default()
     };
     let output = host.service.job(job, JOB_TIMEOUT).await.map_err(|error| chain(&error))?;

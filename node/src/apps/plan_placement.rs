@@ -129,7 +129,8 @@ impl PlanPlacement {
             // Hold the driver only briefly: the worker cannot open the app's next driver until this one is dropped.
             let Some(driver) = self.open.get(&app) else { continue };
             let is_under_way = self.is_under_way(&app).await;
-            let Some(store) = driver.try_store().filter(|_| !is_under_way) else {
+            let store = if is_under_way { None } else { driver.try_store() };
+            let Some(store) = store else {
                 is_left = true;
                 continue;
             };

@@ -127,14 +127,14 @@ impl Responder for LocalResponder {
             found.extend(driver.checks.overlap_checks().await.map_err(cannot_check)?);
         }
         if question.settings.is_some() && found.iter().any(is_placed) {
-            let settings = self
-                .node
-                .start_settings_in(&state, &app.spec_with(to), to)
-                .ok()
-                .filter(|_| state.format.has(Change::Revisions));
+            let settings = if state.format.has(Change::Revisions) {
+                self.node.start_settings_in(&state, &app.spec_with(to), to).ok()
+            } else {
+                None
+            };
             let brings_tls = question.proposed_in.is_some() && app.spec.distribution.mode.has_tls();
             let own = state.app_peers(app).find(|(node, ..)| *node == self.node.cluster.me());
-            let node_name = own.filter(|_| brings_tls).map(|(_, _, identity)| identity.name.clone());
+            let node_name = if brings_tls { own.map(|(_, _, identity)| identity.name.clone()) } else { None };
             let next = NextStart { transition: &planned.transition, settings, may_overlap, node_name };
             found.extend(
                 driver.start_checks(&next).await.map_err(cannot_check)?.into_iter().map(PlannedCheck::from),

@@ -89,7 +89,9 @@ impl NodeSettings {
         let app = self.resolve(spec).map_err(|error| failed(Message::of(&error)))?;
         let ResolvedSpec { mut environment, network, arguments, user, .. } = app;
         let unset = spec.used_secrets().into_iter().find(|(_, version)| version.is_none());
-        if let Some((name, _)) = unset.filter(|_| state.format.has(Change::Secrets)) {
+        if state.format.has(Change::Secrets)
+            && let Some((name, _)) = unset
+        {
             let (app, names) = (spec.name.clone(), vec![name.to_owned()]);
             return Err(failed(Message::of(&Rejection::SecretsNotSet { app, names })));
         }
@@ -136,8 +138,10 @@ impl LocalSettings {
     /// The app's spec with these settings, or `None` if the cluster does not number settings.
     fn numbered(&self, settings: SettingsId) -> Option<AppSpec> {
         let state = self.node.cluster.state();
-        let app = state.apps.get(&self.spec.name).filter(|_| self.has_numbers);
-        app.map(|app| app.spec_with(settings))
+        if !self.has_numbers {
+            return None;
+        }
+        state.apps.get(&self.spec.name).map(|app| app.spec_with(settings))
     }
 
     /// Switches the running app to the spec's health checks once it passes them. `offered` holds the last ones offered.

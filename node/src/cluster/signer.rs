@@ -116,7 +116,10 @@ impl CertificateSigner {
     pub(crate) fn certify(&self, state: &ClusterState, app: &App) -> Result<Option<Command>, IssueError> {
         let now = wall();
         let due: Vec<_> = state.uncertified(app, now).take(CERTIFIED_AT_ONCE).collect();
-        let Some(cluster) = app.cluster.as_ref().filter(|_| !due.is_empty()) else { return Ok(None) };
+        if due.is_empty() {
+            return Ok(None);
+        }
+        let Some(cluster) = app.cluster.as_ref() else { return Ok(None) };
         // An app that got its first CA during the rotation has only the new one.
         let root = match cluster.other_authorities.is_empty() {
             true => self.newest(state)?,

@@ -50,7 +50,8 @@ pub fn load(path: &Path, overrides: &Overrides) -> Result<Settings, ConfigError>
     let settings = parse(&text, &hostname, &overrides.absolute())
         .map_err(|problems| ConfigError::Invalid { path: path.to_owned(), problems })?;
     // A daemon that follows an interface waits for the interface and its address to appear.
-    if let Some(interface) = settings.interface.as_ref().filter(|_| !settings.follows_interface)
+    if !settings.follows_interface
+        && let Some(interface) = settings.interface.as_ref()
         && !Path::new("/sys/class/net").join(interface).exists()
     {
         return Err(ConfigError::NoSuchInterface { path: path.to_owned(), interface: interface.clone() });

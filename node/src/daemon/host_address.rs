@@ -23,7 +23,10 @@ const INTERFACE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// If `listen` follows an interface, waits for its address and sets it. Fails if the interface does not exist.
 pub(super) async fn find_address(settings: &mut Settings) -> Result<(), DaemonError> {
-    let Some(interface) = settings.interface.clone().filter(|_| settings.follows_interface) else {
+    if !settings.follows_interface {
+        return Ok(());
+    }
+    let Some(interface) = settings.interface.clone() else {
         return Ok(());
     };
     let (began, present) = (monotonic(), settings.listen.ip());
@@ -50,7 +53,8 @@ pub(super) async fn address_changed(
     settings: &Settings,
     members: watch::Receiver<Option<Arc<RunningMember>>>,
 ) -> IpAddr {
-    let Some(interface) = settings.interface.as_ref().filter(|_| settings.follows_interface) else {
+    let followed = if settings.follows_interface { settings.interface.as_ref() } else { None };
+    let Some(interface) = followed else {
         return std::future::pending().await;
     };
     let mut before = None;
@@ -59,7 +63,9 @@ pub(super) async fn address_changed(
         let stated = members.borrow().as_ref().and_then(|member| member.stated_address());
         let found = successor(settings.listen.ip(), stated, &usable(interface));
         // A transient address may appear during a change, so require the same result twice.
-        if let Some(address) = found.filter(|_| found == before) {
+        if found == before
+            && let Some(address) = found
+        {
             tracing::info!(interface, %address, "the interface's address has changed");
             return address;
         }
@@ -87,7 +93,10 @@ fn choose(present: IpAddr, carried: &[IpAddr], waited: Duration) -> Option<IpAdd
 fn successor(present: IpAddr, stated: Option<IpAddr>, carried: &[IpAddr]) -> Option<IpAddr> {
     let is_v4 = stated.unwrap_or(present).is_ipv4();
     let stays = present.is_ipv4() == is_v4 && carried.contains(&present);
-    carried.iter().find(|ip| ip.is_ipv4() == is_v4).filter(|_| !stays).copied()
+    if stays {
+        return None;
+    }
+    carried.iter().find(|ip| ip.is_ipv4() == is_v4).copied()
 }
 
 #[cfg(test)]

@@ -155,7 +155,9 @@ async fn serve(
     systemd::notify(NotifyState::Ready);
     tracing::info!(node = %settings.node_name, socket = %settings.api_socket.display(), "relupd is ready");
 
-    if let Some(token) = systemd::join_token().filter(|_| bound.is_none()) {
+    if bound.is_none()
+        && let Some(token) = systemd::join_token()
+    {
         let joining = join_with_unit_token(Arc::clone(&control), token, ending.clone());
         tasks.spawn(fatal_on_panic("joining", joining));
     }

@@ -261,7 +261,8 @@ impl Backup {
             hint: "upgrade relupd"
         );
         let is_intact = backup_digest(&backup.identity, &backup.state) == backup.digest;
-        let Some(encoded) = BASE64.decode(backup.state.as_bytes()).ok().filter(|_| is_intact) else {
+        let encoded = if is_intact { BASE64.decode(backup.state.as_bytes()).ok() } else { None };
+        let Some(encoded) = encoded else {
             bail!("the backup is corrupt: its content does not match its digest"; hint: "use another copy");
         };
         let identity = directory.parse_member(&backup.identity);

@@ -40,7 +40,7 @@ impl Recent {
             requests,
             server_errors,
             error_logs: errors,
-            p95_ms: p95.filter(|_| timed > 0).map_or(0, |exponent| 1 << exponent),
+            p95_ms: if timed > 0 { p95.map_or(0, |exponent| 1 << exponent) } else { 0 },
             memory_bytes: sample.memory,
         });
     }

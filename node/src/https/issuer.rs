@@ -99,9 +99,9 @@ impl Issuer {
         let order = request.order.clone();
         let is_stuck = (attempt.domain.failures() + 1).is_multiple_of(ATTEMPTS_PER_ORDER);
         request.order.take_if(|_| kind != SetbackKind::Interrupted || is_stuck);
-        request.warning = request
-            .warning
-            .or_else(|| checked.ok().filter(|_| kind == SetbackKind::Invalid).map(|found| found.line()));
+        if request.warning.is_none() && kind == SetbackKind::Invalid {
+            request.warning = checked.ok().map(|found| found.line());
+        }
         request.failure =
             Some(schedule::failure(request.failure.as_ref(), reason.line(), retry_after, wall()));
         HttpsChange::Fail { domain, order, request }

@@ -130,7 +130,9 @@ fn section(header: &str, lines: &[String]) -> String {
 fn backends_of(app: &AppName, site: &Site, peering: Option<&Peering<'_>>) -> Vec<(String, Vec<String>)> {
     let mut all = Vec::new();
     let mut local = vec![LOCAL_SERVER.to_owned()];
-    if let Some(peering) = peering.filter(|_| !site.peers.is_empty()) {
+    if !site.peers.is_empty()
+        && let Some(peering) = peering
+    {
         local.extend(peering.backups(app, site));
         for tier in Tier::BEST_FIRST {
             all.extend(backends(app, tier.name()).into_iter().zip(peering.tier(app, site, tier)));

@@ -202,8 +202,10 @@ fn parse_backends(text: &str) -> BTreeMap<String, Backend> {
             // A server's row has no status for a request that the app has dropped.
             "app" => local = Some(counts(number("hrsp_5xx") + number("eresp"))),
             "BACKEND" => {
-                let own =
-                    local.take().filter(|_| !peers.is_empty()).unwrap_or_else(|| counts(number("hrsp_5xx")));
+                let own = match local.take() {
+                    Some(local) if !peers.is_empty() => local,
+                    Some(_) | None => counts(number("hrsp_5xx")),
+                };
                 backends.insert(
                     text("# pxname").to_owned(),
                     Backend { peers: std::mem::take(&mut peers), ..own },

@@ -68,7 +68,7 @@ impl AppRoute {
     }
 
     async fn site(&self, app: &App, proxy: Proxy, boot_route: String) -> Site {
-        let account = app.https.account.as_ref().filter(|_| proxy.https.is_some());
+        let account = if proxy.https.is_some() { app.https.account.as_ref() } else { None };
         let now = wall();
         let domains =
             if self.proxy.serves_https() { https::domains(&app.https, &proxy, now) } else { Vec::new() };
@@ -145,7 +145,8 @@ impl AppRoute {
         let (Some(app), Some((settings, health))) = (state.apps.get(&self.app), self.health.now()) else {
             return Ok(None);
         };
-        let proxied = self.proxied(&state, app, settings)?.filter(|_| !instances.is_direct);
+        let proxied = self.proxied(&state, app, settings)?;
+        let proxied = if instances.is_direct { None } else { proxied };
         // Until a new daemon has observed the VM, its settings are only a guess.
         if proxied.is_none() && !instances.is_direct && self.router.lock().await.may_be_serving(instances) {
             return Ok(None);

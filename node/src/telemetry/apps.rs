@@ -63,7 +63,10 @@ impl AppMetrics {
         for (gauge, (_, _, read)) in self.gauges.iter().zip(GAUGES) {
             gauge.get_or_create(&labels).set(signed(read(sample)));
         }
-        for exponent in (0..LATENCY_BUCKETS - 1).step_by(2).filter(|_| sample.sees_requests) {
+        if !sample.sees_requests {
+            return;
+        }
+        for exponent in (0..LATENCY_BUCKETS - 1).step_by(2) {
             let labels = [labels.clone(), vec![("at_least_ms", (1 << exponent).to_string())]].concat();
             self.slow_requests.get_or_create(&labels).inc_by(sample.rates.slower_than(exponent));
         }

@@ -155,7 +155,7 @@ impl Metrics {
                 app.running && !app.ends_on(node) && !state.present(node).is_ok_and(NodeRecord::stops_apps)
             };
             let due = app.instances.iter().filter(|(node, _)| is_due(**node));
-            let healths = due.map(|(node, one)| one.healthy.filter(|_| is_reachable(*node)));
+            let healths = due.map(|(node, one)| if is_reachable(*node) { one.healthy } else { None });
             let healths: Vec<Option<bool>> = healths.collect();
             for (health, of) in [("healthy", Some(true)), ("failed", Some(false)), ("unknown", None)] {
                 let labels = of_app(app.name(), &[("health", health)]);

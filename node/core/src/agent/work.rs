@@ -182,7 +182,8 @@ impl Work {
     fn decide_after(&mut self, confirmed: Option<&Action>, snapshot: &Snapshot) -> NextTask {
         let now = snapshot.now;
         self.core.refresh(snapshot);
-        let action = self.core.next(snapshot).filter(|_| !self.is_outdated(&snapshot.state));
+        let next = self.core.next(snapshot);
+        let action = if self.is_outdated(&snapshot.state) { None } else { next };
         let Some(action) = action else {
             self.current = Current::Left;
             return NextTask::Leave;

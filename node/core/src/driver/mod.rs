@@ -219,7 +219,7 @@ impl Transition {
     /// The version that a relup upgrades from, if one is run.
     #[must_use]
     pub fn hot_from(&self) -> Option<&ReleaseVersion> {
-        self.old_version().filter(|_| self.method == Method::Hot && self.changes_version())
+        if self.method == Method::Hot && self.changes_version() { self.old_version() } else { None }
     }
 }
 

@@ -108,8 +108,10 @@ impl Judgement {
 
     /// Returns the signal whose rate needs no finding of its own, because the outage covers it.
     fn add_outage(&mut self, trial: &Trial, before: Rates, new_crashes: u64) -> Option<Signal> {
-        let rate =
-            suspected(trial, before, new_crashes).filter(|_| trial.subject.format.has(Change::Outages))?;
+        if !trial.subject.format.has(Change::Outages) {
+            return None;
+        }
+        let rate = suspected(trial, before, new_crashes)?;
         let (signal, gates) = (rate.signal, &trial.subject.gates);
         let is_by_crashes =
             signal == Signal::ServerErrors && 2 * trial.crash_count > trial.rates.server_errors;
@@ -153,7 +155,10 @@ impl Judgement {
             let last = trial.queries.get(&check.name);
             let has_passed = matches!(last, Some((QueryResult::Passed, _)));
             self.is_pending |= check.action == GateAction::Fail && !has_passed;
-            let Some((result, beyond)) = last.filter(|_| !has_passed) else { continue };
+            if has_passed {
+                continue;
+            }
+            let Some((result, beyond)) = last else { continue };
             let finding = Finding::Prometheus { check: check.name.clone(), result: result.clone() };
             if matches!(result, QueryResult::Unknown { .. }) {
                 self.add(GateAction::Warn, finding);
@@ -173,7 +178,7 @@ fn observed(trial: &Trial) -> Observed {
     let is_counted = trial.sees_requests == Some(true) && !span.is_zero();
     Observed {
         span,
-        requests: Some(requests).filter(|_| is_complete && is_counted),
-        crashes: Some(trial.crash_count).filter(|_| is_complete && !trial.misses_crashes),
+        requests: if is_complete && is_counted { Some(requests) } else { None },
+        crashes: if is_complete && !trial.misses_crashes { Some(trial.crash_count) } else { None },
     }
 }

@@ -248,7 +248,7 @@ impl Monitor {
         self.history.note(&sample, &subject.to.version, at);
         let is_first = self.trial.as_ref().is_some_and(|trial| trial.sees_requests.is_none());
         // The old code ran for most of the first sample, and a migration or another node may have broken it.
-        if let Some(exposure) = self.exposure.as_ref().filter(|_| is_first) {
+        if is_first && let Some(exposure) = self.exposure.as_ref() {
             sample.signatures.retain(|crashes| !exposure.evidence.crashes.contains_key(&crashes.signature));
         }
         self.watch(&sample, at);
@@ -340,7 +340,9 @@ impl Monitor {
             return None;
         }
         let mut next = self.evaluate(now)?;
-        if let Some((last, at)) = self.published.as_ref().filter(|_| next.failure.is_none()) {
+        if next.failure.is_none()
+            && let Some((last, at)) = self.published.as_ref()
+        {
             let is_alike = |(one, other): (&Finding, &Finding)| {
                 (one.gate(), one.subject()) == (other.gate(), other.subject())
             };
@@ -366,7 +368,10 @@ impl Monitor {
     }
 
     fn evaluate(&self, now: Monotonic) -> Option<Judgement> {
-        let trial = self.trial.as_ref().filter(|_| matches!(self.activity, Activity::Trial(_)))?;
+        if !matches!(self.activity, Activity::Trial(_)) {
+            return None;
+        }
+        let trial = self.trial.as_ref()?;
         Some(Judgement::of(trial, &self.history, now.since(self.began)))
     }
 }

@@ -88,7 +88,7 @@ impl Narrowed {
         }
         let may_be_missing = has_time && elapsed < delay + TWO_SCRAPES * (depth + 1);
         Some(Self {
-            missing: missing(query, &all, window, [delay, elapsed]).filter(|_| may_be_missing),
+            missing: if may_be_missing { missing(query, &all, window, [delay, elapsed]) } else { None },
             extrapolated: (!factors.is_empty()).then(|| edited(query, edits.iter().chain(&factors))),
             query: edited(query, edits.iter()),
             is_early: is_shortened && has_time,

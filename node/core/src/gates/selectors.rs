@@ -214,7 +214,7 @@ impl<'q> Tokens<'q> {
         let mut offset = Some(Duration::ZERO);
         while is_any(self.peek(), &["offset", "@"]) {
             let (modifier, value) = (self.word(), self.word());
-            offset = offset.filter(|_| modifier != "@").and(duration(value));
+            offset = if modifier != "@" { offset.and(duration(value)) } else { None };
             if value == "-" || value == "+" {
                 self.take();
             } else if value == "(" || self.peek() == "(" {

@@ -114,7 +114,9 @@ impl Stability {
                 excuse,
             });
         }
-        if let Some(reason) = rollout.failure.clone().filter(|_| !rollout.was_failing) {
+        if !rollout.was_failing
+            && let Some(reason) = rollout.failure.clone()
+        {
             harms.push(Harm { symptom: Symptom::Unhealthy { reason }, is_ongoing: !self.is_healthy, excuse });
         }
         harms.extend(crashes.iter().map(|crash| Harm { excuse, ..crash.clone() }));

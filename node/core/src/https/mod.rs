@@ -48,7 +48,7 @@ pub fn domains<'a>(https: &'a Https, proxy: &'a Proxy, now: Timestamp) -> Vec<Do
         let own = own.filter(|own| own.chain.covers(name));
         let is_needed = own.is_none_or(|own| schedule::is_expiring(&own.chain, now));
         // The HTTP challenge cannot prove a wildcard.
-        let acme = proxy.https.as_ref().filter(|_| is_needed && !is_wildcard(name));
+        let acme = if is_needed && !is_wildcard(name) { proxy.https.as_ref() } else { None };
         let issued = acme.and_then(|_| https.issued.get(name)).map(AsRef::as_ref);
         let request =
             acme.and_then(|acme| https.requests.get(name).filter(|open| open.directory == acme.directory));
@@ -61,7 +61,7 @@ pub fn domains<'a>(https: &'a Https, proxy: &'a Proxy, now: Timestamp) -> Vec<Do
 
 #[must_use]
 pub fn domains_of(app: &App, now: Timestamp) -> Vec<Domain<'_>> {
-    let proxy = app.proxy().filter(|_| app.removal.is_none());
+    let proxy = if app.removal.is_none() { app.proxy() } else { None };
     proxy.map(|proxy| domains(&app.https, proxy, now)).unwrap_or_default()
 }
 
@@ -81,7 +81,10 @@ pub fn duties(app: &App, now: Timestamp) -> Vec<Duty> {
             domains.iter().any(|domain| domain.acme.is_some()).then_some(Duty::CreateAccount),
         );
     }
-    domains.iter().filter(|_| is_deployed(app)).filter_map(|domain| domain.duty(now)).collect()
+    if !is_deployed(app) {
+        return Vec::new();
+    }
+    domains.iter().filter_map(|domain| domain.duty(now)).collect()
 }
 
 impl Domain<'_> {

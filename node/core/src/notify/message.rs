@@ -76,7 +76,7 @@ impl<'a> WebhookMessage<'a> {
 
     /// The event that the part gives up on.
     pub(super) fn dropped_by(&self, part: &Part) -> Option<&'a Event> {
-        self.events_of(part).first().copied().filter(|_| part.form == Form::Dropped)
+        if part.form == Form::Dropped { self.events_of(part).first().copied() } else { None }
     }
 
     /// The same for every attempt and every leader, and different for each part, because receivers ignore IDs that they

@@ -95,7 +95,7 @@ impl DeliveryProgress {
         }
         // A receiver that accepts some parts between its failures is not down, so the backoff starts again.
         let has_advanced = std::mem::take(&mut self.has_advanced);
-        let earlier = message.webhook.failure.as_ref().filter(|_| !has_advanced);
+        let earlier = if has_advanced { None } else { message.webhook.failure.as_ref() };
         Some(match status {
             Some(GONE) => schedule::gone(earlier, reason, now),
             _ => schedule::failure(earlier, reason, retry_after.as_deref(), now),

@@ -92,7 +92,10 @@ fn is_failing(app: &App, node: NodeId) -> bool {
 #[must_use]
 pub fn last_healthy(state: &ClusterState, plan: &Plan, is_reachable: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
     let (skipped, steps): (Vec<_>, Vec<_>) = plan.steps.iter().partition(|step| step.skip.is_some());
-    let Some(app) = state.apps.get(&plan.app).filter(|_| !skipped.is_empty()) else { return Vec::new() };
+    if skipped.is_empty() {
+        return Vec::new();
+    }
+    let Some(app) = state.apps.get(&plan.app) else { return Vec::new() };
     let healthy = app.instances.iter().filter(|(_, instance)| instance.healthy == Some(true));
     let healthy: Vec<NodeId> = healthy.map(|(node, _)| *node).filter(|node| is_reachable(*node)).collect();
     let has_canary = steps.iter().any(|step| step.canary);

@@ -162,7 +162,7 @@ pub(super) fn assign_turns(
 /// their apps may be down, and should be restored before another one goes down. Nodes that had a turn and made no
 /// progress come last, so that they do not block the others.
 fn by_precedence(view: &View<'_>, nodes: &[NodeId]) -> Vec<NodeId> {
-    let culprit = recovery::culprit(view.rollout).filter(|_| !view.rollout.phase.is_terminal());
+    let culprit = if view.rollout.phase.is_terminal() { None } else { recovery::culprit(view.rollout) };
     let mut nodes = nodes.to_vec();
     nodes.sort_by_key(|node| {
         let progress = &view.rollout.nodes[node];

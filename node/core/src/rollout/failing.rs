@@ -15,7 +15,10 @@ use std::time::Duration;
 
 /// The mark that a prepared node still needs. It stays, because an app that keeps crashing looks fine in between.
 pub(super) fn mark(view: &View<'_>, node: NodeId, progress: &NodeProgress) -> Option<Decision> {
-    let how = view.instance(node)?.failing().filter(|_| progress.failing.is_none())?;
+    if progress.failing.is_some() {
+        return None;
+    }
+    let how = view.instance(node)?.failing()?;
     // A VM that has just passed the checks for a hot upgrade is only reconnecting.
     let is_passing = how == Failing::Unresponsive && progress.method == Method::Hot;
     (!is_passing).then_some(Decision::MarkFailing { node, how })
@@ -37,7 +40,10 @@ pub(super) fn newly_failing(view: &View<'_>, may: impl Fn(NodeId) -> bool) -> Op
     let (node, how) = view.in_order().into_iter().find_map(|(node, progress)| {
         let is_unmarked = matches!(progress.step, Step::Prepared { .. }) && progress.failing.is_none();
         let counts = is_unmarked && may(node) && !view.is_unreachable(node);
-        Some((node, view.instance(node)?.failing().filter(|_| counts)?))
+        if !counts {
+            return None;
+        }
+        Some((node, view.instance(node)?.failing()?))
     })?;
     let policy = &rollout.spec.upgrade;
     // If a migration has broken the old code, the upgrade is the cure.

@@ -230,7 +230,7 @@ fn target<'a>(state: &'a ClusterState, app: &App, goal: &Goal) -> Result<Target<
     };
     let is_drifting = app.instances.values().any(|instance| !instance.differs.is_empty());
     let known = app.current.as_ref().map(|revision| revision.settings).filter(runs_spec);
-    let kept = known.filter(|_| !is_drifting && !matches!(goal, Goal::Restart { .. }));
+    let kept = if !is_drifting && !matches!(goal, Goal::Restart { .. }) { known } else { None };
     let settings = kept.unwrap_or(SettingsId::UNNUMBERED);
     let renews_settings = knows_revisions && kept.is_none();
     let unset = app.unset_secrets();
@@ -353,12 +353,16 @@ fn changes(
     from: Option<&RevisionId>,
     target: &Target<'_>,
 ) -> Option<(Method, Because)> {
-    let from = from.filter(|_| state.format.has(Change::Revisions))?;
+    if !state.format.has(Change::Revisions) {
+        return None;
+    }
+    let from = from?;
     if instance.observed.as_ref().is_some_and(|seen| seen.without_relupd().is_some()) {
         return Some((Method::Restart, Because::Adopted));
     }
     // Until this app has been deployed to the node, its settings are another app's, even if the number is in use here.
-    let Some(known) = app.deployed_settings(from.settings).filter(|_| instance.settled.is_some()) else {
+    let known = if instance.settled.is_some() { app.deployed_settings(from.settings) } else { None };
+    let Some(known) = known else {
         return Some((Method::Restart, Because::Settings { names: Vec::new() }));
     };
     let of_host = match target.renews_settings {
@@ -383,10 +387,11 @@ fn changes(
 /// Settings record the writable paths that they were deployed with, so only other settings can bring other paths.
 fn changed_paths(state: &ClusterState, app: &App, from: &RevisionId, target: &Target<'_>) -> Option<String> {
     let known = app.deployed_settings(from.settings)?;
-    target
-        .spec
-        .changed_paths(known, state.format)
-        .filter(|_| target.renews_settings || from.settings != target.settings)
+    if target.renews_settings || from.settings != target.settings {
+        target.spec.changed_paths(known, state.format)
+    } else {
+        None
+    }
 }
 
 fn is_free(instance: &Instance) -> bool {
@@ -460,7 +465,10 @@ pub fn is_held_back(app: &App, instance: &Instance) -> bool {
 }
 
 fn draft_for(state: &ClusterState, app: &App, silence: &BTreeMap<NodeId, Duration>) -> Option<Draft> {
-    let current = app.current.as_ref().filter(|_| app.rollout.is_none())?;
+    if app.rollout.is_some() {
+        return None;
+    }
+    let current = app.current.as_ref()?;
     let release = state.release(&current.name, &current.version).ok()?;
     let settings = current.settings;
     let target = Target { release, settings, renews_settings: false, spec: app.spec_with(settings) };

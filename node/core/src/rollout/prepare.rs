@@ -141,7 +141,10 @@ fn absent(view: &View<'_>, node: NodeId, progress: &NodeProgress) -> Option<Read
     {
         return Some(Readiness::Leave(Decision::Skip { node, reason: FactOrText::Fact(reason) }));
     }
-    let (deadline, then) = unreachable::shortcut(view).filter(|_| view.is_unreachable(node))?;
+    if !view.is_unreachable(node) {
+        return None;
+    }
+    let (deadline, then) = unreachable::shortcut(view)?;
     let silent_for = view.silent_for(node);
     Some(match silent_for < deadline {
         true => Readiness::Wait(Waiting::OutOfReach { node, silent_for, deadline }),

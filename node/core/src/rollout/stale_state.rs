@@ -14,7 +14,10 @@ use crate::state::rollout::{Cause, Failure, HaltReason, Phase, Rollout};
 /// The node whose failure suggests stale state, once the rollout has ended. `None` if another rollout has already shown
 /// what the release does after a boot.
 pub(crate) fn suspect(state: &ClusterState, rollout: &Rollout) -> Option<NodeId> {
-    let (node, method, failure) = failure_of(rollout).filter(|_| rollout.phase.is_terminal())?;
+    if !rollout.phase.is_terminal() {
+        return None;
+    }
+    let (node, method, failure) = failure_of(rollout)?;
     let settles_it = |other: &Rollout| {
         let failed_after_boot = failure_of(other).is_some_and(|(_, method, _)| method != Method::Hot);
         let completed_since = other.id > rollout.id && other.phase == Phase::Completed;

@@ -96,7 +96,7 @@ fn https(proxy: &mut Section<'_, '_>) -> Option<Acme> {
         );
     }
     section.finish();
-    url.filter(|_| is_present).map(|url| Acme { directory: url.into() })
+    if is_present { url.map(|url| Acme { directory: url.into() }) } else { None }
 }
 
 fn entries(

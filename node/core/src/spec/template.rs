@@ -143,13 +143,13 @@ fn pieces(text: &str) -> Result<Vec<Piece<'_>>, TemplateError> {
         };
         let end = opened + variable.len() + 2;
         pieces.push(Piece::Text(&rest[..start]));
-        match braces[end..].strip_prefix("}}").filter(|_| opened == 4) {
-            Some(after) => {
+        match braces[end..].strip_prefix("}}") {
+            Some(after) if opened == 4 => {
                 pieces.push(Piece::Text(&braces[2..end]));
                 rest = after;
             }
             None if opened == 4 => return Err(TemplateError::Unclosed { text: text.to_owned() }),
-            None => {
+            Some(_) | None => {
                 pieces.push(match secret_name(&braces[opened..]) {
                     Some(name) => Piece::Secret { name, written: &braces[..end] },
                     None => variable_of(variable.trim())?,

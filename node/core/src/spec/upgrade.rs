@@ -190,7 +190,8 @@ impl HotPolicy {
     /// The policy for one rollout. Asking for a hot upgrade overrides `stateful`.
     #[must_use]
     pub fn for_rollout(&self, must_be_hot: bool) -> Self {
-        Self { stateful: self.stateful.filter(|_| !must_be_hot), ..self.clone() }
+        let stateful = if must_be_hot { None } else { self.stateful };
+        Self { stateful, ..self.clone() }
     }
 }
 

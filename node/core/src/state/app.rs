@@ -153,7 +153,11 @@ impl App {
     /// nodes: their entry in `settings` is only a stand-in for a rollback, and has no host variables.
     #[must_use]
     pub fn deployed_settings(&self, settings: SettingsId) -> Option<&AppSpec> {
-        self.settings.get(&settings).map(Arc::as_ref).filter(|_| self.variables.contains_key(&settings))
+        if self.variables.contains_key(&settings) {
+            self.settings.get(&settings).map(Arc::as_ref)
+        } else {
+            None
+        }
     }
 
     /// Why a VM with the settings `from` cannot overlap with one that has `next`; `None` if it can.

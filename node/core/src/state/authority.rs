@@ -58,7 +58,10 @@ impl Authority {
     /// The CA that signs a kind of certificate, given the step at which the new CA takes those over.
     #[must_use]
     pub fn signer(&self, from: RotationStep) -> &str {
-        self.trusted().next().filter(|_| !self.has_reached(from)).unwrap_or(&self.certificate)
+        if self.has_reached(from) {
+            return &self.certificate;
+        }
+        self.trusted().next().unwrap_or(&self.certificate)
     }
 
     /// Whether nothing may be signed, because the CA is compromised and its replacement is not in use yet.

@@ -415,7 +415,10 @@ impl Rollout {
     #[must_use]
     pub fn bake_of(&self, node: NodeId) -> Duration {
         let policy = &self.spec.upgrade;
-        policy.canary_bake.filter(|_| self.bakes_as_canary(node)).unwrap_or(policy.bake)
+        if !self.bakes_as_canary(node) {
+            return policy.bake;
+        }
+        policy.canary_bake.unwrap_or(policy.bake)
     }
 
     /// A canary whose app was failing or not installed does not show what the upgrade does to a working app. So the

@@ -134,6 +134,8 @@ impl Rotation {
 
     /// The operators that the current step waits for.
     pub fn pending_operators(&self) -> impl Iterator<Item = &String> {
-        self.operators.iter().filter(|_| self.waits_for_operators && self.step == RotationStep::Operators)
+        let is_waiting = self.waits_for_operators && self.step == RotationStep::Operators;
+        let pending = if is_waiting { Some(self.operators.iter()) } else { None };
+        pending.into_iter().flatten()
     }
 }

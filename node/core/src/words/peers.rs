@@ -69,7 +69,10 @@ pub const RESTORE_INSTANCES: &str = "bring back any instance that `relupctl stat
 /// What to do after a rollout that has ended without completing.
 #[must_use]
 pub fn advice(rollout: &Rollout, state: &ClusterState) -> Vec<Advice> {
-    let Some(reason) = rollout.phase.reason().filter(|_| rollout.phase.is_terminal()) else {
+    if !rollout.phase.is_terminal() {
+        return Vec::new();
+    }
+    let Some(reason) = rollout.phase.reason() else {
         return Vec::new();
     };
     about_halt(reason, rollout, state).into_iter().chain(not_recovered(rollout, state)).collect()

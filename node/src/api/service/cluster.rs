@@ -129,12 +129,12 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
             {
                 return Err(refused(reason));
             }
-            match view::quorum::removal_costs_quorum(&self.0.observed(), state, node.id)
-                .filter(|_| !request.force)
+            if !request.force
+                && let Some(reason) = view::quorum::removal_costs_quorum(&self.0.observed(), state, node.id)
             {
-                Some(reason) => Err(costs_quorum(reason)),
-                None => Ok(Command::RemoveNode { node: node.id, unavailable }),
+                return Err(costs_quorum(reason));
             }
+            Ok(Command::RemoveNode { node: node.id, unavailable })
         };
         self.0.propose_checked(actor, checked).await?;
         Ok(Response::new(v1::RemoveNodeResponse { node_id: node.id.to_string(), name: node.name.clone() }))

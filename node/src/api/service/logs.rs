@@ -214,14 +214,14 @@ impl Progress {
             text = excerpts.select(&text);
         }
         let mut responses = vec![v1::FollowLogsResponse { notice, ..Default::default() }];
-        match limit.filter(|_| !self.has_caught_up) {
-            Some(limit) => {
+        match limit {
+            Some(limit) if !self.has_caught_up => {
                 self.matches.add(&text, limit);
                 if !more {
                     responses.extend(std::mem::take(&mut self.matches).into_responses(limit));
                 }
             }
-            None => responses[0].text = text,
+            Some(_) | None => responses[0].text = text,
         }
         responses.retain(|response| !response.text.is_empty() || !response.notice.is_empty());
         // An empty response tells a search without matches from a node that did not answer.

@@ -129,7 +129,7 @@ impl PlanApi {
         let observed = self.0.observed();
         let shortfall =
             state.foreseen_shortfall(app, planned_methods(&draft.steps), |node| !observed.is_silent(node));
-        if let Some(shortfall) = shortfall.filter(|_| !allow_downtime) {
+        if !allow_downtime && let Some(shortfall) = shortfall {
             return Err(refused(
                 Message::from(words::shortfall(&shortfall, state)).with_hint(words::RESTORE_INSTANCES),
             ));
@@ -235,7 +235,8 @@ impl v1::plan_service_server::PlanService for PlanApi {
         let state = self.0.fresh_state().await?;
         let plan = resolve::plan(&state, &request.id)?;
         let is_current = state.basis_of(&plan.app) == plan.basis;
-        let state = self.supposing(Arc::clone(&state), plan.proposal.as_deref().filter(|_| is_current))?;
+        let proposal = if is_current { plan.proposal.as_deref() } else { None };
+        let state = self.supposing(Arc::clone(&state), proposal)?;
         let answers = if asks && is_current {
             let steps = plan.steps.iter().filter(|step| request.ask.contains(&step.node.to_string()));
             let asked = Plan { steps: steps.cloned().collect(), ..plan.clone() };

@@ -112,9 +112,13 @@ impl v1::rollout_service_server::RolloutService for RolloutApi {
                 cause: cause.into(),
             }))
         };
-        let active = rollout.nodes.iter().filter(|_| !rollout.phase.is_terminal());
+        let troubles = if rollout.phase.is_terminal() {
+            Vec::new()
+        } else {
+            rollout.nodes.iter().flat_map(troubles).collect()
+        };
         Ok(Response::new(v1::ExplainRolloutResponse {
-            troubles: active.flat_map(troubles).collect(),
+            troubles,
             rollout: Some(view::rollout::rollout(&state, rollout)),
             waiting_for: view::waits::conditions(&state, rollout, &waiting),
         }))

@@ -24,7 +24,7 @@ impl v1::webhook_service_server::WebhookService for WebhookApi {
         let actor = self.0.admit(&request, Role::Admin)?;
         let v1::SetWebhookRequest { name, url, chat, apps, events } = request.into_inner();
         let name = checked(name)?;
-        let receiver = Receiver::new(&url).filter(|_| url.len() <= MAX_URL);
+        let receiver = if url.len() <= MAX_URL { Receiver::new(&url) } else { None };
         let receiver = receiver
             .ok_or_else(|| invalid("invalid URL: expected one that starts with https:// or http://"))?;
         let state = self.0.fresh_state().await?;

@@ -83,6 +83,7 @@ fn cluster(input: &StatusInput<'_>, state: &ClusterState) -> v1::ClusterStatus {
     let leader = state.nodes.values().find(|node| Some(node.raft_id) == leader).map(|node| node.id);
     let nodes = state.present_nodes().map(|record| node(state, input.observed, record));
     let tolerance = Message::from(tolerance(input.observed, state));
+    let last_command = if input.with_digest { state.last_command() } else { None };
     v1::ClusterStatus {
         cluster_id: state.cluster.to_string(),
         format: state.format.0.into(),
@@ -95,7 +96,7 @@ fn cluster(input: &StatusInput<'_>, state: &ClusterState) -> v1::ClusterStatus {
         tolerance: tolerance.line(),
         notes: notes(input, state, tolerance).iter().map(Message::line).collect(),
         state_digest: optional(input.with_digest.then(|| state.digest()).as_ref()),
-        last_command: optional(state.last_command().filter(|_| input.with_digest).as_ref()),
+        last_command: optional(last_command.as_ref()),
     }
 }
 

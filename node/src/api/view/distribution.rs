@@ -14,7 +14,9 @@ pub(super) fn notes(state: &ClusterState, observed: &Observed) -> Vec<Message> {
         let nodes = BTreeSet::from_iter(
             app.instances.keys().flat_map(|node| observed.gossip.unconnected(name, *node)),
         );
-        if let Some(cluster) = app.cluster.as_ref().filter(|_| !nodes.is_empty()) {
+        if !nodes.is_empty()
+            && let Some(cluster) = app.cluster.as_ref()
+        {
             notes.push(message!(
                 "the VMs of app {name} on {} are not all connected to each other", sorted_names(state, &nodes).join(", ");
                 hint: "see `relupctl app peers {name}`; if a firewall blocks TCP ports {} and {}, `relupctl setup` prints \

@@ -53,7 +53,7 @@ mod tests {
         let mut state = samples::cluster_with(samples::rollout(Phase::Completed, [Step::Committed]));
         let app = state.apps.get_mut(&samples::app()).unwrap();
         app.spec.placement = [("role".to_owned(), "web".to_owned())].into();
-        let settled = app.current.clone().filter(|_| is_installed);
+        let settled = if is_installed { app.current.clone() } else { None };
         let (node, instance) = app.instances.iter_mut().next().unwrap();
         *instance = Arc::default();
         Arc::make_mut(instance).settled = settled;

@@ -52,7 +52,9 @@ fn committed(state: &ClusterState, node: NodeId, memory: u64) -> (Vec<&str>, u64
     let mut apps = Vec::new();
     let mut sum = 0_u64;
     for app in state.apps.values().filter(|app| app.running && app.instances.contains_key(&node)) {
-        if let Some(limit) = app.spec.memory_max.filter(|_| app.spec.service != ServiceKind::Child) {
+        if app.spec.service != ServiceKind::Child
+            && let Some(limit) = app.spec.memory_max
+        {
             apps.push(app.name().as_str());
             sum = sum.saturating_add(limit.on_host_with(memory));
         }

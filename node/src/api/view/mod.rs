@@ -81,13 +81,19 @@ impl Observed {
     /// The error that the node reports for this app. An app that was stopped by a drain is not unhealthy.
     pub(crate) fn trouble(&self, state: &ClusterState, node: NodeId, app: &AppName) -> Option<&str> {
         let is_relevant = !self.is_silent(node) && !state.present(node).is_ok_and(NodeRecord::stops_apps);
-        let member = self.gossip.members.get(&node).filter(|_| is_relevant)?;
+        if !is_relevant {
+            return None;
+        }
+        let member = self.gossip.members.get(&node)?;
         member.apps.get(app)?.trouble.as_deref()
     }
 
     /// What the node says about an app, unless it is unreachable.
     fn app(&self, node: NodeId, app: &AppName) -> Option<&AppGossip> {
-        self.gossip.members.get(&node).filter(|_| !self.is_silent(node))?.apps.get(app)
+        if self.is_silent(node) {
+            return None;
+        }
+        self.gossip.members.get(&node)?.apps.get(app)
     }
 
     pub(crate) fn instance_state(&self, node: NodeId, app: &AppName) -> Option<&StateGossip> {

@@ -67,7 +67,7 @@ fn drain(state: &ClusterState, observed: &Observed, record: &NodeRecord, drain: 
     };
     // An unreachable host's last report does not show whether its apps are still running.
     let has_to_stop = !drain.keeps_apps && !observed.is_silent(record.id);
-    let stop = state.apps.values().filter(|_| has_to_stop).filter_map(stop);
+    let stop = if has_to_stop { Vec::from_iter(state.apps.values().filter_map(stop)) } else { Vec::new() };
     v1::Drain {
         until: drain.until.map(time),
         keeps_apps: drain.keeps_apps,
@@ -149,7 +149,7 @@ fn instance(
     // An unreachable host's last report may be stale.
     let is_silent = seen.is_silent(node);
     let drained = state.present(node).is_ok_and(NodeRecord::stops_apps);
-    let observed = instance.observed.as_ref().filter(|_| !is_silent);
+    let observed = if is_silent { None } else { instance.observed.as_ref() };
     let permanent = instance.observed.as_ref().and_then(|observed| observed.permanent.as_ref());
     let (run_state, running) = run_state(observed.map(|observed| &observed.running));
     let (condition, condition_detail) = match observed.and_then(Observation::without_relupd) {

@@ -92,7 +92,10 @@ fn without_relupd(state: &ClusterState, app: &App) -> Vec<Message> {
 /// Nodes that would catch up, if `min_healthy` allowed their restart.
 fn blocked_catch_ups(state: &ClusterState, app: &App) -> Vec<Message> {
     let note = |node: &NodeId| {
-        let version = &missed(state, app, *node).filter(|_| app.rollout.is_none())?.version;
+        if app.rollout.is_some() {
+            return None;
+        }
+        let version = &missed(state, app, *node)?.version;
         let shortfall = state.foreseen_shortfall(app, [(*node, Method::Restart)], |_| true)?;
         let (app, node) = (app.name(), node_name(state, *node));
         Some(message!(
@@ -105,7 +108,10 @@ fn blocked_catch_ups(state: &ClusterState, app: &App) -> Vec<Message> {
 
 /// Nodes that lack the app's revision, and will not get it automatically in their present state.
 fn held_back(state: &ClusterState, app: &App) -> Vec<Message> {
-    let Some(current) = app.current.as_ref().filter(|_| app.running) else { return Vec::new() };
+    if !app.running {
+        return Vec::new();
+    }
+    let Some(current) = app.current.as_ref() else { return Vec::new() };
     let behind = app.instances.iter().filter(|(_, instance)| !app.is_settled_on(instance, current));
     let note = |(node, _): (&NodeId, _)| {
         let (app, node, version) = (app.name(), node_name(state, *node), &current.version);

@@ -79,7 +79,7 @@ pub(crate) fn plan(
     });
     let app = state.apps.get(&plan.app);
     let policy = app.map(|app| &app.spec.upgrade);
-    let returning = app.filter(|_| plan.purpose == Purpose::Rollback);
+    let returning = if plan.purpose == Purpose::Rollback { app } else { None };
     let passed_over = returning.and_then(|app| settings::passed_over(state, app, &plan.to));
     v1::Plan {
         id: plan.id.to_string(),
@@ -102,7 +102,7 @@ pub(crate) fn plan(
         settings: settings::number(state, plan.to.settings),
         leaving: node_names(state, &plan.leaving),
         passed_over: passed_over.unwrap_or_default(),
-        tasks: app.filter(|_| plan.runs_tasks).map(task_names).unwrap_or_default(),
+        tasks: if plan.runs_tasks { app.map(task_names).unwrap_or_default() } else { Vec::new() },
         restriction: state
             .restricting_app(plan.id)
             .map(|app| crate::window::restriction(app, relupd_sys::clock::wall()))
@@ -217,7 +217,7 @@ fn failing(state: &ClusterState, plan: &Plan, node: NodeId) -> v1::Failing {
 fn because(state: &ClusterState, plan: &Plan, step: &PlanStep) -> String {
     let because = step.because.words(words::because);
     let app = state.apps.get(&plan.app).filter(|app| app.spec.upgrade.overlap.is_some());
-    let against = app.zip(step.from.as_ref()).filter(|_| step.method == Method::Restart);
+    let against = if step.method == Method::Restart { app.zip(step.from.as_ref()) } else { None };
     match against.and_then(|(app, from)| app.against_overlap(from.settings, &app.spec_with(plan.to.settings)))
     {
         Some(against) => format!("{because}; cannot overlap this time because {against}"),

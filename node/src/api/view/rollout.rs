@@ -230,8 +230,10 @@ fn node(state: &ClusterState, rollout: &Rollout, planned: &PlanStep) -> v1::Node
 pub(crate) fn manual_stop(state: &ClusterState, rollout: &Rollout, node: NodeId) -> Option<String> {
     let is_due = matches!(rollout.nodes.get(&node)?.step, Step::Upgrading { stage: Stage::Assigned, .. });
     let instance = state.apps.get(&rollout.plan.app)?.instances.get(&node)?;
-    let pid =
-        instance.observed.as_ref()?.process_to_stop().filter(|_| is_due && !rollout.phase.is_terminal())?;
+    if !is_due || rollout.phase.is_terminal() {
+        return None;
+    }
+    let pid = instance.observed.as_ref()?.process_to_stop()?;
     Some(
         message!(
             "waiting for you to stop process {pid}";

@@ -11,7 +11,10 @@ pub(super) fn notes(state: &ClusterState) -> impl Iterator<Item = Message> {
 pub(crate) fn note(state: &ClusterState, app: &App) -> Option<Message> {
     let is_idle = app.running && app.rollout.is_none() && app.removal.is_none();
     let is_missing = app.instances.values().all(|instance| instance.is_empty());
-    let current = app.current.as_ref().filter(|_| is_idle && is_missing)?;
+    if !is_idle || !is_missing {
+        return None;
+    }
+    let current = app.current.as_ref()?;
     let remedy = match state.commit_of(current) {
         Some(_) => "run `relupctl deploy` in its project".to_owned(),
         None => format!(

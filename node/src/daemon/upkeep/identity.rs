@@ -74,7 +74,10 @@ impl OwnIdentity {
 
 /// The identity that this state calls for; `None` if it is the present one.
 pub(super) fn following(identity: &NodeIdentity, state: &ClusterState) -> Option<NodeIdentity> {
-    let record = state.nodes.get(&identity.node).filter(|_| state.authority.epoch >= identity.epoch)?;
+    if state.authority.epoch < identity.epoch {
+        return None;
+    }
+    let record = state.nodes.get(&identity.node)?;
     let mut keys = identity.next.keys.iter();
     let mut changed = keys.find_map(|key| identity.renewed(key.clone(), record.renewed.clone()?.into()).ok());
     if let Some(next) =

@@ -113,7 +113,10 @@ impl Upkeep {
     /// Undrains nodes whose drain has expired. A host that is still down catches up when it returns.
     async fn end_drains(&self, state: &ClusterState) {
         let now = wall();
-        for node in state.present_nodes().filter(|_| self.leads()) {
+        for node in state.present_nodes() {
+            if !self.leads() {
+                continue;
+            }
             let due = node.drain.as_ref().and_then(|drain| drain.until).filter(|until| *until <= now);
             if due.is_some()
                 && let Err(error) = self.propose(Command::UndrainNode { node: node.id, due }).await

@@ -80,7 +80,10 @@ impl Upkeep {
 
     async fn need(&self, state: &ClusterState, progress: &Progress) -> Option<Need> {
         let (identity, me) = (self.identity.get().await, self.cluster.me());
-        let record = state.present(me).ok().filter(|_| following(&identity, state).is_none())?;
+        if following(&identity, state).is_some() {
+            return None;
+        }
+        let record = state.present(me).ok()?;
         let membership = self.cluster.raft_status().membership;
         if state.format.has(Change::Rotation)
             && membership.outgoing.is_empty()
@@ -112,7 +115,11 @@ impl Upkeep {
     }
 
     fn awaited_in<'a>(&self, state: &'a ClusterState) -> Option<&'a Rotation> {
-        state.authority.rotation.as_ref().filter(|_| state.pending_nodes().contains(&self.cluster.me()))
+        if state.pending_nodes().contains(&self.cluster.me()) {
+            state.authority.rotation.as_ref()
+        } else {
+            None
+        }
     }
 
     async fn rekey(&self, state: &ClusterState, kept: SealedItems) -> Outcome {
@@ -144,7 +151,7 @@ impl Upkeep {
 
     /// The key for the next certificate. Each certificate gets a new one.
     async fn next_key(&self, must_be_new: bool) -> Result<PrivateKey, AnyError> {
-        if let Some(key) = self.identity.get().await.next.keys.pop().filter(|_| !must_be_new) {
+        if !must_be_new && let Some(key) = self.identity.get().await.next.keys.pop() {
             return Ok(key);
         }
         let key = PrivateKey::generate()?;

@@ -64,7 +64,7 @@ impl<'t> RequestEntry<'t> {
             method: known(method),
             host: known(host),
             path: rest.first().copied().and_then(known),
-            error: rest.get(1).copied().filter(|_| termination == UNKNOWN),
+            error: if termination == UNKNOWN { rest.get(1).copied() } else { None },
         })
     }
 
@@ -100,16 +100,21 @@ impl<'t> RequestEntry<'t> {
         v1::FailedRequest {
             at: Some(SystemTime::from(now).into()),
             node_name: String::new(),
-            status: self.status.filter(|_| !self.is_abandoned()).unwrap_or_default().into(),
+            status: self.sent_status().unwrap_or_default().into(),
             method: kept(self.method.unwrap_or(UNKNOWN)),
             path: kept(&mask::path(self.path.unwrap_or(UNKNOWN))),
             reason: self.remark().unwrap_or_default().to_owned(),
         }
     }
 
+    /// `None` if the client left before it got a response.
+    fn sent_status(&self) -> Option<u16> {
+        if self.is_abandoned() { None } else { self.status }
+    }
+
     pub(super) fn line(&self, now: Timestamp) -> String {
         let fields = [
-            self.status.filter(|_| !self.is_abandoned()).map(|status| status.to_string()),
+            self.sent_status().map(|status| status.to_string()),
             self.milliseconds.map(|milliseconds| format!("{milliseconds}ms")),
             Some(self.client.to_canonical().to_string()),
             self.method.map(str::to_owned),

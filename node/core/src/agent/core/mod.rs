@@ -319,7 +319,10 @@ impl Core {
         };
         let seen =
             self.observation.as_ref().map(|(seen, _)| seen).filter(|seen| seen.running == Running::Down);
-        let Some(boots) = seen.and_then(|seen| seen.permanent.as_ref()).filter(|_| is_back) else {
+        if !is_back {
+            return false;
+        }
+        let Some(boots) = seen.and_then(|seen| seen.permanent.as_ref()) else {
             return false;
         };
         let rollout = app.rollout.and_then(|id| state.rollout(id).ok());

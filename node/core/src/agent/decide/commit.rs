@@ -27,7 +27,7 @@ pub(super) fn decide(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> {
     let Some(seen) = known(input) else {
         // The running version is unknown until the repair, which may restart the VM. A node that has committed cannot
         // get a turn, so only its health matters.
-        let repaired = repairable(input).filter(|_| !order.reported_committed());
+        let repaired = if order.reported_committed() { None } else { repairable(input) };
         let repaired = repaired.map(|_| order.in_turn(repair(order)));
         return Some(repaired.or_else(|| hung(input, order)).unwrap_or(Attempt::Observe.into()));
     };
@@ -105,7 +105,10 @@ fn verdict(input: &Input<'_>, order: &Ordered<'_>, seen: &Observation, permanent
 
 /// A verified VM that has stopped responding can be evaluated only by its health checks.
 fn hung(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> {
-    let (_, boot) = verified(input, order).filter(|_| stays_unknown(input))?;
+    if !stays_unknown(input) {
+        return None;
+    }
+    let (_, boot) = verified(input, order)?;
     match input.health.of(boot, input.memory.health_from) {
         Verdict::Unhealthy { check, reason } => {
             Some(order.fail(Failure::Health { check: check.clone(), reason: reason.clone() }))

@@ -49,7 +49,7 @@ pub(super) fn decide(input: &Input<'_>, order: &Ordered<'_>) -> Action {
 
 /// Starts the installation, which is not in the ledger yet, if the node is still running `from`.
 fn begin(input: &Input<'_>, order: &Ordered<'_>) -> Action {
-    let hung = unresponsive(input).filter(|_| order.may_replace_hung_vm());
+    let hung = if order.may_replace_hung_vm() { unresponsive(input) } else { None };
     let Some(seen) = known(input).or(hung) else { return Attempt::Observe.into() };
     let trial = order.trial(input, up(&seen.running).map(|(_, boot)| boot));
     if let Some((version, boot)) = up(&seen.running)
@@ -361,7 +361,10 @@ fn leave_old_code(input: &Input<'_>, order: &Ordered<'_>) -> Action {
 
 /// Fails the node if the hot upgrade suspended a process for longer than the policy allows.
 fn suspended_too_long(order: &Ordered<'_>, trial: &Trial) -> Option<Cause> {
-    let limit = order.spec.upgrade.hot.max_suspend.filter(|_| trial.method == Method::Hot)?;
+    if trial.method != Method::Hot {
+        return None;
+    }
+    let limit = order.spec.upgrade.hot.max_suspend?;
     let longest = trial.measured.as_deref().map(|measured| measured.longest_suspend);
     longest.is_none_or(|longest| longest > limit).then_some(Cause::Suspended { longest, limit })
 }
@@ -369,7 +372,7 @@ fn suspended_too_long(order: &Ordered<'_>, trial: &Trial) -> Option<Cause> {
 /// A success report needs an observation from after `from`, because health checks do not detect modules that were
 /// loaded from outside relupd.
 fn observe_then_report(input: &Input<'_>, order: &Ordered<'_>, from: Monotonic, verdict: Report) -> Action {
-    let seen = known(input).filter(|_| input.observed_at.is_some_and(|at| at >= from));
+    let seen = if input.observed_at.is_some_and(|at| at >= from) { known(input) } else { None };
     match seen.map(|seen| up(&seen.running)) {
         Some(Some((version, _))) if version == order.to() => order.report(verdict),
         Some(_) | None => Attempt::Observe.into(),

@@ -70,7 +70,7 @@ pub(super) fn failure(input: &Input<'_>, order: &Ordered<'_>) -> Option<Failure>
     let judged = judgement(input, order).and_then(|judgement| judgement.failure.clone());
     let fails_unconnected = order.rollout.is_some_and(|rollout| rollout.rejoin_gate() == GateAction::Fail);
     let unconnected =
-        rejoin(input, order).filter(|_| fails_unconnected).and_then(|rejoin| rejoin.finding.clone());
+        if fails_unconnected { rejoin(input, order).and_then(|rejoin| rejoin.finding.clone()) } else { None };
     Some(Failure::Gate { finding: Box::new(judged.or(unconnected)?) })
 }
 
@@ -89,7 +89,7 @@ fn awaits_connections(input: &Input<'_>, order: &Ordered<'_>) -> bool {
 pub(super) fn with_evidence(input: &Input<'_>, order: &Ordered<'_>, verdict: Action) -> Action {
     let observed = judgement(input, order).and_then(|judgement| judgement.observed);
     let is_unconnected = rejoin(input, order).is_some_and(|rejoin| rejoin.finding.is_some());
-    let seen = input.observation.filter(|_| observed.is_some() || is_unconnected);
+    let seen = if observed.is_some() || is_unconnected { input.observation } else { None };
     seen.and_then(|seen| announcement_with(input, seen, observed)).unwrap_or(verdict)
 }
 

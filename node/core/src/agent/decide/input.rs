@@ -98,7 +98,7 @@ pub(crate) fn unknown_for(input: &Input<'_>) -> Duration {
 
 /// The observation of a process whose grace is spent, so that it may be replaced.
 pub(crate) fn unresponsive<'a>(input: &Input<'a>) -> Option<&'a Observation> {
-    input.observation.filter(|_| known(input).is_none() && unknown_for(input) >= GRACE)
+    if known(input).is_none() && unknown_for(input) >= GRACE { input.observation } else { None }
 }
 
 pub(crate) const fn up(running: &Running) -> Option<(&Revision, &BootNonce)> {
@@ -342,7 +342,7 @@ pub(crate) fn announcement_with(
     // A hung VM passes a TCP check, but must not count toward `min_healthy`.
     let is_hung = matches!(input.state, InstanceState::Hung { .. }) && input.format.has(Change::MinHealthy);
     let flag = if is_hung { Some(false) } else { input.health.flag() };
-    let healthy = flag.filter(|_| is_ours);
+    let healthy = if is_ours { flag } else { None };
     let noted = noted(input, observed);
     let differs = input.differs.clone();
     let instance = input.instance;
@@ -374,7 +374,9 @@ fn noted(input: &Input<'_>, observed: Option<Observed>) -> Option<Box<RolloutNot
     let mut warnings = judgement.map_or(&known.warnings, |judgement| &judgement.warnings).clone();
     if let Some(rejoin) = input.rejoin.filter(|rejoin| rejoin.rollout == rollout.id) {
         warnings.retain(|warning| !matches!(warning, Finding::Unconnected { .. }));
-        warnings.extend(rejoin.finding.clone().filter(|_| rollout.rejoin_gate() == GateAction::Warn));
+        if rollout.rejoin_gate() == GateAction::Warn {
+            warnings.extend(rejoin.finding.clone());
+        }
     }
     let notes = Notes {
         measured: measured.or(known.measured.as_ref()).cloned(),

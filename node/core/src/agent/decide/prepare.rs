@@ -18,7 +18,8 @@ pub(super) fn prepare(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> 
     }
     // Nothing is repaired during a rollout, so waiting would not make damage go away.
     let seen = known(input).or_else(|| repairable(input));
-    let Some(seen) = seen.or_else(|| unresponsive(input).filter(|_| order.accepts_failing())) else {
+    let hung = if order.accepts_failing() { unresponsive(input) } else { None };
+    let Some(seen) = seen.or(hung) else {
         return Some(Attempt::Observe.into());
     };
     // After a reboot of the host, this daemon may have to start the app.
@@ -120,7 +121,9 @@ fn check_start(order: &Ordered<'_>, seen: &Observation) -> Option<Check> {
         let result = CheckResult::Failed { reason, remedy: remedy.to_owned() };
         Some(Check { name, result })
     };
-    if let Some(reason) = words::torn(&seen.condition).filter(|_| seen.condition.is_contradictory()) {
+    if seen.condition.is_contradictory()
+        && let Some(reason) = words::torn(&seen.condition)
+    {
         return failed(
             CheckName::CONSISTENCY,
             reason,

@@ -77,7 +77,8 @@ fn next_strategy(
     // The old version was failing on this node before, so a rollback cannot be expected to bring it up.
     let should_run = input.app.running && !(order.failing.is_some() && input.memory.restarted_old);
     let restored = seen.filter(|seen| is_restored(order.from(), seen, should_run));
-    let unhealthy = match restored.filter(|_| !is_to_be_cleared(input, order, fallback)) {
+    let kept = if is_to_be_cleared(input, order, fallback) { None } else { restored };
+    let unhealthy = match kept {
         None => failed_in_overlap,
         Some(seen) if may_be_stopping(input, order, fallback, seen) => {
             Some("an interrupted step may be stopping the app".to_owned())

@@ -78,7 +78,7 @@ fn changed(
             let request =
                 request_of(https, &domain, |request| request.key == failed.key && request.order == order)?;
             // A domain may fail for months, and must not evict the other events.
-            let first = failed.failure.clone().filter(|_| request.failure.is_none());
+            let first = if request.failure.is_none() { failed.failure.clone() } else { None };
             *request = failed;
             first.map(|failure| HttpsEvent::Failed { domain, reason: failure.reason })
         }

@@ -24,7 +24,9 @@ impl ClusterState {
         if !wanted.mode.has_tls() {
             return Ok(known);
         }
-        if let Some(cluster) = known.as_ref().filter(|_| app.is_some_and(uses_tls)) {
+        if app.is_some_and(uses_tls)
+            && let Some(cluster) = known.as_ref()
+        {
             let is_renamed = wanted.name.as_ref().is_some_and(|name| *name != cluster.naming);
             if is_renamed || wanted.port.is_some_and(|port| port != cluster.port) {
                 let (app, naming, port) = (spec.name.clone(), cluster.naming.clone(), cluster.port);

@@ -91,6 +91,9 @@ fn conflict(spec: &AppSpec, other: &AppSpec) -> Option<Rejection> {
     // choose another one, and can still run on different hosts.
     let is_proxied = spec.is_behind_proxy() || other.is_behind_proxy();
     let pair = |spec: &AppSpec| spec.listen.as_ref().map(|listen| listen.ports).filter(|[a, b]| a != b);
-    let (ours, theirs) = pair(spec).zip(pair(other)).filter(|_| is_proxied)?;
+    if !is_proxied {
+        return None;
+    }
+    let (ours, theirs) = pair(spec).zip(pair(other))?;
     ours.into_iter().find(|port| theirs.contains(port)).map(|port| Rejection::SlotPortTaken { app, port })
 }

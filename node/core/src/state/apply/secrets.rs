@@ -82,9 +82,7 @@ impl ClusterState {
                 .map(|app| &mut app.secrets)
                 .or(self.early_secrets.get_mut(name))
                 .and_then(|secrets| secrets.get_mut(secret));
-            if let Some(secret) =
-                versions.and_then(|versions| versions.get_mut(version)).filter(|_| is_present)
-            {
+            if is_present && let Some(secret) = versions.and_then(|versions| versions.get_mut(version)) {
                 Arc::make_mut(secret).keys.insert(*node, key.clone());
             }
         }

@@ -38,7 +38,10 @@ impl ClusterState {
 
     /// Stores the settings that the plan introduces, under the plan's number.
     pub(super) fn keep_settings(&mut self, context: Context<'_>, plan: &Plan) {
-        let app = self.apps.get_mut(&plan.app).filter(|_| self.format.has(Change::Revisions));
+        if !self.format.has(Change::Revisions) {
+            return;
+        }
+        let app = self.apps.get_mut(&plan.app);
         if let Some(app) = app.filter(|app| !app.settings.contains_key(&plan.to.settings)) {
             app.keep_settings(plan, context.at, self.format);
         }
@@ -46,7 +49,10 @@ impl ClusterState {
 
     /// Adds the revision that a rollout committed to the app's history. A rollback drops the entries after its target.
     pub(super) fn remember(&mut self, context: Context<'_>, id: RolloutId) {
-        let Some(rollout) = self.rollouts.get(&id).filter(|_| self.format.has(Change::Revisions)) else {
+        if !self.format.has(Change::Revisions) {
+            return;
+        }
+        let Some(rollout) = self.rollouts.get(&id) else {
             return;
         };
         let Some(app) = self.apps.get_mut(&rollout.plan.app) else { return };
@@ -115,7 +121,7 @@ impl App {
     fn keep_settings(&mut self, plan: &Plan, at: Timestamp, format: Format) {
         let is_restart = plan.steps.iter().any(|step| step.because == FactOrText::Fact(Because::Ordered));
         let current = self.current.as_ref().map(|current| current.settings);
-        let reused = current.filter(|_| is_restart);
+        let reused = if is_restart { current } else { None };
         let mut spec = reused.map_or_else(|| self.spec.clone(), |current| self.spec_with(current));
         if let Some(deployed) = reused.and_then(|current| self.settings.get(&current))
             && format.has(Change::WritablePaths)
@@ -129,7 +135,7 @@ impl App {
         let next = newest.and_then(|newest| newest.checked_add(SignedDuration::from_nanos(1)).ok());
         let at = next.map_or(at, |next| at.max(next));
         let known = current.and_then(|current| self.variables.get(&current));
-        let kept = known.filter(|_| is_restart || changed.is_empty()).cloned();
+        let kept = if is_restart || changed.is_empty() { known.cloned() } else { None };
         self.settings.insert(plan.to.settings, Arc::new(spec));
         self.variables.insert(
             plan.to.settings,
