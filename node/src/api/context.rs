@@ -4,6 +4,7 @@
 use super::caller::Peer;
 use super::control::{ControlError, ControlPlane, MemberHandles};
 use super::error::{Denied, from_control, internal, unavailable};
+use super::streaming;
 use super::view::Observed;
 use relupd_core::format::Change;
 use relupd_core::ids::NodeId;
@@ -221,6 +222,16 @@ impl<T> Follower<T> {
         states.mark_changed();
         let (answers, receiver) = mpsc::channel(BUFFERED);
         Ok((Self { context, peer, states, answers }, ReceiverStream::new(receiver)))
+    }
+
+    /// Spawns the task that produces the answers. If it panics, the stream ends with an error.
+    pub(crate) fn spawn<F>(self, task: impl FnOnce(Self) -> F)
+    where
+        T: Send + 'static,
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let answers = self.answers.clone();
+        streaming::spawn(answers, task(self));
     }
 
     /// The next state: the current one at first, then each change. `None` ends the stream.

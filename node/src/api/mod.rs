@@ -11,6 +11,7 @@ mod labels;
 mod resolve;
 mod server;
 mod service;
+mod streaming;
 mod view;
 
 pub use server::{ServeError, bind_unix, serve_consoles, serve_tls, serve_unix};

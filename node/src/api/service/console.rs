@@ -4,6 +4,7 @@ use super::one_off;
 use super::session::{ConsoleUser, Scope, SessionKind};
 use crate::api::context::{Answers, ApiContext, Rpc, peer};
 use crate::api::error::{internal, invalid, refused, unavailable};
+use crate::api::streaming;
 use crate::query::{AT_ONCE, AppQuery};
 use futures::{StreamExt as _, stream};
 use relupd_core::ids::NodeId;
@@ -66,7 +67,7 @@ impl v1::console_service_server::ConsoleService for ConsoleApi {
         let idle = idle.ok_or_else(|| invalid("idle: must be greater than zero and at most 12 hours"))?;
         let user = ConsoleUser::admit(self.0.clone(), self.1, peer, &open.app, Some(&open.node)).await?;
         let (screen, answers) = mpsc::channel(1);
-        tokio::spawn(async move {
+        streaming::spawn(screen.clone(), async move {
             if let Err(error) = user
                 .run_session(SessionKind::Console, Box::pin(relay(&user, open, idle, keys, &screen)))
                 .await

@@ -51,7 +51,7 @@ impl v1::event_service_server::EventService for EventApi {
         let wanted = Filter::of(&*self.0.local_state()?, &request)?;
         let kept = self.0.member()?.history.read().await;
         let (follower, answers) = Follower::start(self.0.clone(), peer)?;
-        tokio::spawn(send_events(follower, request, wanted, kept));
+        follower.spawn(|follower| send_events(follower, request, wanted, kept));
         Ok(Response::new(answers))
     }
 }

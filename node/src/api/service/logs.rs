@@ -94,8 +94,10 @@ pub(super) fn start<T>(
     let excerpts = search.as_ref().and_then(|search| search.excerpts.as_ref());
     let unread = |node: &NodeId| (*node, Progress { excerpts: excerpts.cloned(), ..Progress::default() });
     let progress = nodes.iter().map(unread).collect();
-    let reader = Reader { follower, hosts, app: app.name().clone(), lines, search, progress };
-    tokio::spawn(reader.run(nodes, follow));
+    follower.spawn(|follower| {
+        let reader = Reader { follower, hosts, app: app.name().clone(), lines, search, progress };
+        reader.run(nodes, follow)
+    });
     Ok(answers)
 }
 

@@ -4,6 +4,7 @@ use super::session::{ConsoleUser, Scope, SessionKind};
 use crate::api::caller::Peer;
 use crate::api::context::{Answers, ApiContext};
 use crate::api::error::{invalid, refused, unavailable};
+use crate::api::streaming;
 use crate::cluster::new_command_id;
 use crate::query::AppQuery;
 use futures::FutureExt as _;
@@ -31,7 +32,7 @@ pub(super) async fn start(
     expect_command(scope, &command)?;
     let user = ConsoleUser::admit(context, scope, peer, &app, Some(&node)).await?;
     let (screen, answers) = mpsc::channel(1);
-    tokio::spawn(async move {
+    streaming::spawn(screen.clone(), async move {
         let relayed = Box::pin(relay(&user, command, requests, &screen));
         // The caller exits when it has the result, so that is sent after the session has ended.
         let last = user.run_session(SessionKind::Run, relayed).await;

@@ -5,6 +5,7 @@ use super::session::{ConsoleUser, Scope, SessionKind};
 use crate::api::caller::Peer;
 use crate::api::context::{Answers, ApiContext};
 use crate::api::error::{refused, unavailable};
+use crate::api::streaming;
 use crate::cluster::new_command_id;
 use crate::query::AppQuery;
 use relupd_core::Message;
@@ -36,7 +37,7 @@ pub(super) async fn start(
     expect_command(scope, &first.command)?;
     let user = ConsoleUser::admit(context, scope, peer, &first.app, Some(&first.node)).await?;
     let (responses, answers) = mpsc::channel(1);
-    tokio::spawn(async move {
+    streaming::spawn(responses.clone(), async move {
         let relayed = Box::pin(relay(&user, first, requests, &responses));
         let last = user.run_session(SessionKind::Run, relayed).await;
         let _or_gone = responses.send(last).await;

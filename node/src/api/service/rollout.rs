@@ -83,7 +83,7 @@ impl v1::rollout_service_server::RolloutService for RolloutApi {
         let state = self.0.fresh_state().await?;
         let rollout = resolve::rollout(&state, &request.into_inner().rollout)?.id;
         let (follower, answers) = Follower::start(self.0.clone(), peer)?;
-        tokio::spawn(send_changes(follower, rollout));
+        follower.spawn(|follower| send_changes(follower, rollout));
         Ok(Response::new(answers))
     }
 
