@@ -2,6 +2,8 @@
 
 use super::config::Binding;
 use relupd_core::{Message, message};
+use relupd_sys::durable::if_found;
+use relupd_sys::failure::LogFailure as _;
 pub use relupd_sys::program::haproxy;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File};
@@ -85,19 +87,37 @@ impl ChildProxy {
     }
 
     /// The master process, unless its number now belongs to another program.
-    fn master(&mut self) -> Option<Pid> {
-        let own =
-            self.child.as_mut().and_then(|child| child.try_wait().ok()?.is_none().then(|| child.id())?);
-        let pid = own.or_else(|| {
-            let pid = fs::read_to_string(&self.pid_file).ok()?.trim().parse().ok()?;
-            let arguments = relupd_host::service::process::arguments(pid);
-            arguments.iter().any(|argument| *argument == *self.pid_file).then_some(pid)
-        });
-        Pid::from_raw(pid?.try_into().ok()?)
+    fn master(&mut self) -> io::Result<Option<Pid>> {
+        let mut pid = None;
+        if let Some(child) = &mut self.child
+            && child.try_wait()?.is_none()
+        {
+            pid = child.id();
+        }
+        if pid.is_none() {
+            pid = self.recorded_master()?;
+        }
+        Ok(pid.and_then(|pid| Pid::from_raw(pid.try_into().ok()?)))
+    }
+
+    /// The process in the pid file, which an earlier daemon may have started.
+    fn recorded_master(&self) -> io::Result<Option<u32>> {
+        let recorded = if_found(fs::read(&self.pid_file))?.unwrap_or_default();
+        // The file is empty if HAProxy exited before it wrote its pid.
+        let Ok(pid) = String::from_utf8_lossy(&recorded).trim().parse::<u32>() else { return Ok(None) };
+        let arguments = match relupd_host::service::process::arguments(pid) {
+            // The proxy runs as the daemon's user, so the pid has been reused.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Ok(None),
+            arguments => arguments?.unwrap_or_default(),
+        };
+        Ok(arguments.iter().any(|argument| *argument == *self.pid_file).then_some(pid))
     }
 
     pub(super) fn start(&mut self, directory: &Path, socket: &Path) -> Result<(), Message> {
-        if self.master().is_some() {
+        let master = self.master().map_err(|error| {
+            message!("cannot tell from {} whether haproxy is running: {error}", self.pid_file.display())
+        })?;
+        if master.is_some() {
             return Ok(());
         }
         let mut command = Command::new(installed()?);
@@ -112,8 +132,23 @@ impl ChildProxy {
     }
 
     pub(super) fn stop(&mut self) {
-        if let Some(master) = self.master() {
+        if let Some(master) = self.master().ok_or_debug("cannot find the proxy to stop it").flatten() {
             let _exited = kill_process(master, Signal::TERM);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unreadable_pid_file_does_not_mean_that_no_proxy_runs() {
+        let directory = tempfile::tempdir().unwrap();
+        let pid_file = directory.path().join("proxy.pid");
+        let mut proxy = ChildProxy::new(pid_file.clone());
+        assert!(proxy.master().unwrap().is_none());
+        fs::create_dir(pid_file).unwrap();
+        assert!(proxy.master().is_err());
     }
 }

@@ -5,7 +5,7 @@ use relupd_sys::fail_point;
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open, pidfd_send_signal};
 use std::collections::BTreeMap;
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io::{self, Read as _};
 use std::os::fd::OwnedFd;
@@ -173,10 +173,15 @@ pub(crate) fn variable(pid: u32, name: &str) -> io::Result<Option<String>> {
     Ok(environment(pid)?.unwrap_or_default().iter().find_map(|variable| value(variable, name)))
 }
 
-/// The command line; empty if the process has exited.
-pub fn arguments(pid: u32) -> Vec<std::ffi::OsString> {
-    let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    line.split(|byte| *byte == 0).map(|word| String::from_utf8_lossy(word).into_owned().into()).collect()
+/// The command line; `None` if the process has exited, even if it has not been reaped yet. The kernel also shows none
+/// for a moment during an exec.
+pub fn arguments(pid: u32) -> io::Result<Option<Vec<OsString>>> {
+    let line = read(pid, "cmdline")?.unwrap_or_default();
+    if line.is_empty() {
+        return Ok(None);
+    }
+    let words = line.strip_suffix(&[0]).unwrap_or(&line).split(|byte| *byte == 0);
+    Ok(Some(words.map(|word| String::from_utf8_lossy(word).into_owned().into()).collect()))
 }
 
 /// The process's environment variables that are valid UTF-8.
@@ -336,6 +341,20 @@ mod tests {
         let truncated = truncated.count();
         child.kill().and_then(|()| child.wait()).unwrap();
         assert_eq!(truncated, 0);
+    }
+
+    #[test]
+    fn only_a_process_that_has_exited_has_no_arguments() {
+        let own = Vec::from_iter(std::env::args_os());
+        assert_eq!(arguments(std::process::id()).unwrap(), Some(own));
+
+        let mut child = std::process::Command::new("true").spawn().unwrap();
+        while stat(child.id()).unwrap().is_some_and(|stat| stat.is_alive()) {
+            std::thread::yield_now();
+        }
+        assert_eq!(arguments(child.id()).unwrap(), None);
+        child.wait().unwrap();
+        assert_eq!(arguments(child.id()).unwrap(), None);
     }
 
     #[test]

@@ -90,8 +90,10 @@ impl DataChecks {
             Err(why) => return Ok([checks, vec![check(CheckName::KEEPS_NAME, unknown(&why))]].concat()),
         };
         // A VM that has just exited has no arguments.
-        let arguments = pid.map(process::arguments).filter(|words| words.len() > 1);
-        let name = kept_name(arguments.map(|words| node_name(&words)), files, &identity);
+        let name = match pid.map_or(Ok(None), process::arguments) {
+            Ok(arguments) => kept_name(arguments.map(|words| node_name(&words)), files, &identity),
+            Err(error) => unknown(&format!("cannot read the VM's command line: {error}")),
+        };
         // An adopted unit keeps its own working directory.
         let left = match &held {
             Ok(held) if state == ServiceState::Stopped => left_behind(held, &self.settings.home),
@@ -116,7 +118,7 @@ impl DataChecks {
         match self.app_vm.inspect(pid, INSPECT_TIMEOUT).await {
             Ok(facts) => Ok(facts.holdings),
             // A VM that has exited in the meantime holds nothing.
-            Err(_) if process::arguments(pid).len() <= 1 => Ok(Holdings::default()),
+            Err(_) if matches!(process::arguments(pid), Ok(None)) => Ok(Holdings::default()),
             Err(error) => Err(chain(&error)),
         }
     }

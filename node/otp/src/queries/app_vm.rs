@@ -133,7 +133,10 @@ impl AppVm {
 
     /// The VM's command line; empty if it is not running.
     pub(crate) async fn arguments(&self) -> Result<Vec<OsString>> {
-        Ok(self.pid().await?.map(process::arguments).unwrap_or_default())
+        let Some(pid) = self.pid().await? else { return Ok(Vec::new()) };
+        let arguments = process::arguments(pid)
+            .map_err(|error| failed(message!("cannot read the command line of process {pid}: {error}")))?;
+        Ok(arguments.unwrap_or_default())
     }
 
     /// Reads a process's facts from `/proc`, as the app's user.
