@@ -5,8 +5,10 @@ use relupd_core::format::FactOrText;
 use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
 use relupd_core::state::event::{Event, EventDetail};
-use relupd_sys::durable::blocking;
+use relupd_sys::durable::{blocking, if_found};
+use relupd_sys::failure::LogFailure as _;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -115,8 +117,17 @@ impl EventHistory {
                 continue;
             }
             let path = self.file(name, false);
-            let length =
-                lengths.entry(name).or_insert_with(|| count_lines(&fs::read(&path).unwrap_or_default()));
+            let length = match lengths.entry(name) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(unknown) => {
+                    let stored = if_found(fs::read(&path))?.unwrap_or_default();
+                    // An interrupted write leaves an unfinished line, which would swallow the next event.
+                    if stored.last().is_some_and(|byte| *byte != b'\n') {
+                        lines.insert(0, '\n');
+                    }
+                    unknown.insert(count_lines(&stored))
+                }
+            };
             if *length >= FULL {
                 fs::rename(&path, self.file(name, true))?;
                 *length = 0;
@@ -134,8 +145,10 @@ fn count_lines(text: &[u8]) -> usize {
 }
 
 fn read_file(path: &Path) -> Vec<Event> {
-    let text = fs::read_to_string(path).unwrap_or_default();
-    text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect()
+    let read = if_found(fs::read(path)).ok_or_warn(&format!("cannot read the events in {}", path.display()));
+    let text = read.flatten().unwrap_or_default();
+    // A crash can cut a line short, even within a character, and a newer relupd may have written unknown events.
+    text.split(|byte| *byte == b'\n').filter_map(|line| serde_json::from_slice(line).ok()).collect()
 }
 
 #[cfg(test)]
@@ -157,6 +170,18 @@ mod tests {
             rollout: is_step.then_some(RolloutId(1)),
             what: FactOrText::Fact(EventDetail::SpecChanged),
         })
+    }
+
+    #[tokio::test]
+    async fn an_unfinished_line_costs_no_other_event() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let history = EventHistory::new(directory.path());
+        history.add(&[event(1, false)], Lengths::new()).expect("written");
+        let mut file = OpenOptions::new().append(true).open(history.file("others", false)).expect("a file");
+        file.write_all(b"{\"what\":\"\xc3").expect("written");
+        history.add(&[event(2, false)], Lengths::new()).expect("written");
+        let numbers = Vec::from_iter(history.read().await.iter().map(|event| event.number));
+        assert_eq!(numbers, [1, 2]);
     }
 
     #[tokio::test]

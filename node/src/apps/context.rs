@@ -48,6 +48,7 @@ use relupd_otp::queries::app_vm::AppVm;
 use relupd_release::manifest::Manifest;
 use relupd_release::verdict::UpgradeVerdict;
 use relupd_sys::clock::{Monotonic, monotonic};
+use relupd_sys::failure::LogFailure as _;
 use relupd_sys::supervisor::{Supervisor, may_return};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -429,7 +430,12 @@ impl AgentContext for HostContext {
     }
 
     async fn manifest(&self, release: &ReleaseId) -> Option<Arc<Manifest>> {
-        self.releases.store().manifest(release.manifest).await.ok().map(Arc::new)
+        self.releases
+            .store()
+            .manifest(release.manifest)
+            .await
+            .ok_or_debug("cannot read a release's manifest")
+            .map(Arc::new)
     }
 
     async fn proxy_check(&self, app: &AppName, settings: SettingsId) -> Option<Check> {

@@ -10,6 +10,7 @@ use relupd_core::state::command::Command;
 use relupd_core::state::incident::Incident;
 use relupd_host::tasks::TaskHost;
 use relupd_otp::queries::dumps;
+use relupd_sys::failure::LogFailure as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -81,7 +82,7 @@ impl IncidentReporter {
 
     async fn report_dumps(&self) {
         let Some(host) = self.host.as_ref().filter(|host| host.home.exists()) else { return };
-        let Ok(found) = dumps::list(host).await else { return };
+        let Some(found) = dumps::list(host).await.ok_or_debug("cannot list crash dumps") else { return };
         let newest = tokio::fs::read_to_string(&self.told).await.unwrap_or_default();
         for dump in found.into_iter().filter(|dump| dump.name > newest) {
             self.report(Incident::Dumped { name: dump.name.clone(), slogan: dump.slogan }).await;

@@ -22,6 +22,7 @@ use relupd_host::driver::checks::host_setup;
 use relupd_host::packages::check_packages;
 use relupd_otp::audit::sockets::ListeningSocket;
 use relupd_otp::preflight::proxy::{ProxyFacts, check_proxy};
+use relupd_sys::failure::LogFailure as _;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -128,7 +129,9 @@ impl Responder for LocalResponder {
         }
         if question.settings.is_some() && found.iter().any(is_placed) {
             let settings = if state.format.has(Change::Revisions) {
-                self.node.start_settings_in(&state, &app.spec_with(to), to).ok()
+                self.node
+                    .start_settings_in(&state, &app.spec_with(to), to)
+                    .ok_or_debug("cannot determine the planned settings")
             } else {
                 None
             };
@@ -172,7 +175,9 @@ pub(super) async fn proxy_check(
         Some(vm) => vm.facts().await.ok().flatten(),
         None => None,
     };
-    let mut others = ListeningSocket::all().unwrap_or_default();
+    let mut others = ListeningSocket::all()
+        .ok_or_warn("cannot check whether the proxy's ports are free")
+        .unwrap_or_default();
     match facts {
         Some(facts) => others.retain(|socket| !facts.process.sockets.contains(socket)),
         None if is_down => {}

@@ -20,6 +20,8 @@ use relupd_host::driver::hooks::HookTrigger;
 use relupd_net::membership::GossipView;
 use relupd_otp::queries::app_vm::AppVm;
 use relupd_sys::clock::{monotonic, wall};
+use relupd_sys::durable::if_found;
+use relupd_sys::failure::LogFailure as _;
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -46,8 +48,10 @@ pub(super) struct InstanceReplacer {
 impl InstanceReplacer {
     /// Runs for as long as the app is open.
     pub(super) async fn run(self) {
-        let stored = tokio::fs::read(&self.record).await.unwrap_or_default();
-        let mut replacer = Replacer::new(serde_json::from_slice(&stored).unwrap_or_default());
+        let what = format!("cannot read {}; counting the app's restarts from zero", self.record.display());
+        let stored = if_found(tokio::fs::read(&self.record).await).ok_or_warn(&what).flatten();
+        let attempts = stored.and_then(|stored| serde_json::from_slice(&stored).ok_or_warn(&what));
+        let mut replacer = Replacer::new(attempts.unwrap_or_default());
         let mut states = self.cluster.states();
         loop {
             self.show(&replacer.attempts);

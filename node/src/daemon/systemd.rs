@@ -2,6 +2,8 @@
 
 use super::member::RunningMember;
 use relupd_release::saved;
+use relupd_sys::durable::if_found;
+use relupd_sys::failure::LogFailure as _;
 use sd_notify::NotifyState;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,7 +20,8 @@ const NO_TOKEN: &str = "none";
 /// The join token of the unit, if it has one.
 pub(super) fn join_token() -> Option<String> {
     let directory = PathBuf::from(std::env::var_os("CREDENTIALS_DIRECTORY")?);
-    let bytes = std::fs::read(directory.join(JOIN_TOKEN)).ok()?;
+    let bytes = if_found(std::fs::read(directory.join(JOIN_TOKEN)))
+        .ok_or_warn("cannot read the unit's join token")??;
     // Pass on undecodable text, so that the join reports what is wrong with the token.
     let token = saved::text(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned());
     Some(token.trim().to_owned()).filter(|token| !token.is_empty() && token != NO_TOKEN)

@@ -26,8 +26,10 @@ use relupd_net::peers::Peers;
 use relupd_otp::queries::app_vm::AppVm;
 use relupd_proto::api::v1;
 use relupd_sys::clock::{monotonic, wall};
+use relupd_sys::durable::if_found;
+use relupd_sys::failure::LogFailure as _;
 use std::future::pending;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, MutexGuard, watch};
@@ -88,11 +90,7 @@ impl AppMonitor {
             // An earlier app with the same name may have left its history.
             _ if instance.is_none_or(|instance| instance.is_empty()) => Arc::default(),
             Some(earlier) => Arc::clone(&earlier.monitor),
-            None => {
-                let saved =
-                    std::fs::read(file(&context, &app)).ok().and_then(|bytes| History::decode(&bytes));
-                Arc::new(Mutex::new(Monitor::new(saved.unwrap_or_default())))
-            }
+            None => Arc::new(Mutex::new(Monitor::new(saved_history(&file(&context, &app))))),
         };
         Self {
             context,
@@ -374,6 +372,18 @@ impl AppMonitor {
             tracing::debug!(app = %self.app, %error, "cannot save the crash history");
         }
     }
+}
+
+/// Without the saved history, the next rollout has a shorter baseline and may take a known crash for a new one.
+fn saved_history(path: &Path) -> History {
+    let what = format!("cannot read the crash history in {}; starting a new one", path.display());
+    let Some(bytes) = if_found(std::fs::read(path)).ok_or_warn(&what).flatten() else {
+        return History::default();
+    };
+    History::decode(&bytes).unwrap_or_else(|| {
+        tracing::warn!(error = "the file is damaged or has an unknown format", "{what}");
+        History::default()
+    })
 }
 
 fn file(context: &MonitorContext, app: &AppName) -> PathBuf {

@@ -7,6 +7,7 @@ use super::site::Site;
 use relupd_core::ids::AppName;
 use relupd_core::{Message, message};
 use relupd_sys::durable::{self, blocking, if_found};
+use relupd_sys::failure::LogFailure as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -33,9 +34,12 @@ pub(super) struct Files {
 impl Files {
     /// A new daemon starts from these, so that an app keeps its domains until its driver is open.
     pub(super) fn read(&self) -> (BTreeMap<AppName, Site>, BTreeMap<AppName, String>) {
-        let sites =
-            fs::read(self.directory.join(SITES)).ok().and_then(|text| serde_json::from_slice(&text).ok());
-        (sites.unwrap_or_default(), read_map(&fs::read_to_string(&self.routes).unwrap_or_default()))
+        let what = "cannot read the proxy's saved sites; each app gets its domains again once it is open";
+        let sites = if_found(fs::read(self.directory.join(SITES))).ok_or_warn(what).flatten();
+        let sites = sites.and_then(|text| serde_json::from_slice(&text).ok_or_warn(what));
+        let routes =
+            if_found(fs::read_to_string(&self.routes)).ok_or_warn("cannot read the proxy's saved routes");
+        (sites.unwrap_or_default(), read_map(&routes.flatten().unwrap_or_default()))
     }
 
     pub(super) async fn write_routes(&self, routes: &BTreeMap<AppName, String>) -> Result<(), Message> {

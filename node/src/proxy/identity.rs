@@ -20,7 +20,13 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) fn read(file: &Path) -> Result<Option<ProxyAuthority>, Message> {
     let text =
         if_found(fs::read(file)).map_err(|error| message!("cannot read {}: {error}", file.display()))?;
-    Ok(text.and_then(|text| serde_json::from_slice(&text).ok()))
+    let Some(text) = text else { return Ok(None) };
+    let authority: Option<ProxyAuthority> = serde_json::from_slice(&text).ok();
+    if authority.is_none() {
+        // The parser's error could quote a key.
+        tracing::warn!(path = %file.display(), "the proxy's certificate for failover is damaged; ignoring it");
+    }
+    Ok(authority)
 }
 
 /// Does nothing until an app has failover. `issued` gets the proxy's certificate and key.

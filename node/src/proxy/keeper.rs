@@ -12,6 +12,7 @@ use relupd_host::traffic::Traffic;
 use relupd_net::membership::Forwarding;
 use relupd_release::manifest::{EntryKind, Manifest};
 use relupd_sys::clock::monotonic;
+use relupd_sys::failure::LogFailure as _;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -88,8 +89,9 @@ async fn update_page(
     if has == Some(release) {
         return has;
     }
-    let page = match page_in(&store.manifest(release).await.ok()?) {
-        Some(page) => Some(store.read(page).await.ok()?.to_vec()),
+    let what = "cannot read the 503 page";
+    let page = match page_in(&store.manifest(release).await.ok_or_debug(what)?) {
+        Some(page) => Some(store.read(page).await.ok_or_debug(what)?.to_vec()),
         None => None,
     };
     let written = route.proxy.set_page(&route.app, page).await;

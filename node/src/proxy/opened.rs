@@ -40,10 +40,16 @@ impl OpenedCertificates {
                 continue;
             }
             let key = certificate.key;
-            let known =
-                self.last.get(&file).filter(|known| known.key == key).and_then(|known| known.pem.clone());
-            let open = || {
-                Some((certificate.chain.pem.clone() + &self.secrets.open_https_key(app, key).ok()?).into())
+            let earlier = self.last.get(&file).filter(|known| known.key == key);
+            let open = || match self.secrets.open_https_key(app, key) {
+                Ok(secret) => Some((certificate.chain.pem.clone() + &secret).into()),
+                Err(error) => {
+                    // Each call tries again, so only the first failure with this key is logged.
+                    if earlier.is_none() {
+                        tracing::warn!(domain = %domain.name, error = error.line(), "cannot serve the certificate; retrying");
+                    }
+                    None
+                }
             };
             let served = Served {
                 domain: domain.name.to_owned(),
@@ -51,7 +57,7 @@ impl OpenedCertificates {
                 is_own: domain.is_own,
                 is_valid: domain.is_valid(now),
                 key,
-                pem: known.or_else(open),
+                pem: earlier.and_then(|known| known.pem.clone()).or_else(open),
             };
             all.insert(file, served);
         }

@@ -24,7 +24,8 @@ use relupd_host::traffic::AppProxy;
 use relupd_net::identity::pem;
 use relupd_net::membership::GossipView;
 use relupd_sys::clock::{monotonic, wall};
-use relupd_sys::durable::{self, blocking};
+use relupd_sys::durable::{self, blocking, if_found};
+use relupd_sys::failure::LogFailure as _;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -61,9 +62,11 @@ impl AppRoute {
         gossip: watch::Receiver<Arc<GossipView>>,
     ) -> Self {
         let record = settings.run_dir.join(app.as_str()).join("admitted");
-        let router = fs::read(&record).ok().and_then(|text| serde_json::from_slice(&text).ok());
-        let (router, certificates) =
-            (Mutex::new(router.unwrap_or_default()), Mutex::new(OpenedCertificates::new(secrets)));
+        let what = format!("cannot read {}; deciding the app's route anew", record.display());
+        let stored = if_found(fs::read(&record)).ok_or_warn(&what).flatten();
+        let router = stored.and_then(|text| serde_json::from_slice(&text).ok_or_warn(&what));
+        let router = Mutex::new(router.unwrap_or_default());
+        let certificates = Mutex::new(OpenedCertificates::new(secrets));
         Self { app, cluster, proxy, health, settings, gossip, record, router, certificates }
     }
 

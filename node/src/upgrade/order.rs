@@ -5,6 +5,7 @@
 use relupd_core::{Message, bail, causes, message};
 use relupd_release::Digest;
 use relupd_sys::durable;
+use relupd_sys::failure::LogFailure as _;
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -175,7 +176,9 @@ impl Progress {
     /// Reads the progress in root's directory. `None` if there was no upgrade, or if the file cannot be read.
     #[must_use]
     pub fn read(directory: &Path) -> Option<Self> {
-        serde_json::from_slice(&fs::read(directory.join(FILE)).ok()?).ok()
+        let what = "cannot read the progress of the last upgrade of relupd";
+        let stored = durable::if_found(fs::read(directory.join(FILE))).ok_or_debug(what)??;
+        serde_json::from_slice(&stored).ok_or_debug(what)
     }
 
     /// Writes the progress. It is on disk when this returns.
