@@ -114,8 +114,14 @@ impl HostUpgrade<'_> {
             Ok(Some(order)) => order,
             Err(error) => return self.refused("", "", chain(&error)).map(Some),
         };
-        let from = self.packages.installed().unwrap_or_default();
-        match self.accept(&order, now) {
+        let installed = self.packages.installed();
+        let from = installed.clone().unwrap_or_default();
+        // A rollback waits for the earlier version to run, so that version must be known.
+        let accepted = self.accept(&order, now).and_then(|facts| {
+            installed.map_err(|error| error.context("cannot determine the installed version of relupd"))?;
+            Ok(facts)
+        });
+        match accepted {
             Err(reason) => {
                 let _gone = fs::remove_file(keep.join(INCOMING));
                 self.refused(&order.order, &from, chain(&*reason)).map(Some)

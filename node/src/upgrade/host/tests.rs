@@ -4,7 +4,7 @@ use super::*;
 use rcgen::{KeyPair, PKCS_ED25519, SigningKey as _};
 use relupd_release::Digest;
 use relupd_release::package::Statement;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
@@ -24,6 +24,8 @@ struct World {
     broken: Vec<&'static str>,
     /// The installer dies when it is about to install this version.
     cut_at: RefCell<Option<&'static str>>,
+    /// Whether the next query of the installed version fails.
+    query_fails: Cell<bool>,
 }
 
 struct Cut;
@@ -47,6 +49,7 @@ impl World {
             installs: RefCell::default(),
             broken: Vec::new(),
             cut_at: RefCell::default(),
+            query_fails: Cell::new(false),
         }
     }
 
@@ -111,6 +114,9 @@ impl World {
 
 impl PackageManager for World {
     fn installed(&self) -> Result<String, Message> {
+        if self.query_fails.take() {
+            return Err("dpkg-query failed".into());
+        }
         Ok(self.installed.borrow().clone())
     }
 
@@ -161,6 +167,17 @@ fn a_signed_package_is_installed_and_the_one_before_it_kept() {
     // An order is carried out only once.
     assert_eq!(world.host().work(NOW).unwrap(), None);
     assert_eq!(*world.installs.borrow(), [NEW]);
+}
+
+#[test]
+fn nothing_is_installed_if_the_installed_version_is_unknown() {
+    let world = World::new();
+    world.query_fails.set(true);
+    world.order_version("o1", NEW);
+    let ended = world.work();
+    assert_eq!(ended.phase, InstallPhase::Refused);
+    assert!(ended.reason.contains("dpkg-query failed"), "{}", ended.reason);
+    assert!(world.installs.borrow().is_empty());
 }
 
 #[test]
