@@ -167,6 +167,6 @@ impl InstanceReplacer {
     /// Without the record, the next daemon only starts its back-off over.
     async fn save(&self, attempts: &Attempts) {
         let text = serde_json::to_vec(attempts).expect("it contains only strings and numbers");
-        let _unrecorded = tokio::fs::write(&self.record, text).await;
+        tokio::fs::write(&self.record, text).await.ok_or_debug("cannot record the app's restarts");
     }
 }
