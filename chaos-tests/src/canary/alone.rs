@@ -3,7 +3,7 @@
 use crate::cluster::free_port;
 use crate::{http, wait};
 use anyhow::{Context as _, ensure};
-use relupd_analysis::PLATFORM;
+use relupd_analysis::platform_applications;
 use relupd_core::gates::Sample;
 use relupd_otp::queries::collector;
 use relupd_release::terms::external;
@@ -53,7 +53,8 @@ impl Alone {
 
     /// In the external term format, as the daemon receives it.
     pub(super) async fn encoded_sample(&self) -> anyhow::Result<Vec<u8>> {
-        let bytes = self.control(&format!("sample/{}", PLATFORM.join(","))).await?;
+        let bytes =
+            self.control(&format!("sample/{}", Vec::from_iter(platform_applications()).join(","))).await?;
         Ok(bytes.split(',').map(str::parse).collect::<Result<Vec<u8>, _>>()?)
     }
 

@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
-use relupd_analysis::{Beam, Function};
+use relupd_analysis::{Beam, StartFunction};
 use std::fs;
 use std::process::Command;
 
@@ -53,7 +53,7 @@ fn the_code_digest_ignores_debug_information_and_compression() {
 }
 
 /// The function that starts the children. The module is stripped of everything but what the VM runs.
-fn starts(source: &str) -> Function {
+fn starts(source: &str) -> StartFunction {
     compile(source, &[]).starts.unwrap()
 }
 

@@ -1,16 +1,17 @@
 //! The children that a supervisor's `init/1` or an application's `start/2` names.
 
-use super::body::Body;
-use super::code::{ModuleCode, Resolved};
-use crate::beam::noise::Noise;
-use relupd_release::ids::Digest;
+use super::body::{Body, TracedCode};
+use super::file::code::{ModuleCode, Resolved};
+use super::noise::Noise;
+use super::trace::{self, Context};
+use relupd_release::Digest;
 use relupd_release::terms::Term;
 use std::collections::BTreeSet;
 
-/// A function, together with all functions that it reaches in its module.
+/// The function that starts a module's children, together with all functions that it reaches in its module.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Function {
-    /// Equal for equal instructions.
+pub struct StartFunction {
+    /// Two versions with the same instructions have the same digest.
     pub code: Digest,
     /// The child ids that appear as literals in the code.
     pub children: BTreeSet<String>,
@@ -19,22 +20,21 @@ pub struct Function {
     pub names: BTreeSet<String>,
 }
 
-impl Function {
+impl StartFunction {
     /// Returns `None` if there is no such function, or if its code is corrupt.
     pub(super) fn of(code: &ModuleCode<'_>, name: &str, arity: u64) -> Option<Self> {
-        let reached = code.reached(code.find(name, arity)?, |_| true);
+        let functions = code.with_callees(code.find(name, arity)?, |_| true);
         let mut children = BTreeSet::new();
-        for &index in &reached {
-            for instruction in &code.functions[index].instructions {
-                for operand in code.operands(index, instruction)? {
-                    if let Resolved::Literal(literal) = operand {
-                        children
-                            .extend(literal.term().into_iter().flat_map(Term::parts).filter_map(child_id));
-                    }
+        for &function in &functions {
+            for instruction in &code.functions[function].instructions {
+                for literal in code.operands(function, instruction)?.iter().filter_map(Resolved::literal_term)
+                {
+                    children.extend(literal.parts().filter_map(child_id));
                 }
             }
         }
-        let body = Body::of(code, &reached, Noise::default())?;
+        let traces = trace::of_module(code, Context::ONE_MODULE)?;
+        let body = Body::of(TracedCode { code, traces: &traces, noise: Noise::default() }, &functions)?;
         Some(Self { code: body.digest, children, names: body.atoms })
     }
 }

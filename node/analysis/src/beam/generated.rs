@@ -1,65 +1,34 @@
 //! Recognizes the code that the macros of Elixir, Phoenix and Ecto generate.
 
+use crate::libraries::LIBRARIES;
 use std::collections::BTreeSet;
 
-/// Functions with these names describe their module to the compiler and to Mix tasks.
-const FOR_THE_COMPILER: [&str; 7] = [
-    "__checks__",
-    "__components__",
-    "__info__",
-    "__mix_recompile__?",
-    "__phoenix_component_verify__",
-    "__phoenix_verify_routes__",
-    "__verify_route__",
-];
-
-/// These describe an Ecto schema, whose struct is compared instead.
-const OF_SCHEMAS: [&str; 2] = ["__changeset__", "__schema__"];
-
-/// The fields of `Ecto.Query` and of its parts.
-const OF_QUERIES: [&str; 18] = [
-    "aliases",
-    "assocs",
-    "distinct",
-    "expr",
-    "from",
-    "group_bys",
-    "havings",
-    "joins",
-    "limit",
-    "offset",
-    "order_bys",
-    "params",
-    "preloads",
-    "select",
-    "source",
-    "subqueries",
-    "take",
-    "wheres",
-];
-
-pub(crate) fn is_for_the_compiler(function: &str) -> bool {
-    FOR_THE_COMPILER.contains(&function) || function.starts_with("MACRO-")
+/// Whether only the compiler and Mix tasks call a function.
+pub(crate) fn is_for_the_compiler(name: &str, arity: u64) -> bool {
+    LIBRARIES.generated.for_the_compiler.matches(name, arity)
 }
 
-/// Whether it returns the names of modules and functions as data, and not to have them called.
-pub(crate) fn describes_its_module(function: &str) -> bool {
-    const OTHERS: [&str; 6] =
-        ["__channel__", "__impl__", "__protocol__", "__routes__", "__struct__", "module_info"];
-    is_for_the_compiler(function) || OF_SCHEMAS.contains(&function) || OTHERS.contains(&function)
+/// Whether a function returns the names of modules and functions as data, and not to have them called.
+pub(crate) fn describes_its_module(name: &str, arity: u64) -> bool {
+    is_for_the_compiler(name, arity)
+        || LIBRARIES.generated.of_schemas.matches(name, arity)
+        || LIBRARIES.generated.describing.matches(name, arity)
 }
 
 /// Whether a function with these atoms renders HEEx.
 pub(crate) fn is_template(atoms: &BTreeSet<String>) -> bool {
-    atoms.contains("Elixir.Phoenix.LiveView.Rendered")
+    LIBRARIES.generated.templates.iter().any(|module| atoms.contains(module))
 }
 
-/// Whether no map that this function builds is state. The assigns in a template last for one render.
-pub(super) fn builds_no_state(function: &str, atoms: &BTreeSet<String>) -> bool {
-    is_for_the_compiler(function) || OF_SCHEMAS.contains(&function) || is_template(atoms)
+/// Whether no map that a function with these atoms builds is state. The assigns in a template last for one render.
+pub(super) fn builds_no_state(name: &str, arity: u64, atoms: &BTreeSet<String>) -> bool {
+    is_for_the_compiler(name, arity)
+        || LIBRARIES.generated.of_schemas.matches(name, arity)
+        || is_template(atoms)
 }
 
-/// Whether a function with these atoms stores under this key only as part of an Ecto query.
-pub(super) fn is_part_of_a_query(key: &str, atoms: &BTreeSet<String>) -> bool {
-    OF_QUERIES.contains(&key) && atoms.iter().any(|atom| atom.starts_with("Elixir.Ecto.Query."))
+/// Whether a function with these atoms builds the parts of an Ecto query.
+pub(super) fn builds_a_query(atoms: &BTreeSet<String>) -> bool {
+    let is_part_of = |atom: &str, query| atom.strip_prefix(query).is_some_and(|rest| rest.starts_with('.'));
+    LIBRARIES.generated.queries.iter().any(|query| atoms.iter().any(|atom| is_part_of(atom, query)))
 }

@@ -1,8 +1,10 @@
 //! What a module exports and imports. Reading this decodes no instructions, so it is cheap enough for every module.
 
-use super::calls::thunks;
-use super::chunks::{Atoms, BeamError, Chunks, literal_table, table};
+use super::calls::captures_without_arguments;
+use super::file::chunks::{Atoms, BeamError, Chunks, literal_table, table};
+use super::roles::Roles;
 use super::symbols::{Symbol, Symbols};
+use crate::libraries::{CallSet, FunctionSet, LIBRARIES, ModuleSet};
 use relupd_release::function::FunctionId;
 use relupd_release::terms::{Term, external};
 use std::collections::BTreeSet;
@@ -10,42 +12,72 @@ use std::collections::BTreeSet;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Interface {
     pub module: String,
-    /// Empty if the module was stripped of its attributes.
+    /// This is empty if the module was stripped of its attributes.
     pub behaviours: BTreeSet<String>,
-    /// The atoms of a module and a function, and an arity.
+    pub(crate) roles: Roles,
+    /// Each row has the atoms of a module and a function, and an arity.
     imports: Vec<[u32; 3]>,
-    thunks: Vec<FunctionId>,
-    /// The atoms in its literals that could name a module or a function.
-    in_literals: BTreeSet<String>,
-    /// The atom of a function, its arity and its label.
+    /// The references of the form `fun M:F/0`, which count as imports.
+    captures: Vec<FunctionId>,
+    /// The atoms in the module's literals that could name a module or a function.
+    names_in_literals: BTreeSet<String>,
+    /// Each row has the atom of a function, its arity and its label.
     exports: Vec<[u32; 3]>,
     atoms: Atoms,
 }
 
 impl Interface {
     pub(super) fn of(chunks: &Chunks<'_>, atoms: Atoms) -> Result<Self, BeamError> {
+        // A module whose literals are corrupt is reported when its code is read.
         let literals = literal_table(chunks).unwrap_or_default();
-        Ok(Self {
+        let names_in_literals = BTreeSet::from_iter(external::names(&literals));
+        let mut interface = Self {
             module: atoms.get(1).ok_or(BeamError("no module name"))?.to_owned(),
             behaviours: behaviours(chunks),
+            roles: Roles::default(),
             imports: table(chunks.get(b"ImpT")),
-            thunks: thunks(&literals).collect(),
-            in_literals: BTreeSet::from_iter(external::names(&literals))
-                .into_iter()
-                .map(str::to_owned)
-                .collect(),
+            captures: captures_without_arguments(&literals).collect(),
+            names_in_literals: names_in_literals.into_iter().map(str::to_owned).collect(),
             exports: table(chunks.get(b"ExpT")),
             atoms,
-        })
+        };
+        interface.roles = Roles::of(&Vec::from_iter(interface.export_names()));
+        Ok(interface)
     }
 
-    /// The functions of other modules that it calls by name: module, name and arity.
+    fn atom(&self, number: u32) -> &str {
+        self.atoms.get(number.into()).unwrap_or_default()
+    }
+
+    /// The functions of other modules that the module calls by name: module, name and arity.
     pub fn imports(&self) -> impl Iterator<Item = (&str, &str, u64)> {
         let imports = self
             .imports
             .iter()
             .map(|&[module, name, arity]| (self.atom(module), self.atom(name), arity.into()));
-        imports.chain(self.thunks.iter().map(|one| (one.module.as_str(), one.name.as_str(), one.arity)))
+        imports.chain(self.captures.iter().map(|one| (one.module.as_str(), one.name.as_str(), one.arity)))
+    }
+
+    pub(crate) fn calls_one_of(&self, calls: &CallSet) -> bool {
+        self.imports().any(|(module, name, arity)| calls.matches(module, name, arity))
+    }
+
+    /// Whether the module calls the function with this name in one of these modules.
+    pub(crate) fn calls_in(&self, modules: &ModuleSet, function: &str) -> bool {
+        self.imports().any(|(module, name, _)| name == function && modules.contains(module))
+    }
+
+    /// The name and the arity of each export.
+    pub(crate) fn export_names(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.exports.iter().map(|&[name, arity, _label]| (self.atom(name), arity.into()))
+    }
+
+    pub(crate) fn exported(&self) -> impl Iterator<Item = FunctionId> {
+        self.export_names().map(|(name, arity)| FunctionId::new(&self.module, name, arity))
+    }
+
+    pub(crate) fn exported_symbols(&self, symbols: &mut Symbols) -> Vec<Symbol> {
+        self.export_names().map(|(name, arity)| symbols.symbol(&self.module, name, arity)).collect()
     }
 
     #[must_use]
@@ -53,110 +85,101 @@ impl Interface {
         self.exports.iter().any(|export| u64::from(export[1]) == arity && self.atom(export[0]) == name)
     }
 
-    pub(crate) fn exports_any(&self, names: &[&str]) -> bool {
-        self.exports.iter().any(|export| names.contains(&self.atom(export[0])))
+    /// Whether the module exports a function of this name, with any arity.
+    pub(crate) fn exports_name(&self, name: &str) -> bool {
+        self.export_names().any(|(exported, _)| exported == name)
     }
 
-    pub(crate) fn exported(&self) -> impl Iterator<Item = FunctionId> {
-        self.exports
-            .iter()
-            .map(|&[name, arity, _]| FunctionId::new(&self.module, self.atom(name), arity.into()))
+    pub(crate) fn exports_one_of(&self, functions: &FunctionSet) -> bool {
+        self.export_names().any(|(name, arity)| functions.matches(name, arity))
     }
 
-    pub(crate) fn exported_symbols(&self, symbols: &mut Symbols) -> impl Iterator<Item = Symbol> {
-        self.exports.iter().map(|&[name, arity, _]| symbols.of(&self.module, self.atom(name), arity.into()))
+    /// Whether the module's instructions contain this atom. Literals are not searched.
+    pub(crate) fn mentions(&self, atom: &str) -> bool {
+        self.atoms.contains(atom)
     }
 
-    pub(crate) fn calls(&self, module: &str, name: &str) -> bool {
-        self.imports.iter().any(|import| self.atom(import[0]) == module && self.atom(import[1]) == name)
-            || self.thunks.iter().any(|one| one.module == module && one.name == name)
+    /// Whether the module's instructions or its literals contain this name of a module or a function.
+    pub(crate) fn has_name(&self, name: &str) -> bool {
+        self.names_in_literals.contains(name) || self.mentions(name)
     }
 
-    fn atom(&self, number: u32) -> &str {
-        self.atoms.get(number).unwrap_or_default()
-    }
-
-    /// Whether its instructions contain this atom. Literals are not searched.
-    pub(crate) fn mentions(&self, name: &str) -> bool {
-        self.atoms.contains(name)
-    }
-
-    /// Every module and function that it could refer to, in instructions or in literals.
+    /// Every module and function that the module could refer to, in instructions or in literals.
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
-        self.atoms.all().chain(self.in_literals.iter().map(String::as_str))
+        self.atoms.all().chain(self.names_in_literals.iter().map(String::as_str))
     }
 
-    /// Whether it may start a function of this module by name.
-    pub(crate) fn may_start(&self, module: &str) -> bool {
-        self.in_literals.contains(module) || self.mentions(module)
+    pub(crate) fn has_behaviour(&self, behaviours: &ModuleSet) -> bool {
+        behaviours.iter().any(|behaviour| self.behaviours.contains(behaviour))
+    }
+
+    /// Whether the module has one of these behaviours or starts one. That also shows in a module without attributes.
+    fn has_or_starts(&self, behaviours: &ModuleSet) -> bool {
+        self.has_behaviour(behaviours) || self.calls_in(behaviours, "start_link")
     }
 
     #[must_use]
     pub fn loads_nif(&self) -> bool {
-        self.calls("erlang", "load_nif")
+        self.imports().any(|(module, name, _)| module == "erlang" && name == "load_nif")
     }
 
-    /// Whether a supervisor can start it.
+    /// Whether a supervisor can start the module.
     #[must_use]
     pub fn can_be_child(&self) -> bool {
-        self.exports_any(&["start_link", "child_spec"])
+        self.exports_one_of(&LIBRARIES.callbacks.of_children)
     }
 
-    /// Whether its processes can convert their state.
+    /// Whether the module's processes can convert their state.
     #[must_use]
     pub fn has_code_change(&self) -> bool {
-        self.exports_any(&["code_change", "system_code_change"])
+        self.exports_one_of(&LIBRARIES.callbacks.converting)
     }
 
-    /// Whether it is a `gen_event` handler or a GenStage, whose process the VM attributes to another module.
-    pub(crate) fn is_hosted(&self) -> bool {
-        // A server's client functions may have any name.
-        let is_server = ["gen_server", "Elixir.GenServer"]
-            .iter()
-            .any(|name| self.behaviours.contains(*name) || self.calls(name, "start_link"));
-        self.exports("init", 1)
-            && (!is_server || self.behaviours.contains("gen_event"))
-            && [("handle_event", 2), ("handle_events", 3), ("handle_demand", 2)]
-                .iter()
-                .any(|(name, arity)| self.exports(name, *arity))
-    }
-
-    /// Whether it is a generic server that keeps running once started, so that the VM shows whether it is in use.
-    pub(crate) fn is_lasting_server(&self) -> bool {
-        let is_server = ["gen_server", "gen_statem", "Elixir.GenServer"]
-            .iter()
-            .any(|module| self.calls(module, "start_link"));
-        is_server && self.exports("init", 1) && !self.mentions("ignore") && !self.mentions("normal")
-    }
-
-    /// Whether it is a supervisor, in Erlang or Elixir.
     #[must_use]
     pub fn is_supervisor(&self) -> bool {
-        ["supervisor", "Elixir.Supervisor"].iter().any(|name| self.behaviours.contains(*name))
+        self.has_behaviour(&LIBRARIES.behaviours.supervisors)
     }
 
-    /// Whether it is an application callback module, in Erlang or Elixir.
     #[must_use]
     pub fn is_application(&self) -> bool {
-        ["application", "Elixir.Application"].iter().any(|name| self.behaviours.contains(*name))
+        self.has_behaviour(&LIBRARIES.behaviours.applications)
     }
 
-    /// Whether it is a supervisor or starts one. This also holds for a module without attributes.
+    /// Whether the module is a supervisor, or starts one.
     pub(crate) fn supervises(&self) -> bool {
-        let starts = |module| self.calls(module, "start_link");
-        self.is_supervisor() || starts("supervisor") || starts("Elixir.Supervisor")
+        self.has_or_starts(&LIBRARIES.behaviours.supervisors)
+    }
+
+    /// Whether the module is a `gen_event` handler or a GenStage, whose process the VM attributes to another module.
+    pub(crate) fn is_hosted(&self) -> bool {
+        let behaviours = &LIBRARIES.behaviours;
+        if !self.exports("init", 1) || !self.exports_one_of(&LIBRARIES.callbacks.of_hosted_modules) {
+            return false;
+        }
+        // A server's client functions may have any name.
+        !self.has_or_starts(&behaviours.plain_servers) || self.has_behaviour(&behaviours.event_handlers)
+    }
+
+    /// Whether the module is a generic server that keeps running once started, so that the VM shows whether it is in use.
+    pub(crate) fn is_lasting_server(&self) -> bool {
+        let is_server = self.calls_in(&LIBRARIES.behaviours.servers, "start_link") && self.exports("init", 1);
+        let may_exit = self.mentions("ignore") || self.mentions("normal");
+        is_server && !may_exit
     }
 }
 
 fn behaviours(chunks: &Chunks<'_>) -> BTreeSet<String> {
-    let attributes = chunks.get(b"Attr").and_then(|content| external::decode(content).ok());
     let mut behaviours = BTreeSet::new();
-    for attribute in attributes.iter().filter_map(Term::as_list).flatten() {
-        if let Some([name, values]) = attribute.as_tuple()
+    // Release tools strip the attributes, so every rule also works without them.
+    let Some(Ok(Term::List(attributes))) = chunks.get(b"Attr").map(|content| external::decode(content))
+    else {
+        return behaviours;
+    };
+    for attribute in &attributes {
+        if let Some([name, Term::List(modules)]) = attribute.as_tuple()
             && matches!(name.as_atom(), Some("behaviour" | "behavior"))
         {
-            behaviours
-                .extend(values.as_list().into_iter().flatten().filter_map(Term::as_atom).map(str::to_owned));
+            behaviours.extend(modules.iter().filter_map(Term::as_atom).map(str::to_owned));
         }
     }
     behaviours

@@ -1,46 +1,51 @@
-//! Extracts what an upgrade depends on from compiled modules: digests of the code, the functions that it calls, and the
-//! shapes of its data. Modules are parsed, never run.
+//! Reads one compiled module. Modules are parsed, never run.
+//!
+//! A caller asks only for as much as it needs, because each level costs about ten times the one before:
+//!
+//! | function | decodes | used for |
+//! |---|---|---|
+//! | [`interface`] | the tables of exports, imports and atoms | every module |
+//! | [`calls`] | the instructions that call something | the modules that may lead to a change |
+//! | [`bodies`], [`traces`] | every instruction, following the registers | changed modules and their neighbors |
 
+mod bodies;
 mod body;
 mod calls;
 mod children;
-pub(crate) mod chunks;
-mod code;
-pub(crate) mod dependence;
+mod clause;
 mod digest;
 mod effects;
-mod flow;
+mod file;
 mod generated;
-mod instructions;
 mod interface;
-pub(crate) mod noise;
+mod kind;
+mod noise;
 mod outline;
 mod records;
-pub(crate) mod roles;
+mod roles;
 mod symbols;
 mod texts;
+mod trace;
 
-pub(crate) use body::{Bodies, Body, Keys};
-pub(crate) use calls::{Calls, References, reachable};
-pub use children::Function;
-pub use chunks::BeamError;
-pub(crate) use effects::Message;
-pub use effects::key_term;
-pub use flow::Kind;
-pub(crate) use flow::is_eager;
+pub(crate) use bodies::Bodies;
+pub(crate) use body::{Body, Keys};
+pub(crate) use calls::{Calls, References};
+pub use children::StartFunction;
+pub(crate) use effects::{Message, StoredValue};
+pub use file::chunks::BeamError;
 pub(crate) use generated::{describes_its_module, is_for_the_compiler, is_template};
 pub use interface::Interface;
+pub use kind::{Kind, key_term};
+pub(crate) use noise::Noise;
 pub(crate) use outline::outlines;
 pub use records::Records;
-pub(crate) use relupd_release::function::{FunctionId, is_elixir, source_name};
-pub(crate) use symbols::{BySymbol, Name, Symbol, SymbolSet, Symbols};
+pub(crate) use symbols::{Name, Symbol, Symbols};
 pub(crate) use texts::{Texts, file_name};
+pub(crate) use trace::{Context, Known, Origin, Site, Target, Trace, Value};
 
-use crate::beam::noise::Noise;
-use chunks::{Chunks, atoms, chunks, unpack};
-use code::ModuleCode;
-use dependence::{Context, Dependence};
-use relupd_release::ids::Digest;
+use file::chunks::{Chunks, atoms, chunks, literal_table, unpack};
+use file::code::{self, ModuleCode};
+use relupd_release::Digest;
 use relupd_release::terms::{Term, external};
 
 /// The chunks that make up the code, as in `beam_lib:md5/1`. Excludes compile time, paths and debug information.
@@ -49,8 +54,13 @@ const CODE_CHUNKS: [&[u8; 4]; 8] = [b"Atom", b"AtU8", b"Code", b"StrT", b"ImpT",
 /// `CODE_CHUNKS` without the literals.
 const LOGIC_CHUNKS: &[&[u8; 4]] = &[b"Atom", b"AtU8", b"Code", b"StrT", b"ImpT", b"ExpT", b"FunT"];
 
-const UNKNOWN_CODE: BeamError = BeamError("unknown instructions");
+/// The compiler sets these attributes. Unless the author sets `vsn`, it is a digest of the code.
+const BUILD_ATTRIBUTES: [&str; 4] = ["vsn", "external_resource", "dialyzer", "deprecated"];
 
+const UNKNOWN_CODE: BeamError = BeamError("unknown instructions");
+const CORRUPT_LITERALS: BeamError = BeamError("corrupt literal table");
+
+/// What an appup needs to know about a module.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Beam {
     pub interface: Interface,
@@ -58,9 +68,9 @@ pub struct Beam {
     pub code: Digest,
     /// The digest without literals, which contain paths from the build machine.
     pub logic: Digest,
-    /// The function that determines which processes it starts: a supervisor's `init/1`, or an application callback
-    /// module's `start/2`. `None` for other modules, or if the code cannot be decoded.
-    pub starts: Option<Function>,
+    /// The function that determines which processes the module starts: a supervisor's `init/1`, or an application
+    /// callback module's `start/2`. `None` for other modules, or if the code cannot be decoded.
+    pub starts: Option<StartFunction>,
 }
 
 impl Beam {
@@ -69,19 +79,17 @@ impl Beam {
         with_chunks(content, |chunks| {
             let atoms = atoms(chunks)?;
             let interface = Interface::of(chunks, atoms.clone())?;
-            let decides = match (interface.is_supervisor(), interface.is_application()) {
-                (true, _) => Some(("init", 1)),
-                (false, true) => Some(("start", 2)),
-                (false, false) => None,
+            let start_function =
+                |name, arity| StartFunction::of(&ModuleCode::read(chunks, &atoms)?, name, arity);
+            let starts = if interface.is_supervisor() {
+                start_function("init", 1)
+            } else if interface.is_application() {
+                start_function("start", 2)
+            } else {
+                None
             };
-            let starts = decides
-                .and_then(|(name, arity)| Function::of(&ModuleCode::read(chunks, &atoms)?, name, arity));
-            Ok(Self {
-                interface,
-                code: digest_of(chunks, &CODE_CHUNKS),
-                logic: digest_of(chunks, LOGIC_CHUNKS),
-                starts,
-            })
+            let code = digest_of(chunks, &CODE_CHUNKS);
+            Ok(Self { interface, code, logic: digest_of(chunks, LOGIC_CHUNKS), starts })
         })
     }
 }
@@ -95,8 +103,9 @@ pub(crate) fn code_digest(content: &[u8]) -> Result<Digest, BeamError> {
 pub(crate) struct Digests {
     /// The value of [`Beam::code`].
     pub(crate) code: Digest,
+    /// The attributes that `module_info/1` returns, apart from those of the build.
     pub(crate) attributes: Digest,
-    /// Part of `code`.
+    /// The literals are also part of `code`.
     pub(crate) literals: Digest,
 }
 
@@ -110,63 +119,43 @@ pub(crate) fn digests(content: &[u8], noise: Noise<'_>) -> Result<Digests, BeamE
     })
 }
 
-/// The digest of the attributes that `module_info/1` returns. The version is a digest of the code unless the author sets it.
-fn attributes_digest(chunks: &Chunks<'_>, noise: Noise<'_>) -> Digest {
-    const OF_THE_BUILD: [&str; 4] = ["vsn", "external_resource", "dialyzer", "deprecated"];
-    let attributes = chunks.get(b"Attr").and_then(|content| external::decode(content).ok());
-    let name = |attribute: &Term| Some(attribute.as_tuple()?.first()?.as_atom()?.to_owned());
-    let all = attributes.iter().filter_map(Term::as_list).flatten();
-    let mut kept = Vec::from_iter(
-        all.filter(|one| name(one).is_none_or(|name| !OF_THE_BUILD.contains(&&*name))).cloned(),
-    );
-    kept.sort_by_cached_key(name);
-    Digest::of(&external::encode(&noise.removed(&Term::List(kept))))
+pub(crate) fn interface(content: &[u8]) -> Result<Interface, BeamError> {
+    with_chunks(content, |chunks| Interface::of(chunks, atoms(chunks)?))
 }
 
 pub(crate) fn texts(content: &[u8]) -> Result<Texts, BeamError> {
-    with_chunks(content, |chunks| Texts::of(chunks).ok_or(BeamError("corrupt literal table")))
+    with_chunks(content, |chunks| Texts::of(chunks).ok_or(CORRUPT_LITERALS))
 }
 
 /// The constant terms of a module.
 pub(crate) fn literals(content: &[u8]) -> Result<Vec<Term>, BeamError> {
     with_chunks(content, |chunks| {
-        let all = chunks::literal_table(chunks).and_then(|table| code::literals(&table));
-        let all = all.ok_or(BeamError("corrupt literal table"))?;
-        Ok(all.iter().filter_map(|literal| literal.term().cloned()).collect())
+        let table = literal_table(chunks).ok_or(CORRUPT_LITERALS)?;
+        let literals = code::literals(&table).ok_or(CORRUPT_LITERALS)?;
+        Ok(literals.iter().filter_map(|literal| literal.term().cloned()).collect())
     })
-}
-
-pub(crate) fn interface(content: &[u8]) -> Result<Interface, BeamError> {
-    with_chunks(content, |chunks| Interface::of(chunks, atoms(chunks)?))
 }
 
 pub(crate) fn calls(content: &[u8], symbols: &mut Symbols) -> Result<Calls, BeamError> {
     with_chunks(content, |chunks| {
-        ModuleCode::read_calls(chunks, &atoms(chunks)?)
-            .and_then(|code| Calls::of(&code, symbols))
-            .ok_or(UNKNOWN_CODE)
+        let atoms = atoms(chunks)?;
+        let code = ModuleCode::read_calls(chunks, &atoms).ok_or(UNKNOWN_CODE)?;
+        Calls::of(&code, symbols).ok_or(UNKNOWN_CODE)
     })
 }
 
 pub(crate) fn bodies(content: &[u8], noise: Noise<'_>) -> Result<Bodies, BeamError> {
-    with_chunks(content, |chunks| {
-        ModuleCode::read(chunks, &atoms(chunks)?)
-            .and_then(|code| Bodies::of(&code, noise))
-            .ok_or(UNKNOWN_CODE)
-    })
+    with_code(content, |code| Bodies::of(code, noise))
 }
 
-pub(crate) fn dependences(content: &[u8], context: Context<'_>) -> Result<Vec<Dependence>, BeamError> {
-    with_chunks(content, |chunks| {
-        ModuleCode::read(chunks, &atoms(chunks)?)
-            .and_then(|code| dependence::of_module(&code, context))
-            .ok_or(UNKNOWN_CODE)
-    })
+/// One trace for each function, in the order of the code.
+pub(crate) fn traces(content: &[u8], context: Context<'_>) -> Result<Vec<Trace>, BeamError> {
+    with_code(content, |code| trace::of_module(code, context))
 }
 
 /// `None` if the module has no Erlang debug information.
-pub(crate) fn records(content: &[u8]) -> Option<Records> {
-    with_chunks(content, |chunks| Ok(records::records(chunks))).ok()?
+pub(crate) fn records(content: &[u8]) -> Result<Option<Records>, BeamError> {
+    with_chunks(content, |chunks| Ok(records::records(chunks)))
 }
 
 fn with_chunks<T>(
@@ -176,22 +165,40 @@ fn with_chunks<T>(
     read(&chunks(&unpack(content)?)?)
 }
 
-fn digest_of(chunks: &Chunks<'_>, of: &[&[u8; 4]]) -> Digest {
+fn with_code<T>(content: &[u8], read: impl FnOnce(&ModuleCode<'_>) -> Option<T>) -> Result<T, BeamError> {
+    with_chunks(content, |chunks| {
+        let atoms = atoms(chunks)?;
+        let code = ModuleCode::read(chunks, &atoms).ok_or(UNKNOWN_CODE)?;
+        read(&code).ok_or(UNKNOWN_CODE)
+    })
+}
+
+fn attributes_digest(chunks: &Chunks<'_>, noise: Noise<'_>) -> Digest {
+    let mut attributes = match chunks.get(b"Attr").map(|content| (content, external::decode(content))) {
+        None => Vec::new(),
+        Some((_, Ok(Term::List(attributes)))) => attributes,
+        // Attributes that cannot be decoded count as changed whenever their bytes do.
+        Some((content, _)) => return Digest::of(content),
+    };
+    let name = |attribute: &Term| Some(attribute.as_tuple()?.first()?.as_atom()?.to_owned());
+    attributes.retain(|attribute| name(attribute).is_none_or(|name| !BUILD_ATTRIBUTES.contains(&&*name)));
+    attributes.sort_by_cached_key(name);
+    Digest::of(&external::encode(&noise.removed(&Term::List(attributes))))
+}
+
+fn digest_of(chunks: &Chunks<'_>, names: &[&[u8; 4]]) -> Digest {
     let mut hasher = blake3::Hasher::new();
-    for &name in of {
+    for &name in names {
         let Some(content) = chunks.get(name) else { continue };
         hasher.update(name);
         hasher.update(&(content.len() as u64).to_be_bytes());
-        match name {
-            // The last of the six words is a hash of the debug information, which `beam_lib` also ignores.
-            b"FunT" => {
-                for word in content.get(4..).unwrap_or_default().chunks(24) {
-                    hasher.update(word.get(..20).unwrap_or(word));
-                }
-            }
-            _ => {
-                hasher.update(content);
-            }
+        if name != b"FunT" {
+            hasher.update(content);
+            continue;
+        }
+        // The last of a row's six words is a hash of the debug information, which `beam_lib` also ignores.
+        for row in content.get(4..).unwrap_or_default().chunks(24) {
+            hasher.update(row.get(..20).unwrap_or(row));
         }
     }
     hasher.finalize().into()

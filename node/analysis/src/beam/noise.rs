@@ -15,7 +15,7 @@ pub(crate) struct Noise<'d> {
 }
 
 impl Noise<'_> {
-    /// The result is for comparisons only.
+    /// The term without its noise. The result is only good for comparing it with another.
     pub(crate) fn removed(self, term: &Term) -> Term {
         let all = |terms: &[Term]| terms.iter().map(|term| self.removed(term)).collect();
         match term {
@@ -37,23 +37,32 @@ impl Noise<'_> {
                 Term::List(kept)
             }
             Term::Tuple(parts) => Term::Tuple(all(parts)),
-            Term::String(text) => Term::String(self.path(text).to_owned()),
+            Term::String(text) => Term::String(self.without_build_path(text).to_owned()),
             Term::Binary(bytes) => Term::Binary(
-                str::from_utf8(bytes).map_or(bytes.as_slice(), |text| self.path(text).as_bytes()).into(),
+                str::from_utf8(bytes)
+                    .map_or(bytes.as_slice(), |text| self.without_build_path(text).as_bytes())
+                    .into(),
             ),
             other => other.clone(),
         }
     }
 
-    fn path(self, text: &str) -> &str {
-        let Some((_, name)) = text.rsplit_once('/').filter(|_| text.starts_with('/')) else { return text };
+    /// A text without the part that depends on the build machine, if it is an absolute path.
+    fn without_build_path(self, text: &str) -> &str {
+        if !text.starts_with('/') {
+            return text;
+        }
+        let name = text.rsplit('/').next().unwrap_or(text);
         let is_source = name.rsplit_once('.').is_some_and(|(_, end)| SOURCE_EXTENSIONS.contains(&end));
         if is_source || self.ignores_directories {
             return name;
         }
-        let below = self.build_directory.and_then(|directory| text.strip_prefix(directory));
-        let below = below.filter(|rest| rest.is_empty() || rest.starts_with('/'));
-        below.or_else(|| text.find("/_build/").map(|at| &text[at..])).unwrap_or(text)
+        if let Some(below) = self.build_directory.and_then(|directory| text.strip_prefix(directory))
+            && (below.is_empty() || below.starts_with('/'))
+        {
+            return below;
+        }
+        text.find("/_build/").map_or(text, |offset| &text[offset..])
     }
 }
 

@@ -1,48 +1,66 @@
-//! Recognizes the roles that Phoenix gives to modules and to their callbacks.
+//! The roles that Elixir and Phoenix give to a module, as its exports show them.
 
-use crate::beam::{FunctionId, Interface};
+use crate::libraries::LIBRARIES;
+use relupd_release::function::FunctionId;
 
-/// A LiveView or a LiveComponent.
-pub(crate) fn is_live(module: &Interface) -> bool {
-    module.exports("__live__", 0)
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Roles {
+    /// The module is a LiveView or a LiveComponent.
+    pub(crate) is_live: bool,
+    /// LiveViews run the module's `on_mount/4` when they mount.
+    pub(crate) is_hook: bool,
+    pub(crate) is_channel: bool,
+    is_socket: bool,
+    pub(crate) is_router: bool,
+    /// Endpoints, routers and controllers are plugs too.
+    pub(crate) is_plug: bool,
+    pub(crate) is_controller: bool,
+    has_components: bool,
+    pub(crate) has_struct: bool,
+    pub(crate) is_protocol: bool,
+    /// The module implements a protocol for one type.
+    pub(crate) is_implementation: bool,
 }
 
-pub(crate) fn is_channel(module: &Interface) -> bool {
-    module.exports("__intercepts__", 0)
-}
-
-fn is_socket(module: &Interface) -> bool {
-    module.exports("__channel__", 1)
-}
-
-/// Whether its processes stay connected to a client.
-pub(crate) fn has_connections(module: &Interface) -> bool {
-    is_live(module) || is_channel(module) || is_socket(module)
-}
-
-pub(crate) fn is_router(module: &Interface) -> bool {
-    module.exports("__routes__", 0)
-}
-
-/// Endpoints, routers and controllers are plugs too.
-pub(crate) fn is_plug(module: &Interface) -> bool {
-    module.exports("init", 1) && module.exports("call", 2)
-}
-
-/// Whether only Phoenix calls its callbacks, for one request, event or render at a time.
-pub(crate) fn is_called_by_phoenix(module: &Interface) -> bool {
-    has_connections(module) || is_plug(module) || module.exports("__components__", 0)
-}
-
-/// Whether this callback sets up a connection, or decides who may have one.
-pub(crate) fn opens_a_connection(module: &Interface, function: &FunctionId) -> bool {
-    match (function.name.as_str(), function.arity) {
-        ("on_mount", 4) => true,
-        ("mount", 1 | 3) | ("handle_params", 3) | ("update", 2) | ("update_many" | "preload", 1) => {
-            is_live(module)
+impl Roles {
+    pub(super) fn of(exports: &[(&str, u64)]) -> Self {
+        let roles = &LIBRARIES.roles;
+        Self {
+            is_live: roles.live.is_covered_by(exports),
+            is_hook: roles.hook.is_covered_by(exports),
+            is_channel: roles.channel.is_covered_by(exports),
+            is_socket: roles.socket.is_covered_by(exports),
+            is_router: roles.router.is_covered_by(exports),
+            is_plug: roles.plug.is_covered_by(exports),
+            is_controller: roles.controller.is_covered_by(exports),
+            has_components: roles.components.is_covered_by(exports),
+            has_struct: roles.struct_definition.is_covered_by(exports),
+            is_protocol: roles.protocol.is_covered_by(exports),
+            is_implementation: roles.implementation.is_covered_by(exports),
         }
-        ("join", 3) => is_channel(module),
-        ("connect", 2 | 3) | ("id" | "__channel__", 1) => is_socket(module),
-        _ => false,
+    }
+
+    /// Whether the module's processes stay connected to a client.
+    pub(crate) const fn has_connections(self) -> bool {
+        self.is_live || self.is_channel || self.is_socket
+    }
+
+    /// Whether only Phoenix calls the module's callbacks, for one request, event or render at a time.
+    pub(crate) const fn is_called_by_phoenix(self) -> bool {
+        self.has_connections() || self.is_plug || self.has_components
+    }
+
+    /// Whether this callback of the module sets up a connection, or decides who may have one.
+    pub(crate) fn opens_a_connection(self, function: &FunctionId) -> bool {
+        let phoenix = &LIBRARIES.phoenix;
+        LIBRARIES.roles.hook.contains(function)
+            || (self.is_live && phoenix.opens_view.contains(function))
+            || (self.is_channel && phoenix.opens_channel.contains(function))
+            || (self.is_socket && phoenix.opens_socket.contains(function))
+    }
+
+    /// Whether this callback of the module gets each request.
+    pub(crate) fn handles_requests(self, function: &FunctionId) -> bool {
+        self.is_plug && function.is("call", 2)
     }
 }

@@ -1,7 +1,7 @@
 //! The file names that a module may contain. Finding them decodes no instructions, so it is much cheaper than its bodies.
 
-use super::chunks::{Chunks, literal_table};
-use super::code::literals;
+use super::file::chunks::{Chunks, literal_table};
+use super::file::code::literals;
 use relupd_release::terms::Term;
 use std::collections::BTreeSet;
 
@@ -29,7 +29,7 @@ impl Texts {
         Some(Self { in_literals, string_table: String::from_utf8_lossy(strings).into_owned() })
     }
 
-    /// False only if no text in the module's bodies has this file name.
+    /// Whether a text in the module's code may have this file name. If not, none has.
     pub(crate) fn may_name(&self, name: &str) -> bool {
         self.in_literals.contains(name) || self.string_table.contains(name)
     }
@@ -47,7 +47,7 @@ pub(crate) fn file_name(path: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::beam::noise::Noise;
+    use crate::beam::Noise;
     use crate::beam::{bodies, texts};
     use std::process::Command;
 

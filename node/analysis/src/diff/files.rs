@@ -1,11 +1,11 @@
 //! Finds the changed files that no other comparison explains. The VM may have read any of them at boot, and it still
 //! finds the old ones under its root directory.
 
-use crate::releases::program::{Program, same};
-use relupd_release::info::ReleaseError;
+use crate::releases::{Program, Programs, have_same_content};
 use relupd_release::manifest::{EntryKind, ManifestEntry};
 use relupd_release::rel::Application;
-use std::collections::{BTreeMap, BTreeSet};
+use relupd_release::verdict::RestartCause;
+use std::collections::BTreeMap;
 
 /// Files in `releases/VSN` that the build tool generates, or that are compared as configuration.
 const OF_THE_RELEASE: [&str; 14] = [
@@ -33,91 +33,116 @@ const DOCUMENTS: [&str; 6] = ["CHANGELOG", "CONTRIBUTING", "COPYING", "LICENSE",
 /// Larger programs are not start scripts.
 const MAX_SCRIPT_BYTES: u64 = 1 << 20;
 
-/// Their paths, without the versions in them. `reads_scripts` is whether to include `bin`, which means reading it.
-pub(crate) fn unexplained(
-    pair @ [from, to]: [&Program<'_, '_>; 2],
-    reads_scripts: bool,
-) -> Result<BTreeSet<String>, ReleaseError> {
-    let mut files = BTreeMap::<_, [_; 2]>::new();
-    for (side, program) in pair.into_iter().enumerate() {
-        for entry in program.manifest.entries().iter().filter(|entry| entry.kind != EntryKind::Directory) {
-            if let Some(name) = unversioned(pair, program, entry.path.as_str()) {
-                files.entry(name).or_default()[side] = Some(entry);
+/// Whether the scripts in `bin` are compared too, which means reading them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StartScripts {
+    Compare,
+    Ignore,
+}
+
+/// One cause for each such file. Its path has no versions in it.
+pub(crate) fn unexplained(programs: Programs<'_>, scripts: StartScripts) -> Vec<RestartCause> {
+    let mut by_path = BTreeMap::<_, [_; 2]>::new();
+    for (side, program) in programs.both().into_iter().enumerate() {
+        for file in program.manifest.entries().iter().filter(|entry| entry.kind != EntryKind::Directory) {
+            if let Some(path) = comparable_path(programs, program, file.path.as_str()) {
+                by_path.entry(path).or_default()[side] = Some(file);
             }
         }
     }
-    let mut changed = BTreeSet::new();
-    for (name, entries) in files.into_iter().filter(|(_, entries)| !same(*entries)) {
-        let is_same_script = || {
-            let (old, new) = (script(from, entries[0])?, script(to, entries[1])?);
-            Ok::<_, ReleaseError>(
-                old.zip(new).is_some_and(|(old, new)| is_same_but_for_build(pair, &old, &new)),
-            )
+    let mut causes = Vec::new();
+    for (path, files) in by_path.into_iter().filter(|(_, files)| !have_same_content(*files)) {
+        if path.starts_with("bin/") && (scripts == StartScripts::Ignore || is_same_script(programs, files)) {
+            continue;
+        }
+        causes.push(RestartCause::File { path });
+    }
+    causes
+}
+
+/// A file's path without the versions in it. `None` if the file is harmless, or compared elsewhere.
+fn comparable_path(programs: Programs<'_>, program: &Program<'_>, path: &str) -> Option<String> {
+    let name = program.manifest.name();
+    let (directory, rest) = path.split_once('/').unwrap_or(("", path));
+    if directory == "lib"
+        && let Some((library, file)) = rest.split_once('/')
+    {
+        return path_in_library(programs, program, library, file);
+    }
+    if directory == "releases" {
+        let file = path.strip_prefix(&program.manifest.own_path(""))?;
+        let is_generated =
+            file.starts_with("consolidated/") || ends_with_any(file, &[".boot", ".script", ".rel"]);
+        return if is_generated || OF_THE_RELEASE.contains(&file) {
+            None
+        } else {
+            Some(format!("releases/{file}"))
         };
-        if !name.starts_with("bin/") || (reads_scripts && !is_same_script()?) {
-            changed.insert(name);
-        }
     }
-    Ok(changed)
+    let is_generated = match directory {
+        "bin" => {
+            rest == format!("{name}-{}", program.manifest.built_as())
+                || ends_with_any(rest, &[".boot", ".bat"])
+        }
+        "" => rest.starts_with(name.as_str()) && rest.ends_with(".tar.gz"),
+        _ => directory.starts_with("erts-"),
+    };
+    if is_generated || is_source_or_document(path) { None } else { Some(path.to_owned()) }
 }
 
-/// `None` for a file that is harmless, or that is compared elsewhere.
-fn unversioned(pair: [&Program<'_, '_>; 2], program: &Program<'_, '_>, path: &str) -> Option<String> {
-    let is_document = |path: &str| {
-        let first = path.split('/').next().unwrap_or_default();
-        NOT_SHIPPED_TO_RUN.contains(&first) || DOCUMENTS.iter().any(|name| first.starts_with(name))
+/// `library` is the name of a directory in `lib`, and `file` is a path within that.
+fn path_in_library(
+    programs: Programs<'_>,
+    program: &Program<'_>,
+    library: &str,
+    file: &str,
+) -> Option<String> {
+    let owns_the_directory = |application: &&Application| {
+        let version = library.strip_prefix(application.name.as_str()).and_then(|rest| rest.strip_prefix('-'));
+        version == Some(application.version.as_str())
     };
-    let has_ending = |endings: &[&str]| endings.iter().any(|ending| path.ends_with(ending));
-    let (name, version) = (program.manifest.name(), program.manifest.built_as());
-    match path.split_once('/').unwrap_or(("", path)) {
-        ("lib", rest) if let Some((library, file)) = rest.split_once('/') => {
-            let is_it = |one: &&Application| {
-                let rest = library.strip_prefix(one.name.as_str()).and_then(|rest| rest.strip_prefix('-'));
-                rest == Some(one.version.as_str())
-            };
-            let Some(application) = program.info.applications.iter().find(is_it) else {
-                // An earlier build has left the directory of another version behind, or an overlay has added one.
-                return (!library.contains('-')).then(|| path.to_owned());
-            };
-            let is_in_both = pair
-                .iter()
-                .all(|one| one.info.applications.iter().any(|other| other.name == application.name));
-            let is_compared = file == "priv"
-                || file.starts_with("priv/")
-                || (file.starts_with("ebin/") && has_ending(&[".beam", ".app", ".appup"]));
-            (is_in_both && !is_compared && !is_document(file))
-                .then(|| format!("lib/{}/{file}", application.name))
-        }
-        ("releases", _) => {
-            let file = path.strip_prefix(&program.manifest.own_path(""))?;
-            let is_generated = file.starts_with("consolidated/") || has_ending(&[".boot", ".script", ".rel"]);
-            (!is_generated && !OF_THE_RELEASE.contains(&file)).then(|| format!("releases/{file}"))
-        }
-        ("bin", file) if file == format!("{name}-{version}") || has_ending(&[".boot", ".bat"]) => None,
-        ("", file) if file.starts_with(name.as_str()) && has_ending(&[".tar.gz"]) => None,
-        (directory, _) => (!directory.starts_with("erts-") && !is_document(path)).then(|| path.to_owned()),
+    let Some(application) = program.info.applications.iter().find(owns_the_directory) else {
+        // A directory with a version is left over from an earlier build. One without was added by an overlay.
+        return if library.contains('-') { None } else { Some(format!("lib/{library}/{file}")) };
+    };
+    let is_in_both = programs.both().iter().all(|program| program.has_application(application.name.as_str()));
+    let is_compared_elsewhere = file == "priv"
+        || file.starts_with("priv/")
+        || (file.starts_with("ebin/") && ends_with_any(file, &[".beam", ".app", ".appup"]));
+    if !is_in_both || is_compared_elsewhere || is_source_or_document(file) {
+        return None;
     }
+    Some(format!("lib/{}/{file}", application.name))
 }
 
-fn script(program: &Program<'_, '_>, entry: Option<&ManifestEntry>) -> Result<Option<String>, ReleaseError> {
-    let entry =
-        entry.filter(|entry| matches!(entry.kind, EntryKind::File { size, .. } if size <= MAX_SCRIPT_BYTES));
-    Ok(entry
-        .map(|entry| program.files.content(entry))
-        .transpose()?
-        .and_then(|content| String::from_utf8(content).ok()))
+fn is_source_or_document(path: &str) -> bool {
+    let first = path.split('/').next().unwrap_or(path);
+    NOT_SHIPPED_TO_RUN.contains(&first) || DOCUMENTS.iter().any(|name| first.starts_with(name))
 }
 
-/// Build tools write the release's version and directory into its scripts.
-fn is_same_but_for_build([from, to]: [&Program<'_, '_>; 2], old: &str, new: &str) -> bool {
-    let plain = |program: &Program<'_, '_>, line: &str| {
-        let line = line.replace(program.manifest.built_as().as_str(), "\0");
-        program
-            .build
-            .directory
-            .as_ref()
-            .map_or_else(|| line.clone(), |directory| line.replace(directory, "\0"))
-    };
-    old.lines().count() == new.lines().count()
-        && old.lines().zip(new.lines()).all(|(old, new)| old == new || plain(from, old) == plain(to, new))
+fn ends_with_any(path: &str, endings: &[&str]) -> bool {
+    endings.iter().any(|ending| path.ends_with(ending))
+}
+
+/// Whether two scripts differ only in the release's version and directory, which build tools write into them.
+fn is_same_script(Programs { from, to }: Programs<'_>, [old, new]: [Option<&ManifestEntry>; 2]) -> bool {
+    let Some(old) = script_text(from, old) else { return false };
+    let Some(new) = script_text(to, new) else { return false };
+    let is_same_line = |(old, new)| old == new || without_build(from, old) == without_build(to, new);
+    old.lines().count() == new.lines().count() && old.lines().zip(new.lines()).all(is_same_line)
+}
+
+/// `None` if the file is missing, large or binary.
+fn script_text(program: &Program<'_>, file: Option<&ManifestEntry>) -> Option<String> {
+    let file =
+        file.filter(|file| matches!(file.kind, EntryKind::File { size, .. } if size <= MAX_SCRIPT_BYTES))?;
+    String::from_utf8(program.content(file)).ok()
+}
+
+fn without_build(program: &Program<'_>, line: &str) -> String {
+    let line = line.replace(program.manifest.built_as().as_str(), "\0");
+    match &program.build.directory {
+        Some(directory) => line.replace(directory, "\0"),
+        None => line,
+    }
 }

@@ -1,13 +1,12 @@
 //! Lists what differs between two releases, for `relupctl release diff` and for drafts of appups.
 
-use crate::diff::applications::{
-    ApplicationChange, ConfigurationChange, KeyChange, applications, changed_configuration,
-};
-use crate::diff::modules::{self, ModuleChange};
-use crate::diff::supervisors::{self, SupervisorChange};
-use crate::releases::program::{Files, Program, ReadEntry, Release};
-use relupd_release::ids::{ErtsVersion, ReleaseVersion};
+use super::applications::{self, ApplicationChange};
+use super::configuration::{self, ConfigurationChange, KeyChange};
+use super::library_modules::{self, ModuleChange};
+use super::supervisors::{self, SupervisorChange};
+use crate::releases::{Programs, ReadEntry, Release, analyze};
 use relupd_release::info::ReleaseError;
+use relupd_release::{ErtsVersion, ReleaseVersion};
 
 /// Files in the release's own directory whose effect is only known on each host. `sys.config` counts only if it cannot
 /// be compared by its keys.
@@ -28,31 +27,34 @@ pub struct ReleaseDiff {
 }
 
 impl ReleaseDiff {
-    pub fn between([from, to]: [Release<'_>; 2], read: ReadEntry<'_>) -> Result<Self, ReleaseError> {
-        let files = Files::new(read);
-        let pair @ [from, to] = [&Program::open(from, &files)?, &Program::open(to, &files)?];
-        let modules = modules::in_libraries(pair, |_| true)?;
-        let (mut configuration, mut evaluated) = (Vec::new(), Vec::new());
-        for change in changed_configuration(from, to)? {
+    pub fn between(releases: [Release<'_>; 2], read: ReadEntry<'_>) -> Result<Self, ReleaseError> {
+        analyze(releases, read, Self::of)
+    }
+
+    fn of(programs: Programs<'_>) -> Self {
+        let [from, to] = programs.both().map(|program| &program.info);
+        let modules = library_modules::compare(programs, |_| true);
+        let mut diff = Self {
+            from: from.version.clone(),
+            to: to.version.clone(),
+            erts: if from.erts == to.erts { None } else { Some((from.erts.clone(), to.erts.clone())) },
+            applications: applications::changed_versions(programs),
+            supervisors: supervisors::compare(programs, &modules),
+            modules,
+            configuration: Vec::new(),
+            evaluated: Vec::new(),
+        };
+        for change in configuration::compare(programs) {
             match change {
-                ConfigurationChange::Key(key, _) => configuration.push(key),
+                ConfigurationChange::Key(key, _) => diff.configuration.push(key),
                 ConfigurationChange::File(name, _) if EVALUATED.contains(&name.as_str()) => {
-                    evaluated.push(name)
+                    diff.evaluated.push(name)
                 }
                 ConfigurationChange::File(..)
                 | ConfigurationChange::Providers
                 | ConfigurationChange::Includes => {}
             }
         }
-        Ok(Self {
-            from: from.info.version.clone(),
-            to: to.info.version.clone(),
-            erts: (from.info.erts != to.info.erts).then(|| (from.info.erts.clone(), to.info.erts.clone())),
-            applications: applications(from, to),
-            supervisors: supervisors::supervisors(pair, &modules),
-            modules,
-            configuration,
-            evaluated,
-        })
+        diff
     }
 }

@@ -1,6 +1,6 @@
 //! Decides whether a test boot of a release could show anything that one of the running release would not.
 
-use crate::releases::program::is_platform;
+use crate::libraries::is_platform;
 use relupd_release::manifest::Manifest;
 
 /// Whether the releases differ only in the modules of the app and its dependencies, which a test boot does not load.

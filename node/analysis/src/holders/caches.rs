@@ -4,79 +4,75 @@
 //! That does not hold if other code can see which entries exist, as in a table of sessions.
 
 use super::code::Code;
-use super::libraries::Effect;
 use super::taint::Taint;
-use crate::beam::dependence::{Dependence, Known, Site, Target};
-use relupd_release::info::ReleaseError;
+use crate::beam::{Site, Target, Trace};
+use crate::libraries::Effect;
+use std::slice;
 
-/// If this site fills a cache, the part of its function's taint that does not matter to it.
-pub(super) fn ignored_by(
-    code: &Code<'_, '_, '_>,
-    module: &[Dependence],
-    function: &Dependence,
+/// If the site at the index `write` fills a cache, the part of its function's taint that does not matter to it: whether the
+/// function is called, and with which key.
+pub(super) fn irrelevant_taint(
+    code: &Code<'_>,
+    module: &[Trace],
+    function: &Trace,
     write: usize,
-) -> Result<Option<Taint>, ReleaseError> {
-    let Some(lookup) = lookup_before(code, module, function, write) else { return Ok(None) };
-    let mut ignored = Taint::CONTROL;
-    for part in lookup.arguments.iter().flat_map(|argument| argument.known.parts()) {
-        if let Known::Parameter(number) = part {
-            ignored = ignored.or(Taint::argument(*number));
-        }
+) -> Option<Taint> {
+    let lookup = lookup_before(code, module, function, write)?;
+    if !is_the_only_read(code, module, &function.id.module, lookup) {
+        return None;
     }
-    Ok(is_only_read(code, module, &function.id.module, lookup)?.then_some(ignored))
+    let key_parameters = lookup.arguments.iter().flat_map(|argument| argument.known.parameters());
+    Some(key_parameters.map(Taint::argument).fold(Taint::CONTROL, Taint::or))
 }
 
-fn is_only_read(
-    code: &Code<'_, '_, '_>,
-    module: &[Dependence],
-    name: &str,
-    lookup: &Site,
-) -> Result<bool, ReleaseError> {
-    let mut store = lookup.store();
-    if let Target::Local(helper) = lookup.target {
-        let Dependence { id, sites, .. } = &module[helper];
-        let uses = module.iter().flat_map(|one| &one.sites).filter(|site| site.target == lookup.target);
-        if uses.count() > 1 || code.modules.get(name).is_none_or(|one| one.exports(&id.name, id.arity)) {
-            return Ok(false);
-        }
-        store = sites.iter().find(|site| code.reads_a_store(site)).and_then(Site::store);
-    }
-    Ok(code.readers(name, store)?.len() == 1)
-}
-
-/// The lookup whose missing entry this site writes.
+/// The lookup whose missing entry the site at the index `write` fills in.
 fn lookup_before<'f>(
-    code: &Code<'_, '_, '_>,
-    module: &[Dependence],
-    function: &'f Dependence,
+    code: &Code<'_>,
+    module: &[Trace],
+    function: &'f Trace,
     write: usize,
 ) -> Option<&'f Site> {
     let site = &function.sites[write];
-    if !only_does(code, module, site, &[Effect::Table, Effect::Term]) {
+    if !has_only_effect(code, module, site, &[Effect::Table, Effect::Term]) {
         return None;
     }
     let returned = function.sites_behind([&function.result], |_| true);
     let stored = function.sites_behind(&site.arguments, |_| true);
     // A counter also reads before it writes, but it stores what it has read.
     let is_lookup = |index: &usize| {
-        only_does(code, module, &function.sites[*index], &[Effect::Read])
+        has_only_effect(code, module, &function.sites[*index], &[Effect::Read])
             && returned.contains(index)
             && !stored.contains(index)
     };
-    let lookup = &function.sites[site.control.sites().find(is_lookup)?];
-    let of_key = function.sites_behind(&lookup.arguments, |_| true);
-    let returns_it =
-        stored.intersection(&returned).any(|index| function.sites[*index].is_call && !of_key.contains(index));
-    returns_it.then_some(lookup)
+    let lookup = &function.sites[site.condition.sites().find(is_lookup)?];
+    let of_the_key = function.sites_behind(&lookup.arguments, |_| true);
+    let computes_the_value = |index: &usize| function.sites[*index].is_call && !of_the_key.contains(index);
+    let returns_what_it_stores = stored.intersection(&returned).any(computes_the_value);
+    if returns_what_it_stores { Some(lookup) } else { None }
+}
+
+/// Whether no other code reads the store that this lookup in the module `owner` reads.
+fn is_the_only_read(code: &Code<'_>, module: &[Trace], owner: &str, lookup: &Site) -> bool {
+    let mut store = lookup.store_name();
+    if let Target::Local(helper) = lookup.target {
+        let Trace { id, sites, .. } = &module[helper];
+        let uses =
+            module.iter().flat_map(|function| &function.sites).filter(|site| site.target == lookup.target);
+        if uses.count() > 1 || code.analysed_module(owner).is_none_or(|one| one.exports(&id.name, id.arity)) {
+            return false;
+        }
+        store = sites.iter().find(|site| code.reads_a_store(site)).and_then(Site::store_name);
+    }
+    code.readers_of_store(owner, store).len() == 1
 }
 
 /// Whether a call has one of these effects and no other, itself or through a function of the same module.
-fn only_does(code: &Code<'_, '_, '_>, module: &[Dependence], site: &Site, effects: &[Effect]) -> bool {
-    let sites = match site.target {
+fn has_only_effect(code: &Code<'_>, module: &[Trace], call: &Site, wanted: &[Effect]) -> bool {
+    let sites = match call.target {
         Target::Local(helper) => module[helper].sites.as_slice(),
-        _ => std::slice::from_ref(site),
+        _ => slice::from_ref(call),
     };
-    let all = sites.iter().filter(|one| one.is_call).map(|one| code.effect_of(one));
-    let found = Vec::from_iter(all.filter(|effect| *effect != Some(Effect::None)));
-    site.is_call && matches!(found.as_slice(), [Some(effect)] if effects.contains(effect))
+    let effects = sites.iter().filter(|site| site.is_call).map(|site| code.effect_of(site));
+    let effects = Vec::from_iter(effects.filter(|effect| *effect != Some(Effect::None)));
+    call.is_call && matches!(effects.as_slice(), [Some(effect)] if wanted.contains(effect))
 }

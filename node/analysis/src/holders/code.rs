@@ -1,76 +1,99 @@
-//! The code of a release, divided into what the search reads and what it looks up in `libraries.toml`.
+//! The code of the running release, divided into the modules that the search *analyses* and the libraries that it looks up
+//! in `libraries.toml`.
 
-use super::libraries::{self, Effect};
-use crate::beam::dependence::{Dependence, Site, Target};
-use crate::beam::{FunctionId, Interface, Symbol, reachable};
-use crate::releases::program::Program;
-use relupd_release::ids::ApplicationName;
-use relupd_release::info::ReleaseError;
+use crate::beam::{Interface, Site, Symbol, Target, Trace};
+use crate::diff::modules::changed_functions;
+use crate::graph::CallGraph;
+use crate::libraries::{Effect, LIBRARIES};
+use crate::reachable::reachable;
+use crate::releases::{Program, Programs};
+use crate::rules::Comparison;
+use relupd_release::ApplicationName;
+use relupd_release::function::FunctionId;
 use rustc_hash::{FxHashMap, FxHashSet};
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
 
-pub(super) struct Code<'c, 'p, 'r> {
-    pub(super) program: &'c Program<'p, 'r>,
-    pub(super) other: &'c Program<'p, 'r>,
-    interfaces: &'c BTreeMap<&'p str, Rc<Interface>>,
-    /// The modules that are read.
-    pub(super) modules: BTreeMap<&'p str, &'c Interface>,
-    /// The applications with a changed function.
-    changed: BTreeSet<&'c ApplicationName>,
+pub(super) struct Code<'a> {
+    pub(super) program: &'a Program<'a>,
+    pub(super) graph: &'a CallGraph<'a>,
+    programs: Programs<'a>,
+    /// The functions that changed, or that the other release lacks.
+    pub(super) changed: BTreeSet<&'a FunctionId>,
+    /// The functions that may read a changed file.
+    pub(super) file_readers: &'a BTreeSet<FunctionId>,
+    /// The modules that `libraries.toml` does not list.
+    pub(super) analysed: BTreeMap<&'a str, &'a Interface>,
+    changed_applications: BTreeSet<&'a ApplicationName>,
     exports_by_name: OnceCell<FxHashMap<String, Vec<FunctionId>>>,
 }
 
-impl<'c, 'p, 'r> Code<'c, 'p, 'r> {
-    pub(super) fn new<'f>(
-        [program, other]: [&'c Program<'p, 'r>; 2],
-        interfaces: &'c BTreeMap<&'p str, Rc<Interface>>,
-        changed: impl Iterator<Item = &'f FunctionId>,
-    ) -> Self {
-        let read = interfaces
-            .iter()
-            .filter(|(name, _)| libraries::of_module(program.application(name), name).is_none());
+impl<'a> Code<'a> {
+    pub(super) fn new(comparison: Comparison<'a>, file_readers: &'a BTreeSet<FunctionId>) -> Self {
+        let program = comparison.from;
+        let is_listed =
+            |module: &str| LIBRARIES.effects.of_module(program.application(module), module).is_some();
+        let changed = BTreeSet::from_iter(changed_functions(comparison.modules));
         Self {
             program,
-            other,
-            interfaces,
-            modules: read.map(|(name, interface)| (*name, &**interface)).collect(),
-            changed: changed.filter_map(|function| program.application(&function.module)).collect(),
+            graph: comparison.graph,
+            programs: comparison.programs(),
+            changed_applications: changed
+                .iter()
+                .filter_map(|function| program.application(&function.module))
+                .collect(),
+            changed,
+            file_readers,
+            analysed: program.interfaces().filter(|(module, _)| !is_listed(module)).collect(),
             exports_by_name: OnceCell::new(),
         }
     }
 
     pub(super) fn symbol(&self, function: &FunctionId) -> Symbol {
-        self.program.files.symbols.borrow_mut().of_id(function)
+        self.program.symbol(function)
     }
 
-    pub(super) fn id(&self, function: Symbol) -> FunctionId {
-        self.program.files.symbols.borrow().id(function)
+    pub(super) fn function(&self, symbol: Symbol) -> FunctionId {
+        self.program.function(symbol)
     }
 
-    pub(super) fn functions(&self, module: &str) -> Result<Rc<Vec<Dependence>>, ReleaseError> {
-        self.program.dependences(module, self.other)
+    pub(super) fn traces(&self, module: &str) -> &'a [Trace] {
+        self.programs.traces(module)
     }
 
-    /// Whether this module belongs to an application in which something changed.
+    pub(super) fn traces_in_other_release(&self, module: &str) -> &'a [Trace] {
+        self.programs.reversed().traces(module)
+    }
+
+    /// `None` for a module that is listed or missing.
+    pub(super) fn analysed_module(&self, module: &str) -> Option<&'a Interface> {
+        self.analysed.get(module).copied()
+    }
+
+    pub(super) fn is_analysed(&self, module: &str) -> bool {
+        self.analysed.contains_key(module)
+    }
+
+    /// Whether a module belongs to an application in which something changed, which is taken to be the app's own.
     pub(super) fn is_own(&self, module: &str) -> bool {
-        self.program.application(module).is_some_and(|application| self.changed.contains(application))
+        self.program
+            .application(module)
+            .is_some_and(|application| self.changed_applications.contains(application))
     }
 
-    /// `None` if the function's code is read.
+    /// What a call leaves behind. `None` if the callee's code is analysed instead.
     pub(super) fn effect(&self, module: &str, name: &str) -> Option<Effect> {
-        let listed = libraries::of_call(self.program.application(module), module, name);
-        listed.or_else(|| (!self.modules.contains_key(module)).then_some(Effect::Unknown))
+        let listed = LIBRARIES.effects.of_call(self.program.application(module), module, name);
+        if listed.is_some() || self.is_analysed(module) { listed } else { Some(Effect::Unknown) }
     }
 
     pub(super) fn effect_of(&self, site: &Site) -> Option<Effect> {
-        let Target::Remote(callee) = &site.target else { return None };
+        let callee = site.remote()?;
         self.effect(&callee.module, &callee.name)
     }
 
-    /// The function that a site in this module names, if its code is read.
-    pub(super) fn callee(&self, module: &[Dependence], site: &Site) -> Option<FunctionId> {
+    /// The function that a site in this module names, if its code is analysed.
+    pub(super) fn analysed_callee(&self, module: &[Trace], site: &Site) -> Option<FunctionId> {
         match &site.target {
             Target::Local(callee) => Some(module[*callee].id.clone()),
             Target::Remote(callee) if self.effect_of(site).is_none() => Some(callee.clone()),
@@ -80,43 +103,47 @@ impl<'c, 'p, 'r> Code<'c, 'p, 'r> {
 
     /// Whether a site reads an ETS table or a persistent term.
     pub(super) fn reads_a_store(&self, site: &Site) -> bool {
-        matches!(&site.target, Target::Remote(callee) if ["ets", "persistent_term"].contains(&callee.module.as_str()))
+        site.remote().is_some_and(|callee| LIBRARIES.storage.in_memory.contains(callee))
             && matches!(self.effect_of(site), Some(Effect::None | Effect::Read))
     }
 
-    /// The function of each read that may be of a store of this module. `name` is `None` if it is computed.
-    pub(super) fn readers(&self, owner: &str, name: Option<&str>) -> Result<Vec<FunctionId>, ReleaseError> {
-        let mut found = Vec::new();
-        for (other, interface) in &self.modules {
-            let is_named = self.is_own(other) && name.is_some_and(|name| interface.may_start(name));
-            if *other != owner && !is_named {
+    /// For each site that may read a store of the module `owner`, the function that has it. `store` is `None` if the store's
+    /// name is computed.
+    pub(super) fn readers_of_store(&self, owner: &str, store: Option<&str>) -> Vec<FunctionId> {
+        let may_read_it = |site: &&Site| {
+            self.reads_a_store(site)
+                && site.store_name().zip(store).is_none_or(|(read, wanted)| read == wanted)
+        };
+        let mut readers = Vec::new();
+        for (&name, interface) in &self.analysed {
+            let names_the_store = self.is_own(name) && store.is_some_and(|store| interface.has_name(store));
+            if name != owner && !names_the_store {
                 continue;
             }
-            let module = self.functions(other)?;
-            let is_it = |site: &&Site| {
-                self.reads_a_store(site) && site.store().zip(name).is_none_or(|(one, other)| one == other)
-            };
+            let module = self.traces(name);
             for function in module.iter().filter(|function| !function.id.is_generated()) {
-                let sites = function.parts.iter().flat_map(|part| &module[*part].sites);
-                found.extend(sites.filter(is_it).map(|_| function.id.clone()));
+                readers.extend(
+                    function.sites_with_funs(module).filter(may_read_it).map(|_| function.id.clone()),
+                );
             }
         }
-        Ok(found)
+        readers
     }
 
-    /// The exports with this name in all modules that are read.
+    /// The exports with this name in all analysed modules.
     pub(super) fn exports_named(&self, name: &str) -> &[FunctionId] {
-        let all = self.exports_by_name.get_or_init(|| {
-            let mut all = FxHashMap::<_, Vec<_>>::default();
-            for function in self.modules.values().flat_map(|module| module.exported()) {
-                all.entry(function.name.clone()).or_default().push(function);
+        let by_name = self.exports_by_name.get_or_init(|| {
+            let mut by_name = FxHashMap::<_, Vec<_>>::default();
+            for function in self.analysed.values().flat_map(|module| module.exported()) {
+                by_name.entry(function.name.clone()).or_default().push(function);
             }
-            all
+            by_name
         });
-        all.get(name).map_or(&[], Vec::as_slice)
+        by_name.get(name).map_or(&[], Vec::as_slice)
     }
 
-    /// The functions that a call through a variable in `caller` may reach. `None` if they are unknown.
+    /// The analysed functions that a call through a variable in the module `caller` may reach. `None` if the call may also
+    /// reach something unknown.
     pub(super) fn dynamic_callees(
         &self,
         caller: &str,
@@ -128,52 +155,56 @@ impl<'c, 'p, 'r> Code<'c, 'p, 'r> {
             name.is_none_or(|name| name == function.name) && arity.is_none_or(|arity| arity == function.arity)
         };
         if let Some(module) = module {
-            return match self.modules.get(module) {
-                Some(interface) => Some(interface.exported().filter(fits).collect()),
-                None => (self.effect(module, name.unwrap_or_default()) == Some(Effect::None)).then(Vec::new),
-            };
+            if let Some(interface) = self.analysed_module(module) {
+                return Some(interface.exported().filter(fits).collect());
+            }
+            let is_harmless = self.effect(module, name.unwrap_or_default()) == Some(Effect::None);
+            return if is_harmless { Some(Vec::new()) } else { None };
         }
         let name = name?;
-        let mut found = Vec::from_iter(self.exports_named(name).iter().filter(|one| fits(one)).cloned());
-        if self.modules.get(caller).is_some_and(|interface| interface.exports("__protocol__", 1)) {
-            found.retain(|function| function.module.starts_with(caller));
-            return Some(found);
+        let mut callees =
+            Vec::from_iter(self.exports_named(name).iter().filter(|export| fits(export)).cloned());
+        if self.analysed_module(caller).is_some_and(|interface| interface.roles.is_protocol) {
+            callees.retain(|function| function.module.starts_with(caller));
+            return Some(callees);
         }
         // Elixir compiles `map.key` to such a call too, in case the map turns out to be a module.
-        let is_known = !found.is_empty() || arity == Some(0) || self.is_harmless_in_libraries(name);
-        is_known.then_some(found)
+        let is_explained = !callees.is_empty() || arity == Some(0) || self.is_harmless_in_libraries(name);
+        if is_explained { Some(callees) } else { None }
     }
 
     /// Whether listed libraries have functions of this name, and all of them are harmless.
     fn is_harmless_in_libraries(&self, name: &str) -> bool {
-        let exporters = self.interfaces.iter().filter(|(_, interface)| interface.exports_any(&[name]));
+        let exporters = self.program.interfaces().filter(|(_, interface)| interface.exports_name(name));
         let effects = Vec::from_iter(exporters.map(|(module, _)| self.effect(module, name)));
         !effects.is_empty() && effects.iter().all(|effect| *effect == Some(Effect::None))
     }
 
     /// Of these modules and those that they name, the ones that can reach an effect. The others only compute, so their
     /// values need not be followed.
-    pub(super) fn with_effects(
+    pub(super) fn modules_with_effects(
         &self,
-        from: impl IntoIterator<Item = &'p str>,
-    ) -> Result<BTreeSet<&'p str>, ReleaseError> {
-        let all = FxHashSet::from_iter(self.modules.keys().copied());
-        let named = |module: &'p str| self.modules[module].names().filter_map(|name| all.get(name).copied());
+        starts: impl IntoIterator<Item = &'a str>,
+    ) -> BTreeSet<&'a str> {
+        let analysed = FxHashSet::from_iter(self.analysed.keys().copied());
+        let named_by =
+            |module: &'a str| self.analysed[module].names().filter_map(|name| analysed.get(name).copied());
+        let is_harmless = |(callee, name, _)| {
+            analysed.contains(callee)
+                || matches!(self.effect(callee, name), Some(Effect::None | Effect::Read))
+        };
         let mut users = FxHashMap::<_, Vec<_>>::default();
-        let mut direct = Vec::new();
-        for module in reachable(from, named) {
-            for other in named(module) {
-                users.entry(other).or_default().push(module);
+        let mut with_own_effects = Vec::new();
+        for module in reachable(starts, named_by) {
+            for named in named_by(module) {
+                users.entry(named).or_default().push(module);
             }
-            let is_harmless = |(callee, name, _)| {
-                all.contains(callee) || matches!(self.effect(callee, name), Some(Effect::None | Effect::Read))
-            };
-            if !self.modules[module].imports().all(is_harmless)
-                || self.program.calls(module)?.has_hidden_effects
+            if !self.analysed[module].imports().all(is_harmless)
+                || self.program.calls(module).has_hidden_effects
             {
-                direct.push(module);
+                with_own_effects.push(module);
             }
         }
-        Ok(reachable(direct, |module| users.get(module).into_iter().flatten().copied()))
+        reachable(with_own_effects, |module| users.get(module).into_iter().flatten().copied())
     }
 }

@@ -1,15 +1,18 @@
 //! Finds the holders: everything that outlives a request, and that changed code can run in or feed.
 //!
-//! A value is *tainted* if it may differ between the two releases. `affected` goes up the call graph to the functions whose
-//! result may be tainted. `visitor` goes down from each of them, along the calls that get a tainted value or depend on one,
-//! until a call leaves the app's code. Unless `libraries.toml` knows that call to be harmless, it names a candidate. The VM
-//! says which candidates exist.
+//! A value is *tainted* if it may differ between the two releases. The search has two phases:
+//!
+//! 1. [`affected`] goes up the call graph, to the functions whose result may be tainted.
+//! 2. [`visitor`] goes down from each of them, along the calls that get a tainted value or depend on one, until a call
+//!    leaves the app's code. Unless `libraries.toml` knows that call to be harmless, [`sinks`] names a [`Candidate`].
+//!
+//! The VM then says which candidates exist.
 
 mod affected;
+mod affected_walk;
 mod caches;
 mod candidate;
 mod code;
-mod libraries;
 mod processes;
 mod roots;
 mod search;
@@ -17,44 +20,27 @@ mod sinks;
 mod taint;
 mod visitor;
 
-pub use candidate::Candidate;
 pub(crate) use candidate::merged;
-pub(crate) use visitor::Differences;
+pub use candidate::{Candidate, Place};
 
-use crate::graph::callers::{Callers, Index};
-use crate::releases::program::Program;
-use crate::rules::startup::roots::Graph;
-use affected::Affected;
+use crate::rules::Comparison;
 use code::Code;
-use relupd_release::info::ReleaseError;
+use relupd_release::function::FunctionId;
+use std::collections::BTreeSet;
 use visitor::Visitor;
 
-/// The candidates in the first of the two releases.
-pub(crate) fn find<'p, 'r>(
-    programs: [&Program<'p, 'r>; 2],
-    graph: &Graph<'_, 'p, 'r>,
-    index: &mut Index<'_, 'p, 'r>,
-    callers: Callers<'_>,
-    differences: &Differences<'_>,
-) -> Result<Vec<Candidate>, ReleaseError> {
-    let code = Code::new(programs, &graph.interfaces, differences.functions.iter().copied());
-    let affected = Affected::find(
-        &code,
-        index,
-        callers,
-        differences.functions.iter().copied().chain(differences.readers),
-    )?;
-    let mut visitor = Visitor::new(&code, &affected, differences);
-    roots::of_affected(&mut visitor.search, &code, graph, &affected)?;
-    for function in &differences.functions {
-        roots::of_changed_library(&mut visitor.search, &code, function);
-    }
-    visitor.run()?;
-    if let Some(broadcast) = visitor.search.broadcast {
-        for module in processes::subscribers(&code, index)? {
-            visitor.search.feed(&module, broadcast);
+/// The candidates in the running release. `readers` are the functions that may read a changed file.
+pub(crate) fn find(comparison: Comparison<'_>, readers: &BTreeSet<FunctionId>) -> Vec<Candidate> {
+    let code = Code::new(comparison, readers);
+    let affected = affected_walk::find(&code);
+    let mut visitor = Visitor::new(&code, &affected);
+    roots::add_all(&mut visitor.search, &code, &affected);
+    visitor.run();
+    if let Some(broadcaster) = visitor.search.first_broadcaster {
+        for module in processes::subscribers(&code) {
+            visitor.search.feed_processes(&module, broadcaster);
         }
-        visitor.run()?;
+        visitor.run();
     }
-    Ok(visitor.search.into_candidates())
+    visitor.search.into_candidates()
 }

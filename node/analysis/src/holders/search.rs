@@ -1,13 +1,13 @@
 //! The state of the search: the functions that get a tainted value, the way to each, and the candidates found so far.
 
 use super::affected::Affected;
-use super::candidate::{Candidate, merged};
+use super::candidate::{Candidate, Place, merged};
 use super::code::Code;
 use super::processes::{Role, keeps_state, role};
 use super::taint::Taint;
-use crate::beam::roles as phoenix;
-use crate::beam::{FunctionId, Symbol, source_name};
-use crate::verdict::inspection::Place;
+use crate::beam::{Interface, Symbol};
+use crate::libraries::LIBRARIES;
+use relupd_release::function::{FunctionId, source_name};
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::iter::successors;
@@ -16,33 +16,38 @@ use std::iter::successors;
 const PATH_END: usize = 6;
 
 struct Visit {
+    /// How the calls to the function may differ.
     taint: Taint,
     /// The function that first passed it a tainted value. `None` if it gets one from its own calls.
     from: Option<Symbol>,
 }
 
-pub(super) struct Search<'s, 'p, 'r> {
-    code: &'s Code<'s, 'p, 'r>,
-    affected: &'s Affected<'p>,
+impl Visit {
+    const START: Self = Self { taint: Taint::NONE, from: None };
+}
+
+pub(super) struct Search<'a> {
+    code: &'a Code<'a>,
+    affected: &'a Affected<'a>,
     visits: FxHashMap<Symbol, Visit>,
     pending: VecDeque<Symbol>,
     /// The modules whose callbacks all count as tainted.
-    entered: BTreeSet<&'p str>,
-    found: BTreeMap<(Place, String), Candidate>,
+    entered_modules: BTreeSet<&'a str>,
+    candidates: BTreeMap<(Place, String), Candidate>,
     /// The first function that broadcasts something tainted.
-    pub(super) broadcast: Option<Symbol>,
+    pub(super) first_broadcaster: Option<Symbol>,
 }
 
-impl<'s, 'p, 'r> Search<'s, 'p, 'r> {
-    pub(super) fn new(code: &'s Code<'s, 'p, 'r>, affected: &'s Affected<'p>) -> Self {
+impl<'a> Search<'a> {
+    pub(super) fn new(code: &'a Code<'a>, affected: &'a Affected<'a>) -> Self {
         Self {
             code,
             affected,
             visits: FxHashMap::default(),
             pending: VecDeque::new(),
-            entered: BTreeSet::new(),
-            found: BTreeMap::new(),
-            broadcast: None,
+            entered_modules: BTreeSet::new(),
+            candidates: BTreeMap::new(),
+            first_broadcaster: None,
         }
     }
 
@@ -55,25 +60,24 @@ impl<'s, 'p, 'r> Search<'s, 'p, 'r> {
     }
 
     pub(super) fn into_candidates(self) -> Vec<Candidate> {
-        merged(self.found.into_values())
+        merged(self.candidates.into_values())
     }
 
-    pub(super) fn add(&mut self, place: Place, module: &str, at: Symbol) -> &mut Candidate {
+    /// Adds a candidate that the function `at` in `module` runs in or writes to, unless it is known already.
+    pub(super) fn add_candidate(&mut self, place: Place, module: &str, at: Symbol) -> &mut Candidate {
         let key = (place.clone(), module.to_owned());
-        let path = if self.found.contains_key(&key) { Vec::new() } else { self.path(at) };
-        self.found.entry(key).or_insert_with(|| Candidate::new(place, module, path))
+        let path = if self.candidates.contains_key(&key) { Vec::new() } else { self.describe_path(at) };
+        self.candidates.entry(key).or_insert_with(|| Candidate::new(place, module, path))
     }
 
-    fn path(&self, to: Symbol) -> Vec<String> {
-        let mut symbols = Vec::from_iter(successors(Some(to), |one| self.visits.get(one)?.from));
-        let source = symbols.pop().unwrap_or(to);
-        symbols.extend(self.affected.path(source));
-        let named = symbols.into_iter().rev().map(|symbol| self.code.id(symbol)).filter(is_in_the_source);
-        let mut path = Vec::from_iter(named.map(|mut id| {
-            // Elixir appends ` (overridable 1)` to the name of a function that a macro wraps.
-            id.name.truncate(id.name.find(" (").unwrap_or(id.name.len()));
-            id.to_string()
-        }));
+    /// The names of the functions from a changed one up to an affected one, and from there down to `end`.
+    fn describe_path(&self, end: Symbol) -> Vec<String> {
+        let mut symbols = Vec::from_iter(successors(Some(end), |function| self.visits.get(function)?.from));
+        let top = symbols.pop().unwrap_or(end);
+        symbols.extend(self.affected.path(top));
+        let mut path = Vec::from_iter(
+            symbols.into_iter().rev().filter_map(|symbol| name_in_the_source(self.code.function(symbol))),
+        );
         path.dedup();
         if path.len() > 2 * PATH_END {
             path.splice(PATH_END..path.len() - PATH_END, ["...".to_owned()]);
@@ -82,26 +86,27 @@ impl<'s, 'p, 'r> Search<'s, 'p, 'r> {
     }
 
     /// Visits a function that is affected itself.
-    pub(super) fn begin_at(&mut self, symbol: Symbol) {
-        if self.visits.insert(symbol, Visit { taint: Taint::NONE, from: None }).is_none() {
-            self.pending.push_back(symbol);
+    pub(super) fn begin_at(&mut self, function: Symbol) {
+        if self.visits.insert(function, Visit::START).is_none() {
+            self.pending.push_back(function);
         }
     }
 
+    /// Visits a function that `from` calls with this taint. It is visited again whenever its taint grows.
     pub(super) fn enter(&mut self, function: &FunctionId, taint: Taint, from: Symbol) {
         let symbol = self.code.symbol(function);
-        self.visits.entry(from).or_insert(Visit { taint: Taint::NONE, from: None });
-        let known = self.visits.get(&symbol).map(|visit| visit.taint);
+        self.visits.entry(from).or_insert(Visit::START);
+        let taint_before = self.visits.get(&symbol).map(|visit| visit.taint);
         let visit = self.visits.entry(symbol).or_insert(Visit { taint, from: Some(from) });
         visit.taint = visit.taint.or(taint);
-        if known != Some(visit.taint) {
+        if taint_before != Some(visit.taint) {
             self.pending.push_back(symbol);
         }
     }
 
-    /// The processes of this module get a tainted value.
-    pub(super) fn feed(&mut self, module: &str, from: Symbol) {
-        let Some(interface) = self.code.modules.get(module) else { return };
+    /// Notes that the processes of this module get a tainted value from the function `from`.
+    pub(super) fn feed_processes(&mut self, module: &str, from: Symbol) {
+        let Some(interface) = self.code.analysed_module(module) else { return };
         let place = match role(interface) {
             Some(Role::Server) => Place::Server(module.to_owned()),
             Some(Role::Connection) => Place::Connections(module.to_owned()),
@@ -109,38 +114,46 @@ impl<'s, 'p, 'r> Search<'s, 'p, 'r> {
                 Place::Other(format!("any process that runs {}", source_name(module)))
             }
         };
-        self.add(place, module, from);
+        self.add_candidate(place, module, from);
         self.enter_callbacks(module, from);
     }
 
     /// What one callback puts into a state, an assign or a `conn`, the next may write anywhere. That outlasts the process.
-    pub(super) fn enter_callbacks(&mut self, first: &str, from: Symbol) {
+    pub(super) fn enter_callbacks(&mut self, first_module: &str, from: Symbol) {
         let code = self.code;
-        let mut next = Vec::from_iter(code.modules.get_key_value(first));
-        while let Some((name, module)) = next.pop() {
-            if !self.entered.insert(name) {
+        let mut pending = Vec::from_iter(code.analysed.get_key_value(first_module));
+        while let Some((name, module)) = pending.pop() {
+            if !self.entered_modules.insert(name) {
                 continue;
             }
-            let is_callback = |one: &FunctionId| {
-                keeps_state(module, one)
-                    || one.name == "terminate"
-                    || (phoenix::is_plug(module) && one.is("call", 2))
-            };
-            for callback in module.exported().filter(is_callback) {
+            for callback in module.exported().filter(|export| gets_the_state(module, export)) {
                 self.enter(&callback, Taint::ARGUMENTS, from);
             }
-            let named = module.names().filter_map(|other| code.modules.get_key_value(other));
-            if module.exports("on_mount", 4) {
-                next.extend(code.modules.iter().filter(|(_, other)| phoenix::is_live(other)));
-            } else if phoenix::is_router(module) {
-                next.extend(named.filter(|(_, other)| phoenix::is_plug(other) && !other.can_be_child()));
-            } else if phoenix::has_connections(module) {
-                next.extend(named.filter(|(_, other)| phoenix::has_connections(other)));
+            // The state moves on from a hook to any view, from a router to its plugs, and between connections.
+            let named = module.names().filter_map(|other| code.analysed.get_key_value(other));
+            if module.roles.is_hook {
+                pending.extend(code.analysed.iter().filter(|(_, other)| other.roles.is_live));
+            } else if module.roles.is_router {
+                pending.extend(named.filter(|(_, other)| other.roles.is_plug && !other.can_be_child()));
+            } else if module.roles.has_connections() {
+                pending.extend(named.filter(|(_, other)| other.roles.has_connections()));
             }
         }
     }
 }
 
-fn is_in_the_source(function: &FunctionId) -> bool {
-    !function.is_generated() && function.name != "phoenix_controller_pipeline"
+fn gets_the_state(module: &Interface, export: &FunctionId) -> bool {
+    keeps_state(module, export) || export.name == "terminate" || module.roles.handles_requests(export)
+}
+
+/// `None` for a function that the app's source does not have.
+fn name_in_the_source(mut function: FunctionId) -> Option<String> {
+    if function.is_generated() || LIBRARIES.generated.hidden.contains(&function) {
+        return None;
+    }
+    // Elixir appends ` (overridable 1)` to the name of a function that a macro wraps.
+    if let Some(suffix) = function.name.find(" (") {
+        function.name.truncate(suffix);
+    }
+    Some(function.to_string())
 }

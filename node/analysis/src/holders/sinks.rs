@@ -1,13 +1,13 @@
 //! Where a tainted call to a library leaves its arguments.
 
+use super::candidate::Place;
 use super::code::Code;
-use super::libraries::Effect;
 use super::processes::{Role, keeps_state, role};
 use super::taint::Taint;
-use crate::beam::dependence::{Dependence, Known, Site, Target};
-use crate::beam::roles as phoenix;
-use crate::beam::{FunctionId, reachable, source_name};
-use crate::verdict::inspection::Place;
+use crate::beam::{Known, Site, Target, Trace};
+use crate::libraries::{Effect, LIBRARIES};
+use crate::reachable::reachable;
+use relupd_release::function::{FunctionId, source_name};
 
 pub(super) enum Sink {
     Place(Place),
@@ -15,124 +15,137 @@ pub(super) enum Sink {
     Processes(String),
     /// A function that a library calls with the value.
     Function(FunctionId),
+    /// Every process that subscribes to a topic.
     Subscribers,
 }
 
-/// `site` refers to `callee`, and belongs to `function`.
-pub(super) fn of(
-    code: &Code<'_, '_, '_>,
-    module: &[Dependence],
-    function: &Dependence,
-    site: &Site,
-    callee: &FunctionId,
-    taint: Taint,
-) -> Vec<Sink> {
-    let writer = source_name(&function.id.module);
-    let argument = |number: usize| site.arguments.get(number).map_or(&Known::Nothing, |value| &value.known);
-    let unknown = || Place::Other(format!("whatever {writer} passes to {callee}"));
-    let place = match code.effect(&callee.module, &callee.name).unwrap_or(Effect::Unknown) {
-        Effect::None if callee.module == "erlang" && callee.is("exit", 2) => unknown(),
-        Effect::None | Effect::Read | Effect::Subscribe | Effect::Spawn | Effect::Stream => {
+/// A call from the app's code to a function that `libraries.toml` lists, or that is part of OTP or Elixir.
+pub(super) struct LibraryCall<'a> {
+    pub(super) code: &'a Code<'a>,
+    pub(super) module: &'a [Trace],
+    pub(super) caller: &'a Trace,
+    pub(super) site: &'a Site,
+    pub(super) callee: &'a FunctionId,
+}
+
+impl LibraryCall<'_> {
+    pub(super) fn sinks(&self, taint: Taint) -> Vec<Sink> {
+        let writer = source_name(&self.caller.id.module);
+        let other = |description: String| vec![Sink::Place(Place::Other(description))];
+        let unknown = || other(format!("whatever {writer} passes to {}", self.callee));
+        match self.code.effect_of(self.site).unwrap_or(Effect::Unknown) {
+            Effect::None if LIBRARIES.processes.signalling.contains(self.callee) => unknown(),
+            Effect::None | Effect::Read | Effect::Subscribe | Effect::Spawn | Effect::Stream => Vec::new(),
+            Effect::Cache if !taint.has_arguments() => Vec::new(),
+            Effect::Cache | Effect::Unknown => unknown(),
+            Effect::View => self.other_views(),
+            Effect::Broadcast => vec![Sink::Subscribers],
+            Effect::Environment => other("the application environment".to_owned()),
+            // The VM cannot find a table by its name unless that is registered.
+            Effect::Table if LIBRARIES.storage.creating_tables.contains(self.callee) => {
+                other(format!("an ETS table that {writer} creates"))
+            }
+            Effect::Table => match self.argument(0).atom() {
+                Some(name) => vec![Sink::Place(Place::Table(name.to_owned()))],
+                None => other(format!("an ETS table that {writer} writes to")),
+            },
+            Effect::Term => match self.site.store_name() {
+                Some(key) => vec![Sink::Place(Place::Term(key.to_owned()))],
+                None => other(format!("a persistent term that {writer} writes")),
+            },
+            Effect::Send => self.receivers(self.argument(0)),
+            Effect::Timer if self.callee.arity == 2 => self.receivers(&Known::OwnProcess),
+            Effect::Timer => self.receivers(self.argument(1)),
+            Effect::Start => self.started_server().map_or_else(unknown, |server| self.start_of(server)),
+        }
+    }
+
+    fn argument(&self, index: usize) -> &Known {
+        self.site.arguments.get(index).map_or(&Known::Nothing, |value| &value.known)
+    }
+
+    fn other_views(&self) -> Vec<Sink> {
+        // An atom names a component, which lives in the caller's own process.
+        if self.argument(0).atom().is_some() || matches!(self.argument(0), Known::OwnProcess) {
             return Vec::new();
         }
-        Effect::Cache if !taint.has_arguments() => return Vec::new(),
-        Effect::Cache | Effect::Unknown => unknown(),
-        Effect::View if matches!(argument(0), Known::Atom(_) | Known::OwnProcess) => return Vec::new(),
-        Effect::View => {
-            let views = code.modules.iter().filter(|(_, module)| phoenix::is_live(module));
-            return views.map(|(name, _)| Sink::Processes((*name).to_owned())).collect();
-        }
-        Effect::Broadcast => return vec![Sink::Subscribers],
-        Effect::Environment => Place::Other("the application environment".to_owned()),
-        // The VM cannot find a table by its name unless that is registered.
-        Effect::Table if callee.name == "new" => Place::Other(format!("an ETS table that {writer} creates")),
-        Effect::Table => match argument(0).atom() {
-            Some(name) => Place::Table(name.to_owned()),
-            None => Place::Other(format!("an ETS table that {writer} writes to")),
-        },
-        Effect::Term => match site.store() {
-            Some(key) => Place::Term(key.to_owned()),
-            None => Place::Other(format!("a persistent term that {writer} writes")),
-        },
-        Effect::Send => return receivers(code, module, function, callee, argument(0)),
-        Effect::Timer if callee.arity == 2 => return Vec::new(),
-        Effect::Timer => return receivers(code, module, function, callee, argument(1)),
-        Effect::Start => match started(code, function, site, callee) {
-            Some(server) => {
-                let is_start = |one: &FunctionId| {
-                    callee.name == "start_child" && ["child_spec", "start_link"].contains(&one.name.as_str())
-                };
-                let starts = code.modules[server.as_str()].exported().filter(is_start);
-                return starts.map(Sink::Function).chain([Sink::Processes(server)]).collect();
-            }
-            None => unknown(),
-        },
-    };
-    vec![Sink::Place(place)]
-}
+        let views = self.code.analysed.iter().filter(|(_, module)| module.roles.is_live);
+        views.map(|(name, _)| Sink::Processes((*name).to_owned())).collect()
+    }
 
-fn is_server(code: &Code<'_, '_, '_>, module: &str) -> bool {
-    code.modules.get(module).is_some_and(|interface| role(interface) == Some(Role::Server))
-}
-
-fn receivers(
-    code: &Code<'_, '_, '_>,
-    module: &[Dependence],
-    function: &Dependence,
-    callee: &FunctionId,
-    destination: &Known,
-) -> Vec<Sink> {
-    let sender = &function.id.module;
-    match destination {
+    fn receivers(&self, destination: &Known) -> Vec<Sink> {
+        let sender = &self.caller.id.module;
         // A process that lasts is a holder already, because the tainted code runs in it.
-        Known::OwnProcess => Vec::new(),
-        Known::Atom(name) if is_server(code, name) => vec![Sink::Processes(name.to_string())],
-        Known::Atom(name) => {
-            let servers = code
-                .modules
-                .iter()
-                .filter(|(other, one)| code.is_own(other) && one.may_start(name) && is_server(code, other));
-            let callbacks =
-                servers.flat_map(|(_, server)| server.exported().filter(|one| keeps_state(server, one)));
-            callbacks.map(Sink::Function).chain([Sink::Place(Place::Server(name.to_string()))]).collect()
+        if matches!(destination, Known::OwnProcess) {
+            return Vec::new();
         }
-        _ if ["call", "cast"].contains(&callee.name.as_str()) && is_client(code, module, function) => {
-            vec![Sink::Processes(sender.clone())]
+        match destination.atom() {
+            Some(name) if self.is_server(name) => vec![Sink::Processes(name.to_owned())],
+            Some(name) => self.registered_process(name),
+            None if self.is_client_of_its_module() => vec![Sink::Processes(sender.clone())],
+            None => {
+                vec![Sink::Place(Place::Other(format!("a process that {} sends to", source_name(sender))))]
+            }
         }
-        _ => vec![Sink::Place(Place::Other(format!("a process that {} sends to", source_name(sender))))],
     }
-}
 
-/// By convention, the functions of a server's module that do not run in the server talk to it.
-fn is_client(code: &Code<'_, '_, '_>, module: &[Dependence], function: &Dependence) -> bool {
-    let name = function.id.module.as_str();
-    if !is_server(code, name) {
-        return false;
+    /// Any of the app's servers that knows the name may be registered under it.
+    fn registered_process(&self, name: &str) -> Vec<Sink> {
+        let mut sinks = Vec::new();
+        for (module, interface) in &self.code.analysed {
+            if self.code.is_own(module) && interface.has_name(name) && self.is_server(module) {
+                sinks.extend(
+                    interface.exported().filter(|export| keeps_state(interface, export)).map(Sink::Function),
+                );
+            }
+        }
+        sinks.push(Sink::Place(Place::Server(name.to_owned())));
+        sinks
     }
-    let local = |site: &Site| if let Target::Local(callee) = site.target { Some(callee) } else { None };
-    let is_callback = |index: &usize| {
-        keeps_state(code.modules[name], &module[*index].id) || module[*index].id.name == "terminate"
-    };
-    let in_server = reachable((0..module.len()).filter(is_callback), |index| {
-        module[index].sites.iter().filter_map(local)
-    });
-    in_server.iter().all(|index| module[*index].id != function.id)
-}
 
-/// The server that a call starts, if its arguments name exactly one.
-fn started(
-    code: &Code<'_, '_, '_>,
-    function: &Dependence,
-    site: &Site,
-    callee: &FunctionId,
-) -> Option<String> {
-    let child = site.arguments.get(usize::from(callee.name == "start_child" || callee.arity == 4))?;
-    let in_child_spec = || {
-        child.sites().find_map(|index| match &function.sites[index].target {
+    /// By convention, the functions of a server's module that do not run in the server send their calls and casts to it.
+    fn is_client_of_its_module(&self) -> bool {
+        let Self { module, caller, .. } = *self;
+        if !["call", "cast"].contains(&self.callee.name.as_str()) || !self.is_server(&caller.id.module) {
+            return false;
+        }
+        let server = self.code.analysed[caller.id.module.as_str()];
+        let is_callback =
+            |index: &usize| keeps_state(server, &module[*index].id) || module[*index].id.name == "terminate";
+        let local_callee =
+            |site: &Site| if let Target::Local(callee) = site.target { Some(callee) } else { None };
+        let callbacks = (0..module.len()).filter(is_callback);
+        let run_in_the_server =
+            reachable(callbacks, |index| module[index].sites.iter().filter_map(local_callee));
+        run_in_the_server.iter().all(|index| module[*index].id != caller.id)
+    }
+
+    /// The server that the call starts, if its arguments name one.
+    fn started_server(&self) -> Option<&str> {
+        // A supervisor or a name to register comes first.
+        let index = if self.callee.name == "start_child" || self.callee.arity == 4 { 1 } else { 0 };
+        let child = self.site.arguments.get(index)?;
+        let module_in_child_spec = |site: usize| match &self.caller.sites[site].target {
             Target::Dynamic { module, name: Some(name), .. } if name == "start_link" => module.as_deref(),
             _ => None,
-        })
-    };
-    let module = child.known.parts().first().and_then(Known::atom).or_else(in_child_spec)?;
-    is_server(code, module).then(|| module.to_owned())
+        };
+        let module = child.known.tag().or_else(|| child.sites().find_map(module_in_child_spec))?;
+        if self.is_server(module) { Some(module) } else { None }
+    }
+
+    fn start_of(&self, server: &str) -> Vec<Sink> {
+        let mut sinks = Vec::new();
+        if self.callee.name == "start_child" {
+            let exports = self.code.analysed[server].exported();
+            sinks.extend(
+                exports.filter(|export| LIBRARIES.callbacks.of_children.contains(export)).map(Sink::Function),
+            );
+        }
+        sinks.push(Sink::Processes(server.to_owned()));
+        sinks
+    }
+
+    fn is_server(&self, module: &str) -> bool {
+        self.code.analysed_module(module).is_some_and(|interface| role(interface) == Some(Role::Server))
+    }
 }

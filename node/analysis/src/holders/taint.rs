@@ -1,9 +1,9 @@
 //! Follows the values that may differ between the two releases through one function.
 
-use crate::beam::dependence::{Dependence, Origin, Site, Value};
+use crate::beam::{Origin, Site, Trace, Value};
 use rustc_hash::FxHashMap;
 
-/// How a call may differ.
+/// How a call may differ between the two releases.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Taint {
     /// One bit for each argument. The last bit stands for all further ones.
@@ -46,79 +46,83 @@ impl Taint {
 
 /// What is true of a site however its function is called.
 #[derive(Clone, Copy)]
-pub(super) struct Given {
-    /// How the other release's code for it differs.
+pub(super) struct SiteFacts {
+    /// How the other release's code for the site differs.
     pub(super) edit: Taint,
-    /// Whether its result may differ even for the same arguments.
+    /// Whether the site's result may differ even for the same arguments.
     pub(super) is_source: bool,
-    /// Whether it starts a process, whose pid says nothing about the arguments.
+    /// Whether the site starts a process, whose pid says nothing about the arguments.
     pub(super) is_spawn: bool,
 }
 
-/// The taint of each site, if the function is called with `entry`.
-pub(super) fn of_sites(function: &Dependence, entry: Taint, given: &[Given]) -> Vec<Taint> {
+/// The taint of each site, if the function is called with the taint `entry`.
+pub(super) fn of_sites(function: &Trace, entry: Taint, facts: &[SiteFacts]) -> Vec<Taint> {
     let mut taints = Vec::<Taint>::new();
-    for (site, own) in function.sites.iter().zip(given) {
+    for (site, own) in function.sites.iter().zip(facts) {
         let is_tainted = |value: &Value| {
             value.origins.iter().any(|origin| match *origin {
                 Origin::Parameter(number) => entry.has_argument(number),
                 Origin::Site(index) => {
-                    given[index].is_source || (taints[index].has_arguments() && !given[index].is_spawn)
+                    facts[index].is_source || (taints[index].has_arguments() && !facts[index].is_spawn)
                 }
             })
         };
-        // The code that a new process runs is no input to it. What a fun has captured is followed where it is made.
-        let names_the_code = |value: &Value| {
-            let is_one_fun =
-                matches!(*value.origins, [Origin::Site(index)] if !function.sites[index].is_call);
-            own.is_spawn && (value.atom().is_some() || (is_one_fun && site.arguments.len() < 3))
-        };
         let mut taint = own.edit;
-        taint.control |= entry.control || is_tainted(&site.control);
-        for (number, _) in
-            (0..).zip(&site.arguments).filter(|(_, value)| is_tainted(value) && !names_the_code(value))
-        {
-            taint = taint.or(Taint::argument(number));
+        taint.control |= entry.control || is_tainted(&site.condition);
+        for (number, argument) in (0..).zip(&site.arguments) {
+            if is_tainted(argument) && !(own.is_spawn && is_spawned_code(function, site, argument)) {
+                taint = taint.or(Taint::argument(number));
+            }
         }
         taints.push(taint);
     }
     taints
 }
 
+/// Whether an argument of a spawn only names the code that the new process runs. That is no input to the process, and what
+/// a fun has captured is followed where the fun is made.
+fn is_spawned_code(function: &Trace, spawn: &Site, argument: &Value) -> bool {
+    let is_one_fun = matches!(*argument.origins, [Origin::Site(index)] if !function.sites[index].is_call);
+    argument.atom().is_some() || (is_one_fun && spawn.arguments.len() < 3)
+}
+
 /// How each site differs from those of the function's other version. A call is the same if that version makes it as often,
 /// with the same arguments, under the same conditions and in the same order.
 pub(super) fn edits(own: &[Site], other: &[Site]) -> Vec<Taint> {
-    let key = |site: &Site| (site.fingerprint, site.control.fingerprint);
-    let mut surplus = FxHashMap::<_, i64>::default();
-    for (sites, sign) in [(own, 1), (other, -1)] {
+    let identity = |site: &Site| (site.fingerprint, site.condition.fingerprint);
+    let mut counts = FxHashMap::<_, [usize; 2]>::default();
+    for (version, sites) in [own, other].into_iter().enumerate() {
         for site in sites {
-            *surplus.entry(key(site)).or_default() += sign;
+            counts.entry(identity(site)).or_default()[version] += 1;
         }
     }
-    let is_common = |site: &Site| surplus[&key(site)] == 0;
-    let mut common_calls = other.iter().filter(|site| site.is_call && is_common(site));
-    let edit = |site: &Site| {
-        if is_common(site) && (!site.is_call || common_calls.next().map(key) == Some(key(site))) {
+    let is_equally_often = |site: &Site| matches!(counts[&identity(site)], [here, there] if here == there);
+    let mut expected_calls = other.iter().filter(|site| site.is_call && is_equally_often(site)).map(identity);
+    let mut taints = Vec::new();
+    for site in own {
+        let is_same =
+            is_equally_often(site) && (!site.is_call || expected_calls.next() == Some(identity(site)));
+        taints.push(if is_same {
             Taint::NONE
-        } else if other.iter().any(|one| one.fingerprint == site.fingerprint) {
+        } else if other.iter().any(|counterpart| counterpart.fingerprint == site.fingerprint) {
             Taint::CONTROL
         } else {
             Taint::ALL
-        }
-    };
-    own.iter().map(edit).collect()
+        });
+    }
+    taints
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::beam::dependence::Target;
+    use crate::beam::Target;
 
     /// Each call has a number for its arguments, and one for its condition.
     fn calls(all: &[(u64, u64)]) -> Vec<Site> {
         let call = |&(fingerprint, condition): &(u64, u64)| {
-            let control = Value { fingerprint: condition, ..Value::default() };
-            Site { is_call: true, target: Target::Fun, arguments: Vec::new(), control, fingerprint }
+            let condition = Value { fingerprint: condition, ..Value::default() };
+            Site { is_call: true, target: Target::Fun, arguments: Vec::new(), condition, fingerprint }
         };
         all.iter().map(call).collect()
     }

@@ -2,269 +2,257 @@
 
 use super::affected::Affected;
 use super::caches;
+use super::candidate::Place;
 use super::code::Code;
-use super::libraries::Effect;
 use super::search::Search;
-use super::sinks::{self, Sink};
-use super::taint::{self, Given, Taint};
-use crate::beam::dependence::{Dependence, Site, Target};
-use crate::beam::roles as phoenix;
-use crate::beam::{FunctionId, Symbol, describes_its_module, is_eager, source_name};
-use crate::verdict::inspection::Place;
-use relupd_release::info::ReleaseError;
+use super::sinks::{LibraryCall, Sink};
+use super::taint::{self, SiteFacts, Taint};
+use crate::beam::{Site, Symbol, Target, Trace, describes_its_module};
+use crate::libraries::{Effect, LIBRARIES};
+use relupd_release::function::{FunctionId, source_name};
 use std::collections::BTreeSet;
 
-/// What differs in one of the two releases.
-pub(crate) struct Differences<'d> {
-    /// The functions that changed, or that the other release lacks.
-    pub(crate) functions: BTreeSet<&'d FunctionId>,
-    /// The functions that may read a changed file.
-    pub(crate) readers: &'d BTreeSet<FunctionId>,
-}
-
-/// A function that is being visited.
+/// The function whose sites are being followed.
 #[derive(Clone, Copy)]
-struct Within<'w> {
-    module: &'w [Dependence],
-    function: &'w Dependence,
+struct Current<'a> {
+    module: &'a [Trace],
+    function: &'a Trace,
+    /// The function that a candidate's path passes through. For a returned fun, that is the function that has received it.
     symbol: Symbol,
 }
 
-pub(super) struct Visitor<'v, 'p, 'r> {
-    code: &'v Code<'v, 'p, 'r>,
-    affected: &'v Affected<'p>,
-    differences: &'v Differences<'v>,
-    pub(super) search: Search<'v, 'p, 'r>,
+pub(super) struct Visitor<'a> {
+    code: &'a Code<'a>,
+    affected: &'a Affected<'a>,
+    pub(super) search: Search<'a>,
     /// The functions whose returned funs were followed.
-    makers_of_funs: BTreeSet<Symbol>,
+    followed_makers_of_funs: BTreeSet<Symbol>,
 }
 
-impl<'v, 'p, 'r> Visitor<'v, 'p, 'r> {
-    pub(super) fn new(
-        code: &'v Code<'v, 'p, 'r>,
-        affected: &'v Affected<'p>,
-        differences: &'v Differences<'v>,
-    ) -> Self {
-        Self {
-            code,
-            affected,
-            differences,
-            search: Search::new(code, affected),
-            makers_of_funs: BTreeSet::new(),
-        }
+impl<'a> Visitor<'a> {
+    pub(super) fn new(code: &'a Code<'a>, affected: &'a Affected<'a>) -> Self {
+        Self { code, affected, search: Search::new(code, affected), followed_makers_of_funs: BTreeSet::new() }
     }
 
-    pub(super) fn run(&mut self) -> Result<(), ReleaseError> {
+    pub(super) fn run(&mut self) {
         while let Some(symbol) = self.search.next_pending() {
-            let id = self.code.id(symbol);
-            let module = self.code.functions(&id.module)?;
-            if let Some(position) = module.iter().position(|function| function.id == id) {
-                self.visit(Within { module: &module, function: &module[position], symbol }, position)?;
-            }
+            let id = self.code.function(symbol);
+            let module = self.code.traces(&id.module);
+            let Some(index) = module.iter().position(|function| function.id == id) else { continue };
+            let enclosing =
+                module.iter().find(|function| !function.id.is_generated() && function.parts.contains(&index));
+            let named = enclosing.map_or(symbol, |function| self.code.symbol(&function.id));
+            self.visit(Current { module, function: &module[index], symbol }, named);
         }
-        Ok(())
     }
 
-    fn visit(&mut self, within: Within<'_>, position: usize) -> Result<(), ReleaseError> {
-        let Within { module, function, symbol } = within;
+    /// `named` is the function itself or, for a fun, the function that contains it.
+    fn visit(&mut self, current: Current<'_>, named: Symbol) {
+        let Current { module, function, symbol } = current;
         let id = &function.id;
         let entry = self.search.taint_of(symbol);
-        let named = module.iter().find(|one| !one.id.is_generated() && one.parts.contains(&position));
-        let named = self.code.symbol(&named.unwrap_or(function).id);
-        let given = self.given(within, named)?;
-        let calls_changed_code =
-            self.affected.contains(symbol) || (id.is_generated() && given.iter().any(|one| one.is_source));
+        let facts = self.facts_of_sites(current, named);
+        let calls_changed_code = self.affected.functions.contains(symbol)
+            || (id.is_generated() && facts.iter().any(|site| site.is_source));
         if calls_changed_code || entry != Taint::NONE {
-            let is_loop = self.code.program.calls(&id.module)?.leads_to_loop(named);
-            let running = self.search.add(Place::Running(id.module.clone()), &id.module, symbol);
-            running.functions.insert(id.name.clone());
-            if is_loop {
-                running.loops.insert(id.name.clone());
-            } else if calls_changed_code {
-                running.finite.insert(id.name.clone());
-            }
+            self.add_running_processes(current, named, calls_changed_code);
         }
-        if id.is("call", 2)
-            && entry != Taint::NONE
-            && self.code.modules.get(id.module.as_str()).is_some_and(|one| phoenix::is_router(one))
-        {
+        let is_router =
+            self.code.analysed_module(&id.module).is_some_and(|interface| interface.roles.is_router);
+        if is_router && id.is("call", 2) && entry != Taint::NONE {
             self.search.enter_callbacks(&id.module, symbol);
         }
         // Unchanged funs may get other values, or not run at all, if a changed function returns them among others.
-        if self.differences.functions.contains(id) && !renders_or_routes(function) {
-            self.follow_returned_funs(within, Some(id.clone()))?;
+        if self.code.changed.contains(id) && !renders_or_routes(function) {
+            self.follow_returned_funs(symbol, id.clone());
         }
-        let taints = taint::of_sites(function, entry, &given);
+        let taints = taint::of_sites(function, entry, &facts);
         for (index, site) in function.sites.iter().enumerate() {
             let mut taint = taints[index];
             if taint != Taint::NONE
-                && let Some(ignored) = caches::ignored_by(self.code, module, function, index)?
+                && let Some(irrelevant) = caches::irrelevant_taint(self.code, module, function, index)
             {
-                taint = taint::of_sites(function, entry.without(ignored), &given)[index];
+                taint = taint::of_sites(function, entry.without(irrelevant), &facts)[index];
             }
-            // A route only names its controller.
-            if taint != Taint::NONE && (site.is_call || id.name != "__match_route__") {
-                self.follow(within, site, if site.is_call { taint } else { taint.in_any_position() });
-            } else if let Target::Local(fun) = site.target
-                && given[index].is_source
-            {
-                self.search.enter(&module[fun].id, Taint::NONE, symbol);
-            }
-            if site.is_call && (taint != Taint::NONE || given[index].is_source) {
-                self.follow_funs(within, site, taint, given[index].is_source)?;
-            }
+            self.visit_site(current, site, taint, facts[index].is_source);
         }
-        Ok(())
     }
 
-    fn given(&self, within: Within<'_>, named: Symbol) -> Result<Vec<Given>, ReleaseError> {
-        let Dependence { id, sites, .. } = within.function;
-        let edits = if self.differences.readers.contains(id) {
+    fn visit_site(&mut self, current: Current<'_>, site: &Site, taint: Taint, is_source: bool) {
+        let is_tainted = taint != Taint::NONE;
+        if is_tainted && site.is_call {
+            self.follow(current, site, taint);
+        } else if is_tainted && !LIBRARIES.phoenix.matches_routes.contains(&current.function.id) {
+            self.follow(current, site, taint.in_any_position());
+        } else if is_source && let Target::Local(callee) = site.target {
+            self.search.enter(&current.module[callee].id, Taint::NONE, current.symbol);
+        }
+        if site.is_call && (is_tainted || is_source) {
+            self.follow_passed_funs(current, site, taint, is_source);
+        }
+    }
+
+    /// A process that is in this function may have a value from the old code on its stack.
+    fn add_running_processes(&mut self, current: Current<'_>, named: Symbol, calls_changed_code: bool) {
+        let FunctionId { module, name, .. } = &current.function.id;
+        let candidate = self.search.add_candidate(Place::Running(module.clone()), module, current.symbol);
+        candidate.functions.insert(name.clone());
+        if self.code.program.calls(module).leads_to_loop(named) {
+            candidate.loops.insert(name.clone());
+        } else if calls_changed_code {
+            candidate.finite.insert(name.clone());
+        }
+    }
+
+    fn facts_of_sites(&self, current: Current<'_>, named: Symbol) -> Vec<SiteFacts> {
+        let code = self.code;
+        let Trace { id, sites, .. } = current.function;
+        let edits = if code.file_readers.contains(id) {
             vec![Taint::ALL; sites.len()]
-        } else if self.differences.functions.contains(id) && !describes_its_module(&id.name) {
-            let other = self.code.other.dependences(&id.module, self.code.program)?;
-            taint::edits(sites, other.iter().find(|one| one.id == *id).map_or(&[], |one| &one.sites))
+        } else if code.changed.contains(id) && !describes_its_module(&id.name, id.arity) {
+            let other_version =
+                code.traces_in_other_release(&id.module).iter().find(|function| function.id == *id);
+            taint::edits(sites, other_version.map_or(&[], |function| &function.sites))
         } else {
             vec![Taint::NONE; sites.len()]
         };
-        let given = |(site, edit)| Given {
+        let facts = |(site, edit)| SiteFacts {
             edit,
-            is_source: self.affected.is_source(self.code, within.module, named, site),
-            is_spawn: self.code.effect_of(site) == Some(Effect::Spawn),
+            is_source: self.affected.sources(code).is_source(current.module, named, site),
+            is_spawn: code.effect_of(site) == Some(Effect::Spawn),
         };
-        Ok(sites.iter().zip(edits).map(given).collect())
+        sites.iter().zip(edits).map(facts).collect()
     }
 
     /// A callee may call the funs that it is given. Their effects are charged to the function that made them.
-    fn follow_funs(
-        &mut self,
-        within: Within<'_>,
-        call: &Site,
-        taint: Taint,
-        is_source: bool,
-    ) -> Result<(), ReleaseError> {
-        let is_built_in = matches!(&call.target, Target::Remote(callee) if callee.module == "erlang");
+    fn follow_passed_funs(&mut self, current: Current<'_>, call: &Site, taint: Taint, is_source: bool) {
+        let is_built_in = call.remote().is_some_and(|callee| callee.module == "erlang");
         if is_built_in && self.code.effect_of(call) == Some(Effect::None) {
-            return Ok(());
+            return;
         }
         for (number, argument) in (0..).zip(&call.arguments) {
-            let others_differ = is_source || taint.without(Taint::argument(number)) != Taint::NONE;
-            let is_called = call.target == Target::Fun && number + 1 == call.arguments.len() as u64;
-            for index in within.function.sites_behind([argument], |site| may_return_funs(within.module, site))
+            // If nothing else about the call differs, the fun is called as before, although it may have captured other values.
+            let may_be_called_differently =
+                is_source || taint.without(Taint::argument(number)) != Taint::NONE;
+            let is_the_callee = call.target == Target::Fun && number + 1 == call.arguments.len() as u64;
+            for index in
+                current.function.sites_behind([argument], |site| may_return_funs(current.module, site))
             {
-                let site = &within.function.sites[index];
-                if !site.is_call {
-                    self.follow(within, site, if others_differ { Taint::ALL } else { Taint::ARGUMENTS });
-                } else if is_called && others_differ && self.code.effect_of(site) == Some(Effect::Read) {
-                    self.add_unknown_callee(within);
-                } else if others_differ {
-                    self.follow_returned_funs(within, self.code.callee(within.module, site))?;
+                let origin = &current.function.sites[index];
+                if !origin.is_call {
+                    self.follow(
+                        current,
+                        origin,
+                        if may_be_called_differently { Taint::ALL } else { Taint::ARGUMENTS },
+                    );
+                } else if !may_be_called_differently {
+                    continue;
+                } else if is_the_callee && self.code.effect_of(origin) == Some(Effect::Read) {
+                    self.add_unknown_callee(current);
+                } else if let Some(maker) = self.code.analysed_callee(current.module, origin) {
+                    self.follow_returned_funs(current.symbol, maker);
                 }
             }
         }
-        Ok(())
     }
 
-    /// The funs in the result of this function may be called with anything.
-    fn follow_returned_funs(
-        &mut self,
-        within: Within<'_>,
-        maker: Option<FunctionId>,
-    ) -> Result<(), ReleaseError> {
-        let mut next = Vec::from_iter(maker);
-        while let Some(id) = next.pop() {
-            if !self.makers_of_funs.insert(self.code.symbol(&id)) {
+    /// The funs that `maker` returns to `receiver` may be called with anything.
+    fn follow_returned_funs(&mut self, receiver: Symbol, maker: FunctionId) {
+        let mut pending = vec![maker];
+        while let Some(id) = pending.pop() {
+            if !self.followed_makers_of_funs.insert(self.code.symbol(&id)) {
                 continue;
             }
-            let module = self.code.functions(&id.module)?;
+            let module = self.code.traces(&id.module);
             let Some(function) = module.iter().find(|function| function.id == id) else { continue };
-            for index in function.sites_behind([&function.result], |site| may_return_funs(&module, site)) {
-                let site = &function.sites[index];
-                if site.is_call {
-                    next.extend(self.code.callee(&module, site));
+            for index in function.sites_behind([&function.result], |site| may_return_funs(module, site)) {
+                let origin = &function.sites[index];
+                if origin.is_call {
+                    pending.extend(self.code.analysed_callee(module, origin));
                 } else {
-                    self.follow(
-                        Within { module: &module, function, symbol: within.symbol },
-                        site,
-                        Taint::ALL,
-                    );
+                    self.follow(Current { module, function, symbol: receiver }, origin, Taint::ALL);
                 }
             }
         }
-        Ok(())
     }
 
-    fn follow(&mut self, within: Within<'_>, site: &Site, taint: Taint) {
+    /// Passes a taint on to the target of a site.
+    fn follow(&mut self, current: Current<'_>, site: &Site, taint: Taint) {
+        let Current { module, function: caller, symbol } = current;
         let code = self.code;
         match &site.target {
-            Target::Local(callee) => self.search.enter(&within.module[*callee].id, taint, within.symbol),
+            Target::Local(callee) => self.search.enter(&module[*callee].id, taint, symbol),
             Target::Remote(callee) if code.effect_of(site).is_none() => {
-                self.search.enter(callee, taint, within.symbol)
+                self.search.enter(callee, taint, symbol)
             }
             Target::Remote(callee) => {
-                for sink in sinks::of(code, within.module, within.function, site, callee, taint) {
-                    match sink {
-                        Sink::Processes(module) => self.search.feed(&module, within.symbol),
-                        Sink::Function(function) => self.search.enter(&function, Taint::ALL, within.symbol),
-                        Sink::Subscribers => {
-                            self.search.broadcast = self.search.broadcast.or(Some(within.symbol))
-                        }
-                        Sink::Place(place) => {
-                            self.search.add(place, &within.function.id.module, within.symbol);
-                        }
-                    }
+                let call = LibraryCall { code, module, caller, site, callee };
+                for sink in call.sinks(taint) {
+                    self.add_sink(current, sink);
                 }
             }
             Target::Dynamic { module, name, arity } => {
-                let callees = code.dynamic_callees(
-                    &within.function.id.module,
-                    module.as_deref(),
-                    name.as_deref(),
-                    *arity,
-                );
-                if callees.is_none() && site.is_call {
-                    self.add_unknown_callee(within);
-                }
-                // A tainted module or name decides which function runs.
-                let has_other_callee = match arity {
-                    Some(arity) => taint.has_argument(*arity) || taint.has_argument(arity + 1),
-                    None => taint.has_arguments(),
-                };
-                for callee in callees.into_iter().flatten() {
-                    self.search.enter(
-                        &callee,
-                        if has_other_callee { Taint::ALL } else { taint },
-                        within.symbol,
-                    );
+                match code.dynamic_callees(&caller.id.module, module.as_deref(), name.as_deref(), *arity) {
+                    Some(callees) => {
+                        for callee in callees {
+                            self.search.enter(&callee, taint_of_dynamic_call(taint, *arity), symbol);
+                        }
+                    }
+                    None if site.is_call => self.add_unknown_callee(current),
+                    None => {}
                 }
             }
             Target::Fun | Target::Module(_) => {}
         }
     }
 
-    fn add_unknown_callee(&mut self, within: Within<'_>) {
-        let module = &within.function.id.module;
+    fn add_sink(&mut self, current: Current<'_>, sink: Sink) {
+        match sink {
+            Sink::Processes(module) => self.search.feed_processes(&module, current.symbol),
+            Sink::Function(function) => self.search.enter(&function, Taint::ALL, current.symbol),
+            Sink::Subscribers => {
+                self.search.first_broadcaster.get_or_insert(current.symbol);
+            }
+            Sink::Place(place) => {
+                self.search.add_candidate(place, &current.function.id.module, current.symbol);
+            }
+        }
+    }
+
+    fn add_unknown_callee(&mut self, current: Current<'_>) {
+        let module = &current.function.id.module;
         let place = Place::Other(format!("whatever {} calls through a variable", source_name(module)));
-        self.search.add(place, module, within.symbol);
+        self.search.add_candidate(place, module, current.symbol);
     }
 }
 
+/// The module and the name follow the arguments. If one of them is tainted, another function may run.
+fn taint_of_dynamic_call(taint: Taint, arity: Option<u64>) -> Taint {
+    let may_have_other_callee = match arity {
+        Some(arity) => taint.has_argument(arity) || taint.has_argument(arity + 1),
+        None => taint.has_arguments(),
+    };
+    if may_have_other_callee { Taint::ALL } else { taint }
+}
+
 /// A comprehension, a map or a fold returns what it has computed, and not the funs that it was given.
-fn may_return_funs(module: &[Dependence], site: &Site) -> bool {
+fn may_return_funs(module: &[Trace], site: &Site) -> bool {
     match &site.target {
         Target::Local(callee) => !site.is_call || !module[*callee].id.is_generated(),
         Target::Remote(callee) => {
-            let computes = ["each", "fold", "map", "reduce"].iter().any(|verb| callee.name.contains(verb));
-            !computes || !is_eager(&callee.module, &callee.name)
+            let is_traversal =
+                LIBRARIES.functions.traversal_words.iter().any(|word| callee.name.contains(word));
+            !is_traversal || !LIBRARIES.functions.eager.contains(callee)
         }
         Target::Dynamic { .. } | Target::Fun | Target::Module(_) => true,
     }
 }
 
 /// Phoenix calls the funs of a template or a route with the same values, whatever else the function returns.
-fn renders_or_routes(function: &Dependence) -> bool {
-    let is_rendered = |site: &Site| matches!(&site.target, Target::Module(name) if name == "Elixir.Phoenix.LiveView.Rendered");
-    function.id.name == "__match_route__"
-        || describes_its_module(&function.id.name)
-        || function.sites.iter().any(is_rendered)
+fn renders_or_routes(function: &Trace) -> bool {
+    let id = &function.id;
+    let renders = |site: &Site| matches!(&site.target, Target::Module(name) if LIBRARIES.generated.templates.contains(name));
+    LIBRARIES.phoenix.matches_routes.contains(id)
+        || describes_its_module(&id.name, id.arity)
+        || function.sites.iter().any(renders)
 }

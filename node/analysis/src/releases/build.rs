@@ -1,10 +1,11 @@
 //! What a build directory knows about a release, and the release itself does not.
 
-use crate::beam::{self, Records, is_elixir};
+use crate::beam::{self, Records};
+use relupd_release::function::is_elixir;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Collected when a release is pushed, and stored beside it.
+/// relupctl collects this when it pushes a release, and the cluster stores it beside the release.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BuildInfo {
@@ -24,12 +25,16 @@ impl BuildInfo {
     }
 
     /// Takes the records of a shipped module from the first of `built` that has the same code. A build directory may be
-    /// newer or older than the release.
+    /// newer or older than the release. If none fits, the records stay unknown, and a change to them calls for a restart.
     pub fn add(&mut self, module: &str, shipped: &[u8], built: impl IntoIterator<Item = Vec<u8>>) {
         let Ok(code) = beam::code_digest(shipped) else { return };
-        let mut same = built.into_iter().filter(|built| beam::code_digest(built) == Ok(code));
-        if let Some(records) = same.find_map(|built| beam::records(&built)) {
-            self.records.insert(module.to_owned(), records);
+        for candidate in built {
+            if beam::code_digest(&candidate) == Ok(code)
+                && let Ok(Some(records)) = beam::records(&candidate)
+            {
+                self.records.insert(module.to_owned(), records);
+                return;
+            }
         }
     }
 }

@@ -1,90 +1,22 @@
-//! The modules of a release, parsed on demand and only as far as needed.
+//! One release as the rules see it: its modules, parsed on demand and only as far as needed.
 
-use crate::beam::dependence::{Context, Dependence};
-use crate::beam::noise::Noise;
+use super::build::BuildInfo;
+use super::files::{Files, ParsedModule, have_same_content};
 use crate::beam::{
-    self, Beam, BeamError, Bodies, Calls, Digests, FunctionId, Interface, Records, Symbols, Texts,
+    self, Beam, BeamError, Bodies, Calls, Context, Digests, Interface, Name, Noise, Records, Symbol, Texts,
+    Trace,
 };
-use crate::releases::build::BuildInfo;
-use relupd_release::ids::{ApplicationName, Digest};
-use relupd_release::info::{ReleaseError, ReleaseInfo, content};
+use crate::libraries::{CallSet, is_platform};
+use relupd_release::function::FunctionId;
 use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry};
+use relupd_release::{ApplicationName, ReleaseInfo};
 use rustc_hash::FxHashMap;
-use std::cell::RefCell;
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::rc::Rc;
-
-/// The applications of OTP and Elixir. A derived upgrade never changes them.
-pub const PLATFORM: [&str; 42] = [
-    "asn1",
-    "common_test",
-    "compiler",
-    "crypto",
-    "debugger",
-    "dialyzer",
-    "diameter",
-    "edoc",
-    "eex",
-    "eldap",
-    "elixir",
-    "erl_docgen",
-    "erl_interface",
-    "erts",
-    "et",
-    "eunit",
-    "ex_unit",
-    "ftp",
-    "iex",
-    "inets",
-    "jinterface",
-    "kernel",
-    "logger",
-    "megaco",
-    "mix",
-    "mnesia",
-    "observer",
-    "odbc",
-    "os_mon",
-    "parsetools",
-    "public_key",
-    "reltool",
-    "runtime_tools",
-    "sasl",
-    "snmp",
-    "ssh",
-    "ssl",
-    "stdlib",
-    "syntax_tools",
-    "tftp",
-    "tools",
-    "xmerl",
-];
 
 /// The files of this many modules are in memory at once.
 const READ_AHEAD: usize = 256;
-
-#[must_use]
-pub fn is_platform(application: &str) -> bool {
-    PLATFORM.contains(&application)
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ChangeKind {
-    Added,
-    Removed,
-    Changed,
-}
-
-impl ChangeKind {
-    pub(crate) fn between<T>([before, after]: [Option<T>; 2]) -> Self {
-        match (before, after) {
-            (None, _) => Self::Added,
-            (Some(_), None) => Self::Removed,
-            (Some(_), Some(_)) => Self::Changed,
-        }
-    }
-}
 
 /// One of the two releases to compare.
 #[derive(Clone, Copy, Debug)]
@@ -93,252 +25,315 @@ pub struct Release<'r> {
     pub build: &'r BuildInfo,
 }
 
-/// Returns an entry's content, verified against its manifest.
-pub type ReadEntry<'r> = &'r mut dyn FnMut(&ManifestEntry) -> io::Result<Vec<u8>>;
-
-type Cache<T> = RefCell<FxHashMap<Digest, Option<Rc<T>>>>;
-
-/// Reads the files of both releases. Most modules are the same in both, so results are cached by content.
-pub(crate) struct Files<'r> {
-    read: RefCell<ReadEntry<'r>>,
-    digests: Cache<Digests>,
-    texts: Cache<Texts>,
-    interfaces: Cache<Interface>,
-    calls: Cache<Calls>,
-    pub(crate) symbols: RefCell<Symbols>,
-    bodies: Cache<Bodies>,
-    dependences: Cache<Vec<Dependence>>,
-    unreadable: RefCell<BTreeSet<String>>,
+/// The release that runs, and the one that replaces it. In a rollback, `from` is the newer one.
+#[derive(Clone, Copy)]
+pub(crate) struct Programs<'a> {
+    pub(crate) from: &'a Program<'a>,
+    pub(crate) to: &'a Program<'a>,
 }
 
-impl<'r> Files<'r> {
-    pub(crate) fn new(read: ReadEntry<'r>) -> Self {
-        Self {
-            read: RefCell::new(read),
-            digests: RefCell::default(),
-            texts: RefCell::default(),
-            interfaces: RefCell::default(),
-            calls: RefCell::default(),
-            symbols: RefCell::default(),
-            bodies: RefCell::default(),
-            dependences: RefCell::default(),
-            unreadable: RefCell::default(),
-        }
+impl<'a> Programs<'a> {
+    pub(crate) const fn both(self) -> [&'a Program<'a>; 2] {
+        [self.from, self.to]
     }
 
-    /// The modules that were needed so far and could not be parsed.
-    pub(crate) fn unreadable(&self) -> BTreeSet<String> {
-        self.unreadable.borrow().clone()
+    pub(crate) const fn reversed(self) -> Self {
+        Self { from: self.to, to: self.from }
     }
 
-    pub(crate) fn content(&self, entry: &ManifestEntry) -> Result<Vec<u8>, ReleaseError> {
-        (self.read.borrow_mut())(entry)
-            .map_err(|source| ReleaseError::Content { path: entry.path.to_string(), source })
-    }
-
-    /// `None` if there is no such module, or if it cannot be parsed.
-    pub(crate) fn beam(&self, entry: Option<&ManifestEntry>) -> Result<Option<Beam>, ReleaseError> {
-        Ok(entry.map(|entry| self.content(entry)).transpose()?.and_then(|content| Beam::parse(&content).ok()))
+    /// The traces of a module's functions in `from`. They depend on both releases, because a name in the code counts as a
+    /// module if either has one.
+    pub(crate) fn traces(self, module: &str) -> &'a [Trace] {
+        let is_unchanged = have_same_content(self.both().map(|program| program.module_file(module)));
+        let context = Context {
+            is_module: &|name| self.from.has_module(name) || self.to.has_module(name),
+            noise: if is_unchanged { None } else { Some(self.from.noise()) },
+        };
+        let traces = self.from.cached(module, |parsed| &parsed.traces, |file| beam::traces(file, context));
+        traces.map_or(&[], Vec::as_slice)
     }
 }
 
-/// Whether both releases have a file with the same content, or neither has it. Permissions are ignored.
-pub(crate) fn same(entries: [Option<&ManifestEntry>; 2]) -> bool {
-    match entries.map(|entry| entry.map(|entry| &entry.kind)) {
-        [Some(EntryKind::File { digest, .. }), Some(EntryKind::File { digest: other, .. })] => {
-            digest == other
-        }
-        [one, other] => one == other,
-    }
-}
-
-pub(crate) struct ModuleFile<'r> {
+struct Module<'a> {
+    name: &'a str,
     /// `None` for a consolidated protocol.
-    pub(crate) application: Option<ApplicationName>,
-    pub(crate) entry: &'r ManifestEntry,
-    pub(crate) digest: Digest,
+    application: Option<ApplicationName>,
+    file: &'a ManifestEntry,
+    parsed: Rc<ParsedModule>,
 }
 
-pub(crate) struct Program<'p, 'r> {
-    pub(crate) manifest: &'p Manifest,
+/// The modules of OTP and Elixir are not part of a program, unless a method says so.
+///
+/// A module that is missing or cannot be parsed has no calls and no bodies. [`Program::unparsable_modules`] lists the
+/// latter, and each of them is a reason to restart.
+pub(crate) struct Program<'a> {
+    pub(crate) manifest: &'a Manifest,
     pub(crate) info: ReleaseInfo,
-    /// Without the modules of OTP and Elixir.
-    pub(crate) modules: BTreeMap<&'p str, ModuleFile<'p>>,
-    pub(crate) files: &'p Files<'r>,
-    pub(crate) build: &'p BuildInfo,
+    pub(crate) build: &'a BuildInfo,
+    files: &'a Files<'a>,
+    /// The modules, in the order of their names.
+    modules: Vec<Module<'a>>,
+    index_by_name: FxHashMap<&'a str, usize>,
+    index_by_number: FxHashMap<Name, usize>,
+    no_interface: Interface,
+    no_calls: Calls,
+    no_bodies: Bodies,
 }
 
-impl<'p, 'r> Program<'p, 'r> {
-    pub(crate) fn open(
-        Release { manifest, build }: Release<'p>,
-        files: &'p Files<'r>,
-    ) -> Result<Self, ReleaseError> {
-        let info = ReleaseInfo::extract(manifest, &mut **files.read.borrow_mut())?;
-        let own = info.applications.iter().filter(|one| !is_platform(one.name.as_str()));
-        let libraries = own.map(|one| (format!("lib/{one}/ebin/"), Some(one.name.clone())));
+impl<'a> Program<'a> {
+    pub(super) fn new(
+        Release { manifest, build }: Release<'a>,
+        info: ReleaseInfo,
+        files: &'a Files<'a>,
+    ) -> Self {
+        let applications = info.applications.iter().filter(|one| !is_platform(one.name.as_str()));
+        let libraries = applications.map(|one| (format!("lib/{one}/ebin/"), Some(one.name.clone())));
         // Consolidated protocols come first in the code path, so they replace the modules of the same name.
         let protocols = (manifest.own_path("consolidated/"), None);
-        let mut modules = BTreeMap::new();
+        let mut by_name = BTreeMap::new();
         for (directory, application) in libraries.chain([protocols]) {
-            for (name, entry) in manifest.below(&directory) {
-                if let (Some(module), EntryKind::File { digest, .. }) =
-                    (name.strip_suffix(".beam"), &entry.kind)
+            for (file_name, file) in manifest.below(&directory) {
+                if let Some(name) = file_name.strip_suffix(".beam")
+                    && let EntryKind::File { digest, .. } = file.kind
                 {
-                    modules.insert(
-                        module,
-                        ModuleFile { application: application.clone(), entry, digest: *digest },
-                    );
+                    let parsed = files.parsed_module(digest);
+                    by_name.insert(name, Module { name, application: application.clone(), file, parsed });
                 }
             }
         }
-        Ok(Self { manifest, info, modules, files, build })
+        let modules = Vec::from_iter(by_name.into_values());
+        let names = || modules.iter().map(|module| module.name);
+        Self {
+            index_by_name: names().zip(0..).collect(),
+            index_by_number: names().map(|name| files.symbols.borrow_mut().name(name)).zip(0..).collect(),
+            manifest,
+            info,
+            build,
+            files,
+            modules,
+            no_interface: Interface::default(),
+            no_calls: Calls::default(),
+            no_bodies: Bodies::default(),
+        }
     }
 
-    pub(crate) fn noise(&self) -> Noise<'p> {
+    pub(crate) fn noise(&self) -> Noise<'a> {
         Noise { build_directory: self.build.directory.as_deref(), ..Noise::default() }
+    }
+}
+
+/// Files.
+impl<'a> Program<'a> {
+    pub(crate) fn content(&self, entry: &ManifestEntry) -> Vec<u8> {
+        self.files.content(entry)
     }
 
     /// The content of the file at `path`, if there is one.
-    pub(crate) fn file(&self, path: &str) -> Result<Option<Vec<u8>>, ReleaseError> {
-        content(self.manifest, path, &mut *self.files.read.borrow_mut())
+    pub(crate) fn file(&self, path: &str) -> Option<Vec<u8>> {
+        self.files.text_file(self.manifest, path)
     }
 
     /// A file in the release's own directory, `releases/VSN`.
-    pub(crate) fn own_file(&self, name: &str) -> Result<Option<Vec<u8>>, ReleaseError> {
+    pub(crate) fn own_file(&self, name: &str) -> Option<Vec<u8>> {
         self.file(&self.manifest.own_path(name))
     }
 
-    /// The file of a module in any application, including those of OTP and Elixir.
-    pub(crate) fn library_file(&self, module: &str) -> Option<(&ApplicationName, &'p ManifestEntry)> {
-        let mut applications = self.info.applications.iter();
-        applications
-            .find_map(|one| Some((&one.name, self.manifest.entry(&format!("lib/{one}/ebin/{module}.beam"))?)))
+    pub(crate) fn has_application(&self, name: &str) -> bool {
+        self.info.applications.iter().any(|application| application.name.as_str() == name)
     }
 
-    /// That file, if it can be parsed.
-    pub(crate) fn beam(&self, module: &str) -> Result<Option<Beam>, ReleaseError> {
-        self.files.beam(self.library_file(module).map(|(_, entry)| entry))
+    /// The application and the file of a module, which may also be one of OTP or Elixir.
+    pub(crate) fn library_file(&self, module: &str) -> Option<(&ApplicationName, &'a ManifestEntry)> {
+        self.info.applications.iter().find_map(|application| {
+            let file = self.manifest.entry(&format!("lib/{application}/ebin/{module}.beam"))?;
+            Some((&application.name, file))
+        })
     }
 
-    pub(crate) fn digests(&self, module: &str) -> Result<Option<Rc<Digests>>, ReleaseError> {
-        self.parsed(&self.files.digests, module, |content| beam::digests(content, self.noise()))
+    /// That file, if it exists and can be parsed.
+    pub(crate) fn library_beam(&self, module: &str) -> Option<Beam> {
+        let (_, file) = self.library_file(module)?;
+        self.parse_beam(file)
     }
 
-    pub(crate) fn texts(&self, module: &str) -> Result<Option<Rc<Texts>>, ReleaseError> {
-        self.parsed(&self.files.texts, module, beam::texts)
+    /// `None` if the file cannot be parsed.
+    pub(crate) fn parse_beam(&self, file: &ManifestEntry) -> Option<Beam> {
+        Beam::parse(&self.content(file)).ok()
+    }
+}
+
+/// Modules.
+impl<'a> Program<'a> {
+    pub(crate) fn module_names(&self) -> impl Iterator<Item = &'a str> {
+        self.modules.iter().map(|module| module.name)
     }
 
-    pub(crate) fn interface(&self, module: &str) -> Result<Option<Rc<Interface>>, ReleaseError> {
-        self.parsed(&self.files.interfaces, module, beam::interface)
+    pub(crate) fn has_module(&self, module: &str) -> bool {
+        self.index_by_name.contains_key(module)
     }
 
-    pub(crate) fn calls(&self, module: &str) -> Result<Rc<Calls>, ReleaseError> {
-        let parse = |content: &[u8]| beam::calls(content, &mut self.files.symbols.borrow_mut());
-        Ok(self.parsed(&self.files.calls, module, parse)?.unwrap_or_default())
+    pub(crate) fn module_file(&self, module: &str) -> Option<&'a ManifestEntry> {
+        Some(self.module(module)?.file)
     }
 
-    /// Fills the caches of `interface` and `calls` for these applications, which is faster than one module at a time.
-    pub(crate) fn read_ahead(&self, applications: &BTreeSet<&ApplicationName>) -> Result<(), ReleaseError> {
-        let is_wanted = |file: &&ModuleFile<'_>| {
-            file.application.as_ref().is_some_and(|one| applications.contains(one))
-                && !self.files.calls.borrow().contains_key(&file.digest)
+    /// `None` for a consolidated protocol too.
+    pub(crate) fn application(&self, module: &str) -> Option<&ApplicationName> {
+        self.module(module)?.application.as_ref()
+    }
+
+    /// The interface of every module that can be parsed, with the module's name.
+    pub(crate) fn interfaces(&self) -> impl Iterator<Item = (&'a str, &Interface)> {
+        self.module_names().filter_map(|name| Some((name, self.interface(name)?)))
+    }
+
+    pub(crate) fn interface(&self, module: &str) -> Option<&Interface> {
+        self.cached(module, |parsed| &parsed.interface, beam::interface)
+    }
+
+    pub(crate) fn digests(&self, module: &str) -> Option<&Digests> {
+        self.cached(module, |parsed| &parsed.digests, |file| beam::digests(file, self.noise()))
+    }
+
+    pub(crate) fn texts(&self, module: &str) -> Option<&Texts> {
+        self.cached(module, |parsed| &parsed.texts, beam::texts)
+    }
+
+    pub(crate) fn calls(&self, module: &str) -> &Calls {
+        let parse = |file: &[u8]| beam::calls(file, &mut self.files.symbols.borrow_mut());
+        self.cached(module, |parsed| &parsed.calls, parse).unwrap_or(&self.no_calls)
+    }
+
+    pub(crate) fn bodies(&self, module: &str) -> &Bodies {
+        let parse = |file: &[u8]| beam::bodies(file, self.noise());
+        self.cached(module, |parsed| &parsed.bodies, parse).unwrap_or(&self.no_bodies)
+    }
+
+    /// `None` if the module is stripped, and its build directory was not available.
+    pub(crate) fn records(&self, module: &str) -> Option<Records> {
+        match self.build.records.get(module) {
+            Some(records) => Some(records.clone()),
+            None => self.parse_module(module, beam::records)?,
+        }
+    }
+
+    /// Applies `parse` to a module's file, without keeping the result.
+    pub(crate) fn parse_module<T>(
+        &self,
+        module: &str,
+        parse: impl FnOnce(&[u8]) -> Result<T, BeamError>,
+    ) -> Option<T> {
+        let result = parse(&self.content(self.module_file(module)?));
+        if result.is_err() {
+            self.files.unparsable.borrow_mut().insert(module.to_owned());
+        }
+        result.ok()
+    }
+
+    /// The modules of either release that were needed so far, and could not be parsed.
+    pub(crate) fn unparsable_modules(&self) -> BTreeSet<String> {
+        self.files.unparsable.borrow().clone()
+    }
+
+    /// Parses the interfaces and calls of these applications together, which is faster than one module at a time.
+    pub(crate) fn read_ahead(&self, applications: &BTreeSet<&ApplicationName>) {
+        let is_wanted = |module: &&Module<'_>| {
+            module.application.as_ref().is_some_and(|application| applications.contains(application))
+                && module.parsed.calls.get().is_none()
         };
-        for files in Vec::from_iter(self.modules.values().filter(is_wanted)).chunks(READ_AHEAD) {
-            let contents =
-                files.iter().map(|file| self.files.content(file.entry)).collect::<Result<Vec<_>, _>>()?;
-            for (file, outline) in
-                files.iter().zip(beam::outlines(&contents, &mut self.files.symbols.borrow_mut()))
-            {
-                let Some((interface, calls)) = outline else { continue };
-                self.files.interfaces.borrow_mut().insert(file.digest, Some(Rc::new(interface)));
-                self.files.calls.borrow_mut().insert(file.digest, Some(Rc::new(calls)));
+        for modules in Vec::from_iter(self.modules.iter().filter(is_wanted)).chunks(READ_AHEAD) {
+            let contents = Vec::from_iter(modules.iter().map(|module| self.content(module.file)));
+            let outlines = beam::outlines(&contents, &mut self.files.symbols.borrow_mut());
+            for (module, outline) in modules.iter().zip(outlines) {
+                // A module that cannot be parsed is reported when a rule needs it.
+                let Ok(outline) = outline else { continue };
+                module.parsed.interface.get_or_init(|| Some(outline.interface));
+                module.parsed.calls.get_or_init(|| Some(outline.calls));
             }
         }
-        Ok(())
     }
 
-    /// The functions of a module that call one that `is_wanted` selects.
+    fn module(&self, name: &str) -> Option<&Module<'a>> {
+        Some(&self.modules[*self.index_by_name.get(name)?])
+    }
+
+    fn cached<T>(
+        &self,
+        module: &str,
+        cell: impl FnOnce(&ParsedModule) -> &OnceCell<Option<T>>,
+        parse: impl FnOnce(&[u8]) -> Result<T, BeamError>,
+    ) -> Option<&T> {
+        cell(&self.module(module)?.parsed).get_or_init(|| self.parse_module(module, parse)).as_ref()
+    }
+}
+
+/// Functions. Both releases share one numbering.
+impl<'a> Program<'a> {
+    pub(crate) fn symbol(&self, function: &FunctionId) -> Symbol {
+        self.files.symbols.borrow_mut().symbol(&function.module, &function.name, function.arity)
+    }
+
+    pub(crate) fn function(&self, symbol: Symbol) -> FunctionId {
+        self.files.symbols.borrow().id(symbol)
+    }
+
+    pub(crate) fn name(&self, text: &str) -> Name {
+        self.files.symbols.borrow_mut().name(text)
+    }
+
+    pub(crate) fn differ_only_in_arity(&self, one: Symbol, other: Symbol) -> bool {
+        self.files.symbols.borrow().differ_only_in_arity(one, other)
+    }
+
+    pub(crate) fn exported_symbols(&self, interface: &Interface) -> Vec<Symbol> {
+        interface.exported_symbols(&mut self.files.symbols.borrow_mut())
+    }
+
+    /// The name of a function's module, if this program has that module.
+    pub(crate) fn module_of(&self, function: Symbol) -> Option<&'a str> {
+        let index = self.index_by_number.get(&self.files.symbols.borrow().module_of(function))?;
+        Some(self.modules[*index].name)
+    }
+
+    /// The interface of a function's module. It is empty if this program has no such module.
+    pub(crate) fn interface_of(&self, function: Symbol) -> &Interface {
+        self.module_of(function).and_then(|module| self.interface(module)).unwrap_or(&self.no_interface)
+    }
+
+    /// The calls of a function's module.
+    pub(crate) fn calls_of(&self, function: Symbol) -> &Calls {
+        self.module_of(function).map_or(&self.no_calls, |module| self.calls(module))
+    }
+
+    pub(crate) fn are_in_one_application(&self, one: Symbol, other: Symbol) -> bool {
+        let application = |function| self.module_of(function).map(|module| self.application(module));
+        application(one) == application(other)
+    }
+
+    /// The functions that this one calls directly.
+    pub(crate) fn callees(&self, function: Symbol) -> impl Iterator<Item = FunctionId> {
+        self.calls_of(function).callees_of(function).map(|callee| self.function(callee))
+    }
+
+    /// The functions of a module that directly call one that `is_wanted` selects.
     pub(crate) fn callers_in(
         &self,
         module: &str,
         is_wanted: impl Fn(&FunctionId) -> bool,
-    ) -> Result<BTreeSet<FunctionId>, ReleaseError> {
-        let (calls, symbols) = (self.calls(module)?, self.files.symbols.borrow());
-        let callers = calls
-            .callees
-            .iter()
-            .filter(|(_, callees)| callees.iter().any(|one| is_wanted(&symbols.id(*one))));
-        Ok(callers.map(|(caller, _)| symbols.id(*caller)).collect())
-    }
-
-    /// The functions of a module in which a special process takes system messages.
-    pub(crate) fn system_loops(&self, module: &str) -> Result<BTreeSet<FunctionId>, ReleaseError> {
-        if !self.interface(module)?.is_some_and(|interface| interface.calls("sys", "handle_system_msg")) {
-            return Ok(BTreeSet::new());
+    ) -> BTreeSet<FunctionId> {
+        let mut callers = BTreeSet::new();
+        for (caller, callees) in &self.calls(module).callees {
+            if callees.iter().any(|callee| is_wanted(&self.function(*callee))) {
+                callers.insert(self.function(*caller));
+            }
         }
-        self.callers_in(module, |callee| callee.module == "sys" && callee.is("handle_system_msg", 6))
+        callers
     }
 
-    /// Empty if the release has no such module.
-    pub(crate) fn bodies(&self, module: &str) -> Result<Rc<Bodies>, ReleaseError> {
-        Ok(self
-            .parsed(&self.files.bodies, module, |content| beam::bodies(content, self.noise()))?
-            .unwrap_or_default())
-    }
-
-    /// Empty if the release has no such module. The result is cached for both releases, so it depends on both.
-    pub(crate) fn dependences(
-        &self,
-        module: &str,
-        other: &Self,
-    ) -> Result<Rc<Vec<Dependence>>, ReleaseError> {
-        let is_same = same([self, other].map(|one| one.modules.get(module).map(|file| file.entry)));
-        let context = Context {
-            is_module: &|name| self.modules.contains_key(name) || other.modules.contains_key(name),
-            noise: (!is_same).then(|| self.noise()),
-        };
-        let parse = |content: &[u8]| beam::dependences(content, context);
-        Ok(self.parsed(&self.files.dependences, module, parse)?.unwrap_or_default())
-    }
-
-    pub(crate) fn application(&self, module: &str) -> Option<&ApplicationName> {
-        self.modules.get(module)?.application.as_ref()
-    }
-
-    /// The result of `parse` for a module's file. `None` if there is no such module, or if it cannot be parsed.
-    pub(crate) fn read<T>(
-        &self,
-        module: &str,
-        parse: impl FnOnce(&[u8]) -> Result<T, BeamError>,
-    ) -> Result<Option<T>, ReleaseError> {
-        let content = self.modules.get(module).map(|file| self.files.content(file.entry)).transpose()?;
-        Ok(content.and_then(|content| parse(&content).ok()))
-    }
-
-    /// `None` if the module is stripped, and its build directory was not available.
-    pub(crate) fn records(&self, module: &str) -> Result<Option<Records>, ReleaseError> {
-        match (self.build.records.get(module), self.modules.get(module)) {
-            (Some(records), _) => Ok(Some(records.clone())),
-            (None, Some(file)) => Ok(beam::records(&self.files.content(file.entry)?)),
-            (None, None) => Ok(None),
+    /// The functions of a module that make one of these calls. The module is only decoded if it imports one.
+    pub(crate) fn functions_calling(&self, module: &str, calls: &CallSet) -> BTreeSet<FunctionId> {
+        if !self.interface(module).is_some_and(|interface| interface.calls_one_of(calls)) {
+            return BTreeSet::new();
         }
-    }
-
-    fn parsed<T>(
-        &self,
-        cache: &Cache<T>,
-        module: &str,
-        parse: impl FnOnce(&[u8]) -> Result<T, BeamError>,
-    ) -> Result<Option<Rc<T>>, ReleaseError> {
-        let Some(file) = self.modules.get(module) else { return Ok(None) };
-        if let Some(known) = cache.borrow().get(&file.digest) {
-            return Ok(known.clone());
-        }
-        let parsed = parse(&self.files.content(file.entry)?).ok().map(Rc::new);
-        if parsed.is_none() {
-            self.files.unreadable.borrow_mut().insert(module.to_owned());
-        }
-        cache.borrow_mut().insert(file.digest, parsed.clone());
-        Ok(parsed)
+        self.callers_in(module, |callee| calls.contains(callee))
     }
 }

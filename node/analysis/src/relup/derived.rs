@@ -1,10 +1,10 @@
-//! A derived relup: the changes in both directions, and the instructions from appups.
+//! A derived relup: the changes in both directions, and the instructions for OTP's release handler.
 
-use crate::beam::FunctionId;
+use super::changes::Changes;
+use super::derive::{self, ByAppup};
 use crate::holders;
-use crate::releases::program::{Files, Program, ReadEntry, Release};
-use crate::relup::changes::{ByAppup, Changes};
-use relupd_release::ids::ApplicationName;
+use crate::releases::{Program, Programs, ReadEntry, Release, analyze};
+use relupd_release::ApplicationName;
 use relupd_release::info::ReleaseError;
 use relupd_release::relup::{Direction, Instruction, RelupScript};
 use relupd_release::terms::{Term, consult_one};
@@ -40,20 +40,20 @@ pub struct Upgrade {
 impl DerivedRelup {
     /// `read` returns the content of an entry of either release.
     pub fn between(
-        [from, to]: [Release<'_>; 2],
+        releases: [Release<'_>; 2],
         appups: &Appups,
         read: ReadEntry<'_>,
     ) -> Result<Self, ReleaseError> {
-        let files = Files::new(read);
-        let (from, to) = (&Program::open(from, &files)?, &Program::open(to, &files)?);
-        let mut up = Upgrade::between([from, to], appups, Direction::Up)?;
-        let mut down = Upgrade::between([to, from], appups, Direction::Down)?;
-        // A holder also counts if only the other release feeds it, because it then lacks something.
-        if let Some((old, new)) = up.changes.holders.take().zip(down.changes.holders.take()) {
-            up.changes.holders = Some(holders::merged(old.iter().chain(&new).cloned()));
-            down.changes.holders = Some(holders::merged(new.into_iter().chain(old)));
-        }
-        Ok(Self { up, down })
+        analyze(releases, read, |programs| {
+            let mut up = Upgrade::between(programs, appups, Direction::Up);
+            let mut down = Upgrade::between(programs.reversed(), appups, Direction::Down);
+            // A holder also counts if only the other release feeds it, because it then lacks something.
+            if let Some((old, new)) = up.changes.holders.take().zip(down.changes.holders.take()) {
+                up.changes.holders = Some(holders::merged(old.iter().chain(&new).cloned()));
+                down.changes.holders = Some(holders::merged(new.into_iter().chain(old)));
+            }
+            Self { up, down }
+        })
     }
 
     #[must_use]
@@ -63,33 +63,24 @@ impl DerivedRelup {
 }
 
 impl Upgrade {
-    fn between(
-        [from, to]: [&Program<'_, '_>; 2],
-        appups: &Appups,
-        direction: Direction,
-    ) -> Result<Self, ReleaseError> {
+    fn between(programs: Programs<'_>, appups: &Appups, direction: Direction) -> Self {
         let is_downgrade = direction == Direction::Down;
         let instructions = if is_downgrade { &appups.down } else { &appups.up };
         let script = RelupScript {
-            other: from.info.version.clone(),
+            other: programs.from.info.version.clone(),
             description: Term::List(Vec::new()),
             instructions: instructions.iter().map(Instruction::from_term).collect(),
         };
         let by_appup = ByAppup { applications: &appups.applications, script: &script };
-        let mut changes = Changes::derived([from, to], is_downgrade, by_appup)?;
-        // A release lists an application after those that it depends on. Callees are upgraded before their callers, and
-        // downgraded after them. A conversion has to precede the point of no return, so that it can be undone.
-        let last = |has: &dyn Fn(&ApplicationName) -> bool| {
-            to.info.applications.iter().rposition(|one| has(&one.name))
-        };
-        let appups_are_callees = last(&|name| appups.applications.contains(name))
-            < last(&|name| changes.applications.contains_key(name));
-        let converts = changes.conversions.iter().any(|module| !changes.by_appup.contains(module));
-        let loads_first = instructions.is_empty() || converts || appups_are_callees == is_downgrade;
+        let mut changes = derive::changes(programs, direction, by_appup);
+        let loads_first =
+            instructions.is_empty() || must_load_before_appups(programs.to, &changes, appups, direction);
         // Past the point of no return, a load can no longer be given up. An appup decides itself when its modules load.
-        let is_derived = |function: &FunctionId| !changes.by_appup.contains(&function.module);
-        changes.work = changes.work.filter(|work| loads_first && work.changed.iter().any(is_derived));
-        Ok(Self { script: merged(instructions, loads_first).to_string(), changes, is_downgrade })
+        let mut meeting_functions = changes.work.iter().flat_map(|work| &work.changed);
+        if !loads_first || meeting_functions.all(|function| changes.by_appup.contains(&function.module)) {
+            changes.work = None;
+        }
+        Self { script: with_own_steps(instructions, loads_first).to_string(), changes, is_downgrade }
     }
 
     /// The instructions for the release handler. `None` if the stored text is corrupt.
@@ -99,17 +90,47 @@ impl Upgrade {
     }
 }
 
+/// Whether relupd loads its modules before the appups load theirs.
+fn must_load_before_appups(
+    to: &Program<'_>,
+    changes: &Changes,
+    appups: &Appups,
+    direction: Direction,
+) -> bool {
+    // A conversion has to precede the point of no return, so that it can be undone.
+    if !changes.conversions.is_subset(&changes.by_appup) {
+        return true;
+    }
+    // A release lists an application after those that it depends on.
+    let applications = &to.info.applications;
+    let last_with_appup = applications.iter().rposition(|one| appups.applications.contains(&one.name));
+    let last_derived = applications.iter().rposition(|one| changes.applications.contains_key(&one.name));
+    let appups_are_callees = last_with_appup < last_derived;
+    // Callees are upgraded before their callers, and downgraded after them.
+    match direction {
+        Direction::Up => !appups_are_callees,
+        Direction::Down => appups_are_callees,
+    }
+}
+
 /// Adds relupd's two steps to the instructions from appups.
-fn merged(instructions: &[Term], loads_first: bool) -> Term {
+fn with_own_steps(instructions: &[Term], loads_first: bool) -> Term {
     let step = |name| {
         let call =
             Term::Tuple(vec![Term::atom(UPGRADER), Term::atom("step"), Term::List(vec![Term::atom(name)])]);
         Term::Tuple(vec![Term::atom("apply"), call])
     };
-    let point = Term::atom("point_of_no_return");
-    let mut parts = instructions.splitn(2, |one| *one == point);
-    let (before, after) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
-    let load = [step("load")];
-    let (early, late): (&[Term], &[Term]) = if loads_first { (&load, &[]) } else { (&[], &load) };
-    Term::List([before, early, std::slice::from_ref(&point), after, late, &[step("finish")]].concat())
+    let point_of_no_return = Term::atom("point_of_no_return");
+    let mut halves = instructions.splitn(2, |instruction| *instruction == point_of_no_return);
+    let mut script = Vec::from_iter(halves.next().into_iter().flatten().cloned());
+    if loads_first {
+        script.push(step("load"));
+    }
+    script.push(point_of_no_return.clone());
+    script.extend(halves.flatten().cloned());
+    if !loads_first {
+        script.push(step("load"));
+    }
+    script.push(step("finish"));
+    Term::List(script)
 }

@@ -1,4 +1,14 @@
-pub(crate) mod changes;
-pub(crate) mod derived;
-pub(crate) mod shipped;
-pub(crate) mod template;
+//! Runs the rules for one kind of relup, and collects what they find in [`Changes`].
+//!
+//! A *derived* relup is one that relupd makes from the differences. A *shipped* relup comes with the releases, and is only
+//! checked.
+
+mod changes;
+mod derive;
+mod derived;
+mod shipped;
+mod template;
+
+pub use changes::Changes;
+pub use derived::{Appups, DerivedRelup, Upgrade};
+pub use template::appup_template;

@@ -1,18 +1,18 @@
-//! Judges the relup that the releases ship.
+//! Checks the relup that the releases ship.
 
-use crate::beam::source_name;
-use crate::diff::applications::{Environment, PrivateFile, applications};
-use crate::diff::files;
+use super::changes::Changes;
+use crate::diff::applications::{Environment, PrivateFile, changed_versions};
+use crate::diff::files::{self, StartScripts};
 use crate::diff::modules::{self, ChangedModule};
-use crate::diff::supervisors as children;
-use crate::releases::program::{Files, Program, ReadEntry, Release, is_platform};
-use crate::relup::changes::Changes;
-use crate::rules::appups::{converted_by, left_out, left_unstarted};
-use crate::rules::shapes::declared::Shapes;
-use crate::rules::startup::change::StartupChange;
-use crate::rules::startup::missed_starts::Startup;
-use crate::rules::startup::roots::Graph;
-use relupd_release::ids::ApplicationName;
+use crate::diff::{library_modules, supervisors};
+use crate::graph::CallGraph;
+use crate::libraries::is_platform;
+use crate::releases::{Programs, ReadEntry, Release, analyze};
+use crate::rules::shapes::declared::{Shapes, UnknownRecords};
+use crate::rules::startup::{self, StartupChange};
+use crate::rules::{Comparison, appups};
+use relupd_release::ApplicationName;
+use relupd_release::function::source_name;
 use relupd_release::info::ReleaseError;
 use relupd_release::relup::{CodeChange, RelupScript, Scripts};
 use relupd_release::verdict::{Reason, RestartCause};
@@ -20,38 +20,48 @@ use relupd_release::verdict::{Reason, RestartCause};
 impl Changes {
     /// What these scripts leave out on the way from the first release to the second.
     pub fn shipped(
-        [from, to]: [Release<'_>; 2],
+        releases: [Release<'_>; 2],
         scripts: &Scripts,
         read: ReadEntry<'_>,
     ) -> Result<Self, ReleaseError> {
-        let files = Files::new(read);
-        let pair @ [from, to] = [&Program::open(from, &files)?, &Program::open(to, &files)?];
-        let (environment, script) = (Environment::compare(from, to)?, &scripts.forward);
-        let kept = from.info.applications.iter().filter(|one| to.info.applications.contains(one));
-        let unverified = kept.map(|one| one.name.clone()).collect();
+        analyze(releases, read, |programs| Self::of_scripts(programs, scripts))
+    }
+
+    fn of_scripts(programs: Programs<'_>, scripts: &Scripts) -> Self {
+        let Programs { from, to } = programs;
+        let script = &scripts.forward;
+        let environment = Environment::compare(programs);
+        let with_same_version =
+            from.info.applications.iter().filter(|one| to.info.applications.contains(one));
+        let unverified = with_same_version.map(|application| application.name.clone()).collect();
         let mut changes = Self { is_shipped: true, unverified, ..Self::default() };
         changes.add_shipped(environment.restart);
-        changes.add_shipped(script.restarts_emulator().then_some(RestartCause::RestartsEmulator));
-        if from.info.erts != to.info.erts || script.restarts_emulator() {
-            return Ok(changes);
+        if script.restarts_emulator() {
+            changes.add_shipped([RestartCause::RestartsEmulator]);
+            return changes;
         }
-        changes.add_shipped(
-            scripts.back.is_none().then_some(RestartCause::Irreversible { is_upgrade: scripts.is_upgrade }),
-        );
-        changes.add_shipped(
-            files::unexplained(pair, false)?.into_iter().map(|path| RestartCause::File { path }),
-        );
-        let modules = modules::changed(from, to)?;
-        let (own, protocols): (Vec<_>, Vec<_>) = modules.iter().partition(|one| one.application.is_some());
-        let names = Vec::from_iter(protocols.iter().map(|one| source_name(one.name).to_owned()));
-        changes.add_shipped((!names.is_empty()).then_some(RestartCause::Protocols { names }));
-        changes.add_shipped(unapplied(pair, scripts, &own)?);
-        changes.add_shipped(missed_until_boot(from, script, &modules, &environment.files)?);
+        if from.info.erts != to.info.erts {
+            return changes;
+        }
+        if scripts.back.is_none() {
+            changes.add_shipped([RestartCause::Irreversible { is_upgrade: scripts.is_upgrade }]);
+        }
+        changes.add_shipped(files::unexplained(programs, StartScripts::Ignore));
+
+        let modules = modules::compare(programs);
+        let (protocols, others): (Vec<_>, Vec<_>) = modules.iter().partition(|module| module.is_protocol());
+        if !protocols.is_empty() {
+            let names = protocols.iter().map(|protocol| source_name(protocol.name).to_owned()).collect();
+            changes.add_shipped([RestartCause::Protocols { names }]);
+        }
+        changes.add_shipped(unapplied(programs, scripts, &others));
+        changes.add_shipped(missed_until_boot(programs, script, &modules, &environment.files));
         let is_downgrade = script.converted_modules().any(|(_, direction)| direction == CodeChange::Down);
         changes.by_appup = script.replaced_modules().into_iter().map(str::to_owned).collect();
-        changes.conversions = converted_by(script, pair, &own, is_downgrade)?;
-        changes.shapes = Shapes::compare(pair, &modules, false)?.changes;
-        Ok(changes)
+        changes.conversions =
+            appups::converted_modules(script, if is_downgrade { from } else { to }, &others);
+        changes.shapes = Shapes::compare(programs, &modules, UnknownRecords::Trust).changes;
+        changes
     }
 
     /// The author of an appup may know that a difference does not matter, so what takes effect at the next boot only
@@ -85,56 +95,65 @@ impl Changes {
 }
 
 /// The changes to code and processes that the scripts do not apply, or cannot.
-fn unapplied(
-    pair @ [from, to]: [&Program<'_, '_>; 2],
-    scripts: &Scripts,
-    own: &[&ChangedModule<'_>],
-) -> Result<Vec<RestartCause>, ReleaseError> {
-    let versioned = applications(from, to);
-    let has_new_version = |name: &ApplicationName| versioned.iter().any(|one| one.name == *name);
-    let libraries = modules::in_libraries(pair, |name| has_new_version(name) || !is_platform(name.as_str()))?;
+fn unapplied(programs: Programs<'_>, scripts: &Scripts, modules: &[&ChangedModule<'_>]) -> Vec<RestartCause> {
+    let applications = changed_versions(programs);
+    let has_new_version = |name: &ApplicationName| applications.iter().any(|change| change.name == *name);
+    let in_libraries =
+        library_modules::compare(programs, |name| has_new_version(name) || !is_platform(name.as_str()));
+    let replaced_forward = scripts.forward.replaced_modules();
+    let replaced_back = scripts.back.as_ref().map(RelupScript::replaced_modules);
     let mut causes = Vec::new();
     // After the upgrade, the node compares the loaded code of these applications with the release, so even a module that
     // was only rebuilt has to be loaded.
-    let replaced =
-        [Some(&scripts.forward), scripts.back.as_ref()].map(|one| one.map(RelupScript::replaced_modules));
-    for module in libraries.iter().filter(|one| has_new_version(&one.application)).map(|one| &one.module) {
-        let omits =
-            replaced.iter().position(|one| one.as_ref().is_some_and(|one| !one.contains(module.as_str())));
-        causes.extend(
-            omits.map(|index| RestartCause::Omitted { module: module.clone(), is_rollback: index > 0 }),
-        );
+    for change in in_libraries.iter().filter(|change| has_new_version(&change.application)) {
+        let module = change.module.as_str();
+        if !replaced_forward.contains(module) {
+            causes.push(RestartCause::Omitted { module: module.to_owned(), is_rollback: false });
+        } else if replaced_back.as_ref().is_some_and(|replaced| !replaced.contains(module)) {
+            causes.push(RestartCause::Omitted { module: module.to_owned(), is_rollback: true });
+        }
     }
-    let unversioned =
-        own.iter().copied().filter(|one| !one.application.as_ref().is_some_and(has_new_version));
-    causes.extend(left_out(&scripts.forward, pair, &Vec::from_iter(unversioned))?);
+    let with_same_version =
+        modules.iter().copied().filter(|module| !module.application.is_some_and(has_new_version));
+    causes.extend(appups::omitted_modules(&scripts.forward, programs, &Vec::from_iter(with_same_version)));
     // Reloading such a module loads a second copy of its library, and the first copy's state is lost.
     for module in scripts.replaced() {
-        if [from.beam(&module)?, to.beam(&module)?].iter().flatten().any(|beam| beam.interface.loads_nif()) {
+        let mut versions = programs.both().into_iter().filter_map(|program| program.library_beam(&module));
+        if versions.any(|beam| beam.interface.loads_nif()) {
             causes.push(RestartCause::NativeModule { module });
         }
     }
-    causes.extend(children::pending(&scripts.forward, &versioned, &children::supervisors(pair, &libraries)));
-    causes.extend(children::restarted(&scripts.forward, &versioned));
-    Ok(causes)
+    causes.extend(appups::omitted_processes(
+        &scripts.forward,
+        &applications,
+        &supervisors::compare(programs, &in_libraries),
+    ));
+    causes.extend(appups::restarted_applications(&scripts.forward, &applications));
+    causes
 }
 
 /// The changes to what every boot runs or reads. A script that applies a function may handle any of them.
 fn missed_until_boot(
-    from: &Program<'_, '_>,
+    Programs { from, to }: Programs<'_>,
     script: &RelupScript,
     modules: &[ChangedModule<'_>],
     files: &[PrivateFile],
-) -> Result<Vec<RestartCause>, ReleaseError> {
+) -> Vec<RestartCause> {
     if !script.applied_functions().is_empty() {
-        return Ok(Vec::new());
+        return Vec::new();
     }
-    let loaded = left_unstarted(script, &Vec::from_iter(modules));
+    let graph = CallGraph::of(from);
+    let loaded = appups::merely_loaded(script, modules);
     let updated = script.converted_modules().map(|(name, _)| name.to_owned()).collect();
-    let startup = Startup::compare(from, &mut Graph::of(from)?, &loaded, files, &updated)?;
-    let missed = startup.changes.iter().filter(|one| one.runs_at_boot && !updated.contains(&one.module));
-    let assets = files.iter().any(PrivateFile::lists_assets).then_some(RestartCause::Assets);
-    Ok(missed.map(StartupChange::to_cause).chain(assets).collect())
+    let startup =
+        startup::find(Comparison { from, to, graph: &graph, modules, loaded: &loaded, files }, &updated);
+    let missed =
+        startup.changes.iter().filter(|change| change.runs_at_boot && !updated.contains(&change.module));
+    let mut causes = Vec::from_iter(missed.map(StartupChange::to_cause));
+    if files.iter().any(PrivateFile::is_asset_manifest) {
+        causes.push(RestartCause::Assets);
+    }
+    causes
 }
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
 //! Drafts an appup for an application that lacks one.
 
 use crate::beam::Interface;
-use crate::diff::modules::ModuleChange;
-use crate::releases::program::ChangeKind;
-use relupd_release::ids::ApplicationVersion;
+use crate::diff::kind::ChangeKind;
+use crate::diff::library_modules::ModuleChange;
+use relupd_release::ApplicationVersion;
 use relupd_release::terms::Term;
 use std::collections::BTreeSet;
 

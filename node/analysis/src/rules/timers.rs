@@ -1,48 +1,45 @@
 //! Finds the processes whose timers may carry a changed struct or record. A VM cannot list its timers.
 
-use crate::beam::{Interface, source_name};
-use crate::releases::program::Program;
-use crate::rules::shapes::declared::{Shape, ShapeChange};
-use crate::rules::startup::change::StartupChange;
-use crate::rules::startup::roots::Graph;
-use relupd_release::info::ReleaseError;
+use super::shapes::{Shape, ShapeChange};
+use super::startup::StartupChange;
+use crate::beam::Interface;
+use crate::libraries::LIBRARIES;
+use crate::releases::Program;
+use relupd_release::function::source_name;
 
-const TIMERS: [&str; 3] = ["send_after", "send_interval", "start_timer"];
-
-pub(crate) fn carrying(
-    program: &Program<'_, '_>,
-    graph: &Graph<'_, '_, '_>,
-    shapes: &[ShapeChange],
-) -> Result<Vec<StartupChange>, ReleaseError> {
-    let mut found = Vec::new();
+pub(crate) fn carrying(program: &Program<'_>, shapes: &[ShapeChange]) -> Vec<StartupChange> {
+    let mut changes = Vec::new();
     for change in shapes.iter().filter(|change| !change.is_local) {
-        let uses = |module: &Interface| match &change.shape {
-            Shape::Struct { module: name, .. } => module.may_start(name),
-            _ => change.modules.contains(&module.module),
-        };
-        let users = Vec::from_iter(graph.interfaces.values().filter(|module| uses(module)));
-        for (name, module) in &graph.interfaces {
-            // A server may schedule a value that it was only handed.
-            let gets_it = |user: &Interface| {
-                user.may_start(name) && program.application(&user.module) == program.application(name)
+        let users =
+            Vec::from_iter(program.interfaces().filter(|(_, interface)| uses_shape(interface, change)));
+        for (module, interface) in program.interfaces() {
+            // A server may schedule a value that another module of its application has handed to it.
+            let may_hand_it_over = |(name, user): &(&str, &Interface)| {
+                user.has_name(module) && program.application(name) == program.application(module)
             };
-            if module.imports().any(|(_, callee, _)| TIMERS.contains(&callee))
-                && users.iter().any(|user| gets_it(user))
-                && schedules_values(program, name)?
+            if interface.calls_one_of(&LIBRARIES.processes.setting_timers)
+                && users.iter().any(may_hand_it_over)
+                && schedules_values(program, module)
             {
                 let description =
-                    format!("{}, and a timer of {} may hold one", change.description, source_name(name));
+                    format!("{}, and a timer of {} may hold one", change.description, source_name(module));
                 let cause = change.modules.first().cloned().unwrap_or_default();
-                found.push(StartupChange { cause, ..StartupChange::of_processes(name, description) });
+                changes.push(StartupChange { cause, ..StartupChange::of_processes(module, description) });
             }
         }
     }
-    Ok(found)
+    changes
+}
+
+fn uses_shape(interface: &Interface, change: &ShapeChange) -> bool {
+    match &change.shape {
+        Shape::Struct { module, .. } => interface.has_name(module),
+        _ => change.modules.contains(&interface.module),
+    }
 }
 
 /// Whether the module sets a timer for anything but a plain atom.
-fn schedules_values(program: &Program<'_, '_>, module: &str) -> Result<bool, ReleaseError> {
-    let bodies = program.bodies(module)?;
-    let mut messages = bodies.functions.values().flat_map(|body| &body.effects.timers);
-    Ok(messages.any(|message| message.as_ref().is_none_or(|message| message.size > 0)))
+fn schedules_values(program: &Program<'_>, module: &str) -> bool {
+    let mut messages = program.bodies(module).all().flat_map(|body| &body.effects.timers);
+    messages.any(|message| message.as_ref().is_none_or(|message| message.size > 0))
 }

@@ -3,10 +3,12 @@
 //! Such work would run one of them in the old version and the other in the new one, if the code were loaded in the middle
 //! of it. A safe point is a moment at which no process is in such work.
 
-use crate::beam::roles as phoenix;
-use crate::beam::{BySymbol, FunctionId, Symbol, SymbolSet};
-use crate::graph::callers::{Callers, Via};
-use crate::releases::program::Program;
+use super::comparison::Comparison;
+use crate::beam::Symbol;
+use crate::graph::{Ancestors, CallGraph, Edge, Via};
+use crate::libraries::LIBRARIES;
+use crate::releases::Program;
+use relupd_release::function::FunctionId;
 use relupd_release::verdict::Accepted;
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
@@ -33,35 +35,7 @@ pub struct Work {
 }
 
 impl Work {
-    /// `None` if no two changed functions can meet.
-    pub(crate) fn find(program: &Program<'_, '_>, callers: &Callers<'_>) -> Option<Self> {
-        let changed = entered_from_unchanged_code(callers);
-        let meetings = meetings(callers, &changed)?;
-        let involved = callers.below(meetings.iter());
-        let idle_loops = idle_loops(callers);
-        let certain = callers.above(callers.changed.iter().copied(), |caller, callee, via| {
-            let is_same_loop = || callers.module(callee).calls.below(callee).contains(&caller);
-            // The function that starts a loop may stay on its stack forever.
-            (!idle_loops.contains(&callee) || is_same_loop())
-                && !is_dispatch(program, callers, caller, callee, via)
-        });
-        let mut work = Self { receivers: receivers(callers), ..Self::default() };
-        for symbol in involved.iter() {
-            if changed.contains(&symbol) {
-                work.changed.insert(callers.function(symbol));
-            }
-            if certain.contains(symbol) && idle_loops.contains(&symbol) {
-                work.loops.insert(callers.function(symbol));
-            }
-        }
-        let functions = Vec::from_iter(involved.iter().filter(|symbol| certain.contains(*symbol)));
-        let pipelines = pipelines(callers, &functions);
-        work.functions = by_module(callers, functions.into_iter().chain(pipelines));
-        work.dispatchers = by_module(callers, meetings.iter().filter(|symbol| !certain.contains(*symbol)));
-        Some(work)
-    }
-
-    /// The work that is left without the spec's `safe_modules`.
+    /// The work that is left without the spec's `safe_modules`. `None` if no two changed functions can meet then.
     #[must_use]
     pub fn unless_accepted(&self, accepted: &Accepted) -> Option<Self> {
         let mut work = self.clone();
@@ -69,107 +43,134 @@ impl Work {
         work.loops.retain(|function| !accepted.is_safe(&function.module));
         work.functions.retain(|module, _| !accepted.is_safe(module));
         work.receivers.retain(|module| !accepted.is_safe(module));
-        (work.changed.len() > 1).then_some(work)
+        if work.changed.len() > 1 { Some(work) } else { None }
     }
 }
 
-/// The other functions of the routers among these. A request in any pipeline has yet to reach its controller.
-fn pipelines(callers: &Callers<'_>, functions: &[Symbol]) -> BTreeSet<Symbol> {
-    let routers =
-        functions.iter().map(|function| callers.module(*function)).filter(|module| module.is_router);
-    let mut all = BTreeSet::from_iter(routers.flat_map(|router| router.calls.callees.keys().copied()));
-    all.retain(|function| !callers.function(*function).name.starts_with("call"));
-    all
-}
+/// `None` if no two changed functions can meet.
+pub(crate) fn find(comparison: Comparison<'_>) -> Option<Work> {
+    let Comparison { from: program, graph, .. } = comparison;
+    let ancestors = graph.ancestors(comparison.changed_symbols(), |_| true);
+    let entry_points = entered_from_unchanged_code(graph, &ancestors);
+    let meetings = functions_reaching_two(graph, &entry_points)?;
+    let idle_loops = idle_loops(comparison, &ancestors);
+    let certain = graph.ancestors(ancestors.starts(), |edge| {
+        // The function that starts a loop may stay on its stack forever.
+        let enters_a_loop = idle_loops.contains(&edge.callee)
+            && !program.calls_of(edge.callee).reached_from(edge.callee).contains(&edge.caller);
+        !enters_a_loop && !is_dispatch(program, edge)
+    });
 
-fn by_module(callers: &Callers<'_>, functions: impl Iterator<Item = Symbol>) -> FunctionNames {
-    let mut names = FxHashMap::<_, Vec<_>>::default();
-    for symbol in functions {
-        let function = callers.function(symbol);
-        names.entry(function.module).or_default().push(function.name);
-    }
-    names.into_iter().map(|(module, own)| (module, BTreeSet::from_iter(own))).collect()
-}
-
-/// A local call stays in its caller's version, so a private function is part of the changed functions that call it.
-fn entered_from_unchanged_code(callers: &Callers<'_>) -> BTreeSet<Symbol> {
-    let is_exported = |symbol| callers.is_exported(symbol);
-    let is_entered = |symbol: &Symbol| {
-        let is_unchanged_and_local =
-            |caller, callee, _| !is_exported(callee) && !callers.changed.contains(&caller);
-        is_exported(*symbol) || callers.above([*symbol], is_unchanged_and_local).iter().any(is_exported)
-    };
-    callers.changed.iter().copied().filter(is_entered).collect()
-}
-
-/// The functions that are, or lead to, at least two of these.
-fn meetings(callers: &Callers<'_>, changed: &BTreeSet<Symbol>) -> Option<SymbolSet> {
-    let mut first_reached = BySymbol::default();
-    let mut found = Vec::new();
-    for &origin in changed {
-        let mut next = vec![origin];
-        while let Some(function) = next.pop() {
-            match first_reached.get(function).first() {
-                Some(first) if *first == origin => {}
-                Some(_) => found.push(function),
-                None => {
-                    first_reached.push(function, origin);
-                    next.extend(callers.of_function(function).map(|(caller, _)| caller));
-                }
+    let mut work = Work { receivers: receivers(comparison, &ancestors), ..Work::default() };
+    let mut on_the_stack = Vec::new();
+    for function in ancestors.below(meetings.iter()) {
+        if entry_points.contains(&function) {
+            work.changed.insert(program.function(function));
+        }
+        if certain.contains(function) {
+            on_the_stack.push(function);
+            if idle_loops.contains(&function) {
+                work.loops.insert(program.function(function));
             }
         }
     }
-    (!found.is_empty()).then(|| callers.above(found, |_, _, _| true))
+    on_the_stack.extend(pipelines(program, &on_the_stack));
+    work.functions = by_module(program, on_the_stack);
+    work.dispatchers = by_module(program, meetings.iter().filter(|function| !certain.contains(*function)));
+    Some(work)
+}
+
+/// The changed functions that a call can enter in another version than its caller's. A local call stays in its caller's
+/// version, so a private function is part of the changed functions that call it.
+fn entered_from_unchanged_code(graph: &CallGraph<'_>, ancestors: &Ancestors) -> BTreeSet<Symbol> {
+    let is_local_and_unchanged =
+        |edge: Edge| !graph.is_exported(edge.callee) && !ancestors.is_start(edge.caller);
+    let is_entered = |changed: &Symbol| {
+        graph.ancestors([*changed], is_local_and_unchanged).iter().any(|function| graph.is_exported(function))
+    };
+    ancestors.starts().filter(is_entered).collect()
+}
+
+/// The functions that are, or lead to, at least two of these. `None` if there is no such function.
+fn functions_reaching_two(graph: &CallGraph<'_>, changed: &BTreeSet<Symbol>) -> Option<Ancestors> {
+    let ancestors = graph.ancestors(changed.iter().copied(), |_| true);
+    let mut nearest_change = FxHashMap::default();
+    for function in ancestors.iter() {
+        let nearest = match ancestors.callees(function).next() {
+            Some(callee) if !ancestors.is_start(function) => nearest_change[&callee],
+            _ => function,
+        };
+        nearest_change.insert(function, nearest);
+    }
+    // Two ways meet wherever a callee is nearest to another change than its caller is.
+    let is_meeting = |function: &Symbol| {
+        ancestors.callees(*function).any(|callee| nearest_change[&callee] != nearest_change[function])
+    };
+    let lowest_meetings = Vec::from_iter(ancestors.iter().filter(is_meeting));
+    if lowest_meetings.is_empty() {
+        return None;
+    }
+    Some(graph.ancestors(lowest_meetings, |_| true))
 }
 
 /// The unchanged loops that wait only before or after their calls to changed code.
-fn idle_loops(callers: &Callers<'_>) -> BTreeSet<Symbol> {
-    let leading = callers.above(callers.changed.iter().copied(), |_, _, via| via != Via::Callback);
-    let is_idle_loop = |symbol: &Symbol| {
-        let calls = &callers.module(*symbol).calls;
-        calls.is_loop(*symbol)
-            && !callers.changed.contains(symbol)
-            && !calls.waits_between(*symbol, |callee| leading.contains(callee))
+fn idle_loops(comparison: Comparison<'_>, ancestors: &Ancestors) -> BTreeSet<Symbol> {
+    let leading_to_a_change =
+        comparison.graph.ancestors(ancestors.starts(), |edge| edge.via != Via::Callback);
+    let is_idle_loop = |function: &Symbol| {
+        let calls = comparison.from.calls_of(*function);
+        calls.is_loop(*function)
+            && !ancestors.is_start(*function)
+            && !calls.waits_between(*function, |callee| leading_to_a_change.contains(callee))
     };
-    callers.all.iter().filter(is_idle_loop).collect()
+    ancestors.iter().filter(is_idle_loop).collect()
 }
 
 /// Whether the callee is merely one of many that the caller may choose.
-fn is_dispatch(
-    program: &Program<'_, '_>,
-    callers: &Callers<'_>,
-    caller: Symbol,
-    callee: Symbol,
-    via: Via,
-) -> bool {
-    let application = |symbol| {
-        let module = callers.module(symbol).interface.module.as_str();
-        program.modules.get(module).map(|file| &file.application)
-    };
-    let is_router = callers.module(caller).is_router;
+fn is_dispatch(program: &Program<'_>, Edge { caller, callee, via }: Edge) -> bool {
+    let is_router = program.interface_of(caller).roles.is_router;
     match via {
         // Every request passes through here, also an event stream that has long left the router behind.
-        Via::Call => is_router && callers.function(caller).name.starts_with("call"),
+        Via::Call => is_router && LIBRARIES.phoenix.dispatches.contains(&program.function(caller)),
         Via::Message => false,
         Via::Reference => is_router,
         Via::Callback => {
             is_router
-                || phoenix::has_connections(&callers.module(callee).interface)
-                || application(caller) != application(callee)
+                || program.interface_of(callee).roles.has_connections()
+                || !program.are_in_one_application(caller, callee)
         }
     }
 }
 
-fn receivers(callers: &Callers<'_>) -> BTreeSet<String> {
-    let leading = callers.above(callers.changed.iter().copied(), |_, _, via| via == Via::Call);
-    let mut found = BTreeSet::new();
-    for handler in leading.iter() {
-        let clients =
-            callers.of_function(handler).filter(|(_, via)| *via == Via::Message).map(|(client, _)| client);
-        let senders = callers.above(clients, |_, _, via| via == Via::Call);
-        if senders.iter().any(|sender| sender != handler && callers.changed.contains(&sender)) {
-            found.insert(callers.function(handler).module);
+/// The other functions of the routers among these. A request in any pipeline has yet to reach its controller.
+fn pipelines(program: &Program<'_>, functions: &[Symbol]) -> BTreeSet<Symbol> {
+    let of_routers = functions.iter().filter(|function| program.interface_of(**function).roles.is_router);
+    let routers = BTreeSet::from_iter(of_routers.filter_map(|function| program.module_of(*function)));
+    let all = routers.into_iter().flat_map(|router| program.calls(router).callees.keys().copied());
+    all.filter(|function| !LIBRARIES.phoenix.dispatches.contains(&program.function(*function))).collect()
+}
+
+/// The servers that run changed code for a message that other changed code sends.
+fn receivers(comparison: Comparison<'_>, ancestors: &Ancestors) -> BTreeSet<String> {
+    let graph = comparison.graph;
+    let is_call = |edge: Edge| edge.via == Via::Call;
+    let mut servers = BTreeSet::new();
+    for handler in graph.ancestors(ancestors.starts(), is_call).iter() {
+        let messages = graph.edges_to(handler).into_iter().filter(|edge| edge.via == Via::Message);
+        let senders = graph.ancestors(messages.map(|edge| edge.caller), is_call);
+        if senders.iter().any(|sender| sender != handler && ancestors.is_start(sender)) {
+            servers.insert(comparison.from.function(handler).module);
         }
     }
-    found
+    servers
+}
+
+fn by_module(program: &Program<'_>, functions: impl IntoIterator<Item = Symbol>) -> FunctionNames {
+    // A large release has tens of thousands, and hashing their modules is much faster than comparing them.
+    let mut names = FxHashMap::<_, Vec<_>>::default();
+    for symbol in functions {
+        let function = program.function(symbol);
+        names.entry(function.module).or_default().push(function.name);
+    }
+    names.into_iter().map(|(module, own)| (module, BTreeSet::from_iter(own))).collect()
 }

@@ -1,56 +1,46 @@
-//! Decides between a hot upgrade and a restart.
+//! Collects the reasons for a restart. An upgrade without one is hot.
 
-use crate::beam::source_name;
-use crate::relup::changes::Changes;
-use crate::verdict::inspection::Inspection;
-use crate::verdict::missed_startup::VerdictInputs;
-use relupd_release::verdict::Accepted;
-use relupd_release::verdict::UpgradeVerdict;
-use relupd_release::verdict::{Reason, RestartCause, count};
+use super::inputs::Inputs;
+use super::inspection::Inspection;
+use super::{conflicts, kept_state, missed_startup, summary};
+use crate::relup::Changes;
+use relupd_release::verdict::{Accepted, Reason, RestartCause, UpgradeVerdict};
 use std::collections::BTreeSet;
 
-/// `seen` is `None` if no VM was inspected.
+/// The verdict on these changes. `vm` is `None` if no VM was inspected.
 #[must_use]
-pub fn verdict_on(changes: &Changes, seen: Option<&Inspection>, accepted: &Accepted) -> UpgradeVerdict {
+pub fn verdict_on(changes: &Changes, vm: Option<&Inspection>, accepted: &Accepted) -> UpgradeVerdict {
     let nothing = Inspection::default();
-    let judge =
-        VerdictInputs { changes, seen: seen.unwrap_or(&nothing), is_inspected: seen.is_some(), accepted };
-    let kept = changes.loads.iter().filter(|load| load.is_rebuilt).map(|load| load.module.clone()).collect();
-    let certain = changes
-        .restart
-        .iter()
-        .filter(|reason| !reason.module.as_ref().is_some_and(|one| accepted.is_safe(one)));
-    let unconvertible = changes
-        .conversions
-        .intersection(&judge.seen.unconvertible)
-        .filter(|module| !changes.by_appup.contains(*module));
-    let outdated = changes.all_shapes().enumerate().skip(changes.shapes.len());
-    let found = (changes.shapes.iter().enumerate().filter_map(|(index, change)| judge.shape(index, change)))
-        .chain(judge.missed_at_start())
-        .chain(outdated.filter_map(|(index, change)| judge.shape(index, change)))
-        .chain(unconvertible.map(|module| RestartCause::Unconvertible { module: module.clone() }))
-        .chain(judge.code_in_use(&kept));
-    let mut reasons = distinct(certain.cloned().chain(found.map(Reason::from)));
+    let inputs = Inputs { changes, vm: vm.unwrap_or(&nothing), is_inspected: vm.is_some(), accepted };
+    let only_rebuilt =
+        changes.loads.iter().filter(|load| load.is_rebuilt).map(|load| load.module.clone()).collect();
+    let state = kept_state::find(inputs);
+
+    let mut reasons = conflicts_with(inputs, &only_rebuilt);
     if reasons.is_empty() {
-        reasons = distinct(judge.missed_after_the_record().map(Reason::from));
+        reasons = to_reasons(kept_state::missed_by_late_startup_work(inputs));
     }
-    let (holders, stateful) = judge.holders().unzip();
-    // `--hot` overrides these, so they are given only if nothing else rules it out.
+    // `--hot` overrides these, so they are given only if nothing else rules a hot upgrade out.
     if reasons.is_empty() && accepted.refuses_state && !changes.is_shipped {
-        let causes = stateful.unwrap_or_else(|| vec![RestartCause::UnknownHolders]);
-        reasons = distinct(causes.into_iter().map(Reason::from));
+        reasons = to_reasons(
+            state.as_ref().map_or(vec![RestartCause::UnknownHolders], |state| state.causes.clone()),
+        );
     }
-    let is_stateless = judge.is_inspected && holders.as_ref().is_some_and(|holders| holders.kept.is_empty());
+
+    let holders = state.map(|state| state.holders);
+    let unknown_children = summary::unknown_children(inputs);
+    // What could not be searched does not matter if nothing can keep anything.
+    let is_stateless = inputs.is_inspected && holders.as_ref().is_some_and(|holders| holders.kept.is_empty());
     UpgradeVerdict {
-        reasons,
+        reasons: distinct(reasons),
         holders,
-        warnings: distinct(changes.warnings.iter().cloned()),
+        warnings: distinct(changes.warnings.clone()),
         is_shipped: changes.is_shipped,
         needs_safe_point: changes.work(accepted).is_some(),
-        summary: judge.summary(&kept),
-        not_inspected: if is_stateless { judge.unknown_children().collect() } else { judge.not_inspected() },
-        unknown_children: judge.unknown_children().collect(),
-        kept,
+        summary: summary::of_hot_upgrade(inputs),
+        not_inspected: if is_stateless { unknown_children.clone() } else { summary::not_inspected(inputs) },
+        unknown_children,
+        kept: only_rebuilt,
     }
 }
 
@@ -63,273 +53,26 @@ pub fn verdict_without_vm(changes: &Changes, cause: RestartCause, accepted: &Acc
     verdict
 }
 
-impl VerdictInputs<'_> {
-    fn summary(&self, kept: &BTreeSet<String>) -> Vec<String> {
-        let Changes { loads, removes, by_appup, conversions, has_new_assets, is_shipped, .. } = self.changes;
-        let by = if *is_shipped { " by the release's own relup" } else { "" };
-        let (protocols, modules): (Vec<_>, Vec<_>) =
-            loads.iter().filter(|load| !kept.contains(&load.module)).partition(|load| load.is_protocol);
-        let converted: u64 = conversions.iter().filter_map(|module| self.seen.processes.get(module)).sum();
-        let Inspection { views, channels, .. } = *self.seen;
-        let parts = [
-            Some(count((modules.len() + removes.len() + by_appup.len()) as u64, "module", "modules") + by),
-            (!protocols.is_empty()).then(|| count(protocols.len() as u64, "protocol", "protocols")),
-            has_new_assets.then(|| "the asset manifest".to_owned()),
-            (converted > 0)
-                .then(|| count(converted, "process converts its state", "processes convert their state")),
-            (views > 0).then(|| count(views, "LiveView remounts", "LiveViews remount")),
-            (channels > 0)
-                .then(|| count(channels, "channel or socket reconnects", "channels or sockets reconnect")),
-        ];
-        parts.into_iter().flatten().collect()
-    }
-
-    fn not_inspected(&self) -> Vec<String> {
-        let Inspection { opaque, skipped, .. } = self.seen;
-        if !self.is_inspected {
-            return vec!["the VM".to_owned()];
-        }
-        let opaque = opaque.iter().map(|(module, number)| {
-            format!("{} in {}", count(*number, "process", "processes"), source_name(module))
-        });
-        let lacks_record = self.seen.boot.is_none() && !self.changes.boot.is_empty();
-        let boot = lacks_record.then(|| "the boot, of which the VM has no record".to_owned());
-        let lacks_holders = self.seen.holders.is_none() && !self.changes.is_shipped;
-        let holders = lacks_holders.then(|| "the holders".to_owned());
-        self.unknown_children()
-            .chain(holders)
-            .chain(boot)
-            .chain(skipped.iter().cloned())
-            .chain(opaque)
-            .collect()
-    }
-
-    fn unknown_children(&self) -> impl Iterator<Item = String> {
-        let names = self.seen.unknown_children.iter();
-        names.map(|name| format!("{name} in `restart_children`, which no supervisor can restart"))
-    }
+/// The reasons that no `--hot` overrides, the most specific first.
+fn conflicts_with(inputs: Inputs<'_>, only_rebuilt: &BTreeSet<String>) -> Vec<Reason> {
+    let Inputs { changes, accepted, .. } = inputs;
+    let is_accepted = |reason: &Reason| reason.module.as_ref().is_some_and(|module| accepted.is_safe(module));
+    let mut reasons = Vec::from_iter(changes.restart.iter().filter(|reason| !is_accepted(reason)).cloned());
+    reasons.extend(to_reasons(conflicts::declared_shapes(inputs)));
+    reasons.extend(to_reasons(missed_startup::find(inputs)));
+    reasons.extend(to_reasons(conflicts::outdated_values(inputs)));
+    reasons.extend(to_reasons(conflicts::unconvertible_processes(inputs)));
+    reasons.extend(to_reasons(conflicts::code_in_use(inputs, only_rebuilt)));
+    reasons
 }
 
-fn distinct(reasons: impl Iterator<Item = Reason>) -> Vec<Reason> {
+fn to_reasons(causes: Vec<RestartCause>) -> Vec<Reason> {
+    causes.into_iter().map(Reason::from).collect()
+}
+
+/// A user should not read the same sentence twice.
+fn distinct(mut reasons: Vec<Reason>) -> Vec<Reason> {
     let mut listed = BTreeSet::new();
-    reasons.filter(|reason| listed.insert(reason.description.clone())).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::beam::FunctionId;
-    use crate::diff::modules::Funs;
-    use crate::rules::shapes::declared::{Shape, ShapeChange};
-    use crate::rules::startup::boot::BootChange;
-    use crate::rules::startup::change::StartupChange;
-    use crate::verdict::inspection::HeldFun;
-    use crate::{BootFact, BootRecord, HeldShape, Load};
-    use relupd_release::verdict::{Holder, StartupSubject};
-    use std::collections::BTreeMap;
-
-    const CART: &str = "Elixir.Shop.Cart";
-
-    fn load(module: &str) -> Load {
-        Load {
-            module: module.to_owned(),
-            path: String::new(),
-            previous: None,
-            is_protocol: false,
-            is_rebuilt: false,
-            has_on_load: false,
-            changed_funs: BTreeSet::new(),
-            funs: None,
-        }
-    }
-
-    fn new_field() -> Changes {
-        let shape = ShapeChange {
-            shape: Shape::Struct { module: CART.to_owned(), keys: BTreeSet::new() },
-            description: "struct Shop.Cart gained :adds".to_owned(),
-            modules: [CART.to_owned()].into(),
-            is_local: false,
-            is_verifiable: true,
-        };
-        Changes { loads: vec![load(CART)], shapes: vec![shape], ..Changes::default() }
-    }
-
-    fn held_by(holder: Holder) -> Inspection {
-        Inspection { shapes: vec![HeldShape { shape: 0, holder, count: 212 }], ..Inspection::default() }
-    }
-
-    fn verdict(changes: &Changes, seen: Option<&Inspection>, safe: &[&str]) -> String {
-        let safe_modules = safe.iter().map(|name| (*name).to_owned()).collect();
-        let seen = seen.map(|seen| Inspection { holders: Some(BTreeSet::new()), ..seen.clone() });
-        verdict_on(changes, seen.as_ref(), &Accepted { safe_modules, ..Accepted::default() }).to_string()
-    }
-
-    #[test]
-    fn a_changed_shape_matters_if_it_is_held_or_might_be() {
-        let (changes, held) = (new_field(), held_by(Holder::State(CART.to_owned())));
-        assert_eq!(verdict(&changes, Some(&Inspection::default()), &[]), "hot: 1 module");
-        assert_eq!(
-            verdict(&changes, Some(&held), &[]),
-            "restart: struct Shop.Cart gained :adds, and 212 processes hold one"
-        );
-        assert_eq!(verdict(&changes, Some(&held), &["Shop.Cart"]), "hot: 1 module");
-        let skipped = Inspection { skipped: vec!["a table".to_owned()], ..Inspection::default() };
-        assert!(verdict(&changes, Some(&skipped), &[]).ends_with("and a table could not be inspected"));
-        assert!(verdict(&changes, None, &[]).ends_with("and the VM may hold one"));
-    }
-
-    #[test]
-    fn a_shipped_relup_is_trusted_with_everything_but_the_states_that_it_does_not_convert() {
-        let changes = Changes { is_shipped: true, ..new_field() };
-        let is_hot = |seen| verdict_on(&changes, seen, &Accepted::default()).is_hot();
-        let (in_table, in_state) =
-            (held_by(Holder::Table("carts".to_owned())), held_by(Holder::State(CART.to_owned())));
-        assert_eq!([None, Some(&in_table), Some(&in_state)].map(is_hot), [true, true, false]);
-    }
-
-    #[test]
-    fn a_verdict_keeps_the_reasons_that_do_not_fit_in_its_line() {
-        let added = |name: &str| RestartCause::Application { name: name.to_owned(), is_added: true }.into();
-        let changes = Changes { restart: ["a", "b", "c"].map(added).into(), ..new_field() };
-        let verdict =
-            verdict_on(&changes, Some(&held_by(Holder::State(CART.to_owned()))), &Accepted::default());
-        assert!(verdict.to_string().ends_with("application c was added; and 1 more"), "{verdict}");
-        let cause = &verdict.reasons[3].cause;
-        assert_eq!(cause.holders(), ["the state of 212 processes of Shop.Cart"]);
-        assert!(cause.remedy().unwrap().starts_with("convert the state in code_change of Shop.Cart"));
-        let down = verdict_without_vm(&changes, RestartCause::NotRunning, &Accepted::default());
-        assert_eq!(
-            (&down.reasons[0].cause, &down.reasons[1..]),
-            (&RestartCause::NotRunning, &changes.restart[..])
-        );
-    }
-
-    #[test]
-    fn a_remedy_for_start_up_code_names_only_what_would_work() {
-        let offered = |subject, is_running: bool| {
-            let change = StartupChange {
-                runs_at_boot: true,
-                subject,
-                ..StartupChange::of_processes(CART, String::new())
-            };
-            let changes = Changes { startup: vec![change], ..Changes::default() };
-            let processes = BTreeMap::from_iter(is_running.then(|| (CART.to_owned(), 1)));
-            let seen = Inspection { processes, ..Inspection::default() };
-            let verdict = verdict_on(&changes, Some(&seen), &Accepted::default());
-            let remedy = verdict.reasons[0].cause.remedy().unwrap();
-            ["restart_children", "appup", "safe_modules"].map(|setting| remedy.contains(setting))
-        };
-        assert_eq!(offered(StartupSubject::Code, true), [true, false, true]);
-        assert_eq!(offered(StartupSubject::Code, false), [false, true, true]);
-        assert_eq!(offered(StartupSubject::File, false), [false, false, true]);
-        assert_eq!(offered(StartupSubject::Children, true), [true, true, false]);
-    }
-
-    #[test]
-    fn a_restart_names_the_key_of_a_persistent_term_and_the_children_that_are_ignored() {
-        let held = held_by(Holder::PersistentKey("{Shop, _}".to_owned()));
-        let seen = Inspection { unknown_children: vec!["Shop.Typo".to_owned()], ..held };
-        assert_eq!(
-            verdict(&new_field(), Some(&seen), &[]),
-            "restart: struct Shop.Cart gained :adds, and persistent term {Shop, _} holds one; \
-             ignored: Shop.Typo in `restart_children`, which no supervisor can restart"
-        );
-    }
-
-    /// `Shop.Cart.init/1` reaches a changed `Shop.Cart.limit/0`.
-    fn changed_limit() -> Changes {
-        let mut ran = BootChange::new(BootFact::Ran(FunctionId::new(CART, "limit", 0)), [CART.to_owned()]);
-        ran.starters.processes.insert(CART.to_owned());
-        let by_calls = StartupChange {
-            evidence: [0].into(),
-            through: [CART.to_owned()].into(),
-            ..StartupChange::of_processes(CART, "by calls".to_owned())
-        };
-        Changes { boot: vec![ran], startup: vec![by_calls], ..Changes::default() }
-    }
-
-    fn booted(boot: Option<BootRecord>) -> Inspection {
-        Inspection { processes: [(CART.to_owned(), 1)].into(), boot, ..Inspection::default() }
-    }
-
-    #[test]
-    fn a_record_clears_start_up_code_only_if_it_covers_every_start() {
-        let clean = BootRecord { is_complete: true, ..BootRecord::default() };
-        let judged = |boot| verdict(&changed_limit(), Some(&booted(boot)), &[]);
-        assert_eq!(judged(Some(clean.clone())), "hot: 0 modules");
-        let cart = BTreeSet::from([CART.to_owned()]);
-        for boot in [
-            None,
-            Some(BootRecord { found: [0].into(), ..clean.clone() }),
-            Some(BootRecord { is_complete: false, ..clean.clone() }),
-            Some(BootRecord { unfinished: cart.clone(), ..clean.clone() }),
-            Some(BootRecord { started_later: cart, ..clean }),
-        ] {
-            assert_eq!(judged(boot.clone()), "restart: by calls", "{boot:?}");
-        }
-    }
-
-    #[test]
-    fn code_that_ran_at_boot_needs_a_restart_unless_something_runs_it_again() {
-        let changes = Changes { startup: Vec::new(), ..changed_limit() };
-        let seen = booted(Some(BootRecord { found: [0].into(), ..BootRecord::default() }));
-        assert_eq!(
-            verdict(&changes, Some(&seen), &[]),
-            "restart: Shop.Cart.limit/0 changed, and it ran while the app started"
-        );
-        let reloaded = Accepted { reloaded: ["Shop.Cart".to_owned()].into(), ..Accepted::default() };
-        assert!(verdict_on(&changes, Some(&seen), &reloaded).is_hot());
-        assert!(!verdict_on(&new_field(), Some(&held_by(Holder::Process)), &reloaded).is_hot());
-        let restarted =
-            Inspection { processes: BTreeMap::new(), restarted: [CART.to_owned()].into(), ..seen };
-        assert_eq!(verdict(&changes, Some(&restarted), &[]), "hot: 0 modules");
-    }
-
-    #[test]
-    fn what_was_not_searched_matters_for_a_fun_only_near_its_module() {
-        let funs = Funs { may_be_kept: true, kept_one_changed: true, any_changed: true };
-        let near = [(CART.to_owned(), BTreeSet::from(["carts".to_owned()]))].into();
-        let changes =
-            Changes { loads: vec![Load { funs: Some(funs), ..load(CART) }], near, ..Changes::default() };
-        let is_hot = |table: &str| {
-            let seen = Inspection {
-                unsearched: [(table.to_owned(), "a table".to_owned())].into(),
-                ..Inspection::default()
-            };
-            verdict(&changes, Some(&seen), &[]).starts_with("hot")
-        };
-        assert_eq!([is_hot("carts"), is_hot("rates")], [false, true]);
-    }
-
-    #[test]
-    fn a_conversion_covers_only_the_state_of_its_own_module() {
-        let changes = Changes { conversions: [CART.to_owned()].into(), ..new_field() };
-        let is_hot = |holder| verdict(&changes, Some(&held_by(holder)), &[]).starts_with("hot");
-        assert!(is_hot(Holder::State(CART.to_owned())));
-        for elsewhere in
-            [Holder::State("other".to_owned()), Holder::Process, Holder::Table("carts".to_owned())]
-        {
-            assert!(!is_hot(elsewhere));
-        }
-    }
-
-    #[test]
-    fn a_held_fun_matters_if_it_would_be_purged_unless_its_module_was_only_rebuilt() {
-        let holds = |is_old| {
-            let fun = HeldFun {
-                module: CART.to_owned(),
-                name: "f".to_owned(),
-                is_old,
-                holder: Holder::PersistentTerm,
-                count: 1,
-            };
-            Inspection { funs: vec![fun], ..Inspection::default() }
-        };
-        let changes =
-            |is_rebuilt| Changes { loads: vec![Load { is_rebuilt, ..load(CART) }], ..Changes::default() };
-        assert_eq!(verdict(&changes(false), Some(&holds(false)), &[]), "hot: 1 module");
-        let purged = "restart: a persistent term holds a fun of Shop.Cart that would be purged";
-        assert_eq!(verdict(&changes(false), Some(&holds(true)), &[]), purged);
-        assert_eq!(verdict(&changes(true), Some(&holds(true)), &[]), "hot: 0 modules");
-    }
+    reasons.retain(|reason| listed.insert(reason.description.clone()));
+    reasons
 }

@@ -1,5 +1,6 @@
 //! What a VM holds that bears on a set of changes.
 
+use crate::holders::Place;
 use relupd_release::verdict::Holder;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -84,21 +85,4 @@ pub struct HeldFun {
     pub is_old: bool,
     pub holder: Holder,
     pub count: u64,
-}
-
-/// Where a candidate for a holder is.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Place {
-    /// The processes of this module, or the one with this name, with their timers and subscriptions.
-    Server(String),
-    /// The open connections of this LiveView, component, hook, channel or socket.
-    Connections(String),
-    /// The processes that stay in one of the candidate's functions of this module, such as a loop or a long job.
-    Running(String),
-    Table(String),
-    /// The persistent terms whose key is this atom, or a tuple with it.
-    Term(String),
-    /// What the VM cannot look for, in words. It is taken to exist.
-    Other(String),
 }

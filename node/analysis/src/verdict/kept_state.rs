@@ -1,93 +1,105 @@
 //! Decides which holders outlive a hot upgrade.
 
-use crate::beam::source_name;
-use crate::holders::Candidate;
-use crate::verdict::inspection::Place;
-use crate::verdict::missed_startup::VerdictInputs;
-use relupd_release::verdict::Holders;
-use relupd_release::verdict::{RestartCause, StartupSubject};
+use super::inputs::Inputs;
+use crate::holders::{Candidate, Place};
+use relupd_release::function::source_name;
+use relupd_release::verdict::{Holders, RestartCause, StartupSubject};
 use std::collections::BTreeSet;
 
-impl VerdictInputs<'_> {
-    /// The holders, and a cause for each that is kept. `None` if the relup does not list its candidates, or
-    /// the VM is too old to look for them.
-    pub(crate) fn holders(&self) -> Option<(Holders, Vec<RestartCause>)> {
-        if self.is_inspected && self.seen.holders.is_none() {
-            return None;
+#[derive(Default)]
+pub(super) struct KeptState {
+    pub(super) holders: Holders,
+    /// One cause for each holder that is neither converted nor accepted.
+    pub(super) causes: Vec<RestartCause>,
+}
+
+/// `None` if the relup does not list its candidates, or the VM is too old to look for them.
+pub(super) fn find(inputs: Inputs<'_>) -> Option<KeptState> {
+    let Inputs { changes, vm, accepted, .. } = inputs;
+    if inputs.is_inspected && vm.holders.is_none() {
+        return None;
+    }
+    let remounts = changes.remounts(accepted);
+    let mut state = KeptState::default();
+    for candidate in changes.holders.as_ref()? {
+        let count = count_in_vm(inputs, &candidate.place);
+        if !outlives_the_upgrade(candidate, count, &remounts) {
+            continue;
         }
-        let remounts = self.changes.remounts(self.accepted);
-        let mut holders = Holders::default();
-        let mut causes = Vec::new();
-        for candidate in self.changes.holders.as_ref()? {
-            let number = self.seen.holders.as_ref().map(|found| match &candidate.place {
-                Place::Server(name) => self.seen.processes.get(name).copied().unwrap_or_default(),
-                place => found.iter().find(|(one, _)| one == place).map_or(0, |(_, number)| *number),
+        let holder = candidate.describe(count);
+        // The VM cannot tell whether such a holder belongs to a child in `restart_children`, so the plan names it.
+        let has_restarted_writer =
+            matches!(candidate.place, Place::Other(_)) && vm.restarted.contains(&candidate.module);
+        if is_converted(inputs, candidate) {
+            add_once(&mut state.holders.converted, source_name(&candidate.module));
+        } else if has_restarted_writer || changes.is_accepted(candidate, accepted) {
+            add_once(&mut state.holders.accepted, &holder);
+        } else {
+            add_once(&mut state.holders.kept, &holder);
+            state.causes.push(RestartCause::Stateful {
+                holder,
+                module: candidate.module.clone(),
+                is_process: matches!(candidate.place, Place::Server(_) | Place::Running(_)),
+                path: candidate.path.clone(),
             });
-            if !self.remains(candidate, number, &remounts) {
-                continue;
-            }
-            let holder = candidate.describe(number);
-            if self.is_converted(candidate) {
-                add_once(&mut holders.converted, source_name(&candidate.module));
-            } else if self.changes.accepts(candidate, self.accepted) || self.has_restarted_writer(candidate) {
-                add_once(&mut holders.accepted, &holder);
-            } else {
-                add_once(&mut holders.kept, &holder);
-                causes.push(RestartCause::Stateful {
-                    holder,
-                    module: candidate.module.clone(),
-                    is_process: matches!(candidate.place, Place::Server(_) | Place::Running(_)),
-                    path: candidate.path.clone(),
-                });
-            }
-        }
-        Some((holders, causes))
-    }
-
-    fn remains(&self, candidate: &Candidate, number: Option<u64>, remounts: &BTreeSet<String>) -> bool {
-        match &candidate.place {
-            Place::Other(_) => true,
-            Place::Connections(module) if remounts.contains(module) => false,
-            // Without a VM, every function of a request would count. Only the loops do.
-            Place::Running(_) if !self.is_inspected => !candidate.loops.is_empty(),
-            _ => number != Some(0),
         }
     }
+    Some(state)
+}
 
-    fn is_converted(&self, candidate: &Candidate) -> bool {
-        matches!(&candidate.place, Place::Server(name) | Place::Running(name) if self.changes.conversions.contains(name))
+/// `None` if no VM was asked.
+fn count_in_vm(Inputs { vm, .. }: Inputs<'_>, place: &Place) -> Option<u64> {
+    let found = vm.holders.as_ref()?;
+    let count = match place {
+        Place::Server(module) => vm.processes.get(module),
+        _ => found.iter().find(|(existing, _)| existing == place).map(|(_, count)| count),
+    };
+    Some(count.copied().unwrap_or(0))
+}
+
+fn outlives_the_upgrade(candidate: &Candidate, count: Option<u64>, remounts: &BTreeSet<String>) -> bool {
+    match &candidate.place {
+        Place::Other(_) => true,
+        Place::Connections(module) if remounts.contains(module) => false,
+        // Without a VM, every function of a request would count. Only the loops do.
+        Place::Running(_) if count.is_none() => !candidate.loops.is_empty(),
+        _ => count != Some(0),
     }
+}
 
-    /// The VM cannot tell whether such a holder belongs to a child in `restart_children`, so the plan names it.
-    fn has_restarted_writer(&self, candidate: &Candidate) -> bool {
-        matches!(candidate.place, Place::Other(_)) && self.seen.restarted.contains(&candidate.module)
-    }
+fn is_converted(inputs: Inputs<'_>, candidate: &Candidate) -> bool {
+    matches!(&candidate.place, Place::Server(module) | Place::Running(module) if inputs.changes.conversions.contains(module))
+}
 
-    /// The start-up work that was still waiting when the record of the boot ended, and that leads to changed code.
-    pub(crate) fn missed_after_the_record(&self) -> impl Iterator<Item = RestartCause> {
-        let was_waiting = |candidate: &&Candidate| {
-            !candidate.finite.is_empty()
-                && self.seen.boot.as_ref().is_some_and(|record| record.waiting.contains(&candidate.module))
-        };
-        let candidates = self.changes.holders.iter().flatten().filter(was_waiting);
-        let is_missed = |candidate: &&Candidate| {
-            !self.changes.accepts(candidate, self.accepted)
-                && !self.is_converted(candidate)
-                && !self.seen.restarted.contains(&candidate.module)
-        };
-        candidates.filter(is_missed).map(|candidate| RestartCause::Startup {
+/// The start-up work that leads to changed code, and was still waiting when the record of the boot ended.
+pub(super) fn missed_by_late_startup_work(inputs: Inputs<'_>) -> Vec<RestartCause> {
+    let Inputs { changes, vm, accepted, .. } = inputs;
+    let Some(record) = &vm.boot else { return Vec::new() };
+    let mut causes = Vec::new();
+    for candidate in changes.holders.iter().flatten() {
+        let module = &candidate.module;
+        let was_waiting = !candidate.finite.is_empty() && record.waiting.contains(module);
+        if !was_waiting
+            || changes.is_accepted(candidate, accepted)
+            || is_converted(inputs, candidate)
+            || vm.restarted.contains(module)
+        {
+            continue;
+        }
+        let changed = candidate.path.first().map_or("code", String::as_str);
+        causes.push(RestartCause::Startup {
             change: format!(
-                "{} changed, and {} may have called it while it started",
-                candidate.path.first().map_or("code", String::as_str),
-                source_name(&candidate.module)
+                "{changed} changed, and {} may have called it while it started",
+                source_name(module)
             ),
-            module: candidate.module.clone(),
-            changed: candidate.module.clone(),
+            module: module.clone(),
+            changed: module.clone(),
             is_restartable: true,
             path: candidate.path.iter().rev().cloned().collect(),
             subject: StartupSubject::Code,
-        })
+        });
     }
+    causes
 }
 
 fn add_once(all: &mut Vec<String>, holder: &str) {
@@ -98,7 +110,8 @@ fn add_once(all: &mut Vec<String>, holder: &str) {
 
 #[cfg(test)]
 mod tests {
-    use crate::{Candidate, Changes, Inspection, Place, verdict_on};
+    use crate::holders::{Candidate, Place};
+    use crate::{Changes, Inspection, verdict_on};
     use relupd_release::verdict::Accepted;
 
     fn verdict(has_candidates: bool, tables: Option<&[&str]>, refuses_state: bool) -> String {

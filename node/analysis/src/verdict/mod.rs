@@ -1,5 +1,15 @@
-pub(crate) mod conflicts;
-pub(crate) mod decide;
-pub(crate) mod inspection;
-pub(crate) mod kept_state;
-pub(crate) mod missed_startup;
+//! Combines the [`Changes`](crate::Changes) in the files with one [`Inspection`] of a VM and with the app's spec, and decides
+//! between a hot upgrade and a restart.
+
+mod conflicts;
+mod decide;
+mod inputs;
+mod inspection;
+mod kept_state;
+mod missed_startup;
+mod summary;
+#[cfg(test)]
+mod tests;
+
+pub use decide::{verdict_on, verdict_without_vm};
+pub use inspection::{BootRecord, HeldFun, HeldShape, Inspection};

@@ -1,6 +1,6 @@
 //! The modules that relupd injects into each VM, and the expressions that load them.
 
-use relupd_analysis::PLATFORM;
+use relupd_analysis::platform_applications;
 use relupd_host::launcher::error::{LaunchError, io_error};
 use rustix::fs::{MemfdFlags, SealFlags};
 use std::fs::File;
@@ -63,7 +63,7 @@ impl LinkCode {
             "{},relupd_collector:booting(),catch relupd_cluster:await_peers(),relupd_boot:start([{}]),\
              relupd_releases:show_own().\n",
             loading(&modules),
-            PLATFORM.join(",")
+            Vec::from_iter(platform_applications()).join(",")
         );
         let boot_hook = sealed("relupd_boot_hook", hook.as_bytes()).map_err(unprepared)?;
         Ok(Self { modules, boot_hook, tls_options: None })

@@ -2,7 +2,7 @@
 
 use crate::link::{FailureKind, Link, LinkError};
 use crate::vm::answers::{atoms, or_default};
-use relupd_analysis::PLATFORM;
+use relupd_analysis::platform_applications;
 use relupd_core::gates::{Cause, Crashes, Rates, Sample, Signature};
 use relupd_release::function::FunctionId;
 use relupd_release::terms::Term;
@@ -13,7 +13,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What happened in the VM since the last sample, or why that is unknown.
 pub(crate) async fn sample(link: &Link) -> Result<Sample, String> {
-    let request = Term::Tuple(vec![Term::atom("sample"), atoms(PLATFORM)]);
+    let request = Term::Tuple(vec![Term::atom("sample"), atoms(platform_applications())]);
     let answer = link.request(request, TIMEOUT).await.map_err(|error| match error {
         LinkError::Failed(_, FailureKind::UnknownRequest) => {
             "the VM was started by an older relupd".to_owned()

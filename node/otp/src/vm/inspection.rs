@@ -2,8 +2,8 @@
 
 use super::answers::{as_name, as_text, atoms};
 use relupd_analysis::{
-    BootFact, BootRecord, Candidate, Changes, Funs, HeldFun, HeldShape, Inspection, Load, PLATFORM, Place,
-    Shape, ShapeChange, Store,
+    BootFact, BootRecord, Candidate, Changes, Funs, HeldFun, HeldShape, Inspection, Load, Place, Shape,
+    ShapeChange, Store, platform_applications,
 };
 use relupd_analysis::{Kind, key_term};
 use relupd_core::spec::HotPolicy;
@@ -69,7 +69,7 @@ pub(super) fn request(changes: &Changes, hot: &HotPolicy) -> Term {
         ("shapes", shapes(changes, |_| true)),
         ("loops", system_loops(changes)),
         ("children", binaries(&hot.restart_children)),
-        ("platform", atoms(PLATFORM)),
+        ("platform", atoms(platform_applications())),
         ("names_holders", boolean(true)),
         ("boot", Term::List(facts.collect())),
         ("kept_funs", loaded(|funs| funs.kept_one_changed)),

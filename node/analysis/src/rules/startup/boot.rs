@@ -1,12 +1,16 @@
 //! The changes that a VM has missed if its boot did a certain thing. The VM's record of its boot says whether it did.
 
-use crate::beam::{FunctionId, source_name};
 use crate::diff::applications::PrivateFile;
 use crate::diff::modules::ChangedModule;
-use relupd_release::ids::ApplicationName;
+use crate::releases::Programs;
+use relupd_release::ApplicationName;
+use relupd_release::function::{FunctionId, source_name};
 use relupd_release::verdict::{RestartCause, StartupSubject};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
+
+/// More functions than this are not added to the record of a boot. The static rules still cover them.
+const MAX_NEW_CALLEES: usize = 500;
 
 /// Something that a boot may have done.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -50,62 +54,97 @@ pub struct Starters {
     pub others: BTreeSet<String>,
 }
 
+impl Starters {
+    pub(super) fn is_empty(&self) -> bool {
+        self.processes.is_empty() && self.converted.is_empty() && self.others.is_empty()
+    }
+}
+
 impl BootChange {
     pub(crate) fn new(fact: BootFact, modules: impl IntoIterator<Item = String>) -> Self {
-        let (modules, starters) = (modules.into_iter().collect(), Starters::default());
         Self {
             fact,
-            modules,
-            starters,
+            modules: modules.into_iter().collect(),
+            starters: Starters::default(),
             is_reordered: false,
             new_callees: BTreeSet::new(),
             dynamic_callers: BTreeSet::new(),
         }
     }
 
-    pub(crate) fn of_file(file: &PrivateFile) -> Self {
-        Self::new(BootFact::File(file.application.name.clone(), format!("priv/{}", file.path)), [])
+    pub(super) fn of_file(file: &PrivateFile, readers: impl IntoIterator<Item = String>) -> Self {
+        Self::new(BootFact::File(file.application.clone(), format!("priv/{}", file.path)), readers)
     }
 
-    /// What a program can find out about a module without calling it.
-    pub(crate) fn of_interface(module: &ChangedModule<'_>) -> Vec<Self> {
-        let Some(application) = module.application.clone() else { return Vec::new() };
+    /// The changes that a boot can notice in a module without calling it.
+    pub(super) fn of_interface(module: &ChangedModule<'_>) -> Vec<Self> {
+        let Some(application) = module.application else { return Vec::new() };
         let name = module.name.to_owned();
-        let facts = match module.is_added || module.is_removed {
-            true => vec![BootFact::Module(application, name.clone())],
-            false => {
-                let exports = module.exports.iter().flatten().cloned().map(BootFact::Probed);
-                exports
-                    .chain(module.has_other_attributes.then(|| BootFact::Attributes(name.clone())))
-                    .collect()
-            }
-        };
+        if module.is_added || module.is_removed {
+            return vec![Self::new(BootFact::Module(application.clone(), name.clone()), [name])];
+        }
+        let exports = module.removed_exports.iter().chain(&module.added_exports);
+        let mut facts = Vec::from_iter(exports.cloned().map(BootFact::Probed));
+        if module.has_other_attributes {
+            facts.push(BootFact::Attributes(name.clone()));
+        }
         facts.into_iter().map(|fact| Self::new(fact, [name.clone()])).collect()
     }
 
+    pub(super) fn add_new_callees(&mut self, Programs { from, to }: Programs<'_>) {
+        let BootFact::Ran(function) = &self.fact else { return };
+        let symbol = from.symbol(function);
+        let old_callees = BTreeSet::from_iter(from.callees(symbol));
+        let mut pending =
+            VecDeque::from_iter(to.callees(symbol).filter(|callee| !old_callees.contains(callee)));
+        while self.new_callees.len() < MAX_NEW_CALLEES
+            && let Some(callee) = pending.pop_front()
+        {
+            if to.has_module(&callee.module) && !self.new_callees.contains(&callee) {
+                pending.extend(to.callees(to.symbol(&callee)));
+                self.new_callees.insert(callee);
+            }
+        }
+    }
+
+    /// The changed file, if this is about one.
     pub(crate) fn path(&self) -> Option<&str> {
         if let BootFact::File(_, path) = &self.fact { Some(path) } else { None }
     }
 
-    /// The cause if one of these servers, which were still starting when the record ended, may have run the function since.
-    pub(crate) fn after_the_record(&self, unfinished: &BTreeSet<String>) -> Option<RestartCause> {
-        let BootFact::Ran(function) = &self.fact else { return None };
-        let server = self.dynamic_callers.intersection(unfinished).next()?;
-        Some(RestartCause::Startup {
-            change: format!(
-                "{function} changed, and {} may have called it while it started",
-                source_name(server)
+    /// The cause if the record shows the fact.
+    pub(crate) fn to_cause(&self) -> RestartCause {
+        let change = match &self.fact {
+            BootFact::Ran(function) => {
+                format!("{}, and it ran", describe_change(function, self.is_reordered))
+            }
+            BootFact::Probed(function) => {
+                format!("the export {function} was added or removed, and it was looked for")
+            }
+            BootFact::Attributes(module) => {
+                format!("the attributes of {} changed, and they were read", source_name(module))
+            }
+            BootFact::Module(application, module) => format!(
+                "the module {} was added or removed, and the modules of {application} were looked up",
+                source_name(module)
             ),
-            module: server.clone(),
-            changed: function.module.clone(),
-            is_restartable: true,
+            BootFact::File(application, path) => format!("{path} of {application} changed, and it was read"),
+        };
+        let changed = self.path().or(self.modules.first().map(String::as_str)).unwrap_or_default().to_owned();
+        let Starters { processes, others, .. } = &self.starters;
+        let only_process = if processes.len() == 1 { processes.first() } else { None };
+        RestartCause::Startup {
+            change: format!("{change} while the app started"),
+            is_restartable: only_process.is_some() && others.is_empty(),
+            module: only_process.unwrap_or(&changed).clone(),
+            changed,
             path: Vec::new(),
-            subject: StartupSubject::Code,
-        })
+            subject: if self.path().is_some() { StartupSubject::File } else { StartupSubject::Code },
+        }
     }
 
-    /// The cause if `library` has listed the modules of an application. Accepting it covers every later module too.
-    pub(crate) fn listed_by(&self, library: &str) -> RestartCause {
+    /// The cause if `library` has listed the modules of an application. Accepting the library covers every later module too.
+    pub(crate) fn cause_if_listed_by(&self, library: &str) -> RestartCause {
         let BootFact::Module(application, module) = &self.fact else { return self.to_cause() };
         RestartCause::Startup {
             change: format!(
@@ -121,34 +160,24 @@ impl BootChange {
         }
     }
 
-    pub(crate) fn to_cause(&self) -> RestartCause {
-        let change = match &self.fact {
-            BootFact::Ran(function) => format!("{}, and it ran", changed(function, self.is_reordered)),
-            BootFact::Probed(function) => {
-                format!("the export {function} was added or removed, and it was looked for")
-            }
-            BootFact::Attributes(module) => {
-                format!("the attributes of {} changed, and they were read", source_name(module))
-            }
-            BootFact::Module(application, module) => format!(
-                "the module {} was added or removed, and the modules of {application} were looked up",
-                source_name(module)
+    /// The cause if one of these servers, which were still starting when the record ended, may have run the function since.
+    pub(crate) fn cause_if_run_later(&self, unfinished: &BTreeSet<String>) -> Option<RestartCause> {
+        let BootFact::Ran(function) = &self.fact else { return None };
+        let server = self.dynamic_callers.intersection(unfinished).next()?;
+        Some(RestartCause::Startup {
+            change: format!(
+                "{function} changed, and {} may have called it while it started",
+                source_name(server)
             ),
-            BootFact::File(application, path) => format!("{path} of {application} changed, and it was read"),
-        };
-        let changed = self.path().or(self.modules.first().map(String::as_str)).unwrap_or_default().to_owned();
-        let only = self.starters.processes.first().filter(|_| self.starters.processes.len() == 1);
-        RestartCause::Startup {
-            change: format!("{change} while the app started"),
-            is_restartable: only.is_some() && self.starters.others.is_empty(),
-            module: only.unwrap_or(&changed).clone(),
-            changed,
+            module: server.clone(),
+            changed: function.module.clone(),
+            is_restartable: true,
             path: Vec::new(),
-            subject: if self.path().is_some() { StartupSubject::File } else { StartupSubject::Code },
-        }
+            subject: StartupSubject::Code,
+        })
     }
 }
 
-pub(crate) fn changed(function: &FunctionId, is_reordered: bool) -> String {
+pub(super) fn describe_change(function: &FunctionId, is_reordered: bool) -> String {
     format!("{function} changed{}", if is_reordered { " only in the order of a list" } else { "" })
 }

@@ -1,63 +1,138 @@
 //! Finds the functions that may read a changed file in `priv`.
 
-use crate::beam::{FunctionId, file_name};
+use super::change::StartupChange;
+use crate::beam::file_name;
 use crate::diff::applications::PrivateFile;
-use crate::releases::program::Program;
-use crate::rules::startup::roots::Graph;
-use relupd_release::info::ReleaseError;
+use crate::libraries::LIBRARIES;
+use crate::releases::Program;
+use crate::rules::comparison::Comparison;
+use crate::rules::shapes::{Shape, ShapeChange};
+use relupd_release::ApplicationName;
+use relupd_release::function::{FunctionId, source_name};
+use relupd_release::verdict::{StartupSubject, first_few};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Directories in `priv` that are read on demand or at compile time, by convention.
-const NOT_READ_AT_START: [&str; 3] = ["static/", "gettext/", "repo/"];
+/// Only the application that has a file is searched for its readers.
+pub(super) struct Readers<'a>(BTreeMap<&'a ApplicationName, ReadersInApplication>);
 
-/// The functions of one application that name its changed files or look up a directory.
 #[derive(Default)]
-pub(crate) struct Readers {
-    named_by: BTreeMap<String, BTreeSet<FunctionId>>,
-    pub(crate) looks_up: BTreeSet<FunctionId>,
+struct ReadersInApplication {
+    /// The functions that contain the name of a changed file, by that name.
+    naming: BTreeMap<String, BTreeSet<FunctionId>>,
+    /// The functions that ask where `priv` is.
+    finding_priv: BTreeSet<FunctionId>,
 }
 
-impl Readers {
-    pub(crate) fn of(
-        program: &Program<'_, '_>,
-        graph: &Graph<'_, '_, '_>,
-        application: &str,
-        files: &[PrivateFile],
-    ) -> Result<Self, ReleaseError> {
-        let mut readers = Self::default();
-        let is_own = |module: &&&str| {
-            program.modules[**module].application.as_ref().is_some_and(|one| one.as_str() == application)
+impl<'a> Readers<'a> {
+    pub(super) fn of(comparison: Comparison<'a>) -> Self {
+        let mut file_names = BTreeMap::<_, BTreeSet<_>>::new();
+        for file in comparison.files {
+            file_names.entry(&file.application).or_default().insert(file_name(&file.path));
+        }
+        let search = |(application, names)| {
+            (application, ReadersInApplication::of(comparison.from, application, &names))
         };
-        let own_files = files.iter().filter(|file| file.application.name.as_str() == application);
-        let names = BTreeSet::from_iter(own_files.map(|file| file_name(&file.path)));
-        for module in graph.interfaces.keys().filter(is_own) {
+        Self(file_names.into_iter().map(search).collect())
+    }
+
+    /// The functions that name a file, and those that may find `priv` for them.
+    pub(super) fn of_file(&self, file: &PrivateFile) -> BTreeSet<&FunctionId> {
+        let mut readers = BTreeSet::from_iter(self.naming(file));
+        let finding_priv = &self.0[&file.application].finding_priv;
+        let is_read_on_demand =
+            LIBRARIES.files.not_read_at_start.iter().any(|directory| file.path.starts_with(directory));
+        // A function that does not look the directory up may have been given one that was looked up at start.
+        let is_found_anew = !readers.is_empty() && readers.iter().all(|reader| finding_priv.contains(reader));
+        if !is_read_on_demand && !is_found_anew {
+            readers.extend(finding_priv);
+        }
+        readers
+    }
+
+    /// The readers of all changed files.
+    pub(super) fn all(&self, comparison: Comparison<'_>) -> BTreeSet<FunctionId> {
+        comparison.files.iter().flat_map(|file| self.of_file(file)).cloned().collect()
+    }
+
+    /// The functions that both find `priv` and name the file.
+    pub(super) fn building_the_path(&self, file: &PrivateFile) -> impl Iterator<Item = &FunctionId> {
+        self.naming(file).filter(|reader| self.0[&file.application].finding_priv.contains(reader))
+    }
+
+    fn naming(&self, file: &PrivateFile) -> impl Iterator<Item = &FunctionId> {
+        self.0[&file.application].naming.get(file_name(&file.path)).into_iter().flatten()
+    }
+
+    /// The VM's root directory stays that of the release that it booted, so a module that starts from there finds the old file.
+    pub(super) fn under_the_old_root(&self, comparison: Comparison<'_>) -> Vec<StartupChange> {
+        let mut changes = Vec::new();
+        for file in comparison.files {
+            for reader in self.naming(file).filter(|reader| finds_the_root(comparison.from, &reader.module)) {
+                let description = format!(
+                    "priv/{} of {} changed, and {} looks for it under the root directory, which stays that of the old release",
+                    file.path,
+                    file.application,
+                    source_name(&reader.module)
+                );
+                changes.push(StartupChange {
+                    runs_at_boot: true,
+                    is_restartable: false,
+                    subject: StartupSubject::File,
+                    ..StartupChange::of_processes(&reader.module, description)
+                });
+            }
+        }
+        changes
+    }
+
+    /// A path that was looked up before the upgrade still leads into the old release.
+    pub(super) fn old_paths(&self, comparison: Comparison<'_>) -> Vec<ShapeChange> {
+        let mut paths = BTreeMap::<_, BTreeSet<_>>::new();
+        // The upgrade reloads the asset manifest.
+        for file in comparison.files.iter().filter(|file| !file.is_asset_manifest()) {
+            paths.entry(&file.application).or_default().insert(format!("priv/{}", file.path));
+        }
+        let to_change = |(application, paths): (&ApplicationName, BTreeSet<String>)| ShapeChange {
+            description: format!("{} of {application} changed", first_few(&paths, ", ")),
+            shape: Shape::Path { application: application.clone(), paths },
+            modules: self.0[application]
+                .finding_priv
+                .iter()
+                .map(|function| function.module.clone())
+                .collect(),
+            is_local: false,
+            is_verifiable: false,
+        };
+        paths.into_iter().map(to_change).collect()
+    }
+}
+
+impl ReadersInApplication {
+    fn of(program: &Program<'_>, application: &ApplicationName, file_names: &BTreeSet<&str>) -> Self {
+        let mut readers = Self::default();
+        for module in program.module_names().filter(|module| program.application(module) == Some(application))
+        {
+            readers.finding_priv.extend(program.functions_calling(module, &LIBRARIES.files.finding_priv));
             // Most releases of a web app change an asset, and few of its modules name one.
-            if program.texts(module)?.is_none_or(|texts| names.iter().any(|name| texts.may_name(name))) {
-                for (function, body) in &program.bodies(module)?.functions {
-                    for name in
-                        body.texts.iter().map(|text| file_name(text)).filter(|name| names.contains(name))
-                    {
-                        readers.named_by.entry(name.to_owned()).or_default().insert(function.clone());
-                    }
+            if program.texts(module).is_some_and(|texts| !file_names.iter().any(|name| texts.may_name(name)))
+            {
+                continue;
+            }
+            for (function, body) in &program.bodies(module).functions {
+                for name in
+                    body.texts.iter().map(|text| file_name(text)).filter(|name| file_names.contains(name))
+                {
+                    readers.naming.entry(name.to_owned()).or_default().insert(function.clone());
                 }
             }
-            let finds_priv =
-                |callee: &FunctionId| ["priv_dir", "app_dir", "lib_dir"].contains(&callee.name.as_str());
-            readers.looks_up.extend(program.callers_in(module, finds_priv)?);
         }
-        Ok(readers)
+        readers
     }
+}
 
-    pub(crate) fn naming(&self, file: &PrivateFile) -> impl Iterator<Item = &FunctionId> {
-        self.named_by.get(file_name(&file.path)).into_iter().flatten()
-    }
-
-    /// Those that name it, and those that look up `priv` for others.
-    pub(crate) fn of_file(&self, file: &PrivateFile) -> BTreeSet<&FunctionId> {
-        let is_suspect = !NOT_READ_AT_START.iter().any(|directory| file.path.starts_with(directory));
-        let namers = BTreeSet::from_iter(self.naming(file));
-        // A function that does not look the directory up may have been given one that was looked up at start.
-        let is_found_anew = !namers.is_empty() && namers.iter().all(|namer| self.looks_up.contains(namer));
-        namers.into_iter().chain(self.looks_up.iter().filter(|_| is_suspect && !is_found_anew)).collect()
-    }
+fn finds_the_root(program: &Program<'_>, module: &str) -> bool {
+    program
+        .interface(module)
+        .is_some_and(|interface| interface.calls_one_of(&LIBRARIES.files.finding_the_root))
+        || program.bodies(module).all().any(|body| body.texts.contains("RELEASE_ROOT"))
 }

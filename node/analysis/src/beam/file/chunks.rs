@@ -9,8 +9,9 @@ use std::ops::Range;
 /// The size limit for a module, in bytes. Generated tables reach a few megabytes.
 const MAX_BYTES: u64 = 64 << 20;
 
-/// A module has about fifteen chunks. `MAX_ATOMS` is the VM's default atom limit.
+/// A module has about fifteen chunks.
 const MAX_CHUNKS: usize = 256;
+/// This is the VM's default limit for all modules together.
 const MAX_ATOMS: u32 = 1 << 20;
 
 // The daemon's allocator maps a decoder's state from the kernel each time, which costs as much as inflating a module.
@@ -22,7 +23,7 @@ thread_local! {
 #[derive(Debug, thiserror::Error, miette::Diagnostic, PartialEq, Eq)]
 #[error("invalid BEAM file ({0})")]
 #[diagnostic(help("rebuild the release"))]
-pub struct BeamError(pub(super) &'static str);
+pub struct BeamError(pub(crate) &'static str);
 
 pub(crate) type Chunks<'b> = BTreeMap<[u8; 4], &'b [u8]>;
 
@@ -35,15 +36,15 @@ pub(crate) struct Atoms {
 
 impl Atoms {
     /// Atoms are numbered from 1.
-    pub(super) fn get(&self, number: u32) -> Option<&str> {
+    pub(crate) fn get(&self, number: u64) -> Option<&str> {
         self.names.get(self.spans.get(usize::try_from(number).ok()?.checked_sub(1)?)?.clone())
     }
 
-    pub(super) fn all(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = &str> {
         self.spans.iter().filter_map(|span| self.names.get(span.clone()))
     }
 
-    pub(super) fn contains(&self, name: &str) -> bool {
+    pub(crate) fn contains(&self, name: &str) -> bool {
         self.spans.iter().any(|span| span.len() == name.len() && self.names.get(span.clone()) == Some(name))
     }
 }
@@ -100,9 +101,10 @@ pub(crate) fn atoms(chunks: &Chunks<'_>) -> Result<Atoms, BeamError> {
         let (length, after) = atom_length(rest, count < 0).ok_or(CORRUPT)?;
         let (name, after) = after.split_at_checked(length).ok_or(CORRUPT)?;
         let start = atoms.names.len();
-        match utf8 {
-            Some(_) => atoms.names.push_str(&String::from_utf8_lossy(name)),
-            None => atoms.names.extend(name.iter().map(|&byte| char::from(byte))),
+        if utf8.is_some() {
+            atoms.names.push_str(&String::from_utf8_lossy(name));
+        } else {
+            atoms.names.extend(name.iter().map(|&byte| char::from(byte)));
         }
         atoms.spans.push(start..atoms.names.len());
         rest = after;
@@ -119,19 +121,22 @@ fn atom_length(content: &[u8], compact: bool) -> Option<(usize, &[u8])> {
         return Some((usize::from(first >> 4), rest));
     }
     let (&second, rest) = rest.split_first()?;
-    (first & 0x10 == 0).then(|| (usize::from(first >> 5) << 8 | usize::from(second), rest))
+    if first & 0x10 != 0 {
+        return None;
+    }
+    Some((usize::from(first >> 5) << 8 | usize::from(second), rest))
 }
 
 /// Parses a table: a count, then rows of words.
-pub(super) fn table<const WIDTH: usize>(content: Option<&&[u8]>) -> Vec<[u32; WIDTH]> {
+pub(crate) fn table<const WIDTH: usize>(content: Option<&&[u8]>) -> Vec<[u32; WIDTH]> {
     let rows = content.and_then(|content| content.get(4..)).unwrap_or_default().chunks_exact(4 * WIDTH);
     let word = |bytes: &[u8]| bytes.first_chunk().map_or(0, |bytes| u32::from_be_bytes(*bytes));
     rows.map(|row| std::array::from_fn(|place| row.get(4 * place..).map_or(0, word))).collect()
 }
 
-/// The literal table, which is empty if the module has none. Up to OTP 27 it is compressed, and its uncompressed length
-/// comes first.
-pub(super) fn literal_table(chunks: &Chunks<'_>) -> Option<Vec<u8>> {
+/// The literal table, which is empty if the module has none, and `None` if it is corrupt. Up to OTP 27 it is compressed,
+/// and its uncompressed length comes first.
+pub(crate) fn literal_table(chunks: &Chunks<'_>) -> Option<Vec<u8>> {
     /// Generated tables reach a few megabytes.
     const MAX_LITERALS: u64 = 16 << 20;
     let Some(content) = chunks.get(b"LitT") else { return Some(Vec::new()) };
@@ -144,7 +149,7 @@ pub(super) fn literal_table(chunks: &Chunks<'_>) -> Option<Vec<u8>> {
         decoder.reset(Cursor::new(rest.to_vec()));
         decoder.take(MAX_LITERALS + 1).read_to_end(&mut all)
     });
-    read.ok().map(|_| all)
+    if read.is_ok() { Some(all) } else { None }
 }
 
 #[cfg(test)]

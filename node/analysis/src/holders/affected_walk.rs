@@ -1,0 +1,264 @@
+//! Finds the affected functions, by walking up to everything that may get the result of a changed one.
+
+use super::affected::{Affected, Notes, Sources};
+use super::code::Code;
+use super::processes::{Role, keeps_state, role};
+use crate::beam::{Interface, Site, Symbol, Target};
+use crate::graph::{Ancestors, Edge, Via};
+use crate::libraries::{Effect, LIBRARIES};
+use relupd_release::function::{FunctionId, vm_name};
+use rustc_hash::FxHashMap;
+
+pub(super) fn find<'a>(code: &'a Code<'a>) -> Affected<'a> {
+    let starts = code.changed.iter().copied().chain(code.file_readers);
+    let mut functions = Ancestors::starting_at(starts.map(|function| code.symbol(function)));
+    let mut walk = Walk { code, notes: Notes::default(), modules: FxHashMap::default() };
+    for start in functions.starts() {
+        if let Some(module) = walk.module_of(start) {
+            walk.notes.by_module.entry(module.name).or_default().push(start);
+        }
+    }
+    // What a call through a variable reaches depends on all that is affected so far.
+    while !functions.is_finished() {
+        functions.walk(|functions, function| walk.add_callers(functions, function));
+        walk.add_dynamic_callers(&mut functions);
+    }
+    Affected { functions, notes: walk.notes }
+}
+
+struct Walk<'a> {
+    code: &'a Code<'a>,
+    notes: Notes<'a>,
+    modules: FxHashMap<&'a str, Option<AnalysedModule<'a>>>,
+}
+
+/// What is true of all functions of a module, and too slow to find out for each.
+#[derive(Clone, Copy)]
+struct AnalysedModule<'a> {
+    name: &'a str,
+    interface: &'a Interface,
+    role: Option<Role>,
+}
+
+impl<'a> Walk<'a> {
+    /// `None` for a function of a listed library.
+    fn module_of(&mut self, function: Symbol) -> Option<AnalysedModule<'a>> {
+        let name = self.code.program.module_of(function)?;
+        *self.modules.entry(name).or_insert_with(|| {
+            let interface = self.code.analysed_module(name)?;
+            Some(AnalysedModule { name, interface, role: role(interface) })
+        })
+    }
+
+    fn add(&mut self, functions: &mut Ancestors, caller: Symbol, callee: Symbol) {
+        if functions.contains(caller) {
+            return;
+        }
+        if let Some(module) = self.module_of(caller) {
+            self.notes.by_module.entry(module.name).or_default().push(caller);
+        }
+        if self.only_spawns_affected_code(functions, caller) {
+            self.notes.spawners.entry(caller).or_insert(callee);
+        } else {
+            functions.add(caller, self.notes.spawners.remove(&caller).unwrap_or(callee));
+        }
+    }
+
+    /// Adds a caller that gets the callee's result without calling it by name. It may use the name of `module` for that.
+    fn add_indirect(
+        &mut self,
+        functions: &mut Ancestors,
+        caller: Symbol,
+        callee: Symbol,
+        module: Option<&str>,
+    ) {
+        self.notes.indirect.entry(caller).or_default().extend(module.map(str::to_owned));
+        self.add(functions, caller, callee);
+    }
+
+    fn add_callers(&mut self, functions: &mut Ancestors, callee: Symbol) {
+        let module = self.module_of(callee);
+        for edge in self.code.graph.edges_to(callee) {
+            // Within a listed library, only calls are followed.
+            if edge.via == Via::Call {
+                self.add(functions, edge.caller, callee);
+            } else if let Some(module) = module
+                && self.may_get_result(edge, module)
+            {
+                self.add_indirect(functions, edge.caller, callee, Some(module.name));
+            }
+        }
+        let Some(module) = module else { return };
+        let roles = module.interface.roles;
+        if roles.has_struct || roles.is_implementation || module.role == Some(Role::Server) {
+            self.add_callers_through_structs(functions, callee, module);
+            self.add_readers_of_state(functions, callee, module);
+        }
+    }
+
+    /// Whether a function that does not call one of this module by name may still get its result.
+    fn may_get_result(&self, edge: Edge, module: AnalysedModule<'_>) -> bool {
+        let code = self.code;
+        let caller = code.function(edge.caller);
+        let caller_roles = code.program.interface_of(edge.caller).roles;
+        let roles = module.interface.roles;
+        // What Phoenix gets from a controller, a template or a connection goes to the client.
+        let is_phoenix = !code.is_analysed(&caller.module)
+            || caller_roles.is_router
+            || LIBRARIES.phoenix.names_views.contains(&caller);
+        if (is_phoenix && roles.is_called_by_phoenix())
+            || (module.role == Some(Role::Connection) && edge.via == Via::Callback)
+        {
+            return false;
+        }
+        // A controller puts its own name into the `conn`, which makes no action depend on another.
+        if roles.is_controller && caller.module == module.name {
+            return false;
+        }
+        // An implementation for a struct affects the users of that struct, and not all users of the protocol.
+        if roles.is_implementation && caller_roles.is_protocol {
+            return module.name.starts_with(&caller.module)
+                && self.structs_implemented_by(module.name).is_empty();
+        }
+        edge.via != Via::Callback || code.is_own(&caller.module) || self.library_may_call_back(edge, module)
+    }
+
+    /// Whether a library's function may run a callback of this module, and return its result.
+    fn library_may_call_back(&self, Edge { caller, callee, .. }: Edge, module: AnalysedModule<'_>) -> bool {
+        let code = self.code;
+        // OTP calls a server's callbacks, although libraries give their own the same names.
+        if module.role == Some(Role::Server) && keeps_state(module.interface, &code.function(callee)) {
+            return false;
+        }
+        let is_own_call = |edge: &Edge| code.program.module_of(edge.caller) == Some(module.name);
+        let is_callback =
+            code.graph.edges_to(callee).iter().filter(|edge| edge.via == Via::Call).all(is_own_call);
+        if code.is_analysed(&code.function(caller).module) {
+            return is_callback || !code.program.calls_of(caller).applies_computed_name(caller);
+        }
+        // A listed library returns a callback's result to the code that has named its module, unless that is configured.
+        is_callback
+            && code.graph.configuration.may_name_module(module.name)
+            && !module.interface.can_be_child()
+    }
+
+    /// The structs that a module may implement a protocol for. It is named after both, as in `Inspect.Shop.Cart`.
+    fn structs_implemented_by(&self, implementation: &str) -> Vec<&'a str> {
+        let suffixes =
+            implementation.match_indices('.').skip(1).map(|(dot, _)| vm_name(&implementation[dot + 1..]));
+        suffixes.filter_map(|name| Some(*self.code.analysed.get_key_value(name.as_str())?.0)).collect()
+    }
+
+    /// Adds the calls that Elixir and Ecto make for code that has a struct.
+    fn add_callers_through_structs(
+        &mut self,
+        functions: &mut Ancestors,
+        callee: Symbol,
+        module: AnalysedModule<'a>,
+    ) {
+        let code = self.code;
+        let function = code.function(callee);
+        let roles = module.interface.roles;
+        let is_struct_callback = LIBRARIES.callbacks.of_structs.contains(&function);
+        // It is enough to taint a struct where it is made or matched, because it reaches all other code from there.
+        let mut structs = Vec::new();
+        if roles.has_struct && is_struct_callback {
+            structs.push(module.name);
+        }
+        if roles.is_implementation {
+            structs.extend(self.structs_implemented_by(module.name));
+        }
+        for name in structs {
+            for user in code.graph.users_of(name) {
+                self.add_indirect(functions, user, callee, Some(name));
+            }
+        }
+        if !roles.has_struct || is_struct_callback || !code.graph.is_exported(callee) {
+            return;
+        }
+        // A library can also find a module through its struct, and call any other function of it.
+        for applier in code.graph.appliers_of(&function) {
+            let user = code.function(applier).module;
+            let is_followed =
+                code.is_analysed(&user) || LIBRARIES.callbacks.callers_through_structs.contains(&user);
+            if is_followed && !code.program.calls_of(applier).applies_computed_name(applier) {
+                self.add_indirect(functions, applier, callee, Some(module.name));
+            }
+        }
+    }
+
+    /// Adds the code that can see what a callback has put into a server's state or its tables.
+    fn add_readers_of_state(
+        &mut self,
+        functions: &mut Ancestors,
+        callback: Symbol,
+        server: AnalysedModule<'_>,
+    ) {
+        let code = self.code;
+        if !keeps_state(server.interface, &code.function(callback)) {
+            return;
+        }
+        // Restarting a server renews its tables, but not what others have copied from them.
+        let creating_tables = &LIBRARIES.storage.creating_tables;
+        if server.interface.calls_one_of(creating_tables) {
+            let sites = code.traces(server.name).iter().flat_map(|function| &function.sites);
+            for creation in
+                sites.filter(|site| site.remote().is_some_and(|callee| creating_tables.contains(callee)))
+            {
+                for reader in code.readers_of_store(server.name, creation.store_name()) {
+                    self.add_indirect(functions, code.symbol(&reader), callback, None);
+                }
+            }
+        }
+        // Any reply of a server may come from its state.
+        if server.interface.exports("handle_call", 3) {
+            self.add(functions, code.symbol(&FunctionId::new(server.name, "handle_call", 3)), callback);
+        }
+    }
+
+    /// Adds the app's own calls whose function is computed, as in a scheduler of `{M, F, A}`.
+    fn add_dynamic_callers(&mut self, functions: &mut Ancestors) {
+        let code = self.code;
+        for name in code.analysed.keys().filter(|name| code.is_own(name)) {
+            let mut references = code.program.calls(name).references.iter();
+            if !references.any(|(caller, one)| one.applies_computed_name && !functions.contains(*caller)) {
+                continue;
+            }
+            let module = code.traces(name);
+            for function in module.iter().filter(|function| !function.id.is_generated()) {
+                let sources = Sources { code, functions, notes: &self.notes };
+                let is_computed = |site: &&Site| matches!(site.target, Target::Dynamic { name: None, .. });
+                let callee = function
+                    .sites_with_funs(module)
+                    .filter(is_computed)
+                    .find_map(|site| sources.affected_dynamic_callee(name, site));
+                if let Some(callee) = callee {
+                    self.add(functions, code.symbol(&function.id), callee);
+                }
+            }
+        }
+    }
+
+    /// Whether a function leaves all affected code to new processes, as an acceptor does. It then gets none of their results.
+    fn only_spawns_affected_code(&self, functions: &Ancestors, symbol: Symbol) -> bool {
+        let code = self.code;
+        let is_spawn = |(module, name, _)| LIBRARIES.effects.of_function(module, name) == Some(Effect::Spawn);
+        if !code.program.interface_of(symbol).imports().any(is_spawn) {
+            return false;
+        }
+        let id = code.function(symbol);
+        let module = code.traces(&id.module);
+        let Some(function) = module.iter().find(|function| function.id == id) else { return false };
+        let sources = Sources { code, functions, notes: &self.notes };
+        let affected_sites = Vec::from_iter(
+            function.sites.iter().enumerate().filter(|(_, site)| sources.is_source(module, symbol, site)),
+        );
+        let is_only_spawned = |&(index, site): &(usize, &Site)| {
+            let mut users = function.sites.iter().filter(|user| user.uses(index));
+            !site.is_call
+                && !function.result.comes_from(index)
+                && users.all(|user| code.effect_of(user) == Some(Effect::Spawn))
+        };
+        !affected_sites.is_empty() && affected_sites.iter().all(is_only_spawned)
+    }
+}

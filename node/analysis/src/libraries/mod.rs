@@ -1,0 +1,291 @@
+//! What the analysis knows about OTP, Elixir and common libraries.
+//!
+//! The knowledge itself is in `libraries.toml`, which also explains each field of the types below. Rules ask
+//! [`LIBRARIES`] instead of naming a library, so teaching relupd about one takes no code.
+
+mod effects;
+mod patterns;
+
+pub(crate) use effects::Effect;
+pub(crate) use patterns::{CallSet, FunctionSet, ModuleSet};
+
+use effects::Effects;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::sync::LazyLock;
+
+const FILE: &str = include_str!("../../libraries.toml");
+
+pub(crate) static LIBRARIES: LazyLock<Libraries> =
+    LazyLock::new(|| toml::from_str(FILE).expect("libraries.toml is compiled in, and every test parses it"));
+
+/// The applications of OTP and Elixir. A derived upgrade never changes them.
+pub fn platform_applications() -> impl Iterator<Item = &'static str> {
+    LIBRARIES.platform.iter().map(String::as_str)
+}
+
+/// Whether an application is part of OTP or Elixir.
+#[must_use]
+pub fn is_platform(application: &str) -> bool {
+    LIBRARIES.platform.contains(application)
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Libraries {
+    platform: BTreeSet<String>,
+    pub(crate) roles: RoleExports,
+    pub(crate) behaviours: Behaviours,
+    pub(crate) callbacks: Callbacks,
+    pub(crate) phoenix: Phoenix,
+    pub(crate) generated: Generated,
+    pub(crate) functions: Functions,
+    pub(crate) values: Values,
+    pub(crate) processes: Processes,
+    pub(crate) applications: Applications,
+    pub(crate) files: Files,
+    pub(crate) storage: Storage,
+    #[serde(rename = "group")]
+    pub(crate) effects: Effects,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RoleExports {
+    pub(crate) live: FunctionSet,
+    pub(crate) hook: FunctionSet,
+    pub(crate) channel: FunctionSet,
+    pub(crate) socket: FunctionSet,
+    pub(crate) router: FunctionSet,
+    pub(crate) plug: FunctionSet,
+    pub(crate) controller: FunctionSet,
+    pub(crate) components: FunctionSet,
+    pub(crate) struct_definition: FunctionSet,
+    pub(crate) protocol: FunctionSet,
+    pub(crate) implementation: FunctionSet,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Behaviours {
+    pub(crate) servers: ModuleSet,
+    pub(crate) plain_servers: ModuleSet,
+    pub(crate) supervisors: ModuleSet,
+    pub(crate) attributed: ModuleSet,
+    pub(crate) event_handlers: ModuleSet,
+    pub(crate) applications: ModuleSet,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Callbacks {
+    pub(crate) of_children: FunctionSet,
+    pub(crate) starting: FunctionSet,
+    pub(crate) child_specs: FunctionSet,
+    pub(crate) of_processes: FunctionSet,
+    pub(crate) of_stateful_modules: FunctionSet,
+    pub(crate) in_servers: FunctionSet,
+    pub(crate) for_clients: FunctionSet,
+    pub(crate) of_hosted_modules: FunctionSet,
+    pub(crate) repeated: FunctionSet,
+    pub(crate) handlers: FunctionSet,
+    pub(crate) not_handlers: FunctionSet,
+    pub(crate) converting: FunctionSet,
+    pub(crate) of_structs: FunctionSet,
+    pub(crate) callers_through_structs: ModuleSet,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Phoenix {
+    pub(crate) opens_view: FunctionSet,
+    pub(crate) opens_channel: FunctionSet,
+    pub(crate) opens_socket: FunctionSet,
+    pub(crate) mounts: FunctionSet,
+    pub(crate) lists_hooks: FunctionSet,
+    pub(crate) names_views: FunctionSet,
+    pub(crate) matches_routes: FunctionSet,
+    pub(crate) dispatches: FunctionSet,
+    pub(crate) not_pipelines: FunctionSet,
+    pub(crate) of_subscribed_channels: FunctionSet,
+    pub(crate) of_trackers: FunctionSet,
+    pub(crate) subscribes: CallSet,
+    pub(crate) observes_responses: CallSet,
+    pub(crate) asset_manifest: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Generated {
+    pub(crate) for_the_compiler: FunctionSet,
+    pub(crate) of_schemas: FunctionSet,
+    pub(crate) describing: FunctionSet,
+    pub(crate) hidden: FunctionSet,
+    pub(crate) templates: ModuleSet,
+    pub(crate) queries: ModuleSet,
+    pub(crate) query_fields: BTreeSet<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Functions {
+    pub(crate) pure: CallSet,
+    pub(crate) impure: CallSet,
+    pub(crate) logging: CallSet,
+    pub(crate) eager: CallSet,
+    pub(crate) traversal_words: Vec<String>,
+    pub(crate) running_by_name: CallSet,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Values {
+    pub(crate) returning_maps: CallSet,
+    pub(crate) returning_pairs: CallSet,
+    pub(crate) returning_structs: CallSet,
+    pub(crate) keys: Vec<KeyUse>,
+    pub(crate) common_atoms: BTreeSet<String>,
+    pub(crate) common_tags: BTreeSet<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct KeyUse {
+    pub(crate) calls: CallSet,
+    pub(crate) key: usize,
+    pub(crate) access: Option<KeyAccess>,
+    pub(crate) value: Option<usize>,
+}
+
+#[derive(Clone, Copy, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum KeyAccess {
+    /// The call fails if a map lacks the key.
+    Requires,
+    /// The call adds the key to a map.
+    Adds,
+    /// The call fails if a keyword list lacks the key.
+    RequiresKeyword,
+    /// The call looks the key up in a keyword list, and can do without it.
+    ReadsKeyword,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Processes {
+    pub(crate) waiting: CallSet,
+    pub(crate) spawning: CallSet,
+    pub(crate) addressing: CallSet,
+    pub(crate) signalling: CallSet,
+    pub(crate) handling_system_messages: CallSet,
+    pub(crate) registering: CallSet,
+    pub(crate) name_options: BTreeSet<String>,
+    pub(crate) child_spec_atoms: BTreeSet<String>,
+    pub(crate) registries: Vec<Registry>,
+    pub(crate) messages: Vec<Sending>,
+    pub(crate) setting_timers: CallSet,
+    pub(crate) scheduling_calls: CallSet,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Registry {
+    pub(crate) api: CallSet,
+    pub(crate) server: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Sending {
+    pub(crate) calls: CallSet,
+    pub(crate) message: usize,
+    pub(crate) when: Timing,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Timing {
+    Now,
+    Later,
+    Repeatedly,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Applications {
+    pub(crate) starting: CallSet,
+    pub(crate) stopping: CallSet,
+    pub(crate) without_children: BTreeSet<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Files {
+    pub(crate) finding_priv: CallSet,
+    pub(crate) finding_the_root: CallSet,
+    pub(crate) not_read_at_start: Vec<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Storage {
+    pub(crate) by_name: CallSet,
+    pub(crate) tables: CallSet,
+    pub(crate) in_memory: CallSet,
+    pub(crate) creating_tables: CallSet,
+    pub(crate) stores: Vec<StoreApi>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct StoreApi {
+    pub(crate) store: Store,
+    pub(crate) reads: CallSet,
+    pub(crate) writes: CallSet,
+}
+
+/// A place in the VM where an app can keep a result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Store {
+    PersistentTerm,
+    Environment,
+    Table,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use relupd_release::function::FunctionId;
+
+    #[test]
+    fn every_group_has_a_reason_and_no_call_is_in_two_groups() {
+        let table: toml::Table = FILE.parse().unwrap();
+        let mut seen = BTreeSet::new();
+        for group in table["group"].as_array().unwrap() {
+            assert!(group["reason"].as_str().unwrap().ends_with('.'), "{group}");
+            for call in group.get("calls").into_iter().flat_map(|calls| calls.as_array().unwrap()) {
+                assert!(seen.insert(call.as_str().unwrap()), "{call}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_most_specific_group_applies() {
+        let effect = |application: &str, module, name| {
+            LIBRARIES.effects.of_call(application.parse().ok().as_ref(), module, name)
+        };
+        assert_eq!(effect("", "Elixir.System", "get_env"), Some(Effect::None));
+        assert_eq!(effect("", "Elixir.System", "put_env"), Some(Effect::Unknown));
+        assert_eq!(effect("", "Elixir.Logger", "configure"), None);
+        assert_eq!(effect("ecto", "Elixir.Ecto.Repo.Schema", "insert"), Some(Effect::None));
+        assert_eq!(effect("ecto", "Elixir.Ecto.Repo.Supervisor", "start_link"), Some(Effect::Unknown));
+        assert_eq!(effect("", "Elixir.Shop.Cart", "start_link"), None);
+    }
+
+    #[test]
+    fn an_elixir_module_is_written_without_its_prefix() {
+        let eager = &LIBRARIES.functions.eager;
+        assert!(eager.contains(&FunctionId::new("Elixir.Enum", "map", 2)));
+        assert!(!eager.contains(&FunctionId::new("Elixir.Stream", "map", 2)));
+    }
+}

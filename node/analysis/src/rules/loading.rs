@@ -1,0 +1,130 @@
+//! Decides how each changed module is loaded, and whether its processes convert their state.
+
+use crate::beam::Interface;
+use crate::diff::modules::ChangedModule;
+use crate::releases::{Program, Programs};
+use relupd_release::function::FunctionId;
+use relupd_release::verdict::RestartCause;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+/// A module that a derived relup loads.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Load {
+    pub module: String,
+    /// The module's file within the new release.
+    pub path: String,
+    /// Its file within the old release; `None` if it is new.
+    pub previous: Option<String>,
+    pub is_protocol: bool,
+    /// It differs only in what two builds of one source do, so the loaded code stays.
+    pub is_rebuilt: bool,
+    /// It has an `on_load` function, which rules out loading it together with others.
+    pub has_on_load: bool,
+    /// The names of the old version's funs whose behaviour changed.
+    pub changed_funs: BTreeSet<String>,
+    /// `None` if relupd 0.3.0 has derived the relup.
+    #[serde(default)]
+    pub funs: Option<Funs>,
+}
+
+/// The funs that a module's old version creates. A fun keeps running the version that created it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Funs {
+    /// One of them may outlive the call that it is passed to.
+    pub may_be_kept: bool,
+    /// One of those has changed.
+    pub kept_one_changed: bool,
+    pub any_changed: bool,
+}
+
+/// `None` if the new release does not have the module.
+pub(crate) fn load(programs: Programs<'_>, module: &ChangedModule<'_>) -> Option<Load> {
+    let [previous, path] =
+        programs.both().map(|program| Some(program.module_file(module.name)?.path.to_string()));
+    let changed_funs = changed_funs(module);
+    let funs = Funs {
+        may_be_kept: !module.before.kept_funs.is_empty(),
+        kept_one_changed: !module.before.kept_funs.is_disjoint(&changed_funs),
+        any_changed: !module.before.created_funs.is_disjoint(&changed_funs),
+    };
+    Some(Load {
+        module: module.name.to_owned(),
+        path: path?,
+        previous,
+        is_protocol: module.is_protocol(),
+        is_rebuilt: module.is_rebuilt(),
+        has_on_load: has_on_load(programs, module),
+        changed_funs,
+        funs: Some(funs),
+    })
+}
+
+/// All modules are loaded at once, which the VM refuses if one of them has an `on_load` function.
+pub(crate) fn obstacle(programs: Programs<'_>, module: &ChangedModule<'_>) -> Option<RestartCause> {
+    if module.is_rebuilt() || !has_on_load(programs, module) {
+        return None;
+    }
+    Some(RestartCause::OnLoad { module: module.name.to_owned(), loads_nif: loads_nif(programs, module) })
+}
+
+fn has_on_load(programs: Programs<'_>, module: &ChangedModule<'_>) -> bool {
+    module.before.has_on_load || module.after.has_on_load || loads_nif(programs, module)
+}
+
+fn loads_nif(programs: Programs<'_>, module: &ChangedModule<'_>) -> bool {
+    programs.both().iter().filter_map(|program| program.interface(module.name)).any(Interface::loads_nif)
+}
+
+/// The names of the old version's funs that would behave differently if they were created again.
+fn changed_funs(module: &ChangedModule<'_>) -> BTreeSet<String> {
+    let reaches_a_change =
+        |callees: Vec<&FunctionId>| module.before.with_callees(callees).iter().any(|one| module.differs(one));
+    // A fun's name depends on its position, so it is recognized by its code.
+    let new_digests = BTreeSet::from_iter(module.after.funs.values().map(|body| body.digest));
+    let mut names = BTreeSet::new();
+    for (name, body) in &module.before.funs {
+        if !new_digests.contains(&body.digest) || reaches_a_change(body.local_calls.iter().collect()) {
+            names.insert(name.clone());
+        }
+    }
+    // `fun name/1` is a fun with the name of that function.
+    for function in module.before.functions.keys().filter(|function| reaches_a_change(vec![function])) {
+        names.insert(function.name.clone());
+    }
+    names
+}
+
+/// What the author's `code_change` promises for a pair of versions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Conversion {
+    /// It converts the state of the older version.
+    Up,
+    /// It also has a clause for `{down, _}`.
+    UpAndDown,
+}
+
+/// As in OTP, the newer release's `code_change` converts in both directions. `None` unless it was written for this pair of
+/// versions: it has to be new or changed, and to do something.
+pub(crate) fn conversion(module: &ChangedModule<'_>, newer: &Program<'_>) -> Option<Conversion> {
+    if module.is_added || module.is_removed {
+        return None;
+    }
+    let exports = Vec::from_iter(newer.interface(module.name)?.exported());
+    let callback =
+        exports.iter().find(|export| export.is("code_change", 3) || export.is("code_change", 4))?;
+    let bodies = newer.bodies(module.name);
+    // `use GenServer` supplies one that returns the state as it is.
+    if bodies.functions.get(callback)?.is_trivial {
+        return None;
+    }
+    // A helper that other callbacks also use is not part of the conversion.
+    let shared = bodies.with_callees(exports.iter().filter(|export| *export != callback));
+    let has_changed_helper =
+        bodies.with_callees([callback]).difference(&shared).any(|helper| module.differs(helper));
+    if !module.differs(callback) && !has_changed_helper {
+        return None;
+    }
+    let handles_down = bodies.below(callback).any(|body| body.atoms.contains("down"));
+    Some(if handles_down { Conversion::UpAndDown } else { Conversion::Up })
+}
