@@ -3,9 +3,11 @@
 
 use super::fingerprint::ByFingerprint;
 use super::tunnel::{self, Tunnel};
+use crate::error::suggestions::{elsewhere, here};
 use crate::error::{Context as _, describe};
 use crate::identity::Identity;
 use crate::ssh::{self, Host, Prompts};
+use rustls::CertificateError;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -14,6 +16,7 @@ use relupd_core::ids::Digest;
 use relupd_core::{Message, ensure, message};
 use std::collections::BTreeSet;
 use std::future::ready;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -64,6 +67,34 @@ pub(super) struct Channels {
 struct Route<'a> {
     through: Option<&'a Host>,
     address: &'a str,
+}
+
+/// Why a route did not work.
+struct Failure {
+    message: Message,
+    /// The node's certificate is from a CA that the identity does not trust.
+    has_unknown_issuer: bool,
+}
+
+impl Failure {
+    fn of(error: &anyhow::Error) -> Self {
+        let has_unknown_issuer = matches!(certificate_error(error), Some(CertificateError::UnknownIssuer));
+        Self { message: describe(error), has_unknown_issuer }
+    }
+}
+
+/// Why rustls rejected the node's certificate, if that is what failed.
+fn certificate_error(error: &anyhow::Error) -> Option<&CertificateError> {
+    error.chain().find_map(|mut link| {
+        // The chain skips the error inside an `io::Error`.
+        while let Some(inner) = link.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
+            link = inner;
+        }
+        match link.downcast_ref()? {
+            rustls::Error::InvalidCertificate(why) => Some(why),
+            _ => None,
+        }
+    })
 }
 
 /// Each ssh host first tries the address at its own position, which `relupctl setup` makes its own.
@@ -121,37 +152,40 @@ impl Remote {
         };
         let mut named = BTreeSet::new();
         failures.retain(|(route, _)| named.insert(route.name()));
-        for (route, failure) in failures.iter_mut().filter(|(_, failure)| ssh::can_ask(&failure.text)) {
+        for (route, failure) in failures.iter_mut().filter(|(_, failure)| ssh::can_ask(&failure.message.text))
+        {
             match self.open(*route, Prompts::Allowed, fingerprint).await {
                 Ok(channel) => return Ok(channel),
-                Err(error) => *failure = describe(&error),
+                Err(error) => *failure = Failure::of(&error),
             }
         }
         let hint = match self.ssh.first() {
-            _ if failures.iter().any(|(_, failure)| failure.text.contains("UnknownIssuer")) => {
-                match fingerprint {
-                    Some(_) => "compare the fingerprint with `relupctl cluster ca` on a host".to_owned(),
-                    None => "if the cluster's CA was replaced, ask an admin for its fingerprint, and run \
-                         `relupctl cluster rejoin --ca FINGERPRINT`"
-                        .to_owned(),
+            _ if failures.iter().any(|(_, failure)| failure.has_unknown_issuer) => match fingerprint {
+                Some(_) => {
+                    elsewhere("compare the fingerprint with `relupctl cluster ca` on a host").to_owned()
                 }
-            }
+                None => here(
+                    "if the cluster's CA was replaced, ask an admin for its fingerprint, and run \
+                         `relupctl cluster rejoin --ca FINGERPRINT`",
+                )
+                .to_owned(),
+            },
             None => "try another --address HOST:PORT, or reach the cluster with --ssh HOST".to_owned(),
-            Some(_) if failures.iter().any(|(_, failure)| tunnel::is_behind_host(&failure.text)) => {
+            Some(_) if failures.iter().any(|(_, failure)| tunnel::is_behind_host(&failure.message.text)) => {
                 "check that relupd runs there, and AllowTcpForwarding and PermitOpen in sshd_config"
                     .to_owned()
             }
             Some(host) => format!("check that `ssh {host}` works, and that relupd runs there"),
         };
         let failures =
-            Message::join(failures.into_iter().map(|(route, why)| why.context(route.name())), "; ");
+            Message::join(failures.into_iter().map(|(route, why)| why.message.context(route.name())), "; ");
         Err(message!("cannot connect to any node ({failures})")
             .with_hints_of(&failures)
             .with_hint(hint)
             .into())
     }
 
-    async fn race(&self, fingerprint: Option<Digest>) -> Result<Channels, Vec<(Route<'_>, Message)>> {
+    async fn race(&self, fingerprint: Option<Digest>) -> Result<Channels, Vec<(Route<'_>, Failure)>> {
         let head_start = if self.ssh.is_empty() { HEAD_START } else { TUNNEL_HEAD_START };
         let mut waiting = routes(&self.ssh, &self.addresses);
         // A deploy logs in to the builder anyway.
@@ -172,9 +206,9 @@ impl Remote {
                 Ok(None) => return Err(failures),
                 Ok(Some((_, Ok(channels)))) => return Ok(channels),
                 Ok(Some((route, Err(error)))) => {
-                    let failure = describe(&error);
+                    let failure = Failure::of(&error);
                     running.retain(|other| *other != route);
-                    waiting.retain(|other| !route.rules_out(&failure.text, other));
+                    waiting.retain(|other| !route.rules_out(&failure.message.text, other));
                     failures.push((route, failure));
                 }
             }
@@ -204,8 +238,11 @@ impl Remote {
             if prompts == Prompts::Never { endpoint.connect_timeout(TUNNEL_TIMEOUT) } else { endpoint };
         let calls = endpoint.connect_with_connector(connector.clone()).await.map_err(|error| {
             // A certificate error is not in ssh's output, which may be just a banner.
-            let own = describe(&error.into());
-            tunnel::failure(&log).filter(|_| !own.text.contains("certificate")).map_or(own, Message::from)
+            let error = anyhow::Error::from(error);
+            match tunnel::failure(&log) {
+                Some(reported) if certificate_error(&error).is_none() => Message::from(reported).into(),
+                Some(_) | None => error,
+            }
         })?;
         Ok(Channels { calls, transfers: for_transfers(endpoint).connect_with_connector_lazy(connector) })
     }
@@ -261,5 +298,28 @@ mod tests {
         assert!(a1.rules_out("Permission denied (publickey).", &a2));
         assert!(!a1.rules_out("Permission denied (publickey).", &b2));
         assert!(!a1.rules_out("channel 0: open failed: connect failed: Connection refused", &a2));
+    }
+
+    #[tokio::test]
+    async fn an_unknown_issuer_is_recognized_by_its_type() {
+        let node = rcgen::generate_simple_self_signed(["node".to_owned()]).unwrap();
+        let key = rustls::pki_types::PrivateKeyDer::Pkcs8(node.signing_key.serialize_der().into());
+        let config =
+            rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+                .with_safe_default_protocol_versions()
+                .unwrap()
+                .with_no_client_auth()
+                .with_single_cert(vec![node.cert.der().clone()], key)
+                .unwrap();
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint = Endpoint::from_shared(format!("https://{}", listener.local_addr().unwrap())).unwrap();
+        std::thread::spawn(move || {
+            let mut server = rustls::ServerConnection::new(Arc::new(config)).unwrap();
+            server.complete_io(&mut listener.accept().unwrap().0)
+        });
+        let endpoint = endpoint.tls_config(ClientTlsConfig::new().domain_name("node")).unwrap();
+        let error = endpoint.connect_timeout(CONNECT_TIMEOUT).connect().await.unwrap_err();
+        assert!(Failure::of(&error.into()).has_unknown_issuer);
+        assert!(!Failure::of(&anyhow::anyhow!("invalid peer certificate: UnknownIssuer")).has_unknown_issuer);
     }
 }

@@ -3,6 +3,7 @@
 use super::{Remote, Session, Target, answer};
 use crate::error::describe;
 use crate::error::exit::{self, ServerError};
+use crate::error::suggestions::elsewhere;
 use crate::output::human;
 use anyhow::Context as _;
 use jiff::Timestamp;
@@ -44,7 +45,7 @@ impl Session {
                 (1..count(&remote.identity.issued.authority)).contains(&count(&caller.authorities));
             let problem =
                 problem.or_else(|| trusts_more.then(|| "your identity still trusts a retired CA".to_owned()));
-            let hint = "ask an admin for a new one from `relupctl operator add NAME --role ROLE`";
+            let hint = elsewhere("ask an admin for a new one from `relupctl operator add NAME --role ROLE`");
             return Ok(
                 problem.map(|problem| message!("warning: {problem}, and it is read-only"; hint: "{hint}"))
             );
@@ -68,7 +69,7 @@ impl Remote {
         ensure!(
             self.identity.is_writable(),
             "the identity is read-only";
-            hint: "ask an admin for a new one from `relupctl operator add NAME --role ROLE`"
+            hint: "{}", elsewhere("ask an admin for a new one from `relupctl operator add NAME --role ROLE`")
         );
         let mut addresses = self.addresses.clone();
         for _ in 0..REQUESTS {

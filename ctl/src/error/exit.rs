@@ -1,6 +1,6 @@
 //! Exit codes, and the errors of daemons.
 
-use super::private_keys;
+use super::{private_keys, suggestions};
 use relupd_core::{Message, message};
 use relupd_proto::api::v1::Phase;
 use std::error::Error as _;
@@ -71,7 +71,9 @@ const ALERT: &str = "received fatal alert: ";
 pub(crate) struct ServerError {
     /// `None` if no daemon responded.
     pub(crate) code: Option<String>,
-    message: Message,
+    pub(crate) message: Message,
+    /// The daemon is too old to know the request.
+    pub(crate) is_unsupported: bool,
 }
 
 impl ServerError {
@@ -95,16 +97,22 @@ impl From<Status> for ServerError {
     fn from(status: Status) -> Self {
         let code = status.metadata().get(CODE_KEY).and_then(|code| code.to_str().ok()).map(str::to_owned);
         if code.is_some() {
-            return Self { code, message: Message::from_line(status.message()) };
+            let message = Message::from_line(status.message());
+            if status.code() == tonic::Code::PermissionDenied {
+                suggestions::mark_refusal(&message);
+            }
+            return Self { code, message, is_unsupported: false };
         }
         if let Some(alert) = alert(&status) {
-            return Self { code: Some(CERTIFICATE_REFUSED.to_owned()), message: refusal(&alert) };
+            let message = refusal(&alert);
+            suggestions::mark_refusal(&message);
+            return Self { code: Some(CERTIFICATE_REFUSED.to_owned()), message, is_unsupported: false };
         }
         let message = match status.code() {
             // With TLS 1.3, a client only learns after the handshake that its certificate was rejected.
             tonic::Code::Cancelled => message!(
                 "the daemon closed the connection: it is stopping, or your certificate is revoked or expired";
-                hint: "ask an admin to check `relupctl operator list`"
+                hint: "{}", suggestions::elsewhere("ask an admin to check `relupctl operator list`")
             ),
             tonic::Code::Unimplemented => {
                 message!(
@@ -114,7 +122,7 @@ impl From<Status> for ServerError {
             // The connection broke, or something that is not relupd answered.
             code => message!("no response from the daemon ({code}): {}", status.message()),
         };
-        Self { code, message }
+        Self { code, message, is_unsupported: status.code() == tonic::Code::Unimplemented }
     }
 }
 

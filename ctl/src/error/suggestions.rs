@@ -1,7 +1,12 @@
 //! Keeps the commands that relupctl suggests on the cluster and the app that the user chose. Every cluster has a rollout
 //! `r1`, so a pasted command that lacked `--local` could act on production.
+//!
+//! The command decides which options it gets, unless the code that wrote or received the hint has marked it. The words
+//! around a command never do.
 
-use std::sync::OnceLock;
+use relupd_core::Message;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, OnceLock, PoisonError};
 
 const OPENING: &str = "`relupctl ";
 
@@ -9,14 +14,64 @@ const OPENING: &str = "`relupctl ";
 const WITHOUT_CLUSTER: [&str; 7] =
     ["--help", "app setup", "init", "local ", "upgrade new-key", "upgrade trust", "upgrade untrust"];
 
-/// After a command, these words say that it is for another host, where the user's options mean nothing.
-const ELSEWHERE: [&str; 3] = [" on ", " there", " in that cluster"];
+/// The daemon suggests these for another host than its own, where the user's options mean nothing.
+const ON_ANOTHER_HOST: [&str; 3] = ["cluster recover --lost", "cluster rejoin --ca", "cluster token"];
+
+/// These act on the host whose socket they use, so the options for a remote connection do not apply.
+const ON_OWN_SOCKET: [&str; 4] = ["cluster join", "cluster recover", "cluster rejoin", "cluster restore"];
 
 /// A command with one of these options already names its cluster.
 const CHOICES: [&str; 7] = ["--address", "--context", "--env", "--identity", "--local", "--socket", "--ssh"];
 
 static OPTIONS: OnceLock<Vec<String>> = OnceLock::new();
 static DEPLOY_ARGUMENTS: OnceLock<Vec<String>> = OnceLock::new();
+
+/// Hints are plain text by the time they are printed, so their marks are kept here, by that text.
+static MARKS: Mutex<Marks> = Mutex::new(Marks::new());
+
+type Marks = BTreeMap<String, Place>;
+
+/// Where the commands of a hint are run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Place {
+    Here,
+    Elsewhere,
+}
+
+/// Marks a hint whose commands are for another host or another person, so that they get no options.
+pub(crate) fn elsewhere(hint: &str) -> &str {
+    mark(hint, Place::Elsewhere)
+}
+
+/// Marks a hint whose commands get the user's options, even those that are usually for another host.
+pub(crate) fn here(hint: &str) -> &str {
+    mark(hint, Place::Here)
+}
+
+fn mark(hint: &str, place: Place) -> &str {
+    MARKS.lock().unwrap_or_else(PoisonError::into_inner).insert(hint.to_owned(), place);
+    hint
+}
+
+/// Marks the hints of a daemon that has refused the caller. Only an admin, with an identity of their own, can then
+/// manage operators, while `cluster rejoin` repairs the caller's identity.
+pub(super) fn mark_refusal(refusal: &Message) {
+    for hint in refusal.hints() {
+        mark(hint, if suggests(hint, "operator ") { Place::Elsewhere } else { Place::Here });
+    }
+}
+
+/// Marks the hints of a daemon that could not join or create a cluster. A node is removed in the other cluster.
+pub(crate) fn mark_failure_to_join(failure: &Message) {
+    for hint in failure.hints().filter(|hint| suggests(hint, "node remove")) {
+        elsewhere(hint);
+    }
+}
+
+/// Whether the hint has a command that starts with these words.
+fn suggests(hint: &str, command: &str) -> bool {
+    hint.contains(&format!("{OPENING}{command}"))
+}
 
 /// `options` chose the cluster and the app of this process. Each includes its value, as in `--env staging`.
 pub(crate) fn stay_on(options: Vec<String>) {
@@ -31,7 +86,8 @@ pub(crate) fn deploy_with(arguments: Vec<String>) {
 /// Adds the user's options to each quoted command. Doing so twice changes nothing more.
 pub(crate) fn on_this_cluster(text: &str) -> String {
     let text = with_deploy_arguments(text, DEPLOY_ARGUMENTS.get().map(Vec::as_slice).unwrap_or_default());
-    with_options(&text, OPTIONS.get().map(Vec::as_slice).unwrap_or_default())
+    let marks = MARKS.lock().unwrap_or_else(PoisonError::into_inner);
+    with_options(&text, OPTIONS.get().map(Vec::as_slice).unwrap_or_default(), &marks)
 }
 
 fn with_deploy_arguments(text: &str, arguments: &[String]) -> String {
@@ -40,25 +96,43 @@ fn with_deploy_arguments(text: &str, arguments: &[String]) -> String {
     text.replace(&format!("`{command}`"), &format!("`{complete}`"))
 }
 
-fn with_options(text: &str, options: &[String]) -> String {
-    let mut parts = text.split(OPENING);
-    let mut result = parts.next().unwrap_or_default().to_owned();
-    for rest in parts {
-        let (command, after) = rest.split_once('`').unwrap_or((rest, ""));
-        let before = result.rsplit('\n').next().unwrap_or_default();
-        // The admin has an identity of their own, and the user's was just refused.
-        let is_for_admin = command.starts_with("operator ") && before.contains("an admin");
-        let is_complete = is_for_admin
-            || WITHOUT_CLUSTER.iter().any(|start| command.starts_with(start))
-            || ELSEWHERE.iter().any(|start| after.starts_with(start));
-        result += OPENING;
-        for option in options.iter().filter(|option| !is_complete && needs(command, option)) {
+fn with_options(text: &str, options: &[String], marks: &Marks) -> String {
+    let mut result = String::new();
+    let mut copied = 0;
+    for (at, _) in text.match_indices(OPENING) {
+        let start = at + OPENING.len();
+        result += &text[copied..start];
+        copied = start;
+        let command = text[start..].split('`').next().unwrap_or_default();
+        let place = marked_place(text, at, marks);
+        for option in
+            options.iter().filter(|option| applies(command, place, option) && needs(command, option))
+        {
             result += option;
             result.push(' ');
         }
-        result += rest;
     }
-    result
+    result + &text[copied..]
+}
+
+/// The mark of the hint that includes this position of the text.
+fn marked_place(text: &str, at: usize, marks: &Marks) -> Option<Place> {
+    let includes =
+        |hint: &str| text.match_indices(hint).any(|(start, _)| (start..start + hint.len()).contains(&at));
+    marks.iter().find(|(hint, _)| includes(hint)).map(|(_, place)| *place)
+}
+
+/// Whether the option means anything where the command is run.
+fn applies(command: &str, place: Option<Place>, option: &str) -> bool {
+    let is_one_of = |commands: &[&str]| commands.iter().any(|start| command.starts_with(start));
+    match place {
+        _ if is_one_of(&WITHOUT_CLUSTER) => false,
+        Some(Place::Here) => true,
+        Some(Place::Elsewhere) => false,
+        None if is_one_of(&ON_ANOTHER_HOST) => false,
+        None if is_one_of(&ON_OWN_SOCKET) => option == "--local" || option.starts_with("--socket "),
+        None => true,
+    }
 }
 
 fn needs(command: &str, option: &str) -> bool {
@@ -81,8 +155,9 @@ mod tests {
 
     fn with(options: &[&str], text: &str) -> String {
         let options: Vec<String> = options.iter().map(|option| (*option).to_owned()).collect();
-        let once = with_options(text, &options);
-        assert_eq!(with_options(&once, &options), once);
+        let marks = MARKS.lock().unwrap().clone();
+        let once = with_options(text, &options, &marks);
+        assert_eq!(with_options(&once, &options, &marks), once);
         once
     }
 
@@ -126,8 +201,7 @@ mod tests {
         for text in [
             "`relupctl app setup shop`, `relupctl local stop` or `relupctl --help`",
             "`relupctl deploy --local` or `relupctl --identity bob status`",
-            "run `relupctl cluster backup FILE` on a voter, and `relupctl cluster rejoin` there",
-            "ask an admin to run `relupctl operator revoke ada`",
+            "`relupctl cluster token`, `relupctl cluster join TOKEN` or `relupctl cluster rejoin`",
         ] {
             assert_eq!(with(&["--context staging"], text), text);
         }
@@ -141,5 +215,36 @@ mod tests {
             with(&["--context live", "--ssh web-1"], text),
             "run `relupctl --context live setup HOST`"
         );
+    }
+
+    #[test]
+    fn the_words_around_a_command_decide_nothing() {
+        for (before, after) in [("", ""), ("", " on Monday"), ("", " there"), ("as an admin, run ", "")] {
+            let shown = |command| with(&["--socket s"], &format!("{before}`relupctl {command}`{after}"));
+            assert!(shown("operator list").contains("--socket s"));
+            assert!(shown("cluster recover").contains("--socket s"));
+            assert!(!shown("cluster recover --lost web-2").contains("--socket s"));
+        }
+    }
+
+    #[test]
+    fn a_mark_applies_only_to_its_own_hint() {
+        let text = format!(
+            "{}; {}; see `relupctl status`",
+            elsewhere("log in for `relupctl status`"),
+            here("get a `relupctl cluster token`")
+        );
+        assert_eq!(
+            with(&["--local"], &text),
+            "log in for `relupctl status`; get a `relupctl --local cluster token`; see `relupctl --local status`"
+        );
+    }
+
+    #[test]
+    fn after_a_refusal_only_an_admin_manages_operators() {
+        let hints = "no; hint: have `relupctl operator allow eve console` run; hint: try `relupctl cluster rejoin --ca X`";
+        assert_eq!(with(&["--identity eve"], hints).matches("--identity eve operator").count(), 1);
+        mark_refusal(&Message::from_line(hints));
+        assert_eq!(with(&["--identity eve"], hints), hints.replace("cluster", "--identity eve cluster"));
     }
 }

@@ -4,6 +4,7 @@ use super::ports::PortFacts;
 use super::proxy::{self, Holder};
 use crate::connection::stored_spec;
 use crate::error::Context as _;
+use crate::error::suggestions::elsewhere;
 use crate::output::human;
 use crate::project::versions::Versions;
 use ipnet::IpNet;
@@ -165,7 +166,7 @@ impl Facts {
         ensure!(
             status.is_some() || optional("identity").is_none(),
             "it has the state of a cluster, but relupd does not report its status";
-            hint: "run `systemctl start relupd` and `relupctl status` there"
+            hint: "{}", elsewhere("run `systemctl start relupd` and `relupctl status` there")
         );
         let operators = optional("operators").map(serde_json::from_str).transpose();
         let operators = operators.context("unexpected list of operators")?;

@@ -4,6 +4,7 @@
 pub(crate) mod role;
 
 use crate::error::Context as _;
+use crate::error::suggestions::elsewhere;
 use crate::files::{create_private, read_text, replace};
 use crate::project::git::Git;
 use data_encoding::BASE64URL_NOPAD;
@@ -213,7 +214,7 @@ fn read_pem(directory: &Path, name: &str, kind: &str) -> anyhow::Result<String> 
         let path = directory.join(name);
         message!(
             "{} is incomplete", path.display();
-            hint: "copy it again, or ask an admin to run `relupctl operator add NAME --role ROLE`"
+            hint: "{}", elsewhere("copy it again, or ask an admin to run `relupctl operator add NAME --role ROLE`")
         )
     })
 }
@@ -226,7 +227,7 @@ fn read_part(directory: &Path, name: &str) -> anyhow::Result<String> {
     read_text(&directory.join(name)).with_context(|| {
         message!(
             "cannot load identity {}", directory.display();
-            hint: "an admin can create one with `relupctl operator add NAME --role ROLE`"
+            hint: "{}", elsewhere("an admin can create one with `relupctl operator add NAME --role ROLE`")
         )
     })
 }

@@ -5,7 +5,7 @@ use crate::output::human;
 use crate::project::git::{Ancestry, Git};
 use crate::prompt::risk::Risk;
 use relupd_core::ids::AppName;
-use relupd_core::{Message, bail, message};
+use relupd_core::{Message, bail, frozen_text, message};
 use relupd_proto::api::v1;
 
 /// The name under which the cluster starts catch-ups.
@@ -77,12 +77,15 @@ impl Deployed {
     }
 
     /// Warns if `next` may lack something that is deployed. `caller` is the operator who deploys it.
-    pub(crate) fn missing_work(&self, git: Git<'_>, next: &v1::Commit, caller: &str) -> Option<Message> {
+    pub(crate) fn missing_work(
+        &self,
+        git: Git<'_>,
+        next: &v1::Commit,
+        caller: &v1::GetCallerResponse,
+    ) -> Option<Message> {
         let deployed = self.app.as_ref()?.commit.as_ref()?;
-        // The history does not name the node of a caller on a local socket.
-        let is_caller =
-            |by: &str| by.strip_suffix("(local)").map_or(by == caller, |uid| caller.starts_with(uid));
-        let colleague = self.revision.as_ref().map(|revision| &revision.by).filter(|by| !is_caller(by));
+        let colleague =
+            self.revision.as_ref().filter(|revision| !is_by(revision, caller)).map(|revision| &revision.by);
         let shown = human::commit(deployed);
         match git.ancestry(&deployed.id, &next.id) {
             Ancestry::Ancestor => colleague.filter(|by| deployed.dirty && !by.is_empty()).map(|by| {
@@ -97,6 +100,13 @@ impl Deployed {
             )),
         }
     }
+}
+
+/// The history names a caller on a local socket differently, so only the uid identifies them.
+fn is_by(revision: &v1::PastPair, caller: &v1::GetCallerResponse) -> bool {
+    let author_uid = revision.by_local_uid.or_else(|| frozen_text::local_uid(&revision.by));
+    let caller_uid = caller.local_uid.or_else(|| frozen_text::local_uid(&caller.name));
+    revision.by == caller.name || (caller_uid.is_some() && caller_uid == author_uid)
 }
 
 #[cfg(test)]
@@ -141,8 +151,22 @@ mod tests {
         let commit = v1::Commit { id: "9f2c1ab".to_owned(), dirty: true, ..Default::default() };
         let mut now = deployed("1", "r1", "a");
         now.app.as_mut().unwrap().commit = Some(commit.clone());
-        let warning = |caller| now.missing_work(Git("/".as_ref()), &commit, caller);
+        let warning = |name| now.missing_work(Git("/".as_ref()), &commit, &caller(name, None));
         assert!(warning("laptop").unwrap().text.starts_with("ci deployed changes that were not committed"));
         assert_eq!(warning("ci"), None);
+    }
+
+    fn caller(name: &str, local_uid: Option<u32>) -> v1::GetCallerResponse {
+        v1::GetCallerResponse { name: name.to_owned(), local_uid, ..Default::default() }
+    }
+
+    #[test]
+    fn a_local_caller_is_recognized_by_uid_under_any_name() {
+        let revision =
+            |by: &str, by_local_uid| v1::PastPair { by: by.to_owned(), by_local_uid, ..Default::default() };
+        assert!(is_by(&revision("root", Some(0)), &caller("root at web-1", Some(0))));
+        assert!(!is_by(&revision("root", Some(0)), &caller("ada at web-1", Some(1000))));
+        assert!(is_by(&revision("uid 10 (local)", None), &caller("uid 10 on web-1", None)));
+        assert!(!is_by(&revision("uid 10 (local)", None), &caller("uid 100 on web-1", None)));
     }
 }

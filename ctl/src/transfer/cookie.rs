@@ -5,7 +5,8 @@ use super::push::{Offer, available_manifest, fetch_files, read_file};
 use crate::connection::Session;
 use crate::project::git::Git;
 use crate::project::tool::{COOKIE_PREFIX, Tool, code_of};
-use relupd_core::spec::{AppSpec, DistributionMode};
+use relupd_core::cookie::{CookieFiles, VARIABLES, comes_from_release, has_plain_distribution};
+use relupd_core::spec::AppSpec;
 use relupd_proto::api::v1;
 use relupd_release::Digest;
 use relupd_release::manifest::{COOKIE, EntryKind, Manifest};
@@ -14,12 +15,6 @@ use std::path::Path;
 
 /// `mix release` generates 32 bytes in base 32, or in its first versions 40 bytes in base 64.
 const GENERATED_LENGTH: u64 = 56;
-
-/// The files of a release that can set another cookie than `releases/COOKIE`.
-const START_FILES: [&str; 3] = ["vm.args", "vm.args.src", "env.sh"];
-
-/// The variables with which a spec overrides the cookie of its release.
-const VARIABLES: [&str; 2] = ["RELEASE_COOKIE", "RELX_COOKIE"];
 
 /// Who chose the cookie of a build.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,11 +73,7 @@ fn looks_generated(cookie: &[u8]) -> bool {
 }
 
 pub(crate) fn digest(manifest: &Manifest) -> Option<Digest> {
-    file_digest(manifest, COOKIE)
-}
-
-fn file_digest(manifest: &Manifest, path: &str) -> Option<Digest> {
-    match manifest.entry(path)?.kind {
+    match manifest.entry(COOKIE)?.kind {
         EntryKind::File { digest, .. } => Some(digest),
         EntryKind::Symlink { .. } | EntryKind::Directory => None,
     }
@@ -107,8 +98,7 @@ pub(crate) async fn changes(
     let instances = app.iter().flat_map(|app| &app.instances);
     let mut running = BTreeSet::from_iter(instances.map(|instance| instance.settled.as_str()));
     running.retain(|version| !version.is_empty() && *version != next.version);
-    let is_overridden = spec.environment.iter().any(|(name, value)| overrides(name, value));
-    if running.is_empty() || is_overridden || !has_plain_distribution(spec) {
+    if running.is_empty() || !comes_from_release(spec) {
         return Ok(false);
     }
     let Some(new) = available_manifest(session, &next.name, &next.version).await? else { return Ok(false) };
@@ -122,38 +112,20 @@ pub(crate) async fn changes(
     Ok(false)
 }
 
-fn overrides(variable: &str, value: &str) -> bool {
-    VARIABLES.contains(&variable) || value.contains("-setcookie")
-}
-
-const fn has_plain_distribution(spec: &AppSpec) -> bool {
-    matches!(spec.distribution.mode, DistributionMode::Release | DistributionMode::Both)
-}
-
 async fn differs(session: &Session, old: &Manifest, new: &Manifest) -> anyhow::Result<bool> {
-    let start_files =
-        |manifest: &Manifest| START_FILES.map(|name| file_digest(manifest, &manifest.own_path(name)));
-    if digest(old) == digest(new) && start_files(old) == start_files(new) {
+    if CookieFiles::of(old) == CookieFiles::of(new) {
         return Ok(false);
     }
     let setting = async |manifest: &Manifest| {
         fetch_files(session, manifest).await?;
-        let mut lines = Vec::new();
-        for file in start_files(manifest).into_iter().flatten() {
-            lines.extend(cookie_lines(&String::from_utf8_lossy(&read_file(session, file).await?)));
+        let files = CookieFiles::of(manifest);
+        let mut texts = Vec::new();
+        for file in &files.start_files {
+            texts.push(String::from_utf8_lossy(&read_file(session, *file).await?).into_owned());
         }
-        anyhow::Ok((digest(manifest).filter(|_| lines.is_empty()), lines))
+        anyhow::Ok(files.fingerprint(&texts))
     };
     Ok(setting(old).await? != setting(new).await?)
-}
-
-/// The settings of a cookie in a `vm.args` or `env.sh`.
-fn cookie_lines(text: &str) -> Vec<String> {
-    let setting = |line: &str| match line.split_once("-setcookie") {
-        Some((_, rest)) => rest.split_whitespace().next().map(str::to_owned),
-        None => line.split_once("RELEASE_COOKIE=").map(|(_, value)| value.trim().to_owned()),
-    };
-    text.lines().filter(|line| !line.trim_start().starts_with('#')).filter_map(setting).collect()
 }
 
 /// What follows from a new cookie in the release or among the spec's `changed_keys`.
@@ -185,11 +157,5 @@ mod tests {
         assert!(sets_cookie("shop: [\n cookie:\n System.fetch_env!(\"COOKIE\")]"));
         assert!(!sets_cookie("shop: [cookie: Base.encode32(:crypto.strong_rand_bytes(32))]"));
         assert!(!sets_cookie("applications: [fortune_cookie: :load], deps: [{:cookie, \"1.0\"}]"));
-    }
-
-    #[test]
-    fn a_cookie_in_a_start_file_is_found_outside_comments() {
-        assert_eq!(cookie_lines("# -setcookie old\n-sname shop -setcookie new +K true"), ["new"]);
-        assert_eq!(cookie_lines("export RELEASE_COOKIE=\"a b\"\nexport RELEASE_NODE=x"), ["\"a b\""]);
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::output::{fields, human, one_line, table, with_hints};
 use jiff::Timestamp;
+use relupd_core::instance::StateName;
 use relupd_proto::api::v1;
 
 pub(crate) fn sorted(nodes: &[v1::Node]) -> Vec<&v1::Node> {
@@ -124,7 +125,9 @@ pub(crate) fn instances_text(
 /// The running version, or the instance's state if it is not running.
 pub(crate) fn running(instance: &v1::Instance) -> String {
     match instance.run_state() {
-        _ if matches!(instance.state.as_str(), "hung" | "booting") => instance.state.clone(),
+        _ if matches!(StateName::parse(&instance.state), StateName::Hung | StateName::Booting) => {
+            instance.state.clone()
+        }
         v1::RunState::Up => instance.running.clone(),
         v1::RunState::Down if instance.drained => "drained".to_owned(),
         other @ (v1::RunState::Unspecified | v1::RunState::Unknown | v1::RunState::Down) => {

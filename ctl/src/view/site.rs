@@ -1,5 +1,6 @@
 //! Whether an app is all right, for `status` and the dashboard.
 
+use relupd_core::instance::StateName;
 use relupd_proto::api::v1;
 
 /// Fewer failures within a minute are stray errors.
@@ -28,7 +29,8 @@ impl SiteState {
         let is_known = |instance: &v1::Instance| {
             instance.drained
                 || instance.health() == v1::Health::Failed
-                || (instance.run_state() == v1::RunState::Down && instance.state != "booting")
+                || (instance.run_state() == v1::RunState::Down
+                    && StateName::parse(&instance.state) != StateName::Booting)
         };
         let has_errors = |traffic: v1::SiteTraffic| {
             let is_mostly_abandoned =
@@ -93,10 +95,17 @@ pub(crate) fn failed_percent(traffic: &v1::SiteTraffic) -> Option<f64> {
     (traffic.requests > 0).then(|| traffic.failed as f64 * 100.0 / traffic.requests as f64)
 }
 
-/// Removes the note on fault tolerance. It is always there: first, or after the one about a lost quorum.
-pub(crate) fn take_tolerance(notes: &mut Vec<String>, is_confirmed: bool) -> String {
-    let position = usize::from(!is_confirmed);
-    if position < notes.len() { notes.remove(position) } else { String::new() }
+/// Returns the note on fault tolerance, and the other notes.
+pub(crate) fn split_tolerance(cluster: &v1::ClusterStatus) -> (String, Vec<String>) {
+    let tolerance =
+        if cluster.tolerance.is_empty() { tolerance_up_to_0_5_0(cluster) } else { cluster.tolerance.clone() };
+    let others = cluster.notes.iter().filter(|note| **note != tolerance).cloned().collect();
+    (tolerance, others)
+}
+
+/// These daemons send it only as a note: first, or after the one about a lost quorum.
+fn tolerance_up_to_0_5_0(cluster: &v1::ClusterStatus) -> String {
+    cluster.notes.get(usize::from(!cluster.confirmed)).cloned().unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -120,5 +129,17 @@ mod tests {
         assert_eq!(state(|app| app.instances[0].trouble = "no proxy".to_owned()), SiteState::NeedsAttention);
         assert_eq!(state(|app| app.instances[0].set_health(v1::Health::Unknown)), SiteState::NeedsAttention);
         assert_eq!(state(|app| app.instances[0].set_health(v1::Health::Failed)), SiteState::Unhealthy);
+    }
+
+    #[test]
+    fn the_note_on_tolerance_may_have_any_words_and_position() {
+        for (field, confirmed, expected) in [("c", true, "c"), ("", true, "a"), ("", false, "b")] {
+            let notes = ["a", "b", "c"].map(str::to_owned).to_vec();
+            let cluster =
+                v1::ClusterStatus { notes, confirmed, tolerance: field.to_owned(), ..Default::default() };
+            let (tolerance, others) = split_tolerance(&cluster);
+            assert_eq!(tolerance, expected);
+            assert_eq!(others.concat(), "abc".replace(expected, ""));
+        }
     }
 }

@@ -6,18 +6,18 @@ use super::cluster::raft_text;
 use super::node::{liveness, nodes_table, sorted};
 use super::release::quarantines_text;
 use super::rollout::rollouts_text;
-use super::site::{SiteState, failed_percent, healthy_instances, take_tolerance};
+use super::site::{SiteState, failed_percent, healthy_instances, split_tolerance};
 use crate::output::{fields, human, table, with_hints};
 use jiff::Timestamp;
 use relupd_proto::api::v1;
 
 pub(crate) fn status_text(status: &v1::GetStatusResponse, now: Timestamp, verbose: bool) -> String {
     let Some(cluster) = &status.cluster else { return String::new() };
-    let mut notes = cluster.notes.clone();
+
     if cluster.cluster_id.is_empty() {
-        return notes_text(&notes);
+        return notes_text(&cluster.notes);
     }
-    let tolerance = take_tolerance(&mut notes, cluster.confirmed);
+    let (tolerance, notes) = split_tolerance(cluster);
 
     let mut apps = Vec::from_iter(&status.apps);
     apps.sort_by_key(|app| SiteState::of(app));

@@ -3,6 +3,7 @@
 use super::compromise::{self, KeepArgs};
 use crate::connection::{Remote, Session, answer, present};
 use crate::error::exit::{Exit, ServerError};
+use crate::error::suggestions::elsewhere;
 use crate::output::{OutputFormat, fields};
 use crate::prompt::confirm::confirmed;
 use relupd_core::ids::Digest;
@@ -87,7 +88,9 @@ pub(super) async fn rotate(args: RotateArgs, mut session: Session) -> anyhow::Re
     let rotated = Rotated { authority, replaced };
     format.print(&rotated, |rotated| format!("the old CA is retired\n{}", text(&rotated.authority)))?;
     hints(&rotated.authority).into_iter().for_each(|hint| format.note(hint));
-    format.note("next: run `relupctl cluster backup FILE` on a voter, and destroy the earlier backups");
+    format.note(elsewhere(
+        "next: run `relupctl cluster backup FILE` on a voter, and destroy the earlier backups",
+    ));
     Ok(Exit::Done)
 }
 

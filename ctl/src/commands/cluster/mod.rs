@@ -7,7 +7,8 @@ mod upgrade;
 
 use crate::connection::{Session, Target, answer, present};
 use crate::error::Context as _;
-use crate::error::exit::Exit;
+use crate::error::exit::{Exit, ServerError};
+use crate::error::suggestions::{self, elsewhere, here};
 use crate::files;
 use crate::hosts::remove::{RemoveArgs, remove};
 use crate::output::{human, with_hints};
@@ -194,14 +195,19 @@ pub(crate) async fn run(command: Command, scope: &Scope) -> anyhow::Result<Exit>
     Ok(Exit::Done)
 }
 
+/// Like [`answer`], for a request that makes this host a member of a cluster.
+fn answer_to_joining<T>(response: Result<tonic::Response<T>, tonic::Status>) -> Result<T, ServerError> {
+    answer(response).inspect_err(|error| suggestions::mark_failure_to_join(&error.message))
+}
+
 async fn init(session: &Session) -> anyhow::Result<()> {
-    let created = answer(session.cluster().init_cluster(v1::InitClusterRequest {}).await)?;
+    let created = answer_to_joining(session.cluster().init_cluster(v1::InitClusterRequest {}).await)?;
     session.format.print(&created, |created| {
         format!("created cluster {} with this host as node {}", created.cluster_id, created.node_id)
     })?;
-    session
-        .format
-        .note("to add a host, run `relupctl cluster token` here, then `relupctl cluster join TOKEN` on it");
+    let token = here("run `relupctl cluster token` here");
+    let join = elsewhere("`relupctl cluster join TOKEN` on it");
+    session.format.note(format!("to add a host, {token}, then {join}"));
     Ok(())
 }
 
@@ -217,7 +223,7 @@ async fn token(session: &Session, ttl: Duration) -> anyhow::Result<()> {
 
 async fn join(session: &Session, token: String) -> anyhow::Result<()> {
     let token = if token == "-" { read_token()? } else { token };
-    let joined = answer(session.cluster().join_cluster(v1::JoinClusterRequest { token }).await)?;
+    let joined = answer_to_joining(session.cluster().join_cluster(v1::JoinClusterRequest { token }).await)?;
     session.format.print(&joined, |joined| {
         format!("this host joined cluster {} as node {}", joined.cluster_id, joined.node_id)
     })
@@ -288,9 +294,10 @@ async fn restore(session: &Session, path: &Path) -> anyhow::Result<()> {
     ensure!(
         !backup.starts_with(&GZIP),
         "{} is the backup of a whole server", path.display();
-        hint: "run `relupctl setup --restore FILE HOST` on your own machine"
+        hint: "{}", elsewhere("run `relupctl setup --restore FILE HOST` on your own machine")
     );
-    let restored = answer(session.cluster().restore_cluster(v1::RestoreClusterRequest { backup }).await)?;
+    let restored =
+        answer_to_joining(session.cluster().restore_cluster(v1::RestoreClusterRequest { backup }).await)?;
     session.format.print(&restored, |restored| {
         format!("restored cluster {} with this host as its only node", restored.cluster_id)
     })?;

@@ -143,8 +143,8 @@ async fn source(
     Ok(ReleaseSource::Offered(Box::new(upload::Candidate { offer, base })))
 }
 
-/// The caller's name. Fails if this cluster takes no deploy from them.
-async fn deployer(session: &Session) -> anyhow::Result<String> {
+/// The caller. Fails if this cluster takes no deploy from them.
+async fn deployer(session: &Session) -> anyhow::Result<v1::GetCallerResponse> {
     let (status, caller) =
         tokio::join!(async { session.cluster().get_status(v1::GetStatusRequest::default()).await }, async {
             session.operators().get_caller(v1::GetCallerRequest {}).await
@@ -161,7 +161,7 @@ async fn deployer(session: &Session) -> anyhow::Result<String> {
         // The cluster's own refusal has the code that scripts expect, and a request without a release reads nothing.
         answer(session.releases().get_manifest(v1::GetManifestRequest::default()).await)?;
     }
-    Ok(caller.name)
+    Ok(caller)
 }
 
 /// Stops for what the cluster would refuse too, but only after the build.

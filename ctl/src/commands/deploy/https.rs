@@ -1,6 +1,7 @@
 //! Waits briefly for an app's first certificates, and for its hosts to load them. A deploy never fails for lack of them.
 
 use crate::connection::{Session, answer};
+use relupd_core::instance::StateName;
 use relupd_core::spec::AppSpec;
 use relupd_core::{Message, message};
 use relupd_proto::api::v1;
@@ -69,7 +70,11 @@ pub(super) async fn wait_for_hosts(session: &Session, app: &v1::App) -> Vec<Mess
 pub(super) async fn require_proxy(session: &Session, app: &v1::App) -> anyhow::Result<()> {
     let request = v1::CheckCertificatesRequest { app: app.name.clone(), domains: Vec::new() };
     // The daemon asks only the reachable hosts that have the app.
-    let asked = app.instances.iter().filter(|one| !one.settled.is_empty() && one.state != "unknown").count();
+    let asked = app
+        .instances
+        .iter()
+        .filter(|one| !one.settled.is_empty() && StateName::parse(&one.state) != StateName::Unknown)
+        .count();
     let mut problem = None;
     let polling = async {
         while let Ok(checked) = answer(session.apps().check_certificates(request.clone()).await) {

@@ -17,7 +17,6 @@ use tokio::time::{sleep, timeout};
 const INTERVAL: Duration = Duration::from_secs(10);
 
 const UNKNOWN: &str = "unknown";
-const PERIOD_PREFIX: &str = "Last";
 const LOADING: &str = "…";
 
 #[derive(Debug, Default)]
@@ -80,9 +79,9 @@ impl Usage {
             return None;
         }
         let all = |text: &str| [(); 4].map(|()| text.to_owned());
-        let ([rate, failed, errors, memory], mut notes) = match self {
-            Self::Loading => (all(LOADING), Vec::new()),
-            Self::Unknown(reason) => (all(UNKNOWN), vec![reason.clone()]),
+        let ([rate, failed, errors, memory], Coverage { period, mut gaps }) = match self {
+            Self::Loading => (all(LOADING), Coverage::default()),
+            Self::Unknown(reason) => (all(UNKNOWN), Coverage { period: None, gaps: vec![reason.clone()] }),
             Self::Known(found) => {
                 let own = Vec::from_iter(found.instances.iter().filter(|one| one.app == app.name));
                 (totals(&Vec::from_iter(own.iter().filter_map(|one| one.usage))), coverage(&own))
@@ -92,18 +91,18 @@ impl Usage {
         let mut values = vec![("Requests", rate), ("5xx responses", failed)];
         if let Some(traffic) = &app.traffic {
             values = of_visitors(traffic);
-            if let Some(period) = notes.first_mut().filter(|note| note.starts_with(PERIOD_PREFIX)) {
-                *period = format!("Requests: last minute. Logged errors: {}", period.to_lowercase());
-            }
+
             if traffic.missing_hosts > 0 {
-                notes.push(format!(
+                gaps.push(format!(
                     "Requests are unknown on {}",
                     human::count(traffic.missing_hosts as usize, "host")
                 ));
             }
         }
         values.extend([("Logged errors", errors), ("Erlang memory", memory)]);
-        Some(Figures { values, notes })
+        let title = if app.traffic.is_some() { "Requests: last minute. Logged errors: last" } else { "Last" };
+        let period = period.map(|period| format!("{title} {period}"));
+        Some(Figures { values, notes: period.into_iter().chain(gaps).collect() })
     }
 
     /// Empty if the figures are unknown, which the app's totals explain.
@@ -173,8 +172,15 @@ fn sum(counts: impl Iterator<Item = u64>) -> u64 {
     counts.fold(0, u64::saturating_add)
 }
 
-/// The period and the nodes that the totals cover, then why they lack the others.
-fn coverage(instances: &[&v1::InstanceUsage]) -> Vec<String> {
+#[derive(Default)]
+struct Coverage {
+    /// The period and the nodes that the totals cover.
+    period: Option<String>,
+    /// Why they lack the others.
+    gaps: Vec<String>,
+}
+
+fn coverage(instances: &[&v1::InstanceUsage]) -> Coverage {
     let mut missing: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     let (mut spans, mut without_traffic) = (Vec::new(), Vec::new());
     for one in instances {
@@ -186,23 +192,20 @@ fn coverage(instances: &[&v1::InstanceUsage]) -> Vec<String> {
             }
         }
     }
-    let mut notes = Vec::new();
-    if let Some(&seconds) = spans.iter().max() {
+    let period = spans.iter().max().map(|&seconds| {
         let period =
             if seconds < 90 { format!("{seconds} s") } else { format!("{} min", (seconds + 30) / 60) };
         let part = if missing.is_empty() { String::new() } else { format!("{} of ", spans.len()) };
-        notes.push(format!(
-            "{PERIOD_PREFIX} {period}, total of {part}{}",
-            human::count(instances.len(), "node")
-        ));
-    }
+        format!("{period}, total of {part}{}", human::count(instances.len(), "node"))
+    });
+    let mut gaps = Vec::new();
     if !without_traffic.is_empty() {
         let nodes = widgets::few(&without_traffic);
-        notes.push(format!("No request counts from {nodes}: they need request telemetry or the proxy"));
+        gaps.push(format!("No request counts from {nodes}: they need request telemetry or the proxy"));
     }
     let reasons = missing.iter().take(3);
-    notes.extend(reasons.map(|(reason, nodes)| format!("No data from {}: {reason}", widgets::few(nodes))));
-    notes
+    gaps.extend(reasons.map(|(reason, nodes)| format!("No data from {}: {reason}", widgets::few(nodes))));
+    Coverage { period, gaps }
 }
 
 #[cfg(test)]
@@ -266,5 +269,12 @@ mod tests {
         };
         assert_eq!(of(v1::Liveness::Alive).used, Some(75));
         assert_eq!(of(v1::Liveness::Dead).text, UNKNOWN);
+    }
+
+    #[test]
+    fn a_reason_is_never_taken_for_the_period() {
+        let app = v1::App { traffic: Some(v1::SiteTraffic::default()), ..Default::default() };
+        let shown = Usage::Unknown("Last attempt failed".to_owned()).of_app(&app).unwrap();
+        assert_eq!(shown.notes, ["Last attempt failed"]);
     }
 }

@@ -7,6 +7,7 @@ use crate::view::node::running;
 use crate::view::site::SiteState;
 use askama::Template;
 use relupd_core::Message;
+use relupd_core::instance::StateName;
 
 use relupd_proto::api::v1;
 use std::collections::BTreeMap;
@@ -62,10 +63,10 @@ impl Badge {
     }
 
     pub(super) fn of_instance(instance: &v1::Instance, app: &v1::App) -> Self {
-        match instance.state.as_str() {
-            "hung" => return Self::new(Tone::Bad, "hung"),
-            "exited" => return Self::new(Tone::Bad, instance.exit_cause.clone()),
-            "booting" | "checking" => return Self::new(Tone::Busy, instance.state.clone()),
+        match StateName::parse(&instance.state) {
+            StateName::Hung => return Self::new(Tone::Bad, "hung"),
+            StateName::Exited => return Self::new(Tone::Bad, instance.exit_cause.clone()),
+            StateName::Booting | StateName::Checking => return Self::new(Tone::Busy, instance.state.clone()),
             _ => {}
         }
         match (instance.run_state(), instance.health()) {

@@ -8,6 +8,7 @@ use super::plan::Plan;
 use super::step::{Stage, Step};
 use super::toolchain::Toolchain;
 use crate::connection::Session;
+use crate::error::suggestions::elsewhere;
 use crate::error::{Context as _, describe};
 use crate::hosts::failure::Failure;
 use crate::hosts::package::Package;
@@ -203,7 +204,7 @@ impl Work {
         failures: &mut Vec<Failure>,
     ) -> anyhow::Result<Vec<NotServing>> {
         for node in Access::verify(session, &nodes).await? {
-            let error = message!("the cluster does not report it alive"; hint: "run `relupctl status` on it");
+            let error = message!("the cluster does not report it alive"; hint: "{}", elsewhere("run `relupctl status` on it"));
             failures.push(Failure { host: node.host.clone(), error });
         }
         nodes.retain(|node| failures.iter().all(|failure| failure.host != node.host));

@@ -6,7 +6,7 @@ use crate::commands::web::widgets::{self, Action, Badge, Events, MessageView, RO
 use crate::connection::{answer, present, status};
 use crate::output::human;
 use crate::view::plan::purpose;
-use crate::view::site::take_tolerance;
+use crate::view::site::split_tolerance;
 use askama::Template;
 use futures::future::join_all;
 use relupd_proto::api::v1;
@@ -104,8 +104,9 @@ impl Overview {
         usage: &Usage,
         is_admin: bool,
     ) -> anyhow::Result<Self> {
-        let v1::ClusterStatus { cluster_id, confirmed, nodes, mut notes, .. } = present(status.cluster)?;
-        let tolerance = take_tolerance(&mut notes, confirmed);
+        let cluster = present(status.cluster)?;
+        let (tolerance, notes) = split_tolerance(&cluster);
+        let v1::ClusterStatus { cluster_id, confirmed, nodes, .. } = cluster;
         let alive = nodes.iter().filter(|node| node.liveness() == v1::Liveness::Alive).count();
         let quorum =
             if confirmed { Badge::new(Tone::Good, "available") } else { Badge::new(Tone::Bad, "lost") };

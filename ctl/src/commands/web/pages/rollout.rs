@@ -165,10 +165,11 @@ fn step(step: NodeStep) -> Badge {
         | NodeStep::Draining
         | NodeStep::Committing => Tone::Busy,
     };
-    Badge::new(
-        tone,
-        human::label(step).replace("reverted", "rolled back").replace("reverting", "rolling back"),
-    )
+    match step {
+        NodeStep::Reverted => Badge::new(tone, "rolled back"),
+        NodeStep::Reverting => Badge::new(tone, "rolling back"),
+        other => Badge::new(tone, human::label(other)),
+    }
 }
 
 fn actions(rollout: &v1::Rollout, summary: &v1::RolloutSummary) -> Vec<Action> {
