@@ -9,6 +9,7 @@ use regex::Regex;
 use relupd_core::{bail, ensure, message};
 use relupd_proto::api::v1;
 use relupd_release::Digest;
+use relupd_sys::durable::if_found;
 use relupd_sys::program::haproxy;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
@@ -47,8 +48,13 @@ impl Local {
 
     /// Those of all of this user's projects.
     pub(crate) fn all() -> anyhow::Result<Vec<Self>> {
-        let entries = fs::read_dir(all_directory()?).into_iter().flatten();
-        entries.map(|entry| Ok(Self::at(entry?.path()))).collect()
+        Self::all_in(&all_directory()?)
+    }
+
+    fn all_in(directory: &Path) -> anyhow::Result<Vec<Self>> {
+        let entries = if_found(fs::read_dir(directory))
+            .with_context(|| format!("cannot read {}", directory.display()))?;
+        entries.into_iter().flatten().map(|entry| Ok(Self::at(entry?.path()))).collect()
     }
 
     fn at(directory: PathBuf) -> Self {
@@ -353,5 +359,14 @@ mod tests {
         // Port 0 can always be bound, so this does not race with other tests.
         let free = (Ipv4Addr::LOCALHOST, 0).into();
         assert_eq!(next(free), Some(free));
+    }
+
+    #[test]
+    fn an_unreadable_directory_does_not_pass_as_having_no_clusters() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("local");
+        assert!(Local::all_in(&path).unwrap().is_empty());
+        fs::write(&path, "").unwrap();
+        assert!(Local::all_in(&path).is_err());
     }
 }

@@ -56,10 +56,11 @@ impl Session {
             // The channel would redial with the old files.
             let _or_as_before = self.reconnect().await;
         }
-        let failure = refreshed.err().map(|error| describe(&error));
-        Ok(problem
-            .zip(failure)
-            .map(|(problem, failure)| failure.context(format!("warning: {problem}, and cannot be renewed"))))
+        let context = match problem {
+            Some(problem) => format!("warning: {problem}, and cannot be renewed"),
+            None => "warning: cannot update your identity".to_owned(),
+        };
+        Ok(refreshed.err().map(|error| describe(&error).context(context)))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Checks an app that was rolled back over migrations.
 
 use crate::connection::Session;
+use crate::error::exit::ServerError;
 use crate::output::human;
 use crate::scope::time_limit;
 use crate::view::migrations::kept_text;
@@ -12,10 +13,22 @@ use std::time::Duration;
 const OBSERVATION: Duration = Duration::from_secs(10);
 
 /// What stays applied under this version, or the current one if it is empty. Older daemons cannot tell.
-pub(crate) async fn kept_under(session: &Session, app: &str, version: &str) -> Option<String> {
+pub(crate) async fn kept_under(
+    session: &Session,
+    app: &str,
+    version: &str,
+) -> anyhow::Result<Option<String>> {
     let request = v1::CompareMigrationsRequest { app: app.to_owned(), version: version.to_owned() };
-    let compared = time_limit::call(session, session.apps().compare_migrations(request)).await.ok()?;
-    kept_text(&compared.migrations?)
+    match time_limit::call(session, session.apps().compare_migrations(request)).await {
+        Ok(compared) => Ok(compared.migrations.as_ref().and_then(kept_text)),
+        Err(error) if error.downcast_ref().is_some_and(has_nothing_to_compare) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// After a failed first deploy, the app has no current version, which makes the request invalid.
+fn has_nothing_to_compare(error: &ServerError) -> bool {
+    error.is_unsupported || error.has_code("invalid")
 }
 
 /// Health checks rarely use the tables that a migration has changed, so only real requests can show a failure.
@@ -25,7 +38,11 @@ pub(crate) async fn report_after_rollback(session: &Session, rollout: &v1::Rollo
     if !is_manual && summary.phase() != v1::Phase::Reverted {
         return;
     }
-    let Some(kept) = kept_under(session, &summary.app, "").await else { return };
+    let kept = kept_under(session, &summary.app, "").await;
+    let Some(kept) = session.format.ok_or_warn(kept, "cannot tell whether migrations stay applied").flatten()
+    else {
+        return;
+    };
     session.format.note(format!("warning: {kept}"));
     session.format.note(format!("checking requests for {}", human::span(OBSERVATION)));
     let nodes = rollout.nodes.iter().filter(|node| node.step() != v1::NodeStep::Skipped);
@@ -33,7 +50,10 @@ pub(crate) async fn report_after_rollback(session: &Session, rollout: &v1::Rollo
         app: summary.app.clone(),
         nodes: nodes.map(|node| node.node_name.clone()).collect(),
     };
-    let samples = observe(session, request).await.unwrap_or_default();
+    let samples = session
+        .format
+        .ok_or_warn(observe(session, request).await, "cannot count the requests")
+        .unwrap_or_default();
     session.format.note(verdict(&summary.app, &samples));
 }
 

@@ -6,6 +6,7 @@ use crate::output::OutputFormat;
 use relupd_proto::api::v1::{self, Appup, MissingAppup};
 use relupd_release::appup::{self, AppupError};
 use relupd_release::{FormatError, saved};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 /// The project directories that contain applications; the project's own come first.
@@ -85,7 +86,15 @@ fn find_appup(
             .flat_map(move |part| names.clone().map(|name| directory.join(part).join(name)))
     });
     files.into_iter().find_map(|path| {
-        let content = files::read(&path, MAX_TEXT_MIB).ok()?;
+        let content = match files::read(&path, MAX_TEXT_MIB) {
+            Err(error)
+                if files::is_kind(&error, ErrorKind::NotFound)
+                    || files::is_kind(&error, ErrorKind::NotADirectory) =>
+            {
+                return None;
+            }
+            read => format.ok_or_warn(read, "ignoring an appup")?,
+        };
         let content = saved::text(&content).map_or(content, String::into_bytes);
         if let Some(why) = syntax_error(&content) {
             format.note(format!("ignoring {}: {why}", path.display()));

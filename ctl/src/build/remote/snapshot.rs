@@ -3,6 +3,7 @@
 
 use crate::error::Context as _;
 use crate::project::git::{self, Git};
+use relupd_sys::durable::if_found;
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::fs::{self, File};
@@ -34,7 +35,10 @@ impl Snapshot {
     pub(super) fn take(top: &Path, format: &str) -> anyhow::Result<Self> {
         let (git, scratch) = (Git(top), tempfile::tempdir()?);
         let own_file = |name| git.run(&["rev-parse", "--git-path", name]).map(|path| top.join(path));
-        let shallow = fs::read_to_string(own_file("shallow")?).unwrap_or_default();
+        let shallow = own_file("shallow")?;
+        let shallow = if_found(fs::read_to_string(&shallow))
+            .with_context(|| format!("cannot read {}", shallow.display()))?
+            .unwrap_or_default();
         let files = working_files(top, Path::new(""))?;
         let leads_out = |file: &&PathBuf| {
             top.join(file).is_symlink() && top.join(file).canonicalize().is_ok_and(|to| !to.starts_with(top))

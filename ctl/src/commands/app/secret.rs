@@ -115,7 +115,7 @@ pub(super) async fn run(command: Command, session: &Session, own: &[String]) -> 
 /// An app can get secrets before its first spec, so the cluster cannot catch a mistyped name.
 async fn check_app(session: &Session, app: &str, own: &[String]) -> anyhow::Result<()> {
     let found = answer(session.apps().get_app(v1::GetAppRequest { name: app.to_owned() }).await);
-    if found.is_err_and(|error| error.has_code("not-found")) {
+    if found.as_ref().is_err_and(|error| error.has_code("not-found")) {
         match own.first() {
             Some(main) => ensure!(
                 own.iter().any(|own| own == app),
@@ -124,6 +124,8 @@ async fn check_app(session: &Session, app: &str, own: &[String]) -> anyhow::Resu
             ),
             None => session.format.note(format!("note: app {app} does not exist yet")),
         }
+    } else {
+        session.format.ok_or_warn(found, &format!("cannot check that app {app} exists"));
     }
     Ok(())
 }

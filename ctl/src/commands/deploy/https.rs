@@ -19,7 +19,11 @@ pub(super) async fn wait(session: &Session, spec: &AppSpec) -> v1::App {
     let mut last = None;
     let polling = async {
         let request = v1::GetAppRequest { name: spec.name.to_string() };
-        while let Ok(found) = answer(session.apps().get_app(request.clone()).await) {
+        loop {
+            let found = answer(session.apps().get_app(request.clone()).await);
+            let Some(found) = session.format.ok_or_warn(found, "cannot check the certificates") else {
+                return;
+            };
             let app = found.app.unwrap_or_default();
             let is_ordering = app.certificates.iter().any(is_being_ordered);
             if last.replace(app).is_none() && is_ordering {
@@ -68,6 +72,10 @@ pub(super) async fn wait_for_hosts(session: &Session, app: &v1::App) -> Vec<Mess
 
 /// Fails if no host's proxy listens. Health checks go to the app directly, so a rollout completes without one.
 pub(super) async fn require_proxy(session: &Session, app: &v1::App) -> anyhow::Result<()> {
+    // `wait` has already warned that the cluster did not return the app.
+    if app.name.is_empty() {
+        return Ok(());
+    }
     let request = v1::CheckCertificatesRequest { app: app.name.clone(), domains: Vec::new() };
     // The daemon asks only the reachable hosts that have the app.
     let asked = app
@@ -77,9 +85,14 @@ pub(super) async fn require_proxy(session: &Session, app: &v1::App) -> anyhow::R
         .count();
     let mut problem = None;
     let polling = async {
-        while let Ok(checked) = answer(session.apps().check_certificates(request.clone()).await) {
+        loop {
+            let checked = answer(session.apps().check_certificates(request.clone()).await);
+            let Some(checked) = session.format.ok_or_warn(checked, "cannot check that the proxy is ready")
+            else {
+                return;
+            };
             let is_served = checked.unconfirmed.len() < asked;
-            problem = checked.unconfirmed.into_iter().next().filter(|_| !is_served);
+            problem = if is_served { None } else { checked.unconfirmed.into_iter().next() };
             if problem.is_none() {
                 return;
             }

@@ -18,9 +18,12 @@ pub(super) async fn warning(session: &Session, spec: &AppSpec) -> Option<Message
     let app = spec.name.to_string();
     let mut apart = Vec::new();
     let polling = async {
-        while let Ok(list) =
-            answer(session.apps().list_peers(v1::ListPeersRequest { app: app.clone() }).await)
-        {
+        loop {
+            let list = answer(session.apps().list_peers(v1::ListPeersRequest { app: app.clone() }).await);
+            let Some(list) = session.format.ok_or_warn(list, "cannot check that the VMs are connected")
+            else {
+                return;
+            };
             apart = list
                 .peers
                 .into_iter()

@@ -58,7 +58,7 @@ pub(super) async fn prepare(
     };
     let mut plan = plan::make(&request, usable, failures)?;
     for node in &mut plan.nodes {
-        node.public_addresses = addresses::public(node).await;
+        addresses::find_public(node).await;
     }
     let network = probe::run(&plan, &shells).await;
     failures.extend(network.failures);

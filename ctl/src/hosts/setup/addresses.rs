@@ -8,7 +8,7 @@ use relupd_core::format::Change;
 use relupd_core::spec::AppSpec;
 use relupd_proto::api::v1;
 use serde::Serialize;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub(crate) struct DnsRecord {
@@ -17,8 +17,8 @@ pub(crate) struct DnsRecord {
     pub(crate) address: IpAddr,
 }
 
-/// At most one of each family, starting with IPv4.
-pub(crate) async fn public(node: &Node) -> Vec<IpAddr> {
+/// Finds at most one public address of each family, starting with IPv4.
+pub(crate) async fn find_public(node: &mut Node) {
     let mut own = node.facts.addresses.clone();
     own.sort_by_key(|address| !address.is_outward);
     let mut candidates = Vec::from_iter(own.iter().map(|address| address.net.addr()));
@@ -27,12 +27,27 @@ pub(crate) async fn public(node: &Node) -> Vec<IpAddr> {
     if !candidates.iter().any(IpAddr::is_ipv4)
         && let Some(login) = node.host.destination()
     {
-        let resolved = tokio::net::lookup_host((login.name, login.port)).await.into_iter().flatten();
-        candidates.extend(resolved.map(|found| found.ip()).filter(|address| !is_private(*address)));
+        match tokio::net::lookup_host((login.name, login.port)).await {
+            Ok(resolved) => {
+                candidates.extend(resolved.map(|found| found.ip()).filter(|address| !is_private(*address)))
+            }
+            // This is usual for a host behind a jump host, so it causes no warning.
+            Err(_) => node.is_unresolved = true,
+        }
     }
     candidates.sort_by_key(IpAddr::is_ipv6);
     candidates.dedup_by_key(|address| address.is_ipv6());
-    candidates
+    node.public_addresses = candidates;
+}
+
+/// A failed lookup does not show that the host has lost its recorded IPv4 address.
+fn to_record(found: &[IpAddr], is_unresolved: bool, recorded: &[String]) -> Vec<String> {
+    let mut addresses = Vec::new();
+    if is_unresolved {
+        addresses.extend(recorded.iter().filter(|address| address.parse::<Ipv4Addr>().is_ok()).cloned());
+    }
+    addresses.extend(found.iter().map(IpAddr::to_string));
+    addresses
 }
 
 /// A recorded login is replaced only by one that the user has `named`, because each admin may have their own.
@@ -48,7 +63,7 @@ pub(crate) async fn record(session: &Session, nodes: &[Node], named: &[Host]) ->
         let Some(known) = cluster.nodes.iter().find(|known| known.name == node.name) else { continue };
         let login = node.host.destination().filter(|_| known.ssh.is_empty() || named.contains(&node.host));
         let ssh = login.map_or_else(|| known.ssh.clone(), |login| login.to_string());
-        let public_addresses = Vec::from_iter(node.public_addresses.iter().map(IpAddr::to_string));
+        let public_addresses = to_record(&node.public_addresses, node.is_unresolved, &known.public_addresses);
         if !ssh.is_empty() && (ssh != known.ssh || public_addresses != known.public_addresses) {
             let request = v1::SetHostAddressesRequest { node: known.id.clone(), ssh, public_addresses };
             answer(session.nodes().set_host_addresses(request).await)?;
@@ -74,4 +89,17 @@ pub(crate) fn dns_records(nodes: &[Node], apps: &[AppSpec], named: &[Host]) -> V
     }
     records.sort();
     records
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_lookup_keeps_the_recorded_address() {
+        let recorded = ["203.0.113.7".to_owned(), "2001:db8::1".to_owned()];
+        let found = ["2001:db8::2".parse().unwrap()];
+        assert_eq!(to_record(&found, true, &recorded), ["203.0.113.7", "2001:db8::2"]);
+        assert_eq!(to_record(&found, false, &recorded), ["2001:db8::2"]);
+    }
 }

@@ -18,6 +18,9 @@ pub(crate) struct Node {
     pub(crate) name: String,
     pub(crate) address: SocketAddr,
     pub(crate) public_addresses: Vec<IpAddr>,
+    /// Its name did not resolve, so it may have more public addresses.
+    #[serde(skip)]
+    pub(crate) is_unresolved: bool,
     /// What the host needs. The set keeps the steps in the order in which they run.
     #[serde(flatten, serialize_with = "step::serialize")]
     pub(crate) steps: BTreeSet<Step>,
@@ -54,6 +57,7 @@ impl Node {
         Self {
             configuration: configuration(&name, address, &labels),
             public_addresses: Vec::new(),
+            is_unresolved: false,
             steps,
             proxy_conflict: None,
             labels,

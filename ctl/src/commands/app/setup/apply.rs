@@ -1,7 +1,7 @@
 //! Validates the arguments, and runs the steps.
 
 use super::args::SetupArgs;
-use super::host::{self, HostFile};
+use super::host::{self, HostFile, NotSetUp};
 use super::plan::{DAEMON_USER, Setup, Step};
 use super::{listen, proxy};
 use crate::error::exit::Exit;
@@ -11,6 +11,7 @@ use relupd_core::ids::AppName;
 use relupd_core::{Message, bail, ensure, message};
 use serde::Serialize;
 use std::collections::BTreeSet;
+use std::io;
 use std::path::Path;
 
 /// Debian gives lower IDs to system accounts.
@@ -70,8 +71,8 @@ fn set_up(
     closed_ports: &[u16],
     format: OutputFormat,
 ) -> anyhow::Result<Exit> {
-    refuse_root_in_use(setup)?;
-    let earlier = host::recover(&setup.app).ok().filter(|earlier| earlier.unit != setup.unit);
+    refuse_root_in_use(setup, format)?;
+    let earlier = if_set_up(host::recover(&setup.app), format)?.filter(|earlier| earlier.unit != setup.unit);
     if let Some(Setup { app, unit, .. }) = &earlier {
         // The daemon would lose track of that instance.
         ensure!(
@@ -90,6 +91,17 @@ fn set_up(
     report(setup, steps, format)
 }
 
+/// Running the setup again repairs damaged files, so those only cause a warning. A file that cannot be read may be intact,
+/// and describe an instance that is running.
+fn if_set_up(recovered: anyhow::Result<Setup>, format: OutputFormat) -> anyhow::Result<Option<Setup>> {
+    let is_unreadable = |error: &io::Error| error.kind() != io::ErrorKind::InvalidData;
+    match recovered {
+        Err(error) if error.is::<NotSetUp>() => Ok(None),
+        Err(error) if error.downcast_ref().is_some_and(is_unreadable) => Err(error),
+        recovered => Ok(format.ok_or_warn(recovered, "ignoring an earlier setup that is incomplete")),
+    }
+}
+
 /// Two units that start at boot would run the app twice.
 fn disable_others(setup: &Setup, earlier: Option<String>) -> anyhow::Result<Vec<Step>> {
     let others: BTreeSet<String> = earlier.into_iter().chain([setup.template()]).collect();
@@ -98,9 +110,9 @@ fn disable_others(setup: &Setup, earlier: Option<String>) -> anyhow::Result<Vec<
 }
 
 /// Only one app's user can read the releases, so another app running from the same root could not restart.
-fn refuse_root_in_use(setup: &Setup) -> anyhow::Result<()> {
+fn refuse_root_in_use(setup: &Setup, format: OutputFormat) -> anyhow::Result<()> {
     for app in host::apps()?.iter().filter(|app| **app != setup.app) {
-        let Ok(other) = host::recover(app) else { continue };
+        let Some(other) = if_set_up(host::recover(app), format)? else { continue };
         let loses_access = other.root == setup.root && other.user != setup.user;
         if loses_access
             && (host::is_active(&other.unit)? || host::is_active(&format!("relupd-app-b@{app}.service"))?)
@@ -313,5 +325,15 @@ mod tests {
         assert_eq!(text, "app shop is set up on this host; created or changed:\n- user shop");
         let second = Report { changed: false, steps: vec![step("user shop", false)] };
         assert_eq!(report_text("shop", &second), "app shop is already set up on this host");
+    }
+
+    #[test]
+    fn an_unreadable_setup_does_not_pass_as_none() {
+        let stops = |error: anyhow::Error| if_set_up(Err(error), OutputFormat::Json).is_err();
+        let reading = |kind| anyhow::Error::new(io::Error::from(kind)).context("cannot read shop.setup");
+        assert!(stops(reading(io::ErrorKind::PermissionDenied)));
+        assert!(!stops(reading(io::ErrorKind::InvalidData)));
+        assert!(!stops(NotSetUp("shop".to_owned()).into()));
+        assert!(!stops(anyhow::anyhow!("the drop-in is missing")));
     }
 }

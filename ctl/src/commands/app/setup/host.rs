@@ -65,6 +65,10 @@ fn record(Setup { root, user, unit, .. }: &Setup) -> String {
     toml::to_string(&record).unwrap_or_default()
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("{0} is not set up on this host")]
+pub(super) struct NotSetUp(pub(super) String);
+
 /// Reconstructs an app's setup from the files that `app setup` wrote.
 pub(super) fn recover(app: &str) -> anyhow::Result<Setup> {
     let read = |path: &Path| match fs::read_to_string(path) {
@@ -89,7 +93,7 @@ pub(super) fn recover(app: &str) -> anyhow::Result<Setup> {
         let rule = read(&polkit(&setup))?.unwrap_or_default();
         let unit =
             rule.split("action.lookup(\"unit\") === \"").nth(1).and_then(|rest| rest.split('"').next());
-        setup.unit = unit.with_context(|| format!("{app} is not set up on this host"))?.to_owned();
+        setup.unit = unit.ok_or_else(|| NotSetUp(app.to_owned()))?.to_owned();
     }
     let text =
         read(&drop_in(&setup))?.with_context(|| format!("{} is missing", drop_in(&setup).display()))?;
@@ -276,8 +280,8 @@ pub(super) fn ensure_versions(root: &Path, group: u32) -> anyhow::Result<bool> {
     std::os::unix::fs::lchown(&path, Some(daemon), Some(group)).with_context(cannot)?;
     fs::set_permissions(&path, Permissions::from_mode(0o2755)).with_context(cannot)?;
     // The root may have belonged to another user before, for example after a restore.
-    for version in fs::read_dir(&path).with_context(cannot)?.flatten() {
-        let releases = version.path().join("releases");
+    for version in fs::read_dir(&path).with_context(cannot)? {
+        let releases = version.with_context(cannot)?.path().join("releases");
         if fs::symlink_metadata(&releases).is_ok_and(|found| found.is_dir()) {
             std::os::unix::fs::lchown(&releases, None, Some(group)).with_context(cannot)?;
         }
@@ -289,9 +293,11 @@ pub(super) fn ensure_versions(root: &Path, group: u32) -> anyhow::Result<bool> {
 pub(super) fn apps() -> anyhow::Result<Vec<String>> {
     let entries = match fs::read_dir("/etc/relupd/apps") {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries.context("cannot read /etc/relupd/apps")?,
+        entries => entries
+            .and_then(Iterator::collect::<Result<Vec<_>, _>>)
+            .context("cannot read /etc/relupd/apps")?,
     };
-    let names = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok());
+    let names = entries.iter().filter_map(|entry| entry.file_name().into_string().ok());
     let mut apps: Vec<String> =
         names.filter_map(|name| name.strip_suffix(".env").map(str::to_owned)).collect();
     apps.sort();

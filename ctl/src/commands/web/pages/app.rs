@@ -162,7 +162,9 @@ async fn rollback_action(feed: &Feed, name: &str) -> anyhow::Result<Option<Actio
     let Some(to) = history.iter().skip(1).find(|revision| revision.unusable.is_empty()) else {
         return Ok(None);
     };
-    let kept = migrations::kept_under(&feed.session, name, &to.version).await;
+    let kept = migrations::kept_under(&feed.session, name, &to.version)
+        .await
+        .unwrap_or_else(|_| Some("it is unknown whether migrations stay applied.".to_owned()));
     let warning = human::prefixed(" Warning: ", &kept.unwrap_or_default());
     let question = format!("Roll {name} back to {} with settings {}?{warning}", to.version, to.settings);
     let mut action = Action::new("Roll back", "rollback", name, question);
@@ -209,7 +211,11 @@ async fn history(
     if let Some([from, to]) = shown.clone().filter_map(versions).find(|pair| !diffs.contains_key(pair)) {
         let request =
             v1::DiffReleasesRequest { name: present(app)?.release, from: from.clone(), to: to.clone() };
-        let found = answer(feed.session.releases().diff_releases(request).await).ok();
+        let found = match answer(feed.session.releases().diff_releases(request).await) {
+            Err(error) if error.is_lost() && !error.is_unsupported => return Err(error.into()),
+            // The cluster may no longer have an old release, and the history is useful without the comparison.
+            found => found.ok(),
+        };
         diffs.insert([from, to], found.and_then(|found| found.diff));
     }
     let revisions =

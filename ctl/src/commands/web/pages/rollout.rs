@@ -58,11 +58,17 @@ pub(super) async fn show(feed: &Feed, id: &str) -> anyhow::Result<()> {
     let progress = feed.section("rollout", Refresh::Live, async || {
         let request = v1::ExplainRolloutRequest { rollout: id.to_owned() };
         let explained = answer(feed.session.rollouts().explain_rollout(request).await)?;
-        if let Some(rollout) = explained.rollout.as_ref().filter(|_| plan.is_none()) {
-            // The cluster keeps only the newest plans.
+        if plan.is_none()
+            && let Some(rollout) = &explained.rollout
+        {
             let request = v1::GetPlanRequest { id: rollout.plan_id.clone(), ask: Vec::new() };
-            let found = answer(feed.session.plans().get_plan(request).await).ok();
-            plan = Some(found.and_then(|found| found.plan).unwrap_or_default());
+            plan = match answer(feed.session.plans().get_plan(request).await) {
+                Ok(found) => Some(found.plan.unwrap_or_default()),
+                // The cluster keeps only the newest plans.
+                Err(error) if error.has_code("not-found") => Some(v1::Plan::default()),
+                // The page works without the plan's reasons, and the next refresh asks again.
+                Err(_) => None,
+            };
         }
         Ok(Progress::new(feed, explained, plan.as_ref())?.render()?)
     });
