@@ -68,7 +68,7 @@ impl Local {
     /// The daemon's process ID, if it runs.
     pub(crate) async fn daemon(&self) -> Option<i32> {
         let peer = UnixStream::connect(self.socket()).await.ok()?.peer_cred().ok()?;
-        peer.pid().filter(|_| peer.uid() == rustix::process::geteuid().as_raw())
+        if peer.uid() == rustix::process::geteuid().as_raw() { peer.pid() } else { None }
     }
 
     /// Where the daemon's proxy listens while an app is behind it.
@@ -85,7 +85,7 @@ impl Local {
         let arguments = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
         let is_own =
             arguments.split(|byte| *byte == 0).any(|word| word == file.as_os_str().as_encoded_bytes());
-        Pid::from_raw(pid).filter(|_| is_own)
+        if is_own { Pid::from_raw(pid) } else { None }
     }
 
     /// The spec that the local cluster gets.
@@ -157,11 +157,11 @@ impl Local {
         let daemon = self.daemon().await.and_then(Pid::from_raw);
         let is_started = daemon.is_none();
         // A daemon reads its configuration only when it starts. Its apps keep running meanwhile.
-        let outdated = daemon.filter(|_| haproxy().is_some() && self.proxy_address().is_none());
-        if let Some(daemon) = outdated {
+        let is_outdated = !is_started && haproxy().is_some() && self.proxy_address().is_none();
+        if is_outdated && let Some(daemon) = daemon {
             terminate(daemon).await?;
         }
-        if is_started || outdated.is_some() {
+        if is_started || is_outdated {
             self.spawn(&program).await?;
         }
         let session = Session::open(Target::Socket(self.socket()), format, false, None).await?;
@@ -231,8 +231,10 @@ impl Local {
 
 /// Makes an app that is behind the proxy serve directly, on the port of slot a.
 fn without_proxy(selected: Selected) -> anyhow::Result<Selected> {
-    let listen = selected.spec.listen.as_ref().filter(|_| selected.spec.is_behind_proxy());
-    let Some(port) = listen.map(|listen| listen.ports[0]) else { return Ok(selected) };
+    if !selected.spec.is_behind_proxy() {
+        return Ok(selected);
+    }
+    let Some(port) = selected.spec.listen.as_ref().map(|listen| listen.ports[0]) else { return Ok(selected) };
     let mut table: Table = selected.text.parse()?;
     table.remove("proxy");
     if let Some(Value::Table(upgrade)) = table.get_mut("upgrade") {

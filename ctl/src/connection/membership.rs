@@ -16,7 +16,10 @@ struct Entry<'a> {
 
 impl Remote {
     pub(super) fn follow(&mut self, routes: &[NodeRoute], format: OutputFormat) {
-        let Some(name) = self.context.as_deref().filter(|_| !routes.is_empty()) else { return };
+        let Some(name) = self.context.as_deref() else { return };
+        if routes.is_empty() {
+            return;
+        }
         let entries = self.ssh.iter().map(|host| entry(host, routes, Host::destination));
         let Some((ssh, addresses)) = updated(entries.collect(), &self.addresses, routes) else { return };
         if ssh == self.ssh && addresses == self.addresses {

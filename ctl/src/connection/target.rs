@@ -90,23 +90,25 @@ impl TargetArgs {
         for (name, value) in &flags {
             refuse_key(name, value)?;
         }
-        match flags.first().filter(|_| self.local) {
-            Some((other, _)) => bail!("--local cannot be used with {other}"; hint: "drop one of them"),
-            None => Ok(()),
+        if self.local
+            && let Some((other, _)) = flags.first()
+        {
+            bail!("--local cannot be used with {other}"; hint: "drop one of them");
         }
+        Ok(())
     }
 
     /// Each option with its value. A path or host from a variable is left out, because the next command inherits it.
     fn flags(&self) -> Vec<(&'static str, String)> {
         let path = |path: Option<&PathBuf>| {
-            path.filter(|_| !self.is_inherited).map(|path| path.display().to_string())
+            if self.is_inherited { None } else { path.map(|path| path.display().to_string()) }
         };
         let hosts = Vec::from_iter(self.ssh.iter().map(Host::to_string)).join(",");
         // As a flag, an inherited context would override the identity that was inherited with it.
         let is_context_alone = self.env.is_none() && !self.has_identity();
         let all = [
             ("--env", self.env.clone()),
-            ("--context", self.context.clone().filter(|_| !self.is_inherited || is_context_alone)),
+            ("--context", if !self.is_inherited || is_context_alone { self.context.clone() } else { None }),
             ("--socket", path(self.socket.as_ref())),
             ("--identity", path(self.identity.as_ref())),
             ("--address", self.address.clone()),
@@ -125,9 +127,9 @@ impl TargetArgs {
 
     /// Fails if `--context` names none of this user's contexts.
     pub(crate) fn require_known_context(&self) -> anyhow::Result<()> {
-        match self.context.as_deref().filter(|_| !self.is_inherited) {
-            Some(name) => Contexts::read()?.require(name),
-            None => Ok(()),
+        match &self.context {
+            Some(name) if !self.is_inherited => Contexts::read()?.require(name),
+            Some(_) | None => Ok(()),
         }
     }
 
@@ -239,7 +241,8 @@ impl TargetArgs {
     }
 
     fn read_identity(&self) -> anyhow::Result<Option<Identity>> {
-        match (&self.identity, std::env::var_os(identity::VARIABLE).filter(|_| self.has_identity_data)) {
+        let encoded = if self.has_identity_data { std::env::var_os(identity::VARIABLE) } else { None };
+        match (&self.identity, encoded) {
             (Some(directory), _) => Identity::read(directory).map(Some),
             (None, encoded) => encoded
                 .map(|encoded| Identity::decode(identity::VARIABLE, &encoded.to_string_lossy()))

@@ -39,7 +39,10 @@ impl Drop for Tunnel {
     /// The ssh of a jump host would keep trying. Once connected, it exits automatically, or serves a shared connection.
     fn drop(&mut self) {
         let group = self.ssh.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
-        if let Some(group) = group.filter(|_| !self.has_connected && !self.host.is_logged_in()) {
+        if !self.has_connected
+            && !self.host.is_logged_in()
+            && let Some(group) = group
+        {
             let _or_no_leader = kill_process_group(group, Signal::KILL);
         }
     }

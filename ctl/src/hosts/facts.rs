@@ -241,7 +241,7 @@ impl Facts {
 
     /// The address that the daemon has, and keeps.
     pub(crate) fn fixed_address(&self) -> Option<SocketAddr> {
-        self.fixed().filter(|_| !self.leaves_loopback).map(|fixed| fixed.listen)
+        if self.leaves_loopback { None } else { self.fixed().map(|fixed| fixed.listen) }
     }
 
     /// The name, address and labels that the host already has.

@@ -78,7 +78,8 @@ pub(crate) fn choose(
     if app.flag == Some(PortsFlag::Open) || stays_open {
         return Ok(Some(BTreeSet::new()));
     }
-    let Some(listen) = app.spec.listen.as_ref().filter(|_| app.spec.is_behind_proxy()) else {
+    let listen = if app.spec.is_behind_proxy() { app.spec.listen.as_ref() } else { None };
+    let Some(listen) = listen else {
         let Some(closed) = earlier else { return Ok(None) };
         return Err(message!(
             "the spec of {name} has no [proxy], but its ports are closed to other hosts: {}", list(closed);

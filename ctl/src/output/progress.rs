@@ -54,7 +54,9 @@ impl Upload {
 
     pub(crate) fn add(&mut self, bytes: usize) {
         self.bar.inc(bytes as u64);
-        if let Some(line) = self.lines.advance_to(self.bar.position()).filter(|_| self.bar.is_hidden()) {
+        if let Some(line) = self.lines.advance_to(self.bar.position())
+            && self.bar.is_hidden()
+        {
             self.format.progress(&line);
         }
     }

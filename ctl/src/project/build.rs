@@ -81,7 +81,7 @@ impl Build {
 
     /// The program that a build starts. `None` if the project has its own command.
     pub(crate) fn program(&self, directory: &Path) -> Option<&'static str> {
-        self.tool_in(directory).filter(|_| self.command.is_none()).map(Tool::program)
+        if self.command.is_some() { None } else { self.tool_in(directory).map(Tool::program) }
     }
 }
 

@@ -219,7 +219,9 @@ impl Project {
             let text = if is_unchanged { self.text.clone() } else { toml::to_string(&table)? };
             let spec = spec::parse(&text).map_err(|mut errors| {
                 // The lines of a generated text would mislead.
-                errors.problems.iter_mut().filter(|_| !is_unchanged).for_each(|problem| problem.line = None);
+                if !is_unchanged {
+                    errors.problems.iter_mut().for_each(|problem| problem.line = None);
+                }
                 errors
             })?;
             anyhow::Ok(Selected { text, spec, build })

@@ -132,7 +132,9 @@ impl Wanted {
             }
         }
         // An image in the spec takes the place of the Dockerfile's.
-        if let Some(tool) = build.tool_in(project).filter(|_| build.image.is_none()) {
+        if build.image.is_none()
+            && let Some(tool) = build.tool_in(project)
+        {
             for file in dockerfile::NAMES {
                 let image = dockerfile::base_image(&code_of(&project.join(file)), tool);
                 wanted.add(file, Versions::of_image(&image.unwrap_or_default()));
@@ -169,7 +171,10 @@ impl Wanted {
                 return Some((format!("{name} {oldest} or newer"), found));
             }
         }
-        let elixir = found.elixir.as_deref().filter(|_| !self.only_series.allows(found))?;
+        if self.only_series.allows(found) {
+            return None;
+        }
+        let elixir = found.elixir.as_deref()?;
         Some((self.only_series.to_string(), elixir))
     }
 

@@ -77,7 +77,7 @@ impl SkipArgs {
                 && !named.contains(&node.id)
         };
         let dead = Vec::from_iter(cluster.nodes.iter().filter(is_dead_host).map(|node| node.name.clone()));
-        Ok(dead_hosts(&dead).filter(|_| spec.upgrade.chosen_for_unreachable().is_none()))
+        Ok(if spec.upgrade.chosen_for_unreachable().is_none() { dead_hosts(&dead) } else { None })
     }
 }
 

@@ -74,8 +74,10 @@ impl Scope {
         if let Some(project) = &project {
             project.check_environments()?;
         }
-        if let Some(project) =
-            project.as_ref().filter(|_| is_change && global.target.env.is_none() && !global.target.local)
+        if is_change
+            && global.target.env.is_none()
+            && !global.target.local
+            && let Some(project) = project.as_ref()
         {
             let known = project.environments().join(", ");
             ensure!(

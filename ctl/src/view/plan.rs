@@ -229,7 +229,8 @@ pub(crate) fn steps_table(steps: &[v1::PlanStep]) -> String {
     let mut table = table(&["node", "from", "method", "rollback"]);
     for step in steps {
         let is_refused = cannot_be_hot(step);
-        let strategies: Vec<&str> = step.way_back().filter(|_| !is_refused).map(strategy_name).collect();
+        let strategies: Vec<&str> =
+            if is_refused { Vec::new() } else { step.way_back().map(strategy_name).collect() };
         let method = match (is_refused, step.method_unknown) {
             (true, _) => "refused".to_owned(),
             (false, true) => "not known yet".to_owned(),

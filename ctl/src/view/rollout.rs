@@ -89,7 +89,7 @@ pub(crate) fn rollout_text(rollout: &v1::Rollout, now: Timestamp, verbose: bool)
             summary.started_by,
             rollout.plan_id
         );
-        let reason = reason(summary).filter(|_| !only_remedies);
+        let reason = if only_remedies { None } else { reason(summary) };
         let facts: Vec<_> = reason.into_iter().chain([("started", started)]).collect();
         parts.push(format!("{}\n{}", headline(summary, now), fields(&facts)));
     }
@@ -103,7 +103,7 @@ pub(crate) fn rollout_text(rollout: &v1::Rollout, now: Timestamp, verbose: bool)
     parts.extend(warnings_text(&rollout.nodes));
     parts.extend(cost_table(&rollout.nodes, verbose));
     let checks = rollout.nodes.iter().map(|node| (node.node_name.as_str(), node.checks.as_slice()));
-    if let Some(text) = checks_text(checks, verbose).filter(|_| !only_remedies) {
+    if !only_remedies && let Some(text) = checks_text(checks, verbose) {
         parts.push(format!("checks:\n{text}"));
     }
     parts.extend(remedies_text(&rollout.remedies));

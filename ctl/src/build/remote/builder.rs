@@ -44,7 +44,7 @@ impl Builder<'_> {
             step.note(format!("note: waiting for another build on {host}"));
         }
         let is_ready = status.lines().any(|line| line.ends_with("ready"));
-        if let Some(image) = self.build.image.as_deref().filter(|_| !is_ready) {
+        if !is_ready && let Some(image) = self.build.image.as_deref() {
             step.note(format!("note: pulling {image}, which happens only once"));
             let arguments =
                 Vec::from_iter([image].into_iter().chain(self.build.packages.iter().map(|one| &**one)));

@@ -162,7 +162,7 @@ fn bundle(snapshot: &Snapshot, has: &str, files: &[(&str, &str)], secrets: &str)
     let listed = |kind| has.lines().filter_map(move |line| line.strip_prefix(kind));
     // A commit stands for its whole history only if both sides have cut that at the same place.
     let is_cut_alike = listed("shallow ").eq(snapshot.shallow.lines());
-    let commits = Vec::from_iter(listed("commit ").filter(|_| is_cut_alike));
+    let commits = if is_cut_alike { Vec::from_iter(listed("commit ")) } else { Vec::new() };
     let pack =
         snapshot.pack(&commits, &BTreeSet::from_iter(listed("objects ").flat_map(str::split_whitespace)))?;
     with_input(|input| {

@@ -53,10 +53,13 @@ fn since(text: &str, now: &Zoned) -> Result<Timestamp, String> {
         Some(time)
     } else if let Ok(time) = text.parse::<civil::DateTime>() {
         in_zone(time)
-    } else {
+    } else if text.contains(':')
+        && let Ok(time) = text.parse::<civil::Time>()
+    {
         // Without a colon, it is more likely a duration that lacks its unit.
-        let time = text.parse::<civil::Time>().ok().filter(|_| text.contains(':'));
-        time.and_then(|time| in_zone(now.date().to_datetime(time)))
+        in_zone(now.date().to_datetime(time))
+    } else {
+        None
     };
     match since {
         Some(since) if since > now.timestamp() => Err("it is in the future".to_owned()),

@@ -41,11 +41,11 @@ pub(super) async fn run(arguments: Arguments, session: &Session) -> anyhow::Resu
 fn print(answer: &v1::Evaluation, is_named: bool, is_quiet: bool) -> anyhow::Result<()> {
     let node = if is_named { format!("{}: ", answer.node_name) } else { String::new() };
     let named = |line| with_colours(&format!("{node}{line}"));
-    let value = answer.value.lines().filter(|_| !is_quiet && !answer.failed);
+    let value = if is_quiet || answer.failed { "" } else { &answer.value };
     if is_quiet && !is_named && !io::stdout().is_terminal() {
         io::stdout().write_all(answer.output.as_bytes())?;
     } else {
-        answer.output.lines().chain(value).try_for_each(|line| output::line(&named(line)))?;
+        answer.output.lines().chain(value.lines()).try_for_each(|line| output::line(&named(line)))?;
     }
     if answer.failed {
         answer.value.lines().for_each(|line| eprintln!("{}", named(line)));

@@ -244,7 +244,8 @@ fn secrets_text(app: &str, secrets: &[v1::Secret], now: Timestamp) -> String {
             v1::Secret { version, runs, .. } if version == runs => "in use",
             v1::Secret { .. } => "pending rollout",
         };
-        let set = human::ago(secret.set_at.as_ref().filter(|_| secret.version != 0), now);
+        let set_at = if secret.version == 0 { None } else { secret.set_at.as_ref() };
+        let set = human::ago(set_at, now);
         let variables = human::or_dash(&secret.variables.join(", "));
         table.add_row([secret.name.clone(), set, variables, state.to_owned()]);
     }

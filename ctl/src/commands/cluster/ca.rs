@@ -78,7 +78,9 @@ pub(super) async fn rotate(args: RotateArgs, mut session: Session) -> anyhow::Re
     };
     let Ok(Some(authority)) = followed else {
         // As text, the exposed secrets were listed before.
-        if let Some(replaced) = replaced.filter(|_| format == OutputFormat::Json) {
+        if format == OutputFormat::Json
+            && let Some(replaced) = replaced
+        {
             format.print(&replaced, |_| String::new())?;
         }
         format

@@ -171,8 +171,12 @@ async fn refuse_early(
     app: Option<&v1::App>,
     session: &Session,
 ) -> anyhow::Result<()> {
-    if let Some(app) = app.filter(|_| args.exception.reason.is_none()) {
-        if let Some(freeze) = app.freeze.clone().filter(|_| !args.dry_run) {
+    if args.exception.reason.is_none()
+        && let Some(app) = app
+    {
+        if !args.dry_run
+            && let Some(freeze) = app.freeze.clone()
+        {
             return Err(
                 Message::of(&Rejection::Frozen { app: spec.name.clone(), reason: freeze.reason }).into()
             );

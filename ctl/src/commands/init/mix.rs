@@ -43,7 +43,9 @@ pub(super) fn inspect(project: &Path, wanted: Option<&str>) -> anyhow::Result<Fa
     let release = choose_release(&releases, wanted.or_else(|| facts("default").first().map(|fact| fact.0)))?;
     let is_umbrella = own.iter().any(|(_, path)| *path != ".");
     let mut uses = BTreeSet::from_iter(about("includes", release));
-    uses.extend(own.iter().filter(|_| !is_umbrella).map(|(app, _)| app));
+    if !is_umbrella {
+        uses.extend(own.iter().map(|(app, _)| app));
+    }
     for _ in &own {
         uses.extend(Vec::from_iter(uses.iter().flat_map(|app| about("uses", app))));
     }

@@ -120,7 +120,7 @@ impl Relx {
         let copied = steps.filter_map(|step| {
             let [_, from, to] = step else { return None };
             let to = to.as_text()?;
-            from.as_text().filter(|_| CONFIGURATIONS.iter().any(|end| to.ends_with(end)))
+            if CONFIGURATIONS.iter().any(|end| to.ends_with(end)) { from.as_text() } else { None }
         });
         own.chain(copied).map(|path| path.trim_start_matches("./").to_owned())
     }

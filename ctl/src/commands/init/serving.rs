@@ -51,7 +51,9 @@ pub(super) enum Serving<'f> {
 
 impl<'f> Serving<'f> {
     pub(super) fn of(facts: &'f Facts) -> Self {
-        if let Some(port) = web::port(facts).filter(|_| web::has_server(facts)) {
+        if web::has_server(facts)
+            && let Some(port) = web::port(facts)
+        {
             return Self::Proxy(port);
         }
         if !facts.find("", "RELUPD_SOCKET").is_empty() && Storage::of(facts).is_none() {
@@ -116,7 +118,7 @@ impl<'f> Serving<'f> {
                     .note("init found no port, so only the VM is watched; add a health check to the spec");
             }
         };
-        let path = web::health_path(facts).filter(|_| matches!(self, Self::Proxy(_)));
+        let path = if matches!(self, Self::Proxy(_)) { web::health_path(facts) } else { None };
         let (line, why) = match &path {
             Some(path) => {
                 (format!("http = \"http://127.0.0.1:{port}{path}\""), "it must return 200 without a login")
@@ -192,7 +194,7 @@ fn about_restarts(facts: &Facts) -> String {
             .to_owned()
     } else if let Some(database) = Storage::of(facts).map(Storage::name) {
         format!("{down}: two instances cannot share the files of {database}")
-    } else if let Some(listener) = second_listener(facts.tool).filter(|_| listens) {
+    } else if listens && let Some(listener) = second_listener(facts.tool) {
         format!(
             "{down}. To start the new instance before the old one stops, also accept connections on this socket:\n\n{}\n\n\
              Then use {{{{app.port}}}} for the app's own port in the spec, set `restart = \"overlap\"` in [upgrade], and add:\n\n{}",

@@ -42,7 +42,7 @@ pub(super) async fn drain(args: DrainArgs, session: &Session) -> anyhow::Result<
     for (app, why) in &affected {
         if !matches!(why, Downtime::BelowMinimum { left: 1.., .. }) {
             unserved.push(app.as_str());
-        } else if let Some(risk) = why.refusal(app).filter(|_| keep_apps) {
+        } else if keep_apps && let Some(risk) = why.refusal(app) {
             session.format.note(format!("warning: shutting {node} down {risk}"));
         }
     }

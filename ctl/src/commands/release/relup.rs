@@ -83,8 +83,10 @@ fn derived_text(derived: &v1::DeriveRelupResponse, verbose: bool) -> String {
         [] => String::new(),
         some => format!(", with the appup of {}", some.join(", ")),
     };
-    let reasons =
-        reasons_text(&derived.reasons).filter(|_| verbose).map(|text| text + "\n").unwrap_or_default();
+    let reasons = match reasons_text(&derived.reasons) {
+        Some(text) if verbose => text + "\n",
+        Some(_) | None => String::new(),
+    };
     format!(
         "{}\n{reasons}derived a relup for {name} between {} and {version}{appups}",
         derived.verdict, derived.from

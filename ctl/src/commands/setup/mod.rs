@@ -111,8 +111,10 @@ async fn set_up(args: &SetupArgs, scope: &Scope, unshown: &mut Vec<Failure>) -> 
     for app in &outcome.not_serving {
         format.note(app.message().context("warning"));
     }
-    let advice =
-        String::from_iter(text::dns(&outcome.dns_records).into_iter().chain(firewall.filter(|_| changes)));
+    let mut advice = String::from_iter(text::dns(&outcome.dns_records));
+    if changes {
+        advice.extend(firewall);
+    }
     if !advice.is_empty() {
         format.progress(&advice);
     }

@@ -14,7 +14,7 @@ fn per_second(count: u64, sample: &Sample) -> Option<f64> {
 }
 
 const SIGNALS: [(&str, &str, Signal); 5] = [
-    ("Requests", "/s", |sample| per_second(sample.requests, sample).filter(|_| sample.requests > 0)),
+    ("Requests", "/s", |sample| if sample.requests > 0 { per_second(sample.requests, sample) } else { None }),
     ("5xx responses", "%", |sample| {
         (sample.requests > 0).then(|| sample.server_errors as f64 * 100.0 / sample.requests as f64)
     }),

@@ -110,8 +110,10 @@ impl Usage {
         let Self::Known(found) = self else { return String::new() };
         let own =
             found.instances.iter().find(|one| one.app == instance.app && one.node_name == instance.node_name);
-        let usage = own.and_then(|own| own.usage).filter(|_| instance.run_state() == v1::RunState::Up);
-        let Some(usage) = usage else { return String::new() };
+        let Some(usage) = own.and_then(|own| own.usage) else { return String::new() };
+        if instance.run_state() != v1::RunState::Up {
+            return String::new();
+        }
         let [requests, failed, errors, memory] = totals(&[usage]);
         format!(
             "in its VM, last 5 min: requests {requests} · 5xx {failed} · logged errors {errors} · memory {memory}"
@@ -124,9 +126,10 @@ impl Usage {
         let disk = match self {
             Self::Loading => return without(LOADING),
             Self::Unknown(_) => None,
+            Self::Known(_) if node.liveness() != v1::Liveness::Alive => None,
             Self::Known(found) => found.disks.iter().find(|disk| disk.node_id == node.id),
         };
-        let Some(disk) = disk.filter(|_| node.liveness() == v1::Liveness::Alive) else {
+        let Some(disk) = disk else {
             return without(UNKNOWN);
         };
         let free = disk.free_bytes.saturating_mul(100).checked_div(disk.size_bytes);

@@ -61,7 +61,8 @@ pub(crate) async fn record(session: &Session, nodes: &[Node], named: &[Host]) ->
     }
     for node in nodes {
         let Some(known) = cluster.nodes.iter().find(|known| known.name == node.name) else { continue };
-        let login = node.host.destination().filter(|_| known.ssh.is_empty() || named.contains(&node.host));
+        let login =
+            if known.ssh.is_empty() || named.contains(&node.host) { node.host.destination() } else { None };
         let ssh = login.map_or_else(|| known.ssh.clone(), |login| login.to_string());
         let public_addresses = to_record(&node.public_addresses, node.is_unresolved, &known.public_addresses);
         if !ssh.is_empty() && (ssh != known.ssh || public_addresses != known.public_addresses) {

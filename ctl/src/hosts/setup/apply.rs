@@ -78,7 +78,10 @@ struct Cluster<'a> {
 impl Work {
     /// Why the plan cannot replace the CI key on every node.
     pub(crate) fn ci_key_problem(&self) -> Option<Message> {
-        let cluster = self.plan.cluster.as_ref().filter(|_| self.replaces_ci_key)?;
+        if !self.replaces_ci_key {
+            return None;
+        }
+        let cluster = self.plan.cluster.as_ref()?;
         tunnel::not_replaced(&tunnel::unreached(cluster, &self.plan.nodes))
     }
 
@@ -307,7 +310,9 @@ impl Work {
 
     async fn finish(&self, node: &Node, access: &Access, cluster: &Cluster<'_>) -> anyhow::Result<()> {
         let shell = self.shell(node);
-        if let Some(remote) = access.remote.as_ref().filter(|_| self.trusts_upgrade_key) {
+        if self.trusts_upgrade_key
+            && let Some(remote) = access.remote.as_ref()
+        {
             let key = KeyPair::from_pem(&remote.identity.key)?.public_key_pem();
             let name = format!("--name={}", remote.identity.issued.profile.name.replace('.', "-"));
             let trusted = shell.relupctl(&["upgrade", "trust", "/dev/stdin", &name], key.as_bytes()).await;

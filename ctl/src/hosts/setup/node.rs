@@ -147,8 +147,11 @@ pub(crate) fn free_name(wanted: &str, taken: &mut BTreeSet<String>) -> String {
 }
 
 pub(crate) fn configuration(name: &str, address: SocketAddr, labels: &BTreeMap<String, String>) -> String {
-    let labels = toml::Value::try_from(labels).ok().filter(|_| !labels.is_empty());
-    let labels = labels.map(|labels| format!("labels = {labels}\n")).unwrap_or_default();
+    let labels = if labels.is_empty() {
+        String::new()
+    } else {
+        format!("labels = {}\n", toml::Value::from(labels.clone()))
+    };
     format!(
         "# Written once by `relupctl setup`. All settings: /usr/share/doc/relupd/examples/relupd.toml\n\
          listen = \"{address}\"\n\n[node]\nname = \"{name}\"\n{labels}"

@@ -100,8 +100,10 @@ pub(crate) fn make(
     });
     let is_alone = request.named.len() == 1 && hosts.len() == 1;
     let needs_network = hosts.len() > 1 || request.network.is_some_and(|net| !net.addr().is_loopback());
-    for (_, facts) in hosts.iter_mut().filter(|_| needs_network) {
-        facts.leaves_loopback = facts.fixed().is_some_and(|fixed| fixed.listen.ip().is_loopback());
+    if needs_network {
+        for (_, facts) in &mut hosts {
+            facts.leaves_loopback = facts.fixed().is_some_and(|fixed| fixed.listen.ip().is_loopback());
+        }
     }
     let all: Vec<_> = hosts.iter().map(|(host, facts)| (host, facts)).collect();
     let Network { net, addresses } = network::choose(&all, request.network, is_alone)?;
@@ -195,7 +197,9 @@ fn add_other_apps(nodes: &mut [Node], apps: &[&AppSpec]) -> Vec<Message> {
         if unprepared.is_empty() {
             continue;
         }
-        if let Some(arguments) = app::arguments(spec, &AppFacts::default()).filter(|_| app::is_usual(spec)) {
+        if app::is_usual(spec)
+            && let Some(arguments) = app::arguments(spec, &AppFacts::default())
+        {
             for node in unprepared {
                 node.steps.insert(Step::PrepareOtherApp { app: name.clone(), arguments: arguments.clone() });
             }
@@ -243,7 +247,9 @@ fn add_closed_ports(nodes: &mut [Node], own: Option<&OwnApp<'_>>, others: &[&App
         // A host that gets an app follows the hosts that have it.
         let specs = others.iter().copied().chain(own.map(|own| own.spec));
         for name in specs.filter(|spec| selects(spec, &node.labels)).map(|spec| spec.name.to_string()) {
-            if let Some(ports) = elsewhere.get(&name).filter(|_| !node.facts.prepared_apps.contains(&name)) {
+            if !node.facts.prepared_apps.contains(&name)
+                && let Some(ports) = elsewhere.get(&name)
+            {
                 wanted.entry(name).or_insert_with(|| ports.clone());
             }
         }

@@ -95,7 +95,9 @@ impl Toolchain {
             Err(error) => return Err(self.with_alternative(describe(&error)).await.into()),
         };
         session.format.progress(&format!("{builder}: builds with {versions}"));
-        if let Some(image) = self.build.image.as_ref().filter(|_| self.is_new) {
+        if self.is_new
+            && let Some(image) = self.build.image.as_ref()
+        {
             self.project.set_image(self.environment.as_deref(), image)?;
             session
                 .format

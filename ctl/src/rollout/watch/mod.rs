@@ -159,7 +159,7 @@ impl View {
         // Task output has already been streamed.
         let mut ended = rollout.clone();
         ended.tasks.iter_mut().for_each(|task| (task.output, task.output_dropped) = (String::new(), 0));
-        let brief = success_text(&ended, human::now()).filter(|_| !session.verbose);
+        let brief = if session.verbose { None } else { success_text(&ended, human::now()) };
         let text = brief.unwrap_or_else(|| rollout_text(&ended, human::now(), session.verbose));
         match self {
             Self::Live(_) => session.format.print(rollout, |_| text),

@@ -66,7 +66,9 @@ impl Terminal {
             asked.iter().all(|prompt| keys.send(to_typed(editor.readline(&prompt))).is_ok())
         });
         let modes_before = tcgetattr(stdin()).ok();
-        if let Some(mut modes) = modes_before.clone().filter(|_| above.is_some()) {
+        if above.is_some()
+            && let Some(mut modes) = modes_before.clone()
+        {
             // Between prompts, the kernel would truncate pasted lines at 4096 bytes and echo them twice.
             modes.local_modes.remove(LocalModes::ICANON | LocalModes::ECHO);
             tcsetattr(stdin(), OptionalActions::Now, &modes)?;

@@ -83,7 +83,7 @@ impl RebootHost {
     async fn read(node: v1::Node, shell: Shell) -> anyhow::Result<Self> {
         let is_queued = recent_record(&shell, QUEUED).await?.is_some();
         // Whoever undrains the node by hand has ended that run.
-        let drained_in = recent_record(&shell, DRAINED).await?.filter(|_| node.drain.is_some());
+        let drained_in = if node.drain.is_some() { recent_record(&shell, DRAINED).await? } else { None };
         let stays_drained = node.drain.is_some() && drained_in.is_none();
         let old_boot = match drained_in {
             Some(boot) => boot,

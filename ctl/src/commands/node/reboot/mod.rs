@@ -147,7 +147,7 @@ async fn drain(host: &mut RebootHost, allow_downtime: bool, session: &Session) -
     let apps = affected_apps(slice::from_ref(&node), session).await?;
     let refusal =
         apps.iter().find_map(|app| app.status.downtime_without(&node.id)?.refusal(&app.status.name));
-    if let Some(refusal) = refusal.filter(|_| !allow_downtime) {
+    if !allow_downtime && let Some(refusal) = refusal {
         bail!("a reboot {refusal}"; hint: "see `relupctl status`, or pass --allow-downtime");
     }
     if !host.stays_drained {
