@@ -127,3 +127,10 @@ fn completions_exist_for_every_shell() {
         assert!(script.contains("quarantine") && script.contains("output"), "{shell}: {script}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_comparison_of_migrations_is_a_warning() {
+    let assert = against(&[v1::Phase::Reverted], &["rollout", "watch", "r7"]).await.code(3);
+    let stderr = text(&assert.get_output().stderr);
+    assert!(stderr.contains("warning: cannot tell whether migrations stay applied"), "{stderr}");
+}
