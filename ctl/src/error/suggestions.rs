@@ -6,7 +6,8 @@
 
 use relupd_core::Message;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::{LazyLock, OnceLock};
+use tokio::sync::watch;
 
 const OPENING: &str = "`relupctl ";
 
@@ -27,7 +28,7 @@ static OPTIONS: OnceLock<Vec<String>> = OnceLock::new();
 static DEPLOY_ARGUMENTS: OnceLock<Vec<String>> = OnceLock::new();
 
 /// Hints are plain text by the time they are printed, so their marks are kept here, by that text.
-static MARKS: Mutex<Marks> = Mutex::new(Marks::new());
+static MARKS: LazyLock<watch::Sender<Marks>> = LazyLock::new(watch::Sender::default);
 
 type Marks = BTreeMap<String, Place>;
 
@@ -49,7 +50,9 @@ pub(crate) fn here(hint: &str) -> &str {
 }
 
 fn mark(hint: &str, place: Place) -> &str {
-    MARKS.lock().unwrap_or_else(PoisonError::into_inner).insert(hint.to_owned(), place);
+    MARKS.send_modify(|marks| {
+        marks.insert(hint.to_owned(), place);
+    });
     hint
 }
 
@@ -86,7 +89,7 @@ pub(crate) fn deploy_with(arguments: Vec<String>) {
 /// Adds the user's options to each quoted command. Doing so twice changes nothing more.
 pub(crate) fn on_this_cluster(text: &str) -> String {
     let text = with_deploy_arguments(text, DEPLOY_ARGUMENTS.get().map(Vec::as_slice).unwrap_or_default());
-    let marks = MARKS.lock().unwrap_or_else(PoisonError::into_inner);
+    let marks = MARKS.borrow();
     with_options(&text, OPTIONS.get().map(Vec::as_slice).unwrap_or_default(), &marks)
 }
 
@@ -155,7 +158,7 @@ mod tests {
 
     fn with(options: &[&str], text: &str) -> String {
         let options: Vec<String> = options.iter().map(|option| (*option).to_owned()).collect();
-        let marks = MARKS.lock().unwrap().clone();
+        let marks = MARKS.borrow().clone();
         let once = with_options(text, &options, &marks);
         assert_eq!(with_options(&once, &options, &marks), once);
         once
@@ -246,5 +249,12 @@ mod tests {
         assert_eq!(with(&["--identity eve"], hints).matches("--identity eve operator").count(), 1);
         mark_refusal(&Message::from_line(hints));
         assert_eq!(with(&["--identity eve"], hints), hints.replace("cluster", "--identity eve cluster"));
+    }
+
+    #[test]
+    fn after_a_failed_join_a_node_is_removed_in_the_other_cluster() {
+        let hints = "taken; hint: free it with `relupctl node remove web-9`; hint: read `relupctl status`";
+        mark_failure_to_join(&Message::from_line(hints));
+        assert_eq!(with(&["--socket s"], hints), hints.replace("status", "--socket s status"));
     }
 }

@@ -484,7 +484,8 @@ async fn a_rollout_is_watched_to_its_end() {
         change(GoingBack, why, vec![node(1, Reverting), back(2), node(3, Planned)]),
         change(Back, why, vec![back(1), back(2), node(3, Planned)]),
     ];
-    snapshot(&Prepared::default().with(changes).listen(), "rollout_watch_reverted", "rollout watch r2").await;
+    let daemon = Prepared::default().with(changes).with(v1::CompareMigrationsResponse::default()).listen();
+    snapshot(&daemon, "rollout_watch_reverted", "rollout watch r2").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

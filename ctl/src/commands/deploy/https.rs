@@ -72,7 +72,7 @@ pub(super) async fn wait_for_hosts(session: &Session, app: &v1::App) -> Vec<Mess
 
 /// Fails if no host's proxy listens. Health checks go to the app directly, so a rollout completes without one.
 pub(super) async fn require_proxy(session: &Session, app: &v1::App) -> anyhow::Result<()> {
-    // `wait` has already warned that the cluster did not return the app.
+    // The cluster did not return the app to `wait`, which reports a failed request.
     if app.name.is_empty() {
         return Ok(());
     }
