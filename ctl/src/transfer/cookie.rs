@@ -5,7 +5,7 @@ use super::push::{Offer, available_manifest, fetch_files, read_file};
 use crate::connection::Session;
 use crate::project::git::Git;
 use crate::project::tool::{COOKIE_PREFIX, Tool, code_of};
-use relupd_core::cookie::{CookieFiles, VARIABLES, comes_from_release, has_plain_distribution};
+use relupd_core::checks::cookie::{CookieFiles, VARIABLES, comes_from_release, has_plain_distribution};
 use relupd_core::spec::AppSpec;
 use relupd_proto::api::v1;
 use relupd_release::Digest;

@@ -103,6 +103,14 @@ pub(crate) fn split_tolerance(cluster: &v1::ClusterStatus) -> (String, Vec<Strin
     (tolerance, others)
 }
 
+/// The note that says why the status is not confirmed. Daemons up to 0.5.0 send it only as their first note.
+pub(crate) fn unconfirmed_note(cluster: &v1::ClusterStatus) -> Option<&String> {
+    if cluster.confirmed {
+        return None;
+    }
+    if cluster.unconfirmed.is_empty() { cluster.notes.first() } else { Some(&cluster.unconfirmed) }
+}
+
 /// These daemons send it only as a note: first, or after the one about a lost quorum.
 fn tolerance_up_to_0_5_0(cluster: &v1::ClusterStatus) -> String {
     cluster.notes.get(usize::from(!cluster.confirmed)).cloned().unwrap_or_default()

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-/// The first is the module of the VM's built-in functions. The others are also words of Erlang or of its files.
-const ALLOWED: [&str; 4] = ["erlang", "__struct__", "file", "string"];
+/// The first is the module of the VM's built-in functions. The others are also used as plain words.
+const ALLOWED: [&str; 4] = ["erlang", "__struct__", "code", "string"];
 
 /// The Erlang modules of which the file lists calls.
 fn listed_modules() -> BTreeSet<String> {

@@ -7,7 +7,6 @@
 pub mod agent;
 pub mod checks;
 pub mod clock;
-pub mod cookie;
 pub mod driver;
 pub mod failover;
 pub mod format;

@@ -176,7 +176,7 @@ impl RelupScript {
     }
 
     /// The calls to functions of these modules, with their arguments.
-    pub fn calls(&self, modules: &[&str]) -> impl Iterator<Item = (&str, &Term)> {
+    fn calls(&self, modules: &[&str]) -> impl Iterator<Item = (&str, &Term)> {
         self.instructions.iter().filter_map(|instruction| match instruction {
             Instruction::Apply { module, function, arguments } if modules.contains(&module.as_str()) => {
                 Some((function.as_str(), arguments))

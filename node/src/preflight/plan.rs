@@ -3,8 +3,9 @@
 use super::ask::{Budget, PreflightAnswer, PreflightPeers, PreflightQuestion, ask_all};
 use crate::releases::NodeReleases;
 use relupd_analysis::verdict_on;
+use relupd_core::Message;
 use relupd_core::agent::decide::apply_check_policy;
-use relupd_core::checks::{CheckId, CheckName, verdict};
+use relupd_core::checks::{CheckId, CheckName, cookie, verdict};
 use relupd_core::driver::{Check, CheckStatus, PlannedCheck, Running};
 use relupd_core::format::FactOrText;
 use relupd_core::ids::{NodeId, ReleaseVersion, SettingsId};
@@ -14,7 +15,6 @@ use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
 use relupd_core::state::release::{ReleaseId, RevisionId};
 use relupd_core::state::rollout::{Because, Plan, PlanStep};
-use relupd_core::{Message, cookie};
 use relupd_host::driver::checks::for_app;
 use relupd_release::verdict::Accepted;
 use std::collections::{BTreeMap, BTreeSet};

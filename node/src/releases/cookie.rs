@@ -1,7 +1,7 @@
 //! Compares the cookies of two releases.
 
 use super::{NodeReleases, RequestError};
-use relupd_core::cookie::{CookieFiles, Fingerprint};
+use relupd_core::checks::cookie::{CookieFiles, Fingerprint};
 use relupd_core::state::release::ReleaseId;
 use relupd_release::manifest::{EntryKind, ManifestEntry};
 

@@ -94,6 +94,7 @@ fn cluster(input: &StatusInput<'_>, state: &ClusterState) -> v1::ClusterStatus {
         confirmed: input.unconfirmed.is_none(),
         nodes: nodes.collect(),
         tolerance: tolerance.line(),
+        unconfirmed: unconfirmed_note(input).as_ref().map(Message::line).unwrap_or_default(),
         notes: notes(input, state, tolerance).iter().map(Message::line).collect(),
         state_digest: optional(input.with_digest.then(|| state.digest()).as_ref()),
         last_command: optional(last_command.as_ref()),
@@ -114,17 +115,19 @@ fn rollouts(state: &ClusterState) -> Vec<&Rollout> {
         .collect()
 }
 
+fn unconfirmed_note(input: &StatusInput<'_>) -> Option<Message> {
+    let reason = input.unconfirmed.as_ref()?;
+    let index = input.applied();
+    Some(
+        reason
+            .clone()
+            .context(format!("as of index {index}, not confirmed by a quorum, so no changes are possible")),
+    )
+}
+
 fn notes(input: &StatusInput<'_>, state: &ClusterState, tolerance: Message) -> Vec<Message> {
-    let mut notes = Vec::new();
-    if let Some(reason) = &input.unconfirmed {
-        let index = input.applied();
-        notes.push(
-            reason.clone().context(format!(
-                "as of index {index}, not confirmed by a quorum, so no changes are possible"
-            )),
-        );
-    }
-    // relupctl up to 0.5.0 finds this note by its position.
+    // relupctl up to 0.5.0 finds the first two notes by their position.
+    let mut notes = Vec::from_iter(unconfirmed_note(input));
     notes.push(tolerance);
     notes.extend(state.apps.values().filter_map(|app| input.failure_note(state, app)));
     let members = &input.observed.gossip.members;
@@ -277,6 +280,7 @@ mod tests {
             };
             let shown = cluster(&input, &state);
             assert_eq!(shown.notes[position], shown.tolerance);
+            assert_eq!(shown.notes[..position].concat(), shown.unconfirmed);
         }
     }
 }

@@ -23,7 +23,10 @@ async fn a_plan_shows_the_checks_of_each_node_and_unknown_is_a_value() {
     let served = Served::start(World::settled(2, spec())).await;
     let plan = plan(&connect(&served).await, "0.2.0").await.unwrap().into_inner().plan.unwrap();
     let [first, second] = [&plan.steps[0], &plan.steps[1]].map(|step| step.preflight.as_ref().unwrap());
-    let results: Vec<_> = first.checks.iter().map(v1::Check::result).collect();
+    // This daemon's store has neither release, so it cannot compare their cookies.
+    let (cookie, of_the_node) = first.checks.split_last().unwrap();
+    assert!(cookie.reason.starts_with("cannot tell whether 0.2.0 has the same cookie"), "{cookie:?}");
+    let results: Vec<_> = of_the_node.iter().map(v1::Check::result).collect();
     assert_eq!(results[..2], [v1::CheckResult::Passed, v1::CheckResult::Unknown]);
     assert!(results[2..].iter().all(|result| *result == v1::CheckResult::Unknown), "not compared yet");
     assert!(first.no_answer.is_empty() && first.coming && !second.coming);

@@ -6,7 +6,7 @@ use crate::commands::web::widgets::{self, Action, Badge, Events, MessageView, RO
 use crate::connection::{answer, present, status};
 use crate::output::human;
 use crate::view::plan::purpose;
-use crate::view::site::split_tolerance;
+use crate::view::site::{split_tolerance, unconfirmed_note};
 use askama::Template;
 use futures::future::join_all;
 use relupd_proto::api::v1;
@@ -106,6 +106,7 @@ impl Overview {
     ) -> anyhow::Result<Self> {
         let cluster = present(status.cluster)?;
         let (tolerance, notes) = split_tolerance(&cluster);
+        let unconfirmed = unconfirmed_note(&cluster).cloned();
         let v1::ClusterStatus { cluster_id, confirmed, nodes, .. } = cluster;
         let alive = nodes.iter().filter(|node| node.liveness() == v1::Liveness::Alive).count();
         let quorum =
@@ -115,8 +116,12 @@ impl Overview {
             format!("{alive} of {} reachable", nodes.len()),
         );
         let is_about_visitors = |note: &String| status.apps.iter().any(|app| app.failing == *note);
-        let notes = notes.iter().enumerate().map(|(index, note)| Attention {
-            tone: if (index == 0 && !confirmed) || is_about_visitors(note) { Tone::Bad } else { Tone::Warn },
+        let notes = notes.iter().map(|note| Attention {
+            tone: if unconfirmed.as_ref() == Some(note) || is_about_visitors(note) {
+                Tone::Bad
+            } else {
+                Tone::Warn
+            },
             message: MessageView::new(note),
             rollout: None,
             waits: Vec::new(),

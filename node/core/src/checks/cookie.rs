@@ -1,7 +1,7 @@
 //! Tells whether two releases set different cookies. VMs connect only if their cookies are equal, and a VM reads its cookie
 //! only when it starts, so a hot upgrade does not apply a new one.
 
-use crate::checks::CheckName;
+use super::name::CheckName;
 use crate::driver::{Check, CheckResult};
 use crate::ids::{AppName, Digest, ReleaseVersion};
 use crate::spec::{AppSpec, DistributionMode};
