@@ -236,13 +236,15 @@ impl<T> Follower<T> {
 
     /// The next state: the current one at first, then each change. `None` ends the stream.
     pub(crate) async fn next(&mut self) -> Option<Arc<ClusterState>> {
-        tokio::select! {
+        let is_stopping = tokio::select! {
             () = self.answers.closed() => return None,
-            () = self.context.stopping() => {
-                self.send_error(stopping()).await;
-                return None;
-            }
-            changed = self.states.changed() => changed.ok()?,
+            () = self.context.stopping() => true,
+            // The channel closes when consensus has stopped, which ends the daemon too.
+            changed = self.states.changed() => changed.is_err(),
+        };
+        if is_stopping {
+            self.send_error(stopping()).await;
+            return None;
         }
         if let Err(denied) = self.context.admit_peer(&self.peer, Role::Viewer) {
             self.send_error(denied).await;
