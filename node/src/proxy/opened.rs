@@ -51,17 +51,60 @@ impl OpenedCertificates {
                     None
                 }
             };
+            let pem = earlier.and_then(|known| known.pem.clone()).or_else(open);
             let served = Served {
                 domain: domain.name.to_owned(),
                 others: Vec::new(),
                 is_own: domain.is_own,
-                is_valid: domain.is_valid(now),
+                // Without the key, the proxy keeps the file that it has, and that certificate may have expired.
+                is_valid: pem.is_some() && domain.is_valid(now),
                 key,
-                pem: earlier.and_then(|known| known.pem.clone()).or_else(open),
+                pem,
             };
             all.insert(file, served);
         }
         self.last.clone_from(&all);
         all
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use relupd_core::samples;
+    use relupd_core::state::https::{Chain, SiteCertificate};
+    use relupd_core::state::rollout::Phase;
+    use relupd_net::identity::SealingSecret;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn a_renewal_whose_key_cannot_be_opened_is_not_valid() {
+        let file = "shop.own.pem";
+        let state = samples::cluster_with(samples::rollout(Phase::Completed, []));
+        let app = &state.apps[&samples::app()];
+        let secrets = SecretKeeper::new(samples::node(1), SealingSecret::from_bytes([1; 32]).into());
+        let mut opened = OpenedCertificates::new(secrets);
+        // The app has no sealed keys, so only this one is available.
+        opened.last.insert(file.to_owned(), Served { key: 1, pem: Some("old".into()), ..Served::default() });
+        for (key, is_valid) in [(1, true), (2, false)] {
+            let chain = Chain {
+                pem: String::new(),
+                names: BTreeSet::new(),
+                issuer: String::new(),
+                not_before: Timestamp::UNIX_EPOCH,
+                not_after: Timestamp::MAX,
+            };
+            let certificate = SiteCertificate { chain, key };
+            let domain = Domain {
+                name: "shop.example.com",
+                served: Some(&certificate),
+                is_own: true,
+                acme: None,
+                issued: None,
+                request: None,
+            };
+            let served = opened.of(app, &[domain], Format::NEWEST, Timestamp::UNIX_EPOCH);
+            assert_eq!(served[file].is_valid, is_valid, "key {key}");
+        }
     }
 }
