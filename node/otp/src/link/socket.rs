@@ -197,38 +197,37 @@ async fn exchange(
     let mut next = 0_i32;
     loop {
         tokio::select! {
-                    frame = frames.next() => match frame {
-                        Some(Ok(frame)) => match reply(&frame) {
-                            Some((number, answer)) => {
-                                if let Some(request) = pending.remove(&number) {
-                                    if request.name != PING && fail_point::loses(&request.name) {
-                                        return End::ByVm("response lost");
-                                    }
-                                    // The caller may have stopped waiting.
-                                    // The caller may have timed out.
-        let _ = request.answer.send(answer);
-                                }
+            frame = frames.next() => match frame {
+                Some(Ok(frame)) => match reply(&frame) {
+                    Some((number, answer)) => {
+                        if let Some(request) = pending.remove(&number) {
+                            if request.name != PING && fail_point::loses(&request.name) {
+                                return End::ByVm("response lost");
                             }
-                            None => debug!(bytes = frame.len(), "link: ignored a frame that is not a reply"),
-                        },
-                        Some(Err(error)) => return End::of(&error),
-                        None => return End::ByVm("end of file"),
-                    },
-                    request = requests.recv() => {
-                        let Some(VmRequest { term, answer }) = request else { return End::ByDaemon("link closed") };
-                        next = next.wrapping_add(1) & i32::MAX;
-                        let name = name_of(&term);
-                        let numbered = Term::Tuple(vec![Term::atom(form), Term::Integer(next.into()), term]);
-                        let frame = external::encode(&numbered);
-                        pending.retain(|_, request| !request.answer.is_closed());
-                        pending.insert(u64::from(next.unsigned_abs()), PendingRequest { name, answer });
-                        match timeout(WRITE_TIMEOUT, frames.send(Bytes::from(frame))).await {
-                            Ok(Ok(())) => {}
-                            Ok(Err(error)) => return End::of(&error),
-                            Err(_) => return End::ByDaemon("write timed out"),
+                            // The caller may have stopped waiting.
+                            let _ = request.answer.send(answer);
                         }
                     }
+                    None => debug!(bytes = frame.len(), "link: ignored a frame that is not a reply"),
+                },
+                Some(Err(error)) => return End::of(&error),
+                None => return End::ByVm("end of file"),
+            },
+            request = requests.recv() => {
+                let Some(VmRequest { term, answer }) = request else { return End::ByDaemon("link closed") };
+                next = next.wrapping_add(1) & i32::MAX;
+                let name = name_of(&term);
+                let numbered = Term::Tuple(vec![Term::atom(form), Term::Integer(next.into()), term]);
+                let frame = external::encode(&numbered);
+                pending.retain(|_, request| !request.answer.is_closed());
+                pending.insert(u64::from(next.unsigned_abs()), PendingRequest { name, answer });
+                match timeout(WRITE_TIMEOUT, frames.send(Bytes::from(frame))).await {
+                    Ok(Ok(())) => {}
+                    Ok(Err(error)) => return End::of(&error),
+                    Err(_) => return End::ByDaemon("write timed out"),
                 }
+            }
+        }
     }
 }
 
