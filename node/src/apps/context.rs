@@ -197,10 +197,7 @@ impl HostContext {
             &named("gates"),
             (monitor, activities, judged, new_crashes),
             |(monitor, activities, judged, new_crashes)| {
-                may_return(async move {
-                    let _withdrawal = WithdrawOnDrop(judged.clone());
-                    monitor.run(activities, judged, new_crashes).await;
-                })
+                may_return(monitor.run(activities, judged, new_crashes))
             },
         );
         if let Some(erlang) = &erlang {

@@ -111,6 +111,7 @@ impl AppMonitor {
         judged: watch::Sender<Option<Arc<Judgement>>>,
         new_crashes: watch::Sender<Vec<Harm>>,
     ) {
+        let _pending = PendingOnDrop(judged.clone());
         tokio::select! {
             () = self.follow_activities(activities, judged, new_crashes) => {}
             () = self.export_proxy_counts() => {}
@@ -374,6 +375,20 @@ impl AppMonitor {
     }
 }
 
+/// Marks the last judgement as pending when the monitor's loop ends, so that the bake waits for the restarted loop.
+/// Withdrawing it would drop a failure, and end a bake that a gate has extended.
+struct PendingOnDrop(watch::Sender<Option<Arc<Judgement>>>);
+
+impl Drop for PendingOnDrop {
+    fn drop(&mut self) {
+        self.0.send_modify(|last| {
+            if let Some(judgement) = last {
+                Arc::make_mut(judgement).is_pending = true;
+            }
+        });
+    }
+}
+
 /// Without the saved history, the next rollout has a shorter baseline and may take a known crash for a new one.
 fn saved_history(path: &Path) -> History {
     let what = format!("cannot read the crash history in {}; starting a new one", path.display());
@@ -388,4 +403,25 @@ fn saved_history(path: &Path) -> History {
 
 fn file(context: &MonitorContext, app: &AppName) -> PathBuf {
     context.settings.state_dir.join("apps").join(format!("{app}.crashes"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use relupd_core::ids::RolloutId;
+
+    #[test]
+    fn the_last_judgement_stays_and_holds_the_bake_when_the_loop_ends() {
+        let last = Judgement {
+            rollout: RolloutId(1),
+            failure: None,
+            warnings: Vec::new(),
+            is_undecided: true,
+            is_pending: false,
+            observed: None,
+        };
+        let (judged, seen) = watch::channel(Some(Arc::new(last.clone())));
+        drop(PendingOnDrop(judged));
+        assert_eq!(seen.borrow().as_deref(), Some(&Judgement { is_pending: true, ..last }));
+    }
 }
