@@ -30,14 +30,18 @@ impl Interface {
     pub(super) fn of(chunks: &Chunks<'_>, atoms: Atoms) -> Result<Self, BeamError> {
         // A module whose literals are corrupt is reported when its code is read.
         let literals = literal_table(chunks).unwrap_or_default();
-        let names_in_literals = BTreeSet::from_iter(external::names(&literals));
+        let captures = Vec::from_iter(captures_without_arguments(&literals));
+        let mut names = BTreeSet::from_iter(external::names(&literals));
+        // The search for names skips unusual ones such as `'shop-tax'`, but the call graph needs every callee's module.
+        names.extend(captures.iter().map(|capture| capture.module.as_str()));
+        let names_in_literals = names.into_iter().map(str::to_owned).collect();
         let mut interface = Self {
             module: atoms.get(1).ok_or(BeamError("no module name"))?.to_owned(),
             behaviours: behaviours(chunks),
             roles: Roles::default(),
             imports: table(chunks.get(b"ImpT")),
-            captures: captures_without_arguments(&literals).collect(),
-            names_in_literals: names_in_literals.into_iter().map(str::to_owned).collect(),
+            captures,
+            names_in_literals,
             exports: table(chunks.get(b"ExpT")),
             atoms,
         };

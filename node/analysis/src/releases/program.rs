@@ -329,7 +329,8 @@ impl<'a> Program<'a> {
         callers
     }
 
-    /// The functions of a module that make one of these calls. The module is only decoded if it imports one.
+    /// The functions of a module that make one of these calls to another module. The module is only decoded if it imports
+    /// one, so use [`Self::callers_in`] if the callee may be local.
     pub(crate) fn functions_calling(&self, module: &str, calls: &CallSet) -> BTreeSet<FunctionId> {
         if !self.interface(module).is_some_and(|interface| interface.calls_one_of(calls)) {
             return BTreeSet::new();

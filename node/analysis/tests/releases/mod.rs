@@ -1,5 +1,7 @@
 //! Builds two small releases from Erlang source, for tests of a rule.
 
+#![allow(dead_code, reason = "each test program uses only a part of this module")]
+
 use relupd_analysis::{Appups, BuildInfo, DerivedRelup, Release};
 use relupd_release::Digest;
 use relupd_release::info::ReleaseError;
@@ -25,6 +27,12 @@ impl Shop {
             versions[1].insert(path, compile(module, &functions.replace(old, new)));
         }
         Self { versions, unreadable: None }
+    }
+
+    /// Adds a file that differs between the two versions.
+    pub(crate) fn add_changed_file(&mut self, path: &str) {
+        self.versions[0].insert(path.to_owned(), b"old".to_vec());
+        self.versions[1].insert(path.to_owned(), b"new".to_vec());
     }
 
     pub(crate) fn make_unreadable(&mut self, path: &str) {
@@ -74,7 +82,7 @@ fn manifest(version: &str, files: &BTreeMap<String, Vec<u8>>) -> Manifest {
 fn compile(module: &str, functions: &str) -> Vec<u8> {
     let directory = tempfile::tempdir().unwrap();
     let source = format!("{module}.erl");
-    let header = format!("-module({module}).\n-compile([export_all, nowarn_export_all]).\n");
+    let header = format!("-module('{module}').\n-compile([export_all, nowarn_export_all]).\n");
     fs::write(directory.path().join(&source), header + functions).unwrap();
     let mut erlc = Command::new("erlc");
     let output =

@@ -112,7 +112,9 @@ impl ReadersInApplication {
         let mut readers = Self::default();
         for module in program.module_names().filter(|module| program.application(module) == Some(application))
         {
-            readers.finding_priv.extend(program.functions_calling(module, &LIBRARIES.files.finding_priv));
+            // The callee may be the module's own `priv_dir/0`, which the module's imports do not show.
+            let finds_priv = |callee: &FunctionId| LIBRARIES.files.finding_priv.contains(callee);
+            readers.finding_priv.extend(program.callers_in(module, finds_priv));
             // Most releases of a web app change an asset, and few of its modules name one.
             if program.texts(module).is_some_and(|texts| !file_names.iter().any(|name| texts.may_name(name)))
             {
