@@ -18,7 +18,7 @@ impl FunctionId {
         Self { module: module.to_owned(), name: name.to_owned(), arity }
     }
 
-    /// Whether the compiler made it from a fun or a comprehension.
+    /// Whether the compiler made the function from a fun or a comprehension.
     #[must_use]
     pub fn is_generated(&self) -> bool {
         self.name.starts_with('-')

@@ -21,7 +21,7 @@ pub(crate) struct Bodies {
     pub(crate) has_on_load: bool,
     /// The names of the funs that the module creates.
     pub(crate) created_funs: BTreeSet<String>,
-    /// Those of them that may be kept after the call that they are passed to.
+    /// The created funs that may outlive the call that they are passed to.
     pub(crate) kept_funs: BTreeSet<String>,
     /// The code for each message that the module itself sends, by callback and tag.
     pub(crate) clauses: BTreeMap<(FunctionId, String), Clause>,

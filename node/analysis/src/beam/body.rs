@@ -27,27 +27,27 @@ pub(crate) struct Body {
     pub(crate) atoms: BTreeSet<String>,
     /// The texts that could be paths.
     pub(crate) texts: BTreeSet<String>,
-    /// The functions of the same module that it calls.
+    /// The functions of the same module that this one calls.
     pub(crate) local_calls: BTreeSet<FunctionId>,
-    /// The functions that it starts by name: in a child spec, or as the arguments of a call.
+    /// The functions that this one starts by name: in a child spec, or as the arguments of a call.
     pub(crate) started_by_name: BTreeSet<NamedFunction>,
-    /// The keys of each plain map that it builds, and of all its map updates together.
+    /// The keys of each plain map that the function builds, and of all its map updates together.
     pub(crate) built_maps: BTreeSet<Keys>,
-    /// The keys that it looks up in a map without a default.
+    /// The keys that the function looks up in a map without a default.
     pub(crate) required_keys: Keys,
-    /// The keys that it looks up in a keyword list without a default.
+    /// The keys that the function looks up in a keyword list without a default.
     pub(crate) required_keywords: Keys,
-    /// The keys that it looks up in a keyword list, and can do without.
+    /// The keys that the function looks up in a keyword list, and can do without.
     pub(crate) optional_keywords: Keys,
-    /// The tags and sizes of the tuples that it matches. A record is such a tuple.
+    /// The tags and sizes of the tuples that the function matches. A record is such a tuple.
     pub(crate) tagged_tuples: BTreeSet<(String, u64)>,
-    /// The size of each other tuple that it matches.
+    /// The size of each other tuple that the function matches.
     pub(crate) tuple_sizes: Vec<u64>,
-    /// Whether it contains an operation that only records compile to.
+    /// Whether the function contains an operation that only records compile to.
     pub(crate) uses_records: bool,
     pub(crate) calls_a_fun: bool,
-    /// Whether it does no more than return its arguments in one tuple.
-    pub(crate) is_trivial: bool,
+    /// Whether the function does no more than return its arguments in one tuple.
+    pub(crate) only_returns_a_tuple: bool,
     pub(crate) effects: Effects,
 }
 
@@ -85,7 +85,7 @@ impl Body {
             tuple_sizes: Vec::new(),
             uses_records: false,
             calls_a_fun: false,
-            is_trivial: is_trivial(first),
+            only_returns_a_tuple: only_returns_a_tuple(first),
             effects: Effects::default(),
         };
         let mut reader = BodyReader { code, body, updated_keys: Keys::new(), named_in_tuples: Vec::new() };
@@ -104,7 +104,7 @@ struct BodyReader<'c, 'b> {
     body: Body,
     /// The keys that the function sets in maps that it has not built itself.
     updated_keys: Keys,
-    /// These are only started if the function turns out to build a child spec.
+    /// The functions named in `{M, F, A}` tuples. They count as started only if this one turns out to build a child spec.
     named_in_tuples: Vec<NamedFunction>,
 }
 
@@ -244,7 +244,7 @@ impl BodyReader<'_, '_> {
     }
 }
 
-fn is_trivial(function: &FunctionCode<'_>) -> bool {
+fn only_returns_a_tuple(function: &FunctionCode<'_>) -> bool {
     let work = Vec::from_iter(function.instructions.iter().filter(|one| !opcode::is_bookkeeping(one.opcode)));
     let [only] = work.as_slice() else { return false };
     let has_literal = only.operands.iter().any(|operand| matches!(operand, Operand::Literal(_)));

@@ -35,12 +35,12 @@ pub(crate) struct Calls {
 pub(crate) struct References {
     /// The atoms that a function uses as values.
     pub(crate) names: Vec<Name>,
-    /// The functions that it calls in a module from a variable, as in `Module:name(X)`. The arity is `None` for a computed
+    /// The names that the function calls in a module from a variable, as in `Module:name(X)`. The arity is `None` for a computed
     /// list of arguments.
     applied: BTreeSet<(Name, Option<u64>)>,
-    /// Whether it calls a function whose name is in a variable.
+    /// Whether the function calls one whose name is in a variable.
     pub(crate) applies_computed_name: bool,
-    /// Whether it sends a call or a cast to a generic server.
+    /// Whether the function sends a call or a cast to a generic server.
     pub(crate) calls_a_server: bool,
 }
 
@@ -286,7 +286,7 @@ impl<'r, 'b> CallReader<'r, 'b> {
     }
 }
 
-/// A `receive` that can leave a message in the mailbox has an instruction to skip it.
+/// Whether a function has a `receive` that matches any message. Every other `receive` has an instruction to skip one.
 fn receives_anything(function: &FunctionCode<'_>) -> bool {
     let count = |opcode| function.instructions.iter().filter(|one| one.opcode == opcode).count();
     count(opcode::LOOP_REC) > count(opcode::LOOP_REC_END)
@@ -326,7 +326,8 @@ mod tests {
         let mut compared = 0;
         for path in beams {
             let content = unpack(&std::fs::read(&path).unwrap()).unwrap();
-            let (chunks, mut symbols) = (chunks(&content).unwrap(), Symbols::default());
+            let chunks = chunks(&content).unwrap();
+            let mut symbols = Symbols::default();
             let atoms = atoms(&chunks).unwrap();
             let [all, some] = [ModuleCode::read(&chunks, &atoms), ModuleCode::read_calls(&chunks, &atoms)]
                 .map(|code| Calls::of(&code.unwrap(), &mut symbols).unwrap());

@@ -14,9 +14,9 @@ use std::fmt;
 pub(crate) struct Effects {
     /// The values that the function puts into maps.
     pub(crate) stored: BTreeSet<StoredValue>,
-    /// The messages that it sends once, now or after a delay.
+    /// The messages that the function sends once, now or after a delay.
     pub(crate) sent: BTreeSet<Message>,
-    /// The messages that it sets a timer for. `None` is a computed message.
+    /// The messages that the function sets a timer for. `None` is a computed message.
     pub(crate) timers: BTreeSet<Option<Message>>,
     /// The calls that may have a side effect.
     pub(crate) calls: BTreeSet<ImpureCall>,

@@ -48,13 +48,14 @@ use file::code::{self, ModuleCode};
 use relupd_release::Digest;
 use relupd_release::terms::{Term, external};
 
-/// The chunks that make up the code, as in `beam_lib:md5/1`. Excludes compile time, paths and debug information.
+/// The chunks that make up the code, as in `beam_lib:md5/1`. The others hold the compile time, paths and debug
+/// information.
 const CODE_CHUNKS: [&[u8; 4]; 8] = [b"Atom", b"AtU8", b"Code", b"StrT", b"ImpT", b"ExpT", b"FunT", b"LitT"];
 
 /// `CODE_CHUNKS` without the literals.
 const LOGIC_CHUNKS: &[&[u8; 4]] = &[b"Atom", b"AtU8", b"Code", b"StrT", b"ImpT", b"ExpT", b"FunT"];
 
-/// The compiler sets these attributes. Unless the author sets `vsn`, it is a digest of the code.
+/// These attributes only matter to the build. Unless the author sets `vsn`, it is a digest of the code.
 const BUILD_ATTRIBUTES: [&str; 4] = ["vsn", "external_resource", "dialyzer", "deprecated"];
 
 const UNKNOWN_CODE: BeamError = BeamError("unknown instructions");

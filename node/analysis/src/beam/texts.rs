@@ -11,7 +11,7 @@ const MAX_TEXT: usize = 256;
 pub(crate) struct Texts {
     /// The last component of each text in the literals.
     in_literals: BTreeSet<String>,
-    /// Only the instructions show where one of its texts ends and the next begins.
+    /// The whole string table, because only the instructions show where one text ends and the next begins.
     string_table: String,
 }
 
@@ -58,7 +58,8 @@ mod tests {
         let mut compared = 0;
         for path in String::from_utf8(found).unwrap().lines() {
             let content = std::fs::read(path).unwrap();
-            let (cheap, decoded) = (texts(&content).unwrap(), bodies(&content, Noise::default()).unwrap());
+            let cheap = texts(&content).unwrap();
+            let decoded = bodies(&content, Noise::default()).unwrap();
             for text in decoded.functions.values().flat_map(|body| &body.texts) {
                 assert!(cheap.may_name(file_name(text)), "{path}: {text}");
                 compared += 1;

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 pub struct SupervisorChange {
     pub application: ApplicationName,
     pub module: String,
-    /// Whether it is an application callback module rather than a supervisor.
+    /// Whether the module is an application callback module rather than a supervisor.
     pub is_application: bool,
     pub children: Children,
 }
@@ -114,7 +114,8 @@ mod tests {
 
     #[test]
     fn children_are_named_as_in_the_source() {
-        let (added, removed) = (["Elixir.Shop.Cache".to_owned()].into(), ["cart".to_owned()].into());
+        let added = ["Elixir.Shop.Cache".to_owned()].into();
+        let removed = ["cart".to_owned()].into();
         let words = describe(&Children::Change { added, removed });
         assert_eq!(words.unwrap(), "adds child Shop.Cache, removes child cart");
         assert_eq!(describe(&Children::Change { added: BTreeSet::new(), removed: BTreeSet::new() }), None);

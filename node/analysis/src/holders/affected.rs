@@ -17,7 +17,7 @@ pub(super) struct Affected<'a> {
 /// What the walk finds out besides the affected functions.
 #[derive(Default)]
 pub(super) struct Notes<'a> {
-    /// The affected functions and the spawners of each analysed module.
+    /// The affected functions and the spawners of each analyzed module.
     pub(super) by_module: FxHashMap<&'a str, Vec<Symbol>>,
     /// The functions that only leave affected code to new processes, each with that code. They are not affected themselves.
     pub(super) spawners: FxHashMap<Symbol, Symbol>,
@@ -50,7 +50,8 @@ pub(super) struct Sources<'a> {
 }
 
 impl Sources<'_> {
-    /// `within` is the named function that the site is part of. A fun is a source if it has one.
+    /// Whether a site is a source. `within` is the named function that the site is part of. A site that creates a fun is a
+    /// source if the fun contains one.
     pub(super) fn is_source(self, module: &[Trace], within: Symbol, site: &Site) -> bool {
         match site.target {
             Target::Local(fun) if module[fun].id.is_generated() => {
@@ -91,12 +92,12 @@ impl Sources<'_> {
         match (module, name) {
             (_, Some(name)) => code.exports_named(name).iter().find_map(if_affected),
             (Some(module), None) => {
-                code.analysed_module(module)?.exported().find_map(|export| if_affected(&export))
+                code.analyzed_module(module)?.exported().find_map(|export| if_affected(&export))
             }
             // A library can call only what it was given, and giving it a function is a site of its own.
             (None, None) if !code.is_own(caller) => None,
             (None, None) => {
-                let modules = self.notes.by_module.keys().map(|name| code.analysed[name]);
+                let modules = self.notes.by_module.keys().map(|name| code.analyzed[name]);
                 let callable = modules.filter(|module| !module.roles.is_called_by_phoenix());
                 callable.flat_map(Interface::exported).find_map(|export| if_affected(&export))
             }

@@ -29,12 +29,12 @@ pub(super) fn find<'a>(code: &'a Code<'a>) -> Affected<'a> {
 struct Walk<'a> {
     code: &'a Code<'a>,
     notes: Notes<'a>,
-    modules: FxHashMap<&'a str, Option<AnalysedModule<'a>>>,
+    modules: FxHashMap<&'a str, Option<AnalyzedModule<'a>>>,
 }
 
 /// What is true of all functions of a module, and too slow to find out for each.
 #[derive(Clone, Copy)]
-struct AnalysedModule<'a> {
+struct AnalyzedModule<'a> {
     name: &'a str,
     interface: &'a Interface,
     role: Option<Role>,
@@ -42,11 +42,11 @@ struct AnalysedModule<'a> {
 
 impl<'a> Walk<'a> {
     /// `None` for a function of a listed library.
-    fn module_of(&mut self, function: Symbol) -> Option<AnalysedModule<'a>> {
+    fn module_of(&mut self, function: Symbol) -> Option<AnalyzedModule<'a>> {
         let name = self.code.program.module_of(function)?;
         *self.modules.entry(name).or_insert_with(|| {
-            let interface = self.code.analysed_module(name)?;
-            Some(AnalysedModule { name, interface, role: role(interface) })
+            let interface = self.code.analyzed_module(name)?;
+            Some(AnalyzedModule { name, interface, role: role(interface) })
         })
     }
 
@@ -97,13 +97,13 @@ impl<'a> Walk<'a> {
     }
 
     /// Whether a function that does not call one of this module by name may still get its result.
-    fn may_get_result(&self, edge: Edge, module: AnalysedModule<'_>) -> bool {
+    fn may_get_result(&self, edge: Edge, module: AnalyzedModule<'_>) -> bool {
         let code = self.code;
         let caller = code.function(edge.caller);
         let caller_roles = code.program.interface_of(edge.caller).roles;
         let roles = module.interface.roles;
         // What Phoenix gets from a controller, a template or a connection goes to the client.
-        let is_phoenix = !code.is_analysed(&caller.module)
+        let is_phoenix = !code.is_analyzed(&caller.module)
             || caller_roles.is_router
             || LIBRARIES.phoenix.names_views.contains(&caller);
         if (is_phoenix && roles.is_called_by_phoenix())
@@ -124,7 +124,7 @@ impl<'a> Walk<'a> {
     }
 
     /// Whether a library's function may run a callback of this module, and return its result.
-    fn library_may_call_back(&self, Edge { caller, callee, .. }: Edge, module: AnalysedModule<'_>) -> bool {
+    fn library_may_call_back(&self, Edge { caller, callee, .. }: Edge, module: AnalyzedModule<'_>) -> bool {
         let code = self.code;
         // OTP calls a server's callbacks, although libraries give their own the same names.
         if module.role == Some(Role::Server) && keeps_state(module.interface, &code.function(callee)) {
@@ -133,7 +133,7 @@ impl<'a> Walk<'a> {
         let is_own_call = |edge: &Edge| code.program.module_of(edge.caller) == Some(module.name);
         let is_callback =
             code.graph.edges_to(callee).iter().filter(|edge| edge.via == Via::Call).all(is_own_call);
-        if code.is_analysed(&code.function(caller).module) {
+        if code.is_analyzed(&code.function(caller).module) {
             return is_callback || !code.program.calls_of(caller).applies_computed_name(caller);
         }
         // A listed library returns a callback's result to the code that has named its module, unless that is configured.
@@ -146,7 +146,7 @@ impl<'a> Walk<'a> {
     fn structs_implemented_by(&self, implementation: &str) -> Vec<&'a str> {
         let suffixes =
             implementation.match_indices('.').skip(1).map(|(dot, _)| vm_name(&implementation[dot + 1..]));
-        suffixes.filter_map(|name| Some(*self.code.analysed.get_key_value(name.as_str())?.0)).collect()
+        suffixes.filter_map(|name| Some(*self.code.analyzed.get_key_value(name.as_str())?.0)).collect()
     }
 
     /// Adds the calls that Elixir and Ecto make for code that has a struct.
@@ -154,7 +154,7 @@ impl<'a> Walk<'a> {
         &mut self,
         functions: &mut Ancestors,
         callee: Symbol,
-        module: AnalysedModule<'a>,
+        module: AnalyzedModule<'a>,
     ) {
         let code = self.code;
         let function = code.function(callee);
@@ -180,7 +180,7 @@ impl<'a> Walk<'a> {
         for applier in code.graph.appliers_of(&function) {
             let user = code.function(applier).module;
             let is_followed =
-                code.is_analysed(&user) || LIBRARIES.callbacks.callers_through_structs.contains(&user);
+                code.is_analyzed(&user) || LIBRARIES.callbacks.callers_through_structs.contains(&user);
             if is_followed && !code.program.calls_of(applier).applies_computed_name(applier) {
                 self.add_indirect(functions, applier, callee, Some(module.name));
             }
@@ -192,7 +192,7 @@ impl<'a> Walk<'a> {
         &mut self,
         functions: &mut Ancestors,
         callback: Symbol,
-        server: AnalysedModule<'_>,
+        server: AnalyzedModule<'_>,
     ) {
         let code = self.code;
         if !keeps_state(server.interface, &code.function(callback)) {
@@ -219,7 +219,7 @@ impl<'a> Walk<'a> {
     /// Adds the app's own calls whose function is computed, as in a scheduler of `{M, F, A}`.
     fn add_dynamic_callers(&mut self, functions: &mut Ancestors) {
         let code = self.code;
-        for name in code.analysed.keys().filter(|name| code.is_own(name)) {
+        for name in code.analyzed.keys().filter(|name| code.is_own(name)) {
             let mut references = code.program.calls(name).references.iter();
             if !references.any(|(caller, one)| one.applies_computed_name && !functions.contains(*caller)) {
                 continue;

@@ -51,14 +51,15 @@ fn lookup_before<'f>(
     if returns_what_it_stores { Some(lookup) } else { None }
 }
 
-/// Whether no other code reads the store that this lookup in the module `owner` reads.
+/// Whether `lookup`, a site in the module `owner`, is the only code that reads its store.
 fn is_the_only_read(code: &Code<'_>, module: &[Trace], owner: &str, lookup: &Site) -> bool {
     let mut store = lookup.store_name();
+    // If a helper does the reading, it has to be private, and to have no other caller.
     if let Target::Local(helper) = lookup.target {
         let Trace { id, sites, .. } = &module[helper];
         let uses =
             module.iter().flat_map(|function| &function.sites).filter(|site| site.target == lookup.target);
-        if uses.count() > 1 || code.analysed_module(owner).is_none_or(|one| one.exports(&id.name, id.arity)) {
+        if uses.count() > 1 || code.analyzed_module(owner).is_none_or(|one| one.exports(&id.name, id.arity)) {
             return false;
         }
         store = sites.iter().find(|site| code.reads_a_store(site)).and_then(Site::store_name);

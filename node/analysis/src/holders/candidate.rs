@@ -25,17 +25,17 @@ pub enum Place {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Candidate {
     pub place: Place,
-    /// The module that runs in it, or that writes to it.
+    /// The module that runs in the holder, or that writes to it.
     pub module: String,
     /// The functions from a changed one to the holder.
     pub path: Vec<String>,
     /// For [`Place::Running`], the functions of the module that may have a value from the old code.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub functions: BTreeSet<String>,
-    /// Those of them that wait in a loop.
+    /// The `functions` that wait in a loop.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub loops: BTreeSet<String>,
-    /// Those of them that call changed code and then end. One that outlasts the record of the boot is start-up work.
+    /// The `functions` that call changed code and then end. One that outlasts the record of the boot is start-up work.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub finite: BTreeSet<String>,
 }
@@ -52,7 +52,7 @@ impl Candidate {
         }
     }
 
-    /// `number` is how many the VM has, if that is known.
+    /// The holder in words. `number` is how many the VM has, if that is known.
     pub(crate) fn describe(&self, number: Option<u64>) -> String {
         let some =
             |one, several| number.map_or_else(|| format!("any {one}"), |number| count(number, one, several));

@@ -1,4 +1,4 @@
-//! The code of the running release, divided into the modules that the search *analyses* and the libraries that it looks up
+//! The code of the running release, divided into the modules that the search *analyzes* and the libraries that it looks up
 //! in `libraries.toml`.
 
 use crate::beam::{Interface, Site, Symbol, Target, Trace};
@@ -23,7 +23,7 @@ pub(super) struct Code<'a> {
     /// The functions that may read a changed file.
     pub(super) file_readers: &'a BTreeSet<FunctionId>,
     /// The modules that `libraries.toml` does not list.
-    pub(super) analysed: BTreeMap<&'a str, &'a Interface>,
+    pub(super) analyzed: BTreeMap<&'a str, &'a Interface>,
     changed_applications: BTreeSet<&'a ApplicationName>,
     exports_by_name: OnceCell<FxHashMap<String, Vec<FunctionId>>>,
 }
@@ -44,7 +44,7 @@ impl<'a> Code<'a> {
                 .collect(),
             changed,
             file_readers,
-            analysed: program.interfaces().filter(|(module, _)| !is_listed(module)).collect(),
+            analyzed: program.interfaces().filter(|(module, _)| !is_listed(module)).collect(),
             exports_by_name: OnceCell::new(),
         }
     }
@@ -66,12 +66,12 @@ impl<'a> Code<'a> {
     }
 
     /// `None` for a module that is listed or missing.
-    pub(super) fn analysed_module(&self, module: &str) -> Option<&'a Interface> {
-        self.analysed.get(module).copied()
+    pub(super) fn analyzed_module(&self, module: &str) -> Option<&'a Interface> {
+        self.analyzed.get(module).copied()
     }
 
-    pub(super) fn is_analysed(&self, module: &str) -> bool {
-        self.analysed.contains_key(module)
+    pub(super) fn is_analyzed(&self, module: &str) -> bool {
+        self.analyzed.contains_key(module)
     }
 
     /// Whether a module belongs to an application in which something changed, which is taken to be the app's own.
@@ -81,10 +81,10 @@ impl<'a> Code<'a> {
             .is_some_and(|application| self.changed_applications.contains(application))
     }
 
-    /// What a call leaves behind. `None` if the callee's code is analysed instead.
+    /// What a call leaves behind. `None` if the callee's code is analyzed instead.
     pub(super) fn effect(&self, module: &str, name: &str) -> Option<Effect> {
         let listed = LIBRARIES.effects.of_call(self.program.application(module), module, name);
-        if listed.is_some() || self.is_analysed(module) { listed } else { Some(Effect::Unknown) }
+        if listed.is_some() || self.is_analyzed(module) { listed } else { Some(Effect::Unknown) }
     }
 
     pub(super) fn effect_of(&self, site: &Site) -> Option<Effect> {
@@ -92,8 +92,8 @@ impl<'a> Code<'a> {
         self.effect(&callee.module, &callee.name)
     }
 
-    /// The function that a site in this module names, if its code is analysed.
-    pub(super) fn analysed_callee(&self, module: &[Trace], site: &Site) -> Option<FunctionId> {
+    /// The function that a site in this module names, if its code is analyzed.
+    pub(super) fn analyzed_callee(&self, module: &[Trace], site: &Site) -> Option<FunctionId> {
         match &site.target {
             Target::Local(callee) => Some(module[*callee].id.clone()),
             Target::Remote(callee) if self.effect_of(site).is_none() => Some(callee.clone()),
@@ -115,7 +115,7 @@ impl<'a> Code<'a> {
                 && site.store_name().zip(store).is_none_or(|(read, wanted)| read == wanted)
         };
         let mut readers = Vec::new();
-        for (&name, interface) in &self.analysed {
+        for (&name, interface) in &self.analyzed {
             let names_the_store = self.is_own(name) && store.is_some_and(|store| interface.has_name(store));
             if name != owner && !names_the_store {
                 continue;
@@ -130,11 +130,11 @@ impl<'a> Code<'a> {
         readers
     }
 
-    /// The exports with this name in all analysed modules.
+    /// The exports with this name in all analyzed modules.
     pub(super) fn exports_named(&self, name: &str) -> &[FunctionId] {
         let by_name = self.exports_by_name.get_or_init(|| {
             let mut by_name = FxHashMap::<_, Vec<_>>::default();
-            for function in self.analysed.values().flat_map(|module| module.exported()) {
+            for function in self.analyzed.values().flat_map(|module| module.exported()) {
                 by_name.entry(function.name.clone()).or_default().push(function);
             }
             by_name
@@ -142,7 +142,7 @@ impl<'a> Code<'a> {
         by_name.get(name).map_or(&[], Vec::as_slice)
     }
 
-    /// The analysed functions that a call through a variable in the module `caller` may reach. `None` if the call may also
+    /// The analyzed functions that a call through a variable in the module `caller` may reach. `None` if the call may also
     /// reach something unknown.
     pub(super) fn dynamic_callees(
         &self,
@@ -155,7 +155,7 @@ impl<'a> Code<'a> {
             name.is_none_or(|name| name == function.name) && arity.is_none_or(|arity| arity == function.arity)
         };
         if let Some(module) = module {
-            if let Some(interface) = self.analysed_module(module) {
+            if let Some(interface) = self.analyzed_module(module) {
                 return Some(interface.exported().filter(fits).collect());
             }
             let is_harmless = self.effect(module, name.unwrap_or_default()) == Some(Effect::None);
@@ -164,7 +164,7 @@ impl<'a> Code<'a> {
         let name = name?;
         let mut callees =
             Vec::from_iter(self.exports_named(name).iter().filter(|export| fits(export)).cloned());
-        if self.analysed_module(caller).is_some_and(|interface| interface.roles.is_protocol) {
+        if self.analyzed_module(caller).is_some_and(|interface| interface.roles.is_protocol) {
             callees.retain(|function| function.module.starts_with(caller));
             return Some(callees);
         }
@@ -186,11 +186,11 @@ impl<'a> Code<'a> {
         &self,
         starts: impl IntoIterator<Item = &'a str>,
     ) -> BTreeSet<&'a str> {
-        let analysed = FxHashSet::from_iter(self.analysed.keys().copied());
+        let analyzed = FxHashSet::from_iter(self.analyzed.keys().copied());
         let named_by =
-            |module: &'a str| self.analysed[module].names().filter_map(|name| analysed.get(name).copied());
+            |module: &'a str| self.analyzed[module].names().filter_map(|name| analyzed.get(name).copied());
         let is_harmless = |(callee, name, _)| {
-            analysed.contains(callee)
+            analyzed.contains(callee)
                 || matches!(self.effect(callee, name), Some(Effect::None | Effect::Read))
         };
         let mut users = FxHashMap::<_, Vec<_>>::default();
@@ -199,7 +199,7 @@ impl<'a> Code<'a> {
             for named in named_by(module) {
                 users.entry(named).or_default().push(module);
             }
-            if !self.analysed[module].imports().all(is_harmless)
+            if !self.analyzed[module].imports().all(is_harmless)
                 || self.program.calls(module).has_hidden_effects
             {
                 with_own_effects.push(module);

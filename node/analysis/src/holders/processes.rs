@@ -59,7 +59,7 @@ pub(super) fn subscribers(code: &Code<'_>) -> BTreeSet<String> {
     let phoenix = &LIBRARIES.phoenix;
     let mut subscribers = BTreeSet::new();
     let mut subscribing_functions = Vec::new();
-    for (&name, module) in &code.analysed {
+    for (&name, module) in &code.analyzed {
         let is_subscribed_by_phoenix =
             module.roles.is_channel && module.exports_one_of(&phoenix.of_subscribed_channels);
         if is_subscribed_by_phoenix || module.exports_one_of(&phoenix.of_trackers) {
@@ -74,7 +74,7 @@ pub(super) fn subscribers(code: &Code<'_>) -> BTreeSet<String> {
     let starts = subscribing_functions.iter().map(|function| code.symbol(function));
     for symbol in code.graph.ancestors(starts, |edge| stays_in_one_process(code, edge)).iter() {
         let function = code.function(symbol);
-        let Some(module) = code.analysed_module(&function.module) else { continue };
+        let Some(module) = code.analyzed_module(&function.module) else { continue };
         let is_callback = role(module).is_some() && keeps_state(module, &function);
         if is_callback || code.program.calls_of(symbol).leads_to_loop(symbol) {
             subscribers.insert(function.module);

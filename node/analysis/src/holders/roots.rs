@@ -14,13 +14,13 @@ pub(super) fn add_all<'a>(search: &mut Search<'a>, code: &Code<'a>, affected: &A
     let by_module = &affected.notes.by_module;
     let with_effects = code.modules_with_effects(by_module.keys().copied());
     for (name, functions) in by_module {
-        if with_effects.contains(name) || role(code.analysed[name]).is_some() {
+        if with_effects.contains(name) || role(code.analyzed[name]).is_some() {
             functions.iter().for_each(|function| search.begin_at(*function));
         }
     }
     let mut first_responder = None;
     for (name, functions) in by_module {
-        let module = code.analysed[name];
+        let module = code.analyzed[name];
         let has_callbacks =
             role(module).is_some() || module.roles.is_called_by_phoenix() || module.can_be_child();
         if !has_callbacks && !code.graph.configuration.may_name_module(name) {
@@ -69,7 +69,7 @@ fn is_pipeline(function: &FunctionId) -> bool {
 
 /// A plug can ask to see each response, for example to cache it.
 fn add_observers_of_responses(search: &mut Search<'_>, code: &Code<'_>, responder: Symbol) {
-    for module in code.analysed.keys() {
+    for module in code.analyzed.keys() {
         for plug in code.program.functions_calling(module, &LIBRARIES.phoenix.observes_responses) {
             search.enter(&plug, Taint::ALL, responder);
         }
@@ -78,7 +78,7 @@ fn add_observers_of_responses(search: &mut Search<'_>, code: &Code<'_>, responde
 
 /// The entries in `libraries.toml` say what a library does with the app's values, and nothing about its own state.
 fn add_changed_libraries(search: &mut Search<'_>, code: &Code<'_>) {
-    for function in code.changed.iter().filter(|function| !code.is_analysed(&function.module)) {
+    for function in code.changed.iter().filter(|function| !code.is_analyzed(&function.module)) {
         if let Some(library) = code.program.application(&function.module) {
             let place = Place::Other(format!("the processes and tables of {library}"));
             search.add_candidate(place, &function.module, code.symbol(function));

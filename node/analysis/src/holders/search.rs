@@ -18,7 +18,7 @@ const PATH_END: usize = 6;
 struct Visit {
     /// How the calls to the function may differ.
     taint: Taint,
-    /// The function that first passed it a tainted value. `None` if it gets one from its own calls.
+    /// The caller that first passed the function a tainted value. `None` if the function gets one from its own calls.
     from: Option<Symbol>,
 }
 
@@ -106,7 +106,7 @@ impl<'a> Search<'a> {
 
     /// Notes that the processes of this module get a tainted value from the function `from`.
     pub(super) fn feed_processes(&mut self, module: &str, from: Symbol) {
-        let Some(interface) = self.code.analysed_module(module) else { return };
+        let Some(interface) = self.code.analyzed_module(module) else { return };
         let place = match role(interface) {
             Some(Role::Server) => Place::Server(module.to_owned()),
             Some(Role::Connection) => Place::Connections(module.to_owned()),
@@ -118,10 +118,11 @@ impl<'a> Search<'a> {
         self.enter_callbacks(module, from);
     }
 
-    /// What one callback puts into a state, an assign or a `conn`, the next may write anywhere. That outlasts the process.
+    /// Visits every callback of a module with tainted arguments. One callback may put a tainted value into a state, an assign
+    /// or a `conn`, and the next may write it somewhere that outlasts the process.
     pub(super) fn enter_callbacks(&mut self, first_module: &str, from: Symbol) {
         let code = self.code;
-        let mut pending = Vec::from_iter(code.analysed.get_key_value(first_module));
+        let mut pending = Vec::from_iter(code.analyzed.get_key_value(first_module));
         while let Some((name, module)) = pending.pop() {
             if !self.entered_modules.insert(name) {
                 continue;
@@ -130,9 +131,9 @@ impl<'a> Search<'a> {
                 self.enter(&callback, Taint::ARGUMENTS, from);
             }
             // The state moves on from a hook to any view, from a router to its plugs, and between connections.
-            let named = module.names().filter_map(|other| code.analysed.get_key_value(other));
+            let named = module.names().filter_map(|other| code.analyzed.get_key_value(other));
             if module.roles.is_hook {
-                pending.extend(code.analysed.iter().filter(|(_, other)| other.roles.is_live));
+                pending.extend(code.analyzed.iter().filter(|(_, other)| other.roles.is_live));
             } else if module.roles.is_router {
                 pending.extend(named.filter(|(_, other)| other.roles.is_plug && !other.can_be_child()));
             } else if module.roles.has_connections() {

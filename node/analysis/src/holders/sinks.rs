@@ -69,7 +69,7 @@ impl LibraryCall<'_> {
         if self.argument(0).atom().is_some() || matches!(self.argument(0), Known::OwnProcess) {
             return Vec::new();
         }
-        let views = self.code.analysed.iter().filter(|(_, module)| module.roles.is_live);
+        let views = self.code.analyzed.iter().filter(|(_, module)| module.roles.is_live);
         views.map(|(name, _)| Sink::Processes((*name).to_owned())).collect()
     }
 
@@ -92,7 +92,7 @@ impl LibraryCall<'_> {
     /// Any of the app's servers that knows the name may be registered under it.
     fn registered_process(&self, name: &str) -> Vec<Sink> {
         let mut sinks = Vec::new();
-        for (module, interface) in &self.code.analysed {
+        for (module, interface) in &self.code.analyzed {
             if self.code.is_own(module) && interface.has_name(name) && self.is_server(module) {
                 sinks.extend(
                     interface.exported().filter(|export| keeps_state(interface, export)).map(Sink::Function),
@@ -109,7 +109,7 @@ impl LibraryCall<'_> {
         if !["call", "cast"].contains(&self.callee.name.as_str()) || !self.is_server(&caller.id.module) {
             return false;
         }
-        let server = self.code.analysed[caller.id.module.as_str()];
+        let server = self.code.analyzed[caller.id.module.as_str()];
         let is_callback =
             |index: &usize| keeps_state(server, &module[*index].id) || module[*index].id.name == "terminate";
         let local_callee =
@@ -136,7 +136,7 @@ impl LibraryCall<'_> {
     fn start_of(&self, server: &str) -> Vec<Sink> {
         let mut sinks = Vec::new();
         if self.callee.name == "start_child" {
-            let exports = self.code.analysed[server].exported();
+            let exports = self.code.analyzed[server].exported();
             sinks.extend(
                 exports.filter(|export| LIBRARIES.callbacks.of_children.contains(export)).map(Sink::Function),
             );
@@ -146,6 +146,6 @@ impl LibraryCall<'_> {
     }
 
     fn is_server(&self, module: &str) -> bool {
-        self.code.analysed_module(module).is_some_and(|interface| role(interface) == Some(Role::Server))
+        self.code.analyzed_module(module).is_some_and(|interface| role(interface) == Some(Role::Server))
     }
 }

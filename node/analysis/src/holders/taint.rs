@@ -38,7 +38,7 @@ impl Taint {
         self.arguments != 0
     }
 
-    /// For a callee that gets these arguments in unknown positions.
+    /// The taint for a callee that gets these arguments in unknown positions.
     pub(super) const fn in_any_position(self) -> Self {
         if self.has_arguments() { self.or(Self::ARGUMENTS) } else { self }
     }

@@ -58,7 +58,7 @@ impl<'a> Visitor<'a> {
             self.add_running_processes(current, named, calls_changed_code);
         }
         let is_router =
-            self.code.analysed_module(&id.module).is_some_and(|interface| interface.roles.is_router);
+            self.code.analyzed_module(&id.module).is_some_and(|interface| interface.roles.is_router);
         if is_router && id.is("call", 2) && entry != Taint::NONE {
             self.search.enter_callbacks(&id.module, symbol);
         }
@@ -149,7 +149,7 @@ impl<'a> Visitor<'a> {
                     continue;
                 } else if is_the_callee && self.code.effect_of(origin) == Some(Effect::Read) {
                     self.add_unknown_callee(current);
-                } else if let Some(maker) = self.code.analysed_callee(current.module, origin) {
+                } else if let Some(maker) = self.code.analyzed_callee(current.module, origin) {
                     self.follow_returned_funs(current.symbol, maker);
                 }
             }
@@ -168,7 +168,7 @@ impl<'a> Visitor<'a> {
             for index in function.sites_behind([&function.result], |site| may_return_funs(module, site)) {
                 let origin = &function.sites[index];
                 if origin.is_call {
-                    pending.extend(self.code.analysed_callee(module, origin));
+                    pending.extend(self.code.analyzed_callee(module, origin));
                 } else {
                     self.follow(Current { module, function, symbol: receiver }, origin, Taint::ALL);
                 }

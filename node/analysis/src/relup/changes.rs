@@ -11,13 +11,14 @@ use relupd_release::verdict::{Accepted, Reason};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Derived relups are stored with these, so a new field needs a default, and waits for a new format.
+/// What the rules have found. It is stored with a derived relup, so a new field needs a default, and waits for a new format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Changes {
-    /// Why it needs a restart, whatever the VM holds.
+    /// Why the upgrade needs a restart, whatever the VM holds.
     pub restart: Vec<Reason>,
-    /// Whether these are for the relup that the releases ship. Derived relups are stored, and never have these two fields.
+    /// Whether the changes are for the relup that the releases ship. A stored relup is always derived, so it has neither this
+    /// field nor `warnings`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_shipped: bool,
     /// What a shipped relup leaves until the next boot.

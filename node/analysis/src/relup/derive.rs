@@ -113,7 +113,7 @@ impl Changes {
     }
 
     fn add_load(&mut self, programs: Programs<'_>, module: &ChangedModule<'_>) {
-        self.require_restart(loading::obstacle(programs, module));
+        self.require_restart(loading::on_load_cause(programs, module));
         if let Some(load) = loading::load(programs, module) {
             self.loads.push(load);
         } else {
@@ -159,7 +159,7 @@ impl Changes {
 
     /// A connection loses its timers when it is renewed. A server that converts its state is trusted with its timers too.
     fn add_timers(&mut self, program: &Program<'_>) {
-        for change in timers::carrying(program, &self.shapes) {
+        for change in timers::carrying_changed_shapes(program, &self.shapes) {
             if program.interface(&change.module).is_some_and(|interface| interface.roles.has_connections()) {
                 self.remounts.insert(change.module);
             } else if !self.conversions.contains(&change.module) {

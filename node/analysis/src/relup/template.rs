@@ -4,6 +4,7 @@ use crate::beam::Interface;
 use crate::diff::kind::ChangeKind;
 use crate::diff::library_modules::ModuleChange;
 use relupd_release::ApplicationVersion;
+use relupd_release::relup::Direction;
 use relupd_release::terms::Term;
 use std::collections::BTreeSet;
 
@@ -21,9 +22,8 @@ pub fn appup_template(
         ChangeKind::Changed => 1,
         ChangeKind::Removed => 2,
     });
-    let up: Vec<String> = ordered.iter().map(|module| instruction(module, ChangeKind::Added)).collect();
-    let down: Vec<String> =
-        ordered.iter().rev().map(|module| instruction(module, ChangeKind::Removed)).collect();
+    let up: Vec<String> = ordered.iter().map(|module| instruction(module, Direction::Up)).collect();
+    let down: Vec<String> = ordered.iter().rev().map(|module| instruction(module, Direction::Down)).collect();
     let side = |instructions: &[String]| {
         let list = instructions.join(",\n    ");
         format!("[{{{},\n   [{list}]}}]", Term::string(from.as_str()))
@@ -38,9 +38,10 @@ pub fn appup_template(
     )
 }
 
-/// Among modules that call each other, the order is arbitrary.
+/// Sorts the modules so that each follows those that it calls. Among modules that call each other, the order is arbitrary.
 fn callees_first<'m>(modules: &[&'m ModuleChange]) -> Vec<&'m ModuleChange> {
-    let (mut ordered, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut ordered = Vec::new();
+    let mut seen = BTreeSet::new();
     let mut stack: Vec<_> = modules.iter().rev().map(|module| (*module, false)).collect();
     while let Some((module, has_callees_listed)) = stack.pop() {
         if has_callees_listed {
@@ -62,18 +63,20 @@ fn callees_first<'m>(modules: &[&'m ModuleChange]) -> Vec<&'m ModuleChange> {
 }
 
 /// The high-level instruction for a module. The downgrade deletes the modules that the upgrade adds.
-fn instruction(module: &ModuleChange, direction: ChangeKind) -> String {
+fn instruction(module: &ModuleChange, direction: Direction) -> String {
     let name = Term::atom(&module.module);
     match (module.change, direction) {
-        (ChangeKind::Added, ChangeKind::Added) | (ChangeKind::Removed, ChangeKind::Removed) => {
+        (ChangeKind::Added, Direction::Up) | (ChangeKind::Removed, Direction::Down) => {
             format!("{{add_module, {name}}}")
         }
-        (ChangeKind::Added | ChangeKind::Removed, _) => format!("{{delete_module, {name}}}"),
-        (ChangeKind::Changed, _) => changed(&name, module.interface()),
+        (ChangeKind::Added, Direction::Down) | (ChangeKind::Removed, Direction::Up) => {
+            format!("{{delete_module, {name}}}")
+        }
+        (ChangeKind::Changed, _) => instruction_for_changed_module(&name, module.interface()),
     }
 }
 
-fn changed(name: &Term, interface: Option<&Interface>) -> String {
+fn instruction_for_changed_module(name: &Term, interface: Option<&Interface>) -> String {
     match interface {
         Some(interface) if interface.is_supervisor() => format!("{{update, {name}, supervisor}}"),
         Some(interface) if interface.has_code_change() => format!("{{update, {name}, {{advanced, []}}}}"),

@@ -14,14 +14,14 @@ pub struct Load {
     pub module: String,
     /// The module's file within the new release.
     pub path: String,
-    /// Its file within the old release; `None` if it is new.
+    /// The module's file within the old release; `None` if it is new.
     pub previous: Option<String>,
     pub is_protocol: bool,
-    /// It differs only in what two builds of one source do, so the loaded code stays.
+    /// Whether the module differs only in what two builds of one source do, so the loaded code stays.
     pub is_rebuilt: bool,
-    /// It has an `on_load` function, which rules out loading it together with others.
+    /// Whether the module has an `on_load` function, which rules out loading it together with others.
     pub has_on_load: bool,
-    /// The names of the old version's funs whose behaviour changed.
+    /// The names of the old version's funs whose behavior changed.
     pub changed_funs: BTreeSet<String>,
     /// `None` if relupd 0.3.0 has derived the relup.
     #[serde(default)]
@@ -31,9 +31,9 @@ pub struct Load {
 /// The funs that a module's old version creates. A fun keeps running the version that created it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Funs {
-    /// One of them may outlive the call that it is passed to.
+    /// Whether one of the funs may outlive the call that it is passed to.
     pub may_be_kept: bool,
-    /// One of those has changed.
+    /// Whether a fun that may be kept has changed.
     pub kept_one_changed: bool,
     pub any_changed: bool,
 }
@@ -61,7 +61,7 @@ pub(crate) fn load(programs: Programs<'_>, module: &ChangedModule<'_>) -> Option
 }
 
 /// All modules are loaded at once, which the VM refuses if one of them has an `on_load` function.
-pub(crate) fn obstacle(programs: Programs<'_>, module: &ChangedModule<'_>) -> Option<RestartCause> {
+pub(crate) fn on_load_cause(programs: Programs<'_>, module: &ChangedModule<'_>) -> Option<RestartCause> {
     if module.is_rebuilt() || !has_on_load(programs, module) {
         return None;
     }
@@ -98,9 +98,9 @@ fn changed_funs(module: &ChangedModule<'_>) -> BTreeSet<String> {
 /// What the author's `code_change` promises for a pair of versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Conversion {
-    /// It converts the state of the older version.
+    /// `code_change` converts the state of the older version.
     Up,
-    /// It also has a clause for `{down, _}`.
+    /// `code_change` also has a clause for `{down, _}`.
     UpAndDown,
 }
 
@@ -115,7 +115,7 @@ pub(crate) fn conversion(module: &ChangedModule<'_>, newer: &Program<'_>) -> Opt
         exports.iter().find(|export| export.is("code_change", 3) || export.is("code_change", 4))?;
     let bodies = newer.bodies(module.name);
     // `use GenServer` supplies one that returns the state as it is.
-    if bodies.functions.get(callback)?.is_trivial {
+    if bodies.functions.get(callback)?.only_returns_a_tuple {
         return None;
     }
     // A helper that other callbacks also use is not part of the conversion.

@@ -7,7 +7,8 @@ use crate::libraries::LIBRARIES;
 use crate::releases::Program;
 use relupd_release::function::source_name;
 
-pub(crate) fn carrying(program: &Program<'_>, shapes: &[ShapeChange]) -> Vec<StartupChange> {
+/// One change for each module whose timers may carry a value of one of these shapes.
+pub(crate) fn carrying_changed_shapes(program: &Program<'_>, shapes: &[ShapeChange]) -> Vec<StartupChange> {
     let mut changes = Vec::new();
     for change in shapes.iter().filter(|change| !change.is_local) {
         let users =

@@ -52,7 +52,7 @@ pub(crate) fn find(comparison: Comparison<'_>) -> Option<Work> {
     let Comparison { from: program, graph, .. } = comparison;
     let ancestors = graph.ancestors(comparison.changed_symbols(), |_| true);
     let entry_points = entered_from_unchanged_code(graph, &ancestors);
-    let meetings = functions_reaching_two(graph, &entry_points)?;
+    let meetings = where_two_changes_meet(graph, &entry_points)?;
     let idle_loops = idle_loops(comparison, &ancestors);
     let certain = graph.ancestors(ancestors.starts(), |edge| {
         // The function that starts a loop may stay on its stack forever.
@@ -91,9 +91,10 @@ fn entered_from_unchanged_code(graph: &CallGraph<'_>, ancestors: &Ancestors) -> 
     ancestors.starts().filter(is_entered).collect()
 }
 
-/// The functions that are, or lead to, at least two of these. `None` if there is no such function.
-fn functions_reaching_two(graph: &CallGraph<'_>, changed: &BTreeSet<Symbol>) -> Option<Ancestors> {
+/// The functions that are, or lead to, at least two of the `changed` ones. `None` if there is no such function.
+fn where_two_changes_meet(graph: &CallGraph<'_>, changed: &BTreeSet<Symbol>) -> Option<Ancestors> {
     let ancestors = graph.ancestors(changed.iter().copied(), |_| true);
+    // The nearest change of a function is that of its first callee, which the walk has found earlier.
     let mut nearest_change = FxHashMap::default();
     for function in ancestors.iter() {
         let nearest = match ancestors.callees(function).next() {
@@ -102,7 +103,7 @@ fn functions_reaching_two(graph: &CallGraph<'_>, changed: &BTreeSet<Symbol>) -> 
         };
         nearest_change.insert(function, nearest);
     }
-    // Two ways meet wherever a callee is nearest to another change than its caller is.
+    // A function reaches two changes if the nearest change of one of its callees differs from its own.
     let is_meeting = |function: &Symbol| {
         ancestors.callees(*function).any(|callee| nearest_change[&callee] != nearest_change[function])
     };
@@ -142,7 +143,7 @@ fn is_dispatch(program: &Program<'_>, Edge { caller, callee, via }: Edge) -> boo
     }
 }
 
-/// The other functions of the routers among these. A request in any pipeline has yet to reach its controller.
+/// The pipelines of each router that has one of these functions. A request in any pipeline has yet to reach its controller.
 fn pipelines(program: &Program<'_>, functions: &[Symbol]) -> BTreeSet<Symbol> {
     let of_routers = functions.iter().filter(|function| program.interface_of(**function).roles.is_router);
     let routers = BTreeSet::from_iter(of_routers.filter_map(|function| program.module_of(*function)));

@@ -107,23 +107,28 @@ pub(super) fn code_in_use(inputs: Inputs<'_>, only_rebuilt: &BTreeSet<String>) -
     causes
 }
 
-/// The funs of a module that something holds, if they would be purged or have changed.
+/// The cause if something holds a fun of this module that would be purged or has changed.
 fn held_funs(Inputs { changes, vm, .. }: Inputs<'_>, module: &str) -> Option<RestartCause> {
     let holders_of = |is_wanted: &dyn Fn(&HeldFun) -> bool| {
         let funs = vm.funs.iter().filter(|fun| fun.module == module && is_wanted(fun));
         count_by_holder(funs.map(|fun| (&fun.holder, fun.count)))
     };
-    // A module without a load is removed.
+    // The upgrade removes a module that has no load, which purges all of its funs.
     let load = changes.loads.iter().find(|load| load.module == module);
-    let mut holders = holders_of(&|fun| fun.is_old || load.is_none());
-    let is_purged = !holders.is_empty();
-    if !is_purged {
-        holders = holders_of(&|fun| load.is_some_and(|load| load.changed_funs.contains(&fun.name)));
+    let of_purged_funs = holders_of(&|fun| fun.is_old || load.is_none());
+    if !of_purged_funs.is_empty() {
+        return Some(RestartCause::Fun {
+            module: module.to_owned(),
+            is_purged: true,
+            holders: of_purged_funs,
+        });
     }
-    if holders.is_empty() {
+    let changed_funs = &load?.changed_funs;
+    let of_changed_funs = holders_of(&|fun| changed_funs.contains(&fun.name));
+    if of_changed_funs.is_empty() {
         return None;
     }
-    Some(RestartCause::Fun { module: module.to_owned(), is_purged, holders })
+    Some(RestartCause::Fun { module: module.to_owned(), is_purged: false, holders: of_changed_funs })
 }
 
 /// A place that cannot be inspected, and may hold a fun of this module that has changed or would be purged.

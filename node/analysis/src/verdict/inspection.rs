@@ -5,7 +5,8 @@ use relupd_release::verdict::Holder;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Leaves out the processes that the upgrade replaces anyway: listed children, and connections that are renewed.
+/// What one VM has reported. It leaves out the processes that the upgrade replaces anyway: listed children, and connections
+/// that are renewed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Inspection {
@@ -36,7 +37,7 @@ pub struct Inspection {
     pub is_thorough: bool,
     /// What could not be searched, in words, by the module, the application and the table that it belongs to.
     pub unsearched: BTreeMap<String, String>,
-    /// The same for the closures on the stacks of opaque processes, which hide the funs that they have captured.
+    /// Like `unsearched`, for the closures on the stacks of opaque processes, which hide the funs that they have captured.
     pub closures: BTreeMap<String, String>,
     /// The modules with changed or old funs that run in an opaque process, which has a closure on its stack.
     pub stack_funs: BTreeMap<String, String>,
@@ -56,7 +57,7 @@ pub struct Inspection {
 pub struct BootRecord {
     /// The indexes of the facts that are true.
     pub found: BTreeSet<usize>,
-    /// Whether the others are false. That is unknown once start-up code has been replaced in the running VM.
+    /// Whether all other facts are false. That is unknown once start-up code has been replaced in the running VM.
     pub is_complete: bool,
     /// The modules that were still at work when the record ended.
     pub unfinished: BTreeSet<String>,
@@ -81,7 +82,7 @@ pub struct HeldShape {
 pub struct HeldFun {
     pub module: String,
     pub name: String,
-    /// Whether it belongs to the module's previous version, which the next load purges.
+    /// Whether the fun belongs to the module's previous version, which the next load purges.
     pub is_old: bool,
     pub holder: Holder,
     pub count: u64,

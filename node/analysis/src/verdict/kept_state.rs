@@ -47,7 +47,7 @@ pub(super) fn find(inputs: Inputs<'_>) -> Option<KeptState> {
     Some(state)
 }
 
-/// `None` if no VM was asked.
+/// How many holders the VM has in this place. `None` if no VM was asked.
 fn count_in_vm(Inputs { vm, .. }: Inputs<'_>, place: &Place) -> Option<u64> {
     let found = vm.holders.as_ref()?;
     let count = match place {
@@ -61,7 +61,7 @@ fn outlives_the_upgrade(candidate: &Candidate, count: Option<u64>, remounts: &BT
     match &candidate.place {
         Place::Other(_) => true,
         Place::Connections(module) if remounts.contains(module) => false,
-        // Without a VM, every function of a request would count. Only the loops do.
+        // Without a VM to ask, only a loop is assumed to be running. Otherwise every function of a request would count.
         Place::Running(_) if count.is_none() => !candidate.loops.is_empty(),
         _ => count != Some(0),
     }
@@ -117,7 +117,8 @@ mod tests {
     fn verdict(has_candidates: bool, tables: Option<&[&str]>, refuses_state: bool) -> String {
         let table = |name: &str| Place::Table(name.to_owned());
         let candidate = Candidate::new(table("prices"), "shop_cache", vec!["shop_tax:rate/0".to_owned()]);
-        let changes = Changes { holders: has_candidates.then(|| vec![candidate]), ..Changes::default() };
+        let holders = if has_candidates { Some(vec![candidate]) } else { None };
+        let changes = Changes { holders, ..Changes::default() };
         let seen = Inspection {
             holders: tables.map(|names| names.iter().map(|name| (table(name), 1)).collect()),
             opaque: [("shop_http".to_owned(), 1)].into(),

@@ -82,7 +82,7 @@ fn is_made_up_for(inputs: Inputs<'_>, change: &BootChange) -> bool {
         return true;
     }
     let Starters { processes, converted, others } = &change.starters;
-    // Otherwise something unknown has run the code, and nothing will run it again.
+    // Without a known starter, something else has run the code, and nothing will run it again.
     let has_known_starter = !others.is_empty()
         || processes.iter().any(|module| is_renewed(inputs, module))
         || converted

@@ -41,7 +41,8 @@ fn verdict(changes: &Changes, seen: Option<&Inspection>, safe: &[&str]) -> Strin
 
 #[test]
 fn a_changed_shape_matters_if_it_is_held_or_might_be() {
-    let (changes, held) = (new_field(), held_by(Holder::State(CART.to_owned())));
+    let changes = new_field();
+    let held = held_by(Holder::State(CART.to_owned()));
     assert_eq!(verdict(&changes, Some(&Inspection::default()), &[]), "hot: 1 module");
     assert_eq!(
         verdict(&changes, Some(&held), &[]),
@@ -57,8 +58,8 @@ fn a_changed_shape_matters_if_it_is_held_or_might_be() {
 fn a_shipped_relup_is_trusted_with_everything_but_the_states_that_it_does_not_convert() {
     let changes = Changes { is_shipped: true, ..new_field() };
     let is_hot = |seen| verdict_on(&changes, seen, &Accepted::default()).is_hot();
-    let (in_table, in_state) =
-        (held_by(Holder::Table("carts".to_owned())), held_by(Holder::State(CART.to_owned())));
+    let in_table = held_by(Holder::Table("carts".to_owned()));
+    let in_state = held_by(Holder::State(CART.to_owned()));
     assert_eq!([None, Some(&in_table), Some(&in_state)].map(is_hot), [true, true, false]);
 }
 
@@ -84,7 +85,7 @@ fn a_remedy_for_start_up_code_names_only_what_would_work() {
         let change =
             StartupChange { runs_at_boot: true, subject, ..StartupChange::of_processes(CART, String::new()) };
         let changes = Changes { startup: vec![change], ..Changes::default() };
-        let processes = BTreeMap::from_iter(is_running.then(|| (CART.to_owned(), 1)));
+        let processes = if is_running { BTreeMap::from([(CART.to_owned(), 1)]) } else { BTreeMap::new() };
         let seen = Inspection { processes, ..Inspection::default() };
         let verdict = verdict_on(&changes, Some(&seen), &Accepted::default());
         let remedy = verdict.reasons[0].cause.remedy().unwrap();

@@ -11,7 +11,7 @@ pub enum Holder {
     State(String),
     /// The state or the dictionary of other processes.
     Process,
-    /// The same, if the VM reports the module that started them.
+    /// Like `Process`, if the VM reports the module that started the processes.
     ProcessOf(String),
     /// The ETS table with this name.
     Table(String),

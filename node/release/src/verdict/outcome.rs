@@ -31,7 +31,7 @@ pub struct UpgradeVerdict {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Holders {
-    /// They may keep what the old code made.
+    /// The holders that may keep what the old code made.
     pub kept: Vec<String>,
     pub converted: Vec<String>,
     pub accepted: Vec<String>,

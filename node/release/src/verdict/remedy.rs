@@ -26,7 +26,8 @@ impl RestartCause {
             }
             Self::OnLoad { module, loads_nif: false } => format!("write an appup that loads or deletes {}", source_name(module)),
             Self::Startup { module, changed, is_restartable, subject, .. } => {
-                startup_remedy(is_restartable.then_some(module.as_str()), changed, *subject)
+                let restartable = if *is_restartable { Some(module.as_str()) } else { None };
+                startup_remedy(restartable, changed, *subject)
             }
             Self::NoDowngrade { .. } => "give code_change a clause for `{down, _}` in the newer release".to_owned(),
             Self::Irreversible { is_upgrade: true } => "add downgrade instructions to the appups and regenerate the relup, set \

@@ -160,7 +160,8 @@ mod tests {
 
     #[test]
     fn a_corrupt_module_does_not_affect_the_next_one() {
-        let (content, mut packed) = (b"FOR1".repeat(1000), Vec::new());
+        let content = b"FOR1".repeat(1000);
+        let mut packed = Vec::new();
         GzEncoder::new(content.as_slice(), Compression::default()).read_to_end(&mut packed).unwrap();
         for end in 2..packed.len() {
             assert!(unpack(&packed[..end]).is_err(), "{end} bytes were accepted");

@@ -16,7 +16,7 @@ const OPERANDS_BEFORE_SEGMENTS: usize = 6;
 const OPERANDS_PER_SEGMENT: usize = 6;
 const SEGMENT_VALUE: usize = 4;
 
-/// No function has more arguments. The analysis visits each of them, so a damaged file must not claim billions.
+/// No function has more arguments than this. The analysis visits each of them, so a damaged file must not claim billions.
 pub(crate) const MAX_ARITY: u64 = 255;
 
 /// Within a module, a function is identified by its index in `functions`.
@@ -37,7 +37,7 @@ pub(crate) struct FunctionCode<'b> {
 }
 
 impl FunctionCode<'_> {
-    /// Whether the compiler made it from a fun or a comprehension. Its name then depends on the code around it.
+    /// Whether the compiler made the function from a fun or a comprehension. Its name then depends on the code around it.
     pub(crate) fn is_generated(&self) -> bool {
         self.name.starts_with('-')
     }
@@ -259,13 +259,17 @@ fn split_into_functions<'b>(
     instructions: Vec<Instruction<'b>>,
     atoms: &'b Atoms,
 ) -> Option<Vec<FunctionCode<'b>>> {
-    let mut functions = Vec::new();
-    // These belong to the next function if `func_info` follows them.
+    let mut functions: Vec<FunctionCode<'b>> = Vec::new();
+    // These labels belong to the next function if `func_info` follows them.
     let mut labels = Vec::new();
     let mut is_before_entry = false;
     for instruction in instructions {
         match instruction.opcode {
-            opcode::LABEL if !mem::take(&mut is_before_entry) => labels.push(instruction),
+            opcode::LABEL if is_before_entry => {
+                is_before_entry = false;
+                functions.last_mut()?.instructions.push(instruction);
+            }
+            opcode::LABEL => labels.push(instruction),
             opcode::FUNC_INFO => {
                 is_before_entry = true;
                 // This is enough for most functions, whose lists then never have to grow.

@@ -106,7 +106,7 @@ fn always_raises<'b>(code: &ModuleCode<'b>, function: usize, instruction: &Instr
     )
 }
 
-/// The label of a call is the entry of a function, and no jump within this one.
+/// The labels that an instruction may jump to. A call has none, because its label is the entry of a function.
 fn jump_labels(instruction: &Instruction<'_>) -> impl Iterator<Item = u64> {
     let operands = if opcode::is_call(instruction.opcode) { &[] } else { instruction.operands.as_slice() };
     operands

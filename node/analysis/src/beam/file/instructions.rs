@@ -226,7 +226,7 @@ impl<'b> Decoder<'b> {
             (tag, value) => Operand::of(tag, value, start.get(..start.len() - self.rest.len())?)?,
         };
         if is_typed {
-            // The compiler's type annotation does not affect behaviour.
+            // The compiler's type annotation does not affect behavior.
             self.plain()?;
         }
         Some(operand)

@@ -87,12 +87,12 @@ const EXECUTABLE_LINE: u8 = 183;
 const DEBUG_LINE: u8 = 184;
 const BIF3: u8 = 185;
 
-/// Whether it calls a function or a fun, which overwrites the X registers.
+/// Whether the instruction calls a function or a fun, which overwrites the X registers.
 pub(crate) const fn is_call(opcode: u8) -> bool {
     is_direct_call(opcode) || is_fun_call(opcode) || is_apply(opcode) || opcode == SEND
 }
 
-/// Whether it names the function that it calls. Its first operand is then the arity.
+/// Whether the instruction names the function that it calls. Its first operand is then the arity.
 pub(crate) const fn is_direct_call(opcode: u8) -> bool {
     is_local_call(opcode) || matches!(opcode, CALL_EXT | CALL_EXT_LAST | CALL_EXT_ONLY)
 }
@@ -105,7 +105,7 @@ pub(crate) const fn is_fun_call(opcode: u8) -> bool {
     matches!(opcode, CALL_FUN | CALL_FUN2)
 }
 
-/// Whether it calls a function whose module and name are in registers. Its first operand is then the arity.
+/// Whether the instruction calls a function whose module and name are in registers. Its first operand is then the arity.
 pub(crate) const fn is_apply(opcode: u8) -> bool {
     matches!(opcode, APPLY | APPLY_LAST)
 }
@@ -114,17 +114,17 @@ pub(crate) const fn is_tail_call(opcode: u8) -> bool {
     matches!(opcode, CALL_LAST | CALL_ONLY | CALL_EXT_LAST | CALL_EXT_ONLY | APPLY_LAST)
 }
 
-/// Whether its first operand may be the index of a fun in the lambda table.
+/// Whether the instruction's first operand may be the index of a fun in the lambda table.
 pub(crate) const fn refers_to_fun(opcode: u8) -> bool {
     matches!(opcode, MAKE_FUN2 | MAKE_FUN3 | CALL_FUN2)
 }
 
-/// Whether it is the part of a `receive` that blocks.
+/// Whether the instruction is the part of a `receive` that blocks.
 pub(crate) const fn is_wait(opcode: u8) -> bool {
     matches!(opcode, WAIT | WAIT_TIMEOUT)
 }
 
-/// Whether it starts the body of a `try` or a `catch`.
+/// Whether the instruction starts the body of a `try` or a `catch`.
 pub(crate) const fn installs_handler(opcode: u8) -> bool {
     matches!(opcode, CATCH | TRY)
 }
@@ -133,24 +133,24 @@ pub(crate) const fn is_float_operation(opcode: u8) -> bool {
     matches!(opcode, FMOVE..=FNEGATE)
 }
 
-/// Whether it only records a position in the source.
+/// Whether the instruction only records a position in the source.
 pub(crate) const fn is_source_position(opcode: u8) -> bool {
     matches!(opcode, LINE | EXECUTABLE_LINE | DEBUG_LINE)
 }
 
-/// Whether even a function that computes nothing may need it.
+/// Whether even a function that computes nothing may need the instruction.
 pub(crate) const fn is_bookkeeping(opcode: u8) -> bool {
     matches!(opcode, LABEL | TEST_HEAP | RETURN)
 }
 
-/// Whether the next instruction never runs after it.
+/// Whether execution never continues with the next instruction.
 pub(crate) const fn ends_a_path(opcode: u8) -> bool {
     let jumps = matches!(opcode, JUMP | SELECT_VAL | SELECT_TUPLE_ARITY | LOOP_REC_END | WAIT);
     let raises = matches!(opcode, BADMATCH | IF_END | CASE_END | BADRECORD | TRY_CASE_END | RAISE);
     opcode == RETURN || is_tail_call(opcode) || jumps || raises
 }
 
-/// Whether it is a test, or another instruction that writes none of its registers.
+/// Whether the instruction is a test, or another instruction that writes none of its registers.
 pub(crate) const fn only_reads(opcode: u8) -> bool {
     matches!(
         opcode,

@@ -56,7 +56,8 @@ impl Registers {
         self.set(Register::X(0), result);
     }
 
-    /// Executes an instruction that calls nothing. Returns a value that combines everything that it has read.
+    /// Executes an instruction that calls nothing. Returns one value that combines all inputs of the instruction, which is
+    /// what its outcome depends on.
     pub(super) fn execute(&mut self, instruction: &Instruction<'_>, operands: &[Value]) -> Value {
         let opcode = instruction.opcode;
         let outputs = output_operands(instruction);
@@ -81,6 +82,7 @@ impl Registers {
                 self.set_operand(instruction, 1, self.floats.clone());
             }
             _ => {
+                // Every output depends on all inputs. If the outputs are unknown, any operand may be one.
                 let known = result_kind(opcode, operands).map_or(Known::Nothing, Known::OfKind);
                 for index in outputs.unwrap_or_else(|| (0..operands.len()).collect()) {
                     let result = Value::computed(index, [&inputs]).known_as(known.clone());

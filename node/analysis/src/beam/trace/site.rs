@@ -8,13 +8,13 @@ use relupd_release::function::FunctionId;
 use rustc_hash::FxHashMap;
 use std::collections::BTreeSet;
 
-/// One function. Funs and comprehensions are functions of their own here.
+/// What the tracker has found in one function. Funs and comprehensions are functions of their own here.
 #[derive(Debug)]
 pub(crate) struct Trace {
     pub(crate) id: FunctionId,
     /// The function's own index in the module, followed by those of its funs and comprehensions.
     pub(crate) parts: Vec<usize>,
-    /// A site depends only on earlier ones.
+    /// The sites in the order of execution, so each depends only on earlier ones.
     pub(crate) sites: Vec<Site>,
     pub(crate) result: Value,
     /// The arguments of each call and the operands of each map update, by the position of the instruction.
@@ -56,7 +56,7 @@ pub(crate) enum Target {
 pub(crate) struct Context<'c> {
     /// Whether the release has a module of this name, apart from those of OTP and Elixir.
     pub(crate) is_module: &'c dyn Fn(&str) -> bool,
-    /// With this, the fingerprints of two builds can be compared, but tracking takes longer.
+    /// The noise to remove, so that the fingerprints of two builds can be compared. Removing it takes time.
     pub(crate) noise: Option<Noise<'c>>,
 }
 

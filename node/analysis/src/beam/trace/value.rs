@@ -9,7 +9,7 @@ use std::rc::Rc;
 pub(crate) struct Value {
     /// A hash of the operations that compute the value.
     pub(crate) fingerprint: u64,
-    /// What the value is computed from, in order.
+    /// The parameters and sites that the value is computed from, sorted and without duplicates.
     pub(crate) origins: Rc<[Origin]>,
     pub(crate) known: Known,
 }
@@ -29,11 +29,11 @@ pub(crate) enum Known {
     Constant(Rc<Term>),
     /// The function builds a tuple of these elements.
     Tuple(Rc<[Self]>),
-    /// Only its type is known.
+    /// Only the type of the value is known.
     OfKind(Kind),
-    /// It is the function's parameter with this number, unchanged.
+    /// The value is the function's parameter with this number, unchanged.
     Parameter(u64),
-    /// It is the result of `self()`.
+    /// The value is the result of `self()`.
     OwnProcess,
 }
 
@@ -92,7 +92,8 @@ impl Known {
         Self::Constant(Rc::new(term))
     }
 
-    /// Only atoms and parameters are kept of the elements, so that tuples in tuples cannot nest without a limit.
+    /// A tuple of these elements. One that is a built tuple itself becomes unknown, so that tuples cannot nest without a
+    /// limit.
     pub(super) fn tuple(elements: &[Value]) -> Self {
         let flattened = |element: &Value| match &element.known {
             Self::Tuple(_) => Self::Nothing,

@@ -132,7 +132,8 @@ impl Shapes {
         }
     }
 
-    /// Such tuples are everywhere, so they only count in the module's own processes, and in the tables that it names.
+    /// Finds the tuples without a tag that a function no longer matches. Such tuples are everywhere, so they only count in the
+    /// module's own processes, and in the tables that it names.
     fn compare_plain_tuples(&mut self, module: &ChangedModule<'_>) {
         let mut calls = module.before.all().flat_map(|body| &body.effects.calls);
         if calls.any(|call| {
@@ -156,7 +157,7 @@ impl Shapes {
         }
     }
 
-    /// Code that only matches a record looks like code that matches any other tagged tuple.
+    /// Treats every tagged tuple that a module matches as a record that may have changed, because the code for both is alike.
     fn suspect_records(&mut self, module: &ChangedModule<'_>) {
         if module.before.all().any(|body| body.uses_records) {
             self.with_unknown_records.insert(module.name.to_owned());
@@ -168,7 +169,7 @@ impl Shapes {
     }
 }
 
-/// `None` if they are unknown for either release. An Elixir module is known to have none.
+/// The records of a module in both releases. `None` if they are unknown for either. An Elixir module has none.
 fn record_definitions(programs: Programs<'_>, module: &str) -> Option<[Records; 2]> {
     if is_elixir(module) {
         return Some(Default::default());

@@ -18,7 +18,7 @@ pub(crate) fn find(
     let Comparison { to, loaded, .. } = comparison;
     let new_atoms =
         BTreeSet::from_iter(loaded.iter().flat_map(|one| &one.after.atoms() - &one.before.atoms()));
-    let new_maps =
+    let maps_of_new_code =
         BTreeSet::from_iter(loaded.iter().flat_map(|one| one.after.all()).flat_map(|body| &body.built_maps));
     let mut changes = Vec::new();
     for module in loaded.iter().filter(|one| !one.is_protocol() && !one.is_added && !one.is_rebuilt()) {
@@ -41,7 +41,7 @@ pub(crate) fn find(
         };
         changes.extend(module.removed_exports.iter().map(|export| removed_export(module, export)));
         changes.extend(lost_atoms(module, is_known_elsewhere));
-        changes.extend(lost_maps(module, &new_maps));
+        changes.extend(lost_maps(module, &maps_of_new_code));
         changes.extend(values_of_other_kinds(module));
         changes.extend(new_required_keywords(module));
     }
@@ -89,11 +89,11 @@ fn is_replaced_key(module: &ChangedModule<'_>, key: &String, old_atoms: &BTreeSe
 }
 
 /// The plain maps that have become something else, such as a struct or a record.
-fn lost_maps(module: &ChangedModule<'_>, new_maps: &BTreeSet<&Keys>) -> Vec<ShapeChange> {
+fn lost_maps(module: &ChangedModule<'_>, maps_of_new_code: &BTreeSet<&Keys>) -> Vec<ShapeChange> {
     let mut builders = BTreeMap::new();
     for function in module.changed_functions() {
         for old in &module.before.functions[function].built_maps {
-            if old.len() > 1 && !new_maps.iter().any(|new| may_replace(new, old)) {
+            if old.len() > 1 && !maps_of_new_code.iter().any(|new| may_replace(new, old)) {
                 builders.insert(old, function);
             }
         }

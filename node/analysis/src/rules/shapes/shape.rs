@@ -40,12 +40,12 @@ pub enum Shape {
 }
 
 impl Shape {
-    /// Whether it is only a name or a path. What could not be searched for one counts only if it is near its module.
+    /// Whether the shape is only a name or a path. A place that could not be searched then counts only near the changed module.
     pub(crate) const fn is_reference(&self) -> bool {
         matches!(self, Self::Function { .. } | Self::Module(_) | Self::Path { .. })
     }
 
-    /// What a holder of it holds.
+    /// The words that complete `3 processes hold ...` for this shape.
     pub(crate) const fn noun(&self) -> &'static str {
         match self {
             Self::Struct { .. }
@@ -67,9 +67,9 @@ pub struct ShapeChange {
     pub shape: Shape,
     /// For example, `struct Shop.Cart gained :adds`.
     pub description: String,
-    /// The changed modules that define, build or require it.
+    /// The changed modules that define, build or require the shape.
     pub modules: BTreeSet<String>,
-    /// Whether it is so common that it only counts in the processes of these modules, and of those near them.
+    /// Whether the shape is so common that it only counts in the processes of these modules, and of those near them.
     pub is_local: bool,
     /// Whether a value that fits the new code can be told from one that does not.
     pub is_verifiable: bool,

@@ -15,15 +15,15 @@ const MAX_NEW_CALLEES: usize = 500;
 /// Something that a boot may have done.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum BootFact {
-    /// It ran this function, or one of its funs.
+    /// The boot ran this function, or one of its funs.
     Ran(FunctionId),
-    /// It asked whether this function is exported, or listed the exports of its module.
+    /// The boot asked whether this function is exported, or listed the exports of its module.
     Probed(FunctionId),
-    /// It read this module's attributes.
+    /// The boot read this module's attributes.
     Attributes(String),
-    /// It tried to load this module, or listed the modules of its application.
+    /// The boot tried to load this module, or listed the modules of its application.
     Module(ApplicationName, String),
-    /// It opened this path within an application, or listed a directory above it.
+    /// The boot opened this path within an application, or listed a directory above it.
     File(ApplicationName, String),
 }
 
@@ -32,25 +32,25 @@ pub struct BootChange {
     pub fact: BootFact,
     /// The module that changed, or those that may read the file. Listing one of them in the spec accepts the change.
     pub modules: BTreeSet<String>,
-    /// The modules whose start-up code leads to it, as far as the calls show.
+    /// The modules whose start-up code leads to the change, as far as the calls show.
     pub starters: Starters,
     /// Whether the function differs only in the order of a list.
     pub is_reordered: bool,
     /// What the function's new version calls, directly or not, and the old one did not. It joins the record if the
     /// function is loaded anyway, so that a later change to it is noticed.
     pub new_callees: BTreeSet<FunctionId>,
-    /// The servers that may reach it through a module name in a variable.
+    /// The servers that may reach the function through a module name in a variable.
     #[serde(default)]
     pub dynamic_callers: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Starters {
-    /// Restarting their processes runs the code again.
+    /// The modules whose processes run the code again when they restart.
     pub processes: BTreeSet<String>,
-    /// Their processes convert their state or remount, which has the same result.
+    /// The modules whose processes convert their state or remount, which has the same result.
     pub converted: BTreeSet<String>,
-    /// Only a boot runs their code again.
+    /// The modules whose code only a boot runs again.
     pub others: BTreeSet<String>,
 }
 

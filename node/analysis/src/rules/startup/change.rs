@@ -23,7 +23,7 @@ pub struct StartupChange {
     pub lacks_downgrade: bool,
     #[serde(default)]
     pub subject: StartupSubject,
-    /// Indexes into the changes for the boot. A boot that did none of these has not run the changed code. Empty if no
+    /// Indexes into `Changes::boot`. A boot that did none of those things has not run the changed code. This is empty if no
     /// record can show that.
     #[serde(default)]
     pub evidence: BTreeSet<usize>,

@@ -13,7 +13,9 @@ use relupd_release::verdict::{StartupSubject, first_few};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Only the application that has a file is searched for its readers.
-pub(super) struct Readers<'a>(BTreeMap<&'a ApplicationName, ReadersInApplication>);
+pub(super) struct Readers<'a> {
+    by_application: BTreeMap<&'a ApplicationName, ReadersInApplication>,
+}
 
 #[derive(Default)]
 struct ReadersInApplication {
@@ -32,13 +34,13 @@ impl<'a> Readers<'a> {
         let search = |(application, names)| {
             (application, ReadersInApplication::of(comparison.from, application, &names))
         };
-        Self(file_names.into_iter().map(search).collect())
+        Self { by_application: file_names.into_iter().map(search).collect() }
     }
 
     /// The functions that name a file, and those that may find `priv` for them.
     pub(super) fn of_file(&self, file: &PrivateFile) -> BTreeSet<&FunctionId> {
-        let mut readers = BTreeSet::from_iter(self.naming(file));
-        let finding_priv = &self.0[&file.application].finding_priv;
+        let mut readers = BTreeSet::from_iter(self.functions_naming(file));
+        let finding_priv = &self.by_application[&file.application].finding_priv;
         let is_read_on_demand =
             LIBRARIES.files.not_read_at_start.iter().any(|directory| file.path.starts_with(directory));
         // A function that does not look the directory up may have been given one that was looked up at start.
@@ -56,18 +58,22 @@ impl<'a> Readers<'a> {
 
     /// The functions that both find `priv` and name the file.
     pub(super) fn building_the_path(&self, file: &PrivateFile) -> impl Iterator<Item = &FunctionId> {
-        self.naming(file).filter(|reader| self.0[&file.application].finding_priv.contains(reader))
+        self.functions_naming(file)
+            .filter(|reader| self.by_application[&file.application].finding_priv.contains(reader))
     }
 
-    fn naming(&self, file: &PrivateFile) -> impl Iterator<Item = &FunctionId> {
-        self.0[&file.application].naming.get(file_name(&file.path)).into_iter().flatten()
+    /// The functions whose code contains the name of this file.
+    fn functions_naming(&self, file: &PrivateFile) -> impl Iterator<Item = &FunctionId> {
+        self.by_application[&file.application].naming.get(file_name(&file.path)).into_iter().flatten()
     }
 
     /// The VM's root directory stays that of the release that it booted, so a module that starts from there finds the old file.
     pub(super) fn under_the_old_root(&self, comparison: Comparison<'_>) -> Vec<StartupChange> {
         let mut changes = Vec::new();
         for file in comparison.files {
-            for reader in self.naming(file).filter(|reader| finds_the_root(comparison.from, &reader.module)) {
+            for reader in
+                self.functions_naming(file).filter(|reader| finds_the_root(comparison.from, &reader.module))
+            {
                 let description = format!(
                     "priv/{} of {} changed, and {} looks for it under the root directory, which stays that of the old release",
                     file.path,
@@ -95,7 +101,7 @@ impl<'a> Readers<'a> {
         let to_change = |(application, paths): (&ApplicationName, BTreeSet<String>)| ShapeChange {
             description: format!("{} of {application} changed", first_few(&paths, ", ")),
             shape: Shape::Path { application: application.clone(), paths },
-            modules: self.0[application]
+            modules: self.by_application[application]
                 .finding_priv
                 .iter()
                 .map(|function| function.module.clone())

@@ -12,15 +12,15 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Why a function runs only when something starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Root {
-    /// It is an application's `start/2`, or evaluates the configuration.
+    /// The function is an application's `start/2`, or evaluates the configuration.
     Boot,
-    /// A supervisor keeps its result, also when it restarts the child.
+    /// A supervisor keeps the function's result, also when it restarts the child.
     ChildSpec,
-    /// It starts a supervisor.
+    /// The function starts a supervisor.
     Supervisor,
-    /// It starts another process.
+    /// The function starts another kind of process.
     Process,
-    /// A LiveView runs it again when its client rejoins.
+    /// A LiveView runs the function again when its client rejoins.
     Mount,
 }
 
