@@ -89,7 +89,7 @@ pub fn warning(
     let warning = match differs {
         Ok(false) => return None,
         Ok(true) => message!(
-            "{to} has another cookie than {from}, which a hot upgrade does not apply, so a VM that restarts later cannot \
+            "{to} has another cookie than {from}, which a hot upgrade does not apply, so a VM that starts later cannot \
              connect to the others";
             hint: "run `relupctl app restart {app}` afterwards, or build the release with the same cookie"
         ),
