@@ -39,7 +39,7 @@ pub use kind::{Kind, key_term};
 pub(crate) use noise::Noise;
 pub(crate) use outline::outlines;
 pub use records::Records;
-pub(crate) use symbols::{Name, Symbol, Symbols};
+pub(crate) use symbols::{BySymbol, Name, Symbol, Symbols};
 pub(crate) use texts::{Texts, file_name};
 pub(crate) use trace::{Context, Known, Origin, Site, Target, Trace, Value};
 

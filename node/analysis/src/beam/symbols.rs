@@ -84,6 +84,24 @@ impl Symbols {
     }
 }
 
+/// A value for each function. Symbols are dense, so this is several times faster than a hash map.
+#[derive(Default)]
+pub(crate) struct BySymbol<T>(Vec<T>);
+
+impl<T: Default> BySymbol<T> {
+    /// A function that never had an entry has either none or the default.
+    pub(crate) fn get(&self, function: Symbol) -> Option<&T> {
+        self.0.get(function.0)
+    }
+
+    pub(crate) fn entry(&mut self, function: Symbol) -> &mut T {
+        if self.0.len() <= function.0 {
+            self.0.resize_with(function.0 + 1, T::default);
+        }
+        &mut self.0[function.0]
+    }
+}
+
 /// The numbers that the entries of one table have in another.
 pub(super) struct Renumbering {
     names: Vec<Name>,

@@ -1,24 +1,24 @@
 //! The walk up the call graph, and the part of the graph that it has passed.
 
-use crate::beam::Symbol;
-use crate::reachable::reachable;
+use crate::beam::{BySymbol, Symbol};
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::iter::successors;
 
 /// Some functions at which a walk has started, usually the changed ones, and the functions that lead to them.
 #[derive(Default)]
 pub(crate) struct Ancestors {
-    /// All functions, in the order in which they were found.
-    order: Vec<Symbol>,
-    nodes: FxHashMap<Symbol, Node>,
-    /// The number of functions in `order` whose callers were added.
+    /// One node for each function, in the order in which they were found.
+    nodes: Vec<Node>,
+    index_of: BySymbol<Option<u32>>,
+    /// The number of nodes whose callers were added.
     visited: usize,
 }
 
 struct Node {
-    is_start: bool,
+    function: Symbol,
+    nearest_start: Symbol,
     /// The functions through which this one was found. The first is on a shortest way to a start.
     callees: SmallVec<[Symbol; 2]>,
 }
@@ -27,7 +27,7 @@ impl Ancestors {
     pub(crate) fn starting_at(starts: impl IntoIterator<Item = Symbol>) -> Self {
         let mut ancestors = Self::default();
         for start in starts {
-            ancestors.node(start).is_start = true;
+            ancestors.find_or_add(start, start);
         }
         ancestors
     }
@@ -35,38 +35,50 @@ impl Ancestors {
     /// Visits each function once, nearest first. `add_callers` calls [`Self::add`] for the callers that the walk should
     /// follow. A finished walk can be resumed after more functions were added.
     pub(crate) fn walk(&mut self, mut add_callers: impl FnMut(&mut Self, Symbol)) {
-        while let Some(&function) = self.order.get(self.visited) {
+        while let Some(&Node { function, .. }) = self.nodes.get(self.visited) {
             self.visited += 1;
             add_callers(self, function);
         }
     }
 
+    /// `callee` must be one of the ancestors already.
     pub(crate) fn add(&mut self, caller: Symbol, callee: Symbol) {
-        self.node(caller).callees.push(callee);
+        let nearest_start = self.nearest_start(callee).unwrap_or(callee);
+        self.find_or_add(caller, nearest_start).callees.push(callee);
     }
 
-    fn node(&mut self, function: Symbol) -> &mut Node {
-        self.nodes.entry(function).or_insert_with(|| {
-            self.order.push(function);
-            Node { is_start: false, callees: SmallVec::new() }
-        })
+    fn find_or_add(&mut self, function: Symbol, nearest_start: Symbol) -> &mut Node {
+        let index = *self.index_of.entry(function).get_or_insert(self.nodes.len() as u32) as usize;
+        if index == self.nodes.len() {
+            self.nodes.push(Node { function, nearest_start, callees: SmallVec::new() });
+        }
+        &mut self.nodes[index]
+    }
+
+    fn index(&self, function: Symbol) -> Option<usize> {
+        self.index_of.get(function)?.map(|index| index as usize)
     }
 
     pub(crate) fn is_finished(&self) -> bool {
-        self.visited == self.order.len()
+        self.visited == self.nodes.len()
     }
 
     pub(crate) fn contains(&self, function: Symbol) -> bool {
-        self.nodes.contains_key(&function)
+        self.index(function).is_some()
+    }
+
+    /// `None` if the function is no ancestor. A start is its own nearest start.
+    pub(crate) fn nearest_start(&self, function: Symbol) -> Option<Symbol> {
+        Some(self.nodes[self.index(function)?].nearest_start)
     }
 
     pub(crate) fn is_start(&self, function: Symbol) -> bool {
-        self.nodes.get(&function).is_some_and(|node| node.is_start)
+        self.nearest_start(function) == Some(function)
     }
 
     /// All functions, nearest first.
     pub(crate) fn iter(&self) -> impl Iterator<Item = Symbol> {
-        self.order.iter().copied()
+        self.nodes.iter().map(|node| node.function)
     }
 
     pub(crate) fn starts(&self) -> impl Iterator<Item = Symbol> {
@@ -75,12 +87,25 @@ impl Ancestors {
 
     /// The callees of a function that lead to a start. The first is on a shortest way.
     pub(crate) fn callees(&self, function: Symbol) -> impl Iterator<Item = Symbol> {
-        self.nodes.get(&function).into_iter().flat_map(|node| node.callees.iter().copied())
+        self.index(function).into_iter().flat_map(|index| self.nodes[index].callees.iter().copied())
     }
 
-    /// These functions, and all on their ways to a start.
-    pub(crate) fn below(&self, functions: impl IntoIterator<Item = Symbol>) -> BTreeSet<Symbol> {
-        reachable(functions, |function| self.callees(function))
+    /// The ancestors among these functions, and all on their ways to a start, in the order of their symbols.
+    pub(crate) fn below(&self, functions: impl IntoIterator<Item = Symbol>) -> Vec<Symbol> {
+        let mut is_found = vec![false; self.nodes.len()];
+        let mut found = Vec::new();
+        let mut pending = Vec::from_iter(functions);
+        while let Some(function) = pending.pop() {
+            if let Some(index) = self.index(function)
+                && !is_found[index]
+            {
+                is_found[index] = true;
+                found.push(function);
+                pending.extend(self.callees(function));
+            }
+        }
+        found.sort_unstable();
+        found
     }
 
     /// A shortest way from a function down to the nearest start.

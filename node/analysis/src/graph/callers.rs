@@ -2,11 +2,10 @@
 
 use super::ancestors::Ancestors;
 use super::index::Index;
-use crate::beam::{Interface, References, Symbol, describes_its_module};
+use crate::beam::{BySymbol, Interface, References, Symbol, describes_its_module};
 use crate::libraries::LIBRARIES;
 use crate::releases::{Configuration, Program};
 use relupd_release::function::FunctionId;
-use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -32,13 +31,13 @@ pub(crate) enum Via {
     Message,
 }
 
-type Edges = SmallVec<[Edge; 2]>;
+type Edges = SmallVec<[Edge; 1]>;
 
 pub(crate) struct CallGraph<'a> {
     program: &'a Program<'a>,
     pub(crate) configuration: Configuration,
     index: Index<'a>,
-    known_edges: RefCell<FxHashMap<Symbol, Edges>>,
+    known_edges: RefCell<BySymbol<Option<Edges>>>,
 }
 
 impl<'a> CallGraph<'a> {
@@ -68,7 +67,7 @@ impl<'a> CallGraph<'a> {
 
     /// Every way in which other code may reach this function.
     pub(crate) fn edges_to(&self, callee: Symbol) -> Edges {
-        self.known_edges.borrow_mut().entry(callee).or_insert_with(|| self.find_edges(callee)).clone()
+        self.known_edges.borrow_mut().entry(callee).get_or_insert_with(|| self.find_edges(callee)).clone()
     }
 
     /// The other functions that call this one by name.

@@ -1,7 +1,7 @@
 //! Finds the functions that call a function or use a name. It decodes only the modules that contain the wanted name,
 //! because most modules of a release never lead to a change.
 
-use crate::beam::{Name, Symbol};
+use crate::beam::{BySymbol, Name, Symbol};
 use crate::releases::Program;
 use rustc_hash::{FxHashMap, FxHashSet};
 use smallvec::SmallVec;
@@ -20,8 +20,8 @@ struct Decoded {
     /// The names of which every mention is decoded.
     names: FxHashSet<Name>,
     modules: FxHashSet<usize>,
-    exports: FxHashSet<Symbol>,
-    callers: FxHashMap<Symbol, SmallVec<[Symbol; 2]>>,
+    is_exported: BySymbol<bool>,
+    callers: BySymbol<SmallVec<[Symbol; 2]>>,
     users: FxHashMap<Name, Vec<Symbol>>,
 }
 
@@ -48,26 +48,32 @@ impl<'a> Index<'a> {
 
     /// The functions that call this one by name.
     pub(super) fn callers(&self, function: Symbol) -> SmallVec<[Symbol; 2]> {
-        let Some(module) = self.program.module_of(function) else { return SmallVec::new() };
-        self.decode_mentions(module).callers.get(&function).cloned().unwrap_or_default()
+        self.decode_mentions_of_module(function).callers.get(function).cloned().unwrap_or_default()
     }
 
     /// The functions that use this name as a value.
-    pub(super) fn users(&self, name: &str) -> Vec<Symbol> {
-        self.decode_mentions(name).users.get(&self.program.name(name)).cloned().unwrap_or_default()
+    pub(super) fn users(&self, text: &str) -> Vec<Symbol> {
+        let name = self.program.name(text);
+        self.decode_mentions(name, text).users.get(&name).cloned().unwrap_or_default()
     }
 
     pub(super) fn is_exported(&self, function: Symbol) -> bool {
         // A module mentions its own name, so this decodes it.
-        self.program
-            .module_of(function)
-            .is_some_and(|module| self.decode_mentions(module).exports.contains(&function))
+        self.decode_mentions_of_module(function).is_exported.get(function) == Some(&true)
     }
 
-    fn decode_mentions(&self, name: &str) -> Ref<'_, Decoded> {
-        let is_new = self.decoded.borrow_mut().names.insert(self.program.name(name));
+    fn decode_mentions_of_module(&self, function: Symbol) -> Ref<'_, Decoded> {
+        match self.program.module_of(function) {
+            Some(module) => self.decode_mentions(self.program.module_number(function), module),
+            None => self.decoded.borrow(),
+        }
+    }
+
+    /// `name` is the number of `text`.
+    fn decode_mentions(&self, name: Name, text: &str) -> Ref<'_, Decoded> {
+        let is_new = self.decoded.borrow_mut().names.insert(name);
         if is_new {
-            for &index in self.mentions.get(name).into_iter().flatten() {
+            for &index in self.mentions.get(text).into_iter().flatten() {
                 self.decode_module(index);
             }
         }
@@ -83,14 +89,16 @@ impl<'a> Index<'a> {
         let calls = self.program.calls(module);
         for (&caller, references) in &calls.references {
             for callee in calls.callees_of(caller) {
-                decoded.callers.entry(callee).or_default().push(caller);
+                decoded.callers.entry(callee).push(caller);
             }
             for name in &references.names {
                 decoded.users.entry(*name).or_default().push(caller);
             }
         }
         if let Some(interface) = self.program.interface(module) {
-            decoded.exports.extend(self.program.exported_symbols(interface));
+            for export in self.program.exported_symbols(interface) {
+                *decoded.is_exported.entry(export) = true;
+            }
         }
     }
 }

@@ -3,7 +3,7 @@
 use super::affected::{Affected, Notes, Sources};
 use super::code::Code;
 use super::processes::{Role, keeps_state, role};
-use crate::beam::{Interface, Site, Symbol, Target};
+use crate::beam::{Interface, Name, Site, Symbol, Target};
 use crate::graph::{Ancestors, Edge, Via};
 use crate::libraries::{Effect, LIBRARIES};
 use relupd_release::function::{FunctionId, vm_name};
@@ -12,7 +12,12 @@ use rustc_hash::FxHashMap;
 pub(super) fn find<'a>(code: &'a Code<'a>) -> Affected<'a> {
     let starts = code.changed.iter().copied().chain(code.file_readers);
     let mut functions = Ancestors::starting_at(starts.map(|function| code.symbol(function)));
-    let mut walk = Walk { code, notes: Notes::default(), modules: FxHashMap::default() };
+    let mut walk = Walk {
+        code,
+        notes: Notes::default(),
+        modules: FxHashMap::default(),
+        spawning_modules: FxHashMap::default(),
+    };
     for start in functions.starts() {
         if let Some(module) = walk.module_of(start) {
             walk.notes.by_module.entry(module.name).or_default().push(start);
@@ -29,7 +34,9 @@ pub(super) fn find<'a>(code: &'a Code<'a>) -> Affected<'a> {
 struct Walk<'a> {
     code: &'a Code<'a>,
     notes: Notes<'a>,
-    modules: FxHashMap<&'a str, Option<AnalyzedModule<'a>>>,
+    modules: FxHashMap<Name, Option<AnalyzedModule<'a>>>,
+    /// Whether each module that the walk has entered starts a process anywhere.
+    spawning_modules: FxHashMap<Name, bool>,
 }
 
 /// What is true of all functions of a module, and too slow to find out for each.
@@ -43,8 +50,8 @@ struct AnalyzedModule<'a> {
 impl<'a> Walk<'a> {
     /// `None` for a function of a listed library.
     fn module_of(&mut self, function: Symbol) -> Option<AnalyzedModule<'a>> {
-        let name = self.code.program.module_of(function)?;
-        *self.modules.entry(name).or_insert_with(|| {
+        *self.modules.entry(self.code.program.module_number(function)).or_insert_with(|| {
+            let name = self.code.program.module_of(function)?;
             let interface = self.code.analyzed_module(name)?;
             Some(AnalyzedModule { name, interface, role: role(interface) })
         })
@@ -57,7 +64,7 @@ impl<'a> Walk<'a> {
         if let Some(module) = self.module_of(caller) {
             self.notes.by_module.entry(module.name).or_default().push(caller);
         }
-        if self.only_spawns_affected_code(functions, caller) {
+        if self.module_spawns(caller) && self.only_spawns_affected_code(functions, caller) {
             self.notes.spawners.entry(caller).or_insert(callee);
         } else {
             functions.add(caller, self.notes.spawners.remove(&caller).unwrap_or(callee));
@@ -239,13 +246,16 @@ impl<'a> Walk<'a> {
         }
     }
 
+    fn module_spawns(&mut self, function: Symbol) -> bool {
+        let program = self.code.program;
+        let is_spawn = |(module, name, _)| LIBRARIES.effects.of_function(module, name) == Some(Effect::Spawn);
+        let imports_a_spawn = || program.interface_of(function).imports().any(is_spawn);
+        *self.spawning_modules.entry(program.module_number(function)).or_insert_with(imports_a_spawn)
+    }
+
     /// Whether a function leaves all affected code to new processes, as an acceptor does. It then gets none of their results.
     fn only_spawns_affected_code(&self, functions: &Ancestors, symbol: Symbol) -> bool {
         let code = self.code;
-        let is_spawn = |(module, name, _)| LIBRARIES.effects.of_function(module, name) == Some(Effect::Spawn);
-        if !code.program.interface_of(symbol).imports().any(is_spawn) {
-            return false;
-        }
         let id = code.function(symbol);
         let module = code.traces(&id.module);
         let Some(function) = module.iter().find(|function| function.id == id) else { return false };

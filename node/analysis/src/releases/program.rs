@@ -187,7 +187,7 @@ impl<'a> Program<'a> {
     }
 
     pub(crate) fn interface(&self, module: &str) -> Option<&Interface> {
-        self.cached(module, |parsed| &parsed.interface, beam::interface)
+        self.parsed_interface(self.module(module)?)
     }
 
     pub(crate) fn digests(&self, module: &str) -> Option<&Digests> {
@@ -199,8 +199,7 @@ impl<'a> Program<'a> {
     }
 
     pub(crate) fn calls(&self, module: &str) -> &Calls {
-        let parse = |file: &[u8]| beam::calls(file, &mut self.files.symbols.borrow_mut());
-        self.cached(module, |parsed| &parsed.calls, parse).unwrap_or(&self.no_calls)
+        self.module(module).and_then(|module| self.parsed_calls(module)).unwrap_or(&self.no_calls)
     }
 
     pub(crate) fn bodies(&self, module: &str) -> &Bodies {
@@ -256,6 +255,15 @@ impl<'a> Program<'a> {
         Some(&self.modules[*self.index_by_name.get(name)?])
     }
 
+    fn parsed_interface<'m>(&self, module: &'m Module<'_>) -> Option<&'m Interface> {
+        module.parsed.interface.get_or_init(|| self.parse_module(module.name, beam::interface)).as_ref()
+    }
+
+    fn parsed_calls<'m>(&self, module: &'m Module<'_>) -> Option<&'m Calls> {
+        let parse = |file: &[u8]| beam::calls(file, &mut self.files.symbols.borrow_mut());
+        module.parsed.calls.get_or_init(|| self.parse_module(module.name, parse)).as_ref()
+    }
+
     fn cached<T>(
         &self,
         module: &str,
@@ -288,25 +296,34 @@ impl<'a> Program<'a> {
         interface.exported_symbols(&mut self.files.symbols.borrow_mut())
     }
 
+    pub(crate) fn module_number(&self, function: Symbol) -> Name {
+        self.files.symbols.borrow().module_of(function)
+    }
+
     /// The name of a function's module, if this program has that module.
     pub(crate) fn module_of(&self, function: Symbol) -> Option<&'a str> {
-        let index = self.index_by_number.get(&self.files.symbols.borrow().module_of(function))?;
-        Some(self.modules[*index].name)
+        Some(self.module_with(function)?.name)
     }
 
     /// The interface of a function's module. It is empty if this program has no such module.
     pub(crate) fn interface_of(&self, function: Symbol) -> &Interface {
-        self.module_of(function).and_then(|module| self.interface(module)).unwrap_or(&self.no_interface)
+        self.module_with(function)
+            .and_then(|module| self.parsed_interface(module))
+            .unwrap_or(&self.no_interface)
     }
 
     /// The calls of a function's module.
     pub(crate) fn calls_of(&self, function: Symbol) -> &Calls {
-        self.module_of(function).map_or(&self.no_calls, |module| self.calls(module))
+        self.module_with(function).and_then(|module| self.parsed_calls(module)).unwrap_or(&self.no_calls)
     }
 
     pub(crate) fn are_in_one_application(&self, one: Symbol, other: Symbol) -> bool {
-        let application = |function| self.module_of(function).map(|module| self.application(module));
+        let application = |function| self.module_with(function).map(|module| &module.application);
         application(one) == application(other)
+    }
+
+    fn module_with(&self, function: Symbol) -> Option<&Module<'a>> {
+        Some(&self.modules[*self.index_by_number.get(&self.module_number(function))?])
     }
 
     /// The functions that this one calls directly.

@@ -94,18 +94,10 @@ fn entered_from_unchanged_code(graph: &CallGraph<'_>, ancestors: &Ancestors) -> 
 /// The functions that are, or lead to, at least two of the `changed` ones. `None` if there is no such function.
 fn where_two_changes_meet(graph: &CallGraph<'_>, changed: &BTreeSet<Symbol>) -> Option<Ancestors> {
     let ancestors = graph.ancestors(changed.iter().copied(), |_| true);
-    // The nearest change of a function is that of its first callee, which the walk has found earlier.
-    let mut nearest_change = FxHashMap::default();
-    for function in ancestors.iter() {
-        let nearest = match ancestors.callees(function).next() {
-            Some(callee) if !ancestors.is_start(function) => nearest_change[&callee],
-            _ => function,
-        };
-        nearest_change.insert(function, nearest);
-    }
     // A function reaches two changes if the nearest change of one of its callees differs from its own.
     let is_meeting = |function: &Symbol| {
-        ancestors.callees(*function).any(|callee| nearest_change[&callee] != nearest_change[function])
+        let nearest = ancestors.nearest_start(*function);
+        ancestors.callees(*function).any(|callee| ancestors.nearest_start(callee) != nearest)
     };
     let lowest_meetings = Vec::from_iter(ancestors.iter().filter(is_meeting));
     if lowest_meetings.is_empty() {

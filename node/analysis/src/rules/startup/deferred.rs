@@ -4,7 +4,7 @@ use super::boot::BootChange;
 use super::causes::Causes;
 use super::change::StartupChange;
 use super::roots::StartupCalls;
-use crate::beam::Bodies;
+use crate::beam::{Bodies, Interface};
 use crate::rules::comparison::Comparison;
 use relupd_release::function::{FunctionId, source_name};
 use std::collections::BTreeSet;
@@ -55,13 +55,13 @@ pub(super) fn add_dynamic_callers(
     boot: &mut [BootChange],
 ) {
     let program = comparison.from;
+    let works_after_init =
+        |module: &Interface| module.exports_name("handle_info") || module.exports_name("handle_continue");
+    let servers = Vec::from_iter(program.interfaces().filter(|(_, interface)| works_after_init(interface)));
     for &symbol in &calls.repeated {
         let FunctionId { name, arity, .. } = program.function(symbol);
-        for server in comparison.graph.modules_with_name(&name) {
-            let Some(interface) = program.interface(server) else { continue };
-            let works_after_init =
-                interface.exports_name("handle_info") || interface.exports_name("handle_continue");
-            if !works_after_init || !interface.mentions(&name) || interface.exports(&name, arity) {
+        for &(server, interface) in &servers {
+            if !interface.mentions(&name) || interface.exports(&name, arity) {
                 continue;
             }
             if program.bodies(server).all().any(|body| body.atoms.contains(&name)) {

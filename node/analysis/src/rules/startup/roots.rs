@@ -105,7 +105,7 @@ impl<'a> StartupCalls<'a> {
     }
 
     /// The functions that run again and again, and those on their way to a changed one.
-    pub(super) fn run_repeatedly(&self) -> BTreeSet<Symbol> {
+    pub(super) fn run_repeatedly(&self) -> Vec<Symbol> {
         self.ancestors.below(self.repeated.iter().copied())
     }
 
