@@ -82,6 +82,15 @@ async fn a_panic_in_an_agent_or_in_consensus_ends_the_daemon_and_the_app_keeps_r
     let (_, app) = test.cluster.apps().remove(0);
     let before = AppSnapshot::take(app).await.unwrap();
 
+    // Health checks are no part of the agent, although it needs their results.
+    order_panic(&test, "health-checks");
+    let has_note = async || {
+        let notes = test.ctl().status().await?.cluster.notes;
+        Ok(notes.into_iter().find(|note| note.contains("\"health checks of shop\", which panicked")))
+    };
+    wait::until("status shows the panic", PATIENCE, has_note).await.unwrap();
+    test.wait_until_app_is_healthy(APP).await;
+
     for (task, reason) in [("agent", "task \"agent of shop\" panicked"), ("consensus", "consensus failed")] {
         order_panic(&test, task);
         // A plan changes the state, which wakes both loops. The daemon may end before it responds.

@@ -1,11 +1,12 @@
 //! An app that relupd has started is healthy only after its `after_start` hook has also succeeded.
 
+use super::monitor::UnknownOnPanic;
 use relupd_core::health::{Health, Verdict};
 use relupd_core::ids::BootNonce;
 use relupd_core::spec::AFTER_START;
 use relupd_host::driver::hooks::AppHooks;
 use relupd_sys::clock::{Monotonic, monotonic};
-use relupd_sys::supervisor::fatal_on_panic;
+use relupd_sys::supervisor::restart_on_panic;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -20,11 +21,13 @@ const RETRY: Duration = Duration::from_secs(3);
 #[must_use]
 pub fn after_start(hooks: Arc<AppHooks>, health: watch::Receiver<Health>) -> watch::Receiver<Health> {
     let (publish, admitted) = watch::channel(Health::UNKNOWN);
-    tokio::spawn(fatal_on_panic("after_start hook", follow(hooks, health, publish)));
+    let build = |(hooks, health, publish)| follow(hooks, health, publish);
+    tokio::spawn(restart_on_panic("after_start hook", (hooks, health, publish), build));
     admitted
 }
 
 async fn follow(hooks: Arc<AppHooks>, mut health: watch::Receiver<Health>, publish: watch::Sender<Health>) {
+    let _withdrawal = UnknownOnPanic(publish.clone());
     // When the hook succeeded, and for which VM boot.
     let mut admitted: Option<(BootNonce, Monotonic)> = None;
     let (mut steps, mut failures) = (hooks.steps(), 0);

@@ -11,7 +11,8 @@ use relupd_core::spec::HealthPolicy;
 use relupd_core::{Message, chain};
 use relupd_host::service::programs::ProgramRunner;
 use relupd_sys::clock::monotonic;
-use relupd_sys::supervisor::fatal_on_panic;
+use relupd_sys::fail_point;
+use relupd_sys::supervisor::restart_on_panic;
 use std::sync::Arc;
 use tokio::sync::{Notify, watch};
 
@@ -48,10 +49,11 @@ impl Monitor {
         }
         let (publish, health) = watch::channel(Health::UNKNOWN);
         let prompt = Arc::new(Notify::new());
+        let name = format!("health checks of {app}");
+        let checks = checks.into();
         let watcher =
             Watcher { app, slot, policy, checks, liveness, publish, prompt: Arc::clone(&prompt), metrics };
-        // After a panic, the agent would act on the last result forever.
-        tokio::spawn(fatal_on_panic("health checks", watcher.run()));
+        tokio::spawn(restart_on_panic(&name, watcher, Watcher::run));
         Ok(Self { health, prompt })
     }
 
@@ -68,11 +70,23 @@ impl Monitor {
     }
 }
 
+/// Withdraws a health result if its loop panics. The agent would otherwise act on it until the loop has restarted.
+pub(super) struct UnknownOnPanic(pub(super) watch::Sender<Health>);
+
+impl Drop for UnknownOnPanic {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.0.send_replace(Health::UNKNOWN);
+        }
+    }
+}
+
+#[derive(Clone)]
 struct Watcher {
     app: AppName,
     slot: Option<Slot>,
     policy: HealthPolicy,
-    checks: Vec<PreparedCheck>,
+    checks: Arc<[PreparedCheck]>,
     liveness: watch::Receiver<Liveness>,
     publish: watch::Sender<Health>,
     prompt: Arc<Notify>,
@@ -82,6 +96,7 @@ struct Watcher {
 impl Watcher {
     /// Runs until the last receiver or the driver is gone.
     async fn run(mut self) {
+        let _withdrawal = UnknownOnPanic(self.publish.clone());
         loop {
             let liveness = self.liveness.borrow_and_update().clone();
             match &liveness {
@@ -117,6 +132,7 @@ impl Watcher {
 
     async fn rounds(&self, judge: &mut Judge) {
         loop {
+            fail_point::panic_in("health-checks");
             let round = self.ask().await;
             judge.observe(&round);
             self.announce(judge.health());

@@ -157,30 +157,8 @@ impl Supervisor {
         B: Fn(I) -> F + Copy + Send + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
-        let mut listing =
-            Listing { task: name.to_owned(), restarted: self.failures.restarted.clone(), is_listed: false };
-        let timing = self.timing;
-        self.spawn(async move {
-            let mut pause = timing.first_pause;
-            loop {
-                let cloned = inputs.clone();
-                let mut running = catch_panic(async move { Box::pin(build(cloned)).await });
-                let early = timeout(timing.recovered_after, &mut running).await;
-                let ended = match early {
-                    Ok(ended) => ended,
-                    Err(_) => {
-                        listing.remove();
-                        pause = timing.first_pause;
-                        running.await
-                    }
-                };
-                let failure = failure_of(ended, timing).await;
-                tracing::error!(task = listing.task.as_str(), ?pause, "a task {failure}; restarting it");
-                listing.add(failure);
-                sleep(pause).await;
-                pause = timing.pause_after(pause);
-            }
-        });
+        let listing = Listing::new(name, &self.failures);
+        self.spawn(keep_running(listing, self.timing, OnReturn::Restart, inputs, build));
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
@@ -224,6 +202,10 @@ struct Listing {
 }
 
 impl Listing {
+    fn new(task: &str, failures: &Failures) -> Self {
+        Self { task: task.to_owned(), restarted: failures.restarted.clone(), is_listed: false }
+    }
+
     fn add(&mut self, failure: TaskFailure) {
         self.is_listed = true;
         self.restarted.send_if_modified(|all| all.insert(self.task.clone(), failure) != Some(failure));
@@ -240,6 +222,42 @@ impl Listing {
 impl Drop for Listing {
     fn drop(&mut self) {
         self.remove();
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OnReturn {
+    Restart,
+    End,
+}
+
+async fn keep_running<I, B, F>(mut listing: Listing, timing: Timing, on_return: OnReturn, inputs: I, build: B)
+where
+    I: Clone,
+    B: Fn(I) -> F + Copy,
+    F: Future<Output = ()>,
+{
+    let mut pause = timing.first_pause;
+    loop {
+        let cloned = inputs.clone();
+        let mut running = catch_panic(async move { Box::pin(build(cloned)).await });
+        let early = timeout(timing.recovered_after, &mut running).await;
+        let ended = match early {
+            Ok(ended) => ended,
+            Err(_) => {
+                listing.remove();
+                pause = timing.first_pause;
+                running.await
+            }
+        };
+        if ended.is_ok() && on_return == OnReturn::End {
+            return;
+        }
+        let failure = failure_of(ended, timing).await;
+        tracing::error!(task = listing.task.as_str(), ?pause, "a task {failure}; restarting it");
+        listing.add(failure);
+        sleep(pause).await;
+        pause = timing.pause_after(pause);
     }
 }
 
@@ -270,6 +288,16 @@ pub fn fatal_on_panic<F: Future>(name: &str, task: F) -> impl Future<Output = F:
             resume_unwind(panic)
         })
     }
+}
+
+/// Like [`Supervisor::spawn_restarting`], for a loop that its readers own: it returns when the last of them is gone.
+pub fn restart_on_panic<I, B, F>(name: &str, inputs: I, build: B) -> impl Future<Output = ()> + use<I, B, F>
+where
+    I: Clone,
+    B: Fn(I) -> F + Copy,
+    F: Future<Output = ()>,
+{
+    keep_running(Listing::new(name, &FAILURES), TIMING, OnReturn::End, inputs, build)
 }
 
 /// Wraps a loop that may run out of work, so that its return is not a failure.
@@ -396,6 +424,21 @@ mod tests {
         until(&starts, |count| *count > 2).await;
         let listed = RestartedTasks::from([("surprise".to_owned(), TaskFailure::Returned)]);
         assert_eq!(*failures.restarted.borrow(), listed);
+    }
+
+    #[tokio::test]
+    async fn a_loop_that_its_readers_own_is_restarted_after_a_panic_but_not_after_a_return() {
+        let failures = Failures::default();
+        let starts = watch::Sender::new(0_u32);
+        let panics_once = |starts: watch::Sender<u32>| async move {
+            starts.send_modify(|count| *count += 1);
+            let count = *starts.borrow();
+            assert!(count > 1, "a deliberate bug");
+        };
+        keep_running(Listing::new("health", &failures), QUICK, OnReturn::End, starts.clone(), panics_once)
+            .await;
+        assert_eq!(*starts.borrow(), 2);
+        assert!(failures.restarted.borrow().is_empty());
     }
 
     #[tokio::test]

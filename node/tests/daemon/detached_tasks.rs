@@ -43,7 +43,8 @@ fn product_files(folder: &Path, found: &mut Vec<PathBuf>) {
 fn has_bare_spawn(source: &str) -> bool {
     let product = source.split("#[cfg(test)]\nmod tests {").next().unwrap();
     let mut arguments = product.split("tokio::spawn(").skip(1);
-    arguments.any(|argument| !argument.trim_start().starts_with("fatal_on_panic("))
+    let wrappers = ["fatal_on_panic(", "restart_on_panic("];
+    arguments.any(|argument| !wrappers.iter().any(|wrapper| argument.trim_start().starts_with(wrapper)))
 }
 
 #[test]
