@@ -4,6 +4,7 @@ mod build;
 mod cli;
 mod commands;
 mod connection;
+mod dashboard;
 mod error;
 mod files;
 #[cfg(test)]

@@ -21,6 +21,7 @@ const LAYERS: &[&str] = &[
     "build",
     "hosts",
     "rollout",
+    "dashboard",
     "commands",
     "cli",
     "interface",

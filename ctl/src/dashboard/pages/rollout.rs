@@ -1,10 +1,10 @@
 //! One rollout, live.
 
-use crate::commands::web::chart::{self, Chart};
-use crate::commands::web::feed::{Feed, Refresh};
-use crate::commands::web::timeline::{self, Axis, Segment};
-use crate::commands::web::widgets::{self, Action, Badge, Errors, Events, MessageView, ROWS, Tone};
 use crate::connection::{answer, present};
+use crate::dashboard::chart::{self, Chart};
+use crate::dashboard::feed::{Feed, Refresh};
+use crate::dashboard::timeline::{self, Axis, Segment};
+use crate::dashboard::widgets::{self, Action, Badge, Errors, Events, MessageView, ROWS, Tone};
 use crate::output::human;
 use crate::view::plan::purpose;
 use askama::Template;

@@ -1,9 +1,9 @@
 //! The sections of an app's page that show what its visitors have got.
 
-use crate::commands::web::feed::Feed;
-use crate::commands::web::hours::LastHours;
-use crate::commands::web::widgets;
 use crate::connection::answer;
+use crate::dashboard::feed::Feed;
+use crate::dashboard::hours::LastHours;
+use crate::dashboard::widgets;
 use crate::output::human;
 use askama::Template;
 use relupd_core::bail;

@@ -1,10 +1,10 @@
 //! One app: its usage, instances, history, crashes, logs, peers and audit findings.
 
 use super::visitors;
-use crate::commands::web::feed::{Feed, Refresh};
-use crate::commands::web::usage::{self, Figures, Usage};
-use crate::commands::web::widgets::{self, Action, Badge, Errors, MessageView, ROWS};
 use crate::connection::{answer, present, status};
+use crate::dashboard::feed::{Feed, Refresh};
+use crate::dashboard::usage::{self, Figures, Usage};
+use crate::dashboard::widgets::{self, Action, Badge, Errors, MessageView, ROWS};
 use crate::error::Context as _;
 use crate::error::exit::ServerError;
 use crate::output::{human, log_line, printable};

@@ -1,9 +1,9 @@
 //! The cluster at a glance, with whatever needs attention first.
 
-use crate::commands::web::feed::{Feed, Refresh};
-use crate::commands::web::usage::{self, Disk, Figures, Usage};
-use crate::commands::web::widgets::{self, Action, Badge, Events, MessageView, ROWS, Tone};
 use crate::connection::{answer, present, status};
+use crate::dashboard::feed::{Feed, Refresh};
+use crate::dashboard::usage::{self, Disk, Figures, Usage};
+use crate::dashboard::widgets::{self, Action, Badge, Events, MessageView, ROWS, Tone};
 use crate::output::human;
 use crate::view::plan::purpose;
 use crate::view::site::{split_tolerance, unconfirmed_note};

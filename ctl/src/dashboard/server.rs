@@ -22,10 +22,10 @@ use tokio_stream::wrappers::ReceiverStream;
 
 /// They hold no data, so they need no session.
 const ASSETS: [(&str, &str, &str); 4] = [
-    ("/", "text/html; charset=utf-8", include_str!("../../../web/index.html")),
-    ("/dashboard.js", "text/javascript; charset=utf-8", include_str!("../../../web/dashboard.js")),
-    ("/dashboard.css", "text/css; charset=utf-8", include_str!("../../../web/dashboard.css")),
-    ("/icon.svg", "image/svg+xml", include_str!("../../../web/icon.svg")),
+    ("/", "text/html; charset=utf-8", include_str!("../../web/index.html")),
+    ("/dashboard.js", "text/javascript; charset=utf-8", include_str!("../../web/dashboard.js")),
+    ("/dashboard.css", "text/css; charset=utf-8", include_str!("../../web/dashboard.css")),
+    ("/icon.svg", "image/svg+xml", include_str!("../../web/icon.svg")),
 ];
 
 #[derive(Clone)]

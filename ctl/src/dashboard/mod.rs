@@ -1,4 +1,4 @@
-//! `relupctl web`: a dashboard on the operator's own loopback address. Pages are rendered here, and streamed to the
+//! Serves the dashboard on the operator's own loopback address. Pages are rendered here, and streamed to the
 //! browser section by section.
 
 mod actions;
@@ -14,7 +14,6 @@ mod widgets;
 
 use crate::connection::{Session, answer};
 use crate::error::Context as _;
-use crate::error::exit::Exit;
 use futures::StreamExt as _;
 use guard::Guard;
 use relupd_core::message;
@@ -27,16 +26,10 @@ use tokio::net::TcpListener;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
-#[derive(Debug, clap::Args)]
-pub(crate) struct WebArgs {
-    /// Port on 127.0.0.1 [default: any free one]
-    #[arg(long)]
-    port: Option<u16>,
-}
-
-pub(crate) async fn run(args: WebArgs, session: Session) -> anyhow::Result<Exit> {
+/// Serves until Ctrl-C. Without a port, the system chooses a free one.
+pub(crate) async fn serve(port: Option<u16>, session: Session) -> anyhow::Result<()> {
     answer(session.operators().get_caller(v1::GetCallerRequest {}).await)?;
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, args.port.unwrap_or_default())).await;
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port.unwrap_or_default())).await;
     let listener = listener.context(message!("cannot listen on 127.0.0.1"; hint: "choose another --port"))?;
     let guard = Arc::new(Guard::new(listener.local_addr()?));
     let (format, lost) = (session.format, Notify::new());
@@ -73,5 +66,5 @@ pub(crate) async fn run(args: WebArgs, session: Session) -> anyhow::Result<Exit>
         () = reconnect => {}
         _ = tokio::signal::ctrl_c() => {}
     }
-    Ok(Exit::Done)
+    Ok(())
 }
