@@ -2,7 +2,9 @@
 
 mod build;
 pub(crate) mod dockerfile;
+pub(crate) mod generate;
 pub(crate) mod git;
+pub(crate) mod inspect;
 pub(crate) mod tool;
 pub(crate) mod versions;
 

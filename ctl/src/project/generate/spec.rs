@@ -2,9 +2,9 @@
 
 use super::distribution;
 use super::draft::{Draft, string};
-use super::facts::Facts;
 use super::serving::Serving;
 use super::storage::Storage;
+use crate::project::inspect::facts::Facts;
 use crate::project::tool::Tool;
 use relupd_core::ids::AppName;
 use std::collections::BTreeSet;
@@ -24,7 +24,7 @@ const PEERS: &str =
 const MEMORY_MAX: &str = "memory_max = \"60%\" # a leak restarts the app instead of freezing the host; lower it if apps share a host";
 
 /// Has every section but `[build]`.
-pub(super) fn draft(facts: &Facts) -> Draft {
+pub(crate) fn draft(facts: &Facts) -> Draft {
     let mut draft = Draft { lacks: facts.lacks.clone(), notes: facts.doubts.clone(), ..Draft::default() };
     let serving = Serving::of(facts);
     names(&mut draft, facts);
@@ -151,7 +151,7 @@ fn migration(draft: &mut Draft, facts: &Facts) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::init::facts::tests::facts;
+    use crate::project::inspect::facts::tests::facts;
     use relupd_core::spec::parse;
 
     const RUNTIME: &str = r#"

@@ -1,8 +1,8 @@
 //! Drafts `[build]`, and finds assets that the build would leave out.
 
 use super::draft::{Draft, string};
-use super::facts::Facts;
 use crate::project::dockerfile;
+use crate::project::inspect::facts::Facts;
 use crate::project::tool::{Tool, code_of};
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use std::path::Path;
 const PACKAGE_MANAGER: &str = r"\b(?:npm|npx|pnpm|yarn|bun)\b";
 
 /// `is_chosen` is whether the user has named the tool.
-pub(super) fn add(draft: &mut Draft, facts: &Facts, project: &Path, is_chosen: bool) {
+pub(crate) fn add(draft: &mut Draft, facts: &Facts, project: &Path, is_chosen: bool) {
     let (all, tool) = (Tool::all_in(project), facts.tool);
     let mut lines = Vec::new();
     if all.len() > 1 {
@@ -116,7 +116,7 @@ fn other_assets(draft: &mut Draft, facts: &Facts, project: &Path) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::init::facts::tests::{facts, project};
+    use crate::project::inspect::facts::tests::{facts, project};
     use crate::project::tests::project as spec_file;
 
     fn draft(tool: Tool, files: &[(&str, &str)]) -> Draft {

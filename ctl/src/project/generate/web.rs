@@ -1,6 +1,6 @@
 //! Finds a project's HTTP server: its port, its domain and its routes.
 
-use super::facts::{Facts, Place};
+use crate::project::inspect::facts::{Facts, Place};
 use std::collections::BTreeSet;
 
 const SERVERS: [&str; 9] =

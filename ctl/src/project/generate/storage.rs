@@ -1,6 +1,6 @@
 //! Finds the data that an app keeps on its own hosts, and whether those hosts share it.
 
-use super::facts::Facts;
+use crate::project::inspect::facts::Facts;
 
 /// Two instances cannot share the files of these.
 const LOCAL: [&str; 9] =

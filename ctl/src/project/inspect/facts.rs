@@ -7,31 +7,31 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::{fmt, fs};
 
-pub(super) const NO_DEBUG_INFO: &str =
+pub(crate) const NO_DEBUG_INFO: &str =
     "debug information, without which a change to a module that uses records is a restart";
 
 /// The files that are read from a directory.
 const ENDINGS: [&str; 9] = [".config", ".erl", ".ex", ".exs", ".gleam", ".script", ".src", ".yaml", ".yml"];
 
 #[derive(Clone, Debug)]
-pub(super) struct Facts {
-    pub(super) tool: Tool,
-    pub(super) release: String,
+pub(crate) struct Facts {
+    pub(crate) tool: Tool,
+    pub(crate) release: String,
     /// The project's own applications in the release.
-    pub(super) applications: Vec<String>,
+    pub(crate) applications: Vec<String>,
     /// The applications that those depend on directly.
-    pub(super) uses: BTreeSet<String>,
+    pub(crate) uses: BTreeSet<String>,
     /// Source and configuration files, with their comment lines emptied, by path.
-    pub(super) sources: BTreeMap<String, String>,
+    pub(crate) sources: BTreeMap<String, String>,
     /// What the project must add, each with how.
-    pub(super) lacks: Vec<String>,
+    pub(crate) lacks: Vec<String>,
     /// What could not be determined.
-    pub(super) doubts: Vec<String>,
+    pub(crate) doubts: Vec<String>,
 }
 
 impl Facts {
     /// The matches in the files whose path has this ending: the first group that took part, or else the whole match.
-    pub(super) fn find(&self, ending: &str, pattern: &str) -> Vec<&str> {
+    pub(crate) fn find(&self, ending: &str, pattern: &str) -> Vec<&str> {
         let pattern = Regex::new(pattern).expect("the patterns are constants");
         let texts = self.sources.iter().filter(|(path, _)| path.ends_with(ending)).map(|(_, text)| text);
         let found = texts.flat_map(|text| Vec::from_iter(pattern.captures_iter(text)));
@@ -42,7 +42,7 @@ impl Facts {
     }
 
     /// The first match in the files with these endings, in their order.
-    pub(super) fn locate(&self, endings: &[&str], pattern: &str) -> Option<Place<'_>> {
+    pub(crate) fn locate(&self, endings: &[&str], pattern: &str) -> Option<Place<'_>> {
         let pattern = Regex::new(pattern).expect("the patterns are constants");
         let with =
             |ending: &'_ str| Vec::from_iter(self.sources.iter().filter(|(path, _)| path.ends_with(ending)));
@@ -53,16 +53,16 @@ impl Facts {
         })
     }
 
-    pub(super) fn uses_any(&self, applications: &[&str]) -> bool {
+    pub(crate) fn uses_any(&self, applications: &[&str]) -> bool {
         applications.iter().any(|name| self.uses.contains(*name))
     }
 }
 
 /// A match, which displays as its file and line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Place<'f> {
-    pub(super) text: &'f str,
-    pub(super) path: &'f str,
+pub(crate) struct Place<'f> {
+    pub(crate) text: &'f str,
+    pub(crate) path: &'f str,
     line: usize,
 }
 
@@ -72,7 +72,7 @@ impl fmt::Display for Place<'_> {
     }
 }
 
-pub(super) fn choose_release<'r>(all: &[&'r str], wanted: Option<&str>) -> anyhow::Result<&'r str> {
+pub(crate) fn choose_release<'r>(all: &[&'r str], wanted: Option<&str>) -> anyhow::Result<&'r str> {
     match (all, wanted) {
         ([only], None) => Ok(only),
         (_, None) => {
@@ -87,7 +87,7 @@ pub(super) fn choose_release<'r>(all: &[&'r str], wanted: Option<&str>) -> anyho
 
 /// Reads these files, and the sources below these directories. Both are relative to the project. Links within the
 /// directories are not followed.
-pub(super) fn sources(project: &Path, paths: impl IntoIterator<Item = String>) -> BTreeMap<String, String> {
+pub(crate) fn sources(project: &Path, paths: impl IntoIterator<Item = String>) -> BTreeMap<String, String> {
     let (mut files, mut open): (Vec<_>, Vec<_>) =
         paths.into_iter().partition(|path| project.join(path).is_file());
     while let Some(directory) = open.pop() {
@@ -112,11 +112,11 @@ pub(super) fn sources(project: &Path, paths: impl IntoIterator<Item = String>) -
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use super::*;
 
     /// A project named shop. `uses` is separated by spaces.
-    pub(in super::super) fn facts(tool: Tool, uses: &str, files: &[(&str, &str)]) -> Facts {
+    pub(crate) fn facts(tool: Tool, uses: &str, files: &[(&str, &str)]) -> Facts {
         Facts {
             tool,
             release: "shop".to_owned(),
@@ -128,7 +128,7 @@ pub(super) mod tests {
         }
     }
 
-    pub(in super::super) fn project(files: &[(&str, &str)]) -> tempfile::TempDir {
+    pub(crate) fn project(files: &[(&str, &str)]) -> tempfile::TempDir {
         let project = tempfile::tempdir().unwrap();
         for (path, text) in files.iter().map(|(path, text)| (project.path().join(path), text)) {
             fs::create_dir_all(path.parent().unwrap()).unwrap();

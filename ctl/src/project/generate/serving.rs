@@ -2,9 +2,9 @@
 
 use super::distribution;
 use super::draft::Draft;
-use super::facts::{Facts, Place};
 use super::storage::Storage;
 use super::web::{self, Port};
+use crate::project::inspect::facts::{Facts, Place};
 use crate::project::tool::Tool;
 
 const HTTPS: &str = "# https = { accept_terms = true } # certificates from Let's Encrypt: https://letsencrypt.org/repository/";

@@ -40,7 +40,7 @@ pub(super) fn inspect(project: &Path, wanted: Option<&str>) -> anyhow::Result<Fa
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::init::facts::tests::project;
+    use crate::project::inspect::facts::tests::project;
 
     #[test]
     fn a_server_needs_an_entry_point_and_the_erlang_target() {

@@ -38,7 +38,7 @@ pub(super) fn inspect(project: &Path, wanted: Option<&str>) -> anyhow::Result<Fa
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::init::facts::tests::project;
+    use crate::project::inspect::facts::tests::project;
 
     const RELEASE: &str = r#"{relx, [{release, {shop, "1"}, [shop]}]}."#;
 

@@ -1,8 +1,8 @@
 //! Drafts `[distribution]`.
 
 use super::draft::Draft;
-use super::facts::{Facts, Place};
 use super::storage::Storage;
+use crate::project::inspect::facts::{Facts, Place};
 
 /// These depend on ssl, so the release has it.
 const WITH_SSL: [&str; 13] = [
@@ -70,7 +70,7 @@ pub(super) fn add(draft: &mut Draft, facts: &Facts) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::init::facts::tests::facts;
+    use crate::project::inspect::facts::tests::facts;
     use crate::project::tests::project;
     use crate::project::tool::Tool;
     use relupd_core::spec::DistributionMode::{Off, Release, Tls};

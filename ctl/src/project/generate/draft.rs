@@ -3,36 +3,36 @@
 use serde::Serialize;
 
 #[derive(Debug, Default, Serialize)]
-pub(super) struct Draft {
-    pub(super) spec: String,
+pub(crate) struct Draft {
+    pub(crate) spec: String,
     /// What the project must add.
-    pub(super) lacks: Vec<String>,
+    pub(crate) lacks: Vec<String>,
     /// The lines of the spec that may be wrong, each with what it is based on.
-    pub(super) guesses: Vec<String>,
-    pub(super) notes: Vec<String>,
+    pub(crate) guesses: Vec<String>,
+    pub(crate) notes: Vec<String>,
 }
 
 impl Draft {
-    pub(super) fn section(&mut self, header: &str, lines: &[String]) {
+    pub(crate) fn section(&mut self, header: &str, lines: &[String]) {
         if !lines.is_empty() {
             self.spec += &format!("\n{header}\n{}\n", lines.join("\n"));
         }
     }
 
     /// Returns the line with a comment that marks it.
-    pub(super) fn guess(&mut self, line: &str, why: &str) -> String {
+    pub(crate) fn guess(&mut self, line: &str, why: &str) -> String {
         // The reason may name a file, and a line break in that name would end the comment.
         let marked = format!("{line} # guess: {}", why.replace(char::is_control, " "));
         self.guesses.push(marked.clone());
         marked
     }
 
-    pub(super) fn note(&mut self, note: impl Into<String>) {
+    pub(crate) fn note(&mut self, note: impl Into<String>) {
         self.notes.push(note.into());
     }
 }
 
 /// A TOML string.
-pub(super) fn string(text: &str) -> String {
+pub(crate) fn string(text: &str) -> String {
     toml::Value::from(text).to_string()
 }
