@@ -3,7 +3,7 @@
 //! Both parsers are private, and relupctl has no library, so their sources are compiled again here.
 
 #[expect(dead_code, reason = "only the values are used")]
-#[path = "../../../../ctl/src/commands/app/dotenv.rs"]
+#[path = "../../../../ctl/src/files/dotenv.rs"]
 mod dotenv;
 #[expect(dead_code, reason = "only the parser is used")]
 #[path = "../../../../node/host/src/settings/env_file.rs"]

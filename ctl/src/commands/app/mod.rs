@@ -2,7 +2,6 @@
 
 mod certificate;
 mod console;
-mod dotenv;
 mod dumps;
 mod errors;
 mod freeze;
@@ -11,7 +10,6 @@ mod maintenance;
 mod one_off;
 mod peers;
 mod raw_run;
-mod reference;
 mod rpc;
 pub(crate) mod secret;
 pub(crate) mod setup;

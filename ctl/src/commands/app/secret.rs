@@ -1,10 +1,9 @@
 //! `relupctl app secret`.
 
-use super::dotenv::{self, Variable};
-use super::reference;
 use crate::connection::{Session, answer, present};
 use crate::error::Context as _;
-use crate::files;
+use crate::files::dotenv::{self, Variable};
+use crate::files::{self, reference};
 use crate::output::{human, table};
 use crate::project::git::Git;
 use crate::prompt::hidden::hidden_line;

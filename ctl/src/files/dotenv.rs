@@ -4,15 +4,15 @@ use relupd_core::{Message, bail, ensure, message};
 use std::collections::BTreeMap;
 
 #[derive(Debug)]
-pub(super) struct Variable {
-    pub(super) value: String,
+pub(crate) struct Variable {
+    pub(crate) value: String,
     /// The value as written in the file, with its quotes.
-    pub(super) written: String,
-    pub(super) line: usize,
+    pub(crate) written: String,
+    pub(crate) line: usize,
 }
 
 /// A later line replaces an earlier one, as in a shell.
-pub(super) fn parse(text: &str) -> anyhow::Result<BTreeMap<String, Variable>> {
+pub(crate) fn parse(text: &str) -> anyhow::Result<BTreeMap<String, Variable>> {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let (mut rest, mut variables) = (text.as_str(), BTreeMap::new());
     let (mut number, mut counted) = (1, 0);
@@ -105,7 +105,7 @@ fn is_encoded_data(name: &str, value: &str) -> bool {
         && has(u8::is_ascii_digit)
 }
 
-pub(super) fn is_name(text: &str) -> bool {
+pub(crate) fn is_name(text: &str) -> bool {
     !text.starts_with(|c: char| c.is_ascii_digit())
         && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }

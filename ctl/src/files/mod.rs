@@ -1,5 +1,8 @@
 //! Reads user-written files, whatever their encoding and line endings.
 
+pub(crate) mod dotenv;
+pub(crate) mod reference;
+
 use crate::error::Context as _;
 use relupd_core::ensure;
 use relupd_release::saved;

@@ -25,7 +25,7 @@ const SCHEMES: [&str; 18] = [
 ];
 
 /// What a value stands for as a whole, if it is not the secret itself. `written` includes its quotes.
-pub(super) fn stands_for(written: &str) -> Option<&'static str> {
+pub(crate) fn stands_for(written: &str) -> Option<&'static str> {
     let written = written.trim_end_matches(';');
     let text = written.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or(written);
     let between = |open, close| text.strip_prefix(open).and_then(|text: &str| text.strip_suffix(close));
@@ -59,7 +59,7 @@ fn is_enclosed(text: &str, open: char, close: char) -> bool {
 }
 
 /// Whether a shell would get another value from these characters than `dotenv::parse` does.
-pub(super) fn differs_in_shell(written: &str) -> bool {
+pub(crate) fn differs_in_shell(written: &str) -> bool {
     let expands =
         |next: Option<char>| next.is_some_and(|c| c.is_ascii_alphanumeric() || "_{([@*#?$!-".contains(c));
     let mut chars = written.chars().peekable();
@@ -88,7 +88,7 @@ pub(super) fn differs_in_shell(written: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::app::dotenv::{self, Variable};
+    use crate::files::dotenv::{self, Variable};
     use std::process::Command;
 
     fn parsed(value: &str) -> Variable {
