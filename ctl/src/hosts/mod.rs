@@ -3,6 +3,7 @@
 //! This layer inspects hosts, installs the daemon, manages ssh access and takes backups. It also removes a node, and waits
 //! for a host to serve its apps. The programs in `scripts` run on the hosts.
 
+pub(crate) mod app_setup;
 pub(crate) mod backup;
 pub(crate) mod daemon;
 pub(crate) mod facts;

@@ -5,18 +5,10 @@ mod args;
 pub(crate) use args::SetupArgs;
 
 #[cfg(target_os = "linux")]
-mod apply;
-#[cfg(target_os = "linux")]
-mod host;
-#[cfg(target_os = "linux")]
-mod listen;
-#[cfg(target_os = "linux")]
-mod plan;
-#[cfg(target_os = "linux")]
-mod proxy;
+mod run;
 
 #[cfg(target_os = "linux")]
-pub(crate) use apply::run;
+pub(crate) use run::run;
 
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn run(_: SetupArgs, _: crate::output::OutputFormat) -> anyhow::Result<crate::error::exit::Exit> {

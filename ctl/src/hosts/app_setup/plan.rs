@@ -1,6 +1,6 @@
 //! What `app setup` sets up, and the record of each step.
 
-use super::args::ListenArgs;
+use super::listen_args::ListenArgs;
 use serde::Serialize;
 use std::path::PathBuf;
 
@@ -9,7 +9,7 @@ pub(crate) const DAEMON_USER: &str = "relupd";
 
 /// The validated arguments.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Setup {
+pub(crate) struct Setup {
     pub(crate) app: String,
     pub(crate) user: String,
     pub(crate) root: PathBuf,
@@ -21,11 +21,11 @@ pub(super) struct Setup {
 
 impl Setup {
     /// Whether the unit is the package's own template.
-    pub(super) fn is_template(&self) -> bool {
+    pub(crate) fn is_template(&self) -> bool {
         self.unit == self.template()
     }
 
-    pub(super) fn template(&self) -> String {
+    pub(crate) fn template(&self) -> String {
         format!("relupd-app@{}.service", self.app)
     }
 }

@@ -1,21 +1,16 @@
-//! Validates the arguments, and runs the steps.
+//! Validates the arguments, has the host set up, and reports what has changed.
 
 use super::args::SetupArgs;
-use super::host::{self, HostFile, NotSetUp};
-use super::plan::{DAEMON_USER, Setup, Step};
-use super::{listen, proxy};
 use crate::error::exit::Exit;
 use crate::error::{Context as _, describe};
+use crate::hosts::app_setup::apply::{refuse_login_account, set_up, set_up_again};
+use crate::hosts::app_setup::host;
+use crate::hosts::app_setup::plan::{DAEMON_USER, Setup, Step};
 use crate::output::OutputFormat;
 use relupd_core::ids::AppName;
 use relupd_core::{Message, bail, ensure, message};
 use serde::Serialize;
-use std::collections::BTreeSet;
-use std::io;
 use std::path::Path;
-
-/// Debian gives lower IDs to system accounts.
-const FIRST_LOGIN_UID: u32 = 1000;
 
 #[derive(Debug, Serialize)]
 struct Report {
@@ -34,11 +29,14 @@ pub(crate) fn run(args: SetupArgs, format: OutputFormat) -> anyhow::Result<Exit>
             let earlier = host::recover(&setup.app).ok().map(|earlier| earlier.user);
             refuse_login_account(&setup.app, host::uid_of(&setup.user)?, earlier.as_deref())?;
         }
-        return set_up(&setup, wants_proxy, &closed_ports, format);
+        let steps = set_up(&setup, wants_proxy, &closed_ports, format)?;
+        return report(&setup, steps, format);
     }
     let mut failed = Vec::new();
     for app in host::apps()? {
-        if let Err(error) = host::recover(&app).and_then(|setup| set_up_again(&setup, format)) {
+        if let Err(error) =
+            host::recover(&app).and_then(|setup| report(&setup, set_up_again(&setup)?, format))
+        {
             failed.push(describe(&error).context(app.to_string()));
         }
     }
@@ -46,106 +44,6 @@ pub(crate) fn run(args: SetupArgs, format: OutputFormat) -> anyhow::Result<Exit>
         return Err(Message::join(failed, "; ").context("setup failed for some apps").into());
     }
     Ok(Exit::Done)
-}
-
-/// A person's account may have the app's name by chance, and may use sudo. `earlier` is the app's user so far.
-fn refuse_login_account(app: &str, uid: Option<u32>, earlier: Option<&str>) -> anyhow::Result<()> {
-    ensure!(
-        earlier == Some(app) || uid.is_none_or(|uid| uid < FIRST_LOGIN_UID),
-        "app {app} would run as the login account {app}, with its files and rights";
-        hint: "pass --user with a new name, or `--user {app}` if you want that account"
-    );
-    Ok(())
-}
-
-/// Does not enable the unit: the operator may have disabled it on purpose.
-fn set_up_again(setup: &Setup, format: OutputFormat) -> anyhow::Result<Exit> {
-    let mut steps = make(setup)?;
-    steps.extend(disable_others(setup, None)?);
-    report(setup, steps, format)
-}
-
-fn set_up(
-    setup: &Setup,
-    wants_proxy: bool,
-    closed_ports: &[u16],
-    format: OutputFormat,
-) -> anyhow::Result<Exit> {
-    refuse_root_in_use(setup, format)?;
-    let earlier = if_set_up(host::recover(&setup.app), format)?.filter(|earlier| earlier.unit != setup.unit);
-    if let Some(Setup { app, unit, .. }) = &earlier {
-        // The daemon would lose track of that instance.
-        ensure!(
-            !host::is_active(unit)?,
-            "app {app} is running in {unit}";
-            hint: "to keep that unit, add `--unit {unit}`; to change it, run `relupctl app stop {app}` first"
-        );
-    }
-    // The node catches up as soon as the app is prepared, and needs the proxy by then.
-    let proxy_steps = if wants_proxy { proxy::make(setup, closed_ports) } else { Ok(Vec::new()) };
-    // The earlier unit is disabled before the record forgets it.
-    let mut steps = disable_others(setup, earlier.map(|earlier| earlier.unit))?;
-    steps.extend(make(setup)?);
-    steps.push(host::ensure_starts_at_boot(&setup.unit, true)?);
-    steps.extend(proxy_steps?);
-    report(setup, steps, format)
-}
-
-/// Running the setup again repairs damaged files, so those only cause a warning. A file that cannot be read may be intact,
-/// and describe an instance that is running.
-fn if_set_up(recovered: anyhow::Result<Setup>, format: OutputFormat) -> anyhow::Result<Option<Setup>> {
-    let is_unreadable = |error: &io::Error| error.kind() != io::ErrorKind::InvalidData;
-    match recovered {
-        Err(error) if error.is::<NotSetUp>() => Ok(None),
-        Err(error) if error.downcast_ref().is_some_and(is_unreadable) => Err(error),
-        recovered => Ok(format.ok_or_warn(recovered, "ignoring an earlier setup that is incomplete")),
-    }
-}
-
-/// Two units that start at boot would run the app twice.
-fn disable_others(setup: &Setup, earlier: Option<String>) -> anyhow::Result<Vec<Step>> {
-    let others: BTreeSet<String> = earlier.into_iter().chain([setup.template()]).collect();
-    let disable = |unit: &String| host::ensure_starts_at_boot(unit, false);
-    others.iter().filter(|unit| **unit != setup.unit).map(disable).collect()
-}
-
-/// Only one app's user can read the releases, so another app running from the same root could not restart.
-fn refuse_root_in_use(setup: &Setup, format: OutputFormat) -> anyhow::Result<()> {
-    for app in host::apps()?.iter().filter(|app| **app != setup.app) {
-        let Some(other) = if_set_up(host::recover(app), format)? else { continue };
-        let loses_access = other.root == setup.root && other.user != setup.user;
-        if loses_access
-            && (host::is_active(&other.unit)? || host::is_active(&format!("relupd-app-b@{app}.service"))?)
-        {
-            bail!(
-                "app {app} runs from {} as user {}", setup.root.display(), other.user;
-                hint: "run `relupctl app stop {app}`, or use another --root"
-            );
-        }
-    }
-    Ok(())
-}
-
-/// Creates or corrects the user, directories and files.
-fn make(setup: &Setup) -> anyhow::Result<Vec<Step>> {
-    let mut steps = Vec::new();
-    let mut step = |what: String, changed: bool| steps.push(Step { what, changed });
-
-    step(format!("user {}", setup.user), host::ensure_user(setup)?);
-    step(format!("release root {}", setup.root.display()), host::ensure_release_root(&setup.root)?);
-    let group = host::group_of(&setup.user)?;
-    step(setup.root.join("versions").display().to_string(), host::ensure_versions(&setup.root, group)?);
-    for file in HostFile::all_of(setup, group) {
-        step(file.path.display().to_string(), host::ensure_file(&file)?);
-    }
-    let run = host::run_directory(setup);
-    step(run.display().to_string(), host::ensure_run_directory(&run, &host::tmpfiles(setup))?);
-    steps.extend(listen::make(setup)?);
-    if steps.iter().any(|step| step.changed && step.what.starts_with("/etc/systemd")) {
-        host::reload_units()?;
-        host::retire_job_unit(setup)?;
-    }
-    Ok(steps)
 }
 
 fn report(setup: &Setup, steps: Vec<Step>, format: OutputFormat) -> anyhow::Result<Exit> {
@@ -241,8 +139,8 @@ fn is_word(text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::args::ListenArgs;
     use super::*;
+    use crate::hosts::app_setup::listen_args::ListenArgs;
 
     fn args(app: &str) -> SetupArgs {
         SetupArgs {
@@ -292,15 +190,6 @@ mod tests {
     }
 
     #[test]
-    fn a_login_account_is_not_taken_by_default_but_is_kept() {
-        assert!(refuse_login_account("shop", Some(1000), None).is_err());
-        assert!(refuse_login_account("shop", Some(1000), Some("www")).is_err());
-        for (uid, earlier) in [(None, None), (Some(999), None), (Some(1000), Some("shop"))] {
-            refuse_login_account("shop", uid, earlier).unwrap();
-        }
-    }
-
-    #[test]
     fn what_would_have_to_be_quoted_is_refused() {
         for app in ["Shop", "", "a b", "a/b", "-a"] {
             assert!(Setup::check(args(app), no_unit).is_err(), "{app:?}");
@@ -325,15 +214,5 @@ mod tests {
         assert_eq!(text, "app shop is set up on this host; created or changed:\n- user shop");
         let second = Report { changed: false, steps: vec![step("user shop", false)] };
         assert_eq!(report_text("shop", &second), "app shop is already set up on this host");
-    }
-
-    #[test]
-    fn an_unreadable_setup_does_not_pass_as_none() {
-        let stops = |error: anyhow::Error| if_set_up(Err(error), OutputFormat::Json).is_err();
-        let reading = |kind| anyhow::Error::new(io::Error::from(kind)).context("cannot read shop.setup");
-        assert!(stops(reading(io::ErrorKind::PermissionDenied)));
-        assert!(!stops(reading(io::ErrorKind::InvalidData)));
-        assert!(!stops(NotSetUp("shop".to_owned()).into()));
-        assert!(!stops(anyhow::anyhow!("the drop-in is missing")));
     }
 }

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::process::Command;
 
 pub(super) fn make(setup: &Setup, closed_ports: &[u16]) -> anyhow::Result<Vec<Step>> {
-    let listeners = run(include_str!("../../../hosts/scripts/listeners.sh"), &[])
+    let listeners = run(include_str!("../scripts/listeners.sh"), &[])
         .context(message!("cannot list the ports in use"; hint: "install iproute2"))?;
     let configuration = read_optional_text(Path::new("/etc/relupd/relupd.toml"))?.unwrap_or_default();
     let own_units = units_of(&setup.app, Some(&setup.unit));

@@ -1,7 +1,7 @@
 //! The root-only setup for an app with `[listen]`: a unit for slot b, and a privileged port or a redirect.
 
-use super::args::ListenArgs;
 use super::host::{self, HostFile};
+use super::listen_args::ListenArgs;
 use super::plan::{Setup, Step};
 use crate::error::Context as _;
 use relupd_core::ensure;
@@ -17,7 +17,7 @@ const LOW_PORTS: &str =
     "[Service]\nCapabilityBoundingSet=CAP_NET_BIND_SERVICE\nAmbientCapabilities=CAP_NET_BIND_SERVICE\n";
 
 impl ListenArgs {
-    pub(super) fn check(&self) -> anyhow::Result<()> {
+    pub(crate) fn check(&self) -> anyhow::Result<()> {
         let Some((address, ports)) = self.listen.zip(self.redirect_to) else { return Ok(()) };
         ensure!(
             !ports.contains(&address.port()),
@@ -125,7 +125,7 @@ fn share_drop_ins(unit: &str, twin: &str) -> anyhow::Result<Step> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::app::setup::args::two_ports;
+    use crate::hosts::app_setup::listen_args::two_ports;
 
     #[test]
     fn what_was_allowed_stays_and_is_written_once() {

@@ -70,7 +70,7 @@ fn record(Setup { root, user, unit, .. }: &Setup) -> String {
 pub(super) struct NotSetUp(pub(super) String);
 
 /// Reconstructs an app's setup from the files that `app setup` wrote.
-pub(super) fn recover(app: &str) -> anyhow::Result<Setup> {
+pub(crate) fn recover(app: &str) -> anyhow::Result<Setup> {
     let read = |path: &Path| match fs::read_to_string(path) {
         Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -165,7 +165,7 @@ pub(super) fn run_directory(setup: &Setup) -> PathBuf {
     Path::new("/run/relupd").join(&setup.app)
 }
 
-pub(super) fn environment(setup: &Setup) -> PathBuf {
+pub(crate) fn environment(setup: &Setup) -> PathBuf {
     PathBuf::from(format!("/etc/relupd/apps/{}.env", setup.app))
 }
 
@@ -188,7 +188,7 @@ fn polkit_text(setup: &Setup) -> String {
     )
 }
 
-pub(super) fn ensure_root() -> anyhow::Result<()> {
+pub(crate) fn ensure_root() -> anyhow::Result<()> {
     ensure!(
         rustix::process::geteuid().is_root(),
         "cannot create users and units";
@@ -198,7 +198,7 @@ pub(super) fn ensure_root() -> anyhow::Result<()> {
 }
 
 /// The user that a unit runs as; `None` is root.
-pub(super) fn user_of_unit(unit: &str) -> anyhow::Result<Option<String>> {
+pub(crate) fn user_of_unit(unit: &str) -> anyhow::Result<Option<String>> {
     let loaded = output("systemctl", &["show", "--property=LoadState", "--value", unit])?;
     ensure!(loaded.trim() == "loaded", "unit {unit} is not loaded on this host (state: {})", loaded.trim());
     let user = output("systemctl", &["show", "--property=User", "--value", unit])?;
@@ -221,7 +221,7 @@ pub(super) fn ensure_user(setup: &Setup) -> anyhow::Result<bool> {
     Ok(true)
 }
 
-pub(super) fn uid_of(user: &str) -> anyhow::Result<Option<u32>> {
+pub(crate) fn uid_of(user: &str) -> anyhow::Result<Option<u32>> {
     Ok(ids_of(user)?.map(|(uid, _)| uid))
 }
 
@@ -290,7 +290,7 @@ pub(super) fn ensure_versions(root: &Path, group: u32) -> anyhow::Result<bool> {
 }
 
 /// The apps that were set up on this host.
-pub(super) fn apps() -> anyhow::Result<Vec<String>> {
+pub(crate) fn apps() -> anyhow::Result<Vec<String>> {
     let entries = match fs::read_dir("/etc/relupd/apps") {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries
