@@ -6,11 +6,13 @@
 pub(crate) mod app_setup;
 pub(crate) mod backup;
 pub(crate) mod daemon;
+pub(crate) mod drain;
 pub(crate) mod facts;
 pub(crate) mod failure;
 pub(crate) mod package;
 pub(crate) mod ports;
 pub(crate) mod proxy;
+pub(crate) mod reboot;
 pub(crate) mod remove;
 pub(crate) mod serving;
 pub(crate) mod setup;

@@ -1,20 +1,17 @@
-//! `relupctl node reboot`.
+//! Drains a node, reboots its host, and waits until it serves again.
 
-mod host;
+pub(crate) mod host;
 
-use super::drain::wait_until_drained;
 use crate::connection::{Session, present, stored_spec};
 use crate::error::Context as _;
+use crate::hosts::drain::wait_until_drained;
 use crate::hosts::serving;
-use crate::prompt::confirm::confirm_if_interactive;
 use crate::scope::time_limit;
-use clap::{ArgGroup, Args};
 use host::RebootHost;
 use relupd_core::spec::AppSpec;
 use relupd_core::{Message, bail, message};
 use relupd_proto::api::v1;
 use relupd_proto::downtime::Downtime;
-use serde_json::json;
 use std::slice;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -22,89 +19,17 @@ use tokio::time::{sleep, timeout};
 /// A dedicated server can take minutes to get past its firmware.
 const DEFAULT_TIMEOUT: Duration = Duration::from_mins(15);
 
-/// A load balancer needs a few checks to take a host back, and must do so before it loses the next one.
-const BALANCER_PAUSE: Duration = Duration::from_secs(15);
-
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-
-#[derive(Debug, Args)]
-#[command(group = ArgGroup::new("hosts").args(["nodes", "all"]).required(true))]
-pub(crate) struct RebootArgs {
-    /// Names or IDs of the nodes
-    #[arg(value_name = "NODE")]
-    nodes: Vec<String>,
-    /// Reboot every node
-    #[arg(long)]
-    all: bool,
-    /// Do not ask for confirmation
-    #[arg(long, short)]
-    yes: bool,
-    /// Reboot a node even if an app has no other healthy instance, or fewer than `min_healthy`
-    #[arg(long)]
-    allow_downtime: bool,
-}
 
 /// An app that a reboot affects. Its spec decides how its hosts are drained.
 #[derive(Clone)]
-struct AffectedApp {
+pub(crate) struct AffectedApp {
     status: v1::App,
     spec: AppSpec,
 }
 
-pub(super) async fn run(args: RebootArgs, mut session: Session) -> anyhow::Result<()> {
-    let nodes = chosen(&args, &session).await?;
-    let apps = affected_apps(&nodes, &session).await?;
-    let mut hosts = host::log_in(nodes, &session).await?;
-    if hosts.iter().any(|host| host.is_queued) && args.all {
-        hosts.retain(|host| host.is_queued);
-        session.format.note("continuing the reboots that an earlier run has left");
-    }
-    // A drained node already counts against the quorum. With the leader last, there is only one election.
-    hosts.sort_by_key(|host| (host.node.drain.is_none(), host.node.leader, host.node.name.clone()));
-    let names = Vec::from_iter(hosts.iter().map(|host| host.node.name.clone()));
-    for warning in hosts.iter().flat_map(|host| warnings(&apps, &host.node)) {
-        session.format.note(format!("warning: {warning}"));
-    }
-    if !args.yes {
-        confirm_if_interactive(session.format, &format!("Reboot {}?", names.join(", then "))).await?;
-    }
-    if args.all {
-        for host in &mut hosts {
-            host.mark_queued().await?;
-        }
-    }
-    for (index, host) in hosts.iter_mut().enumerate() {
-        if index > 0 {
-            sleep(BALANCER_PAUSE).await;
-        }
-        Box::pin(reboot(host, args.allow_downtime, &mut session)).await.with_context(|| {
-            let left = names[index..].join(" ");
-            message!("stopped at {}", names[index]; hint: "to continue, run `relupctl node reboot {left}`")
-        })?;
-    }
-    session.format.print(&json!({ "rebooted": names }), |_| format!("rebooted {}", names.join(", ")))
-}
-
-async fn chosen(args: &RebootArgs, session: &Session) -> anyhow::Result<Vec<v1::Node>> {
-    if args.all {
-        return Ok(time_limit::call(session, session.nodes().list_nodes(v1::ListNodesRequest {}))
-            .await?
-            .nodes);
-    }
-    let mut nodes: Vec<v1::Node> = Vec::new();
-    for node in args.nodes.iter().cloned() {
-        let node = present(
-            time_limit::call(session, session.nodes().get_node(v1::GetNodeRequest { node })).await?.node,
-        )?;
-        if nodes.iter().all(|known| known.id != node.id) {
-            nodes.push(node);
-        }
-    }
-    Ok(nodes)
-}
-
 /// The apps that run on any of these nodes. Fails if this relupctl cannot read the spec of one.
-async fn affected_apps(nodes: &[v1::Node], session: &Session) -> anyhow::Result<Vec<AffectedApp>> {
+pub(crate) async fn affected_apps(nodes: &[v1::Node], session: &Session) -> anyhow::Result<Vec<AffectedApp>> {
     let listed = time_limit::call(session, session.apps().list_apps(v1::ListAppsRequest {})).await?;
     let mut apps = Vec::new();
     for status in listed.apps {
@@ -116,7 +41,11 @@ async fn affected_apps(nodes: &[v1::Node], session: &Session) -> anyhow::Result<
     Ok(apps)
 }
 
-async fn reboot(host: &mut RebootHost, allow_downtime: bool, session: &mut Session) -> anyhow::Result<()> {
+pub(crate) async fn reboot(
+    host: &mut RebootHost,
+    allow_downtime: bool,
+    session: &mut Session,
+) -> anyhow::Result<()> {
     let node = host.node.clone();
     let limit = session.timeout.unwrap_or(DEFAULT_TIMEOUT);
     if !host.has_rebooted().await? {
@@ -189,7 +118,7 @@ fn runs_on(app: &v1::App, node: &v1::Node) -> bool {
 }
 
 /// What the visitors of each app lose when this node reboots.
-fn warnings(apps: &[AffectedApp], node: &v1::Node) -> Vec<String> {
+pub(crate) fn warnings(apps: &[AffectedApp], node: &v1::Node) -> Vec<String> {
     let apps = Vec::from_iter(apps.iter().filter(|app| runs_on(&app.status, node)).cloned());
     let mut warnings = Vec::new();
     for app in &apps {

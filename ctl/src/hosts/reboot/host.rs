@@ -24,17 +24,17 @@ const BOOT_ID: &str = "cat /proc/sys/kernel/random/boot_id";
 /// ufw's `limit` blocks a client that connects six times in 30 seconds.
 const LOGIN_INTERVAL: Duration = Duration::from_secs(10);
 
-pub(super) struct RebootHost {
-    pub(super) node: v1::Node,
+pub(crate) struct RebootHost {
+    pub(crate) node: v1::Node,
     shell: Shell,
     old_boot: String,
-    pub(super) stays_drained: bool,
+    pub(crate) stays_drained: bool,
     /// Whether an earlier `--all` has left it unfinished.
-    pub(super) is_queued: bool,
+    pub(crate) is_queued: bool,
 }
 
 /// Fails unless there is a login with root's rights for each of the nodes.
-pub(super) async fn log_in(nodes: Vec<v1::Node>, session: &Session) -> anyhow::Result<Vec<RebootHost>> {
+pub(crate) async fn log_in(nodes: Vec<v1::Node>, session: &Session) -> anyhow::Result<Vec<RebootHost>> {
     let hosts = match session.target() {
         Target::Remote(remote) => remote.ssh.clone(),
         Target::Socket(_) => Vec::new(),
@@ -92,11 +92,11 @@ impl RebootHost {
         Ok(Self { node, shell, old_boot, stays_drained, is_queued })
     }
 
-    pub(super) async fn mark_queued(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn mark_queued(&mut self) -> anyhow::Result<()> {
         self.write_record(QUEUED).await
     }
 
-    pub(super) async fn mark_drained(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn mark_drained(&mut self) -> anyhow::Result<()> {
         self.write_record(DRAINED).await
     }
 
@@ -106,16 +106,16 @@ impl RebootHost {
         written.map(drop).with_context(|| format!("cannot write {path} on {}", self.node.name))
     }
 
-    pub(super) async fn mark_done(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn mark_done(&mut self) -> anyhow::Result<()> {
         self.shell.run_or_ask(&format!("rm -f {QUEUED} {DRAINED}"), &[]).await.map(drop)
     }
 
-    pub(super) async fn has_rebooted(&mut self) -> anyhow::Result<bool> {
+    pub(crate) async fn has_rebooted(&mut self) -> anyhow::Result<bool> {
         Ok(self.shell.run_or_ask(BOOT_ID, &[]).await?.trim() != self.old_boot)
     }
 
     /// Returns when the host has booted again.
-    pub(super) async fn reboot(&mut self, limit: Duration) -> anyhow::Result<()> {
+    pub(crate) async fn reboot(&mut self, limit: Duration) -> anyhow::Result<()> {
         // The delay lets ssh report the result before its connection ends.
         let script = "systemd-run --quiet --on-active=1 --timer-property=AccuracySec=100ms systemctl reboot";
         self.shell.run_or_ask(script, &[]).await.context("cannot reboot it")?;
