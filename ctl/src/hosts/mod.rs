@@ -1,7 +1,7 @@
 //! Works on the machines of a cluster, mostly as root over ssh.
 //!
-//! This layer inspects hosts, installs the daemon, manages ssh access and takes backups. It also removes a node, and waits
-//! for a host to serve its apps. The programs in `scripts` run on the hosts.
+//! This layer inspects hosts, installs the daemon, manages ssh access and takes backups. It also drains, reboots and removes
+//! nodes, and upgrades relupd. The programs in `scripts` run on the hosts.
 
 pub(crate) mod app_setup;
 pub(crate) mod backup;
@@ -21,3 +21,4 @@ pub(crate) mod survey;
 pub(crate) mod team;
 pub(crate) mod tunnel;
 pub(crate) mod tunnel_keys;
+pub(crate) mod upgrade;

@@ -2,7 +2,6 @@
 
 mod ca;
 mod compromise;
-mod planner;
 mod upgrade;
 
 use crate::connection::{Session, Target, answer, present};

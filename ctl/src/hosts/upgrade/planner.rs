@@ -10,51 +10,51 @@ use relupd_proto::quorum::spare_voters;
 
 /// The package to install on every host.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct NewRelupd {
-    pub(super) version: String,
-    pub(super) architecture: String,
+pub(crate) struct NewRelupd {
+    pub(crate) version: String,
+    pub(crate) architecture: String,
     /// The newest format that its daemon reads.
-    pub(super) format: u16,
+    pub(crate) format: u16,
     /// The digest of the key that signed it.
-    pub(super) key: String,
+    pub(crate) key: String,
 }
 
 /// A node, with its response or the reason why it did not respond.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct AskedNode {
-    pub(super) name: String,
-    pub(super) votes: bool,
-    pub(super) leads: bool,
+pub(crate) struct AskedNode {
+    pub(crate) name: String,
+    pub(crate) votes: bool,
+    pub(crate) leads: bool,
     /// A drained node does not keep leadership.
-    pub(super) drained: bool,
-    pub(super) daemon: Result<InstalledRelupd, String>,
+    pub(crate) drained: bool,
+    pub(crate) daemon: Result<InstalledRelupd, String>,
 }
 
 /// The relupd that a node runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct InstalledRelupd {
-    pub(super) version: String,
+pub(crate) struct InstalledRelupd {
+    pub(crate) version: String,
     /// Empty if it was not installed from a package.
-    pub(super) architecture: String,
+    pub(crate) architecture: String,
     /// Whether a quorum has just confirmed that the node has the latest state.
-    pub(super) confirmed: bool,
+    pub(crate) confirmed: bool,
     /// The signing keys that its host trusts.
-    pub(super) trusted: Vec<String>,
+    pub(crate) trusted: Vec<String>,
     /// Whether its host's installer is running.
-    pub(super) busy: bool,
+    pub(crate) busy: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct ClusterView {
+pub(crate) struct ClusterView {
     /// The format that the cluster writes.
-    pub(super) format: u16,
+    pub(crate) format: u16,
     /// Rollouts in progress.
-    pub(super) rollouts: Vec<String>,
-    pub(super) nodes: Vec<AskedNode>,
+    pub(crate) rollouts: Vec<String>,
+    pub(crate) nodes: Vec<AskedNode>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum UpgradeStep {
+pub(crate) enum UpgradeStep {
     /// Install the package on this node.
     Upgrade { node: String, because: String },
     /// Transfer leadership to another voter.
@@ -67,7 +67,7 @@ pub(super) enum UpgradeStep {
     Done { silent: Vec<String> },
 }
 
-pub(super) fn next_step(view: &ClusterView, new: &NewRelupd) -> UpgradeStep {
+pub(crate) fn next_step(view: &ClusterView, new: &NewRelupd) -> UpgradeStep {
     if let Err(reason) = check_upgradable(view, new) {
         return UpgradeStep::Refuse { reason };
     }
@@ -183,7 +183,7 @@ fn done(view: &ClusterView) -> UpgradeStep {
 }
 
 /// All steps, assuming that each succeeds. Used by `--dry-run`.
-pub(super) fn all_steps(mut view: ClusterView, new: &NewRelupd) -> Vec<UpgradeStep> {
+pub(crate) fn all_steps(mut view: ClusterView, new: &NewRelupd) -> Vec<UpgradeStep> {
     let mut steps = Vec::new();
     loop {
         let step = next_step(&view, new);
