@@ -2,7 +2,8 @@
 
 use crate::connection::{Session, answer, present};
 use crate::error::exit::{Exit, ServerError};
-use crate::output::{human, one_line};
+use crate::output::human;
+use crate::view::event::event_line;
 use clap::Args;
 use relupd_proto::api::v1;
 use std::time::{Duration, SystemTime};
@@ -51,15 +52,4 @@ async fn print_events(args: EventsArgs, session: &Session) -> anyhow::Result<()>
         session.format.print_next(&present(next.event)?, event_line)?;
     }
     Ok(())
-}
-
-/// `2026-11-21 10:58:14Z  shop r2 web-1: healthy (agent on web-1)`
-fn event_line(event: &v1::Event) -> String {
-    let about: Vec<&str> = [&event.app, &event.rollout, &event.node_name]
-        .into_iter()
-        .map(String::as_str)
-        .filter(|text| !text.is_empty())
-        .collect();
-    let about = if about.is_empty() { String::new() } else { format!("{}: ", about.join(" ")) };
-    format!("{}  {about}{} ({})", human::clock_time(event.at.as_ref()), one_line(&event.text), event.actor)
 }

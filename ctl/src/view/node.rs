@@ -150,3 +150,31 @@ fn drain_text(drain: &v1::Drain, now: Timestamp) -> String {
     let failures: String = drain.failed_hooks.iter().flat_map(|failure| ["; ", failure]).collect();
     format!("{until}{apps}; {state}{failures}")
 }
+
+/// `apps` names those that no other host serves.
+pub(crate) fn drained_text(node: &v1::Node, apps: &str) -> String {
+    match &node.drain {
+        None => format!("{} is no longer drained", node.name),
+        Some(drain) if node.liveness() == v1::Liveness::Dead => {
+            let apps = if drain.keeps_apps { "" } else { "; its apps will stop if it returns" };
+            format!("{} is drained but unreachable{apps}", node.name)
+        }
+        Some(drain) if !drain.failed_hooks.is_empty() => {
+            let failures = drain.failed_hooks.join("\n");
+            format!("{} is drained and its apps have stopped, but a hook failed:\n{failures}", node.name)
+        }
+        Some(drain) if drain.keeps_apps && !apps.is_empty() => {
+            format!(
+                "{} is drained, with its apps still running; shutting it down takes {apps} down",
+                node.name
+            )
+        }
+        Some(_) if !apps.is_empty() => {
+            format!("{} is drained and can be shut down; no host is serving {apps}", node.name)
+        }
+        Some(drain) if drain.keeps_apps => {
+            format!("{} is drained, with its apps still running; safe to shut down", node.name)
+        }
+        Some(_) => format!("{} is drained; safe to shut down", node.name),
+    }
+}

@@ -2,9 +2,10 @@
 
 use crate::connection::{Session, answer};
 use crate::error::Context as _;
+use crate::output::human;
 use crate::output::progress::Lines;
-use crate::output::{human, table};
 use crate::project::git::Git;
+use crate::view::crashes::dumps_text;
 use clap::Args;
 use relupd_core::{bail, ensure};
 use relupd_proto::api::v1;
@@ -65,16 +66,4 @@ async fn download(session: &Session, app: String, dump: &v1::Dump, to: &Path) ->
             session.format.progress(&line);
         }
     }
-}
-
-fn dumps_text(app: &str, list: &v1::ListDumpsResponse) -> String {
-    let Some(newest) = list.dumps.last() else {
-        let of = if list.unanswered.is_empty() { "" } else { " on the nodes that responded" };
-        return format!("{app} has no crash dumps{of}");
-    };
-    let mut table = table(&["dump", "node", "size", "slogan"]);
-    for v1::Dump { name, node_name, size, slogan, .. } in &list.dumps {
-        table.add_row([name.clone(), node_name.clone(), human::size(*size), slogan.clone()]);
-    }
-    format!("{}\n\nto download the latest: relupctl app dumps {app} --fetch {}", table.text(), newest.name)
 }

@@ -1,9 +1,9 @@
 //! `relupctl app errors`.
 
 use crate::connection::{Session, answer};
-use crate::output::{human, table};
+use crate::output::human;
+use crate::view::crashes::errors_text;
 use clap::Args;
-use jiff::Timestamp;
 use relupd_core::Message;
 use relupd_proto::api::v1;
 
@@ -26,47 +26,4 @@ pub(super) async fn run(Arguments { app, node }: Arguments, session: &Session) -
             .note(Message::from_line(reason).context(format!("current crashes on {node_name} are unknown")));
     }
     Ok(())
-}
-
-fn errors_text(app: &str, list: &v1::ListErrorsResponse, now: Timestamp, verbose: bool) -> String {
-    if list.errors.is_empty() {
-        let unknown = Vec::from_iter(list.unanswered.iter().map(|node| node.node_name.clone()));
-        return match unknown.is_empty() {
-            true => format!("no crashes of {app} were recorded"),
-            false => format!("crashes of {app} are unknown: no data from {}", super::peers::names(&unknown)),
-        };
-    }
-    let mut table = table(&["count", "crash", "first in", "last seen", "nodes"]);
-    for error in &list.errors {
-        // Two signatures can differ only in their callers.
-        let top = |error: &v1::AppError| (error.kind.clone(), error.frames.first().cloned());
-        let is_ambiguous = list.errors.iter().filter(|other| top(other) == top(error)).count() > 1;
-        let shown = if verbose || is_ambiguous { error.frames.len() } else { 1 };
-        let frames = error.frames.get(..shown).unwrap_or_default();
-        let place = if frames.is_empty() { String::new() } else { format!(" in {}", frames.join(" < ")) };
-        table.add_row([
-            error.count.to_string(),
-            format!("{}{place}", error.kind),
-            error.first_version.clone(),
-            human::ago(error.last_at.as_ref(), now),
-            super::peers::names(&error.node_names),
-        ]);
-    }
-    table.text()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn crashes_that_cannot_be_seen_are_unknown() {
-        let text = |unanswered| {
-            let list = v1::ListErrorsResponse { errors: Vec::new(), unanswered };
-            errors_text("shop", &list, Timestamp::UNIX_EPOCH, false)
-        };
-        assert_eq!(text(Vec::new()), "no crashes of shop were recorded");
-        let silent = v1::Unanswered { node_name: "n2".to_owned(), reason: "timed out".to_owned() };
-        assert_eq!(text(vec![silent]), "crashes of shop are unknown: no data from n2");
-    }
 }

@@ -4,11 +4,11 @@ use crate::connection::{Session, answer, present};
 use crate::error::Context as _;
 use crate::files::dotenv::{self, Variable};
 use crate::files::{self, reference};
-use crate::output::{human, table};
+use crate::output::human;
 use crate::project::git::Git;
 use crate::prompt::hidden::hidden_line;
+use crate::view::secret::{hint, secrets_text};
 use clap::Subcommand;
-use jiff::Timestamp;
 use relupd_core::spec::check_secret;
 use relupd_core::{bail, ensure, message};
 use relupd_proto::api::v1;
@@ -214,41 +214,6 @@ fn piped_value(read: &[u8]) -> &[u8] {
     let value = read.strip_prefix("\u{feff}".as_bytes()).unwrap_or(read);
     let line = value.strip_suffix(b"\r\n").or_else(|| value.strip_suffix(b"\n"));
     line.filter(|line| !line.contains(&b'\n')).unwrap_or(value)
-}
-
-fn hint(secret: &v1::Secret) -> String {
-    let name = &secret.name;
-    if secret.variables.is_empty() {
-        format!(
-            "not used yet; it takes effect once a spec with `{{{{secret.{name}}}}}` in [environment] is deployed"
-        )
-    } else if secret.runs == secret.version {
-        "the app already uses this value".to_owned()
-    } else {
-        "it takes effect with the next rollout".to_owned()
-    }
-}
-
-fn secrets_text(app: &str, secrets: &[v1::Secret], now: Timestamp) -> String {
-    if secrets.is_empty() {
-        return format!("app {app} has no secrets; set one with `relupctl app secret set {app} NAME`");
-    }
-    let mut table = table(&["secret", "set", "variables", "state"]);
-    for secret in secrets {
-        let state = match secret {
-            v1::Secret { version: 0, runs: 1.., .. } => "removed; in use until the next rollout",
-            v1::Secret { version: 0, .. } => "not set",
-            v1::Secret { variables, runs: 0, .. } if variables.is_empty() => "not used",
-            v1::Secret { variables, .. } if variables.is_empty() => "in use until the next rollout",
-            v1::Secret { version, runs, .. } if version == runs => "in use",
-            v1::Secret { .. } => "pending rollout",
-        };
-        let set_at = if secret.version == 0 { None } else { secret.set_at.as_ref() };
-        let set = human::ago(set_at, now);
-        let variables = human::or_dash(&secret.variables.join(", "));
-        table.add_row([secret.name.clone(), set, variables, state.to_owned()]);
-    }
-    table.text()
 }
 
 #[cfg(test)]

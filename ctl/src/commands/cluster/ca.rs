@@ -4,10 +4,11 @@ use super::compromise::{self, KeepArgs};
 use crate::connection::{Remote, Session, answer, present};
 use crate::error::exit::{Exit, ServerError};
 use crate::error::suggestions::elsewhere;
-use crate::output::{OutputFormat, fields};
+use crate::output::OutputFormat;
 use crate::prompt::confirm::confirmed;
+use crate::view::authority::{awaited, hints, step_text, text};
 use relupd_core::ids::Digest;
-use relupd_core::{Message, ensure, message};
+use relupd_core::{ensure, message};
 use relupd_proto::api::v1;
 use serde::Serialize;
 use std::time::Duration;
@@ -133,55 +134,6 @@ async fn follow(session: &mut Session, skips_operators: bool) -> anyhow::Result<
         }
         sleep(POLL).await;
     }
-}
-
-fn step_text(v1::Authority { steps, .. }: &v1::Authority, step: usize) -> String {
-    let description = steps.get(step.wrapping_sub(1)).map_or("", String::as_str);
-    format!("step {step} of {}: {description}", steps.len())
-}
-
-fn awaited(rotation: &v1::Rotation) -> Option<String> {
-    let nodes = rotation.waiting_for_nodes.iter().map(|name| format!("node {name}"));
-    let operators = rotation.waiting_for_operators.iter().map(|name| format!("operator {name}"));
-    let all = Vec::from_iter(nodes.chain(operators));
-    (!all.is_empty()).then(|| all.join(", "))
-}
-
-fn text(authority: &v1::Authority) -> String {
-    let mut rows = vec![("fingerprint", authority.fingerprint.clone())];
-    if let Some(rotation) = &authority.rotation {
-        rows.push(("rotation", step_text(authority, rotation.step as usize)));
-        rows.extend(awaited(rotation).map(|whom| ("waiting for", whom)));
-    }
-    for (label, names) in
-        [("absent nodes", &authority.absent_nodes), ("locked-out operators", &authority.locked_out_operators)]
-    {
-        rows.extend((!names.is_empty()).then(|| (label, names.join(", "))));
-    }
-    fields(&rows)
-}
-
-fn hints(authority: &v1::Authority) -> Vec<Message> {
-    let rotation = authority.rotation.clone().unwrap_or_default();
-    let rejoin = format!("`relupctl cluster rejoin --ca {}`", authority.fingerprint);
-    let for_operators = "any relupctl command renews an operator's identity. Replace a read-only one with `relupctl operator add NAME --role ROLE`, \
-                         and revoke it. To go on without them, pass --force to `relupctl cluster rotate-ca`";
-    let hints = [
-        (
-            &rotation.waiting_for_nodes,
-            "start relupd on those hosts, or run `relupctl node remove NODE` if they are gone".to_owned(),
-        ),
-        (&rotation.waiting_for_operators, for_operators.to_owned()),
-        (&authority.absent_nodes, format!("absent nodes still trust the old CA; on each, run {rejoin}")),
-        (
-            &authority.locked_out_operators,
-            format!(
-                "locked-out operators must run {rejoin} before any other command; if that fails, revoke them and add them again"
-            ),
-        ),
-    ];
-    let due = hints.into_iter().filter(|(names, _)| !names.is_empty() && !rotation.urgent);
-    due.map(|(_, hint)| Message::default().with_hint(hint)).collect()
 }
 
 pub(super) async fn rejoin_host(session: &Session, ca: Option<Digest>) -> anyhow::Result<Exit> {

@@ -3,9 +3,9 @@
 use crate::connection::{Session, Target, answer, present};
 use crate::output::human;
 use crate::prompt::confirm::confirmed;
+use crate::view::authority::exposed_text;
 use relupd_core::format::Change;
-use relupd_core::state::https::KEYS;
-use relupd_core::{Message, bail, ensure, message};
+use relupd_core::{bail, ensure};
 use relupd_proto::api::v1;
 use std::io::{self, IsTerminal as _};
 
@@ -126,22 +126,4 @@ async fn members(session: &Session) -> anyhow::Result<(Vec<Member>, Vec<Member>)
     };
     let operators = answer(session.operators().list_operators(v1::ListOperatorsRequest {}).await)?.operators;
     Ok((cluster.nodes.into_iter().map(node).collect(), operators.into_iter().map(operator).collect()))
-}
-
-fn exposed_text(exposed: &[v1::ExposedSecret]) -> Message {
-    if exposed.is_empty() {
-        return "no removed host could decrypt a current secret".into();
-    }
-    let line = |v1::ExposedSecret { app, name, nodes }: &v1::ExposedSecret| match app.as_str() {
-        "" => format!("\n  the URL and signing secret of webhook {name} (on {})", nodes.join(", ")),
-        app if name == KEYS => format!(
-            "\n  the HTTPS keys of app {app} (on {}); run `relupctl app certificate renew {app} --force`, and replace your own",
-            nodes.join(", ")
-        ),
-        app => format!("\n  secret {name} of app {app} (on {})", nodes.join(", ")),
-    };
-    message!(
-        "removed hosts could decrypt:{}", exposed.iter().map(line).collect::<String>();
-        hint: "change each where it is used, then run `relupctl app secret set APP NAME` or `relupctl notify set NAME`"
-    )
 }

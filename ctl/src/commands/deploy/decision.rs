@@ -2,10 +2,10 @@
 
 use super::address;
 use super::args::DeployArgs;
-use super::text::Preview;
 use crate::prompt::risk::{self, Risk};
 use crate::rollout::deployed::Deployed;
 use crate::transfer::cookie;
+use crate::view::deploy::Preview;
 use crate::view::plan::would_be_refused;
 use relupd_core::spec::{AppSpec, DriverKind, MethodPolicy};
 use relupd_core::{Message, bail, message};

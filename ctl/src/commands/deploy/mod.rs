@@ -9,7 +9,6 @@ mod https;
 mod peers;
 mod reverts;
 mod secrets;
-mod text;
 
 pub(crate) use args::DeployArgs;
 
@@ -22,6 +21,7 @@ use crate::prompt::risk;
 use crate::rollout::deployed::Deployed;
 use crate::rollout::start::start;
 use crate::scope::Scope;
+use crate::view;
 use crate::view::certificate::note_problems;
 use decision::{Decision, NOTHING, Next};
 use relupd_core::{bail, ensure};
@@ -104,7 +104,7 @@ async fn prepare(
     let facts = gather::facts(args, scope, selected, session).await?;
     let app = facts.deployed.app.as_ref();
     let preview = decision::preview(spec, &facts);
-    session.format.print_next(&preview, |preview| text::preview(preview, app, session.verbose))?;
+    session.format.print_next(&preview, |preview| view::deploy::preview(preview, app, session.verbose))?;
     let Decision { next, question } = decision::decide(args, &facts)?;
     if let Some(question) = question {
         ensure!(agrees(question).await?, "cancelled; nothing was deployed");

@@ -6,6 +6,7 @@ use crate::hosts::drain::{apps_that_need, wait_until_drained};
 use crate::hosts::serving;
 use crate::prompt::confirm::{confirm_if_interactive, confirm_quorum_loss, is_interactive};
 use crate::scope::time_limit;
+use crate::view::node::drained_text;
 use clap::Args;
 use relupd_proto::api::v1;
 use relupd_proto::downtime::Downtime;
@@ -69,34 +70,6 @@ pub(super) async fn drain(args: DrainArgs, session: &Session) -> anyhow::Result<
     session.format.note(format!("return it to service with `relupctl node undrain {}`", node.name));
     let has_failed = node.drain.is_some_and(|drain| !drain.failed_hooks.is_empty());
     Ok(if has_failed { Exit::Incomplete } else { Exit::Done })
-}
-
-/// `apps` names those that no other host serves.
-fn drained_text(node: &v1::Node, apps: &str) -> String {
-    match &node.drain {
-        None => format!("{} is no longer drained", node.name),
-        Some(drain) if node.liveness() == v1::Liveness::Dead => {
-            let apps = if drain.keeps_apps { "" } else { "; its apps will stop if it returns" };
-            format!("{} is drained but unreachable{apps}", node.name)
-        }
-        Some(drain) if !drain.failed_hooks.is_empty() => {
-            let failures = drain.failed_hooks.join("\n");
-            format!("{} is drained and its apps have stopped, but a hook failed:\n{failures}", node.name)
-        }
-        Some(drain) if drain.keeps_apps && !apps.is_empty() => {
-            format!(
-                "{} is drained, with its apps still running; shutting it down takes {apps} down",
-                node.name
-            )
-        }
-        Some(_) if !apps.is_empty() => {
-            format!("{} is drained and can be shut down; no host is serving {apps}", node.name)
-        }
-        Some(drain) if drain.keeps_apps => {
-            format!("{} is drained, with its apps still running; safe to shut down", node.name)
-        }
-        Some(_) => format!("{} is drained; safe to shut down", node.name),
-    }
 }
 
 pub(super) async fn undrain(node: String, wait: bool, session: &Session) -> anyhow::Result<Exit> {

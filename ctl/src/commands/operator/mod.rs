@@ -8,10 +8,10 @@ use crate::error::exit::Exit;
 use crate::files::MAX_TEXT_MIB;
 use crate::identity::role::RoleArg;
 use crate::identity::{self, Issued, VARIABLE};
-use crate::output::{self, human, table};
+use crate::output::{self, human};
 use crate::scope::Scope;
+use crate::view::operator::operators_table;
 use clap::Subcommand;
-use jiff::Timestamp;
 use relupd_core::message;
 use relupd_proto::api::v1;
 use relupd_release::saved::read_at_most;
@@ -187,24 +187,4 @@ async fn add(session: &Session, name: String, role: RoleArg, out: Option<PathBuf
         directory.display()
     ));
     Ok(())
-}
-
-fn operators_table(operators: &[v1::Operator], now: Timestamp, verbose: bool) -> String {
-    if operators.is_empty() {
-        return "no operators yet; add one with `relupctl operator add NAME --role ROLE`".to_owned();
-    }
-    let mut header = vec!["operator", "role", "added", "expires"];
-    header.extend(verbose.then_some("serial"));
-    let mut table = table(&header);
-    for operator in operators {
-        let mut row = vec![
-            operator.name.clone(),
-            human::label(operator.role()) + if operator.console { ", console" } else { "" },
-            human::ago(operator.added_at.as_ref(), now),
-            human::ago(operator.expires_at.as_ref(), now),
-        ];
-        row.extend(verbose.then(|| operator.serial.clone()));
-        table.add_row(row);
-    }
-    table.text()
 }

@@ -5,12 +5,11 @@
 use crate::connection::{Session, answer};
 use crate::error::exit::Exit;
 use crate::files::{self, MAX_TEXT_MIB};
-use crate::output::human;
 use crate::transfer::relup::{announce, derive_one, find_appups, syntax_error};
-use crate::view::checks::reasons_text;
+use crate::view::relup::{derived_text, made_text};
 use clap::Args;
 use relupd_core::{bail, message};
-use relupd_proto::api::v1::{self, Appup, MissingAppup};
+use relupd_proto::api::v1::{self, Appup};
 use relupd_release::saved;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -77,22 +76,6 @@ async fn derive(session: &Session, args: RelupArgs, appups: Vec<Appup>) -> anyho
     Ok(Exit::Done)
 }
 
-fn derived_text(derived: &v1::DeriveRelupResponse, verbose: bool) -> String {
-    let v1::Release { name, version, .. } = derived.release.clone().unwrap_or_default();
-    let appups = match derived.by_appup.as_slice() {
-        [] => String::new(),
-        some => format!(", with the appup of {}", some.join(", ")),
-    };
-    let reasons = match reasons_text(&derived.reasons) {
-        Some(text) if verbose => text + "\n",
-        Some(_) | None => String::new(),
-    };
-    format!(
-        "{}\n{reasons}derived a relup for {name} between {} and {version}{appups}",
-        derived.verdict, derived.from
-    )
-}
-
 /// Requests the relup, and retries with the project's appups if the releases are missing any of them.
 async fn make(session: &Session, mut request: v1::MakeRelupRequest) -> anyhow::Result<v1::MakeRelupResponse> {
     let made = answer(session.releases().make_relup(request.clone()).await)?;
@@ -118,25 +101,4 @@ fn read_appup(path: &Path) -> anyhow::Result<v1::Appup> {
         bail!("{}: {why}", path.display());
     }
     Ok(v1::Appup { application: application.to_owned(), content })
-}
-
-fn made_text(made: &v1::MakeRelupResponse, from: &[String], verbose: bool) -> String {
-    match &made.release {
-        Some(release) => format!(
-            "generated a relup for {} {}: from {} and back (digest {}, was {})",
-            release.name,
-            release.version,
-            from.join(", "),
-            human::digest(&release.manifest, verbose),
-            human::digest(&release.pushed_manifest, verbose)
-        ),
-        None => made.missing.iter().map(missing_text).collect::<Vec<_>>().join("\n\n"),
-    }
-}
-
-fn missing_text(appup: &MissingAppup) -> String {
-    let MissingAppup { application, from, to, template } = appup;
-    format!(
-        "application {application} ({from} -> {to}) has no appup; template for {application}.appup:\n\n{template}"
-    )
 }

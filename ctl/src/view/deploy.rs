@@ -1,24 +1,24 @@
 //! What a deploy says before it asks.
 
+use super::{migrations, plan, plan_nodes};
 use crate::output::{human, with_hints};
-use crate::view::{migrations, plan, plan_nodes};
 use relupd_proto::api::v1;
 use serde::Serialize;
 use std::collections::BTreeSet;
 
 /// What a deploy would do. The first line of its JSON output.
 #[derive(Serialize)]
-pub(super) struct Preview {
-    pub(super) release: v1::Release,
+pub(crate) struct Preview {
+    pub(crate) release: v1::Release,
     /// `None` if no node would change.
-    pub(super) plan: Option<v1::Plan>,
+    pub(crate) plan: Option<v1::Plan>,
     /// The keys in which the spec differs from the applied one.
-    pub(super) changed_keys: Vec<String>,
-    pub(super) warnings: Vec<String>,
+    pub(crate) changed_keys: Vec<String>,
+    pub(crate) warnings: Vec<String>,
 }
 
 /// `app` is the app before the deploy.
-pub(super) fn preview(
+pub(crate) fn preview(
     Preview { plan, changed_keys, warnings, .. }: &Preview,
     app: Option<&v1::App>,
     verbose: bool,
