@@ -5,3 +5,4 @@
 pub(crate) mod confirm;
 pub(crate) mod hidden;
 pub(crate) mod risk;
+pub(crate) mod terminal;

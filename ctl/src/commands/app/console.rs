@@ -1,16 +1,14 @@
 //! `relupctl app console`. Lines are edited locally and sent whole, so typing does not wait for the network.
 
-mod terminal;
-
 use crate::connection::{Session, answer};
 use crate::error::Context as _;
 use crate::error::exit::ServerError;
 use crate::output::{OutputFormat, with_colours};
+use crate::prompt::terminal::{Terminal, Typed};
 use relupd_core::ensure;
 use relupd_proto::api::v1;
 use relupd_proto::api::v1::console_request::Action;
 use std::time::Duration;
-use terminal::{Terminal, Typed};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;

@@ -24,7 +24,7 @@ const MAX_QUEUED: usize = 64;
 /// Resets colours and turns off bracketed paste.
 const RESET: &str = "\x1b[0m\x1b[?2004l";
 
-pub(super) enum Typed {
+pub(crate) enum Typed {
     Line(String),
     /// With the line up to the cursor.
     Tab(String),
@@ -32,7 +32,7 @@ pub(super) enum Typed {
     End,
 }
 
-pub(super) struct Terminal {
+pub(crate) struct Terminal {
     prompts: Sender<String>,
     typed: UnboundedReceiver<rustyline::Result<Typed>>,
     completions: Sender<v1::Completion>,
@@ -48,7 +48,7 @@ pub(super) struct Terminal {
 }
 
 impl Terminal {
-    pub(super) fn open(is_vi: bool) -> anyhow::Result<Self> {
+    pub(crate) fn open(is_vi: bool) -> anyhow::Result<Self> {
         let config = Config::builder()
             .auto_add_history(true)
             .completion_type(CompletionType::List)
@@ -86,12 +86,12 @@ impl Terminal {
         })
     }
 
-    pub(super) const fn is_real(&self) -> bool {
+    pub(crate) const fn is_real(&self) -> bool {
         self.modes_before.is_some()
     }
 
     /// Prompts for a line, which [`Self::typed`] returns.
-    pub(super) fn read(&mut self, prompt: String) -> anyhow::Result<()> {
+    pub(crate) fn read(&mut self, prompt: String) -> anyhow::Result<()> {
         if self.is_editing {
             return Ok(());
         }
@@ -103,18 +103,18 @@ impl Terminal {
         Ok(self.prompts.send(prompt)?)
     }
 
-    pub(super) async fn typed(&mut self) -> rustyline::Result<Typed> {
+    pub(crate) async fn typed(&mut self) -> rustyline::Result<Typed> {
         let typed = self.typed.recv().await.unwrap_or(Ok(Typed::End));
         self.is_editing = matches!(typed, Ok(Typed::Tab(_)));
         self.is_cut_off = !matches!(typed, Ok(Typed::End));
         typed
     }
 
-    pub(super) fn complete(&self, completion: v1::Completion) {
+    pub(crate) fn complete(&self, completion: v1::Completion) {
         let _or_ended = self.completions.send(completion);
     }
 
-    pub(super) fn print(&mut self, text: String) -> io::Result<()> {
+    pub(crate) fn print(&mut self, text: String) -> io::Result<()> {
         match &self.above {
             _ if text.is_empty() => {}
             Some(above) if self.is_editing => drop(above.try_send(text)),
@@ -127,7 +127,7 @@ impl Terminal {
     }
 
     /// The number of columns, if it has changed.
-    pub(super) fn new_width(&mut self) -> Option<u32> {
+    pub(crate) fn new_width(&mut self) -> Option<u32> {
         let width = tcgetwinsize(stdout()).ok()?.ws_col.into();
         (std::mem::replace(&mut self.width, width) != width).then_some(width)
     }
