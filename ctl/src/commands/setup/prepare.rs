@@ -8,14 +8,12 @@ use crate::hosts::ports::PortsFlag;
 use crate::hosts::setup::access::{self, Access};
 use crate::hosts::setup::apply::Work;
 use crate::hosts::setup::builder::{self, Choice, Laptop};
-use crate::hosts::setup::node::Node;
 use crate::hosts::setup::plan::{self, Plan, Request};
 use crate::hosts::setup::step::Step;
 use crate::hosts::setup::toolchain::Toolchain;
 use crate::hosts::setup::{addresses, probe};
 use crate::hosts::survey::Survey;
 use crate::hosts::tunnel;
-use crate::hosts::tunnel_keys::TunnelKeys;
 use crate::output::human;
 use crate::project::Selected;
 use crate::prompt::confirm::agrees;
@@ -64,8 +62,7 @@ pub(super) async fn prepare(
     failures.extend(network.failures);
     plan.leave_out(failures);
     ensure!(!plan.nodes.is_empty(), "no host can be set up");
-    add_forwarding(&mut plan.nodes);
-    add_tunnel_keys(&mut plan, ci_keys.as_deref());
+    plan::add_tunnel_steps(&mut plan, ci_keys.as_deref());
     let installs = plan.nodes.iter().any(|node| node.steps.contains(&Step::Install));
     let package = installs.then(|| Package::choose(given, &plan.architecture)).transpose()?;
     let operator = access.new_operator(plan.nodes.iter().find_map(|node| node.facts.operators.as_deref()));
@@ -111,38 +108,6 @@ fn ports_flag(args: &SetupArgs, spec: Option<&AppSpec>) -> anyhow::Result<Option
     Ok(None)
 }
 
-/// An identity that was made for a single server knows only its address on loopback, and CI's cannot be updated. So that
-/// address keeps leading to a daemon, on every host.
-fn add_forwarding(nodes: &mut [Node]) {
-    let former = nodes.iter().find_map(|node| {
-        node.moves_from().or(node.facts.tunnel.former_address).filter(|address| address.ip().is_loopback())
-    });
-    let Some(from) = former else { return };
-    for node in nodes.iter_mut().filter(|node| !node.address.ip().is_loopback()) {
-        if node.facts.tunnel.forwarded_to != Some(node.address) {
-            node.steps.insert(Step::Forward { from });
-        }
-    }
-}
-
-fn add_tunnel_keys(plan: &mut Plan, new_ci_keys: Option<&str>) {
-    let addresses = plan.addresses();
-    let nodes = plan.nodes.clone();
-    let members = Vec::from_iter(nodes.iter().filter(|node| !node.joins()).map(|node| &node.facts));
-    for node in &mut plan.nodes {
-        let mut wanted = TunnelKeys::wanted(&node.facts, &members);
-        if let Some(keys) = new_ci_keys {
-            wanted.replace_ci(keys);
-        }
-        let account = &node.facts.tunnel;
-        let is_outdated = !wanted.is_empty()
-            && (node.forwards().is_some() || account.addresses != tunnel::destinations(account, &addresses));
-        if is_outdated || wanted != TunnelKeys::of(&node.facts) {
-            node.steps.insert(Step::UpdateTunnel { keys: wanted.to_string() });
-        }
-    }
-}
-
 /// Returns the host that is to build for this machine. `built` is the project, unless it has its own build host.
 async fn choose_builder(
     args: &SetupArgs,
@@ -185,16 +150,13 @@ async fn equip_builder(work: &mut Work, scope: &Scope, built: Option<&Selected>)
     let Some(index) = nodes.iter().position(|node| work.builder.as_ref() == Some(&node.host)) else {
         return Ok(());
     };
-    let facts = &nodes[index].facts.build;
-    if !(facts.is_builder && facts.is_allowed) {
-        nodes[index].steps.insert(Step::PrepareBuilds);
-    }
+    plan::add_builder(&mut nodes[index]);
     let Some(Selected { spec, build, .. }) = built else { return Ok(()) };
     let project = scope.project()?;
     let hosts = Vec::from_iter(nodes.iter().filter(|node| node.runs(spec)));
     let toolchain =
         Toolchain::choose((project, scope.global.environment()), build, &nodes[index], &hosts).await?;
-    nodes[index].require_packages(builder::packages(&toolchain.build, build.tool_in(project.directory())));
+    plan::add_builder_packages(&mut nodes[index], &toolchain.build, build.tool_in(project.directory()));
     work.toolchain = Some(toolchain);
     Ok(())
 }

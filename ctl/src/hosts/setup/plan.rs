@@ -1,13 +1,16 @@
 //! Decides which cluster the hosts form, and what each of them needs.
 
-use super::app;
 use super::network::{self, Network};
 use super::node::{Node, free_name, node_name, selects};
 use super::step::Step;
+use super::{app, builder};
 use crate::hosts::facts::{AppFacts, Configured, Facts, Status};
 use crate::hosts::failure::Failure;
 use crate::hosts::ports::{self, ClosedPorts, OwnApp, PortsFlag};
-use crate::hosts::proxy;
+use crate::hosts::tunnel_keys::TunnelKeys;
+use crate::hosts::{proxy, tunnel};
+use crate::project::Build;
+use crate::project::tool::Tool;
 use crate::ssh::Host;
 use ipnet::IpNet;
 use relupd_core::spec::{AppSpec, ServiceKind};
@@ -160,6 +163,57 @@ pub(crate) fn make(
     }
     let apps = request.spec.into_iter().chain(others).cloned().collect();
     Ok(Plan { nodes, apps, cluster, network: net, architecture, notes, unplaced })
+}
+
+/// Adds the steps that depend on the addresses of all nodes, so it must follow [`Plan::leave_out`].
+pub(crate) fn add_tunnel_steps(plan: &mut Plan, new_ci_keys: Option<&str>) {
+    add_forwarding(&mut plan.nodes);
+    add_tunnel_keys(plan, new_ci_keys);
+}
+
+/// An identity that was made for a single server knows only its address on loopback, and CI's cannot be updated. So that
+/// address keeps leading to a daemon, on every host.
+fn add_forwarding(nodes: &mut [Node]) {
+    let former = nodes.iter().find_map(|node| {
+        node.moves_from().or(node.facts.tunnel.former_address).filter(|address| address.ip().is_loopback())
+    });
+    let Some(from) = former else { return };
+    for node in nodes.iter_mut().filter(|node| !node.address.ip().is_loopback()) {
+        if node.facts.tunnel.forwarded_to != Some(node.address) {
+            node.steps.insert(Step::Forward { from });
+        }
+    }
+}
+
+fn add_tunnel_keys(plan: &mut Plan, new_ci_keys: Option<&str>) {
+    let addresses = plan.addresses();
+    let nodes = plan.nodes.clone();
+    let members = Vec::from_iter(nodes.iter().filter(|node| !node.joins()).map(|node| &node.facts));
+    for node in &mut plan.nodes {
+        let mut wanted = TunnelKeys::wanted(&node.facts, &members);
+        if let Some(keys) = new_ci_keys {
+            wanted.replace_ci(keys);
+        }
+        let account = &node.facts.tunnel;
+        let is_outdated = !wanted.is_empty()
+            && (node.forwards().is_some() || account.addresses != tunnel::destinations(account, &addresses));
+        if is_outdated || wanted != TunnelKeys::of(&node.facts) {
+            node.steps.insert(Step::UpdateTunnel { keys: wanted.to_string() });
+        }
+    }
+}
+
+/// Lets the node build releases. The user chooses the builder among the hosts that remain.
+pub(crate) fn add_builder(node: &mut Node) {
+    let facts = &node.facts.build;
+    if !(facts.is_builder && facts.is_allowed) {
+        node.steps.insert(Step::PrepareBuilds);
+    }
+}
+
+/// `build` has the toolchain that was chosen for this builder.
+pub(crate) fn add_builder_packages(node: &mut Node, build: &Build, tool: Option<Tool>) {
+    node.require_packages(builder::packages(build, tool));
 }
 
 /// Setup never labels an existing node: another label can move any app of the cluster.
