@@ -1,4 +1,4 @@
-//! Asks the operator for consent or for a secret.
+//! Asks the operator for consent, for a secret, or for the lines of a console.
 //!
 //! A question belongs here, with what happens when nobody can answer it. The caller decides whether to ask.
 
