@@ -1,7 +1,7 @@
 //! Works on the machines of a cluster, mostly as root over ssh.
 //!
-//! This layer inspects hosts, installs the daemon, manages ssh access and takes backups. It also drains, reboots and removes
-//! nodes, and upgrades relupd. The programs in `scripts` run on the hosts.
+//! This layer inspects hosts, installs the daemon, manages ssh access and takes backups. It also drains, reboots
+//! and removes nodes, and upgrades relupd. The programs in `scripts` run on the hosts.
 
 pub(crate) mod app_setup;
 pub(crate) mod backup;
