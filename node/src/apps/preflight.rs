@@ -172,18 +172,20 @@ pub(super) async fn proxy_check(
     let is_down = seen.is_none_or(|seen| seen.running == Running::Down);
     let vm = open.erlang(app.name()).map(|erlang| erlang.app_vm.clone());
     let facts = match vm {
-        Some(vm) => vm.facts().await.ok().flatten(),
-        None => None,
+        Some(vm) => vm.facts().await,
+        None => Ok(None),
     };
-    let mut others = ListeningSocket::all()
-        .ok_or_warn("cannot check whether the proxy's ports are free")
-        .unwrap_or_default();
-    match facts {
-        Some(facts) => others.retain(|socket| !facts.process.sockets.contains(socket)),
-        None if is_down => {}
-        // Any socket may be the app's own.
-        None => others.clear(),
-    }
+    let all = ListeningSocket::all().map_err(|error| Message::of(&error));
+    let others = all.and_then(|mut others| {
+        match facts {
+            Ok(Some(facts)) => others.retain(|socket| !facts.process.sockets.contains(socket)),
+            Ok(None) | Err(_) if is_down => {}
+            // Any socket may be the app's own.
+            Ok(None) => others.clear(),
+            Err(error) => return Err(Message::of(&error)),
+        }
+        Ok(others)
+    });
     let available = proxy.check_available().await;
     Some(check_proxy(&ProxyFacts { available, unbound, app: address, others, is_behind_proxy }))
 }

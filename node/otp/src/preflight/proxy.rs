@@ -14,8 +14,8 @@ pub struct ProxyFacts {
     pub unbound: Vec<SocketAddr>,
     /// The app's address in slot a.
     pub app: SocketAddr,
-    /// The sockets of everything but the app's VM, which releases its own when it stops.
-    pub others: Vec<ListeningSocket>,
+    /// The sockets of everything but the app's VM, which releases its own when it stops. The error says why they are unknown.
+    pub others: Result<Vec<ListeningSocket>, Message>,
     /// Whether the app is behind the proxy on this node already.
     pub is_behind_proxy: bool,
 }
@@ -25,7 +25,7 @@ pub struct ProxyFacts {
 pub fn check_proxy(facts: &ProxyFacts) -> Check {
     let taken = |address: &SocketAddr, whose: &str| {
         let port = address.port();
-        facts.others.iter().any(|socket| conflicts(socket, *address)).then(|| {
+        facts.others.iter().flatten().any(|socket| conflicts(socket, *address)).then(|| {
             message!(
                 "another program listens on port {port}, which {whose} needs";
                 hint: "stop it (see `ss -tlpn sport = {port}`), or move one of them to another port"
@@ -36,7 +36,10 @@ pub fn check_proxy(facts: &ProxyFacts) -> Check {
         .or_else(|| facts.unbound.iter().find_map(|address| taken(address, "the proxy")))
         .or_else(|| taken(&facts.app, "the app"));
     let result = match problem {
-        None => CheckResult::Passed,
+        None => match &facts.others {
+            Ok(_) => CheckResult::Passed,
+            Err(why) => warning(why.clone().context("cannot check whether the ports are free")),
+        },
         Some(problem) if facts.is_behind_proxy => warning(problem),
         Some(problem) => {
             let (reason, remedy) = reason_and_remedy(problem);
@@ -62,12 +65,12 @@ mod tests {
             available: Ok(()),
             unbound: vec!["0.0.0.0:80".parse().unwrap()],
             app: "127.0.0.1:4000".parse().unwrap(),
-            others: vec![ListeningSocket {
+            others: Ok(vec![ListeningSocket {
                 is_udp: false,
                 address: other.parse().unwrap(),
                 uid: 0,
                 inode: 1,
-            }],
+            }]),
             is_behind_proxy: false,
         }
     }
@@ -90,5 +93,15 @@ mod tests {
         assert_eq!(check_proxy(&broken).result, refused);
         let result = check_proxy(&ProxyFacts { is_behind_proxy: true, ..broken }).result;
         assert!(matches!(result, CheckResult::Warning { .. }));
+    }
+
+    #[test]
+    fn unknown_sockets_do_not_pass_as_free_ports() {
+        let unknown = ProxyFacts { others: Err(message!("no access")), ..facts("0.0.0.0:22") };
+        let result = check_proxy(&unknown).result;
+        assert!(
+            matches!(&result, CheckResult::Warning { reason } if reason.contains("no access")),
+            "{result:?}"
+        );
     }
 }
