@@ -62,9 +62,9 @@ pub(super) fn build<'a>(
 
 fn check_leaf(leaf: &X509Certificate<'_>, now: Timestamp) -> Result<(), Message> {
     check_dates("the certificate", leaf, now)?;
-    let usage = leaf.key_usage().ok().flatten();
-    let may_handshake =
-        usage.is_none_or(|usage| usage.value.digital_signature() || usage.value.key_encipherment());
+    let may_handshake = leaf.key_usage().is_ok_and(|usage| {
+        usage.is_none_or(|usage| usage.value.digital_signature() || usage.value.key_encipherment())
+    });
     ensure!(
         is_for_servers(leaf) && may_handshake,
         "the certificate is not for TLS servers";
@@ -85,15 +85,17 @@ fn check_issuer(
         "the chain is broken: {subject} does not match the signature of the one that it should have issued"
     );
     check_dates(&subject, issuer, now)?;
-    let is_ca = match issuer.basic_constraints().ok().flatten() {
-        Some(constraints) => {
+    let is_ca = match issuer.basic_constraints() {
+        Ok(Some(constraints)) => {
             let depth = constraints.value.path_len_constraint;
             constraints.value.ca && depth.is_none_or(|depth| chain.len() - 1 <= depth as usize)
         }
         // Old roots have no extensions.
-        None => is_root(issuer),
+        Ok(None) => is_root(issuer),
+        Err(_) => false,
     };
-    let may_sign = issuer.key_usage().ok().flatten().is_none_or(|usage| usage.value.key_cert_sign());
+    let may_sign =
+        issuer.key_usage().is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign()));
     ensure!(is_ca && may_sign, "{subject} is not allowed to issue the others");
     ensure!(is_for_servers(issuer), "{subject} is not for TLS servers");
     Ok(())
@@ -158,4 +160,27 @@ fn name(name: &X509Name<'_>) -> String {
 
 pub(super) fn timestamp(time: ASN1Time) -> Timestamp {
     Timestamp::from_second(time.timestamp()).unwrap_or(Timestamp::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_malformed_key_usage_does_not_pass_as_an_absent_one() {
+        const KEY_USAGE: &[u64] = &[2, 5, 29, 15];
+        const DER_NULL: [u8; 2] = [5, 0];
+        let key = rcgen::KeyPair::generate().unwrap();
+        for is_malformed in [false, true] {
+            let mut params = rcgen::CertificateParams::new(vec!["shop.example".to_owned()]).unwrap();
+            if is_malformed {
+                params
+                    .custom_extensions
+                    .push(rcgen::CustomExtension::from_oid_content(KEY_USAGE, DER_NULL.to_vec()));
+            }
+            let signed = params.self_signed(&key).unwrap();
+            let (_, leaf) = x509_parser::parse_x509_certificate(signed.der()).unwrap();
+            assert_eq!(check_leaf(&leaf, relupd_sys::clock::wall()).is_err(), is_malformed);
+        }
+    }
 }
