@@ -101,12 +101,10 @@ fn list(directory: &Path) -> io::Result<Vec<(PathBuf, CrashDump)>> {
     Ok(dumps)
 }
 
-/// `None` if the file is not a dump, or not yet.
+/// `None` if the file is not a dump, or not yet, or if a start of the app has just renamed it.
 fn describe(path: &Path) -> Option<CrashDump> {
     let found = path.symlink_metadata().ok().filter(fs::Metadata::is_file)?;
-    let head = read(path, 0, HEAD).ok()?;
-    let slogan =
-        String::from_utf8_lossy(&head).lines().find_map(|line| line.strip_prefix("Slogan: "))?.to_owned();
+    let slogan = slogan_in(read(path, 0, HEAD))?;
     let name = if path.ends_with(NEXT) {
         let begun = Timestamp::try_from(found.created().or_else(|_| found.modified()).ok()?).ok()?;
         begun.strftime("%Y%m%dT%H%M%S%.3fZ").to_string()
@@ -114,6 +112,16 @@ fn describe(path: &Path) -> Option<CrashDump> {
         path.file_name()?.to_str()?.strip_suffix(".dump")?.to_owned()
     };
     Some(CrashDump { name, size: found.len(), slogan })
+}
+
+/// An unreadable dump gets the error as its slogan, so that it is listed, and renamed before the next crash overwrites it.
+fn slogan_in(head: io::Result<Vec<u8>>) -> Option<String> {
+    let head = match durable::if_found(head) {
+        Ok(head) => head?,
+        Err(error) => return Some(format!("cannot read the dump: {error}")),
+    };
+    let text = String::from_utf8_lossy(&head);
+    text.lines().find_map(|line| line.strip_prefix("Slogan: ")).map(str::to_owned)
 }
 
 /// Whether this file is a dump that has grown lately. Its content tells, because an app can give it any name.
@@ -204,5 +212,12 @@ mod tests {
         }
         let kept: Vec<_> = list(directory.path()).unwrap().into_iter().map(|(_, dump)| dump.name).collect();
         assert_eq!(kept, ["0", "1", "4"]);
+    }
+
+    #[test]
+    fn an_unreadable_dump_is_still_a_dump() {
+        let slogan = slogan_in(Err(io::Error::other("bad sector")));
+        assert_eq!(slogan.as_deref(), Some("cannot read the dump: bad sector"));
+        assert_eq!(slogan_in(Err(io::ErrorKind::NotFound.into())), None);
     }
 }
