@@ -50,14 +50,16 @@ fn written_in_tree(layout: &Layout, path: &Path) -> Result<Option<(PathBuf, Opti
     let found = find_matches(tree.root(), &parts.join("/"))?.into_iter().map(|path| tree.root().join(path));
     let written =
         found.into_iter().find(|path| fs::symlink_metadata(path).is_ok_and(|found| !found.is_symlink()));
-    Ok(written.map(|path| (path, modified(&layout.release(&pointer.release).join(MARKER)))))
+    let Some(written) = written else { return Ok(None) };
+    let placed_at = modified(&layout.release(&pointer.release).join(MARKER))?;
+    Ok(Some((written, placed_at)))
 }
 
 /// Copies the files that the target lacks, and those that the app has written since they were last copied, as it does after
 /// a rollback.
 fn carry_over(written: &Path, target: &Path, placed_at: Option<SystemTime>) -> Result<(), PathError> {
     if !written.is_dir() {
-        let is_newer = placed_at.is_some() && modified(written) > placed_at.max(modified(target));
+        let is_newer = placed_at.is_some() && modified(written)? > placed_at.max(modified(target)?);
         return if is_newer || !exists(target)? { copy(written, target) } else { Ok(()) };
     }
     fs::create_dir_all(target).at(target)?;
@@ -81,14 +83,16 @@ struct Shipped {
 }
 
 impl Shipped {
+    /// A file that cannot be read is not equal, so the shared one is kept as the app's.
     fn equals(&self, content: &[u8]) -> bool {
-        modified(&self.path).is_some_and(|at| at <= self.placed_at)
+        modified(&self.path).is_ok_and(|at| at.is_some_and(|at| at <= self.placed_at))
             && fs::read(&self.path).is_ok_and(|shipped| shipped == content)
     }
 }
 
-fn modified(path: &Path) -> Option<SystemTime> {
-    path.metadata().and_then(|found| found.modified()).ok()
+/// `None` if there is no such file.
+fn modified(path: &Path) -> Result<Option<SystemTime>, PathError> {
+    durable::if_found(path.metadata().and_then(|found| found.modified())).at(path)
 }
 
 /// The content that other versions shipped at this path.
@@ -97,7 +101,8 @@ fn other_shipped(layout: &Layout, tree: &Path, unversioned: &Path) -> Result<Vec
         entries(&layout.versions())?.into_iter().map(|entry| entry.path()).filter(|path| path != tree);
     let shipped = |tree: PathBuf| {
         let version = tree.file_name()?.to_str()?.parse().ok()?;
-        let placed_at = modified(&layout.release(&version).join(MARKER))?;
+        // If a version cannot be read, its content counts as the app's, and is kept.
+        let placed_at = modified(&layout.release(&version).join(MARKER)).ok()??;
         Some(Shipped { path: tree.join(SHIPPED).join(unversioned), placed_at })
     };
     Ok(trees.filter_map(shipped).filter(|one| one.path.exists()).collect())
@@ -303,5 +308,17 @@ mod tests {
         ] {
             assert_eq!(matches_pattern(name, pattern), like, "{name} {pattern}");
         }
+    }
+
+    #[test]
+    fn a_file_of_unknown_age_does_not_pass_as_unchanged() {
+        let directory = tempfile::tempdir().unwrap();
+        let written = directory.path().join("written");
+        let target = directory.path().join("target");
+        // A link to itself fails for root too.
+        std::os::unix::fs::symlink(&written, &written).unwrap();
+        fs::write(&target, "old").unwrap();
+        let error = carry_over(&written, &target, Some(SystemTime::UNIX_EPOCH)).unwrap_err();
+        assert_eq!(error.path, written);
     }
 }
