@@ -5,7 +5,11 @@ use super::settings::{LocalSettings, Stamp};
 use relupd_core::chain;
 use relupd_core::driver::Liveness;
 use relupd_host::driver::Driver;
+use relupd_sys::durable::if_found;
+use relupd_sys::failure::LogFailure as _;
 use std::collections::BTreeSet;
+use std::fs::Metadata;
+use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -14,10 +18,15 @@ use tokio::sync::watch;
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Unlike the mtime, the ctime also changes when an older copy is put back.
-async fn stamp(settings: &LocalSettings) -> Stamp {
+/// `None` means that the file cannot be inspected, and so may have changed.
+async fn stamp(settings: &LocalSettings) -> Option<Stamp> {
     let path = settings.node.node.app_variables.join(format!("{}.env", settings.spec.name));
-    let found = tokio::fs::metadata(path).await.ok()?;
-    Some((found.ctime(), found.ctime_nsec(), found.len()))
+    stamp_of(tokio::fs::metadata(path).await)
+}
+
+fn stamp_of(metadata: io::Result<Metadata>) -> Option<Stamp> {
+    let found = if_found(metadata).ok_or_debug("cannot inspect the file of host variables")?;
+    Some(found.map(|found| (found.ctime(), found.ctime_nsec(), found.len())))
 }
 
 /// Publishes the names of the variables that have changed since the app started, and any problems in their file.
@@ -32,8 +41,10 @@ pub(super) async fn watch_variables(
     let mut checked_at = None;
     loop {
         let vm = liveness.borrow_and_update().clone();
-        let now = (vm, stamp(&settings).await);
-        if matches!(now.0, Liveness::Up { .. }) && checked_at.as_ref() != Some(&now) {
+        let found = stamp(&settings).await;
+        let now = (vm, found.flatten());
+        let may_differ = found.is_none() || checked_at.as_ref() != Some(&now);
+        if matches!(now.0, Liveness::Up { .. }) && may_differ {
             // Hold the driver only briefly: the worker cannot open the next one until this one is dropped.
             let Some(driver) = driver.upgrade() else { return };
             let checking = async { tokio::try_join!(driver.changed_variables(), driver.variable_problems()) };
@@ -64,7 +75,8 @@ pub(super) async fn watch_variables(
 
 /// Waits until the cluster knows how the current file differs from the running app's variables. May never return.
 pub(super) async fn until_reported(settings: &LocalSettings) {
-    let now = stamp(settings).await;
+    // Without a stamp, the last poll has to do.
+    let now = stamp(settings).await.flatten();
     let mut compared = settings.variables.compared.subscribe();
     let has_no_file = now.is_none() && compared.borrow().is_none();
     if has_no_file || !settings.has_numbers || *settings.liveness.borrow() == Liveness::Down {
@@ -88,4 +100,15 @@ pub(super) async fn until_reported(settings: &LocalSettings) {
             .is_none_or(|own| own.differs == names)
     });
     let _stopped = is_known.await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_cannot_be_inspected_is_not_an_absent_one() {
+        assert_eq!(stamp_of(Err(io::ErrorKind::NotFound.into())), Some(None));
+        assert_eq!(stamp_of(Err(io::ErrorKind::PermissionDenied.into())), None);
+    }
 }
