@@ -127,12 +127,8 @@ impl Renderer {
         what: &'static str,
         version: &ReleaseVersion,
     ) -> Result<bool> {
-        // A link must not outlive the settings that it was rendered with.
-        if self.is_rendered(version) {
-            return Ok(true);
-        }
         let is_named =
-            names_site_file(self.next_start(None).await).map_err(|error| from_link(what, error))?;
+            async { names_site_file(self.next_start(None).await).map_err(|error| from_link(what, error)) };
         self.needs_completion(what, version, is_named).await
     }
 
@@ -142,21 +138,26 @@ impl Renderer {
         what: &'static str,
         version: &ReleaseVersion,
     ) -> Result<bool> {
-        if self.is_rendered(version) {
-            return Ok(true);
-        }
-        let is_named =
-            names_site_file(self.next_start(None).await).ok_or_debug("cannot query the VM's variables");
-        self.needs_completion(what, version, is_named == Some(true)).await
+        let is_named = async {
+            let answer = names_site_file(self.next_start(None).await);
+            Ok(answer.ok_or_debug("cannot query the VM's variables") == Some(true))
+        };
+        self.needs_completion(what, version, is_named).await
     }
 
-    /// `is_named` tells whether one of the app's variables names a configuration file.
+    /// `is_named` tells whether one of the app's variables names a configuration file. It queries the VM, so it is
+    /// awaited only if the answer matters.
     async fn needs_completion(
         &self,
         what: &'static str,
         version: &ReleaseVersion,
-        is_named: bool,
+        is_named: impl Future<Output = Result<bool>>,
     ) -> Result<bool> {
+        // A link must not outlive the settings that it was rendered with.
+        if self.is_rendered(version) {
+            return Ok(true);
+        }
+        let is_named = is_named.await?;
         // The start script then uses a different file than the release handler would.
         let tree = self.root.layout.tree(version);
         if tree.is_standalone(&self.root.layout) && (is_named || tree.root().join("sys.config").exists()) {
