@@ -12,6 +12,7 @@ use relupd_core::state::rollout::Rollout;
 use relupd_net::membership::{GossipView, MnesiaGossip};
 use relupd_otp::queries::app_vm::{AppVm, Connections};
 use relupd_sys::clock::monotonic;
+use relupd_sys::failure::LogFailure as _;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -73,7 +74,7 @@ impl ConnectionWatcher {
     async fn lacks(&self) -> Option<Lacks> {
         let state = self.cluster.state();
         state.apps.get(&self.app).filter(|app| app.instances.len() > 1)?;
-        let connections = self.vm.connections().await.ok()?;
+        let connections = self.vm.connections().await.ok_or_debug("cannot query the VM's connections")?;
         let missing = self.peers(&state, &connections).into_iter().filter(|(_, is_connected)| !is_connected);
         let peers = missing.map(|(node, _)| node).take(MAX_LISTED).collect();
         let mnesia = connections
@@ -160,7 +161,9 @@ impl ConnectionWatcher {
         if *self.liveness.borrow() == Liveness::Down {
             return Some(BTreeSet::new());
         }
-        let connections = timeout(2 * POLL_IN_ROLLOUT, self.vm.connections()).await.ok()?.ok()?;
+        let what = "cannot query the VM's connections";
+        let answer = timeout(2 * POLL_IN_ROLLOUT, self.vm.connections()).await.ok_or_debug(what)?;
+        let connections = answer.ok_or_debug(what)?;
         let connected = self.peers(state, &connections).into_iter().filter(|(_, is_connected)| *is_connected);
         Some(connected.map(|(node, _)| node).collect())
     }

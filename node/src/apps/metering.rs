@@ -9,6 +9,7 @@ use relupd_core::site::{PERIOD, ProcessUsage};
 use relupd_host::limits::memory;
 use relupd_host::service::process::{self, Stat};
 use relupd_sys::clock::{Monotonic, monotonic, wall};
+use relupd_sys::failure::LogFailure as _;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,13 +53,14 @@ pub(crate) async fn meter_apps(host: Arc<HostContext>, metrics: Metrics) {
     }
 }
 
-/// The usage since the `last` reading. `None` if no VM runs.
+/// The usage since the `last` reading. `None` if no VM runs, or if it cannot be measured.
 async fn measure(
     host: &HostContext,
     app: &AppName,
     last: &mut Option<ProcessReading>,
 ) -> Option<ProcessUsage> {
-    let read = |pid| process::stat(pid).ok().flatten().filter(Stat::is_alive);
+    let what = "cannot measure an app's process";
+    let read = |pid| process::stat(pid).ok_or_debug(what).flatten().filter(Stat::is_alive);
     let at = monotonic();
     let mut usage = ProcessUsage::default();
     let stat = if let Some(before) = *last
@@ -71,7 +73,8 @@ async fn measure(
     } else {
         let vm = host.vm(app).ok()?;
         usage.restarted = last.is_some();
-        read(timeout(PID_TIMEOUT, vm.pid()).await.ok()?.ok()??)?
+        let answer = timeout(PID_TIMEOUT, vm.pid()).await.ok_or_debug(what)?;
+        read(answer.ok_or_debug(what)??)?
     };
     usage.memory = memory::used_by(stat.pid);
     *last = Some(ProcessReading { at, stat });

@@ -4,6 +4,8 @@ use crate::cluster::Cluster;
 use crate::config::Settings;
 use relupd_core::spec::root_on;
 use relupd_net::membership::DiskSpace;
+use relupd_sys::durable::if_found;
+use relupd_sys::failure::LogFailure as _;
 use rustix::fs::statvfs;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -23,7 +25,8 @@ pub(super) fn places(cluster: &Cluster, settings: &Settings) -> BTreeSet<PathBuf
 pub(super) fn measure(places: &BTreeSet<PathBuf>) -> Vec<DiskSpace> {
     let space = |place: &PathBuf| {
         // A release root may not exist yet.
-        let disk = statvfs(place).ok()?;
+        let found = if_found(statvfs(place).map_err(std::io::Error::from));
+        let disk = found.ok_or_debug("cannot measure a disk's free space")??;
         let (free, size) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
         Some(DiskSpace { path: place.display().to_string(), free, size })
     };

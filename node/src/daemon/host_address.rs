@@ -6,6 +6,7 @@ use super::member::RunningMember;
 use crate::config::Settings;
 use relupd_net::transport::addresses_on;
 use relupd_sys::clock::monotonic;
+use relupd_sys::failure::LogFailure as _;
 use std::net::{IpAddr, UdpSocket};
 use std::path::Path;
 use std::sync::Arc;
@@ -75,7 +76,8 @@ pub(super) async fn address_changed(
 
 /// The interface's addresses that can be bound. An IPv6 address is listed some time before it can be.
 fn usable(interface: &str) -> Vec<IpAddr> {
-    let mut carried = addresses_on(interface).unwrap_or_default();
+    let mut carried =
+        addresses_on(interface).ok_or_debug("cannot list the interface's addresses").unwrap_or_default();
     carried.retain(|address| UdpSocket::bind((*address, 0)).is_ok());
     carried
 }

@@ -340,7 +340,8 @@ impl AppMonitor {
     async fn proxy_totals(&self, vm: &AppVm) -> Option<ProxyTotals> {
         // The proxy's lock is shared, so an app that is not behind it must not wait there.
         self.context.cluster.state().apps.get(&self.app).filter(|app| app.uses_proxy())?;
-        let counts = timeout(COUNTED_WITHIN, self.context.proxy.counts(&self.app)).await.ok()??;
+        let counted = timeout(COUNTED_WITHIN, self.context.proxy.counts(&self.app)).await;
+        let counts = counted.ok_or_debug("cannot get the proxy's counts in time")??;
         let slot = vm.slot();
         let own = slot.of(&counts);
         Some(ProxyTotals { slot, responses: own.responses, server_errors: own.errors })

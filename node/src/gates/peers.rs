@@ -8,6 +8,7 @@ use relupd_core::ids::{NodeId, RolloutId};
 use relupd_core::words::Names as _;
 use relupd_net::peers::Peers;
 use relupd_proto::peer::v1::{AppQuestion, Nothing};
+use relupd_sys::failure::LogFailure as _;
 use std::time::Duration;
 
 /// A failure waits this long for a node that does not respond.
@@ -24,7 +25,9 @@ pub(super) async fn baselines(
     let question =
         &AppQuestion { app: rollout.plan.app.to_string(), inquiry: Some(AppQuery::Baseline(Nothing {})) };
     let ask = |node: NodeId| async move {
-        let answer = tokio::time::timeout(TIMEOUT, ask_peer(peers, node, question)).await.ok()?.ok()?;
+        let what = "cannot get a node's baseline";
+        let asked = tokio::time::timeout(TIMEOUT, ask_peer(peers, node, question)).await.ok_or_debug(what)?;
+        let answer = asked.ok_or_debug(what)?;
         Some((state.of(node), PeerBaseline::decode(&answer.data)?))
     };
     join_all(peers_to_ask(rollout, cluster.me()).into_iter().map(ask)).await.into_iter().flatten().collect()

@@ -17,6 +17,7 @@ use relupd_core::state::release::{ReleaseId, RevisionId};
 use relupd_core::state::rollout::{Because, Plan, PlanStep};
 use relupd_host::driver::checks::for_app;
 use relupd_release::verdict::Accepted;
+use relupd_sys::failure::LogFailure as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -120,7 +121,10 @@ async fn complete_older_answer(
     if !has(CheckId::SameErts) || has(CheckId::LibraryVersions) {
         return;
     }
-    let compared = async { releases.shipped(from, to, releases.scripts(from, to).await.ok()??).await.ok() };
+    let compared = async {
+        let scripts = releases.scripts(from, to).await.ok_or_debug("cannot read the releases' relup")??;
+        releases.shipped(from, to, scripts).await.ok_or_debug("cannot compare the releases")
+    };
     let mut checks = match timeout(COMPARE_TIMEOUT, compared).await.ok().flatten() {
         Some(changes) => verdict::checks(&verdict_on(&changes, None, &Accepted::default())),
         None => vec![verdict::not_compared()],

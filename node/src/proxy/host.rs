@@ -18,6 +18,7 @@ use relupd_core::slots::Slot;
 use relupd_core::{Message, message};
 use relupd_host::service::logs::requests::RequestLogs;
 use relupd_net::membership::Forwarding;
+use relupd_sys::failure::LogFailure as _;
 use relupd_sys::supervisor::Supervisor;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -86,7 +87,9 @@ impl HostProxy {
         let loader = Loader::new(service.clone(), files.clone(), Arc::clone(&master), child);
         let (sites, routes) = files.read();
         let authority_file = settings.state_dir.join("proxy-authority.json");
-        let identity = identity::read(&authority_file).ok().flatten().map(|authority| authority.issued);
+        let authority =
+            identity::read(&authority_file).ok_or_warn("cannot load the proxy's certificate for failover");
+        let identity = authority.flatten().map(|authority| authority.issued);
         Self {
             authority_file,
             identity: watch::Sender::new(identity),
@@ -151,8 +154,9 @@ impl HostProxy {
         if self.sites.borrow().values().all(|site| site.peers.is_empty()) {
             return None;
         }
-        let worker = self.master.processes().await.ok()??.current()?;
-        self.master.backends(worker).await.ok()
+        let worker =
+            self.master.processes().await.ok_or_debug("cannot list the proxy's workers")??.current()?;
+        self.master.backends(worker).await.ok_or_debug("cannot read the proxy's backends")
     }
 
     pub(super) fn forwarding(&self, app: &AppName, forwards_to: Option<Tier>) -> Forwarding {
@@ -277,7 +281,7 @@ impl HostProxy {
     pub(crate) async fn counts(&self, app: &AppName) -> Option<[Counts; 2]> {
         self.sites.borrow().get(app)?;
         let mut counters = self.counters.lock().await;
-        counters.update(&self.master).await.ok()?;
+        counters.update(&self.master).await.ok_or_debug("cannot read the proxy's counters")?;
         counters.has_workers().then(|| Slot::BOTH.map(|slot| counters.totals(app, slot)))
     }
 

@@ -22,6 +22,7 @@ use relupd_host::settings::start::Environment;
 use relupd_host::variables::LIBRARY_PATH;
 use relupd_release::elf::{Finding, HostLibraries, Machine};
 use relupd_release::native::{NativeCode, NativeFile, obstacles};
+use relupd_sys::failure::LogFailure as _;
 use std::collections::BTreeSet;
 use std::fs::{self, Metadata};
 use std::io;
@@ -181,8 +182,10 @@ fn libraries(root: &Path, native: &[NativeFile], search: &str) -> CheckResult {
     }
 }
 
+/// `None` means unknown. Code for another machine then fails only when the VM loads it.
 fn own_machine() -> Option<Machine> {
-    Machine::of(fs::File::open("/proc/self/exe").ok()?).ok()
+    let program = fs::File::open("/proc/self/exe").ok_or_debug("cannot open relupd's own program")?;
+    Machine::of(program).ok()
 }
 
 /// `hardening`: native files have the hardening that the app's policy requires. A feature that does not apply to a

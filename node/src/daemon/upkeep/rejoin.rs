@@ -101,11 +101,18 @@ impl Rejoiner {
         }
         // The stored identity may have gained keys in the meantime.
         let NodeIdentity { key, certificate, ca_certificates, epoch, .. } = renewed;
-        self.identity
-            .update(|now| {
-                Some(NodeIdentity { ca_certificates, epoch, ..now.renewed(key, certificate).ok()? })
-            })
-            .await?;
+        let mut refusal = None;
+        let replace = |now: &NodeIdentity| match now.renewed(key, certificate) {
+            Ok(next) => Some(NodeIdentity { ca_certificates, epoch, ..next }),
+            Err(error) => {
+                refusal = Some(error);
+                None
+            }
+        };
+        self.identity.update(replace).await?;
+        if let Some(error) = refusal {
+            return Err(error.into());
+        }
         self.identity.follow(&state).await;
         Ok(())
     }
