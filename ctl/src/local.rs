@@ -72,6 +72,7 @@ impl Local {
     }
 
     /// Where the daemon's proxy listens while an app is behind it.
+    /// `None` before the first start, or if the file is unusable. The next start then chooses a new address.
     pub(crate) fn proxy_address(&self) -> Option<SocketAddr> {
         let configuration: Table =
             fs::read_to_string(self.directory.join(CONFIGURATION)).ok()?.parse().ok()?;
@@ -79,6 +80,7 @@ impl Local {
     }
 
     /// The proxy's master process, unless its number now belongs to another program.
+    /// Also `None` if that cannot be established, so that no other process is taken for it.
     pub(crate) fn proxy(&self) -> Option<Pid> {
         let file = self.run.join("proxy.pid");
         let pid: i32 = fs::read_to_string(&file).ok()?.trim().parse().ok()?;

@@ -101,6 +101,7 @@ impl QueryRouter {
 
     async fn serve(self, peer: NodeId, mut exchange: Exchange) {
         let served = async {
+            // A question that cannot be decoded is answered like one that this daemon does not know.
             let question = AppQuestion::decode(exchange.read(MESSAGE_LIMIT).await?).unwrap_or_default();
             exchange.reply(&self.answer(question).await.encode_to_vec()).await
         };

@@ -49,6 +49,7 @@ pub(super) fn note(project: &Path, output: &Path, release: &Manifest, began: Sys
 
 /// Files and whole directories, including those in submodules.
 fn ignored_paths(repository: &Path) -> Vec<PathBuf> {
+    // Git fails outside a repository. The list is only for a note.
     let list = |options| Git(repository).files(options).unwrap_or_default();
     let mut paths = list(&["--others", "--ignored", "--exclude-standard", "--directory"]);
     for submodule in list(&["--cached"]) {

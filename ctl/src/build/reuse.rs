@@ -33,6 +33,7 @@ pub(crate) async fn deployed_release(
 }
 
 /// Whether the spec is the only file that differs from the commit, in later commits or in the work tree.
+/// `None` means unknown, and the project is then built.
 fn has_same_sources(project: &Project, commit: &str) -> Option<bool> {
     let spec = project.path.canonicalize().ok()?;
     let without_spec = format!(":(exclude,literal){}", project.path.file_name()?.to_str()?);

@@ -20,6 +20,7 @@ pub(super) fn head(project: &Path) -> anyhow::Result<v1::Commit> {
 }
 
 pub(super) fn edits(project: &Path) -> anyhow::Result<BTreeSet<PathBuf>> {
+    // Without a usable record, the output of builds counts as edits, which errs on the safe side.
     let record = fs::read(record_of(project)).unwrap_or_default();
     let output: Output = serde_json::from_slice(&record).unwrap_or_default();
     let is_output = |path: &Path| output.get(path).is_some_and(|written| digest(path) == Some(*written));
@@ -36,6 +37,7 @@ pub(super) struct OutputRecorder<'p> {
 
 impl<'p> OutputRecorder<'p> {
     /// `None` outside a repository.
+    /// Also `None` if git fails. Nothing is recorded then, so the build's output counts as edits.
     pub(super) fn start(project: &'p Path) -> Option<Self> {
         Some(Self { project, edits: edits(project).ok()? })
     }
@@ -65,6 +67,7 @@ fn record_of(project: &Path) -> PathBuf {
     project.join(WORK).join("generated.json")
 }
 
+/// `None` if the file is deleted or unreadable. It then counts as an edit.
 fn digest(path: &Path) -> Option<Digest> {
     fs::read(path).ok().map(|content| Digest::of(&content))
 }

@@ -75,6 +75,7 @@ fn named_project(command: &Command, global: &Global) -> anyhow::Result<Option<Pr
         }
         Command::Local(_) => global.project(),
         Command::App(app::Command::Daemon(app::DaemonCommand::Apply { file })) if file.is_file() => {
+            // `file` exists, so a spec that cannot be resolved differs from it.
             if let Some(spec) = &global.spec {
                 ensure!(
                     spec.canonicalize().ok() == file.canonicalize().ok(),

@@ -119,6 +119,7 @@ impl Session {
     }
 
     /// A session with a voter, if this one is with a remote learner and a voter can be reached.
+    /// After a failure the caller sends its request to this session's node, which reports the problem.
     pub(crate) async fn with_voter(&self) -> Option<Self> {
         let Target::Remote(remote) = &self.target else { return None };
         let cluster =

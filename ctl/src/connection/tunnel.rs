@@ -49,6 +49,7 @@ impl Drop for Tunnel {
 }
 
 /// What ssh reported, if anything.
+/// It only adds detail to an error, so an unreadable log counts as empty.
 pub(super) fn failure(mut log: &File) -> Option<String> {
     let mut text = Vec::new();
     log.rewind().and_then(|()| log.read_to_end(&mut text)).ok()?;

@@ -86,6 +86,7 @@ fn catalog(json: &str) -> anyhow::Result<Vec<String>> {
     Ok(all.iter().map(|release| format!("{} {}", release.name, release.version)).collect())
 }
 
+/// The callers have parsed `configuration` before, and reported its errors.
 pub(crate) fn state_directory(configuration: &str) -> String {
     let table = configuration.parse::<toml::Table>().unwrap_or_default();
     table.get("state_dir").and_then(toml::Value::as_str).unwrap_or("/var/lib/relupd").to_owned()

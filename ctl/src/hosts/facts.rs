@@ -206,6 +206,7 @@ impl Facts {
             app: AppFacts {
                 namesake: fact("app-namesake").parse().ok(),
                 is_prepared: optional("app-prepared").is_some(),
+                // A damaged record counts as missing. `is_prepared` still tells that there was a setup.
                 setup: toml::from_str(fact("app-setup")).ok(),
                 has_low_ports: optional("app-low-ports").is_some(),
             },

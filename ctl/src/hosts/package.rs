@@ -58,6 +58,7 @@ fn directories() -> Vec<PathBuf> {
 
 fn find(directories: &[PathBuf], architecture: &str) -> anyhow::Result<PathBuf> {
     let (start, end) = (format!("relupd_{}-", env!("CARGO_PKG_VERSION")), format!("_{architecture}.deb"));
+    // Most of these directories do not exist. If none yields a package, that is reported below.
     let entries = directories.iter().filter_map(|directory| fs::read_dir(directory).ok()).flatten().flatten();
     let fitting = entries.filter(|entry| {
         entry.file_name().to_str().is_some_and(|name| name.starts_with(&start) && name.ends_with(&end))

@@ -18,6 +18,7 @@ pub(crate) struct Holder {
 }
 
 /// `proxy.listen` in a host's relupd.toml, which replaces ports 80 and 443.
+/// Also `None` if the file is invalid, which the daemon reports when it starts.
 pub(crate) fn own_address(configuration: &str) -> Option<SocketAddr> {
     configuration.parse::<toml::Table>().ok()?.get("proxy")?.get("listen")?.as_str()?.parse().ok()
 }

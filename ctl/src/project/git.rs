@@ -64,6 +64,7 @@ impl Git<'_> {
     }
 
     /// The content of a file of this directory in a commit. The ID comes from a cluster, and must not be read as an option.
+    /// `None` if git fails, as it does for a commit that the checkout lacks.
     pub(crate) fn show(self, id: &str, file: &str) -> Option<String> {
         let is_id = !id.is_empty() && id.chars().all(|c| c.is_ascii_hexdigit());
         is_id.then(|| self.run(&["cat-file", "blob", &format!("{id}:./{file}")]).ok())?

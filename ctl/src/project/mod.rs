@@ -139,6 +139,7 @@ impl Project {
         let tracked = tracked.into_iter().map(|path| self.directory().join(path));
         let paths = entries.flatten().map(|entry| entry.path()).chain(tracked);
         let specs = paths.filter(|path| path.extension().is_some_and(|end| end == "toml") && path.is_file());
+        // Most TOML files are not specs, so those that cannot be read as one are skipped.
         specs.filter_map(|path| Self::read(&path).ok()).chain(Self::find().ok().flatten()).collect()
     }
 

@@ -57,6 +57,7 @@ impl Terminal {
         let ((prompts, asked), (completions, answers), (keys, typed)) =
             (channel::<String>(), channel(), unbounded_channel());
         editor.set_helper(Some(RemoteCompleter { keys: keys.clone(), answers }));
+        // This and `tcgetattr` fail if there is no terminal, as in a pipe.
         let above = editor.create_external_printer().ok().map(|mut printer| {
             let (above, texts) = sync_channel(MAX_QUEUED);
             thread::spawn(move || texts.iter().try_for_each(|text| printer.print(text)));

@@ -29,6 +29,7 @@ pub(crate) async fn select_rollout(
 ) -> anyhow::Result<String> {
     if rollout.is_empty() {
         // If several rollouts are running, or only one of another environment, the options decide.
+        // They also decide after a failure. The request that follows then names their app, and reports its own errors.
         let found = app_of(session, rollout).await.ok().filter(|app| selectors.includes(app));
         return Ok(found.unwrap_or_else(|| selectors.app.clone()));
     }

@@ -25,6 +25,7 @@ pub(crate) struct Collector {
 
 impl Collector {
     /// Looks for `_build` above the release, then in the current directory.
+    /// What cannot be read is left out, which only makes the analysis more cautious.
     pub(crate) fn near(release: &Path) -> Self {
         let release = release.canonicalize().unwrap_or_default();
         let around = release.ancestors().find(|path| path.ends_with(BUILD));
@@ -84,6 +85,7 @@ impl Sink for Collector {
         let directories = self.libraries.iter().map(|libraries| libraries.join(application));
         let built =
             directories.chain([self.project.clone()]).map(|directory| directory.join("ebin").join(file));
+        // Most of these paths do not exist. Without the built module, the analysis is only more cautious.
         self.info.add(module, &shipped, built.filter_map(|path| fs::read(path).ok()));
         Ok(())
     }

@@ -69,6 +69,7 @@ struct Newest {
 
 impl Newest {
     /// `None` if there is only one version, or `start_erl.data` names none.
+    /// Also `None` if the files cannot be read. Nothing is left out then, and reading the release reports the problem.
     fn of_several(directory: &Path) -> Option<Self> {
         let releases = directory.join("releases");
         let rels = |version: &Path| -> Vec<Rel> {

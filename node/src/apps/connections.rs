@@ -59,6 +59,7 @@ impl ConnectionWatcher {
         let mut earlier = Lacks::default();
         loop {
             sleep(GOSSIP_EVERY).await;
+            // Only findings are gossiped. A VM that does not respond has none, and its state is reported separately.
             let now = self.lacks().await.unwrap_or_default();
             let mnesia = earlier.mnesia.zip(now.mnesia.clone());
             change(problems, &self.app, |own| {

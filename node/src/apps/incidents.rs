@@ -83,6 +83,7 @@ impl IncidentReporter {
     async fn report_dumps(&self) {
         let Some(host) = self.host.as_ref().filter(|host| host.home.exists()) else { return };
         let Some(found) = dumps::list(host).await.ok_or_debug("cannot list crash dumps") else { return };
+        // Without a readable record, the dumps are at worst reported twice.
         let newest = tokio::fs::read_to_string(&self.told).await.unwrap_or_default();
         for dump in found.into_iter().filter(|dump| dump.name > newest) {
             self.report(Incident::Dumped { name: dump.name.clone(), slogan: dump.slogan }).await;

@@ -81,6 +81,7 @@ async fn follow_process(host: &TaskHost, all: &watch::Sender<HostLibraries>) {
     }
 }
 
+/// The time of a path that is missing or unreadable is `None`, so it counts as changed when it returns.
 fn modified(directories: &BTreeSet<PathBuf>) -> Vec<Option<SystemTime>> {
     let paths = directories.iter().cloned().chain([PathBuf::from(LOADER_CACHE)]);
     paths.map(|path| path.metadata().and_then(|found| found.modified()).ok()).collect()

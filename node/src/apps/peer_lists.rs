@@ -53,6 +53,7 @@ pub(crate) fn written(
         state.apps.values().filter(|app| app.instances.get(&me).is_some_and(|own| !own.is_empty()));
     let check = |app: &AppName| {
         let peer_list = peer_list_of(node, state, app)?;
+        // If the credentials do not open, the file counts as not written.
         let secrets = node.secrets.open_credentials(&peer_list.credentials).ok();
         let content = secrets.map(|secrets| peer_list.encode(secrets.key(), &secrets.cookie()));
         let both = content.zip(open.erlang(app));

@@ -67,6 +67,7 @@ impl Installation {
     }
 }
 
+/// A file that is missing or unreadable is left out, so the ID changes when it returns.
 fn id_of(files: &[PathBuf]) -> String {
     let mut text = String::new();
     for found in files.iter().filter_map(|file| file.metadata().ok()) {

@@ -125,6 +125,7 @@ impl Master {
         let reloaded = async {
             loop {
                 sleep(POLL_INTERVAL).await;
+                // Failures are expected until the reload is done. The timeout reports one that lasts.
                 let listed = self.ask_once("show proc").await.ok().flatten();
                 let after = parse_processes(&listed.unwrap_or_default());
                 if after.reloads > before.reloads {

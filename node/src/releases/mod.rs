@@ -211,6 +211,7 @@ impl NodeReleases {
         let contents = manifest.contents();
         let missing = self.store.missing(contents.keys().copied().collect()).await?;
         let coming: u64 = missing.iter().filter_map(|digest| contents.get(digest)).sum();
+        // A directory that does not exist yet counts as another disk. Staging the tree reports a lack of space.
         let disk = |path: &Path| std::fs::metadata(path).ok().map(|found| found.dev());
         let shares_disk = directory.is_none_or(|directory| disk(directory) == disk(&self.settings.state_dir));
         let tree = if shares_disk { manifest.size() } else { 0 };

@@ -357,6 +357,7 @@ async fn remove_scratch(scratch: &Path) {
 fn merge(made: &str, earlier: Option<&[u8]>, versions: &[&str]) -> Option<String> {
     let made = consult_one(made.as_bytes()).ok()?;
     let [version, up, down] = made.as_tuple()? else { return None };
+    // A relup that cannot be parsed has no usable scripts, so the new one replaces it.
     let earlier = earlier.and_then(|content| consult_one(content).ok());
     let kept = |side: usize| -> Vec<Term> {
         let scripts = earlier.as_ref().and_then(Term::as_tuple).and_then(|parts| parts.get(side));

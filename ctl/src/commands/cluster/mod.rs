@@ -326,6 +326,7 @@ fn read_token() -> anyhow::Result<String> {
     }
     let (sender, lines) = mpsc::channel();
     thread::spawn(move || io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
+    // If nothing can be read, the token is empty, and is refused as invalid.
     let mut token = lines.recv().unwrap_or_default();
     while let Ok(line) = lines.recv_timeout(PASTED_WITHIN) {
         token.push('\n');

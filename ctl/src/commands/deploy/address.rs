@@ -63,6 +63,7 @@ pub(super) fn unchecked_origins(project: &Path, spec: &AppSpec) -> Option<Messag
 
 /// The lines of a Mix project's configuration, without comments.
 fn production_configuration(project: &Path) -> String {
+    // These files need not exist. They are only for a note, and the build reports an unreadable one.
     let read = |name| fs::read_to_string(project.join("config").join(name)).unwrap_or_default();
     let text = ["config.exs", "prod.exs", "runtime.exs"].map(read).join("\n");
     text.split_inclusive('\n').filter(|line| !line.trim_start().starts_with('#')).collect()

@@ -14,6 +14,7 @@ pub(super) fn warning(
     deployed: &v1::Commit,
     changed_keys: &[String],
 ) -> Option<String> {
+    // Without a usable spec in that commit there is nothing to compare. The plan still lists the changes.
     let then = project.at_commit(&deployed.id)?.select(environment).ok()?;
     describe(changed_keys, &then.text.parse().ok()?, &selected.text.parse().ok()?)
 }

@@ -137,6 +137,7 @@ impl Summary {
         if status.cluster.is_some_and(|cluster| cluster.confirmed) {
             let diff = session.apps().diff_app(v1::DiffAppRequest { name: name.to_owned() }).await;
             // An app that was never deployed has nothing to compare.
+            // After any other failure, the next refresh asks again.
             pending = answer(diff).map(|diff| diff.changes).unwrap_or_default();
             if feed.may(v1::Role::Operator) && app.rollout.is_empty() {
                 actions.extend(restart_action(&app));

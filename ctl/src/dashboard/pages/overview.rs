@@ -68,6 +68,7 @@ pub(super) async fn show(feed: &Feed) -> anyhow::Result<()> {
         // Without a quorum this would only time out.
         if status.cluster.as_ref().is_some_and(|cluster| cluster.confirmed) {
             let listed = feed.session.releases().list_releases(v1::ListReleasesRequest::default()).await;
+            // The list only adds details to the page, and the next refresh asks again.
             releases = answer(listed).map(|list| list.releases).unwrap_or_default();
             explanations = explain(feed, &status.rollouts).await;
         }

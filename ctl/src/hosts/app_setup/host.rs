@@ -87,6 +87,7 @@ pub(crate) fn recover(app: &str) -> anyhow::Result<Setup> {
     };
     // The drop-in of an earlier unit may still be there, so the record decides.
     let record = read(&environment(&setup).with_extension("setup"))?;
+    // A damaged record counts as missing, so that a setup can repair it from the other files.
     if let Some(HostSetup { unit, .. }) = record.and_then(|text| toml::from_str(&text).ok()) {
         setup.unit = unit;
     } else if read(&drop_in(&setup))?.is_none() {
@@ -329,6 +330,7 @@ pub(super) fn ensure_file(wanted: &HostFile) -> anyhow::Result<bool> {
 
 /// Creates the run directory immediately instead of at the next boot.
 pub(super) fn ensure_run_directory(run: &Path, tmpfiles: &Path) -> anyhow::Result<bool> {
+    // The result only says whether the step is reported as a change. systemd-tmpfiles reports failures.
     let facts = || fs::metadata(run).ok().map(|found| (found.uid(), found.gid(), found.mode()));
     let before = facts();
     output("systemd-tmpfiles", &["--create", &tmpfiles.to_string_lossy()])?;

@@ -120,6 +120,7 @@ fn configuration(backup: &Contents, host: &Facts) -> anyhow::Result<String> {
             hint: "copy etc/relupd/relupd.toml from the backup to that host, and change its addresses"
         );
     }
+    // This fails if `listen` names an interface that the new host lacks.
     let old = facts::configured(&backup.configuration, "", &host.addresses).ok().map(|old| old.listen);
     let mut document =
         daemon::listening_on(&backup.configuration, old.filter(is_here).unwrap_or(LOOPBACK.into()))?;

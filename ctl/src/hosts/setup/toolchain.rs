@@ -200,6 +200,7 @@ fn own_fits(wanted: &Wanted, builder: &Facts, host: &Facts) -> bool {
 
 fn installed_here(project: &Path) -> Versions {
     let script = r#"IO.puts("elixir #{System.version()}\notp #{System.otp_release()}")"#;
+    // Elixir need not be installed here. The versions are then unknown.
     let ran = Command::new("elixir").args(["-e", script]).current_dir(project).stdin(Stdio::null()).output();
     Versions::of_probe(&String::from_utf8_lossy(&ran.map(|ran| ran.stdout).unwrap_or_default()))
 }

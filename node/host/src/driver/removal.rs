@@ -52,6 +52,7 @@ pub async fn placed_in(parent: PathBuf) -> Result<PlacedReleases, DriverError> {
 }
 
 /// The digest of the manifest that a placed directory was verified against.
+/// `None` if the marker is missing or damaged, so that the directory does not count as verified.
 pub fn marker(directory: &Path) -> Result<Option<Digest>, PathError> {
     let path = directory.join(MARKER);
     let bytes = read_optional(&path).at(&path)?;

@@ -34,6 +34,7 @@ const LONGEST_START: Duration = Duration::from_secs(10);
 pub fn run_jobs(app: &AppName, run_directory: &Path, unit: JobUnit) -> io::Result<()> {
     let variables = PathBuf::from(format!("/etc/relupd/apps/{app}.env"));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    // If the age is unknown, only the fixed margin applies.
     let read_at = wall() - process::own_age().unwrap_or_default().min(LONGEST_START) - READ_BEFORE_START;
     runtime.block_on(serve(&socket(&run_directory.join(app.as_str()), unit), &variables, read_at));
     Ok(())

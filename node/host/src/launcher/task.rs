@@ -261,6 +261,7 @@ fn start(args: &RunTaskArgs, files: &Files, lock: &File, temporary: &Path) -> Re
         spawn(args, files, lock, temporary, [Stdio::null(), open_log()?.into(), open_log()?.into()])?;
     let program = &args.command[0];
     let group = files.path("group");
+    // The task already runs, so it must not fail here. Without a leader, `end` reports that it cannot stop the task.
     let leader = process::stat(child.id()).ok().flatten().map(|stat| stat.identity());
     let leader = leader.map(|leader| format!("{} {}", leader.pid, leader.start_time)).unwrap_or_default();
     std::fs::write(&group, leader).map_err(|source| io_error("write", &group, source))?;
@@ -366,6 +367,7 @@ pub fn end(args: &TaskArgs) -> Result<(), LaunchError> {
 }
 
 /// The task's process group, or `None` if its id has been reused.
+/// Also `None` if it is unknown, as before the file is written. [`end`] tries again, and fails if the task goes on.
 fn group_in(path: &Path) -> Option<Pid> {
     let text = std::fs::read_to_string(path).ok()?;
     let (pid, start_time) = text.split_once(' ')?;

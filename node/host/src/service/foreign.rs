@@ -66,6 +66,7 @@ pub(crate) fn find_program(root: &Path, own: Option<Identity>) -> io::Result<Opt
         return Ok(vm);
     }
     search(root, own, |root, pid, line| {
+        // Another user's link is unreadable. The command line then decides.
         let executable = fs::read_link(format!("/proc/{pid}/exe")).ok();
         root.has_program(line, executable.as_deref()) && !process::is_epmd(pid)
     })

@@ -234,6 +234,7 @@ pub fn is_epmd(pid: u32) -> bool {
 }
 
 /// Whether the process is in a pid namespace below the one of `/proc`. It then has several ids.
+/// A process that has exited or is hidden does not count as one.
 pub(super) fn is_in_container(pid: u32) -> bool {
     let status = read(pid, "status").ok().flatten().unwrap_or_default();
     let ids = status.split(|byte| *byte == b'\n').find_map(|line| line.strip_prefix(b"NSpid:"));
@@ -244,6 +245,7 @@ pub(super) fn is_in_container(pid: u32) -> bool {
 pub(super) const LOW_PORTS: u64 = 1 << 10;
 
 /// Whether programs that this process executes get `CAP_NET_BIND_SERVICE`.
+/// If that is unknown, the answer is no, and the preflight check reports it.
 pub(super) fn passes_on_low_ports() -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let key = if rustix::process::geteuid().is_root() { "CapBnd:" } else { "CapAmb:" };

@@ -55,6 +55,7 @@ pub fn name_of(uid: u32) -> String {
     name_and_home(uid).map_or_else(|| uid.to_string(), |(name, _)| name)
 }
 
+/// `None` if /etc/passwd lacks the user or is unreadable, as in some containers.
 fn name_and_home(uid: u32) -> Option<(String, OsString)> {
     let (passwd, wanted) = (fs::read("/etc/passwd").ok()?, uid.to_string());
     passwd.split(|byte| *byte == b'\n').find_map(|line| {

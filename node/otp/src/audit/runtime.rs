@@ -56,6 +56,7 @@ pub(super) fn advice(programs: &Path) -> Result<Vec<Exposure>, String> {
     Ok(age(erts, &table).into_iter().chain(soft).collect())
 }
 
+/// `None` if the program cannot be read or parsed, which the caller reports.
 fn lacks(path: &Path) -> Option<Vec<&'static str>> {
     path.metadata().ok().filter(|found| found.is_file() && found.len() <= LARGEST_PROGRAM)?;
     let findings = ElfFile::parse(&fs::read(path).ok()?).ok()?.hardening.findings();

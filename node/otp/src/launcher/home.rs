@@ -91,6 +91,7 @@ pub(super) fn make_private(parent: &Path, name: &str) -> Result<PathBuf, LaunchE
     Ok(path)
 }
 
+/// An entry of unknown age counts as expired, so that it is not reused.
 fn has_expired(entry: &fs::DirEntry) -> bool {
     let written =
         entry.metadata().and_then(|found| found.modified()).ok().and_then(|at| Timestamp::try_from(at).ok());

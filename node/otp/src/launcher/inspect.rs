@@ -76,6 +76,7 @@ pub fn inspect(args: &InspectArgs) -> io::Result<()> {
 
 fn read_facts(InspectArgs { app, root, pid }: &InspectArgs) -> io::Result<ProcessFacts> {
     let proc = Path::new("/proc").join(pid.to_string());
+    // A descriptor may be closed during the scan.
     let open: BTreeSet<PathBuf> =
         fs::read_dir(proc.join("fd"))?.flatten().filter_map(|fd| fd.path().read_link().ok()).collect();
     let line = String::from_utf8_lossy(&fs::read(proc.join("cmdline"))?).into_owned();
@@ -139,6 +140,7 @@ fn shipped(root: &Path) -> impl Iterator<Item = PathBuf> {
 }
 
 /// The file's real path, if it is not empty and every user can reach and read it.
+/// This runs as the app's user, so a path that it cannot resolve is not public.
 fn public(path: PathBuf) -> Option<PathBuf> {
     let path = path.canonicalize().ok()?;
     let allows = |path: &Path, bit| path.metadata().is_ok_and(|found| found.mode() & bit != 0);

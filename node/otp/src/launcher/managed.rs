@@ -81,6 +81,7 @@ const PARTITION_RULE: &str = "prevent_overlapping_partitions";
 /// Whether the app sets it explicitly, in which case a flag would override the app's choice.
 fn sets_partition_rule(all: &VmArguments, command: &Command) -> bool {
     let words: Vec<&OsStr> = command.get_args().chain(all.flags.iter().map(OsString::as_os_str)).collect();
+    // The VM cannot read such a file either, so one that is unreadable sets nothing.
     let files = words
         .windows(2)
         .filter(|pair| pair[0] == "-config")

@@ -80,6 +80,7 @@ impl Watchdog {
 
     async fn await_connection(&self, watched: &Watched, pid: u32) {
         sleep(INTERVAL).await;
+        // Without a usable record the silence is counted from zero, which only delays the watchdog.
         let record = tokio::fs::read_to_string(&self.record).await.unwrap_or_default();
         let earlier = record.strip_prefix(&format!("{pid} ")).and_then(|seconds| seconds.parse().ok());
         if earlier.is_none() {

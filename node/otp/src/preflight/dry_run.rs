@@ -40,6 +40,7 @@ impl Checker {
         if is_known && is_placed {
             return self.dry_run_placed(&raw, planned).await;
         }
+        // If RELEASES is corrupt, the checks of the position report it.
         let registered = raw.disk.registered.releases().unwrap_or_default();
         let mut found = vec![unknown(CheckName::PLACED)];
         if let Some(from) = transition.old_version() {

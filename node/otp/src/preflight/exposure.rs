@@ -30,6 +30,7 @@ pub(crate) async fn exposure_checks(
                 start_files::opens_distribution(&layout, from, &environment).is_ok_and(|opens| opens)
             }),
             start_files::opens_distribution(&layout, &to, &next),
+            // Only an app with TLS has this file. relupd rewrites a damaged one within a minute.
             OwnAppIdentity::read(&layout.peer_list(), layout.slots().current()).ok(),
         ))
     })

@@ -209,6 +209,7 @@ impl ReleaseTree {
 
 /// The version in the files of this tree. If the release was given another one, `releases/VERSION` is a link.
 pub(crate) fn built_as(tree: &Path, version: &ReleaseVersion) -> ReleaseVersion {
+    // This fails for the usual directory. If the path is unreadable, so are the files that the caller needs.
     let target = std::fs::read_link(tree.join("releases").join(version.as_str())).ok();
     target.and_then(|target| target.to_str()?.parse().ok()).unwrap_or_else(|| version.clone())
 }

@@ -49,6 +49,7 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         if let Some(how) = control.removed() {
             return Ok(Response::new(view::cluster::outside(control.me(), how)));
         }
+        // The survey fails only on a node that has no state or is not a member. The status then has no traffic.
         let surveying = async {
             if request.get_ref().with_traffic { super::usage::survey_sites(&self.0).await.ok() } else { None }
         };

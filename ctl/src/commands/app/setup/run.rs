@@ -26,6 +26,7 @@ pub(crate) fn run(args: SetupArgs, format: OutputFormat) -> anyhow::Result<Exit>
         let closed_ports = args.close_ports.clone();
         let setup = Setup::check(args, host::user_of_unit)?;
         if has_default_user {
+            // If the earlier setup is unknown, a login account is refused, as in a first setup.
             let earlier = host::recover(&setup.app).ok().map(|earlier| earlier.user);
             refuse_login_account(&setup.app, host::uid_of(&setup.user)?, earlier.as_deref())?;
         }

@@ -66,6 +66,7 @@ fn times(path: &Path) -> PathBuf {
 }
 
 /// Pairs of a Unix time and a position, oldest first. Everything before the position was written by that second.
+/// Without a readable record, a search only starts earlier in the log.
 fn recorded_times(path: &Path) -> Vec<(i64, u64)> {
     let parse = |line: &str| -> Option<(i64, u64)> {
         let (second, position) = line.split_once(' ')?;

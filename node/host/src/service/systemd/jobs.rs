@@ -134,6 +134,7 @@ impl SystemdService {
 pub(crate) type Caller = BufReader<UnixStream>;
 
 /// Returns the connection once the unit has accepted the job.
+/// `None` means that it has not, as when an idle unit exits at that moment.
 pub(crate) async fn hand_over(caller: UnixStream, job: &[u8]) -> Option<Caller> {
     let mut caller = BufReader::new(caller);
     caller.write_all(job).await.ok()?;

@@ -23,6 +23,7 @@ pub struct Firewall {
 
 impl Firewall {
     pub(super) fn inspect(permit: Permit) -> Self {
+        // `is_listed` reports a failure of nft.
         let listed = Command::new(NFT).args(["--json", "--terse", "list", "ruleset"]).output().ok();
         let listed: Value =
             listed.and_then(|listed| serde_json::from_slice(&listed.stdout).ok()).unwrap_or_default();
