@@ -175,7 +175,7 @@ pub(super) async fn proxy_check(
         Some(vm) => vm.facts().await,
         None => Ok(None),
     };
-    let all = ListeningSocket::all().map_err(|error| Message::of(&error));
+    let all = ListeningSocket::all().map_err(|error| message!("cannot list the sockets: {error}"));
     let others = all.and_then(|mut others| {
         match facts {
             Ok(Some(facts)) => others.retain(|socket| !facts.process.sockets.contains(socket)),

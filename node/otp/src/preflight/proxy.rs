@@ -14,7 +14,7 @@ pub struct ProxyFacts {
     pub unbound: Vec<SocketAddr>,
     /// The app's address in slot a.
     pub app: SocketAddr,
-    /// The sockets of everything but the app's VM, which releases its own when it stops. The error says why they are unknown.
+    /// The sockets of everything but the app's VM, which releases its own when it stops. An error means unknown.
     pub others: Result<Vec<ListeningSocket>, Message>,
     /// Whether the app is behind the proxy on this node already.
     pub is_behind_proxy: bool,
