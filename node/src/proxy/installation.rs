@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// `ldd` also fails for a program that is linked statically, so it is not repeated at every check.
+/// How long to wait before running `ldd` again after it has failed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(super) struct Installation {
@@ -78,8 +78,12 @@ fn id_of(files: &[PathBuf]) -> String {
 
 async fn libraries(ldd: &str, program: &Path) -> io::Result<Vec<PathBuf>> {
     let mut command = Command::new(ldd);
-    command.arg(program).stdin(Stdio::null()).kill_on_drop(true);
+    command.arg(program).env("LC_ALL", "C").stdin(Stdio::null()).kill_on_drop(true);
     let output = timeout(TIMEOUT, command.output()).await??;
+    // A script or a statically linked program has no libraries, which `ldd` reports as a failure.
+    if String::from_utf8_lossy(&output.stderr).contains("not a dynamic executable") {
+        return Ok(Vec::new());
+    }
     if !output.status.success() {
         return Err(io::Error::other(format!("ldd ended with {}", output.status)));
     }
@@ -91,6 +95,13 @@ async fn libraries(ldd: &str, program: &Path) -> io::Result<Vec<PathBuf>> {
 mod tests {
     use super::*;
     use std::fs;
+
+    #[tokio::test]
+    async fn a_script_has_no_libraries() {
+        let script = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&script, "#!/bin/sh\n").unwrap();
+        assert_eq!(libraries("ldd", script.path()).await.unwrap(), [] as [PathBuf; 0]);
+    }
 
     #[tokio::test]
     async fn an_update_of_a_library_is_noticed_after_ldd_has_failed_once() {
