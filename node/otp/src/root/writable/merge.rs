@@ -215,8 +215,8 @@ mod tests {
         let write = |name: &str, content: &str, after_seconds| {
             let path = tree.join("lib/tz-1/priv").join(name);
             fs::write(&path, content).unwrap();
-            let later =
-                modified(&release.join(MARKER)).unwrap() + std::time::Duration::from_secs(after_seconds);
+            let later = modified(&release.join(MARKER)).unwrap().unwrap()
+                + std::time::Duration::from_secs(after_seconds);
             fs::File::open(&path).unwrap().set_modified(later).unwrap();
         };
         write("poll", "today", 1);
@@ -274,7 +274,7 @@ mod tests {
         fs::remove_dir_all(host.0.path().join(SHARED)).unwrap();
         let poll = tree.join("lib/tz-1/priv/poll");
         fs::write(&poll, "today").unwrap();
-        let later = modified(&release.join(MARKER)).unwrap() + std::time::Duration::from_secs(1);
+        let later = modified(&release.join(MARKER)).unwrap().unwrap() + std::time::Duration::from_secs(1);
         fs::File::open(&poll).unwrap().set_modified(later).unwrap();
 
         relink(&tree, &release, &BTreeSet::from(["lib/tz-*/priv".to_owned()]), host.0.path()).unwrap();
