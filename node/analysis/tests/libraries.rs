@@ -7,7 +7,7 @@ use std::fs;
 use std::path::Path;
 
 /// The first is the module of the VM's built-in functions. The others are also used as plain words.
-const ALLOWED: [&str; 5] = ["erlang", "__struct__", "code", "file", "string"];
+const ALLOWED: [&str; 6] = ["erlang", "__struct__", "code", "file", "init", "string"];
 
 /// The Erlang modules of which the file lists calls.
 fn listed_modules() -> BTreeSet<String> {

@@ -178,6 +178,9 @@ pub enum Change {
     MinHealthy,
     /// A split Mnesia database is an alert.
     SplitMnesia,
+    /// A derived relup also lists unregistered tables, process dictionaries, presence trackers and temporary files as
+    /// candidates for a holder.
+    MoreHolders,
 }
 
 impl Change {
@@ -237,7 +240,7 @@ impl Change {
             | Self::UnconnectedVms
             | Self::SiteFailures
             | Self::RepeatedTasks => Format::OF_0_5,
-            Self::Peers | Self::MinHealthy | Self::SplitMnesia => Format::OF_0_6,
+            Self::Peers | Self::MinHealthy | Self::SplitMnesia | Self::MoreHolders => Format::OF_0_6,
         }
     }
 }

@@ -103,6 +103,10 @@ impl NodeReleases {
             relup.up.changes.holders = None;
             relup.down.changes.holders = None;
         }
+        if !self.cluster.state().format.has(Change::MoreHolders) {
+            relup.up.changes = relup.up.changes.for_format_14();
+            relup.down.changes = relup.down.changes.for_format_14();
+        }
         Ok(Derivation { relup, by_appup })
     }
 

@@ -85,7 +85,7 @@ check(killed) ->
 check(renewal) ->
     Views = [server() || _ <- lists:seq(1, 200)],
     [First | Others] = [erlang:monitor(process, View) || View <- Views],
-    spawn_link(fun() -> relupd_connections:renew(Views) end),
+    spawn_link(fun() -> relupd_renewal:renew(Views, []) end),
     Ends = fun(Monitor) -> receive {'DOWN', Monitor, _, _, Why} -> {shutdown, remount} = Why end end,
     Ends(First),
     [View ! {repeat, 0, fun() -> halt(1) end} || View <- Views],

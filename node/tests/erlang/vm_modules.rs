@@ -105,6 +105,36 @@ fn many_connections_end_without_handling_another_event() {
     run_with_modules("safe_points", "renewal", "the check has passed");
 }
 
+#[test]
+fn a_renewal_slows_down_while_views_are_still_mounting() {
+    run_with_modules("connections", "slow_mounts", "the check has passed");
+}
+
+#[test]
+fn a_websocket_closes_with_its_views_unless_one_of_them_stays() {
+    run_with_modules("connections", "sockets", "the check has passed");
+}
+
+#[test]
+fn the_vm_finds_unregistered_tables_dictionaries_and_tracked_processes() {
+    run_with_modules("connections", "holders", "the check has passed");
+}
+
+#[test]
+fn a_long_poll_hides_no_fun_of_the_app() {
+    run_with_modules("connections", "long_poll", "the check has passed");
+}
+
+#[test]
+fn only_files_in_a_private_tmp_count() {
+    run_with_modules("connections", "temporary_files", "the check has passed");
+}
+
+#[test]
+fn the_search_knows_every_type_of_term() {
+    run_with_modules("connections", "terms", "the check has passed");
+}
+
 mod needs_otp_25 {
     use super::*;
 

@@ -35,6 +35,8 @@ pub(crate) struct Calls {
 pub(crate) struct References {
     /// The atoms that a function uses as values.
     pub(crate) names: Vec<Name>,
+    /// The module and the name of each `fun M:F/A` that the function uses. Such a fun leads to no other function of `M`.
+    pub(crate) captured: BTreeSet<(Name, Name)>,
     /// The names that the function calls in a module from a variable, as in `Module:name(X)`. The arity is `None` for a computed
     /// list of arguments.
     applied: BTreeSet<(Name, Option<u64>)>,
@@ -45,11 +47,9 @@ pub(crate) struct References {
 }
 
 impl References {
-    /// Whether the function may call one of this name and arity in a module from a variable.
-    pub(crate) fn may_apply(&self, name: Name, arity: u64) -> bool {
-        self.applied.contains(&(name, None))
-            || self.applied.contains(&(name, Some(arity)))
-            || (self.applies_computed_name && self.names.contains(&name))
+    /// Whether the function calls one of this name and arity in a module from a variable.
+    pub(crate) fn applies(&self, name: Name, arity: u64) -> bool {
+        self.applied.contains(&(name, None)) || self.applied.contains(&(name, Some(arity)))
     }
 }
 
@@ -113,6 +113,11 @@ impl Calls {
         self.references.get(&function).is_some_and(|references| references.applies_computed_name)
     }
 
+    /// Whether a function itself waits for a message, a timer or a socket.
+    pub(crate) fn waits(&self, function: Symbol) -> bool {
+        self.waiting.contains(&function)
+    }
+
     /// Whether a function is the loop of a process: it waits, and calls itself again.
     pub(crate) fn is_loop(&self, function: Symbol) -> bool {
         if self.waiting.is_empty() {
@@ -164,6 +169,11 @@ impl Calls {
         }
         for references in self.references.values_mut() {
             references.names.iter_mut().for_each(|name| *name = new.name(*name));
+            references.captured = references
+                .captured
+                .iter()
+                .map(|(module, name)| (new.name(*module), new.name(*name)))
+                .collect();
             references.applied =
                 references.applied.iter().map(|(name, arity)| (new.name(*name), *arity)).collect();
         }
@@ -249,6 +259,10 @@ impl<'r, 'b> CallReader<'r, 'b> {
                 for capture in captures_without_arguments(&literal.encoded) {
                     self.add_call(&capture.module, &capture.name, capture.arity);
                 }
+                if let Some(FunctionId { module, name, .. }) = sole_capture(&literal.encoded) {
+                    self.references.captured.insert((self.symbols.name(&module), self.symbols.name(&name)));
+                    return;
+                }
                 let names = external::names(&literal.encoded).map(|name| self.symbols.name(name));
                 self.references.names.extend(names);
             }
@@ -305,6 +319,12 @@ fn captures(encoded: &[u8]) -> impl Iterator<Item = FunctionId> {
         Term::Fun { module, name, arity } => Some(FunctionId { module, name, arity: arity.into() }),
         _ => None,
     })
+}
+
+/// The function that an encoded term refers to, if the whole term is of the form `fun M:F/A`.
+fn sole_capture(encoded: &[u8]) -> Option<FunctionId> {
+    // The first byte is the version of the format.
+    if encoded.get(1) == Some(&external::FUN) { captures(encoded).next() } else { None }
 }
 
 #[cfg(test)]

@@ -48,12 +48,17 @@ use file::code::{self, ModuleCode};
 use relupd_release::Digest;
 use relupd_release::terms::{Term, external};
 
-/// The chunks that make up the code, as in `beam_lib:md5/1`. The others hold the compile time, paths and debug
-/// information.
-const CODE_CHUNKS: [&[u8; 4]; 8] = [b"Atom", b"AtU8", b"Code", b"StrT", b"ImpT", b"ExpT", b"FunT", b"LitT"];
+/// The chunks that cannot change what a module does: paths, lines, documentation, the compiler's features, and hints for
+/// tools and the JIT compiler. The attributes are compared separately. Every other chunk counts as code.
+const IGNORED_CHUNKS: [&[u8; 4]; 13] = [
+    b"Abst", b"Attr", b"CInf", b"DbgB", b"Dbgi", b"Docs", b"ExCk", b"ExDc", b"ExDp", b"Line", b"LocT",
+    b"Meta", b"Type",
+];
 
-/// `CODE_CHUNKS` without the literals.
-const LOGIC_CHUNKS: &[&[u8; 4]] = &[b"Atom", b"AtU8", b"Code", b"StrT", b"ImpT", b"ExpT", b"FunT"];
+/// The chunks of code that the analysis understands.
+const KNOWN_CHUNKS: [&[u8; 4]; 8] = [b"Atom", b"AtU8", b"Code", b"ExpT", b"FunT", b"ImpT", b"LitT", b"StrT"];
+
+const LITERALS: &[u8; 4] = b"LitT";
 
 /// These attributes only matter to the build. Unless the author sets `vsn`, it is a digest of the code.
 const BUILD_ATTRIBUTES: [&str; 4] = ["vsn", "external_resource", "dialyzer", "deprecated"];
@@ -89,15 +94,15 @@ impl Beam {
             } else {
                 None
             };
-            let code = digest_of(chunks, &CODE_CHUNKS);
-            Ok(Self { interface, code, logic: digest_of(chunks, LOGIC_CHUNKS), starts })
+            let logic = digest_of(chunks, |name| is_code(name) && name != LITERALS);
+            Ok(Self { interface, code: digest_of(chunks, is_code), logic, starts })
         })
     }
 }
 
 /// The value of [`Beam::code`] alone.
 pub(crate) fn code_digest(content: &[u8]) -> Result<Digest, BeamError> {
-    with_chunks(content, |chunks| Ok(digest_of(chunks, &CODE_CHUNKS)))
+    with_chunks(content, |chunks| Ok(digest_of(chunks, is_code)))
 }
 
 /// Two versions of a module that agree in all of these differ only in what a build adds.
@@ -108,14 +113,20 @@ pub(crate) struct Digests {
     pub(crate) attributes: Digest,
     /// The literals are also part of `code`.
     pub(crate) literals: Digest,
+    /// The name of a chunk that counts as code, and that the analysis does not understand.
+    pub(crate) unknown_chunk: Option<String>,
 }
 
 pub(crate) fn digests(content: &[u8], noise: Noise<'_>) -> Result<Digests, BeamError> {
     with_chunks(content, |chunks| {
         Ok(Digests {
-            code: digest_of(chunks, &CODE_CHUNKS),
+            code: digest_of(chunks, is_code),
             attributes: attributes_digest(chunks, noise),
-            literals: digest_of(chunks, &[b"LitT"]),
+            literals: digest_of(chunks, |name| name == LITERALS),
+            unknown_chunk: chunks
+                .keys()
+                .find(|name| is_code(name) && !KNOWN_CHUNKS.contains(name))
+                .map(|name| name.escape_ascii().to_string()),
         })
     })
 }
@@ -187,10 +198,13 @@ fn attributes_digest(chunks: &Chunks<'_>, noise: Noise<'_>) -> Digest {
     Digest::of(&external::encode(&noise.removed(&Term::List(attributes))))
 }
 
-fn digest_of(chunks: &Chunks<'_>, names: &[&[u8; 4]]) -> Digest {
+fn is_code(chunk: &[u8; 4]) -> bool {
+    !IGNORED_CHUNKS.contains(&chunk)
+}
+
+fn digest_of(chunks: &Chunks<'_>, is_wanted: impl Fn(&[u8; 4]) -> bool) -> Digest {
     let mut hasher = blake3::Hasher::new();
-    for &name in names {
-        let Some(content) = chunks.get(name) else { continue };
+    for (name, content) in chunks.iter().filter(|(name, _)| is_wanted(name)) {
         hasher.update(name);
         hasher.update(&(content.len() as u64).to_be_bytes());
         if name != b"FunT" {

@@ -15,11 +15,15 @@ pub(crate) struct Roles {
     /// Endpoints, routers and controllers are plugs too.
     pub(crate) is_plug: bool,
     pub(crate) is_controller: bool,
-    has_components: bool,
+    pub(crate) has_components: bool,
     pub(crate) has_struct: bool,
     pub(crate) is_protocol: bool,
     /// The module implements a protocol for one type.
     pub(crate) is_implementation: bool,
+    pub(crate) is_schema: bool,
+    /// The module is a custom type for the fields of Ecto schemas.
+    pub(crate) is_field_type: bool,
+    pub(crate) is_session_store: bool,
 }
 
 impl Roles {
@@ -37,6 +41,9 @@ impl Roles {
             has_struct: roles.struct_definition.is_covered_by(exports),
             is_protocol: roles.protocol.is_covered_by(exports),
             is_implementation: roles.implementation.is_covered_by(exports),
+            is_schema: roles.schema.is_covered_by(exports),
+            is_field_type: roles.field_type.is_covered_by(exports),
+            is_session_store: roles.session_store.is_covered_by(exports),
         }
     }
 

@@ -37,6 +37,14 @@ impl PrivateFile {
     pub(crate) fn is_asset_manifest(&self) -> bool {
         self.path.ends_with(&LIBRARIES.phoenix.asset_manifest)
     }
+
+    /// Whether the file is one of those that this asset manifest describes.
+    pub(crate) fn is_asset_in(&self, manifest: &Self) -> bool {
+        let directory = manifest.path.trim_end_matches(&LIBRARIES.phoenix.asset_manifest);
+        self.application == manifest.application
+            && self.path.starts_with(directory)
+            && !self.is_asset_manifest()
+    }
 }
 
 /// What differs around the app's modules.

@@ -1,6 +1,7 @@
 //! Finds the modules and functions that differ between two releases.
 
 use crate::beam::{self, Bodies, Interface, Noise, is_for_the_compiler};
+use crate::libraries::LIBRARIES;
 use crate::releases::{Program, Programs, ReadEntry, Release, analyze, have_same_content};
 use relupd_release::function::FunctionId;
 use relupd_release::info::ReleaseError;
@@ -21,6 +22,9 @@ pub(crate) struct ChangedModule<'a> {
     pub(crate) has_other_attributes: bool,
     /// Whether the module's functions differ in nothing but the order of lists of atoms.
     pub(crate) is_reordered: bool,
+    /// A chunk of either version that the analysis does not understand, such as the native records of OTP 29. It may refer to
+    /// the module's atoms and literals, so its meaning may have changed even if its bytes have not.
+    pub(crate) unknown_chunk: Option<&'a str>,
     /// Whether the module belongs to a fetched dependency that has kept its version, and so its source.
     has_same_source: bool,
 }
@@ -48,7 +52,9 @@ pub(crate) fn changed_functions<'a>(
     // A consolidated protocol only dispatches.
     let modules = modules.into_iter().filter(|module| !module.is_protocol());
     modules.flat_map(ChangedModule::changed_functions).filter(|function| {
-        !is_for_the_compiler(&function.name, function.arity) && function.name != "module_info"
+        !is_for_the_compiler(&function.name, function.arity)
+            && !LIBRARIES.generated.only_raising.contains(function)
+            && function.name != "module_info"
     })
 }
 
@@ -81,6 +87,8 @@ impl<'a> ChangedModule<'a> {
             added_exports: &new_exports - &old_exports,
             has_other_attributes,
             is_reordered: false,
+            unknown_chunk: digests
+                .and_then(|(old, new)| old.unknown_chunk.as_deref().or(new.unknown_chunk.as_deref())),
             has_same_source: application.is_some_and(|name| is_unchanged_dependency(programs, name)),
         };
         let has_other_literals = digests.is_none_or(|(old, new)| old.literals != new.literals);
@@ -110,7 +118,7 @@ impl<'a> ChangedModule<'a> {
     pub(crate) fn is_rebuilt(&self) -> bool {
         let has_same_interface =
             !self.has_other_attributes && self.removed_exports.is_empty() && self.added_exports.is_empty();
-        if self.before.functions.is_empty() || !has_same_interface {
+        if self.before.functions.is_empty() || !has_same_interface || self.unknown_chunk.is_some() {
             return false;
         }
         let mut functions = self.before.functions.keys().chain(self.after.functions.keys());

@@ -86,6 +86,17 @@ impl<'a> CallGraph<'a> {
         self.index.users(name)
     }
 
+    /// Whether another function has this one's module and name as values, as in `{M, F, A}`.
+    pub(crate) fn is_named_by_other_code(&self, function: &FunctionId) -> bool {
+        let name = self.program.name(&function.name);
+        let has_the_name =
+            |user: Symbol| self.references_of(user).is_some_and(|one| one.names.contains(&name));
+        // Every log statement names the function that it is in.
+        let itself = self.program.symbol(function);
+        let is_other = |user: Symbol| user != itself && !self.program.differ_only_in_arity(user, itself);
+        self.users_of(&function.module).into_iter().any(|user| is_other(user) && has_the_name(user))
+    }
+
     /// The modules whose instructions or literals contain this name.
     pub(crate) fn modules_with_name(&self, name: &str) -> Vec<&'a str> {
         self.index.modules_with_name(name)
@@ -107,9 +118,24 @@ impl<'a> CallGraph<'a> {
             return Vec::new();
         }
         let name = self.program.name(&function.name);
+        // Most code has `error` or `stop` as a value, and means no function by it.
+        let is_distinctive = !LIBRARIES.values.common_atoms.contains(&function.name);
+        let may_apply = |one: &References| {
+            one.applies(name, function.arity) || (one.applies_computed_name && is_distinctive)
+        };
         let mut users = self.users_of(&function.name);
-        users.retain(|user| self.references_of(*user).is_some_and(|one| one.may_apply(name, function.arity)));
+        users.retain(|user| self.references_of(*user).is_some_and(may_apply));
         users
+    }
+
+    /// Whether the caller, a function of a listed library, may run the callee because the configuration names its module. Any
+    /// other module has to be given to the library, and the code that does so has an edge of its own.
+    pub(crate) fn is_configured_callback(&self, Edge { caller, callee, .. }: Edge) -> bool {
+        let module = self.program.interface_of(callee);
+        // A caller that computes names may use the callback's for something else, as `Ecto.Multi` does with `:run`.
+        self.configuration.may_name_module(&module.module)
+            && !module.can_be_child()
+            && !self.program.calls_of(caller).applies_computed_name(caller)
     }
 
     fn references_of(&self, function: Symbol) -> Option<&'a References> {
@@ -125,13 +151,17 @@ impl<'a> CallGraph<'a> {
         }
         let function = self.program.function(callee);
         let own_calls = self.program.calls_of(callee);
+        let capturers = self.index.capturers(callee, &function.name);
+        // A template uses a function component by capturing it.
+        let is_component = self.program.interface_of(callee).roles.has_components && !capturers.is_empty();
         let export = Export {
             symbol: callee,
             interface: self.program.interface_of(callee),
-            is_callback: direct_callers.iter().all(|caller| own_calls.defines(*caller)),
+            is_callback: direct_callers.iter().all(|caller| own_calls.defines(*caller)) && !is_component,
             appliers: self.appliers_of(&function),
             function,
         };
+        edges.extend(capturers.into_iter().map(|capturer| export.edge_from(capturer, Via::Reference)));
         edges.extend(self.edges_from_users_of_the_module(&export));
         edges.extend(self.edges_from_appliers(&export));
         edges.extend(self.edges_through_otp(&export));

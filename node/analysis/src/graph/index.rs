@@ -23,6 +23,8 @@ struct Decoded {
     is_exported: BySymbol<bool>,
     callers: BySymbol<SmallVec<[Symbol; 2]>>,
     users: FxHashMap<Name, Vec<Symbol>>,
+    /// The keys are the module and the name of the captured function.
+    capturers: FxHashMap<(Name, Name), Vec<Symbol>>,
 }
 
 impl<'a> Index<'a> {
@@ -55,6 +57,12 @@ impl<'a> Index<'a> {
     pub(super) fn users(&self, text: &str) -> Vec<Symbol> {
         let name = self.program.name(text);
         self.decode_mentions(name, text).users.get(&name).cloned().unwrap_or_default()
+    }
+
+    /// The functions that refer to this one as `fun M:F/A`.
+    pub(super) fn capturers(&self, function: Symbol, name: &str) -> Vec<Symbol> {
+        let key = (self.program.module_number(function), self.program.name(name));
+        self.decode_mentions_of_module(function).capturers.get(&key).cloned().unwrap_or_default()
     }
 
     pub(super) fn is_exported(&self, function: Symbol) -> bool {
@@ -93,6 +101,9 @@ impl<'a> Index<'a> {
             }
             for name in &references.names {
                 decoded.users.entry(*name).or_default().push(caller);
+            }
+            for capture in &references.captured {
+                decoded.capturers.entry(*capture).or_default().push(caller);
             }
         }
         if let Some(interface) = self.program.interface(module) {

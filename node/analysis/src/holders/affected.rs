@@ -72,7 +72,9 @@ impl Sources<'_> {
                     || (indirect.is_some() && (awaits_reply || code.reads_a_store(site)))
             }
             Target::Module(name) => indirect.is_some_and(|modules| modules.contains(name)),
-            Target::Dynamic { .. } => self.affected_dynamic_callee(&module[0].id.module, site).is_some(),
+            Target::Dynamic { .. } | Target::Configured => {
+                self.affected_dynamic_callee(&module[0].id.module, site).is_some()
+            }
             Target::Fun => false,
         }
     }
@@ -80,6 +82,10 @@ impl Sources<'_> {
     /// An affected function that a call through a variable in the module `caller` may reach.
     pub(super) fn affected_dynamic_callee(self, caller: &str, site: &Site) -> Option<Symbol> {
         let code = self.code;
+        if site.target == Target::Configured {
+            let mut configured = code.configured_functions().iter().map(|function| code.symbol(function));
+            return configured.find(|symbol| self.functions.contains(*symbol));
+        }
         let Target::Dynamic { module, name, arity } = &site.target else { return None };
         let if_affected = |function: &FunctionId| {
             let fits = module.as_ref().is_none_or(|module| *module == function.module)

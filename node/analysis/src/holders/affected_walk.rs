@@ -9,7 +9,8 @@ use crate::libraries::{Effect, LIBRARIES};
 use relupd_release::function::{FunctionId, vm_name};
 use rustc_hash::FxHashMap;
 
-pub(super) fn find<'a>(code: &'a Code<'a>) -> Affected<'a> {
+/// `receivers` are the functions that get a tainted value as a message, each with a function that leads to the sender.
+pub(super) fn find<'a>(code: &'a Code<'a>, receivers: &[(Symbol, Symbol)]) -> Affected<'a> {
     let starts = code.changed.iter().copied().chain(code.file_readers);
     let mut functions = Ancestors::starting_at(starts.map(|function| code.symbol(function)));
     let mut walk = Walk {
@@ -27,6 +28,7 @@ pub(super) fn find<'a>(code: &'a Code<'a>) -> Affected<'a> {
     while !functions.is_finished() {
         functions.walk(|functions, function| walk.add_callers(functions, function));
         walk.add_dynamic_callers(&mut functions);
+        walk.add_receivers(&mut functions, receivers);
     }
     Affected { functions, notes: walk.notes }
 }
@@ -123,16 +125,18 @@ impl<'a> Walk<'a> {
             return false;
         }
         // An implementation for a struct affects the users of that struct, and not all users of the protocol.
-        if roles.is_implementation && caller_roles.is_protocol {
-            return module.name.starts_with(&caller.module)
+        if caller_roles.is_protocol {
+            return roles.is_implementation
+                && module.name.starts_with(&caller.module)
                 && self.structs_implemented_by(module.name).is_empty();
         }
         edge.via != Via::Callback || code.is_own(&caller.module) || self.library_may_call_back(edge, module)
     }
 
     /// Whether a library's function may run a callback of this module, and return its result.
-    fn library_may_call_back(&self, Edge { caller, callee, .. }: Edge, module: AnalyzedModule<'_>) -> bool {
+    fn library_may_call_back(&self, edge: Edge, module: AnalyzedModule<'_>) -> bool {
         let code = self.code;
+        let Edge { caller, callee, .. } = edge;
         // OTP calls a server's callbacks, although libraries give their own the same names.
         if module.role == Some(Role::Server) && keeps_state(module.interface, &code.function(callee)) {
             return false;
@@ -143,10 +147,7 @@ impl<'a> Walk<'a> {
         if code.is_analyzed(&code.function(caller).module) {
             return is_callback || !code.program.calls_of(caller).applies_computed_name(caller);
         }
-        // A listed library returns a callback's result to the code that has named its module, unless that is configured.
-        is_callback
-            && code.graph.configuration.may_name_module(module.name)
-            && !module.interface.can_be_child()
+        is_callback && code.graph.is_configured_callback(edge)
     }
 
     /// The structs that a module may implement a protocol for. It is named after both, as in `Inspect.Shop.Cart`.
@@ -176,7 +177,9 @@ impl<'a> Walk<'a> {
             structs.extend(self.structs_implemented_by(module.name));
         }
         for name in structs {
-            for user in code.graph.users_of(name) {
+            // A consolidated protocol names every struct that it is implemented for, and makes none.
+            let users = code.graph.users_of(name).into_iter();
+            for user in users.filter(|user| !code.program.interface_of(*user).roles.is_protocol) {
                 self.add_indirect(functions, user, callee, Some(name));
             }
         }
@@ -223,6 +226,21 @@ impl<'a> Walk<'a> {
         }
     }
 
+    fn add_receivers(&mut self, functions: &mut Ancestors, receivers: &[(Symbol, Symbol)]) {
+        for &(receiver, sender) in receivers {
+            // A function that only spawns the sender is not affected itself.
+            let sender = self.notes.spawners.get(&sender).copied().unwrap_or(sender);
+            if functions.contains(receiver) || !functions.contains(sender) {
+                continue;
+            }
+            if let Some(module) = self.module_of(receiver) {
+                self.notes.by_module.entry(module.name).or_default().push(receiver);
+            }
+            self.notes.spawners.remove(&receiver);
+            functions.add(receiver, sender);
+        }
+    }
+
     /// Adds the app's own calls whose function is computed, as in a scheduler of `{M, F, A}`.
     fn add_dynamic_callers(&mut self, functions: &mut Ancestors) {
         let code = self.code;
@@ -234,7 +252,9 @@ impl<'a> Walk<'a> {
             let module = code.traces(name);
             for function in module.iter().filter(|function| !function.id.is_generated()) {
                 let sources = Sources { code, functions, notes: &self.notes };
-                let is_computed = |site: &&Site| matches!(site.target, Target::Dynamic { name: None, .. });
+                let is_computed = |site: &&Site| {
+                    matches!(site.target, Target::Dynamic { name: None, .. } | Target::Configured)
+                };
                 let callee = function
                     .sites_with_funs(module)
                     .filter(is_computed)

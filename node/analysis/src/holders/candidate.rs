@@ -20,6 +20,21 @@ pub enum Place {
     Term(String),
     /// What the VM cannot look for, in words. It is taken to exist.
     Other(String),
+    /// The ETS tables that were created with this name, even if it is not registered.
+    Tables(String),
+    /// The idle processes whose dictionary has a key that is this atom, or a tuple with it.
+    Dictionary(String),
+    /// The entries of a presence tracker. Those of a connection end with it, so only those of other processes count.
+    Tracked,
+    /// The files in the app's private `/tmp`, which a restart deletes.
+    TemporaryFiles,
+}
+
+impl Place {
+    /// Whether relupd 0.5.0 can neither read this place in a relup, nor look for it in a VM.
+    pub(crate) const fn needs_format_15(&self) -> bool {
+        matches!(self, Self::Tables(_) | Self::Dictionary(_) | Self::Tracked | Self::TemporaryFiles)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,14 +77,20 @@ impl Candidate {
                 format!("{} of {}", some("connection", "connections"), source_name(name))
             }
             Place::Running(name) => format!("{} in {}", some("process", "processes"), source_name(name)),
-            Place::Table(name) => format!("ETS table {}", source_name(name)),
+            Place::Table(name) | Place::Tables(name) => format!("ETS table {}", source_name(name)),
             Place::Term(key) => format!("persistent term {}", source_name(key)),
             Place::Other(description) => description.clone(),
+            Place::Dictionary(key) => {
+                format!("the key {} in the dictionary of {}", source_name(key), some("process", "processes"))
+            }
+            Place::Tracked => format!("the presence of {}", some("tracked process", "tracked processes")),
+            Place::TemporaryFiles => "a file in /tmp".to_owned(),
         }
     }
 }
 
-/// Each place once for each module, with its first path. Those closest to a change come first.
+/// Each place once for each module, with its first path. Those that the VM can confirm come first, and of them those closest
+/// to a change.
 pub(crate) fn merged(all: impl IntoIterator<Item = Candidate>) -> Vec<Candidate> {
     let mut by_place = BTreeMap::<_, Candidate>::new();
     for candidate in all {
@@ -80,6 +101,6 @@ pub(crate) fn merged(all: impl IntoIterator<Item = Candidate>) -> Vec<Candidate>
         known.finite.extend(candidate.finite);
     }
     let mut merged = Vec::from_iter(by_place.into_values());
-    merged.sort_by_key(|candidate| candidate.path.len());
+    merged.sort_by_key(|candidate| (matches!(candidate.place, Place::Other(_)), candidate.path.len()));
     merged
 }

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) struct Code<'a> {
     pub(super) program: &'a Program<'a>,
     pub(super) graph: &'a CallGraph<'a>,
-    programs: Programs<'a>,
+    pub(super) programs: Programs<'a>,
     /// The functions that changed, or that the other release lacks.
     pub(super) changed: BTreeSet<&'a FunctionId>,
     /// The functions that may read a changed file.
@@ -26,13 +26,12 @@ pub(super) struct Code<'a> {
     pub(super) analyzed: BTreeMap<&'a str, &'a Interface>,
     changed_applications: BTreeSet<&'a ApplicationName>,
     exports_by_name: OnceCell<FxHashMap<String, Vec<FunctionId>>>,
+    configured_functions: OnceCell<Vec<FunctionId>>,
 }
 
 impl<'a> Code<'a> {
     pub(super) fn new(comparison: Comparison<'a>, file_readers: &'a BTreeSet<FunctionId>) -> Self {
         let program = comparison.from;
-        let is_listed =
-            |module: &str| LIBRARIES.effects.of_module(program.application(module), module).is_some();
         let changed = BTreeSet::from_iter(changed_functions(comparison.modules));
         Self {
             program,
@@ -44,8 +43,9 @@ impl<'a> Code<'a> {
                 .collect(),
             changed,
             file_readers,
-            analyzed: program.interfaces().filter(|(module, _)| !is_listed(module)).collect(),
+            analyzed: program.interfaces().filter(|(module, _)| !program.is_listed(module)).collect(),
             exports_by_name: OnceCell::new(),
+            configured_functions: OnceCell::new(),
         }
     }
 
@@ -79,6 +79,15 @@ impl<'a> Code<'a> {
         self.program
             .application(module)
             .is_some_and(|application| self.changed_applications.contains(application))
+    }
+
+    /// Whether a module belongs to an unchanged dependency that the build tool has fetched. The other applications of an
+    /// umbrella project are not libraries, even if they are unchanged.
+    pub(super) fn is_library(&self, module: &str) -> bool {
+        let dependencies = &self.program.build.dependencies;
+        let is_fetched =
+            self.program.application(module).is_some_and(|name| dependencies.contains(name.as_str()));
+        is_fetched && !self.is_own(module)
     }
 
     /// What a call leaves behind. `None` if the callee's code is analyzed instead.
@@ -142,6 +151,31 @@ impl<'a> Code<'a> {
         by_name.get(name).map_or(&[], Vec::as_slice)
     }
 
+    /// The functions that the application environment may name: those in the configuration, and those that code names which
+    /// writes to the environment.
+    pub(super) fn configured_functions(&self) -> &[FunctionId] {
+        self.configured_functions.get_or_init(|| {
+            let configuration = &self.graph.configuration;
+            let writes_environment =
+                |(module, name, _)| self.effect(module, name) == Some(Effect::Environment);
+            let writers = Vec::from_iter(self.analyzed.values().filter(|module| {
+                !self.is_library(&module.module) && module.imports().any(writes_environment)
+            }));
+            let mut functions = Vec::new();
+            for (name, module) in self.program.interfaces() {
+                if configuration.may_supply_module(name) {
+                    functions
+                        .extend(module.exported().filter(|export| configuration.may_supply_callee(export)));
+                }
+                if writers.iter().any(|writer| writer.has_name(name)) {
+                    functions
+                        .extend(module.exported().filter(|export| self.graph.is_named_by_other_code(export)));
+                }
+            }
+            functions
+        })
+    }
+
     /// The analyzed functions that a call through a variable in the module `caller` may reach. `None` if the call may also
     /// reach something unknown.
     pub(super) fn dynamic_callees(
@@ -164,20 +198,26 @@ impl<'a> Code<'a> {
         let name = name?;
         let mut callees =
             Vec::from_iter(self.exports_named(name).iter().filter(|export| fits(export)).cloned());
+        // A parser's handler has a `handle_event/3` too, but only Phoenix calls that of a view.
+        if self.is_library(caller) {
+            callees.retain(|function| !self.analyzed[function.module.as_str()].roles.has_connections());
+        }
         if self.analyzed_module(caller).is_some_and(|interface| interface.roles.is_protocol) {
             callees.retain(|function| function.module.starts_with(caller));
             return Some(callees);
         }
         // Elixir compiles `map.key` to such a call too, in case the map turns out to be a module.
-        let is_explained = !callees.is_empty() || arity == Some(0) || self.is_harmless_in_libraries(name);
+        let is_explained = self.exports_named(name).iter().any(fits)
+            || arity == Some(0)
+            || self.is_harmless_in_libraries(name);
         if is_explained { Some(callees) } else { None }
     }
 
     /// Whether listed libraries have functions of this name, and all of them are harmless.
     fn is_harmless_in_libraries(&self, name: &str) -> bool {
         let exporters = self.program.interfaces().filter(|(_, interface)| interface.exports_name(name));
-        let effects = Vec::from_iter(exporters.map(|(module, _)| self.effect(module, name)));
-        !effects.is_empty() && effects.iter().all(|effect| *effect == Some(Effect::None))
+        let effects = Vec::from_iter(exporters.filter_map(|(module, _)| self.effect(module, name)));
+        !effects.is_empty() && effects.iter().all(|effect| *effect == Effect::None)
     }
 
     /// Of these modules and those that they name, the ones that can reach an effect. The others only compute, so their

@@ -1,7 +1,7 @@
 //! Recognizes the modules whose callbacks pass a state from one message to the next.
 
 use super::code::Code;
-use crate::beam::Interface;
+use crate::beam::{Interface, Known, Site, Target, Value};
 use crate::graph::{Edge, Via};
 use crate::libraries::{Effect, LIBRARIES};
 use relupd_release::function::FunctionId;
@@ -54,8 +54,36 @@ pub(super) fn keeps_state(module: &Interface, function: &FunctionId) -> bool {
         || module.roles.opens_a_connection(function)
 }
 
-/// The modules whose processes may receive a broadcast, on whichever topic.
-pub(super) fn subscribers(code: &Code<'_>) -> BTreeSet<String> {
+/// Whether no call can change the state of this server: it only computes its reply, and perhaps uses a table.
+pub(super) fn only_answers_calls(code: &Code<'_>, server: &str) -> bool {
+    let Some(callback) = code.traces(server).iter().find(|function| function.id.is("handle_call", 3)) else {
+        return false;
+    };
+    let functions = &LIBRARIES.functions;
+    let leaves_the_process_alone = |site: &Site| match &site.target {
+        Target::Remote(callee) if functions.pure.contains(callee) => !functions.impure.contains(callee),
+        Target::Remote(_) => matches!(code.effect_of(site), Some(Effect::Read | Effect::Table)),
+        Target::Module(_) => true,
+        _ => false,
+    };
+    let keeps_the_state = |result: &Value| {
+        let Known::Tuple(elements) = &result.known else { return false };
+        result.known.tag() == Some("reply") && matches!(elements[..], [_, _, Known::Parameter(2)])
+    };
+    callback.sites.iter().all(leaves_the_process_alone) && callback.returns.iter().all(keeps_the_state)
+}
+
+/// Code that runs in processes which outlive a request.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Lasting {
+    /// The callbacks of this module.
+    Callbacks(String),
+    /// A function that is the loop of a process, or enters one.
+    Loop(FunctionId),
+}
+
+/// The code whose processes may receive a broadcast, on whichever topic.
+pub(super) fn subscribers(code: &Code<'_>) -> BTreeSet<Lasting> {
     let phoenix = &LIBRARIES.phoenix;
     let mut subscribers = BTreeSet::new();
     let mut subscribing_functions = Vec::new();
@@ -63,7 +91,7 @@ pub(super) fn subscribers(code: &Code<'_>) -> BTreeSet<String> {
         let is_subscribed_by_phoenix =
             module.roles.is_channel && module.exports_one_of(&phoenix.of_subscribed_channels);
         if is_subscribed_by_phoenix || module.exports_one_of(&phoenix.of_trackers) {
-            subscribers.insert(name.to_owned());
+            subscribers.insert(Lasting::Callbacks(name.to_owned()));
         }
         if module.calls_one_of(&phoenix.subscribes) {
             let subscribes =
@@ -71,16 +99,27 @@ pub(super) fn subscribers(code: &Code<'_>) -> BTreeSet<String> {
             subscribing_functions.extend(code.program.callers_in(name, subscribes));
         }
     }
-    let starts = subscribing_functions.iter().map(|function| code.symbol(function));
+    subscribers.extend(lasting_callers(code, subscribing_functions));
+    subscribers
+}
+
+/// The code that may run one of these functions in its own process, and outlives a request.
+pub(super) fn lasting_callers(
+    code: &Code<'_>,
+    functions: impl IntoIterator<Item = FunctionId>,
+) -> BTreeSet<Lasting> {
+    let starts = functions.into_iter().map(|function| code.symbol(&function));
+    let mut callers = BTreeSet::new();
     for symbol in code.graph.ancestors(starts, |edge| stays_in_one_process(code, edge)).iter() {
         let function = code.function(symbol);
         let Some(module) = code.analyzed_module(&function.module) else { continue };
-        let is_callback = role(module).is_some() && keeps_state(module, &function);
-        if is_callback || code.program.calls_of(symbol).leads_to_loop(symbol) {
-            subscribers.insert(function.module);
+        if role(module).is_some() && keeps_state(module, &function) {
+            callers.insert(Lasting::Callbacks(function.module));
+        } else if code.program.calls_of(symbol).leads_to_loop(symbol) {
+            callers.insert(Lasting::Loop(function));
         }
     }
-    subscribers
+    callers
 }
 
 fn stays_in_one_process(code: &Code<'_>, edge: Edge) -> bool {

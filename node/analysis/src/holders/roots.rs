@@ -14,7 +14,8 @@ pub(super) fn add_all<'a>(search: &mut Search<'a>, code: &Code<'a>, affected: &A
     let by_module = &affected.notes.by_module;
     let with_effects = code.modules_with_effects(by_module.keys().copied());
     for (name, functions) in by_module {
-        if with_effects.contains(name) || role(code.analyzed[name]).is_some() {
+        let can_run = !name.starts_with(&LIBRARIES.generated.mix_tasks);
+        if can_run && (with_effects.contains(name) || role(code.analyzed[name]).is_some()) {
             functions.iter().for_each(|function| search.begin_at(*function));
         }
     }

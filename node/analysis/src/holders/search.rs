@@ -3,7 +3,7 @@
 use super::affected::Affected;
 use super::candidate::{Candidate, Place, merged};
 use super::code::Code;
-use super::processes::{Role, keeps_state, role};
+use super::processes::{Lasting, Role, keeps_state, role};
 use super::taint::Taint;
 use crate::beam::{Interface, Symbol};
 use crate::libraries::LIBRARIES;
@@ -36,6 +36,9 @@ pub(super) struct Search<'a> {
     candidates: BTreeMap<(Place, String), Candidate>,
     /// The first function that broadcasts something tainted.
     pub(super) first_broadcaster: Option<Symbol>,
+    /// The functions that receive a tainted message and are not known to be affected yet, each with an affected function that
+    /// leads to the sender.
+    pub(super) new_receivers: BTreeMap<Symbol, Symbol>,
 }
 
 impl<'a> Search<'a> {
@@ -48,6 +51,7 @@ impl<'a> Search<'a> {
             entered_modules: BTreeSet::new(),
             candidates: BTreeMap::new(),
             first_broadcaster: None,
+            new_receivers: BTreeMap::new(),
         }
     }
 
@@ -101,6 +105,25 @@ impl<'a> Search<'a> {
         visit.taint = visit.taint.or(taint);
         if taint_before != Some(visit.taint) {
             self.pending.push_back(symbol);
+        }
+    }
+
+    /// Notes that a function receives a tainted message from `sender`. Its result is then tainted too.
+    pub(super) fn deliver_to(&mut self, function: &FunctionId, sender: Symbol) {
+        self.enter(function, Taint::ALL, sender);
+        let receiver = self.code.symbol(function);
+        if !self.affected.functions.contains(receiver) {
+            let top =
+                successors(Some(sender), |function| self.visits.get(function)?.from).last().unwrap_or(sender);
+            self.new_receivers.entry(receiver).or_insert(top);
+        }
+    }
+
+    /// Notes that the processes which run this code get a tainted message from the function `from`.
+    pub(super) fn feed(&mut self, code: &Lasting, from: Symbol) {
+        match code {
+            Lasting::Callbacks(module) => self.feed_processes(module, from),
+            Lasting::Loop(function) => self.enter(function, Taint::ALL, from),
         }
     }
 

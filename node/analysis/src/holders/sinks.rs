@@ -2,7 +2,10 @@
 
 use super::candidate::Place;
 use super::code::Code;
-use super::processes::{Role, keeps_state, role};
+use super::processes::{Role, keeps_state, only_answers_calls, role};
+use super::receivers::{self, Receiver};
+use super::sessions::{self, SessionStore};
+use super::tables;
 use super::taint::Taint;
 use crate::beam::{Known, Site, Target, Trace};
 use crate::libraries::{Effect, LIBRARIES};
@@ -15,8 +18,28 @@ pub(super) enum Sink {
     Processes(String),
     /// A function that a library calls with the value.
     Function(FunctionId),
+    /// A function that receives the value as a message, and may return it.
+    Waiting(FunctionId),
     /// Every process that subscribes to a topic.
     Subscribers,
+}
+
+impl Sink {
+    fn of_receiver(receiver: Receiver) -> Self {
+        match receiver {
+            Receiver::Processes(module) => Self::Processes(module),
+            Receiver::Function(function) => Self::Waiting(function),
+            Receiver::WithinLibrary(function) | Receiver::Loop(function) => Self::Function(function),
+        }
+    }
+
+    fn of_sessions(store: SessionStore) -> Self {
+        match store {
+            SessionStore::Table(Some(name)) => Self::Place(Place::Table(name)),
+            SessionStore::Table(None) => Self::Place(Place::Other("the ETS table of sessions".to_owned())),
+            SessionStore::Function(function) => Self::Function(function),
+        }
+    }
 }
 
 /// A call from the app's code to a function that `libraries.toml` lists, or that is part of OTP or Elixir.
@@ -37,25 +60,26 @@ impl LibraryCall<'_> {
             Effect::None if LIBRARIES.processes.signalling.contains(self.callee) => unknown(),
             Effect::None | Effect::Read | Effect::Subscribe | Effect::Spawn | Effect::Stream => Vec::new(),
             Effect::Cache if !taint.has_arguments() => Vec::new(),
+            Effect::Unknown if LIBRARIES.functions.reading_settings.contains(self.callee) => Vec::new(),
             Effect::Cache | Effect::Unknown => unknown(),
             Effect::View => self.other_views(),
             Effect::Broadcast => vec![Sink::Subscribers],
+            Effect::Track => vec![Sink::Subscribers, Sink::Place(Place::Tracked)],
+            Effect::File => vec![Sink::Place(Place::TemporaryFiles)],
+            Effect::Session => sessions::stores(self.code).into_iter().map(Sink::of_sessions).collect(),
             Effect::Environment => other("the application environment".to_owned()),
-            // The VM cannot find a table by its name unless that is registered.
-            Effect::Table if LIBRARIES.storage.creating_tables.contains(self.callee) => {
-                other(format!("an ETS table that {writer} creates"))
-            }
-            Effect::Table => match self.argument(0).atom() {
-                Some(name) => vec![Sink::Place(Place::Table(name.to_owned()))],
-                None => other(format!("an ETS table that {writer} writes to")),
-            },
+            Effect::Table => self.tables().into_iter().map(Sink::Place).collect(),
             Effect::Term => match self.site.store_name() {
                 Some(key) => vec![Sink::Place(Place::Term(key.to_owned()))],
                 None => other(format!("a persistent term that {writer} writes")),
             },
-            Effect::Send => self.receivers(self.argument(0)),
-            Effect::Timer if self.callee.arity == 2 => self.receivers(&Known::OwnProcess),
-            Effect::Timer => self.receivers(self.argument(1)),
+            Effect::Dictionary => match self.site.store_name() {
+                Some(key) => vec![Sink::Place(Place::Dictionary(key.to_owned()))],
+                None => unknown(),
+            },
+            Effect::Send => self.receivers(self.argument(0), self.argument(1)),
+            Effect::Timer if self.callee.arity == 2 => self.receivers(&Known::OwnProcess, self.argument(1)),
+            Effect::Timer => self.receivers(self.argument(1), self.argument(2)),
             Effect::Start => self.started_server().map_or_else(unknown, |server| self.start_of(server)),
         }
     }
@@ -64,25 +88,61 @@ impl LibraryCall<'_> {
         self.site.arguments.get(index).map_or(&Known::Nothing, |value| &value.known)
     }
 
+    fn tables(&self) -> Vec<Place> {
+        let writer = &self.caller.id.module;
+        let unknown = |verb| Place::Other(format!("an ETS table that {} {verb}", source_name(writer)));
+        if LIBRARIES.storage.creating_tables.contains(self.callee) {
+            return vec![
+                tables::created_by(self.code, writer, self.site).unwrap_or_else(|| unknown("creates")),
+            ];
+        }
+        match self.argument(0).atom() {
+            Some(name) => vec![Place::Table(name.to_owned())],
+            None => tables::written_by(self.code, self.caller, self.site)
+                .unwrap_or_else(|| vec![unknown("writes to")]),
+        }
+    }
+
     fn other_views(&self) -> Vec<Sink> {
         // An atom names a component, which lives in the caller's own process.
         if self.argument(0).atom().is_some() || matches!(self.argument(0), Known::OwnProcess) {
             return Vec::new();
         }
+        if LIBRARIES.phoenix.nests_view.contains(self.callee)
+            && let Some(child) = self.argument(1).atom()
+        {
+            return vec![Sink::Processes(child.to_owned())];
+        }
         let views = self.code.analyzed.iter().filter(|(_, module)| module.roles.is_live);
         views.map(|(name, _)| Sink::Processes((*name).to_owned())).collect()
     }
 
-    fn receivers(&self, destination: &Known) -> Vec<Sink> {
+    fn receivers(&self, destination: &Known, message: &Known) -> Vec<Sink> {
         let sender = &self.caller.id.module;
         // A process that lasts is a holder already, because the tainted code runs in it.
         if matches!(destination, Known::OwnProcess) {
             return Vec::new();
         }
         match destination.atom() {
-            Some(name) if self.is_server(name) => vec![Sink::Processes(name.to_owned())],
+            Some(name) if self.is_server(name) => vec![self.server(name)],
             Some(name) => self.registered_process(name),
-            None if self.is_client_of_its_module() => vec![Sink::Processes(sender.clone())],
+            None if self.is_client_of_its_module() => vec![self.server(sender)],
+            None => self.receivers_of_message(message),
+        }
+    }
+
+    /// Where the message ends up if it goes to a server of this module.
+    fn server(&self, module: &str) -> Sink {
+        if self.callee.name == "call" && only_answers_calls(self.code, module) {
+            return Sink::Function(FunctionId::new(module, "handle_call", 3));
+        }
+        Sink::Processes(module.to_owned())
+    }
+
+    fn receivers_of_message(&self, message: &Known) -> Vec<Sink> {
+        let sender = &self.caller.id.module;
+        match receivers::find(self.code, sender, self.callee, message) {
+            Some(receivers) => receivers.into_iter().map(Sink::of_receiver).collect(),
             None => {
                 vec![Sink::Place(Place::Other(format!("a process that {} sends to", source_name(sender))))]
             }
@@ -110,6 +170,13 @@ impl LibraryCall<'_> {
             return false;
         }
         let server = self.code.analyzed[caller.id.module.as_str()];
+        // A callback may use a client function too, as in `stop(self())`.
+        if server.exports(&caller.id.name, caller.id.arity)
+            && !keeps_state(server, &caller.id)
+            && matches!(self.argument(0), Known::Parameter(_))
+        {
+            return true;
+        }
         let is_callback =
             |index: &usize| keeps_state(server, &module[*index].id) || module[*index].id.name == "terminate";
         let local_callee =

@@ -61,7 +61,7 @@ pub(super) fn of_sites(function: &Trace, entry: Taint, facts: &[SiteFacts]) -> V
     for (site, own) in function.sites.iter().zip(facts) {
         let is_tainted = |value: &Value| {
             value.origins.iter().any(|origin| match *origin {
-                Origin::Parameter(number) => entry.has_argument(number),
+                Origin::Parameter(number) | Origin::WholeParameter(number) => entry.has_argument(number),
                 Origin::Site(index) => {
                     facts[index].is_source || (taints[index].has_arguments() && !facts[index].is_spawn)
                 }

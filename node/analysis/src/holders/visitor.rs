@@ -2,13 +2,16 @@
 
 use super::affected::Affected;
 use super::caches;
+use super::callbacks;
 use super::candidate::Place;
 use super::code::Code;
+use super::routes;
 use super::search::Search;
 use super::sinks::{LibraryCall, Sink};
 use super::taint::{self, SiteFacts, Taint};
-use crate::beam::{Site, Symbol, Target, Trace, describes_its_module};
+use crate::beam::{Origin, Site, Symbol, Target, Trace, describes_its_module};
 use crate::libraries::{Effect, LIBRARIES};
+use relupd_release::ApplicationName;
 use relupd_release::function::{FunctionId, source_name};
 use std::collections::BTreeSet;
 
@@ -27,11 +30,19 @@ pub(super) struct Visitor<'a> {
     pub(super) search: Search<'a>,
     /// The functions whose returned funs were followed.
     followed_makers_of_funs: BTreeSet<Symbol>,
+    /// The libraries whose computed calls were followed.
+    libraries_with_computed_calls: BTreeSet<Option<&'a ApplicationName>>,
 }
 
 impl<'a> Visitor<'a> {
     pub(super) fn new(code: &'a Code<'a>, affected: &'a Affected<'a>) -> Self {
-        Self { code, affected, search: Search::new(code, affected), followed_makers_of_funs: BTreeSet::new() }
+        Self {
+            code,
+            affected,
+            search: Search::new(code, affected),
+            followed_makers_of_funs: BTreeSet::new(),
+            libraries_with_computed_calls: BTreeSet::new(),
+        }
     }
 
     pub(super) fn run(&mut self) {
@@ -116,12 +127,13 @@ impl<'a> Visitor<'a> {
         } else {
             vec![Taint::NONE; sites.len()]
         };
-        let facts = |(site, edit)| SiteFacts {
+        let facts = |(index, (site, edit))| SiteFacts {
             edit,
-            is_source: self.affected.sources(code).is_source(current.module, named, site),
+            is_source: self.affected.sources(code).is_source(current.module, named, site)
+                && !only_selects_templates(current.function, index),
             is_spawn: code.effect_of(site) == Some(Effect::Spawn),
         };
-        sites.iter().zip(edits).map(facts).collect()
+        sites.iter().zip(edits).enumerate().map(facts).collect()
     }
 
     /// A callee may call the funs that it is given. Their effects are charged to the function that made them.
@@ -163,9 +175,20 @@ impl<'a> Visitor<'a> {
             if !self.followed_makers_of_funs.insert(self.code.symbol(&id)) {
                 continue;
             }
+            if LIBRARIES.phoenix.matches_routes.contains(&id)
+                && let Some(handlers) = routes::handlers_of_changed(self.code, &id.module)
+            {
+                handlers.iter().for_each(|handler| self.search.enter(handler, Taint::ALL, receiver));
+                continue;
+            }
             let module = self.code.traces(&id.module);
             let Some(function) = module.iter().find(|function| function.id == id) else { continue };
-            for index in function.sites_behind([&function.result], |site| may_return_funs(module, site)) {
+            // A library passes many funs between its own functions, and few of them come back in a result.
+            let is_library = self.code.is_library(&id.module);
+            let passes_on = |site: &Site| {
+                may_return_funs(module, site) && !(is_library && consumes_arguments(self.code, module, site))
+            };
+            for index in function.sites_behind([&function.result], passes_on) {
                 let origin = &function.sites[index];
                 if origin.is_call {
                     pending.extend(self.code.analyzed_callee(module, origin));
@@ -198,11 +221,34 @@ impl<'a> Visitor<'a> {
                             self.search.enter(&callee, taint_of_dynamic_call(taint, *arity), symbol);
                         }
                     }
+                    None if site.is_call && code.is_library(&caller.id.module) && name.is_none() => {
+                        self.follow_computed_call_of_library(current);
+                    }
                     None if site.is_call => self.add_unknown_callee(current),
                     None => {}
                 }
             }
+            Target::Configured => self.follow_configured_call(current),
             Target::Fun | Target::Module(_) => {}
+        }
+    }
+
+    fn follow_configured_call(&mut self, current: Current<'_>) {
+        for callee in self.code.configured_functions() {
+            match self.code.effect(&callee.module, &callee.name) {
+                None => self.search.enter(callee, Taint::ALL, current.symbol),
+                Some(Effect::None) => {}
+                Some(_) => self.add_unknown_callee(current),
+            }
+        }
+    }
+
+    fn follow_computed_call_of_library(&mut self, current: Current<'_>) {
+        let library = self.code.program.application(&current.function.id.module);
+        if self.libraries_with_computed_calls.insert(library) {
+            for callee in callbacks::given_to(self.code, library) {
+                self.search.enter(&callee, Taint::ALL, current.symbol);
+            }
         }
     }
 
@@ -210,6 +256,7 @@ impl<'a> Visitor<'a> {
         match sink {
             Sink::Processes(module) => self.search.feed_processes(&module, current.symbol),
             Sink::Function(function) => self.search.enter(&function, Taint::ALL, current.symbol),
+            Sink::Waiting(function) => self.search.deliver_to(&function, current.symbol),
             Sink::Subscribers => {
                 self.search.first_broadcaster.get_or_insert(current.symbol);
             }
@@ -244,8 +291,30 @@ fn may_return_funs(module: &[Trace], site: &Site) -> bool {
                 LIBRARIES.functions.traversal_words.iter().any(|word| callee.name.contains(word));
             !is_traversal || !LIBRARIES.functions.eager.contains(callee)
         }
-        Target::Dynamic { .. } | Target::Fun | Target::Module(_) => true,
+        Target::Dynamic { .. } | Target::Configured | Target::Fun | Target::Module(_) => true,
     }
+}
+
+/// Whether the site at this index names a view or a layout only to have the response rendered with it. That leaves the rest of
+/// the `conn` as it is.
+fn only_selects_templates(function: &Trace, index: usize) -> bool {
+    let selects = |user: &Site| {
+        user.remote().is_some_and(|callee| LIBRARIES.phoenix.selects_templates.contains(callee))
+    };
+    let users = Vec::from_iter(function.sites.iter().filter(|user| user.uses(index)));
+    !function.sites[index].is_call
+        && !function.result.comes_from(index)
+        && !users.is_empty()
+        && users.into_iter().all(selects)
+}
+
+/// Whether a site calls an analyzed function that puts none of its arguments into its result itself.
+fn consumes_arguments(code: &Code<'_>, module: &[Trace], site: &Site) -> bool {
+    let Some(callee) = code.analyzed_callee(module, site) else { return false };
+    let Some(trace) = code.traces(&callee.module).iter().find(|function| function.id == callee) else {
+        return false;
+    };
+    site.is_call && !trace.result.origins.iter().any(|origin| matches!(origin, Origin::Parameter(_)))
 }
 
 /// Phoenix calls the funs of a template or a route with the same values, whatever else the function returns.

@@ -34,10 +34,13 @@ pub fn is_platform(application: &str) -> bool {
 #[serde(deny_unknown_fields)]
 pub(crate) struct Libraries {
     platform: BTreeSet<String>,
+    pub(crate) tested: Tested,
     pub(crate) roles: RoleExports,
     pub(crate) behaviours: Behaviours,
     pub(crate) callbacks: Callbacks,
     pub(crate) phoenix: Phoenix,
+    pub(crate) sessions: Sessions,
+    pub(crate) ecto: Ecto,
     pub(crate) generated: Generated,
     pub(crate) functions: Functions,
     pub(crate) values: Values,
@@ -47,6 +50,31 @@ pub(crate) struct Libraries {
     pub(crate) storage: Storage,
     #[serde(rename = "group")]
     pub(crate) effects: Effects,
+    #[serde(rename = "write")]
+    pub(crate) writes: Vec<ReviewedWrite>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Tested {
+    pub(crate) otp: u32,
+    pub(crate) libraries: Vec<TestedLibrary>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct TestedLibrary {
+    pub(crate) application: String,
+    pub(crate) newest: String,
+    pub(crate) module: String,
+    pub(crate) connections: Vec<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ReviewedWrite {
+    pub(crate) functions: CallSet,
+    pub(crate) reason: String,
 }
 
 #[derive(Deserialize)]
@@ -63,6 +91,9 @@ pub(crate) struct RoleExports {
     pub(crate) struct_definition: FunctionSet,
     pub(crate) protocol: FunctionSet,
     pub(crate) implementation: FunctionSet,
+    pub(crate) schema: FunctionSet,
+    pub(crate) field_type: FunctionSet,
+    pub(crate) session_store: FunctionSet,
 }
 
 #[derive(Deserialize)]
@@ -86,6 +117,9 @@ pub(crate) struct Callbacks {
     pub(crate) of_stateful_modules: FunctionSet,
     pub(crate) in_servers: FunctionSet,
     pub(crate) for_clients: FunctionSet,
+    pub(crate) for_calls: FunctionSet,
+    pub(crate) for_casts: FunctionSet,
+    pub(crate) for_messages: FunctionSet,
     pub(crate) of_hosted_modules: FunctionSet,
     pub(crate) repeated: FunctionSet,
     pub(crate) handlers: FunctionSet,
@@ -104,7 +138,12 @@ pub(crate) struct Phoenix {
     pub(crate) mounts: FunctionSet,
     pub(crate) lists_hooks: FunctionSet,
     pub(crate) names_views: FunctionSet,
+    pub(crate) nests_view: CallSet,
+    pub(crate) selects_templates: CallSet,
     pub(crate) matches_routes: FunctionSet,
+    pub(crate) route_keys: RouteKeys,
+    pub(crate) route_options: BTreeSet<String>,
+    pub(crate) live_route_key: String,
     pub(crate) dispatches: FunctionSet,
     pub(crate) not_pipelines: FunctionSet,
     pub(crate) of_subscribed_channels: FunctionSet,
@@ -112,6 +151,38 @@ pub(crate) struct Phoenix {
     pub(crate) subscribes: CallSet,
     pub(crate) observes_responses: CallSet,
     pub(crate) asset_manifest: String,
+    pub(crate) asks_about_assets: CallSet,
+    pub(crate) renders_view: FunctionSet,
+    pub(crate) layout_option: String,
+    pub(crate) streams: CallSet,
+    pub(crate) temporary_assigns_option: String,
+    pub(crate) error_pages_option: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RouteKeys {
+    pub(crate) path: String,
+    pub(crate) plug: String,
+    pub(crate) action: String,
+    pub(crate) pipelines: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Sessions {
+    pub(crate) store_option: String,
+    pub(crate) table_stores: BTreeSet<String>,
+    pub(crate) table_store_in_script: String,
+    pub(crate) table_options: Vec<String>,
+    pub(crate) store_callbacks: FunctionSet,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Ecto {
+    pub(crate) column_tag: String,
+    pub(crate) compiled_into_sql: FunctionSet,
 }
 
 #[derive(Deserialize)]
@@ -120,6 +191,8 @@ pub(crate) struct Generated {
     pub(crate) for_the_compiler: FunctionSet,
     pub(crate) of_schemas: FunctionSet,
     pub(crate) describing: FunctionSet,
+    pub(crate) only_raising: FunctionSet,
+    pub(crate) mix_tasks: String,
     pub(crate) hidden: FunctionSet,
     pub(crate) templates: ModuleSet,
     pub(crate) queries: ModuleSet,
@@ -132,6 +205,10 @@ pub(crate) struct Functions {
     pub(crate) pure: CallSet,
     pub(crate) impure: CallSet,
     pub(crate) logging: CallSet,
+    pub(crate) reading_settings: CallSet,
+    pub(crate) reading_configuration: CallSet,
+    pub(crate) picking: CallSet,
+    pub(crate) log_location_key: String,
     pub(crate) eager: CallSet,
     pub(crate) traversal_words: Vec<String>,
     pub(crate) running_by_name: CallSet,
@@ -183,6 +260,7 @@ pub(crate) struct Processes {
     pub(crate) child_spec_atoms: BTreeSet<String>,
     pub(crate) registries: Vec<Registry>,
     pub(crate) messages: Vec<Sending>,
+    pub(crate) plain_sends: CallSet,
     pub(crate) setting_timers: CallSet,
     pub(crate) scheduling_calls: CallSet,
 }

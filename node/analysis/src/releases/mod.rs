@@ -4,6 +4,7 @@ mod build;
 mod configuration;
 mod files;
 mod program;
+mod views;
 
 pub use build::BuildInfo;
 pub(crate) use configuration::{Configuration, app_resource};
@@ -11,6 +12,7 @@ pub use files::ReadEntry;
 pub(crate) use files::have_same_content;
 pub use program::Release;
 pub(crate) use program::{Program, Programs};
+pub(crate) use views::{layouts_of, live_routes};
 
 use files::Files;
 use relupd_release::ReleaseInfo;

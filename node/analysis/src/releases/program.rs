@@ -6,9 +6,10 @@ use crate::beam::{
     self, Beam, BeamError, Bodies, Calls, Context, Digests, Interface, Name, Noise, Records, Symbol, Texts,
     Trace,
 };
-use crate::libraries::{CallSet, is_platform};
+use crate::libraries::{CallSet, LIBRARIES, is_platform};
 use relupd_release::function::FunctionId;
 use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry};
+use relupd_release::terms::Term;
 use relupd_release::{ApplicationName, ReleaseInfo};
 use rustc_hash::FxHashMap;
 use std::cell::OnceCell;
@@ -181,6 +182,11 @@ impl<'a> Program<'a> {
         self.module(module)?.application.as_ref()
     }
 
+    /// Whether `libraries.toml` says what calls to this module do, so that its code need not be followed.
+    pub(crate) fn is_listed(&self, module: &str) -> bool {
+        LIBRARIES.effects.of_module(self.application(module), module).is_some()
+    }
+
     /// The interface of every module that can be parsed, with the module's name.
     pub(crate) fn interfaces(&self) -> impl Iterator<Item = (&'a str, &Interface)> {
         self.module_names().filter_map(|name| Some((name, self.interface(name)?)))
@@ -205,6 +211,11 @@ impl<'a> Program<'a> {
     pub(crate) fn bodies(&self, module: &str) -> &Bodies {
         let parse = |file: &[u8]| beam::bodies(file, self.noise());
         self.cached(module, |parsed| &parsed.bodies, parse).unwrap_or(&self.no_bodies)
+    }
+
+    /// The constant terms of a module. They are decoded on every call.
+    pub(crate) fn literals(&self, module: &str) -> Vec<Term> {
+        self.parse_module(module, beam::literals).unwrap_or_default()
     }
 
     /// `None` if the module is stripped, and its build directory was not available.

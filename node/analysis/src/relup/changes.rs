@@ -17,11 +17,10 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Changes {
     /// Why the upgrade needs a restart, whatever the VM holds.
     pub restart: Vec<Reason>,
-    /// Whether the changes are for the relup that the releases ship. A stored relup is always derived, so it has neither this
-    /// field nor `warnings`.
+    /// Whether the changes are for the relup that the releases ship. A stored relup is always derived, so it lacks this field.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_shipped: bool,
-    /// What a shipped relup leaves until the next boot.
+    /// What the plan points out, such as the changes that a shipped relup leaves until the next boot.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<Reason>,
     pub loads: Vec<Load>,
@@ -68,6 +67,9 @@ pub struct Changes {
     /// Everything that may hold what the old code made. Since format 14.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub holders: Option<Vec<Candidate>>,
+    /// The `remounts` that may go on handling events until they are renewed. Since format 15.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub may_wait: BTreeSet<String>,
 }
 
 impl Changes {
@@ -96,11 +98,32 @@ impl Changes {
         modules
     }
 
+    /// The same changes without the rules of format 15, and in a form that relupd 0.5.0 can read.
+    #[must_use]
+    pub fn for_format_14(mut self) -> Self {
+        if let Some(candidates) = &mut self.holders {
+            candidates.retain(|candidate| !matches!(candidate.place, Place::Tracked | Place::TemporaryFiles));
+        }
+        self.may_wait.clear();
+        self.for_vm_of_0_5()
+    }
+
+    /// The same changes for a VM that relupd 0.5.0 has started. What that cannot look for is taken to exist.
+    #[must_use]
+    pub fn for_vm_of_0_5(mut self) -> Self {
+        for candidate in self.holders.iter_mut().flatten().filter(|one| one.place.needs_format_15()) {
+            candidate.place = Place::Other(candidate.describe(None));
+        }
+        self
+    }
+
     /// Whether the spec lists this holder, its writer, or everything that changed.
     pub(crate) fn is_accepted(&self, candidate: &Candidate, accepted: &Accepted) -> bool {
         let is_listed = match &candidate.place {
-            Place::Server(name) | Place::Table(name) | Place::Term(name) => accepted.covers(name),
-            Place::Connections(_) | Place::Running(_) | Place::Other(_) => false,
+            Place::Server(name) | Place::Table(name) | Place::Tables(name) | Place::Term(name) => {
+                accepted.covers(name)
+            }
+            _ => false,
         };
         is_listed || accepted.covers(&candidate.module) || self.are_all_covered(accepted)
     }

@@ -6,13 +6,13 @@ use crate::diff::files::{self, StartScripts};
 use crate::diff::modules::{self, ChangedModule};
 use crate::diff::{library_modules, supervisors};
 use crate::graph::CallGraph;
-use crate::holders::{self, Candidate, Place};
+use crate::holders::{self, Candidate, Holders, Place};
 use crate::releases::{Program, Programs};
 use crate::rules::loading::{self, Conversion};
 use crate::rules::shapes::declared::{Shapes, UnknownRecords};
 use crate::rules::shapes::outdated;
 use crate::rules::startup::{self, StartupChange};
-use crate::rules::{Comparison, appups, connections, processes, timers, work};
+use crate::rules::{Comparison, appups, connections, processes, queries, timers, versions, work};
 use relupd_release::ApplicationName;
 use relupd_release::relup::{Direction, RelupScript};
 use relupd_release::verdict::{Reason, RestartCause, StartupSubject};
@@ -32,6 +32,7 @@ pub(super) fn changes(programs: Programs<'_>, direction: Direction, by_appup: By
     let environment = Environment::compare(programs);
     let mut changes = Changes::default();
     changes.require_restart(environment.restart);
+    changes.warnings.extend(versions::untested(to).into_iter().map(Reason::from));
     if from.info.erts != to.info.erts {
         return changes;
     }
@@ -90,7 +91,7 @@ impl Changes {
             self.remounts.extend(modules);
         }
 
-        let mut candidates = holders::find(comparison, &startup.readers);
+        let Holders { mut candidates, losing_rows } = holders::find(comparison, &startup.readers);
         for module in &self.conversions {
             candidates.push(Candidate::new(Place::Server(module.clone()), module, Vec::new()));
         }
@@ -106,6 +107,9 @@ impl Changes {
         self.outdated.extend(outdated::find(comparison, &self.near));
         self.add_shapes(comparison);
         self.add_timers(program);
+        self.add_outdated_pages(&losing_rows | &connections::asking_about_new_assets(comparison));
+        self.require_restart(queries::outdated(comparison));
+        self.require_restart(versions::relied_on(comparison));
     }
 
     fn require_restart(&mut self, causes: impl IntoIterator<Item = RestartCause>) {
@@ -114,6 +118,7 @@ impl Changes {
 
     fn add_load(&mut self, programs: Programs<'_>, module: &ChangedModule<'_>) {
         self.require_restart(loading::on_load_cause(programs, module));
+        self.require_restart(loading::unknown_chunk_cause(module));
         if let Some(load) = loading::load(programs, module) {
             self.loads.push(load);
         } else {
@@ -133,6 +138,9 @@ impl Changes {
                 ..StartupChange::of_processes(module.name, description)
             });
         } else {
+            if direction == Direction::Up && loading::may_convert_twice(module) {
+                self.warnings.push(RestartCause::RepeatedConversion { module: name.clone() }.into());
+            }
             self.conversions.insert(name);
         }
     }
@@ -155,6 +163,12 @@ impl Changes {
             shapes.with_unknown_records.into_iter().map(|module| RestartCause::UnknownRecords { module }),
         );
         self.shapes = shapes.changes;
+    }
+
+    /// Adds the views that have to be renewed only because of what they show.
+    fn add_outdated_pages(&mut self, views: BTreeSet<String>) {
+        self.may_wait = &views - &self.remounts;
+        self.remounts.extend(views);
     }
 
     /// A connection loses its timers when it is renewed. A server that converts its state is trusted with its timers too.

@@ -10,7 +10,7 @@ use crate::libraries::is_platform;
 use crate::releases::{Programs, ReadEntry, Release, analyze};
 use crate::rules::shapes::declared::{Shapes, UnknownRecords};
 use crate::rules::startup::{self, StartupChange};
-use crate::rules::{Comparison, appups};
+use crate::rules::{Comparison, appups, versions};
 use relupd_release::ApplicationName;
 use relupd_release::function::source_name;
 use relupd_release::info::ReleaseError;
@@ -36,6 +36,7 @@ impl Changes {
         let unverified = with_same_version.map(|application| application.name.clone()).collect();
         let mut changes = Self { is_shipped: true, unverified, ..Self::default() };
         changes.add_shipped(environment.restart);
+        changes.warnings.extend(versions::untested(to).into_iter().map(Reason::from));
         if script.restarts_emulator() {
             changes.add_shipped([RestartCause::RestartsEmulator]);
             return changes;

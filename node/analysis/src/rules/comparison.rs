@@ -32,6 +32,12 @@ impl<'a> Comparison<'a> {
         self.modules.iter().filter(|module| !module.is_rebuilt())
     }
 
+    /// Whether an asset has changed. The manifest alone does not tell, because it also has the time of the build.
+    pub(crate) fn has_new_assets(self) -> bool {
+        let mut manifests = self.files.iter().filter(|file| file.is_asset_manifest());
+        manifests.any(|manifest| self.files.iter().any(|file| file.is_asset_in(manifest)))
+    }
+
     /// The functions of the running release that differ or are gone in the modules that are simply loaded.
     pub(crate) fn changed_symbols(self) -> Vec<Symbol> {
         changed_functions(self.loaded.iter().copied()).map(|function| self.from.symbol(function)).collect()

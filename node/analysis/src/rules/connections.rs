@@ -4,12 +4,11 @@
 //! than a restart would, so any changed code that may have run then counts.
 
 use super::comparison::Comparison;
-use crate::beam::{self, Bodies, Interface, Keys, is_template};
+use crate::beam::{Bodies, Interface, Keys, Symbol, is_template};
 use crate::diff::modules::ChangedModule;
-use crate::graph::Via;
+use crate::graph::{Edge, Via};
 use crate::libraries::LIBRARIES;
-use crate::releases::Program;
-use relupd_release::terms::Term;
+use crate::releases::live_routes;
 use std::collections::BTreeSet;
 
 /// `None` if the running release has no connections at all.
@@ -17,7 +16,7 @@ pub(crate) fn to_renew(comparison: Comparison<'_>) -> Option<BTreeSet<String>> {
     if !comparison.from.interfaces().any(|(_, interface)| interface.roles.has_connections()) {
         return None;
     }
-    let mut modules = opened_by_changed_code(comparison);
+    let mut modules = opened_with(comparison, comparison.changed_symbols());
     for module in comparison.loaded.iter().filter(|module| !module.is_rebuilt()) {
         let Some(interface) = comparison.from.interface(module.name) else { continue };
         if would_open_differently(module, interface, comparison.loaded) {
@@ -32,14 +31,10 @@ pub(crate) fn to_renew(comparison: Comparison<'_>) -> Option<BTreeSet<String>> {
     Some(modules)
 }
 
-fn opened_by_changed_code(comparison: Comparison<'_>) -> BTreeSet<String> {
+/// The modules that may run one of these functions when a connection opens.
+fn opened_with(comparison: Comparison<'_>, functions: Vec<Symbol>) -> BTreeSet<String> {
     let roles_of = |function| comparison.from.interface_of(function).roles;
-    let ancestors = comparison.graph.ancestors(comparison.changed_symbols(), |edge| match edge.via {
-        Via::Call | Via::Message => true,
-        Via::Reference => !roles_of(edge.caller).is_router,
-        // Otherwise a `mount` that mentions its own module would lead to every template and event handler.
-        Via::Callback => !roles_of(edge.callee).is_called_by_phoenix(),
-    });
+    let ancestors = comparison.graph.ancestors(functions, |edge| runs_for_caller(comparison, edge));
     let mut modules = BTreeSet::new();
     for symbol in ancestors.iter() {
         let function = comparison.from.function(symbol);
@@ -48,6 +43,40 @@ fn opened_by_changed_code(comparison: Comparison<'_>) -> BTreeSet<String> {
         }
     }
     modules
+}
+
+/// Whether the callee may run while the caller does.
+fn runs_for_caller(comparison: Comparison<'_>, edge: Edge) -> bool {
+    let program = comparison.from;
+    let caller = program.interface_of(edge.caller);
+    let callee = program.interface_of(edge.callee);
+    if edge.via == Via::Call {
+        return true;
+    }
+    // Within a listed library, names such as `run` or `call` would connect everything with everything.
+    if program.is_listed(&callee.module) || caller.roles.is_router {
+        return false;
+    }
+    if edge.via != Via::Callback {
+        return true;
+    }
+    // Otherwise a `mount` that mentions its own module would lead to every template and event handler.
+    if callee.roles.is_called_by_phoenix() {
+        return false;
+    }
+    !program.is_listed(&caller.module) || comparison.graph.is_configured_callback(edge)
+}
+
+/// The views and hooks that ask whether a page has outdated assets, if the answer changes. They can only ask while they mount.
+pub(crate) fn asking_about_new_assets(comparison: Comparison<'_>) -> BTreeSet<String> {
+    if !comparison.has_new_assets() {
+        return BTreeSet::new();
+    }
+    let program = comparison.from;
+    let callers = program
+        .module_names()
+        .flat_map(|module| program.functions_calling(module, &LIBRARIES.phoenix.asks_about_assets));
+    opened_with(comparison, callers.map(|function| program.symbol(&function)).collect())
 }
 
 /// Whether a module now opens its connections with code that the old version did not have.
@@ -73,22 +102,4 @@ fn gets_new_assign(component: &ChangedModule<'_>, all: &[&ChangedModule<'_>]) ->
         })
     };
     all.iter().filter(|parent| parent.name != component.name).any(passes_a_new_key)
-}
-
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct LiveRoute {
-    view: String,
-    /// The action, and the name and the options of the `live_session`. The session's version differs in each build.
-    settings: String,
-}
-
-fn live_routes(program: &Program<'_>, router: &str) -> BTreeSet<LiveRoute> {
-    let route = |term: &Term| {
-        let [view, action, _options, session] = term.as_tuple()? else { return None };
-        let name = session.get("name")?;
-        let options = program.noise().removed(session.get("extra")?);
-        Some(LiveRoute { view: view.as_atom()?.to_owned(), settings: format!("{action} {name} {options}") })
-    };
-    let literals = program.parse_module(router, beam::literals);
-    literals.iter().flatten().flat_map(Term::parts).filter_map(route).collect()
 }

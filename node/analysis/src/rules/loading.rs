@@ -1,7 +1,8 @@
 //! Decides how each changed module is loaded, and whether its processes convert their state.
 
-use crate::beam::Interface;
+use crate::beam::{Bodies, Interface};
 use crate::diff::modules::ChangedModule;
+use crate::libraries::LIBRARIES;
 use crate::releases::{Program, Programs};
 use relupd_release::function::FunctionId;
 use relupd_release::verdict::RestartCause;
@@ -68,6 +69,12 @@ pub(crate) fn on_load_cause(programs: Programs<'_>, module: &ChangedModule<'_>) 
     Some(RestartCause::OnLoad { module: module.name.to_owned(), loads_nif: loads_nif(programs, module) })
 }
 
+/// No rule can tell what a change to a chunk means that the analysis does not understand.
+pub(crate) fn unknown_chunk_cause(module: &ChangedModule<'_>) -> Option<RestartCause> {
+    let chunk = module.unknown_chunk?;
+    Some(RestartCause::UnknownChunk { module: module.name.to_owned(), chunk: chunk.to_owned() })
+}
+
 fn has_on_load(programs: Programs<'_>, module: &ChangedModule<'_>) -> bool {
     module.before.has_on_load || module.after.has_on_load || loads_nif(programs, module)
 }
@@ -111,13 +118,8 @@ pub(crate) fn conversion(module: &ChangedModule<'_>, newer: &Program<'_>) -> Opt
         return None;
     }
     let exports = Vec::from_iter(newer.interface(module.name)?.exported());
-    let callback =
-        exports.iter().find(|export| export.is("code_change", 3) || export.is("code_change", 4))?;
     let bodies = newer.bodies(module.name);
-    // `use GenServer` supplies one that returns the state as it is.
-    if bodies.functions.get(callback)?.only_returns_a_tuple {
-        return None;
-    }
+    let callback = converting_callback(bodies).filter(|callback| exports.contains(callback))?;
     // A helper that other callbacks also use is not part of the conversion.
     let shared = bodies.with_callees(exports.iter().filter(|export| *export != callback));
     let has_changed_helper =
@@ -127,4 +129,24 @@ pub(crate) fn conversion(module: &ChangedModule<'_>, newer: &Program<'_>) -> Opt
     }
     let handles_down = bodies.below(callback).any(|body| body.atoms.contains("down"));
     Some(if handles_down { Conversion::UpAndDown } else { Conversion::Up })
+}
+
+/// The module's `code_change`, unless that returns the state as it is, like the one that `use GenServer` supplies.
+fn converting_callback(bodies: &Bodies) -> Option<&FunctionId> {
+    let is_callback = |function: &FunctionId| function.is("code_change", 3) || function.is("code_change", 4);
+    let (callback, body) = bodies.functions.iter().find(|(function, _)| is_callback(function))?;
+    if body.only_returns_a_tuple { None } else { Some(callback) }
+}
+
+/// Whether the edited `code_change` may still contain the conversion of the running release, which the state already has.
+pub(crate) fn may_convert_twice(module: &ChangedModule<'_>) -> bool {
+    let Some(earlier) = atoms_of_conversion(module.before) else { return false };
+    let Some(edited) = atoms_of_conversion(module.after) else { return false };
+    // A conversion that was replaced names other keys and tags. One that only computes names none, so it may be the same.
+    earlier.is_empty() || !earlier.is_disjoint(&edited)
+}
+
+fn atoms_of_conversion(bodies: &Bodies) -> Option<BTreeSet<&String>> {
+    let atoms = bodies.below(converting_callback(bodies)?).flat_map(|body| &body.atoms);
+    Some(atoms.filter(|atom| *atom != "down" && !LIBRARIES.values.common_atoms.contains(*atom)).collect())
 }

@@ -11,6 +11,8 @@
 //! | [`shapes`] | values that the old code made, and the new code cannot use |
 //! | [`timers`] | the processes whose timers may carry such a value |
 //! | [`connections`] | the LiveViews, channels and sockets to renew |
+//! | [`queries`] | changes that Ecto's cache of queries would miss |
+//! | [`versions`] | versions of OTP and of libraries that are newer than relupd knows |
 //! | [`work`] | the requests and jobs that must not be under way during the load |
 //! | [`processes`] | the processes that need care when the VM is inspected |
 //! | [`appups`] | what the instructions of an appup leave out |
@@ -20,9 +22,11 @@ mod comparison;
 pub(crate) mod connections;
 pub(crate) mod loading;
 pub(crate) mod processes;
+pub(crate) mod queries;
 pub(crate) mod shapes;
 pub(crate) mod startup;
 pub(crate) mod timers;
+pub(crate) mod versions;
 pub(crate) mod work;
 
 pub(crate) use comparison::Comparison;

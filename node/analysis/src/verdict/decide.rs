@@ -27,6 +27,7 @@ pub fn verdict_on(changes: &Changes, vm: Option<&Inspection>, accepted: &Accepte
         );
     }
 
+    let accepting_modules = state.as_ref().map(|state| state.accepting_modules(accepted)).unwrap_or_default();
     let holders = state.map(|state| state.holders);
     let unknown_children = summary::unknown_children(inputs);
     // What could not be searched does not matter if nothing can keep anything.
@@ -40,6 +41,7 @@ pub fn verdict_on(changes: &Changes, vm: Option<&Inspection>, accepted: &Accepte
         summary: summary::of_hot_upgrade(inputs),
         not_inspected: if is_stateless { unknown_children.clone() } else { summary::not_inspected(inputs) },
         unknown_children,
+        accepting_modules,
         kept: only_rebuilt,
     }
 }

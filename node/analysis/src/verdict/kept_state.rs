@@ -3,7 +3,7 @@
 use super::inputs::Inputs;
 use crate::holders::{Candidate, Place};
 use relupd_release::function::source_name;
-use relupd_release::verdict::{Holders, RestartCause, StartupSubject};
+use relupd_release::verdict::{Accepted, Holders, RestartCause, StartupSubject};
 use std::collections::BTreeSet;
 
 #[derive(Default)]
@@ -11,6 +11,8 @@ pub(super) struct KeptState {
     pub(super) holders: Holders,
     /// One cause for each holder that is neither converted nor accepted.
     pub(super) causes: Vec<RestartCause>,
+    /// The modules that feed those of them which the VM cannot look for, as the source names them.
+    pub(super) feeding_unknown_places: BTreeSet<String>,
 }
 
 /// `None` if the relup does not list its candidates, or the VM is too old to look for them.
@@ -36,6 +38,9 @@ pub(super) fn find(inputs: Inputs<'_>) -> Option<KeptState> {
             add_once(&mut state.holders.accepted, &holder);
         } else {
             add_once(&mut state.holders.kept, &holder);
+            if matches!(candidate.place, Place::Other(_)) {
+                state.feeding_unknown_places.insert(source_name(&candidate.module).to_owned());
+            }
             state.causes.push(RestartCause::Stateful {
                 holder,
                 module: candidate.module.clone(),
@@ -45,6 +50,17 @@ pub(super) fn find(inputs: Inputs<'_>) -> Option<KeptState> {
         }
     }
     Some(state)
+}
+
+impl KeptState {
+    /// The spec's `safe_modules`, with those added that accept the holders which the VM cannot look for. It is empty if there
+    /// are no such holders.
+    pub(super) fn accepting_modules(&self, accepted: &Accepted) -> BTreeSet<String> {
+        if self.feeding_unknown_places.is_empty() {
+            return BTreeSet::new();
+        }
+        &accepted.safe_modules | &self.feeding_unknown_places
+    }
 }
 
 /// How many holders the VM has in this place. `None` if no VM was asked.

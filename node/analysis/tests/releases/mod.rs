@@ -2,7 +2,7 @@
 
 #![allow(dead_code, reason = "each test program uses only a part of this module")]
 
-use relupd_analysis::{Appups, BuildInfo, DerivedRelup, Release};
+use relupd_analysis::{Appups, BuildInfo, Changes, DerivedRelup, Release};
 use relupd_release::Digest;
 use relupd_release::info::ReleaseError;
 use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry, Mode};
@@ -15,18 +15,57 @@ pub(crate) struct Shop {
     /// The files of each version, by their path.
     versions: [BTreeMap<String, Vec<u8>>; 2],
     unreadable: Option<String>,
+    erts: &'static str,
+    /// Further applications, each with its version.
+    libraries: Vec<(&'static str, &'static str)>,
 }
 
 impl Shop {
     /// `modules` has the name and the functions of each module. The second version has `new` in place of `old`.
     pub(crate) fn with_edit(modules: &[(&str, &str)], old: &str, new: &str) -> Self {
-        let mut versions = [files_of_release("1"), files_of_release("2")];
+        let mut versions = [BTreeMap::new(), BTreeMap::new()];
         for (module, functions) in modules {
             let path = format!("lib/shop-1/ebin/{module}.beam");
             versions[0].insert(path.clone(), compile(module, functions));
             versions[1].insert(path, compile(module, &functions.replace(old, new)));
         }
-        Self { versions, unreadable: None }
+        Self { versions, unreadable: None, erts: "13", libraries: vec![("sasl", "4")] }
+    }
+
+    /// Adds an application that is the same in both versions.
+    pub(crate) fn add_library(
+        &mut self,
+        name: &'static str,
+        version: &'static str,
+        modules: &[(&str, &str)],
+    ) {
+        self.libraries.push((name, version));
+        for (module, functions) in modules {
+            self.add_file(&format!("lib/{name}-{version}/ebin/{module}.beam"), &compile(module, functions));
+        }
+    }
+
+    pub(crate) const fn set_erts(&mut self, version: &'static str) {
+        self.erts = version;
+    }
+
+    pub(crate) fn set_configuration(&mut self, text: &str) {
+        self.versions[0].insert("releases/1/sys.config".to_owned(), text.into());
+        self.versions[1].insert("releases/2/sys.config".to_owned(), text.into());
+    }
+
+    /// Appends a chunk of four bytes to each version of a module.
+    pub(crate) fn add_chunk(&mut self, module: &str, name: &[u8; 4], contents: [&[u8; 4]; 2]) {
+        for (files, content) in self.versions.iter_mut().zip(contents) {
+            let file = files.get_mut(&format!("lib/shop-1/ebin/{module}.beam")).unwrap();
+            file.extend([*name, 4_u32.to_be_bytes(), *content].concat());
+        }
+    }
+
+    fn add_file(&mut self, path: &str, content: &[u8]) {
+        for files in &mut self.versions {
+            files.insert(path.to_owned(), content.to_vec());
+        }
     }
 
     /// Adds a file that differs between the two versions.
@@ -40,8 +79,11 @@ impl Shop {
     }
 
     pub(crate) fn derive(&self) -> Result<DerivedRelup, ReleaseError> {
-        let manifests = [manifest("1", &self.versions[0]), manifest("2", &self.versions[1])];
-        let contents = self.versions.iter().flat_map(BTreeMap::values);
+        let mut versions = self.versions.clone();
+        versions[0].extend(self.files_of_release("1"));
+        versions[1].extend(self.files_of_release("2"));
+        let manifests = [manifest("1", &versions[0]), manifest("2", &versions[1])];
+        let contents = versions.iter().flat_map(BTreeMap::values);
         let contents = BTreeMap::from_iter(contents.map(|content| (Digest::of(content), content)));
         let mut read = |entry: &ManifestEntry| match entry.kind {
             _ if self.unreadable.as_deref() == Some(entry.path.as_str()) => {
@@ -50,21 +92,31 @@ impl Shop {
             EntryKind::File { digest, .. } => Ok(contents[&digest].clone()),
             EntryKind::Directory | EntryKind::Symlink { .. } => Err(io::ErrorKind::InvalidInput.into()),
         };
-        let build = BuildInfo::default();
+        let dependencies = self.libraries.iter().map(|(name, _)| (*name).to_owned()).collect();
+        let build = BuildInfo { dependencies, ..BuildInfo::default() };
         let releases = manifests.each_ref().map(|manifest| Release { manifest, build: &build });
         DerivedRelup::between(releases, &Appups::default(), &mut read)
     }
-}
 
-fn files_of_release(version: &str) -> BTreeMap<String, Vec<u8>> {
-    let rel =
-        format!(r#"{{release, {{"shop", "{version}"}}, {{erts, "13"}}, [{{sasl, "4"}}, {{shop, "1"}}]}}."#);
-    BTreeMap::from([
-        (format!("releases/{version}/shop.rel"), rel.into_bytes()),
-        (format!("releases/{version}/start.boot"), Vec::new()),
-        ("lib/sasl-4/ebin/sasl.app".to_owned(), b"{application, sasl, []}.".to_vec()),
-        ("lib/shop-1/ebin/shop.app".to_owned(), b"{application, shop, []}.".to_vec()),
-    ])
+    /// The changes of the upgrade.
+    pub(crate) fn changes(&self) -> Changes {
+        self.derive().unwrap().up.changes
+    }
+
+    fn files_of_release(&self, version: &str) -> BTreeMap<String, Vec<u8>> {
+        let mut files = BTreeMap::from([(format!("releases/{version}/start.boot"), Vec::new())]);
+        let mut applications = Vec::new();
+        for (name, version) in self.libraries.iter().chain(&[("shop", "1")]) {
+            let resource = format!("{{application, {name}, []}}.");
+            files.insert(format!("lib/{name}-{version}/ebin/{name}.app"), resource.into_bytes());
+            applications.push(format!(r#"{{{name}, "{version}"}}"#));
+        }
+        let erts = self.erts;
+        let applications = applications.join(", ");
+        let rel = format!(r#"{{release, {{"shop", "{version}"}}, {{erts, "{erts}"}}, [{applications}]}}."#);
+        files.insert(format!("releases/{version}/shop.rel"), rel.into_bytes());
+        files
+    }
 }
 
 fn manifest(version: &str, files: &BTreeMap<String, Vec<u8>>) -> Manifest {
@@ -79,7 +131,7 @@ fn manifest(version: &str, files: &BTreeMap<String, Vec<u8>>) -> Manifest {
     Manifest::new("shop".parse().unwrap(), version.parse().unwrap(), entries.collect()).unwrap()
 }
 
-fn compile(module: &str, functions: &str) -> Vec<u8> {
+pub(crate) fn compile(module: &str, functions: &str) -> Vec<u8> {
     let directory = tempfile::tempdir().unwrap();
     let source = format!("{module}.erl");
     let header = format!("-module('{module}').\n-compile([export_all, nowarn_export_all]).\n");

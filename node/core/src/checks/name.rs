@@ -78,8 +78,10 @@ impl CheckName {
     pub const RUN_CHECKS: Self = Self::step("preflight");
     pub const RESOLVE_SETTINGS: Self = Self::step("settings work on this node");
 
-    /// Only plans have this warning. It has no number, because no policy applies to it.
+    // These only warn. They have no number, because no policy applies to them.
     pub const COOKIE: Self = Self::step("cookie");
+    pub const TESTED_VERSIONS: Self = Self::step("tested-versions");
+    pub const CONVERTS_ONCE: Self = Self::step("code-change");
 
     const fn step(title: &'static str) -> Self {
         Self { id: None, title: Cow::Borrowed(title) }

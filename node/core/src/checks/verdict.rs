@@ -49,23 +49,51 @@ pub const fn failed_check(verdict: &UpgradeVerdict, reason: &Reason) -> CheckNam
 
 #[must_use]
 pub fn checks(verdict: &UpgradeVerdict) -> Vec<PlannedCheck> {
-    if !verdict.is_shipped {
-        let status = match verdict.is_hot() {
-            true => CheckStatus::Passes { note: verdict.details() },
-            false => CheckStatus::Known(CheckResult::NotHot {
-                reason: escaped(&verdict.details()),
-                remedy: String::new(),
-            }),
-        };
-        return vec![PlannedCheck {
-            name: CheckName::DERIVED,
-            status,
-            reasons: verdict.reasons.clone(),
-            needs_safe_point: verdict.is_hot() && verdict.needs_safe_point,
-        }];
+    let (advice, warnings): (Vec<_>, Vec<_>) = verdict.warnings.iter().cloned().partition(is_advice);
+    let mut checks = if verdict.is_shipped {
+        checks_of_shipped(&verdict.reasons, &warnings)
+    } else {
+        vec![check_of_derived(verdict)]
+    };
+    // A restart runs no conversion.
+    let applies =
+        |one: &&Reason| verdict.is_hot() || !matches!(one.cause, RestartCause::RepeatedConversion { .. });
+    checks.extend(advice.iter().filter(applies).map(warning_check));
+    checks
+}
+
+/// Whether a warning is about the upgrade as a whole, and belongs to none of the checks of a relup.
+const fn is_advice(warning: &Reason) -> bool {
+    matches!(warning.cause, RestartCause::Untested(_) | RestartCause::RepeatedConversion { .. })
+}
+
+fn warning_check(Reason { description, cause, .. }: &Reason) -> PlannedCheck {
+    let name = match cause {
+        RestartCause::RepeatedConversion { .. } => CheckName::CONVERTS_ONCE,
+        _ => CheckName::TESTED_VERSIONS,
+    };
+    let remedy = cause.remedy().unwrap_or_default();
+    let reason = message!("{}", escaped(description); hint: "{remedy}").line();
+    PlannedCheck::new(name, CheckStatus::Known(CheckResult::Warning { reason }))
+}
+
+fn check_of_derived(verdict: &UpgradeVerdict) -> PlannedCheck {
+    let status = if verdict.is_hot() {
+        CheckStatus::Passes { note: verdict.details() }
+    } else {
+        CheckStatus::Known(CheckResult::NotHot { reason: escaped(&verdict.details()), remedy: String::new() })
+    };
+    PlannedCheck {
+        name: CheckName::DERIVED,
+        status,
+        reasons: verdict.reasons.clone(),
+        needs_safe_point: verdict.is_hot() && verdict.needs_safe_point,
     }
+}
+
+fn checks_of_shipped(reasons: &[Reason], warnings: &[Reason]) -> Vec<PlannedCheck> {
     let mut names = Vec::from(ALWAYS_LISTED);
-    for name in verdict.reasons.iter().chain(&verdict.warnings).map(|reason| check_of(&reason.cause)) {
+    for name in reasons.iter().chain(warnings).map(|reason| check_of(&reason.cause)) {
         if !names.contains(&name) {
             names.push(name);
         }
@@ -73,7 +101,8 @@ pub fn checks(verdict: &UpgradeVerdict) -> Vec<PlannedCheck> {
     let check = |name: CheckName| {
         let of =
             |all: &[Reason]| Vec::from_iter(all.iter().filter(|one| check_of(&one.cause) == name).cloned());
-        let (reasons, warnings) = (of(&verdict.reasons), of(&verdict.warnings));
+        let reasons = of(reasons);
+        let warnings = of(warnings);
         PlannedCheck {
             status: CheckStatus::Known(result(&reasons, &warnings)),
             name,

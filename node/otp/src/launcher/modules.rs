@@ -9,7 +9,7 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 
 /// Compiled from the `.erl` files in the same directory.
-const MODULES: [(&str, &[u8]); 34] = [
+const MODULES: [(&str, &[u8]); 36] = [
     ("relupd_clients", include_bytes!("../vm/relupd_clients.beam")),
     ("relupd_console", include_bytes!("../vm/relupd_console.beam")),
     ("relupd_shells", include_bytes!("../vm/relupd_shells.beam")),
@@ -35,6 +35,8 @@ const MODULES: [(&str, &[u8]); 34] = [
     ("relupd_sources", include_bytes!("../vm/relupd_sources.beam")),
     ("relupd_safe_point", include_bytes!("../vm/relupd_safe_point.beam")),
     ("relupd_connections", include_bytes!("../vm/relupd_connections.beam")),
+    ("relupd_renewal", include_bytes!("../vm/relupd_renewal.beam")),
+    ("relupd_tmp", include_bytes!("../vm/relupd_tmp.beam")),
     ("relupd_inspect", include_bytes!("../vm/relupd_inspect.beam")),
     ("relupd_convert", include_bytes!("../vm/relupd_convert.beam")),
     ("relupd_load", include_bytes!("../vm/relupd_load.beam")),

@@ -73,6 +73,8 @@ impl HotChecks {
         if is_older || (changes.is_shipped && changes.shapes.is_empty()) {
             return Ok(verdict_on(changes, None, accepted));
         }
+        let changes =
+            if link < LinkVersion::MORE_HOLDERS { &changes.clone().for_vm_of_0_5() } else { changes };
         Ok(match self.vm.inspect(changes, hot).await {
             Ok(seen) => {
                 // This lets a verdict be reproduced without the VM. It holds names and counts, and no values.

@@ -57,6 +57,9 @@ impl LinkVersion {
 
     /// The first version that loads at a safe point, and renews channels and sockets.
     pub(crate) const SAFE_POINTS: Self = Self(7);
+
+    /// The first version that looks for unregistered tables, process dictionaries, presence trackers and temporary files.
+    pub(crate) const MORE_HOLDERS: Self = Self(8);
 }
 
 impl VmDescription {

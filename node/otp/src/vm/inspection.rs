@@ -9,7 +9,7 @@ use relupd_analysis::{Kind, key_term};
 use relupd_core::spec::HotPolicy;
 use relupd_release::function::{FunctionId, source_name};
 use relupd_release::terms::Term;
-use relupd_release::verdict::{Accepted, Holder};
+use relupd_release::verdict::{Accepted, Holder, holder_name};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) fn map<'k>(pairs: impl IntoIterator<Item = (&'k str, Term)>) -> Term {
@@ -89,11 +89,15 @@ pub(super) fn request(changes: &Changes, hot: &HotPolicy) -> Term {
 fn candidates(all: &[Candidate]) -> Term {
     let described = |Candidate { place, functions, finite, .. }: &Candidate| match place {
         Place::Table(name) => Some(tagged("table", [Term::atom(name)])),
+        Place::Tables(name) => Some(tagged("tables", [Term::atom(name)])),
         Place::Term(key) => Some(tagged("term", [Term::atom(key)])),
         Place::Connections(module) => Some(tagged("connections", [Term::atom(module)])),
         Place::Running(module) => {
             Some(tagged("running", [Term::atom(module), names(functions), names(finite)]))
         }
+        Place::Dictionary(key) => Some(tagged("dictionary", [Term::atom(key)])),
+        Place::Tracked => Some(Term::atom("tracked")),
+        Place::TemporaryFiles => Some(Term::atom("temporary_files")),
         Place::Server(_) | Place::Other(_) => None,
     };
     Term::List(all.iter().filter_map(described).collect())
@@ -102,17 +106,24 @@ fn candidates(all: &[Candidate]) -> Term {
 fn existing(kind: &str, name: String) -> Option<Place> {
     match kind {
         "table" => Some(Place::Table(name)),
+        "tables" => Some(Place::Tables(name)),
         "term" => Some(Place::Term(name)),
         "connections" => Some(Place::Connections(name)),
         "running" => Some(Place::Running(name)),
+        "dictionary" => Some(Place::Dictionary(name)),
+        "tracked" => Some(Place::Tracked),
+        "temporary_files" => Some(Place::TemporaryFiles),
         _ => None,
     }
 }
 
 /// The keys of `relupd_connections:selection()`.
 pub(crate) fn connections(changes: &Changes, accepted: &Accepted) -> Vec<(&'static str, Term)> {
-    let mut selection =
-        vec![("remounts", names(&changes.remounts(accepted))), ("near", by_module(&changes.near))];
+    let mut selection = vec![
+        ("remounts", names(&changes.remounts(accepted))),
+        ("urgent", names(changes.remounts.difference(&changes.may_wait))),
+        ("near", by_module(&changes.near)),
+    ];
     if changes.renews_connections {
         selection.push(("outdated", shapes(changes, |change| !change.is_accepted(accepted))));
     }
@@ -238,7 +249,7 @@ fn add(
         ("listed_by", [id, module]) => {
             record.listed_by.entry(usize::try_from(id.as_u64()?).ok()?).or_default().insert(as_name(module)?);
         }
-        ("late" | "too_large", [what]) => seen.skipped.push(place(kind, what)?),
+        ("late" | "too_large" | "unknown_term", [what]) => seen.skipped.push(place(kind, what)?),
         ("unsearched" | "closure" | "stack_fun", [name, why]) => {
             let places = match kind {
                 "unsearched" => &mut seen.unsearched,
@@ -290,6 +301,7 @@ fn place(kind: &str, what: &Term) -> Option<String> {
     Some(match kind {
         "late" => format!("the unresponsive process {}", as_text(what)?),
         "process" => format!("a process in {}", source_name(&as_name(what)?)),
+        "unknown_term" => format!("a value of an unknown type in {}", holder_name(&holder(what)?, 1)),
         _ => match holder(what)? {
             Holder::State(module) | Holder::ProcessOf(module) => {
                 format!("the large state of {}", source_name(&module))

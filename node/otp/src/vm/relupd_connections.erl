@@ -1,21 +1,17 @@
-%% Finds and renews Phoenix's connections: LiveViews, channels, and the sockets that carry them.
+%% Finds Phoenix's connections: LiveViews, channels, and the sockets that carry them.
 -module(relupd_connections).
--export([find/1, find/2, module/1, renew/1, connecting/1, renew_when_connected/2]).
+-export([find/1, find/2, module/1, is_view/1, is_websocket/1, is_connecting/1, connecting/1]).
 -export_type([selection/0]).
 
 -define(PATIENCE_MS, 2000).
 -define(TOTAL_MS, 10000).
-%% For a socket that was connecting during the load.
--define(CONNECT_MS, 5000).
--define(POLL_MS, 10).
-%% Every client mounts again, usually with queries, so connections end in up to this many batches.
--define(BATCHES, 30).
--define(BATCH_MS, 100).
--define(SMALLEST_BATCH, 25).
 %% Phoenix labels its sockets since 1.8. Before that, they are among the processes of these modules.
--define(TRANSPORTS, ['Elixir.Bandit.DelegatingHandler', 'Elixir.Phoenix.Transports.LongPoll.Server', cowboy_clear, cowboy_tls]).
+-define(TRANSPORTS, ['Elixir.Phoenix.Transports.LongPoll.Server' | ?WEB_SERVERS]).
+-define(WEB_SERVERS, ['Elixir.Bandit.DelegatingHandler', cowboy_clear, cowboy_tls]).
 
 -type selection() :: #{remounts := [module()],
+                       %% Those of `remounts` that must handle no further event. relupd 0.5.0 does not send this.
+                       urgent => [module()],
                        %% The values that no connection may keep. Without this key, only views are renewed.
                        outdated => [relupd_terms:shape()],
                        near => #{module() => [atom()]},
@@ -41,6 +37,19 @@ find(Pids, #{remounts := Modules} = Selection) ->
 -spec module(pid()) -> module() | none.
 module(Pid) ->
     case kind(Pid) of {_Kind, Module} -> Module; _ -> none end.
+
+-spec is_view(pid()) -> boolean().
+is_view(Pid) ->
+    case kind(Pid) of {view, _Module} -> true; _ -> false end.
+
+%% This only tells a websocket from other processes that carry connections, and not from an HTTP connection.
+-spec is_websocket(pid()) -> boolean().
+is_websocket(Pid) ->
+    lists:member(element(1, proc_lib:translate_initial_call(Pid)), ?WEB_SERVERS).
+
+-spec is_connecting(pid()) -> boolean().
+is_connecting(Pid) ->
+    kind(Pid) =:= busy_transport.
 
 is_socket(Module) ->
     erlang:function_exported(Module, '__channel__', 1).
@@ -99,39 +108,4 @@ search(Tag, Query) ->
 %% The processes that may have passed the old `connect` of an affected socket, and do not show it yet.
 -spec connecting(selection()) -> [pid()].
 connecting(#{remounts := Modules} = Selection) ->
-    [Pid || is_map_key(outdated, Selection), lists:any(fun is_socket/1, Modules), Pid <- erlang:processes(), kind(Pid) =:= busy_transport].
-
--spec renew_when_connected([pid()], selection()) -> ok.
-renew_when_connected(Pids, Selection) ->
-    renew_when_connected(Pids, Selection, relupd_sys:now_ms() + ?CONNECT_MS).
-
-renew_when_connected(Pids, Selection, Until) ->
-    {Busy, Settled} = lists:partition(fun(Pid) -> kind(Pid) =:= busy_transport end, Pids),
-    close([Pid || {Pid, _Kind} <- find(Settled, Selection)]),
-    case Busy =/= [] andalso relupd_sys:now_ms() < Until of
-        true ->
-            timer:sleep(?POLL_MS),
-            renew_when_connected(Busy, Selection, Until);
-        false ->
-            ok
-    end.
-
-%% Until its turn, a connection stays suspended, so that it handles no event under the old rules.
--spec renew([pid()]) -> ok.
-renew(Pids) ->
-    Guard = relupd_pause:on_exit(fun() -> close(Pids) end),
-    lists:foreach(fun(Pid) -> relupd_sys:send(Pid, suspend) end, Pids),
-    in_batches(Pids, max(?SMALLEST_BATCH, ceil(length(Pids) / ?BATCHES))),
-    relupd_pause:cancel(Guard).
-
-in_batches(Pids, Size) when length(Pids) =< Size ->
-    close(Pids);
-in_batches(Pids, Size) ->
-    {Now, Later} = lists:split(Size, Pids),
-    close(Now),
-    timer:sleep(?BATCH_MS),
-    in_batches(Later, Size).
-
-%% The client of a connection that exits with this reason rejoins, and nothing is logged as a crash.
-close(Pids) ->
-    lists:foreach(fun(Pid) -> relupd_sys:send(Pid, {terminate, {shutdown, remount}}) end, Pids).
+    [Pid || is_map_key(outdated, Selection), lists:any(fun is_socket/1, Modules), Pid <- erlang:processes(), is_connecting(Pid)].

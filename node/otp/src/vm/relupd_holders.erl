@@ -3,9 +3,11 @@
 -export([find/2, frames/1, on_stack/3]).
 -export_type([candidate/0, frames/0]).
 
--type candidate() :: {table | term | connections, atom()}
-                   | {running, module(), Functions :: [atom()], Finite :: [atom()]}.
--type holder() :: {holder, table | term | connections | running, atom()}.
+-type candidate() :: {table | tables | term | dictionary | connections, atom()}
+                   | {running, module(), Functions :: [atom()], Finite :: [atom()]}
+                   | tracked
+                   | temporary_files.
+-type holder() :: {holder, table | tables | term | dictionary | connections | running | tracked | temporary_files, atom()}.
 -opaque frames() :: #{{module(), atom()} => true}.
 
 %% One finding for each table, term and connection. The processes in Replaced take their tables with them.
@@ -14,13 +16,39 @@ find(All, Replaced) ->
     Candidates = lists:usort(All),
     [{holders}]
         ++ [{holder, table, Name} || {table, Name} <- Candidates, Owner <- [ets:info(Name, owner)], is_pid(Owner), not is_map_key(Owner, Replaced)]
+        ++ [{holder, tables, Name} || {tables, Name} <- Candidates, Table <- ets:all(), ets:info(Table, name) =:= Name,
+                                      not is_map_key(ets:info(Table, owner), Replaced)]
         ++ [{holder, term, Name} || {term, Name} <- Candidates, {Key, _} <- persistent_term:get(), has_name(Key, Name)]
+        ++ [{holder, dictionary, Name} || Name <- in_dictionaries([Name || {dictionary, Name} <- Candidates], Replaced)]
         ++ [{holder, connections, Module} || Module <- connections([Module || {connections, Module} <- Candidates], Replaced)]
+        ++ [{holder, tracked, all} || lists:member(tracked, Candidates), _Pid <- tracked(Replaced)]
+        ++ [{holder, temporary_files, all} || lists:member(temporary_files, Candidates), relupd_tmp:has_files()]
         ++ [{waiting_at_boot, Module} || {running, Module, _, Finite} <- Candidates,
                                          lists:any(fun(Name) -> relupd_boot:was_waiting_in(Module, Name) end, Finite)].
 
 has_name(Key, Name) ->
     Key =:= Name orelse (is_tuple(Key) andalso lists:member(Name, tuple_to_list(Key))).
+
+%% Each name, once for each process that has it. A process at work is handling a request, or is found by its stack.
+in_dictionaries([], _Replaced) ->
+    [];
+in_dictionaries(Names, Replaced) ->
+    [Name || Pid <- erlang:processes(), not is_map_key(Pid, Replaced), not relupd_sys:is_at_work(Pid),
+             {dictionary, Entries} <- [erlang:process_info(Pid, dictionary)],
+             Name <- Names, lists:any(fun({Key, _Value}) -> has_name(Key, Name) end, Entries)].
+
+%% A tracker links itself to each process that it tracks. A connection tracks itself, so it is a holder of its own if the change
+%% affects its entry. The other links lead to the tracker's supervisor, and to the registry of its subscription.
+tracked(Replaced) ->
+    Links = [Pid || Name <- erlang:registered(), Shard <- [whereis(Name)], is_tracker(Shard),
+                    {links, Pids} <- [erlang:process_info(Shard, links)],
+                    Pid <- Pids, is_pid(Pid), node(Pid) =:= node()],
+    [Pid || Pid <- lists:usort(Links), not is_map_key(Pid, Replaced), relupd_connections:module(Pid) =:= none,
+            #{module := Module, started_in := StartedIn} <- [relupd_sys:describe(Pid, #{})],
+            StartedIn =/= supervisor, Module =/= 'Elixir.Registry.Partition'].
+
+is_tracker(Pid) ->
+    is_pid(Pid) andalso proc_lib:translate_initial_call(Pid) =:= {'Elixir.Phoenix.Tracker.Shard', init, 1}.
 
 %% One search finds them all. Only the views that matched by a component or a hook are asked which one it was.
 connections([], _Replaced) ->

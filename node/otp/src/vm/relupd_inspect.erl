@@ -235,12 +235,14 @@ on_stack(#{pid := Pid, kind := Kind, module := Initial, stack := Modules}, Conte
     end,
     Involved = [Module || Module <- lists:usort([Initial | Closures] ++ [Module || {Module, _, _} <- Frames]), is_map_key(Module, Own)],
     Place = {process, hd([Module || Module <- [Initial | Modules], is_map_key(Module, Own)] ++ [Initial])},
+    %% Phoenix answers a long poll before any plug runs, so the app has put no fun into the closures on that stack.
+    IsLongPoll = lists:member('Elixir.Phoenix.Transports.LongPoll', Modules),
     Wrappers = [Name || Module <- Closures, Name <- [Module | [map_get(Module, Own) || is_map_key(Module, Own)]]]
         ++ [elixir || Involved =:= [], Closures -- ['Elixir.Enum', 'Elixir.Stream'] =/= Closures],
     lists:usort([{loop, Module} || {Module, _, _} = Frame <- Frames, is_map_key(Module, Changed), Stays(Frame)]
                 ++ [One || Kind =/= special, One <- relupd_holders:on_stack(Frames, Closures, Context#context.holder_frames)]
                 ++ [{stack_fun, Module, Place} || Closures =/= [], Module <- Involved, is_map_key(Module, StackFuns)]
-                ++ [{closure, Name, Place} || Name <- Wrappers, is_map_key(Name, NearFuns)]).
+                ++ [{closure, Name, Place} || not IsLongPoll, Name <- Wrappers, is_map_key(Name, NearFuns)]).
 
 names(#{module := Module, name := Name}) ->
     [Module | [Name || is_atom(Name), Name =/= Module]].
@@ -320,7 +322,7 @@ held(Holder, Names, Findings, Context) ->
     lists:append([case Finding of
                       {shape, Id} -> [{shape, Id, Holder}];
                       {function, Module, Name, Md5} -> [{function, Module, Name, Md5 =/= loaded_md5(Module), Holder}];
-                      too_large -> [{too_large, Holder} | unsearched(Names, {too_large, Holder}, Context)]
+                      Skipped -> [{Skipped, Holder} | unsearched(Names, {Skipped, Holder}, Context)]
                   end || Finding <- Findings]).
 
 unsearched(Names, Why, #context{own = Own}) ->

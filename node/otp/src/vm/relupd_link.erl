@@ -27,8 +27,8 @@
 %% What this link can do beyond the first one, which says nothing of itself: 2 looks at processes without harm, and
 %% installs with the modules that it is to hold; 3 installs with a limit for suspensions; 4 installs derived relups,
 %% and restarts children; 5 tags errors and suspended processes; 6 evaluates an expression after a load; 7 loads at a safe
-%% point, and renews channels and sockets.
--define(REVISION, 7).
+%% point, and renews channels and sockets; 8 renews connections in batches, and looks for more kinds of holders.
+-define(REVISION, 8).
 -define(FIRST_PAUSE_MS, 50).
 -define(LONGEST_PAUSE_MS, 1000).
 %% After a connection ended: short, because the daemon may just have restarted, but not so short

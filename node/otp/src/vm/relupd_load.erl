@@ -1,6 +1,6 @@
 %% Replaces all changed modules in one step, and converts the state of their servers.
 -module(relupd_load).
--export([load/1, remove/1, md5/1, may_have_old_funs/1]).
+-export([load/1, renew_connections/2, remove/1, md5/1, may_have_old_funs/1]).
 -export_type([job/0, outcome/0]).
 
 %% For the last process to leave old code.
@@ -31,13 +31,14 @@
 %% restart and failed: the VM is as it was. stuck: it is neither as it was nor upgraded.
 -type outcome() :: {ok, Measurements :: map()} | {restart | failed | stuck, Reason :: unicode:chardata()}.
 
+%% If this succeeds, some connections stay suspended until renew_connections/2.
 -spec load(job()) -> outcome().
 load(#{loads := Loads, removes := Removes, loops := Loops} = Job) ->
     try
         Prepared = prepare([{Module, File} || {Module, File, _Old} <- Loads]),
         [throw({restart, ["a process still runs an earlier version of ", name(Module)]})
          || Module <- modules(Job) ++ Removes, not code:soft_purge(Module)],
-        Connections = connections(Job),
+        Connections = urgent_connections(Job),
         Load = fun(Point) -> load_at(Point, Prepared, Connections, Job) end,
         case Job of
             #{work := Work} -> relupd_safe_point:reach(Work, Loops, Load);
@@ -53,6 +54,9 @@ prepare(Files) ->
         {ok, Prepared} -> Prepared;
         {error, [{Module, Why} | _]} -> throw({restart, ["cannot load ", name(Module), ": ", atom_to_list(Why)]})
     end.
+
+urgent_connections(#{remounts := Modules} = Job) ->
+    connections(Job#{remounts := maps:get(urgent, Job, Modules)}).
 
 connections(Job) ->
     [Pid || {Pid, _Kind} <- relupd_connections:find(Job)].
@@ -157,14 +161,24 @@ follow_up(Suspended, Connections, Measured, #{kept := Kept, has_new_assets := Ha
     Late = ["loading took so long that the app had to be resumed, so a request may have run both versions" || is_map_key(is_late, Measured)],
     Slipped = [["work began during the load, and may have run both versions: ", Work] || #{slipped := Work} <- [Measured]],
     lists:foreach(fun stand_in/1, Kept),
-    Guard = relupd_pause:on_exit(fun() -> relupd_connections:renew(Connections) end),
+    Guard = relupd_pause:on_exit(fun() -> relupd_renewal:renew(Connections ++ urgent_connections(Job), []) end),
     Resumed = relupd_convert:resume(Suspended, Connections),
     %% More connections may have opened since the first search.
     Connecting = relupd_connections:connecting(Job),
-    relupd_connections:renew(lists:uniq(Connections ++ connections(Job))),
-    relupd_connections:renew_when_connected(Connecting, Job),
+    Urgent = Connections ++ urgent_connections(Job),
+    relupd_renewal:suspend(Urgent),
+    relupd_renewal:renew_when_connected(Connecting, Job),
+    All = maps:merge_with(fun(_Key, One, Other) -> max(One, Other) end, Measured#{errors => Errors ++ Late ++ Slipped}, Resumed),
+    All#{suspended_connections => {Urgent, Guard}}.
+
+%% Clients mount again at once, so this has to wait until the state that they read is renewed too.
+-spec renew_connections(outcome() | not_loaded, job()) -> outcome() | not_loaded.
+renew_connections({ok, #{suspended_connections := {Urgent, Guard}} = Measured}, Job) ->
+    relupd_renewal:renew(Urgent, connections(Job)),
     relupd_pause:cancel(Guard),
-    maps:merge_with(fun(_Key, One, Other) -> max(One, Other) end, Measured#{errors => Errors ++ Late ++ Slipped}, Resumed).
+    {ok, maps:remove(suspended_connections, Measured)};
+renew_connections(Outcome, _Job) ->
+    Outcome.
 
 is_endpoint(Name) ->
     erlang:function_exported(Name, config_change, 2) andalso erlang:function_exported(Name, '__sockets__', 0).

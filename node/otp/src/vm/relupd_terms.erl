@@ -36,7 +36,8 @@
 -type shape() :: #{id := non_neg_integer(), pattern := pattern(), modules := [module()], is_local := boolean()}.
 -type finding() :: {shape, non_neg_integer()}
                  | {function, module(), Name :: atom() | [], ModuleMd5 :: binary()}
-                 | too_large.
+                 | too_large
+                 | unknown_term.
 
 -record(query, {shapes :: [shape()],
                 %% The modules whose funs are wanted.
@@ -169,8 +170,13 @@ walk([Term | Rest], Later, Budget, Query, Found) when is_map(Term) ->
 walk([Term | Rest], Later, Budget, Query, Found) when is_function(Term) ->
     {env, Captured} = erlang:fun_info(Term, env),
     walk(Captured, [Rest | Later], Budget - 1, Query, in_fun(Term, Query, Found));
-walk([_Leaf | Rest], Later, Budget, Query, Found) ->
+walk([Term | Rest], Later, Budget, Query, Found) when is_reference(Term); is_port(Term); is_bitstring(Term); Term =:= {} ->
     walk(Rest, Later, Budget - 1, Query, Found);
+walk([Term | Rest], Later, Budget, Query, Found) ->
+    case fields_of_native_record(Term) of
+        {ok, Values} -> walk(Values, [Rest | Later], Budget - 1, Query, Found);
+        error -> walk(Rest, Later, Budget - 1, Query, Found#{unknown_term => true})
+    end;
 walk([], [{?PAIRS, Iterator} | Later], Budget, Query, Found) ->
     case maps:next(Iterator) of
         {Key, Value, Next} when is_atom(Key) ->
@@ -189,6 +195,12 @@ walk([], [ImproperTail | Later], Budget, Query, Found) ->
     walk([ImproperTail], Later, Budget, Query, Found);
 walk(ImproperTail, Later, Budget, Query, Found) ->
     walk([ImproperTail], Later, Budget, Query, Found).
+
+%% OTP 29 has added these records and their module. A term of any later type raises an error here.
+fields_of_native_record(Term) ->
+    try {ok, [apply(records, get, [Name, Term]) || Name <- apply(records, get_field_names, [Term])]}
+    catch error:_ -> error
+    end.
 
 in_tuple(Tuple, #query{functions = Functions} = Query, Found)
   when is_atom(element(1, Tuple)), is_atom(element(2, Tuple)), is_map_key({element(1, Tuple), element(2, Tuple)}, Functions) ->

@@ -83,27 +83,29 @@ serve(Monitor, Job, Outcome) ->
             gen:reply(From, case Loaded of {ok, _} -> ok; _ -> error end),
             serve(Monitor, Job, Loaded);
         {?MODULE, From, finish} ->
-            {ok, #{errors := Errors} = Measured} = Outcome,
-            More = try finish(Job) catch Class:Reason -> [relupd_processes:printed({Class, Reason})] end,
+            OfFinish = errors_of(fun() -> finish(Job) end),
+            {ok, #{errors := Errors} = Measured} = relupd_load:renew_connections(Outcome, Job),
+            OfRemoval = errors_of(fun() -> relupd_load:remove(Job), [] end),
             gen:reply(From, ok),
-            serve(Monitor, Job, {ok, Measured#{errors := Errors ++ More}});
+            serve(Monitor, Job, {ok, Measured#{errors := Errors ++ OfFinish ++ OfRemoval}});
         {'DOWN', Monitor, process, _Pid, {ok, _OtherVersion, _Description}} ->
             Outcome;
         {'DOWN', Monitor, process, _Pid, {error, {?MODULE, load}}} ->
             Outcome;
         {'DOWN', Monitor, process, _Pid, Error} ->
             %% An instruction from an appup has failed, possibly after the other modules were loaded.
-            {case Outcome of not_loaded -> failed; _ -> stuck end, relupd_processes:printed(Error)}
+            {case relupd_load:renew_connections(Outcome, Job) of not_loaded -> failed; _ -> stuck end, relupd_processes:printed(Error)}
     end.
+
+errors_of(Step) ->
+    try Step() catch Class:Reason -> [relupd_processes:printed({Class, Reason})] end.
 
 finish(#{configurations := [Old, New], protocols := [OldProtocols, NewProtocols], children := Children} = Job) ->
     _ = code:del_path(OldProtocols) andalso code:add_patha(NewProtocols),
     lists:foreach(fun update_resource/1, application:loaded_applications()),
     update_environment(parameters(Old), parameters(New)),
     _ = [relupd_boot:replaced(unknown) || map_get(by_appup, Job) =/= []],
-    Errors = follow_up(Children, maps:get(after_load, Job, none)),
-    relupd_load:remove(Job),
-    Errors.
+    follow_up(Children, maps:get(after_load, Job, none)).
 
 %% Returns the previous directory. The handler has no call for this, and restarting it would make it forget a trial.
 swap_directory(Directory) ->

@@ -149,6 +149,15 @@ impl Term {
         })
     }
 
+    /// The values under this key in every map and every pair within the term.
+    pub fn values_under<'t>(&'t self, key: &'t str) -> impl Iterator<Item = &'t Self> {
+        self.parts().filter_map(move |part| match part {
+            Self::Map(_) => part.get(key),
+            Self::Tuple(pair) if pair.len() == 2 && pair[0].as_atom() == Some(key) => Some(&pair[1]),
+            _ => None,
+        })
+    }
+
     fn as_char(&self) -> Option<char> {
         let Self::Integer(code) = self else { return None };
         u32::try_from(*code).ok().and_then(char::from_u32)

@@ -25,7 +25,9 @@ pub enum Holder {
     PersistentKey(String),
 }
 
-pub(super) fn holder_name(holder: &Holder, number: u64) -> String {
+/// The holder in words. `number` is how many processes it has.
+#[must_use]
+pub fn holder_name(holder: &Holder, number: u64) -> String {
     let processes = count(number, "process", "processes");
     match holder {
         Holder::State(module) => format!("the state of {processes} of {}", source_name(module)),

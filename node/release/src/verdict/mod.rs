@@ -11,7 +11,7 @@ mod remedy;
 mod words;
 
 pub use accepted::Accepted;
-pub use holder::Holder;
+pub use holder::{Holder, holder_name};
 pub use outcome::{Holders, UpgradeVerdict};
-pub use reason::{Reason, RestartCause, StartupSubject};
+pub use reason::{Reason, RestartCause, StartupSubject, Untested};
 pub use words::{count, first_few};

@@ -11,7 +11,7 @@ use std::fmt;
 pub struct UpgradeVerdict {
     /// Why the upgrade needs a restart, the most specific first. It is hot if there is no reason.
     pub reasons: Vec<Reason>,
-    /// What a shipped relup leaves until the next boot.
+    /// What the plan points out, such as the changes that a shipped relup leaves until the next boot.
     pub warnings: Vec<Reason>,
     pub is_shipped: bool,
     /// Rebuilt modules that stay loaded, because replacing them could disturb something and would change nothing.
@@ -25,6 +25,9 @@ pub struct UpgradeVerdict {
     pub not_inspected: Vec<String>,
     /// The names in `restart_children` that have no effect, in words. They may be why a reason remains.
     pub unknown_children: Vec<String>,
+    /// The value of `safe_modules` that would accept the holders which no VM can look for. It is empty if there are none.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub accepting_modules: BTreeSet<String>,
 }
 
 /// The holders that exist and are not renewed, in words.
@@ -76,6 +79,13 @@ impl UpgradeVerdict {
                 parts.push(format!("so may {}", count(others, "other holder", "other holders")));
             }
             parts.push("a deploy with --hot would keep that state".to_owned());
+            if !self.accepting_modules.is_empty() {
+                let names = Vec::from_iter(self.accepting_modules.iter().map(|name| format!("{name:?}")));
+                parts.push(format!(
+                    "to accept the holders that relupd cannot look for, set safe_modules = [{}] in [upgrade]",
+                    names.join(", ")
+                ));
+            }
         } else {
             parts.push(first_few(self.reasons.iter().map(|reason| &reason.description), "; "));
         }

@@ -18,9 +18,10 @@ pub struct Reason {
 impl From<RestartCause> for Reason {
     fn from(cause: RestartCause) -> Self {
         let module = match &cause {
-            RestartCause::HostedConversion { module } | RestartCause::UnknownRecords { module } => {
-                Some(module.clone())
-            }
+            RestartCause::HostedConversion { module }
+            | RestartCause::UnknownRecords { module }
+            | RestartCause::CachedQueries { module }
+            | RestartCause::ReliesOnUntested(Untested { module, .. }) => Some(module.clone()),
             _ => None,
         };
         Self { module, description: cause.to_string(), cause }
@@ -37,6 +38,17 @@ pub enum StartupSubject {
     File,
     /// Code that adds or removes children.
     Children,
+}
+
+/// A version of OTP or of a library that is newer than relupd knows.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Untested {
+    pub name: String,
+    /// The module that stands for it in `safe_modules`.
+    pub module: String,
+    pub version: String,
+    /// The newest version that relupd was tested with.
+    pub newest: String,
 }
 
 /// The facts of a reason. Modules are named as in the VM.
@@ -75,6 +87,11 @@ pub enum RestartCause {
     Assets,
     #[error("the file {path} changed, and a running VM does not see the new one")]
     File { path: String },
+    /// This is only a warning.
+    #[error("the release has {} {}, and relupd was only tested up to {}", .0.name, .0.version, .0.newest)]
+    Untested(Untested),
+    #[error("a hot upgrade would rely on private details of {} {}, which relupd does not know", .0.name, .0.version)]
+    ReliesOnUntested(Untested),
 
     // What changed modules show.
     #[error("{} changed, and it {}", source_name(.module), if *.loads_nif { "loads native code" } else { "has an on_load function" })]
@@ -85,6 +102,13 @@ pub enum RestartCause {
     UnknownRecords { module: String },
     #[error("cannot read the code of {}", source_name(.module))]
     Unreadable { module: String },
+    #[error("{} changed, and relupd cannot compare its chunk {chunk}", source_name(.module))]
+    UnknownChunk { module: String, chunk: String },
+    #[error("{} now maps to the database differently, and Ecto would keep using its old SQL", source_name(.module))]
+    CachedQueries { module: String },
+    /// This is only a warning.
+    #[error("code_change of {} was edited, so a hot upgrade may run its earlier conversion again", source_name(.module))]
+    RepeatedConversion { module: String },
     /// `path` leads from the function that runs at the start of `module` to the one that changed in `changed`.
     #[error("{change}")]
     Startup {

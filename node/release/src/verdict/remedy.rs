@@ -29,6 +29,11 @@ impl RestartCause {
                 let restartable = if *is_restartable { Some(module.as_str()) } else { None };
                 startup_remedy(restartable, changed, *subject)
             }
+            Self::Untested(_) => "upgrade relupd".to_owned(),
+            Self::ReliesOnUntested(untested) => {
+                format!("upgrade relupd; or, at your own risk, add {} to `safe_modules` in [upgrade]", untested.module)
+            }
+            Self::RepeatedConversion { .. } => "remove the conversion that the running release has already made".to_owned(),
             Self::NoDowngrade { .. } => "give code_change a clause for `{down, _}` in the newer release".to_owned(),
             Self::Irreversible { is_upgrade: true } => "add downgrade instructions to the appups and regenerate the relup, set \
                 `method = \"restart\"`, or set `relup-down = \"warn\"` in [upgrade.checks]".to_owned(),
@@ -59,6 +64,8 @@ impl RestartCause {
             | Self::File { .. }
             | Self::OnLoad { .. }
             | Self::Unreadable { .. }
+            | Self::UnknownChunk { .. }
+            | Self::CachedQueries { .. }
             | Self::NotRunning
             | Self::Unknown => return None,
         })

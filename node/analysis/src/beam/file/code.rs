@@ -25,6 +25,7 @@ pub(crate) struct ModuleCode<'b> {
     function_by_label: FxHashMap<u64, usize>,
     atoms: &'b Atoms,
     imports: Vec<[u32; 3]>,
+    exports: Vec<[u32; 3]>,
     lambdas: Vec<[u32; 6]>,
     strings: &'b [u8],
     literals: Vec<Literal>,
@@ -130,6 +131,7 @@ impl<'b> ModuleCode<'b> {
             function_by_label,
             atoms,
             imports,
+            exports: table(chunks.get(b"ExpT")),
             lambdas: table(chunks.get(b"FunT")),
             strings: chunks.get(b"StrT").copied().unwrap_or_default(),
             literals: literals(&literal_table(chunks)?)?,
@@ -138,6 +140,10 @@ impl<'b> ModuleCode<'b> {
 
     pub(crate) fn name(&self) -> &'b str {
         self.atoms.get(1).unwrap_or_default()
+    }
+
+    pub(crate) fn is_exported(&self, function: usize) -> bool {
+        self.exports.iter().any(|&[_, _, label]| self.function_by_label.get(&label.into()) == Some(&function))
     }
 
     pub(crate) fn id(&self, function: usize) -> FunctionId {

@@ -11,6 +11,7 @@
 //! atom `prices`, and the second comes from parameter 0 and site 0.
 
 mod branches;
+mod configured;
 mod registers;
 mod site;
 mod tracker;
@@ -24,5 +25,8 @@ use tracker::Tracker;
 
 /// One trace for each function. `None` if the code is corrupt.
 pub(super) fn of_module(code: &ModuleCode<'_>, context: Context<'_>) -> Option<Vec<Trace>> {
-    (0..code.functions.len()).map(|function| Tracker::new(code, function, context).run()).collect()
+    let traces = (0..code.functions.len()).map(|function| Tracker::new(code, function, context).run());
+    let mut traces = traces.collect::<Option<Vec<_>>>()?;
+    configured::mark_calls(code, &mut traces);
+    Some(traces)
 }

@@ -5,6 +5,7 @@ use crate::beam::noise::Noise;
 use crate::libraries::LIBRARIES;
 use crate::reachable::reachable;
 use relupd_release::function::FunctionId;
+use relupd_release::terms::Term;
 use rustc_hash::FxHashMap;
 use std::collections::BTreeSet;
 
@@ -16,9 +17,14 @@ pub(crate) struct Trace {
     pub(crate) parts: Vec<usize>,
     /// The sites in the order of execution, so each depends only on earlier ones.
     pub(crate) sites: Vec<Site>,
+    /// Any of the `returns`.
     pub(crate) result: Value,
+    /// The value of each return and each tail call.
+    pub(crate) returns: Vec<Value>,
     /// The arguments of each call and the operands of each map update, by the position of the instruction.
     pub(super) inputs: FxHashMap<usize, Vec<Known>>,
+    /// The positions of the map updates.
+    pub(super) map_updates: Vec<usize>,
 }
 
 /// A place at which a function refers to other code.
@@ -46,6 +52,8 @@ pub(crate) enum Target {
         name: Option<String>,
         arity: Option<u64>,
     },
+    /// A function whose module and name both come from the application environment.
+    Configured,
     /// Whichever fun is in the last argument.
     Fun,
     /// A module whose name is used as a value.
@@ -86,6 +94,22 @@ impl Trace {
     /// What is known about the arguments of the call, or the operands of the map update, at this position.
     pub(crate) fn inputs_at(&self, position: usize) -> &[Known] {
         self.inputs.get(&position).map_or(&[], Vec::as_slice)
+    }
+
+    /// The maps that the function builds at run time, each with only its constant entries.
+    pub(crate) fn built_maps(&self) -> impl Iterator<Item = Term> {
+        self.map_updates.iter().map(|position| {
+            let [_, source, _, _, _, pairs @ ..] = self.inputs_at(*position) else {
+                return Term::Map(Vec::new());
+            };
+            let constant =
+                |pair: &[Known]| Some((pair.first()?.term()?.clone(), pair.get(1)?.term()?.clone()));
+            let mut entries = Vec::from_iter(pairs.chunks(2).filter_map(constant));
+            if let Some(Term::Map(earlier)) = source.term() {
+                entries.extend(earlier.iter().cloned());
+            }
+            Term::Map(entries)
+        })
     }
 
     /// The sites of this function and of its funs. `module` has the traces of all functions.

@@ -32,6 +32,7 @@ pub(super) struct Tracker<'c, 'b> {
     sites: Vec<Site>,
     results: Vec<Value>,
     inputs: FxHashMap<usize, Vec<Known>>,
+    map_updates: Vec<usize>,
 }
 
 impl<'c, 'b> Tracker<'c, 'b> {
@@ -46,6 +47,7 @@ impl<'c, 'b> Tracker<'c, 'b> {
             sites: Vec::new(),
             results: Vec::new(),
             inputs: FxHashMap::default(),
+            map_updates: Vec::new(),
         }
     }
 
@@ -78,7 +80,9 @@ impl<'c, 'b> Tracker<'c, 'b> {
             parts: self.code.with_its_funs(self.function),
             sites: self.sites,
             result: Value::computed("either", &self.results),
+            returns: self.results,
             inputs: self.inputs,
+            map_updates: self.map_updates,
         })
     }
 
@@ -123,8 +127,17 @@ impl<'c, 'b> Tracker<'c, 'b> {
         let instruction = &self.instructions[position];
         match instruction.opcode {
             opcode::PUT_TUPLE2 => self.add_references_by_name(operands.get_mut(2..)?),
-            opcode::PUT_MAP_ASSOC | opcode::PUT_MAP_EXACT => self.record_inputs(position, &operands),
+            opcode::PUT_MAP_ASSOC | opcode::PUT_MAP_EXACT => {
+                self.record_inputs(position, &operands);
+                self.map_updates.push(position);
+            }
             _ => {}
+        }
+        if matches!(
+            instruction.opcode,
+            opcode::PUT_LIST | opcode::PUT_TUPLE2 | opcode::PUT_MAP_ASSOC | opcode::PUT_MAP_EXACT
+        ) {
+            operands.iter_mut().for_each(Value::mark_as_element);
         }
         let inputs = self.state.registers.execute(instruction, &operands);
         self.may_raise_depending_on(&inputs);
@@ -205,7 +218,7 @@ impl<'c, 'b> Tracker<'c, 'b> {
             Target::Remote(callee) if LIBRARIES.functions.logging.contains(callee) => return false,
             Target::Remote(callee) => callee.name.as_str(),
             Target::Local(callee) => self.code.functions[*callee].name,
-            Target::Dynamic { .. } | Target::Fun | Target::Module(_) => "",
+            Target::Dynamic { .. } | Target::Configured | Target::Fun | Target::Module(_) => "",
         };
         name.ends_with('!') || discards_result(&self.instructions[position + 1..])
     }
@@ -311,7 +324,7 @@ impl<'c, 'b> Tracker<'c, 'b> {
         let Some(term) = literal.shared_term() else { return Value::constant(&literal.encoded) };
         let mut targets = Vec::new();
         for target in term.parts().filter_map(|part| self.target_in_literal(part)) {
-            if !targets.contains(&target) {
+            if !is_location_of_log(term) && !targets.contains(&target) {
                 targets.push(target);
             }
         }
@@ -336,6 +349,12 @@ impl<'c, 'b> Tracker<'c, 'b> {
             _ => None,
         }
     }
+}
+
+/// A log statement names the function that it is in, and nothing calls that name.
+fn is_location_of_log(literal: &Term) -> bool {
+    let location = literal.get(&LIBRARIES.functions.log_location_key).and_then(Term::as_tuple);
+    matches!(literal, Term::Map(_)) && matches!(location, Some([_, _, Term::Integer(_)]))
 }
 
 fn arity_of_call(instruction: &Instruction<'_>) -> Option<u64> {

@@ -17,6 +17,8 @@ pub(crate) struct Value {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Origin {
     Parameter(u64),
+    /// The parameter as a whole, which a tuple, a list or a map was built from. The value has the origin `Parameter` too.
+    WholeParameter(u64),
     /// The result of the site at this index.
     Site(usize),
 }
@@ -74,8 +76,21 @@ impl Value {
     pub(crate) fn sites(&self) -> impl Iterator<Item = usize> {
         self.origins.iter().filter_map(|origin| match origin {
             Origin::Site(index) => Some(*index),
-            Origin::Parameter(_) => None,
+            Origin::Parameter(_) | Origin::WholeParameter(_) => None,
         })
+    }
+
+    /// Notes that the value becomes part of a larger term.
+    pub(super) fn mark_as_element(&mut self) {
+        if let Known::Parameter(number) = self.known {
+            self.origins = [Origin::Parameter(number), Origin::WholeParameter(number)].into();
+        }
+    }
+
+    /// Whether the value is this parameter, or contains all of it.
+    pub(crate) fn has_whole_parameter(&self, number: u64) -> bool {
+        matches!(self.known, Known::Parameter(own) if own == number)
+            || self.origins.contains(&Origin::WholeParameter(number))
     }
 
     pub(crate) fn comes_from(&self, site: usize) -> bool {
