@@ -243,6 +243,7 @@ mod tests {
             ("lib/a.ex", "{Bandit, plug: A, port: 80}", None),
             ("lib/a.ex", r#"@port System.get_env("PORT")"#, None),
             ("config/prod.exs", r#"System.get_env("PORT")"#, None),
+            ("config/runtime.exs", r#"port = from_file_or_env(directory, "PORT", "4000")"#, Some(overlap)),
             ("config/runtime.exs", r#"System.get_env("SMTP_PORT")"#, None),
         ] {
             let Draft { spec, notes, .. } = draft("cowboy", &[(path, text)]);

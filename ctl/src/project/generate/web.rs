@@ -31,7 +31,7 @@ pub(super) fn has_server(facts: &Facts) -> bool {
 /// The port of the HTTP server, if the proxy can forward to it.
 pub(super) fn port(facts: &Facts) -> Option<Port<'_>> {
     // Module attributes and the other configuration files are evaluated by the build.
-    let read = r#"(?m)^[^@\n]*(?:(?:get_env|fetch_env!?|getenv|envoy\.get)\("|\$\{)((?:HTTP_)?PORT)\b"#;
+    let read = r#"(?m)^[^@\n]*(?:(?:get_env|fetch_env!?|getenv|envoy\.get)\("|_or_env!?\((?:\w+, )?"|\$\{)((?:HTTP_)?PORT)\b"#;
     let prefix = regex::escape(&facts.release.to_uppercase());
     let own = format!(r#"(?m)^[^@\n]*(?:\("|\$\{{)({prefix}_(?:HTTP_)?PORT)\b"#);
     let at_start = ["runtime.exs", "releases.exs", ".ex", ".erl", ".gleam", "sys.config.src"];
