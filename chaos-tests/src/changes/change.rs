@@ -9,8 +9,9 @@ use std::path::Path;
 pub(crate) const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/changes");
 
 /// Each has a project, and a file of changes to it. `evidence` has what only a running VM can show, `traffic` has
-/// requests, jobs and connections that are open during the load, and `holders` has what outlives a request.
-pub const LANGUAGES: [&str; 5] = ["erlang", "elixir", "evidence", "traffic", "holders"];
+/// requests, jobs and connections that are open during the load, `holders` has what outlives a request, and `pages` has
+/// the templates of open LiveViews.
+pub const LANGUAGES: [&str; 6] = ["erlang", "elixir", "evidence", "traffic", "holders", "pages"];
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]

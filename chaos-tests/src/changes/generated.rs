@@ -13,8 +13,22 @@ use futures::future::try_join_all;
 /// A run of at least this many changes must have `LEAST_STATELESS` that are stateless and change the app's behaviour.
 const WHOLE_RUN: usize = 300;
 const LEAST_STATELESS: u64 = 100;
-/// Each project with its number of stages, which all play as many changes. Most of the first two is start-up code.
-const PROJECTS: [(&str, usize); 3] = [("erlang", 1), ("elixir", 1), ("holders", 3)];
+/// Most of the first two is start-up code.
+const PROJECTS: [Project; 4] = [
+    Project { language: "erlang", stages: 1, upgrade: "" },
+    Project { language: "elixir", stages: 1, upgrade: "" },
+    Project { language: "holders", stages: 3, upgrade: "" },
+    // Otherwise a view with a changed template would keep its state, and no such change would be deployed.
+    Project { language: "pages", stages: 1, upgrade: r#"stateful = "restart""# },
+];
+
+struct Project {
+    language: &'static str,
+    /// All stages play the same number of changes.
+    stages: usize,
+    /// Lines for the spec's `[upgrade]`.
+    upgrade: &'static str,
+}
 
 pub struct Generated {
     name: String,
@@ -27,10 +41,13 @@ pub struct Generated {
 impl Suite {
     /// Plays at least `count` changes that compile.
     pub async fn play_generated(&self, seed: u64, count: usize) -> anyhow::Result<Vec<Generated>> {
-        let each = count.div_ceil(PROJECTS.iter().map(|(_, stages)| stages).sum());
+        let each = count.div_ceil(PROJECTS.iter().map(|project| project.stages).sum());
         let mut shares = Vec::new();
-        for (language, stages) in PROJECTS {
-            let all = edits::generate(language, seed)?;
+        for Project { language, stages, upgrade } in PROJECTS {
+            let mut all = edits::generate(language, seed)?;
+            for change in &mut all {
+                upgrade.clone_into(&mut change.upgrade);
+            }
             for number in 0..stages {
                 let changes = Vec::from_iter(all.iter().skip(number).step_by(stages).cloned());
                 shares.push(self.play_share(format!("generated-{language}-{number}"), changes, each));
@@ -45,8 +62,9 @@ impl Suite {
         changes: Vec<Change>,
         count: usize,
     ) -> anyhow::Result<Vec<Generated>> {
-        let mut stage =
-            self.stage(&name, changes.first().context("there is nothing to edit")?.language).await?;
+        let first = changes.first().context("there is nothing to edit")?;
+        let mut stage = self.stage(&name, first.language).await?;
+        stage.apply_spec("", &first.upgrade).await?;
         stage.load().await?;
         let mut all = Vec::new();
         for change in &changes {

@@ -63,6 +63,8 @@ pub(super) struct Project {
     pub(super) directory: PathBuf,
     /// The shell command that starts the last build.
     start: String,
+    /// Every fresh boot listens here. A new port for each would in time be that of another project's app, while it restarts.
+    address: SocketAddr,
 }
 
 impl Project {
@@ -71,7 +73,8 @@ impl Project {
         language: &str,
         directory: PathBuf,
     ) -> anyhow::Result<Self> {
-        let project = Self { toolchain: toolchain.clone(), directory, start: String::new() };
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port(&[Ipv4Addr::LOCALHOST])?));
+        let project = Self { toolchain: toolchain.clone(), directory, start: String::new(), address };
         // The projects share files through links.
         copy_with("-aL", &Path::new(SOURCES).join(language), &project.directory).await?;
         Ok(project)
@@ -92,7 +95,7 @@ impl Project {
 
     /// Boots the last build, and probes it before and after it is loaded.
     pub(super) async fn reference(&self) -> anyhow::Result<Reference> {
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port(&[Ipv4Addr::LOCALHOST])?));
+        let address = self.address;
         let mut command = self.toolchain.shell(&self.directory, &format!("exec {}", self.start));
         command.env("PORT", address.port().to_string()).stdout(Stdio::null()).stderr(Stdio::null());
         let mut vm =

@@ -46,6 +46,11 @@ async fn elixir_changes_behave_like_a_fresh_boot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn open_pages_look_like_those_of_a_fresh_boot() {
+    play("pages", &["layout-of-views"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: make test-all runs it"]
 async fn a_changed_struct_behaves_like_a_fresh_boot() {
     play("elixir", &["struct-field"]).await;

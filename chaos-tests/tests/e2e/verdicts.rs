@@ -106,6 +106,11 @@ fn every_change_with_a_holder_keeps_its_verdict() {
 }
 
 #[test]
+fn every_change_to_an_open_page_keeps_its_verdict() {
+    insta::assert_snapshot!("pages", verdicts_on_changes("pages"));
+}
+
+#[test]
 fn every_shipped_relup_of_the_zoo_keeps_its_verdict() {
     let (suite, mut text) = (RecordedSuite::load("zoo").unwrap(), String::new());
     for release in

@@ -23,14 +23,21 @@ defmodule Shop.Seats do
   end
 end
 
-defmodule Shop.Relay do
-  @moduledoc "A worker that passes its argument on, and has exited before any upgrade."
+defmodule Shop.Starter do
+  @moduledoc "A child that stores its argument, and starts no process."
   use GenServer, restart: :temporary
 
   def start_link(value) do
     :ets.insert(:results, {:started, value})
     :ignore
   end
+
+  def init(_), do: :ignore
+end
+
+defmodule Shop.Relay do
+  @moduledoc "A worker that passes its argument on, and has exited before any upgrade."
+  use GenServer, restart: :temporary
 
   def run(receiver), do: GenServer.start(__MODULE__, receiver)
 
@@ -50,6 +57,6 @@ end
 defmodule Shop.Desk do
   def join(guest), do: if(Shop.Limits.member?(guest), do: Shop.Seats.ensure(guest))
   def process, do: Enum.reduce(steps(), Shop.Limits.for_steps(), fn step, value -> step.(value) end)
-  def delegate, do: DynamicSupervisor.start_child(Shop.Workers, {Shop.Relay, Shop.Limits.for_start()})
+  def delegate, do: DynamicSupervisor.start_child(Shop.Workers, {Shop.Starter, Shop.Limits.for_start()})
   defp steps, do: [&(&1 + 1), &:ets.insert(:results, {:steps, &1})]
 end

@@ -12,6 +12,17 @@ use relupd_core::format::{Change, Format};
 use serde_json::Value;
 use std::fs;
 
+/// Stores the release's number in kinds of holders that only format 15 can name. The released relupd must still read the
+/// relups that list them.
+const NEWER_HOLDERS: &str = "defmodule Hello.Notes do
+  def keep(path) do
+    Process.put(:release, Hello.Greeting.release())
+    :ets.insert(:ets.new(:notes, []), {:release, Hello.Greeting.release()})
+    File.write!(path, Hello.Greeting.release())
+  end
+end
+";
+
 /// The hosts run the `next` programs. If the format allows deploys, returns the developer of a second app.
 pub(super) async fn try_newer_formats(
     hosts: &ContainerHosts,
@@ -146,6 +157,7 @@ async fn deploy_and_roll_back(
 ) -> anyhow::Result<Developer> {
     let mut developer = Developer::install(hosts, &next.relupctl, show).await?;
     let first = developer.deployed;
+    developer.checkout.write("lib/notes.ex", NEWER_HOLDERS)?;
     developer.commit().await?;
     developer.deploy(hosts).await?;
     if !format.has(Change::PartialRollbacks) {
