@@ -111,6 +111,7 @@ impl Local {
             let nested = [
                 ("build", "host"),
                 ("health", "restart_after"),
+                ("health", "restart_stuck"),
                 ("upgrade", "canary_bake"),
                 ("upgrade", "gates"),
                 ("upgrade", "promote"),

@@ -5,6 +5,7 @@
 
 const SILENCE_MS = 5000;
 const RETRY_MS = 1000;
+const TITLE_MS = 5000;
 
 /** @param {string} id */
 const element = (id) => /** @type {HTMLElement} */ (document.getElementById(id));
@@ -15,14 +16,35 @@ const confirmation = /** @type {HTMLButtonElement} */ (element("confirm"));
 // Unlike a cookie, this storage belongs to one port.
 const authorization = () => ({ Authorization: `Bearer ${localStorage.getItem("session")}` });
 
+let summary = { cluster: "", outage: "" };
+
+function showTitle() {
+  const heading = page.querySelector("h1")?.firstChild?.textContent?.trim();
+  const isOffline = document.body.classList.contains("stale") && !document.hidden;
+  const problem = isOffline ? "Offline" : summary.outage;
+  document.title = [problem ? `⚠ ${problem}` : heading, summary.cluster, "relupd"].filter(Boolean).join(" · ");
+  element("cluster").textContent = summary.cluster;
+}
+
+/** Also runs while the tab is hidden, since its title is then all that can be seen of it. */
+async function updateTitle() {
+  try {
+    const response = await fetch("/title", { headers: authorization(), signal: AbortSignal.timeout(3 * TITLE_MS) });
+    summary = await response.json();
+  } catch {
+    summary = { cluster: summary.cluster, outage: "Offline" };
+  }
+  showTitle();
+  setTimeout(updateTitle, TITLE_MS);
+}
+
 /** @param {string} problem Empty while the page is up to date. */
 function setConnection(problem) {
   if (element("offline").textContent !== problem) element("offline").textContent = problem;
   element("live").textContent = problem ? "offline" : "live";
   element("live").className = `badge ${problem ? "bad" : "good"}`;
   document.body.classList.toggle("stale", problem !== "");
-  const title = page.querySelector("h1")?.textContent ?? "";
-  document.title = `${problem ? "Offline" : title} · relupd`;
+  showTitle();
 }
 
 /**
@@ -116,14 +138,17 @@ async function follow() {
   }
 }
 
+async function redeemLink() {
+  if (!location.hash.startsWith("#link=")) return;
+  const body = location.hash.slice("#link=".length);
+  history.replaceState(null, "", "#overview");
+  const response = await fetch("/session", { method: "POST", body });
+  if (response.ok) localStorage.setItem("session", await response.text());
+}
+
 async function navigate() {
   current.abort();
-  if (location.hash.startsWith("#link=")) {
-    const body = location.hash.slice("#link=".length);
-    history.replaceState(null, "", "#overview");
-    const response = await fetch("/session", { method: "POST", body });
-    if (response.ok) localStorage.setItem("session", await response.text());
-  }
+  await redeemLink();
   page.replaceChildren();
   await follow();
 }
@@ -160,4 +185,4 @@ window.addEventListener("hashchange", () => {
   page.focus();
   navigate();
 });
-navigate();
+redeemLink().then(() => Promise.all([updateTitle(), navigate()]));

@@ -92,6 +92,16 @@ tests:
       - expr: count(ALERTS{alertname="RelupdUnconnectedVms",alertstate="firing"})
         eval_time: 3m
         exp_samples: [{ labels: "{}", value: 1 }]
+  - name: a proxy that is down and a VM near a limit fire for their host only
+    interval: 1m
+    input_series:
+      - { series: 'relupd_app_proxy_down{job="relupd",instance="a",app="shop"}', values: 1x30 }
+      - { series: 'relupd_app_proxy_down{job="relupd",instance="b",app="shop"}', values: 0x30 }
+      - { series: 'relupd_app_near_vm_limit{job="relupd",instance="a",app="shop"}', values: 1x30 }
+    promql_expr_test:
+      - expr: count(ALERTS{alertname=~"RelupdProxyDown|RelupdNearVmLimit",alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{ labels: "{}", value: 2 }]
   - name: both sides of a split Mnesia fire one alert
     interval: 1m
     input_series:

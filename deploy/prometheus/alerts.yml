@@ -47,6 +47,18 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "An instance of {{ $labels.app }} is unhealthy."
+      - alert: RelupdProxyDown
+        expr: relupd_app_proxy_down == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The proxy on {{ $labels.instance }} does not listen for {{ $labels.app }}. Run relupctl status."
+      - alert: RelupdNearVmLimit
+        expr: relupd_app_near_vm_limit == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.app }} on {{ $labels.instance }} is running out of atoms, processes or ports. Run relupctl status."
       - alert: RelupdUnconnectedVms
         expr: max by (job, app) (relupd_app_unconnected_vms) > 0
         for: 2m

@@ -1,11 +1,12 @@
 //! Whether an app stays up without one of its hosts. Daemons and relupctl share this check.
 
-use crate::api::v1::{App, Health, Instance, RunState};
+use crate::api::v1::{App, Health, Instance, RunState, Service};
 
 /// Why an app goes down with a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Downtime {
     OnlyHost,
+    /// No other host serves it. One that only forwards has nowhere left to forward to.
     NoOtherHealthyHost,
     /// Fewer instances would stay healthy than `health.min_healthy` requires.
     BelowMinimum {
@@ -21,9 +22,9 @@ impl Downtime {
     pub fn refusal(self, app: &str) -> Option<String> {
         match self {
             Self::OnlyHost => None,
-            Self::NoOtherHealthyHost => {
-                Some(format!("would take {app} down: no other host has a healthy instance"))
-            }
+            Self::NoOtherHealthyHost => Some(format!(
+                "would take {app} down: no other host has a healthy instance that visitors can reach"
+            )),
             Self::BelowMinimum { left, required } => Some(format!(
                 "would leave {app} with {left} of the {required} healthy instances that `min_healthy` requires"
             )),
@@ -36,6 +37,15 @@ impl Instance {
     #[must_use]
     pub fn is_healthy(&self) -> bool {
         !self.drained && self.run_state() == RunState::Up && self.health() == Health::Healthy
+    }
+
+    /// Whether its host serves the app itself. Daemons before 0.6.0 report only the instance's health.
+    #[must_use]
+    pub fn serves(&self) -> bool {
+        match self.service() {
+            Service::Unspecified => self.is_healthy(),
+            service => service == Service::Serves,
+        }
     }
 
     /// An unhealthy or unreachable instance may still respond to some requests.
@@ -59,8 +69,9 @@ impl App {
         if !self.should_run() || !own.may_be_serving() {
             return None;
         }
-        let left =
-            self.instances.iter().filter(|other| other.node_id != node_id && other.is_healthy()).count();
+        let others = || self.instances.iter().filter(|other| other.node_id != node_id);
+        // `min_healthy` is about the app's own quorum, which needs no proxy.
+        let left = others().filter(|other| other.is_healthy()).count();
         let required = self.min_healthy as usize;
         if own.is_healthy() && left < required {
             return Some(Downtime::BelowMinimum { left, required });
@@ -68,7 +79,7 @@ impl App {
         if self.instances.len() == 1 {
             return Some(Downtime::OnlyHost);
         }
-        (left == 0).then_some(Downtime::NoOtherHealthyHost)
+        (!others().any(Instance::serves)).then_some(Downtime::NoOtherHealthyHost)
     }
 }
 
@@ -100,6 +111,26 @@ mod tests {
             let app = App { running: true, instances: instances.collect(), ..App::default() };
             assert_eq!(app.downtime_without("0"), expected, "{states:?}");
             assert_eq!(App { running: false, ..app }.downtime_without("0"), None);
+        }
+    }
+
+    #[test]
+    fn a_healthy_instance_that_visitors_cannot_reach_keeps_no_app_up() {
+        for (other, expected) in [
+            (Service::Serves, None),
+            (Service::ProxyDown, Some(Downtime::NoOtherHealthyHost)),
+            (Service::Forwards, Some(Downtime::NoOtherHealthyHost)),
+        ] {
+            let instances = [("0", Service::Serves), ("1", other)].map(|(id, service)| Instance {
+                node_id: id.to_owned(),
+                settled: "1.0.0".to_owned(),
+                run_state: RunState::Up.into(),
+                health: Health::Healthy.into(),
+                service: service.into(),
+                ..Instance::default()
+            });
+            let app = App { running: true, instances: instances.into(), ..App::default() };
+            assert_eq!(app.downtime_without("0"), expected, "{other:?}");
         }
     }
 

@@ -3,12 +3,14 @@
 
 mod actions;
 mod chart;
+mod failures;
 mod feed;
 mod guard;
 mod hours;
 mod pages;
 mod server;
 mod timeline;
+mod title;
 mod usage;
 mod widgets;
 
@@ -32,10 +34,12 @@ pub(crate) async fn serve(port: Option<u16>, session: Session) -> anyhow::Result
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port.unwrap_or_default())).await;
     let listener = listener.context(message!("cannot listen on 127.0.0.1"; hint: "choose another --port"))?;
     let guard = Arc::new(Guard::new(listener.local_addr()?));
-    let (format, lost) = (session.format, Notify::new());
+    let (format, lost) = (session.format, Arc::new(Notify::new()));
     let (replace, sessions) = watch::channel(session);
     let (open, opened) = mpsc::channel(1);
-    let router = Server { guard: Arc::clone(&guard), sessions: sessions.clone(), open }.router();
+    let router =
+        Server { guard: Arc::clone(&guard), sessions: sessions.clone(), open, lost: Arc::clone(&lost) }
+            .router();
     let pages = ReceiverStream::new(opened).for_each_concurrent(None, |(page, browser)| {
         Box::pin(pages::stream(page, sessions.borrow().clone(), browser, &lost))
     });

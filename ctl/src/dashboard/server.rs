@@ -4,6 +4,7 @@ use super::actions;
 use super::feed::Browser;
 use super::guard::{Guard, HEADERS};
 use super::pages::Page;
+use super::title::Title;
 use crate::connection::Session;
 use crate::error::describe;
 use crate::output::with_hints;
@@ -17,7 +18,7 @@ use axum::routing::{get, post};
 use futures::StreamExt as _;
 use std::convert::Infallible;
 use std::sync::Arc;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
 /// They hold no data, so they need no session.
@@ -34,12 +35,15 @@ pub(super) struct Server {
     pub(super) sessions: watch::Receiver<Session>,
     /// Starts streaming a page.
     pub(super) open: mpsc::Sender<(Page, Browser)>,
+    /// Asks for a new session.
+    pub(super) lost: Arc<Notify>,
 }
 
 impl Server {
     pub(super) fn router(self) -> Router {
         let private = Router::new()
             .route("/live/{*page}", get(live))
+            .route("/title", get(title))
             .route("/actions/{action}/{target}", post(act))
             .route_layer(from_fn_with_state(self.clone(), require_session));
         let all = ASSETS.into_iter().fold(private, |router, (path, kind, content)| {
@@ -75,6 +79,16 @@ async fn live(State(server): State<Server>, Path(page): Path<String>) -> Respons
     let (browser, events) = mpsc::channel(8);
     let _or_stopping = server.open.send((Page::at(&page), browser)).await;
     Sse::new(ReceiverStream::new(events).map(Ok::<_, Infallible>)).into_response()
+}
+
+async fn title(State(server): State<Server>) -> Result<String, StatusCode> {
+    let session = server.sessions.borrow().clone();
+    let Ok(title) = Title::query(&session).await else {
+        // If all tabs are hidden, nothing else notices that the node is gone.
+        server.lost.notify_one();
+        return Err(StatusCode::BAD_GATEWAY);
+    };
+    Ok(serde_json::json!(title).to_string())
 }
 
 /// Responds with the page to show next, if any.

@@ -47,6 +47,13 @@ pub(super) struct Disk {
     is_low: bool,
 }
 
+/// How busy a host is.
+pub(super) struct Load {
+    /// Each has a value, and what it is measured against.
+    pub(super) memory: [String; 2],
+    pub(super) average: [String; 2],
+}
+
 /// Keeps `latest` up to date, so that no section waits for the hosts. An empty `app` stands for all apps.
 pub(super) async fn follow(
     session: &Session,
@@ -120,6 +127,31 @@ impl Usage {
         )
     }
 
+    pub(super) fn load_of(&self, node: &v1::Node) -> Load {
+        let without = |text: &str| {
+            let value = [text.to_owned(), String::new()];
+            Load { memory: value.clone(), average: value }
+        };
+        let load = match self {
+            Self::Loading => return without(LOADING),
+            Self::Known(found) if node.liveness() == v1::Liveness::Alive => {
+                found.loads.iter().find(|load| load.node_id == node.id)
+            }
+            Self::Known(_) | Self::Unknown(_) => None,
+        };
+        let Some(load) = load else { return without(UNKNOWN) };
+        Load {
+            memory: [
+                format!("{}%", load.used_memory_percent),
+                format!("of {}", human::size(load.memory_bytes)),
+            ],
+            average: [
+                format!("{:.1}", load.load_average),
+                format!("on {}", human::count(load.cpus as usize, "CPU")),
+            ],
+        }
+    }
+
     pub(super) fn of_host(&self, node: &v1::Node) -> Disk {
         let without =
             |text: &str| Disk { text: text.to_owned(), detail: String::new(), used: None, is_low: false };
@@ -134,6 +166,10 @@ impl Usage {
         };
         let free = disk.free_bytes.saturating_mul(100).checked_div(disk.size_bytes);
         let place = if disk.low { format!(", at {}", disk.path) } else { String::new() };
+        if let Some(inodes) = disk.free_inodes {
+            let detail = format!("at {}", disk.path);
+            return Disk { text: format!("{inodes} inodes free"), detail, used: None, is_low: true };
+        }
         Disk {
             text: format!("{} free", human::size(disk.free_bytes)),
             detail: format!("of {}{place}", human::size(disk.size_bytes)),
@@ -233,7 +269,7 @@ mod tests {
             instances: vec![v1::Instance::default()],
             ..Default::default()
         };
-        Usage::Known(v1::GetUsageResponse { instances, disks: Vec::new() }).of_app(&app).unwrap()
+        Usage::Known(v1::GetUsageResponse { instances, ..Default::default() }).of_app(&app).unwrap()
     }
 
     fn values(figures: &Figures) -> Vec<&str> {
@@ -266,7 +302,7 @@ mod tests {
     #[test]
     fn the_disk_of_a_lost_host_is_unknown() {
         let disks = vec![v1::HostDisk { free_bytes: 1_000, size_bytes: 4_000, ..Default::default() }];
-        let usage = Usage::Known(v1::GetUsageResponse { instances: Vec::new(), disks });
+        let usage = Usage::Known(v1::GetUsageResponse { disks, ..Default::default() });
         let of = |liveness: v1::Liveness| {
             usage.of_host(&v1::Node { liveness: liveness.into(), ..Default::default() })
         };

@@ -63,6 +63,9 @@ impl Badge {
     }
 
     pub(super) fn of_instance(instance: &v1::Instance, app: &v1::App) -> Self {
+        if instance.service() == v1::Service::ProxyDown && instance.is_healthy() {
+            return Self::new(Tone::Bad, "proxy down");
+        }
         match StateName::parse(&instance.state) {
             StateName::Hung => return Self::new(Tone::Bad, "hung"),
             StateName::Exited => return Self::new(Tone::Bad, instance.exit_cause.clone()),
@@ -77,6 +80,21 @@ impl Badge {
             (_, v1::Health::Failed) => Self::new(Tone::Bad, "unhealthy"),
             (v1::RunState::Up, v1::Health::Healthy) => Self::new(Tone::Good, "healthy"),
             _ => Self::new(Tone::Warn, "unknown"),
+        }
+    }
+
+    /// `None` if the host has no app behind the proxy, or if that is unknown.
+    pub(super) fn of_proxy(node: &v1::Node) -> Option<Self> {
+        let services =
+            Vec::from_iter(node.instances.iter().filter(|one| one.proxied).map(v1::Instance::service));
+        if services.contains(&v1::Service::ProxyDown) {
+            Some(Self::new(Tone::Bad, "down"))
+        } else if services.contains(&v1::Service::Forwards) {
+            Some(Self::new(Tone::Busy, "forwarding"))
+        } else if services.contains(&v1::Service::NotServing) {
+            Some(Self::new(Tone::Warn, "not serving"))
+        } else {
+            (!services.is_empty()).then(|| Self::new(Tone::Good, "serving"))
         }
     }
 
@@ -98,6 +116,7 @@ impl Badge {
         match (SiteState::of(app), tones.iter().min()) {
             _ if !app.running => Self::new(Tone::Muted, "stopped"),
             (_, None) => Self::new(Tone::Muted, "no instances"),
+            (SiteState::Down, _) => Self::new(Tone::Bad, "down"),
             (SiteState::Failing, _) => Self::new(Tone::Bad, "failing"),
             (SiteState::InMaintenance, _) => Self::new(Tone::Warn, "in maintenance"),
             (SiteState::HasErrors, Some(worst)) => Self::new(Tone::Warn.min(*worst), "has errors"),

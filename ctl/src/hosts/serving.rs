@@ -83,7 +83,7 @@ pub(crate) async fn wait(
 fn obstacle(app: &v1::App, instance: &v1::Instance) -> Option<String> {
     // A catch-up can still restart the instance or roll it back.
     let is_catching_up = instance.settled != app.current || !instance.assignment.is_empty();
-    if instance.is_healthy() && !is_catching_up {
+    if instance.serves() && !is_catching_up {
         return None;
     }
     let reason = if instance.drained {
@@ -92,6 +92,8 @@ fn obstacle(app: &v1::App, instance: &v1::Instance) -> Option<String> {
         &instance.trouble
     } else if is_catching_up {
         "it has not caught up"
+    } else if instance.is_healthy() {
+        "its proxy is not listening"
     } else if instance.run_state() == v1::RunState::Down {
         "it has not started"
     } else {

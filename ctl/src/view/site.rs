@@ -10,6 +10,8 @@ const NOTABLE_PERCENT: f64 = 5.0;
 /// Worse ones sort first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SiteState {
+    /// No host's proxy listens, so no request is even counted.
+    Down,
     Failing,
     Unhealthy,
     /// Requests have failed in the last minute, but not for long enough to notify anybody.
@@ -42,6 +44,8 @@ impl SiteState {
             Self::BeingRemoved
         } else if !app.running {
             Self::Stopped
+        } else if is_unreachable(app) {
+            Self::Down
         } else if app.maintenance.is_some() {
             Self::InMaintenance
         } else if !app.failing.is_empty() {
@@ -54,16 +58,22 @@ impl SiteState {
             Self::NotDeployed
         } else if healthy == 0 && app.instances.iter().all(is_known) {
             Self::Unhealthy
-        } else if healthy < expected || has_problem(app) {
+        } else if serving_hosts(app) < expected || has_problem(app) {
             Self::NeedsAttention
         } else {
             Self::Healthy
         }
     }
 
+    /// Whether its visitors cannot use it.
+    pub(crate) const fn is_outage(self) -> bool {
+        matches!(self, Self::Down | Self::Failing | Self::Unhealthy)
+    }
+
     /// Follows the app's name.
     pub(crate) const fn text(self) -> &'static str {
         match self {
+            Self::Down => "is down",
             Self::Failing => "is failing",
             Self::Unhealthy => "is unhealthy",
             Self::HasErrors => "has errors",
@@ -78,9 +88,22 @@ impl SiteState {
     }
 }
 
+/// Whether every host that should serve the app has a proxy that is down, and no other host takes over.
+fn is_unreachable(app: &v1::App) -> bool {
+    let is_cut_off = |instance: &v1::Instance| instance.service() == v1::Service::ProxyDown;
+    let is_up_or_unknown = |instance: &v1::Instance| match instance.service() {
+        v1::Service::Unspecified | v1::Service::Serves | v1::Service::Forwards => true,
+        v1::Service::NotServing => !instance.drained,
+        v1::Service::ProxyDown => false,
+    };
+    app.instances.iter().any(is_cut_off) && !app.instances.iter().any(is_up_or_unknown)
+}
+
 /// A stopped proxy or a bad certificate turns visitors away before any request is counted.
 fn has_problem(app: &v1::App) -> bool {
-    app.instances.iter().any(|instance| !instance.trouble.is_empty())
+    app.instances
+        .iter()
+        .any(|instance| !instance.trouble.is_empty() || instance.service() == v1::Service::ProxyDown)
         || app.certificates.iter().any(|certificate| !certificate.text.is_empty())
 }
 
@@ -88,6 +111,10 @@ fn has_problem(app: &v1::App) -> bool {
 pub(crate) fn healthy_instances(app: &v1::App) -> (usize, usize) {
     let expected = app.instances.iter().filter(|instance| !instance.drained);
     (expected.clone().filter(|instance| instance.health() == v1::Health::Healthy).count(), expected.count())
+}
+
+fn serving_hosts(app: &v1::App) -> usize {
+    app.instances.iter().filter(|instance| instance.serves()).count()
 }
 
 /// `None` without requests.
@@ -123,7 +150,11 @@ mod tests {
     #[test]
     fn passing_health_checks_do_not_make_a_site_healthy() {
         let state = |change: fn(&mut v1::App)| {
-            let instances = vec![v1::Instance { health: v1::Health::Healthy.into(), ..Default::default() }];
+            let instances = vec![v1::Instance {
+                health: v1::Health::Healthy.into(),
+                run_state: v1::RunState::Up.into(),
+                ..Default::default()
+            }];
             let traffic = Some(v1::SiteTraffic { requests: 8, failed: 2, ..Default::default() });
             let mut app =
                 v1::App { running: true, current: "1".to_owned(), instances, traffic, ..Default::default() };
@@ -135,6 +166,11 @@ mod tests {
         assert_eq!(state(|app| app.traffic.as_mut().unwrap().abandoned = 50), SiteState::HasErrors);
         assert_eq!(state(|app| app.failing = "since noon".to_owned()), SiteState::Failing);
         assert_eq!(state(|app| app.instances[0].trouble = "no proxy".to_owned()), SiteState::NeedsAttention);
+        assert_eq!(state(|app| app.instances[0].set_service(v1::Service::ProxyDown)), SiteState::Down);
+        assert_eq!(
+            state(|app| app.instances[0].set_service(v1::Service::NotServing)),
+            SiteState::NeedsAttention
+        );
         assert_eq!(state(|app| app.instances[0].set_health(v1::Health::Unknown)), SiteState::NeedsAttention);
         assert_eq!(state(|app| app.instances[0].set_health(v1::Health::Failed)), SiteState::Unhealthy);
     }

@@ -63,10 +63,18 @@ fn app_text(app: &v1::App, rollouts: &[v1::RolloutSummary], now: Timestamp) -> S
         ("  errors", app.traffic.as_ref().and_then(errors_text).unwrap_or_default()),
         ("  latency", app.traffic.as_ref().and_then(latency_text).unwrap_or_default()),
         ("  instances", format!("{healthy} of {expected} healthy{running}")),
+        ("  proxy", human::prefixed("down on ", &hosts_without_proxy(app).join(", "))),
         ("  rollout", rollout.map(|rollout| rollout_line(rollout, now)).unwrap_or_default()),
     ];
     rows.retain(|(_, value)| !value.is_empty());
     format!("{} {}\n{}", app.name, SiteState::of(app).text(), fields(&rows))
+}
+
+fn hosts_without_proxy(app: &v1::App) -> Vec<&str> {
+    let cut_off = app.instances.iter().filter(|instance| instance.service() == v1::Service::ProxyDown);
+    let mut names = Vec::from_iter(cut_off.map(|instance| instance.node_name.as_str()));
+    names.sort_by_cached_key(|name| human::name_order(name));
+    names
 }
 
 /// Empty for an app that serves no HTTP, as far as relupd knows.

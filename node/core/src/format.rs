@@ -181,6 +181,10 @@ pub enum Change {
     /// A derived relup also lists unregistered tables, process dictionaries, presence trackers and temporary files as
     /// candidates for a holder.
     MoreHolders,
+    /// One instance can be replaced if all are stuck.
+    StuckInstances,
+    /// An alert has a start, a cause and an end. A proxy that is down, and a VM that is near a limit, are alerts.
+    AlertDetails,
 }
 
 impl Change {
@@ -240,7 +244,12 @@ impl Change {
             | Self::UnconnectedVms
             | Self::SiteFailures
             | Self::RepeatedTasks => Format::OF_0_5,
-            Self::Peers | Self::MinHealthy | Self::SplitMnesia | Self::MoreHolders => Format::OF_0_6,
+            Self::Peers
+            | Self::MinHealthy
+            | Self::SplitMnesia
+            | Self::MoreHolders
+            | Self::StuckInstances
+            | Self::AlertDetails => Format::OF_0_6,
         }
     }
 }

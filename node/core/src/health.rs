@@ -19,6 +19,8 @@ pub struct Health {
     /// When the current streak of failed rounds started; `None` if the latest round passed. The streak may still be too
     /// short for a verdict.
     pub failing_since: Option<Monotonic>,
+    /// The latest round has failed only for lack of an answer, as it does if the app is merely busy.
+    pub is_unanswered: bool,
     pub verdict: Verdict,
 }
 
@@ -37,6 +39,7 @@ impl Health {
         boot_nonce: None,
         judged_at: Monotonic::from_start(Duration::ZERO),
         failing_since: None,
+        is_unanswered: false,
         verdict: Verdict::Unknown,
     };
 
@@ -83,6 +86,8 @@ pub struct Round {
 pub struct CheckFailure {
     pub check: String,
     pub reason: String,
+    /// The check has timed out, or relupd could not make it.
+    pub is_unanswered: bool,
 }
 
 /// Tracks the health of one VM boot.
@@ -107,8 +112,8 @@ impl Judge {
             Health {
                 boot_nonce: Some(boot),
                 judged_at: Monotonic::from_start(Duration::MAX),
-                failing_since: None,
                 verdict: Verdict::Healthy { since: started },
+                ..Health::UNKNOWN
             }
         } else {
             Health { boot_nonce: Some(boot), ..Health::UNKNOWN }
@@ -129,6 +134,8 @@ impl Judge {
     }
 
     pub fn observe(&mut self, round: &Round) {
+        self.health.is_unanswered =
+            !round.failures.is_empty() && round.failures.iter().all(|failure| failure.is_unanswered);
         match round.failures.first() {
             None => self.passed(round.began),
             Some(failure) => self.failed(round.began, failure),
@@ -159,7 +166,7 @@ impl Judge {
         self.health.failing_since.get_or_insert(began);
         push_bounded(&mut self.failures, began, self.unhealthy_after);
         if let (true, Some(oldest)) = (self.failures.len() == self.unhealthy_after, self.failures.front()) {
-            let CheckFailure { check, reason } = failure.clone();
+            let CheckFailure { check, reason, .. } = failure.clone();
             self.set_verdict(*oldest, Verdict::Unhealthy { check, reason });
         }
     }
@@ -209,7 +216,11 @@ mod tests {
     /// Rounds one second apart from `from` on: `+` passes, `-` fails.
     fn rounds(judge: &mut Judge, from: u64, answers: &str) {
         for (second, answer) in (from..).zip(answers.chars()) {
-            let failure = CheckFailure { check: "tcp".to_owned(), reason: format!("refused at {second}") };
+            let failure = CheckFailure {
+                check: "tcp".to_owned(),
+                reason: format!("refused at {second}"),
+                is_unanswered: false,
+            };
             let failures = if answer == '+' { vec![] } else { vec![failure] };
             judge.observe(&Round { began: at(second), failures });
         }

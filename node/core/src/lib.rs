@@ -24,10 +24,12 @@ pub mod rollout;
 pub mod route;
 #[cfg(any(test, feature = "testing"))]
 pub mod samples;
+pub mod serving;
 pub mod site;
 pub mod slots;
 pub mod spec;
 pub mod state;
+pub mod stuck;
 pub mod toml_reader;
 pub mod words;
 

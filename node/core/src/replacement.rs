@@ -1,7 +1,8 @@
 //! Decides when `health.restart_after` replaces an instance.
 //!
 //! A hung VM is a problem of its own host. An unhealthy one may only be reporting that its database is down, so it is
-//! replaced only if a peer has been healthy for the whole time, and only when the cluster gives it the turn.
+//! replaced only if a peer has been healthy for the whole time, and only when the cluster gives it the turn. Without
+//! such a peer, it takes evidence that the instance is stuck. One that serves most of its requests is only busy.
 
 use crate::clock::Monotonic;
 use crate::ids::NodeId;
@@ -9,7 +10,7 @@ use crate::instance::InstanceState;
 use crate::state::app::App;
 use crate::state::release::RevisionId;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 pub const MAX_ATTEMPTS: u32 = 3;
@@ -24,7 +25,20 @@ pub struct ReplacementFacts<'a> {
     pub state: InstanceState,
     /// The other nodes that are reachable and healthy now.
     pub healthy_peers: &'a BTreeSet<NodeId>,
+    /// Its checks fail only for lack of an answer.
+    pub is_unanswered: bool,
+    /// `None` if nothing counts its requests.
+    pub workload: Option<Workload>,
+    /// Whether the VM has a process that is stuck; see [`crate::stuck`].
+    pub is_stuck: bool,
     pub now: Monotonic,
+}
+
+/// Running totals of the requests that this host's instances have got.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Workload {
+    pub requests: u64,
+    pub succeeded: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +48,8 @@ pub enum Replacement {
     Hung,
     /// Replace it once `ClaimReplacement` is granted.
     Unhealthy,
+    /// No instance is healthy, and this one is stuck. Its agent replaces it once `ClaimStuckReplacement` is granted.
+    Stuck,
     /// Tell the operators that replacing it does not help. This is returned once.
     GiveUp,
 }
@@ -53,6 +69,10 @@ pub struct Replacer {
     failing_since: Option<Monotonic>,
     healthy_since: Option<Monotonic>,
     peers_healthy_since: BTreeMap<NodeId, Monotonic>,
+    /// The recent totals while the instance has been failing, oldest first.
+    workloads: VecDeque<(Monotonic, Workload)>,
+    /// When it was last spared for being busy. The wait then starts over.
+    spared_at: Option<Monotonic>,
 }
 
 impl Replacer {
@@ -83,8 +103,21 @@ impl Replacer {
             InstanceState::Unhealthy if is_local && self.failing_since.iter().any(has_lasted) => {
                 Replacement::Unhealthy
             }
+            InstanceState::Unhealthy
+                if is_stuck_alone(facts) && self.failing_since.iter().any(has_lasted) =>
+            {
+                Replacement::Stuck
+            }
             _ => return Replacement::NotDue,
         };
+        if !self.spared_at.iter().all(has_lasted) {
+            return Replacement::NotDue;
+        }
+        // Without a healthy peer, an instance that serves its visitors is better than any that may not start.
+        if (facts.is_unanswered || due == Replacement::Stuck) && self.serves_most_requests() {
+            self.spared_at = Some(now);
+            return Replacement::NotDue;
+        }
         if !is_exhausted {
             return due;
         }
@@ -101,7 +134,33 @@ impl Replacer {
         self.failing_since = None;
     }
 
-    fn observe(&mut self, &ReplacementFacts { app, node, state, healthy_peers, now }: &ReplacementFacts<'_>) {
+    /// False if it gets no requests.
+    fn serves_most_requests(&self) -> bool {
+        let Some(((_, first), (_, last))) = self.workloads.front().zip(self.workloads.back()) else {
+            return false;
+        };
+        let requests = last.requests.saturating_sub(first.requests);
+        requests > 0 && last.succeeded.saturating_sub(first.succeeded) > requests / 2
+    }
+
+    /// Only the second half of a wait counts, because requests still arrive until the peers have taken over.
+    fn observe_workload(
+        &mut self,
+        &ReplacementFacts { app, state, workload, now, .. }: &ReplacementFacts<'_>,
+    ) {
+        if !state.is_failing() {
+            self.workloads.clear();
+            self.spared_at = None;
+            return;
+        }
+        let window = app.spec.restart_after.unwrap_or_default() / 2;
+        self.workloads.extend(workload.map(|workload| (now, workload)));
+        self.workloads.retain(|(at, _)| now.since(*at) <= window);
+    }
+
+    fn observe(&mut self, facts: &ReplacementFacts<'_>) {
+        let ReplacementFacts { app, node, state, healthy_peers, now, .. } = *facts;
+        self.observe_workload(facts);
         self.failing_since = state.is_failing().then(|| self.failing_since.unwrap_or(now));
         self.healthy_since = (state == InstanceState::Healthy).then(|| self.healthy_since.unwrap_or(now));
         self.peers_healthy_since.retain(|peer, _| healthy_peers.contains(peer));
@@ -114,6 +173,10 @@ impl Replacer {
             self.attempts = Attempts { revision: revision.cloned(), ..Attempts::default() };
         }
     }
+}
+
+fn is_stuck_alone(facts: &ReplacementFacts<'_>) -> bool {
+    facts.app.spec.restart_stuck && facts.is_stuck && facts.healthy_peers.is_empty()
 }
 
 /// A rollout judges the instances that it has changed, and must see them fail.

@@ -23,12 +23,19 @@ pub const HOLD_LEASE: Duration = Duration::from_secs(15);
 /// The longest hold for a load at a safe point. It is also the lease of such a hold.
 pub const HOLD_FOR_LOAD: Duration = Duration::from_secs(2);
 
-/// How long requests are held: enough to drain and stop an instance, and to find out whether the next one is healthy.
+/// How long requests are held for one start: enough to drain and stop an instance, and to find out whether the next one
+/// is healthy.
 #[must_use]
 pub fn hold_limit(spec: &AppSpec) -> Duration {
     let verdict = spec.health.interval.saturating_mul(spec.health.unhealthy_after);
     let parts = [spec.upgrade.hold_drain(), spec.stop_grace, spec.health.start_grace, verdict];
     parts.into_iter().fold(Duration::ZERO, Duration::saturating_add).min(MAX_HOLD)
+}
+
+/// The instance that relupd starts may fail, so its hold must also outlast the rollback.
+#[must_use]
+pub fn with_rollback(hold_limit: Duration) -> Duration {
+    hold_limit.saturating_mul(2).min(MAX_HOLD)
 }
 
 /// An instance that starts during a database outage never passes its checks, but serves more pages than none does. With
@@ -163,7 +170,8 @@ impl Router {
             return refused;
         }
         let gap = self.gap.get_or_insert(Gap { since: *now, is_restart: stopping.is_some() });
-        if now.since(gap.since) >= facts.limit {
+        let limit = if gap.is_restart { with_rollback(facts.limit) } else { facts.limit };
+        if now.since(gap.since) >= limit {
             return refused;
         }
         let action = match stopping {
@@ -359,6 +367,21 @@ mod tests {
         (host.instances.serving, host.health) = (Slot::A, Health::UNKNOWN);
         host.begin_stop(Slot::B);
         assert_eq!(host.route(), (Action::Forward, 4001, true));
+    }
+
+    #[test]
+    fn a_hold_outlasts_a_failed_start_and_its_rollback_but_no_more() {
+        let mut host = Host::serving();
+        for next in ["new", "old again"] {
+            host.begin_stop(Slot::A);
+            assert_eq!(host.route().0, Action::Hold);
+            host.exit(Slot::A);
+            host.boot(Slot::A, next);
+            for _ in 1..LIMIT {
+                assert_eq!(host.route().0, Action::Hold);
+            }
+        }
+        assert_eq!(host.route().0, Action::Refuse);
     }
 
     #[test]

@@ -218,6 +218,7 @@ pub fn spec(name: &str, random: &mut Random) -> AppSpec {
         restart_after: None,
         memory_max: None,
         min_healthy: None,
+        restart_stuck: false,
         distribution: Box::default(),
         listen: None,
         proxy: None,
@@ -276,6 +277,7 @@ pub fn clustered(mut app: AppSpec, random: &mut Random) -> AppSpec {
     app.health.start_grace = Duration::from_secs(20);
     app.restart_after = Some(Duration::from_secs(15));
     app.min_healthy = pick(random, &[None, Some(MinHealthy::Majority), Some(MinHealthy::Count(4))]);
+    app.restart_stuck = true;
     app
 }
 

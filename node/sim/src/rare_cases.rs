@@ -69,6 +69,8 @@ enum Kind {
     QuorumIsAtRisk,
     /// An unchanged node of a clustered app becomes unhealthy, and the spec does not allow upgrading it.
     OldNodeStaysUnhealthy,
+    /// Every instance of a clustered app gets stuck, during a rollout or between two.
+    AllAreStuck,
 }
 
 /// Steps in which a node may be running a trial, which it rolls back if it loses contact.
@@ -99,6 +101,7 @@ impl RareCase {
             50..=84 => Some(Kind::HarmSpreads),
             85..=104 => Some(Kind::QuorumIsAtRisk),
             105..=129 => Some(Kind::OldNodeStaysUnhealthy),
+            130..=149 => Some(Kind::AllAreStuck),
             _ => None,
         };
         if let Some(kind) = clustered {
@@ -140,7 +143,11 @@ impl RareCase {
     pub const fn is_clustered(&self) -> bool {
         matches!(
             self.kind,
-            Kind::Clustered | Kind::HarmSpreads | Kind::QuorumIsAtRisk | Kind::OldNodeStaysUnhealthy
+            Kind::Clustered
+                | Kind::HarmSpreads
+                | Kind::QuorumIsAtRisk
+                | Kind::OldNodeStaysUnhealthy
+                | Kind::AllAreStuck
         )
     }
 
@@ -216,6 +223,7 @@ impl RareCase {
             }
             Kind::FailedIsRemoved
             | Kind::Clustered
+            | Kind::AllAreStuck
             | Kind::AbortedDuringLedgerWrite
             | Kind::LedgerWriteFails
             | Kind::ReadsOverlap
@@ -309,6 +317,12 @@ impl RareCase {
             Kind::OldNodeStaysUnhealthy => {
                 let faults = host_faults(&apps, &HostFault::Unhealthy).map(|fault| fault.at(shape.hosts - 1));
                 self.trigger(RolloutMoment::Preparing, 10_000_000, faults.collect())
+            }
+            Kind::AllAreStuck => {
+                let on_host =
+                    |host| host_faults(&apps, &HostFault::Unhealthy).map(move |fault| fault.at(host));
+                let faults = (0..shape.hosts).flat_map(on_host).collect();
+                self.trigger(RolloutMoment::Preparing, 90_000_000, faults)
             }
             Kind::ReadsOverlap => self.read_and_write(&apps),
             Kind::BakeIsShort => self.trigger(

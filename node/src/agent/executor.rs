@@ -130,6 +130,12 @@ impl ActionExecutor {
                 steps.roll_back(transition, *strategy).await
             }
             Effect::Repair { decided, overlaps, .. } => self.repair(decided.as_ref(), *overlaps).await,
+            Effect::Replace { running, overlaps, .. } => {
+                if *overlaps && self.may_overlap(running).await {
+                    return driver.steps_for(HookTrigger::Repair).await.repair_by_overlap(running).await;
+                }
+                driver.steps_for(HookTrigger::Repair).await.stop().await
+            }
             Effect::HandOver { .. } => driver.steps().await.overlap()?.hand_over().await,
             Effect::SwapSlots => driver.steps_for(HookTrigger::Rollback).await.swap_slots().await,
             Effect::EndOld => driver.steps().await.overlap()?.end_old().await,
@@ -204,17 +210,21 @@ impl ActionExecutor {
                 )
             })?;
         }
-        if overlaps && let Some(decided) = decided {
-            match self.expect_safe_overlap(decided).await {
-                Ok(()) => {
-                    return self.driver.steps_for(HookTrigger::Repair).await.repair_by_overlap(decided).await;
-                }
-                Err(error) => {
-                    tracing::info!(app = %self.app, error = chain(&error), "the repair holds requests")
-                }
-            }
+        if overlaps
+            && let Some(decided) = decided
+            && self.may_overlap(decided).await
+        {
+            return self.driver.steps_for(HookTrigger::Repair).await.repair_by_overlap(decided).await;
         }
         self.driver.steps_for(HookTrigger::Repair).await.repair(decided).await
+    }
+
+    async fn may_overlap(&self, running: &Revision) -> bool {
+        let checked = self.expect_safe_overlap(running).await;
+        if let Err(error) = &checked {
+            tracing::info!(app = %self.app, error = chain(error), "the repair holds requests");
+        }
+        checked.is_ok()
     }
 
     async fn expect_safe_overlap(&self, running: &Revision) -> Result<(), DriverError> {

@@ -286,7 +286,7 @@ impl Worker {
                 }
             };
             count(&metrics, &app, &action, &ended, monotonic().since(began));
-            let failure = ended.failure().map(|failure| format!("{}: {failure}", action.name()));
+            let failure = ended.failure().map(|failure| with_action(&action, failure.to_string()));
             if failure.is_some() || matches!(ended, Ended::Done(_) | Ended::Placed(_)) {
                 context.report_problem(&app, Trouble::Step(failure));
             }
@@ -303,12 +303,18 @@ async fn ended(task: &mut Option<BoxFuture<'static, TaskResult>>) -> TaskResult 
     }
 }
 
+/// Names the action, unless its error already does.
+fn with_action(action: &Action, failure: String) -> String {
+    if failure.starts_with(action.name()) { failure } else { format!("{}: {failure}", action.name()) }
+}
+
 /// The revision that an effect switches to, if any.
 fn target(effect: &Effect) -> Option<&Revision> {
     match effect {
         Effect::Install { transition, .. } | Effect::Commit { transition } => Some(&transition.to),
         Effect::RollBack { transition, .. } => transition.from.as_ref(),
         Effect::Repair { decided, .. } => decided.as_ref(),
+        Effect::Replace { running, .. } => Some(running),
         Effect::HandOver { .. } | Effect::SwapSlots | Effect::EndOld => None,
         Effect::Start | Effect::Stop | Effect::Retire { .. } => None,
     }

@@ -128,6 +128,7 @@ mod tests {
             freeze: None,
             late_crashes: Vec::new(),
             site_failure: None,
+            stuck_replacement: None,
             maintenance: None,
             https: Default::default(),
             cluster: None,

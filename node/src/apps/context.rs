@@ -14,6 +14,7 @@ use super::reinstall::uninstall_removed;
 use super::replacement::InstanceReplacer;
 use super::settings::{LocalSettings, NodeSettings, VariablesWatch, follow_checks};
 use super::variables::{until_reported, watch_variables};
+use super::vitals::VitalsWatcher;
 use crate::agent::{AgentContext, ContextError, OpenedApp, Trouble};
 use crate::cluster::{Cluster, QuorumContact};
 use crate::config::Settings;
@@ -231,6 +232,13 @@ impl HostContext {
                 (self.node.clone(), app.name.clone(), Arc::downgrade(erlang)),
                 |(node, app, driver)| keep_peer_list(node, app, driver),
             );
+            let vitals = VitalsWatcher {
+                app: app.name.clone(),
+                vm: erlang.app_vm.clone(),
+                health: local.health.health(),
+                problems: self.troubles.clone(),
+            };
+            tasks.spawn_restarting(&named("vitals"), vitals, VitalsWatcher::run);
             let connections = ConnectionWatcher {
                 app: app.name.clone(),
                 cluster: self.cluster.clone(),
@@ -292,6 +300,8 @@ impl HostContext {
             liveness: driver.liveness(),
             contact: driver.contact(),
             health: local.health.health(),
+            proxy: self.proxy().clone(),
+            meter: self.meter().clone(),
             record: self.settings.run_dir.join(app.as_str()).join("replacements"),
             problems: self.troubles.clone(),
         }

@@ -24,3 +24,4 @@ mod replacement;
 pub(crate) mod settings;
 pub(crate) mod tasks;
 pub(crate) mod variables;
+mod vitals;

@@ -4,7 +4,9 @@ use jiff::Timestamp;
 use relupd_core::agent::Trouble;
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::instance::{Exit, InstanceState};
+use relupd_core::stuck::BlockedProcess;
 use relupd_core::{Message, message};
+use relupd_host::service::output;
 use relupd_net::membership::{Forwarding, MnesiaGossip, StateGossip};
 use relupd_sys::clock::wall;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,6 +14,7 @@ use tokio::sync::watch;
 
 /// The maximum number of bytes quoted from a response, an error or the app's output.
 const MAX_QUOTED: usize = 400;
+const MAX_CAUSE: usize = 200;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AppProblems {
@@ -22,6 +25,8 @@ pub(crate) struct AppProblems {
     crashes: Option<Crashes>,
     /// With the time at which the instance entered it.
     state: Option<(InstanceState, Timestamp)>,
+    /// Whether the VM has not connected since it was last down. A slow boot looks like a hang.
+    is_before_contact: bool,
     retry: Option<Timestamp>,
     /// Problems with the app's host variables.
     pub(super) variables: Vec<String>,
@@ -34,6 +39,8 @@ pub(crate) struct AppProblems {
     pub(crate) limit: Option<Message>,
     pub(crate) missing_peers: BTreeSet<NodeId>,
     pub(crate) mnesia: Option<MnesiaGossip>,
+    pub(crate) stuck: Option<BlockedProcess>,
+    pub(crate) near_limit: Option<Message>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,7 +92,10 @@ impl AppProblems {
             Trouble::State(state @ InstanceState::Hung { silent_for }) => {
                 self.state = Some((state, now.checked_sub(silent_for).unwrap_or(now)));
             }
-            Trouble::State(state) => self.state = Some((state, now)),
+            Trouble::State(state) => {
+                self.is_before_contact = matches!(state, InstanceState::Stopped | InstanceState::Booting);
+                self.state = Some((state, now));
+            }
             Trouble::Replaced => self.forget_crashes(),
             Trouble::RolledBack => {
                 if let Some(crashes) = &mut self.crashes {
@@ -125,6 +135,27 @@ impl AppProblems {
             return Some("the VM stopped responding".to_owned());
         }
         self.health.as_deref().map(|text| Message::from_line(text).text)
+    }
+
+    /// Whether the instance is on its way to a first verdict, and nothing has gone wrong so far.
+    pub(crate) fn is_starting(&self) -> bool {
+        let is_checking = matches!(self.state, Some((InstanceState::Checking, _)));
+        (self.is_before_contact || is_checking) && self.current_crashes().is_none() && self.step.is_none()
+    }
+
+    /// Why the instance fails, in one line. It has no times or counts, so hosts with the same failure agree on it.
+    pub(crate) fn cause(&self) -> Option<String> {
+        let is_running =
+            matches!(self.state, Some((InstanceState::Unhealthy | InstanceState::Hung { .. }, _)));
+        let exit =
+            self.current_crashes().map(|crashes| match crashes.output.as_deref().map(output::first_line) {
+                Some(line) => format!("{}: {line}", crashes.last),
+                None => crashes.last.to_string(),
+            });
+        let step = self.step.as_ref().map(|(failure, _)| Message::from_line(failure).text);
+        let cause = if is_running { self.failure() } else { exit.or(step) }?;
+        let line = cause.lines().next()?;
+        Some(line[..line.floor_char_boundary(MAX_CAUSE)].to_owned())
     }
 
     /// Any stop by relupd ends a series of crashes, so an instance that is down after a crash has exited.
@@ -211,6 +242,8 @@ impl AppProblems {
             .crashes
             .as_ref()
             .and_then(|crashes| crashes.output.as_ref())
+            // A start that has failed quotes the same output.
+            .filter(|lines| !self.step.iter().any(|(failure, _)| failure.contains(output::first_line(lines))))
             .map(|lines| message!("last output: {lines}"));
         let parts = [
             hung,
@@ -272,6 +305,27 @@ mod tests {
         problems.take(Trouble::RolledBack, Timestamp::UNIX_EPOCH);
         assert!(problems.text().unwrap().starts_with("before the rollback: went down: out of memory"));
         assert!(!problems.is_crash_loop() && problems.state().unwrap().cause.is_none());
+    }
+
+    #[test]
+    fn a_slow_boot_is_a_start_until_something_goes_wrong_which_then_has_a_short_cause() {
+        let hung = InstanceState::Hung { silent_for: Duration::from_secs(80) };
+        let mut problems = AppProblems::default();
+        for (state, is_starting) in [
+            (InstanceState::Booting, true),
+            (hung, true),
+            (InstanceState::Checking, true),
+            (InstanceState::Healthy, false),
+            (hung, false),
+            (InstanceState::Stopped, true),
+        ] {
+            problems.take(Trouble::State(state), Timestamp::UNIX_EPOCH);
+            assert_eq!(problems.is_starting(), is_starting, "{state:?}");
+        }
+        problems.add_crash(Exit::Code(1), Timestamp::UNIX_EPOCH);
+        problems.explain_crash("** (RuntimeError) no database | (shop) lib/shop.ex:7".to_owned());
+        assert!(!problems.is_starting());
+        assert_eq!(problems.cause().unwrap(), "exited with status 1: ** (RuntimeError) no database");
     }
 
     #[test]

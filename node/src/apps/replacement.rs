@@ -1,18 +1,23 @@
-//! Carries out `health.restart_after`. It only stops the instance; the agent then starts one, as after a crash.
+//! Carries out `health.restart_after`. It only stops the instance; the agent then starts one, as after a crash. A
+//! stuck instance is left to the agent, because it may be replaced by overlap.
 
 use super::incidents::report;
 use super::problems::{HostProblems, change};
 use crate::cluster::Cluster;
+use crate::proxy::host::HostProxy;
+use crate::sites::meter::SharedMeter;
 use relupd_core::driver::Liveness;
 use relupd_core::health::{Health, Verdict};
 use relupd_core::ids::AppName;
 use relupd_core::instance::{Contact, InstanceState};
 use relupd_core::replacement::{
-    Attempts, MAX_ATTEMPTS, Replacement, ReplacementFacts, Replacer, is_replaceable,
+    Attempts, MAX_ATTEMPTS, Replacement, ReplacementFacts, Replacer, Workload, is_replaceable,
 };
 use relupd_core::state::actor::Actor;
+use relupd_core::state::app::App;
 use relupd_core::state::command::Command;
 use relupd_core::state::incident::Incident;
+use relupd_core::stuck::BlockedProcess;
 use relupd_core::words::Names as _;
 use relupd_core::{Message, chain, message};
 use relupd_host::driver::Driver;
@@ -40,6 +45,8 @@ pub(super) struct InstanceReplacer {
     pub(super) liveness: watch::Receiver<Liveness>,
     pub(super) contact: watch::Receiver<Contact>,
     pub(super) health: watch::Receiver<Health>,
+    pub(super) proxy: HostProxy,
+    pub(super) meter: SharedMeter,
     /// Holds the [`Attempts`].
     pub(super) record: PathBuf,
     pub(super) problems: watch::Sender<HostProblems>,
@@ -62,9 +69,11 @@ impl InstanceReplacer {
                 return;
             }
             let before = replacer.attempts.clone();
-            match self.decide(&mut replacer) {
+            let workload = if self.state().is_failing() { self.workload().await } else { None };
+            match self.decide(&mut replacer, workload) {
                 Replacement::Hung if !self.is_dumping().await => self.replace(&mut replacer).await,
                 Replacement::Unhealthy if self.gets_turn().await => self.replace(&mut replacer).await,
+                Replacement::Stuck => self.replace_stuck(&mut replacer).await,
                 Replacement::GiveUp => self.report(Incident::NotReplaced { attempts: MAX_ATTEMPTS }),
                 Replacement::Hung | Replacement::Unhealthy | Replacement::NotDue => {}
             }
@@ -79,15 +88,31 @@ impl InstanceReplacer {
         InstanceState::of(&self.liveness.borrow(), *self.contact.borrow(), &self.health.borrow())
     }
 
-    fn decide(&self, replacer: &mut Replacer) -> Replacement {
+    /// Without the proxy, only the app's own telemetry counts its requests.
+    async fn workload(&self) -> Option<Workload> {
+        if self.proxy.has_site(&self.app) {
+            return self.proxy.workload(&self.app).await;
+        }
+        self.meter.lock().await.workload_in_vm(&self.app)
+    }
+
+    fn stuck_process(&self) -> Option<BlockedProcess> {
+        self.problems.borrow().get(&self.app)?.stuck.clone()
+    }
+
+    fn decide(&self, replacer: &mut Replacer, workload: Option<Workload>) -> Replacement {
         let node = self.cluster.me();
         let cluster = self.cluster.state().as_seen_by(node);
         let Some(app) = cluster.apps.get(&self.app) else { return Replacement::NotDue };
+        let is_unanswered = self.health.borrow().is_unanswered;
         replacer.decide(&ReplacementFacts {
             app,
             node,
             state: self.state(),
             healthy_peers: &self.gossip.borrow().healthy_peers(&self.app, node),
+            is_unanswered,
+            workload,
+            is_stuck: self.stuck_process().is_some(),
             now: monotonic(),
         })
     }
@@ -99,13 +124,30 @@ impl InstanceReplacer {
 
     async fn gets_turn(&self) -> bool {
         let node = self.cluster.me();
+        let claim = Command::ClaimReplacement { node, app: self.app.clone() };
+        self.is_granted(claim, |app| app.may_replace_on(node, wall())).await
+    }
+
+    /// Only a claim that `may_succeed` is proposed, because this is called once a second.
+    async fn is_granted(&self, claim: Command, may_succeed: impl FnOnce(&App) -> bool) -> bool {
+        let node = self.cluster.me();
         let replaced_at = || self.cluster.state().apps.get(&self.app)?.instances.get(&node)?.replaced_at;
         let before = replaced_at();
-        let claim = Command::ClaimReplacement { node, app: self.app.clone() };
-        self.cluster.state().apps.get(&self.app).is_some_and(|app| app.may_replace_on(node, wall()))
+        self.cluster.state().apps.get(&self.app).is_some_and(may_succeed)
             && self.cluster.propose(Actor::Agent(node), claim).await.is_ok()
             && self.cluster.read_barrier().await.is_ok()
             && replaced_at() != before
+    }
+
+    async fn replace_stuck(&self, replacer: &mut Replacer) {
+        let Some(process) = self.stuck_process() else { return };
+        let claim = Command::ClaimStuckReplacement { node: self.cluster.me(), app: self.app.clone() };
+        if self.is_granted(claim, |app| app.may_replace_stuck(wall())).await {
+            let why = format!("no instance is healthy, and {process}");
+            tracing::warn!(app = %self.app, why, "replacing the instance");
+            replacer.count_attempt();
+            self.report(Incident::Replaced { why });
+        }
     }
 
     async fn replace(&self, replacer: &mut Replacer) {

@@ -13,6 +13,9 @@ use std::path::PathBuf;
 /// A disk is low on space if less than a tenth of it, and less than this many bytes, is free.
 const LOW_SPACE: u64 = 5 << 30;
 
+/// The same for its inodes, without which no file can be created.
+const LOW_INODES: u64 = 100_000;
+
 /// The state directory, and the release roots of apps on this host.
 pub(super) fn places(cluster: &Cluster, settings: &Settings) -> BTreeSet<PathBuf> {
     let state = cluster.state();
@@ -28,15 +31,19 @@ pub(super) fn measure(places: &BTreeSet<PathBuf>) -> Vec<DiskSpace> {
         let found = if_found(statvfs(place).map_err(std::io::Error::from));
         let disk = found.ok_or_debug("cannot measure a disk's free space")??;
         let (free, size) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
-        Some(DiskSpace { path: place.display().to_string(), free, size })
+        let free_inodes = is_low_on_inodes(disk.f_favail, disk.f_files).then_some(disk.f_favail);
+        Some(DiskSpace { path: place.display().to_string(), free, size, free_inodes })
     };
     places.iter().filter_map(space).collect()
 }
 
-/// Describes the first of these disks that is low on space.
-pub(super) fn filling(disks: &[DiskSpace]) -> Option<String> {
-    let DiskSpace { path, free, size } = disks.iter().find(|disk| is_low(disk.free, disk.size))?;
-    Some(format!("{path} has {} MiB of {} MiB free", free >> 20, size >> 20))
+/// The note about a disk that is low on space or inodes.
+pub(super) fn warning(disk: &DiskSpace) -> Option<String> {
+    let remedy = match disk.free_inodes {
+        Some(_) => "each file takes one, so look for a directory with many small files",
+        None => "free some, for example with `relupctl release rm VERSION`",
+    };
+    is_full(disk).then(|| format!("disk space is low: {disk}; {remedy}"))
 }
 
 /// A disk that is low on space comes first. The free space is rounded down to a thousandth of the size, so that not
@@ -44,8 +51,17 @@ pub(super) fn filling(disks: &[DiskSpace]) -> Option<String> {
 pub(super) fn fullest(disks: &[DiskSpace]) -> Option<DiskSpace> {
     let unit = |disk: &DiskSpace| (disk.size / 1000).max(1);
     let sized = disks.iter().filter(|disk| disk.size > 0);
-    let disk = sized.min_by_key(|disk| (!is_low(disk.free, disk.size), disk.free / unit(disk)))?;
+    let disk = sized.min_by_key(|disk| (!is_full(disk), disk.free / unit(disk)))?;
     Some(DiskSpace { free: disk.free - disk.free % unit(disk), ..disk.clone() })
+}
+
+const fn is_full(disk: &DiskSpace) -> bool {
+    disk.free_inodes.is_some() || is_low(disk.free, disk.size)
+}
+
+/// A file system that creates its inodes on demand reports none.
+const fn is_low_on_inodes(free: u64, total: u64) -> bool {
+    free < LOW_INODES && free < total / 10
 }
 
 const fn is_low(free: u64, size: u64) -> bool {
@@ -64,8 +80,18 @@ mod tests {
     }
 
     #[test]
+    fn a_disk_without_inodes_is_full_whatever_space_it_has() {
+        assert!(is_low_on_inodes(0, 1_000_000) && !is_low_on_inodes(0, 0) && !is_low_on_inodes(500, 1_000));
+        let roomy = DiskSpace { path: "/opt".to_owned(), free: 900, size: 1_000, free_inodes: Some(3) };
+        let tight = DiskSpace { free: 200, free_inodes: None, ..roomy.clone() };
+        assert_eq!(warning(&tight), None);
+        let warning = warning(&fullest(&[tight, roomy]).unwrap()).unwrap();
+        assert!(warning.contains("/opt has 3 inodes free"), "{warning}");
+    }
+
+    #[test]
     fn the_fullest_disk_is_a_low_one_if_there_is_any() {
-        let disk = |free: u64, size: u64| DiskSpace { path: String::new(), free, size };
+        let disk = |free: u64, size: u64| DiskSpace { path: String::new(), free, size, free_inodes: None };
         const GB: u64 = 1_000_000_000;
         let disks = [disk(10 * GB, 20 * GB), disk(51 * GB, 2000 * GB), disk(GB, 20 * GB)];
         assert_eq!(fullest(&disks[..2]), Some(disk(50 * GB, 2000 * GB)));

@@ -1,16 +1,18 @@
 //! Gossips this host's status to the other nodes, for display.
 
-use super::{disk, reboot};
+use super::{disk, load, reboot};
 use crate::apps::libraries::HostLibraries;
 use crate::apps::problems::{AppProblems, HostProblems};
 use crate::cluster::Cluster;
 use crate::config::Settings;
 use relupd_core::driver::Running;
 use relupd_core::ids::AppName;
+use relupd_core::serving::ProxyState;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::Instance;
 use relupd_host::limits::memory;
 use relupd_net::membership::{AppGossip, Gossip, Libraries, NodeFacts};
+use relupd_sys::clock::monotonic;
 use relupd_sys::durable::blocking;
 use relupd_sys::program::{glibc, program};
 use relupd_sys::supervisor::restarted_tasks;
@@ -19,8 +21,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How often to check the free disk space.
-const DISK_INTERVAL: Duration = Duration::from_secs(30);
+/// How often to check the free disk space and the load.
+const INTERVAL: Duration = Duration::from_secs(30);
 
 /// The minimum time between updates. Gossip does not send them more often, and commits arrive much faster.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -34,6 +36,7 @@ pub(super) struct HostFacts {
     pub(super) settings: Arc<Settings>,
     pub(super) app_problems: watch::Receiver<HostProblems>,
     pub(super) libraries: watch::Receiver<HostLibraries>,
+    pub(super) proxy: watch::Receiver<BTreeMap<AppName, ProxyState>>,
     /// A note about the leftovers of removed releases.
     pub(super) remains: watch::Receiver<Option<String>>,
 }
@@ -43,17 +46,20 @@ impl HostFacts {
     pub(super) async fn publish(mut self, gossip: Arc<Gossip>) {
         let mut states = self.cluster.states();
         let mut restarted = restarted_tasks();
+        let mut load = None;
+        let mut load_due = monotonic();
         loop {
+            // It changes all the time, and every change is gossiped.
+            if monotonic() >= load_due {
+                load = blocking(load::measure).await;
+                load_due = monotonic() + INTERVAL;
+            }
             let places = disk::places(&self.cluster, &self.settings);
             let (disks, memory, needs_reboot) =
                 blocking(move || (disk::measure(&places), memory::total(), reboot::is_needed())).await;
-            let (filling, fullest_disk) = (disk::filling(&disks), disk::fullest(&disks));
+            let fullest_disk = disk::fullest(&disks);
+            let filling = fullest_disk.as_ref().and_then(disk::warning);
             let is_low_on_space = filling.is_some();
-            let filling = filling.map(|disk| {
-                format!(
-                    "disk space is low: {disk}; free some, for example with `relupctl release rm VERSION`"
-                )
-            });
             let notes = [filling, self.remains.borrow_and_update().clone()];
             let disk = notes.into_iter().flatten().reduce(|one, other| format!("{one}; {other}"));
             let apps = self.apps(&states.borrow_and_update().clone());
@@ -67,6 +73,7 @@ impl HostFacts {
                 glibc: glibc().map(str::to_owned),
                 memory,
                 needs_reboot,
+                load,
                 restarted_tasks: listed.into_iter().take(MAX_LISTED_TASKS).collect(),
             });
             tokio::time::sleep(PAUSE).await;
@@ -74,9 +81,10 @@ impl HostFacts {
                 changed = states.changed() => if changed.is_err() { return },
                 Ok(()) = self.app_problems.changed() => {}
                 Ok(()) = self.libraries.changed() => {}
+                Ok(()) = self.proxy.changed() => {}
                 Ok(()) = self.remains.changed() => {}
                 Ok(()) = restarted.changed() => {}
-                () = tokio::time::sleep(DISK_INTERVAL) => {}
+                () = tokio::time::sleep(INTERVAL) => {}
             }
         }
     }
@@ -84,8 +92,10 @@ impl HostFacts {
     fn apps(&mut self, state: &ClusterState) -> BTreeMap<AppName, AppGossip> {
         let (me, problems) = (self.cluster.me(), self.app_problems.borrow_and_update());
         let libraries = self.libraries.borrow_and_update();
+        let proxy = self.proxy.borrow_and_update();
         let apps = state.apps.iter().filter_map(|(name, app)| {
-            Some((name.clone(), app_gossip(app.instances.get(&me)?, problems.get(name), libraries.get(name))))
+            let gossip = app_gossip(app.instances.get(&me)?, problems.get(name), libraries.get(name));
+            Some((name.clone(), AppGossip { proxy: proxy.get(name).cloned(), ..gossip }))
         });
         apps.collect()
     }
@@ -111,5 +121,12 @@ fn app_gossip(
         missing_peers: problems.map(|problems| problems.missing_peers.clone()).unwrap_or_default(),
         mnesia: problems.and_then(|problems| problems.mnesia.clone()),
         state: problems.and_then(AppProblems::state),
+        proxy: None,
+        cause: problems.and_then(AppProblems::cause),
+        is_starting: problems.is_some_and(AppProblems::is_starting),
+        stuck: problems.and_then(|problems| problems.stuck.clone()),
+        near_limit: problems
+            .and_then(|problems| problems.near_limit.as_ref())
+            .map(relupd_core::Message::line),
     }
 }

@@ -223,6 +223,7 @@ impl RunningMember {
             settings: Arc::clone(settings),
             app_problems,
             libraries,
+            proxy: proxy.states(),
             remains,
         };
         tasks.spawn_restarting("host facts", (facts, Arc::clone(&gossip)), |(facts, gossip)| {
@@ -426,7 +427,7 @@ fn record(member: &RunningMember, metrics: &Metrics) {
     let is_alive = |node| gossip.is_alive(node);
     metrics.count_instances(&state, is_alive);
     metrics.cluster.record(&state, member.cluster().me(), is_alive);
-    metrics.cluster.record_connections(&state, member.cluster().me(), &gossip);
+    metrics.cluster.record_instances(&state, member.cluster().me(), &gossip);
 }
 
 fn gauge(value: u64) -> i64 {

@@ -8,6 +8,7 @@ mod disk;
 mod error;
 mod host_address;
 mod host_facts;
+mod load;
 mod member;
 mod reboot;
 mod recovery;

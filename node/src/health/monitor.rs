@@ -152,10 +152,12 @@ impl Watcher {
             .iter()
             .zip(answers)
             .filter_map(|(check, answer)| {
-                Some(CheckFailure { check: check.name().to_owned(), reason: chain(&answer.err()?) })
+                let failure = answer.err()?;
+                let is_unanswered = failure.is_unanswered();
+                Some(CheckFailure { check: check.name().to_owned(), reason: chain(&failure), is_unanswered })
             })
             .collect();
-        for CheckFailure { check, reason } in &failures {
+        for CheckFailure { check, reason, .. } in &failures {
             tracing::debug!(app = %self.app, check, reason, "health check failed");
             self.metrics.probe_failed(&self.app, self.slot, check);
         }
@@ -188,6 +190,7 @@ fn down() -> Health {
         boot_nonce: None,
         judged_at: monotonic(),
         failing_since: None,
+        is_unanswered: false,
         verdict: Verdict::Unhealthy { check: "vm".to_owned(), reason: "the VM is not running".to_owned() },
     }
 }

@@ -5,10 +5,10 @@ pub(crate) mod receiver;
 use crate::cluster::Cluster;
 use crate::cluster::signer::CertificateSigner;
 use receiver::Receiver;
-use relupd_core::chain;
 use relupd_core::format::Change;
 use relupd_core::ids::NodeId;
-use relupd_core::notify::alerts::{self, Debounce, HostReport};
+use relupd_core::notify::alerts::{self, HostReport, InstanceReport};
+use relupd_core::notify::debounce::Debounce;
 use relupd_core::notify::message::WebhookMessage;
 use relupd_core::notify::progress::{DeliveryProgress, Post, PostFailure};
 use relupd_core::notify::schedule::{self, Due};
@@ -16,6 +16,7 @@ use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
 use relupd_core::state::command::Command;
 use relupd_core::state::webhook::{Delivery, Webhook};
+use relupd_core::{Message, chain};
 use relupd_net::membership::{GossipPeer, GossipView};
 use relupd_sys::clock::wall;
 use relupd_sys::fail_point;
@@ -89,9 +90,8 @@ impl Notifier {
             let gossip = self.gossip.borrow().clone();
             let reachable =
                 gossip.alive().map(|(node, peer)| (*node, report(&gossip, *node, peer))).collect();
-            let current = state.alerts_to_keep(alerts::current(&state, &reachable, now));
-            if let Some(alerts) = debounce.next(&state.alerts, &current, now) {
-                self.propose(Command::SetAlerts { alerts }).await;
+            if let Some(command) = debounce.next(&state, &alerts::current(&state, &reachable, now), now) {
+                self.propose(command).await;
             }
             tokio::time::sleep(INTERVAL).await;
         }
@@ -156,23 +156,22 @@ impl Notifier {
 }
 
 fn report(gossip: &GossipView, node: NodeId, peer: &GossipPeer) -> HostReport {
-    let looping = peer.apps.iter().filter(|(_, app)| app.is_crash_looping);
-    let hung = peer.apps.iter().filter(|(_, app)| app.state.as_ref().is_some_and(|state| state.is_hung()));
-    HostReport {
-        split_mnesia: peer
-            .apps
-            .keys()
-            .filter(|app| !gossip.split_mnesia(app, node).is_empty())
-            .cloned()
-            .collect(),
-        unconnected: peer
-            .apps
-            .keys()
-            .filter(|app| !gossip.unconnected(app, node).is_empty())
-            .cloned()
-            .collect(),
-        hung: hung.map(|(name, _)| name.clone()).collect(),
-        is_low_on_space: peer.is_low_on_space,
-        crash_loops: looping.map(|(name, _)| name.clone()).collect(),
+    let mut report = HostReport::default();
+    if peer.is_low_on_space {
+        report.full_disk = Some(peer.fullest_disk.as_ref().map(ToString::to_string).unwrap_or_default());
     }
+    for (name, app) in &peer.apps {
+        let instance = InstanceReport {
+            cause: app.cause.clone(),
+            is_crash_looping: app.is_crash_looping,
+            is_hung: app.state.as_ref().is_some_and(|state| state.is_hung()),
+            is_starting: app.is_starting,
+            proxy: app.proxy.clone(),
+            near_limit: app.near_limit.as_deref().map(|line| Message::from_line(line).text),
+            is_unconnected: !gossip.unconnected(name, node).is_empty(),
+            has_split_mnesia: !gossip.split_mnesia(name, node).is_empty(),
+        };
+        report.apps.insert(name.clone(), instance);
+    }
+    report
 }

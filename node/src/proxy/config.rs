@@ -49,8 +49,15 @@ defaults
 /// This address means the destination that the frontend has set.
 const LOCAL_SERVER: &str = "server app 0.0.0.0:0";
 
-const FILTER: &str = ".if version_before(3.0)
-    filter lua.bad_gateway
+/// Each source address has its own ports, so streams take none from pages and health checks. IPv6 has no second loopback
+/// address, so there they get at most half of the ports. Beyond that, Linux has to search for a free one.
+const LOCAL_STREAM_SERVERS: &str = "server app 0.0.0.0:0 source 127.0.0.2
+server app.ipv6 0.0.0.0:0 weight 0 maxconn 14000
+use-server app.ipv6 if { var(txn.route) -m sub : }";
+
+/// HAProxy 3.0 needs it only where connections are reused.
+const FILTER_BEFORE_3: &str = ".if version_before(3.0)
+filter lua.bad_gateway
 .endif";
 
 /// Where the proxy accepts clients.
@@ -107,7 +114,7 @@ pub(super) fn render(
     }
     for (app, site) in sites {
         for (name, servers) in backends_of(app, site, peering) {
-            lines.extend([section(&format!("backend {name}"), &servers), FILTER.to_owned()]);
+            lines.push(section(&format!("backend {name}"), &servers));
         }
     }
     let body = lines.join("\n");
@@ -129,28 +136,34 @@ fn section(header: &str, lines: &[String]) -> String {
 /// The name and the lines of each of an app's backends.
 fn backends_of(app: &AppName, site: &Site, peering: Option<&Peering<'_>>) -> Vec<(String, Vec<String>)> {
     let mut all = Vec::new();
-    let mut local = vec![LOCAL_SERVER.to_owned()];
+    let mut backups = Vec::new();
     if !site.peers.is_empty()
         && let Some(peering) = peering
     {
-        local.extend(peering.backups(app, site));
+        backups = peering.backups(app, site);
         for tier in Tier::BEST_FIRST {
             all.extend(backends(app, tier.name()).into_iter().zip(peering.tier(app, site, tier)));
         }
     }
     for slot in Slot::BOTH {
-        all.extend(backends(app, slot).map(|name| (name, local.clone())));
+        all.extend(backends(app, slot).into_iter().zip(local_backends(&backups)));
     }
     if !site.proxy.services.is_empty() {
         // relupd does not restart a service, so its clients have nothing to wait for.
-        all.extend(
-            backends(app, SERVICES).map(|name| (name, vec!["retries 0".to_owned(), LOCAL_SERVER.to_owned()])),
-        );
+        all.extend(backends(app, SERVICES).into_iter().zip(local_backends(&["retries 0".to_owned()])));
     }
     all
 }
 
-/// The backends of a slot: for requests, and for connections that never end.
+/// The lines of the two [`backends`] for a program on this host. `more` follows its server.
+fn local_backends(more: &[String]) -> [Vec<String>; 2] {
+    [LOCAL_SERVER, LOCAL_STREAM_SERVERS].map(|servers| {
+        let own = servers.lines().chain(FILTER_BEFORE_3.lines()).map(str::to_owned);
+        own.chain(more.iter().cloned()).collect()
+    })
+}
+
+/// The backends of a slot: for requests, and for streams.
 pub(super) fn backends(app: &AppName, slot: impl Display) -> [String; 2] {
     [format!("{app}.{slot}"), format!("{app}.{slot}{ENDLESS}")]
 }

@@ -4,6 +4,7 @@ use super::config::backends;
 use super::master::{Backend, Master};
 use relupd_core::Message;
 use relupd_core::ids::AppName;
+use relupd_core::replacement::Workload;
 use relupd_core::slots::Slot;
 use std::collections::BTreeMap;
 
@@ -20,6 +21,7 @@ pub(super) struct Counters {
     /// The last statistics of each worker.
     statistics: BTreeMap<u32, BTreeMap<String, Backend>>,
     totals: BTreeMap<String, Counts>,
+    workloads: BTreeMap<String, Workload>,
 }
 
 impl Counters {
@@ -39,6 +41,9 @@ impl Counters {
                 let total = self.totals.entry(name.clone()).or_default();
                 total.responses += now.responses.saturating_sub(before.responses);
                 total.errors += now.errors.saturating_sub(before.errors);
+                let workload = self.workloads.entry(name.clone()).or_default();
+                workload.requests += now.sent.saturating_sub(before.sent);
+                workload.succeeded += now.succeeded.saturating_sub(before.succeeded);
             }
         }
         self.statistics = statistics;
@@ -52,6 +57,17 @@ impl Counters {
     pub(super) fn open_requests(&self, app: &AppName, slot: Slot) -> u64 {
         let [requests, _endless] = backends(app, slot);
         self.statistics.values().filter_map(|worker| worker.get(&requests)).map(|backend| backend.open).sum()
+    }
+
+    /// Of both slots, without streams.
+    pub(super) fn workload(&self, app: &AppName) -> Workload {
+        let mut sum = Workload::default();
+        for [requests, _endless] in Slot::BOTH.map(|slot| backends(app, slot)) {
+            let workload = self.workloads.get(&requests).copied().unwrap_or_default();
+            sum.requests += workload.requests;
+            sum.succeeded += workload.succeeded;
+        }
+        sum
     }
 
     pub(super) fn totals(&self, app: &AppName, slot: Slot) -> Counts {

@@ -9,8 +9,14 @@ use relupd_core::spec::{MAX_HOLD, Proxy, is_wildcard};
 /// Takes the place of the slot in the route of another service, so that its requests do not count for the app.
 pub(super) const SERVICES: &str = "services";
 
-/// Ends the name of a backend for websockets and event streams.
+/// Ends the name of a backend for streams: websockets, event streams and long polls.
 pub(super) const ENDLESS: &str = ".endless";
+
+/// Ends the path of a long poll, to which Phoenix falls back if it cannot open a websocket.
+pub(super) const LONG_POLL: &str = "/longpoll";
+
+/// A frontend that closes its connections to servers would keep every backend from reusing one.
+const KEEP_ALIVE: &str = "option http-keep-alive";
 
 /// A link to the socket at which the daemon receives the request log.
 pub(super) const LOG_SOCKET: &str = "log.sock";
@@ -55,13 +61,14 @@ http-request del-header http2-settings
 http-request set-dst var(txn.route),field(3,/)
 http-request set-dst-port var(txn.route),field(4,/)
 http-after-response set-var(txn.has_response) bool(1)
-# A drain does not wait for connections that never end.
+# A drain does not wait for streams.
 acl event_stream req.hdr(accept) -i text/event-stream
-use_backend %[var(txn.app)].%[var(txn.route),field(2,/)].endless if websocket || METH_GET event_stream
+use_backend %[var(txn.app)].%[var(txn.route),field(2,/)].endless if websocket || METH_GET event_stream || METH_GET long_poll
 use_backend %[var(txn.app)].%[var(txn.route),field(2,/)]";
 
 pub(super) fn rules(sites: &Sites) -> Vec<String> {
     let mut lines = vec![
+        KEEP_ALIVE.to_owned(),
         format!("acl health path_beg {HEALTH_PATH}"),
         format!("acl challenge path_beg {CHALLENGE_PATH}"),
         "http-request set-log-level silent if health".to_owned(),
@@ -86,6 +93,9 @@ pub(super) fn rules(sites: &Sites) -> Vec<String> {
 pub(super) fn rules_for_peers(sites: &Sites) -> Vec<String> {
     let apps = sites.iter().filter(|(_, site)| !site.peers.is_empty()).map(|(app, _)| app.as_str());
     let mut lines = listed("acl shared var(txn.app) -m str --", apps);
+    lines.push(KEEP_ALIVE.to_owned());
+    // An old worker still has the connections of a node that was removed; see `removed_peers`.
+    lines.push("http-request reject if { src,map_str(routes.map) -m found }".to_owned());
     lines.push("http-request set-var(txn.app) req.hdr(x-forwarded-app)".to_owned());
     // That is the check of the link.
     lines.push("http-request return status 204 unless { var(txn.app) -m found }".to_owned());
@@ -121,7 +131,8 @@ fn name_peers(sites: &Sites) -> Vec<String> {
 fn forward() -> impl Iterator<Item = String> {
     let is_diverted = format!("{IS_HELD} || {{ var(txn.route) -m end /healthy /running }}");
     let divert = format!("http-request lua.divert {} if {is_diverted}", MAX_HOLD.as_secs());
-    [divert].into_iter().chain(FORWARDING.lines().map(str::to_owned))
+    let long_poll = format!("acl long_poll path_end {LONG_POLL}");
+    [divert, long_poll].into_iter().chain(FORWARDING.lines().map(str::to_owned))
 }
 
 /// An exact name wins over a wildcard, and both win over an app without domains.

@@ -3,9 +3,11 @@
 
 use super::counters::{Counters, Counts};
 use super::files::Files;
+use super::listening::CurrentWorker;
 use super::loader::Loader;
 use super::master::{Backend, Master};
 use super::process::{self, ChildProxy, ProxyService};
+use super::removed_peers::RemovedPeers;
 use super::routes::Routes;
 use super::site::{Site, Sites};
 use super::{forwarding, identity, request_log};
@@ -14,10 +16,13 @@ use crate::config::Settings;
 use crate::sites::meter::SharedMeter;
 use relupd_core::failover::Tier;
 use relupd_core::ids::AppName;
+use relupd_core::replacement::Workload;
+use relupd_core::serving::ProxyState;
 use relupd_core::slots::Slot;
 use relupd_core::{Message, message};
 use relupd_host::service::logs::requests::RequestLogs;
 use relupd_net::membership::Forwarding;
+use relupd_sys::clock::{Monotonic, monotonic};
 use relupd_sys::failure::LogFailure as _;
 use relupd_sys::supervisor::Supervisor;
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,6 +38,9 @@ pub(super) const UNIT_SOCKET: &str = "/run/relupd-proxy/master.sock";
 const UNIT_ENABLED: &str = "/etc/systemd/system/multi-user.target.wants/relupd-proxy.service";
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A proxy that is running counts as down only if it has not responded for this long.
+const SILENCE_LIMIT: Duration = Duration::from_secs(20);
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -50,6 +58,8 @@ pub(crate) struct HostProxy {
     loader: Arc<Mutex<Loader>>,
     counters: Arc<Mutex<Counters>>,
     status: watch::Sender<ProxyStatus>,
+    /// For each app that has a site.
+    states: watch::Sender<BTreeMap<AppName, ProxyState>>,
 }
 
 /// The results of the last attempts, for callers that must not wait for the next.
@@ -59,7 +69,7 @@ struct ProxyStatus {
     config_problem: Option<Message>,
     is_listening: bool,
     secure_domains: BTreeSet<String>,
-    /// Those of the current worker, if any app has peers.
+    /// Those of the current worker.
     backends: BTreeMap<String, Backend>,
 }
 
@@ -93,6 +103,7 @@ impl HostProxy {
         Self {
             authority_file,
             identity: watch::Sender::new(identity),
+            states: watch::Sender::new(sites.keys().map(|app| (app.clone(), ProxyState::Unknown)).collect()),
             service,
             files,
             master,
@@ -136,6 +147,8 @@ impl HostProxy {
     /// changes that arrive during one reload share the next.
     async fn reconcile(&self, cluster: &Cluster) {
         let mut sites = self.sites.subscribe();
+        let mut removed = RemovedPeers::default();
+        let mut heard_at = monotonic();
         loop {
             self.remove_gone_apps(cluster).await;
             let has_sites = !sites.borrow_and_update().is_empty();
@@ -143,20 +156,36 @@ impl HostProxy {
             if has_sites || is_enabled || self.is_listening() {
                 let _reported = self.route(&mut *self.routes.lock().await).await;
                 self.configure().await;
-                let backends = self.backends_with_peers().await.unwrap_or_default();
-                self.status.send_modify(|status| status.backends = backends);
+                let disconnected = removed.disconnect(&self.master, &cluster.state()).await;
+                disconnected.ok_or_debug("cannot close the connections of a removed node");
             }
+            self.inspect(&mut heard_at).await;
             let _or_due = timeout(CHECK_INTERVAL, sites.changed()).await;
         }
     }
 
-    async fn backends_with_peers(&self) -> Option<BTreeMap<String, Backend>> {
-        if self.sites.borrow().values().all(|site| site.peers.is_empty()) {
-            return None;
+    async fn inspect(&self, heard_at: &mut Monotonic) {
+        let apps = Vec::from_iter(self.sites.borrow().keys().cloned());
+        let mut states = BTreeMap::new();
+        if apps.is_empty() {
+            *heard_at = monotonic();
+        } else {
+            let config_problem = self.status.borrow().config_problem.clone();
+            let worker = CurrentWorker::inspect(&self.master, &self.service, config_problem).await;
+            if !worker.is_silent {
+                *heard_at = monotonic();
+            } else if monotonic().since(*heard_at) < SILENCE_LIMIT {
+                return;
+            }
+            states.extend(apps.iter().map(|app| (app.clone(), worker.state_for(app))));
+            self.status.send_modify(|status| status.backends = worker.backends);
         }
-        let worker =
-            self.master.processes().await.ok_or_debug("cannot list the proxy's workers")??.current()?;
-        self.master.backends(worker).await.ok_or_debug("cannot read the proxy's backends")
+        self.states.send_if_modified(|known| std::mem::replace(known, states) != *known);
+    }
+
+    /// Whether the proxy listens, for each app that is behind it.
+    pub(crate) fn states(&self) -> watch::Receiver<BTreeMap<AppName, ProxyState>> {
+        self.states.subscribe()
     }
 
     pub(super) fn forwarding(&self, app: &AppName, forwards_to: Option<Tier>) -> Forwarding {
@@ -198,6 +227,7 @@ impl HostProxy {
         self.sites.send_if_modified(|sites| sites.insert(app.clone(), site).as_ref() != sites.get(app));
         // A route has no effect until the configuration has its app.
         if is_new {
+            self.states.send_modify(|states| drop(states.insert(app.clone(), ProxyState::Unknown)));
             self.configure().await;
         }
         routed
@@ -227,6 +257,12 @@ impl HostProxy {
     pub(crate) fn problem(&self) -> Option<Message> {
         let status = self.status.borrow();
         status.route_problem.clone().or_else(|| status.config_problem.clone())
+    }
+
+    /// Why the proxy does not serve this app as it should.
+    pub(super) fn problem_of(&self, app: &AppName) -> Option<Message> {
+        let down = self.states.borrow().get(app).and_then(ProxyState::problem);
+        down.or_else(|| self.problem())
     }
 
     /// `proxy.listen` has no port for HTTPS.
@@ -283,6 +319,12 @@ impl HostProxy {
         let mut counters = self.counters.lock().await;
         counters.update(&self.master).await.ok_or_debug("cannot read the proxy's counters")?;
         counters.has_workers().then(|| Slot::BOTH.map(|slot| counters.totals(app, slot)))
+    }
+
+    /// What the app's instances on this host have been sent. `None` as for [`Self::counts`].
+    pub(crate) async fn workload(&self, app: &AppName) -> Option<Workload> {
+        self.counts(app).await?;
+        Some(self.counters.lock().await.workload(app))
     }
 
     async fn route(&self, routes: &mut Routes) -> Result<(), Message> {

@@ -59,8 +59,8 @@ pub(crate) async fn keep_route(
         };
         let forwards_to = routed.iter().flatten().find_map(|routed| routed.failover.forwards_to);
         let problem = match routed {
-            Ok(routed) => routed.and_then(|_| route.proxy.problem()),
-            Err(error) => route.proxy.problem().or_else(|| Some(Message::of(&error))),
+            Ok(routed) => routed.and_then(|_| route.proxy.problem_of(&route.app)),
+            Err(error) => route.proxy.problem_of(&route.app).or_else(|| Some(Message::of(&error))),
         };
         report(problem, route.proxy.forwarding(&route.app, forwards_to));
         page_of = if pause.is_some() { update_page(&route, &state, &store, page_of).await } else { None };

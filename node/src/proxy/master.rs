@@ -1,8 +1,10 @@
 //! Talks to HAProxy through its master socket. After a reload, old workers keep their clients, so every worker matters.
 
+use relupd_core::ids::NodeId;
 use relupd_core::{Message, message};
 use std::collections::BTreeMap;
 use std::io;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -45,6 +47,9 @@ pub(super) struct Backend {
     pub(super) open: u64,
     pub(super) responses: u64,
     pub(super) errors: u64,
+    /// The requests that were sent to the local instance, and those that it has answered with a status below 500.
+    pub(super) sent: u64,
+    pub(super) succeeded: u64,
     /// By the name of the server.
     pub(super) peers: BTreeMap<String, PeerCheck>,
 }
@@ -162,6 +167,15 @@ impl Master {
         self.ask_worker(worker, "disable frontend web").await.map(drop)
     }
 
+    /// Ends the requests and streams that come from this peer's address, and those that go to its servers.
+    pub(super) async fn cut_off(&self, worker: u32, node: NodeId, address: IpAddr) -> Result<(), Message> {
+        let listed = self.ask_worker(worker, "show sess").await?;
+        for session in sessions_of_peer(&listed, &node.to_string(), address) {
+            self.ask_worker(worker, &format!("shutdown session {session}")).await?;
+        }
+        Ok(())
+    }
+
     pub(super) async fn backends(&self, worker: u32) -> Result<BTreeMap<String, Backend>, Message> {
         Ok(parse_backends(&self.ask_worker(worker, "show stat -1 6 -1").await?))
     }
@@ -179,13 +193,27 @@ fn parse_processes(text: &str) -> Processes {
     processes
 }
 
+/// A line starts like `0x55d0: proto=tcpv4 src=10.0.0.7:5120 fe=peers be=shop.a srv=app`.
+fn sessions_of_peer<'t>(listed: &'t str, node: &str, address: IpAddr) -> Vec<&'t str> {
+    let mut sessions = Vec::new();
+    for (session, fields) in listed.lines().filter_map(|line| line.split_once(": ")) {
+        let field = |name: &str| fields.split(' ').find_map(|field| field.strip_prefix(name));
+        let source = field("src=").and_then(|source| source.rsplit_once(':')?.0.parse().ok());
+        let is_from_peer = field("fe=") == Some("peers") && source == Some(address);
+        if is_from_peer || field("srv=").is_some_and(|server| server.starts_with(node)) {
+            sessions.push(session);
+        }
+    }
+    sessions
+}
+
 /// Reads CSV by the names in its header, because versions differ in their columns.
 fn parse_backends(text: &str) -> BTreeMap<String, Backend> {
     let mut lines = text.lines();
     let header = Vec::from_iter(lines.next().unwrap_or_default().split(','));
     let mut backends = BTreeMap::new();
-    let mut peers = BTreeMap::new();
-    let mut local = None;
+    let mut backend = Backend::default();
+    let mut has_local_server = false;
     // The row of a backend follows those of its servers.
     for line in lines.filter(|line| !line.is_empty()) {
         let text = |column: &str| {
@@ -193,29 +221,30 @@ fn parse_backends(text: &str) -> BTreeMap<String, Backend> {
             position.and_then(|position| line.split(',').nth(position)).unwrap_or_default()
         };
         let number = |column: &str| text(column).parse::<u64>().unwrap_or_default();
-        let counts = |errors: u64| Backend {
-            open: number("scur"),
-            responses: number("hrsp_2xx") + number("hrsp_3xx") + number("hrsp_4xx") + errors,
-            errors,
-            peers: BTreeMap::new(),
-        };
+        let succeeded = number("hrsp_2xx") + number("hrsp_3xx") + number("hrsp_4xx");
         match text("svname") {
-            // A server's row has no status for a request that the app has dropped.
-            "app" => local = Some(counts(number("hrsp_5xx") + number("eresp"))),
+            "app" | "app.ipv6" => {
+                // A server's row has no status for a request that the app has dropped.
+                let errors = number("hrsp_5xx") + number("eresp");
+                backend.open += number("scur");
+                backend.responses += succeeded + errors;
+                backend.errors += errors;
+                backend.sent += number("stot");
+                backend.succeeded += succeeded;
+                has_local_server = true;
+            }
             "BACKEND" => {
-                let own = match local.take() {
-                    Some(local) if !peers.is_empty() => local,
-                    Some(_) | None => counts(number("hrsp_5xx")),
-                };
-                backends.insert(
-                    text("# pxname").to_owned(),
-                    Backend { peers: std::mem::take(&mut peers), ..own },
-                );
+                if !std::mem::take(&mut has_local_server) || backend.peers.is_empty() {
+                    backend.open = number("scur");
+                    backend.errors = number("hrsp_5xx");
+                    backend.responses = succeeded + backend.errors;
+                }
+                backends.insert(text("# pxname").to_owned(), std::mem::take(&mut backend));
             }
             peer => {
                 let has_responded =
                     ["L7OK", "L7STS"].iter().any(|result| text("check_status").ends_with(result));
-                peers.insert(
+                backend.peers.insert(
                     peer.to_owned(),
                     PeerCheck { is_up: text("status").starts_with("UP"), has_responded },
                 );
@@ -234,6 +263,15 @@ mod tests {
         let text = "#<PID> <type> <reloads> <uptime> <version>\n69 master 3 [failed: 1] 0d00h00m02s 2.6.12\n\
                     # workers\n75 worker 0 0d00h00m01s 2.6.12\n# old workers\n70 worker 1 0d00h00m02s 2.6.12\n";
         assert_eq!(parse_processes(text), Processes { reloads: 3, workers: vec![75, 70] });
+    }
+
+    #[test]
+    fn only_the_sessions_of_one_peer_are_cut_off() {
+        let listed = "0x1: proto=tcpv6 src=fd00::7:5120 fe=peers be=shop.a srv=app\n\
+                      0x2: proto=tcpv6 src=fd00::7:5121 fe=web be=shop.a srv=app\n\
+                      0x3: proto=tcpv6 src=fd00::8:5122 fe=peers be=shop.a srv=app\n\
+                      0x4: proto=tcpv4 src=192.0.2.1:80 fe=web be=shop.a srv=N7.healthy\n";
+        assert_eq!(sessions_of_peer(listed, "N7", "fd00::7".parse().unwrap()), ["0x1", "0x4"]);
     }
 
     #[test]

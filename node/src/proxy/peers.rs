@@ -18,6 +18,21 @@ option srvtcpka
 srvtcpka-idle 5s
 srvtcpka-intvl 1s";
 
+/// A TLS handshake costs as much as 50 requests, so connections to peers are reused. If one breaks, the filter responds
+/// with 502, so that the client does not repeat its request. Handshakes may queue on a busy host, and giving up on them
+/// early would only add more.
+const KEPT_CONNECTIONS: &str = "balance roundrobin
+option http-keep-alive
+no option http-pretend-keepalive
+http-reuse always
+filter lua.bad_gateway
+timeout connect 10s
+timeout queue 30s";
+
+/// When a host begins to forward, each request would start a handshake. Beyond this many for a peer, they wait for a
+/// free connection instead. relupd.lua raises the limit gradually, so that long requests do not block the others.
+const FIRST_LIMIT: u32 = 64;
+
 /// How this proxy and its peers reach and recognize each other.
 pub(super) struct Peering<'s> {
     /// The daemon's.
@@ -72,13 +87,12 @@ impl<'s> Peering<'s> {
     /// The lines of the two backends with the peers of a tier. Only the first one runs the checks.
     pub(super) fn tier(&self, app: &AppName, site: &Site, tier: Tier) -> [Vec<String>; 2] {
         let tier = tier.name();
-        let mut tracking = Vec::from_iter(
-            REDISPATCH.lines().chain(["balance roundrobin", "timeout connect 2s"]).map(str::to_owned),
-        );
+        let mut tracking =
+            Vec::from_iter(REDISPATCH.lines().chain(KEPT_CONNECTIONS.lines()).map(str::to_owned));
         let mut checking = tracking.clone();
         checking.extend([format!("option httpchk GET /{app}/{tier}"), "timeout check 3s".to_owned()]);
         for (node, peer) in &site.peers {
-            let server = format!("server {node} {}", self.target(peer));
+            let server = format!("server {node} {} maxconn {FIRST_LIMIT}", self.target(peer));
             let [_, port] = peer_ports(peer.address);
             checking.push(format!("{server} check port {port} inter 1s fastinter 250ms fall 2 rise 1"));
             tracking.push(format!("{server} track {app}.{tier}/{node}"));

@@ -52,6 +52,36 @@ core.register_action("divert", { "http-req" }, function(txn, limit)
     end
 end, 1)
 
+-- A peer's limit follows its open requests, so it restricts how fast connections are opened, and not how many stay open.
+-- Streams to a peer share the ports of one address with its requests, so each get less than half of them.
+local spare_connections, most_connections = 32, 14000
+
+local function limited_peers()
+    local limited = {}
+    for name, backend in pairs(core.backends) do
+        if name:find(".healthy", 1, true) or name:find(".running", 1, true) then
+            for _, server in pairs(backend.servers) do
+                limited[#limited + 1] = { server = server, least = server:get_stats().slim }
+            end
+        end
+    end
+    return limited
+end
+
+if core.thread == 1 then
+    core.register_task(function()
+        local limited = limited_peers()
+        while #limited > 0 do
+            core.sleep(1)
+            for _, peer in ipairs(limited) do
+                local stats = peer.server:get_stats()
+                local limit = math.min(math.max(peer.least, stats.scur + spare_connections), most_connections)
+                if limit ~= stats.slim then peer.server:set_maxconn(tostring(limit)) end
+            end
+        end
+    end)
+end
+
 local function respond(applet, status, content_type, body)
     applet:set_status(status)
     applet:add_header("content-type", content_type)

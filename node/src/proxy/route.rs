@@ -148,6 +148,10 @@ impl AppRoute {
         let (Some(app), Some((settings, health))) = (state.apps.get(&self.app), self.health.now()) else {
             return Ok(None);
         };
+        // A node that was removed from the cluster keeps serving, so its site stays as it is.
+        if state.present(me).is_err() {
+            return Ok(None);
+        }
         let proxied = self.proxied(&state, app, settings)?;
         let proxied = if instances.is_direct { None } else { proxied };
         // Until a new daemon has observed the VM, its settings are only a guess.

@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use relupd_core::gates::Rates;
 use relupd_core::ids::AppName;
+use relupd_core::replacement::Workload;
 use relupd_core::site::{HostHistory, Minute, ProcessUsage, RecentResponses, Responses};
 use relupd_proto::api::v1;
 use std::collections::{BTreeMap, VecDeque};
@@ -39,6 +40,8 @@ struct AppMeter {
     /// These two are the counts of the current period.
     by_proxy: Responses,
     by_vm: Responses,
+    /// Since the daemon has started.
+    workload_in_vm: Workload,
     history: HostHistory,
     /// Newest first.
     failures: VecDeque<v1::FailedRequest>,
@@ -97,7 +100,11 @@ impl SiteMeter {
     pub(crate) fn add_sample(&mut self, app: AppName, rates: &Rates) {
         if rates.span <= LONGEST_SAMPLE {
             let meter = self.apps.entry(app).or_default();
-            meter.by_vm = meter.by_vm.plus(&Responses::of_vm(rates));
+            let responses = Responses::of_vm(rates);
+            meter.by_vm = meter.by_vm.plus(&responses);
+            // Requests that have started include those that hang.
+            meter.workload_in_vm.requests += rates.started.saturating_sub(rates.health_checks);
+            meter.workload_in_vm.succeeded += responses.tally.requests.saturating_sub(responses.tally.failed);
         }
     }
 
@@ -125,6 +132,10 @@ impl SiteMeter {
             closed.insert(name, responses);
         }
         closed
+    }
+
+    pub(crate) fn workload_in_vm(&self, app: &AppName) -> Option<Workload> {
+        self.apps.get(app).map(|meter| meter.workload_in_vm)
     }
 
     pub(crate) fn recent(&self, app: &AppName) -> RecentResponses {

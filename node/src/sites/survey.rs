@@ -107,6 +107,7 @@ mod tests {
             glibc: None,
             memory: None,
             needs_reboot: false,
+            load: None,
             restarted_tasks: BTreeMap::new(),
         };
         Arc::new(GossipView { members: [(node(1), peer)].into() })

@@ -5,6 +5,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use relupd_core::https;
 use relupd_core::ids::NodeId;
+use relupd_core::serving::ProxyState;
 use relupd_core::state::ClusterState;
 use relupd_core::state::purpose::Purpose;
 use relupd_core::state::rollout::Phase;
@@ -24,6 +25,8 @@ pub(crate) struct ClusterMetrics {
     site_failures: Labelled,
     unconnected_vms: Labelled,
     split_mnesia: Labelled,
+    proxy_down: Labelled,
+    near_limit: Labelled,
 }
 
 impl ClusterMetrics {
@@ -44,6 +47,11 @@ impl ClusterMetrics {
         registry.register("app_unconnected_vms", help, self.unconnected_vms.clone());
         let help = "Connected VMs of an app whose Mnesia runs apart from the one on this host";
         registry.register("app_split_mnesia_vms", help, self.split_mnesia.clone());
+        let help =
+            "1 while this host is not drained, and its proxy does not listen for an app that is behind it";
+        registry.register("app_proxy_down", help, self.proxy_down.clone());
+        let help = "1 while an app's VM on this host has nearly run out of atoms, processes or ports";
+        registry.register("app_near_vm_limit", help, self.near_limit.clone());
     }
 
     pub(crate) fn record(&self, state: &ClusterState, me: NodeId, is_alive: impl Fn(NodeId) -> bool) {
@@ -73,15 +81,24 @@ impl ClusterMetrics {
         self.record_domains(state);
     }
 
-    pub(crate) fn record_connections(&self, state: &ClusterState, me: NodeId, gossip: &GossipView) {
+    pub(crate) fn record_instances(&self, state: &ClusterState, me: NodeId, gossip: &GossipView) {
         self.unconnected_vms.clear();
         self.split_mnesia.clear();
+        self.proxy_down.clear();
+        self.near_limit.clear();
+        let is_drained = state.present(me).is_ok_and(|node| node.drain.is_some());
         for name in state.apps.keys() {
             let labels = vec![("app", name.to_string())];
             let unconnected = gossip.unconnected(name, me).len();
             self.unconnected_vms.get_or_create(&labels).set(unconnected.try_into().unwrap_or(i64::MAX));
             let split = gossip.split_mnesia(name, me).len();
             self.split_mnesia.get_or_create(&labels).set(split.try_into().unwrap_or(i64::MAX));
+            let own = gossip.members.get(&me).and_then(|own| own.apps.get(name));
+            let is_proxy_down = own.is_some_and(|own| matches!(own.proxy, Some(ProxyState::Down(_))));
+            self.proxy_down.get_or_create(&labels).set((is_proxy_down && !is_drained).into());
+            self.near_limit
+                .get_or_create(&labels)
+                .set(own.is_some_and(|own| own.near_limit.is_some()).into());
         }
     }
 

@@ -158,3 +158,13 @@ mod needs_otp_25 {
         }
     }
 }
+
+#[test]
+fn a_server_that_waits_forever_within_its_vm_is_blocked() {
+    run_with_modules("blocked", "stuck", "the check has passed");
+}
+
+#[test]
+fn a_server_that_works_or_waits_for_a_socket_or_a_pool_is_not_blocked() {
+    run_with_modules("blocked", "excused", "the check has passed");
+}

@@ -8,6 +8,7 @@ mod mask;
 
 /// What `entry` imports from its own crate.
 mod frontend {
+    pub(super) const LONG_POLL: &str = "/longpoll";
     pub(super) const SERVICES: &str = "services";
 }
 

@@ -1,7 +1,6 @@
 //! Waits briefly for an app's first certificates, and for its hosts to load them. A deploy never fails for lack of them.
 
 use crate::connection::{Session, answer};
-use relupd_core::instance::StateName;
 use relupd_core::spec::AppSpec;
 use relupd_core::{Message, message};
 use relupd_proto::api::v1;
@@ -68,45 +67,6 @@ pub(super) async fn wait_for_hosts(session: &Session, app: &v1::App) -> Vec<Mess
         _ = tokio::signal::ctrl_c() => {}
     }
     warnings
-}
-
-/// Fails if no host's proxy listens. Health checks go to the app directly, so a rollout completes without one.
-pub(super) async fn require_proxy(session: &Session, app: &v1::App) -> anyhow::Result<()> {
-    // The cluster did not return the app to `wait`, which reports a failed request.
-    if app.name.is_empty() {
-        return Ok(());
-    }
-    let request = v1::CheckCertificatesRequest { app: app.name.clone(), domains: Vec::new() };
-    // The daemon asks only the reachable hosts that have the app.
-    let asked = app
-        .instances
-        .iter()
-        .filter(|one| !one.settled.is_empty() && StateName::parse(&one.state) != StateName::Unknown)
-        .count();
-    let mut problem = None;
-    let polling = async {
-        loop {
-            let checked = answer(session.apps().check_certificates(request.clone()).await);
-            let Some(checked) = session.format.ok_or_warn(checked, "cannot check that the proxy is ready")
-            else {
-                return;
-            };
-            let is_served = checked.unconfirmed.len() < asked;
-            problem = if is_served { None } else { checked.unconfirmed.into_iter().next() };
-            if problem.is_none() {
-                return;
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-    };
-    tokio::select! {
-        _ = timeout(LOAD_TIMEOUT, polling) => {}
-        _ = tokio::signal::ctrl_c() => {}
-    }
-    let Some(host) = problem else { return Ok(()) };
-    let context =
-        format!("{} is deployed, but the proxy on {} is not ready for it", app.name, host.node_name);
-    Err(Message::from_line(&host.reason).context(context).into())
 }
 
 fn is_being_ordered(certificate: &v1::SiteCertificate) -> bool {

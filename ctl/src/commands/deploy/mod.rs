@@ -7,6 +7,7 @@ mod decision;
 mod gather;
 mod https;
 mod peers;
+mod proxies;
 mod reverts;
 mod secrets;
 
@@ -74,8 +75,8 @@ pub(crate) async fn run(args: DeployArgs, scope: &Scope) -> anyhow::Result<Exit>
     }
     let mut proxied = None;
     if selected.spec.proxy.is_some() && exit == Exit::Done && !args.dry_run {
-        let app = proxied.insert(https::wait(&session, &selected.spec).await);
-        https::require_proxy(&session, app).await?;
+        let app = https::wait(&session, &selected.spec).await;
+        proxied = Some(proxies::confirm(&session, app).await?);
     }
     if is_local {
         format.note(address::local(scope.project()?, &selected.spec, exit == Exit::Done && !args.dry_run)?);

@@ -2,6 +2,7 @@
 
 use super::visitors;
 use crate::connection::{answer, present, status};
+use crate::dashboard::failures;
 use crate::dashboard::feed::{Feed, Refresh};
 use crate::dashboard::usage::{self, Figures, Usage};
 use crate::dashboard::widgets::{self, Action, Badge, Errors, MessageView, ROWS};
@@ -84,7 +85,7 @@ pub(super) async fn show(feed: &Feed, name: &str) -> anyhow::Result<()> {
     let summary = feed
         .section("app", Refresh::Live, async || Ok(Summary::query(feed, name, &latest).await?.render()?));
     let charts = feed.section("charts", Refresh::Seconds(10), async || visitors::charts(feed, name).await);
-    let failures =
+    let failed_requests =
         feed.section("failures", Refresh::Seconds(5), async || visitors::failures(feed, name).await);
     let instances = feed.section("instances", Refresh::Live, async || {
         Ok(InstanceCards::query(feed, name, &latest).await?.render()?)
@@ -120,7 +121,17 @@ pub(super) async fn show(feed: &Feed, name: &str) -> anyhow::Result<()> {
     });
     let events = feed.follow_events(v1::ListEventsRequest { last: 1, ..Default::default() });
     tokio::try_join!(
-        summary, measured, charts, failures, instances, history, errors, logs, peers, audit, events
+        summary,
+        measured,
+        charts,
+        failed_requests,
+        instances,
+        history,
+        errors,
+        logs,
+        peers,
+        audit,
+        events
     )
     .map(drop)
 }

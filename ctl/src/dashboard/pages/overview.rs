@@ -1,8 +1,9 @@
 //! The cluster at a glance, with whatever needs attention first.
 
 use crate::connection::{answer, present, status};
+use crate::dashboard::failures::{self, Failure};
 use crate::dashboard::feed::{Feed, Refresh};
-use crate::dashboard::usage::{self, Disk, Figures, Usage};
+use crate::dashboard::usage::{self, Disk, Figures, Load, Usage};
 use crate::dashboard::widgets::{self, Action, Badge, Events, MessageView, ROWS, Tone};
 use crate::output::human;
 use crate::view::plan::purpose;
@@ -26,6 +27,7 @@ type Explanations = BTreeMap<String, v1::ExplainRolloutResponse>;
 #[template(path = "overview.html")]
 struct Overview {
     id: String,
+    failures: Vec<Failure>,
     attention: Vec<Attention>,
     apps: Vec<AppCard>,
     reachable: Badge,
@@ -55,6 +57,8 @@ struct AppCard {
 struct Host {
     node: v1::Node,
     state: Badge,
+    proxy: Option<Badge>,
+    load: Load,
     disk: Disk,
     role: String,
     action: Option<Action>,
@@ -117,7 +121,8 @@ impl Overview {
             format!("{alive} of {} reachable", nodes.len()),
         );
         let is_about_visitors = |note: &String| status.apps.iter().any(|app| app.failing == *note);
-        let notes = notes.iter().map(|note| Attention {
+        let is_repeated = |note: &&String| status.apps.iter().any(|app| failures::is_repeated_by(note, app));
+        let notes = notes.iter().filter(|note| !is_repeated(note)).map(|note| Attention {
             tone: if unconfirmed.as_ref() == Some(note) || is_about_visitors(note) {
                 Tone::Bad
             } else {
@@ -141,6 +146,7 @@ impl Overview {
         hosts.sort_by_cached_key(|host| (host.state.tone, human::name_order(&host.node.name)));
         Ok(Self {
             id: cluster_id,
+            failures: status.apps.iter().flat_map(failures::of).collect(),
             attention,
             apps,
             reachable,
@@ -220,7 +226,9 @@ impl Host {
         let action = is_admin.then(|| Action::new(label, action, &node.id, question));
         let role = if node.leader { "leader".to_owned() } else { human::label(node.raft_role()) };
         let disk = usage.of_host(&node);
-        Self { node, state, disk, role, action }
+        let proxy = Badge::of_proxy(&node);
+        let load = usage.load_of(&node);
+        Self { node, state, proxy, load, disk, role, action }
     }
 }
 

@@ -19,6 +19,9 @@ const HEALTH: [&str; 3] = [
 
 const RESTART_AFTER: &str = "restart_after = \"60s\" # replaces an instance that hangs, or that is unhealthy while another is healthy";
 
+const RESTART_STUCK: &str =
+    "restart_stuck = true # also replaces one instance if a process is stuck in all of them";
+
 const MIN_HEALTHY: &str = "min_healthy = \"majority\" # no deploy, restart or drain costs the app its quorum";
 
 const FAILOVER: &str =
@@ -102,7 +105,7 @@ impl<'f> Serving<'f> {
     }
 
     fn health_check(self, draft: &mut Draft, facts: &Facts) {
-        let mut policy = RESTART_AFTER.to_owned();
+        let mut policy = format!("{RESTART_AFTER}\n{RESTART_STUCK}");
         if matches!(Storage::of(facts), Some(Storage::Quorum(_))) {
             policy = format!("{policy}\n{MIN_HEALTHY}");
         }

@@ -191,7 +191,7 @@ mod tests {
             phoenix("bandit ecto_sql", &[("lib/release.ex", "defmodule Shop.Release do\n def migrate do")]);
         insta::assert_snapshot!([draft.spec, draft.lacks.join("\n"), draft.notes.join("\n")].join("\n"));
         let stock = phoenix("ecto_sql", &[]).spec;
-        assert!(stock.lines().count() <= 43 && stock.contains("fetch_env!(:shop, :ecto_repos)"), "{stock}");
+        assert!(stock.lines().count() <= 44 && stock.contains("fetch_env!(:shop, :ecto_repos)"), "{stock}");
     }
 
     #[test]

@@ -94,6 +94,13 @@ pub enum Effect {
         /// Start `decided` alongside the running instance, if the host finds that safe.
         overlaps: bool,
     },
+    /// Replace a stuck instance, once: by starting `running` alongside it if it `overlaps` and the host finds that safe,
+    /// and otherwise by stopping it. `ordered` is as in a repair.
+    Replace {
+        running: Revision,
+        ordered: u64,
+        overlaps: bool,
+    },
     /// Send new connections to the current instance. In a rollback, this is part of a strategy already in progress.
     HandOver {
         by_order: bool,
@@ -223,7 +230,7 @@ impl Effect {
             Self::Repair { by, .. } => by.is_some(),
             Self::Retire { .. } => true,
             Self::HandOver { by_order } => *by_order,
-            Self::SwapSlots | Self::EndOld | Self::Start | Self::Stop => false,
+            Self::Replace { .. } | Self::SwapSlots | Self::EndOld | Self::Start | Self::Stop => false,
         }
     }
 
@@ -235,6 +242,7 @@ impl Effect {
             Self::Commit { .. } => "commit",
             Self::RollBack { .. } => "roll_back",
             Self::Repair { .. } => "repair",
+            Self::Replace { .. } => "replace",
             Self::HandOver { .. } => "hand_over",
             Self::SwapSlots => "swap_lives",
             Self::EndOld => "end_beside",
@@ -267,7 +275,9 @@ impl LedgerEntry {
             },
             // An overlap may fail, so the request stays open. If it succeeds, the next repair finds nothing to do.
             Effect::Repair { overlaps: true, .. } => {}
-            Effect::Repair { ordered: Some(count), .. } => entry.repaired = *count,
+            Effect::Repair { ordered: Some(count), .. } | Effect::Replace { ordered: count, .. } => {
+                entry.repaired = *count
+            }
             // An app with this name may be created again.
             Effect::Retire { .. } => return Self { lost_up_to: entry.lost_up_to, ..Self::default() },
             // The host keeps its own record of which instance is serving. A reboot clears it along with the instances.

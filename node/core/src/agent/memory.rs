@@ -171,7 +171,7 @@ impl Kind {
             | Effect::Stop
             | Effect::Retire { .. } => Self::Effect,
             Effect::HandOver { .. } | Effect::SwapSlots | Effect::EndOld => Self::Slots,
-            Effect::Repair { .. } => Self::Repair,
+            Effect::Repair { .. } | Effect::Replace { .. } => Self::Repair,
             Effect::Start => Self::Start,
         }
     }

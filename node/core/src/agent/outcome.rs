@@ -415,11 +415,15 @@ impl Core {
                 self.memory.discard_earlier_health(now);
             }
         }
+        if matches!(action, Action::Effect(Effect::Replace { .. })) {
+            self.memory.discard_earlier_health(now);
+        }
         self.memory.stays_stopped |= result.is_ok() && matches!(action, Action::Effect(Effect::Stop));
         self.memory.retired |= result.is_ok() && matches!(action, Action::Effect(Effect::Retire { .. }));
         let problem = match action {
             Action::Effect(Effect::Commit { .. }) => "cannot make the release permanent; retrying",
             Action::Effect(Effect::Repair { .. }) => "cannot repair the app; retrying",
+            Action::Effect(Effect::Replace { .. }) => "cannot replace the stuck instance",
             Action::Effect(Effect::HandOver { .. }) => "cannot switch traffic; retrying",
             Action::Effect(Effect::SwapSlots | Effect::EndOld) => "cannot stop the second instance; retrying",
             _ => "cannot stop the app; retrying",

@@ -154,8 +154,8 @@ impl<'a> WebhookMessage<'a> {
                 FactOrText::Fact(EventDetail::LateCrash { crash, .. }) => Some(&crash.version),
                 _ => rollout.map(|rollout| &rollout.plan.to.version),
             };
-            json!({
-            "id": event_id(state, event),
+            let mut fields = json!({
+                "id": event_id(state, event),
                 "type": Topic::of(event).map(Topic::name),
                 "at": event.at,
                 "app": event.app,
@@ -164,7 +164,14 @@ impl<'a> WebhookMessage<'a> {
                 "kind": rollout.map(kind),
                 "version": version.map(ToString::to_string),
                 "text": self.text(event, part.form),
-            })
+            });
+            if let FactOrText::Fact(EventDetail::AlertRaised(start)) = &event.what {
+                fields["since"] = json!(start.since);
+            }
+            if let Some(topic) = Topic::resolved_by(event) {
+                fields["resolves"] = json!(topic.name());
+            }
+            fields
         };
         let events: Vec<Value> = self.events_of(part).iter().copied().map(event).collect();
         json!({ "id": id, "cluster": cluster, "events": events, "dropped": omitted })

@@ -58,11 +58,12 @@ impl SiteSurvey {
     /// `None` unless the site is failing now.
     #[must_use]
     pub fn failure(&self, state: &ClusterState, app: &App, now: Timestamp) -> Option<SiteFailure> {
-        let periods = self.totals();
+        let mut periods = self.totals();
         // A long window still has failures that have ended.
         if is_serving(&periods) {
             return None;
         }
+        forget_earlier_incidents(&mut periods);
         let rule = RULES.iter().find(|rule| rule.applies(&periods))?;
         let length = rule.length_of_failure(&periods);
         let since = now.checked_sub(PERIOD * u32::try_from(length).ok()?).ok()?;
@@ -122,6 +123,14 @@ impl FailureRule {
             }
         }
         length
+    }
+}
+
+/// What lies before the latest recovery belongs to another incident, with its own start and its own suspect.
+fn forget_earlier_incidents(periods: &mut [Tally]) {
+    let Some(recovery) = (0..periods.len()).find(|index| is_serving(&periods[*index..])) else { return };
+    for period in periods.iter_mut().skip(recovery + PERIODS_PER_MINUTE).filter(|period| period.failed > 0) {
+        *period = Tally::default();
     }
 }
 

@@ -66,6 +66,9 @@ pub struct AppSpec {
     /// `health.min_healthy`, which takes effect without a rollout too. Since format 15.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_healthy: Option<MinHealthy>,
+    /// `health.restart_stuck`, which does so as well. Since format 15.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub restart_stuck: bool,
 }
 
 /// Paths inside a release. `*` matches any part of a name.

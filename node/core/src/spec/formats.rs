@@ -62,6 +62,7 @@ const KEYS: &[Key] = &[
     ("`health.restart_after`", Change::Replacements.since(), |spec| spec.restart_after.is_some()),
     ("`service.memory_max`", Change::Limits.since(), |spec| spec.memory_max.is_some()),
     ("`health.min_healthy`", Change::MinHealthy.since(), |spec| spec.min_healthy.is_some()),
+    ("`health.restart_stuck`", Change::StuckInstances.since(), |spec| spec.restart_stuck),
     ("`upgrade.gates.peers`", Change::Peers.since(), |spec| {
         spec.upgrade.gates.as_ref().is_some_and(|gates| gates.peers.is_some())
     }),
@@ -165,6 +166,7 @@ mod tests {
         (14, "proxy = { ports = [4000], default_certificate = true }"),
         (14, "proxy = { ports = [4000], request_log = true }"),
         (15, "health.min_healthy = 'majority'"),
+        (15, "health = { restart_after = '60s', restart_stuck = true }"),
         (15, "upgrade.gates.peers = 'warn'"),
     ];
 

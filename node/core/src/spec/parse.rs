@@ -81,6 +81,7 @@ fn app(root: &mut Section<'_, '_>) -> Option<AppSpec> {
     let mut section = root.section("health");
     let health = health(&mut section, has_ports);
     let restart_after = restart_after(&mut section, &health);
+    let restart_stuck = restart_stuck(&mut section, restart_after);
     let min_healthy = min_healthy(&mut section);
     section.finish();
     let (proxy, proxied) = proxy(root, name.as_ref(), &environment, &health).unzip();
@@ -115,6 +116,7 @@ fn app(root: &mut Section<'_, '_>) -> Option<AppSpec> {
         restart_after,
         memory_max,
         min_healthy,
+        restart_stuck,
     };
     check_together(root, &spec);
     Some(spec)
@@ -270,6 +272,14 @@ fn restart_after(section: &mut Section<'_, '_>, policy: &HealthPolicy) -> Option
         );
     }
     is_set.then_some(restart_after)
+}
+
+fn restart_stuck(section: &mut Section<'_, '_>, restart_after: Option<Duration>) -> bool {
+    let restart_stuck = section.boolean("restart_stuck").unwrap_or_default();
+    if restart_stuck && restart_after.is_none() {
+        section.reject("restart_stuck", "needs a time to wait; add `restart_after = \"60s\"` to [health]");
+    }
+    restart_stuck
 }
 
 fn checks(health: &mut Section<'_, '_>, has_ports: bool) -> Vec<HealthCheck> {

@@ -151,6 +151,7 @@ fn health(spec: &AppSpec) -> Table {
     set(&mut table, "unhealthy_after", policy.unhealthy_after);
     set(&mut table, "start_grace", duration(policy.start_grace));
     set_some(&mut table, "restart_after", spec.restart_after.map(duration));
+    set_some(&mut table, "restart_stuck", spec.restart_stuck.then_some(true));
     match spec.min_healthy {
         Some(MinHealthy::Count(count)) => set(&mut table, "min_healthy", u32::from(count)),
         Some(MinHealthy::Majority) => set(&mut table, "min_healthy", "majority"),

@@ -73,6 +73,17 @@ pub struct App {
     /// Since format 14.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site_failure: Option<Arc<SiteFailure>>,
+    /// Stays until an instance is healthy, so that only one is tried. Since format 15.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stuck_replacement: Option<StuckReplacement>,
+}
+
+/// The instance that is replaced because all are stuck.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StuckReplacement {
+    pub node: NodeId,
+    /// The value of that instance's `repair` which orders the replacement.
+    pub repair: u64,
 }
 
 /// The proxy responds to the app's requests with the 503 page.

@@ -2,7 +2,7 @@
 //! proposal, because only the check at apply time is authoritative.
 
 use super::actor::Actor;
-use super::alert::Alert;
+use super::alert::{Alert, AlertStart};
 use super::app::{Order, Removal};
 use super::app_cluster::AppCredentials;
 use super::delivery::{Delivery, WebhookSettings};
@@ -236,6 +236,9 @@ pub enum Command {
     /// Replaces the alerts. Each new one becomes an event.
     SetAlerts {
         alerts: BTreeSet<Alert>,
+        /// Of the new ones. Since format 15, where each that is gone becomes an event too.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        starts: Vec<AlertStart>,
     },
     /// `None` records that the site has recovered. Since format 14.
     SetSiteFailure {
@@ -344,6 +347,11 @@ pub enum Command {
     },
     /// Asks for the turn to replace an unhealthy instance. If it is granted, the instance's `replaced_at` changes.
     ClaimReplacement {
+        node: NodeId,
+        app: AppName,
+    },
+    /// Asks to be the one instance that is replaced while all are stuck. It is granted like a turn. Since format 15.
+    ClaimStuckReplacement {
         node: NodeId,
         app: AppName,
     },

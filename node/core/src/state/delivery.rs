@@ -56,15 +56,19 @@ pub enum Topic {
     UnconnectedVms,
     SiteFailing,
     SiteRecovered,
-    /// Since format 15.
+    /// This and the next three are since format 15.
     SplitMnesia,
+    ProxyDown,
+    VmLimit,
+    /// The end of an alert.
+    Resolved,
     /// Goes to one webhook, whatever its filters.
     Test,
 }
 
 impl Topic {
     /// Those that a webhook can select.
-    pub const NAMES: [(&str, Self); 15] = [
+    pub const NAMES: [(&str, Self); 18] = [
         ("rollout-started", Self::RolloutStarted),
         ("rollout-completed", Self::RolloutCompleted),
         ("rollout-rolled-back", Self::RolloutRolledBack),
@@ -75,11 +79,14 @@ impl Topic {
         ("new-crash", Self::NewCrash),
         ("instance-down", Self::InstanceDown),
         ("crash-loop", Self::CrashLoop),
+        ("proxy-down", Self::ProxyDown),
+        ("vm-limit", Self::VmLimit),
         ("unconnected-vms", Self::UnconnectedVms),
         ("split-mnesia", Self::SplitMnesia),
         ("host-lost", Self::HostLost),
         ("disk-low", Self::DiskLow),
         ("certificate-expiring", Self::CertificateExpiring),
+        ("resolved", Self::Resolved),
     ];
 
     #[must_use]

@@ -61,10 +61,18 @@ impl Command {
                 _ => None,
             })),
             Self::ReportHarms { .. } => Change::Peers.since(),
-            Self::SetAlerts { alerts }
-                if alerts.iter().any(|alert| matches!(alert, Alert::SplitMnesia { .. })) =>
+            Self::ClaimStuckReplacement { .. } => Change::StuckInstances.since(),
+            Self::SetAlerts { alerts, starts } => highest([
+                Some(Change::Webhooks.since()),
+                alerts.iter().map(Alert::since).max(),
+                (!starts.is_empty()).then_some(Change::AlertDetails.since()),
+            ]),
+            Self::SetWebhook { settings: Some(settings), .. }
+                if [Topic::ProxyDown, Topic::VmLimit, Topic::Resolved]
+                    .iter()
+                    .any(|topic| settings.topics.contains(topic)) =>
             {
-                Change::SplitMnesia.since()
+                Change::AlertDetails.since()
             }
             Self::SetWebhook { settings: Some(settings), .. }
                 if settings.topics.contains(&Topic::SplitMnesia) =>
@@ -92,11 +100,6 @@ impl Command {
                 ..
             } => Change::SharedFailures.since(),
             Self::SetHostAddresses { .. } => Change::HostAddresses.since(),
-            Self::SetAlerts { alerts }
-                if alerts.iter().any(|alert| matches!(alert, Alert::UnconnectedVms { .. })) =>
-            {
-                Change::UnconnectedVms.since()
-            }
             Self::SetWebhook { settings: Some(settings), .. }
                 if settings.topics.contains(&Topic::UnconnectedVms) =>
             {
@@ -121,10 +124,9 @@ impl Command {
             Self::Keys(_) => Change::Rotation.since(),
             Self::AddOperator { operator } if operator.key.is_some() => Change::Rotation.since(),
             Self::OverrideAndStart { .. } | Self::SetFreeze { .. } => Change::Freezes.since(),
-            Self::SetWebhook { .. }
-            | Self::TestWebhook { .. }
-            | Self::ReportDelivery { .. }
-            | Self::SetAlerts { .. } => Change::Webhooks.since(),
+            Self::SetWebhook { .. } | Self::TestWebhook { .. } | Self::ReportDelivery { .. } => {
+                Change::Webhooks.since()
+            }
             Self::DrainNode { .. }
             | Self::UndrainNode { .. }
             | Self::RenameNode { .. }

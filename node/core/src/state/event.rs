@@ -1,7 +1,7 @@
 //! The events that `relupctl events` shows, and the causes of node failures. No decision depends on events.
 
 use super::actor::Actor;
-use super::alert::Alert;
+use super::alert::{Alert, AlertStart};
 use super::app::Order;
 use super::command::{Report, TurnLoss};
 use super::failure::Failure;
@@ -94,6 +94,9 @@ pub enum EventDetail {
     SiteRecovered {
         failing_since: Timestamp,
     },
+    /// Takes the place of `Alert`. This and the next are since format 15.
+    AlertRaised(Box<AlertStart>),
+    AlertResolved(Alert),
     AppCreated,
     SpecChanged,
     /// The app's removal was requested.

@@ -76,6 +76,7 @@ impl Command {
             | Self::ReportHarms { node, .. }
             | Self::SetProxyAuthority { node, .. }
             | Self::ClaimReplacement { node, .. }
+            | Self::ClaimStuckReplacement { node, .. }
             | Self::ReportGone { node, .. } => Source::Node(*node),
             Self::ReportTask(report) => Source::Node(report.node),
             Self::AdmitNode { .. }

@@ -49,24 +49,41 @@ impl Topic {
             EventDetail::Ended { outcome: Ending::Held | Ending::NeedsOperator } => {
                 Self::RolloutNeedsOperator
             }
-            EventDetail::Alert(Alert::InstanceDown { .. })
-            | EventDetail::Incident(Incident::NotReplaced { .. }) => Self::InstanceDown,
-            EventDetail::Alert(Alert::CrashLoop { .. }) => Self::CrashLoop,
-            EventDetail::Alert(Alert::UnconnectedVms { .. }) => Self::UnconnectedVms,
-            EventDetail::Alert(Alert::SplitMnesia { .. }) => Self::SplitMnesia,
-            EventDetail::Alert(Alert::HostLost { .. }) => Self::HostLost,
-            EventDetail::Alert(Alert::DiskLow { .. }) => Self::DiskLow,
-            EventDetail::Alert(
-                Alert::NodeCertificate { .. }
-                | Alert::OperatorCertificate { .. }
-                | Alert::SiteCertificate { .. },
-            ) => Self::CertificateExpiring,
+            EventDetail::Incident(Incident::NotReplaced { .. }) => Self::InstanceDown,
+            EventDetail::Alert(alert) => Self::of_alert(alert),
+            EventDetail::AlertRaised(start) => Self::of_alert(&start.alert),
+            EventDetail::AlertResolved(_) => Self::Resolved,
             EventDetail::SiteFailing(_) => Self::SiteFailing,
             EventDetail::SiteRecovered { .. } => Self::SiteRecovered,
             EventDetail::LateCrash { .. } => Self::NewCrash,
             EventDetail::WebhookTested { .. } => Self::Test,
             _ => return None,
         })
+    }
+
+    /// The topic of the alert that this event ends.
+    #[must_use]
+    pub const fn resolved_by(event: &Event) -> Option<Self> {
+        match &event.what {
+            FactOrText::Fact(EventDetail::AlertResolved(alert)) => Some(Self::of_alert(alert)),
+            FactOrText::Fact(_) | FactOrText::Text(_) => None,
+        }
+    }
+
+    const fn of_alert(alert: &Alert) -> Self {
+        match alert {
+            Alert::InstanceDown { .. } => Self::InstanceDown,
+            Alert::CrashLoop { .. } => Self::CrashLoop,
+            Alert::ProxyDown { .. } => Self::ProxyDown,
+            Alert::VmLimit { .. } => Self::VmLimit,
+            Alert::UnconnectedVms { .. } => Self::UnconnectedVms,
+            Alert::SplitMnesia { .. } => Self::SplitMnesia,
+            Alert::HostLost { .. } => Self::HostLost,
+            Alert::DiskLow { .. } => Self::DiskLow,
+            Alert::NodeCertificate { .. }
+            | Alert::OperatorCertificate { .. }
+            | Alert::SiteCertificate { .. } => Self::CertificateExpiring,
+        }
     }
 }
 
@@ -76,7 +93,10 @@ impl Webhook {
             return tested == name;
         }
         let WebhookSettings { apps, topics, .. } = &self.settings;
-        Topic::of(event).is_some_and(|topic| topics.is_empty() || topics.contains(&topic))
+        let is_selected = |topic: Topic| topics.is_empty() || topics.contains(&topic);
+        // A webhook hears only of the end of an alert that it has heard of, unless ends are all that it selects.
+        Topic::of(event).is_some_and(is_selected)
+            && Topic::resolved_by(event).is_none_or(|topic| is_selected(topic) || topics.len() == 1)
             && event.app.as_ref().is_none_or(|app| apps.is_empty() || apps.contains(app))
     }
 

@@ -1,11 +1,11 @@
 //! Text for events, failures and observations.
 
+use super::alert;
 use super::failure::failure;
 use super::names::{Names, whole_seconds};
 use super::rollout::{halt_reason, left_out};
 use crate::driver::RollbackStrategy;
 use crate::message::escaped;
-use crate::state::alert::Alert;
 use crate::state::app::Order;
 use crate::state::command::TurnLoss;
 use crate::state::event::{Answer, Ending, Event, EventDetail};
@@ -72,7 +72,9 @@ fn happened(event: &Event, what: &EventDetail, names: &dyn Names) -> String {
             )
         }
         EventDetail::Overridden { reason } => format!("any freeze or deploy window was overridden: {reason}"),
-        EventDetail::Alert(raised) => alert(raised, names),
+        EventDetail::Alert(raised) => alert::raised(raised, None, names),
+        EventDetail::AlertRaised(start) => alert::raised(&start.alert, Some(start), names),
+        EventDetail::AlertResolved(ended) => alert::resolved(ended, names),
         EventDetail::LateCrash { crash, commit: of } => {
             let node = event.node.map(|node| names.of(node)).unwrap_or_default();
             late_crash(&app, crash, of.as_deref(), &node)
@@ -178,30 +180,6 @@ pub fn late_crash(app: &str, crash: &RepeatedCrash, of: Option<&Commit>, node: &
         None => format!("the deploy of {version}{of}"),
     };
     escaped(&format!("app {app} has a new crash since {since}: {signature}, {count} times on {node}"))
-}
-
-fn alert(alert: &Alert, names: &dyn Names) -> String {
-    match alert {
-        Alert::InstanceDown { app, node } => format!("app {app} is down or unhealthy on {}", names.of(*node)),
-        Alert::CrashLoop { app, node } => format!("app {app} keeps exiting on {}", names.of(*node)),
-        Alert::UnconnectedVms { app } => {
-            format!("some VMs of app {app} are not connected to each other; see `relupctl app peers {app}`")
-        }
-        Alert::SplitMnesia { app } => {
-            format!("the Mnesia database of app {app} is split, so its copies diverge; see `relupctl status`")
-        }
-        Alert::HostLost { node } => format!("node {} is unreachable", names.of(*node)),
-        Alert::DiskLow { node } => format!("node {} is low on disk space", names.of(*node)),
-        Alert::NodeCertificate { node } => {
-            format!("the certificate of node {} was not renewed, and expires within a week", names.of(*node))
-        }
-        Alert::OperatorCertificate { name } => {
-            format!("the certificate of operator {name} expires within 30 days")
-        }
-        Alert::SiteCertificate { app, domain } => {
-            format!("{domain} needs a new certificate; see `relupctl app certificate list {app}`")
-        }
-    }
 }
 
 fn https(event: &HttpsEvent) -> String {

@@ -1,6 +1,7 @@
 //! Human-readable text for the values in the state, the log and the decisions. It is safe to reword, except for
 //! `format_1`. The caller provides the node names.
 
+mod alert;
 mod controls;
 mod event;
 mod failure;

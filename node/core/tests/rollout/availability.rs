@@ -2,10 +2,11 @@
 
 use super::world::{World, app, node, observation, spec};
 use jiff::{SignedDuration, Timestamp};
+use relupd_core::spec::AppSpec;
 use relupd_core::state::command::Command;
 use relupd_core::state::incident::Incident;
 
-fn report_health(world: &mut World, number: u64, is_healthy: bool) {
+pub fn report_health(world: &mut World, number: u64, is_healthy: bool) {
     let observation = observation(world.state.apps[&app()].instances[&node(number)].settled.as_ref());
     let command = Command::Observe {
         node: node(number),
@@ -39,6 +40,29 @@ fn unhealthy_instances_are_replaced_in_turns_and_only_while_a_peer_is_healthy() 
 
     report_health(&mut world, 2, true);
     assert!(gets_turn(&mut world, 1, 7), "a turn ends when the new instance is healthy");
+}
+
+#[test]
+fn if_all_instances_are_stuck_one_is_tried_until_any_is_healthy() {
+    let mut world = World::settled(3, AppSpec { restart_stuck: true, ..spec() });
+    let is_ordered = |world: &mut World, number| {
+        let repairs = |world: &World| world.state.apps[&app()].instances[&node(number)].repair;
+        let before = repairs(world);
+        world.apply(Command::ClaimStuckReplacement { node: node(number), app: app() }).unwrap();
+        repairs(world) > before
+    };
+    for number in 1..=3 {
+        report_health(&mut world, number, false);
+    }
+    assert!(is_ordered(&mut world, 1));
+    report_health(&mut world, 1, false);
+    assert!(!is_ordered(&mut world, 1) && !is_ordered(&mut world, 2));
+
+    report_health(&mut world, 1, true);
+    assert!(!is_ordered(&mut world, 1), "it is healthy");
+    assert!(!is_ordered(&mut world, 2), "the others wait for their turn");
+    report_health(&mut world, 1, false);
+    assert!(is_ordered(&mut world, 2));
 }
 
 #[test]

@@ -34,7 +34,7 @@ impl Leader {
     fn with_alerts(is_chat: bool, names: impl IntoIterator<Item = String>) -> Self {
         let mut leader = Self::new(World::in_format(Format::OF_0_3, 1, spec()), is_chat);
         let alerts = names.into_iter().map(|name| Alert::OperatorCertificate { name }).collect();
-        leader.world.apply(Command::SetAlerts { alerts }).unwrap();
+        leader.world.apply(Command::SetAlerts { alerts, starts: Vec::new() }).unwrap();
         leader
     }
 

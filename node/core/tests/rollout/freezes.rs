@@ -14,7 +14,7 @@ fn freeze(reason: Option<&str>) -> Command {
     Command::SetFreeze { app: app(), reason: reason.map(str::to_owned) }
 }
 
-fn webhook(name: &str, apps: &[&str], topics: &[Topic]) -> Command {
+pub fn webhook(name: &str, apps: &[&str], topics: &[Topic]) -> Command {
     let (apps, topics) =
         (apps.iter().map(|app| app.parse().unwrap()).collect(), topics.iter().copied().collect());
     let settings = WebhookSettings { sealed: Vec::new(), is_chat: false, apps, topics };
@@ -66,7 +66,8 @@ fn a_message_keeps_its_id_and_its_events_until_it_is_accepted() {
     world.apply(report(Delivery::Begun)).unwrap();
     let (first, through) = (body(&world), world.state.webhooks["all"].message.unwrap().through);
     world.run(rollout);
-    let lost = || Command::SetAlerts { alerts: [Alert::HostLost { node: node(2) }].into() };
+    let lost =
+        || Command::SetAlerts { alerts: [Alert::HostLost { node: node(2) }].into(), starts: Vec::new() };
     for command in
         [lost(), lost(), report(Delivery::Begun), report(Delivery::Accepted { through: through + 1 })]
     {

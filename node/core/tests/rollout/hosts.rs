@@ -2,7 +2,7 @@
 
 use super::world::{World, app, node, spec};
 use relupd_core::format::Format;
-use relupd_core::notify::alerts::{self, HostReport};
+use relupd_core::notify::alerts::{self, HostReport, InstanceReport};
 use relupd_core::state::ClusterState;
 use relupd_core::state::alert::Alert;
 use relupd_core::state::command::Command;
@@ -27,13 +27,16 @@ fn unconnected_vms_are_one_alert_which_waits_for_format_14() {
     let rollout = world.start("0.1.0");
     world.run(rollout);
     let reports = [1, 2]
-        .map(|number| (node(number), HostReport { unconnected: [app()].into(), ..HostReport::default() }))
+        .map(|number| {
+            let instance = InstanceReport { is_unconnected: true, ..InstanceReport::default() };
+            (node(number), HostReport { apps: [(app(), instance)].into(), full_disk: None })
+        })
         .into();
     let alert = Alert::UnconnectedVms { app: app() };
     for format in [Format::OF_0_4, Format::OF_0_5] {
         world.state.format = format;
         let current = alerts::current(&world.state, &reports, jiff::Timestamp::UNIX_EPOCH);
-        assert_eq!(current.contains(&alert), format == Format::OF_0_5);
+        assert_eq!(current.contains_key(&alert), format == Format::OF_0_5);
     }
-    assert_eq!(Command::SetAlerts { alerts: [alert].into() }.since(), Format::OF_0_5);
+    assert_eq!(Command::SetAlerts { alerts: [alert].into(), starts: Vec::new() }.since(), Format::OF_0_5);
 }

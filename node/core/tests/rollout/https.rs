@@ -85,7 +85,7 @@ impl Shop {
 
     fn is_alerted(&self, domain: &str, on: i64) -> bool {
         let alert = Alert::SiteCertificate { app: app(), domain: domain.to_owned() };
-        alerts::current(&self.0.state, &BTreeMap::new(), day(on)).contains(&alert)
+        alerts::current(&self.0.state, &BTreeMap::new(), day(on)).contains_key(&alert)
     }
 }
 

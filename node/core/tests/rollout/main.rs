@@ -4,6 +4,7 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking, and so do its helpers")]
 #![expect(unreachable_pub, reason = "modules of one test program share their helpers")]
 
+mod alerts;
 mod applying;
 mod availability;
 mod bad_input;
@@ -28,6 +29,7 @@ mod raises;
 mod recorded;
 mod remembered;
 mod removals;
+mod replacements;
 mod restores;
 mod rotation;
 mod script;

@@ -64,6 +64,20 @@ impl Site {
 }
 
 #[test]
+fn a_second_outage_has_its_own_start_and_is_not_blamed_on_the_deploy_before_the_first() {
+    let mut site = Site::just_deployed();
+    site.serve(60, GOOD);
+    site.serve(200, HALF);
+    assert!(site.note().contains("starting around rollout"), "{}", site.note());
+    site.serve(60, GOOD);
+    let began = site.now;
+    site.serve(60, HALF);
+    assert_eq!(site.notified(), ["failing", "recovered", "failing"]);
+    let failure = site.world.state.apps[&app()].site_failure.as_ref().unwrap();
+    assert_eq!((failure.since, failure.after), (began, None));
+}
+
+#[test]
 fn an_outage_of_any_length_is_reported_once_and_so_is_its_end() {
     for length in (35..320).step_by(5) {
         let mut site = Site::just_deployed();

@@ -61,6 +61,7 @@ const KEYS: &[(&str, &str, &str, Effect)] = &[
     ("proxy.default_certificate", "proxy.ports = [4000]", "proxy.default_certificate = true", Policy),
     ("proxy.failover", "proxy.ports = [4000]", "proxy.failover = true", Policy),
     ("health.restart_after", "", "health.restart_after = '60s'", Policy),
+    ("health.restart_stuck", "health.restart_after = '60s'", "health.restart_stuck = true", Policy),
     ("service.memory_max", "", "service.memory_max = '60%'", Policy),
     ("proxy.request_log", "proxy.ports = [4000]", "proxy.request_log = true", Policy),
     ("proxy.trusted", "proxy.ports = [4000]", "proxy.trusted = ['10.0.0.9']", Policy),

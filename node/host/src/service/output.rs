@@ -64,6 +64,12 @@ pub fn last_lines(output: &str) -> Option<String> {
     (!chosen.is_empty()).then(|| chosen.join(SEPARATOR))
 }
 
+/// The first of the lines that [`last_lines`] has joined. After a crash, that is its cause.
+#[must_use]
+pub fn first_line(joined: &str) -> &str {
+    joined.split(SEPARATOR).next().unwrap_or_default()
+}
+
 /// The runtime system ends the line about the crash dump only when the dump is written, so other output can land in it.
 fn after_dump_notice(line: &str) -> &str {
     let rest = line.strip_prefix(NOISE[0]).and_then(|rest| rest.split_once("..."));

@@ -20,6 +20,6 @@ pub use quic::quic_link;
 pub use service::{Gossip, GossipError};
 pub use settings::{GenerationError, GossipSettings, raise_generation};
 pub use view::{
-    AppGossip, DiskSpace, Forwarding, GossipPeer, GossipView, Libraries, MnesiaGossip, NodeAddresses,
-    NodeFacts, PeerLiveness, StateGossip,
+    AppGossip, DiskSpace, Forwarding, GossipPeer, GossipView, HostLoad, Libraries, MnesiaGossip,
+    NodeAddresses, NodeFacts, PeerLiveness, StateGossip,
 };

@@ -2,6 +2,8 @@
 
 use relupd_core::ids::{AppName, NodeId, ReleaseVersion};
 use relupd_core::instance::InstanceState;
+use relupd_core::serving::ProxyState;
+use relupd_core::stuck::BlockedProcess;
 use relupd_sys::clock::Monotonic;
 use relupd_sys::supervisor::RestartedTasks;
 use serde::{Deserialize, Serialize};
@@ -15,6 +17,7 @@ const APP_PREFIX: &str = "app.";
 const DISK: &str = "disk";
 const LOW_SPACE: &str = "disk.low";
 const MEMORY: &str = "memory";
+const LOAD: &str = "load";
 const NEEDS_REBOOT: &str = "reboot";
 const FULLEST_DISK: &str = "disk.fullest";
 const RESTARTED_TASKS: &str = "tasks.restarted";
@@ -34,8 +37,18 @@ pub struct NodeFacts {
     /// In bytes.
     pub memory: Option<u64>,
     pub needs_reboot: bool,
-    /// Daemons before 0.6.0 neither send nor read it.
+    /// Daemons before 0.6.0 neither send nor read this and the next.
     pub restarted_tasks: RestartedTasks,
+    pub load: Option<HostLoad>,
+}
+
+/// Rounded, so that it seldom changes on an idle host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostLoad {
+    pub used_memory_percent: u32,
+    /// The load average of the last minute, in tenths.
+    pub average_tenths: u32,
+    pub cpus: u32,
 }
 
 /// Sizes are in bytes.
@@ -45,6 +58,18 @@ pub struct DiskSpace {
     pub path: String,
     pub free: u64,
     pub size: u64,
+    /// Set only if it is low on them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub free_inodes: Option<u64>,
+}
+
+impl fmt::Display for DiskSpace {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.free_inodes {
+            Some(inodes) => write!(f, "{} has {inodes} inodes free", self.path),
+            None => write!(f, "{} has {} MiB of {} MiB free", self.path, self.free >> 20, self.size >> 20),
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,9 +97,23 @@ pub struct AppGossip {
     /// The members of the app's Erlang cluster that its VM has no connection to, whether or not they run.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub missing_peers: BTreeSet<NodeId>,
-    /// Set while its VM runs Mnesia. Daemons before 0.6.0 neither send nor read it.
+    /// Set while its VM runs Mnesia. Daemons before 0.6.0 neither send nor read this and the following.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mnesia: Option<MnesiaGossip>,
+    /// Set if the app is behind the proxy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxy: Option<ProxyState>,
+    /// Why it fails, in one line that is the same on hosts with the same failure.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<String>,
+    /// It is being started, and nothing has gone wrong so far.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_starting: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stuck: Option<BlockedProcess>,
+    /// Which of its VM's limits it has nearly reached, as the line of a message.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub near_limit: Option<String>,
 }
 
 /// The names are Erlang node names.
@@ -146,7 +185,11 @@ impl NodeFacts {
             let text = serde_json::to_string(&self.restarted_tasks).expect("plain values are always JSON");
             restarted = Some((RESTARTED_TASKS.to_owned(), text));
         }
+        let load = self.load.map(|load| {
+            (LOAD.to_owned(), serde_json::to_string(&load).expect("plain values are always JSON"))
+        });
         version
+            .chain(load)
             .chain(apps)
             .chain(disk)
             .chain(low_space)
@@ -175,6 +218,8 @@ impl NodeFacts {
             } else if key == RESTARTED_TASKS {
                 // A newer daemon may report a kind of failure that this one does not know.
                 facts.restarted_tasks = serde_json::from_str(value).unwrap_or_default();
+            } else if key == LOAD {
+                facts.load = serde_json::from_str(value).ok();
             } else if key == GLIBC {
                 facts.glibc = Some(value.to_owned());
             } else if key == FULLEST_DISK {
@@ -215,6 +260,7 @@ pub struct GossipPeer {
     pub memory: Option<u64>,
     pub needs_reboot: bool,
     pub restarted_tasks: RestartedTasks,
+    pub load: Option<HostLoad>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -341,6 +387,7 @@ impl GossipPeer {
             memory,
             needs_reboot,
             restarted_tasks,
+            load,
         } = announced.facts.clone();
         Self {
             address: announced.address,
@@ -354,6 +401,7 @@ impl GossipPeer {
             memory,
             needs_reboot,
             restarted_tasks,
+            load,
         }
     }
 
@@ -371,6 +419,7 @@ impl GossipPeer {
             needs_reboot: false,
             restarted_tasks: RestartedTasks::new(),
             glibc: None,
+            load: None,
         }
     }
 
@@ -394,6 +443,7 @@ mod tests {
         let app = AppGossip {
             version: Some("0.2.0".parse().unwrap()),
             is_crash_looping: true,
+            proxy: Some(ProxyState::Down("nginx has its port".to_owned())),
             libraries: Some(Libraries::Replaced(vec!["/usr/lib/libc.so.6".to_owned()])),
             ..AppGossip::default()
         };
@@ -405,7 +455,13 @@ mod tests {
             apps: BTreeMap::from([("shop".parse().unwrap(), app)]),
             disk: Some("/opt has 9 MiB of 9000 MiB left".to_owned()),
             is_low_on_space: true,
-            fullest_disk: Some(DiskSpace { path: "/opt".to_owned(), free: 9 << 20, size: 9000 << 20 }),
+            fullest_disk: Some(DiskSpace {
+                path: "/opt".to_owned(),
+                free: 9 << 20,
+                size: 9000 << 20,
+                free_inodes: Some(3),
+            }),
+            load: Some(HostLoad { used_memory_percent: 40, average_tenths: 12, cpus: 2 }),
             glibc: Some("2.36".to_owned()),
         }
     }

@@ -9,7 +9,7 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 
 /// Compiled from the `.erl` files in the same directory.
-const MODULES: [(&str, &[u8]); 36] = [
+const MODULES: [(&str, &[u8]); 37] = [
     ("relupd_clients", include_bytes!("../vm/relupd_clients.beam")),
     ("relupd_console", include_bytes!("../vm/relupd_console.beam")),
     ("relupd_shells", include_bytes!("../vm/relupd_shells.beam")),
@@ -26,6 +26,7 @@ const MODULES: [(&str, &[u8]); 36] = [
     ("relupd_stack", include_bytes!("../vm/relupd_stack.beam")),
     ("relupd_tables", include_bytes!("../vm/relupd_tables.beam")),
     ("relupd_largest", include_bytes!("../vm/relupd_largest.beam")),
+    ("relupd_vitals", include_bytes!("../vm/relupd_vitals.beam")),
     ("relupd_reload", include_bytes!("../vm/relupd_reload.beam")),
     ("relupd_pause", include_bytes!("../vm/relupd_pause.beam")),
     ("relupd_hold", include_bytes!("../vm/relupd_hold.beam")),

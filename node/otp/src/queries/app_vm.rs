@@ -14,6 +14,7 @@ use relupd_core::driver::DriverError;
 use relupd_core::gates::Sample;
 use relupd_core::ids::AppName;
 use relupd_core::slots::Slot;
+use relupd_core::stuck::BlockedProcess;
 use relupd_core::{Message, chain, message};
 use relupd_host::limits::memory;
 use relupd_host::service::job::Job;
@@ -59,6 +60,15 @@ pub struct Connections {
     /// The connected nodes that belong to its Mnesia database, but do not run it with this one. `None` unless Mnesia runs,
     /// or if an older relupd started the VM.
     pub mnesia_apart: Option<Vec<String>>,
+}
+
+/// How much of a table of fixed size a VM uses.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TableUse {
+    /// `atoms`, `processes` or `ports`.
+    pub table: String,
+    pub used: u64,
+    pub limit: u64,
 }
 
 impl AppVm {
@@ -185,6 +195,30 @@ impl AppVm {
             Some(self.link.redactor.mask(&String::from_utf8_lossy(answer.as_bytes()?)))
         })
         .await
+    }
+
+    /// Watches the processes with the longest mailboxes for up to this long, and returns those that are blocked.
+    pub async fn blocked_processes(&self, watch_for: Duration) -> Result<Vec<BlockedProcess>> {
+        let milliseconds = Term::Integer(watch_for.as_millis().cast_signed());
+        let request = Term::Tuple(vec![Term::atom("blocked"), milliseconds]);
+        let process = |pair: &Term| {
+            let [name, messages] = pair.as_tuple()? else { return None };
+            let name = self.link.redactor.mask(&String::from_utf8_lossy(name.as_bytes()?));
+            Some(BlockedProcess { name, messages: messages.as_u64()? })
+        };
+        self.ask(request, watch_for + DIAGNOSIS_TIMEOUT, |answer| parse_list(answer, process)).await
+    }
+
+    pub async fn table_use(&self) -> Result<Vec<TableUse>> {
+        let table = |row: &Term| {
+            let [table, used, limit] = row.as_tuple()? else { return None };
+            Some(TableUse {
+                table: table.as_atom()?.to_owned(),
+                used: used.as_u64()?,
+                limit: limit.as_u64()?,
+            })
+        };
+        self.ask(Term::atom("limits"), TIMEOUT, |answer| parse_list(answer, table)).await
     }
 
     /// The facts that an audit evaluates. `None` if the VM is not running.

@@ -370,6 +370,10 @@ query({clients, Function, Argument}) ->
     relupd_clients:Function(Argument);
 query(largest) ->
     relupd_largest:describe();
+query(limits) ->
+    relupd_vitals:limits();
+query({blocked, Milliseconds}) ->
+    relupd_vitals:blocked(Milliseconds);
 query(exposure) ->
     relupd_exposure:facts();
 query({console, open, {Language, Work}}) ->

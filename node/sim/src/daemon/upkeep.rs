@@ -8,7 +8,8 @@ use crate::machine::SimMember;
 use jiff::Timestamp;
 use relupd_core::format::Change;
 use relupd_core::ids::{CommandId, NodeId, RaftId};
-use relupd_core::notify::alerts::{self, Debounce, HostReport};
+use relupd_core::notify::alerts::{self, HostReport};
+use relupd_core::notify::debounce::Debounce;
 use relupd_core::notify::schedule::{self, Due};
 use relupd_core::site::{RecentResponses, SiteSurvey, Tally};
 use relupd_core::state::ClusterState;
@@ -85,8 +86,8 @@ impl UpkeepLoop {
         let silence = relupd::cluster::silence(status, context.me, state, context.now);
         let reachable = silence.into_iter().filter(|(_, silent_for)| *silent_for < LOST_AFTER);
         let reachable = reachable.map(|(node, _)| (node, HostReport::default())).collect();
-        if let Some(alerts) = self.alerts.next(&state.alerts, &alerts::current(state, &reachable, now), now) {
-            return Some(Command::SetAlerts { alerts });
+        if let Some(command) = self.alerts.next(state, &alerts::current(state, &reachable, now), now) {
+            return Some(command);
         }
         if let Some(command) = judge_sites(state, context) {
             return Some(command);

@@ -22,7 +22,11 @@ impl SimulatedApp {
     pub fn probe(&mut self, now: Duration) -> Vec<CheckFailure> {
         self.advance_to(now);
         let mut state = self.state.borrow_mut();
-        let failure = |reason: &str| CheckFailure { check: "http".to_owned(), reason: reason.to_owned() };
+        let failure = |reason: &str| CheckFailure {
+            check: "http".to_owned(),
+            reason: reason.to_owned(),
+            is_unanswered: false,
+        };
         let failures: Vec<_> = why_unhealthy(&mut state).map(failure).into_iter().collect();
         if let Some(vm) = state.vm_mut() {
             if failures.is_empty() {
@@ -116,7 +120,7 @@ impl HealthMonitor {
             Liveness::Down => {
                 let reason = "the VM is not running".to_owned();
                 let verdict = Verdict::Unhealthy { check: "vm".to_owned(), reason };
-                Health { boot_nonce: None, judged_at: now, failing_since: None, verdict }
+                Health { judged_at: now, verdict, ..Health::UNKNOWN }
             }
             Liveness::Up { boot_nonce } => {
                 let judge = Judge::new(&self.policy, boot_nonce.clone(), now);

@@ -3,7 +3,7 @@
 
 use super::operation::OperationId;
 use relupd_core::health::Health;
-use relupd_core::route::{Action, Facts, HOLD_LEASE, Instances, Router, Stopping};
+use relupd_core::route::{Action, Facts, HOLD_LEASE, Instances, Router, Stopping, with_rollback};
 use relupd_core::slots::Slot;
 use relupd_core::spec::Listening;
 use relupd_sys::clock::Monotonic;
@@ -99,7 +99,7 @@ impl AppProxy {
             self.events.push(ProxyEvent::Held { lasted: now - since, limit, then: action });
         }
         let since = self.hold.map_or(now, |hold| hold.since);
-        self.hold = is_hold(action).then_some(Hold { since, renewed: now, limit });
+        self.hold = is_hold(action).then_some(Hold { since, renewed: now, limit: with_rollback(limit) });
         if let (Action::Forward, Some(has_been_healthy)) = (action, has_been_healthy)
             && (before != self.route || !has_been_healthy)
         {

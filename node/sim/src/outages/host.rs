@@ -5,7 +5,7 @@ use relupd_core::driver::Liveness;
 use relupd_core::health::CheckFailure;
 use relupd_core::ids::{BootNonce, NodeId};
 use relupd_core::instance::{Contact, InstanceState};
-use relupd_core::replacement::Replacer;
+use relupd_core::replacement::{Replacer, Workload};
 use relupd_core::route::{Facts, Instances, Route, Router, Stopping, admits_unhealthy, hold_limit};
 use relupd_core::slots::Slot;
 use relupd_core::spec::{HealthPolicy, ListenBy, Listening};
@@ -18,7 +18,13 @@ const BOOT_TIME: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Illness {
     FailsChecks,
-    Hung { since: Monotonic },
+    /// Its checks time out, and so do its requests.
+    Stuck,
+    /// Its checks time out, but it serves its requests.
+    Busy,
+    Hung {
+        since: Monotonic,
+    },
 }
 
 pub(super) struct SiteHost {
@@ -35,6 +41,7 @@ pub(super) struct SiteHost {
     pub(super) monitor: HealthMonitor,
     router: Router,
     pub(super) replacer: Replacer,
+    pub(super) workload: Workload,
 }
 
 impl SiteHost {
@@ -51,6 +58,7 @@ impl SiteHost {
             monitor: HealthMonitor::new(policy.clone()),
             router: Router::default(),
             replacer: Replacer::default(),
+            workload: Workload::default(),
         }
     }
 
@@ -83,10 +91,16 @@ impl SiteHost {
             self.illness = None;
         }
         self.is_stopping = self.is_drained && self.liveness != Liveness::Down;
+        self.workload.requests += 1;
+        self.workload.succeeded += u64::from(matches!(self.illness, None | Some(Illness::Busy)));
         self.monitor.liveness_changed(now, &self.liveness);
         if self.monitor.next_round().is_some_and(|due| now >= due) {
             let fails = !has_database || self.is_broken || self.illness.is_some();
-            let failure = fails.then(|| CheckFailure { check: String::new(), reason: String::new() });
+            let is_unanswered = has_database
+                && !self.is_broken
+                && matches!(self.illness, Some(Illness::Stuck | Illness::Busy));
+            let failure =
+                fails.then(|| CheckFailure { check: String::new(), reason: String::new(), is_unanswered });
             self.monitor.ask(now);
             self.monitor.answered(now, Vec::from_iter(failure));
         }

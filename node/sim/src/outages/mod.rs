@@ -30,7 +30,7 @@ use std::time::Duration;
 const SECONDS: u64 = 1800;
 
 const SPEC: &str = r#"name = "shop"
-health = { interval = "2s", unhealthy_after = 2, restart_after = "60s", check = [{ tcp = "127.0.0.1:4000" }] }
+health = { interval = "2s", unhealthy_after = 2, restart_after = "60s", restart_stuck = true, check = [{ tcp = "127.0.0.1:4000" }] }
 proxy.failover = true"#;
 
 struct SimulatedSite<'c> {
@@ -117,7 +117,7 @@ impl<'c> SimulatedSite<'c> {
         let index = usize::try_from(self.random.below(self.hosts.len() as u64)).unwrap_or_default();
         let begins = self.random.chance(400);
         let host = &mut self.hosts[index];
-        match self.random.below(11) {
+        match self.random.below(13) {
             0 => host.end_vm(self.now),
             1 => host.illness = Some(Illness::Hung { since: self.now }),
             2 => host.illness = Some(Illness::FailsChecks),
@@ -127,6 +127,8 @@ impl<'c> SimulatedSite<'c> {
             6 => host.restart_daemon(&self.state.apps[&self.app].spec.health),
             7 => self.set_trial(index, begins),
             8 => self.hosts.iter_mut().skip(1).for_each(|host| host.illness = Some(Illness::FailsChecks)),
+            9 => host.illness = Some(Illness::Busy),
+            10 => self.hosts.iter_mut().for_each(|host| host.illness = Some(Illness::Stuck)),
             _ => self.has_database = !begins,
         }
     }
@@ -152,7 +154,11 @@ impl<'c> SimulatedSite<'c> {
         self.hosts[index].advance(self.now, self.has_database);
         let node = self.hosts[index].node;
         if self.has_quorum(index) {
-            self.instance(node).healthy = self.hosts[index].monitor.health().flag();
+            let healthy = self.hosts[index].monitor.health().flag();
+            self.instance(node).healthy = healthy;
+            if healthy == Some(true) {
+                self.state.apps.values_mut().for_each(|app| app.stuck_replacement = None);
+            }
         }
         let problem = self.witness.observe(&self.hosts[index], self.on_trial.contains(&node), self.now);
         self.judge("S18", index, problem)
@@ -172,11 +178,18 @@ impl<'c> SimulatedSite<'c> {
             node: host.node,
             state: host.state(now),
             healthy_peers: &self.healthy_peers(host),
+            is_unanswered: host.monitor.health().is_unanswered,
+            workload: Some(host.workload),
+            is_stuck: host.illness == Some(Illness::Stuck),
             now,
         };
-        let is_replaced = match self.hosts[index].replacer.decide(&facts) {
+        let node = host.node;
+        let app = self.app.clone();
+        let decision = self.hosts[index].replacer.decide(&facts);
+        let is_replaced = match decision {
             Replacement::Hung => true,
-            Replacement::Unhealthy => self.has_quorum(index) && self.gets_turn(self.hosts[index].node),
+            Replacement::Unhealthy => self.is_granted(index, Command::ClaimReplacement { node, app }),
+            Replacement::Stuck => self.is_granted(index, Command::ClaimStuckReplacement { node, app }),
             Replacement::NotDue | Replacement::GiveUp => false,
         };
         if !is_replaced {
@@ -184,14 +197,17 @@ impl<'c> SimulatedSite<'c> {
         }
         self.hosts[index].replacer.count_attempt();
         self.hosts[index].is_stopping = true;
-        let problem = self.witness.replaced(&self.hosts[index], now);
+        let problem = self.witness.replaced(&self.hosts[index], decision == Replacement::Stuck, now);
         self.judge("S18", index, problem)
     }
 
-    fn gets_turn(&mut self, node: NodeId) -> bool {
+    fn is_granted(&mut self, index: usize, claim: Command) -> bool {
+        if !self.has_quorum(index) {
+            return false;
+        }
         let now = self.wall();
-        self.apply(Command::ClaimReplacement { node, app: self.app.clone() });
-        self.instance(node).replaced_at == Some(now)
+        self.apply(claim);
+        self.instance(self.hosts[index].node).replaced_at == Some(now)
     }
 
     fn route(&mut self) -> Result<(), Violation> {

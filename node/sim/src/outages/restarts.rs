@@ -1,5 +1,6 @@
 //! S18: an instance is replaced only for a fault of its own, one at a time, ever more slowly, and not for ever. A hung one
-//! is replaced. The times are those of the manual, so that a change to the daemon's constants is noticed.
+//! is replaced, and a busy one is not. If all are stuck, one is tried.
+//! The times are those of the manual, so that a change to the daemon's constants is noticed.
 
 use super::host::{Illness, SiteHost};
 use relupd_core::ids::NodeId;
@@ -17,6 +18,8 @@ const FIVE_MINUTES: Duration = Duration::from_mins(5);
 #[derive(Default)]
 pub(super) struct RestartWitness {
     hosts: BTreeMap<NodeId, HostRecord>,
+    /// A stuck instance has been replaced without a healthy peer, and none has been healthy since.
+    has_tried_one: bool,
 }
 
 #[derive(Default)]
@@ -27,6 +30,7 @@ struct HostRecord {
     turn_since: Option<Monotonic>,
     last_not_healthy: Monotonic,
     last_on_trial: Monotonic,
+    last_not_busy: Monotonic,
 }
 
 impl RestartWitness {
@@ -41,8 +45,12 @@ impl RestartWitness {
         let state = host.state(now);
         if state == InstanceState::Healthy {
             record.turn_since = None;
+            self.has_tried_one = false;
         } else {
             record.last_not_healthy = now;
+        }
+        if host.illness != Some(Illness::Busy) || !host.monitor.health().is_unanswered {
+            record.last_not_busy = now;
         }
         if is_on_trial {
             record.last_on_trial = now;
@@ -57,7 +65,12 @@ impl RestartWitness {
     }
 
     /// Returns what is wrong with replacing this host's instance now.
-    pub(super) fn replaced(&mut self, host: &SiteHost, now: Monotonic) -> Option<&'static str> {
+    pub(super) fn replaced(
+        &mut self,
+        host: &SiteHost,
+        is_tried_alone: bool,
+        now: Monotonic,
+    ) -> Option<&'static str> {
         let others = Vec::from_iter(
             self.hosts.iter().filter(|(node, _)| **node != host.node).map(|(_, record)| record),
         );
@@ -74,11 +87,18 @@ impl RestartWitness {
         if record.last_on_trial == now {
             return Some("it is replaced while a rollout judges it");
         }
+        if now.since(record.last_not_busy) > WAITS[0] / 2 {
+            return Some("it is replaced although it serves its requests");
+        }
         record.replaced_at.push(now);
         if matches!(host.illness, Some(Illness::Hung { .. })) {
             return None;
         }
         record.turn_since = Some(now);
+        if is_tried_alone && host.illness == Some(Illness::Stuck) {
+            return std::mem::replace(&mut self.has_tried_one, true)
+                .then_some("a second stuck instance is tried");
+        }
         if !has_healthy_peer {
             return Some("it is replaced although no peer has been healthy throughout");
         }

@@ -49,6 +49,7 @@ impl BegunEffect {
             }
             action::Effect::RollBack { by: Authority::Orphan(_), .. }
             | action::Effect::Repair { by: None, .. }
+            | action::Effect::Replace { .. }
             | action::Effect::Retire { .. }
             | action::Effect::HandOver { by_order: false }
             | action::Effect::SwapSlots

@@ -36,7 +36,9 @@ impl Unordered {
             Effect::RollBack { .. } if has_crashed => {
                 self.0.insert(key, EffectState::Begun);
             }
-            Effect::RollBack { by: Authority::Orphan(_), .. } | Effect::Repair { by: None, .. } => {
+            Effect::RollBack { by: Authority::Orphan(_), .. }
+            | Effect::Repair { by: None, .. }
+            | Effect::Replace { .. } => {
                 self.0.insert(key, EffectState::Begun);
             }
             Effect::RollBack { by: Authority::Order(_), .. }

@@ -424,6 +424,7 @@ async fn probe(node: NodeId, host: FakeHost, shared: Arc<Shared>, sender: watch:
                 boot_nonce: Some(boot_nonce),
                 judged_at,
                 failing_since: None,
+                is_unanswered: false,
                 verdict,
             });
         }

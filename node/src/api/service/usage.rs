@@ -47,8 +47,9 @@ impl v1::usage_service_server::UsageService for UsageApi {
             });
         }
         let disks = disks(&self.0.observed());
+        let loads = loads(&self.0.observed());
         let instances = stream::iter(queries).buffered(AT_ONCE).collect().await;
-        Ok(Response::new(v1::GetUsageResponse { instances, disks }))
+        Ok(Response::new(v1::GetUsageResponse { instances, disks, loads }))
     }
 
     async fn get_usage_history(
@@ -198,7 +199,22 @@ fn disks(observed: &view::Observed) -> Vec<v1::HostDisk> {
             free_bytes: disk.free,
             size_bytes: disk.size,
             low: member.is_low_on_space,
+            free_inodes: disk.free_inodes,
         })
     });
     disks.collect()
+}
+
+fn loads(observed: &view::Observed) -> Vec<v1::HostLoad> {
+    let loads = observed.gossip.alive().filter_map(|(node, member)| {
+        let load = member.load?;
+        Some(v1::HostLoad {
+            node_id: node.to_string(),
+            memory_bytes: member.memory?,
+            used_memory_percent: load.used_memory_percent,
+            load_average: f64::from(load.average_tenths) / 10.0,
+            cpus: load.cpus,
+        })
+    });
+    loads.collect()
 }

@@ -3,7 +3,7 @@
 use super::gates::late_crash_note;
 use super::maintenance::maintenance;
 use super::node::{app, node};
-use super::notes::{app_notes, drain_notes, freeze_notes, problem_note, stop_notes, webhook_notes};
+use super::notes::{app_notes, drain_notes, freeze_notes, stop_notes, webhook_notes};
 use super::quorum::tolerance;
 use super::release::quarantines;
 use super::rollout::summary;
@@ -152,9 +152,7 @@ fn notes(input: &StatusInput<'_>, state: &ClusterState, tolerance: Message) -> V
         Some(message!("on {}, {disk}", node_name(state, *node)))
     }));
     for app in state.apps.values() {
-        notes.extend(app.instances.keys().filter_map(|node| {
-            problem_note(state, app, *node, input.observed.trouble(state, *node, app.name())?)
-        }));
+        notes.extend(super::instances::notes(state, input.observed, app));
         notes.extend(
             app.recent_crashes(input.observed.wall).map(|report| late_crash_note(state, app, report)),
         );

@@ -3,6 +3,7 @@
 use super::{Observed, node_name, node_names};
 use relupd_core::failover::peer_ports;
 use relupd_core::ids::NodeId;
+use relupd_core::serving::ProxyState;
 use relupd_core::state::ClusterState;
 use relupd_core::{Message, message};
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,9 +21,11 @@ pub(super) fn notes(state: &ClusterState, observed: &Observed) -> Vec<Message> {
                     node_name(state, *node)
                 ));
             }
-            // A proxy opens its ports with the app's first start, and a dead host has a note of its own.
+            // A proxy opens its ports with the app's first start, and a dead host or proxy has a note of its own.
             let is_expected = |peer: &&NodeId| {
+                let proxy = observed.app(**peer, name).and_then(|reported| reported.proxy.as_ref());
                 !observed.is_silent(**peer)
+                    && !matches!(proxy, Some(ProxyState::Down(_)))
                     && app.instances.get(peer).is_some_and(|instance| instance.settled.is_some())
             };
             for peer in reported.forwarding.unreachable.iter().filter(is_expected) {

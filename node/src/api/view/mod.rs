@@ -8,6 +8,7 @@ pub(crate) mod cluster;
 mod distribution;
 mod failover;
 pub(crate) mod gates;
+mod instances;
 pub(crate) mod labels;
 mod libraries;
 pub(crate) mod limits;

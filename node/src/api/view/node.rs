@@ -8,13 +8,14 @@ use relupd_core::driver::{Condition, Observation, Revision, Running};
 use relupd_core::format::FactOrText;
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::instance::{Gossiped, Reports, StateName};
+use relupd_core::serving::{ProxyState, Service};
 use relupd_core::spec::to_toml_in;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::{App, Assignment, Instance, Order};
 use relupd_core::state::event::EventDetail;
 use relupd_core::state::incident::BeforeStopFailure;
 use relupd_core::state::node::{Drain, NodeRecord};
-use relupd_net::membership::{GossipPeer, PeerLiveness, StateGossip};
+use relupd_net::membership::{AppGossip, GossipPeer, PeerLiveness, StateGossip};
 use relupd_proto::api::v1;
 use std::collections::BTreeMap;
 
@@ -166,7 +167,7 @@ fn instance(
     };
     let gossiped = if reports.is_gossip_current() { gossiped } else { None };
     let forwarding = seen.app(node, app).map(|reported| reported.forwarding.clone()).unwrap_or_default();
-    v1::Instance {
+    let mut view = v1::Instance {
         forwards_to: super::failover::sorted_names(state, &forwarding.to),
         unreachable_peers: super::failover::sorted_names(state, &forwarding.unreachable),
         state: reports.state().as_str().to_owned(),
@@ -192,6 +193,25 @@ fn instance(
             .map(relupd_core::words::old_instance)
             .unwrap_or_default(),
         replaced_libraries: super::libraries::replaced(seen, node, app),
+        ..Default::default()
+    };
+    add_service(&mut view, seen.app(node, app));
+    view
+}
+
+fn add_service(view: &mut v1::Instance, reported: Option<&AppGossip>) {
+    let proxy = reported.and_then(|reported| reported.proxy.as_ref());
+    view.proxied = proxy.is_some();
+    view.set_service(match Service::of(view.is_healthy(), proxy, !view.forwards_to.is_empty()) {
+        Service::Serves => v1::Service::Serves,
+        Service::Forwards => v1::Service::Forwards,
+        Service::ProxyDown => v1::Service::ProxyDown,
+        Service::NotServing => v1::Service::NotServing,
+    });
+    if let Some(problem) = proxy.and_then(ProxyState::problem) {
+        view.cause = problem.text;
+    } else if !view.serves() && !view.trouble.is_empty() {
+        view.cause = reported.and_then(|reported| reported.cause.clone()).unwrap_or_default();
     }
 }
 

@@ -61,11 +61,19 @@ pub(super) fn freeze_notes(state: &ClusterState) -> impl Iterator<Item = Message
     })
 }
 
-/// The problem that a host reports for its instance, unless the instance is down because the app was stopped.
-pub(super) fn problem_note(state: &ClusterState, app: &App, node: NodeId, problem: &str) -> Option<Message> {
+/// The problem that these hosts report for their instances, unless they are down because the app was stopped.
+pub(super) fn problem_note(
+    state: &ClusterState,
+    app: &App,
+    nodes: &[NodeId],
+    problem: &str,
+) -> Option<Message> {
+    let node = *nodes.first()?;
+    let mut names = node_names(state, nodes);
+    names.sort();
     let failing = app.instances.get(&node)?.failing();
     let (name, node) = (app.name(), node_name(state, node));
-    let note = Message::from_line(problem).context(format!("app {name} on {node}"));
+    let note = Message::from_line(problem).context(format!("app {name} on {}", names.join(", ")));
     match failing {
         Some(Failing::Down) if !app.running => None,
         Some(Failing::Unresponsive) if app.rollout.is_none() => Some(note.with_hint(format!(
@@ -239,7 +247,7 @@ mod tests {
             let seen = Observation { permanent, running, condition: Condition::Clean, old_instance: None };
             Arc::make_mut(app.instances.get_mut(&samples::node(1)).unwrap()).observed = Some(seen);
             app.running = should_run;
-            problem_note(&state, &app, samples::node(1), "unhealthy").map(|note| note.line())
+            problem_note(&state, &app, &[samples::node(1)], "unhealthy").map(|note| note.line())
         };
         let hung = note(Running::Unknown { reason: "no response".to_owned() }, true).unwrap();
         assert!(hung.contains("`relupctl node repair n1 --app shop`"), "{hung}");

@@ -9,7 +9,7 @@ use relupd_core::ids::{NodeId, ReleaseVersion, RolloutId};
 use relupd_core::method::{Choice, Situation, choose, overlap_risk};
 use relupd_core::rollout::gap::gap;
 use relupd_core::rollout::plan::drained;
-use relupd_core::route::hold_limit;
+use relupd_core::route::{hold_limit, with_rollback};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
 use relupd_core::state::failing::Failing;
@@ -200,7 +200,7 @@ fn hold_or_gap(
     let (app, from) = state.apps.get(&plan.app).zip(step.from.as_ref())?;
     let next = app.spec_with(plan.to.settings);
     let gap = gap(app.deployed_settings(from.settings), &next);
-    Some(((next.is_behind_proxy() && gap.is_none()).then(|| hold_limit(&next)), gap))
+    Some(((next.is_behind_proxy() && gap.is_none()).then(|| with_rollback(hold_limit(&next))), gap))
 }
 
 fn failing(state: &ClusterState, plan: &Plan, node: NodeId) -> v1::Failing {

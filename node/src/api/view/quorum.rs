@@ -195,6 +195,7 @@ mod tests {
                 fullest_disk: None,
                 memory: None,
                 needs_reboot: false,
+                load: None,
                 restarted_tasks: BTreeMap::new(),
                 glibc: None,
             };

@@ -12,6 +12,7 @@ use relupd_release::saved::misleading;
 use relupd_sys::clock::monotonic;
 use reqwest::header::{HeaderMap, HeaderName, LOCATION};
 use reqwest::{Client, StatusCode};
+use rustix::io::Errno;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -84,6 +85,42 @@ impl fmt::Debug for Listener {
 pub struct FailedCheck {
     subject: String,
     mismatch: Mismatch,
+}
+
+impl FailedCheck {
+    /// Whether the app has said nothing about itself: the check has timed out, or this host could not make it.
+    pub(super) fn is_unanswered(&self) -> bool {
+        match &self.mismatch {
+            Mismatch::NoAnswer(_) | Mismatch::NotRun(_) | Mismatch::Vm(_) => true,
+            Mismatch::NoConnection(error) => lacks_resources(error),
+            Mismatch::Request(error) => lacks_resources(error),
+            Mismatch::Status { .. }
+            | Mismatch::ToHttps { .. }
+            | Mismatch::Body { .. }
+            | Mismatch::Silent(_)
+            | Mismatch::Ended { .. }
+            | Mismatch::SocketNotTaken
+            | Mismatch::PortNotTaken
+            | Mismatch::NotRedirected(_) => false,
+        }
+    }
+}
+
+/// Whether a connection has failed for lack of ports, file descriptors, memory or time.
+fn lacks_resources(error: &(dyn Error + 'static)) -> bool {
+    let causes = std::iter::successors(Some(error), |error| (*error).source());
+    let mut numbers = causes.filter_map(|cause| Errno::from_io_error(cause.downcast_ref()?));
+    numbers.any(|number| {
+        matches!(
+            number,
+            Errno::ADDRNOTAVAIL
+                | Errno::MFILE
+                | Errno::NFILE
+                | Errno::NOBUFS
+                | Errno::NOMEM
+                | Errno::TIMEDOUT
+        )
+    })
 }
 
 /// What happened instead of the expected response.

@@ -1,7 +1,7 @@
 //! Reads what the proxy reports about a request. Clients choose most of the text.
 
 use super::mask;
-use crate::proxy::frontend::SERVICES;
+use crate::proxy::frontend::{LONG_POLL, SERVICES};
 use jiff::Timestamp;
 use relupd_core::ids::AppName;
 use relupd_proto::api::v1;
@@ -68,12 +68,19 @@ impl<'t> RequestEntry<'t> {
         })
     }
 
-    /// `None` if the request was for another service, or was rejected before its app was known.
+    /// `None` if the request says nothing about an app: it was for another service, was rejected before its app was
+    /// known, or was a long poll that either side has closed.
     pub(super) fn visited_app(&self) -> Option<AppName> {
-        if self.backend.split('.').nth(1) == Some(SERVICES) {
+        let is_closed_poll = self.is_long_poll() && (self.is_abandoned() || self.termination == "SH");
+        if is_closed_poll || self.backend.split('.').nth(1) == Some(SERVICES) {
             return None;
         }
         self.app?.parse().ok()
+    }
+
+    /// The app responds to one only when it has something to say, so it is open for long, like any stream.
+    fn is_long_poll(&self) -> bool {
+        self.method == Some("GET") && self.path.is_some_and(|path| path.ends_with(LONG_POLL))
     }
 
     /// HAProxy records 400 or 503 for a client that has left, although nobody got that response.
@@ -91,6 +98,9 @@ impl<'t> RequestEntry<'t> {
 
     /// The time until the response began, so that downloads and websockets do not look slow.
     pub(super) fn latency_ms(&self) -> Option<u64> {
+        if self.is_long_poll() {
+            return None;
+        }
         Some(self.milliseconds?.saturating_sub(self.body_milliseconds))
     }
 
@@ -172,6 +182,25 @@ mod tests {
         }
         let service = RequestEntry::parse("7/1 shop.services shop 503 0/0 SC ::1 ::1 GET b.org /").unwrap();
         assert_eq!(service.visited_app(), None);
+    }
+
+    #[test]
+    fn a_long_poll_has_no_latency_and_fails_only_with_an_error() {
+        for (reported, method, expected) in [
+            ("200 10000/0 --", "GET", Some((false, None))),
+            ("500 3/0 --", "GET", Some((true, None))),
+            ("400 6000/-1 CH", "GET", None),
+            ("502 6000 SH", "GET", None),
+            ("400 6000/-1 CH", "POST", Some((true, Some(6_000)))),
+        ] {
+            let text = format!("7/1 shop.a.endless shop {reported} ::1 ::1 {method} a.org /live/longpoll");
+            let entry = RequestEntry::parse(&text).unwrap();
+            assert_eq!(
+                entry.visited_app().map(|_| (entry.has_failed(), entry.latency_ms())),
+                expected,
+                "{text}"
+            );
+        }
     }
 
     #[test]

@@ -233,6 +233,7 @@ impl Parts {
             fullest_disk: None,
             memory: None,
             needs_reboot: false,
+            load: None,
             restarted_tasks: BTreeMap::new(),
             glibc: None,
         };

@@ -5,6 +5,8 @@ use crate::agent::action::{Action, Attempt, Effect, WaitingFor};
 use crate::driver::{Condition, Method, Observation, Revision};
 use crate::health::Verdict;
 use crate::method::{Choice, SecondInstance, Situation, choose};
+use crate::replacement::is_replaceable;
+use crate::state::app::StuckReplacement;
 
 /// `seen` is `None` if the VM is hung.
 pub(super) fn begin(
@@ -13,10 +15,26 @@ pub(super) fn begin(
     decided: Option<Revision>,
     ordered: Option<u64>,
 ) -> Action {
+    if let Some(replacement) = seen.and_then(|seen| replace_stuck(input, seen, ordered?)) {
+        return replacement.into();
+    }
     let overlaps = seen.zip(decided.as_ref()).is_some_and(|(seen, decided)| {
         needs_restart(input, seen, decided) && choose(&situation(input, seen, decided)) == Choice::Overlap
     });
     Effect::Repair { decided, ordered, by: None, overlaps }.into()
+}
+
+/// `None` unless this order is for a stuck instance, which is otherwise intact and no rollout's business.
+fn replace_stuck(input: &Input<'_>, seen: &Observation, ordered: u64) -> Option<Effect> {
+    let is_ordered =
+        input.app.stuck_replacement == Some(StuckReplacement { node: input.node, repair: ordered });
+    let is_intact = seen.is_consistent() && seen.revision() == seen.permanent.as_ref();
+    if !is_ordered || !is_intact || input.app.rollout.is_some() || !is_replaceable(input.app, input.node) {
+        return None;
+    }
+    let running = seen.revision()?.clone();
+    let overlaps = choose(&situation(input, seen, &running)) == Choice::Overlap;
+    Some(Effect::Replace { running, ordered, overlaps })
 }
 
 /// A hot upgrade that is still on trial is undone by its relup.

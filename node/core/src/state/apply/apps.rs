@@ -161,6 +161,9 @@ impl ClusterState {
         instance.observed = Some(observation.clone());
         instance.healthy = healthy;
         let has_health_changed = health_before != (instance.is_healthy(), instance.failing());
+        if instance.is_healthy() {
+            app.stuck_replacement = None;
+        }
         if moved && idle {
             app.basis += 1;
         }
@@ -249,6 +252,7 @@ fn new_app(spec: &AppSpec) -> App {
         freeze: None,
         late_crashes: Vec::new(),
         site_failure: None,
+        stuck_replacement: None,
         maintenance: None,
         https: Arc::default(),
         cluster: None,

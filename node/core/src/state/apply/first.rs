@@ -34,6 +34,8 @@ pub(super) fn event(about: &About<'_>, what: &EventDetail) -> String {
         | EventDetail::Freeze { .. }
         | EventDetail::Overridden { .. }
         | EventDetail::Alert(_)
+        | EventDetail::AlertRaised(_)
+        | EventDetail::AlertResolved(_)
         | EventDetail::LateCrash { .. }
         | EventDetail::Maintenance { .. }
         | EventDetail::Https(_)

@@ -138,6 +138,7 @@ impl ClusterState {
             }
             Command::SetProxyAuthority { node, certificate } => self.set_proxy_authority(*node, certificate),
             Command::ClaimReplacement { node, app } => self.claim_replacement(context, *node, app),
+            Command::ClaimStuckReplacement { node, app } => self.claim_stuck_replacement(context, *node, app),
             Command::ApplyApp { spec } => self.apply_app(context, spec),
             Command::SetRunning { app, running } => self.set_running(context, app, *running),
             Command::SavePlan {
@@ -177,7 +178,7 @@ impl ClusterState {
             Command::TestWebhook { name } => self.test_webhook(context, name),
             Command::ReportDelivery { name, delivery } => self.report_delivery(name, delivery),
             Command::SetSiteFailure { app, failure } => self.set_site_failure(context, app, failure.as_ref()),
-            Command::SetAlerts { alerts } => self.set_alerts(context, alerts),
+            Command::SetAlerts { alerts, starts } => self.set_alerts(context, alerts, starts),
             Command::Pause { rollout } => self.pause(context, *rollout),
             Command::Resume { rollout } => self.resume(context, *rollout),
             Command::Promote { rollout } => self.promote(context, *rollout),

@@ -2,7 +2,7 @@
 
 use super::{Context, DONE};
 use crate::ids::{AppName, NodeId};
-use crate::state::app::App;
+use crate::state::app::{App, Instance, StuckReplacement};
 use crate::state::{ClusterState, Outcome};
 use jiff::{SignedDuration, Timestamp};
 use std::sync::Arc;
@@ -15,11 +15,28 @@ impl App {
     #[must_use]
     pub fn may_replace_on(&self, node: NodeId, now: Timestamp) -> bool {
         let is_taken = self.instances_besides(node).any(|other| {
-            let is_recent = other.replaced_at.is_some_and(|at| now.duration_since(at).abs() < LONGEST_TURN);
+            let is_recent = other.was_just_replaced(now);
             is_recent && other.healthy != Some(true)
         });
         let has_healthy_peer = self.instances_besides(node).any(|other| other.healthy == Some(true));
         self.rollout.is_none() && has_healthy_peer && !is_taken
+    }
+
+    /// Whether an instance may be replaced although none is healthy. The last report of a dead host may be that it is
+    /// healthy, so only the node itself can tell that no peer is. But gossip lags, so it may not know yet that the last
+    /// replacement has helped.
+    #[must_use]
+    pub fn may_replace_stuck(&self, now: Timestamp) -> bool {
+        let has_just_healed =
+            self.instances.values().any(|one| one.was_just_replaced(now) && one.is_healthy());
+        let is_idle = self.running && self.rollout.is_none();
+        self.spec.restart_stuck && is_idle && self.stuck_replacement.is_none() && !has_just_healed
+    }
+}
+
+impl Instance {
+    fn was_just_replaced(&self, now: Timestamp) -> bool {
+        self.replaced_at.is_some_and(|at| now.duration_since(at).abs() < LONGEST_TURN)
     }
 }
 
@@ -35,6 +52,26 @@ impl ClusterState {
             && let Some(instance) = self.apps.get_mut(name).and_then(|app| app.instances.get_mut(&node))
         {
             Arc::make_mut(instance).replaced_at = Some(context.at);
+        }
+        DONE
+    }
+
+    /// Since format 15.
+    pub(super) fn claim_stuck_replacement(
+        &mut self,
+        context: Context<'_>,
+        node: NodeId,
+        name: &AppName,
+    ) -> Outcome {
+        self.present(node)?;
+        if self.app(name)?.may_replace_stuck(context.at)
+            && let Some(app) = self.apps.get_mut(name)
+            && let Some(instance) = app.instances.get_mut(&node).filter(|instance| !instance.is_healthy())
+        {
+            let instance = Arc::make_mut(instance);
+            instance.replaced_at = Some(context.at);
+            instance.repair += 1;
+            app.stuck_replacement = Some(StuckReplacement { node, repair: instance.repair });
         }
         DONE
     }

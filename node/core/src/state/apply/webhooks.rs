@@ -2,7 +2,8 @@
 
 use super::about::About;
 use super::{Context, DONE};
-use crate::state::alert::Alert;
+use crate::format::Change;
+use crate::state::alert::{Alert, AlertStart};
 use crate::state::event::{Event, EventDetail};
 use crate::state::rejection::Rejection;
 use crate::state::webhook::{Delivery, MAX_PENDING, MessageRange, Topic, Webhook, WebhookSettings};
@@ -73,22 +74,30 @@ impl ClusterState {
         DONE
     }
 
-    /// The alerts among these that the state keeps. Without a webhook, that is only a split Mnesia: it loses data, so it
-    /// always gets an event.
+    /// Without a webhook, the state keeps only a split Mnesia: it loses data, so it always gets an event.
     #[must_use]
-    pub fn alerts_to_keep(&self, mut alerts: BTreeSet<Alert>) -> BTreeSet<Alert> {
-        if self.webhooks.is_empty() {
-            alerts.retain(|alert| matches!(alert, Alert::SplitMnesia { .. }));
-        }
-        alerts
+    pub fn keeps_alert(&self, alert: &Alert) -> bool {
+        !self.webhooks.is_empty() || matches!(alert, Alert::SplitMnesia { .. })
     }
 
-    pub(super) fn set_alerts(&mut self, context: Context<'_>, alerts: &BTreeSet<Alert>) -> Outcome {
-        let alerts = Arc::new(self.alerts_to_keep(alerts.clone()));
+    pub(super) fn set_alerts(
+        &mut self,
+        context: Context<'_>,
+        alerts: &BTreeSet<Alert>,
+        starts: &[AlertStart],
+    ) -> Outcome {
+        let alerts =
+            Arc::new(BTreeSet::from_iter(alerts.iter().filter(|alert| self.keeps_alert(alert)).cloned()));
         let earlier = std::mem::replace(&mut self.alerts, Arc::clone(&alerts));
-        for alert in alerts.difference(&earlier) {
+        for alert in alerts.symmetric_difference(&earlier) {
+            let event = match starts.iter().find(|start| start.alert == *alert) {
+                _ if earlier.contains(alert) && !self.format.has(Change::AlertDetails) => continue,
+                _ if earlier.contains(alert) => EventDetail::AlertResolved(alert.clone()),
+                Some(start) => EventDetail::AlertRaised(Box::new(start.clone())),
+                None => EventDetail::Alert(alert.clone()),
+            };
             let (app, node) = alert.subject();
-            self.add_event(context, About { app, node, rollout: None }, EventDetail::Alert(alert.clone()));
+            self.add_event(context, About { app, node, rollout: None }, event);
         }
         DONE
     }

@@ -79,8 +79,26 @@ impl Healing {
             self.replaces_at = Some(now + Duration::from_millis(context.random.between(least, most)));
         }
         let healthy_peers = app.healthy_nodes(None).filter(|peer| *peer != node).collect();
-        let facts = ReplacementFacts { app, node, state: vitals.state, healthy_peers: &healthy_peers, now };
-        let is_due = self.replacer.decide(&facts) == Replacement::Unhealthy;
+        // Every unhealthy instance counts as stuck, so that its replacement races against rollouts as often as possible.
+        let decision = self.replacer.decide(&ReplacementFacts {
+            app,
+            node,
+            state: vitals.state,
+            healthy_peers: &healthy_peers,
+            is_unanswered: false,
+            workload: None,
+            is_stuck: true,
+            now,
+        });
+        if decision == Replacement::Stuck && app.may_replace_stuck(context.wall()) {
+            self.replacer.count_attempt();
+            context.propose(
+                Caller::StageReport,
+                Command::ClaimStuckReplacement { node, app: vitals.app.clone() },
+            );
+            self.claimed_after = None;
+        }
+        let is_due = decision == Replacement::Unhealthy;
         if is_due && self.replaces_at.is_none() && app.may_replace_on(node, context.wall()) {
             self.claimed_after = Some(replaced_at);
             context.propose(Caller::StageReport, Command::ClaimReplacement { node, app: vitals.app.clone() });

@@ -190,6 +190,8 @@ impl Agent {
                 Operation::RepairByOverlap(decided.clone())
             }
             Effect::Repair { decided, .. } => Operation::Repair(decided.clone()),
+            Effect::Replace { running, overlaps: true, .. } => Operation::RepairByOverlap(running.clone()),
+            Effect::Replace { overlaps: false, .. } => Operation::Stop,
             Effect::HandOver { .. } => Operation::HandOver,
             Effect::SwapSlots => Operation::SwapSlots,
             Effect::EndOld => Operation::EndOld,

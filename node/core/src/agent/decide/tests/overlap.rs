@@ -1,14 +1,14 @@
 //! A host with two instances.
 
 use super::{Case, GENERATION, at, healthy, seen, unhealthy};
-use crate::agent::action::{Action, Attempt};
+use crate::agent::action::{Action, Attempt, Effect};
 use crate::checks::CheckName;
 use crate::driver::{Check, CheckResult, Method, Observation};
 use crate::health::Verdict;
-use crate::samples::version;
+use crate::samples::{node, version};
 use crate::slots::{OldInstance, Role};
 use crate::spec::{Listen, ListenBy, Overlap};
-use crate::state::app::Order;
+use crate::state::app::{Order, StuckReplacement};
 use crate::state::command::Report;
 use crate::state::rollout::{Step, Turn};
 use std::time::Duration;
@@ -108,6 +108,22 @@ fn the_instance_of_a_repair_gets_the_traffic_only_if_it_is_healthy() {
     assert_eq!(repairing(Some("0.1.0")).with_health(unhealthy()).name(), "swapslots");
     assert_eq!(repairing(Some("0.2.0")).with_health(healthy(60)).name(), "swapslots");
     assert_eq!(repairing(None).name(), "swapslots");
+}
+
+#[test]
+fn a_stuck_instance_is_replaced_once_and_only_by_its_own_order() {
+    let decided = |repair, repaired| {
+        let mut case = Case::idle().with_health(unhealthy());
+        case.app.rollout = None;
+        case.instance.repair = 2;
+        case.ledger.repaired = repaired;
+        case.app.instances.insert(node(2), case.instance.clone().into());
+        case.app.stuck_replacement = Some(StuckReplacement { node: node(2), repair });
+        case.decide()
+    };
+    assert!(matches!(decided(2, 1), Action::Effect(Effect::Replace { ordered: 2, overlaps: false, .. })));
+    assert!(matches!(decided(1, 1), Action::Effect(Effect::Repair { .. })));
+    assert!(matches!(decided(2, 2), Action::Wait { .. }));
 }
 
 #[test]
