@@ -43,7 +43,16 @@ mod needs_hosts {
 
     #[test]
     fn hosts_forward_to_their_peers_and_serve_the_certificates_that_one_has_ordered() {
-        run(&["hosts", "--hosts", "3", "failover", "--case", "drain,second-hop,no-daemons", "then", "https"]);
+        run(&[
+            "hosts",
+            "--hosts",
+            "3",
+            "failover",
+            "--case",
+            "drain,takeover,second-hop,no-daemons",
+            "then",
+            "https",
+        ]);
     }
 
     #[test]

@@ -47,6 +47,7 @@ pub(crate) const STEPS: &[Step] = &[
     step("macos", &[Release], &[], No, Background, lints::macos),
     // Scenes that run two at a time, the longest first.
     step("failover", SUITE, PACKAGED, Required, Waiting, hosts::failover),
+    step("healing", &[Release], PACKAGED, Required, Waiting, hosts::healing),
     step("first-site", SUITE, PACKAGED, Required, Waiting, hosts::first_site),
     step("distribution", SUITE, PACKAGED, Required, Waiting, hosts::distribution),
     step("operations", SUITE, PACKAGED, Required, Waiting, hosts::operations),

@@ -8,6 +8,7 @@ start(_Type, _Arguments) ->
     persistent_term:put(?MODULE, iolist_to_binary([os:getpid(), $-, integer_to_list(os:system_time(millisecond))])),
     log("vms.log", ["start ", vm()]),
     leak(list_to_integer(os:getenv("LEAK_MB", "0"))),
+    shop_queue:start(),
     Routes = [{"/assets/[...]", cowboy_static, {priv_dir, shop, "static/assets"}}, {'_', shop_http, []}],
     Options = #{env => #{dispatch => cowboy_router:compile([{'_', Routes}])},
                 max_header_value_length => 65536,

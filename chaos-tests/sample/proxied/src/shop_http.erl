@@ -50,6 +50,26 @@ page(<<"/hello">>) ->
 page(<<"/slow">>) ->
     timer:sleep(300),
     {200, "hello\n"};
+page(<<"/brief">>) ->
+    timer:sleep(20),
+    {200, "hello\n"};
+page(<<"/live/longpoll">>) ->
+    page(<<"/sleep/10">>);
+page(<<"/queue">>) ->
+    Job = case file:read_file(shop_app:data("queue")) of
+              {ok, <<"database ", Host/binary>>} -> {query, binary_to_list(Host)};
+              _ -> page
+          end,
+    case shop_queue:call(Job) of
+        ok -> {200, "hello\n"};
+        failed -> {503, "too late\n"}
+    end;
+page(<<"/subscribe">>) ->
+    spawn(fun() -> timer:send_interval(200, tick), timer:sleep(infinity) end),
+    {200, "subscribed\n"};
+page(<<"/block">>) ->
+    shop_queue:block(),
+    {200, "blocked\n"};
 page(<<"/sleep/", Seconds/binary>>) ->
     timer:sleep(1000 * binary_to_integer(Seconds)),
     {200, "hello\n"};
@@ -78,7 +98,7 @@ page(<<"/port">>) ->
 page(<<"/health">>) ->
     case filelib:is_file(shop_app:data("unhealthy-" ++ version())) orelse whereis(stuck_worker) =/= undefined of
         true -> {500, "unhealthy\n"};
-        false -> {200, "healthy\n"}
+        false -> case filelib:is_file(shop_app:data("queue")) of true -> page(<<"/queue">>); false -> {200, "healthy\n"} end
     end;
 page(<<"/">>) ->
     {ok, Manifest} = file:read_file(filename:join(code:priv_dir(shop), "static/cache_manifest.json")),

@@ -25,7 +25,7 @@ const BASELINE_REQUESTS: u64 = 4400;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_request_is_lost_or_repeated_in_a_hold_an_overlap_or_their_rollbacks() {
-    let shop = Shop::with_long_hold().await;
+    let shop = Shop::installed("").await;
     for (version, behaviour) in [("0.4.0", "healthy"), ("0.3.0", "unhealthy"), ("0.3.1", "unhealthy")] {
         shop.push(version, behaviour).await;
     }
@@ -54,7 +54,7 @@ async fn no_request_is_lost_or_repeated_in_a_hold_an_overlap_or_their_rollbacks(
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: make test-all runs it"]
 async fn a_repair_overlaps_where_that_is_safe_and_loses_no_request() {
-    let shop = Shop::with_long_hold().await;
+    let shop = Shop::installed("").await;
     // Loaded modules are compared only if two releases differ.
     shop.push("0.4.0", "healthy").await;
     shop.test.apply(&shop.spec(true, "")).await;

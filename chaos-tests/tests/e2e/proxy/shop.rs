@@ -30,21 +30,11 @@ pub(super) struct Shop {
     pub(super) proxy: LocalProxy,
     pub(super) points: FailPoints,
     ports: [u16; 2],
-    stop_grace: Duration,
 }
 
 impl Shop {
-    /// Runs 0.1.0, with these lines of `[proxy]`. A hold lasts about 15 seconds.
+    /// Runs 0.1.0, with these lines of `[proxy]`. A hold after a crash lasts about 15 seconds.
     pub(super) async fn installed(lines: &'static str) -> Self {
-        Self::install(lines, quick().stop_grace).await
-    }
-
-    /// A hold outlasts a failed start and its rollback, even on a busy machine.
-    pub(super) async fn with_long_hold() -> Self {
-        Self::install("", Duration::from_secs(60)).await
-    }
-
-    async fn install(lines: &'static str, stop_grace: Duration) -> Self {
         let mut test = TestCluster::prepared(1).await;
         let points = FailPoints::new(&test.path().join("points")).unwrap();
         let (name, value) = points.variable();
@@ -52,7 +42,7 @@ impl Shop {
         test.cluster.enable_proxies().unwrap();
         test.cluster.form().await.unwrap();
         let ports = [(); 2].map(|()| test.cluster.another_app_port().unwrap());
-        let shop = Self { proxy: test.cluster.proxy(0), test, points, ports, stop_grace };
+        let shop = Self { proxy: test.cluster.proxy(0), test, points, ports };
         shop.push("0.1.0", "healthy").await;
         shop.test.apply(&shop.spec(false, lines)).await;
         shop.roll("0.1.0", "completed").await;
@@ -63,7 +53,7 @@ impl Shop {
     /// Without a grace period, an unhealthy release fails at once.
     pub(super) fn spec(&self, overlaps: bool, lines: &'static str) -> SpecConfig {
         let proxy = Some(ProxyConfig { ports: self.ports, overlaps, lines });
-        SpecConfig { proxy, start_grace: Duration::ZERO, stop_grace: self.stop_grace, ..quick() }
+        SpecConfig { proxy, start_grace: Duration::ZERO, ..quick() }
     }
 
     /// `shop_http.erl` lists the behaviours.

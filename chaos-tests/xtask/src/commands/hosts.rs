@@ -20,11 +20,31 @@ fn play_all_or_one(job: &mut Job<'_>, lines: &[&str]) -> anyhow::Result<()> {
 
 pub(crate) fn failover(job: &mut Job<'_>) -> anyhow::Result<()> {
     if job.is_whole() {
-        return play(job, "3 failover");
+        let lines = [
+            "3 failover",
+            "1 failover --case all-stuck",
+            "3 --debian 13 failover --case takeover,streams,removed-leader",
+        ];
+        return chaos::each(job, lines, play);
     }
-    let cases = vec!["firewall", "hold", "partial-outage", "database", "canary", "reboot", "trust"];
+    let cases = vec![
+        "firewall",
+        "hold",
+        "partial-outage",
+        "database",
+        "canary",
+        "reboot",
+        "trust",
+        "streams",
+        "silent-database",
+    ];
     let case = job.sample(1, cases)?.concat();
-    play(job, &format!("3 --debian 13 failover --case drain,crash-loop,hang,{case}"))
+    play(job, &format!("3 --debian 13 failover --case drain,takeover,crash-loop,hang,{case}"))
+}
+
+/// The whole suite `failover` includes these.
+pub(crate) fn healing(job: &mut Job<'_>) -> anyhow::Result<()> {
+    play(job, "3 failover --case all-stuck,busy,dead-proxy,removed-leader")
 }
 
 /// The whole suite `failover` includes these.

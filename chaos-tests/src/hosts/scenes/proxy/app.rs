@@ -85,14 +85,13 @@ pub(super) fn alias(changes: usize) -> String {
     format!("www{changes}.example.com")
 }
 
-/// The long `stop_grace` only raises the limit of a hold. A long `start_grace` would also delay the verdict on the
-/// unhealthy release.
+/// A long `start_grace` would delay the verdict on the unhealthy release.
 pub(super) fn spec(restart: &str, alias: &str) -> String {
     format!(
         r#"name = "{APP}"
 root = "/opt/{APP}"
 user = "{APP}"
-service = {{ kind = "systemd", stop_grace = "60s" }}
+service = {{ kind = "systemd", stop_grace = "5s" }}
 proxy = {{ domains = ["{DOMAIN}", "{alias}"] }}
 environment = {{ PORT = "{{{{app.port}}}}", DATA = "/var/lib/relupd-app/{APP}" }}
 

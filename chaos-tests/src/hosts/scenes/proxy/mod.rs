@@ -3,6 +3,7 @@
 
 mod app;
 mod client;
+mod costs;
 pub mod failover;
 mod faults;
 pub mod https;

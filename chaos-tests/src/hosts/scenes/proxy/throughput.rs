@@ -2,6 +2,7 @@
 
 use super::app::{self, BASE, PATIENCE};
 use super::client::{DOMAIN, get};
+use super::costs;
 use super::tls::connect;
 use crate::artifacts::Samples;
 use crate::hosts::rig::ContainerHosts;
@@ -33,10 +34,12 @@ const TARGET_RATIO: f64 = 0.28;
 pub async fn play(hosts: &ContainerHosts, samples: &Samples, show: Show) -> anyhow::Result<Vec<Figure>> {
     app::install_behind_proxy(hosts, samples, &[BASE]).await?;
     let [minimal, bare] = ratios(hosts, show).await?;
-    Ok(vec![
+    let mut figures = vec![
         Figure::speed("proxy_throughput_ratio", minimal, "ratio").with_target(TARGET_RATIO),
         Figure::measured("proxy_throughput_ratio_to_bare", bare, "ratio"),
-    ])
+    ];
+    figures.extend(costs::measure(hosts, show).await?);
+    Ok(figures)
 }
 
 /// Returns the requests per second through relupd's proxy, relative to a minimal one that also tells the app the

@@ -5,8 +5,10 @@ use super::client::{Client, DOMAIN, REQUEST_PATIENCE};
 use super::tally::Tally;
 use super::tls::Stream;
 use anyhow::{Context as _, bail, ensure};
-use futures::{SinkExt as _, StreamExt as _};
+use futures::{SinkExt as _, StreamExt as _, TryStreamExt as _, stream};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::convert::Infallible;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,4 +66,14 @@ async fn echo(socket: &mut WebSocketStream<Box<Stream>>) -> anyhow::Result<Infal
             bail!("got {event:?} between two frames");
         }
     }
+}
+
+/// Opens this many websockets, which stay open until they are dropped. It needs a file descriptor for each.
+pub(super) async fn open_idle(address: SocketAddr, count: usize) -> anyhow::Result<Vec<Box<Stream>>> {
+    let files = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files })?;
+    let client = &Client::new(address, None);
+    let opening =
+        stream::iter(0..count).map(async |_| anyhow::Ok(Box::pin(open(client)).await?.0.into_inner()));
+    opening.buffer_unordered(32).try_collect().await
 }

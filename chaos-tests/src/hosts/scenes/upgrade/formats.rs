@@ -67,9 +67,13 @@ async fn reapply_shown_spec(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result
 }
 
 async fn try_format_15(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result<()> {
-    expect_refused_keys(hosts, ctl, &["upgrade.gates.peers = 'fail'", "health.min_healthy = 'majority'"])
-        .await?;
-    expect_refused_events(ctl, &["split-mnesia"]).await
+    let lines = [
+        "upgrade.gates.peers = 'fail'",
+        "health.min_healthy = 'majority'",
+        "health = { restart_after = '60s', restart_stuck = true }",
+    ];
+    expect_refused_keys(hosts, ctl, &lines).await?;
+    expect_refused_events(ctl, &["split-mnesia", "proxy-down", "vm-limit", "resolved"]).await
 }
 
 async fn expect_refused_keys(hosts: &ContainerHosts, ctl: &Ctl, lines: &[&str]) -> anyhow::Result<()> {

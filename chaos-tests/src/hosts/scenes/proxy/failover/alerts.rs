@@ -9,9 +9,11 @@ use crate::hosts::scenes::proxy::client::{DOMAIN, get};
 use crate::limit::WaitLimit;
 use crate::report::Figure;
 use anyhow::{Context as _, ensure};
+use futures::future::join_all;
 use relupd_sys::clock::{Monotonic, monotonic};
 use serde_json::Value;
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -29,12 +31,14 @@ const OVER_A_MINUTE: Duration = Duration::from_secs(70);
 const GOOD: &[&str] = &["/hello", "/health", "/slow", "/"];
 const HALF_BROKEN: &[&str] = &["/hello", "/broken/products"];
 
+const ALARMS: &str = "site-failing,site-recovered,instance-down,crash-loop,proxy-down,host-lost";
+
 const NOTIFIED: WaitLimit = WaitLimit::new(Duration::from_secs(58), 4);
 
 const SHOWN_RATE: &str = "parseFloat(document.querySelector('.figures dd').innerText)";
 
 pub(super) async fn failing_site(site: &mut DeployedSite<'_>) -> anyhow::Result<Vec<Figure>> {
-    let mut webhook = SiteWebhook::set(site).await?;
+    let mut webhook = SiteWebhook::set(site, "site-failing,site-recovered").await?;
     let views = SiteViews::open(site).await?;
     let clients = SteadyClients::start(site, GOOD, SIX_A_SECOND);
     sleep(OVER_A_MINUTE).await;
@@ -69,8 +73,9 @@ pub(super) async fn failing_site(site: &mut DeployedSite<'_>) -> anyhow::Result<
 }
 
 pub(super) async fn false_alerts(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figure>> {
-    let webhook = SiteWebhook::set(site).await?;
+    let webhook = SiteWebhook::set(site, ALARMS).await?;
     let clients = SteadyClients::start(site, GOOD, SIX_A_SECOND);
+    let polls = AbortOnDropHandle::new(tokio::spawn(leave_long_polls(site.address(0))));
     site.deploy_version(0, RESTARTED).await?;
     site.run(0, "rollback --yes --watch").await?;
     for (begin, end) in
@@ -78,13 +83,23 @@ pub(super) async fn false_alerts(site: &DeployedSite<'_>) -> anyhow::Result<Vec<
     {
         site.run(0, begin).await?;
         sleep(OVER_A_MINUTE).await;
-        site.run(0, "status").await?;
+        let status = site.run(0, "status").await?;
+        ensure!(!status.contains("has errors") && !status.contains("cancelled"), "{status}");
         site.run(0, end).await?;
     }
-    drop(clients);
+    drop((clients, polls));
     let _quiet = SteadyClients::start(site, HALF_BROKEN, Duration::from_secs(8));
     sleep(2 * OVER_A_MINUTE).await;
     Ok(vec![Figure::exactly("false_site_alerts", webhook.remove(site).await?, 0)])
+}
+
+/// Visitors who have fallen back to long polling, and close their tab in the middle of a poll.
+async fn leave_long_polls(address: SocketAddr) {
+    loop {
+        let polls = (0..30).map(|_| timeout(Duration::from_secs(6), get(address, DOMAIN, "/live/longpoll")));
+        join_all(polls).await;
+        sleep(Duration::from_secs(1)).await;
+    }
 }
 
 /// Sends requests to the hosts in turn, without waiting for their responses.
@@ -117,14 +132,14 @@ impl SteadyClients {
     }
 }
 
-struct SiteWebhook {
-    /// The type of each event, by its ID.
+pub(super) struct SiteWebhook {
+    /// By their IDs.
     events: watch::Receiver<BTreeMap<String, Value>>,
     _serving: AbortOnDropHandle<std::io::Result<()>>,
 }
 
 impl SiteWebhook {
-    async fn set(site: &DeployedSite<'_>) -> anyhow::Result<Self> {
+    pub(super) async fn set(site: &DeployedSite<'_>, topics: &str) -> anyhow::Result<Self> {
         let listener = TcpListener::bind((harness_address(), 0)).await?;
         let url = format!("http://{}/", listener.local_addr()?);
         let (received, events) = watch::channel(BTreeMap::new());
@@ -133,25 +148,26 @@ impl SiteWebhook {
             show.block(&body);
             let message: Value = serde_json::from_str(&body).unwrap_or_default();
             let new = message["events"].as_array().into_iter().flatten();
-            received.send_modify(|all| {
-                all.extend(new.map(|event| (event["id"].to_string(), event["type"].clone())))
-            });
+            received.send_modify(|all| all.extend(new.map(|event| (event["id"].to_string(), event.clone()))));
         };
         let serving =
             tokio::spawn(async { axum::serve(listener, axum::Router::new().fallback(receive)).await });
-        let set = ["notify", "set", "site", "--event", "site-failing,site-recovered"];
+        let set = ["notify", "set", "site", "--event", topics];
         site.hosts.ctl(0)?.run_with_input(&set, &url).await?;
         Ok(Self { events, _serving: AbortOnDropHandle::new(serving) })
     }
 
-    async fn wait_for(&mut self, topic: &str) -> anyhow::Result<()> {
-        let arrived = self.events.wait_for(|events| events.values().any(|found| found == topic));
-        timeout(PATIENCE, arrived).await.with_context(|| format!("no {topic} has arrived"))??;
-        Ok(())
+    /// Returns the text of the events with this topic.
+    pub(super) async fn wait_for(&mut self, topic: &str) -> anyhow::Result<String> {
+        let has_topic = |event: &&Value| event["type"] == topic;
+        let arrived = self.events.wait_for(|events| events.values().any(|event| has_topic(&event)));
+        let events =
+            timeout(PATIENCE, arrived).await.with_context(|| format!("no {topic} has arrived"))??;
+        Ok(events.values().filter(has_topic).map(|event| event["text"].to_string()).collect())
     }
 
     /// Returns the number of events, once a test has shown that none is still on its way.
-    async fn remove(mut self, site: &DeployedSite<'_>) -> anyhow::Result<u64> {
+    pub(super) async fn remove(mut self, site: &DeployedSite<'_>) -> anyhow::Result<u64> {
         site.run(0, "notify test site").await?;
         self.wait_for("test").await?;
         site.run(0, "notify remove site").await?;

@@ -3,11 +3,16 @@
 use super::site::{DeployedSite, PATIENCE};
 use super::visits::{self, Entrance, Visits, none_lost};
 use crate::hosts::rig::network_faults;
+use crate::hosts::scenes::proxy::client::Client;
+use crate::hosts::scenes::proxy::websockets;
 use crate::report::Figure;
 use crate::wait;
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
+use futures::StreamExt as _;
 use serde_json::Value;
 use std::fs;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
 
 const AUTHORITY: &str = "/var/lib/relupd/proxy-authority.json";
 
@@ -104,13 +109,32 @@ pub(super) async fn trust(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figure>
     let is_served =
         async || anyhow::Ok(ask_with(site, 1, 0, removed["issued"].as_str(), &[]).await?.contains("served"));
     ensure!(is_served().await?, "the renewed certificate is refused");
+    let (mut socket, _) = Box::pin(websockets::open(&Client::new(site.address(2), None))).await?;
     site.run(0, "node remove n3 --yes").await?;
+    let event = timeout(PATIENCE, socket.next()).await.context("the removed node keeps a connection")?;
+    ensure!(!matches!(event, Some(Ok(_))), "got {event:?} instead of the end of the connection");
     wait::until("the removed node's certificate is refused", PATIENCE, async || {
         Ok((!is_served().await?).then_some(()))
     })
     .await?;
     ensure!(ask_as_peer(site, 1, 0, true).await?.contains("served by n1"), "the remaining peer is refused");
     Ok(figures)
+}
+
+/// Only a leader applies its own removal before the others stop talking to it.
+pub(super) async fn removed_leader(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figure>> {
+    let cluster: Value = site.hosts.ctl(0)?.json(&["cluster", "status"]).await?;
+    let mut nodes = cluster["nodes"].as_array().into_iter().flatten();
+    let name = nodes.find(|node| node["leader"] == true).and_then(|node| node["name"].as_str());
+    let name = name.context("the cluster has no leader")?;
+    let leader =
+        site.hosts.all().iter().position(|host| host.name() == name).context("the leader has no host")?;
+    site.run(0, &format!("node remove {name} --yes")).await?;
+    for _ in 0..15 {
+        ensure!(site.get(leader, "/host").await? == name, "{name} forwards its requests");
+        sleep(Duration::from_secs(1)).await;
+    }
+    Ok(Vec::new())
 }
 
 /// Backdates the host's certificate, and waits until its proxy has loaded another.

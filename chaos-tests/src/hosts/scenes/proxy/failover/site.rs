@@ -11,6 +11,7 @@ use crate::report::Show;
 use crate::wait;
 use anyhow::{bail, ensure};
 use std::fs;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 /// Longer than the back-off after a crash loop, and than a replacement.
@@ -69,6 +70,15 @@ impl<'h> DeployedSite<'h> {
 
     pub(super) fn host(&self, index: usize) -> &ContainerHost {
         &self.hosts.all()[index]
+    }
+
+    /// Where visitors reach the host.
+    pub(super) fn address(&self, index: usize) -> SocketAddr {
+        self.addresses()[index]
+    }
+
+    pub(super) fn addresses(&self) -> Vec<SocketAddr> {
+        self.hosts.apps().into_iter().map(|(_, address)| address).collect()
     }
 
     pub(super) async fn get(&self, index: usize, path: &str) -> anyhow::Result<String> {
