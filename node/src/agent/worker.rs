@@ -286,7 +286,7 @@ impl Worker {
                 }
             };
             count(&metrics, &app, &action, &ended, monotonic().since(began));
-            let failure = ended.failure().map(|failure| with_action(&action, failure.to_string()));
+            let failure = ended.failure().map(|failure| with_action(&action, failure));
             if failure.is_some() || matches!(ended, Ended::Done(_) | Ended::Placed(_)) {
                 context.report_problem(&app, Trouble::Step(failure));
             }
