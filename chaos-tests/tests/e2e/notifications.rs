@@ -79,7 +79,7 @@ async fn a_signed_message_survives_its_leader_and_a_hung_receiver_delays_no_roll
                 .iter()
                 .map(|event| (field(event, "id"), field(event, "text"))),
         );
-        if events.values().any(|text| *text == format!("node {leader} is unreachable")) {
+        if events.values().any(|text| text.starts_with(&format!("node {leader} is unreachable, since "))) {
             break;
         }
         message = next(&mut requests).await.respond(204);

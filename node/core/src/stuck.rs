@@ -16,7 +16,8 @@ pub struct BlockedProcess {
 
 impl fmt::Display for BlockedProcess {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "process {} is stuck, with {} messages waiting", self.name, self.messages)
+        let name = self.name.strip_prefix("Elixir.").unwrap_or(&self.name);
+        write!(f, "process {name} is stuck, with {} messages waiting", self.messages)
     }
 }
 
