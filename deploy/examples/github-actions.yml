@@ -49,4 +49,4 @@ jobs:
           RELUPCTL_SSH: ${{ vars.RELUPCTL_SSH }}
         run: |
           git config --global --add safe.directory "$PWD"
-          ~/tools/relupctl deploy --yes
+          ~/tools/relupctl deploy --yes --only-newer --wait

@@ -24,4 +24,4 @@ deploy:
       printf '%s\n' 'IdentityFile ~/.ssh/deploy' 'StrictHostKeyChecking yes' >~/.ssh/config
       chmod 600 ~/.ssh/config
     - |
-      ~/tools/relupctl deploy --yes
+      ~/tools/relupctl deploy --yes --only-newer --wait

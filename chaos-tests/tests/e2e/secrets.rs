@@ -38,3 +38,23 @@ io:format("no table products ~ts ~p ~tp ~w ~P ~s~n", [P, B, P, B, B, 5, uri_stri
         assert!(!output.contains(piece), "{piece} is in: {output}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn importing_the_file_of_another_environment_asks_a_person_and_warns_a_script() {
+    let test = TestCluster::formed(1).await;
+    let path = |name: &str| test.path().join(name).to_string_lossy().into_owned();
+    let ada = path("ada");
+    test.ctl().run(&["operator", "add", "ada", "--role", "operator", "--out", &ada]).await.unwrap();
+    fs::write(path("shop.toml"), "name = 'shop'\n[env.e2e-staging]\n[env.e2e-production]").unwrap();
+    fs::write(path(".env.production"), "A=value").unwrap();
+    let import = format!(
+        "--identity {ada} --spec {} --env e2e-staging secrets import {}",
+        path("shop.toml"),
+        path(".env.production")
+    );
+    let warning = "is named after production, but its secrets go to e2e-staging";
+    assert_says(&test.on_terminal(1, &import, "n\n").await, &[warning, "nothing was changed"]);
+    let imported = test.ctl().run(&Vec::from_iter(import.split(' '))).await.unwrap();
+    assert_says(&imported.stderr, &["using environment e2e-staging", warning]);
+    assert_says(&imported.stdout, &["secret A set"]);
+}

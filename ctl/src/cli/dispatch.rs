@@ -1,9 +1,9 @@
 //! Runs the command that the command line names.
 
-use super::{Cli, Command};
+use super::{Cli, Command, completion};
 use crate::commands::{
-    app, audit, cluster, deploy, events, init, local, node, notify, operator, plan, release, rollback,
-    rollout, setup, status, upgrade, web,
+    app, audit, cluster, context, deploy, events, init, local, node, notify, operator, plan, release,
+    rollback, rollout, setup, status, upgrade, web,
 };
 use crate::connection::Target;
 use crate::error::Context as _;
@@ -25,6 +25,11 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<Exit> {
 
 /// Runs a command, connecting to a daemon only if the command needs one.
 async fn dispatch(command: Command, global: Global, named_app: Option<String>) -> anyhow::Result<Exit> {
+    if let Command::Shortcut(app::Shortcut::Secrets(command))
+    | Command::App(app::Command::Daemon(app::DaemonCommand::Secret(command))) = &command
+    {
+        command.refuse_typed_value()?;
+    }
     // Only these take the name of a context that does not exist yet.
     if !matches!(command, Command::Setup(_) | Command::Operator(operator::Command::Accept { .. })) {
         global.target.require_known_context()?;
@@ -39,7 +44,8 @@ async fn dispatch(command: Command, global: Global, named_app: Option<String>) -
         Command::Setup(args) => Box::pin(setup::run(args, &scope)).await,
         Command::Deploy(args) => Box::pin(deploy::run(args, &scope)).await,
         Command::Local(command) => local::run(command, scope.project.as_ref(), scope.global.output).await,
-        Command::Status => status::run(&scope.connect().await?).await,
+        Command::Status { app } => status::run(app, &scope.connect().await?).await,
+        Command::Context { default_context } => context::run(default_context.as_deref(), &scope),
         Command::Cluster(command) => Box::pin(cluster::run(command, &scope)).await,
         Command::Web(args) => Box::pin(web::run(args, scope.connect().await?)).await,
         Command::Notify(command) => notify::run(command, &scope.connect().await?).await,
@@ -51,7 +57,7 @@ async fn dispatch(command: Command, global: Global, named_app: Option<String>) -
         Command::Shortcut(command) => app::run(command.into(), &scope).await,
         Command::Plan(args) => plan::run(args, &scope.connect().await?).await,
         Command::Rollout(command) => Box::pin(rollout::run(command, &scope)).await,
-        Command::Rollback(args) => rollback::run(args, scope.connect().await?).await,
+        Command::Rollback(args) => Box::pin(rollback::run(args, &scope)).await,
         Command::Quarantine(command) => release::run_quarantine(command, &scope.connect().await?).await,
         Command::Events(args) => events::run(args, &scope.connect().await?).await,
         Command::Audit { app } => audit::run(app.unwrap_or_default(), &scope.connect().await?).await,
@@ -63,7 +69,9 @@ async fn dispatch(command: Command, global: Global, named_app: Option<String>) -
             };
             upgrade::run(command, target, scope.global.output)
         }
-        Command::Completion { shell } => completion(shell),
+        Command::Completion { shell } => completion::script(shell),
+        Command::Complete { words } => completion::names(&words).await,
+        Command::Version => output::line(Cli::command().render_version().trim_end()).map(|()| Exit::Done),
         Command::Manual { directory } => manual(&directory),
     }
 }
@@ -97,7 +105,10 @@ const fn changes_the_cluster(command: &Command) -> bool {
         command,
         Command::Init(_)
             | Command::Local(_)
-            | Command::Status
+            | Command::Status { .. }
+            | Command::Context { .. }
+            | Command::Complete { .. }
+            | Command::Version
             | Command::Events(_)
             | Command::Audit { .. }
             | Command::Upgrade(_)
@@ -138,13 +149,6 @@ const fn changes_the_cluster(command: &Command) -> bool {
                     )
             )
     )
-}
-
-fn completion(shell: clap_complete::Shell) -> anyhow::Result<Exit> {
-    let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Cli::command(), "relupctl", &mut script);
-    output::line(String::from_utf8(script)?.trim_end())?;
-    Ok(Exit::Done)
 }
 
 fn manual(directory: &Path) -> anyhow::Result<Exit> {

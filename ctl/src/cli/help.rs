@@ -12,12 +12,23 @@ const GROUPS: [(&str, &[&str]); 5] = [
     ),
     ("Getting started", &["init", "setup", "local"]),
     ("Apps and rollouts", &["app", "release", "plan", "rollout", "quarantine", "events"]),
-    ("Hosts and access", &["node", "cluster", "operator", "notify", "audit"]),
+    ("Hosts and access", &["context", "node", "cluster", "operator", "notify", "audit"]),
     ("Other commands", &["upgrade", "completion"]),
 ];
 
 pub(crate) fn listed() -> Vec<&'static str> {
     GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect()
+}
+
+/// What `relupctl` prints without arguments. It fits a terminal of 80 by 24 characters.
+pub(super) fn overview(command: &Command) -> String {
+    let about = |command: &Command| command.get_about().map(ToString::to_string).unwrap_or_default();
+    let [(heading, everyday), ..] = GROUPS;
+    let mut text = format!("{}\n\n{}\n\n{heading}:\n", about(command), super::EXAMPLE);
+    for subcommand in everyday.iter().filter_map(|name| command.find_subcommand(name)) {
+        text += &format!("  {:<8}  {}\n", subcommand.get_name(), about(subcommand));
+    }
+    text + "\nSee `relupctl --help` for the other commands, and for the options"
 }
 
 /// Hides the commands from clap's own list, and puts the groups in its place.

@@ -1,8 +1,10 @@
 //! The command line as a whole: its global options, the top-level commands, the layout of the help, and which function
 //! each command runs. The arguments of one command are in `commands`.
 
+mod completion;
 pub(crate) mod dispatch;
 mod help;
+mod secret_arguments;
 mod unknown_command;
 
 use crate::commands::{
@@ -18,12 +20,13 @@ use clap_complete::Shell;
 use std::path::PathBuf;
 use std::time::Duration;
 
-const EXAMPLE_AND_EXIT_CODES: &str = "\
+const EXAMPLE: &str = "\
 Example: deploy the project in this directory
   relupctl init
   relupctl setup root@203.0.113.7
-  relupctl deploy
+  relupctl deploy";
 
+const EXIT_CODES: &str = "\
 Exit codes:
   0  success
   1  error, or the rollout was refused before any node changed
@@ -52,7 +55,7 @@ See `relupctl --help` for global options, such as --output{after-help}";
     name = "relupctl",
     version,
     after_help = "See `relupctl COMMAND --help` for details and an example",
-    after_long_help = EXAMPLE_AND_EXIT_CODES
+    after_long_help = format!("{EXAMPLE}\n\n{EXIT_CODES}")
 )]
 pub(crate) struct Cli {
     #[command(flatten)]
@@ -99,7 +102,20 @@ pub(crate) enum Command {
     /// Start here when troubleshooting: the notes list current problems, how many nodes the cluster can lose, and what
     /// to do. Works on any node, even without a quorum.
     #[command(after_long_help = "Example:\n  relupctl status")]
-    Status,
+    Status {
+        /// Name of the app [default: all]
+        app: Option<String>,
+    },
+    /// Show your clusters, or select the default one
+    ///
+    /// A context names a cluster. --env, --context and a `context` at the top of the spec take precedence over the
+    /// default.
+    #[command(after_long_help = "Example:\n  relupctl context\n  relupctl context production")]
+    Context {
+        /// Context to make the default
+        #[arg(value_name = "NAME")]
+        default_context: Option<String>,
+    },
     #[command(flatten)]
     Shortcut(app::Shortcut),
     /// Serve a live dashboard on this machine
@@ -116,8 +132,8 @@ pub(crate) enum Command {
     Notify(notify::Command),
     /// Create and maintain a cluster
     ///
-    /// Create the cluster on one host, then join the other hosts with tokens. These commands also remove lost nodes,
-    /// upgrade relupd and recover from a loss of quorum.
+    /// `relupctl setup` creates the cluster and adds hosts for you. These commands upgrade relupd, make backups, remove
+    /// lost nodes and recover from a loss of quorum. They can also form a cluster by hand.
     #[command(subcommand, after_long_help = "Example:\n  relupctl cluster status")]
     Cluster(cluster::Command),
     /// Manage operators and their remote access
@@ -133,18 +149,18 @@ pub(crate) enum Command {
     Node(node::Command),
     /// Push, inspect and remove releases
     ///
-    /// Push a release to the cluster before you upgrade an app to it. Pushing does not affect running apps.
+    /// `relupctl deploy` builds and pushes a release for you. Pushing does not affect running apps.
     #[command(subcommand, after_long_help = "Example:\n  relupctl release push shop-0.2.0.tar.gz")]
     Release(release::Command),
     /// Configure, inspect, start and stop apps
     ///
     /// An app is a service that relupd deploys. Its spec defines which nodes run it, its health checks and how it is
     /// upgraded.
-    #[command(subcommand, after_long_help = "Example:\n  relupctl app apply app.toml")]
+    #[command(subcommand, after_long_help = "Example:\n  relupctl app show shop")]
     App(app::Command),
     /// Plan a rollout without changing the running app
     ///
-    /// The plan shows which nodes will be upgraded, whether hot or by restart, and how each would roll back. Every node
+    /// `relupctl deploy` does this for you. The plan shows which nodes will be upgraded, whether hot or by restart, and how each would roll back. Every node
     /// runs its preflight checks, and failed checks are listed with a suggested fix. Without a version, the plan
     /// deploys the pending changes to the app's spec.
     #[command(after_long_help = "Example:\n  relupctl plan shop 0.2.0")]
@@ -157,9 +173,11 @@ pub(crate) enum Command {
     Rollout(rollout::Command),
     /// Roll an app back to its previous version and settings
     ///
-    /// Use this to undo a completed rollout. Each run goes back one more revision, skipping quarantined releases. To
-    /// stop a rollout that is still in progress, use `relupctl rollout abort`.
-    #[command(after_long_help = "Example:\n  relupctl rollback shop --watch")]
+    /// Use this to undo a completed rollout. Each run goes back one more revision, skipping quarantined releases. A
+    /// deploy that fails rolls back automatically. To stop one that is still in progress, use `relupctl rollout abort`.
+    #[command(
+        after_long_help = "Example:\n  relupctl rollback shop --watch\n  relupctl rollback shop --to 1.4.0+g9f2c1ab --keep-settings"
+    )]
     Rollback(rollback::RollbackArgs),
     /// Manage quarantined releases
     ///
@@ -189,12 +207,22 @@ pub(crate) enum Command {
     },
     /// Generate shell completions
     ///
-    /// The Debian package installs these for you.
+    /// The Debian package installs these for you. In bash, zsh and fish, they also complete the names of apps, nodes,
+    /// environments and contexts.
     #[command(after_long_help = "Example:\n  relupctl completion bash > /etc/bash_completion.d/relupctl")]
     Completion {
         /// Shell to generate completions for
         shell: Shell,
     },
+    /// List the names that can follow these words, for the shell completions
+    #[command(hide = true)]
+    Complete {
+        #[arg(last = true)]
+        words: Vec<String>,
+    },
+    /// Print the version
+    #[command(hide = true)]
+    Version,
     /// Generate man pages for packaging
     #[command(hide = true)]
     Manual {
@@ -240,7 +268,10 @@ impl Command {
             Self::Release(release::Command::Relup(_) | release::Command::Diff { .. }) => {
                 Some(Duration::from_secs(360))
             }
-            Self::Status
+            Self::Status { .. }
+            | Self::Context { .. }
+            | Self::Complete { .. }
+            | Self::Version
             | Self::Audit { .. }
             | Self::Cluster(_)
             | Self::Notify(_)
@@ -260,11 +291,17 @@ impl Command {
 impl Cli {
     /// Parses the command line. Exits on `--help` or a usage error.
     pub(crate) fn from_command_line() -> Self {
+        if std::env::args_os().len() == 1 {
+            crate::error::exit::with_usage(&help::overview(&Cli::command()));
+        }
         let parsed = Self::parse_with(definition()).or_else(|error| match error.kind() {
             ErrorKind::MissingRequiredArgument => Self::with_app_of_project()?.ok_or(error),
             _ => Err(unknown_command::with_suggestion(error, &Cli::command())),
         });
-        parsed.unwrap_or_else(|error| crate::error::exit::with_usage_error(&error))
+        parsed.unwrap_or_else(|error| {
+            let words = Vec::from_iter(std::env::args_os().map(|word| word.to_string_lossy().into_owned()));
+            crate::error::exit::with_usage_error(&secret_arguments::hidden_in(error, &words))
+        })
     }
 
     fn parse_with(mut definition: clap::Command) -> Result<Self, clap::Error> {
@@ -275,7 +312,12 @@ impl Cli {
 
     /// The app's name depends on the environment, so the options are parsed first.
     fn with_app_of_project() -> Result<Option<Self>, clap::Error> {
-        let Ok(Self { global, .. }) = Self::parse_with(with_app(definition(), "")) else { return Ok(None) };
+        let global = match Self::parse_with(with_app(definition(), "")) {
+            Ok(parsed) => parsed.global,
+            // This error lists the missing arguments without the app, which a project supplies.
+            Err(error) if error.kind() == ErrorKind::MissingRequiredArgument => return Err(error),
+            Err(_) => return Ok(None),
+        };
         let project = global.project().map_err(|error| {
             let problem = error::describe(&error).context("cannot take <APP> from the spec");
             clap::Error::raw(ErrorKind::MissingRequiredArgument, printable(&problem.lines("")) + "\n")
@@ -293,14 +335,42 @@ fn named_app(matches: &ArgMatches) -> Option<String> {
     }
 }
 
-/// Fills in the app wherever a command requires one. Removing an app takes its name.
+/// Fills in the app wherever a command requires one.
 fn with_app(command: clap::Command, app: &str) -> clap::Command {
     let command = command.mut_subcommands(|subcommand| with_app(subcommand, app));
-    let is_removal = command.get_name() == "remove" && command.get_positionals().count() == 1;
+    if !defaults_to_own_app(&command) {
+        return command;
+    }
     command.mut_args(|argument| {
-        match argument.get_id() == "app" && argument.is_required_set() && !is_removal {
-            true => argument.long("app").required(false).default_value(app.to_owned()),
-            false => argument,
+        if argument.get_id() == "app" {
+            argument.long("app").required(false).default_value(app.to_owned())
+        } else {
+            argument
+        }
+    })
+}
+
+/// Removing an app takes its name.
+fn defaults_to_own_app(command: &clap::Command) -> bool {
+    let is_removal = command.get_name() == "remove" && command.get_positionals().count() == 1;
+    !is_removal
+        && command.get_arguments().any(|argument| argument.get_id() == "app" && argument.is_required_set())
+}
+
+/// clap cannot parse an optional argument before a required one, so only the help calls the app optional.
+fn with_optional_app(command: clap::Command, parent: &str) -> clap::Command {
+    let name = format!("{parent} {}", command.get_name());
+    let command = command.mut_subcommands(|subcommand| with_optional_app(subcommand, &name));
+    if !defaults_to_own_app(&command) {
+        return command;
+    }
+    let usage = command.clone().bin_name(name).render_usage().to_string();
+    let usage = usage.trim_start_matches("Usage: ").replace("<APP>", "[APP]");
+    command.override_usage(usage).mut_args(|argument| {
+        if argument.get_id() == "app" {
+            argument.help("Name of the app [default: this project's]")
+        } else {
+            argument
         }
     })
 }
@@ -311,6 +381,7 @@ fn definition() -> clap::Command {
     let command = Cli::command();
     let global = command.get_arguments().filter(|argument| argument.is_global_set());
     let hidden: Vec<Arg> = global.map(|argument| argument.clone().hide(true)).collect();
+    let command = command.mut_subcommands(|subcommand| with_optional_app(subcommand, "relupctl"));
     help::with_groups(command.mut_subcommands(|subcommand| with_subcommand_help(subcommand.args(&hidden))))
 }
 

@@ -2,11 +2,12 @@
 
 use crate::connection::{Session, answer, present};
 use crate::error::exit::{Exit, ServerError};
-use crate::output::human;
+use crate::scope::since::since_now;
 use crate::view::event::event_line;
 use clap::Args;
+use jiff::Timestamp;
 use relupd_proto::api::v1;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 #[derive(Debug, Args)]
 pub(crate) struct EventsArgs {
@@ -14,11 +15,11 @@ pub(crate) struct EventsArgs {
     #[arg(long, short)]
     follow: bool,
     /// Number of past events to show, or 0 for all
-    #[arg(long, value_name = "NUMBER", default_value_t = 50)]
+    #[arg(long, short = 'n', value_name = "NUMBER", default_value_t = 50)]
     last: u32,
-    /// Show only events newer than this, e.g. 2h or 3days
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
-    since: Option<Duration>,
+    /// Show only events newer than this, e.g. 2h, 14:30 or "2026-12-24 14:30"
+    #[arg(long, value_name = "DURATION|TIME", value_parser = since_now)]
+    since: Option<Timestamp>,
     /// Show only events for this app
     #[arg(long, value_name = "NAME")]
     app: Option<String>,
@@ -38,14 +39,13 @@ pub(crate) async fn run(args: EventsArgs, session: &Session) -> anyhow::Result<E
 }
 
 async fn print_events(args: EventsArgs, session: &Session) -> anyhow::Result<()> {
-    let since = args.since.and_then(|since| SystemTime::from(human::now()).checked_sub(since));
     let request = v1::ListEventsRequest {
         rollout: String::new(),
         follow: args.follow,
         last: args.last,
         app: args.app.unwrap_or_default(),
         node: args.node.unwrap_or_default(),
-        since: since.map(Into::into),
+        since: args.since.map(|since| SystemTime::from(since).into()),
     };
     let mut events = answer(session.events().list_events(request).await)?;
     while let Some(next) = events.message().await.map_err(ServerError::from)? {

@@ -6,6 +6,7 @@
 pub(crate) mod app;
 pub(crate) mod audit;
 pub(crate) mod cluster;
+pub(crate) mod context;
 pub(crate) mod deploy;
 pub(crate) mod events;
 pub(crate) mod init;

@@ -6,6 +6,7 @@ use crate::files;
 use crate::prompt::hidden::hidden_line;
 use crate::view::webhook::list_text;
 use clap::Subcommand;
+use relupd_core::ensure;
 use relupd_core::state::webhook::Topic;
 use relupd_proto::api::v1;
 use std::io::{self, IsTerminal as _};
@@ -60,6 +61,11 @@ pub(crate) async fn run(command: Command, session: &Session) -> anyhow::Result<E
     let (mut client, format) = (session.webhooks(), session.format);
     match command {
         Command::Set { name, chat, apps, events } => {
+            ensure!(
+                !name.contains('/'),
+                "webhook not set: its URL cannot be an argument, because command lines are visible to every user on this host";
+                hint: "run `relupctl notify set NAME`, which reads the URL from stdin or asks for it"
+            );
             let url = match io::stdin().is_terminal() {
                 true => hidden_line("URL (hidden): ").await?.unwrap_or_default(),
                 false => files::read_stdin()?,

@@ -55,7 +55,7 @@ impl Contexts {
         self.contexts.contains_key(name)
     }
 
-    pub(super) fn require(&self, name: &str) -> anyhow::Result<()> {
+    pub(crate) fn require(&self, name: &str) -> anyhow::Result<()> {
         self.entry(name).map(drop)
     }
 
@@ -107,16 +107,27 @@ pub(crate) fn ensure_writable() -> anyhow::Result<()> {
     })
 }
 
+pub(crate) fn set_default(name: &str) -> anyhow::Result<()> {
+    edit(|text| {
+        let mut document: DocumentMut = text.parse()?;
+        document["default"] = value(name);
+        Ok(document.to_string())
+    })
+}
+
+fn edit(change: impl FnOnce(&str) -> anyhow::Result<String>) -> anyhow::Result<()> {
+    // Dotfile managers make it a symlink.
+    let file = path().canonicalize().unwrap_or_else(|_| path());
+    let save = || {
+        let text = change(&files::read_optional_text(&file)?.unwrap_or_default())?;
+        anyhow::Ok(files::replace(&file, &text)?)
+    };
+    save().with_context(|| format!("cannot write {}", file.display()))
+}
+
 impl Update<'_> {
     pub(crate) fn save(&self) -> anyhow::Result<()> {
-        // Dotfile managers make it a symlink.
-        let file = path().canonicalize().unwrap_or_else(|_| path());
-        let save = || {
-            let identity = self.identity.map(store).transpose()?;
-            let text = self.applied(&files::read_optional_text(&file)?.unwrap_or_default(), identity)?;
-            anyhow::Ok(files::replace(&file, &text)?)
-        };
-        save().with_context(|| format!("cannot write {}", file.display()))
+        edit(|text| self.applied(text, self.identity.map(store).transpose()?))
     }
 
     fn applied(&self, text: &str, identity: Option<String>) -> anyhow::Result<String> {

@@ -163,10 +163,11 @@ impl TargetArgs {
         Ok(target)
     }
 
-    /// Fails if the user named another context than an environment's.
+    /// Fails if the user named another context than the spec's.
     pub(crate) fn expect_context(&self, context: &str) -> anyhow::Result<()> {
         if let Some(other) = self.context.as_deref().filter(|other| *other != context) {
-            bail!("the environment uses context {context}, but --context or RELUPCTL_CONTEXT names {other}");
+            let owner = if self.env.is_some() { "environment" } else { "spec" };
+            bail!("the {owner} uses context {context}, but --context or RELUPCTL_CONTEXT names {other}");
         }
         Ok(())
     }
@@ -225,6 +226,10 @@ impl TargetArgs {
             .or_else(|| contexts.default_name())
             .map(|name| contexts.remote(name))
             .transpose()
+    }
+
+    pub(crate) const fn names_cluster_by_flag(&self) -> bool {
+        !self.is_inherited && (self.context.is_some() || self.identity.is_some() || self.socket.is_some())
     }
 
     /// Whether a command would pass over the contexts.

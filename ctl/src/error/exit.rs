@@ -155,6 +155,12 @@ fn refusal(alert: &str) -> Message {
     why.context("the daemon rejected your certificate")
 }
 
+/// Exits as clap does for a command line that lacks its command.
+pub(crate) fn with_usage(usage: &str) -> ! {
+    eprintln!("{usage}");
+    std::process::exit(2)
+}
+
 /// Prints clap's error or help, and exits. clap quotes the argument that it rejects.
 pub(crate) fn with_usage_error(error: &clap::Error) -> ! {
     let text = error.to_string();

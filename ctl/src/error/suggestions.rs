@@ -12,8 +12,16 @@ use tokio::sync::watch;
 const OPENING: &str = "`relupctl ";
 
 /// These commands do not connect to a cluster, or choose it themselves.
-const WITHOUT_CLUSTER: [&str; 7] =
-    ["--help", "app setup", "init", "local ", "upgrade new-key", "upgrade trust", "upgrade untrust"];
+const WITHOUT_CLUSTER: [&str; 8] = [
+    "--help",
+    "app setup",
+    "context",
+    "init",
+    "local ",
+    "upgrade new-key",
+    "upgrade trust",
+    "upgrade untrust",
+];
 
 /// The daemon suggests these for another host than its own, where the user's options mean nothing.
 const ON_ANOTHER_HOST: [&str; 3] = ["cluster recover --lost", "cluster rejoin --ca", "cluster token"];

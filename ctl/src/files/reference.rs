@@ -1,61 +1,12 @@
 //! Recognises values in a `.env` file that were written for a shell or a password manager to resolve.
 
-use super::dotenv::is_name;
-
-/// How references to the secrets of common tools begin.
-const SCHEMES: [&str; 18] = [
-    "op://",
-    "bw://",
-    "bws://",
-    "lpass://",
-    "pass://",
-    "keeper://",
-    "doppler://",
-    "infisical://",
-    "vault://",
-    "vault:secret/",
-    "sm://",
-    "gcp-secret://",
-    "secretref+",
-    "ref+",
-    "@Microsoft.KeyVault(",
-    "ENC[AES256_GCM,",
-    "encrypted:B",
-    "{{resolve:",
-];
+use relupd_core::spec::Reference;
 
 /// What a value stands for as a whole, if it is not the secret itself. `written` includes its quotes.
-pub(crate) fn stands_for(written: &str) -> Option<&'static str> {
+pub(crate) fn stands_for(written: &str) -> Option<Reference> {
     let written = written.trim_end_matches(';');
-    let text = written.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or(written);
-    let between = |open, close| text.strip_prefix(open).and_then(|text: &str| text.strip_suffix(close));
-    let expansion = text.strip_prefix('$').unwrap_or_default();
-    let has_scheme = |text: &str| SCHEMES.iter().any(|scheme| text.starts_with(scheme));
-    if (!expansion.is_empty() && is_name(expansion)) || is_enclosed(expansion, '{', '}') {
-        Some("a variable")
-    } else if is_enclosed(expansion, '(', ')')
-        || between("`", "`").is_some_and(|command| !command.is_empty() && !command.contains(['`', '\n']))
-        || between("<%=", "%>").is_some()
-    {
-        Some("a command")
-    } else if has_scheme(text) || between("{{", "}}").is_some_and(|inner| has_scheme(inner.trim())) {
-        Some("a password manager's reference")
-    } else {
-        None
-    }
-}
-
-/// Whether the bracket that opens the text closes at its end. One that a comment has cut off counts too.
-fn is_enclosed(text: &str, open: char, close: char) -> bool {
-    let (mut depth, mut is_quoted) = (0, false);
-    let closing = text.char_indices().find(|(_, c)| {
-        is_quoted ^= *c == '\'';
-        if !is_quoted {
-            depth += i32::from(*c == open) - i32::from(*c == close);
-        }
-        depth == 0
-    });
-    text.starts_with(open) && closing.map_or(text.contains(' '), |(at, _)| at + 1 == text.len())
+    let unquoted = written.strip_prefix('"').and_then(|text| text.strip_suffix('"'));
+    Reference::of_whole(unquoted.unwrap_or(written))
 }
 
 /// Whether a shell would get another value from these characters than `dotenv::parse` does.
@@ -99,11 +50,11 @@ mod tests {
     fn only_a_whole_value_is_a_reference() {
         for (expected, values) in [
             (
-                Some("a variable"),
+                Some(Reference::Variable),
                 &["$TOKEN", "\"$TOKEN\" # why", "${TOKEN:-${OTHER}}", "${{ secrets.TOKEN }}"][..],
             ),
             (
-                Some("a command"),
+                Some(Reference::Command),
                 &[
                     r#"$(op read "op://Production/shop/KEY" --account example)"#,
                     r#""$(op read "op://Production/shop/KEY")" # why"#,
@@ -115,7 +66,7 @@ mod tests {
                 ],
             ),
             (
-                Some("a password manager's reference"),
+                Some(Reference::PasswordManager),
                 &["op://Production/shop/KEY", "\"{{ op://a/b/c }}\"", "ref+vault://a#b"],
             ),
             (

@@ -2,7 +2,7 @@
 
 use crate::error::Context as _;
 use crate::output::OutputFormat;
-use relupd_core::bail;
+use relupd_core::{bail, ensure};
 use relupd_proto::api::v1;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
@@ -63,11 +63,10 @@ impl Git<'_> {
         file.is_file() && check.arg(&file).output().is_ok_and(|ran| ran.status.code() == Some(1))
     }
 
-    /// The content of a file of this directory in a commit. The ID comes from a cluster, and must not be read as an option.
+    /// The content of a file of this directory in a commit.
     /// `None` if git fails, as it does for a commit that the checkout lacks.
     pub(crate) fn show(self, id: &str, file: &str) -> Option<String> {
-        let is_id = !id.is_empty() && id.chars().all(|c| c.is_ascii_hexdigit());
-        is_id.then(|| self.run(&["cat-file", "blob", &format!("{id}:./{file}")]).ok())?
+        is_id(id).then(|| self.run(&["cat-file", "blob", &format!("{id}:./{file}")]).ok())?
     }
 
     /// The commit alone, without a look at the work tree. Fails without git, a repository or a commit.
@@ -93,22 +92,43 @@ impl Git<'_> {
         Ok(changes.collect())
     }
 
+    /// Whether `next` is a strict ancestor of `deployed`. If the checkout cannot tell, this fetches from `origin`, because
+    /// a CI job may have cloned the repository before the deployed commit was pushed.
+    pub(crate) fn is_older(self, next: &str, deployed: &str) -> anyhow::Result<bool> {
+        ensure!(is_id(next) && is_id(deployed), "the ID of a commit is not valid");
+        if self.ancestry(deployed, next) == Ancestry::Ancestor {
+            return Ok(false);
+        }
+        if self.ancestry(next, deployed) == Ancestry::Unknown {
+            let mut fetch = self.command(&["fetch", "--quiet", "--no-tags", "origin"]);
+            fetch.args(self.is_shallow().then_some("--unshallow")).env("GIT_TERMINAL_PROMPT", "0");
+            output(&mut fetch).context("cannot fetch the history from origin")?;
+        }
+        Ok(self.ancestry(next, deployed) == Ancestry::Ancestor)
+    }
+
+    fn is_shallow(self) -> bool {
+        !self.run(&["rev-parse", "--is-shallow-repository"]).is_ok_and(|text| text == "false")
+    }
+
     pub(crate) fn ancestry(self, deployed: &str, next: &str) -> Ancestry {
-        // The IDs come from a cluster, and must not be read as options.
-        if ![deployed, next].iter().all(|id| id.chars().all(|c| c.is_ascii_hexdigit())) {
+        if !is_id(deployed) || !is_id(next) {
             return Ancestry::Unknown;
         }
         if deployed == next || self.run(&["merge-base", "--is-ancestor", deployed, next]).is_ok() {
             return Ancestry::Ancestor;
         }
-        let is_complete =
-            self.run(&["rev-parse", "--is-shallow-repository"]).is_ok_and(|text| text == "false");
-        if is_complete && self.run(&["cat-file", "-e", next]).is_ok() {
+        if !self.is_shallow() && self.run(&["cat-file", "-e", next]).is_ok() {
             Ancestry::Unrelated
         } else {
             Ancestry::Unknown
         }
     }
+}
+
+/// IDs come from a cluster, and must not be read as options.
+fn is_id(id: &str) -> bool {
+    !id.is_empty() && id.chars().all(|c| c.is_ascii_hexdigit())
 }
 
 pub(crate) fn output(command: &mut Command) -> anyhow::Result<String> {

@@ -1,4 +1,4 @@
-//! A project's `relupd.app.toml`: an app spec, plus the two sections that only relupctl reads, `[build]` and `[env.*]`.
+//! A project's `relupd.app.toml`: an app spec, plus what only relupctl reads: `context`, `[build]` and `[env.*]`.
 
 mod build;
 pub(crate) mod dockerfile;
@@ -28,7 +28,10 @@ pub(crate) struct Project {
     /// Of the spec; absolute.
     pub(crate) path: PathBuf,
     text: String,
+    /// Without the top-level `context`, so that no environment inherits it.
     table: Table,
+    /// The cluster of the commands that select no environment.
+    pub(crate) default_context: Option<String>,
 }
 
 /// A valid spec for one environment.
@@ -67,7 +70,13 @@ impl Project {
 
     fn parse(path: PathBuf, text: String) -> anyhow::Result<Self> {
         let table = text.parse().map_err(|error| files::explain_toml(&error, &text));
-        Ok(Self { table: table.with_context(|| format!("cannot parse {}", path.display()))?, path, text })
+        let mut table: Table = table.with_context(|| format!("cannot parse {}", path.display()))?;
+        let default_context = match table.remove("context") {
+            None => None,
+            Some(Value::String(context)) if !context.is_empty() => Some(context),
+            Some(_) => bail!("{}: context: expected the name of a context", path.display()),
+        };
+        Ok(Self { path, text, table, default_context })
     }
 
     /// The spec as it was in a commit, if the checkout has that.
@@ -103,7 +112,7 @@ impl Project {
 
     /// Whether the cluster can take the file as it is.
     pub(crate) fn is_plain(&self) -> bool {
-        !self.table.contains_key("build") && !self.table.contains_key("env")
+        self.default_context.is_none() && !self.table.contains_key("build") && !self.table.contains_key("env")
     }
 
     /// The names that `--env` accepts.
@@ -156,11 +165,6 @@ impl Project {
     /// spec, only stop the commands that use them.
     pub(crate) fn check_environments(&self) -> anyhow::Result<()> {
         let path = self.path.display();
-        ensure!(
-            !self.table.contains_key("context"),
-            "{path}: context: only an environment has one";
-            hint: "move it to a section such as [env.production]"
-        );
         let names = self.environments().into_iter().chain([LOCAL]);
         for (name, mut section) in names.filter_map(|name| Some((name, self.section(name)?))) {
             if name != LOCAL {
@@ -218,7 +222,7 @@ impl Project {
             );
             let build =
                 table.remove("build").map(Build::of).transpose().context("[build]")?.unwrap_or_default();
-            let is_unchanged = table == self.table;
+            let is_unchanged = table == self.table && self.default_context.is_none();
             let text = if is_unchanged { self.text.clone() } else { toml::to_string(&table)? };
             let spec = spec::parse(&text).map_err(|mut errors| {
                 // The lines of a generated text would mislead.
@@ -285,7 +289,7 @@ pub(crate) mod tests {
             ("[env.a.upgrade]\ncontext = 'prod'", "env.a.upgrade.context: unknown key"),
             ("[env.a]\nbuild.hots = 'a'", "env.a.build: unknown field `hots`"),
             ("[env.local]\nkep = 1", "env.local.kep: unknown key"),
-            ("context = 'prod'", "only an environment has one"),
+            ("context = 'prod'\n[env.local]\ncontext = 'prod'", "env.local.context: unknown key"),
         ] {
             let error = crate::error::describe(&project(text).check_environments().unwrap_err()).line();
             assert!(error.contains(expected), "{text}: {error}");

@@ -34,7 +34,7 @@ pub(crate) fn confirmed(question: &str) -> anyhow::Result<bool> {
     io::stderr().flush()?;
     let mut line = String::new();
     io::stdin().lock().read_line(&mut line)?;
-    Ok(matches!(line.trim(), "y" | "Y" | "yes"))
+    Ok(matches!(line.trim().to_lowercase().as_str(), "y" | "yes"))
 }
 
 /// Like `confirmed`, without blocking the task that handles Ctrl-C.

@@ -5,11 +5,14 @@ use crate::output::human;
 use crate::project::git::{Ancestry, Git};
 use crate::prompt::risk::Risk;
 use relupd_core::ids::AppName;
-use relupd_core::{Message, bail, frozen_text, message};
+use relupd_core::{Message, ensure, frozen_text, message};
 use relupd_proto::api::v1;
+use std::time::Duration;
 
 /// The name under which the cluster starts catch-ups.
-const CLUSTER: &str = "relupd";
+pub(super) const CLUSTER: &str = "relupd";
+
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// An app at one moment. A build or a prompt can take minutes, so a deploy reads it again after each.
 #[derive(Clone, Debug, Default)]
@@ -23,8 +26,36 @@ pub(crate) struct Deployed {
 }
 
 impl Deployed {
-    /// Fails while a rollout is in progress.
-    pub(crate) async fn read(session: &Session, name: &AppName) -> anyhow::Result<Self> {
+    /// While a rollout is in progress, this `waits` for its end, or else fails.
+    pub(crate) async fn read(session: &Session, name: &AppName, waits: bool) -> anyhow::Result<Self> {
+        let mut waited = Duration::ZERO;
+        let mut awaited = String::new();
+        loop {
+            let now = Self::read_once(session, name).await?;
+            let Some(v1::App { rollout, .. }) = now.app.as_ref().filter(|app| !app.rollout.is_empty()) else {
+                return Ok(now);
+            };
+            ensure!(
+                waits,
+                "rollout {rollout} of {name} is in progress";
+                hint: "add --wait, follow it with `relupctl rollout watch {rollout}`, or stop it with `relupctl \
+                 rollout abort {rollout}`"
+            );
+            ensure!(
+                session.timeout.is_none_or(|limit| waited < limit),
+                "rollout {rollout} of {name} is still in progress, so nothing was deployed";
+                hint: "see `relupctl rollout why {rollout}`, or raise --timeout"
+            );
+            if awaited != *rollout {
+                awaited.clone_from(rollout);
+                session.format.note(format!("waiting for rollout {rollout} of {name} to end"));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+            waited += POLL_INTERVAL;
+        }
+    }
+
+    async fn read_once(session: &Session, name: &AppName) -> anyhow::Result<Self> {
         let (found, rollouts) = tokio::join!(
             async { session.apps().get_app(v1::GetAppRequest { name: name.to_string() }).await },
             async {
@@ -35,13 +66,6 @@ impl Deployed {
             Err(error) if error.has_code("not-found") => return Ok(Self::default()),
             found => found?,
         };
-        if let Some(v1::App { rollout, .. }) = app.as_ref().filter(|app| !app.rollout.is_empty()) {
-            bail!(
-                "rollout {rollout} of {name} is in progress";
-                hint: "wait for it with `relupctl rollout watch {rollout}`, or stop it with `relupctl \
-                 rollout abort {rollout}`"
-            );
-        }
         let last = answer(rollouts)?.rollouts.into_iter().find(|one| {
             one.phase() == v1::Phase::Completed
                 && one.goal() != v1::PlanGoal::Restart
@@ -74,6 +98,18 @@ impl Deployed {
             what: message!("{change} after this command began, and this deploy may undo that"),
             flags: "--force".to_owned(),
         })
+    }
+
+    pub(crate) fn commit(&self) -> Option<&v1::Commit> {
+        self.app.as_ref()?.commit.as_ref()
+    }
+
+    /// Whether the change since `earlier` is a deploy of a commit that `next` includes, so that nothing is undone.
+    pub(crate) fn has_advanced_toward(&self, earlier: &Self, git: Git<'_>, next: &v1::Commit) -> bool {
+        let is_deploy = self.last.as_ref().is_some_and(|last| last.goal() == v1::PlanGoal::Version);
+        let is_included =
+            |commit: &v1::Commit| !commit.dirty && git.ancestry(&commit.id, &next.id) == Ancestry::Ancestor;
+        is_deploy && self.commit() != earlier.commit() && self.commit().is_some_and(is_included)
     }
 
     /// Warns if `next` may lack something that is deployed. `caller` is the operator who deploys it.

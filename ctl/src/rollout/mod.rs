@@ -6,6 +6,7 @@
 pub(crate) mod deployed;
 pub(crate) mod migrations;
 pub(crate) mod plan;
+pub(crate) mod recent;
 pub(crate) mod skip;
 pub(crate) mod start;
 pub(crate) mod unreviewed;

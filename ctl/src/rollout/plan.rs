@@ -53,6 +53,10 @@ pub(crate) async fn create(
         Some(plan) if request.run_tasks && plan.tasks.is_empty() => {
             bail!("the daemon does not support --run-tasks"; hint: "upgrade relupd")
         }
+        // An older daemon ignores these fields, and plans a plain rollback.
+        Some(plan) if selects_rollback(&request) && plan.rollback_settings.is_none() => {
+            bail!("the daemon does not support --to, --settings and --keep-settings"; hint: "upgrade relupd")
+        }
         Some(_) | None => {}
     }
     let Some(plan) = &mut created.plan else { return Ok((created, None)) };
@@ -64,6 +68,11 @@ pub(crate) async fn create(
         )),
     };
     Ok((created, incomplete))
+}
+
+fn selects_rollback(request: &v1::CreatePlanRequest) -> bool {
+    request.goal() == v1::PlanGoal::Earlier
+        && (request.keep_settings || !request.version.is_empty() || !request.settings.is_empty())
 }
 
 /// Polls the nodes that are still fetching or checking the release, until they have run every check.

@@ -21,11 +21,7 @@ pub(crate) async fn start(
     watch: bool,
     exception: Override,
 ) -> anyhow::Result<Exit> {
-    let request = v1::StartRolloutRequest {
-        plan_id: plan_id.clone(),
-        override_reason: exception.reason.unwrap_or_default(),
-    };
-    let started = present(answer(session.rollouts().start_rollout(request).await)?.rollout)?;
+    let started = request(&session, plan_id.clone(), exception).await?;
     let v1::RolloutSummary { id, app, version, .. } = summary(&started)?.clone();
     if app == plan_id {
         session.format.note(format!("starting the newest plan for {app}, which deploys {version}"));
@@ -36,4 +32,13 @@ pub(crate) async fn start(
     session.format.print(&started, |_| format!("rollout {id} started"))?;
     session.format.note(format!("watch it with `relupctl rollout watch {id}`"));
     Ok(Exit::Done)
+}
+
+pub(crate) async fn request(
+    session: &Session,
+    plan_id: String,
+    exception: Override,
+) -> anyhow::Result<v1::Rollout> {
+    let request = v1::StartRolloutRequest { plan_id, override_reason: exception.reason.unwrap_or_default() };
+    present(answer(session.rollouts().start_rollout(request).await)?.rollout)
 }

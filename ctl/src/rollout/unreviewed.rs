@@ -1,6 +1,7 @@
 //! Plans and starts a rollout whose plan the operator does not review, such as a restart or a rollback.
 
 use super::plan;
+use super::recent::{Recent, note_pending};
 use super::skip::SkipArgs;
 use super::start::{Override, start};
 use crate::connection::{Session, answer, present};
@@ -8,7 +9,7 @@ use crate::error::Context as _;
 use crate::error::exit::Exit;
 use crate::prompt::confirm::{agrees, confirm_if_interactive, is_interactive};
 use crate::prompt::risk;
-use crate::view::plan::{destination, ending, passed_over};
+use crate::view::plan::{destination, ending, passed_over, rollback_settings};
 use crate::view::{migrations, plan_nodes};
 use clap::Args;
 use relupd_core::{Message, ensure, message};
@@ -19,7 +20,7 @@ use tokio::time::timeout;
 
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The flags of a command that asks only if nodes are left out, or migrations stay applied.
+/// The flags of a command that asks only if it may do more than the operator expects.
 #[derive(Debug, Args)]
 pub(crate) struct Consent {
     /// Never ask; stop instead if another flag is needed to continue
@@ -51,6 +52,17 @@ pub(crate) async fn start_with_consent(
     Consent { yes, skip }: Consent,
 ) -> anyhow::Result<Exit> {
     let request = v1::CreatePlanRequest { unchecked: true, ..skip.added_to(request) };
+    let recent = Recent::read(&session, &request.app).await;
+    let undone = match request.goal() {
+        // Whoever names a revision knows where the rollback leads.
+        v1::PlanGoal::Earlier if request.version.is_empty() && request.settings.is_empty() => {
+            recent.as_ref().and_then(Recent::undone_deploy)
+        }
+        _ => None,
+    };
+    if let Some(undone) = &undone {
+        session.format.note(undone.clone().context("warning"));
+    }
     let (mut created, _) = plan::create(request.clone(), &session).await?;
     let may_be_hot = |step: &v1::PlanStep| step.method() == v1::Method::Hot;
     if created
@@ -65,7 +77,7 @@ pub(crate) async fn start_with_consent(
     // A dead host that misses a rollback runs what it ran before, so there is nothing to agree to.
     let is_rollback = plan.goal() == v1::PlanGoal::Earlier;
     let risks = skip.risks(&plan, if is_rollback { &[] } else { &created.unconfirmed_skips });
-    notes(&plan).iter().for_each(|note| session.format.note(Message::from_line(note)));
+    notes(&plan, recent.as_ref()).iter().for_each(|note| session.format.note(Message::from_line(note)));
     if !risks.is_empty() {
         if yes || !io::stdin().is_terminal() {
             return Err(risk::refusal(&risks, "nothing was changed"));
@@ -73,27 +85,39 @@ pub(crate) async fn start_with_consent(
         ensure!(agrees(risk::question(&risks)).await?, "cancelled; nothing was changed");
     }
     let keeps_migrations = is_rollback && plan.migrations.as_ref().and_then(migrations::kept_text).is_some();
-    if keeps_migrations && !yes && risks.is_empty() {
+    let restores_secrets =
+        plan.rollback_settings.is_some_and(|settings| !settings.restored_secrets.is_empty());
+    if (undone.is_some() || keeps_migrations || restores_secrets) && !yes && risks.is_empty() {
         confirm_if_interactive(session.format, "Roll back anyway?").await?;
     }
-    // The watch ends by reporting whether requests fail.
-    let watch = watch || (keeps_migrations && is_interactive(session.format));
+    let watch = watch || is_interactive(session.format);
     let limit = if watch { Duration::MAX } else { session.timeout.unwrap_or(START_TIMEOUT) };
-    let started = timeout(limit, start(session, plan.id, watch, exception)).await;
-    started.ok().context(message!(
+    let started = timeout(limit, start(session.clone(), plan.id, watch, exception)).await;
+    let exit = started.ok().context(message!(
         "starting the rollout timed out"; hint: "see whether it runs with `relupctl rollout list`"
-    ))?
+    ))??;
+    if !is_rollback && exit == Exit::Done {
+        note_pending(&session, &plan.app).await;
+    }
+    Ok(exit)
 }
 
-fn notes(plan: &v1::Plan) -> Vec<String> {
+fn notes(plan: &v1::Plan, recent: Option<&Recent>) -> Vec<String> {
     let mut notes = Vec::new();
     if plan.goal() == v1::PlanGoal::Earlier {
         notes.push(format!("plan {}: {}", plan.id, destination(plan)));
+        if let Some(recent) = recent {
+            notes.push(format!("from {}", recent.current()));
+            notes.push(format!("to {}", recent.named(&plan.version)));
+        }
+        notes.extend(rollback_settings(plan));
         if !plan.leaving.is_empty() {
             notes.push(format!("after the rollout, {}", ending(&plan.app, &plan.leaving)));
         }
         notes.extend(passed_over(plan));
         notes.extend(migrations::plan_text(plan));
+    } else if let Some(recent) = recent {
+        notes.push(format!("restarting {} {}", plan.app, recent.current()));
     }
     notes.extend(plan_nodes::failing_and_skipped(plan));
     notes.extend(plan_nodes::holds_and_gaps(plan));

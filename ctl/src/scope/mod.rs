@@ -4,6 +4,7 @@
 
 pub(crate) mod rollout_selector;
 pub(crate) mod selectors;
+pub(crate) mod since;
 pub(crate) mod time_limit;
 
 use crate::connection::contexts::Contexts;
@@ -15,6 +16,7 @@ use clap::Args;
 use relupd_core::{bail, ensure};
 use selectors::Selectors;
 use std::path::PathBuf;
+use std::sync::Once;
 use std::time::Duration;
 
 #[derive(Debug, Args)]
@@ -64,6 +66,7 @@ pub(crate) struct Scope {
     /// Only if the command depends on it.
     pub(crate) project: Option<Project>,
     is_change: bool,
+    announcement: Once,
 }
 
 impl Scope {
@@ -86,7 +89,7 @@ impl Scope {
                 hint: "choose one with --env: {known}"
             );
         }
-        Ok(Self { global, project, is_change })
+        Ok(Self { global, project, is_change, announcement: Once::new() })
     }
 
     pub(crate) fn project(&self) -> anyhow::Result<&Project> {
@@ -148,17 +151,67 @@ impl Scope {
         Session::open(source, *output, *verbose, *timeout).await
     }
 
-    pub(crate) async fn target(&self) -> anyhow::Result<Target> {
+    /// The context that the spec names for the selected environment, or at its top if none is selected.
+    pub(crate) fn spec_context(&self) -> anyhow::Result<Option<String>> {
         let target = &self.global.target;
-        match &target.env {
-            _ if target.local => self.local().await,
-            Some(environment) => {
-                let project = self.project()?;
-                let all = project.environments().into_iter().filter_map(|name| project.context(name).ok());
-                target.clone().resolve_context(&project.context(environment)?, &Vec::from_iter(all))
-            }
-            None => target.clone().resolve(),
+        if let Some(environment) = &target.env {
+            return self.project()?.context(environment).map(Some);
         }
+        // A command that only reads works with a broken spec too, and can be pointed at any cluster.
+        if target.local || (!self.is_change && target.names_cluster_by_flag()) {
+            return Ok(None);
+        }
+        Ok(self.project_if_readable().and_then(|project| project.default_context))
+    }
+
+    /// The project in this directory, also for a command that does not depend on it.
+    pub(crate) fn project_if_readable(&self) -> Option<Project> {
+        self.project.clone().or_else(|| self.global.project().ok().flatten())
+    }
+
+    pub(crate) async fn target(&self) -> anyhow::Result<Target> {
+        let target = self.resolve().await?;
+        if self.is_change
+            && let Some(place) = self.place(&target)
+        {
+            self.announcement.call_once(|| self.global.output.note(format!("using {place}")));
+        }
+        Ok(target)
+    }
+
+    /// Names the environment and the context, unless there is only one that the user can mean.
+    fn place(&self, target: &Target) -> Option<String> {
+        let context = match target {
+            Target::Remote(remote) => remote.context.as_deref(),
+            Target::Socket(_) => None,
+        };
+        let contexts = Contexts::read().map_or(0, |contexts| contexts.names().len());
+        let environments = self.project.as_ref().map_or(0, |project| project.environments().len());
+        if contexts < 2 && environments < 2 {
+            return None;
+        }
+        match (&self.global.target.env, context) {
+            (Some(environment), Some(context)) => {
+                Some(format!("environment {environment}, in context {context}"))
+            }
+            (Some(environment), None) => Some(format!("environment {environment}")),
+            (None, Some(context)) => Some(format!("context {context}")),
+            (None, None) => None,
+        }
+    }
+
+    async fn resolve(&self) -> anyhow::Result<Target> {
+        let target = &self.global.target;
+        if target.local {
+            return self.local().await;
+        }
+        let Some(context) = self.spec_context()? else { return target.clone().resolve() };
+        let mut all = Vec::new();
+        if let Some(project) = &self.project {
+            all.extend(project.environments().into_iter().filter_map(|name| project.context(name).ok()));
+            all.extend(project.default_context.clone());
+        }
+        target.clone().resolve_context(&context, &all)
     }
 
     async fn local(&self) -> anyhow::Result<Target> {

@@ -6,7 +6,7 @@ use relupd_proto::api::v1;
 
 pub(crate) fn apps_table(apps: &[v1::App]) -> String {
     if apps.is_empty() {
-        return "no apps yet; create one with `relupctl app apply FILE`".to_owned();
+        return "no apps yet; run `relupctl deploy` in your project".to_owned();
     }
     let mut table = table(&["app", "version", "desired", "running", "healthy", "rollout"]);
     for app in apps {

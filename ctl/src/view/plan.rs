@@ -2,8 +2,9 @@
 
 use super::checks::{Grouped, checks_text, reason_text};
 use super::plan_nodes;
-use crate::output::{human, table};
+use crate::output::{human, table, with_hints};
 use relupd_core::checks::CheckName;
+use relupd_core::message;
 use relupd_proto::api::v1;
 use std::time::Duration;
 
@@ -25,6 +26,7 @@ pub(crate) fn plan_text(plan: &v1::Plan, verbose: bool) -> String {
 /// The reasons for restarts, what else the rollout does, and the check results.
 pub(crate) fn details(plan: &v1::Plan, verbose: bool) -> Vec<String> {
     let mut parts = plan_nodes::failing_and_skipped(plan);
+    parts.extend(rollback_settings(plan).iter().map(|line| with_hints(line)));
     if !plan.steps.is_empty() {
         parts.extend(methods_text(&plan.steps, verbose));
         parts.extend(plan_nodes::holds_and_gaps(plan));
@@ -62,6 +64,15 @@ pub(crate) fn details(plan: &v1::Plan, verbose: bool) -> Vec<String> {
     parts
 }
 
+/// The reasons of the checks that rule out a hot upgrade.
+pub(crate) fn restart_reasons(plan: &v1::Plan) -> Vec<String> {
+    let checks = plan.steps.iter().flat_map(current_checks);
+    checks
+        .filter(|check| check.result() == v1::CheckResult::NotHot)
+        .map(|check| check.reason.clone())
+        .collect()
+}
+
 /// The verdicts on a derived relup. Nodes are named only if their verdicts differ.
 pub(crate) fn verdicts(steps: &[v1::PlanStep]) -> Vec<String> {
     let mut grouped = Grouped::default();
@@ -92,6 +103,28 @@ pub(crate) fn revision_text(past: &v1::PastPair) -> String {
 /// The revisions that a rollback skips, one per line.
 pub(crate) fn passed_over(plan: &v1::Plan) -> Option<String> {
     human::list("skipped revisions", plan.passed_over.iter().map(revision_text))
+}
+
+/// The settings that a rollback restores and keeps, as lines that may have a hint.
+pub(crate) fn rollback_settings(plan: &v1::Plan) -> Vec<String> {
+    let Some(v1::RollbackSettings { restored_secrets, restored, kept }) = &plan.rollback_settings else {
+        return Vec::new();
+    };
+    let mut lines = Vec::new();
+    if !restored_secrets.is_empty() {
+        let warning = message!(
+            "warning: these secrets go back to their earlier values: {}", restored_secrets.join(", ");
+            hint: "if one of those has been revoked or has leaked, add --keep-settings to roll back only the code"
+        );
+        lines.push(warning.line());
+    }
+    if !restored.is_empty() {
+        lines.push(format!("these settings go back too: {}", restored.join(", ")));
+    }
+    if !kept.is_empty() {
+        lines.push(format!("these have changed since, and do not go back: {}", kept.join(", ")));
+    }
+    lines
 }
 
 /// What a plan or a rollout is for, e.g. `shop to 0.2.0`.

@@ -6,7 +6,7 @@ use relupd_proto::api::v1;
 
 pub(crate) fn releases_text(releases: &[v1::Release], now: Timestamp, verbose: bool) -> String {
     if releases.is_empty() {
-        return "no releases yet; push one with `relupctl release push FILE`".to_owned();
+        return "no releases yet; run `relupctl deploy` in your project".to_owned();
     }
     let mut table = table(&["release", "version", "relup from", "size", "pushed", "digest"]);
     for release in releases {

@@ -16,7 +16,7 @@ pub(crate) fn summary(rollout: &v1::Rollout) -> anyhow::Result<&v1::RolloutSumma
 /// A table of rollouts, followed by the reasons for those that did not complete.
 pub(crate) fn rollouts_text(rollouts: &[v1::RolloutSummary], now: Timestamp) -> String {
     if rollouts.is_empty() {
-        return "no rollouts yet; create a plan with `relupctl plan APP VERSION`".to_owned();
+        return "no rollouts yet; run `relupctl deploy` in your project".to_owned();
     }
     let mut table = table(&["rollout", "app", "version", "phase", "nodes", "started", "duration"]);
     for rollout in rollouts {

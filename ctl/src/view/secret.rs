@@ -4,7 +4,17 @@ use crate::output::{human, table};
 use jiff::Timestamp;
 use relupd_proto::api::v1;
 
-pub(crate) fn hint(secret: &v1::Secret) -> String {
+pub(crate) const fn is_pending(secret: &v1::Secret) -> bool {
+    !secret.variables.is_empty() && secret.runs != secret.version
+}
+
+/// `is_own` says whether the app is that of the project in this directory.
+pub(crate) fn apply_hint(app: &str, is_own: bool) -> String {
+    let place = if is_own { String::new() } else { format!(" in the project of {app}") };
+    format!("to apply the change, run `relupctl deploy`{place}; a restart keeps the old value")
+}
+
+pub(crate) fn hint(secret: &v1::Secret, app: &str, is_own: bool) -> String {
     let name = &secret.name;
     if secret.variables.is_empty() {
         format!(
@@ -13,21 +23,21 @@ pub(crate) fn hint(secret: &v1::Secret) -> String {
     } else if secret.runs == secret.version {
         "the app already uses this value".to_owned()
     } else {
-        "it takes effect with the next rollout".to_owned()
+        apply_hint(app, is_own)
     }
 }
 
 pub(crate) fn secrets_text(app: &str, secrets: &[v1::Secret], now: Timestamp) -> String {
     if secrets.is_empty() {
-        return format!("app {app} has no secrets; set one with `relupctl app secret set {app} NAME`");
+        return format!("app {app} has no secrets; set one with `relupctl secrets set {app} NAME`");
     }
     let mut table = table(&["secret", "set", "variables", "state"]);
     for secret in secrets {
         let state = match secret {
-            v1::Secret { version: 0, runs: 1.., .. } => "removed; in use until the next rollout",
+            v1::Secret { version: 0, runs: 1.., .. } => "removed; in use until the next deploy",
             v1::Secret { version: 0, .. } => "not set",
             v1::Secret { variables, runs: 0, .. } if variables.is_empty() => "not used",
-            v1::Secret { variables, .. } if variables.is_empty() => "in use until the next rollout",
+            v1::Secret { variables, .. } if variables.is_empty() => "in use until the next deploy",
             v1::Secret { version, runs, .. } if version == runs => "in use",
             v1::Secret { .. } => "pending rollout",
         };

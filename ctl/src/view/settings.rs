@@ -7,11 +7,13 @@ use relupd_proto::api::v1;
 
 const ONCE_PASSED: &str = "once the running version passes the checks, otherwise with the next rollout";
 
-/// ``PORT, LANG: takes effect with the next rollout, by restart: `relupctl plan shop` ``
+/// ``PORT, LANG: takes effect with the next rollout, by restart: `relupctl deploy` or `relupctl plan shop` ``
 pub(crate) fn change_text(change: &v1::SpecChange, app: &str) -> String {
     let when = match change.effect() {
         v1::Effect::Unspecified => "at a time that this relupctl is too old to show".to_owned(),
-        v1::Effect::Restart => format!("with the next rollout, by restart: `relupctl plan {app}`"),
+        v1::Effect::Restart => {
+            format!("with the next rollout, by restart: `relupctl deploy` or `relupctl plan {app}`")
+        }
         v1::Effect::OncePassed => ONCE_PASSED.to_owned(),
         v1::Effect::Leave => {
             let nodes = change.leaving.join(", ");
@@ -97,7 +99,7 @@ mod tests {
             (
                 v1::Effect::Restart,
                 "PORT LANG",
-                "PORT, LANG: takes effect with the next rollout, by restart: `relupctl plan shop`",
+                "PORT, LANG: takes effect with the next rollout, by restart: `relupctl deploy` or `relupctl plan shop`",
             ),
             (
                 v1::Effect::Leave,

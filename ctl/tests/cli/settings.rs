@@ -130,14 +130,20 @@ async fn a_settings_plan_shows_why_nodes_restart_and_which_ones_leave() {
 #[tokio::test(flavor = "multi_thread")]
 async fn restart_and_rollback_each_take_one_command() {
     let restart = |plan: &mut v1::Plan| plan.set_goal(v1::PlanGoal::Restart);
-    let daemon = planned(vec![restarts(1, "a restart was requested")], restart).listen();
+    let running = |daemon: Prepared| {
+        daemon
+            .with(v1::GetAppResponse { app: Some(app()), history: Vec::new() })
+            .with(v1::ListRolloutsResponse::default())
+            .with(v1::DiffAppResponse::default())
+    };
+    let daemon = running(planned(vec![restarts(1, "a restart was requested")], restart)).listen();
     snapshot(&daemon, "app_restart", "app restart shop --node web-1").await;
     let back = |plan: &mut v1::Plan| {
         plan.set_goal(v1::PlanGoal::Earlier);
         plan.settings = "s3".to_owned();
         plan.passed_over = vec![quarantined(past("0.3.0", 4, ""))];
     };
-    let daemon = planned(vec![step(1, passed()), step(2, passed())], back).listen();
+    let daemon = running(planned(vec![step(1, passed()), step(2, passed())], back)).listen();
     snapshot(&daemon, "rollback_dry_run", "rollback shop --dry-run").await;
     snapshot(&daemon, "rollback", "rollback shop").await;
 }

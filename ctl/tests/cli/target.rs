@@ -190,3 +190,68 @@ fn the_ci_examples_build_on_the_oldest_supported_system() {
         assert!(image.unwrap().contains("-debian-bookworm-"), "{image:?}");
     }
 }
+
+#[test]
+fn a_spec_names_its_context_for_commands_without_an_environment() {
+    let laptop = Laptop::new();
+    laptop.write("relupd.app.toml", "name = 'shop'\ncontext = 'production'\n[env.staging]");
+    laptop.uses(&[], "", ".config/relupctl/production");
+    laptop.uses(&[], "--env staging", ".config/relupctl/staging");
+    laptop.refuses(&[], "--env staging restart", "using environment staging, in context staging");
+
+    laptop.write("relupd.app.toml", "name = 'shop'\ncontext = 'production'");
+    laptop.refuses(&[], "restart", "using context production");
+    laptop.refuses(&[], "--context staging restart", "the spec uses context production");
+    laptop.write("relupd.app.toml", "name = 'shop'\ncontext = 'only-on-laptops'");
+    laptop.uses(&[("RELUPCTL_IDENTITY", "ada")], "", "ada");
+}
+
+#[test]
+fn the_default_context_is_shown_selected_and_completed() {
+    let laptop = Laptop::new();
+    let output = |arguments| {
+        let mut command = laptop.command(&[], arguments);
+        text(&command.env_remove("RELUPCTL_SOCKET").assert().success().get_output().stdout)
+    };
+    assert!(output("context").contains("there is no default"));
+    laptop.refuses(&[], "context stagign", "not found");
+    assert!(output("context staging").contains("use context staging, because it is the default"));
+    assert!(laptop.read(".config/relupctl/contexts.toml").contains("default = \"staging\""));
+    assert_eq!(output("complete -- status --context"), "production\nstaging\n");
+}
+
+#[test]
+fn no_error_quotes_a_secret_that_was_typed_as_an_argument() {
+    let laptop = Laptop::new();
+    laptop.write("relupd.app.toml", "name = 'shop'");
+    for arguments in [
+        "secrets set DB=hunter2",
+        "secrets set DB hunter2",
+        "secrets set shop DB=hunter2",
+        "secrets set shop DB hunter2",
+        "secrets set shop DB = hunter2",
+        "secrets set shop hunter2!",
+        "secrets set DB --hunter2",
+        "secrets DB=hunter2",
+        "app secret import DB=hunter2",
+        "secrets remove DB=hunter2",
+        "notify set ops https://example.com/hunter2",
+        "notify set ops --chat=https://example.com/hunter2",
+        "notify set ops --event https://example.com/hunter2",
+        "cluster hunter2hunter2hunter2hunter2hunter2hunter2",
+    ] {
+        let error = text(&laptop.command(&[], arguments).assert().failure().get_output().stderr);
+        assert!(error.contains("secret") && !error.contains("hunter2"), "{arguments}: {error}");
+    }
+}
+
+#[test]
+fn the_help_without_arguments_fits_one_screen_and_the_app_is_optional() {
+    let laptop = Laptop::new();
+    let error = |arguments| text(&laptop.command(&[], arguments).assert().code(2).get_output().stderr);
+    let help = error("");
+    assert!(help.contains("relupctl deploy") && help.contains("  rollback  "), "{help}");
+    assert!(help.lines().count() < 24 && help.lines().all(|line| line.len() <= 80), "{help}");
+    let missing = error("secrets import");
+    assert!(missing.contains("<FILE>") && !missing.contains("<APP>"), "{missing}");
+}

@@ -484,7 +484,9 @@ async fn a_rollout_is_watched_to_its_end() {
         change(GoingBack, why, vec![node(1, Reverting), back(2), node(3, Planned)]),
         change(Back, why, vec![back(1), back(2), node(3, Planned)]),
     ];
-    let daemon = Prepared::default().with(changes).with(v1::CompareMigrationsResponse::default()).listen();
+    let daemon = Prepared::default().with(changes).with(v1::CompareMigrationsResponse::default());
+    let running = v1::GetAppResponse { app: Some(app()), history: Vec::new() };
+    let daemon = daemon.with(running).with(v1::ListRolloutsResponse::default()).listen();
     snapshot(&daemon, "rollout_watch_reverted", "rollout watch r2").await;
 }
 

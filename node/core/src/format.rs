@@ -185,6 +185,9 @@ pub enum Change {
     StuckInstances,
     /// An alert has a start, a cause and an end. A proxy that is down, and a VM that is near a limit, are alerts.
     AlertDetails,
+    /// A rollback can select its revision, or keep the current settings. A release that has worked is not quarantined
+    /// for a failure in a new VM.
+    RollbackTargets,
 }
 
 impl Change {
@@ -249,7 +252,8 @@ impl Change {
             | Self::SplitMnesia
             | Self::MoreHolders
             | Self::StuckInstances
-            | Self::AlertDetails => Format::OF_0_6,
+            | Self::AlertDetails
+            | Self::RollbackTargets => Format::OF_0_6,
         }
     }
 }

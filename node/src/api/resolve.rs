@@ -2,14 +2,17 @@
 //! its rollout, and a prefix of a digest.
 
 use super::error::{forbidden, invalid, not_found, refused};
-use relupd_core::ids::{AppName, Digest, NodeId, PlanId, ReleaseName, ReleaseVersion, RolloutId};
+use super::{published, view};
+use relupd_core::ids::{AppName, Digest, NodeId, PlanId, ReleaseName, ReleaseVersion, RolloutId, SettingsId};
+use relupd_core::spec::AppSpec;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
 use relupd_core::state::node::NodeRecord;
 use relupd_core::state::purpose::Purpose;
 use relupd_core::state::rejection::Rejection;
-use relupd_core::state::release::ReleaseRecord;
+use relupd_core::state::release::{ReleaseRecord, RevisionId};
 use relupd_core::state::rollout::{Plan, Rollout};
+use relupd_core::toml_reader::nearest;
 use relupd_core::{Message, message};
 use std::str::FromStr;
 use std::sync::Arc;
@@ -35,7 +38,56 @@ pub(crate) fn node<'s>(state: &'s ClusterState, text: &str) -> Result<&'s NodeRe
 
 pub(crate) fn app<'s>(state: &'s ClusterState, text: &str) -> Result<&'s App, Status> {
     let name: AppName = parse(text)?;
-    state.apps.get(&name).ok_or_else(|| not_found(Message::of(&Rejection::NoSuchApp(name))))
+    state.apps.get(&name).ok_or_else(|| {
+        let known = Vec::from_iter(state.apps.keys().map(AppName::as_str));
+        not_found(match nearest(text, &known) {
+            Some(meant) => message!("app {name} not found"; hint: "did you mean {meant}?"),
+            None => Message::of(&Rejection::NoSuchApp(name)),
+        })
+    })
+}
+
+/// The newest revision before the current one that has this version and these settings. Either may be empty, and the ID of
+/// a commit can stand for its version.
+pub(crate) fn earlier_revision(
+    state: &ClusterState,
+    app: &App,
+    version: &str,
+    settings: &str,
+) -> Result<RevisionId, Status> {
+    const SHORT_COMMIT_ID: usize = 7;
+    let settings: Option<SettingsId> = if settings.is_empty() { None } else { Some(parse(settings)?) };
+    let has_commit = |revision: &RevisionId| {
+        version.len() >= SHORT_COMMIT_ID
+            && state.commit_of(revision).is_some_and(|commit| commit.id.starts_with(version))
+    };
+    let is_meant = |revision: &&RevisionId| {
+        (version.is_empty() || revision.version.as_str() == version || has_commit(revision))
+            && settings.is_none_or(|settings| revision.settings == settings)
+    };
+    let name = app.name();
+    let hint = format!("see `relupctl app show {name} --history`");
+    // Repeating a rollback that kept the settings must not restore the old ones.
+    if let Some(current) = app.current.as_ref().filter(|current| !version.is_empty() && is_meant(current)) {
+        return Err(refused(message!(
+            "app {name} already runs {}", current.version;
+            hint: "to restore its earlier settings, {hint}, and add --settings"
+        )));
+    }
+    let history = app.history.iter().rev().map(|past| &past.revision);
+    let Some(found) = history.filter(|revision| Some(*revision) != app.current.as_ref()).find(is_meant)
+    else {
+        let wanted = format!("{version} {}", settings.map(|id| id.to_string()).unwrap_or_default());
+        return Err(not_found(message!(
+            "the history of app {name} has no earlier revision {}", wanted.trim();
+            hint: "{hint}; to deploy a version that was undone, run `relupctl deploy VERSION`"
+        )));
+    };
+    state.refuse_quarantined(&found.release()).map_err(|rejection| refused(Message::of(&rejection)))?;
+    match view::settings::unusable(state, found).as_str() {
+        "" => Ok(found.clone()),
+        reason => Err(refused(message!("cannot roll back to {}: {reason}", found.version))),
+    }
 }
 
 pub(crate) fn plan<'s>(state: &'s ClusterState, text: &str) -> Result<&'s Plan, Status> {
@@ -114,7 +166,7 @@ pub(crate) fn rollout<'s>(state: &'s ClusterState, text: &str) -> Result<&'s Rol
     newest.map(Arc::as_ref).ok_or_else(|| {
         not_found(message!(
             "no rollout{} exists yet", of(text);
-            hint: "start one with `relupctl plan APP VERSION` and `relupctl rollout start APP`"
+            hint: "run `relupctl deploy` in your project"
         ))
     })
 }
@@ -158,11 +210,22 @@ fn of(text: &str) -> String {
     if text.is_empty() { String::new() } else { format!(" of {text}") }
 }
 
-/// Finds a quarantined manifest by a unique prefix of its digest.
+/// Finds a quarantined manifest by its version, or by a unique prefix of its digest.
 pub(crate) fn quarantined(state: &ClusterState, text: &str) -> Result<Digest, Status> {
     const MIN_DIGITS: usize = 4;
+    let of_version = state.quarantine.iter().filter(|(_, quarantine)| quarantine.version.as_str() == text);
+    match Vec::from_iter(of_version)[..] {
+        [] => {}
+        [(digest, _)] => return Ok(*digest),
+        _ => {
+            return Err(invalid(message!(
+                "several quarantined releases have version {text}";
+                hint: "pass the digest that `relupctl quarantine list` shows"
+            )));
+        }
+    }
     let text = text.to_ascii_lowercase();
-    if text.len() < MIN_DIGITS {
+    if text.len() < MIN_DIGITS && text.chars().all(|c| c.is_ascii_hexdigit()) {
         return Err(invalid(format!("the digest must have at least {MIN_DIGITS} digits")));
     }
     let found: Vec<&Digest> =
@@ -188,37 +251,23 @@ pub(crate) fn reason(text: &str) -> Result<Option<String>, Status> {
 }
 
 /// Parses a spec, and checks that the caller may set it, that the cluster can store it and that this host knows its
-/// time zones.
+/// time zones. Also returns the warnings about it.
 pub(crate) fn spec(
     state: &ClusterState,
     text: &str,
     is_admin: bool,
-) -> Result<relupd_core::spec::AppSpec, Status> {
+) -> Result<(AppSpec, Vec<String>), Status> {
     let mut spec = relupd_core::spec::parse(text).map_err(|errors| invalid(errors.to_string()))?;
     if state.format.has(relupd_core::format::Change::FailingFirst) {
         spec.upgrade.explicit = relupd_core::spec::ExplicitRefusals::in_text(text);
     }
     spec.check_format(state.format).map_err(refused)?;
-    if !is_admin {
-        refuse_new_services(state, &spec)?;
-    }
-    let applied = state.apps.get(&spec.name).map(|app| app.spec.upgrade.window.as_slice());
-    crate::window::check(&spec.upgrade.window, applied.unwrap_or_default())
+    let applied = state.apps.get(&spec.name).map(|app| &app.spec);
+    let of_services = published::reconcile(applied, &mut spec, is_admin).map_err(forbidden)?;
+    let windows = applied.map(|applied| applied.upgrade.window.as_slice());
+    crate::window::check(&spec.upgrade.window, windows.unwrap_or_default())
         .map_err(|problem| invalid(problem.context("upgrade.window")))?;
-    Ok(spec)
-}
-
-/// A service publishes a port that its owner has kept on loopback. Operators can still deploy a spec that has one.
-fn refuse_new_services(state: &ClusterState, spec: &relupd_core::spec::AppSpec) -> Result<(), Status> {
-    let applied = state.apps.get(&spec.name).and_then(|app| app.spec.proxy.as_ref());
-    for (name, address) in spec.proxy.iter().flat_map(|proxy| &proxy.services) {
-        if applied.and_then(|proxy| proxy.services.get(name)) != Some(address) {
-            let refusal = message!(
-                "only an admin can publish {address} as {name}";
-                hint: "have an admin deploy this spec once, or remove the entry from `proxy.services`"
-            );
-            return Err(forbidden(refusal));
-        }
-    }
-    Ok(())
+    let mut warnings = view::settings::ignored(&spec, state.format);
+    warnings.extend(of_services.iter().map(Message::line));
+    Ok((spec, warnings))
 }

@@ -19,7 +19,6 @@ use crate::error::Context as _;
 use crate::error::exit::Exit;
 use crate::files;
 use crate::output::human;
-use crate::project::Project;
 use crate::prompt::confirm::{confirm_if_interactive, confirmed};
 use crate::rollout::plan;
 use crate::rollout::start::Override;
@@ -39,8 +38,8 @@ pub(crate) enum Command {
     Daemon(DaemonCommand),
     /// Prepare this host to run an app (requires root)
     ///
-    /// Run this on each of the app's hosts before the first rollout there. It creates the app's user, release root and
-    /// systemd unit, and does not need a running daemon. It is safe to run again: only what differs is changed.
+    /// `relupctl setup` runs this on each host for you. It creates the app's user, release root and systemd unit, and
+    /// does not need a running daemon. It is safe to run again: only what differs is changed.
     #[command(after_long_help = "Example:\n  relupctl app setup shop")]
     Setup(setup::SetupArgs),
 }
@@ -50,8 +49,8 @@ pub(crate) enum Command {
 pub(crate) enum DaemonCommand {
     /// Create or update an app from a spec file
     ///
-    /// Run this before an app's first rollout and after every change to its spec. It restarts nothing, and reports when
-    /// each change will take effect.
+    /// `relupctl deploy` applies the project's spec for you. Use this to deploy step by step. It restarts nothing, and
+    /// reports when each change will take effect.
     #[command(after_long_help = "Example:\n  relupctl app apply app.toml")]
     Apply {
         /// Spec file, in TOML
@@ -75,7 +74,7 @@ pub(crate) enum DaemonCommand {
     },
     /// Show spec changes that are not deployed yet
     ///
-    /// Run this after `relupctl app apply` to see what the next rollout will change. For variables that are set on a
+    /// Use this to see what the next deploy will apply, such as a new secret. For variables that are set on a
     /// host, only the names are shown.
     #[command(after_long_help = "Example:\n  relupctl app diff shop")]
     Diff {
@@ -151,8 +150,8 @@ pub(crate) enum DaemonCommand {
     },
     /// Perform a rolling restart of an app
     ///
-    /// Use this when the app needs a fresh start, for example after a change on the host. The restart is an ordinary
-    /// rollout: it halts if a node does not become healthy.
+    /// Use this when the app needs a fresh start, for example after a change on the host. It keeps the current
+    /// settings and secrets, and halts if a node does not become healthy.
     #[command(after_long_help = "Example:\n  relupctl app restart shop --node web-2")]
     Restart(RestartArgs),
     /// Take over an app that was started outside relupd
@@ -243,7 +242,7 @@ pub(crate) struct RestartArgs {
     /// Restart only on this node (name or ID)
     #[arg(long)]
     node: Option<String>,
-    /// Watch the rollout until it finishes
+    /// Watch the rollout until it finishes [default on a terminal]
     #[arg(long, short)]
     watch: bool,
     #[command(flatten)]
@@ -284,7 +283,8 @@ pub(crate) enum Shortcut {
     Secrets(secret::Command),
     /// Perform a rolling restart of an app
     ///
-    /// The restart halts if a node does not become healthy. It is short for `relupctl app restart APP`.
+    /// It keeps the current settings and secrets, and halts if a node does not become healthy. To apply new ones, run
+    /// `relupctl deploy`. It is short for `relupctl app restart APP`.
     #[command(after_long_help = "Example:\n  relupctl restart shop --watch")]
     Restart(RestartArgs),
 }
@@ -347,12 +347,7 @@ pub(crate) async fn run(command: DaemonCommand, scope: &Scope) -> anyhow::Result
         DaemonCommand::Console(arguments) => console::run(arguments, &session).await?,
         DaemonCommand::Rpc(arguments) => return rpc::run(arguments, &session).await,
         DaemonCommand::Run(arguments) => return one_off::run(arguments, &session, scope).await,
-        DaemonCommand::Secret(command) => {
-            let neighbors = scope.project.iter().flat_map(Project::neighbors);
-            let others = neighbors.filter_map(|spec| spec.app(scope.global.environment()));
-            let own = Vec::from_iter(scope.own_app().into_iter().chain(others));
-            secret::run(command, &session, &own).await?;
-        }
+        DaemonCommand::Secret(command) => secret::run(command, &session, scope).await?,
         DaemonCommand::Certificate(command) => certificate::run(command, &session).await?,
         DaemonCommand::Start { app } => {
             let started = answer(apps.start_app(v1::StartAppRequest { name: app }).await)?;
@@ -414,7 +409,9 @@ async fn apply(session: &Session, scope: &Scope, file: &Path) -> anyhow::Result<
     unheeded.iter().for_each(|note| session.format.note(Message::from_line(note).context("note")));
     let v1::App { name, current, .. } = applied.app;
     if current.is_empty() {
-        session.format.note(format!("push a release, then deploy it with `relupctl plan {name} VERSION`"));
+        session.format.note(format!(
+            "run `relupctl deploy` in its project, or push a release and run `relupctl plan {name} VERSION`"
+        ));
     }
     Ok(())
 }

@@ -32,6 +32,14 @@ pub(crate) struct Arguments {
 fn split(mut words: Vec<String>, own: Option<String>) -> Result<(String, Vec<String>), Message> {
     let is_command =
         |words: &[String]| words.first().is_some_and(|word| word == "eval" || word.contains('/'));
+    let mut before_command = words.iter().take(2).take_while(|word| *word != "eval" && !word.contains('/'));
+    let is_mix_task =
+        before_command.any(|word| word == "mix") && !is_command(words.get(1..).unwrap_or_default());
+    ensure!(
+        !is_mix_task,
+        "a release has no mix, so it cannot run a mix task";
+        hint: "call a function of the app instead, as in `relupctl run eval 'MyApp.Release.migrate()'`"
+    );
     let app = if words.is_empty() || is_command(&words) { own } else { Some(words.remove(0)) };
     ensure!(
         is_command(&words) && words != ["eval"],
@@ -186,8 +194,11 @@ mod tests {
         assert_eq!(parse("blog eval seed()", Some("shop")).unwrap(), "blog: eval seed()");
         assert_eq!(parse("blog ./migrate", None).unwrap(), "blog: ./migrate");
         assert_eq!(parse("eval seed()", None).unwrap_err(), "no app given");
-        for line in ["shop", "migrate", "shop migrate", "eval", "mix ecto.migrate"] {
+        for line in ["shop", "migrate", "shop migrate", "eval"] {
             assert_eq!(parse(line, Some("shop")).unwrap_err(), "no command to run", "{line}");
+        }
+        for line in ["mix ecto.migrate", "shop mix run priv/seeds.exs", "mix run priv/seeds.exs"] {
+            assert!(parse(line, Some("shop")).unwrap_err().starts_with("a release has no mix"), "{line}");
         }
     }
 }

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 #[derive(Debug, Args)]
 pub(crate) struct DeployArgs {
-    /// Archive or directory of a release to deploy instead of building one
+    /// Archive, directory or uploaded version of a release to deploy instead of building one
     #[arg(conflicts_with = "from")]
     pub(super) release: Option<PathBuf>,
     /// Deploy the release that runs in this environment, without building
@@ -33,6 +33,12 @@ pub(crate) struct DeployArgs {
     /// Run the spec's tasks even if the rollout changes only settings, as after a move to a restored database
     #[arg(long)]
     pub(super) run_tasks: bool,
+    /// Do nothing if a later commit is already deployed, as in a CI job that runs late
+    #[arg(long)]
+    pub(super) only_newer: bool,
+    /// Wait for a rollout that is in progress, instead of failing
+    #[arg(long)]
+    pub(super) wait: bool,
     /// Continue even if somebody else deploys or rolls back while this command runs
     #[arg(long)]
     pub(super) force: bool,

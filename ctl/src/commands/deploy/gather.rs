@@ -3,7 +3,7 @@
 
 use super::args::DeployArgs;
 use super::decision::{self, Facts, NOTHING};
-use super::{address, reverts, secrets};
+use super::{address, only_newer, reverts, secrets};
 use crate::build::{self, reuse};
 use crate::connection::{Session, answer, present};
 use crate::error::Context as _;
@@ -20,24 +20,43 @@ use relupd_core::spec::ExplicitRefusals;
 use relupd_core::state::rejection::Rejection;
 use relupd_core::{Message, ensure};
 use relupd_proto::api::v1;
+use std::path::Path;
 
 enum ReleaseSource {
     Deployed(Box<v1::Release>),
     Offered(Box<upload::Candidate>),
 }
 
+impl ReleaseSource {
+    fn commit(&self) -> Option<&v1::Commit> {
+        match self {
+            Self::Deployed(release) => release.commit.as_ref(),
+            Self::Offered(candidate) => candidate.offer.commit.as_ref(),
+        }
+    }
+}
+
+/// `None` if `--only-newer` finds a later commit deployed.
 pub(super) async fn facts(
     args: &DeployArgs,
     scope: &Scope,
     selected: &Selected,
     session: &Session,
-) -> anyhow::Result<Facts> {
+) -> anyhow::Result<Option<Facts>> {
     let spec = &selected.spec;
     let project = scope.project()?;
     let target = &scope.global.target;
-    let (caller, at_start) = tokio::join!(deployer(session), Deployed::read(session, &spec.name));
+    let (caller, at_start) = tokio::join!(deployer(session), Deployed::read(session, &spec.name, args.wait));
     let caller = caller?;
     let at_start = at_start?;
+    let git = Git(project.directory());
+    let builds = args.release.is_none() && args.from.is_none();
+    if args.only_newer
+        && builds
+        && only_newer::is_superseded(session, git, &at_start, &only_newer::commit(git, None)?)?
+    {
+        return Ok(None);
+    }
     // Each request takes a round trip, so they run together. Their errors keep their order.
     let (allowed, has_secrets) = tokio::join!(
         refuse_early(args, selected, at_start.app.as_ref(), session),
@@ -46,20 +65,25 @@ pub(super) async fn facts(
     allowed.and(has_secrets)?;
     let source = source(args, scope, selected, at_start.app.as_ref(), session).await?;
 
-    let deployed = Deployed::read(session, &spec.name).await?;
-    let overtaken = decision::overtaken(args, deployed.change_since(&at_start))?;
+    let deployed = Deployed::read(session, &spec.name, args.wait).await?;
+    let mut change = deployed.change_since(&at_start);
+    if args.only_newer {
+        let next = only_newer::commit(git, source.commit().filter(|_| !builds))?;
+        if only_newer::is_superseded(session, git, &deployed, &next)? {
+            return Ok(None);
+        }
+        change = change.filter(|_| !deployed.has_advanced_toward(&at_start, git, &next));
+    }
+    let overtaken = decision::overtaken(args, change)?;
     let app = deployed.app.as_ref();
-    let commit = app.and_then(|app| app.commit.as_ref());
-    let mut missing_work = None;
+    let commit = deployed.commit();
+    let missing_work = source.commit().and_then(|next| deployed.missing_work(git, next, &caller));
+    let missing_work = missing_work.filter(|_| !builds || matches!(source, ReleaseSource::Offered(_)));
     let release = match source {
         ReleaseSource::Deployed(release) => *release,
         ReleaseSource::Offered(candidate) => {
             let offer = &candidate.offer;
-            if let Some(next) = &offer.commit {
-                missing_work = deployed.missing_work(Git(project.directory()), next, &caller);
-            }
-            let has_own_recipe =
-                args.release.is_none() && args.from.is_none() && selected.build.command.is_none();
+            let has_own_recipe = builds && selected.build.command.is_none();
             let origin = cookie::Origin::of(offer, project.directory(), commit, has_own_recipe);
             upload::push(session, spec, app, *candidate, origin, args.lifts()).await?
         }
@@ -95,7 +119,7 @@ pub(super) async fn facts(
                 .map(Message::from);
     }
     let unchecked_origins = address::unchecked_origins(project.directory(), spec);
-    Ok(Facts {
+    Ok(Some(Facts {
         deployed,
         release,
         planned,
@@ -107,7 +131,7 @@ pub(super) async fn facts(
         incomplete_checks,
         missing_proxy,
         unchecked_origins,
-    })
+    }))
 }
 
 async fn source(
@@ -120,9 +144,12 @@ async fn source(
     let project = scope.project()?;
     let mut base = None;
     let offer = if let Some(file) = &args.release {
+        if let Some(release) = uploaded(session, selected, file).await? {
+            return Ok(ReleaseSource::Deployed(Box::new(release)));
+        }
         Offer::of_file(file.clone()).await?
     } else if let Some(environment) = &args.from {
-        running_in(environment, scope).await?
+        running_in(environment, scope, args.wait).await?
     } else if let Some(app) = app
         && let Some(release) =
             reuse::deployed_release(session, project, scope.global.environment(), selected, app).await
@@ -141,6 +168,20 @@ async fn source(
     };
     offer.skipped_directories().into_iter().for_each(|note| session.format.note(note));
     Ok(ReleaseSource::Offered(Box::new(upload::Candidate { offer, base })))
+}
+
+/// The release that has this word as its version, unless the word is a path.
+async fn uploaded(
+    session: &Session,
+    selected: &Selected,
+    word: &Path,
+) -> anyhow::Result<Option<v1::Release>> {
+    let Some(version) = word.to_str().filter(|version| !word.exists() && !version.contains('/')) else {
+        return Ok(None);
+    };
+    let request = v1::ListReleasesRequest { name: selected.spec.release.to_string() };
+    let listed = answer(session.releases().list_releases(request).await)?;
+    Ok(listed.releases.into_iter().find(|release| release.version == version))
 }
 
 /// The caller. Fails if this cluster takes no deploy from them.
@@ -195,13 +236,13 @@ async fn refuse_early(
 }
 
 /// The release that another environment is committed to.
-async fn running_in(environment: &str, scope: &Scope) -> anyhow::Result<Offer> {
+async fn running_in(environment: &str, scope: &Scope, waits: bool) -> anyhow::Result<Offer> {
     let (project, global) = (scope.project()?, &scope.global);
     ensure!(global.target.env.as_deref() != Some(environment), "--from and --env name the same environment");
     let found = async {
         let session = scope.connect_to_source(environment).await?;
         deployer(&session).await?;
-        let app = Deployed::read(&session, &project.select(Some(environment))?.spec.name).await?.app;
+        let app = Deployed::read(&session, &project.select(Some(environment))?.spec.name, waits).await?.app;
         let app = app.filter(|app| !app.current.is_empty()).context("nothing has been deployed there")?;
         Offer::of_cluster(session, app).await
     };

@@ -6,6 +6,7 @@ mod args;
 mod decision;
 mod gather;
 mod https;
+mod only_newer;
 mod peers;
 mod proxies;
 mod reverts;
@@ -20,7 +21,8 @@ use crate::project::Selected;
 use crate::prompt::confirm::agrees;
 use crate::prompt::risk;
 use crate::rollout::deployed::Deployed;
-use crate::rollout::start::start;
+use crate::rollout::watch::Background;
+use crate::rollout::{start, watch};
 use crate::scope::Scope;
 use crate::view;
 use crate::view::certificate::note_problems;
@@ -28,6 +30,9 @@ use decision::{Decision, NOTHING, Next};
 use relupd_core::{bail, ensure};
 use relupd_proto::api::v1;
 use std::io::{self, IsTerminal as _};
+
+const SPEC_STAYS: &str =
+    "note: the cluster keeps the new spec for the next rollout; fix it or undo it, and deploy again";
 
 pub(crate) async fn run(args: DeployArgs, scope: &Scope) -> anyhow::Result<Exit> {
     suggestions::deploy_with(args.repeated());
@@ -41,7 +46,7 @@ pub(crate) async fn run(args: DeployArgs, scope: &Scope) -> anyhow::Result<Exit>
         let session = scope.connect().await?;
         anyhow::Ok((prepare(&args, scope, &selected, &session).await?, session))
     };
-    let (next, session) = tokio::select! {
+    let (prepared, session) = tokio::select! {
         // The build tool gets the signal too, and must not be reported as failed.
         biased;
         _ = tokio::signal::ctrl_c() => {
@@ -50,15 +55,16 @@ pub(crate) async fn run(args: DeployArgs, scope: &Scope) -> anyhow::Result<Exit>
         }
         prepared = Box::pin(prepared) => prepared?,
     };
+    let Some((next, shown_reasons)) = prepared else { return Ok(Exit::Done) };
     let (format, is_local) = (session.format, scope.global.target.local);
     let is_idle = matches!(next, Next::End);
     let exit = match next {
         Next::Start { plan, changes_spec } => {
-            let exit = start(session.clone(), plan, true, args.exception.clone()).await?;
-            if changes_spec && matches!(exit, Exit::Refused | Exit::Halted) {
-                format.note("note: the cluster keeps the new spec for the next rollout; fix it or undo it, and deploy again");
-            }
-            exit
+            let started = start::request(&session, plan, args.exception.clone()).await?;
+            let background =
+                Background { shown_reasons, note_on_failure: changes_spec.then_some(SPEC_STAYS) };
+            watch::run_after(session.clone(), view::rollout::summary(&started)?.id.clone(), background)
+                .await?
         }
         Next::ApplySpec => {
             answer(session.apps().apply_app(v1::ApplyAppRequest { spec: selected.text.clone() }).await)?;
@@ -78,8 +84,8 @@ pub(crate) async fn run(args: DeployArgs, scope: &Scope) -> anyhow::Result<Exit>
         let app = https::wait(&session, &selected.spec).await;
         proxied = Some(proxies::confirm(&session, app).await?);
     }
-    if is_local {
-        format.note(address::local(scope.project()?, &selected.spec, exit == Exit::Done && !args.dry_run)?);
+    if is_local && exit == Exit::Done {
+        format.note(address::local(scope.project()?, &selected.spec, !args.dry_run)?);
     } else if let Some(app) = proxied {
         note_problems(format, &app);
         let warnings = https::wait_for_hosts(&session, &app).await;
@@ -94,15 +100,16 @@ pub(crate) async fn run(args: DeployArgs, scope: &Scope) -> anyhow::Result<Exit>
     Ok(exit)
 }
 
-/// Gathers the facts, shows the plan, and asks whether to continue.
+/// Gathers the facts, shows the plan, and asks whether to continue. Also returns the reasons for a restart that it has
+/// shown. `None` if a later commit is deployed.
 async fn prepare(
     args: &DeployArgs,
     scope: &Scope,
     selected: &Selected,
     session: &Session,
-) -> anyhow::Result<Next> {
+) -> anyhow::Result<Option<(Next, Vec<String>)>> {
     let spec = &selected.spec;
-    let facts = gather::facts(args, scope, selected, session).await?;
+    let Some(facts) = gather::facts(args, scope, selected, session).await? else { return Ok(None) };
     let app = facts.deployed.app.as_ref();
     let preview = decision::preview(spec, &facts);
     session.format.print_next(&preview, |preview| view::deploy::preview(preview, app, session.verbose))?;
@@ -115,9 +122,10 @@ async fn prepare(
     // spec that is applied without a plan.
     if next != Next::End
         && !args.force
-        && let Some(risk) = Deployed::read(session, &spec.name).await?.change_since(&facts.deployed)
+        && let Some(risk) =
+            Deployed::read(session, &spec.name, args.wait).await?.change_since(&facts.deployed)
     {
         return Err(risk::refusal(&[risk], NOTHING));
     }
-    Ok(next)
+    Ok(Some((next, facts.planned.plan.as_ref().map(view::plan::restart_reasons).unwrap_or_default())))
 }

@@ -98,9 +98,10 @@ pub(crate) enum QuarantineCommand {
     /// Lift a quarantine so that the release can be deployed again
     ///
     /// Use this if the failure was not caused by the release.
-    #[command(after_long_help = "Example:\n  relupctl quarantine lift 348ac3e73c72")]
+    #[command(after_long_help = "Example:\n  relupctl quarantine lift 1.4.0+g9f2c1ab")]
     Lift {
-        /// Digest of the release, or a prefix of it
+        /// Version of the release, its digest, or a prefix of that
+        #[arg(value_name = "RELEASE")]
         digest: String,
     },
 }

@@ -147,10 +147,9 @@ fn load_access(scope: &Scope) -> anyhow::Result<Access> {
         "setup takes its hosts as arguments";
         hint: "drop --ssh, or unset RELUPCTL_SSH"
     );
-    let Some(environment) = &target.env else { return Access::load(target.context.clone(), false) };
-    let context = scope.project()?.context(environment)?;
+    let Some(context) = scope.spec_context()? else { return Access::load(target.context.clone(), false) };
     target.expect_context(&context)?;
-    Access::load(Some(context), true)
+    Access::load(Some(context), target.env.is_some())
 }
 
 /// A host that only the context names may be a jump host, or deleted, so it does not fail the command.

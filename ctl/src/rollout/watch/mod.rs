@@ -4,6 +4,7 @@
 mod lines;
 mod live;
 
+use super::recent::Recent;
 use crate::connection::{Session, present};
 use crate::error::exit::{Exit, ServerError};
 use crate::output::{self, OutputFormat, human};
@@ -22,13 +23,30 @@ const RETRY_EVERY: Duration = Duration::from_millis(500);
 const RETRIES: u32 = 120;
 
 /// `rollout` is a rollout ID, an app name, or empty for the rollout in progress.
-pub(crate) async fn run(mut session: Session, rollout: String) -> anyhow::Result<Exit> {
+pub(crate) async fn run(session: Session, rollout: String) -> anyhow::Result<Exit> {
+    run_after(session, rollout, Background::default()).await
+}
+
+/// What the command that started the rollout adds to the watch.
+#[derive(Default)]
+pub(crate) struct Background {
+    /// The reasons for a restart that the plan has already shown.
+    pub(crate) shown_reasons: Vec<String>,
+    /// Printed if the rollout is refused or rolled back.
+    pub(crate) note_on_failure: Option<&'static str>,
+}
+
+pub(crate) async fn run_after(
+    mut session: Session,
+    rollout: String,
+    background: Background,
+) -> anyhow::Result<Exit> {
     let (format, limit) = (session.format, session.timeout.unwrap_or(Duration::MAX));
-    let mut watch = Watch { view: View::new(format, session.verbose), rollout, ended: None };
+    let mut watch = Watch { view: View::new(format, session.verbose), rollout, background, ended: None };
     let why = tokio::select! {
         ended = watch.until_terminal(&mut session) => {
             let exit = ended?;
-            watch.finish(&session).await;
+            watch.finish(&session, exit).await;
             return Ok(exit);
         }
         interrupted = tokio::signal::ctrl_c() => interrupted.map(|()| "stopped watching".to_owned())?,
@@ -46,18 +64,42 @@ struct Watch {
     view: View,
     /// The user's selector, replaced by the ID after the first response so that the watch stays on the same rollout.
     rollout: String,
+    background: Background,
     ended: Option<v1::Rollout>,
 }
 
 impl Watch {
     /// The rollout has ended, so Ctrl-C no longer changes the exit code.
-    async fn finish(&self, session: &Session) {
+    async fn finish(&self, session: &Session, exit: Exit) {
         self.view.clear();
         let Some(rollout) = &self.ended else { return };
         tokio::select! {
-            () = super::migrations::report_after_rollback(session, rollout) => {}
+            () = self.report(session, rollout, exit) => {}
             _ = tokio::signal::ctrl_c() => {}
         }
+    }
+
+    async fn report(&self, session: &Session, rollout: &v1::Rollout, exit: Exit) {
+        super::migrations::report_after_rollback(session, rollout).await;
+        if let (Exit::Refused | Exit::Halted, Some(note)) = (exit, self.background.note_on_failure) {
+            session.format.note(note);
+        }
+        if exit != Exit::Done
+            && let Some(summary) = &rollout.summary
+            && let Some(recent) = Recent::after(session, &summary.app, &rollout.nodes).await
+        {
+            session.format.note(recent.serving());
+        }
+    }
+
+    /// The rollout without the reasons for a restart that the operator has already read.
+    fn without_shown_reasons(&self, rollout: &v1::Rollout) -> v1::Rollout {
+        let is_shown = |check: &v1::Check| {
+            check.result() == v1::CheckResult::NotHot && self.background.shown_reasons.contains(&check.reason)
+        };
+        let mut rollout = rollout.clone();
+        rollout.nodes.iter_mut().for_each(|node| node.checks.retain(|check| !is_shown(check)));
+        rollout
     }
 
     async fn until_terminal(&mut self, session: &mut Session) -> anyhow::Result<Exit> {
@@ -102,7 +144,7 @@ impl Watch {
             self.rollout.clone_from(&summary(rollout)?.id);
             self.view.show(&change)?;
             if let Some(exit) = Exit::of_phase(summary(rollout)?.phase()) {
-                self.view.end(rollout, session)?;
+                self.view.end(&self.without_shown_reasons(rollout), session)?;
                 self.ended = Some(rollout.clone());
                 return Ok(Ok(exit));
             }

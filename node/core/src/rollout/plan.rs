@@ -28,10 +28,20 @@ pub enum Goal {
     Settings,
     /// The same revision in a new VM, on one node or on all.
     Restart { only: Option<NodeId> },
-    /// The most recent usable revision before the current one.
-    Earlier,
+    /// A revision from the app's history.
+    Earlier {
+        /// Defaults to the most recent usable revision before the current one.
+        to: Option<RevisionId>,
+        /// Only the release goes back.
+        keeps_settings: bool,
+    },
     /// Restart an unmanaged app under relupd, at the same version.
     Adopt,
+}
+
+impl Goal {
+    /// A plain rollback.
+    pub const PREVIOUS: Self = Self::Earlier { to: None, keeps_settings: false };
 }
 
 /// A plan without an id; `SavePlan` assigns one.
@@ -118,7 +128,7 @@ pub fn draft(state: &ClusterState, name: &AppName, goal: &Goal) -> Result<Draft,
     let steps = steps(state, app, goal, &target);
     let leaving = match goal {
         Goal::Restart { .. } | Goal::Adopt => Vec::new(),
-        Goal::Version(_) | Goal::Settings | Goal::Earlier => state.misplaced(app),
+        Goal::Version(_) | Goal::Settings | Goal::Earlier { .. } => state.misplaced(app),
     };
     let runs_tasks = matches!(goal, Goal::Version(_))
         && !app.spec.programs.tasks.is_empty()
@@ -141,7 +151,7 @@ pub fn draft(state: &ClusterState, name: &AppName, goal: &Goal) -> Result<Draft,
         basis: app.basis,
         to: target.release.id.with(target.settings),
         steps,
-        purpose: if *goal == Goal::Earlier { Purpose::Rollback } else { Purpose::Roll },
+        purpose: if matches!(goal, Goal::Earlier { .. }) { Purpose::Rollback } else { Purpose::Roll },
         renews_settings: target.renews_settings,
         leaving,
         runs_tasks,
@@ -171,7 +181,7 @@ fn step_of(
         Goal::Restart { .. } => restart_of(state, app, node, target),
         Goal::Adopt => step_to(state, app, node, target)
             .filter(|step| step.because == FactOrText::Fact(Because::Adopted)),
-        Goal::Version(_) | Goal::Settings | Goal::Earlier => step_to(state, app, node, target),
+        Goal::Version(_) | Goal::Settings | Goal::Earlier { .. } => step_to(state, app, node, target),
     }
 }
 
@@ -212,12 +222,8 @@ fn target<'a>(state: &'a ClusterState, app: &App, goal: &Goal) -> Result<Target<
             Some(current) => return returned(current),
             None => found_release(state, app)?,
         },
-        Goal::Earlier => {
-            let revision = state
-                .earlier_revisions(app)
-                .next()
-                .ok_or_else(|| Rejection::NoEarlierRevision { app: name() })?;
-            return returned(revision);
+        Goal::Earlier { to, keeps_settings } => {
+            return returned(&rollback_target(state, app, to.as_ref(), *keeps_settings)?);
         }
     };
     let runs_spec = |settings: &SettingsId| {
@@ -239,6 +245,27 @@ fn target<'a>(state: &'a ClusterState, app: &App, goal: &Goal) -> Result<Target<
         return Err(Rejection::SecretsNotSet { app: name(), names: unset });
     }
     Ok(Target { release, settings, renews_settings, spec: app.spec.clone() })
+}
+
+fn rollback_target(
+    state: &ClusterState,
+    app: &App,
+    selected: Option<&RevisionId>,
+    keeps_settings: bool,
+) -> Result<RevisionId, Rejection> {
+    if (selected.is_some() || keeps_settings) && !state.format.has(Change::RollbackTargets) {
+        return Err(Rejection::FormatNotRaised {
+            needs: Change::RollbackTargets.since(),
+            format: state.format,
+        });
+    }
+    let kept = app.current.as_ref().filter(|_| keeps_settings);
+    // With the current settings, an earlier revision of the current release would change nothing.
+    let is_change = |earlier: &&RevisionId| kept.is_none_or(|current| !earlier.is_of(&current.release()));
+    let revision = selected
+        .or_else(|| state.earlier_revisions(app).find(is_change))
+        .ok_or_else(|| Rejection::NoEarlierRevision { app: app.name().clone() })?;
+    Ok(revision.release().with(kept.unwrap_or(revision).settings))
 }
 
 /// The one version that all nodes run without relupd.

@@ -122,8 +122,9 @@ impl AppSpec {
         let misplaced = self.environment.keys().filter(is_setting).map(|name| {
             format!("`{name}` is in `[environment]`, so it only sets an environment variable; to set the spec's `{name}`, move it above the first [section]")
         });
-        let mistyped = self.environment.iter().filter(|(_, value)| value.contains("{{secrets.")).map(|(name, _)| {
-            format!("`{{{{secrets.NAME}}}}` in {name} is passed to the app literally; to insert a secret, use `{{{{secret.NAME}}}}`")
+        let mistyped = self.environment.iter().filter_map(|(name, value)| {
+            let reference = super::Reference::find(value)?;
+            Some(format!("{name} seems to contain {reference}, but is passed to the app literally; to insert a secret, use `{{{{secret.NAME}}}}`"))
         });
         let no_canary = (self.upgrade.canary == 0 && self.upgrade.canary_bake.is_some()).then(|| {
             "`canary_bake` has no effect with `canary = 0`; `bake` applies to every node".to_owned()

@@ -159,9 +159,10 @@ pub(super) fn environment_name(name: &str) -> Result<(), Message> {
 /// Why a secret cannot be set.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, miette::Diagnostic)]
 pub enum InvalidSecret {
-    #[error("{0:?} is not a valid secret name")]
+    // The text may be the value, so it is not quoted.
+    #[error("the name of the secret is not valid")]
     #[diagnostic(help("use only A-Z a-z 0-9 _, and no leading digit"))]
-    Name(String),
+    Name,
     #[error("the value is empty")]
     #[diagnostic(help("check that the command that produces it succeeded"))]
     Empty,
@@ -179,11 +180,13 @@ pub enum InvalidSecret {
 /// Linux limits a variable to 128 KiB. This leaves room for the text around the secret.
 const MAX_SECRET: usize = 64 << 10;
 
+pub fn check_secret_name(name: &str) -> Result<(), InvalidSecret> {
+    environment_name(name).map(drop).map_err(|_| InvalidSecret::Name)
+}
+
 /// Checks that a secret fits in an environment variable. The error never quotes the value.
 pub fn check_secret(name: &str, value: &[u8]) -> Result<(), InvalidSecret> {
-    if environment_name(name).is_err() {
-        return Err(InvalidSecret::Name(name.to_owned()));
-    }
+    check_secret_name(name)?;
     match std::str::from_utf8(value) {
         _ if value.is_empty() => Err(InvalidSecret::Empty),
         _ if value.contains(&0) => Err(InvalidSecret::Zero),
@@ -274,7 +277,7 @@ mod tests {
     #[test]
     fn a_secret_must_fit_in_an_environment_variable() {
         assert_eq!(check_secret("DB_PASSWORD", "a line\nand an \u{e4}".as_bytes()), Ok(()));
-        assert!(matches!(check_secret("DB-PASSWORD", b"x"), Err(InvalidSecret::Name(_))));
+        assert!(matches!(check_secret("DB-PASSWORD", b"x"), Err(InvalidSecret::Name)));
         assert_eq!(check_secret("A", b""), Err(InvalidSecret::Empty));
         assert_eq!(check_secret("A", b"a\0b"), Err(InvalidSecret::Zero));
         assert_eq!(check_secret("A", b"\xff"), Err(InvalidSecret::NoText));

@@ -14,6 +14,7 @@ mod overlap;
 mod parse;
 mod programs;
 mod proxy;
+mod reference;
 pub(crate) mod resolve;
 mod settings;
 mod setup;
@@ -22,7 +23,9 @@ pub(crate) mod upgrade;
 mod window;
 mod write;
 
-pub use check::{InvalidSecret, check_package, check_secret, check_variable_size, is_https};
+pub use check::{
+    InvalidSecret, check_package, check_secret, check_secret_name, check_variable_size, is_https,
+};
 pub use distribution::{Distribution, DistributionMode, MODE_VARIABLE};
 pub use gates::{GateAction, Gates, PrometheusCheck, Signal, Threshold};
 pub use listen::{
@@ -33,6 +36,7 @@ pub use memory::{MemoryMax, SMALLEST_MEMORY_LIMIT};
 pub use min_healthy::MinHealthy;
 pub use parse::{SpecErrors, parse, trimmed};
 pub use programs::{AFTER_START, Hooks, IfUnknown, Programs, Task};
+pub use reference::Reference;
 pub use resolve::{Network, ResolveError, ResolvedSpec, resolve, resolve_for, root_on, secret_variables};
 pub use setup::HostSetup;
 pub use template::{NodeVariables, secrets_in};

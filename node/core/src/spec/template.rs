@@ -173,7 +173,7 @@ fn next_variable(text: &str) -> Option<(usize, usize)> {
 }
 
 /// The secret name before the next closing braces.
-fn secret_name(inner: &str) -> Option<&str> {
+pub(super) fn secret_name(inner: &str) -> Option<&str> {
     let (variable, _) = inner.split_once("}}")?;
     variable.trim().strip_prefix("secret.").filter(|name| check::environment_name(name).is_ok())
 }

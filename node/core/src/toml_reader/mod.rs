@@ -7,6 +7,7 @@ pub(crate) mod problems;
 mod section;
 
 pub use section::Section;
+pub use section::nearest;
 
 pub use problems::{Problem, Problems};
 use relupd_release::saved;

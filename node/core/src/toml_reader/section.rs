@@ -331,7 +331,8 @@ fn describe(value: &DeValue<'_>) -> String {
 }
 
 /// The known key that was probably meant: at most three edits away, and at most half its length.
-pub(super) fn nearest<'k>(key: &str, known: &[&'k str]) -> Option<&'k str> {
+#[must_use]
+pub fn nearest<'k>(key: &str, known: &[&'k str]) -> Option<&'k str> {
     let key = key.replace('-', "_");
     known
         .iter()

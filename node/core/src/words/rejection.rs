@@ -116,7 +116,7 @@ pub fn rejection(rejection: &Rejection, names: &dyn Names) -> Message {
             )
         }
         Rejection::NoSuchRelease { name, version } => {
-            message!("release {name} {version} not found"; hint: "push it with `relupctl release push FILE`")
+            message!("release {name} {version} not found"; hint: "see `relupctl release list`; `relupctl deploy` and `relupctl release push FILE` add one")
         }
         Rejection::Quarantined { version, digest, reason } => Message::from_line(&reason.words(failure))
             .context(format!("release {version} is quarantined"))
@@ -125,7 +125,7 @@ pub fn rejection(rejection: &Rejection, names: &dyn Names) -> Message {
             message!("{} is not quarantined", digest.short(); hint: "see `relupctl quarantine list`")
         }
         Rejection::NoSuchApp(app) => {
-            message!("app {app} not found"; hint: "create it with `relupctl app apply FILE`")
+            message!("app {app} not found"; hint: "see `relupctl app list`, or run `relupctl deploy` in its project")
         }
         Rejection::NoMatchingNodes { app, labels } => message!(
             "app {app}: no node has the labels {labels:?}";
@@ -135,7 +135,7 @@ pub fn rejection(rejection: &Rejection, names: &dyn Names) -> Message {
             message!("app {app}: `{field}` cannot be changed {}", when.words(spec_lock))
         }
         Rejection::NoSuchPlan(plan) => {
-            message!("plan {plan} not found"; hint: "create one with `relupctl plan APP VERSION`")
+            message!("plan {plan} not found"; hint: "deploy again, or create one with `relupctl plan APP VERSION`")
         }
         Rejection::StalePlan { plan, app, was: _, is: _, version } => message!(
             "plan {plan} is stale: app {app} has changed since the plan was created";
@@ -145,7 +145,7 @@ pub fn rejection(rejection: &Rejection, names: &dyn Names) -> Message {
             message!("nothing to do: app {app} already has {version} on every eligible node")
         }
         Rejection::NeverRolledOut { app } => {
-            message!("app {app} has not been deployed yet"; hint: "run `relupctl plan {app} VERSION`")
+            message!("app {app} has not been deployed yet"; hint: "run `relupctl deploy` in its project")
         }
         Rejection::Stopped { app } => {
             message!("app {app} is stopped"; hint: "run `relupctl app start {app}`")

@@ -19,7 +19,7 @@ fn a_new_package_is_checked_once_without_a_restart_and_is_no_rollback_target() {
     assert_eq!(Vec::from_iter(steps.iter().map(|step| step.method)), [Method::Hot; 2]);
     complete(&mut world, &Goal::Settings);
     assert!(matches!(draft(&world, &Goal::Settings), Err(Rejection::NothingToDo { .. })));
-    assert_eq!(draft(&world, &Goal::Earlier).unwrap().to.version, version("0.1.0"));
+    assert_eq!(draft(&world, &Goal::PREVIOUS).unwrap().to.version, version("0.1.0"));
 }
 
 #[test]

@@ -92,7 +92,7 @@ fn a_domain_is_free_once_no_node_serves_it_and_then_no_rollback_takes_it_back() 
     world.apply(Command::ApplyApp { spec: direct() }).unwrap();
     assert_eq!(apply(&mut world, "blog", SAME_DOMAIN), Err(taken("shop")));
     complete(&mut world, &Goal::Settings);
-    let rollback = draft(&world, &Goal::Earlier).unwrap().into_command();
+    let rollback = draft(&world, &Goal::PREVIOUS).unwrap().into_command();
     let plan = save(&mut world, rollback.clone());
     apply(&mut world, "blog", SAME_DOMAIN).unwrap();
     assert_eq!(world.apply(rollback), Err(taken("blog")));
@@ -117,7 +117,7 @@ fn a_rollback_undoes_adding_and_removing_the_proxy() {
         world.apply(Command::ApplyApp { spec: after.clone() }).unwrap();
         complete(&mut world, &Goal::Settings);
         assert_eq!(running_spec(&world).proxy, after.proxy);
-        complete(&mut world, &Goal::Earlier);
+        complete(&mut world, &Goal::PREVIOUS);
         assert_eq!(running_spec(&world).proxy, before.proxy);
     }
 }

@@ -166,7 +166,7 @@ fn health_checks_keep_an_upgrade_hot_and_roll_back_with_their_revision() {
     stricter.health.healthy_after = 3;
     stricter.upgrade.bake = bake;
     world.apply(Command::ApplyApp { spec: stricter }).unwrap();
-    for (goal, healthy_after) in [(to("0.2.0"), 3), (Goal::Earlier, 1)] {
+    for (goal, healthy_after) in [(to("0.2.0"), 3), (Goal::PREVIOUS, 1)] {
         let rollout = start(&mut world, &goal);
         let started = world.rollout(rollout);
         assert!(started.plan.steps.iter().all(|step| step.method == Method::Hot), "{goal:?}");
@@ -255,14 +255,46 @@ fn each_rollback_goes_one_revision_further_back() {
     complete(&mut world, &to("0.2.0"));
     assert_eq!(history(&world), ["0.1.0 at port 80", "0.1.0 at port 81", "0.2.0 at port 81"]);
     for (port, left) in [("81", 2), ("80", 1)] {
-        complete(&mut world, &Goal::Earlier);
+        complete(&mut world, &Goal::PREVIOUS);
         assert_eq!(settled(&world), [format!("0.1.0 at port {port}"), format!("0.1.0 at port {port}")]);
         assert_eq!(history(&world).len(), left);
     }
-    assert_eq!(draft(&world, &Goal::Earlier), Err(Rejection::NoEarlierRevision { app: app() }));
+    assert_eq!(draft(&world, &Goal::PREVIOUS), Err(Rejection::NoEarlierRevision { app: app() }));
     assert_eq!(world.catch_up(), None);
     complete(&mut world, &Goal::Settings);
     assert_eq!(settled(&world), ["0.1.0 at port 81"; 2], "the spec was not rolled back");
+}
+
+#[test]
+fn a_rollback_to_a_selected_revision_undoes_all_later_ones() {
+    let mut world = World::settled(2, with_port("80"));
+    let first = world.state.apps[&app()].current.clone();
+    apply_port(&mut world, "81");
+    complete(&mut world, &Goal::Settings);
+    complete(&mut world, &to("0.2.0"));
+    complete(&mut world, &Goal::Earlier { to: first, keeps_settings: false });
+    assert_eq!(settled(&world), ["0.1.0 at port 80"; 2]);
+    assert_eq!(history(&world), ["0.1.0 at port 80"]);
+}
+
+#[test]
+fn a_rollback_can_keep_the_running_settings_from_format_15() {
+    let mut world = World::settled(2, with_port("80"));
+    apply_port(&mut world, "81");
+    complete(&mut world, &to("0.2.0"));
+    apply_port(&mut world, "82");
+    complete(&mut world, &Goal::Settings);
+    apply_port(&mut world, "83");
+    let goal = Goal::Earlier { to: None, keeps_settings: true };
+
+    world.state.format = Format::OF_0_5;
+    assert!(matches!(draft(&world, &goal), Err(Rejection::FormatNotRaised { .. })));
+    world.state.format = Format::OF_0_6;
+    complete(&mut world, &goal);
+    assert_eq!(settled(&world), ["0.1.0 at port 82"; 2]);
+    assert_eq!(history(&world), ["0.1.0 at port 80", "0.1.0 at port 82"]);
+    assert_eq!(draft(&world, &goal), Err(Rejection::NoEarlierRevision { app: app() }));
+    assert_eq!(world.catch_up(), None);
 }
 
 /// Fails on the first node.
@@ -281,7 +313,7 @@ fn a_rollback_skips_quarantined_releases() {
     complete(&mut world, &to("0.2.0"));
     complete(&mut world, &to("0.3.0"));
     quarantine(&mut world, "0.2.0");
-    complete(&mut world, &Goal::Earlier);
+    complete(&mut world, &Goal::PREVIOUS);
     assert_eq!(settled(&world), ["0.1.0 at port 80"; 2]);
     assert_eq!(history(&world), ["0.1.0 at port 80"]);
 }
@@ -294,7 +326,7 @@ fn a_rollback_skips_the_running_revision() {
     apply_port(&mut world, "80");
     complete(&mut world, &to("0.1.0"));
     quarantine(&mut world, "0.2.0");
-    assert_eq!(draft(&world, &Goal::Earlier), Err(Rejection::NoEarlierRevision { app: app() }));
+    assert_eq!(draft(&world, &Goal::PREVIOUS), Err(Rejection::NoEarlierRevision { app: app() }));
 }
 
 #[test]
@@ -343,7 +375,7 @@ fn in_format_1_settings_have_no_numbers() {
     let mut world = in_format_1();
     apply_port(&mut world, "81");
     let refused = || Rejection::FormatNotRaised { needs: Format::OF_0_2, format: Format::FIRST };
-    for goal in [Goal::Settings, Goal::Restart { only: None }, Goal::Earlier] {
+    for goal in [Goal::Settings, Goal::Restart { only: None }, Goal::PREVIOUS] {
         assert_eq!(draft(&world, &goal), Err(refused()), "{goal:?}");
     }
     let plan = world.plan("0.2.0").unwrap();
@@ -366,7 +398,7 @@ fn what_runs_when_the_format_is_raised_is_the_first_revision() {
     apply_port(&mut world, "81");
     complete(&mut world, &Goal::Settings);
     assert_eq!(settled(&world), ["0.1.0 at port 81"; 2]);
-    complete(&mut world, &Goal::Earlier);
+    complete(&mut world, &Goal::PREVIOUS);
     assert!(settled_revisions(&world).iter().all(|revision| revision.settings == SettingsId::UNNUMBERED));
     assert_eq!(settled(&world), ["0.1.0 at port 80"; 2]);
 }

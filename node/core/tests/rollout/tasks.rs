@@ -99,7 +99,7 @@ fn a_secret_stays_for_as_long_as_a_revision_needs_it() {
     set_secret(&mut world, 4, &[1, 2]);
     complete(&mut world, &Goal::Settings);
     assert_eq!(kept(&world), [3, 4]);
-    complete(&mut world, &Goal::Earlier);
+    complete(&mut world, &Goal::PREVIOUS);
     assert_eq!(world.state.apps[&app()].history.len(), 1);
     assert_eq!(kept(&world), [3, 4], "the spec still has the new one");
 

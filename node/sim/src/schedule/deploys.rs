@@ -153,7 +153,7 @@ impl Planned<'_> {
             // By then most rollouts have ended, and the nodes that they skipped catch up.
             let end = self.at + seconds(self.random, 60, 100);
             self.order(self.at + 2 * SECOND, freeze(true));
-            self.order(end - 2 * SECOND, roll(Goal::Earlier));
+            self.order(end - 2 * SECOND, roll(Goal::PREVIOUS));
             self.order(end, freeze(false));
         }
     }

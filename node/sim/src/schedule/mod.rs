@@ -149,7 +149,7 @@ fn change_settings(seed: u64, shape: &Shape, entries: &mut Vec<ScheduleEntry>) {
         };
         let other = match random.below(12) {
             0 | 1 => Some(Goal::Settings),
-            2 => Some(Goal::Earlier),
+            2 => Some(Goal::PREVIOUS),
             3 => Some(Goal::Restart { only: None }),
             4 => Some(Goal::Restart { only: Some(genesis::node_id(draw_host(random, shape))) }),
             _ => None,

@@ -2,7 +2,8 @@
 
 use super::{certificates, logs, queries};
 use crate::api::context::{Answers, ApiContext, Rpc};
-use crate::api::error::{internal, invalid, not_found};
+use crate::api::error::{forbidden, internal, invalid, not_found};
+use crate::api::published;
 use crate::api::{resolve, view};
 use crate::cluster::{Sealed, SecretKeeper};
 use relupd_core::format::Change;
@@ -88,7 +89,7 @@ impl v1::app_service_server::AppService for AppApi {
             state = self.0.fresh_state().await?;
         }
         let is_admin = self.0.admit(&request, Role::Admin).is_ok();
-        let spec = resolve::spec(&state, &request.into_inner().spec, is_admin)?;
+        let (spec, mut unheeded) = resolve::spec(&state, &request.into_inner().spec, is_admin)?;
         let name = spec.name.clone();
         if !spec.used_secrets().is_empty() {
             self.0.require(&state, Change::Secrets)?;
@@ -98,7 +99,6 @@ impl v1::app_service_server::AppService for AppApi {
             super::usage::refuse_low_limit(&self.0, &state, &spec, &usage)?;
         }
         let before = state.apps.get(&name).map(|app| app.spec.clone());
-        let mut unheeded = view::settings::ignored(&spec, state.format);
         self.0.propose(actor, Command::ApplyApp { spec }).await?;
         let (state, observed) = (self.0.local_state()?, self.0.observed());
         let app = resolve::app(&state, name.as_str())?;
@@ -162,8 +162,16 @@ impl v1::app_service_server::AppService for AppApi {
         // Purged files cannot be recovered.
         let needed = if request.get_ref().purge { Role::Admin } else { Role::Operator };
         let actor = self.0.admit(&request, needed)?;
+        let is_admin = self.0.admit(&request, Role::Admin).is_ok();
         let v1::RemoveAppRequest { name, purge } = request.into_inner();
         let name: AppName = resolve::parse(&name)?;
+        let state = self.0.fresh_state().await?;
+        if !is_admin && state.apps.get(&name).is_some_and(|app| !published::services(&app.spec).is_empty()) {
+            return Err(forbidden(message!(
+                "only an admin can remove app {name}, because it publishes services";
+                hint: "have an admin remove the app, or its `proxy.services`"
+            )));
+        }
         let removal = if purge { Removal::Purge } else { Removal::KeepFiles };
         self.0.propose(actor, Command::RemoveApp { app: name.clone(), removal }).await?;
         let state = self.0.local_state()?;
@@ -302,6 +310,7 @@ impl v1::app_service_server::AppService for AppApi {
     ) -> Rpc<v1::RemoveSecretResponse> {
         let actor = self.0.admit(&request, Role::Operator)?;
         let v1::RemoveSecretRequest { app, name } = request.into_inner();
+        spec::check_secret_name(&name).map_err(|error| invalid(Message::of(&error)))?;
         self.0.propose(actor, Command::RemoveSecret { app: resolve::parse(&app)?, name }).await?;
         Ok(Response::new(v1::RemoveSecretResponse {}))
     }

@@ -60,5 +60,7 @@ fn wanted<'a>(state: &'a ClusterState, draft: &'a Draft) -> Option<&'a RevisionI
     }
     let app = state.apps.get(&draft.app)?;
     let current = app.current.as_ref()?.release();
-    state.earlier_revisions(app).find(|earlier| !state.have_same_content(&earlier.release(), &current))
+    let mut from_target =
+        state.earlier_revisions(app).skip_while(|earlier| !earlier.is_of(&draft.to.release()));
+    from_target.find(|earlier| !state.have_same_content(&earlier.release(), &current))
 }

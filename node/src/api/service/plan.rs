@@ -27,17 +27,18 @@ use tonic::{Request, Response, Status};
 pub(crate) struct PlanApi(pub(crate) ApiContext);
 
 impl PlanApi {
+    /// The spec that the request brings, and the warnings about it.
     fn proposal(
         &self,
         state: &ClusterState,
         request: &v1::CreatePlanRequest,
         is_admin: bool,
-    ) -> Result<Option<Arc<Proposal>>, Status> {
+    ) -> Result<(Option<Arc<Proposal>>, Vec<String>), Status> {
         if request.spec.is_empty() {
-            return Ok(None);
+            return Ok((None, Vec::new()));
         }
         self.0.require(state, Change::Deploys)?;
-        let spec = resolve::spec(state, &request.spec, is_admin)?;
+        let (spec, warnings) = resolve::spec(state, &request.spec, is_admin)?;
         let is_forward = matches!(request.goal(), v1::PlanGoal::Unspecified | v1::PlanGoal::Version);
         if spec.name.as_str() != request.app || !is_forward {
             return Err(invalid("a plan with a spec must deploy a version of the app that the spec names"));
@@ -51,7 +52,7 @@ impl PlanApi {
             }
         };
         let lifts = if request.retry { quarantine_to_lift(state, &spec, &request.version)? } else { None };
-        Ok(Some(Arc::new(Proposal { spec, method, lifts })))
+        Ok((Some(Arc::new(Proposal { spec, method, lifts })), warnings))
     }
 
     fn supposing(
@@ -168,14 +169,13 @@ impl v1::plan_service_server::PlanService for PlanApi {
         let app = resolve::parse(&request.app)?;
         queries::await_variables(&self.0, &app).await;
         let state = self.0.fresh_state().await?;
-        let mut response = v1::CreatePlanResponse::default();
-        let proposal = self.proposal(&state, &request, is_admin)?;
+        let (proposal, unheeded) = self.proposal(&state, &request, is_admin)?;
+        let mut response = v1::CreatePlanResponse { unheeded, ..Default::default() };
         let usage = Box::pin(super::usage::of_app(&self.0, &state, &app)).await;
         if let Some(Proposal { spec, .. }) = proposal.as_deref() {
             super::usage::refuse_low_limit(&self.0, &state, spec, &usage)?;
             let applied = state.apps.get(&app).map(|app| view::settings::changed_keys(&app.spec, spec));
-            (response.changed_keys, response.unheeded) =
-                (applied.unwrap_or_default(), view::settings::ignored(spec, state.format));
+            response.changed_keys = applied.unwrap_or_default();
         }
         let state = self.supposing(state, proposal.as_deref())?;
         if proposal.as_ref().is_some_and(|proposal| proposal.spec.memory_max.is_some()) {
@@ -270,7 +270,14 @@ fn goal(state: &ClusterState, request: &v1::CreatePlanRequest) -> Result<Goal, S
             let app = resolve::app(state, &request.app)?;
             Goal::Restart { only: Some(node_of(state, app, &request.node)?) }
         }
-        v1::PlanGoal::Earlier => Goal::Earlier,
+        v1::PlanGoal::Earlier if request.version.is_empty() && request.settings.is_empty() => {
+            Goal::Earlier { to: None, keeps_settings: request.keep_settings }
+        }
+        v1::PlanGoal::Earlier => {
+            let app = resolve::app(state, &request.app)?;
+            let to = resolve::earlier_revision(state, app, &request.version, &request.settings)?;
+            Goal::Earlier { to: Some(to), keeps_settings: request.keep_settings }
+        }
         v1::PlanGoal::Adopt => Goal::Adopt,
     })
 }

@@ -18,6 +18,7 @@ mod notes;
 pub(crate) mod plan;
 pub(crate) mod quorum;
 pub(crate) mod release;
+mod rollback;
 pub(crate) mod rollout;
 pub(crate) mod secrets;
 pub(crate) mod settings;

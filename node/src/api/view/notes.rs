@@ -158,7 +158,7 @@ fn misplaced(state: &ClusterState, app: &App) -> Option<Message> {
     (app.running && !nodes.is_empty()).then(|| {
         message!(
             "app {name} runs on {}, which its spec does not select", nodes.join(", ");
-            hint: "to stop it there, run `relupctl plan {name}`"
+            hint: "to stop it there, deploy the app, or run `relupctl plan {name}`"
         )
     })
 }

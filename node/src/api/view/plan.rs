@@ -112,6 +112,7 @@ pub(crate) fn plan(
         failing_first: app.is_some_and(|app| plan.kind().puts_failing_first(app, state.format)),
         last_healthy: Vec::new(),
         migrations: None,
+        rollback_settings: returning.map(|app| super::rollback::settings(state, app, &plan.to)),
     }
 }
 

@@ -115,7 +115,7 @@ fn keys(differences: Vec<v1::SettingDiff>) -> Vec<String> {
 }
 
 /// The keys whose values differ between the two specs.
-fn differences(runs: &AppSpec, spec: &AppSpec) -> Vec<v1::SettingDiff> {
+pub(super) fn differences(runs: &AppSpec, spec: &AppSpec) -> Vec<v1::SettingDiff> {
     let (runs, spec) = (values(runs), values(spec));
     let keys: BTreeSet<&String> = runs.keys().chain(spec.keys()).collect();
     let differ = keys.into_iter().filter(|key| runs.get(*key) != spec.get(*key));
@@ -216,7 +216,7 @@ fn changed(app: &App, from: &RevisionId, to: &RevisionId) -> Vec<String> {
 }
 
 /// Why the app cannot roll back to this revision; empty if it can.
-fn unusable(state: &ClusterState, revision: &RevisionId) -> String {
+pub(crate) fn unusable(state: &ClusterState, revision: &RevisionId) -> String {
     let record = state.release(&revision.name, &revision.version);
     match state.quarantine.get(&revision.manifest) {
         Some(quarantine) => format!("quarantined: {}", quarantine.reason.words(words::failure)),

@@ -73,6 +73,8 @@ async fn try_format_15(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result<()> 
         "health = { restart_after = '60s', restart_stuck = true }",
     ];
     expect_refused_keys(hosts, ctl, &lines).await?;
+    let refusal = ctl.expect_refusal(&["rollback", APP, "--keep-settings", "--dry-run"]).await?;
+    ensure!(refusal.contains("raise-format"), "a rollback keeps its settings: {refusal}");
     expect_refused_events(ctl, &["split-mnesia", "proxy-down", "vm-limit", "resolved"]).await
 }
 

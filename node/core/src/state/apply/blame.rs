@@ -82,7 +82,15 @@ impl ClusterState {
         let is_new = rollout.plan.purpose != Purpose::Rollback
             && taken(&rollout.plan.to).is_some_and(|variables| !variables.changed.is_empty())
             && since(&rollout.plan.to) != rollout.previous.as_ref().and_then(since);
-        is_hot(&node, rollout) || (!is_new && self.rollouts.values().any(proves))
+        is_hot(&node, rollout) || (!is_new && !self.has_worked(rollout) && self.rollouts.values().any(proves))
+    }
+
+    /// Whether the app has been committed to this release before. If it fails in a new VM now, then its settings no longer
+    /// fit the release or the world outside, as when a password has been revoked.
+    fn has_worked(&self, rollout: &Rollout) -> bool {
+        let app = self.apps.get(&rollout.plan.app);
+        self.format.has(Change::RollbackTargets)
+            && app.is_some_and(|app| app.committed.contains(&rollout.plan.to.version))
     }
 
     /// Whether the previous version passed these health checks. Since format 11, new checks arrive with a rollout.
@@ -163,6 +171,20 @@ mod tests {
             by_restart(rollout);
             started_before(state, |earlier| progress(earlier, 1).method = Method::Hot);
         }));
+    }
+
+    #[test]
+    fn a_release_that_has_worked_is_not_blamed_for_a_new_vm_from_format_15() {
+        let is_blamed = |format| {
+            blamed(|state, rollout| {
+                by_restart(rollout);
+                started_before(state, |_| {});
+                state.format = format;
+                state.apps.get_mut(&app()).unwrap().committed = Arc::new(vec![revision("2.0.0").version]);
+            })
+        };
+        assert!(is_blamed(Format::OF_0_5));
+        assert!(!is_blamed(Format::OF_0_6));
     }
 
     #[test]

@@ -63,6 +63,9 @@ impl ClusterState {
             if self.format.has(Change::Secrets) && !app.committed.contains(&revision.version) {
                 Arc::make_mut(&mut app.committed).push(revision.version.clone());
             }
+            if returns && self.format.has(Change::RollbackTargets) {
+                app.forget_undone(&revision);
+            }
             app.remember(HistoryEntry { revision, rollout: Some(id), by, at: context.at }, returns);
         }
     }
@@ -141,6 +144,17 @@ impl App {
             plan.to.settings,
             kept.unwrap_or(HostVariables { since: at, by: plan.to.settings, changed }),
         );
+    }
+
+    /// A rollback that keeps the settings leads to a revision that is not in the history. The releases that it undid must
+    /// leave the history all the same, or the next rollback would return to one of them.
+    fn forget_undone(&mut self, to: &RevisionId) {
+        if self.history.iter().any(|past| past.revision == *to) {
+            return;
+        }
+        if let Some(last) = self.history.iter().rposition(|past| past.revision.is_of(&to.release())) {
+            self.history.truncate(last + 1);
+        }
     }
 
     fn remember(&mut self, past: HistoryEntry, returns: bool) {

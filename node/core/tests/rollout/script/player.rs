@@ -115,7 +115,7 @@ impl Player {
             ["deploy", text, skipped @ ..] => self.deploy(text, skipped)?,
             ["restart"] => self.start_revision(&Goal::Restart { only: None }),
             ["restart", name] => self.start_revision(&Goal::Restart { only: Some(node(numbered(name)?)) }),
-            ["rollback"] => self.start_revision(&Goal::Earlier),
+            ["rollback"] => self.start_revision(&Goal::PREVIOUS),
             ["run"] => self.run_until(line, |_| false),
             ["at", moment] => self.reach(moment)?,
             ["time", text] => {

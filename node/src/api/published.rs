@@ -1,0 +1,85 @@
+//! Keeps an app's `proxy.services` in the hands of admins. A service publishes a port that its owner has kept on loopback,
+//! and its name is often not in the spec that a team deploys every day.
+
+use relupd_core::spec::AppSpec;
+use relupd_core::{Message, bail, ensure, message};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+/// Adds the services of the `applied` spec that an operator's spec lacks. Returns a warning for each service that is
+/// missing in `spec`, also for an admin, whose spec does remove it.
+pub(super) fn reconcile(
+    applied: Option<&AppSpec>,
+    spec: &mut AppSpec,
+    is_admin: bool,
+) -> Result<Vec<Message>, Message> {
+    let published = applied.map(services).unwrap_or_default();
+    let wanted = services(spec);
+    let missing = published.iter().filter(|(name, _)| !wanted.contains_key(*name));
+    if is_admin {
+        let removal = |name| message!("the service {name} is no longer published with this spec"; hint: "to keep it, add it to `proxy.services`");
+        return Ok(missing.map(|(name, _)| removal(name)).collect());
+    }
+    for (name, address) in &wanted {
+        ensure!(
+            published.get(name) == Some(address),
+            "only an admin can publish {address} as {name}";
+            hint: "have an admin deploy this spec once, or remove the entry from `proxy.services`"
+        );
+    }
+    let mut warnings = Vec::new();
+    for (name, address) in missing {
+        let Some(proxy) = spec.proxy.as_mut().filter(|proxy| proxy.names().all(|taken| taken != name)) else {
+            bail!(
+                "only an admin can remove the service {name}, which this spec leaves no room for";
+                hint: "keep it in `proxy.services`, or have an admin deploy this spec once"
+            );
+        };
+        proxy.services.insert(name.clone(), *address);
+        warnings.push(message!(
+            "the spec lacks the service {name}, which stays published because only an admin can remove it";
+            hint: "add it to `proxy.services`, or have an admin deploy this spec once"
+        ));
+    }
+    Ok(warnings)
+}
+
+pub(super) fn services(spec: &AppSpec) -> BTreeMap<String, SocketAddr> {
+    spec.proxy.as_ref().map(|proxy| proxy.services.clone()).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PLAIN: &str = "proxy = { ports = [4000], domains = ['a.org'] }";
+    const WITH_SERVICE: &str =
+        "proxy = { ports = [4000], domains = ['a.org'], services = { 'b.org' = '127.0.0.1:3000' } }";
+
+    fn spec(lines: &str) -> AppSpec {
+        relupd_core::spec::parse(&format!("name = 'shop'\n{lines}")).unwrap()
+    }
+
+    #[test]
+    fn a_spec_without_a_service_removes_it_only_for_an_admin() {
+        for (is_admin, expected, warning) in [
+            (false, WITH_SERVICE, "b.org, which stays published"),
+            (true, PLAIN, "b.org is no longer published"),
+        ] {
+            let mut next = spec(PLAIN);
+            let warnings = reconcile(Some(&spec(WITH_SERVICE)), &mut next, is_admin).unwrap();
+            assert_eq!(next, spec(expected));
+            assert!(warnings[0].text.contains(warning), "{warnings:?}");
+        }
+    }
+
+    #[test]
+    fn an_operator_can_neither_displace_a_service_nor_add_one() {
+        for lines in ["", "proxy = { ports = [4000], domains = ['b.org'] }"] {
+            let refusal = reconcile(Some(&spec(WITH_SERVICE)), &mut spec(lines), false).unwrap_err();
+            assert!(refusal.text.starts_with("only an admin can remove the service b.org"), "{lines}");
+        }
+        assert!(reconcile(Some(&spec(PLAIN)), &mut spec(WITH_SERVICE), false).is_err());
+        assert_eq!(reconcile(Some(&spec(WITH_SERVICE)), &mut spec(WITH_SERVICE), false), Ok(Vec::new()));
+    }
+}
