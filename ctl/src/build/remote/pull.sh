@@ -5,10 +5,37 @@ command -v buildah >/dev/null || {
     echo "buildah is missing on the builder; run \`relupctl setup\`" >&2
     exit 1
 }
+# Runs inside an image. A rebar3 that another OTP has compiled may not load, so this compiles it from its source. The
+# versions and checksums are those of the official Erlang images.
+cat >rebar3.sh <<'SCRIPT'
+export PATH=/usr/local/bin:/usr/bin:/bin
+command -v rebar3 >/dev/null && exit
+otp=$(erl -noshell -eval 'io:put_chars(erlang:system_info(otp_release)), halt().')
+case $otp in
+25) version=3.24.0 checksum=391b0eaa2825bb427fef1e55a0d166493059175f57a33b00346b84a20398216c ;;
+26) version=3.26.0 checksum=a151dc4a07805490e9f217a099e597ac9774814875f55da2c66545c333fdff64 ;;
+*) version=3.27.0 checksum=985cae6e957334cfa549190b9f5efb9185c184a18fc181c87b8dde096ba79f38 ;;
+esac
+echo "compiling rebar3 $version for OTP $otp"
+work=$(mktemp -d /tmp/rebar3.XXXXXX)
+cd "$work"
+curl --silent --show-error --fail --location --output source.tar.gz "https://github.com/erlang/rebar3/archive/$version.tar.gz"
+echo "$checksum  source.tar.gz" | sha256sum --check --quiet
+tar -xzf source.tar.gz --strip-components=1 --no-same-owner
+HOME=$work ./bootstrap
+install -m 755 rebar3 /usr/local/bin/rebar3
+cd /
+rm -rf "$work"
+SCRIPT
 cat >unpack.sh <<'SCRIPT'
 # buildah takes a tag or a digest, but not both.
 image=$(echo "$1" | sed 's,:[^:/@]*@,@,')
 shift
+# The Hex team's Erlang images have no build tool.
+case ${image#docker.io/} in
+hexpm/erlang[:@]*) needs_rebar3=yes; set -- curl "$@" ;;
+*) needs_rebar3= ;;
+esac
 container=$(buildah from --quiet "docker://$image")
 mv "$(buildah mount "$container")" root
 mkdir -p root/dev root/proc root/etc/profile.d
@@ -30,6 +57,11 @@ buildah inspect --format '{{range .OCIv1.Config.Env}}{{println .}}{{end}}' "$con
     apt update
     apt install --no-remove --no-install-recommends "$@"
     apt clean' sh git build-essential ca-certificates "$@"
+
+[ -z "$needs_rebar3" ] || unshare --mount sh -ec '
+    mount --rbind /dev root/dev
+    mount --rbind /proc root/proc
+    chroot root /bin/sh -ec "$(cat rebar3.sh)"'
 
 # Outside this user namespace, the build user must own every file.
 chown -hR 0:0 root

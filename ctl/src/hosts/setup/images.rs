@@ -10,7 +10,10 @@ use serde::Deserialize;
 use std::process::Stdio;
 use tokio::process::Command;
 
-pub(crate) const REPOSITORY: &str = "hexpm/elixir";
+pub(crate) const ELIXIR: &str = "hexpm/elixir";
+
+/// These images lack rebar3, so the builder adds it when it pulls one.
+pub(crate) const ERLANG: &str = "hexpm/erlang";
 
 const INDEX: &str = "https://bob.hex.pm/api/docker";
 
@@ -35,13 +38,14 @@ struct Tag {
 
 /// The images with these versions for a distribution such as `debian-bookworm`, the best one first.
 pub(crate) async fn search(
+    repository: &str,
     versions: &Versions,
     distribution: &str,
     architecture: &str,
 ) -> anyhow::Result<Vec<String>> {
     let (system, codename) = distribution.split_once('-').unwrap_or_default();
     let mut filters = vec![
-        format!("repo={REPOSITORY}"),
+        format!("repo={repository}"),
         format!("os={system}"),
         format!("os_version={codename}-"),
         format!("arch={architecture}"),
@@ -56,7 +60,7 @@ pub(crate) async fn search(
         let is_empty = page.tags.is_empty();
         tags.extend(page.tags);
         if is_empty || tags.len() >= page.total.min(MAX_TAGS) {
-            return Ok(ranked(tags, versions, distribution, architecture));
+            return Ok(ranked(tags, repository, versions, distribution, architecture));
         }
     }
 }
@@ -84,16 +88,22 @@ async fn fetch(index: &str, filters: &[String], offset: usize) -> anyhow::Result
 }
 
 /// The index matches only prefixes, so its results are filtered again.
-fn ranked(tags: Vec<Tag>, versions: &Versions, distribution: &str, architecture: &str) -> Vec<String> {
+fn ranked(
+    tags: Vec<Tag>,
+    repository: &str,
+    versions: &Versions,
+    distribution: &str,
+    architecture: &str,
+) -> Vec<String> {
     let is_usable = |Tag { repo, tag, archs }: &Tag| {
-        repo == REPOSITORY
+        repo == repository
             && archs.iter().any(|one| one == architecture)
             && tag.contains(&format!("-{distribution}-"))
             && tag.chars().all(|c| c.is_ascii_alphanumeric() || ".-".contains(c))
             && (!tag.contains("-rc") || versions.to_string().contains("-rc"))
     };
     let mut images =
-        Vec::from_iter(tags.into_iter().filter(is_usable).map(|one| format!("{REPOSITORY}:{}", one.tag)));
+        Vec::from_iter(tags.into_iter().filter(is_usable).map(|one| format!("{repository}:{}", one.tag)));
     images.retain(|image| versions.allows(&Versions::of_image(image)));
     images.sort_by_cached_key(|image| {
         let Versions { elixir, otp } = Versions::of_image(image);
@@ -126,8 +136,10 @@ mod tests {
                 "1.19.0-erlang-28.0-debian-trixie-20260101-slim",
             ];
             let tags =
-                tags.map(|tag| Tag { repo: REPOSITORY.into(), tag: tag.into(), archs: vec!["amd64".into()] });
-            ranked(tags.into(), &Versions::of_probe(wanted), "debian-bookworm", "amd64").into_iter().next()
+                tags.map(|tag| Tag { repo: ELIXIR.into(), tag: tag.into(), archs: vec!["amd64".into()] });
+            ranked(tags.into(), ELIXIR, &Versions::of_probe(wanted), "debian-bookworm", "amd64")
+                .into_iter()
+                .next()
         };
         assert_eq!(best("").unwrap(), "hexpm/elixir:1.18.4-erlang-27.3.4-debian-bookworm-20260101-slim");
         assert_eq!(
@@ -135,5 +147,27 @@ mod tests {
             "hexpm/elixir:1.18.4-erlang-27.3-debian-bookworm-20250101-slim"
         );
         assert_eq!(best("elixir 1.1"), None);
+    }
+
+    #[test]
+    fn an_erlang_image_is_based_on_the_distribution_of_the_hosts() {
+        let best = |wanted: &str, distribution: &str| {
+            let tags = [
+                "28.1-debian-bookworm-20260101-slim",
+                "28.5.0.1-debian-bookworm-20260101-slim",
+                "28.5.0.2-debian-trixie-20260101-slim",
+                "29.0-rc1-debian-bookworm-20260101-slim",
+                "29.0.1-ubuntu-noble-20260101",
+            ];
+            let tags =
+                tags.map(|tag| Tag { repo: ERLANG.into(), tag: tag.into(), archs: vec!["amd64".into()] });
+            ranked(tags.into(), ERLANG, &Versions::of_probe(wanted), distribution, "amd64").into_iter().next()
+        };
+        assert_eq!(
+            best("otp 28", "debian-bookworm").unwrap(),
+            "hexpm/erlang:28.5.0.1-debian-bookworm-20260101-slim"
+        );
+        assert_eq!(best("otp 29", "ubuntu-noble").unwrap(), "hexpm/erlang:29.0.1-ubuntu-noble-20260101");
+        assert_eq!(best("otp 29", "debian-bookworm"), None);
     }
 }

@@ -1,6 +1,6 @@
 //! Chooses the builder's toolchain: one with the versions that the project names, whose releases run on the hosts.
 
-use super::images::{self, REPOSITORY};
+use super::images::{self, ELIXIR, ERLANG};
 use super::node::Node;
 use crate::build::remote::{Needs, try_toolchain};
 use crate::connection::Session;
@@ -11,7 +11,7 @@ use crate::project::tool::Tool;
 use crate::project::versions::{Versions, Wanted};
 use crate::project::{Build, Project};
 use crate::ssh::Host;
-use relupd_core::{Message, bail, message};
+use relupd_core::{Message, message};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -30,7 +30,7 @@ const PACKAGED: [(&str, &str, &str); 3] = [
     ("debian-trixie", "1.18.3", "27.3.4"),
 ];
 
-/// For an Erlang project that names none. Its official image is based on Debian 12, so it suits all hosts.
+/// For an Erlang project that names none.
 const USUAL_OTP: &str = "27";
 
 pub(crate) struct Toolchain {
@@ -113,8 +113,9 @@ impl Toolchain {
             }
             // Choosing again would give the same image.
             _ if self.is_new => Message::from(problem.text).with_hint(format!(
-                "check that the builder reaches the registry and Debian's mirrors, or set `image` in [build] to one that is based on {}",
-                self.oldest.facts.system
+                "check that the builder reaches Docker Hub, GitHub and the mirrors of {}, or set `image` in [build] to another one like {}",
+                self.oldest.facts.system,
+                self.build.image.as_deref().unwrap_or_default()
             )),
             _ => problem,
         }
@@ -125,37 +126,40 @@ impl Toolchain {
         let mut wanted = Wanted::of(&self.directory, &self.build);
         wanted.named = wanted.named.or(Versions::of_image(self.build.image.as_deref().unwrap_or_default()));
         match self.build.tool_in(&self.directory) {
-            Some(Tool::Mix) => self.find_elixir(&wanted).await.map(Some),
-            // Unlike hexpm's, the official images have rebar3.
+            Some(Tool::Mix) => {
+                // Where the project names nothing, production should match what its developer runs.
+                let preferred = installed_here(&self.directory).series();
+                self.search(ELIXIR, &wanted, preferred).await.map(Some)
+            }
+            // The official images would not do, because each version of OTP is based on only one version of Debian.
             Some(Tool::Rebar3 | Tool::ErlangMk) => {
-                let newer = wanted.oldest.otp.filter(|oldest| numbers(oldest) > numbers(USUAL_OTP));
-                Ok(Some(format!(
-                    "erlang:{}-slim",
-                    wanted.named.otp.or(newer).as_deref().unwrap_or(USUAL_OTP)
-                )))
+                // A version manager may name an Elixir too, which these images do not have.
+                wanted.named.elixir = None;
+                self.search(ERLANG, &wanted, usual_erlang(&wanted)).await.map(Some)
             }
             Some(Tool::Gleam) | None => Ok(None),
         }
     }
 
-    async fn find_elixir(&self, wanted: &Wanted) -> anyhow::Result<String> {
+    /// `preferred` applies to the versions that the project does not name.
+    async fn search(&self, repository: &str, wanted: &Wanted, preferred: Versions) -> anyhow::Result<String> {
         let Facts { system, architecture, build, .. } = &self.oldest.facts;
         let named = &wanted.named;
+        let example = example_image(repository, named, &build.distribution);
         let by_hand = format!(
-            "find a tag like {}-erlang-{}-{}-DATE at https://bob.hex.pm/docker, and write `image = \"{REPOSITORY}:TAG\"` in [build]",
-            named.elixir.as_deref().unwrap_or("ELIXIR"),
-            named.otp.as_deref().unwrap_or("OTP"),
-            build.distribution
+            "find an image like {example} at https://bob.hex.pm/docker, and set `image` in [build] to it"
+        );
+        let request = format!(
+            "or ask for an image like {example} at https://bob.hex.pm/request, and run `relupctl setup` once it is built"
         );
         let best = async |versions: &Versions| {
-            let found = images::search(versions, &build.distribution, architecture).await;
+            let found = images::search(repository, versions, &build.distribution, architecture).await;
             let found = found.with_context(
                 || message!("the project needs an image to build for {system}"; hint: "{by_hand}"),
             )?;
             anyhow::Ok(found.into_iter().find(|image| wanted.unmet(&Versions::of_image(image)).is_none()))
         };
-        // Where the project names nothing, production should match what its developer runs.
-        for versions in [named.clone().or(installed_here(&self.directory).series()), named.clone()] {
+        for versions in [named.clone().or(preferred), named.clone()] {
             if let Some(image) = best(&versions).await? {
                 return Ok(image);
             }
@@ -163,18 +167,37 @@ impl Toolchain {
         let asked = named.clone().or(wanted.oldest.clone());
         for similar in [named.series(), Versions::default()] {
             if let Some(image) = best(&similar).await? {
-                bail!(
+                let refusal = message!(
                     "no image for {system} has {asked}, which the project names";
                     hint: "name {} instead, or write `image = \"{image}\"` in [build]", Versions::of_image(&image)
                 );
+                return Err(refusal.with_hint(request).into());
             }
         }
-        bail!("no image for {system} has {asked}"; hint: "{by_hand}")
+        let refusal = message!("no image for {system} has {asked}"; hint: "{by_hand}");
+        Err(refusal.with_hint(request).into())
     }
 }
 
+/// The usual OTP, unless the project requires a newer one.
+fn usual_erlang(wanted: &Wanted) -> Versions {
+    let newer = wanted.oldest.otp.as_deref().filter(|oldest| numbers(oldest) > numbers(USUAL_OTP));
+    Versions { elixir: None, otp: Some(newer.unwrap_or(USUAL_OTP).to_owned()) }
+}
+
+/// The name of an image, with placeholders for what is unknown.
+fn example_image(repository: &str, named: &Versions, distribution: &str) -> String {
+    let otp = named.otp.as_deref().unwrap_or("OTP");
+    if repository == ERLANG {
+        return format!("{repository}:{otp}-{distribution}-DATE");
+    }
+    let elixir = named.elixir.as_deref().unwrap_or("ELIXIR");
+    format!("{repository}:{elixir}-erlang-{otp}-{distribution}-DATE")
+}
+
 fn is_from_hexpm(image: &str) -> bool {
-    image.trim_start_matches("docker.io/").starts_with(&format!("{REPOSITORY}:"))
+    let name = image.trim_start_matches("docker.io/").split_once(':');
+    name.is_some_and(|(repository, _)| [ELIXIR, ERLANG].contains(&repository))
 }
 
 /// Only the names of hexpm's images show their distribution. Any other image has to be tried.
@@ -228,7 +251,26 @@ mod tests {
             [false, false, true, true]
         );
         assert_eq!(fits("hexpm/elixir:1.14.5-erlang-25.3-debian-bullseye-20230227-slim"), [false; 4]);
+        assert_eq!(fits("hexpm/erlang:28.1-ubuntu-noble-20260101"), [false, true, true, true]);
         assert_eq!(fits("elixir:1.18"), [true; 4]);
+    }
+
+    #[test]
+    fn an_erlang_project_gets_the_usual_otp_unless_it_requires_a_newer_one() {
+        for (oldest, expected) in [("25", "OTP 27"), ("28", "OTP 28")] {
+            let config = format!("{{minimum_otp_vsn, \"{oldest}\"}}.");
+            assert_eq!(usual_erlang(&wanted(&[("rebar.config", config.as_str())])).to_string(), expected);
+        }
+    }
+
+    #[test]
+    fn a_hint_names_an_image_for_the_distribution_of_the_hosts() {
+        let named = Versions::of_probe("otp 28.1");
+        assert_eq!(example_image(ERLANG, &named, "ubuntu-noble"), "hexpm/erlang:28.1-ubuntu-noble-DATE");
+        assert_eq!(
+            example_image(ELIXIR, &named, "debian-bookworm"),
+            "hexpm/elixir:ELIXIR-erlang-28.1-debian-bookworm-DATE"
+        );
     }
 
     #[test]
