@@ -26,7 +26,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use login::Login;
 use received::Received;
-use relupd_core::{bail, message};
+use relupd_core::bail;
 use relupd_release::Digest;
 use snapshot::{Snapshot, with_input};
 use std::collections::BTreeSet;
@@ -99,11 +99,8 @@ pub(super) async fn build(
             .note(format!("note: {link} links to a file outside the checkout, which {host} does not get"));
     }
     let archive = exchange(login.command(&start), input, step).await?;
-    spawn_blocking(move || received.update(&archive)).await?.with_context(|| {
-        message!(
-            "cannot unpack the release from {host}"; hint: "check that its shell prints nothing when it starts"
-        )
-    })
+    let updated = spawn_blocking(move || received.update(&archive)).await?;
+    updated.with_context(|| format!("cannot unpack the release from {host}"))
 }
 
 /// Prepares the builder's toolchain as a deploy would, and runs it in the sandbox. Fails if a deploy would refuse it.
