@@ -24,7 +24,7 @@ use crate::cluster::{Cluster, QuorumContact, Replicated, SecretKeeper, keep_cont
 use crate::config::Settings;
 use crate::gates::MonitorContext;
 use crate::history::EventHistory;
-use crate::https::{self, issuer::Issuer};
+use crate::https::{self, issuer::Issuer, loops::find_loops};
 use crate::notify::Notifier;
 use crate::preflight::{PreflightServer, QuicPeers};
 use crate::proxy::host::HostProxy;
@@ -38,10 +38,10 @@ use crate::telemetry::Metrics;
 use crate::upgrade::Upgrades;
 use crate::upgrade::peers::{UpgradeClient, UpgradeHandler};
 use crate::{agent, reconciler};
-use relupd_core::chain;
 use relupd_core::ids::NodeId;
 use relupd_core::rollout::reconciler::Waits;
 use relupd_core::state::ClusterState;
+use relupd_core::{Message, chain};
 use relupd_host::service::child::rotate_logs;
 use relupd_host::service::systemd::SystemBus;
 use relupd_net::identity::{DirectoryError, InvalidMembership, KeyError, NodeIdentity, random};
@@ -79,6 +79,8 @@ pub(crate) struct RunningMember {
     pub(super) removed: CancellationToken,
     /// Apps that still use this host's previous address.
     pub(super) outdated_apps: watch::Receiver<OutdatedApps>,
+    /// A note for each domain whose visitors get a redirect loop.
+    pub(super) redirect_loops: watch::Receiver<Vec<Message>>,
     network: Arc<QuicNetwork>,
     tasks: Supervisor,
     ended: CancellationToken,
@@ -250,6 +252,13 @@ impl RunningMember {
             (cluster.clone(), secrets.clone()),
             |(cluster, secrets)| https::run(Issuer::new(cluster, secrets)),
         );
+        let (loops, redirect_loops) = watch::channel(Vec::new());
+        // A proxy with its own address serves no HTTPS, and so never redirects to it.
+        if settings.proxy_listen.is_none() {
+            tasks.spawn_restarting("redirect loops", (cluster.clone(), loops), |(cluster, loops)| {
+                find_loops(cluster, loops)
+            });
+        }
         tasks.spawn_essential("quorum contact", keep_contact(cluster.clone(), contact.clone()));
         let rejoiner = Rejoiner {
             cluster: cluster.clone(),
@@ -323,6 +332,7 @@ impl RunningMember {
             rejoiner,
             removed,
             outdated_apps,
+            redirect_loops,
             network,
             tasks,
             ended,

@@ -1,6 +1,6 @@
 //! Diagnoses problems between this host and the others, including its removal from the cluster, and suggests a remedy
-//! for each. It also lists the tasks that any daemon has had to restart. The checks run on a status request, and change
-//! nothing.
+//! for each. It also lists the tasks that any daemon has had to restart, and the redirect loops that this one has found.
+//! The checks run on a status request, and change nothing.
 
 use super::member::RunningMember;
 use crate::config::Settings;
@@ -63,7 +63,8 @@ pub(super) async fn find(member: &RunningMember, settings: &Settings) -> Vec<Mes
     let silent = futures::future::join_all(checks).await;
     let own = renamed.into_iter().chain(certificate).chain(outdated);
     let tasks = task_notes(&state, me, &view);
-    own.chain(dismissals).chain(silent.into_iter().flatten()).chain(tasks).collect()
+    let loops = member.redirect_loops.borrow().clone();
+    own.chain(loops).chain(dismissals).chain(silent.into_iter().flatten()).chain(tasks).collect()
 }
 
 /// This node's tasks do not come from gossip, because the task that publishes them may be the one that fails.

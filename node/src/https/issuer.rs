@@ -82,7 +82,18 @@ impl Issuer {
         let (domain, key) = (attempt.domain.name.to_owned(), attempt.request.key);
         let checked = reachability::check(&domain, &account.thumbprint).await;
         attempt.request.warning = checked.as_ref().err().map(Message::line);
-        let setback = match self.obtain(&mut attempt, account.key).await {
+        // The proxies redirect to HTTPS once they have a certificate. A renewal does not change that, so it never waits.
+        let is_renewal = attempt.domain.is_valid(wall());
+        let cause_of_loop = if is_renewal { None } else { reachability::cause_of_loop(&domain).await };
+        let obtained = if let Some(cause) = cause_of_loop {
+            attempt.request.warning = Some(cause.line());
+            let reason =
+                message!("relupd does not order a certificate, because it would start a redirect loop");
+            Err(Setback::new(SetbackKind::Interrupted, reason))
+        } else {
+            self.obtain(&mut attempt, account.key).await
+        };
+        let setback = match obtained {
             Ok(chain) => {
                 tracing::info!(domain, expires = %chain.not_after, "the CA has issued a certificate");
                 return HttpsChange::Issue {

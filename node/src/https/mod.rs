@@ -3,8 +3,10 @@
 
 mod acme;
 mod blocks;
+mod cdn;
 mod chain;
 pub(crate) mod issuer;
+pub(crate) mod loops;
 pub(crate) mod pem;
 mod pending;
 mod reachability;

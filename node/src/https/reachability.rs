@@ -1,7 +1,9 @@
 //! Tries a challenge from this host before the CA does. It only warns: behind a CDN or NAT, the CA may see otherwise.
+//! Also finds out whether a CDN turns the redirect to HTTPS into a loop.
 
+use super::cdn::{DomainResponse, POINT_TO_HOSTS};
 use crate::health::probe::innermost;
-use crate::proxy::CHALLENGE_PATH;
+use crate::proxy::{CHALLENGE_PATH, SCHEME_PATH};
 use futures::future::join_all;
 use relupd_core::{Message, message};
 use reqwest::Client;
@@ -32,7 +34,7 @@ pub(super) async fn check(domain: &str, thumbprint: &str) -> Result<Message, Mes
             "{domain} has no address in DNS"; hint: "add an A or AAAA record that points to the app's hosts"
         ));
     }
-    let mut problems = Vec::new();
+    let mut problems: Vec<Message> = Vec::new();
     let points =
         format!("{domain} points to {}", Vec::from_iter(addresses.iter().map(IpAddr::to_string)).join(", "));
     for _ in 0..ATTEMPTS {
@@ -46,10 +48,8 @@ pub(super) async fn check(domain: &str, thumbprint: &str) -> Result<Message, Mes
         }
         sleep(PAUSE).await;
     }
-    Err(message!(
-        "{points}, but {}", problems.join(", and ");
-        hint: "point the domain only to the app's hosts, and open port 80 in their firewall"
-    ))
+    let problems = Message::join(problems, ", and ");
+    Err(Message::join([Message::from(points), problems], ", but "))
 }
 
 /// Whether the check that left this warning had failed.
@@ -57,11 +57,23 @@ pub(super) fn was_unreachable(warning: &str) -> bool {
     !warning.contains(REACHED)
 }
 
-/// A single attempt at each address.
+/// Whether an order is worth trying. Makes a single attempt at each address.
 pub(super) async fn is_reachable(domain: &str, thumbprint: &str) -> bool {
     let addresses = addresses(domain).await;
     let answers = join_all(addresses.iter().map(|address| ask(domain, *address, thumbprint))).await;
-    !answers.is_empty() && answers.iter().all(Result::is_ok)
+    !answers.is_empty() && answers.iter().all(Result::is_ok) && cause_of_loop(domain).await.is_none()
+}
+
+/// Why visitors get a redirect loop whenever the hosts have a certificate for the domain. `None` if they do not, or if
+/// that is unknown.
+pub(super) async fn cause_of_loop(domain: &str) -> Option<Message> {
+    let addresses = addresses(domain).await;
+    if addresses.is_empty() {
+        return None;
+    }
+    // Without a CDN, this request fails until the hosts have a certificate.
+    let response = get(&format!("https://{domain}{SCHEME_PATH}"), domain, &addresses).await.ok()?;
+    response.cause_of_loop(domain)
 }
 
 async fn addresses(domain: &str) -> Vec<IpAddr> {
@@ -71,19 +83,48 @@ async fn addresses(domain: &str) -> Vec<IpAddr> {
     addresses.into_iter().take(MAX_ADDRESSES).collect()
 }
 
-async fn ask(domain: &str, address: IpAddr, thumbprint: &str) -> Result<(), String> {
-    let exchange = async {
-        let client =
-            Client::builder().no_proxy().redirect(Policy::none()).timeout(TIMEOUT).user_agent("relupd");
-        let client =
-            client.tls_built_in_root_certs(false).resolve(domain, SocketAddr::new(address, 80)).build()?;
-        let mut response = client.get(format!("http://{domain}{CHALLENGE_PATH}{TOKEN}")).send().await?;
-        reqwest::Result::Ok((response.status(), response.chunk().await?.unwrap_or_default()))
+async fn ask(domain: &str, address: IpAddr, thumbprint: &str) -> Result<(), Message> {
+    let answer = format!("{TOKEN}.{thumbprint}");
+    let url = |scheme: &str| format!("{scheme}://{domain}{CHALLENGE_PATH}{TOKEN}");
+    let response = match get(&url("http"), domain, &[address]).await {
+        Ok(response) => response,
+        Err(error) if error.is_timeout() => {
+            return Err(message!("{address} does not respond on port 80"; hint: "{POINT_TO_HOSTS}"));
+        }
+        Err(error) => {
+            return Err(
+                message!("port 80 of {address} fails with {}", innermost(&error); hint: "{POINT_TO_HOSTS}"),
+            );
+        }
     };
-    match exchange.await {
-        Ok((_, body)) if body == format!("{TOKEN}.{thumbprint}") => Ok(()),
-        Ok((status, _)) => Err(format!("{address} responds with {status} instead of the challenge's answer")),
-        Err(error) if error.is_timeout() => Err(format!("{address} does not respond on port 80")),
-        Err(error) => Err(format!("port 80 of {address} fails with {}", innermost(&error))),
+    if response.body == answer {
+        return Ok(());
     }
+    // A CA follows this redirect too.
+    if response.redirects_to_https(domain) {
+        let followed = get(&url("https"), domain, &[address]).await;
+        if followed.is_ok_and(|followed| followed.body == answer) {
+            return Ok(());
+        }
+    }
+    Err(response.failed_challenge(domain, address))
+}
+
+/// Connects to one of these addresses. Like a CA that follows a redirect, it accepts any certificate: neither the request
+/// nor the response is secret.
+async fn get(url: &str, domain: &str, addresses: &[IpAddr]) -> reqwest::Result<DomainResponse> {
+    // Port 0 stands for the usual port of the URL's scheme.
+    let addresses = Vec::from_iter(addresses.iter().map(|address| SocketAddr::new(*address, 0)));
+    let client = Client::builder()
+        .no_proxy()
+        .redirect(Policy::none())
+        .timeout(TIMEOUT)
+        .user_agent("relupd")
+        .tls_built_in_root_certs(false)
+        .danger_accept_invalid_certs(true)
+        .resolve_to_addrs(domain, &addresses)
+        .build()?;
+    let mut response = client.get(url).send().await?;
+    let body = response.chunk().await?.unwrap_or_default();
+    Ok(DomainResponse { status: response.status(), headers: response.headers().clone(), body })
 }

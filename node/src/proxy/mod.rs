@@ -29,4 +29,4 @@ mod tls;
 
 pub use process::haproxy;
 pub use shutdown::drain_proxy;
-pub(crate) use tls::CHALLENGE_PATH;
+pub(crate) use tls::{CHALLENGE_PATH, SCHEME_PATH, SCHEME_PREFIX};

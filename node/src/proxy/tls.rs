@@ -7,6 +7,11 @@ use relupd_core::ids::AppName;
 /// A CA asks for this path, followed by a token.
 pub(crate) const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
 
+/// The proxy responds to this path with [`SCHEME_PREFIX`] and the scheme that it takes the request to have. Through a
+/// CDN, that can differ from the one that the client has used.
+pub(crate) const SCHEME_PATH: &str = "/.relupd/scheme";
+pub(crate) const SCHEME_PREFIX: &str = "relupd-scheme=";
+
 /// Nothing else is echoed. A regular expression would fail validation, because the daemon's unit forbids compiling one.
 const TOKEN_CHARACTERS: &str = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
@@ -34,8 +39,19 @@ pub(super) fn certificate_list(sites: &Sites) -> String {
 /// Answers challenges and redirects to HTTPS. Needs the variables `app`, `domain` and `scheme`.
 pub(super) fn rules(app: &AppName, site: &Site) -> Vec<String> {
     let is_app = is_for(app);
-    let mut lines = names_acl(&format!("secure.{app}"), "txn.domain", site.secure_domains());
-    if !lines.is_empty() {
+    let mut lines = Vec::new();
+    if site.thumbprint.is_some() || !site.certificates.is_empty() {
+        // The daemons request this regularly, which must not count as the app's traffic.
+        let is_check = format!("{is_app} {{ path {SCHEME_PATH} }}");
+        lines.push(format!("http-request set-log-level silent if {is_check}"));
+        lines.push(format!(
+            "http-request return status 200 content-type text/plain lf-string \"{SCHEME_PREFIX}%[var(txn.scheme)]\" \
+             hdr cache-control no-store if {is_check}"
+        ));
+    }
+    let secure = names_acl(&format!("secure.{app}"), "txn.domain", site.secure_domains());
+    if !secure.is_empty() {
+        lines.extend(secure);
         // Unlike 301, this status keeps the method and the body.
         lines.push(format!(
             "http-request redirect prefix https://%[var(txn.domain)] code 308 \
