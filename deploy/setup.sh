@@ -102,8 +102,9 @@ if [ -n "$missing" ]; then
     }
     echo "installing with apt:$missing"
     $run apt-get update -qq
+    # Ubuntu's needrestart would restart the services that use a replaced library.
     # shellcheck disable=SC2086 # a list of words
-    $run env DEBIAN_FRONTEND=noninteractive apt-get install -qq -y --no-install-recommends $missing >/dev/null
+    $run env DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 apt-get install -qq -y --no-install-recommends $missing >/dev/null
 fi
 extract() { # extract PACKAGE DIRECTORY: the directory is relative to target/tools
     mkdir -p target/tools

@@ -2,6 +2,8 @@
 - name: Install nftables
   ansible.builtin.apt:
     name: nftables
+  environment:
+    NEEDRESTART_SUSPEND: "1"
 
 - name: Write relupd's table
   ansible.builtin.template:

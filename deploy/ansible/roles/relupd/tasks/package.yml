@@ -18,12 +18,17 @@
   register: relupd_copied
   when: relupd_deb | length > 0
 
+# Without NEEDRESTART_SUSPEND, Ubuntu restarts every service that uses a library that apt replaces.
 - name: Install the copied package
   ansible.builtin.apt:
     deb: "/var/cache/relupd/{{ relupd_deb | basename }}"
+  environment:
+    NEEDRESTART_SUSPEND: "1"
   when: relupd_deb | length > 0
 
 - name: Install the package from a repository
   ansible.builtin.apt:
     name: relupd
+  environment:
+    NEEDRESTART_SUSPEND: "1"
   when: relupd_deb | length == 0
