@@ -6,10 +6,11 @@ use crate::files;
 use crate::prompt::hidden::hidden_line;
 use crate::view::webhook::list_text;
 use clap::Subcommand;
-use relupd_core::ensure;
 use relupd_core::state::webhook::Topic;
+use relupd_core::{Message, ensure, message};
 use relupd_proto::api::v1;
 use std::io::{self, IsTerminal as _};
+use tonic::transport::Uri;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -70,6 +71,7 @@ pub(crate) async fn run(command: Command, session: &Session) -> anyhow::Result<E
                 true => hidden_line("URL (hidden): ").await?.unwrap_or_default(),
                 false => files::read_stdin()?,
             };
+            let warning = discord_warning(&name, &url, chat);
             // Only voters can seal the URL.
             let mut client = session.with_voter().await.map_or(client, |voter| voter.webhooks());
             let request = v1::SetWebhookRequest { name: name.clone(), url, chat, apps, events };
@@ -78,7 +80,10 @@ pub(crate) async fn run(command: Command, session: &Session) -> anyhow::Result<E
                 true => format!("webhook {name} set"),
                 false => format!("webhook {name} set; its signing secret is {}", set.signing_secret),
             })?;
-            format.note(format!("try it with `relupctl notify test {name}`"));
+            match warning {
+                Some(warning) => format.note(warning),
+                None => format.note(format!("try it with `relupctl notify test {name}`")),
+            }
         }
         Command::List => {
             let list = answer(client.list_webhooks(v1::ListWebhooksRequest {}).await)?;
@@ -95,4 +100,44 @@ pub(crate) async fn run(command: Command, session: &Session) -> anyhow::Result<E
         }
     }
     Ok(Exit::Done)
+}
+
+/// Discord accepts only the body of `--chat`, and only at its Slack-compatible endpoint. The URL is a secret, so the
+/// warning has no part of it.
+fn discord_warning(name: &str, url: &str, is_chat: bool) -> Option<Message> {
+    let url: Uri = url.trim().parse().ok()?;
+    let host = url.host()?.to_ascii_lowercase();
+    let is_discord =
+        matches!(host.rsplit('.').collect::<Vec<_>>()[..], ["com", "discord" | "discordapp", ..]);
+    let is_accepted = is_chat && url.path().trim_end_matches('/').ends_with("/slack");
+    (is_discord && !is_accepted).then(|| {
+        message!(
+            "warning: Discord refuses these messages unless the webhook has --chat and its URL's path ends in /slack";
+            hint: "run `relupctl notify set {name} --chat` with your other options, and enter such a URL"
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::discord_warning;
+
+    #[test]
+    fn discord_needs_chat_messages_at_its_slack_endpoint() {
+        for (url, is_chat, warns) in [
+            ("https://discord.com/api/webhooks/1/TOKEN\n", true, true),
+            ("https://Canary.Discord.com/api/v10/webhooks/1/TOKEN/github", true, true),
+            ("https://discordapp.com/api/webhooks/1/TOKEN?thread_id=2/slack", true, true),
+            ("https://discord.com/api/webhooks/1/TOKEN/slack", false, true),
+            ("https://discord.com/api/webhooks/1/TOKEN/slack\n", true, false),
+            ("https://discord.com/api/webhooks/1/TOKEN/slack?thread_id=2", true, false),
+            ("https://notdiscord.com/TOKEN", true, false),
+            ("https://discord.com.example.org/discord.com/TOKEN", false, false),
+            ("not a URL", true, false),
+        ] {
+            let warning = discord_warning("ops", url, is_chat).map(|warning| warning.lines(""));
+            assert_eq!(warning.is_some(), warns, "{url}");
+            assert!(!warning.unwrap_or_default().contains("TOKEN"), "{url}");
+        }
+    }
 }
