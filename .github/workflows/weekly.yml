@@ -34,3 +34,35 @@ jobs:
         with:
           name: ${{ matrix.name }}
           path: target/test-all
+
+  package:
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    # As for a release.
+    container: rust:1.95-bookworm
+    steps:
+      - uses: actions/checkout@v6
+      - uses: ./.github/actions/prepare
+      - run: make deb
+      - uses: actions/upload-artifact@v7
+        with:
+          name: package
+          path: target/deb/*.deb
+
+  # The runner itself is the host, so this job has Ubuntu's kernel, AppArmor, systemd, needrestart and HAProxy.
+  ubuntu:
+    name: Ubuntu 24.04
+    needs: package
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v6
+      - uses: actions/download-artifact@v8
+        with:
+          name: package
+      # Unlike a server's, the runner's /opt is writable by everyone.
+      - run: sudo chmod 755 /opt
+      - run: sudo apt-get -qq update
+      - run: sudo -H chaos-tests/ubuntu/run.sh --disposable-machine relupd_*.deb
+      - if: failure()
+        run: sudo journalctl --no-pager --boot --unit 'relupd*'
