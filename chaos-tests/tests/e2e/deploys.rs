@@ -55,7 +55,8 @@ async fn import_secrets(checkout: &Checkout) {
     checkout.write("worker.toml", "name = 'worker'").unwrap();
     says(checkout, 0, "app secret import worker .env", &["secret B set for app worker"]).await;
     checkout.shell("rm worker.toml").await.unwrap();
-    says(checkout, 0, "app secret import .env", &["secret B set for app hello", "skipped C"]).await;
+    says(checkout, 0, "app secret import .env", &["A replaced", "secret B set for app hello", "skipped C"])
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

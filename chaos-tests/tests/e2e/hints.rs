@@ -170,18 +170,22 @@ async fn deploy_for_the_first_time(test: &TestCluster, user: &User) {
     user.runs(&command(&refusal, "cluster init")).await;
     test.cluster.wait_until_settled().await.unwrap();
     let refusal = user.is_refused("plan shop 0.1.0", "app shop not found").await;
-    user.runs(&command(&refusal, "app apply").replace("FILE", &spec(test, APP, ""))).await;
+    user.runs(&command(&refusal, "app list")).await;
+    user.runs(&format!("app apply {}", spec(test, APP, ""))).await;
     let refusal = user.is_refused("plan shop 0.1.0", "release shop 0.1.0 not found").await;
     for version in ["0.1.0", "0.2.0"] {
         user.runs(&command(&refusal, "release push").replace("FILE", &archive(test, version))).await;
     }
+    for (line, reason) in
+        [("rollout show", "no rollout exists"), ("app restart shop", "has not been deployed")]
+    {
+        let refusal = user.is_refused(line, reason).await;
+        assert_eq!(command(&refusal, "deploy"), "deploy");
+    }
     let mut planned = String::new();
-    for (line, reason) in [
-        ("rollout start shop", "no plan to start"),
-        ("rollout start p99", "plan p99 not found"),
-        ("rollout show", "no rollout exists"),
-        ("app restart shop", "has not been deployed"),
-    ] {
+    for (line, reason) in
+        [("rollout start shop", "no plan to start"), ("rollout start p99", "plan p99 not found")]
+    {
         let refusal = user.is_refused(line, reason).await;
         planned = user.runs(&command(&refusal, "plan").replace("APP", APP).replace("VERSION", "0.1.0")).await;
     }

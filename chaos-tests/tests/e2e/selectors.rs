@@ -84,7 +84,7 @@ async fn any_command_takes_a_spec_and_an_unrelated_app_stays_reachable() {
         (
             0,
             "secrets list --spec worker.toml --env staging",
-            "`relupctl --env staging --spec worker.toml app",
+            "`relupctl --env staging --spec worker.toml secrets set",
         ),
         (0, "--spec worker.toml secrets import .env --env staging", "for app worker-staging"),
         (0, "secrets import worker-staging .env --env staging", "for app worker-staging"),

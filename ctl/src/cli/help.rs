@@ -4,6 +4,12 @@ use clap::Command;
 
 pub(crate) const USAGE: &str = concat!(env!("CARGO_PKG_NAME"), " [OPTIONS] <COMMAND>");
 
+pub(super) const EXAMPLE: &str = "\
+Example: deploy the project in this directory
+  relupctl init
+  relupctl setup root@203.0.113.7
+  relupctl deploy";
+
 /// Every visible command is in one group. The commands that are used most come first.
 const GROUPS: [(&str, &[&str]); 5] = [
     (
@@ -24,7 +30,7 @@ pub(crate) fn listed() -> Vec<&'static str> {
 pub(super) fn overview(command: &Command) -> String {
     let about = |command: &Command| command.get_about().map(ToString::to_string).unwrap_or_default();
     let [(heading, everyday), ..] = GROUPS;
-    let mut text = format!("{}\n\n{}\n\n{heading}:\n", about(command), super::EXAMPLE);
+    let mut text = format!("{}\n\n{}\n\n{heading}:\n", about(command), EXAMPLE);
     for subcommand in everyday.iter().filter_map(|name| command.find_subcommand(name)) {
         text += &format!("  {:<8}  {}\n", subcommand.get_name(), about(subcommand));
     }

@@ -20,12 +20,6 @@ use clap_complete::Shell;
 use std::path::PathBuf;
 use std::time::Duration;
 
-const EXAMPLE: &str = "\
-Example: deploy the project in this directory
-  relupctl init
-  relupctl setup root@203.0.113.7
-  relupctl deploy";
-
 const EXIT_CODES: &str = "\
 Exit codes:
   0  success
@@ -55,7 +49,7 @@ See `relupctl --help` for global options, such as --output{after-help}";
     name = "relupctl",
     version,
     after_help = "See `relupctl COMMAND --help` for details and an example",
-    after_long_help = format!("{EXAMPLE}\n\n{EXIT_CODES}")
+    after_long_help = format!("{}\n\n{EXIT_CODES}", help::EXAMPLE)
 )]
 pub(crate) struct Cli {
     #[command(flatten)]

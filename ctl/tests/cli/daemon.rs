@@ -197,6 +197,7 @@ service! { OperatorService {
     add_operator(AddOperatorRequest) -> AddOperatorResponse,
     list_operators(ListOperatorsRequest) -> ListOperatorsResponse,
     get_caller(GetCallerRequest) -> GetCallerResponse,
+    replace_operator_key(ReplaceOperatorKeyRequest) -> AddOperatorResponse,
     revoke_operator(RevokeOperatorRequest) -> RevokeOperatorResponse,
     set_console_right(SetConsoleRightRequest) -> SetConsoleRightResponse,
 }}

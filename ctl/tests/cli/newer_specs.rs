@@ -124,7 +124,7 @@ fn only_a_backup_in_a_newer_format_is_refused_before_setup_logs_in() {
     let newer = Format(Format::NEWEST.0 + 1);
     write_backup(&home, newer);
     let error = failed_setup(&home, &["--restore", "backup"]);
-    assert!(error.contains(&format!("backup has format {newer}")), "{error}");
+    assert!(error.contains(&format!("cannot restore backup: it has format {newer}")), "{error}");
     assert!(error.contains("hint: install a newer relupctl"), "{error}");
     assert!(!commands.exists());
 

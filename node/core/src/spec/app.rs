@@ -5,6 +5,7 @@ use super::listen::{Listen, ListenBy, Proxy};
 use super::memory::MemoryMax;
 use super::min_healthy::MinHealthy;
 use super::programs::Programs;
+use super::reference::Reference;
 use super::upgrade::UpgradePolicy;
 use crate::ids::{AppName, ReleaseName};
 use serde::{Deserialize, Serialize};
@@ -123,7 +124,7 @@ impl AppSpec {
             format!("`{name}` is in `[environment]`, so it only sets an environment variable; to set the spec's `{name}`, move it above the first [section]")
         });
         let mistyped = self.environment.iter().filter_map(|(name, value)| {
-            let reference = super::Reference::find(value)?;
+            let reference = Reference::find(value)?;
             Some(format!("{name} seems to contain {reference}, but is passed to the app literally; to insert a secret, use `{{{{secret.NAME}}}}`"))
         });
         let no_canary = (self.upgrade.canary == 0 && self.upgrade.canary_bake.is_some()).then(|| {

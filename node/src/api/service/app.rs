@@ -197,7 +197,7 @@ impl v1::app_service_server::AppService for AppApi {
         let newest = version.and_then(|version| state.secrets(&app)?.get(&name)?.get(&version));
         if newest.is_some_and(|newest| member.secrets.open(newest).is_ok_and(|known| known == value)) {
             let secret = Some(self.secret(&app, &name)?);
-            return Ok(Response::new(v1::SetSecretResponse { secret, unchanged: true }));
+            return Ok(Response::new(v1::SetSecretResponse { secret, unchanged: true, replaced: false }));
         }
         let sealed = |state: &ClusterState| {
             let keepers = state.keepers(&app, &member.cluster.raft_status().membership.voters);
@@ -207,7 +207,7 @@ impl v1::app_service_server::AppService for AppApi {
         };
         self.0.propose_fenced(actor, sealed).await?;
         let secret = Some(self.secret(&app, &name)?);
-        Ok(Response::new(v1::SetSecretResponse { secret, unchanged: false }))
+        Ok(Response::new(v1::SetSecretResponse { secret, unchanged: false, replaced: newest.is_some() }))
     }
 
     async fn set_freeze(&self, request: Request<v1::SetFreezeRequest>) -> Rpc<v1::SetFreezeResponse> {

@@ -1,14 +1,13 @@
 //! `relupctl app secret import`.
 
-use super::{SetSecret, warn_of_reference};
-use crate::connection::{Session, answer, present};
+use super::set::{SetSecret, set_secret, warn_of_reference};
+use crate::connection::Session;
 use crate::error::Context as _;
 use crate::files::dotenv::{self, Variable};
 use crate::files::{self, reference};
 use crate::project::git::Git;
 use relupd_core::ensure;
 use relupd_core::spec::check_secret;
-use relupd_proto::api::v1;
 use std::path::Path;
 
 /// Returns the secrets that it has set.
@@ -33,11 +32,8 @@ pub(super) async fn run(session: &Session, app: &str, file: &Path) -> anyhow::Re
         } else if !written.starts_with('\'') {
             warn_of_reference(session, &name, &value);
         }
-        let request = v1::SetSecretRequest { app: app.to_owned(), name: name.clone(), value: value.into() };
-        let set = answer(session.apps().set_secret(request).await);
-        let v1::SetSecretResponse { secret, unchanged } =
-            set.with_context(|| format!("cannot set {name}, after {} others", all.len()))?;
-        all.push(SetSecret { secret: present(secret)?, unchanged });
+        let set = set_secret(session, app, &name, value.into()).await;
+        all.push(set.with_context(|| format!("cannot set {name}, after {} others", all.len()))?);
     }
     session.format.print(&all, |all| all.iter().map(|set| set.text(app)).collect())?;
     empty.iter().for_each(|(name, _)| session.format.note(format!("skipped {name}, which is empty")));

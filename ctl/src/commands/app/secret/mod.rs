@@ -2,9 +2,10 @@
 
 mod file_name;
 mod import;
+mod set;
 
 use crate::connection::contexts::Contexts;
-use crate::connection::{Session, Target, answer, present};
+use crate::connection::{Session, Target, answer};
 use crate::error::Context as _;
 use crate::files;
 use crate::output::human;
@@ -15,11 +16,11 @@ use crate::scope::Scope;
 use crate::view::secret::{apply_hint, hint, is_pending, secrets_text};
 use clap::Subcommand;
 use relupd_core::ids::AppName;
-use relupd_core::spec::{AppSpec, Reference, check_secret_name, secrets_in};
+use relupd_core::spec::{AppSpec, check_secret_name, secrets_in};
 use relupd_core::{Message, ensure, message};
 use relupd_proto::api::v1;
 use relupd_release::saved::read_at_most;
-use serde::Serialize;
+use set::{set_secret, warn_of_reference};
 use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
@@ -121,9 +122,7 @@ pub(super) async fn run(command: Command, session: &Session, scope: &Scope) -> a
                 session.format.note("note: the value ends with whitespace, which is kept");
             }
             warn_of_reference(session, &name, &String::from_utf8_lossy(&value));
-            let request = v1::SetSecretRequest { app: app.clone(), name, value };
-            let v1::SetSecretResponse { secret, unchanged } = answer(apps.set_secret(request).await)?;
-            let set = SetSecret { secret: present(secret)?, unchanged };
+            let set = set_secret(session, &app, &name, value).await?;
             session.format.print(&set, |set| set.text(&app))?;
             let spec = own_spec(scope, &app);
             session.format.note(hint(&with_variables(set.secret, spec.as_ref()), &app, spec.is_some()));
@@ -228,35 +227,6 @@ fn with_variables(mut secret: v1::Secret, spec: Option<&AppSpec>) -> v1::Secret 
         secret.variables = users.map(|(name, _)| name.clone()).collect();
     }
     secret
-}
-
-fn warn_of_reference(session: &Session, name: &str, value: &str) {
-    if let Some(reference) = Reference::find(value) {
-        session.format.note(message!(
-            "warning: {name} seems to contain {reference}, but is stored literally";
-            hint: "if this text is not the secret itself, set the real value"
-        ));
-    }
-}
-
-#[derive(Serialize)]
-struct SetSecret {
-    #[serde(flatten)]
-    secret: v1::Secret,
-    unchanged: bool,
-}
-
-impl SetSecret {
-    fn text(&self, app: &str) -> String {
-        let how = if self.unchanged {
-            "unchanged"
-        } else if self.secret.version > 1 {
-            "replaced"
-        } else {
-            "set"
-        };
-        format!("secret {} {how} for app {app}\n", self.secret.name)
-    }
 }
 
 async fn value() -> anyhow::Result<Vec<u8>> {
