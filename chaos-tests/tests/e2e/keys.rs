@@ -27,3 +27,23 @@ async fn git_never_adds_the_key_of_an_operator() {
         assert_says(&checkout.expect(0, command).await.unwrap(), &["git does not ignore"]);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_renewed_identity_keeps_its_rights_and_ends_the_old_one() {
+    let test = TestCluster::formed(1).await;
+    let ctl = test.ctl();
+    let path = |name: &str| test.path().join(name).to_string_lossy().into_owned();
+    let (old, new) = (path("old"), path("new"));
+    ctl.run(&["operator", "add", "ci", "--role", "admin", "--out", &old]).await.unwrap();
+    ctl.run(&["operator", "allow", "ci", "console"]).await.unwrap();
+    let own = ctl.expect_refusal(&["--identity", &old, "operator", "renew", "ci", "--print"]).await.unwrap();
+    assert_says(&own, &["your own key"]);
+    assert_says(&ctl.expect_refusal(&["operator", "renew", "cj", "--print"]).await.unwrap(), &["cj"]);
+
+    ctl.run(&["operator", "renew", "ci", "--out", &new]).await.unwrap();
+    assert_says(
+        &ctl.run(&["--identity", &new, "operator", "list"]).await.unwrap().stdout,
+        &["admin, console"],
+    );
+    assert_says(&ctl.expect_refusal(&["--identity", &old, "status"]).await.unwrap(), &["revoked"]);
+}

@@ -49,6 +49,7 @@ pub(crate) const STEPS: &[Step] = &[
     step("failover", SUITE, PACKAGED, Required, Waiting, hosts::failover),
     step("healing", &[Release], PACKAGED, Required, Waiting, hosts::healing),
     step("first-site", SUITE, PACKAGED, Required, Waiting, hosts::first_site),
+    step("year", SUITE, PACKAGED, Required, Waiting, hosts::year),
     step("distribution", SUITE, PACKAGED, Required, Waiting, hosts::distribution),
     step("operations", SUITE, PACKAGED, Required, Waiting, hosts::operations),
     step("alerts", &[Release], PACKAGED, Required, Waiting, hosts::alerts),

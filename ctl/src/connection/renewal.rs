@@ -45,7 +45,7 @@ impl Session {
                 (1..count(&remote.identity.issued.authority)).contains(&count(&caller.authorities));
             let problem =
                 problem.or_else(|| trusts_more.then(|| "your identity still trusts a retired CA".to_owned()));
-            let hint = elsewhere("ask an admin for a new one from `relupctl operator add NAME --role ROLE`");
+            let hint = remote.how_to_renew();
             return Ok(
                 problem.map(|problem| message!("warning: {problem}, and it is read-only"; hint: "{hint}"))
             );
@@ -65,12 +65,18 @@ impl Session {
 }
 
 impl Remote {
+    fn how_to_renew(&self) -> String {
+        let name = &self.identity.issued.profile.name;
+        elsewhere(&format!("ask an admin for a new one from `relupctl operator renew {name} --print`"))
+            .to_owned()
+    }
+
     /// Fetches a certificate if one is due, and confirms it once it is stored.
     pub(crate) async fn renew(&mut self, fingerprint: Option<Digest>) -> anyhow::Result<()> {
         ensure!(
             self.identity.is_writable(),
             "the identity is read-only";
-            hint: "{}", elsewhere("ask an admin for a new one from `relupctl operator add NAME --role ROLE`")
+            hint: "{}", self.how_to_renew()
         );
         let mut addresses = self.addresses.clone();
         for _ in 0..REQUESTS {

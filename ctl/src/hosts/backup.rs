@@ -1,5 +1,7 @@
 //! The backup of a whole server. It is taken over ssh as root, because it has keys that the API must never hand out.
 
+use super::backup_file::{Contents, MAX_MIB};
+use super::facts::state_directory;
 use super::survey::Survey;
 use crate::connection::Remote;
 use crate::error::Context as _;
@@ -7,29 +9,9 @@ use crate::error::exit::Exit;
 use crate::files::NewFile;
 use crate::output::{OutputFormat, human};
 use crate::project::git::Git;
-use data_encoding::BASE64;
-use flate2::read::GzDecoder;
-use relupd_core::format::Format;
 use relupd_core::{ensure, message};
-use relupd_release::{Digest, Manifest};
-use std::collections::BTreeSet;
-use std::io::{self, BufReader, Read, Seek as _};
+use std::io::Seek as _;
 use std::path::Path;
-
-/// A restore reads the whole file into memory.
-pub(crate) const MAX_MIB: u64 = 8 << 10;
-
-/// What an archive from backup.sh says about itself.
-#[derive(Debug, Default)]
-pub(crate) struct Contents {
-    pub(crate) cluster: String,
-    pub(crate) hostname: String,
-    pub(crate) configuration: String,
-    /// The backup that the daemon has written.
-    state: Vec<u8>,
-    /// The names and versions of the releases whose files are all there.
-    releases: BTreeSet<String>,
-}
 
 pub(crate) async fn take(remote: &Remote, path: &Path, format: OutputFormat) -> anyhow::Result<Exit> {
     let mut file = NewFile::create(path)?;
@@ -84,65 +66,4 @@ fn catalog(json: &str) -> anyhow::Result<Vec<String>> {
     }
     let all: Vec<Release> = serde_json::from_str(json)?;
     Ok(all.iter().map(|release| format!("{} {}", release.name, release.version)).collect())
-}
-
-/// The callers have parsed `configuration` before, and reported its errors.
-pub(crate) fn state_directory(configuration: &str) -> String {
-    let table = configuration.parse::<toml::Table>().unwrap_or_default();
-    table.get("state_dir").and_then(toml::Value::as_str).unwrap_or("/var/lib/relupd").to_owned()
-}
-
-impl Contents {
-    /// Reads all of the archive, so that damage anywhere in it is found.
-    pub(crate) fn read(archive: impl Read) -> anyhow::Result<Self> {
-        let mut contents = Self::default();
-        let mut manifests = Vec::new();
-        let mut blobs = BTreeSet::new();
-        let mut archive = tar::Archive::new(GzDecoder::new(BufReader::new(archive)));
-        for entry in archive.entries()? {
-            let mut entry = entry?;
-            if !entry.header().entry_type().is_file() {
-                continue;
-            }
-            let mut bytes = Vec::new();
-            entry.read_to_end(&mut bytes)?;
-            let text = || String::from_utf8_lossy(&bytes).trim().to_owned();
-            match &*entry.path()?.to_string_lossy() {
-                "state" => contents.state = bytes,
-                "cluster" => contents.cluster = text(),
-                "hostname" => contents.hostname = text(),
-                "etc/relupd/relupd.toml" => contents.configuration = text(),
-                name if name.starts_with("store/manifests/") => manifests.extend(Manifest::parse(&bytes)),
-                _ => drop(blobs.insert(Digest::of(&bytes))),
-            }
-        }
-        // gzip's checksum is at the very end.
-        io::copy(&mut archive.into_inner(), &mut io::sink())?;
-        ensure!(
-            !contents.state.is_empty() && !contents.cluster.is_empty() && !contents.configuration.is_empty(),
-            "it lacks the state or relupd.toml"
-        );
-        // A release's relups have manifests of their own, under the same name.
-        let name = |manifest: &Manifest| format!("{} {}", manifest.name(), manifest.version());
-        contents.releases = manifests.iter().map(name).collect();
-        for manifest in manifests
-            .iter()
-            .filter(|manifest| manifest.contents().keys().any(|digest| !blobs.contains(digest)))
-        {
-            contents.releases.remove(&name(manifest));
-        }
-        Ok(contents)
-    }
-
-    /// The format of the cluster's state.
-    pub(crate) fn format(&self) -> anyhow::Result<Format> {
-        #[derive(serde::Deserialize)]
-        struct Backup {
-            state: String,
-        }
-        let backup: Backup = serde_json::from_slice(&self.state)?;
-        let state = BASE64.decode(backup.state.as_bytes())?;
-        let (format, _) = Format::split_from(&state).context("its state is empty")?;
-        Ok(format)
-    }
 }

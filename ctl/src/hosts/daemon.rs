@@ -1,6 +1,6 @@
 //! Installs, starts and moves the daemon on one host.
 
-use super::facts::Status;
+use super::facts::{Node, Status, state_directory};
 use super::package::Package;
 use super::shell::Shell;
 use crate::error::Context as _;
@@ -11,10 +11,13 @@ use toml_edit::{DocumentMut, value};
 
 const INSTALL: &str = concat!(include_str!("scripts/apt.sh"), include_str!("scripts/install.sh"));
 
-/// One script, so that no interruption can come between the two and lose the old address.
-const MOVE: &str = concat!(include_str!("scripts/move.sh"), "shift\n", include_str!("scripts/forward.sh"));
+const MOVE: &str = include_str!("scripts/move.sh");
 
-/// A single voter elects itself within seconds.
+/// One script, so that no interruption can come between the two and lose the old address.
+const MOVE_AND_FORWARD: &str =
+    concat!(include_str!("scripts/move.sh"), "shift\n", include_str!("scripts/forward.sh"));
+
+/// An election takes seconds, and so does the search for a node that has moved.
 const LEADER_TRIES: u32 = 120;
 const LEADER_PAUSE: Duration = Duration::from_millis(500);
 
@@ -44,6 +47,15 @@ pub(crate) async fn start(shell: &Shell, configuration: &str) -> anyhow::Result<
     Ok(())
 }
 
+/// Leaves the daemon stopped. Apps and the proxy keep running.
+pub(crate) async fn set_state_aside(shell: &Shell, configuration: &str) -> anyhow::Result<()> {
+    let moved =
+        shell.run(include_str!("scripts/set-aside.sh"), &[&state_directory(configuration)], &[]).await;
+    let directory = moved.context("cannot set its old state aside")?;
+    shell.report(&format!("moved its old state to {}", directory.trim()));
+    Ok(())
+}
+
 pub(crate) async fn status(shell: &Shell) -> anyhow::Result<Status> {
     let status = shell.relupctl(&["--output=json", "cluster", "status"], &[]).await;
     Ok(serde_json::from_str(&status.with_context(|| format!("cannot query {}", shell.host))?)?)
@@ -57,7 +69,8 @@ pub(crate) async fn move_to(
 ) -> anyhow::Result<()> {
     let configuration = listening_on(configuration, to)?.to_string();
     let arguments = [&*configuration.len().to_string(), &from.to_string(), &to.to_string()];
-    let moved = shell.run(MOVE, &arguments, configuration.as_bytes()).await;
+    let script = if from.ip().is_loopback() { MOVE_AND_FORWARD } else { MOVE };
+    let moved = shell.run(script, &arguments, configuration.as_bytes()).await;
     moved.with_context(|| format!("cannot move relupd to {to}"))?;
     shell.report(&format!("moved relupd to {to}"));
     Ok(())
@@ -69,17 +82,19 @@ pub(crate) async fn forward(shell: &Shell, from: SocketAddr, to: SocketAddr) -> 
     forwarded.map(drop).with_context(|| format!("cannot forward {from} to relupd"))
 }
 
-/// Waits until a cluster's only node leads it, and has recorded this address, which join tokens contain.
-pub(crate) async fn wait_until_leading(shell: &Shell, address: SocketAddr) -> anyhow::Result<()> {
-    let leads =
-        |status: Status| status.nodes.iter().any(|node| node.id == status.leader && node.address == address);
+/// Waits until the node has a leader, and the cluster has recorded this address, which join tokens contain.
+pub(crate) async fn wait_until_known_at(shell: &Shell, address: SocketAddr) -> anyhow::Result<()> {
+    let is_known = |status: Status| {
+        let is_own = |node: &Node| node.id == status.this_node && node.address == address;
+        !status.leader.is_empty() && status.nodes.iter().any(is_own)
+    };
     for _ in 0..LEADER_TRIES {
-        if status(shell).await.is_ok_and(leads) {
+        if status(shell).await.is_ok_and(is_known) {
             return Ok(());
         }
         tokio::time::sleep(LEADER_PAUSE).await;
     }
-    bail!("relupd does not lead its cluster at {address}"; hint: "see `journalctl -u relupd` there")
+    bail!("relupd has not reached its cluster from {address}"; hint: "see `journalctl -u relupd` there")
 }
 
 /// A relupd.toml with another address. Its comments and other keys are kept.

@@ -10,7 +10,7 @@ use crate::project::versions::Versions;
 use ipnet::IpNet;
 use jiff::Timestamp;
 use relupd_core::spec::{AppSpec, HostSetup};
-use relupd_core::{Message, bail, ensure, message};
+use relupd_core::{Message, bail, ensure, frozen_text, message};
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -45,8 +45,12 @@ pub(crate) struct Facts {
     pub(crate) configured: Option<Configured>,
     /// The text of that file.
     pub(crate) configuration: String,
-    /// Set by the plan if the daemon is to move to a network.
-    pub(crate) leaves_loopback: bool,
+    /// Set by the plan if the daemon is to move to another address.
+    pub(crate) leaves_address: bool,
+    /// It has the state of a node that was removed from its cluster.
+    pub(crate) was_removed: bool,
+    /// It has the state of a node, but its daemon cannot start without the address that the host has lost.
+    pub(crate) waits_for_address: bool,
     /// `None` unless the daemon runs.
     pub(crate) status: Option<Status>,
     /// The cluster's operators; `None` if the host cannot list them.
@@ -132,6 +136,20 @@ pub(crate) struct Status {
     pub(crate) leader: String,
     pub(crate) as_of_index: u64,
     pub(crate) nodes: Vec<Node>,
+    #[serde(default)]
+    pub(crate) removed: bool,
+    #[serde(default)]
+    pub(crate) notes: Vec<String>,
+}
+
+impl Status {
+    pub(crate) fn has_node(&self, id: &str) -> bool {
+        self.nodes.iter().any(|node| node.id == id)
+    }
+
+    fn is_removed(&self) -> bool {
+        self.removed || self.notes.iter().any(|note| frozen_text::says_host_was_removed(note))
+    }
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -144,6 +162,14 @@ pub(crate) struct Node {
     raft_role: String,
     #[serde(default)]
     pub(crate) ssh: String,
+    #[serde(default)]
+    liveness: String,
+}
+
+impl Node {
+    pub(crate) fn is_alive(&self) -> bool {
+        self.liveness == "alive"
+    }
 }
 
 impl Facts {
@@ -162,9 +188,11 @@ impl Facts {
         let configured = configured.context(message!(
             "cannot use /etc/relupd/relupd.toml"; hint: "correct it, or delete it"
         ))?;
-        let status = optional("status").map(serde_json::from_str).transpose().context("unexpected status")?;
+        let status = optional("status").map(serde_json::from_str::<Status>).transpose();
+        let status = status.context("unexpected status")?;
+        let is_silent = status.is_none() && optional("identity").is_some();
         ensure!(
-            status.is_some() || optional("identity").is_none(),
+            !is_silent || lost_address(configured.as_ref(), &addresses).is_some(),
             "it has the state of a cluster, but relupd does not report its status";
             hint: "{}", elsewhere("run `systemctl start relupd` and `relupctl status` there")
         );
@@ -181,9 +209,11 @@ impl Facts {
             addresses,
             package: fact("package").strip_prefix("installed ").map(str::to_owned),
             configured,
+            was_removed: status.as_ref().is_some_and(Status::is_removed),
+            waits_for_address: is_silent,
             status,
             configuration: fact("configuration").to_owned(),
-            leaves_loopback: false,
+            leaves_address: false,
             operators,
             apps: listed.as_deref().map(specs),
             distribution_ports: ports.map(|app| (app.name.clone(), app.distribution_port)).collect(),
@@ -242,7 +272,12 @@ impl Facts {
 
     /// The address that the daemon has, and keeps.
     pub(crate) fn fixed_address(&self) -> Option<SocketAddr> {
-        if self.leaves_loopback { None } else { self.fixed().map(|fixed| fixed.listen) }
+        if self.leaves_address { None } else { self.fixed().map(|fixed| fixed.listen) }
+    }
+
+    /// The address in its relupd.toml, if the host no longer has it.
+    pub(crate) fn lost_address(&self) -> Option<SocketAddr> {
+        lost_address(self.configured.as_ref(), &self.addresses)
     }
 
     /// The name, address and labels that the host already has.
@@ -269,6 +304,12 @@ struct App {
     distribution_port: u16,
 }
 
+fn lost_address(configured: Option<&Configured>, addresses: &[Address]) -> Option<SocketAddr> {
+    let listen = configured?.listen;
+    let is_here = listen.ip().is_loopback() || addresses.iter().any(|own| own.net.addr() == listen.ip());
+    (!is_here).then_some(listen)
+}
+
 /// Leaves out the apps that are being removed. The error names every app whose spec cannot be read.
 fn specs(apps: &[App]) -> Result<Vec<AppSpec>, Message> {
     let mut specs = Vec::new();
@@ -293,7 +334,7 @@ fn packages(list: &str) -> BTreeSet<String> {
 }
 
 fn check_system(system: &str, architecture: &str, systemd: Option<&str>) -> anyhow::Result<()> {
-    let hint = "use Debian 12 or newer";
+    let hint = "use Debian 12, Ubuntu 24.04, or a newer version of either";
     ensure!(!architecture.is_empty(), "it runs {system}, which has no Debian packages"; hint: "{hint}");
     ensure!(
         ["amd64", "arm64"].contains(&architecture),
@@ -351,6 +392,12 @@ fn addresses(json: &str, arrival: Option<IpAddr>) -> anyhow::Result<Vec<Address>
         all.extend(nets.map(|net| Address { interface: ifname.clone(), net, is_outward }));
     }
     Ok(all)
+}
+
+/// The callers have parsed `configuration` before, and reported its errors.
+pub(crate) fn state_directory(configuration: &str) -> String {
+    let table = configuration.parse::<toml::Table>().unwrap_or_default();
+    table.get("state_dir").and_then(toml::Value::as_str).unwrap_or("/var/lib/relupd").to_owned()
 }
 
 pub(crate) fn configured(text: &str, hostname: &str, addresses: &[Address]) -> anyhow::Result<Configured> {
@@ -445,6 +492,23 @@ mod tests {
         let error = inspect(&[("apps", apps)]).unwrap().apps.unwrap().unwrap_err().text;
         assert!(error.contains("app blog") && error.contains("app shop"), "{error}");
         assert!(!error.contains("app old"), "{error}");
+    }
+
+    #[test]
+    fn a_removed_host_and_one_that_has_lost_its_address_are_recognized() {
+        let status = |more: &str| {
+            format!(r#"{{"cluster_id":"","this_node":"1","leader":"","as_of_index":0,"nodes":[],{more}}}"#)
+        };
+        for (more, was_removed) in [
+            (r#""removed":true"#, true),
+            (r#""notes":["this host was removed from its cluster. Its apps run on."]"#, true),
+            (r#""notes":["this host is in no cluster"]"#, false),
+        ] {
+            assert_eq!(inspect(&[("status", &status(more))]).unwrap().was_removed, was_removed, "{more}");
+        }
+        let stopped = |listen| inspect(&[("identity", "identity.json"), ("configuration", listen)]);
+        assert!(stopped("listen = '10.0.0.8:7400'").unwrap().waits_for_address);
+        assert!(stopped("listen = '10.0.0.7:7400'").is_err());
     }
 
     #[test]

@@ -5,10 +5,12 @@
 
 pub(crate) mod app_setup;
 pub(crate) mod backup;
+pub(crate) mod backup_file;
 pub(crate) mod daemon;
 pub(crate) mod drain;
 pub(crate) mod facts;
 pub(crate) mod failure;
+pub(crate) mod lost;
 pub(crate) mod package;
 pub(crate) mod ports;
 pub(crate) mod proxy;

@@ -104,12 +104,12 @@ pub(crate) fn choose(
 }
 
 /// A note about closed ports that belong to none of these apps. Their app may still await its first deploy.
-pub(crate) fn left_behind(host: &PortFacts, apps: &[&AppSpec]) -> Option<Message> {
-    let is_known = |name: &str| apps.iter().any(|spec| spec.name.as_str() == name);
-    let (name, ports) = host.closed.iter().find(|(name, ports)| !ports.is_empty() && !is_known(name))?;
+pub(crate) fn left_behind(host: &PortFacts, apps: &[&str]) -> Option<Message> {
+    let (name, ports) =
+        host.closed.iter().find(|(name, ports)| !ports.is_empty() && !apps.contains(&name.as_str()))?;
     Some(message!(
         "the cluster has no app {name}, but its ports are closed to other hosts: {}", list(ports);
-        hint: "if it was removed, run `rm /etc/relupd/ports/{name}.nft && systemctl start relupd-ports` on each host"
+        hint: "if it was removed, run `relupctl setup --remove-app {name}`"
     ))
 }
 

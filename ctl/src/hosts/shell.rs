@@ -21,7 +21,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_hours(1);
 const CHUNK: usize = 64 << 10;
 
 /// A line of a script's stderr that starts with this is shown at once.
-const PROGRESS: &str = "progress: ";
+pub(super) const PROGRESS: &str = "progress: ";
 
 /// What sudo and sudo-rs report.
 const WRONG_PASSWORD: [&str; 3] = ["incorrect password", "Authentication failed", "incorrect authentication"];
@@ -63,6 +63,14 @@ impl Shell {
         let output = match self.finish(self.spawn(prompts, LOGIN, &[])?, &[]).await {
             Err(error) if error.to_string().contains("Session open refused") => {
                 bail!("this login may not run commands"; hint: "ask an admin who has root on the hosts")
+            }
+            // Only the user can tell a reinstalled host from an impostor.
+            Err(error) if error.to_string().contains("has changed") => {
+                let name = self.host.destination().map_or_else(|| self.host.to_string(), |login| login.known_as());
+                bail!(
+                    "cannot log in: its ssh host key has changed";
+                    hint: "if you have reinstalled this host, run `ssh-keygen -R {name}`"
+                )
             }
             other => other.with_context(|| {
                 message!("cannot log in"; hint: "check that the host is up, and that `ssh {}` works", self.host)
@@ -156,7 +164,7 @@ impl Shell {
 
     pub(crate) async fn finish(&self, ssh: Child, input: &[u8]) -> anyhow::Result<String> {
         let mut output = Vec::new();
-        self.exchange(ssh, input, &mut output).await?;
+        self.exchange(ssh, input, input.len() as u64, &mut output).await?;
         Ok(String::from_utf8_lossy(&output).into_owned())
     }
 
@@ -167,7 +175,18 @@ impl Shell {
         arguments: &[&str],
         output: &mut impl io::Write,
     ) -> anyhow::Result<()> {
-        self.exchange(self.start(script, arguments).await?, &[], output).await
+        self.exchange(self.start(script, arguments).await?, io::empty(), 0, output).await
+    }
+
+    /// Runs a script whose input is too large to hold in memory. It has about `size` bytes.
+    pub(crate) async fn upload(
+        &self,
+        script: &str,
+        arguments: &[&str],
+        input: impl io::Read,
+        size: u64,
+    ) -> anyhow::Result<()> {
+        self.exchange(self.start(script, arguments).await?, input, size, &mut io::sink()).await
     }
 
     pub(crate) fn report(&self, what: &str) {
@@ -178,7 +197,8 @@ impl Shell {
     async fn exchange(
         &self,
         mut ssh: Child,
-        input: &[u8],
+        input: impl io::Read,
+        size: u64,
         output: &mut impl io::Write,
     ) -> anyhow::Result<()> {
         let stdin = ssh.stdin.take().context("ssh has no input")?;
@@ -187,10 +207,10 @@ impl Shell {
         let mut greeting = Vec::new();
         let transfer = async {
             // Some versions of sudo-rs swallow whatever follows the password, so the input waits for the script.
-            if matches!(self.privilege, Privilege::Password(_)) && !input.is_empty() {
+            if matches!(self.privilege, Privilege::Password(_)) && size > 0 {
                 unless_idle(stdout.read_until(0, &mut greeting)).await??;
             }
-            self.send(stdin, input).await?;
+            self.send(stdin, input, size).await?;
             if greeting.is_empty() {
                 unless_idle(stdout.read_until(0, &mut greeting)).await??;
             }
@@ -220,15 +240,17 @@ impl Shell {
         Ok(())
     }
 
-    async fn send(&self, mut stdin: ChildStdin, input: &[u8]) -> anyhow::Result<()> {
-        let mut progress = Lines::new("sent", Some(input.len() as u64));
+    async fn send(&self, mut stdin: ChildStdin, mut input: impl io::Read, size: u64) -> anyhow::Result<()> {
+        let mut progress = Lines::new("sent", Some(size));
+        let mut chunk = vec![0; CHUNK];
         let mut sent = 0;
-        for chunk in input.chunks(CHUNK) {
+        loop {
+            let length = input.read(&mut chunk)?;
             // A script that fails early closes its input, and its own message explains why.
-            if unless_idle(stdin.write_all(chunk)).await?.is_err() {
+            if length == 0 || unless_idle(stdin.write_all(&chunk[..length])).await?.is_err() {
                 break;
             }
-            sent += chunk.len() as u64;
+            sent += length as u64;
             if let Some(line) = progress.advance_to(sent) {
                 self.report(&line);
             }

@@ -29,6 +29,11 @@ impl Destination {
         self.name == other.name && self.port == other.port
     }
 
+    /// Its name in `known_hosts`, quoted for a shell.
+    pub(crate) fn known_as(&self) -> String {
+        if self.port == DEFAULT_PORT { self.name.clone() } else { format!("'[{}]:{}'", self.name, self.port) }
+    }
+
     pub(crate) fn with_user(&self, user: &str) -> Self {
         Self { user: user.to_owned(), ..self.clone() }
     }

@@ -34,8 +34,8 @@ pub(crate) fn text(authority: &v1::Authority) -> String {
 pub(crate) fn hints(authority: &v1::Authority) -> Vec<Message> {
     let rotation = authority.rotation.clone().unwrap_or_default();
     let rejoin = format!("`relupctl cluster rejoin --ca {}`", authority.fingerprint);
-    let for_operators = "any relupctl command renews an operator's identity. Replace a read-only one with `relupctl operator add NAME --role ROLE`, \
-                         and revoke it. To go on without them, pass --force to `relupctl cluster rotate-ca`";
+    let for_operators = "any relupctl command renews an operator's identity. Replace a read-only one with \
+                         `relupctl operator renew NAME --print`. To continue without them, pass --force to `relupctl cluster rotate-ca`";
     let hints = [
         (
             &rotation.waiting_for_nodes,
@@ -46,7 +46,7 @@ pub(crate) fn hints(authority: &v1::Authority) -> Vec<Message> {
         (
             &authority.locked_out_operators,
             format!(
-                "locked-out operators must run {rejoin} before any other command; if that fails, revoke them and add them again"
+                "locked-out operators must run {rejoin} before any other command, or get a new identity from `relupctl operator renew NAME`"
             ),
         ),
     ];

@@ -8,6 +8,7 @@ mod installer;
 mod layers;
 mod logs;
 mod newer_specs;
+mod restore;
 mod settings;
 mod target;
 mod tour;

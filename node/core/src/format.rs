@@ -188,6 +188,8 @@ pub enum Change {
     /// A rollback can select its revision, or keep the current settings. A release that has worked is not quarantined
     /// for a failure in a new VM.
     RollbackTargets,
+    /// An operator can be given a new key.
+    NewOperatorKeys,
 }
 
 impl Change {
@@ -253,7 +255,8 @@ impl Change {
             | Self::MoreHolders
             | Self::StuckInstances
             | Self::AlertDetails
-            | Self::RollbackTargets => Format::OF_0_6,
+            | Self::RollbackTargets
+            | Self::NewOperatorKeys => Format::OF_0_6,
         }
     }
 }

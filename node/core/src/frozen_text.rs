@@ -22,6 +22,12 @@ pub fn verdict_needs_safe_point(verdict: &str) -> bool {
     verdict.contains(", at a safe point")
 }
 
+/// Whether a note in the status of a daemon up to 0.5.0 says that its host was removed from the cluster.
+#[must_use]
+pub fn says_host_was_removed(note: &str) -> bool {
+    note.starts_with("this host was removed from its cluster")
+}
+
 /// The uid in the name of a caller on a local socket, as a daemon up to 0.5.0 writes it: `uid 0 (local)` in an app's
 /// history, and `uid 0 on NODE` elsewhere.
 #[must_use]

@@ -43,6 +43,7 @@ pub enum Chore {
     OpenConsole,
     RenewOperator,
     ConfirmOperator,
+    ReplaceOperatorKey,
     RevokeOperator,
     RenameNode,
     ReportIncident,
@@ -68,7 +69,7 @@ impl Chore {
             2 => vec![Freeze, Override, Override, Unfreeze],
             3 => vec![SetWebhook, TestWebhook, SetWebhook, RemoveWebhook],
             4 => vec![SetWebhook, SetSecret, RemoveSecret, ReportLateCrash, ReportLateCrash],
-            5 => vec![AddOperator, AllowConsole, OpenConsole, RevokeOperator],
+            5 => vec![AddOperator, AllowConsole, OpenConsole, ReplaceOperatorKey, RevokeOperator],
             6 => vec![AttachRelup(version), RemoveRelease(version), PushRelease(version)],
             7 => vec![AddOperator, SetSecret, RotateCa, RenewOperator, ConfirmOperator],
             8 => vec![UseTls, RotateCa, SkipOperators],
@@ -156,6 +157,7 @@ impl Chore {
             },
             Self::RenewOperator => state.fenced(keys(KeyCommand::RenewOperator { name, certificate, key })),
             Self::ConfirmOperator => keys(KeyCommand::ConfirmOperator { name }),
+            Self::ReplaceOperatorKey => state.fenced(Command::ReplaceOperatorKey { name, certificate, key }),
             Self::RevokeOperator => Command::RevokeOperator { name },
             Self::RenameNode
                 if state.format.has(Change::HostAddresses) && state.next.event.is_multiple_of(3) =>

@@ -67,7 +67,7 @@ impl ControlPlane for Control {
 
     fn removed(&self) -> Option<Message> {
         let is_removed = self.member.borrow().as_ref().is_some_and(|member| member.removed.is_cancelled());
-        is_removed.then(|| troubles::removed(&self.enrollment.daemon.settings))
+        is_removed.then(troubles::removed)
     }
 
     async fn troubles(&self) -> Vec<Message> {
@@ -261,7 +261,7 @@ impl Enrollment {
         match &*self.member.borrow() {
             None => Ok(()),
             Some(member) if member.removed.is_cancelled() => {
-                Err(ControlError::Unavailable(troubles::removed(&self.daemon.settings)))
+                Err(ControlError::Unavailable(troubles::removed()))
             }
             Some(member) => Err(ControlError::AlreadyMember(member.cluster().state().cluster)),
         }

@@ -27,12 +27,14 @@ const TCP_TIMEOUT: Duration = Duration::from_millis(300);
 /// The maximum number of unreachable nodes to check. Any others are assumed to have the same problem.
 const MAX_CHECKED: usize = 8;
 
+const HOW_TO_REJOIN: &str =
+    "add it again with `relupctl setup HOST` from your computer, which sets its old state aside";
+
 /// The current problems.
 pub(super) async fn find(member: &RunningMember, settings: &Settings) -> Vec<Message> {
     let (state, me) = (member.cluster().state(), member.cluster().me());
     let Ok(own) = state.present(me) else { return Vec::new() };
     let renamed = (own.name != settings.node_name).then(|| renamed(&state, own, &settings.node_name));
-    let rejoin = how_to_rejoin(settings);
     let certificate = validity_problem(member.transport.credentials().validity(), wall());
     let outdated: Vec<Message> = member
         .outdated_apps
@@ -47,7 +49,7 @@ pub(super) async fn find(member: &RunningMember, settings: &Settings) -> Vec<Mes
         let name = &node.name;
         message!(
             "node {name} reports that this host was removed from the cluster, but no other node has confirmed it";
-            hint: "if it was removed, {rejoin}"
+            hint: "if it was removed, {HOW_TO_REJOIN}"
         )
     });
     let (view, peer_list) = (member.gossip_view(), member.addresses.peer_list().borrow().clone());
@@ -105,16 +107,8 @@ fn renamed(state: &ClusterState, node: &NodeRecord, host: &str) -> Message {
 }
 
 /// The status of a removed node, with instructions for rejoining.
-pub(super) fn removed(settings: &Settings) -> Message {
-    let rejoin = how_to_rejoin(settings);
-    message!("this host was removed from its cluster, but its apps keep running"; hint: "to rejoin, {rejoin}")
-}
-
-fn how_to_rejoin(settings: &Settings) -> String {
-    let directory = settings.state_dir.display();
-    format!(
-        "stop relupd and the apps, move the contents of {directory} elsewhere, start relupd, and run `relupctl cluster join TOKEN`"
-    )
+pub(super) fn removed() -> Message {
+    message!("this host was removed from its cluster, but its apps keep running"; hint: "{HOW_TO_REJOIN}")
 }
 
 /// Describes the problem if the certificate is not valid according to this host's clock.

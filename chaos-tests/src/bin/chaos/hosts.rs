@@ -170,7 +170,7 @@ fn prepare(arguments: &Arguments) -> anyhow::Result<()> {
         bail!("{why}");
     }
     arguments.image()?;
-    if matches!(arguments.scene, Scene::Builder { .. } | Scene::FirstSite(_)) {
+    if matches!(arguments.scene, Scene::Builder { .. } | Scene::FirstSite(_) | Scene::Year(_)) {
         arguments.downloads()?;
     }
     let runtime = Builder::new_current_thread().enable_all().build()?;
@@ -268,6 +268,11 @@ async fn play(
         Scene::FirstSite(project) => {
             let system = (arguments.host_suite()?, &arguments.downloads()?);
             report.extend(Box::pin(first_site::play(hosts, system, project, Show::Stdout)).await?);
+        }
+        Scene::Year(project) => {
+            let system = (arguments.host_suite()?, &arguments.downloads()?);
+            report
+                .extend(Box::pin(first_site::year::play(hosts, image, system, project, Show::Stdout)).await?);
         }
         Scene::Rotation => {
             report.extend(rotation::play(hosts, &arguments.choirs().await?, Show::Stdout).await?)

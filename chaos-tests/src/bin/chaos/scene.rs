@@ -42,6 +42,8 @@ pub(crate) enum Scene {
     },
     /// Install relupctl, take a server with ufw to HTTPS, add a teammate and two hosts, and restore a backup; on four hosts
     FirstSite(OwnProject),
+    /// Replace, reinstall, move and add hosts again, rotate keys, and remove an app, with visitors; on four hosts
+    Year(OwnProject),
     /// Rotate the CA under load and through faults, replace it after a compromise, and outlive all certificates; on five hosts
     Rotation,
     /// Run both phases of the Ansible role, each of them twice

@@ -97,6 +97,20 @@ impl ContainerHosts {
         self.enable_ufw().await
     }
 
+    /// Destroys one host with all its files, and boots a bare one with the same name and addresses.
+    pub(crate) async fn reinstall(&mut self, index: usize, image: &Image) -> anyhow::Result<()> {
+        let old = self.hosts.remove(index);
+        let number = old.number();
+        let directory = self.directory().join(old.name());
+        drop(old);
+        std::fs::remove_dir_all(directory)?;
+        let mut host = ContainerHost::prepare(image, self.directory(), number, Disks::Small)?;
+        host.power_on()?;
+        host.wait_until_booted().await?;
+        self.hosts.insert(index, host);
+        Ok(())
+    }
+
     #[must_use]
     pub fn all(&self) -> &[ContainerHost] {
         &self.hosts

@@ -58,6 +58,10 @@ pub(crate) fn first_site(job: &mut Job<'_>) -> anyhow::Result<()> {
     })
 }
 
+pub(crate) fn year(job: &mut Job<'_>) -> anyhow::Result<()> {
+    play(job, "4 year")
+}
+
 pub(crate) fn distribution(job: &mut Job<'_>) -> anyhow::Result<()> {
     play_all_or_one(job, &["3 distribution", "3 distribution --ipv6"])
 }

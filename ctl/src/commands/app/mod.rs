@@ -14,7 +14,7 @@ mod rpc;
 pub(crate) mod secret;
 pub(crate) mod setup;
 
-use crate::connection::{Session, answer, present};
+use crate::connection::{Session, answer, present, stored_spec};
 use crate::error::Context as _;
 use crate::error::exit::Exit;
 use crate::files;
@@ -27,6 +27,7 @@ use crate::scope::{Scope, time_limit};
 use crate::view::app::{app_text, apps_table};
 use crate::view::settings::{change_text, diff_hints, diff_text, history_text};
 use clap::Subcommand;
+use relupd_core::spec::ServiceKind;
 use relupd_core::{Message, bail};
 use relupd_proto::api::v1;
 use serde::Serialize;
@@ -218,7 +219,7 @@ pub(crate) enum DaemonCommand {
     /// Permanently remove an app from the cluster
     ///
     /// Use this for an app that is no longer needed or has been renamed. The app stops on every node; unreachable nodes
-    /// stop it when they return. Its files stay on the hosts.
+    /// stop it when they return. Its files stay on the hosts, and `relupctl setup --remove-app APP` removes its units.
     #[command(after_long_help = "Example:\n  relupctl app remove shop")]
     Remove {
         /// Name of the app
@@ -437,6 +438,9 @@ async fn remove(session: &Session, app: String, purge: bool, yes: bool) -> anyho
     if !yes && !confirmed(&format!("Permanently stop and remove app {app}? {files}. [y/N] "))? {
         bail!("cancelled; nothing was removed");
     }
+    let found = answer(session.apps().get_app(v1::GetAppRequest { name: app.clone() }).await)?;
+    let spec = stored_spec::parse(&app, &present(found.app)?.spec);
+    let has_units = !spec.is_ok_and(|spec| spec.service == ServiceKind::Child);
     let request = v1::RemoveAppRequest { name: app.clone(), purge };
     let removed = answer(session.apps().remove_app(request).await)?;
     session.format.print(&removed, |removed| match removed.remaining.as_slice() {
@@ -445,6 +449,12 @@ async fn remove(session: &Session, app: String, purge: bool, yes: bool) -> anyho
     })?;
     if !removed.remaining.is_empty() {
         session.format.note(format!("check the progress with `relupctl app show {app}`"));
+    }
+    // The daemon is not root, so it cannot do this itself.
+    if has_units {
+        session.format.note(format!(
+            "to remove its units and firewall rules from the hosts, run `relupctl setup --remove-app {app}`"
+        ));
     }
     Ok(())
 }

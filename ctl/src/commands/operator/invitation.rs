@@ -1,6 +1,6 @@
 //! `relupctl operator invite` and `accept`. An invitation is an identity, and the logins that lead to its cluster.
 
-use super::signing::create;
+use super::signing::{Holder, create};
 use crate::connection::contexts::{self, Contexts, Update};
 use crate::connection::{Remote, Session, Target, answer, shell_word};
 use crate::error::Context as _;
@@ -53,7 +53,7 @@ pub(super) async fn invite(args: InviteArgs, session: &Session) -> anyhow::Resul
     let path = out.unwrap_or_else(|| format!("{name}.invitation").into());
     let mut file = files::NewFile::create(&path)?;
     let hosts = team::Hosts::log_in(remote, session.format).await?;
-    let (identity, operator) = create(session, name.clone(), role).await?;
+    let (identity, operator) = create(session, name.clone(), Holder::New(role)).await?;
     let team::Admission { routes, missed, errors } = tokio::select! {
         admission = hosts.admit(&operator, &keys) => admission,
         _ = tokio::signal::ctrl_c() => team::Admission::default(),

@@ -15,7 +15,7 @@ use clap::Subcommand;
 use relupd_core::message;
 use relupd_proto::api::v1;
 use relupd_release::saved::read_at_most;
-use signing::{create, sign};
+use signing::{Holder, create, sign};
 use std::path::PathBuf;
 use std::{fs, io};
 
@@ -57,12 +57,19 @@ pub(crate) enum DaemonCommand {
         /// Role of the operator
         #[arg(long, value_enum)]
         role: RoleArg,
-        /// Identity directory to create [default: ./NAME]
-        #[arg(long, value_name = "DIR")]
-        out: Option<PathBuf>,
-        /// Print the identity as one line for RELUPCTL_IDENTITY_DATA, instead of creating a directory
-        #[arg(long, conflicts_with = "out")]
-        print: bool,
+        #[command(flatten)]
+        destination: Destination,
+    },
+    /// Replace an operator's identity with a new one
+    ///
+    /// Use this for an identity that cannot renew itself, such as CI's, or for one that has expired or leaked. The
+    /// operator keeps their rights. The new identity is valid for a year, and the old one stops working at once.
+    #[command(after_long_help = "Example:\n  relupctl operator renew ci --print")]
+    Renew {
+        /// Name of the operator
+        name: String,
+        #[command(flatten)]
+        destination: Destination,
     },
     /// Add an operator for the certificate request on stdin; `relupctl setup` runs this on a host
     #[command(hide = true)]
@@ -100,6 +107,17 @@ pub(crate) enum DaemonCommand {
     },
 }
 
+// Where a new identity goes.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Destination {
+    /// Identity directory to create [default: ./NAME]
+    #[arg(long, value_name = "DIR")]
+    out: Option<PathBuf>,
+    /// Print the identity as one line for RELUPCTL_IDENTITY_DATA, instead of creating a directory
+    #[arg(long, conflicts_with = "out")]
+    print: bool,
+}
+
 #[derive(Debug, clap::Args)]
 pub(crate) struct RightArgs {
     /// Name of the operator
@@ -119,17 +137,16 @@ pub(crate) async fn run(command: Command, scope: &Scope) -> anyhow::Result<Exit>
 
 async fn run_on_daemon(command: DaemonCommand, session: &Session) -> anyhow::Result<Exit> {
     match command {
-        DaemonCommand::Add { name, role, print: true, .. } => {
-            let line = create(session, name, role).await?.0.encode()?;
-            session.format.print(&serde_json::json!({ "identity_data": line }), |_| line.clone())?;
-            session
-                .format
-                .note(format!("this line contains a private key; store it as the secret {VARIABLE}"));
+        DaemonCommand::Add { name, role, destination } => {
+            issue(session, name, Holder::New(role), destination).await?
         }
-        DaemonCommand::Add { name, role, out, print: false } => add(session, name, role, out).await?,
+        DaemonCommand::Renew { name, destination } => {
+            issue(session, name, Holder::Existing, destination).await?;
+            session.format.note("the old identity no longer works");
+        }
         DaemonCommand::Sign { name, role } => {
             let request = read_at_most(io::stdin(), MAX_TEXT_MIB)?;
-            let added = sign(session, name, role, request).await?;
+            let added = sign(session, name, Holder::New(role), request).await?;
             output::line(&serde_json::to_string(&Issued::from(&added))?)?;
         }
         DaemonCommand::List => {
@@ -167,10 +184,22 @@ async fn set_right(
     })
 }
 
-async fn add(session: &Session, name: String, role: RoleArg, out: Option<PathBuf>) -> anyhow::Result<()> {
-    let directory = out.unwrap_or_else(|| PathBuf::from(&name));
+async fn issue(
+    session: &Session,
+    name: String,
+    holder: Holder,
+    destination: Destination,
+) -> anyhow::Result<()> {
+    if destination.print {
+        let line = create(session, name, holder).await?.0.encode()?;
+        session.format.print(&serde_json::json!({ "identity_data": line }), |_| line.clone())?;
+        session.format.note(format!("this line contains a private key; store it as the secret {VARIABLE}"));
+        return Ok(());
+    }
+    let verb = if matches!(holder, Holder::Existing) { "renewed" } else { "added" };
+    let directory = destination.out.unwrap_or_else(|| PathBuf::from(&name));
     identity::create_directory(&directory)?;
-    let written = create(session, name, role)
+    let written = create(session, name, holder)
         .await
         .and_then(|(identity, operator)| identity.write(&directory).map(|()| operator));
     if written.is_err() {
@@ -180,7 +209,7 @@ async fn add(session: &Session, name: String, role: RoleArg, out: Option<PathBuf
     let operator = written?;
     session.format.print(&operator, |operator| {
         let role = human::label(operator.role());
-        format!("operator {} added as {role}; identity saved in {}", operator.name, directory.display())
+        format!("operator {} {verb} as {role}; identity saved in {}", operator.name, directory.display())
     })?;
     session.format.note(format!(
         "the directory contains a private key, so keep it secret; try it with `relupctl --identity {} status`",

@@ -5,6 +5,7 @@ use crate::identity::role::RoleArg;
 use crate::ssh::Host;
 use clap::Args;
 use ipnet::IpNet;
+use relupd_core::ids::AppName;
 use std::path::PathBuf;
 
 #[derive(Debug, Args)]
@@ -42,6 +43,12 @@ pub(crate) struct SetupArgs {
     /// First restore this file from `relupctl cluster backup` on the host, which replaces all earlier ones
     #[arg(long, value_name = "FILE", conflicts_with = "dry_run")]
     pub(super) restore: Option<PathBuf>,
+    /// Node or host that is permanently lost, and that a new host or --restore replaces; can be repeated
+    #[arg(long, value_name = "NODE")]
+    pub(super) lost: Vec<String>,
+    /// Remove the units and firewall rules of an app from the hosts, after `relupctl app remove`
+    #[arg(long, value_name = "APP", conflicts_with_all = ["restore", "close_ports", "open_ports"])]
+    pub(super) remove_app: Option<AppName>,
     /// Do not ask for confirmation
     #[arg(long, short)]
     pub(super) yes: bool,

@@ -57,15 +57,24 @@ async fn set_up(args: &SetupArgs, scope: &Scope, unshown: &mut Vec<Failure>) -> 
         hint: "pass --yes to proceed, or --dry-run to see the plan"
     );
     let selected = scope.project.as_ref().map(|_| scope.select()).transpose()?;
+    // The project of a removed app must not prepare it again.
+    let selected = selected.filter(|selected| args.remove_app.as_ref() != Some(&selected.spec.name));
     if let Some(file) = &args.restore {
-        let restore =
-            Restore { file, hosts: &args.hosts, package: args.package.as_deref(), is_confirmed: args.yes };
+        let restore = Restore {
+            file,
+            hosts: &args.hosts,
+            package: args.package.as_deref(),
+            lost: &args.lost,
+            is_confirmed: args.yes,
+        };
         restore.run(&mut access, format).await?;
     }
     let work = prepare::prepare(args, scope, &access, selected.as_ref(), unshown).await?;
     let spec = selected.map(|selected| selected.spec);
     let preview = work.preview(&access.context, unshown);
-    format.print_next(&preview, |_| text::plan(&work, &access.context, spec.as_ref()))?;
+    format.print_next(&preview, |_| {
+        text::plan(&work, &access.context, spec.as_ref(), args.remove_app.is_some())
+    })?;
     show(args, scope, unshown);
     let firewall = text::firewall(&work.firewall);
     firewall.iter().for_each(|commands| format.progress(commands));

@@ -8,7 +8,8 @@ use crate::hosts::ports::PortsFlag;
 use crate::hosts::setup::access::{self, Access};
 use crate::hosts::setup::apply::Work;
 use crate::hosts::setup::builder::{self, Choice, Laptop};
-use crate::hosts::setup::plan::{self, Plan, Request};
+use crate::hosts::setup::plan::{self, Plan};
+use crate::hosts::setup::request::Request;
 use crate::hosts::setup::step::Step;
 use crate::hosts::setup::toolchain::Toolchain;
 use crate::hosts::setup::{addresses, probe};
@@ -20,6 +21,7 @@ use crate::prompt::confirm::agrees;
 use crate::scope::Scope;
 use crate::ssh::Host;
 use relupd_core::ensure;
+use relupd_core::ids::AppName;
 use relupd_core::spec::AppSpec;
 use std::collections::BTreeMap;
 
@@ -53,6 +55,9 @@ pub(super) async fn prepare(
         network: args.network,
         spec,
         ports,
+        // A restore has already removed those nodes.
+        lost: if args.restore.is_some() { &[] } else { &args.lost },
+        removed_app: args.remove_app.as_ref().map(AppName::as_str),
     };
     let mut plan = plan::make(&request, usable, failures)?;
     for node in &mut plan.nodes {
@@ -67,7 +72,8 @@ pub(super) async fn prepare(
     let package = installs.then(|| Package::choose(given, &plan.architecture)).transpose()?;
     let operator = access.new_operator(plan.nodes.iter().find_map(|node| node.facts.operators.as_deref()));
     let built = selected.filter(|selected| selected.build.host.is_none());
-    let builder = choose_builder(args, scope, built, &mut plan, access.builder(), failures).await?;
+    let current = access.builder().filter(|builder| !plan.replaces(builder));
+    let builder = choose_builder(args, scope, built, &mut plan, current, failures).await?;
     let mut work = Work {
         plan,
         shells,

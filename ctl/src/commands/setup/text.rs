@@ -17,7 +17,7 @@ use std::time::Duration;
 /// The inspection itself takes a few seconds.
 const NOTABLE_CLOCK_OFFSET: Duration = Duration::from_secs(60);
 
-pub(super) fn plan(work: &Work, context: &str, spec: Option<&AppSpec>) -> String {
+pub(super) fn plan(work: &Work, context: &str, spec: Option<&AppSpec>, removes_app: bool) -> String {
     let plan = &work.plan;
     let mut hosts = table(&["host", "node", "address", "system", "steps"]);
     for (index, node) in plan.nodes.iter().enumerate() {
@@ -35,9 +35,6 @@ pub(super) fn plan(work: &Work, context: &str, spec: Option<&AppSpec>) -> String
         work.package.as_ref().map(|package| format!("The package is {}.", package.path.display())),
         work.operator.as_ref().map(|name| format!("You will be the operator {name:?}, with the {} role, through {}.", work.new_role().name(), contexts::path().display())),
         work.grants_console().then(|| "You will also have the console, in which you can do anything that an app can.".to_owned()),
-        plan.nodes.iter().find(|node| node.moves_from().is_some()).map(|node| {
-            format!("relupd on {} moves from loopback to {}. Apps that use its address restart once.", node.host, node.address)
-        }),
         work.replaces_ci_key.then(|| {
             format!("sshd will let the CI key log in as {}, only to forward to the API. It replaces earlier keys.", tunnel::USER)
         }),
@@ -57,12 +54,50 @@ pub(super) fn plan(work: &Work, context: &str, spec: Option<&AppSpec>) -> String
         work.new_image().map(|image| format!("The toolchain will be the image {image}. If it works, setup writes it to the spec.")),
         work.trusts_upgrade_key.then(|| "The hosts will install relupd packages that your identity signs.".to_owned()),
     ];
-    let notes = notes(work, spec).into_iter().map(|note| format!("note: {}", note.lines("  ")));
-    let lines: Vec<String> = also.into_iter().flatten().chain(notes).collect();
+    let mut notes = notes(work);
+    match spec {
+        Some(spec) => notes.extend(app::redirect_note(spec)),
+        None if removes_app => {}
+        None => notes.push(message!(
+            "there is no spec here, so no new app is prepared";
+            hint: "run `relupctl init` in your project, then `relupctl setup` again"
+        )),
+    }
+    let notes = notes.into_iter().map(|note| format!("note: {}", note.lines("  ")));
+    let consequences =
+        plan.nodes.iter().flat_map(|node| node.steps.iter().filter_map(|step| consequence(node, step)));
+    let mut lines: Vec<String> = consequences.chain(also.into_iter().flatten()).chain(notes).collect();
+    lines.dedup();
     format!("{title} on {}, {}\n\n{}\n\n{}", plan.network, plan.architecture, hosts.text(), lines.join("\n"))
 }
 
-fn notes(work: &Work, spec: Option<&AppSpec>) -> Vec<Message> {
+/// What the user should know about a step before agreeing to it.
+fn consequence(Node { host, address, .. }: &Node, step: &Step) -> Option<String> {
+    Some(match step {
+        Step::SetStateAside => {
+            format!(
+                "{host} was removed from a cluster, and joins as a new node. Its old state is kept in a subdirectory."
+            )
+        }
+        Step::Move { from } => {
+            let from = if from.ip().is_loopback() { "loopback".to_owned() } else { from.to_string() };
+            format!(
+                "relupd on {host} moves from {from} to {address}. Apps that use its address restart once."
+            )
+        }
+        Step::RemoveNode { name, .. } => format!(
+            "{host} replaces node {name}, which is down and is permanently removed. Delete any DNS records that still lead to it."
+        ),
+        Step::RemoveApp { app } => {
+            format!(
+                "The units and firewall rules of {app} are removed. Its user, releases and data are kept."
+            )
+        }
+        _ => return None,
+    })
+}
+
+fn notes(work: &Work) -> Vec<Message> {
     let nodes = &work.plan.nodes;
     let new = || nodes.iter().filter(|node| node.joins()).map(|node| node.address.ip());
     let mut notes: Vec<Message> =
@@ -94,13 +129,6 @@ fn notes(work: &Work, spec: Option<&AppSpec>) -> Vec<Message> {
             "other hosts keep relupd {old}, but the package is {}", new.version;
             hint: "upgrade them with `relupctl cluster upgrade PACKAGE`"
         ));
-    }
-    match spec {
-        Some(spec) => notes.extend(app::redirect_note(spec)),
-        None => notes.push(message!(
-            "there is no spec here, so no new app is prepared";
-            hint: "run `relupctl init` in your project, then `relupctl setup` again"
-        )),
     }
     notes
 }

@@ -5,6 +5,7 @@ use crate::error::Context as _;
 use crate::files::read_optional_text;
 use crate::hosts::ports;
 use crate::hosts::proxy::{START_SCRIPT, conflict, holders, units_of};
+use crate::hosts::shell::PROGRESS;
 use relupd_core::{Message, message};
 use std::path::Path;
 use std::process::Command;
@@ -31,6 +32,11 @@ fn run(script: &str, arguments: &[String]) -> anyhow::Result<String> {
         Command::new("sh").args(["-ec", script, "sh"]).args(arguments).output().context("cannot run sh")?;
     if !output.status.success() {
         return Err(Message::from_line(String::from_utf8_lossy(&output.stderr).trim()).into());
+    }
+    for line in String::from_utf8_lossy(&output.stderr).lines() {
+        if let Some(progress) = line.strip_prefix(PROGRESS) {
+            eprintln!("{progress}");
+        }
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

@@ -1,5 +1,5 @@
 #!/bin/sh
-# move.sh BYTES: restarts the daemon with the relupd.toml on stdin, which moves it from loopback to another address.
+# move.sh BYTES: restarts the daemon with the relupd.toml on stdin, which moves it to another address.
 file=/etc/relupd/relupd.toml
 umask 022
 trap '' HUP PIPE

@@ -31,7 +31,12 @@ sub serve {
 sub reach {
     my ($from, $ip, $port, $protocol) = @_;
     my %to = (LocalHost => $from, PeerHost => $ip, PeerPort => $port, Proto => $protocol);
-    my $socket = IO::Socket::IP->new(%to, Timeout => $SECONDS) or return $!{ECONNREFUSED} && 'refused';
+    my $socket = IO::Socket::IP->new(%to, Timeout => $SECONDS);
+    if (!$socket) {
+        # A proxy resets the connections of hosts that are not its peers yet. The handshake has passed the firewall.
+        return 'open' if $!{ECONNRESET} || $!{EPIPE};
+        return $!{ECONNREFUSED} && 'refused';
+    }
     return 'open' if $protocol eq 'tcp';
     for (1 .. 2 * $SECONDS) {
         $socket->send($PACKET);

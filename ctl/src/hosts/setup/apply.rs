@@ -215,7 +215,7 @@ impl Work {
             let has_changed =
                 |node: &Node| node.name == app.node && (node.is_new() || node.moves_from().is_some());
             // While the only server restarts its apps, they are healthy nowhere.
-            let is_starting = self.is_restored || nodes.iter().any(|node| node.moves_from().is_some());
+            let is_starting = self.is_restored || nodes.iter().any(|node| node.leaves_loopback().is_some());
             (app.is_healthy_elsewhere || is_starting) && nodes.iter().any(has_changed)
         };
         let names = Vec::from_iter(nodes.iter().map(|node| node.name.as_str()));
@@ -244,20 +244,34 @@ impl Work {
                     daemon::install(shell, package).await?;
                 }
             }
+            Step::SetStateAside => daemon::set_state_aside(shell, &node.facts.configuration).await?,
             Step::Move { from } => {
                 daemon::move_to(shell, &node.facts.configuration, *from, node.address).await?;
                 if !node.joins() {
-                    daemon::wait_until_leading(shell, node.address).await?;
+                    daemon::wait_until_known_at(shell, node.address).await?;
                 }
             }
             Step::Forward { from } => {
                 // A move already forwards the address that it leaves.
-                if node.moves_from().is_none() {
+                if node.leaves_loopback().is_none() {
                     daemon::forward(shell, *from, node.address).await?;
                 }
             }
             Step::StartDaemon => {
                 daemon::start(shell, &node.configuration).await?;
+            }
+            Step::RemoveNode { id, name } => {
+                let member = cluster.member.context("no node can admit this host")?;
+                // Minutes may have passed since the plan was made.
+                let status = daemon::status(self.shell(member)).await?;
+                ensure!(
+                    !status.nodes.iter().any(|old| old.id == *id && old.is_alive()),
+                    "node {name} is alive again, so it is not replaced";
+                    hint: "to add this host beside it, run setup without --lost"
+                );
+                let removed = self.shell(member).relupctl(&["cluster", "remove", "--yes", id], &[]).await;
+                removed.with_context(|| format!("cannot remove node {name}, which it replaces"))?;
+                self.report(node, &format!("removed node {name}, which it replaces"));
             }
             Step::Join => self.join(node, cluster.member.context("no node can admit this host")?).await?,
             Step::UpdateTunnel { keys } => {
@@ -265,6 +279,11 @@ impl Work {
                 destinations.extend(node.forwards().map(|address| address.to_string()));
                 tunnel::allow(shell, keys, destinations).await?;
                 self.report(node, &format!("updated who can log in as {}", tunnel::USER));
+            }
+            Step::RemoveApp { app } => {
+                let removed = shell.run(include_str!("../scripts/remove-app.sh"), &[app], &[]).await;
+                removed.with_context(|| format!("cannot remove app {app}"))?;
+                self.report(node, &format!("removed the units and firewall rules of {app}"));
             }
             Step::StartProxy => {
                 shell.run(proxy::START_SCRIPT, &[], &[]).await.context("cannot set up the proxy")?;

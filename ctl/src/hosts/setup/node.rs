@@ -46,6 +46,9 @@ impl Node {
         if facts.package.is_none() {
             steps.insert(Step::Install);
         }
+        if facts.was_removed {
+            steps.insert(Step::SetStateAside);
+        }
         if let Some(fixed) = facts.fixed()
             && fixed.listen != address
         {
@@ -72,7 +75,17 @@ impl Node {
         self.steps.contains(&Step::Join)
     }
 
+    /// Whether it takes the place of the node with this ID.
+    pub(crate) fn replaces(&self, node: &str) -> bool {
+        self.steps.iter().any(|step| matches!(step, Step::RemoveNode { id, .. } if id == node))
+    }
+
     /// The address on loopback that its daemon leaves.
+    pub(crate) fn leaves_loopback(&self) -> Option<SocketAddr> {
+        self.moves_from().filter(|address| address.ip().is_loopback())
+    }
+
+    /// The address that its daemon leaves.
     pub(crate) fn moves_from(&self) -> Option<SocketAddr> {
         self.steps.iter().find_map(|step| if let Step::Move { from } = step { Some(*from) } else { None })
     }

@@ -2,35 +2,25 @@
 
 use super::network::{self, Network};
 use super::node::{Node, free_name, node_name, selects};
+use super::predecessors::{self, Newcomer, SignsOfLife};
+use super::request::Request;
 use super::step::Step;
-use super::{app, builder};
+use super::{app, builder, members};
 use crate::hosts::facts::{AppFacts, Configured, Facts, Status};
 use crate::hosts::failure::Failure;
-use crate::hosts::ports::{self, ClosedPorts, OwnApp, PortsFlag};
+use crate::hosts::ports::{self, ClosedPorts, OwnApp};
 use crate::hosts::tunnel_keys::TunnelKeys;
 use crate::hosts::{proxy, tunnel};
 use crate::project::Build;
 use crate::project::tool::Tool;
-use crate::ssh::Host;
+use crate::ssh::{Destination, Host};
 use ipnet::IpNet;
 use relupd_core::spec::{AppSpec, ServiceKind};
 use relupd_core::{Message, bail, ensure, message};
-use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 const PORT: u16 = 7400;
-
-pub(crate) struct Request<'a> {
-    /// From the command line. The other hosts come from the context, and are used only if they are members.
-    pub(crate) named: &'a [Host],
-    pub(crate) context: &'a str,
-    /// The ID of the context's cluster, in any case.
-    pub(crate) cluster: Option<&'a str>,
-    pub(crate) network: Option<IpNet>,
-    pub(crate) spec: Option<&'a AppSpec>,
-    pub(crate) ports: Option<PortsFlag>,
-}
 
 #[derive(Debug)]
 pub(crate) struct Plan {
@@ -38,6 +28,8 @@ pub(crate) struct Plan {
     pub(crate) cluster: Option<Status>,
     /// Voters come first, then the other members.
     pub(crate) nodes: Vec<Node>,
+    /// The machines of the nodes that are replaced, as far as the cluster has recorded them.
+    replaced: Vec<Destination>,
     /// The cluster's apps, with the project's spec in place of the stored one.
     pub(crate) apps: Vec<AppSpec>,
     pub(crate) network: IpNet,
@@ -50,6 +42,14 @@ pub(crate) struct Plan {
 impl Plan {
     pub(crate) fn has_proxy_conflict(&self) -> bool {
         self.nodes.iter().any(|node| node.proxy_conflict.is_some())
+    }
+
+    /// Whether another host takes the place of this one.
+    pub(crate) fn replaces(&self, host: &Host) -> bool {
+        let is_it = |machine: Destination| self.replaced.iter().any(|old| old.is_same_machine(&machine));
+        !self.replaced.is_empty()
+            && self.nodes.iter().all(|node| node.host != *host)
+            && host.destination().is_some_and(is_it)
     }
 
     /// The addresses of all nodes, once the plan has been carried out.
@@ -66,7 +66,7 @@ impl Plan {
         self.nodes.retain(|node| failures.iter().all(|failure| failure.host != node.host));
         if let [only] = &mut self.nodes[..]
             && before > 1
-            && let Some(loopback) = only.moves_from()
+            && let Some(loopback) = only.leaves_loopback()
         {
             only.steps.remove(&Step::Move { from: loopback });
             only.address = loopback;
@@ -88,9 +88,14 @@ pub(crate) fn make(
         let addresses = Vec::from_iter(facts.addresses.iter().map(|address| address.net));
         seen.insert((facts.hostname.clone(), addresses))
     });
-    let cluster = cluster_of(request, &hosts)?;
+    let mut cluster = members::cluster_of(request, &hosts)?;
+    let mut signs = SignsOfLife::new();
+    if let Some(cluster) = &cluster {
+        hosts.iter_mut().for_each(|(_, facts)| members::recognize(cluster, facts));
+        signs = predecessors::signs_of_life(cluster, &hosts);
+    }
     hosts.retain(|(host, facts)| {
-        let why = exclusion(request, cluster.as_ref(), host, facts);
+        let why = members::exclusion(request, cluster.as_ref(), host, facts);
         failures.extend(why.clone().map(|error| Failure { host: host.clone(), error }));
         why.is_none()
     });
@@ -101,43 +106,28 @@ pub(crate) fn make(
         let is_unknown = apps.as_ref().is_some_and(|apps| apps.iter().all(|app| app.name != spec.name));
         OwnApp { spec, is_new: cluster.is_none() || is_unknown, flag: request.ports }
     });
-    let is_alone = request.named.len() == 1 && hosts.len() == 1;
-    let needs_network = hosts.len() > 1 || request.network.is_some_and(|net| !net.addr().is_loopback());
-    if needs_network {
-        for (_, facts) in &mut hosts {
-            facts.leaves_loopback = facts.fixed().is_some_and(|fixed| fixed.listen.ip().is_loopback());
-        }
+    let Network { net, addresses } = choose_network(request, cluster.as_ref(), &mut hosts)?;
+    let mut nodes =
+        make_nodes(request, cluster.as_ref(), hosts.into_iter().zip(addresses).collect(), &signs, failures)?;
+    let mut notes = Vec::new();
+    let mut replaced = Vec::new();
+    if let Some(cluster) = &mut cluster {
+        ensure!(
+            nodes.iter().any(|node| !node.joins()),
+            "none of the hosts that respond is still in the cluster";
+            hint: "also name one of its nodes"
+        );
+        let gone = cluster.nodes.extract_if(.., |old| nodes.iter().any(|node| node.replaces(&old.id)));
+        replaced.extend(gone.filter_map(|old| Destination::parse(&old.ssh)));
+        notes.extend(predecessors::notes(cluster, nodes.iter().any(Node::joins)));
     }
-    let all: Vec<_> = hosts.iter().map(|(host, facts)| (host, facts)).collect();
-    let Network { net, addresses } = network::choose(&all, request.network, is_alone)?;
-    let members = cluster.iter().flat_map(|cluster| &cluster.nodes).map(|node| node.name.clone());
-    let mut taken: BTreeSet<String> =
-        members.chain(all.iter().filter_map(|(_, facts)| Some(facts.fixed()?.name))).collect();
-    let nodes = hosts.into_iter().zip(addresses).map(|((host, facts), ip)| {
-        let Configured { name, listen, labels } = facts.fixed().unwrap_or_else(|| Configured {
-            name: free_name(&node_name(&facts.hostname), &mut taken),
-            listen: SocketAddr::new(ip, PORT),
-            labels: request.spec.map(|spec| spec.placement.clone()).unwrap_or_default(),
-        });
-        let mut node = Node::new(host, name, SocketAddr::new(ip, listen.port()), labels, facts);
-        if let Some(spec) = request.spec
-            && let Some(arguments) = app::arguments(spec, &node.facts.app)
-        {
-            node.steps.insert(Step::PrepareApp { app: spec.name.to_string(), arguments });
-        }
-        node
-    });
-    let mut nodes: Vec<Node> = nodes.collect();
-    nodes.retain(|node| {
-        let why = cluster.as_ref().and_then(|cluster| predecessor(cluster, node));
-        let why = why.or_else(|| app::login_account(request.spec?, &node.facts.app));
-        failures.extend(why.clone().map(|error| Failure { host: node.host.clone(), error }));
-        why.is_none()
-    });
+    if let Some(name) = request.removed_app {
+        remove_app(&mut nodes, name, apps.as_deref())?;
+    }
     let others =
         apps.iter().flatten().filter(|other| request.spec.is_none_or(|spec| spec.name != other.name));
     let others = Vec::from_iter(others);
-    let mut notes = add_other_apps(&mut nodes, &others);
+    notes.extend(add_other_apps(&mut nodes, &others));
     for node in &mut nodes {
         add_proxy(node, request.spec, &others);
         if let Some(spec) = request.spec.filter(|spec| selects(spec, &node.labels)) {
@@ -146,7 +136,8 @@ pub(crate) fn make(
     }
     notes.extend(add_closed_ports(&mut nodes, own.as_ref(), &others));
     if let Some(apps) = &apps {
-        let known = Vec::from_iter(apps.iter().chain(request.spec));
+        let specs = apps.iter().chain(request.spec);
+        let known = Vec::from_iter(specs.map(|spec| spec.name.as_str()).chain(request.removed_app));
         notes.extend(nodes.iter().find_map(|node| ports::left_behind(&node.facts.ports, &known)));
     }
     notes.extend(others.iter().filter_map(|spec| lacks_packages(spec, &nodes)));
@@ -162,7 +153,104 @@ pub(crate) fn make(
         }
     }
     let apps = request.spec.into_iter().chain(others).cloned().collect();
-    Ok(Plan { nodes, apps, cluster, network: net, architecture, notes, unplaced })
+    Ok(Plan { nodes, replaced, apps, cluster, network: net, architecture, notes, unplaced })
+}
+
+/// Marks the hosts whose daemons have to leave their addresses.
+fn choose_network(
+    request: &Request<'_>,
+    cluster: Option<&Status>,
+    hosts: &mut [(Host, Facts)],
+) -> anyhow::Result<Network> {
+    let has_peers = hosts.len() > 1 || cluster.is_some_and(|cluster| cluster.nodes.len() > 1);
+    let needs_network = hosts.len() > 1 || request.network.is_some_and(|net| !net.addr().is_loopback());
+    for (_, facts) in hosts.iter_mut() {
+        let is_on_loopback = facts.fixed().is_some_and(|fixed| fixed.listen.ip().is_loopback());
+        facts.leaves_address = (needs_network && is_on_loopback) || facts.lost_address().is_some();
+    }
+    let all = Vec::from_iter(hosts.iter().map(|(host, facts)| (host, facts)));
+    network::choose(&all, request.network, request.named.len() == 1 && !has_peers)
+}
+
+/// Gives each host its name and labels, and the steps that make it a member with the project's app.
+fn make_nodes(
+    request: &Request<'_>,
+    cluster: Option<&Status>,
+    hosts: Vec<((Host, Facts), IpAddr)>,
+    signs: &SignsOfLife,
+    failures: &mut Vec<Failure>,
+) -> anyhow::Result<Vec<Node>> {
+    let address =
+        |facts: &Facts, ip| SocketAddr::new(ip, facts.fixed().map_or(PORT, |own| own.listen.port()));
+    let mut newcomers = Vec::new();
+    let mut kept = Vec::new();
+    for ((host, facts), ip) in &hosts {
+        match facts.node() {
+            Some(own) if request.named.contains(host) => kept.push(own.id.clone()),
+            Some(_) => {}
+            None => newcomers.push(Newcomer {
+                host,
+                address: address(facts, *ip),
+                name: node_name(&facts.hostname),
+                is_configured: facts.configured.is_some(),
+            }),
+        }
+    }
+    let none = Status::default();
+    let cluster = cluster.unwrap_or(&none);
+    let replaced = predecessors::choose(cluster, &newcomers, request.lost, &kept, signs)?;
+    let mut taken = BTreeSet::from_iter(cluster.nodes.iter().map(|node| node.name.clone()));
+    taken.extend(hosts.iter().filter_map(|((_, facts), _)| Some(facts.fixed()?.name)));
+    let mut nodes = Vec::new();
+    for ((host, facts), ip) in hosts {
+        let listen = address(&facts, ip);
+        let old = replaced.get(&host);
+        let Configured { name, labels, .. } = facts.fixed().unwrap_or_else(|| {
+            let own_name = node_name(&facts.hostname);
+            let name = match old {
+                Some(old) if old.address == listen || old.name == own_name => old.name.clone(),
+                _ => free_name(&own_name, &mut taken),
+            };
+            // A replacement runs the apps of the node that it replaces, whichever project this is.
+            let labels = old.map(|old| &old.labels).or(request.spec.map(|spec| &spec.placement));
+            Configured { name, listen, labels: labels.cloned().unwrap_or_default() }
+        });
+        let refusal = old.and_then(|old| predecessors::obstacle(old, signs));
+        if let Some(error) = refusal.or_else(|| app::login_account(request.spec?, &facts.app)) {
+            failures.push(Failure { host, error });
+            continue;
+        }
+        let mut node = Node::new(host, name, listen, labels, facts);
+        node.steps.extend(old.map(|old| Step::RemoveNode { id: old.id.clone(), name: old.name.clone() }));
+        if let Some(spec) = request.spec
+            && let Some(arguments) = app::arguments(spec, &node.facts.app)
+        {
+            node.steps.insert(Step::PrepareApp { app: spec.name.to_string(), arguments });
+        }
+        nodes.push(node);
+    }
+    Ok(nodes)
+}
+
+/// `apps` is `None` if no host can list the cluster's apps.
+fn remove_app(nodes: &mut [Node], name: &str, apps: Option<&[AppSpec]>) -> anyhow::Result<()> {
+    let Some(apps) = apps else {
+        bail!("cannot tell whether the cluster still has the app {name}"; hint: "check `relupctl app list`")
+    };
+    ensure!(
+        apps.iter().all(|app| app.name.as_str() != name),
+        "the cluster still has the app {name}";
+        hint: "run `relupctl app remove {name}` first"
+    );
+    for node in nodes {
+        let facts = &node.facts;
+        if facts.prepared_apps.iter().any(|app| app == name) || facts.ports.closed.contains_key(name) {
+            node.steps.insert(Step::RemoveApp { app: name.to_owned() });
+            // Otherwise a later step could close them again.
+            node.facts.ports.closed.remove(name);
+        }
+    }
+    Ok(())
 }
 
 /// Adds the steps that depend on the addresses of all nodes, so it must follow [`Plan::leave_out`].
@@ -175,7 +263,9 @@ pub(crate) fn add_tunnel_steps(plan: &mut Plan, new_ci_keys: Option<&str>) {
 /// address keeps leading to a daemon, on every host.
 fn add_forwarding(nodes: &mut [Node]) {
     let former = nodes.iter().find_map(|node| {
-        node.moves_from().or(node.facts.tunnel.former_address).filter(|address| address.ip().is_loopback())
+        node.leaves_loopback()
+            .or(node.facts.tunnel.former_address)
+            .filter(|address| address.ip().is_loopback())
     });
     let Some(from) = former else { return };
     for node in nodes.iter_mut().filter(|node| !node.address.ip().is_loopback()) {
@@ -327,56 +417,6 @@ fn add_closed_ports(nodes: &mut [Node], own: Option<&OwnApp<'_>>, others: &[&App
     note
 }
 
-fn cluster_of(request: &Request<'_>, hosts: &[(Host, Facts)]) -> anyhow::Result<Option<Status>> {
-    let mut members: Vec<_> =
-        hosts.iter().filter_map(|(host, facts)| Some((host, facts.cluster()?))).collect();
-    // A node that was removed has an outdated view.
-    members.sort_by_key(|(_, status)| Reverse(status.as_of_index));
-    let mut members = members.into_iter();
-    if let Some(id) = request.cluster {
-        let Some((_, status)) = members.find(|(_, status)| status.cluster_id.eq_ignore_ascii_case(id)) else {
-            bail!(
-                "none of the hosts that respond is in the cluster of context {}", request.context;
-                hint: "to add hosts to it, also name one of its nodes; for a separate cluster, pass \
-                 --context with a new name; if the cluster is gone, delete the context from contexts.toml"
-            );
-        };
-        return Ok(Some(status.clone()));
-    }
-    let Some((host, status)) = members.next() else { return Ok(None) };
-    if let Some((other, _)) = members.find(|(_, other)| other.cluster_id != status.cluster_id) {
-        bail!("{host} and {other} are in different clusters"; hint: "leave one of them out");
-    }
-    Ok(Some(status.clone()))
-}
-
-fn exclusion(request: &Request<'_>, cluster: Option<&Status>, host: &Host, facts: &Facts) -> Option<Message> {
-    match facts.cluster() {
-        Some(own) if cluster.is_some_and(|cluster| cluster.cluster_id == own.cluster_id) => {
-            let is_listed =
-                cluster.iter().flat_map(|cluster| &cluster.nodes).any(|node| node.id == own.this_node);
-            (!is_listed).then(|| message!(
-                "it was removed from the cluster"; hint: "to add it again, run `apt-get purge relupd` there first"
-            ))
-        }
-        Some(own) => Some(message!(
-            "it is in another cluster, {}", own.cluster_id;
-            hint: "leave it out, or remove it from that cluster and purge its package"
-        )),
-        None if request.named.contains(host) => None,
-        None => Some(message!("it is in the context, but not in the cluster"; hint: "to add it, name it")),
-    }
-}
-
-/// A reinstalled host is a new node, and the one that it was must not stay behind as a dead voter.
-fn predecessor(cluster: &Status, node: &Node) -> Option<Message> {
-    let name = &cluster.nodes.iter().find(|member| node.joins() && member.address == node.address)?.name;
-    Some(message!(
-        "cannot join: node {name} has its address";
-        hint: "if this host was reinstalled, run `relupctl node remove {name}` first"
-    ))
-}
-
 /// A release runs on only one architecture.
 fn architecture(hosts: &[(Host, Facts)]) -> anyhow::Result<String> {
     let [(first, facts), others @ ..] = hosts else { bail!("no host can be set up") };
@@ -402,7 +442,7 @@ mod tests {
     /// Host `hN` has address 10.0.0.N. In a cluster, it is the only node.
     fn host(number: u8, cluster: &str) -> (Host, Facts) {
         let mut facts = Facts::sample(&format!("eth1=10.0.0.{number}/24"));
-        let node = json!({ "id": number.to_string(), "name": "web", "address": format!("10.0.0.{number}:7400"), "raft_role": "voter" });
+        let node = json!({ "id": number.to_string(), "name": "web", "address": format!("10.0.0.{number}:7400"), "raft_role": "voter", "liveness": "alive" });
         let status = json!({ "cluster_id": cluster, "this_node": node["id"], "leader": "", "as_of_index": number, "nodes": [node] });
         facts.status = Some(serde_json::from_value(status).unwrap());
         (format!("h{number}").parse().unwrap(), facts)
@@ -410,10 +450,8 @@ mod tests {
 
     fn planned(named: &str, cluster: Option<&str>, hosts: Vec<(Host, Facts)>) -> String {
         let named: Vec<Host> = named.split_whitespace().map(|host| host.parse().unwrap()).collect();
-        let (request, mut failures) = (
-            Request { named: &named, context: "prod", cluster, network: None, spec: None, ports: None },
-            Vec::new(),
-        );
+        let (request, mut failures) =
+            (Request { named: &named, context: "prod", cluster, ..Request::default() }, Vec::new());
         let nodes = match make(&request, hosts, &mut failures) {
             Ok(plan) => plan.nodes,
             Err(error) => return crate::error::describe(&error).line(),
@@ -447,26 +485,156 @@ mod tests {
         assert_eq!(planned("h1", Some("a"), vec![host(1, "A"), host(2, "")]), "h1=web !h2");
     }
 
+    fn led(mut member: (Host, Facts)) -> (Host, Facts) {
+        let status = member.1.status.as_mut().unwrap();
+        status.leader = status.this_node.clone();
+        member
+    }
+
+    /// Host h1 is a member. Its cluster also has the node `old`, with the address of h2.
+    fn member_with_old_node(liveness: &str) -> (Host, Facts) {
+        let mut member = led(host(1, "A"));
+        let old = json!({
+            "id": "2", "name": "old", "address": "10.0.0.2:7400", "raft_role": "voter", "liveness": liveness,
+            "labels": { "role": "worker" }, "ssh": "root@h2",
+        });
+        member.1.status.as_mut().unwrap().nodes.push(serde_json::from_value(old).unwrap());
+        member.1.apps = Some(Ok(vec![relupd_core::spec::parse("name = 'blog'").unwrap()]));
+        member.1.prepared_apps = vec!["blog".to_owned(), "gone".to_owned()];
+        member
+    }
+
+    /// The name and the steps of the last host, or why it has none.
+    fn last_host(request: Request<'_>, hosts: Vec<(Host, Facts)>) -> String {
+        let mut failures = Vec::new();
+        match make(&Request { context: "prod", cluster: Some("a"), ..request }, hosts, &mut failures) {
+            Err(error) => crate::error::describe(&error).line(),
+            Ok(_) if !failures.is_empty() => failures[0].error.line(),
+            Ok(plan) => {
+                let node = plan.nodes.last().unwrap();
+                format!(
+                    "{} {:?}: {}",
+                    node.name,
+                    node.labels,
+                    super::super::step::summary(&node.steps, false)
+                )
+            }
+        }
+    }
+
+    fn naming(host: &str) -> [Host; 1] {
+        [host.parse().unwrap()]
+    }
+
     #[test]
-    fn a_removed_or_reinstalled_host_is_left_out() {
-        assert_eq!(planned("h1", Some("a"), vec![host(1, "A"), host(2, "A")]), "h2=web !h1");
-        let (mut member, reinstalled) = (host(1, "A"), host(2, ""));
-        let nodes = &mut member.1.status.as_mut().unwrap().nodes;
-        nodes.extend(host(2, "A").1.status.unwrap().nodes);
-        assert_eq!(planned("h2", Some("a"), vec![member, reinstalled]), "h1=web !h2");
+    fn a_reinstalled_host_replaces_its_node_unless_that_is_alive() {
+        let named = naming("h2");
+        let plan = |liveness| {
+            let hosts = vec![host(2, ""), member_with_old_node(liveness)];
+            last_host(Request { named: &named, ..Request::default() }, hosts)
+        };
+        assert_eq!(plan("dead"), r#"old {"role": "worker"}: install, remove node old, join, prepare blog"#);
+        assert!(plan("alive").contains("node old has its address"));
+    }
+
+    #[test]
+    fn a_new_host_replaces_only_a_node_that_is_named_and_down() {
+        let named = naming("h3");
+        let plan = |lost: &[&str], liveness| {
+            let lost = Vec::from_iter(lost.iter().map(ToString::to_string));
+            let hosts = vec![host(3, ""), member_with_old_node(liveness)];
+            last_host(Request { named: &named, lost: &lost, ..Request::default() }, hosts)
+        };
+        assert_eq!(plan(&[], "dead"), "web-2 {}: install, join, prepare blog");
+        for name in ["old", "h2"] {
+            assert!(
+                plan(&[name], "dead").starts_with(r#"web-2 {"role": "worker"}: install, remove node old,"#)
+            );
+        }
+        assert!(plan(&["old"], "alive").contains("node old is not lost"));
+        let lost = ["old".to_owned()];
+        let alone =
+            last_host(Request { lost: &lost, ..Request::default() }, vec![member_with_old_node("dead")]);
+        assert!(alone.contains("no new host replaces node old"), "{alone}");
+    }
+
+    #[test]
+    fn a_node_is_not_replaced_if_anything_suggests_that_it_exists() {
+        let named = ["h2".parse().unwrap(), "h3".parse().unwrap()];
+        let plan = |lost: &str, hosts| {
+            let lost = Vec::from_iter(lost.split_whitespace().map(str::to_owned));
+            last_host(Request { named: &named, lost: &lost, ..Request::default() }, hosts)
+        };
+        let without_leader = |liveness| {
+            let mut member = host(4, "A");
+            let old = member_with_old_node(liveness).1.status.unwrap().nodes.remove(1);
+            member.1.status.as_mut().unwrap().nodes.push(old);
+            member
+        };
+        let mut restarted = member_with_old_node("unknown");
+        restarted.1.status.as_mut().unwrap().nodes.extend(host(4, "A").1.node().cloned());
+        let seen = plan("old", vec![host(3, ""), restarted, without_leader("alive")]);
+        assert!(seen.contains("the cluster reports node old alive"), "{seen}");
+        let unknown = plan("old", vec![host(3, ""), without_leader("dead")]);
+        assert!(unknown.contains("has no leader"), "{unknown}");
+        let mistyped = plan("odl", vec![host(3, ""), member_with_old_node("dead")]);
+        assert!(mistyped.contains("no such node"), "{mistyped}");
+
+        let mut moved = Facts::sample("eth1=10.0.0.9/24 listen=10.0.0.2:7400");
+        moved.waits_for_address = true;
+        let taken = plan("", vec![host(2, ""), ("h3".parse().unwrap(), moved), member_with_old_node("dead")]);
+        assert!(taken.contains("node old still exists, on h3"), "{taken}");
+    }
+
+    #[test]
+    fn a_host_from_before_a_restore_does_not_make_working_members_look_removed() {
+        let named = naming("h1");
+        let plan =
+            |old| last_host(Request { named: &named, ..Request::default() }, vec![led(host(1, "A")), old]);
+        assert!(plan(host(9, "A")).contains("run `relupctl setup h9`"));
+        assert!(plan(led(host(9, "A"))).contains("disagree about the cluster's members"));
+    }
+
+    #[test]
+    fn a_removed_host_joins_again_only_if_it_is_named() {
+        let plan = |named: &[Host]| {
+            last_host(Request { named, ..Request::default() }, vec![host(1, "A"), led(host(2, "A"))])
+        };
+        assert!(plan(&naming("h1")).ends_with("install, set old state aside, join"));
+        assert!(plan(&[]).contains("run `relupctl setup h1`"));
+    }
+
+    #[test]
+    fn a_host_that_has_lost_its_address_moves_only_if_it_is_named() {
+        let mut moved = Facts::sample("eth1=10.0.0.9/24 listen=10.0.0.2:7400");
+        moved.waits_for_address = true;
+        moved.prepared_apps = vec!["blog".to_owned()];
+        moved.package = Some("1".to_owned());
+        let plan = |named: &[Host], member| {
+            let hosts = vec![("h2".parse().unwrap(), moved.clone()), member];
+            last_host(Request { named, ..Request::default() }, hosts)
+        };
+        assert_eq!(plan(&naming("h2"), member_with_old_node("dead")), r#"old {"role": "worker"}: move"#);
+        assert!(plan(&[], member_with_old_node("dead")).contains("run `relupctl setup h2`"));
+        assert!(plan(&naming("h2"), host(1, "A")).contains("no other host knows it"));
+    }
+
+    #[test]
+    fn an_app_leaves_the_hosts_only_after_it_has_left_the_cluster() {
+        let plan = |app| {
+            last_host(
+                Request { removed_app: Some(app), ..Request::default() },
+                vec![member_with_old_node("alive")],
+            )
+        };
+        assert!(plan("gone").ends_with("remove gone"));
+        assert!(plan("blog").contains("run `relupctl app remove blog` first"));
     }
 
     fn plan_for(spec: &str, hosts: Vec<(Host, Facts)>) -> (Plan, Vec<Failure>) {
         let named: Vec<Host> = hosts.iter().map(|(host, _)| host.clone()).collect();
         let (spec, mut failures) = (project(spec).select(None).unwrap().spec, Vec::new());
-        let request = Request {
-            named: &named,
-            context: "prod",
-            cluster: None,
-            network: None,
-            spec: Some(&spec),
-            ports: None,
-        };
+        let request = Request { named: &named, context: "prod", spec: Some(&spec), ..Request::default() };
         (make(&request, hosts, &mut failures).unwrap(), failures)
     }
 

@@ -98,7 +98,7 @@ fn needed(plan: &Plan, from: &Node, to: &Node) -> BTreeSet<Port> {
 
 /// Elsewhere the daemon answers on its port, and an app may want one of the others at any moment.
 fn gets_a_server(node: &Node) -> bool {
-    node.joins() || node.moves_from().is_some()
+    (node.joins() && !node.facts.was_removed) || node.moves_from().is_some()
 }
 
 async fn serve(plan: &Plan, node: &Node, shell: &Shell) -> anyhow::Result<Option<Child>> {
@@ -124,6 +124,11 @@ async fn reach(plan: &Plan, from: usize, usable: &[usize], shell: &Shell) -> any
     for &to in usable.iter().filter(|to| **to != from) {
         links.extend(needed(plan, &nodes[from], &nodes[to]).into_iter().map(|port| Gap { from, to, port }));
     }
+    // The daemon of a removed host closes its port at some moment, so a test of that port would prove nothing.
+    links.retain(|link| {
+        let to = &nodes[link.to];
+        !to.facts.was_removed || link.port.number != to.address.port()
+    });
     if links.is_empty() {
         return Ok(links);
     }
@@ -159,7 +164,11 @@ async fn blocked_web_ports(plan: &Plan, node: &Node) -> BTreeSet<Port> {
     let attempts = WEB_PORTS.map(async |port| {
         match tokio::time::timeout(WEB_TIMEOUT, TcpStream::connect((*address, port))).await {
             Ok(Ok(_)) => None,
-            Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => None,
+            Ok(Err(error))
+                if matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset) =>
+            {
+                None
+            }
             Ok(Err(_)) | Err(_) => Some(Port::tcp(port)),
         }
     });
@@ -202,6 +211,23 @@ mod tests {
     fn blamed(is_new: &[bool], gaps: &[(usize, usize)]) -> Vec<usize> {
         let gaps = gaps.iter().map(|&(from, to)| Gap { from, to, port: Port::tcp(7400) }).collect();
         blame(is_new, gaps).into_iter().map(|(index, _)| index).collect()
+    }
+
+    #[test]
+    fn a_port_that_resets_its_connections_is_open() {
+        const ATTEMPTS: usize = 200;
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = format!("{}/tcp", listener.local_addr().unwrap().port());
+        let resetting = std::thread::spawn(move || {
+            for stream in listener.incoming().take(ATTEMPTS) {
+                rustix::net::sockopt::set_socket_linger(stream.unwrap(), Some(Duration::ZERO)).unwrap();
+            }
+        });
+        let mut perl = std::process::Command::new("perl");
+        perl.args(["-e", PROGRAM, "--", "reach", "127.0.0.1"]).args(["127.0.0.1", &port].repeat(ATTEMPTS));
+        let output = String::from_utf8(perl.output().unwrap().stdout).unwrap();
+        assert_eq!(output.matches(" open").count(), ATTEMPTS);
+        resetting.join().unwrap();
     }
 
     #[test]

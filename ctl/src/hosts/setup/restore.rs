@@ -2,23 +2,20 @@
 
 use super::access::{Access, distinct};
 use crate::error::Context as _;
-use crate::files;
-use crate::hosts::backup::{Contents, MAX_MIB, state_directory};
-use crate::hosts::facts::{self, Facts};
-use crate::hosts::failure::Failure;
+use crate::hosts::backup_file::{BackupFile, Contents};
+use crate::hosts::facts::{self, Facts, state_directory};
+use crate::hosts::lost::is_named;
 use crate::hosts::package::Package;
+use crate::hosts::shell::Shell;
 use crate::hosts::survey::Survey;
 use crate::hosts::{daemon, proxy};
 use crate::output::OutputFormat;
 use crate::prompt::confirm::agrees;
-use crate::ssh::Host;
-use relupd_core::format::Format;
+use crate::ssh::{Destination, Host};
+use relupd_core::state::ClusterState;
 use relupd_core::{bail, ensure, message};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
-
-/// What ssh reports for a host that does not respond at all.
-const GONE: [&str; 4] = ["timed out", "No route to host", "Host is down", "Could not resolve"];
 
 /// Setup moves the daemon to a network once it gets peers.
 const LOOPBACK: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 7400);
@@ -27,6 +24,7 @@ pub(crate) struct Restore<'a> {
     pub(crate) file: &'a Path,
     pub(crate) hosts: &'a [Host],
     pub(crate) package: Option<&'a Path>,
+    pub(crate) lost: &'a [String],
     pub(crate) is_confirmed: bool,
 }
 
@@ -35,29 +33,20 @@ impl Restore<'_> {
         let [host] = self.hosts else {
             bail!("--restore needs exactly one host"; hint: "add the others afterwards")
         };
-        let archive = files::read(self.file, MAX_MIB)?;
-        ensure!(
-            !archive.starts_with(b"{"),
-            "{} was taken on a host, and has no releases", self.file.display();
-            hint: "restore it on a host, with `relupctl cluster restore FILE`"
-        );
+        let mut archive = BackupFile::open(self.file)?;
         let damaged =
             || message!("{} is damaged, or is not a backup", self.file.display(); hint: "use another copy");
-        let backup = Contents::read(&*archive).with_context(damaged)?;
-        // Only a daemon can list the specs in it, and by then the host would have been changed.
-        let state_format = backup.format().with_context(damaged)?;
-        ensure!(
-            state_format <= Format::NEWEST,
-            "{} has format {state_format}, so this relupctl may not be able to read its specs", self.file.display();
-            hint: "install a newer relupctl"
-        );
+        let backup = Contents::read(archive.reader()?).with_context(damaged)?;
+        let state = backup.state().with_context(|| format!("cannot restore {}", self.file.display()))?;
         ensure!(
             access.cluster().is_none_or(|own| own.eq_ignore_ascii_case(&backup.cluster)),
             "the backup is of another cluster than context {}", access.context;
             hint: "pass --context with a new name"
         );
+        let earlier = earlier_hosts(&state, access.ssh(), Host::destination);
+        let logins = self.hosts.iter().chain(earlier.iter().filter_map(|earlier| earlier.login.as_ref()));
         let mut survey = Survey::default();
-        survey.inspect(&distinct(self.hosts.iter().chain(access.ssh()).cloned()), "", format).await;
+        survey.inspect(&distinct(logins.cloned()), "", format).await;
         if let Some(failure) = survey.failures.iter().find(|failure| failure.host == *host) {
             return Err(failure.error.clone().context(host.to_string()).into());
         }
@@ -70,14 +59,7 @@ impl Restore<'_> {
         if let Some((survivor, _)) = survey.best_informed(Some(&backup.cluster)) {
             bail!("the cluster still runs on {survivor}, and a restore would create a second one"; hint: "drop --restore to add a host");
         }
-        for Failure { host, error } in &survey.failures {
-            ensure!(
-                !self.is_confirmed || GONE.iter().any(|sign| error.text.contains(sign)),
-                "cannot tell whether the cluster still runs on {host}: {error}";
-                hint: "if that host no longer exists, run this without --yes"
-            );
-            format.note(format!("note: cannot check {host}: {error}"));
-        }
+        self.require_names(&earlier, &survey, format)?;
         let configuration = configuration(&backup, facts)?;
         let given = self.package.map(Package::read).transpose()?;
         let package =
@@ -90,14 +72,18 @@ impl Restore<'_> {
         if let Some(package) = &package {
             daemon::install(shell, package).await?;
         }
+        if facts.was_removed {
+            daemon::set_state_aside(shell, &configuration).await?;
+        }
         daemon::start(shell, &configuration).await?;
-        let restored = shell
-            .run(include_str!("../scripts/restore.sh"), &[&state_directory(&configuration)], &archive)
-            .await;
+        let size = archive.size()?;
+        let script = include_str!("../scripts/restore.sh");
+        let restored =
+            shell.upload(script, &[&state_directory(&configuration)], archive.reader()?, size).await;
         restored.with_context(|| format!("cannot restore the backup on {host}"))?;
         access.keep_only(host)?;
         let address = facts::configured(&configuration, "", &facts.addresses)?.listen;
-        daemon::wait_until_leading(shell, address).await?;
+        daemon::wait_until_known_at(shell, address).await?;
         shell.report("restored the backup");
         format.note(message!(
             "warning: operators, CI keys and upgrade keys that you have revoked since the backup work again";
@@ -105,6 +91,82 @@ impl Restore<'_> {
         ));
         Ok(())
     }
+
+    /// Each earlier host must have responded without the cluster, or be named as lost.
+    fn require_names(
+        &self,
+        earlier: &[EarlierHost],
+        survey: &Survey,
+        format: OutputFormat,
+    ) -> anyhow::Result<()> {
+        let mut unknown = Vec::new();
+        for host in earlier {
+            let is_cleared = |(shell, facts): &(Shell, Facts)| {
+                host.login.as_ref() == Some(&shell.host) && !facts.waits_for_address
+            };
+            if survey.hosts.iter().any(is_cleared) || host.is_named(self.lost) {
+                continue;
+            }
+            if let Some(failure) =
+                survey.failures.iter().find(|failure| host.login.as_ref() == Some(&failure.host))
+            {
+                format.note(format!("note: cannot check {}: {}", failure.host, failure.error.text));
+            }
+            unknown.push(host.name.as_str());
+        }
+        ensure!(
+            unknown.is_empty(),
+            "cannot tell whether the cluster still runs on {}, and a restore could create a second one", unknown.join(", ");
+            hint: "if you are sure that the cluster will never run there again, pass `--lost {}`", unknown.join(" --lost ")
+        );
+        Ok(())
+    }
+}
+
+/// A host on which the cluster may still run.
+#[derive(Debug)]
+struct EarlierHost {
+    /// The name of its node, or else its login.
+    name: String,
+    login: Option<Host>,
+    /// The login that the cluster has recorded, or an empty string.
+    recorded: String,
+}
+
+impl EarlierHost {
+    fn is_named(&self, lost: &[String]) -> bool {
+        let login = self.login.as_ref().map(Host::to_string).unwrap_or_default();
+        is_named(lost, &self.name, &login) || is_named(lost, &self.name, &self.recorded)
+    }
+}
+
+/// The nodes in the backup, and the hosts of the context, which may have joined later.
+fn earlier_hosts(
+    state: &ClusterState,
+    context: &[Host],
+    resolve: impl Fn(&Host) -> Option<Destination>,
+) -> Vec<EarlierHost> {
+    let mut others = Vec::from_iter(context.iter().map(|host| (host, resolve(host))));
+    let mut all = Vec::new();
+    for node in state.present_nodes() {
+        let recorded = node.host.as_ref().map(|host| host.ssh.clone()).unwrap_or_default();
+        let machine = Destination::parse(&recorded);
+        let is_same = |other: &Option<Destination>| {
+            machine.as_ref().zip(other.as_ref()).is_some_and(|(one, other)| one.is_same_machine(other))
+        };
+        // The user's own login for that machine is the one that works.
+        let own =
+            others.iter().position(|(_, other)| is_same(other)).map(|index| others.remove(index).0.clone());
+        all.push(EarlierHost {
+            name: node.name.clone(),
+            login: own.or_else(|| recorded.parse().ok()),
+            recorded,
+        });
+    }
+    for (host, _) in others {
+        all.push(EarlierHost { name: host.to_string(), login: Some(host.clone()), recorded: String::new() });
+    }
+    all
 }
 
 /// The node keeps its name, and also its address if the new host has that.

@@ -14,7 +14,9 @@ use std::net::SocketAddr;
 pub(crate) enum Step {
     /// Installs the package of relupd.
     Install,
-    /// Moves the daemon away from this address on loopback.
+    /// Stops the daemon of a removed host, and keeps its state in a directory that the daemon does not read.
+    SetStateAside,
+    /// Moves the daemon away from this address, which is on loopback or no longer exists.
     Move {
         from: SocketAddr,
     },
@@ -24,11 +26,20 @@ pub(crate) enum Step {
     },
     /// Configures and starts the daemon of a host that is not a member yet.
     StartDaemon,
+    /// Removes the lost node that this host replaces.
+    RemoveNode {
+        id: String,
+        name: String,
+    },
     /// Makes the host a member. The first host of a new cluster creates the cluster instead.
     Join,
     /// Replaces the file of keys of the tunnel account.
     UpdateTunnel {
         keys: String,
+    },
+    /// Removes the units and firewall rules of an app that the cluster no longer has.
+    RemoveApp {
+        app: String,
     },
     StartProxy,
     /// Prepares the user for builds. This comes before the packages, because it keeps Erlang's from starting a service.
@@ -75,10 +86,15 @@ enum Topic {
 impl Step {
     pub(super) const fn stage(&self) -> Stage {
         match self {
-            Self::Install | Self::Move { .. } | Self::Forward { .. } | Self::StartDaemon => Stage::Start,
-            Self::Join => Stage::Join,
+            Self::Install
+            | Self::SetStateAside
+            | Self::Move { .. }
+            | Self::Forward { .. }
+            | Self::StartDaemon => Stage::Start,
+            Self::RemoveNode { .. } | Self::Join => Stage::Join,
             Self::UpdateTunnel { .. } => Stage::Access,
-            Self::StartProxy
+            Self::RemoveApp { .. }
+            | Self::StartProxy
             | Self::PrepareBuilds
             | Self::AddPackages(_)
             | Self::ChangePorts(_)
@@ -91,6 +107,9 @@ impl Step {
         let one = |topic, label: &str| vec![(topic, label.to_owned())];
         match self {
             Self::Install => one(Topic::Membership, "install"),
+            Self::SetStateAside => one(Topic::Membership, "set old state aside"),
+            Self::RemoveNode { name, .. } => one(Topic::Membership, &format!("remove node {name}")),
+            Self::RemoveApp { app } => one(Topic::Apps, &format!("remove {app}")),
             Self::Move { .. } => one(Topic::Membership, "move"),
             // The user sees this as a part of joining.
             Self::StartDaemon => Vec::new(),
@@ -125,6 +144,9 @@ impl Step {
             Self::Forward { from } => json.forwards = Some(*from),
             Self::StartDaemon | Self::UpdateTunnel { .. } => {}
             Self::Join => json.joins = true,
+            Self::SetStateAside => json.sets_state_aside = true,
+            Self::RemoveNode { name, .. } => json.removes_node = Some(name),
+            Self::RemoveApp { app } => json.removes_app = Some(app),
             Self::StartProxy => json.starts_proxy = true,
             Self::PrepareBuilds => json.prepares_builds = true,
             Self::AddPackages(packages) => json.packages.clone_from(packages),
@@ -150,6 +172,9 @@ struct JsonFields<'a> {
     closed_ports: ClosedPorts,
     packages: BTreeSet<String>,
     prepares_builds: bool,
+    sets_state_aside: bool,
+    removes_node: Option<&'a str>,
+    removes_app: Option<&'a str>,
 }
 
 pub(super) fn serialize<S: Serializer>(steps: &BTreeSet<Step>, serializer: S) -> Result<S::Ok, S::Error> {

@@ -133,6 +133,12 @@ pub enum Command {
     AddOperator {
         operator: OperatorRecord,
     },
+    /// Gives an operator a new key and certificate, and revokes the old ones. The operator's rights stay.
+    ReplaceOperatorKey {
+        name: String,
+        certificate: Certificate,
+        key: Digest,
+    },
     /// Revokes an operator's client certificate.
     RevokeOperator {
         name: String,

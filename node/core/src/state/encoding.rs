@@ -121,6 +121,7 @@ impl Command {
                 Change::LateCrashes.since()
             }
             Self::Fenced { command, .. } => command.since().max(Change::Rotation.since()),
+            Self::ReplaceOperatorKey { .. } => Change::NewOperatorKeys.since(),
             Self::Keys(_) => Change::Rotation.since(),
             Self::AddOperator { operator } if operator.key.is_some() => Change::Rotation.since(),
             Self::OverrideAndStart { .. } | Self::SetFreeze { .. } => Change::Freezes.since(),

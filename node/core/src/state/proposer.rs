@@ -101,6 +101,7 @@ impl Command {
             | Self::UndrainNode { due: None, .. }
             | Self::RaiseFormat { .. }
             | Self::AddOperator { .. }
+            | Self::ReplaceOperatorKey { .. }
             | Self::RevokeOperator { .. }
             | Self::SetConsoleRight { .. }
             | Self::RecordSession { .. }

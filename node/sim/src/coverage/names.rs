@@ -256,6 +256,7 @@ names! {
         Command::Fenced { .. } => "fenced",
         Command::Keys(_) => "change keys",
         Command::AddOperator { .. } => "add operator",
+        Command::ReplaceOperatorKey { .. } => "replace operator key",
         Command::RevokeOperator { .. } => "revoke operator",
         Command::SetConsoleRight { .. } => "set console right",
         Command::RecordSession { .. } => "record visit",

@@ -47,7 +47,7 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         self.0.admit_anywhere(&request, Role::Viewer)?;
         let control = self.0.control();
         if let Some(how) = control.removed() {
-            return Ok(Response::new(view::cluster::outside(control.me(), how)));
+            return Ok(Response::new(view::cluster::removed(control.me(), how)));
         }
         // The survey fails only on a node that has no state or is not a member. The status then has no traffic.
         let surveying = async {

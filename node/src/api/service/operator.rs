@@ -2,12 +2,15 @@
 
 use crate::api::caller::Peer;
 use crate::api::context::{ApiContext, Rpc, peer};
-use crate::api::error::{internal, invalid};
+use crate::api::error::{internal, invalid, refused};
 use crate::api::view;
 use relupd_core::format::Change;
+use relupd_core::ids::Digest;
 use relupd_core::state::ClusterState;
+use relupd_core::state::actor::Actor;
 use relupd_core::state::command::Command;
-use relupd_core::state::node::{OperatorRecord, Role};
+use relupd_core::state::node::{Certificate, OperatorRecord, Role};
+use relupd_core::state::rejection::Rejection;
 use relupd_core::{causes, message};
 use relupd_net::identity::{CertificateDigests, OperatorName, api_server_name, pem};
 use relupd_proto::api::v1;
@@ -16,39 +19,90 @@ use tonic::{Request, Response, Status};
 
 pub(crate) struct OperatorApi(pub(crate) ApiContext);
 
-impl v1::operator_service_server::OperatorService for OperatorApi {
-    async fn add_operator(&self, request: Request<v1::AddOperatorRequest>) -> Rpc<v1::AddOperatorResponse> {
-        let actor = self.0.admit(&request, Role::Admin)?;
-        let request = request.into_inner();
-        let role = role(request.role())?;
-        let member = self.0.member()?;
-        let name: OperatorName = request.name.parse().map_err(|error| invalid(format!("{error}")))?;
-        let signed = |state: &ClusterState| {
-            let issued = member.signer.sign_operator(state, &name, role, &request.certificate_request);
-            let issued = issued.map_err(|error| self.0.status(error))?;
-            let digests = CertificateDigests::of(&issued.der)
-                .map_err(|error| internal(causes(&error).context("cannot read the new certificate")))?;
-            let digests = if state.format.has(Change::Rotation) { Some(digests) } else { None };
-            let record = OperatorRecord {
-                name: name.to_string(),
-                role,
-                certificate: issued.record,
-                added_at: wall(),
-                console: false,
-                key: digests.map(|digests| digests.key),
-            };
-            Ok((Command::AddOperator { operator: record.clone() }, (record, issued.der)))
-        };
-        let (record, certificate) = self.0.propose_fenced(actor, signed).await?;
+/// An operator's new certificate.
+struct Signed {
+    record: Certificate,
+    key: Digest,
+    der: Vec<u8>,
+}
+
+impl OperatorApi {
+    fn sign(
+        &self,
+        state: &ClusterState,
+        name: &OperatorName,
+        role: Role,
+        request: &[u8],
+    ) -> Result<Signed, Status> {
+        let issued = self.0.member()?.signer.sign_operator(state, name, role, request);
+        let issued = issued.map_err(|error| self.0.status(error))?;
+        let digests = CertificateDigests::of(&issued.der)
+            .map_err(|error| internal(causes(&error).context("cannot read the new certificate")))?;
+        Ok(Signed { record: issued.record, key: digests.key, der: issued.der })
+    }
+
+    /// The public part of an identity.
+    fn identity(&self, record: &OperatorRecord, certificate: Vec<u8>) -> Rpc<v1::AddOperatorResponse> {
         let state = self.0.local_state()?;
         let addresses = state.present_nodes().map(|node| node.address.to_string()).collect();
         Ok(Response::new(v1::AddOperatorResponse {
-            operator: Some(view::cluster::operator(&record)),
+            operator: Some(view::cluster::operator(record)),
             certificate: pem::encode(&certificate.into()),
             authority: state.authority.trusted().collect(),
             server_name: api_server_name(state.cluster),
             addresses,
         }))
+    }
+}
+
+impl v1::operator_service_server::OperatorService for OperatorApi {
+    async fn add_operator(&self, request: Request<v1::AddOperatorRequest>) -> Rpc<v1::AddOperatorResponse> {
+        let actor = self.0.admit(&request, Role::Admin)?;
+        let request = request.into_inner();
+        let role = role(request.role())?;
+        let name: OperatorName = request.name.parse().map_err(|error| invalid(format!("{error}")))?;
+        let signed = |state: &ClusterState| {
+            let Signed { record, key, der } = self.sign(state, &name, role, &request.certificate_request)?;
+            let record = OperatorRecord {
+                name: name.to_string(),
+                role,
+                certificate: record,
+                added_at: wall(),
+                console: false,
+                key: state.format.has(Change::Rotation).then_some(key),
+            };
+            Ok((Command::AddOperator { operator: record.clone() }, (record, der)))
+        };
+        let (record, certificate) = self.0.propose_fenced(actor, signed).await?;
+        self.identity(&record, certificate)
+    }
+
+    async fn replace_operator_key(
+        &self,
+        request: Request<v1::ReplaceOperatorKeyRequest>,
+    ) -> Rpc<v1::AddOperatorResponse> {
+        let actor = self.0.admit(&request, Role::Admin)?;
+        let request = request.into_inner();
+        let name: OperatorName = request.name.parse().map_err(|error| invalid(format!("{error}")))?;
+        // If the response were lost, the caller would be locked out.
+        if actor == Actor::Operator(request.name.clone()) {
+            return Err(refused(message!(
+                "you cannot replace your own key";
+                hint: "ask another admin. An identity in a writable directory renews automatically"
+            )));
+        }
+        let signed = |state: &ClusterState| {
+            self.0.require(state, Change::NewOperatorKeys)?;
+            let Some(old) = state.authority.operators.get(&request.name) else {
+                return Err(self.0.status(Rejection::NoSuchOperator(request.name.clone())));
+            };
+            let Signed { record, key, der } =
+                self.sign(state, &name, old.role, &request.certificate_request)?;
+            let new = OperatorRecord { certificate: record.clone(), key: Some(key), ..old.clone() };
+            Ok((Command::ReplaceOperatorKey { name: old.name.clone(), certificate: record, key }, (new, der)))
+        };
+        let (record, certificate) = self.0.propose_fenced(actor, signed).await?;
+        self.identity(&record, certificate)
     }
 
     async fn get_caller(&self, request: Request<v1::GetCallerRequest>) -> Rpc<v1::GetCallerResponse> {

@@ -2,7 +2,7 @@
 
 use super::{node_name, node_names};
 use crate::api::caller::ClientCertificate;
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use relupd_core::format::Change;
 use relupd_core::ids::NodeId;
 use relupd_core::state::ClusterState;
@@ -47,6 +47,21 @@ pub(super) fn notes(state: &ClusterState) -> Vec<Message> {
         )
     });
     rotating.into_iter().chain(absent).collect()
+}
+
+/// An identity that is in use and can be written has renewed itself long before this.
+const RENEWAL_DUE: SignedDuration = SignedDuration::from_hours(30 * 24);
+
+pub(super) fn expiry_note(operator: &OperatorRecord, now: Timestamp) -> Option<Message> {
+    let name = &operator.name;
+    let end = operator.certificate.not_after;
+    let verb = if now < end { "expires" } else { "expired" };
+    (end.duration_since(now) < RENEWAL_DUE).then(|| {
+        message!(
+            "the identity of operator {name} {verb} on {}", end.strftime("%F");
+            hint: "renew it with `relupctl operator renew {name} --print`, or revoke it if nobody uses it"
+        )
+    })
 }
 
 /// What an urgent rotation has removed, and what has to be changed.
@@ -123,4 +138,30 @@ pub(crate) fn renewal(
 
 fn has_old_ca(state: &ClusterState, current: &ClientCertificate) -> bool {
     !current.digests.is_from(state.authority.signer(RotationStep::Operators))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use relupd_core::state::node::{Certificate, Role};
+
+    #[test]
+    fn an_identity_is_due_a_month_before_it_expires() {
+        let at = |day: &str| format!("{day}T00:00:00Z").parse::<Timestamp>().unwrap();
+        let operator = OperatorRecord {
+            name: "ci".to_owned(),
+            role: Role::Operator,
+            certificate: Certificate { serial: "1".to_owned(), not_after: at("2030-03-01") },
+            added_at: at("2029-03-01"),
+            console: false,
+            key: None,
+        };
+        let note = |day| expiry_note(&operator, at(day)).map(|note| note.line()).unwrap_or_default();
+        assert_eq!(note("2030-01-15"), "");
+        assert!(
+            note("2030-02-15")
+                .contains("expires on 2030-03-01; hint: renew it with `relupctl operator renew ci")
+        );
+        assert!(note("2030-03-15").contains("expired on"));
+    }
 }

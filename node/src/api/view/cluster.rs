@@ -70,7 +70,13 @@ fn app_with_site(input: &StatusInput<'_>, state: &ClusterState, found: &App) -> 
     }
 }
 
-/// The status of a host that has not joined a cluster, or was removed from one.
+pub(crate) fn removed(me: NodeId, note: Message) -> v1::GetStatusResponse {
+    let mut status = outside(me, note);
+    status.cluster.get_or_insert_default().removed = true;
+    status
+}
+
+/// The status of a host that is in no cluster.
 pub(crate) fn outside(me: NodeId, note: Message) -> v1::GetStatusResponse {
     let cluster =
         v1::ClusterStatus { this_node: me.to_string(), notes: vec![note.line()], ..Default::default() };
@@ -94,6 +100,7 @@ fn cluster(input: &StatusInput<'_>, state: &ClusterState) -> v1::ClusterStatus {
         confirmed: input.unconfirmed.is_none(),
         nodes: nodes.collect(),
         tolerance: tolerance.line(),
+        removed: false,
         unconfirmed: unconfirmed_note(input).as_ref().map(Message::line).unwrap_or_default(),
         notes: notes(input, state, tolerance).iter().map(Message::line).collect(),
         state_digest: optional(input.with_digest.then(|| state.digest()).as_ref()),
@@ -162,6 +169,10 @@ fn notes(input: &StatusInput<'_>, state: &ClusterState, tolerance: Message) -> V
     notes.extend(super::limits::notes(state, input.observed));
     notes.extend(reboots(input.observed, state));
     notes.extend(super::authority::notes(state));
+    let operators = state.authority.operators.values();
+    notes.extend(
+        operators.filter_map(|operator| super::authority::expiry_note(operator, input.observed.wall)),
+    );
     notes.extend(super::uninstalled::notes(state));
     notes.extend(drain_notes(state));
     notes.extend(webhook_notes(state).chain(freeze_notes(state)).chain(stop_notes(state)));

@@ -75,6 +75,8 @@ async fn try_format_15(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result<()> 
     expect_refused_keys(hosts, ctl, &lines).await?;
     let refusal = ctl.expect_refusal(&["rollback", APP, "--keep-settings", "--dry-run"]).await?;
     ensure!(refusal.contains("raise-format"), "a rollback keeps its settings: {refusal}");
+    let refusal = ctl.expect_refusal(&["operator", "renew", "early", "--print"]).await?;
+    ensure!(refusal.contains("raise-format"), "an operator gets a new key: {refusal}");
     expect_refused_events(ctl, &["split-mnesia", "proxy-down", "vm-limit", "resolved"]).await
 }
 

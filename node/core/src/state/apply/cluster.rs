@@ -3,7 +3,7 @@
 use super::about::About;
 use super::{Context, DONE, first};
 use crate::format::{Change, Format};
-use crate::ids::{NodeId, RaftId, TokenId};
+use crate::ids::{Digest, NodeId, RaftId, TokenId};
 use crate::spec::template;
 use crate::state::app::App;
 use crate::state::command::{Admission, Applied};
@@ -212,6 +212,25 @@ impl ClusterState {
         }
         Arc::make_mut(&mut self.authority).operators.insert(operator.name.clone(), operator.clone());
         self.add_event(context, About::CLUSTER, EventDetail::OperatorAdded { name: operator.name.clone() });
+        DONE
+    }
+
+    pub(super) fn replace_operator_key(
+        &mut self,
+        context: Context<'_>,
+        name: &str,
+        certificate: &Certificate,
+        key: Digest,
+    ) -> Outcome {
+        let Some(operator) = Arc::make_mut(&mut self.authority).operators.get_mut(name) else {
+            return Err(Rejection::NoSuchOperator(name.to_owned()));
+        };
+        operator.key = Some(key);
+        let old = std::mem::replace(&mut operator.certificate, certificate.clone());
+        self.revoke(context, vec![old]);
+        // The new identity has every CA that the cluster trusts.
+        self.stop_awaiting_operator(name);
+        self.add_event(context, About::CLUSTER, EventDetail::OperatorRenewed { name: name.to_owned() });
         DONE
     }
 

@@ -44,7 +44,10 @@ impl ClusterState {
     pub(super) fn refuse_newcomers(&self, command: &Command) -> Result<(), Rejection> {
         let admits = matches!(
             command,
-            Command::IssueToken { .. } | Command::AdmitNode { .. } | Command::AddOperator { .. }
+            Command::IssueToken { .. }
+                | Command::AdmitNode { .. }
+                | Command::AddOperator { .. }
+                | Command::ReplaceOperatorKey { .. }
         );
         if admits && self.authority.is_suspended() { Err(Rejection::AuthoritySuspended) } else { Ok(()) }
     }
@@ -57,6 +60,7 @@ impl ClusterState {
             Command::RenewCertificate { .. }
             | Command::SealAuthorityKey { .. }
             | Command::AddOperator { .. }
+            | Command::ReplaceOperatorKey { .. }
             | Command::Certify { .. }
             | Command::SetSecret { .. }
             | Command::SealSecrets { .. }

@@ -114,6 +114,9 @@ impl ClusterState {
             Command::SealAuthorityKey { node, sealed } => self.seal_authority_key(*node, sealed),
             Command::RaiseFormat { to } => self.raise_format(context, *to),
             Command::AddOperator { operator } => self.add_operator(context, operator),
+            Command::ReplaceOperatorKey { name, certificate, key } => {
+                self.replace_operator_key(context, name, certificate, *key)
+            }
             Command::RevokeOperator { name } => self.revoke_operator(context, name),
             Command::SetConsoleRight { name, console } => self.set_console_right(context, name, *console),
             Command::RecordSession { app, node, session } => {

@@ -1,6 +1,7 @@
 //! Automatic certificates from pebble on real hosts, and an operator's own certificate.
 
 pub(crate) mod ca;
+mod cdn;
 mod faults;
 mod site;
 
@@ -56,6 +57,10 @@ pub async fn play(
         Box::pin(faults::play(hosts, samples, &mut ca, &trust, show)).await?;
         figures.extend(Box::pin(renew_under_load(hosts, &mut ca, &trust, show)).await?);
         show.confirmed("the CA asks for an early renewal, which needs no reload");
+        Box::pin(cdn::play(hosts, &ca, &trust)).await?;
+        show.confirmed(
+            "behind a CDN, status names the setting to change, and the guide's settings serve visitors",
+        );
     }
     Box::pin(serve_own_certificate(hosts, &ca, &trust)).await?;
     show.confirmed(

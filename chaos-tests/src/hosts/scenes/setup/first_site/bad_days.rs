@@ -5,7 +5,7 @@ use super::user::User;
 use super::world::{World, set_private_address};
 use crate::hosts::scenes::setup::laptop::{PATIENCE, public};
 use crate::wait;
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 
 const APART: &str = "are not all connected to each other";
 
@@ -54,6 +54,11 @@ pub(super) async fn restore(world: &mut World<'_>, admin: &User, text: &str) -> 
     for index in [1, 2] {
         world.hosts.host_mut(index).cut_power();
     }
+    // The backup knows only the first host, and the context only the others.
+    let refusal =
+        admin.run(1, &restore, &["cannot tell whether the cluster still runs", "--lost n1"]).await?;
+    let lost = refusal.rsplit('`').nth(1).context("the refusal suggests no flags")?;
+    let restore = format!("{restore} {lost}");
     admin.run(0, &restore, &["restored the backup", "1 host ready"]).await?;
     ensure!(admin.visit(4).await?.contains(CHANGE), "the restored site lacks the last change");
     admin.run(0, &restore, &["nothing is restored", "nothing to do"]).await?;

@@ -7,6 +7,7 @@ mod growth;
 mod project;
 mod user;
 mod world;
+pub mod year;
 
 pub use project::OwnProject;
 
@@ -15,7 +16,7 @@ use crate::hosts::rig::ContainerHosts;
 use crate::hosts::rig::image::Suite;
 use crate::report::{Figure, Show};
 use anyhow::ensure;
-use world::World;
+use world::{World, set_private_address};
 
 /// On four bare hosts.
 pub async fn play(
@@ -26,6 +27,7 @@ pub async fn play(
 ) -> anyhow::Result<Vec<Figure>> {
     ensure!(hosts.all().len() == 4, "this scene needs four hosts");
     let mut world = World::create(hosts, downloads, show).await?;
+    set_private_address(world.host(1), false).await?;
     let admin = world.user(100).await?;
     world.admit(&admin).await?;
     project.prepare(&world, &admin, suite, downloads).await?;

@@ -15,15 +15,15 @@ const PACE: Duration = Duration::from_secs(7);
 
 pub(super) struct User {
     pub(super) laptop: Laptop,
-    pace: Mutex<Interval>,
+    pace: Option<Mutex<Interval>>,
     show: Show,
 }
 
 impl User {
-    pub(super) fn new(laptop: Laptop, show: Show) -> Self {
+    pub(super) fn new(laptop: Laptop, has_ufw: bool, show: Show) -> Self {
         let mut pace = interval(PACE);
         pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Self { laptop, pace: Mutex::new(pace), show }
+        Self { laptop, pace: has_ufw.then(|| Mutex::new(pace)), show }
     }
 
     pub(super) async fn shell(&self, script: &str) -> anyhow::Result<String> {
@@ -38,7 +38,9 @@ impl User {
 
     /// Runs a command that may log in to the hosts.
     pub(super) async fn enter(&self, code: i32, command: &str, expected: &[&str]) -> anyhow::Result<String> {
-        self.pace.lock().await.tick().await;
+        if let Some(pace) = &self.pace {
+            pace.lock().await.tick().await;
+        }
         self.show.say(&format!("$ {command}"));
         let output = self.shell(&format!("set +e; {command} 2>&1; echo \"exit $?\"")).await?;
         self.show.block(&output);

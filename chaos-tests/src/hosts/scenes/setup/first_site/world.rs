@@ -61,12 +61,20 @@ impl<'h> World<'h> {
                 "ip",
                 &["route", "add", &public(host.number()).to_string(), "dev", network::CLUSTER_BRIDGE],
             )?;
-            set_private_address(host, host.number() != 1).await?;
-            ca.serve(host).await?;
-            host.run(&["sh", "-ec", KEEP_TRUST]).await?;
-            server.be_registry_of(host).await?;
         }
-        Ok(Self { hosts, server, ca, show })
+        let world = Self { hosts, server, ca, show };
+        for host in world.hosts.all() {
+            world.connect(host).await?;
+        }
+        Ok(world)
+    }
+
+    /// Lets a bare host reach the harness's servers.
+    pub(super) async fn connect(&self, host: &ContainerHost) -> anyhow::Result<()> {
+        set_private_address(host, true).await?;
+        self.ca.serve(host).await?;
+        host.run(&["sh", "-ec", KEEP_TRUST]).await?;
+        self.server.be_registry_of(host).await
     }
 
     pub(super) fn host(&self, number: u8) -> &ContainerHost {
@@ -84,7 +92,7 @@ impl<'h> World<'h> {
         );
         fs::write(home.join("profile"), profile)?;
         fs::write(home.join("roots.pem"), self.ca.roots()?)?;
-        let user = User::new(laptop, self.show);
+        let user = User::new(laptop, self.hosts.conditions().ufw.is_some(), self.show);
         user.shell("mkdir -m 700 ~/.ssh; ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519").await?;
         user.shell(&format!(
             "ip route add {} dev eth0; echo StrictHostKeyChecking accept-new >~/.ssh/config",
