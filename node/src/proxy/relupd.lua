@@ -61,11 +61,17 @@ local function limited_peers()
     for name, backend in pairs(core.backends) do
         if name:find(".healthy", 1, true) or name:find(".running", 1, true) then
             for _, server in pairs(backend.servers) do
-                limited[#limited + 1] = { server = server, least = server:get_stats().slim }
+                limited[#limited + 1] = { server = server, least = server:get_maxconn() }
             end
         end
     end
     return limited
+end
+
+-- HAProxy 2.6 lacks get_cur_sess, and get_stats fails in 2.8.0.
+local function open_requests(server)
+    if server.get_cur_sess then return server:get_cur_sess() end
+    return server:get_stats().scur
 end
 
 if core.thread == 1 then
@@ -74,9 +80,9 @@ if core.thread == 1 then
         while #limited > 0 do
             core.sleep(1)
             for _, peer in ipairs(limited) do
-                local stats = peer.server:get_stats()
-                local limit = math.min(math.max(peer.least, stats.scur + spare_connections), most_connections)
-                if limit ~= stats.slim then peer.server:set_maxconn(tostring(limit)) end
+                local wanted = open_requests(peer.server) + spare_connections
+                local limit = math.min(math.max(peer.least, wanted), most_connections)
+                if limit ~= peer.server:get_maxconn() then peer.server:set_maxconn(tostring(limit)) end
             end
         end
     end)
