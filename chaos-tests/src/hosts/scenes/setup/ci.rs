@@ -64,10 +64,15 @@ pub(super) async fn play(hosts: &ContainerHosts, admin: &Laptop, show: Show) -> 
         ("SSH_KNOWN_HOSTS", shell("cat ~/.ssh/known_hosts").await?),
     ];
     let keys = [("github-actions", shell("cat ~/ci").await?), ("gitlab-ci", format!("{home}/ci"))];
+    // Each job continues the history that was deployed last, which `--only-newer` compares it with.
+    let mut origin = admin.checkout.directory.clone();
     for (number, (example, key)) in (101..).zip(keys) {
         let runner = Laptop::boot(hosts, number).await?;
+        let fetch = format!("git remote add origin '{}'; git fetch -q origin HEAD", origin.display());
+        runner.checkout.shell(&format!("{fetch}; git reset -q --hard FETCH_HEAD")).await?;
+        origin.clone_from(&runner.checkout.directory);
         fs::copy(admin.checkout.directory.join(SPEC), runner.checkout.directory.join(SPEC))?;
-        runner.checkout.edit(GREETING, "Hello,", example)?;
+        runner.checkout.edit(GREETING, "Hello,", &format!("Hello, {example}"))?;
         // A build must not see the identity.
         runner.checkout.edit(
             "mix.exs",
