@@ -190,6 +190,10 @@ pub enum Change {
     RollbackTargets,
     /// An operator can be given a new key.
     NewOperatorKeys,
+    /// An operator's key can be limited to some apps, and can expire.
+    LimitedKeys,
+    /// A site can be limited to some networks, and can ask for a password.
+    PrivateSites,
 }
 
 impl Change {
@@ -256,7 +260,9 @@ impl Change {
             | Self::StuckInstances
             | Self::AlertDetails
             | Self::RollbackTargets
-            | Self::NewOperatorKeys => Format::OF_0_6,
+            | Self::NewOperatorKeys
+            | Self::LimitedKeys
+            | Self::PrivateSites => Format::OF_0_6,
         }
     }
 }
