@@ -4,7 +4,7 @@ use super::cookie::{self, Origin};
 use super::push::{Offer, available_manifest, fetch_files};
 use super::quarantine::{self, Lifts};
 use super::relup::derive_one;
-use super::version::{Build, Choice, choose, retire};
+use super::version::{Build, Choice, choose, retire, retire_foreign};
 use crate::connection::{Session, answer};
 use crate::error::Context as _;
 use crate::output::human;
@@ -42,6 +42,7 @@ pub(crate) async fn push(
     Candidate { mut offer, base: downloaded }: Candidate,
     cookie_origin: Origin,
     lifts: Lifts,
+    caller: &v1::GetCallerResponse,
 ) -> anyhow::Result<v1::Release> {
     let name = offer.manifest.name().to_string();
     ensure!(
@@ -50,6 +51,7 @@ pub(crate) async fn push(
         hint: "set `release = \"{name}\"` in the spec"
     );
     let (mut catalog, current) = (catalog(session, &name).await?, app.map_or("", |app| &app.current));
+    retire_foreign(&mut catalog, spec.name.as_str(), current, &caller.apps);
     let mut base = None;
     if let Some(running) = catalog.releases.iter_mut().find(|release| release.version == current) {
         // Somebody else may have deployed during the build.

@@ -49,6 +49,25 @@ pub(crate) fn retire(catalog: &mut v1::ListReleasesResponse, version: &str) {
     catalog.retired.push(version.to_owned());
 }
 
+/// Retires the releases that this deploy must not reuse, so that the same build gets a version of its own. `key` has the apps
+/// that the caller is limited to. Such a key cannot add relups to a release that other apps can run.
+pub(crate) fn retire_foreign(
+    catalog: &mut v1::ListReleasesResponse,
+    app: &str,
+    current: &str,
+    key: &[String],
+) {
+    let is_reusable = |release: &v1::Release| {
+        let is_for_app = release.only_for.is_empty() || release.only_for.iter().any(|user| user == app);
+        let is_own = !release.only_for.is_empty() && release.only_for.iter().all(|user| key.contains(user));
+        // A copy would escape the quarantine.
+        is_for_app
+            && (key.is_empty() || is_own || release.version == current || !release.quarantined.is_empty())
+    };
+    let foreign = catalog.releases.extract_if(.., |release| !is_reusable(release));
+    catalog.retired.extend(foreign.map(|release| release.version));
+}
+
 /// `1.4.0`, `1.4.0+g9f2c1ab`, `1.4.0+g9f2c1ab.5d41402`, and then the same with a number.
 fn names(Build { version, built_as, content, commit }: Build<'_>) -> impl Iterator<Item = String> {
     let plus =

@@ -9,6 +9,8 @@ pub(crate) fn operators_table(operators: &[v1::Operator], now: Timestamp, verbos
         return "no operators yet; add one with `relupctl operator add NAME --role ROLE`".to_owned();
     }
     let mut header = vec!["operator", "role", "added", "expires"];
+    let has_limits = operators.iter().any(|operator| !operator.apps.is_empty());
+    header.extend(has_limits.then_some("apps"));
     header.extend(verbose.then_some("serial"));
     let mut table = table(&header);
     for operator in operators {
@@ -18,6 +20,9 @@ pub(crate) fn operators_table(operators: &[v1::Operator], now: Timestamp, verbos
             human::ago(operator.added_at.as_ref(), now),
             human::ago(operator.expires_at.as_ref(), now),
         ];
+        if has_limits {
+            row.push(if operator.apps.is_empty() { "all".to_owned() } else { operator.apps.join(", ") });
+        }
         row.extend(verbose.then(|| operator.serial.clone()));
         table.add_row(row);
     }

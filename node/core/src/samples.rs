@@ -75,6 +75,7 @@ pub fn pushed(text: &str, hot: &[&str]) -> ReleaseRecord {
         has_run: false,
         attachments: Attachments::default(),
         origin: None,
+        only_for: BTreeSet::new(),
     }
 }
 

@@ -145,8 +145,15 @@ impl Chore {
             Self::AddOperator => {
                 let (added_at, key) =
                     (Timestamp::UNIX_EPOCH, state.format.has(Change::Rotation).then_some(key));
-                let operator =
-                    OperatorRecord { name, role: Role::Admin, certificate, added_at, console: false, key };
+                let operator = OperatorRecord {
+                    name,
+                    role: Role::Admin,
+                    certificate,
+                    added_at,
+                    console: false,
+                    limits: Default::default(),
+                    key,
+                };
                 state.fenced(Command::AddOperator { operator })
             }
             Self::AllowConsole => Command::SetConsoleRight { name, console: true },

@@ -412,6 +412,7 @@ pub fn record(app: &AppSpec, of: &ReleaseVersion) -> ReleaseRecord {
         has_run: false,
         attachments: Attachments::default(),
         origin: None,
+        only_for: BTreeSet::new(),
     }
 }
 

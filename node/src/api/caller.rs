@@ -6,6 +6,7 @@ use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
 use relupd_core::state::node::{OperatorRecord, Role};
 use relupd_net::identity::{CertificateDigests, InvalidPeer, PeerIdentity, Validity};
+use relupd_sys::clock::wall;
 use std::sync::Arc;
 
 /// The other end of a connection, as authenticated by the listener.
@@ -41,15 +42,15 @@ impl ClientCertificate {
         let is_own = |record: &&OperatorRecord| {
             record.key.map_or(record.certificate.serial == serial, |key| key == self.digests.key)
         };
-        match &self.holder {
-            PeerIdentity::Node { node, .. } => Err(Denied::Node(*node)),
-            PeerIdentity::Operator { name, .. } => state
-                .authority
-                .operators
-                .get(&name.to_string())
-                .filter(is_own)
-                .ok_or(Denied::UnknownCertificate),
+        let name = match &self.holder {
+            PeerIdentity::Node { node, .. } => return Err(Denied::Node(*node)),
+            PeerIdentity::Operator { name, .. } => name.to_string(),
+        };
+        let record = state.authority.operators.get(&name).filter(is_own).ok_or(Denied::UnknownCertificate)?;
+        if let Some(at) = record.limits.until.filter(|_| record.limits.has_expired(wall())) {
+            return Err(Denied::Expired { name, at });
         }
+        Ok(record)
     }
 }
 

@@ -4,16 +4,18 @@
 use super::caller::Peer;
 use super::control::{ControlError, ControlPlane, MemberHandles};
 use super::error::{Denied, from_control, internal, unavailable};
+use super::limits::{LimitedKey, Scoped};
 use super::streaming;
 use super::view::Observed;
 use relupd_core::format::Change;
 use relupd_core::ids::NodeId;
 use relupd_core::message;
-use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
 use relupd_core::state::command::{Applied, Command};
-use relupd_core::state::node::Role;
+use relupd_core::state::node::{OperatorRecord, Role};
 use relupd_core::state::rejection::Rejection;
+use relupd_core::state::{ClusterState, Outcome};
+use relupd_raft::ProposeError;
 use relupd_sys::clock::{monotonic, wall};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,11 +33,41 @@ pub(crate) struct ApiContext {
     stop: CancellationToken,
     /// Held from a quorum check until its command is applied.
     quorum_check: Arc<Mutex<()>>,
+    /// The caller, if their key is limited to some apps. Every state that this context returns then lacks the others.
+    limited: Option<Arc<OperatorRecord>>,
 }
 
 impl ApiContext {
     pub(crate) fn new(control: Arc<dyn ControlPlane>, own_uid: u32, stop: CancellationToken) -> Self {
-        Self { control, own_uid, stop, quorum_check: Arc::default() }
+        Self { control, own_uid, stop, quorum_check: Arc::default(), limited: None }
+    }
+
+    /// The context for one request.
+    pub(crate) fn for_caller(&self, peer: Option<&Peer>) -> Self {
+        let mut context = self.clone();
+        if let Some(Peer::Certificate(certificate)) = peer
+            && let Some(state) = self.whole_state()
+            && let Ok(operator) = certificate.operator(&state)
+            && !operator.limits.apps.is_empty()
+        {
+            context.limited = Some(Arc::new(operator.clone()));
+        }
+        context
+    }
+
+    /// `None` unless the caller's key is limited to some apps.
+    pub(crate) fn limited_key(&self) -> Option<LimitedKey<'_>> {
+        self.limited.as_deref().map(LimitedKey)
+    }
+
+    /// Fails if the caller's key is limited, and `check` refuses it in the whole state.
+    pub(crate) fn check_limits(
+        &self,
+        check: impl FnOnce(LimitedKey<'_>, &ClusterState) -> Result<(), Denied>,
+    ) -> Result<(), Status> {
+        let Some(key) = self.limited_key() else { return Ok(()) };
+        let state = self.whole_state().ok_or(Denied::UnknownCertificate)?;
+        Ok(check(key, &state)?)
     }
 
     pub(crate) fn control(&self) -> &dyn ControlPlane {
@@ -43,14 +75,20 @@ impl ApiContext {
     }
 
     /// Admits a caller that has the role. Fails if this node is not in a cluster.
-    pub(crate) fn admit<T>(&self, request: &Request<T>, needed: Role) -> Result<Actor, Status> {
+    pub(crate) fn admit<T: Scoped>(&self, request: &Request<T>, needed: Role) -> Result<Actor, Status> {
         self.local_state()?;
         self.admit_anywhere(request, needed)
     }
 
     /// Like `admit`, but also works outside a cluster.
-    pub(crate) fn admit_anywhere<T>(&self, request: &Request<T>, needed: Role) -> Result<Actor, Status> {
-        self.admit_peer(&peer(request)?, needed)
+    pub(crate) fn admit_anywhere<T: Scoped>(
+        &self,
+        request: &Request<T>,
+        needed: Role,
+    ) -> Result<Actor, Status> {
+        let actor = self.admit_peer(&peer(request)?, needed)?;
+        self.check_limits(|key, _| key.admit(&request.get_ref().scope()))?;
+        Ok(actor)
     }
 
     /// Admits only callers on the local socket, whether or not this node is in a cluster.
@@ -63,12 +101,34 @@ impl ApiContext {
 
     /// Checks a peer's role. Streams repeat this while they are open.
     pub(crate) fn admit_peer(&self, peer: &Peer, needed: Role) -> Result<Actor, Status> {
-        Ok(peer.authorize(needed, self.state().as_deref(), self.control.me(), self.own_uid)?)
+        let state = self.whole_state();
+        let actor = peer.authorize(needed, state.as_deref(), self.control.me(), self.own_uid)?;
+        // This node may have learned of a limited key only after the request began.
+        if let Actor::Operator(name) = &actor
+            && self.limited.is_none()
+            && state.is_some_and(|state| !state.authority.operators[name].limits.apps.is_empty())
+        {
+            return Err(unavailable(
+                message!("this node has only just learned of your key"; hint: "try again"),
+            ));
+        }
+        Ok(actor)
+    }
+
+    fn whole_state(&self) -> Option<Arc<ClusterState>> {
+        self.control.member().map(|member| member.cluster.state())
+    }
+
+    fn visible(&self, state: Arc<ClusterState>) -> Arc<ClusterState> {
+        match &self.limited {
+            Some(operator) => Arc::new(state.visible_to(operator)),
+            None => state,
+        }
     }
 
     /// The locally applied state; `None` outside a cluster.
     pub(crate) fn state(&self) -> Option<Arc<ClusterState>> {
-        self.control.member().map(|member| member.cluster.state())
+        self.whole_state().map(|state| self.visible(state))
     }
 
     /// The locally applied state, which may be stale.
@@ -98,7 +158,7 @@ impl ApiContext {
         }
     }
 
-    /// Watches the local state.
+    /// Watches the whole local state, so its content must not reach a limited key.
     pub(crate) fn states(&self) -> Result<watch::Receiver<Arc<ClusterState>>, Status> {
         let member = self.control.member();
         member.map(|member| member.cluster.states()).ok_or_else(|| self.status(ControlError::NotInitialized))
@@ -121,9 +181,15 @@ impl ApiContext {
         Ok(self.current_member()?.cluster.read_barrier().await?)
     }
 
+    /// Every command of the API passes here.
+    async fn submit(&self, actor: Actor, command: Command) -> Result<Result<Outcome, ProposeError>, Status> {
+        self.check_limits(|key, state| key.may_propose(state, &command))?;
+        Ok(self.member()?.cluster.propose(actor, command).await)
+    }
+
     /// Proposes a command. When this returns, it has been applied to the local state.
     pub(crate) async fn propose(&self, actor: Actor, command: Command) -> Result<Applied, Status> {
-        match self.member()?.cluster.propose(actor, command).await {
+        match self.submit(actor, command).await? {
             Ok(Ok(applied)) => Ok(applied),
             Ok(Err(rejection)) => Err(self.status(rejection)),
             Err(error) => Err(self.status(error)),
@@ -139,7 +205,7 @@ impl ApiContext {
         loop {
             let state = self.fresh_state().await?;
             let (command, built) = build(&state)?;
-            match self.member()?.cluster.propose(actor.clone(), state.fenced(command)).await {
+            match self.submit(actor.clone(), state.fenced(command)).await? {
                 Ok(Ok(_)) => return Ok(built),
                 Ok(Err(Rejection::KeysChanged)) => {}
                 Ok(Err(rejection)) => return Err(self.status(rejection)),
@@ -161,7 +227,7 @@ impl ApiContext {
             let state = self.fresh_state().await?;
             let command =
                 checked(&state, state.format.has(Change::QuorumGuard).then(|| state.unavailable()))?;
-            match self.member()?.cluster.propose(actor.clone(), command).await {
+            match self.submit(actor.clone(), command).await? {
                 Ok(Ok(_)) => return Ok(()),
                 Ok(Err(Rejection::StaleQuorumCheck)) => {}
                 Ok(Err(rejection)) => return Err(self.status(rejection)),
@@ -250,7 +316,8 @@ impl<T> Follower<T> {
             self.send_error(denied).await;
             return None;
         }
-        Some(self.states.borrow_and_update().clone())
+        let state = self.states.borrow_and_update().clone();
+        Some(self.context.visible(state))
     }
 
     /// Sleeps for `time`. Returns whether the caller is still connected and still has `role`.

@@ -166,6 +166,12 @@ pub(crate) enum Denied {
     #[error("this requires role {needed}, but operator {name} has role {role}")]
     #[diagnostic(help("ask an admin"))]
     Role { name: String, role: Role, needed: Role },
+    #[error("the key of operator {name} expired on {}", .at.strftime("%F at %H:%M UTC"))]
+    #[diagnostic(help("it cannot be renewed; ask an admin for a new one"))]
+    Expired { name: String, at: jiff::Timestamp },
+    #[error("the key of operator {name} is limited to {apps}, so it cannot {what}")]
+    #[diagnostic(help("use another key, or ask an admin"))]
+    Limited { name: String, apps: String, what: String },
     #[error("this only works over the node's local socket")]
     #[diagnostic(help("run relupctl on that host"))]
     NotLocal,

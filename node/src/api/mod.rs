@@ -8,6 +8,7 @@ mod context;
 pub mod control;
 mod error;
 mod labels;
+mod limits;
 mod published;
 mod resolve;
 mod server;

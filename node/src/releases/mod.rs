@@ -292,6 +292,7 @@ fn record(manifest: &Manifest, info: ReleaseInfo, who: &str) -> ReleaseRecord {
         has_run: false,
         attachments: Attachments::default(),
         origin: None,
+        only_for: BTreeSet::new(),
     }
 }
 

@@ -108,7 +108,7 @@ impl NodeReleases {
         appups: &AppupFiles,
     ) -> Result<String, RequestError> {
         let _permit = self.relups.acquire().await;
-        let workplace = self.workplace(target.name())?;
+        let workplace = self.workplace(sources, target)?;
         // A cancelled call may have left its tree behind.
         remove_scratch(&workplace.scratch).await;
         let printed = self.run_systools(program, &workplace, sources, target, appups).await;
@@ -117,14 +117,22 @@ impl NodeReleases {
     }
 
     /// Chooses where systools runs, and as which user. Under systemd the daemon never executes a release's code itself,
-    /// so it uses the user of an app that runs the release.
-    fn workplace(&self, release: &ReleaseName) -> Result<Workplace, RequestError> {
+    /// so it uses the user of an app that may run all of these releases.
+    fn workplace(&self, sources: &[Manifest], target: &Manifest) -> Result<Workplace, RequestError> {
         if !self.is_unit {
             return Ok(Workplace { scratch: self.settings.run_dir.join("relup"), service: None });
         }
         let state = self.cluster.state();
         let me = self.cluster.me();
-        let of_release = |app: &&App| app.spec.release == *release && app.instances.contains_key(&me);
+        let release = target.name();
+        let may_run = |app: &App, manifest: &Manifest| {
+            state.release(release, manifest.version()).is_ok_and(|record| record.is_for(app.name()))
+        };
+        let of_release = |app: &&App| {
+            app.spec.release == *release
+                && app.instances.contains_key(&me)
+                && sources.iter().chain([target]).all(|manifest| may_run(app, manifest))
+        };
         let here = state.apps.values().filter(of_release).find_map(|app| {
             let spec = self.settings.complete(&app.spec).ok()?;
             let ServiceKind::Systemd { unit } = &spec.service else { return None };

@@ -85,7 +85,7 @@ pub(super) async fn facts(
             let offer = &candidate.offer;
             let has_own_recipe = builds && selected.build.command.is_none();
             let origin = cookie::Origin::of(offer, project.directory(), commit, has_own_recipe);
-            upload::push(session, spec, app, *candidate, origin, args.lifts()).await?
+            upload::push(session, spec, app, *candidate, origin, args.lifts(), &caller).await?
         }
     };
     let quarantine = decision::quarantined(args, quarantine::risk(session, &release, args.lifts()).await?)?;

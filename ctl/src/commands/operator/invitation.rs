@@ -1,5 +1,6 @@
 //! `relupctl operator invite` and `accept`. An invitation is an identity, and the logins that lead to its cluster.
 
+use super::limits::{LimitArgs, rights};
 use super::signing::{Holder, create};
 use crate::connection::contexts::{self, Contexts, Update};
 use crate::connection::{Remote, Session, Target, answer, shell_word};
@@ -27,6 +28,8 @@ pub(crate) struct InviteArgs {
     /// Role of the operator
     #[arg(long, value_enum)]
     role: RoleArg,
+    #[command(flatten)]
+    limits: LimitArgs,
     /// File with the teammate's ssh public keys
     #[arg(long, value_name = "FILE")]
     ssh_key: PathBuf,
@@ -45,7 +48,7 @@ struct Invitation {
 }
 
 pub(super) async fn invite(args: InviteArgs, session: &Session) -> anyhow::Result<Exit> {
-    let InviteArgs { name, role, ssh_key, out } = args;
+    let InviteArgs { name, role, limits, ssh_key, out } = args;
     let Target::Remote(remote) = session.target() else {
         bail!("an invitation needs the ssh addresses of the hosts"; hint: "run this where you ran `relupctl setup`");
     };
@@ -53,7 +56,7 @@ pub(super) async fn invite(args: InviteArgs, session: &Session) -> anyhow::Resul
     let path = out.unwrap_or_else(|| format!("{name}.invitation").into());
     let mut file = files::NewFile::create(&path)?;
     let hosts = team::Hosts::log_in(remote, session.format).await?;
-    let (identity, operator) = create(session, name.clone(), Holder::New(role)).await?;
+    let (identity, operator) = create(session, name.clone(), Holder::New(role, limits)).await?;
     let team::Admission { routes, missed, errors } = tokio::select! {
         admission = hosts.admit(&operator, &keys) => admission,
         _ = tokio::signal::ctrl_c() => team::Admission::default(),
@@ -72,7 +75,7 @@ pub(super) async fn invite(args: InviteArgs, session: &Session) -> anyhow::Resul
     file.finish()?;
     let result = json!({ "operator": operator, "file": path, "without_key": missed });
     session.format.print(&result, |_| {
-        format!("operator {name} added as {}; invitation written to {}", role.name(), path.display())
+        format!("operator {name} added as {}; invitation written to {}", rights(&operator), path.display())
     })?;
     Git::warn_unless_ignored(&path, session.format);
     if !missed.is_empty() {

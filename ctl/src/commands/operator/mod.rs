@@ -1,6 +1,7 @@
 //! `relupctl operator`.
 
 mod invitation;
+mod limits;
 mod signing;
 
 use crate::connection::{Session, answer};
@@ -48,6 +49,8 @@ pub(crate) enum DaemonCommand {
     /// Creates a directory with a private key and a certificate that is valid for a year. Move the directory to the
     /// operator's machine and pass it with --identity. For CI, use --print. For a teammate who has no login on
     /// the hosts, use `relupctl operator invite`.
+    ///
+    /// With --app, the key can deploy and manage only those apps, and cannot see the others.
     #[command(
         after_long_help = "Example:\n  relupctl operator add oncall --role operator --out /root/oncall"
     )]
@@ -57,6 +60,8 @@ pub(crate) enum DaemonCommand {
         /// Role of the operator
         #[arg(long, value_enum)]
         role: RoleArg,
+        #[command(flatten)]
+        limits: limits::LimitArgs,
         #[command(flatten)]
         destination: Destination,
     },
@@ -137,8 +142,8 @@ pub(crate) async fn run(command: Command, scope: &Scope) -> anyhow::Result<Exit>
 
 async fn run_on_daemon(command: DaemonCommand, session: &Session) -> anyhow::Result<Exit> {
     match command {
-        DaemonCommand::Add { name, role, destination } => {
-            issue(session, name, Holder::New(role), destination).await?
+        DaemonCommand::Add { name, role, limits, destination } => {
+            issue(session, name, Holder::New(role, limits), destination).await?
         }
         DaemonCommand::Renew { name, destination } => {
             issue(session, name, Holder::Existing, destination).await?;
@@ -146,7 +151,7 @@ async fn run_on_daemon(command: DaemonCommand, session: &Session) -> anyhow::Res
         }
         DaemonCommand::Sign { name, role } => {
             let request = read_at_most(io::stdin(), MAX_TEXT_MIB)?;
-            let added = sign(session, name, Holder::New(role), request).await?;
+            let added = sign(session, name, Holder::New(role, limits::LimitArgs::default()), request).await?;
             output::line(&serde_json::to_string(&Issued::from(&added))?)?;
         }
         DaemonCommand::List => {
@@ -208,7 +213,7 @@ async fn issue(
     }
     let operator = written?;
     session.format.print(&operator, |operator| {
-        let role = human::label(operator.role());
+        let role = limits::rights(operator);
         format!("operator {} {verb} as {role}; identity saved in {}", operator.name, directory.display())
     })?;
     session.format.note(format!(

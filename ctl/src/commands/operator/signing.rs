@@ -1,14 +1,17 @@
 //! Has the cluster sign an operator's certificate.
 
+use super::limits::LimitArgs;
 use crate::connection::{Session, answer, present};
+use crate::error::Context as _;
 use crate::identity::role::RoleArg;
 use crate::identity::{self, Identity, Issued};
+use relupd_core::Message;
 use relupd_proto::api::v1;
 
 /// Whose certificate it is.
 #[derive(Clone)]
 pub(super) enum Holder {
-    New(RoleArg),
+    New(RoleArg, LimitArgs),
     /// The operator exists, and gets another key.
     Existing,
 }
@@ -36,13 +39,24 @@ pub(super) async fn sign(
     let voter = session.with_voter().await;
     let mut operators = voter.as_ref().unwrap_or(session).operators();
     let signed = match holder {
-        Holder::New(role) => {
-            let role = v1::Role::from(role).into();
-            operators.add_operator(v1::AddOperatorRequest { name, role, certificate_request }).await
+        Holder::New(role, limits) => {
+            limits.require_format(session).await?;
+            let request = v1::AddOperatorRequest {
+                name,
+                role: v1::Role::from(role).into(),
+                certificate_request,
+                valid_for: limits.expires_in.map(TryInto::try_into).transpose().context("--expires-in")?,
+                apps: limits.apps,
+            };
+            operators.add_operator(request).await
         }
         Holder::Existing => {
             operators.replace_operator_key(v1::ReplaceOperatorKeyRequest { name, certificate_request }).await
         }
     };
-    Ok(answer(signed)?)
+    let signed = answer(signed)?;
+    for warning in &signed.warnings {
+        session.format.note(Message::from_line(warning).context("warning"));
+    }
+    Ok(signed)
 }

@@ -168,7 +168,7 @@ fn expiring_certificates(state: &ClusterState, now: Timestamp) -> Vec<Alert> {
         }
     }
     for operator in state.authority.operators.values() {
-        if operator.certificate.not_after.duration_since(now) < OPERATOR_NOTICE {
+        if !operator.is_temporary() && operator.certificate.not_after.duration_since(now) < OPERATOR_NOTICE {
             alerts.push(Alert::OperatorCertificate { name: operator.name.clone() });
         }
     }

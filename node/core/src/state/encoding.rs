@@ -45,6 +45,7 @@ impl Command {
             Self::RegisterRelease { release, replaces, .. } => highest([
                 release.origin.is_some().then_some(Change::Deploys.since()),
                 replaces.then_some(Format::OF_0_2),
+                (!release.only_for.is_empty()).then_some(Change::LimitedKeys.since()),
             ]),
             Self::Decide { decisions, .. } => highest(decisions.iter().map(|decision| match decision {
                 Decision::MarkFailing { .. } => Some(Change::FailingFirst.since()),
@@ -123,6 +124,7 @@ impl Command {
             Self::Fenced { command, .. } => command.since().max(Change::Rotation.since()),
             Self::ReplaceOperatorKey { .. } => Change::NewOperatorKeys.since(),
             Self::Keys(_) => Change::Rotation.since(),
+            Self::AddOperator { operator } if !operator.limits.is_empty() => Change::LimitedKeys.since(),
             Self::AddOperator { operator } if operator.key.is_some() => Change::Rotation.since(),
             Self::OverrideAndStart { .. } | Self::SetFreeze { .. } => Change::Freezes.since(),
             Self::SetWebhook { .. } | Self::TestWebhook { .. } | Self::ReportDelivery { .. } => {

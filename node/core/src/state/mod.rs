@@ -25,6 +25,7 @@ pub mod invariants;
 pub mod key_access;
 pub mod late_crash;
 mod legality;
+mod limited_keys;
 pub mod node;
 mod plan;
 pub mod proposer;

@@ -1,10 +1,10 @@
 //! Nodes, operators and join tokens.
 
 use crate::format::Format;
-use crate::ids::{Digest, NodeId, RaftId, TokenId};
+use crate::ids::{AppName, Digest, NodeId, RaftId, TokenId};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
@@ -129,6 +129,36 @@ pub struct OperatorRecord {
     /// The digest of the public key, which all of the operator's certificates share. Since format 12.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<Digest>,
+    #[serde(default, skip_serializing_if = "KeyLimits::is_empty")]
+    pub limits: KeyLimits,
+}
+
+/// What an operator's key is limited to. Renewals keep the limits. Since format 15.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyLimits {
+    /// If empty, the key is for all apps and for the cluster.
+    pub apps: BTreeSet<AppName>,
+    pub until: Option<Timestamp>,
+}
+
+impl KeyLimits {
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    #[must_use]
+    pub fn has_expired(&self, now: Timestamp) -> bool {
+        self.until.is_some_and(|until| until <= now)
+    }
+}
+
+impl OperatorRecord {
+    /// Whether the key expires before its certificate does, so that a renewal would not extend it.
+    #[must_use]
+    pub fn is_temporary(&self) -> bool {
+        self.limits.until.is_some_and(|until| until <= self.certificate.not_after)
+    }
 }
 
 /// An operator's permissions. Each role includes the ones before it.

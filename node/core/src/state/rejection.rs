@@ -75,6 +75,11 @@ pub enum Rejection {
         reason: Box<FactOrText<Failure>>,
     },
     NotQuarantined(Digest),
+    /// A key that is limited to other apps has pushed the release. Since format 15.
+    ReleaseOfOtherApps {
+        version: ReleaseVersion,
+        app: AppName,
+    },
     NoSuchApp(AppName),
     /// No node has the labels that the spec requires.
     #[serde(rename = "NobodyMatches")]

@@ -1,7 +1,7 @@
 //! The catalog of releases.
 
 use crate::driver::Revision;
-use crate::ids::{Digest, NodeId, PlanId, ReleaseName, ReleaseVersion, SettingsId};
+use crate::ids::{AppName, Digest, NodeId, PlanId, ReleaseName, ReleaseVersion, SettingsId};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -94,6 +94,9 @@ pub struct ReleaseRecord {
     pub attachments: Attachments,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<Box<Origin>>,
+    /// The only apps that may run it, if a key that is limited to them has pushed it. Since format 15.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub only_for: BTreeSet<AppName>,
 }
 
 /// What a release was built from. Since format 12.
@@ -151,6 +154,18 @@ pub struct MadeFrom {
 }
 
 impl ReleaseRecord {
+    /// Whether the app may run it, provided that its spec names this release.
+    #[must_use]
+    pub fn is_for(&self, app: &AppName) -> bool {
+        self.only_for.is_empty() || self.only_for.contains(app)
+    }
+
+    /// Whether no other app than these can ever run it.
+    #[must_use]
+    pub fn is_only_for(&self, apps: &BTreeSet<AppName>) -> bool {
+        !self.only_for.is_empty() && self.only_for.is_subset(apps)
+    }
+
     /// The version of one of its applications.
     #[must_use]
     pub fn library(&self, name: &str) -> Option<&str> {

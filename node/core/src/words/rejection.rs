@@ -121,6 +121,10 @@ pub fn rejection(rejection: &Rejection, names: &dyn Names) -> Message {
         Rejection::Quarantined { version, digest, reason } => Message::from_line(&reason.words(failure))
             .context(format!("release {version} is quarantined"))
             .with_hint(format!("to allow it again, run `relupctl quarantine lift {}`", digest.short())),
+        Rejection::ReleaseOfOtherApps { version, app } => message!(
+            "release {version} was pushed with a key that is not for app {app}";
+            hint: "to promote it, run `relupctl deploy --from ENV` with a key for both apps"
+        ),
         Rejection::NotQuarantined(digest) => {
             message!("{} is not quarantined", digest.short(); hint: "see `relupctl quarantine list`")
         }

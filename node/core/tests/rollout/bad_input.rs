@@ -93,8 +93,15 @@ fn revoked_certificates_are_forgotten_some_time_after_they_expire() {
     let revoke = |world: &mut World, name: &str, not_after: i64, at: i64| {
         let certificate = Certificate { serial: name.to_owned(), not_after: seconds(not_after) };
         let (name, role, added_at) = (name.to_owned(), Role::Viewer, seconds(0));
-        let operator =
-            OperatorRecord { name: name.clone(), role, certificate, added_at, console: false, key: None };
+        let operator = OperatorRecord {
+            name: name.clone(),
+            role,
+            certificate,
+            added_at,
+            console: false,
+            limits: Default::default(),
+            key: None,
+        };
         world.apply(Command::AddOperator { operator }).unwrap();
         world.apply_at(seconds(at), Command::RevokeOperator { name }).unwrap();
     };

@@ -28,6 +28,7 @@ fn consoles_and_crashes_become_events() {
         certificate,
         added_at,
         console: false,
+        limits: Default::default(),
         key: None,
     };
     world.apply(Command::AddOperator { operator }).unwrap();

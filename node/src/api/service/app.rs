@@ -90,6 +90,7 @@ impl v1::app_service_server::AppService for AppApi {
         }
         let is_admin = self.0.admit(&request, Role::Admin).is_ok();
         let (spec, mut unheeded) = resolve::spec(&state, &request.into_inner().spec, is_admin)?;
+        self.0.check_limits(|key, state| key.may_apply(state, &spec))?;
         let name = spec.name.clone();
         if !spec.used_secrets().is_empty() {
             self.0.require(&state, Change::Secrets)?;

@@ -55,6 +55,8 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         };
         let (confirmed, troubles, surveys) =
             tokio::join!(timeout(CONFIRM_TIMEOUT, self.0.read_barrier()), control.troubles(), surveying);
+        // They are not derived from the state, and may name any app.
+        let troubles = if self.0.limited_key().is_some() { Vec::new() } else { troubles };
         let unconfirmed = match confirmed {
             Ok(Ok(())) => None,
             Ok(Err(error)) => Some(Message::of(&error)),

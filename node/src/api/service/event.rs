@@ -49,7 +49,10 @@ impl v1::event_service_server::EventService for EventApi {
         let peer = peer(&request)?;
         let request = request.into_inner();
         let wanted = Filter::of(&*self.0.local_state()?, &request)?;
-        let kept = self.0.member()?.history.read().await;
+        let mut kept = self.0.member()?.history.read().await;
+        if let Some(key) = self.0.limited_key() {
+            kept.retain(|event| event.app.as_ref().is_some_and(|app| key.apps().contains(app)));
+        }
         let (follower, answers) = Follower::start(self.0.clone(), peer)?;
         follower.spawn(|follower| send_events(follower, request, wanted, kept));
         Ok(Response::new(answers))

@@ -4,6 +4,7 @@ use super::excerpts::Excerpts;
 use super::queries::nodes_of;
 use crate::api::context::{Answers, ApiContext, Follower, peer};
 use crate::api::error::{invalid, refused};
+use crate::api::limits::Scoped;
 use crate::api::{resolve, view};
 use crate::query::{AppQuery, QueryRouter};
 use regex::Regex;
@@ -78,7 +79,7 @@ pub(super) fn search(
 }
 
 /// Sends the existing lines from each node. With `follow`, then sends new lines until the caller disconnects.
-pub(super) fn start<T>(
+pub(super) fn start<T: Scoped>(
     context: &ApiContext,
     request: &Request<T>,
     v1::FollowLogsRequest { app, node, lines, follow }: v1::FollowLogsRequest,

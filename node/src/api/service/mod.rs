@@ -13,11 +13,13 @@ mod migrations;
 mod node;
 mod one_off;
 mod operator;
+mod per_caller;
 mod plan;
 mod quarantine;
 mod queries;
 mod raw_run;
 mod release;
+mod release_limits;
 mod rollout;
 mod session;
 mod usage;
@@ -25,6 +27,7 @@ mod verdicts;
 mod webhook;
 
 use super::context::ApiContext;
+use per_caller::per_caller;
 use relupd_proto::api::v1;
 use tonic::codec::CompressionEncoding::Gzip;
 use tonic::service::Routes;
@@ -54,25 +57,32 @@ const MAX_BACKUP_MESSAGE: usize = 64 << 20;
 const MAX_UNTRUSTED_MESSAGE: usize = 2 << 20;
 
 pub(crate) fn routes(context: &ApiContext) -> Routes {
-    let releases = ReleaseServiceServer::new(release::ReleaseApi::new(context.clone()))
-        .accept_compressed(Gzip)
-        .send_compressed(Gzip);
-    let clusters = ClusterServiceServer::new(cluster::ClusterApi(context.clone()));
-    Routes::new(clusters.max_decoding_message_size(MAX_BACKUP_MESSAGE))
-        .add_service(NodeServiceServer::new(node::NodeApi(context.clone())))
-        .add_service(OperatorServiceServer::new(operator::OperatorApi(context.clone())))
-        .add_service(AuthorityServiceServer::new(authority::AuthorityApi(context.clone())))
-        .add_service(releases.max_decoding_message_size(MAX_MANIFEST_MESSAGE))
-        .add_service(AppServiceServer::new(app::AppApi(context.clone())))
-        .add_service(PlanServiceServer::new(plan::PlanApi(context.clone())))
-        .add_service(RolloutServiceServer::new(rollout::RolloutApi(context.clone())))
-        .add_service(QuarantineServiceServer::new(quarantine::QuarantineApi(context.clone())))
-        .add_service(EventServiceServer::new(event::EventApi(context.clone())))
-        .add_service(UpgradeServiceServer::new(node::UpgradeApi(context.clone())))
-        .add_service(WebhookServiceServer::new(webhook::WebhookApi(context.clone())))
-        .add_service(UsageServiceServer::new(usage::UsageApi(context.clone())))
-        .add_service(AuditServiceServer::new(queries::AuditApi(context.clone())))
-        .add_service(ConsoleServiceServer::new(console::ConsoleApi(context.clone(), session::Scope::Cluster)))
+    let uploads = release::upload_permits();
+    let releases = move |context| {
+        ReleaseServiceServer::new(release::ReleaseApi { context, uploads: uploads.clone() })
+            .accept_compressed(Gzip)
+            .send_compressed(Gzip)
+            .max_decoding_message_size(MAX_MANIFEST_MESSAGE)
+    };
+    let clusters = |context| {
+        ClusterServiceServer::new(cluster::ClusterApi(context)).max_decoding_message_size(MAX_BACKUP_MESSAGE)
+    };
+    let consoles = |context| ConsoleServiceServer::new(console::ConsoleApi(context, session::Scope::Cluster));
+    Routes::new(per_caller(context, clusters))
+        .add_service(per_caller(context, |api| NodeServiceServer::new(node::NodeApi(api))))
+        .add_service(per_caller(context, |api| OperatorServiceServer::new(operator::OperatorApi(api))))
+        .add_service(per_caller(context, |api| AuthorityServiceServer::new(authority::AuthorityApi(api))))
+        .add_service(per_caller(context, |api| AppServiceServer::new(app::AppApi(api))))
+        .add_service(per_caller(context, |api| PlanServiceServer::new(plan::PlanApi(api))))
+        .add_service(per_caller(context, |api| RolloutServiceServer::new(rollout::RolloutApi(api))))
+        .add_service(per_caller(context, |api| QuarantineServiceServer::new(quarantine::QuarantineApi(api))))
+        .add_service(per_caller(context, |api| EventServiceServer::new(event::EventApi(api))))
+        .add_service(per_caller(context, |api| UpgradeServiceServer::new(node::UpgradeApi(api))))
+        .add_service(per_caller(context, |api| WebhookServiceServer::new(webhook::WebhookApi(api))))
+        .add_service(per_caller(context, |api| UsageServiceServer::new(usage::UsageApi(api))))
+        .add_service(per_caller(context, |api| AuditServiceServer::new(queries::AuditApi(api))))
+        .add_service(per_caller(context, releases))
+        .add_service(per_caller(context, consoles))
 }
 
 /// The routes for the socket that every local user can connect to.

@@ -3,18 +3,19 @@
 use crate::api::caller::Peer;
 use crate::api::context::{ApiContext, Rpc, peer};
 use crate::api::error::{internal, invalid, refused};
-use crate::api::view;
+use crate::api::{resolve, view};
 use relupd_core::format::Change;
 use relupd_core::ids::Digest;
 use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
 use relupd_core::state::command::Command;
-use relupd_core::state::node::{Certificate, OperatorRecord, Role};
+use relupd_core::state::node::{Certificate, KeyLimits, OperatorRecord, Role};
 use relupd_core::state::rejection::Rejection;
-use relupd_core::{causes, message};
+use relupd_core::{Message, causes, message};
 use relupd_net::identity::{CertificateDigests, OperatorName, api_server_name, pem};
 use relupd_proto::api::v1;
 use relupd_sys::clock::wall;
+use std::time::Duration;
 use tonic::{Request, Response, Status};
 
 pub(crate) struct OperatorApi(pub(crate) ApiContext);
@@ -51,6 +52,7 @@ impl OperatorApi {
             authority: state.authority.trusted().collect(),
             server_name: api_server_name(state.cluster),
             addresses,
+            warnings: view::authority::limit_warnings(&state, record).iter().map(Message::line).collect(),
         }))
     }
 }
@@ -62,6 +64,7 @@ impl v1::operator_service_server::OperatorService for OperatorApi {
         let role = role(request.role())?;
         let name: OperatorName = request.name.parse().map_err(|error| invalid(format!("{error}")))?;
         let signed = |state: &ClusterState| {
+            let limits = key_limits(state, role, &request)?;
             let Signed { record, key, der } = self.sign(state, &name, role, &request.certificate_request)?;
             let record = OperatorRecord {
                 name: name.to_string(),
@@ -70,6 +73,7 @@ impl v1::operator_service_server::OperatorService for OperatorApi {
                 added_at: wall(),
                 console: false,
                 key: state.format.has(Change::Rotation).then_some(key),
+                limits,
             };
             Ok((Command::AddOperator { operator: record.clone() }, (record, der)))
         };
@@ -96,6 +100,12 @@ impl v1::operator_service_server::OperatorService for OperatorApi {
             let Some(old) = state.authority.operators.get(&request.name) else {
                 return Err(self.0.status(Rejection::NoSuchOperator(request.name.clone())));
             };
+            if old.limits.has_expired(wall()) {
+                return Err(refused(message!(
+                    "the key of operator {name} has expired, and cannot be renewed";
+                    hint: "run `relupctl operator revoke {name}`, and add the operator again"
+                )));
+            }
             let Signed { record, key, der } =
                 self.sign(state, &name, old.role, &request.certificate_request)?;
             let new = OperatorRecord { certificate: record.clone(), key: Some(key), ..old.clone() };
@@ -116,7 +126,9 @@ impl v1::operator_service_server::OperatorService for OperatorApi {
         };
         if let Peer::Certificate(certificate) = peer(&request)? {
             let record = certificate.operator(&state)?;
-            caller.role = view::cluster::operator(record).role;
+            let operator = view::cluster::operator(record);
+            caller.role = operator.role;
+            caller.apps = operator.apps;
             caller.renewal = view::authority::renewal(&state, record, &certificate, wall()).into();
             caller.expires_at = Some(view::time(certificate.validity.until));
             if state.authority.trusted().any(|ca| certificate.digests.is_from(ca)) {
@@ -155,6 +167,29 @@ impl v1::operator_service_server::OperatorService for OperatorApi {
         self.0.propose(actor, Command::SetConsoleRight { name, console }).await?;
         Ok(Response::new(v1::SetConsoleRightResponse {}))
     }
+}
+
+fn key_limits(
+    state: &ClusterState,
+    role: Role,
+    request: &v1::AddOperatorRequest,
+) -> Result<KeyLimits, Status> {
+    let mut limits = KeyLimits::default();
+    for app in &request.apps {
+        limits.apps.insert(resolve::app(state, app)?.name().clone());
+    }
+    if let Some(valid_for) = request.valid_for {
+        let lifetime = Duration::try_from(valid_for).ok().filter(|lifetime| !lifetime.is_zero());
+        let until = lifetime.and_then(|lifetime| wall().checked_add(lifetime).ok());
+        limits.until = Some(until.ok_or_else(|| invalid("the key's lifetime is zero or too long"))?);
+    }
+    if role == Role::Admin && !limits.is_empty() {
+        return Err(invalid(message!(
+            "an admin's key cannot be limited or expire, because an admin can add other keys";
+            hint: "use the role operator or viewer"
+        )));
+    }
+    Ok(limits)
 }
 
 fn role(role: v1::Role) -> Result<Role, Status> {

@@ -39,6 +39,7 @@ impl PlanApi {
         }
         self.0.require(state, Change::Deploys)?;
         let (spec, warnings) = resolve::spec(state, &request.spec, is_admin)?;
+        self.0.check_limits(|key, state| key.may_apply(state, &spec))?;
         let is_forward = matches!(request.goal(), v1::PlanGoal::Unspecified | v1::PlanGoal::Version);
         if spec.name.as_str() != request.app || !is_forward {
             return Err(invalid("a plan with a spec must deploy a version of the app that the spec names"));
@@ -167,6 +168,9 @@ impl v1::plan_service_server::PlanService for PlanApi {
         let is_admin = self.0.admit(&request, Role::Admin).is_ok();
         let request = request.into_inner();
         let app = resolve::parse(&request.app)?;
+        if let Some(key) = self.0.limited_key().filter(|_| request.goal() == v1::PlanGoal::Adopt) {
+            return Err(key.refusal("adopt instances").into());
+        }
         queries::await_variables(&self.0, &app).await;
         let state = self.0.fresh_state().await?;
         let (proposal, unheeded) = self.proposal(&state, &request, is_admin)?;

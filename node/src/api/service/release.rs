@@ -1,6 +1,6 @@
 //! Releases: the catalog, the three steps of a push, relups and diffs.
 
-use super::verdicts;
+use super::{release_limits, verdicts};
 use crate::api::context::{ApiContext, Rpc, peer};
 use crate::api::error::{invalid, unavailable};
 use crate::api::{resolve, view};
@@ -21,6 +21,7 @@ use relupd_release::platform::Platform;
 use relupd_release::{ApplicationName, order};
 use relupd_sys::failure::LogFailure as _;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, Streaming};
@@ -31,20 +32,25 @@ const UPLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The limit on concurrent uploads per node. Each buffers at most one file, so 1 GiB in total.
 const MAX_UPLOADS: usize = 4;
 
-pub(crate) struct ReleaseApi {
-    context: ApiContext,
-    uploads: Semaphore,
+pub(super) fn upload_permits() -> Arc<Semaphore> {
+    Arc::new(Semaphore::new(MAX_UPLOADS))
+}
+
+pub(super) struct ReleaseApi {
+    pub(super) context: ApiContext,
+    pub(super) uploads: Arc<Semaphore>,
 }
 
 impl ReleaseApi {
-    pub(crate) fn new(context: ApiContext) -> Self {
-        Self { context, uploads: Semaphore::new(MAX_UPLOADS) }
-    }
-
     async fn offered(&self, manifest: &[u8], base: &str) -> Result<Manifest, Status> {
         let base = (!base.is_empty()).then(|| resolve::parse(base)).transpose()?;
+        if let Some(base) = &base {
+            release_limits::expect_base(&self.context, base)?;
+        }
         let offered = self.context.member()?.releases.offered(manifest, base).await;
-        offered.map_err(|error| self.context.status(error))
+        let offered = offered.map_err(|error| self.context.status(error))?;
+        release_limits::expect_version(&self.context, &offered)?;
+        Ok(offered)
     }
 
     /// Registers a pushed release once all of its files are on this node.
@@ -61,6 +67,7 @@ impl ReleaseApi {
         if let Some(origin) = &mut release.origin {
             origin.commit = commit.map(view::release::stored_commit);
         }
+        release.only_for = release_limits::users(&self.context, manifest)?;
         if let Some(known) = member.releases.pushed_before(&release).await {
             member.releases.registered(release.id.manifest).await;
             return Ok(known);
@@ -78,6 +85,10 @@ impl ReleaseApi {
             return Ok(());
         }
         let release = resolve::release(&state, id.name.as_str(), id.version.as_str())?.id.clone();
+        // A limited key has pushed a release again that others can run, which is no error.
+        if self.context.check_limits(|key, state| key.may_attach(state, &[&release])).is_err() {
+            return Ok(());
+        }
         let known = releases.build_info(&release).await;
         let mut info = known.clone();
         info.directory = info.directory.or(Some(build.directory).filter(|directory| !directory.is_empty()));
@@ -198,8 +209,9 @@ impl v1::release_service_server::ReleaseService for ReleaseApi {
 
     async fn read_file(&self, request: Request<v1::ReadFileRequest>) -> Rpc<v1::ReadFileResponse> {
         self.context.admit(&request, Role::Operator)?;
-        let read =
-            self.context.member()?.releases.store().read(resolve::parse(&request.get_ref().digest)?).await;
+        let digest = resolve::parse(&request.get_ref().digest)?;
+        release_limits::expect_file(&self.context, &digest).await?;
+        let read = self.context.member()?.releases.store().read(digest).await;
         let content = read.map_err(|error| self.context.status(RequestError::from(error)))?.into();
         Ok(Response::new(v1::ReadFileResponse { content }))
     }

@@ -253,7 +253,7 @@ fn waits_of(context: &ApiContext, id: RolloutId) -> Result<Vec<Waiting>, Status>
         return Ok(waiting.clone());
     }
     let silence = silence_by_gossip(&member.gossip.borrow());
-    derive_waits(&member.cluster.state(), id, &silence).map_err(|error| context.status(error))
+    derive_waits(&*context.local_state()?, id, &silence).map_err(|error| context.status(error))
 }
 
 fn derive_waits(

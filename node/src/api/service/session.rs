@@ -73,6 +73,7 @@ impl ConsoleUser {
             }
             (checked, _) => checked?,
         };
+        context.check_limits(|key, _| key.expect_app(app))?;
         let state = context.local_state()?;
         let app = resolve::app(&state, app)?;
         let mut nodes = nodes_of(&state, app, node.unwrap_or_default())?;

@@ -32,6 +32,8 @@ pub(super) async fn derive_relup(
     if from.id == to.id {
         return Err(invalid("--from and --to name the same release"));
     }
+    // Translating appups runs a release's code, so this cannot wait for the check of the command.
+    context.check_limits(|key, state| key.may_attach(state, &[&from.id, &to.id]))?;
     let derived = releases.derive(&from.id, &to.id, appups).await.map_err(|error| context.status(error))?;
     let content =
         releases.store_attachment(&to.id, &derived.relup).await.map_err(|error| context.status(error))?;

@@ -5,7 +5,9 @@ use crate::api::caller::ClientCertificate;
 use jiff::{SignedDuration, Timestamp};
 use relupd_core::format::Change;
 use relupd_core::ids::NodeId;
+use relupd_core::spec::ServiceKind;
 use relupd_core::state::ClusterState;
+use relupd_core::state::app::App;
 use relupd_core::state::node::OperatorRecord;
 use relupd_core::state::rotation::RotationStep;
 use relupd_core::words;
@@ -56,12 +58,25 @@ pub(super) fn expiry_note(operator: &OperatorRecord, now: Timestamp) -> Option<M
     let name = &operator.name;
     let end = operator.certificate.not_after;
     let verb = if now < end { "expires" } else { "expired" };
-    (end.duration_since(now) < RENEWAL_DUE).then(|| {
+    (!operator.is_temporary() && end.duration_since(now) < RENEWAL_DUE).then(|| {
         message!(
             "the identity of operator {name} {verb} on {}", end.strftime("%F");
             hint: "renew it with `relupctl operator renew {name} --print`, or revoke it if nobody uses it"
         )
     })
+}
+
+/// The apps through which a limited key could take over the daemon.
+pub(crate) fn limit_warnings(state: &ClusterState, operator: &OperatorRecord) -> Vec<Message> {
+    let apps = operator.limits.apps.iter().filter_map(|app| state.apps.get(app));
+    let unconfined = apps.filter(|app| app.spec.service == ServiceKind::Child);
+    let warning = |app: &App| {
+        message!(
+            "app {} is a child process of relupd, so its code may get the daemon's rights despite the key's limits", app.name();
+            hint: "run it under systemd, with its own user"
+        )
+    };
+    unconfined.map(warning).collect()
 }
 
 /// What an urgent rotation has removed, and what has to be changed.
@@ -154,6 +169,7 @@ mod tests {
             certificate: Certificate { serial: "1".to_owned(), not_after: at("2030-03-01") },
             added_at: at("2029-03-01"),
             console: false,
+            limits: Default::default(),
             key: None,
         };
         let note = |day| expiry_note(&operator, at(day)).map(|note| note.line()).unwrap_or_default();

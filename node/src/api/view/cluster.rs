@@ -9,6 +9,7 @@ use super::release::quarantines;
 use super::rollout::summary;
 use super::{Observed, node_name, optional, optional_node_name, site, time};
 use crate::api::control::ControlError;
+use jiff::Timestamp;
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::site::SiteSurvey;
 use relupd_core::state::ClusterState;
@@ -225,7 +226,11 @@ pub(crate) fn operator(record: &OperatorRecord) -> v1::Operator {
         role: role(record.role).into(),
         serial: record.certificate.serial.clone(),
         added_at: Some(time(record.added_at)),
-        expires_at: Some(time(record.certificate.not_after)),
+        expires_at: Some(time(
+            record.certificate.not_after.min(record.limits.until.unwrap_or(Timestamp::MAX)),
+        )),
+        apps: record.limits.apps.iter().map(ToString::to_string).collect(),
+        valid_until: record.limits.until.map(time),
         console: record.console,
         key_recorded: record.key.is_some(),
     }

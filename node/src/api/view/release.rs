@@ -40,6 +40,7 @@ pub(crate) fn release(state: &ClusterState, record: &ReleaseRecord) -> v1::Relea
         commit: record.origin.as_ref().and_then(|origin| origin.commit.as_ref()).map(commit),
         derived_from: record.attachments.relups.keys().map(ToString::to_string).collect(),
         quarantined: quarantine.map(|quarantine| quarantine.reason.words(words::failure)).unwrap_or_default(),
+        only_for: record.only_for.iter().map(ToString::to_string).collect(),
         quarantine_hint: quarantine
             .and_then(|quarantine| quarantine_hint(state, quarantine))
             .unwrap_or_default(),

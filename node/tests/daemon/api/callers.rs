@@ -77,6 +77,7 @@ impl Remote {
                     certificate,
                     added_at,
                     console: false,
+                    limits: Default::default(),
                     key: None,
                 },
             })

@@ -4,7 +4,7 @@ use super::about::About;
 use super::{Context, DONE, first};
 use crate::driver::{Observation, Revision, Running};
 use crate::format::{Change, FactOrText};
-use crate::ids::{AppName, Digest, NodeId};
+use crate::ids::{AppName, Digest, NodeId, ReleaseName, ReleaseVersion};
 use crate::spec::AppSpec;
 use crate::state::app::App;
 use crate::state::command::RolloutNotes;
@@ -110,7 +110,7 @@ impl ClusterState {
         let Some(lifted) = self.quarantine.remove(&digest) else {
             return Err(Rejection::NotQuarantined(digest));
         };
-        self.touch_basis_of_release(&lifted.name);
+        self.touch_basis_of_release(&lifted.name, &[&lifted.version]);
         let release = ReleaseId { name: lifted.name, version: lifted.version, manifest: digest };
         self.add_event(context, About::CLUSTER, EventDetail::QuarantineLifted { release });
         DONE
@@ -220,9 +220,13 @@ impl ClusterState {
         self.add_event(context, about, what);
     }
 
-    pub(super) fn touch_basis_of_release(&mut self, release: &crate::ids::ReleaseName) {
-        for app in self.apps.values_mut().filter(|app| app.spec.release == *release) {
-            app.basis += 1;
+    pub(super) fn touch_basis_of_release(&mut self, name: &ReleaseName, versions: &[&ReleaseVersion]) {
+        let known = self.releases.get(name);
+        let records = Vec::from_iter(versions.iter().filter_map(|version| known?.get(*version)));
+        for app in self.apps.values_mut().filter(|app| app.spec.release == *name) {
+            if records.iter().all(|record| record.is_for(app.name())) {
+                app.basis += 1;
+            }
         }
     }
 }

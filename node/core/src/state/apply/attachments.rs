@@ -46,7 +46,7 @@ impl ClusterState {
                     opposite.relups.retain(|older, _| *version != from.version || *older != release.version);
                 });
                 attachments.relups.insert(from.version.clone(), *content);
-                self.touch_basis_of_release(&release.name);
+                self.touch_basis_of_release(&release.name, &[&from.version, &release.version]);
                 self.add_event(context, About::CLUSTER, EventDetail::RelupMade { release: release.clone() });
             }
         }

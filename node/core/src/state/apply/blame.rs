@@ -6,6 +6,7 @@ use crate::format::Change;
 use crate::ids::{NodeId, RolloutId};
 use crate::spec::{AFTER_START, OnFailure};
 use crate::state::app::App;
+use crate::state::plan::Plan;
 use crate::state::purpose::Purpose;
 use crate::state::release::RevisionId;
 use crate::state::rollout::{Failure, HaltReason, Phase, Rollout};
@@ -41,14 +42,17 @@ impl ClusterState {
                     since: rollout.started_at,
                 };
                 self.quarantine.insert(to.manifest, quarantine);
-                self.touch_basis_of_release(&to.name);
+                self.touch_basis_of_release(&to.name, &[&to.version]);
             }
         }
     }
 
     fn is_to_blame(&self, rollout: &Rollout, node: NodeId, failure: &Failure) -> bool {
         let is_hook = matches!(failure, Failure::Health { check, .. } if check == AFTER_START);
+        let Plan { app, to, .. } = &*rollout.plan;
+        let release = self.release(&to.name, &to.version);
         failure.may_be_caused_by_release()
+            && !release.is_ok_and(|release| self.is_exposed_to_limited_key(release, app))
             && (!is_hook || rollout.spec.programs.hooks.after_start.is_empty())
             && self.settings_are_proven(rollout, node)
             && self.checks_are_proven(rollout, failure)

@@ -29,6 +29,9 @@ impl ClusterState {
         if self.removed_release(&to.name, &to.version).is_some() {
             return Err(Rejection::NoSuchRelease { name: to.name.clone(), version: to.version.clone() });
         }
+        if self.release(&to.name, &to.version).is_ok_and(|record| !record.is_for(&plan.app)) {
+            return Err(Rejection::ReleaseOfOtherApps { version: to.version.clone(), app: plan.app });
+        }
         self.next.plan += 1;
         self.plans.insert(id, Arc::new(plan));
         while self.plans.len() > PLANS {

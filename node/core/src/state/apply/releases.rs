@@ -110,7 +110,7 @@ impl ClusterState {
         let has_run = versions.get(&id.version).is_some_and(|present| present.has_run);
         versions.insert(id.version.clone(), Arc::new(ReleaseRecord { has_run, ..release.clone() }));
         // Plans for the old content must not start.
-        self.touch_basis_of_release(&id.name);
+        self.touch_basis_of_release(&id.name, &[&id.version]);
     }
 
     /// The only other way to change a version's content: the cluster generated a relup, and all other files are
@@ -128,11 +128,11 @@ impl ClusterState {
             return Err(Rejection::ReleaseInUse { version, app, node });
         }
         // The new relup takes the place of derived ones for the same versions.
-        let mut attachments = self.release(&id.name, &id.version)?.attachments.clone();
+        let ReleaseRecord { mut attachments, only_for, .. } = self.release(&id.name, &id.version)?.clone();
         attachments
             .relups
             .retain(|from, _| release.made_from.iter().all(|made| !made.versions.contains(from)));
-        self.store_release(&ReleaseRecord { attachments, ..release.clone() });
+        self.store_release(&ReleaseRecord { attachments, only_for, ..release.clone() });
         self.add_event(context, About::CLUSTER, EventDetail::RelupMade { release: id.clone() });
         DONE
     }
@@ -190,11 +190,16 @@ impl ClusterState {
     /// Removes the releases with this name that no app keeps or needs.
     pub(super) fn remove_surplus(&mut self, context: Context<'_>, name: &ReleaseName) {
         let apps = self.apps.values().filter(|app| app.spec.release == *name);
-        let of_each = apps.map(|app| self.beyond_keep(app));
-        let of_all =
-            of_each.reduce(|all, one| all.into_iter().filter(|record| one.contains(record)).collect());
-        let surplus = of_all.into_iter().flatten().filter(|record| self.need_of(&record.id).is_none());
-        for record in surplus.cloned().collect::<Vec<_>>() {
+        let beyond = BTreeMap::from_iter(apps.map(|app| (app.name(), self.beyond_keep(app))));
+        // The events of the removals keep the order of the first app that may run each release.
+        let mut surplus: Vec<&ReleaseRecord> = Vec::new();
+        for record in beyond.values().flatten() {
+            let is_unwanted = self.users_of(record).all(|user| beyond[user].contains(record));
+            if is_unwanted && !surplus.contains(record) && self.need_of(&record.id).is_none() {
+                surplus.push(record);
+            }
+        }
+        for record in Vec::from_iter(surplus.into_iter().cloned()) {
             self.remove_from_catalog(context, record, true);
         }
     }
@@ -214,7 +219,7 @@ impl ClusterState {
         let mut behind: Vec<_> = self.releases[&current.id.name]
             .values()
             .map(Arc::as_ref)
-            .filter(|record| !is_ahead(record))
+            .filter(|record| record.is_for(app.name()) && !is_ahead(record))
             .collect();
         let last_run =
             |record: &ReleaseRecord| app.history.iter().rposition(|past| past.revision.is_of(&record.id));

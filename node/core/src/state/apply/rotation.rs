@@ -121,6 +121,7 @@ impl ClusterState {
                 // The others could not connect to renew their certificates.
                 let can_renew = |operator: &&OperatorRecord| {
                     operator.certificate.not_after > context.at
+                        && !operator.limits.has_expired(context.at)
                         && !self.authority.locked_out.contains(&operator.name)
                 };
                 let operators = self
