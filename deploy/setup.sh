@@ -71,12 +71,14 @@ if is_for test integration test-all compare; then
     need curl curl
     need jq jq
     need pgrep procps
+    need age age
+    need ssh-keygen openssh-client
+    need script bsdutils
 fi
 if is_for integration test-all compare; then
     need tmux tmux
     need chromium chromium
     need chromedriver chromium-driver
-    need ssh openssh-client
     command -v sshd >/dev/null 2>&1 || missing="$missing libwrap0"
     # Only root can boot hosts and mount disks. For others, `make test LEVEL=ci` lists those tests as skipped.
     if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null 2>&1; then

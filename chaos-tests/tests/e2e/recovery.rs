@@ -8,6 +8,7 @@ use chaos_tests::wait;
 use chaos_tests::witness::AppSnapshot;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
+use std::process::Command;
 use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -120,7 +121,7 @@ async fn a_cluster_is_restored_from_a_backup_on_a_fresh_host() {
     let backup = file.to_string_lossy();
     ctl.run(&["cluster", "backup", &backup]).await.unwrap();
     assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
-    assert_says(&ctl.expect_refusal(&["cluster", "backup", &backup]).await.unwrap(), &["cannot create"]);
+    assert_says(&ctl.expect_refusal(&["cluster", "backup", &backup]).await.unwrap(), &["already exists"]);
     let output = ctl.expect_refusal(&["cluster", "restore", &backup]).await.unwrap();
     assert_says(&output, &["already belongs to cluster"]);
 
@@ -147,6 +148,26 @@ async fn a_cluster_is_restored_from_a_backup_on_a_fresh_host() {
     ctl.run(&["release", "push", &archive]).await.unwrap();
     let token = ctl.token().await.unwrap();
     test.cluster.ctl(1).run(&["cluster", "join", &token]).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_is_restored_from_an_encrypted_backup() {
+    let mut test = TestCluster::formed(1).await;
+    let ctl = test.ctl();
+    let cluster = ctl.status().await.unwrap().cluster.cluster_id;
+    let key = test.path().join("key").to_string_lossy().into_owned();
+    let backup = test.path().join("backup.age").to_string_lossy().into_owned();
+    let created = Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f", &key]).status();
+    assert!(created.unwrap().success());
+    ctl.run(&["cluster", "backup", &backup, "--encrypt-to", &format!("{key}.pub")]).await.unwrap();
+    test.cluster.kill_daemon(0).unwrap();
+    fs::remove_dir_all(test.cluster.members()[0].state_dir()).unwrap();
+    test.cluster.start_daemon(0).await.unwrap();
+
+    assert_says(&ctl.expect_refusal(&["cluster", "restore", &backup]).await.unwrap(), &["--decrypt-with"]);
+    ctl.run(&["cluster", "restore", &backup, "--decrypt-with", &key]).await.unwrap();
+    wait_until_it_leads(&ctl).await;
+    assert_eq!(ctl.status().await.unwrap().cluster.cluster_id, cluster);
 }
 
 #[tokio::test(flavor = "multi_thread")]

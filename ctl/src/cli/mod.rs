@@ -253,6 +253,8 @@ impl Command {
             // ssh and sudo may ask the user, and a backup can be large.
             Self::Operator(operator::Command::Invite(_) | operator::Command::Accept { .. })
             | Self::Cluster(cluster::Command::Backup { .. }) => None,
+            // The private key may have a passphrase.
+            Self::Cluster(cluster::Command::Restore { decrypt_with: Some(_), .. }) => None,
             // The user may have to look up the password first.
             Self::App(app::Command::Daemon(app::DaemonCommand::Secret(_))) => None,
             // Joining includes the transfer of the cluster state.

@@ -1,20 +1,24 @@
 //! The backup of a whole server. It is taken over ssh as root, because it has keys that the API must never hand out.
 
+use super::backup_encrypt::{NewBackup, PublicKeys};
 use super::backup_file::{Contents, MAX_MIB};
 use super::facts::state_directory;
 use super::survey::Survey;
 use crate::connection::Remote;
 use crate::error::Context as _;
 use crate::error::exit::Exit;
-use crate::files::NewFile;
 use crate::output::{OutputFormat, human};
 use crate::project::git::Git;
 use relupd_core::{ensure, message};
-use std::io::Seek as _;
 use std::path::Path;
 
-pub(crate) async fn take(remote: &Remote, path: &Path, format: OutputFormat) -> anyhow::Result<Exit> {
-    let mut file = NewFile::create(path)?;
+pub(crate) async fn take(
+    remote: &Remote,
+    path: &Path,
+    keys: PublicKeys,
+    format: OutputFormat,
+) -> anyhow::Result<Exit> {
+    let mut file = NewBackup::create(path, keys)?;
     let (survey, status) = Survey::of_members(remote, format).await?;
     let best =
         survey.hosts.iter().max_by_key(|(_, facts)| (facts.is_working_voter(), facts.prepared_apps.len()));
@@ -24,18 +28,21 @@ pub(crate) async fn take(remote: &Remote, path: &Path, format: OutputFormat) -> 
         .await
         .context("cannot list the releases")?;
     let arguments = [&*state_directory(&facts.configuration), &status.cluster_id];
-    let copied = shell.download(include_str!("scripts/backup.sh"), &arguments, file.content()).await;
+    let mut writer = file.writer()?;
+    let copied = shell.download(include_str!("scripts/backup.sh"), &arguments, &mut writer).await;
     copied.with_context(|| format!("cannot back up {}", shell.host))?;
+    writer.finish().with_context(|| format!("cannot write {}", path.display()))?;
     ensure!(
-        file.content().stream_position()? <= MAX_MIB << 20,
+        file.size()? <= MAX_MIB << 20,
         "the backup exceeds {MAX_MIB} MiB, so it could not be restored";
         hint: "set `keep` in the spec, or run `relupctl release rm VERSION`"
     );
-    file.content().rewind()?;
     let contents =
-        Contents::read(file.content()).with_context(|| format!("the backup of {} is damaged", shell.host))?;
+        Contents::read(file.reader()?).with_context(|| format!("the backup of {} is damaged", shell.host))?;
     let (releases, missing): (Vec<_>, Vec<_>) =
         catalog(&listed)?.into_iter().partition(|release| contents.releases.contains(release));
+    let encrypted = file.is_encrypted();
+    let protection = file.protection();
     let bytes = file.finish()?;
     Git::warn_unless_ignored(path, format);
     if !missing.is_empty() {
@@ -44,11 +51,17 @@ pub(crate) async fn take(remote: &Remote, path: &Path, format: OutputFormat) -> 
             hint: "after a restore, deploy those that you need again"
         ));
     }
-    let result = serde_json::json!({ "file": path, "bytes": bytes, "releases": releases, "missing_releases": missing });
+    let result = serde_json::json!({
+        "file": path,
+        "bytes": bytes,
+        "encrypted": encrypted,
+        "releases": releases,
+        "missing_releases": missing,
+    });
     format.print(&result, |_| {
         let releases = human::count(releases.len(), "release");
         format!(
-            "backup of {} with {releases} written to {} ({}); keep it secret",
+            "backup of {} with {releases} written to {} ({}); {protection}",
             shell.host,
             path.display(),
             human::size(bytes)

@@ -1,7 +1,8 @@
 //! Reads the archive that backup.sh writes. The user may name any file by mistake, so it is checked while it is read.
 
+use super::backup_decrypt::{PrivateKey, START_LENGTH};
 use crate::error::Context as _;
-use crate::output::human;
+use crate::output::{OutputFormat, human};
 use data_encoding::BASE64;
 use flate2::read::GzDecoder;
 use relupd_core::format::Format;
@@ -12,7 +13,7 @@ use relupd_release::{Digest, Manifest};
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufReader, Cursor, Read, Seek as _, Write as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 pub(crate) const MAX_MIB: u64 = 8 << 10;
 
@@ -21,15 +22,22 @@ const MAX_PART_MIB: u64 = 256;
 
 const GZIP: [u8; 2] = [0x1f, 0x8b];
 
-/// A backup is read twice: to check it, and to send it.
-pub(crate) enum BackupFile {
+/// A backup is read twice: to check it, and to send it. An encrypted one is decrypted each time, so that no clear copy
+/// is kept.
+pub(crate) struct BackupFile {
+    path: PathBuf,
+    source: Source,
+    key: Option<PrivateKey>,
+}
+
+enum Source {
     OnDisk(File),
     Piped(Recording),
 }
 
 /// A pipe can be read only once. Its content may just have been decrypted, so it is kept in memory and not on disk.
 /// Only what has been read is kept, so that the check stops a wrong stream early.
-pub(crate) struct Recording {
+struct Recording {
     pipe: File,
     kept: Cursor<Vec<u8>>,
 }
@@ -51,8 +59,8 @@ impl Read for Recording {
 }
 
 impl BackupFile {
-    /// Checks only the size and the first bytes.
-    pub(crate) fn open(path: &Path) -> anyhow::Result<Self> {
+    /// Checks only the size and the first bytes. It may ask for the passphrase of `key`.
+    pub(crate) async fn open(path: &Path, key: Option<&Path>, format: OutputFormat) -> anyhow::Result<Self> {
         let name = path.display();
         let unreadable = || format!("cannot read {name}");
         let mut file = File::open(path).with_context(unreadable)?;
@@ -64,39 +72,50 @@ impl BackupFile {
             hint: "{hint}"
         );
         let mut start = Vec::new();
-        Read::by_ref(&mut file).take(GZIP.len() as u64).read_to_end(&mut start).with_context(unreadable)?;
+        Read::by_ref(&mut file).take(START_LENGTH).read_to_end(&mut start).with_context(unreadable)?;
+        let key = PrivateKey::for_backup(path, &start, key, format).await?;
+        let source = if metadata.is_file() {
+            Source::OnDisk(file)
+        } else {
+            Source::Piped(Recording { pipe: file, kept: Cursor::new(start) })
+        };
+        let mut backup = Self { path: path.to_owned(), source, key };
+        let mut start = Vec::new();
+        let read = backup.reader()?.take(GZIP.len() as u64).read_to_end(&mut start);
+        read.with_context(|| message!("cannot read {name}"; hint: "use another copy"))?;
         ensure!(
             !start.starts_with(b"{"),
             "{name} was taken on a host, and has no releases";
             hint: "restore it on a host, with `relupctl cluster restore FILE`"
         );
         ensure!(start == GZIP, "{name} is not a backup: it is not a gzip file"; hint: "{hint}");
-        if metadata.is_file() {
-            return Ok(Self::OnDisk(file));
-        }
-        Ok(Self::Piped(Recording { pipe: file, kept: Cursor::new(start) }))
+        Ok(backup)
     }
 
     /// The size of a pipe is known only after it has been read.
     pub(crate) fn size(&self) -> io::Result<u64> {
-        match self {
-            Self::OnDisk(file) => Ok(file.metadata()?.len()),
-            Self::Piped(recording) => Ok(recording.kept.get_ref().len() as u64),
+        match &self.source {
+            Source::OnDisk(file) => Ok(file.metadata()?.len()),
+            Source::Piped(recording) => Ok(recording.kept.get_ref().len() as u64),
         }
     }
 
     /// Reads the archive from its start.
     pub(crate) fn reader(&mut self) -> anyhow::Result<Box<dyn Read + '_>> {
-        match self {
-            Self::OnDisk(file) => {
+        let stored: Box<dyn Read + '_> = match &mut self.source {
+            Source::OnDisk(file) => {
                 file.rewind()?;
-                Ok(Box::new(file))
+                Box::new(file)
             }
-            Self::Piped(recording) => {
+            Source::Piped(recording) => {
                 recording.kept.rewind()?;
-                Ok(Box::new(recording))
+                Box::new(recording)
             }
-        }
+        };
+        let Some(key) = &self.key else { return Ok(stored) };
+        let decrypted =
+            key.decrypt(stored).with_context(|| format!("cannot decrypt {}", self.path.display()))?;
+        Ok(Box::new(decrypted))
     }
 }
 
@@ -139,7 +158,10 @@ impl Contents {
             }
         }
         // gzip's checksum is at the very end.
-        io::copy(&mut archive.into_inner(), &mut io::sink())?;
+        let mut gzip = archive.into_inner();
+        io::copy(&mut gzip, &mut io::sink())?;
+        // Padding may follow it, and an encrypted file proves only at its end that it is complete.
+        io::copy(&mut gzip.into_inner(), &mut io::sink())?;
         ensure!(
             !contents.state.is_empty() && !contents.cluster.is_empty() && !contents.configuration.is_empty(),
             "it lacks the state or relupd.toml"

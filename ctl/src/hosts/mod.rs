@@ -5,6 +5,8 @@
 
 pub(crate) mod app_setup;
 pub(crate) mod backup;
+pub(crate) mod backup_decrypt;
+pub(crate) mod backup_encrypt;
 pub(crate) mod backup_file;
 pub(crate) mod daemon;
 pub(crate) mod drain;

@@ -3,6 +3,7 @@
 
 mod answers;
 mod daemon;
+mod encrypted_backup;
 mod exit_codes;
 mod installer;
 mod layers;

@@ -1,5 +1,6 @@
 //! `setup --restore` checks its file within little memory, and takes no silent host for a lost one.
 
+use crate::encrypted_backup::shell;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use relupd_core::samples;
@@ -75,9 +76,8 @@ fn a_wrong_file_is_refused_without_being_read_into_memory() {
     }
 }
 
-#[test]
-fn every_node_of_the_backup_must_be_named_as_lost() {
-    let home = tempfile::tempdir().unwrap();
+/// Writes a large backup, and returns the name of its node.
+fn write_backup(path: &Path) -> String {
     let mut state = samples::genesis();
     let mut name = String::new();
     for node in state.nodes.values_mut().map(std::sync::Arc::make_mut) {
@@ -88,7 +88,36 @@ fn every_node_of_the_backup_must_be_named_as_lost() {
     let state = json!({ "state": data_encoding::BASE64.encode(&state.encode()) }).to_string();
     let files =
         [("cluster", "A"), ("state", &*state), ("etc/relupd/relupd.toml", "listen = '10.0.0.1:7400'")];
-    write_archive(&home.path().join("backup"), &files, Some("store/blobs/large"));
+    write_archive(path, &files, Some("store/blobs/large"));
+    name
+}
+
+#[test]
+fn a_file_that_age_has_encrypted_is_checked_before_any_host_is_asked() {
+    let home = tempfile::tempdir().unwrap();
+    let name = write_backup(&home.path().join("backup"));
+    let encrypt = "ssh-keygen -q -t ed25519 -N '' -f key; age-keygen -o other
+        age -R key.pub -o backup.age backup; head -c -1 backup.age >short
+        echo '{}' | age -R key.pub -o state.age";
+    shell(home.path(), encrypt);
+    let is_read = format!("pass `--lost {name}`");
+    for (line, expected) in [
+        ("{} backup.age --decrypt-with key", is_read.as_str()),
+        ("cat backup.age | {} /dev/stdin --decrypt-with key", is_read.as_str()),
+        ("{} backup.age", "pass --decrypt-with"),
+        ("{} backup.age --decrypt-with other", "not encrypted to the key in other"),
+        ("{} short --decrypt-with key", "it is truncated"),
+        ("{} state.age --decrypt-with key", "was taken on a host"),
+    ] {
+        let error = restore(home.path(), line);
+        assert!(error.contains(expected), "{line}: {error}");
+    }
+}
+
+#[test]
+fn every_node_of_the_backup_must_be_named_as_lost() {
+    let home = tempfile::tempdir().unwrap();
+    let name = write_backup(&home.path().join("backup"));
     for line in ["{} backup", "{} backup --lost other", "cat backup | {} /dev/stdin"] {
         let error = restore(home.path(), line);
         assert!(

@@ -92,7 +92,7 @@ pub(super) async fn rotate(args: RotateArgs, mut session: Session) -> anyhow::Re
     format.print(&rotated, |rotated| format!("the old CA is retired\n{}", text(&rotated.authority)))?;
     hints(&rotated.authority).into_iter().for_each(|hint| format.note(hint));
     format.note(elsewhere(
-        "next: run `relupctl cluster backup FILE` on a voter, and destroy the earlier backups",
+        "next: run `relupctl cluster backup FILE --encrypt-to KEY_FILE` on a voter, and destroy the earlier backups",
     ));
     Ok(Exit::Done)
 }

@@ -9,6 +9,8 @@ use crate::error::Context as _;
 use crate::error::exit::{Exit, ServerError};
 use crate::error::suggestions::{self, elsewhere, here};
 use crate::files;
+use crate::hosts::backup_decrypt::PrivateKey;
+use crate::hosts::backup_encrypt::{NewBackup, PublicKeys};
 use crate::hosts::remove::{RemoveArgs, remove};
 use crate::output::{human, with_hints};
 use crate::project::git::Git;
@@ -16,9 +18,10 @@ use crate::prompt::confirm::confirmed;
 use crate::scope::{Scope, time_limit};
 use crate::view::cluster::cluster_text;
 use clap::Subcommand;
-use relupd_core::ensure;
 use relupd_core::ids::Digest;
+use relupd_core::{ensure, message};
 use relupd_proto::api::v1;
+use relupd_release::saved::read_at_most;
 use serde::Serialize;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::path::{Path, PathBuf};
@@ -93,22 +96,32 @@ pub(crate) enum Command {
     /// Back up this node and the cluster state to a file
     ///
     /// A backup lets you restore the cluster if every host is lost. Take one after each change to nodes, operators,
-    /// apps or secrets. Keep the file secret: anyone who can read it can impersonate the cluster. On your own
+    /// apps or secrets. Encrypt it: anyone who can read it can impersonate the cluster. On your own
     /// machine, this logs in to a host as root and includes its releases; restore that with `relupctl setup --restore FILE HOST`.
     /// On a host, it does not include releases.
-    #[command(after_long_help = "Example:\n  relupctl cluster backup relupd.backup")]
+    #[command(
+        after_long_help = "Example:\n  relupctl cluster backup relupd.backup --encrypt-to ~/.ssh/id_ed25519.pub"
+    )]
     Backup {
         /// File to write; must not exist
         file: PathBuf,
+        /// Encrypt the backup to the public ssh or age keys in this file; can be repeated
+        #[arg(long, value_name = "KEY_FILE")]
+        encrypt_to: Vec<PathBuf>,
     },
     /// Restore the cluster from a backup after losing every host
     ///
     /// Run this on a fresh host whose `node.name` matches the node in the backup. Never restore while any node of the
     /// cluster is still alive; run `relupctl cluster recover` on that node instead.
-    #[command(after_long_help = "Example:\n  relupctl cluster restore relupd.backup")]
+    #[command(
+        after_long_help = "Example:\n  relupctl cluster restore relupd.backup --decrypt-with ~/.ssh/id_ed25519"
+    )]
     Restore {
         /// File written by `relupctl cluster backup`
         file: PathBuf,
+        /// Private ssh or age key that decrypts the file
+        #[arg(long, value_name = "KEY_FILE")]
+        decrypt_with: Option<PathBuf>,
     },
     /// Upgrade relupd on every host, leader last
     ///
@@ -164,11 +177,16 @@ pub(crate) async fn run(command: Command, scope: &Scope) -> anyhow::Result<Exit>
     {
         return ca::rejoin_operator(*remote, ca, scope.global.output).await;
     }
-    if let Command::Backup { file } = &command
+    // A wrong key is reported before ssh or sudo ask for anything.
+    let keys = match &command {
+        Command::Backup { encrypt_to, .. } => PublicKeys::read(encrypt_to)?,
+        _ => PublicKeys::default(),
+    };
+    if let Command::Backup { file, .. } = &command
         && let Target::Remote(remote) = scope.target().await?
         && !remote.ssh.is_empty()
     {
-        return crate::hosts::backup::take(&remote, file, scope.global.output).await;
+        return crate::hosts::backup::take(&remote, file, keys, scope.global.output).await;
     }
     let session = scope.connect().await?;
     match command {
@@ -186,8 +204,8 @@ pub(crate) async fn run(command: Command, scope: &Scope) -> anyhow::Result<Exit>
         }
         Command::Status { digest } => status(&session, digest).await?,
         Command::Recover { lost, yes } => recover(&session, lost, yes).await?,
-        Command::Backup { file } => backup(&session, &file).await?,
-        Command::Restore { file } => restore(&session, &file).await?,
+        Command::Backup { file, .. } => backup(&session, &file, keys).await?,
+        Command::Restore { file, decrypt_with } => restore(&session, &file, decrypt_with.as_deref()).await?,
         Command::RaiseFormat { yes } => raise_format(&session, yes).await?,
         Command::Remove(args) => remove(args, &session).await?,
     }
@@ -260,43 +278,47 @@ const DAEMON_RESTARTS: &str = "the daemon is restarting; check it with `relupctl
 #[derive(Serialize)]
 struct WrittenBackup<'a> {
     file: &'a Path,
-    bytes: usize,
+    bytes: u64,
+    encrypted: bool,
 }
 
-async fn backup(session: &Session, path: &Path) -> anyhow::Result<()> {
+async fn backup(session: &Session, path: &Path, keys: PublicKeys) -> anyhow::Result<()> {
     // Create the file first, so that an unwritable path fails before any secrets are fetched.
-    let mut file =
-        files::create_private(path).with_context(|| format!("cannot create {}", path.display()))?;
-    let written = async {
-        let mut client = session.cluster().max_decoding_message_size((MAX_BACKUP_MIB << 20) as usize);
-        let answered = time_limit::call(session, client.backup_cluster(v1::BackupClusterRequest {})).await?;
-        file.write_all(&answered.backup)?;
-        file.sync_all()?;
-        Git::warn_unless_ignored(path, session.format);
-        anyhow::Ok(answered.backup.len())
-    };
-    match written.await {
-        Ok(bytes) => session.format.print(&WrittenBackup { file: path, bytes }, |_| {
-            format!("backup written to {} ({}); keep it secret", path.display(), human::size(bytes as u64))
-        }),
-        Err(error) => {
-            // Do not leave a partial backup behind.
-            std::fs::remove_file(path).with_context(|| format!("cannot remove {}", path.display()))?;
-            Err(error)
-        }
-    }
+    let mut file = NewBackup::create(path, keys)?;
+    let mut client = session.cluster().max_decoding_message_size((MAX_BACKUP_MIB << 20) as usize);
+    let answered = time_limit::call(session, client.backup_cluster(v1::BackupClusterRequest {})).await?;
+    let mut writer = file.writer()?;
+    let written = writer.write_all(&answered.backup).and_then(|()| writer.finish());
+    written.with_context(|| format!("cannot write {}", path.display()))?;
+    let stored = read_at_most(file.reader()?, MAX_BACKUP_MIB).context("cannot read the backup back")?;
+    ensure!(stored == answered.backup, "the backup changed while it was written"; hint: "use another disk");
+    let encrypted = file.is_encrypted();
+    let protection = file.protection();
+    let bytes = file.finish()?;
+    Git::warn_unless_ignored(path, session.format);
+    session.format.print(&WrittenBackup { file: path, bytes, encrypted }, |_| {
+        format!("backup written to {} ({}); {protection}", path.display(), human::size(bytes))
+    })
 }
 
-async fn restore(session: &Session, path: &Path) -> anyhow::Result<()> {
+async fn restore(session: &Session, path: &Path, key: Option<&Path>) -> anyhow::Result<()> {
     const GZIP: [u8; 2] = [0x1f, 0x8b];
-    let backup = files::read(path, MAX_BACKUP_MIB)?;
+    let mut backup = files::read(path, MAX_BACKUP_MIB)?;
+    let key = PrivateKey::for_backup(path, &backup, key, session.format).await?;
+    if let Some(key) = key {
+        let name = path.display();
+        let decrypted = key.decrypt(backup.as_slice()).with_context(|| format!("cannot decrypt {name}"))?;
+        let clear = read_at_most(decrypted, MAX_BACKUP_MIB);
+        backup = clear.with_context(|| message!("cannot decrypt {name}"; hint: "use another copy"))?;
+    }
     ensure!(
         !backup.starts_with(&GZIP),
         "{} is the backup of a whole server", path.display();
         hint: "{}", elsewhere("run `relupctl setup --restore FILE HOST` on your own machine")
     );
-    let restored =
-        answer_to_joining(session.cluster().restore_cluster(v1::RestoreClusterRequest { backup }).await)?;
+    let request = v1::RestoreClusterRequest { backup };
+    let call = async { anyhow::Ok(answer_to_joining(session.cluster().restore_cluster(request).await)?) };
+    let restored = time_limit::within(session.timeout.unwrap_or(time_limit::DEFAULT), call).await?;
     session.format.print(&restored, |restored| {
         format!("restored cluster {} with this host as its only node", restored.cluster_id)
     })?;

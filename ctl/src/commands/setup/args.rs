@@ -43,6 +43,9 @@ pub(crate) struct SetupArgs {
     /// First restore this file from `relupctl cluster backup` on the host, which replaces all earlier ones
     #[arg(long, value_name = "FILE", conflicts_with = "dry_run")]
     pub(super) restore: Option<PathBuf>,
+    /// Private ssh or age key that decrypts the file of --restore
+    #[arg(long, value_name = "KEY_FILE", requires = "restore")]
+    pub(super) decrypt_with: Option<PathBuf>,
     /// Node or host that is permanently lost, and that a new host or --restore replaces; can be repeated
     #[arg(long, value_name = "NODE")]
     pub(super) lost: Vec<String>,

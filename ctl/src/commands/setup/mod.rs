@@ -62,6 +62,7 @@ async fn set_up(args: &SetupArgs, scope: &Scope, unshown: &mut Vec<Failure>) -> 
     if let Some(file) = &args.restore {
         let restore = Restore {
             file,
+            decrypt_with: args.decrypt_with.as_deref(),
             hosts: &args.hosts,
             package: args.package.as_deref(),
             lost: &args.lost,

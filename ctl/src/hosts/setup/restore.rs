@@ -22,6 +22,7 @@ const LOOPBACK: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 7400);
 
 pub(crate) struct Restore<'a> {
     pub(crate) file: &'a Path,
+    pub(crate) decrypt_with: Option<&'a Path>,
     pub(crate) hosts: &'a [Host],
     pub(crate) package: Option<&'a Path>,
     pub(crate) lost: &'a [String],
@@ -33,7 +34,7 @@ impl Restore<'_> {
         let [host] = self.hosts else {
             bail!("--restore needs exactly one host"; hint: "add the others afterwards")
         };
-        let mut archive = BackupFile::open(self.file)?;
+        let mut archive = BackupFile::open(self.file, self.decrypt_with, format).await?;
         let damaged =
             || message!("{} is damaged, or is not a backup", self.file.display(); hint: "use another copy");
         let backup = Contents::read(archive.reader()?).with_context(damaged)?;

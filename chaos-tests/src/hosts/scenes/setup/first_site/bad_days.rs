@@ -49,7 +49,8 @@ pub(super) async fn boot_without_private_address(world: &mut World<'_>, admin: &
 }
 
 pub(super) async fn restore(world: &mut World<'_>, admin: &User, text: &str) -> anyhow::Result<()> {
-    let restore = format!("setup --yes --restore ../backup.tar.gz root@{}", public(4));
+    let restore =
+        format!("setup --yes --restore ../backup.age --decrypt-with ../backup-key root@{}", public(4));
     admin.run(1, &restore, &["the cluster still runs on"]).await?;
     for index in [1, 2] {
         world.hosts.host_mut(index).cut_power();

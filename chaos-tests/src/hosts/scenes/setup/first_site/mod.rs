@@ -35,8 +35,10 @@ pub async fn play(
     first_deploy::reach_https(&world, &admin, &project.text).await?;
     show.confirmed("setup waits for apt, names the closed ports, and finds a toolchain; the site has HTTPS");
     let mut figures = first_deploy::change_one_line(&world, &admin, &project.text).await?;
-    admin.run(0, "cluster backup ../backup.tar.gz", &["with 2 releases"]).await?;
-    ensure!(admin.shell("stat -c %a ~/backup.tar.gz").await? == "600", "the backup is not private");
+    admin.shell("ssh-keygen -q -t ed25519 -N '' -f ~/backup-key").await?;
+    let backup = "cluster backup ../backup.age --encrypt-to ../backup-key.pub";
+    admin.run(0, backup, &["with 2 releases", "encrypted to 1 key"]).await?;
+    ensure!(admin.shell("stat -c %a ~/backup.age").await? == "600", "the backup is not private");
 
     // From here on, the slow link would only repeat the upload of the package.
     admin.shell("tc qdisc replace dev eth0 root pfifo").await?;
