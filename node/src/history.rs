@@ -1,6 +1,7 @@
 //! Stores events on each node for longer than the replicated state keeps them. Rollout steps, incidents and VM sessions
 //! have their own files, so that they cannot evict the record of who joined, left or changed a spec.
 
+use crate::trail::LoggedEvents;
 use relupd_core::format::FactOrText;
 use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
@@ -70,9 +71,12 @@ impl EventHistory {
         .await
     }
 
-    /// Appends new events until the member stops.
+    /// Appends new events until the member stops, and logs those of people for the audit trail.
     pub async fn keep(self, mut states: watch::Receiver<Arc<ClusterState>>) {
-        let mut last = self.read().await.into_iter().map(|event| event.number).max().unwrap_or_default();
+        let stored = self.read().await;
+        let mut last = stored.iter().map(|event| event.number).max().unwrap_or_default();
+        let mut logged = LoggedEvents::new(&stored);
+        drop(stored);
         let (mut has_failed, mut lengths) = (false, Lengths::new());
         loop {
             let state = states.borrow_and_update().clone();
@@ -85,6 +89,10 @@ impl EventHistory {
                 .range(state.events.partition_point(|event| event.number <= last)..)
                 .cloned()
                 .collect();
+            // This comes first, so that neither a full disk nor a crash keeps an event out of the journal.
+            for event in &new {
+                logged.log(event, &*state);
+            }
             // While a reader holds a published state, applying the next entries has to clone it.
             drop(state);
             if let Some(newest) = new.last().map(|event| event.number) {

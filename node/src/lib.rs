@@ -22,5 +22,6 @@ pub mod releases;
 mod sites;
 pub mod store;
 pub mod telemetry;
+pub mod trail;
 pub mod upgrade;
 mod window;

@@ -1,6 +1,7 @@
 //! Forwards an operator's query about an app to the host that can answer it. The daemon that the operator is connected
 //! to has already checked the role.
 
+use crate::trail::AccessLog;
 use async_trait::async_trait;
 use futures::{StreamExt as _, stream};
 use prost::Message as _;
@@ -49,12 +50,13 @@ pub struct QueryRouter {
     me: NodeId,
     host: Arc<dyn AppHost>,
     peers: Peers,
+    access: AccessLog,
 }
 
 impl QueryRouter {
     #[must_use]
-    pub const fn new(me: NodeId, host: Arc<dyn AppHost>, peers: Peers) -> Self {
-        Self { me, host, peers }
+    pub const fn new(me: NodeId, host: Arc<dyn AppHost>, peers: Peers, access: AccessLog) -> Self {
+        Self { me, host, peers, access }
     }
 
     pub async fn ask(&self, node: NodeId, app: &AppName, query: AppQuery) -> Result<AppAnswer, QueryError> {
@@ -74,7 +76,7 @@ impl QueryRouter {
         }
     }
 
-    /// Returns the responses in request order. `app` may be `None` only for an audit.
+    /// Returns the responses in request order. `app` may be `None` only for an audit and for access records.
     pub async fn ask_each(
         &self,
         app: Option<&AppName>,
@@ -89,6 +91,9 @@ impl QueryRouter {
 
     async fn answer(&self, question: AppQuestion) -> AppAnswer {
         let answer = match (question.app.parse(), question.inquiry) {
+            (_, Some(AppQuery::Access(wanted))) => {
+                Ok(AppAnswer { access: self.access.list(&wanted), ..AppAnswer::default() })
+            }
             (Ok(app), Some(query)) => self.host.answer(&app, query).await,
             (Err(_), Some(AppQuery::Audit(_))) => self.host.audit(None).await,
             _ => Err(message!(

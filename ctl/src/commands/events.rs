@@ -3,9 +3,10 @@
 use crate::connection::{Session, answer, present};
 use crate::error::exit::{Exit, ServerError};
 use crate::scope::since::since_now;
-use crate::view::event::event_line;
+use crate::view::event::{access_lines, event_line};
 use clap::Args;
 use jiff::Timestamp;
+use relupd_core::bail;
 use relupd_proto::api::v1;
 use std::time::SystemTime;
 
@@ -14,6 +15,9 @@ pub(crate) struct EventsArgs {
     /// Stream new events until you press Ctrl-C
     #[arg(long, short)]
     follow: bool,
+    /// Show refusals, backups, and reads of logs and dumps instead
+    #[arg(long, conflicts_with = "follow")]
+    access: bool,
     /// Number of past events to show, or 0 for all
     #[arg(long, short = 'n', value_name = "NUMBER", default_value_t = 50)]
     last: u32,
@@ -29,6 +33,10 @@ pub(crate) struct EventsArgs {
 }
 
 pub(crate) async fn run(args: EventsArgs, session: &Session) -> anyhow::Result<Exit> {
+    if args.access {
+        print_access(args, session).await?;
+        return Ok(Exit::Done);
+    }
     let printing = print_events(args, session);
     match session.timeout {
         None => printing.await?,
@@ -36,6 +44,23 @@ pub(crate) async fn run(args: EventsArgs, session: &Session) -> anyhow::Result<E
         Some(limit) => tokio::time::timeout(limit, printing).await.unwrap_or(Ok(()))?,
     }
     Ok(Exit::Done)
+}
+
+async fn print_access(args: EventsArgs, session: &Session) -> anyhow::Result<()> {
+    let request = v1::ListAccessRequest {
+        last: args.last,
+        app: args.app.unwrap_or_default(),
+        node: args.node.unwrap_or_default(),
+        since: args.since.map(|since| SystemTime::from(since).into()),
+    };
+    let list = match session.events().list_access(request).await {
+        Err(status) if status.code() == tonic::Code::Unimplemented => {
+            bail!("the daemon does not support --access"; hint: "upgrade relupd")
+        }
+        listed => answer(listed)?,
+    };
+    session.format.note_unanswered(&list.unanswered);
+    session.format.print(&list, access_lines)
 }
 
 async fn print_events(args: EventsArgs, session: &Session) -> anyhow::Result<()> {

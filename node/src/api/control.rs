@@ -6,6 +6,7 @@ use crate::history::EventHistory;
 use crate::preflight::PreflightPeers;
 use crate::query::QueryRouter;
 use crate::releases::NodeReleases;
+use crate::trail::AccessLog;
 use crate::upgrade::Upgrades;
 use crate::upgrade::peers::UpgradeClient;
 use async_trait::async_trait;
@@ -33,6 +34,8 @@ pub struct MemberHandles {
     pub upgrade_peers: UpgradeClient,
     pub preflight_peers: Arc<dyn PreflightPeers>,
     pub history: EventHistory,
+    /// The refusals, backups and reads that this node has served.
+    pub access: AccessLog,
     /// Queries about apps on any host, for example for their logs.
     pub queries: QueryRouter,
     /// `proxy.listen` in relupd.toml.

@@ -3,6 +3,7 @@
 //! [`control::ControlPlane`]. The pure functions in `view/` build the responses. Commands are accepted or rejected when
 //! the cluster applies them, not here.
 
+mod access;
 mod caller;
 mod context;
 pub mod control;

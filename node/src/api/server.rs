@@ -1,5 +1,6 @@
 //! The API's listeners. Callers are identified by the kernel on local sockets, and by mutual TLS over the network.
 
+use super::access::{recorded, refused_handshake};
 use super::caller::{ClientCertificate, Peer};
 use super::context::ApiContext;
 use super::control::ControlPlane;
@@ -117,7 +118,7 @@ pub async fn serve_tls(
     stop: CancellationToken,
 ) -> Result<(), ServeError> {
     let (sender, receiver) = mpsc::channel(PENDING);
-    let accepting = accept_tls(listener, tls, sender);
+    let accepting = accept_tls(listener, tls, sender, Arc::clone(&control));
     serve(receiver, accepting, Server::builder(), routes, control, stop).await
 }
 
@@ -138,7 +139,7 @@ where
     let context = ApiContext::new(control, own_uid, stop.clone());
     let serving = server
         .http2_keepalive_interval(Some(KEEPALIVE))
-        .add_routes(routes(&context))
+        .add_routes(recorded(routes(&context), context.clone()))
         .serve_with_incoming_shutdown(ReceiverStream::new(connections), stop.clone().cancelled_owned());
     let (served, _) = tokio::join!(serving, stop.run_until_cancelled(accepting));
     Ok(served?)
@@ -178,23 +179,32 @@ async fn accept_tls(
     listener: TcpListener,
     tls: watch::Receiver<Arc<ServerConfig>>,
     connections: mpsc::Sender<Accepted<TlsStream<TcpStream>>>,
+    control: Arc<dyn ControlPlane>,
 ) {
     let handshakes = Arc::new(Semaphore::new(HANDSHAKES));
     let mut is_failing = false;
     while !connections.is_closed() {
         let Ok(permit) = Arc::clone(&handshakes).acquire_owned().await else { return };
         match listener.accept().await {
-            Ok((stream, _)) => {
+            Ok((stream, client)) => {
                 is_failing = false;
                 let acceptor = TlsAcceptor::from(tls.borrow().clone());
                 let connections = connections.clone();
+                let control = Arc::clone(&control);
                 tokio::spawn(async move {
                     let connected = handshake(acceptor, stream).await;
                     drop(permit);
                     match connected {
                         // The receiver is only dropped during shutdown.
                         Ok(connection) => drop(connections.send(Ok(connection)).await),
-                        Err(error) => tracing::debug!(%error, "refused an API connection"),
+                        Err(error) => {
+                            tracing::debug!(%error, "refused an API connection");
+                            if let Some(access) = refused_handshake(&error, client.ip())
+                                && let Some(member) = control.member()
+                            {
+                                member.access.record(access);
+                            }
+                        }
                     }
                 });
             }

@@ -47,6 +47,7 @@ impl AppHost for HostContext {
                 answer.peer = Some(peer(connections, address.zip(port).map(SocketAddr::from)));
             }
             AppQuery::Audit(_) => return self.audit(Some(app)).await,
+            AppQuery::Access(_) => return Err("access records belong to a node, not to an app".into()),
             AppQuery::Variables(_) => self.report_variables(app).await,
             AppQuery::Certificates(domains) => self.proxy().check_certificates(&domains.names)?,
             AppQuery::Uid(_) => answer.uid = Some(self.vm(app)?.uid()),

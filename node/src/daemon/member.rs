@@ -35,6 +35,7 @@ use crate::sites::meter::SharedMeter;
 use crate::store::StoreError;
 use crate::store::server::StoreServer;
 use crate::telemetry::Metrics;
+use crate::trail::AccessLog;
 use crate::upgrade::Upgrades;
 use crate::upgrade::peers::{UpgradeClient, UpgradeHandler};
 use crate::{agent, reconciler};
@@ -187,6 +188,7 @@ impl RunningMember {
         transport.register(Protocol::Upgrade, Arc::new(UpgradeHandler(Arc::clone(&upgrades))));
         transport.register_join_handler(Arc::new(signer.clone()));
 
+        let access = AccessLog::open(&settings.state_dir).await;
         let ended = CancellationToken::new();
         let (waits, waits_seen) = watch::channel(Waits::new());
         let contact = QuorumContact::new();
@@ -236,6 +238,7 @@ impl RunningMember {
         tasks.spawn_restarting("event history", (history.clone(), cluster.clone()), |(history, cluster)| {
             history.keep(cluster.states())
         });
+        tasks.spawn_restarting("access records", access.clone(), AccessLog::keep);
         tasks.spawn_essential(
             "voters",
             keep_voters(consensus.clone(), raft_members, voter_settings(settings)),
@@ -297,7 +300,7 @@ impl RunningMember {
             metrics: daemon.metrics.clone(),
         };
         let host = Arc::new(HostContext::new(node, monitoring, bus, contact, open, troubles, inspected));
-        let queries = QueryRouter::new(cluster.me(), host.clone(), peers);
+        let queries = QueryRouter::new(cluster.me(), host.clone(), peers, access.clone());
         transport.register(Protocol::Apps, Arc::new(queries.clone()));
         tasks.spawn_restarting("rollout tasks", Arc::clone(&host), run_tasks);
         tasks.spawn_restarting("metering", (Arc::clone(&host), daemon.metrics.clone()), |(host, metrics)| {
@@ -318,6 +321,7 @@ impl RunningMember {
             upgrade_peers,
             preflight_peers: Arc::new(preflight_peers),
             history,
+            access,
             queries,
             proxy_listen: settings.proxy_listen,
             gossip: gossip.views(),
@@ -370,6 +374,7 @@ impl RunningMember {
         self.consensus.shutdown();
         self.ended.cancelled().await;
         self.tasks.stop().await;
+        self.handles.access.flush().await;
         self.transport.shutdown().await;
         self.network.shutdown().await;
     }

@@ -8,8 +8,11 @@ mod sites;
 pub use metrics::Metrics;
 
 use crate::config::{LogFormat, LogSettings, directives};
+use crate::trail;
 use relupd_core::{Message, causes};
 use std::io::{self, IsTerminal};
+use tracing::Level;
+use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry, fmt};
@@ -27,7 +30,12 @@ pub fn init_logging(settings: &LogSettings) -> Result<(), Message> {
         .filter(|level| !level.trim().is_empty())
         .unwrap_or_else(|| settings.level.clone());
     let read = directives(&level);
-    let filter = EnvFilter::try_new(format!("{QUIET},{}", read.text)).map_err(|error| {
+    // journald stores a line on stderr as plain text, so the audit trail goes to its socket instead.
+    let needs_fields = settings.format == LogFormat::Human && is_stderr_the_journal();
+    let journal = if needs_fields { tracing_journald::layer().ok() } else { None };
+    // The last directive for a target wins, so no configured level can hide the audit trail.
+    let audit = format!("{}={}", trail::TARGET, if journal.is_some() { "off" } else { "info" });
+    let filter = EnvFilter::try_new(format!("{QUIET},{},{audit}", read.text)).map_err(|error| {
         let hint = "use e.g. \"debug\" or \"info,relupd::agent=debug\"";
         causes(&error).context(format!("{LEVEL_VARIABLE}={level:?} is not a log level")).with_hint(hint)
     })?;
@@ -43,10 +51,21 @@ pub fn init_logging(settings: &LogSettings) -> Result<(), Message> {
             tracing_journald::layer().map_err(failed)?.boxed()
         }
     };
-    let subscriber = tracing_subscriber::registry().with(layer.with_filter(filter));
+    let mut layers: Vec<Box<dyn Layer<Registry> + Send + Sync>> = vec![layer.with_filter(filter).boxed()];
+    if let Some(journal) = journal {
+        layers.push(journal.with_filter(Targets::new().with_target(trail::TARGET, Level::INFO)).boxed());
+    }
+    let subscriber = tracing_subscriber::registry().with(layers);
     subscriber.try_init().map_err(|error| causes(&error).context("cannot initialize logging"))?;
     if let Some(word) = read.unknown {
         tracing::warn!(word, "unknown log level, using info (valid: error, warn, info, debug, trace)");
     }
     Ok(())
+}
+
+/// systemd names the stream's device and inode, because a process with another stderr can inherit the variable.
+fn is_stderr_the_journal() -> bool {
+    let Ok(stream) = std::env::var("JOURNAL_STREAM") else { return false };
+    rustix::fs::fstat(io::stderr())
+        .is_ok_and(|stderr| stream == format!("{}:{}", stderr.st_dev, stderr.st_ino))
 }

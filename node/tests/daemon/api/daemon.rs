@@ -14,6 +14,7 @@ use relupd::preflight::{NoAnswer, PreflightAnswer, PreflightPeers, PreflightQues
 use relupd::query::{AppHost, AppQuery, HostError, QueryRouter};
 use relupd::releases::NodeReleases;
 use relupd::telemetry::Metrics;
+use relupd::trail::AccessLog;
 use relupd::upgrade::Upgrades;
 use relupd::upgrade::peers::UpgradeClient;
 use relupd_core::driver::{CheckResult, CheckStatus, PlannedCheck};
@@ -253,6 +254,7 @@ impl Parts {
             releases.store().clone(),
             stores,
         );
+        let access = AccessLog::open(&settings.state_dir).await;
         let member = MemberHandles {
             signer: CertificateSigner::new(cluster.clone(), identity.sealing.clone().into()),
             secrets: SecretKeeper::new(node(1), identity.sealing.clone().into()),
@@ -260,7 +262,8 @@ impl Parts {
             upgrades: Arc::new(upgrades),
             history: EventHistory::new(&settings.state_dir),
             proxy_listen: None,
-            queries: QueryRouter::new(node(1), Arc::new(NoApps), peers.clone()),
+            queries: QueryRouter::new(node(1), Arc::new(NoApps), peers.clone(), access.clone()),
+            access,
             upgrade_peers: UpgradeClient::new(peers),
             preflight_peers: Arc::new(FirstNode),
             gossip: watch::channel(Arc::new(GossipView { members })).1,
