@@ -198,7 +198,7 @@ pub(super) fn read_map(text: &str) -> BTreeMap<AppName, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proxy::site::Served;
+    use crate::proxy::site::{HashedPassword, Served};
     use relupd_core::spec::Proxy;
 
     const PUBLIC: Binding = Binding::Public { has_ipv6: true };
@@ -209,13 +209,16 @@ mod tests {
         let proxy = Proxy {
             domains: [value(), format!("*.{}", value())].into(),
             trusted: [value()].into(),
+            allow: [value()].into(),
+            password_secret: Some(value()),
             redirects: [(value(), "a.org".to_owned()), ("b.org".to_owned(), value())].into(),
             services: [(value(), "127.0.0.1:3000".parse().unwrap())].into(),
             ..Proxy::default()
         };
         let served = Served { domain: value(), others: vec![value()], is_valid: true, ..Served::default() };
         let certificates = [("a.pem".to_owned(), served)].into();
-        let site = Site { proxy, thumbprint: Some(value()), certificates, ..Site::default() };
+        let password = Some(HashedPassword { salt: value(), digest: value() });
+        let site = Site { proxy, thumbprint: Some(value()), certificates, password, ..Site::default() };
         let config = render(PUBLIC, &[("shop".parse().unwrap(), site)].into(), None, "");
         assert!(!config.text.contains(":22"), "{}", config.text);
         assert_eq!(config.certificates, "");

@@ -1,5 +1,6 @@
-//! The rules that each request passes, in their order: find its app, redirect it, find its route, and forward it.
+//! The rules that each request passes, in their order: find its app, redirect it, admit it, find its route, and forward it.
 
+use super::access;
 use super::site::{Site, Sites};
 use super::syntax::{is_for, is_word, listed, names_acl};
 use super::tls::{self, CHALLENGE_PATH};
@@ -82,6 +83,8 @@ pub(super) fn rules(sites: &Sites) -> Vec<String> {
     lines.extend(sites.iter().flat_map(|(app, site)| trust(app, &site.proxy)));
     // Challenges and redirects are answered during a hold and in maintenance, too.
     lines.extend(redirect(sites));
+    // A redirect to HTTPS comes first, so that a browser does not send the password in the clear.
+    lines.extend(sites.iter().flat_map(|(app, site)| access::rules(app, site)));
     lines.extend(find_route(sites));
     lines.extend(HEADERS.lines().map(str::to_owned));
     lines.extend(name_peers(sites));
@@ -89,7 +92,7 @@ pub(super) fn rules(sites: &Sites) -> Vec<String> {
     lines
 }
 
-/// The peer has applied the other rules.
+/// The peer has applied the other rules, including those of a private site.
 pub(super) fn rules_for_peers(sites: &Sites) -> Vec<String> {
     let apps = sites.iter().filter(|(_, site)| !site.peers.is_empty()).map(|(app, _)| app.as_str());
     let mut lines = listed("acl shared var(txn.app) -m str --", apps);

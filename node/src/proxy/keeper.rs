@@ -58,8 +58,9 @@ pub(crate) async fn keep_route(
             Ok(Some(_)) => Some(HOLDING_INTERVAL),
         };
         let forwards_to = routed.iter().flatten().find_map(|routed| routed.failover.forwards_to);
+        let password_problem = route.password_problem().await;
         let problem = match routed {
-            Ok(routed) => routed.and_then(|_| route.proxy.problem_of(&route.app)),
+            Ok(routed) => routed.and_then(|_| route.proxy.problem_of(&route.app).or(password_problem)),
             Err(error) => route.proxy.problem_of(&route.app).or_else(|| Some(Message::of(&error))),
         };
         report(problem, route.proxy.forwarding(&route.app, forwards_to));

@@ -204,6 +204,7 @@ fn can_wait(loaded: &Sites, wanted: &Sites, age: Duration) -> bool {
     let needs_no_reload_yet = |(before, now): (&Site, &Site)| {
         let has_certificates = before.certificates.keys().eq(now.certificates.keys());
         before.proxy == now.proxy
+            && before.password == now.password
             && before.peers == now.peers
             && before.thumbprint == now.thumbprint
             && (has_certificates || now.is_ordering)
@@ -217,7 +218,7 @@ fn can_wait(loaded: &Sites, wanted: &Sites, age: Duration) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proxy::site::Served;
+    use crate::proxy::site::{HashedPassword, Served};
 
     fn sites(domains: usize, certificates: usize) -> Sites {
         let mut site = Site { is_ordering: certificates < domains, ..Site::default() };
@@ -225,6 +226,15 @@ mod tests {
         site.certificates =
             (0..certificates).map(|number| (format!("{number}.pem"), Served::default())).collect();
         [("shop".parse().unwrap(), site)].into()
+    }
+
+    #[test]
+    fn a_new_password_does_not_wait_for_certificates() {
+        let mut wanted = sites(3, 2);
+        for site in wanted.values_mut() {
+            site.password = Some(HashedPassword { salt: "00".to_owned(), digest: "11".to_owned() });
+        }
+        assert!(!can_wait(&sites(3, 0), &wanted, Duration::ZERO));
     }
 
     #[test]

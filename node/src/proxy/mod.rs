@@ -1,6 +1,7 @@
 //! Drives the host's HAProxy. `relupd_core::route` decides where requests go, and `docs/internals/proxy.md` describes
 //! the files and what happens after a crash.
 
+mod access;
 mod certificates;
 mod config;
 mod counters;
@@ -15,6 +16,7 @@ mod listening;
 mod loader;
 mod master;
 mod opened;
+mod password;
 mod peers;
 mod port_holder;
 mod process;

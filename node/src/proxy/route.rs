@@ -2,6 +2,7 @@
 
 use super::host::HostProxy;
 use super::opened::OpenedCertificates;
+use super::password::SitePassword;
 use super::routes::{end_of_lease, route_entry};
 use super::site::{Peer, Site};
 use crate::cluster::{Cluster, SecretKeeper, node_variables};
@@ -49,6 +50,7 @@ pub(crate) struct AppRoute {
     record: PathBuf,
     router: Mutex<Router>,
     certificates: Mutex<OpenedCertificates>,
+    password: Mutex<SitePassword>,
 }
 
 impl AppRoute {
@@ -66,8 +68,9 @@ impl AppRoute {
         let stored = if_found(fs::read(&record)).ok_or_warn(&what).flatten();
         let router = stored.and_then(|text| serde_json::from_slice(&text).ok_or_warn(&what));
         let router = Mutex::new(router.unwrap_or_default());
+        let password = Mutex::new(SitePassword::new(secrets.clone()));
         let certificates = Mutex::new(OpenedCertificates::new(secrets));
-        Self { app, cluster, proxy, health, settings, gossip, record, router, certificates }
+        Self { app, cluster, proxy, health, settings, gossip, record, router, certificates, password }
     }
 
     async fn site(&self, app: &App, proxy: Proxy, boot_route: String) -> Site {
@@ -77,6 +80,7 @@ impl AppRoute {
             if self.proxy.serves_https() { https::domains(&app.https, &proxy, now) } else { Vec::new() };
         let certificates = self.certificates.lock().await.of(app, &domains, self.cluster.state().format, now);
         let is_ordering = domains.iter().any(Domain::is_being_ordered);
+        let password = self.password.lock().await.of(app, &proxy);
         Site {
             peers: if proxy.failover { self.peers(app) } else { BTreeMap::new() },
             proxy,
@@ -84,7 +88,13 @@ impl AppRoute {
             thumbprint: account.map(|account| account.thumbprint.clone()),
             certificates,
             is_ordering,
+            password,
         }
+    }
+
+    /// Why the site accepts no password, although it has one.
+    pub(super) async fn password_problem(&self) -> Option<Message> {
+        self.password.lock().await.problem()
     }
 
     fn peers(&self, app: &App) -> BTreeMap<NodeId, Peer> {

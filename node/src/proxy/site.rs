@@ -28,6 +28,17 @@ pub(super) struct Site {
     /// Empty without `proxy.failover`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) peers: BTreeMap<NodeId, Peer>,
+    /// `None` without `proxy.password`, or if this host cannot read its secret. No password is accepted then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) password: Option<HashedPassword>,
+}
+
+/// Both fields are in upper-case hexadecimal, as HAProxy writes it.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct HashedPassword {
+    pub(super) salt: String,
+    /// The SHA-256 of the password followed by the text of the salt.
+    pub(super) digest: String,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]

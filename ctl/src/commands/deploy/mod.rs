@@ -7,6 +7,7 @@ mod decision;
 mod gather;
 mod https;
 mod only_newer;
+mod open_ports;
 mod peers;
 mod proxies;
 mod reverts;
@@ -78,6 +79,9 @@ pub(crate) async fn run(args: DeployArgs, scope: &Scope) -> anyhow::Result<Exit>
         && let Some(warning) = peers::warning(&session, &selected.spec).await
     {
         format.note(warning);
+    }
+    if exit == Exit::Done && !args.dry_run {
+        open_ports::warn(&session, &selected.spec).await;
     }
     let mut proxied = None;
     if selected.spec.proxy.is_some() && exit == Exit::Done && !args.dry_run {

@@ -15,7 +15,7 @@ pub(super) async fn require(session: &Session, spec: &AppSpec, target: &TargetAr
         Err(error) if error.has_code("not-found") => Vec::new(),
         listed => listed?.secrets,
     };
-    let mut missing = Vec::from_iter(spec.used_secrets().into_keys());
+    let mut missing = Vec::from_iter(spec.required_secrets());
     missing.retain(|name| !known.iter().any(|secret| secret.name == *name && secret.version > 0));
     if target.local && missing.contains(&SIGNING_KEY) {
         let value = Digest::from_bytes(rand::random()).to_string().into();

@@ -150,7 +150,7 @@ pub(super) fn dns(records: &[DnsRecord]) -> Option<String> {
 }
 
 pub(super) fn next_step(spec: &AppSpec) -> String {
-    if spec.used_secrets().is_empty() {
+    if spec.required_secrets().is_empty() {
         return "next: `relupctl deploy`".to_owned();
     }
     format!("next: `relupctl secrets import {} FILE` if you have not yet, then `relupctl deploy`", spec.name)

@@ -59,6 +59,10 @@ const KEYS: &[Key] = &[
         spec.proxy.as_ref().is_some_and(|proxy| proxy.request_log)
     }),
     ("`proxy.failover`", Change::Failover.since(), AppSpec::has_failover),
+    ("`proxy.allow`", Change::PrivateSites.since(), |spec| {
+        spec.proxy.as_ref().is_some_and(|proxy| !proxy.allow.is_empty())
+    }),
+    ("`proxy.password`", Change::PrivateSites.since(), |spec| spec.password_secret().is_some()),
     ("`health.restart_after`", Change::Replacements.since(), |spec| spec.restart_after.is_some()),
     ("`service.memory_max`", Change::Limits.since(), |spec| spec.memory_max.is_some()),
     ("`health.min_healthy`", Change::MinHealthy.since(), |spec| spec.min_healthy.is_some()),
@@ -165,6 +169,8 @@ mod tests {
         (14, "proxy = { ports = [4000], domains = ['a.org'], services = { 'b.org' = '127.0.0.1:3000' } }"),
         (14, "proxy = { ports = [4000], default_certificate = true }"),
         (14, "proxy = { ports = [4000], request_log = true }"),
+        (15, "proxy = { ports = [4000], allow = ['203.0.113.0/24'] }"),
+        (15, "proxy = { ports = [4000], password = '{{secret.DOOR}}' }"),
         (15, "health.min_healthy = 'majority'"),
         (15, "health = { restart_after = '60s', restart_stuck = true }"),
         (15, "upgrade.gates.peers = 'warn'"),

@@ -72,9 +72,21 @@ pub struct Proxy {
     /// Whether a host without a healthy instance forwards requests to another host.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub failover: bool,
+    /// The networks whose visitors need no password. This and the following field exist since format 15.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub allow: BTreeSet<String>,
+    /// The name of the secret that holds the site's password.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub password_secret: Option<String>,
 }
 
 impl Proxy {
+    /// Whether the proxy refuses some visitors.
+    #[must_use]
+    pub fn is_private(&self) -> bool {
+        !self.allow.is_empty() || self.password_secret.is_some()
+    }
+
     /// Every name that the app claims, starting with its own domains. Empty if it has no domains.
     pub fn names(&self) -> impl Iterator<Item = &String> {
         self.domains.iter().chain(self.redirects.keys()).chain(self.services.keys())

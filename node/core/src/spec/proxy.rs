@@ -6,6 +6,7 @@
 use super::app::{HealthPolicy, Probe};
 use super::domains::{self, check_count};
 use super::listen::{Acme, Listen, ListenBy, Proxy, names_port};
+use super::template::only_secret;
 use crate::ids::{AppName, Digest};
 use crate::toml_reader::Section;
 use crate::{Message, message};
@@ -36,13 +37,15 @@ pub(super) fn proxy(
     let trusted = section.strings("trusted").unwrap_or_default();
     let proxy = Proxy {
         domains: entries(&section, "domains", &domains, domains::name_or_wildcard),
-        trusted: entries(&section, "trusted", &trusted, network),
+        trusted: entries(&section, "trusted", &trusted, trusted_network),
         https: https(&mut section),
         redirects: domains::table(&mut section, "redirects", domains::name),
         services: domains::table(&mut section, "services", domains::service),
         default_certificate: section.boolean("default_certificate").unwrap_or_default(),
         request_log: section.boolean("request_log").unwrap_or_default(),
         failover: section.boolean("failover").unwrap_or_default(),
+        allow: allow(&mut section),
+        password_secret: password_secret(&mut section),
     };
     domains::check(&section, &proxy);
     if proxy.https.is_some() && domains.is_empty() {
@@ -109,17 +112,55 @@ fn entries(
     texts.iter().filter_map(|text| parse(text).map_err(|why| section.reject(key, why)).ok()).collect()
 }
 
-fn network(text: &str) -> Result<String, Message> {
-    let network = text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
-    match network {
-        Ok(network) if network.prefix_len() > 0 => Ok(network.trunc().to_string()),
-        Ok(_) => {
-            Err(message!("{text:?} would let every client forge its address; list only your load balancers"))
-        }
-        Err(_) => Err(message!(
-            "{text:?} is not an IP address or network; use e.g. \"10.0.0.9\" or \"10.0.0.0/24\""
-        )),
+/// An empty list could mean everybody or nobody, so it is refused.
+fn allow(section: &mut Section<'_, '_>) -> BTreeSet<String> {
+    let Some(texts) = section.strings("allow") else { return BTreeSet::new() };
+    if texts.is_empty() {
+        section.reject(
+            "allow",
+            "the list is empty; add a network such as \"203.0.113.0/24\", or remove the key",
+        );
     }
+    entries(section, "allow", &texts, allowed_network)
+}
+
+/// The error does not quote the value, which may be the password itself.
+fn password_secret(section: &mut Section<'_, '_>) -> Option<String> {
+    let text = section.string("password")?;
+    let name = only_secret(&text);
+    if name.is_none() {
+        section.reject(
+            "password",
+            "expected only a secret, because every viewer can read a spec; write \"{{secret.SITE_PASSWORD}}\", and \
+             run `relupctl secrets set SITE_PASSWORD`",
+        );
+    }
+    name.map(str::to_owned)
+}
+
+fn trusted_network(text: &str) -> Result<String, Message> {
+    let network = network(text)?;
+    if network.prefix_len() == 0 {
+        return Err(message!(
+            "{text:?} would let every client forge its address; list only your load balancers"
+        ));
+    }
+    Ok(network.to_string())
+}
+
+fn allowed_network(text: &str) -> Result<String, Message> {
+    let network = network(text)?;
+    if network.prefix_len() == 0 {
+        return Err(message!("{text:?} would admit every visitor; list only your own networks"));
+    }
+    Ok(network.to_string())
+}
+
+fn network(text: &str) -> Result<IpNet, Message> {
+    let network = text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
+    network.map(|network| network.trunc()).map_err(|_| {
+        message!("{text:?} is not an IP address or network; use e.g. \"10.0.0.9\" or \"10.0.0.0/24\"")
+    })
 }
 
 /// The host and the port of a check that reaches the app without TLS, as the proxy does.
@@ -224,6 +265,34 @@ mod tests {
     }
 
     #[test]
+    fn a_private_site_is_written_back_and_needs_a_secret_that_the_app_does_not_get() {
+        let spec = spec("allow = ['203.0.113.9/24']\npassword = '{{ secret.DOOR }}'", BY_VARIABLE).unwrap();
+        assert_eq!(parse(&to_toml(&spec)).unwrap(), spec);
+        assert_eq!(Vec::from_iter(spec.required_secrets()), ["DOOR"]);
+        assert_eq!(spec.users_of_secret("DOOR"), ["proxy.password"]);
+        assert!(spec.used_secrets().is_empty());
+        assert_eq!(Vec::from_iter(spec.proxy.unwrap().allow), ["203.0.113.0/24"]);
+    }
+
+    #[test]
+    fn a_password_can_only_be_one_secret() {
+        for text in [
+            "hunter2",
+            "",
+            "hunter2{{secret.A}}",
+            "{{secret.A}}{{secret.B}}",
+            "{{{{secret.A}}}}",
+            "{{node.name}}",
+        ] {
+            let error = spec(&format!("password = '{text}'"), BY_VARIABLE).unwrap_err().to_string();
+            assert!(
+                error.contains("expected only a secret") && !error.contains("hunter2"),
+                "{text}: {error}"
+            );
+        }
+    }
+
+    #[test]
     fn no_value_can_add_configuration() {
         for text in [
             "",
@@ -239,7 +308,7 @@ mod tests {
             "a%2eb",
             "http://a",
         ] {
-            for key in ["domains", "trusted"] {
+            for key in ["domains", "trusted", "allow"] {
                 assert!(spec(&format!("{key} = [\"{text}\"]"), BY_VARIABLE).is_err(), "{key}: {text}");
             }
             for line in [
@@ -276,6 +345,8 @@ mod tests {
             ("domains = ['a.org']\nservices = { 'g.a.org' = '10.0.0.1:3000' }", BY_VARIABLE, "loopback"),
             ("domains = ['a.org']\nservices = { 'g.a.org' = '127.0.0.1:80' }", BY_VARIABLE, "proxy itself"),
             ("domains = [\"203.0.113.7\"]", BY_VARIABLE, "is an IP address"),
+            ("allow = ['::/0']", BY_VARIABLE, "every visitor"),
+            ("allow = []", BY_VARIABLE, "the list is empty"),
             ("trusted = [\"0.0.0.0/0\"]", BY_VARIABLE, "every client"),
             (
                 "ports = [4000]",

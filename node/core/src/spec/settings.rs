@@ -72,6 +72,29 @@ impl AppSpec {
         self.environment.values().flat_map(|value| self.secrets_of(value)).collect()
     }
 
+    /// The secret in `proxy.password`. It is not a setting: the proxy always uses its newest version.
+    #[must_use]
+    pub fn password_secret(&self) -> Option<&str> {
+        self.proxy.as_ref()?.password_secret.as_deref()
+    }
+
+    /// The secrets that must be set for this spec: those of the environment, and the site's password.
+    #[must_use]
+    pub fn required_secrets(&self) -> BTreeSet<&str> {
+        self.used_secrets().into_keys().chain(self.password_secret()).collect()
+    }
+
+    /// The variables that hold this secret, and `proxy.password` if it does.
+    #[must_use]
+    pub fn users_of_secret(&self, secret: &str) -> Vec<String> {
+        let variables = self.environment.iter().filter(|(_, value)| secrets_in(value).contains(&secret));
+        let mut users = Vec::from_iter(variables.map(|(name, _)| name.clone()));
+        if self.password_secret() == Some(secret) {
+            users.push("proxy.password".to_owned());
+        }
+        users
+    }
+
     fn secrets_of<'a>(&self, value: &'a str) -> Vec<(&'a str, Option<u64>)> {
         secrets_in(value).into_iter().map(|name| (name, self.secrets.get(name).copied())).collect()
     }

@@ -133,6 +133,14 @@ pub fn secrets_in(text: &str) -> Vec<&str> {
     pieces(text).unwrap_or_default().into_iter().filter_map(secret).collect()
 }
 
+/// The name of the secret, if the text is one reference and nothing else.
+pub(super) fn only_secret(text: &str) -> Option<&str> {
+    match pieces(text).ok()?.as_slice() {
+        [Piece::Text(""), Piece::Secret { name, .. }, Piece::Text("")] => Some(*name),
+        _ => None,
+    }
+}
+
 fn pieces(text: &str) -> Result<Vec<Piece<'_>>, TemplateError> {
     let mut pieces = Vec::new();
     let mut rest = text;

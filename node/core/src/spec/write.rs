@@ -116,6 +116,9 @@ fn proxy(proxy: &Proxy, [a, b]: [u16; 2]) -> Table {
     set_some(&mut table, "default_certificate", proxy.default_certificate.then_some(true));
     set_some(&mut table, "request_log", proxy.request_log.then_some(true));
     set_some(&mut table, "failover", proxy.failover.then_some(true));
+    set_list(&mut table, "allow", proxy.allow.iter().cloned());
+    let password = proxy.password_secret.as_ref().map(|name| format!("{{{{secret.{name}}}}}"));
+    set_some(&mut table, "password", password);
     table
 }
 

@@ -124,7 +124,7 @@ pub enum Rejection {
     NoOpenTask {
         rollout: RolloutId,
     },
-    /// The environment uses secrets that are not set.
+    /// The spec uses secrets that are not set.
     SecretsNotSet {
         app: AppName,
         names: Vec<String>,
@@ -133,7 +133,7 @@ pub enum Rejection {
         app: AppName,
         name: String,
     },
-    /// The environment uses this secret.
+    /// The spec uses this secret.
     SecretInUse {
         app: AppName,
         name: String,

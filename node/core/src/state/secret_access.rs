@@ -16,23 +16,37 @@ impl App {
         used.filter_map(|(name, version)| self.secrets.get(name)?.get(&version?))
     }
 
-    /// Whether this node can unseal every secret that these settings need, and the keys of its certificates.
+    /// The newest version of a secret. `None` if it is not set.
+    #[must_use]
+    pub fn newest_secret(&self, name: &str) -> Option<&Arc<SecretVersion>> {
+        self.secrets.get(name)?.get(self.spec.secrets.get(name)?)
+    }
+
+    /// The secret that holds the site's password. A site keeps it for as long as the app runs behind the proxy.
+    #[must_use]
+    pub fn password_secret(&self) -> Option<&str> {
+        self.proxy()?.password_secret.as_deref()
+    }
+
+    /// Whether this node can unseal every secret that these settings need, the keys of its certificates, and the site's
+    /// password.
     #[must_use]
     pub fn opens_on(&self, node: NodeId, settings: SettingsId) -> bool {
         let issued = self.https.issued.values().map(|issued| &issued.certificate);
         let served =
             issued.chain(self.https.own.as_deref()).filter_map(|one| self.secrets.get(KEYS)?.get(&one.key));
+        let password = self.password_secret().and_then(|name| self.newest_secret(name));
         // A key that no node has must not keep the app from being deployed.
-        let of_proxy = served.filter(|secret| !secret.keys.is_empty());
+        let of_proxy = served.chain(password).filter(|secret| !secret.keys.is_empty());
         self.secrets_of(settings).chain(of_proxy).all(|secret| secret.keys.contains_key(&node))
             && self.is_certified_on(node, settings)
     }
 
-    /// The names of the secrets that the environment uses but that are not set.
+    /// The names of the secrets that the spec uses but that are not set.
     #[must_use]
     pub fn unset_secrets(&self) -> Vec<String> {
-        let used = self.spec.used_secrets().into_iter();
-        used.filter(|(_, version)| version.is_none()).map(|(name, _)| name.to_owned()).collect()
+        let required = self.spec.required_secrets().into_iter();
+        required.filter(|name| !self.spec.secrets.contains_key(*name)).map(str::to_owned).collect()
     }
 
     /// Drops the versions that no settings need.

@@ -173,7 +173,7 @@ pub fn rejection(rejection: &Rejection, names: &dyn Names) -> Message {
             hint: "see `relupctl rollout why {rollout}`"
         ),
         Rejection::SecretInUse { app, name } => {
-            message!("the environment of app {app} uses secret {name}"; hint: "apply a spec without it first")
+            message!("app {app} uses secret {name} in its environment or as its site's password"; hint: "apply a spec without it first")
         }
         Rejection::RootTaken { app, node, root } => message!(
             "app {app} already runs from {root} on node {}", name(*node);

@@ -63,6 +63,8 @@ const KEYS: &[(&str, &str, &str, Effect)] = &[
     ("health.restart_after", "", "health.restart_after = '60s'", Policy),
     ("health.restart_stuck", "health.restart_after = '60s'", "health.restart_stuck = true", Policy),
     ("service.memory_max", "", "service.memory_max = '60%'", Policy),
+    ("proxy.allow", "proxy.ports = [4000]", "proxy.allow = ['203.0.113.0/24']", Policy),
+    ("proxy.password", "proxy.ports = [4000]", "proxy.password = '{{secret.DOOR}}'", Policy),
     ("proxy.request_log", "proxy.ports = [4000]", "proxy.request_log = true", Policy),
     ("proxy.trusted", "proxy.ports = [4000]", "proxy.trusted = ['10.0.0.9']", Policy),
     ("paths.writable", "", "paths.writable = ['data']", Restart),

@@ -71,6 +71,8 @@ async fn try_format_15(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result<()> 
         "upgrade.gates.peers = 'fail'",
         "health.min_healthy = 'majority'",
         "health = { restart_after = '60s', restart_stuck = true }",
+        "proxy = { ports = [4000], allow = ['203.0.113.0/24'] }",
+        "proxy = { ports = [4000], password = '{{secret.SITE_PASSWORD}}' }",
     ];
     expect_refused_keys(hosts, ctl, &lines).await?;
     let refusal = ctl.expect_refusal(&["rollback", APP, "--keep-settings", "--dry-run"]).await?;

@@ -16,7 +16,7 @@ use crate::scope::Scope;
 use crate::view::secret::{apply_hint, hint, is_pending, secrets_text};
 use clap::Subcommand;
 use relupd_core::ids::AppName;
-use relupd_core::spec::{AppSpec, check_secret_name, secrets_in};
+use relupd_core::spec::{AppSpec, check_secret_name};
 use relupd_core::{Message, ensure, message};
 use relupd_proto::api::v1;
 use relupd_release::saved::read_at_most;
@@ -210,7 +210,7 @@ async fn list(session: &Session, app: &str, spec: Option<&AppSpec>) -> anyhow::R
         Err(error) if error.has_code("not-found") && spec.is_some() => Vec::new(),
         listed => listed?.secrets,
     };
-    for name in spec.map(AppSpec::used_secrets).unwrap_or_default().into_keys() {
+    for name in spec.map(AppSpec::required_secrets).unwrap_or_default() {
         if secrets.iter().all(|secret| secret.name != name) {
             secrets.push(v1::Secret { name: name.to_owned(), ..Default::default() });
         }
@@ -222,9 +222,7 @@ async fn list(session: &Session, app: &str, spec: Option<&AppSpec>) -> anyhow::R
 /// Adds the variables of the project's spec to a secret that the cluster's spec does not use yet.
 fn with_variables(mut secret: v1::Secret, spec: Option<&AppSpec>) -> v1::Secret {
     if let Some(spec) = spec.filter(|_| secret.variables.is_empty()) {
-        let users =
-            spec.environment.iter().filter(|(_, value)| secrets_in(value).contains(&secret.name.as_str()));
-        secret.variables = users.map(|(name, _)| name.clone()).collect();
+        secret.variables = spec.users_of_secret(&secret.name);
     }
     secret
 }

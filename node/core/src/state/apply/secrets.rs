@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 impl ClusterState {
-    /// The new version takes effect with the next rollout.
+    /// The new version takes effect with the next rollout, or at once as a site's password.
     pub(super) fn set_secret(
         &mut self,
         context: Context<'_>,
@@ -57,7 +57,7 @@ impl ClusterState {
         if !app.spec.secrets.contains_key(secret) {
             return Err(Rejection::NoSuchSecret { app: name.clone(), name: secret.to_owned() });
         }
-        if app.spec.used_secrets().contains_key(secret) {
+        if app.spec.used_secrets().contains_key(secret) || app.password_secret() == Some(secret) {
             return Err(Rejection::SecretInUse { app: name.clone(), name: secret.to_owned() });
         }
         if let Some(app) = self.apps.get_mut(name) {

@@ -1,0 +1,109 @@
+//! Sites with `proxy.allow` and `proxy.password`.
+
+use super::shop::{DOMAIN, OWN_PAGE, PATIENCE, Shop};
+use crate::support::assert_says;
+use chaos_tests::cluster::APP;
+use chaos_tests::wait;
+use std::fs;
+
+const PASSWORD: &str = "open:sesame";
+
+/// The user `ada` with [`PASSWORD`].
+const CREDENTIALS: &str = "YWRhOm9wZW46c2VzYW1l";
+
+/// The user `bob` with the password `second`.
+const SECOND_LOGIN: &str = "authorization: Basic Ym9iOnNlY29uZA==\r\n";
+
+const FROM_OFFICE: &str = "x-forwarded-for: 203.0.113.7\r\n";
+
+const WEBSOCKET: &str = "connection: upgrade\r\nupgrade: websocket\r\nsec-websocket-version: 13\r\n\
+                         sec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
+
+const WITH_BOTH: &str = "allow = ['203.0.113.0/24', '127.0.0.0/8']\ntrusted = ['127.0.0.1']\n\
+                         password = '{{secret.DOOR}}'\nrequest_log = true";
+
+/// Waits until a request with these headers gets this status, and returns the body.
+async fn expect(shop: &Shop, headers: &str, status: u16) -> String {
+    let responds = async || {
+        let response = shop.proxy.get(DOMAIN, "/headers", headers).await?;
+        anyhow::ensure!(response.status == status, "{response:?}");
+        Ok(Some(response.body))
+    };
+    wait::until(&format!("{headers:?} gets {status}"), PATIENCE, responds).await.unwrap()
+}
+
+async fn status(shop: &Shop, path: &str, headers: &str) -> u16 {
+    shop.proxy.get(DOMAIN, path, headers).await.unwrap().status
+}
+
+async fn set_password(shop: &Shop, password: &str) {
+    shop.test.ctl().run_with_input(&["app", "secret", "set", APP, "DOOR", "-"], password).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_private_site_admits_only_its_networks_and_its_password() {
+    let shop = Shop::installed("").await;
+    let login = format!("authorization: Basic {CREDENTIALS}\r\n");
+    admit_networks(&shop).await;
+
+    // The secret is not set yet.
+    shop.test.apply(&shop.spec(false, WITH_BOTH)).await;
+    assert_says(&expect(&shop, &login, 503).await, &["cannot check passwords"]);
+    set_password(&shop, PASSWORD).await;
+    assert!(!expect(&shop, &login, 200).await.contains("authorization"));
+    refuse_strangers(&shop).await;
+    let with_token = format!("{FROM_OFFICE}authorization: Bearer token\r\n");
+    assert_says(&expect(&shop, &with_token, 200).await, &["authorization: Bearer token"]);
+
+    let ctl = shop.test.ctl();
+    assert_says(&ctl.expect_refusal(&["app", "secret", "remove", APP, "DOOR"]).await.unwrap(), &["DOOR"]);
+    expect_no_clear_copy(&shop).await;
+
+    set_password(&shop, "second").await;
+    expect(&shop, SECOND_LOGIN, 200).await;
+    expect(&shop, &login, 401).await;
+
+    ctl.run(&["app", "maintenance", "on", APP]).await.unwrap();
+    assert_eq!(expect(&shop, SECOND_LOGIN, 503).await, OWN_PAGE);
+    assert_eq!(status(&shop, "/headers", "").await, 401);
+}
+
+async fn admit_networks(shop: &Shop) {
+    shop.test.apply(&shop.spec(false, "allow = ['203.0.113.0/24']")).await;
+    expect(shop, "", 403).await;
+    assert_eq!(status(shop, "/headers", FROM_OFFICE).await, 403);
+    assert_eq!(shop.proxy.health(APP).await.unwrap(), 200);
+    shop.test.apply(&shop.spec(false, "allow = ['127.0.0.1']")).await;
+    expect(shop, "", 200).await;
+}
+
+/// The test plays a trusted balancer, whose own address is in an allowed network.
+async fn refuse_strangers(shop: &Shop) {
+    for headers in [
+        "",
+        SECOND_LOGIN,
+        WEBSOCKET,
+        "x-forwarded-for: 203.0.113.7, 198.51.100.1\r\n",
+        "x-forwarded-for: 203.0.113.7:\", 198.51.100.1\r\n",
+        "x-forwarded-for: 198.51.100.1\r\nx-real-ip: 203.0.113.7\r\nx-forwarded-app: shop\r\n",
+    ] {
+        assert_eq!(status(shop, "/headers", headers).await, 401, "{headers}");
+    }
+    assert_eq!(status(shop, "/.well-known/acme-challenge/../../headers", "").await, 401);
+    assert_eq!(shop.proxy.health(APP).await.unwrap(), 200);
+}
+
+async fn expect_no_clear_copy(shop: &Shop) {
+    let ctl = shop.test.ctl();
+    let is_logged = async || {
+        let log = ctl.run(&["logs", APP, "--requests"]).await?.stdout;
+        Ok(log.contains(" 401 ").then_some(log))
+    };
+    let mut text = wait::until("a refusal is in the request log", PATIENCE, is_logged).await.unwrap();
+    text += &fs::read_to_string(shop.test.cluster.members()[0].log()).unwrap();
+    let directory = format!("/proc/{}/cwd", shop.proxy.master().unwrap().pid);
+    for file in ["haproxy.cfg", "sites.json", "boot.map", "routes.map"] {
+        text += &fs::read_to_string(format!("{directory}/{file}")).unwrap();
+    }
+    assert!(!text.contains(PASSWORD) && !text.contains(CREDENTIALS), "{text}");
+}
