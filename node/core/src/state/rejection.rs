@@ -129,7 +129,7 @@ pub enum Rejection {
     NoOpenTask {
         rollout: RolloutId,
     },
-    /// The environment uses secrets that are not set.
+    /// The spec uses secrets that are not set.
     SecretsNotSet {
         app: AppName,
         names: Vec<String>,
@@ -138,7 +138,7 @@ pub enum Rejection {
         app: AppName,
         name: String,
     },
-    /// The environment uses this secret.
+    /// The spec uses this secret.
     SecretInUse {
         app: AppName,
         name: String,
