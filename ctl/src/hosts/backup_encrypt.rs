@@ -6,7 +6,7 @@ use crate::output::human;
 use age::ssh::ParseRecipientKeyError;
 use age::stream::StreamWriter;
 use age::{Recipient, x25519};
-use relupd_core::{Message, bail, ensure, message};
+use relupd_core::{Message, bail, ensure};
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek as _, Write};
 use std::path::{Path, PathBuf};

@@ -263,7 +263,9 @@ service! { RolloutService {
     }
 }
 
-service! { EventService {}
+service! { EventService {
+    list_access(ListAccessRequest) -> ListAccessResponse,
+}
     type ListEventsStream = Events;
 
     async fn list_events(

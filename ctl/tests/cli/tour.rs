@@ -163,7 +163,7 @@ async fn operators_are_added_listed_and_revoked() {
         serial: "5f3a9c".to_owned(),
         added_at: ago(7_200),
         expires_at: in_days(365),
-        console: false,
+        ..Default::default()
     };
     let added = v1::AddOperatorResponse {
         operator: Some(ada.clone()),
@@ -171,6 +171,7 @@ async fn operators_are_added_listed_and_revoked() {
         authority: "a CA".to_owned(),
         server_name: "relupd".to_owned(),
         addresses: vec!["10.0.0.7:7400".to_owned()],
+        warnings: Vec::new(),
     };
     let daemon = Prepared::default()
         .with(added)

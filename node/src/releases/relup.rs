@@ -5,7 +5,6 @@ use super::{NodeReleases, RequestError};
 use crate::cluster::node_variables;
 use bytes::Bytes;
 use relupd_analysis::{ChangeKind, ReleaseDiff};
-use relupd_core::ids::ReleaseName;
 use relupd_core::spec::{ServiceKind, resolve};
 use relupd_core::state::app::App;
 use relupd_core::state::release::{MadeFrom, ReleaseId, ReleaseRecord};

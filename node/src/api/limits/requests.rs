@@ -55,6 +55,8 @@ scope!(|request| one_or(&request.app, Scope::Visible), for GetUsageRequest, List
 
 scope!(|request| one_or(&request.app, Scope::Cluster("repair all apps of a node")), for RepairNodeRequest);
 
+scope!(|request| one_or(&request.app, Scope::Cluster("audit all apps")), for AuditRequest);
+
 scope!(|_| Scope::Visible, for
     GetStatusRequest, GetCallerRequest, ListAppsRequest, ListNodesRequest, GetNodeRequest, ApplyAppRequest,
     GetPlanRequest, StartRolloutRequest, WatchRolloutRequest, ExplainRolloutRequest, GetRolloutRequest,
@@ -73,9 +75,8 @@ scope!(|_| Scope::Cluster("remove apps"), for RemoveAppRequest);
 
 scope!(|_| Scope::Cluster("change or remove releases"), for MakeRelupRequest, RemoveReleaseRequest);
 
-// The audit of one app also lists the sockets of its neighbours.
 scope!(|_| Scope::Cluster("inspect or manage the cluster"), for
-    AuditRequest, CreateTokenRequest, RemoveNodeRequest, RaiseFormatRequest,
+    ListAccessRequest, CreateTokenRequest, RemoveNodeRequest, RaiseFormatRequest,
     RenameNodeRequest, SetNodeLabelsRequest, SetHostAddressesRequest, DrainNodeRequest, UndrainNodeRequest,
     GetUpgradeRequest, UpgradeNodeRequest, HandOverRequest,
     GetAuthorityRequest, RotateCaRequest, SkipOperatorsRequest,

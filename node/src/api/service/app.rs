@@ -3,8 +3,7 @@
 use super::{certificates, logs, queries};
 use crate::api::context::{Answers, ApiContext, Rpc};
 use crate::api::error::{forbidden, internal, invalid, not_found};
-use crate::api::published;
-use crate::api::{resolve, view};
+use crate::api::{access, published, resolve, view};
 use crate::cluster::{Sealed, SecretKeeper};
 use relupd_core::format::Change;
 use relupd_core::ids::AppName;
@@ -78,6 +77,7 @@ impl v1::app_service_server::AppService for AppApi {
 
     async fn read_dump(&self, request: Request<v1::ReadDumpRequest>) -> Rpc<v1::ReadDumpResponse> {
         self.0.admit(&request, Role::Admin)?;
+        access::record_dump(&self.0, &request);
         queries::read_dump(&self.0, request.into_inner()).await.map(Response::new)
     }
 

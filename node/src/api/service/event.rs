@@ -2,7 +2,7 @@
 
 use crate::api::context::{Answers, ApiContext, Follower, Rpc, peer};
 use crate::api::error::invalid;
-use crate::api::{resolve, view};
+use crate::api::{access, resolve, view};
 use jiff::Timestamp;
 use relupd_core::ids::{AppName, NodeId, RolloutId};
 use relupd_core::state::ClusterState;
@@ -56,6 +56,11 @@ impl v1::event_service_server::EventService for EventApi {
         let (follower, answers) = Follower::start(self.0.clone(), peer)?;
         follower.spawn(|follower| send_events(follower, request, wanted, kept));
         Ok(Response::new(answers))
+    }
+
+    async fn list_access(&self, request: Request<v1::ListAccessRequest>) -> Rpc<v1::ListAccessResponse> {
+        self.0.admit(&request, Role::Viewer)?;
+        access::list(&self.0, request.into_inner()).await
     }
 }
 

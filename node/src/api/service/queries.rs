@@ -214,6 +214,14 @@ impl v1::audit_service_server::AuditService for AuditApi {
         let state = self.0.local_state()?;
         let ca_key_holders =
             if request.get_ref().app.is_empty() { view::authority::key_holders(&state) } else { Vec::new() };
-        Ok(Response::new(v1::AuditResponse { hosts: hosts.collect(), unanswered, ca_key_holders }))
+        let mut hosts = Vec::from_iter(hosts);
+        // The audit of one app also describes the host, and so the app's neighbours.
+        if self.0.limited_key().is_some() {
+            for host in &mut hosts {
+                host.sockets.retain(|socket| socket.app == request.get_ref().app);
+                host.findings.retain(|finding| finding.app == request.get_ref().app);
+            }
+        }
+        Ok(Response::new(v1::AuditResponse { hosts, unanswered, ca_key_holders }))
     }
 }

@@ -3,10 +3,11 @@
 use crate::api::context::{ApiContext, Rpc};
 use crate::api::control::MemberHandles;
 use crate::api::error::refused;
-use crate::api::{resolve, view};
+use crate::api::{access, resolve, view};
 use crate::query::{AT_ONCE, AppQuery};
 use crate::sites::meter::KEPT_FAILURES;
 use crate::sites::survey::{Surveyor, decoded};
+use crate::trail::Action;
 use futures::{StreamExt as _, stream};
 use relupd_core::driver::Running;
 use relupd_core::ids::{AppName, NodeId};
@@ -74,6 +75,7 @@ impl v1::usage_service_server::UsageService for UsageApi {
         self.0.admit(&request, Role::Operator)?;
         let state = self.0.local_state()?;
         let app = resolve::app(&state, &request.get_ref().app)?;
+        access::record_read(&self.0, &request, Action::ReadFailedRequests, app.name().as_str());
         let query = AppQuery::FailedRequests(Nothing {});
         let (of_hosts, unanswered) =
             self.gather(&state, app, &query, |answer| Ok(answer.failed_requests)).await?;

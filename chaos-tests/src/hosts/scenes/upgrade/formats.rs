@@ -79,6 +79,11 @@ async fn try_format_15(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result<()> 
     ensure!(refusal.contains("raise-format"), "a rollback keeps its settings: {refusal}");
     let refusal = ctl.expect_refusal(&["operator", "renew", "early", "--print"]).await?;
     ensure!(refusal.contains("raise-format"), "an operator gets a new key: {refusal}");
+    for [option, value] in [["--app", APP], ["--expires-in", "1d"]] {
+        let add = ["operator", "add", "limited", "--role", "viewer", "--print", option, value];
+        let refusal = ctl.expect_refusal(&add).await?;
+        ensure!(refusal.contains("raise-format"), "{option}: {refusal}");
+    }
     expect_refused_events(ctl, &["split-mnesia", "proxy-down", "vm-limit", "resolved"]).await
 }
 

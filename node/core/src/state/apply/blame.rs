@@ -128,10 +128,13 @@ impl ClusterState {
 mod tests {
     use crate::driver::Method;
     use crate::format::{FactOrText, Format};
-    use crate::samples::{app, cluster_with, node, progress, release, revision, rollout};
+    use crate::samples::{app, cluster_with, node, progress, pushed, release, revision, rollout};
     use crate::spec::OnFailure;
     use crate::state::ClusterState;
+    use crate::state::node::{Certificate, KeyLimits, OperatorRecord, Role};
+    use crate::state::release::ReleaseRecord;
     use crate::state::rollout::{Failure, HaltReason, Phase, Rollout, Step};
+    use jiff::Timestamp;
     use std::sync::Arc;
 
     /// Whether 2.0.0 is quarantined after a failed health check on node 1 of 2.
@@ -189,6 +192,39 @@ mod tests {
         };
         assert!(is_blamed(Format::OF_0_5));
         assert!(!is_blamed(Format::OF_0_6));
+    }
+
+    #[test]
+    fn a_limited_key_cannot_have_a_release_quarantined_that_another_app_can_run() {
+        let is_blamed = |key: &[&str], only_for: &[&str]| {
+            blamed(|state, _| {
+                let names = |names: &[&str]| names.iter().map(|name| name.parse().unwrap()).collect();
+                let mut other = state.apps[&app()].clone();
+                other.spec.name = "live".parse().unwrap();
+                other.current = None;
+                other.instances.clear();
+                state.apps.insert(other.spec.name.clone(), other);
+                let record = ReleaseRecord { only_for: names(only_for), ..pushed("2.0.0", &[]) };
+                let versions = Arc::make_mut(&mut state.releases).entry(record.id.name.clone()).or_default();
+                versions.insert(record.id.version.clone(), Arc::new(record));
+                let operator = OperatorRecord {
+                    name: "ci".to_owned(),
+                    role: Role::Operator,
+                    certificate: Certificate { serial: "1".to_owned(), not_after: Timestamp::MAX },
+                    added_at: Timestamp::UNIX_EPOCH,
+                    console: false,
+                    key: None,
+                    limits: KeyLimits { apps: names(key), until: None },
+                };
+                Arc::make_mut(&mut state.authority).operators.insert(operator.name.clone(), operator);
+            })
+        };
+        assert!(!is_blamed(&["shop"], &[]));
+        assert!(!is_blamed(&["shop"], &["shop", "live"]));
+        assert!(is_blamed(&["shop"], &["shop"]));
+        assert!(is_blamed(&["shop", "live"], &[]));
+        assert!(is_blamed(&["live"], &[]));
+        assert!(is_blamed(&[], &[]));
     }
 
     #[test]
