@@ -26,8 +26,10 @@ pub(crate) async fn run(app: String, session: &Session) -> anyhow::Result<Exit> 
     session.format.note_unanswered(&audit.unanswered);
     // The findings stand without this note, so a failure to get it does not fail the audit.
     let upgrade = answer(session.upgrades().get_upgrade(v1::GetUpgradeRequest::default()).await);
-    if let Some(upgrade) =
-        session.format.ok_or_warn(upgrade, "cannot list the keys that hosts trust for upgrades")
+    let is_limited_key = upgrade.as_ref().is_err_and(|error| error.has_code("forbidden"));
+    if !is_limited_key
+        && let Some(upgrade) =
+            session.format.ok_or_warn(upgrade, "cannot list the keys that hosts trust for upgrades")
     {
         upgrade_keys_note(&upgrade.nodes).into_iter().for_each(|note| session.format.note(note));
     }

@@ -37,6 +37,7 @@ impl Recent {
         };
         match Box::pin(read).await {
             Err(error) if error.downcast_ref().is_some_and(is_unknown_app) => None,
+            Err(error) if error.downcast_ref().is_some_and(is_forbidden) => None,
             read => session.format.ok_or_warn(read, &format!("cannot tell what {name} runs now")),
         }
     }
@@ -117,10 +118,18 @@ fn is_unknown_app(error: &ServerError) -> bool {
     error.has_code("not-found") || error.has_code("invalid")
 }
 
+/// The command's own request is refused as well, and reports it.
+fn is_forbidden(error: &ServerError) -> bool {
+    error.has_code("forbidden")
+}
+
 /// Warns of the changes that a restart does not apply, such as a new value of a secret.
 pub(crate) async fn note_pending(session: &Session, app: &str) {
     let diff =
         time_limit::call(session, session.apps().diff_app(v1::DiffAppRequest { name: app.to_owned() })).await;
+    if diff.as_ref().is_err_and(|error| error.downcast_ref().is_some_and(is_forbidden)) {
+        return;
+    }
     let Some(diff) = session.format.ok_or_warn(diff, "cannot tell whether changes are pending") else {
         return;
     };

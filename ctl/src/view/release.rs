@@ -12,7 +12,7 @@ pub(crate) fn releases_text(releases: &[v1::Release], now: Timestamp, verbose: b
     for release in releases {
         table.add_row([
             release.name.clone(),
-            release.version.clone(),
+            version_and_users(release),
             human::or_dash(&relups(release)),
             human::size(release.size),
             human::ago(release.pushed_at.as_ref(), now),
@@ -26,6 +26,13 @@ pub(crate) fn releases_text(releases: &[v1::Release], now: Timestamp, verbose: b
         return table.text();
     }
     format!("{}\n\nquarantined: {} (see `relupctl quarantine list`)", table.text(), refused.join(", "))
+}
+
+fn version_and_users(release: &v1::Release) -> String {
+    if release.only_for.is_empty() {
+        return release.version.clone();
+    }
+    format!("{} (only for {})", release.version, release.only_for.join(", "))
 }
 
 /// The versions that it has a relup from. Whether a derived one is hot is decided in each plan.

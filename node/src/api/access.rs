@@ -2,6 +2,7 @@
 
 use super::caller::Peer;
 use super::context::{ApiContext, Rpc};
+use super::error::{Denied, REFUSED_APP};
 use super::{resolve, view};
 use crate::query::AppQuery;
 use crate::trail::{Access, Action, local_actor};
@@ -47,8 +48,12 @@ async fn record_call(
         && let Some((action, detail)) = outcome(&method, status.as_ref())
         && let Some(member) = context.control().member()
     {
-        let actor = actor(&peer, &member.cluster.state(), member.cluster.me());
-        member.access.record(Access { actor, action, app: None, detail });
+        let state = member.cluster.state();
+        let actor = actor(&peer, &state, member.cluster.me());
+        let app =
+            response.headers().get(REFUSED_APP).and_then(|app| app.to_str().ok()?.parse::<AppName>().ok());
+        let app = app.filter(|app| state.apps.contains_key(app)).map(|app| app.to_string());
+        member.access.record(Access { actor, action, app, detail });
     }
     response
 }
@@ -73,8 +78,10 @@ fn actor(peer: &Peer, state: &ClusterState, me: NodeId) -> String {
         Peer::Local { uid } => return local_actor(state, me, *uid),
         Peer::Certificate(certificate) => certificate,
     };
-    if let Ok(operator) = certificate.operator(state) {
-        return operator.name.clone();
+    match certificate.operator(state) {
+        Ok(operator) => return operator.name.clone(),
+        Err(Denied::Expired { name, .. }) => return format!("expired key of {name}"),
+        Err(_) => {}
     }
     // The name in such a certificate is only a claim, so it must not look like that operator.
     match PeerIdentity::from_certificate(&certificate.der) {

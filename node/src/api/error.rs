@@ -16,6 +16,9 @@ use tonic::{Code, Status};
 /// The metadata key for the error code.
 const CODE: &str = "relupd-code";
 
+/// The metadata key for the app that a limited key was refused, which the audit trail records.
+pub(super) const REFUSED_APP: &str = "relupd-app";
+
 fn status(code: Code, name: &'static str, message: impl Into<Message>) -> Status {
     let mut status = Status::new(code, message.into().line());
     status.metadata_mut().insert(CODE, MetadataValue::from_static(name));
@@ -57,7 +60,13 @@ pub(crate) fn internal(message: impl Into<Message>) -> Status {
 
 impl From<Denied> for Status {
     fn from(denied: Denied) -> Self {
-        forbidden(Message::of(&denied))
+        let mut status = forbidden(Message::of(&denied));
+        if let Denied::Limited { app: Some(app), .. } = &denied
+            && let Ok(app) = app.as_str().parse()
+        {
+            status.metadata_mut().insert(REFUSED_APP, app);
+        }
+        status
     }
 }
 
@@ -171,7 +180,7 @@ pub(crate) enum Denied {
     Expired { name: String, at: jiff::Timestamp },
     #[error("the key of operator {name} is limited to {apps}, so it cannot {what}")]
     #[diagnostic(help("use another key, or ask an admin"))]
-    Limited { name: String, apps: String, what: String },
+    Limited { name: String, apps: String, what: String, app: Option<relupd_core::ids::AppName> },
     #[error("this only works over the node's local socket")]
     #[diagnostic(help("run relupctl on that host"))]
     NotLocal,

@@ -1,7 +1,7 @@
 //! Keeps an app's `proxy.services` in the hands of admins. A service publishes a port that its owner has kept on loopback,
 //! and its name is often not in the spec that a team deploys every day.
 
-use relupd_core::spec::AppSpec;
+use relupd_core::spec::{AppSpec, Proxy};
 use relupd_core::{Message, bail, ensure, message};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -27,6 +27,21 @@ pub(super) fn reconcile(
             hint: "have an admin deploy this spec once, or remove the entry from `proxy.services`"
         );
     }
+    let guard = applied.and_then(|applied| applied.proxy.as_deref()).filter(|proxy| proxy.is_private());
+    if let Some(guard) = guard
+        && let Some(name) = published.keys().next()
+    {
+        let is_kept = |proxy: &Proxy| {
+            proxy.allow == guard.allow
+                && proxy.password_secret == guard.password_secret
+                && proxy.trusted == guard.trusted
+        };
+        ensure!(
+            spec.proxy.as_deref().is_some_and(is_kept),
+            "only an admin can change `proxy.allow`, `proxy.password` or `proxy.trusted`, because they protect the service {name}";
+            hint: "keep them as they are, or have an admin deploy this spec once"
+        );
+    }
     let mut warnings = Vec::new();
     for (name, address) in missing {
         let Some(proxy) = spec.proxy.as_mut().filter(|proxy| proxy.names().all(|taken| taken != name)) else {
@@ -42,6 +57,17 @@ pub(super) fn reconcile(
         ));
     }
     Ok(warnings)
+}
+
+/// A spec from before the site was made private would open it unnoticed.
+pub(super) fn privacy_warning(applied: Option<&AppSpec>, spec: &AppSpec) -> Option<Message> {
+    let is_private = |spec: &AppSpec| spec.proxy.as_ref().is_some_and(|proxy| proxy.is_private());
+    (applied.is_some_and(is_private) && !is_private(spec)).then(|| {
+        message!(
+            "the site of {} is no longer private with this spec", spec.name;
+            hint: "to keep it private, set `proxy.allow` or `proxy.password`"
+        )
+    })
 }
 
 pub(super) fn services(spec: &AppSpec) -> BTreeMap<String, SocketAddr> {
@@ -71,6 +97,19 @@ mod tests {
             assert_eq!(next, spec(expected));
             assert!(warnings[0].text.contains(warning), "{warnings:?}");
         }
+    }
+
+    #[test]
+    fn only_an_admin_can_open_a_private_service_and_is_warned() {
+        let private = spec(&WITH_SERVICE.replace("ports =", "allow = ['10.0.0.0/8'], ports ="));
+        for lines in [PLAIN, WITH_SERVICE] {
+            let refusal = reconcile(Some(&private), &mut spec(lines), false).unwrap_err();
+            assert!(refusal.text.contains("protect the service b.org"), "{lines}");
+            assert!(reconcile(Some(&private), &mut spec(lines), true).is_ok());
+            assert!(privacy_warning(Some(&private), &spec(lines)).is_some());
+        }
+        assert_eq!(reconcile(Some(&private), &mut private.clone(), false), Ok(Vec::new()));
+        assert_eq!(privacy_warning(Some(&private), &private), None);
     }
 
     #[test]

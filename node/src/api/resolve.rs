@@ -269,5 +269,6 @@ pub(crate) fn spec(
         .map_err(|problem| invalid(problem.context("upgrade.window")))?;
     let mut warnings = view::settings::ignored(&spec, state.format);
     warnings.extend(of_services.iter().map(Message::line));
+    warnings.extend(published::privacy_warning(applied, &spec).as_ref().map(Message::line));
     Ok((spec, warnings))
 }

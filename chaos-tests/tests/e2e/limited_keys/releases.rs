@@ -49,7 +49,7 @@ async fn a_limited_key_deploys_hot_and_only_a_key_for_both_apps_promotes() {
     checkout.edit(GREETING, "Hello,", "Hi,").unwrap();
     let commit = checkout.commit("Greet briefly").await.unwrap();
     says(0, "deploy --yes --env staging", &["Hot upgrade", "completed"]).await;
-    says(0, "rollback --yes --env staging", &["completed"]).await;
+    says(0, "rollback --yes --watch --env staging", &["completed"]).await;
     says(0, "deploy --yes --env staging", &["already uploaded", "Hot upgrade"]).await;
     says(0, "logs --env staging", &[]).await;
     for command in ["deploy --yes --env production", "deploy --yes --env production --from staging"] {
@@ -84,14 +84,14 @@ async fn a_limited_key_only_adds_releases_of_its_own_app() {
         (&["release", "push", &archive("blog", "8.0.0")][..], "cannot push releases named blog"),
         (&["release", "push", &archive("shop", HIDDEN_VERSION)], "another app has a release"),
         (&["release", "push", &archive("shop", "0.3.0"), "--replace"], "cannot replace releases"),
-        (&["release", "remove", "0.2.0", "--yes"], "cannot change or remove releases"),
+        (&["release", "remove", "0.2.0"], "cannot change or remove releases"),
         (&["plan", "staging", HIDDEN_VERSION], "not found"),
     ] {
         assert_says(&ctl.expect_refusal(&[&key, command].concat()).await.unwrap(), &[reason]);
     }
 
     // The push does not make a plan of production stale.
-    ctl.run(&["rollout", "abort", &shared.rollout, "--revert", "--yes"]).await.unwrap();
+    ctl.run(&["rollout", "abort", &shared.rollout]).await.unwrap();
     ctl.watch_to_end(&shared.rollout).await.unwrap();
     let plan = ctl.plan("production", HIDDEN_VERSION).await.unwrap();
     ctl.run(&[&key[..], &["release", "push", &archive("shop", "0.3.0")]].concat()).await.unwrap();

@@ -57,7 +57,10 @@ const REFUSED: &[(&str, &str)] = &[
     ("proxy.failover", "proxy = { ports = [4000], failover = true }"),
     ("proxy.allow", "proxy = { ports = [4000], allow = ['10.0.0.0/8'] }"),
     ("proxy.password", "proxy = { ports = [4000], password = '{{secret.PASSWORD}}' }"),
-    ("only an admin", "proxy = { ports = [4000], services = { 'b.example' = '127.0.0.1:3000' } }"),
+    (
+        "only an admin",
+        "proxy = { ports = [4000], domains = ['a.example'], services = { 'b.example' = '127.0.0.1:3000' } }",
+    ),
 ];
 
 const LISTEN: &str =
@@ -96,6 +99,9 @@ async fn only_the_listed_keys_of_its_own_app_can_change() {
     for app in ["production", "new"] {
         assert_says(&apply(app, "").await, &["is limited to staging"]);
     }
+
+    let trail = ctl.run(&["events", "--access"]).await.unwrap().stdout;
+    assert_says(&trail, &["production n1: request refused: ApplyApp", "(ci)"]);
 
     let spec = write_spec(&shared.test, "staging", ALLOWED.trim());
     ctl.run(&["--identity", &shared.key, "app", "apply", &spec]).await.unwrap();

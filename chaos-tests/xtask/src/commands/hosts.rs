@@ -44,7 +44,7 @@ pub(crate) fn failover(job: &mut Job<'_>) -> anyhow::Result<()> {
 
 /// The whole suite `failover` includes these.
 pub(crate) fn healing(job: &mut Job<'_>) -> anyhow::Result<()> {
-    play(job, "3 failover --case all-stuck,busy,dead-proxy,removed-leader")
+    play(job, "3 failover --case all-stuck,busy,dead-proxy,private,removed-leader")
 }
 
 /// The whole suite `failover` includes these.

@@ -169,5 +169,11 @@ async fn push(session: &Session, args: PushArgs) -> anyhow::Result<()> {
         format!("pushed {} {} ({digest})", release.name, release.version)
     })?;
     session.format.note(sent);
+    if !release.only_for.is_empty() {
+        session.format.note(message!(
+            "note: only {} can run this release, because a limited key has pushed it first", release.only_for.join(", ");
+            hint: "for another app, pass the archive to `relupctl deploy`, which gives it a version of its own"
+        ));
+    }
     Ok(())
 }

@@ -132,7 +132,7 @@ fn password_secret(section: &mut Section<'_, '_>) -> Option<String> {
         section.reject(
             "password",
             "expected only a secret, because every viewer can read a spec; write \"{{secret.SITE_PASSWORD}}\", and \
-             run `relupctl secrets set SITE_PASSWORD`",
+             run `relupctl secrets set APP SITE_PASSWORD`",
         );
     }
     name.map(str::to_owned)

@@ -5,6 +5,7 @@ use super::app::App;
 use super::node::{OperatorRecord, Role};
 use super::release::{ReleaseRecord, RemovedRelease};
 use crate::ids::AppName;
+use jiff::Timestamp;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -22,8 +23,14 @@ impl ClusterState {
     }
 
     /// Whether a limited key could make the app's rollouts fail, although it may not affect all users of the release.
-    pub(super) fn is_exposed_to_limited_key(&self, release: &ReleaseRecord, app: &AppName) -> bool {
-        self.authority.operators.values().any(|operator| {
+    pub(super) fn is_exposed_to_limited_key(
+        &self,
+        release: &ReleaseRecord,
+        app: &AppName,
+        at: Timestamp,
+    ) -> bool {
+        let mut valid = self.authority.operators.values().filter(|operator| !operator.limits.has_expired(at));
+        valid.any(|operator| {
             let apps = &operator.limits.apps;
             let controls_app = apps.contains(app) && (operator.role >= Role::Operator || operator.console);
             controls_app && self.is_shared_beyond(release, apps)

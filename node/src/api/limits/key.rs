@@ -15,8 +15,12 @@ impl<'a> LimitedKey<'a> {
 
     /// `what` completes "it cannot".
     pub(crate) fn refusal(self, what: impl Into<String>) -> Denied {
+        self.refusal_for(None, what.into())
+    }
+
+    fn refusal_for(self, app: Option<AppName>, what: String) -> Denied {
         let apps = Vec::from_iter(self.apps().iter().map(AppName::as_str)).join(", ");
-        Denied::Limited { name: self.0.name.clone(), apps, what: what.into() }
+        Denied::Limited { name: self.0.name.clone(), apps, what, app }
     }
 
     /// The refusal does not tell whether the app exists.
@@ -24,6 +28,6 @@ impl<'a> LimitedKey<'a> {
         if self.apps().iter().any(|own| own.as_str() == app) {
             return Ok(());
         }
-        Err(self.refusal(format!("be used for app {app:?}")))
+        Err(self.refusal_for(app.parse().ok(), format!("be used for app {app:?}")))
     }
 }

@@ -1,5 +1,5 @@
 //! The keys of a spec that a limited key may change. The others reach beyond the app: its user and files, its hosts,
-//! ports and domains, what root installs, and what can block a drain.
+//! ports and domains, what root installs, and what would still block a drain after its rollout has been aborted.
 
 use super::key::LimitedKey;
 use crate::api::error::Denied;

@@ -85,6 +85,11 @@ pub(crate) enum Command {
 impl Command {
     /// Refuses a value that was typed as an argument. This comes first, because other errors quote the arguments.
     pub(crate) fn refuse_typed_value(&self) -> Result<(), Message> {
+        ensure!(
+            !matches!(self, Self::Set { app, name, .. } if name == "-" && !app.contains('=')),
+            "`-` needs both the app and the name of the secret before it";
+            hint: "leave it out; the value is read from stdin anyway"
+        );
         let is_app = |app: &str| app.parse::<AppName>().is_ok();
         let has_value = match self {
             Self::Set { app, name, from } => {
@@ -164,6 +169,8 @@ async fn check_app(session: &Session, app: &str, scope: &Scope) -> anyhow::Resul
             ),
             None => session.format.note(format!("note: app {app} does not exist yet")),
         }
+    } else if found.as_ref().is_err_and(|error| error.has_code("forbidden")) {
+        found?;
     } else {
         session.format.ok_or_warn(found, &format!("cannot check that app {app} exists"));
     }

@@ -52,7 +52,7 @@ impl ClusterState {
         let Plan { app, to, .. } = &*rollout.plan;
         let release = self.release(&to.name, &to.version);
         failure.may_be_caused_by_release()
-            && !release.is_ok_and(|release| self.is_exposed_to_limited_key(release, app))
+            && !release.is_ok_and(|release| self.is_exposed_to_limited_key(release, app, rollout.started_at))
             && (!is_hook || rollout.spec.programs.hooks.after_start.is_empty())
             && self.settings_are_proven(rollout, node)
             && self.checks_are_proven(rollout, failure)

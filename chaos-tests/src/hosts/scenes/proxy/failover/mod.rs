@@ -6,6 +6,7 @@ mod forwarding;
 mod outages;
 mod peers;
 mod postgres;
+mod private;
 mod queues;
 mod reboots;
 mod replacement;
@@ -44,6 +45,8 @@ pub enum FailoverCase {
     Streams,
     /// Another web server has the port of a host. Leaves screenshots in target/web.
     DeadProxy,
+    /// The site asks for a password, also where it is forwarded.
+    Private,
     /// The app restarts without an overlap.
     Hold,
     /// A peer forwards a request to a host whose instance has just crashed.
@@ -110,6 +113,7 @@ async fn play_case(site: &mut DeployedSite<'_>, case: FailoverCase) -> anyhow::R
         FailoverCase::Takeover => takeover::sudden_load(site).await,
         FailoverCase::Streams => takeover::streams_without_ports(site).await,
         FailoverCase::DeadProxy => dead_proxy::play(site).await,
+        FailoverCase::Private => private::play(site).await,
         FailoverCase::Busy => queues::busy(site).await,
         FailoverCase::AllStuck => queues::all_stuck(site).await,
         FailoverCase::SilentDatabase => queues::silent_database(site).await,

@@ -6,7 +6,7 @@ mod faults;
 mod site;
 
 use super::app::{self, BASE, PATIENCE};
-use super::client::DOMAIN;
+use super::client::{Body, Client, DOMAIN, Protocol};
 use super::load::Load;
 use super::tls::Trust;
 use crate::artifacts::Samples;
@@ -17,6 +17,7 @@ use crate::report::{Figure, Show};
 use crate::wait;
 use anyhow::ensure;
 use ca::{Behaviour, TestCa};
+use hyper::Request;
 use rcgen::KeyPair;
 use relupd_sys::clock::{monotonic, wall};
 use site::{ELSEWHERE, REACHABLE, WITHOUT_ADDRESS, wait_for_certificate, wait_until_served};
@@ -51,6 +52,8 @@ pub async fn play(
     show.confirmed("status says where the failing domains point, and the CA's renewal time is followed");
     figures.push(Box::pin(point_a_redirect_late(hosts, &trust)).await?);
     show.confirmed("a name that redirects gets its certificate soon after it points at the cluster");
+    Box::pin(certify_a_private_site(hosts, &trust)).await?;
+    show.confirmed("a private site gets a certificate");
     Box::pin(deploy_without_a_proxy(hosts, samples, &trust)).await?;
     show.confirmed("a deploy names a host that does not serve HTTPS, and is silent only once all do");
     if is_full {
@@ -91,6 +94,20 @@ async fn deploy(
     let ended = monotonic();
     wait_until_served(hosts, trust, &REACHABLE, &[]).await?;
     FIRST_CERTIFICATE.judge("certificate_on_all_hosts_s", monotonic().since(ended)).await
+}
+
+async fn certify_a_private_site(hosts: &ContainerHosts, trust: &Trust) -> anyhow::Result<()> {
+    const PRIVATE: &str = "private.example.com";
+    let address = hosts.all()[1].public_address();
+    TestCa::point(PRIVATE, &[address])?;
+    let spec = site::spec().replace("domains = [", &format!("domains = [{PRIVATE:?}, "));
+    hosts.apply(&format!("{spec}allow = [\"198.51.100.0/24\"]\n")).await?;
+    wait_until_served(hosts, trust, &[PRIVATE], &[]).await?;
+    let request = Request::get("/hello").header("host", PRIVATE).body(Body::default())?;
+    let reply =
+        Client::new((address, 443).into(), Some(trust)).send(Protocol::NewConnection, request).await?;
+    ensure!(reply.status == 403, "a stranger gets {reply:?}");
+    hosts.apply(&site::spec()).await
 }
 
 async fn point_a_redirect_late(hosts: &ContainerHosts, trust: &Trust) -> anyhow::Result<Figure> {
