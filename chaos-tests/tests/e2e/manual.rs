@@ -9,7 +9,7 @@ use chaos_tests::wait;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-const GETTING_STARTED: &str = "docs/getting-started.md";
+const LOCAL_GUIDE: &str = "docs/guides/local.md";
 
 /// A terminal interleaves stderr and stdout.
 async fn terminal(checkout: &Checkout, relupctl: &str, arguments: &str) -> String {
@@ -49,7 +49,7 @@ async fn the_readme_shows_real_deploys() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn getting_started_shows_a_real_deploy_and_rollback() {
+async fn the_local_guide_shows_a_real_deploy_and_rollback() {
     let (home, relupctl) = (tempfile::tempdir().unwrap(), Binaries::of_this_build().unwrap().relupctl);
     let checkout = Checkout::of_hello(home.path(), &relupctl).await.unwrap();
     let relupctl = relupctl.to_string_lossy();
@@ -65,8 +65,8 @@ async fn getting_started_shows_a_real_deploy_and_rollback() {
 
     checkout.edit(GREETING, "Hello,", "Welcome,").unwrap();
     checkout.commit("Welcome visitors").await.unwrap();
-    check_sample(GETTING_STARTED, "a local hot deploy", &run("deploy --local --yes").await).unwrap();
-    check_sample(GETTING_STARTED, "a local rollback", &run("rollback --local --watch").await).unwrap();
+    check_sample(LOCAL_GUIDE, "a local hot deploy", &run("deploy --local --yes").await).unwrap();
+    check_sample(LOCAL_GUIDE, "a local rollback", &run("rollback --local --watch").await).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -74,17 +74,17 @@ async fn the_pages_on_releases_and_rollouts_show_real_output() {
     let test = TestCluster::installed(3, &["0.1.0", "0.2.0", "0.4.0"]).await;
     let ctl = test.ctl();
     let template = ctl.try_run(&["release", "relup", "--from", "0.2.0", "--to", "0.4.0"]).await.unwrap();
-    check_sample("docs/appups.md", "relupctl release relup --from 0.2.0 --to 0.4.0", &template.stdout)
+    check_sample("docs/guides/appups.md", "relupctl release relup --from 0.2.0 --to 0.4.0", &template.stdout)
         .unwrap();
 
     test.apply(&SpecConfig { bake: Duration::from_secs(600), ..quick() }).await;
     let plan = ctl.run(&["plan", "shop", "0.2.0"]).await.unwrap().stdout;
-    check_sample("docs/rollouts.md", "relupctl plan shop 0.2.0", &plan).unwrap();
+    check_sample("docs/reference/rollouts.md", "relupctl plan shop 0.2.0", &plan).unwrap();
 
     ctl.run(&["rollout", "start", "shop"]).await.unwrap();
     let is_baking = async || {
         let why = ctl.run(&["rollout", "why"]).await?.stdout;
-        check_sample("docs/rollouts.md", "relupctl rollout why", &why).map(Some)
+        check_sample("docs/reference/rollouts.md", "relupctl rollout why", &why).map(Some)
     };
     wait::until("the canary bakes", Duration::from_secs(60), is_baking).await.unwrap();
 }
@@ -95,5 +95,5 @@ async fn the_page_on_overlaps_shows_a_real_plan() {
     let slots = Some([(); 2].map(|()| test.cluster.another_app_port().unwrap()));
     test.install(&["0.1.0", "0.4.0"], &SpecConfig { slots, ..quick() }).await;
     let plan = test.ctl().run(&["plan", "shop", "0.4.0"]).await.unwrap().stdout;
-    check_sample("docs/overlap.md", "relupctl plan shop 0.4.0", &plan).unwrap();
+    check_sample("docs/how-it-works/overlap.md", "relupctl plan shop 0.4.0", &plan).unwrap();
 }

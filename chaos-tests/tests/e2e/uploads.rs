@@ -1,4 +1,4 @@
-//! The directory for uploads that `docs/guides/everyday.md` describes.
+//! The directory for uploads that `docs/guides/uploads.md` describes.
 
 use crate::support::{TestCluster, assert_says};
 use chaos_tests::checkout::{Checkout, GREETING, SPEC, quick_spec};

@@ -81,7 +81,7 @@ pub(super) async fn set_up(hosts: &ContainerHosts, app: &'static str, port: u16)
     })
 }
 
-/// Follows docs/distribution.md. Each rollout waits after its canary, when the cluster has nodes of both modes.
+/// Follows docs/guides/distribution.md. Each rollout waits after its canary, when the cluster has nodes of both modes.
 pub(super) async fn close(
     hosts: &ContainerHosts,
     archives: &Path,

@@ -1,5 +1,5 @@
 //! Reads from `/proc` how a VM was started. Tests use this to compare a start by relupd with one by the release's own
-//! script. The allowed differences are listed here, and explained for users in docs/releases.md.
+//! script. The allowed differences are listed here, and explained for users in docs/reference/releases.md.
 
 use std::collections::BTreeMap;
 use std::io;

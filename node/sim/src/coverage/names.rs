@@ -368,7 +368,7 @@ names! {
 pub(super) const EXCUSED: &[(&str, &str, &str)] =
     &[("report", "assigned", "every order starts in this stage, so nodes never report it")];
 
-/// The valid phase transitions of a rollout, as shown in `docs/rollouts.md`. An abort is possible in every phase that
+/// The valid phase transitions of a rollout, as shown in `docs/reference/rollouts.md`. An abort is possible in every phase that
 /// is not terminal.
 pub(super) const PHASE_CHANGES: &[&str] = &[
     "preparing -> rolling",

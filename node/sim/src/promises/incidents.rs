@@ -1,4 +1,4 @@
-//! Checks how rollouts treat failing nodes and dead hosts, by the table in `docs/rollouts.md`. The order of the nodes is
+//! Checks how rollouts treat failing nodes and dead hosts, by the table in `docs/reference/rollouts.md`. The order of the nodes is
 //! part of S2.
 
 use super::changes::changed_rollouts;

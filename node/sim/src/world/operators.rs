@@ -55,7 +55,7 @@ impl World {
         let Some(client) = self.operators.clients.get(&number) else { return };
         let newest = self.newest_state();
         if let OperatorOrder::Remove { host } = client.order {
-            // As `docs/operations.md` advises: lost nodes first, and one at a time unless the cluster rejects overlaps.
+            // As `docs/guides/replace-host.md` advises: lost nodes first, and one at a time unless the cluster rejects overlaps.
             let is_guarded = newest.format.has(Change::QuorumGuard);
             let leaving = if is_guarded { BTreeSet::new() } else { self.operators.leaving.clone() };
             if !self.can_spare(host, &leaving) {
